@@ -7,6 +7,8 @@ export const BOTH_SIDES: readonly MergeSide[] = ['ours', 'theirs'];
 
 export class Conflicts {
   readonly all: MergeConflict[] = [];
+  /** What stops no merge, and is to be known. */
+  readonly notes: string[] = [];
   readonly #settled: ReadonlyMap<string, Settlement>;
   readonly #prefer: 'ours' | 'theirs' | undefined;
 
@@ -36,6 +38,11 @@ export class Conflicts {
   sideOf(conflict: FoundConflict): MergeSide | undefined {
     const settlement = this.settlementOf(conflict);
     return settlement !== undefined && 'take' in settlement ? settlement.take : undefined;
+  }
+
+  /** Somebody has seen this very conflict, and decided. */
+  isSettledAlone(conflict: FoundConflict): boolean {
+    return this.#settled.has(idOf(conflict, this.#database));
   }
 }
 

@@ -1,6 +1,7 @@
 /** Large objects come along in a merge as rows do. Three databases of a stock Postgres are the sides. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { testsVersion, VanillaPostgres } from '../../test/end-to-end/vanilla.ts';
 import type { MergeOutcome, RowChange, RowMerge, Settlement } from '../api/row-comparison.ts';
 import { PG_VERSIONS } from '../postgres/version.ts';
@@ -110,6 +111,49 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
           [11, 'object 11'],
         ],
       );
+    });
+
+    test('no side is preferred for a number that both have given to a new object: rows of the other would refer to it', async () => {
+      const file = (id: number, text: string) =>
+        `INSERT INTO files VALUES (${id}, lo_from_bytea(10, '${text}')), (${id + 1}, lo_from_bytea(11, 'same'))`;
+      await sidesOf('number', {
+        base: 'CREATE TABLE files (id int PRIMARY KEY, content oid)',
+        theirs: file(1, 'theirs'),
+        ours: file(3, 'ours'),
+      });
+      for (const prefer of ['ours', 'theirs'] as const) {
+        const { conflicts } = await merge('number', { prefer });
+        assert.deepEqual(
+          conflicts.map(({ kind, key }) => [kind, key]),
+          [['insert_exists', { loid: '10' }]],
+        );
+        assert.match(conflicts[0]!.message!, /lo_from_bytea\(0, lo_get\(10\)\)/);
+      }
+      const picked = await merge('number', { pick: [{ table: 'files', keys: [['2']] }] });
+      assert.match(picked.notes.join(), /files.content: large objects are not picked/);
+      await run(
+        'number_theirs',
+        'UPDATE files SET content = lo_from_bytea(0, lo_get(10)) WHERE content = 10; SELECT lo_unlink(10)',
+      );
+      assert.match((await merge('number')).notes.join(), /both have made large object 11 /);
+      const files = `SELECT encode(lo_get(content), 'escape') FROM files ORDER BY id`;
+      assert.deepEqual((await run('number_ours', files)).flat(), ['theirs', 'same', 'ours', 'same']);
+    });
+
+    test('an object that a client is just deleting is waited for, and theirs’ change of it is a conflict then', async () => {
+      await sidesOf('unlinked', { base: make(1), theirs: "SELECT lo_put(1, 0, 'theirs')", ours: '' });
+      const client = await postgres.connect('unlinked_ours');
+      await client.query('BEGIN; SELECT lo_unlink(1)');
+      const merging = merge('unlinked');
+      const waiting = 'SELECT FROM pg_locks WHERE pg_backend_pid() = ANY (pg_blocking_pids(pid))';
+      while ((await client.query(waiting)).rowCount === 0) await sleep(10);
+      await client.query('COMMIT');
+      await client.end();
+      assert.deepEqual(
+        (await merging).conflicts.map(({ kind }) => kind),
+        ['update_missing'],
+      );
+      assert.deepEqual(await run('unlinked_ours', 'SELECT FROM pg_largeobject'), []);
     });
 
     test('there may be more of them than Postgres has room for locks', async () => {

@@ -25,6 +25,8 @@ const COUNTED = { insert: 'inserted', update: 'updated', delete: 'deleted' } as 
 const [CONTENT, OWNER, GRANTS, COMMENT] = [1, 2, 3, 4] as const;
 
 const HERE = 'SELECT oid::text FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[])';
+/** lo_unlink() keeps no lock on the catalogs until its commit: only its row tells. */
+const HOLD = 'SELECT FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]) FOR UPDATE';
 /** Whose they are, and who else has rights to them. */
 const DISOWN = `WITH objects AS (DELETE FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]))
   DELETE FROM pg_shdepend WHERE classid = ${CLASS} AND objid = ANY ($1) AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())`;
@@ -71,6 +73,7 @@ export async function mergeLargeObjects(
       new Map(),
     );
   }
+  for (const some of oidsHere) await ours.query(HOLD, [some]);
   let isLocked = false;
   for (const some of oidsHere) {
     // Postgres takes the same lock to read an object as to write it: so this comes last.
@@ -95,13 +98,21 @@ async function applyChanges(
 ): Promise<void> {
   const deleted: string[] = [];
   const wanted = new Map<string, Cells>();
+  const shared: string[] = [];
   for (const change of changes) {
     const oid = oidOf(change);
     const action = decideOn(change, present.get(oid), conflicts);
+    if (change.kind === 'insert' && change.after[CONTENT] === present.get(oid)?.[CONTENT]) shared.push(oid);
     if (action.kind === 'none') continue;
     counts[COUNTED[action.kind]]++;
     if (action.kind === 'delete') deleted.push(oid);
     else wanted.set(oid, cellsAfter(action, present.get(oid)));
+  }
+  if (shared.length > 0) {
+    const others = shared.length === 1 ? '' : ` and ${shared.length - 1} more`;
+    conflicts.notes.push(
+      `both have made large object ${shared[0]}${others} with the same content: rows of both refer to one object now`,
+    );
   }
   await refuseMissingRoles(ours, [...wanted.values()], conflicts);
   if (conflicts.all.length > 0) return;
@@ -129,8 +140,12 @@ function decideOn(change: RowChange, ours: Cells | undefined, conflicts: Conflic
   let prefer: 'ours' | 'theirs' | undefined;
   let isLeft = false;
   for (const { kind, column } of found.conflicts) {
-    const conflict = describe(kind, change, ours, column);
-    const side = conflicts.sideOf(conflict);
+    const isTwo = change.kind === 'insert' && change.after[CONTENT] !== ours![CONTENT];
+    const conflict = {
+      ...describe(kind, change, ours, column),
+      ...(isTwo ? { message: twoObjects(oidOf(change)) } : {}),
+    };
+    const side = isTwo && !conflicts.isSettledAlone(conflict) ? undefined : conflicts.sideOf(conflict);
     if (side === undefined) conflicts.add(conflict, BOTH_SIDES);
     else if (column === undefined) prefer = side;
     else rules.set(column, { rule: side, type: 'text' });
@@ -138,6 +153,14 @@ function decideOn(change: RowChange, ours: Cells | undefined, conflicts: Conflic
   }
   if (isLeft) return { kind: 'none' };
   return found.conflicts.length === 0 ? found.action : decide(change, ours, { prefer, rules }).action;
+}
+
+/** Both branches go on from the same counter, so this is what new objects usually come to. */
+function twoObjects(oid: string): string {
+  return (
+    `both have made an object with this number, and whichever is taken, rows of the other side would refer to it: to keep both, give one ` +
+    `another number in its branch, by lo_from_bytea(0, lo_get(${oid})) and lo_unlink(${oid}); or settle this conflict by itself`
+  );
 }
 
 function describe(
