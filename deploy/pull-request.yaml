@@ -45,7 +45,8 @@ jobs:
             (if .tables == [] then empty else "", "| table | inserted | updated | deleted |", "|---|---|---|---|" end),
             (.tables[] | "| \(name) | \(.inserted_rows) | \(.updated_rows) | \(.deleted_rows) |"),
             (if .conflicts == [] then empty else "", "**Conflicts**", "" end),
-            (.conflicts | group_by([.kind, name])[] | "- \(.[0].kind) \(.[0] | name): \(length)")
+            (.conflicts | group_by([.kind, name])[] | "- \(.[0].kind) \(.[0] | name): \(length)"),
+            (.notes[] | "", .)
           ' merge.json > comment.md
 
       - name: Comment

@@ -114,7 +114,9 @@ export interface MergeAnswer {
     readonly schema_name: string;
     readonly name: string;
   })[];
+  /** The first of them, where `conflict_count` is more. */
   readonly conflicts: readonly ConflictAnswer[];
+  readonly conflict_count: number;
   readonly notes: readonly string[];
 }
 

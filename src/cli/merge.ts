@@ -145,7 +145,9 @@ async function merge(context: CliContext, wanted: string, options: SharedOptions
     // The answer to a merge that did not happen has its conflicts.
     const refused = error instanceof CliError ? (error.answer as Partial<MergeAnswer> | undefined) : undefined;
     if (refused?.conflicts === undefined) throw error;
-    context.printError(conflictsText({ ...refused, conflicts: refused.conflicts }));
+    context.printError(
+      [conflictsText({ ...refused, conflicts: refused.conflicts }), ...(refused.notes ?? [])].join('\n'),
+    );
     throw error;
   });
   const verb = 'undo' in more ? 'undo' : 'pick' in more ? 'pick' : 'merge';
@@ -213,8 +215,8 @@ function textOf(answer: MergeAnswer, { from, into, verb, preview, project, datab
     ...(rows.length === 0
       ? []
       : [formatTable([...(isOne ? [] : ['DATABASE']), 'TABLE', 'INSERTED', 'UPDATED', 'DELETED'], rows)]),
-    ...notes,
     ...(conflicts.length === 0 ? [] : [conflictsText(answer)]),
+    ...notes,
     ...(preview || !isChange || verb === 'undo'
       ? []
       : [['to take it back: strata branches merge', from, '--into', into, ...scope, '--undo'].join(' ')]),

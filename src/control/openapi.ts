@@ -401,6 +401,7 @@ const routes: Readonly<Record<string, Route>> = {
             },
           ),
         ),
+        conflict_count: { ...count, description: 'of all; the first 1000 are listed' },
         notes: list(text),
       },
       { db_name: { ...text, description: 'absent when several were merged' } },

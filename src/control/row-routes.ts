@@ -13,6 +13,8 @@ import { readRowDifference, SHOWN_ROWS_MAX } from './row-difference.ts';
 import { writePatch } from './row-patch.ts';
 import * as schemas from './schemas.ts';
 
+const LISTED_CONFLICTS_MAX = 1000;
+
 interface RowsQuery {
   readonly db_name?: string;
   readonly base_branch_id?: string;
@@ -78,13 +80,17 @@ function registerMerge(api: FastifyInstance, control: Control): void {
       const { databases } = merge;
       const [first, ...others] = databases;
       const isOne = others.length === 0;
-      const conflicts = databases.flatMap(({ database, conflicts: its }) =>
-        its.map(({ schema, table, ...rest }) => ({
-          ...{ db_name: database, schema_name: schema, table_name: table, ...rest },
-        })),
-      );
-      const isRefused = conflicts.length > 0 && body.merge.preview !== true;
-      const counted = `${conflicts.length} ${conflicts.length === 1 ? 'conflict' : 'conflicts'}`;
+      const conflicts = databases
+        .flatMap(({ database, conflicts: its }) =>
+          its.slice(0, LISTED_CONFLICTS_MAX).map(({ schema, table, ...rest }) => ({
+            ...{ db_name: database, schema_name: schema, table_name: table, ...rest },
+          })),
+        )
+        .slice(0, LISTED_CONFLICTS_MAX);
+      const count = databases.reduce((sum, each) => sum + each.conflicts.length, 0);
+      const unlisted = `${conflicts.length} of ${count} conflicts are listed: the next come when these are settled`;
+      const isRefused = count > 0 && body.merge.preview !== true;
+      const counted = `${count} ${count === 1 ? 'conflict' : 'conflicts'}`;
       const message = `${counted}: nothing was merged; settle each, or all by rules or a side, or in one of the branches`;
       const answer: MergeAnswer = {
         ...(isOne ? { db_name: first!.database } : {}),
@@ -98,8 +104,11 @@ function registerMerge(api: FastifyInstance, control: Control): void {
             ...{ updated_rows: table.updated, deleted_rows: table.deleted },
           })),
         ),
-        conflicts,
-        notes: databases.flatMap(({ database, notes }) => notes.map((note) => (isOne ? note : `${database}: ${note}`))),
+        ...{ conflicts, conflict_count: count },
+        notes: [
+          ...databases.flatMap(({ database, notes }) => notes.map((note) => (isOne ? note : `${database}: ${note}`))),
+          ...(count > conflicts.length ? [unlisted] : []),
+        ],
       };
       const refusal = { request_id: id, code: 'CONFLICT', message };
       return reply.code(isRefused ? 409 : 200).send(isRefused ? { ...refusal, ...answer } : answer);

@@ -3,7 +3,7 @@ import type { Client } from 'pg';
 import { escapeLiteral } from 'pg';
 import type { Cells } from '../api/row-comparison.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
-import type { FoundConflict } from './conflicts.ts';
+import type { Conflicts, FoundConflict } from './conflicts.ts';
 import { lockTables } from './lock-tables.ts';
 import { AS_TEXT, bareTypeOf, readJson, type Table } from './tables.ts';
 import type { MergeRole } from './users-rights.ts';
@@ -106,11 +106,15 @@ export async function findBroken(
   client: Client,
   tables: readonly WrittenTable[],
   role: MergeRole | undefined,
-): Promise<FoundConflict[]> {
-  if (tables.length === 0) return [];
+  conflicts: Conflicts,
+): Promise<void> {
+  if (tables.length === 0) return;
   const oids = `'{${tables.map(({ table }) => table.oid).join()}}'::oid[]`;
   const byOid = new Map(tables.map((each) => [each.table.oid, each]));
-  const found: FoundConflict[] = [];
+  const tell = (name: string, found: readonly FoundConflict[]): void => {
+    for (const each of found.slice(0, SHOWN)) conflicts.add(each);
+    if (found.length > SHOWN) conflicts.notes.push(`${name}: more rows break it than the ${SHOWN} that are counted`);
+  };
   const exclusions = await readJson<Exclusion>(client, deferrable(oids));
   for (const key of await readJson<ForeignKey>(client, foreignKeys(oids))) {
     const rows = [...writtenRows(byOid.get(key.child.root)), ...referringRows(key, byOid.get(key.parent.root))];
@@ -125,7 +129,7 @@ export async function findBroken(
     const missing = (await withoutParents(client, key, values)).filter((row) => !heldBack.has(JSON.stringify(row)));
     if (missing.length === 0) continue;
     await role?.actAsOwnerOf(key.child);
-    found.push(...(await orphans(client, key, rows, missing)));
+    tell(key.name, await orphans(client, key, rows, missing));
   }
   if (exclusions.length > 0) {
     // Postgres lets two sessions write what excludes the other, and looks when each commits. Whoever writes from here on waits, and then sees what was merged.
@@ -135,9 +139,8 @@ export async function findBroken(
   }
   for (const exclusion of exclusions) {
     await role?.actAsOwnerOf(exclusion.table);
-    found.push(...(await excluded(client, exclusion, byOid.get(exclusion.table.root)!)));
+    tell(exclusion.name, await excluded(client, exclusion, byOid.get(exclusion.table.root)!));
   }
-  return found;
 }
 
 /** New and changed rows, of a table that is called `c`. */
@@ -220,10 +223,10 @@ async function orphans(
   const own = key.columns.map((name) => `c.${quoteName(name)}`).join(', ');
   const found = new Map<string, string>();
   for (const condition of conditions) {
-    if (found.size >= SHOWN) break;
+    if (found.size > SHOWN) break;
     const { rows } = await client.query<{ row: string; values: string }>(
       `SELECT to_json(c)::text AS row, ROW(${own})::text AS values FROM ${ownRows(key.child)} AS c
-       WHERE (${condition}) AND (${own}) IN (${batches(missing)[0]}) LIMIT ${SHOWN}`,
+       WHERE (${condition}) AND (${own}) IN (${batches(missing)[0]}) LIMIT ${SHOWN + 1}`,
     );
     for (const { row, values } of rows) found.set(row, values);
   }
@@ -252,7 +255,7 @@ async function excluded(client: Client, exclusion: Exclusion, written: WrittenTa
   for (const condition of writtenRows(written)) {
     const found = await client.query<{ least: string; greatest: string }>(
       `SELECT DISTINCT LEAST(${one}, ${other}) AS least, GREATEST(${one}, ${other}) AS greatest FROM ${rows(condition)} AS one
-       JOIN ${rows('true')} AS other ON ${isExcluded.join(' AND ')} AND (one.part, one.place) <> (other.part, other.place) LIMIT ${SHOWN}`,
+       JOIN ${rows('true')} AS other ON ${isExcluded.join(' AND ')} AND (one.part, one.place) <> (other.part, other.place) LIMIT ${SHOWN + 1}`,
     );
     for (const { least, greatest } of found.rows) {
       const has = `(${values.join(', ')}) = ${least}`;

@@ -35,7 +35,6 @@ import { AS_TEXT, type Column, readSequences, readTables, type Table } from './t
 import { FUNCTION_REFUSED, type MergeRole, OWN_PATH, type UsersRights } from './users-rights.ts';
 
 const CHANGES_MAX = 500_000;
-const CONFLICTS_MAX = 1000;
 /** No trigger fires, an event trigger neither. */
 const AS_REPLICA = 'SET LOCAL session_replication_role = replica';
 const WAITING = `SET LOCAL lock_timeout = '10s'`;
@@ -131,15 +130,15 @@ class Merger {
       if (this.#isClean) await this.#execute(this.#step.after, false);
       // So that all is told at once.
       if (this.#conflicts.all.every(({ kind }) => kind !== 'schema')) {
-        for (const each of await findBroken(this.#ours, this.#written, this.#role)) this.#conflicts.add(each);
+        await findBroken(this.#ours, this.#written, this.#role, this.#conflicts);
       }
       if (this.#isClean) await this.#role?.actForAll();
     }
     const outcome = {
       statements: [...this.#renames.statements, ...this.#step.before, ...this.#step.after],
       tables: this.#tables,
-      conflicts: this.#conflicts.all.slice(0, CONFLICTS_MAX),
-      notes: this.#step.notes,
+      conflicts: this.#conflicts.all,
+      notes: [...this.#step.notes, ...this.#conflicts.notes],
     };
     return { outcome, emptyViews: this.#step.emptyViews, complete: () => this.#complete() };
   }
@@ -303,6 +302,11 @@ class Merger {
     await merging.place();
     this.#tables.push(merging.counts);
     this.#written.push(merging.written);
+    if (this.#merge.pick === undefined) return;
+    for (const { name } of target!.columns.filter(({ bareType }) => bareType === 'oid')) {
+      const why = 'large objects are not picked, and a number that comes may be that of another one here, or of none';
+      this.#conflicts.notes.push(`${table.schema}.${table.name}.${name}: ${why}`);
+    }
   }
 
   #count(changes: number): void {

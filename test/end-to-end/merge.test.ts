@@ -3,7 +3,9 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import fc from 'fast-check';
+import type { MergeAnswer } from '../../src/api/comparison-answers.ts';
 import { NO_PASSWORD } from '../../src/compute/admin.ts';
+import { parseLsn } from '../../src/postgres/lsn.ts';
 import { rounds } from '../extent.ts';
 import { MergedBranches } from './merged-branches.ts';
 import { TestPlatform } from './platform.ts';
@@ -137,6 +139,29 @@ test('conflicts are all told, nothing is merged then, and rules settle them', as
     '3001|theirs|0|',
     '3002|ours|0|',
   ]);
+});
+
+test('conflicts are a 409 with both LSNs, and where there are too many to list, it says how many', async () => {
+  const branches = await MergedBranches.of(platform);
+  await branches.run(
+    'main',
+    `CREATE TABLE crowd (id int PRIMARY KEY, n int); INSERT INTO crowd SELECT generate_series(0, 1200); CREATE TABLE fans (id int PRIMARY KEY, of int REFERENCES crowd)`,
+  );
+  await branches.create('crowded');
+  await branches.run(
+    'crowded',
+    'UPDATE crowd SET n = 1 WHERE id > 0; INSERT INTO fans SELECT generate_series(1, 150), 0',
+  );
+  await branches.run('main', 'UPDATE crowd SET n = 2; DELETE FROM crowd WHERE id = 0');
+  const { status, body } = await branches.ask('crowded');
+  const { conflicts, conflict_count: count, notes, base_lsn: base, source_lsn: source, lsn } = body as MergeAnswer;
+  assert.deepEqual([status, conflicts.length, count], [409, 1000, 1300]);
+  assert.match((body as Error).message, /^1300 conflicts: nothing was merged/);
+  assert.match(notes.join(), /fans_of_fkey: more rows break it than the 100 .*1000 of 1300 conflicts are listed/);
+  assert(parseLsn(base) < parseLsn(source) && parseLsn(base) < parseLsn(lsn), `${base} ${source} ${lsn}`);
+  const at = ['branches', 'diff', 'crowded', '--table', 'crowd', '--from', source];
+  assert.doesNotMatch((await platform.cli(at)).stdout, /1200/);
+  await branches.delete('crowded');
 });
 
 test('a row of ours is never lost with its parent, and Postgres’ own rules hold', async () => {

@@ -57,11 +57,15 @@ export class MergedBranches {
   }
 
   /** The answer has conflicts where nothing was merged because of them. */
-  async merge(source: string, { into = 'main', ...options }: MergedInto = {}): Promise<MergeAnswer> {
-    const path = `${this.#project}/branches/${this.#ids.get(into)}/merge`;
-    const merge = { source_branch_id: this.#ids.get(source), ...options };
-    const { status, body } = await this.#platform.api('POST', path, { merge });
+  async merge(source: string, options: MergedInto = {}): Promise<MergeAnswer> {
+    const { status, body } = await this.ask(source, options);
     assert(status === 200 || (body as Partial<MergeAnswer>).conflicts !== undefined, JSON.stringify(body));
     return body as MergeAnswer;
+  }
+
+  /** For a merge, whatever the answer is. */
+  ask(source: string, { into = 'main', ...options }: MergedInto = {}): ReturnType<TestPlatform['api']> {
+    const path = `${this.#project}/branches/${this.#ids.get(into)}/merge`;
+    return this.#platform.api('POST', path, { merge: { source_branch_id: this.#ids.get(source), ...options } });
   }
 }
