@@ -172,3 +172,13 @@ test('without an origin, what was renamed is one removed and one added', async (
   const objects = await differences('by_name', 'ALTER VIEW totals RENAME TO sums', { byName: true });
   assert.deepEqual(inShort(objects), ['added view public.sums', 'removed view public.totals']);
 });
+
+test('another password of a user mapping is told, and neither is shown', async () => {
+  const mapping = (password: string): string =>
+    `CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER far FOREIGN DATA WRAPPER wrapper;
+     CREATE USER MAPPING FOR reader SERVER far OPTIONS (user 'ann', password '${password}')`;
+  const objects = await differences('secrets', mapping('one'), { main: mapping('two') });
+  assert.deepEqual(inShort(objects), ['changed user_mapping far.reader options']);
+  const shown = { options: ['password=__OPTION_PASSWORD__', 'user=ann'] };
+  assert.deepEqual([objects[0]!.before, objects[0]!.after], [shown, shown]);
+});

@@ -11,9 +11,11 @@ import { StrataError } from '../base/errors.ts';
 import { readNamed } from './align-names.ts';
 import { AS_REPLICA, type ComparedCluster, readDatabase } from './compare-databases.ts';
 import { extensionVersions } from './extension-versions.ts';
-import { isSameSchema } from './merge-schema.ts';
 import { readFacts } from './read-facts.ts';
+import { isSameSchema } from './same-schema.ts';
+import { redacted, Secrets } from './secrets.ts';
 import { type RenamedObject, type TakenNames, takeNames } from './take-names.ts';
+import type { UsersRights } from './users-rights.ts';
 
 export interface ComparedSchemas {
   readonly before: ComparedCluster;
@@ -54,11 +56,17 @@ async function compareDatabase(name: string, { before, after, origin }: Compared
       [before, after, ...(typeof origin === 'object' && origin.databases.includes(name) ? [origin] : [])].map(open),
     )) as [Client, Client, Client | undefined];
     const past = third ?? (origin === 'either' ? first : undefined);
-    if (past !== undefined && (await areSame(past, first, second))) return { name, notes: [], objects: [] };
+    if (past !== undefined && (await areSame(past, [first, second], after.rights)))
+      return { name, notes: [], objects: [] };
     const common = third && new Set((await readNamed(third)).map(({ id }) => id));
     const isCommon = (id: string): boolean => origin === 'either' || common?.has(id) === true;
     const taken = await takeNames({ before: first, after: second }, isCommon);
-    const [was, is] = (await Promise.all([first, second].map(readObjects))) as [SchemaObjects, SchemaObjects];
+    const secrets = new Secrets();
+    const [was, is] = await Promise.all([
+      readObjects(first, secrets, before.rights),
+      readObjects(second, secrets, after.rights),
+    ]);
+    const found = JSON.parse(redacted(JSON.stringify(differences(was, is, taken)))) as ObjectDifference[];
     const unknown = [...was.unknown, ...is.unknown].filter(
       ({ message }) => ![was, is].every((side) => side.unknown.some((each) => each.message === message)),
     );
@@ -66,7 +74,7 @@ async function compareDatabase(name: string, { before, after, origin }: Compared
     return {
       name,
       notes: kinds.size === 0 ? [] : [`may differ, and not compared: ${[...kinds].join(', ')}`],
-      objects: taken.restore(differences(was, is, taken)).toSorted(byPlace),
+      objects: taken.restore(found).toSorted(byPlace),
     };
   } finally {
     await Promise.all(clients.map((client) => client.end()));
@@ -74,9 +82,9 @@ async function compareDatabase(name: string, { before, after, origin }: Compared
 }
 
 /** `past`: of both, or one of them. */
-async function areSame(past: Client, ...sides: readonly Client[]): Promise<boolean> {
-  for (const theirs of sides) {
-    if (theirs !== past && !(await isSameSchema({ base: past, theirs }, undefined))) return false;
+async function areSame(past: Client, sides: readonly Client[], rights: UsersRights | undefined): Promise<boolean> {
+  for (const side of sides) {
+    if (side !== past && !(await isSameSchema([past, side], undefined, rights))) return false;
   }
   return true;
 }
@@ -103,10 +111,10 @@ const NOT_COMPARED: ReadonlySet<string> = new Set(['membership', 'role']);
 /** Attributes of what they are about. */
 const ATTRIBUTES: ReadonlySet<string> = new Set(['comment', 'default', 'securityLabel']);
 
-async function readObjects(client: Client): Promise<SchemaObjects> {
+async function readObjects(client: Client, secrets: Secrets, rights: UsersRights | undefined): Promise<SchemaObjects> {
   const [{ encodeId }, { factBase, diagnostics }, versions] = await Promise.all([
     import('@supabase/pg-delta/core'),
-    readFacts(client),
+    readFacts(client, secrets, rights),
     extensionVersions(client),
   ]);
   const objects = new Map<string, SchemaObject>();

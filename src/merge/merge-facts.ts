@@ -4,6 +4,7 @@
  */
 import type { DependencyEdge, Fact, FactBase, StableId } from '@supabase/pg-delta/core';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from './conflicts.ts';
+import { redacted } from './secrets.ts';
 
 export type Core = typeof import('@supabase/pg-delta/core');
 
@@ -132,7 +133,8 @@ class FactMerge {
     why: string,
     take: (() => void) | undefined,
   ): void {
-    const conflict = { ...subjectOf(id), ...sides, message: `${id.kind}: ${why}` };
+    const shown = Object.entries(sides).map(([side, text]) => [side, text && redacted(text)] as const);
+    const conflict = { ...subjectOf(id), ...Object.fromEntries(shown), message: `${id.kind}: ${why}` };
     const side = this.#conflicts.sideOf(conflict);
     if (side === 'theirs' && take !== undefined) take();
     else if (side === 'ours') this.#kept.add(this.#core.encodeId(id));
@@ -188,6 +190,7 @@ export function subjectOf(id: StableId): Pick<FoundConflict, 'kind' | 'schema' |
   if ('target' in id) return subjectOf(id.target);
   const schema = 'schema' in id && id.schema !== null ? id.schema : '';
   const name = 'name' in id ? id.name : '';
+  if (id.kind === 'userMapping') return { kind: 'schema', schema, table: id.server, column: id.role };
   if ('table' in id) return { kind: 'schema', schema, table: id.table, ...(name === '' ? {} : { column: name }) };
   return { kind: 'schema', schema, table: name };
 }

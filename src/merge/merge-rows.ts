@@ -28,8 +28,9 @@ import { compareRows } from './compare-rows.ts';
 import { Conflicts } from './conflicts.ts';
 import { findBroken, type WrittenTable } from './constraints.ts';
 import { mergeLargeObjects } from './merge-large-objects.ts';
-import { isSameSchema, mergeSchema, NO_STEP, ownedIn, type SchemaStep } from './merge-schema.ts';
+import { mergeSchema, NO_STEP, ownedIn, type SchemaStep } from './merge-schema.ts';
 import { TableMerge, VIOLATIONS } from './merge-table.ts';
+import { isSameSchema } from './same-schema.ts';
 import { pairTables, type Side, type TablePair } from './table-pairs.ts';
 import { AS_TEXT, type Column, readSequences, readTables, type Table } from './tables.ts';
 import { FUNCTION_REFUSED, type MergeRole, OWN_PATH, type UsersRights } from './users-rights.ts';
@@ -178,8 +179,9 @@ class Merger {
     const { comparison, isTargetOfBase } = this.#merge;
     const isPicked = this.#merge.pick !== undefined;
     // Before names are aligned, which changes both.
+    const written = writtenFiles(comparison, databaseOids);
     const isSame =
-      isPicked || (comparison.isBase && (await isSameSchema(sides, writtenFiles(comparison, databaseOids))));
+      isPicked || (comparison.isBase && (await isSameSchema([this.#base, this.#theirs], written, this.#rights)));
     const lineage = { isBaseOfTheirs: comparison.isBase, isBaseOfOurs: isTargetOfBase, keepsOurs: isPicked };
     const { conflicts, ...renames } = await alignNames(sides, lineage);
     this.#renames = renames;
@@ -188,7 +190,10 @@ class Merger {
     await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
     const tables = await Promise.all([readTables(this.#base), readTables(this.#theirs)]);
     if (this.#isClean && !isSame) {
-      this.#step = await mergeSchema({ ...sides, role: this.#role, tables: tables[1] }, this.#conflicts);
+      this.#step = await mergeSchema(
+        { ...sides, rights: this.#rights, role: this.#role, tables: tables[1] },
+        this.#conflicts,
+      );
     }
     return tables;
   }
@@ -220,7 +225,7 @@ class Merger {
   async #refusalOf(statement: string): Promise<DatabaseError | undefined> {
     await this.#ours.query('SAVEPOINT changing');
     try {
-      await this.#ours.query(statement);
+      await this.#ours.query(this.#step.withSecrets.get(statement) ?? statement);
       await this.#ours.query('RELEASE changing');
       return undefined;
     } catch (error) {

@@ -21,7 +21,7 @@ let postgres: VanillaPostgres;
 before(async () => {
   postgres = new VanillaPostgres(17);
   await postgres.initdb();
-  await postgres.start({ fsync: 'off' });
+  await postgres.start({ fsync: 'off', shared_preload_libraries: 'pg_stat_statements' });
 });
 after(() => postgres[Symbol.asyncDispose]());
 
@@ -35,9 +35,9 @@ async function run(database: string, sql: string): Promise<Record<string, unknow
 }
 
 /** Three databases, of which one is what the others come from. */
-async function sidesOf(name: string, theirs: string, ours: string): Promise<void> {
+async function sidesOf(name: string, theirs: string, ours: string, base = SCHEMA): Promise<void> {
   await run('template1', `CREATE DATABASE ${name}_base`);
-  await run(`${name}_base`, SCHEMA);
+  await run(`${name}_base`, base);
   for (const [side, changes] of Object.entries({ theirs, ours })) {
     await run('template1', `CREATE DATABASE ${name}_${side} TEMPLATE ${name}_base`);
     await run(`${name}_${side}`, changes);
@@ -257,4 +257,42 @@ test('a row of ours that cannot be as theirs has it stays as it is when that is 
   assert.deepEqual(await run('stays_ours', 'SELECT count(*)::int, sum(total - id)::int AS moved FROM orders'), [
     { count: 51, moved: 0 },
   ]);
+});
+
+const FOREIGN = `CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER far FOREIGN DATA WRAPPER wrapper;
+  CREATE FOREIGN TABLE remote (n int) SERVER far; CREATE USER MAPPING FOR PUBLIC SERVER far OPTIONS (user 'ann', password 'secret 1')`;
+const OPTIONS = `SELECT umoptions AS options FROM pg_user_mapping UNION ALL SELECT srvoptions FROM pg_foreign_server
+  UNION ALL SELECT ftoptions FROM pg_foreign_table UNION ALL SELECT fdwoptions FROM pg_foreign_data_wrapper ORDER BY 1`;
+
+test('passwords of user mappings and servers come as they are, and are shown nowhere', async () => {
+  await sidesOf(
+    'secrets',
+    `ALTER USER MAPPING FOR PUBLIC SERVER far OPTIONS (SET password 'it''s \\ $& secret 2');
+     CREATE SERVER near FOREIGN DATA WRAPPER wrapper OPTIONS (api_key 'secret 3', host '__OPTION_API_KEY__');
+     CREATE USER MAPPING FOR postgres SERVER near OPTIONS (password 'secret 4')`,
+    `ALTER USER MAPPING FOR PUBLIC SERVER far OPTIONS (SET password 'secret 5')`,
+    FOREIGN,
+  );
+  await run('postgres', 'CREATE EXTENSION pg_stat_statements; SELECT pg_stat_statements_reset()');
+  const refused = await merge('secrets');
+  assert.deepEqual(told(refused), [['schema', 'far', 'PUBLIC', 'userMapping: both have changed this (options)']]);
+  const outcome = await merge('secrets', { settled: new Map([[refused.conflicts[0]!.id, { take: 'theirs' }]]) });
+  assert.deepEqual(await run('secrets_ours', OPTIONS), await run('secrets_theirs', OPTIONS));
+  const seen = await run('postgres', 'SELECT query FROM pg_stat_statements');
+  assert.doesNotMatch(JSON.stringify([refused, outcome, seen]), /secret \d|__[0-9a-f]/);
+  assert.match(outcome.statements.join('\n'), /SERVER "far" OPTIONS \(SET "password" '__OPTION_PASSWORD__'\)/);
+});
+
+test('a change of the schema is noticed in whichever catalog it is alone', async () => {
+  await sidesOf('alone', '', '', FOREIGN);
+  for (const change of [
+    `ALTER USER MAPPING FOR PUBLIC SERVER far OPTIONS (SET user 'bob')`,
+    `ALTER FOREIGN TABLE remote OPTIONS (table_name 'other')`,
+    `ALTER FOREIGN DATA WRAPPER wrapper OPTIONS (region 'eu')`,
+  ]) {
+    await run('template1', 'DROP DATABASE alone_theirs');
+    await run('template1', 'CREATE DATABASE alone_theirs TEMPLATE alone_base');
+    await run('alone_theirs', change);
+    assert.equal((await merge('alone', { isPreview: true })).statements.length, 1, change);
+  }
 });

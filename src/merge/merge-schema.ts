@@ -12,8 +12,9 @@ import { extensionUpdates } from './extension-versions.ts';
 import { type Core, mergeFacts, subjectOf } from './merge-facts.ts';
 import { readFacts } from './read-facts.ts';
 import { readViews } from './refreshed-views.ts';
+import { NOT_LOGGED, redacted, Secrets } from './secrets.ts';
 import { bareTypeOf, readTables, type Table } from './tables.ts';
-import type { MergeRole, Owned } from './users-rights.ts';
+import { asPlatformWith, type MergeRole, type Owned, type UsersRights } from './users-rights.ts';
 
 /** Statements, each by itself. */
 export interface SchemaStep {
@@ -23,6 +24,8 @@ export interface SchemaStep {
   readonly after: readonly string[];
   /** Before both: Postgres wants them committed before anybody uses what they make. */
   readonly alone: readonly string[];
+  /** What is run in place of those that are shown without their passwords. */
+  readonly withSecrets: ReadonlyMap<string, string>;
   /** What ours gets in tables that it has, as `columnKey()` has them. */
   readonly newColumns: ReadonlySet<string>;
   /** Materialized views that it makes without rows, and that had some: as `quoteName()` has them, in the order in which they read each other. */
@@ -34,6 +37,7 @@ export const NO_STEP: SchemaStep = {
   before: [],
   after: [],
   alone: [],
+  withSecrets: new Map(),
   newColumns: new Set(),
   emptyViews: [],
   notes: [],
@@ -52,41 +56,11 @@ export function columnKey(schema: string, table: string, column: string): string
   return quoteName(schema, table, column);
 }
 
-/** Whatever changes a schema writes rows here. VACUUM and ANALYZE change them in place, and leave who wrote them. */
-const CATALOGS = [
-  ...['pg_attrdef', 'pg_attribute', 'pg_cast', 'pg_class', 'pg_collation', 'pg_constraint', 'pg_default_acl'],
-  ...['pg_description', 'pg_enum', 'pg_event_trigger', 'pg_extension', 'pg_foreign_server', 'pg_index', 'pg_inherits'],
-  ...['pg_namespace', 'pg_operator', 'pg_policy', 'pg_proc', 'pg_publication', 'pg_publication_namespace'],
-  ...['pg_publication_rel', 'pg_range', 'pg_rewrite', 'pg_seclabel', 'pg_sequence', 'pg_statistic_ext', 'pg_trigger'],
-  ...['pg_ts_config', 'pg_ts_dict', 'pg_type'],
-];
-const catalogsIn = (files: readonly string[]): string => `SELECT c.relname::text FROM pg_class c
-  WHERE c.oid = ANY ('{${CATALOGS.map((name) => `pg_catalog.${name}`).join()}}'::regclass[]::oid[]) AND pg_relation_filenode(c.oid) = ANY ('{${files.join()}}'::oid[])`;
-
-/** Of two databases, one of which is the other's past. `written`: the files that were written in between; undefined: nobody knows. */
-export async function isSameSchema(
-  { base, theirs }: Pick<SchemaSides, 'base' | 'theirs'>,
-  written: readonly string[] | undefined,
-): Promise<boolean> {
-  const lists = (text: string): Promise<string[][]> =>
-    Promise.all(
-      [base, theirs].map(async (client) => (await client.query<[string]>({ text, rowMode: 'array' })).rows.flat()),
-    );
-  // Each may have made the file of a catalog anew.
-  const catalogs = written === undefined ? CATALOGS : [...new Set((await lists(catalogsIn(written))).flat())];
-  if (catalogs.length === 0) return true;
-  const writers = catalogs.map(
-    (name) => `SELECT count(*) || '/' || COALESCE(sum(xmin::text::int8), 0) AS seen FROM ${name}`,
-  );
-  const text = `SELECT string_agg(seen, ' ') FROM (${writers.join(' UNION ALL ')}) AS writers`;
-  const [was, is] = (await lists(text)).flat();
-  return was === is;
-}
-
 export interface SchemaSides {
   readonly base: Client;
   readonly theirs: Client;
   readonly ours: Client;
+  readonly rights: UsersRights | undefined;
   /** Of ours. */
   readonly role: MergeRole | undefined;
   /** As theirs has them. */
@@ -96,7 +70,10 @@ export interface SchemaSides {
 /** With conflicts, which are added to those that there are, it has no statements. */
 export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Promise<SchemaStep> {
   const [core, { plan }] = await Promise.all([import('@supabase/pg-delta/core'), import('@supabase/pg-delta/plan')]);
-  const [base, theirs, ours] = await Promise.all([sides.base, sides.theirs, sides.ours].map(readFacts));
+  const secrets = new Secrets();
+  const [base, theirs, ours] = await Promise.all(
+    [sides.base, sides.theirs, sides.ours].map((client) => readFacts(client, secrets, sides.rights)),
+  );
   const facts = { base: base!.factBase, theirs: theirs!.factBase, ours: ours!.factBase };
   const written = await droppedWithNewValues(core, sides, facts, sides.tables);
   const merged = mergeFacts(core, facts, conflicts, (id) => written.has(core.encodeId(id)));
@@ -122,7 +99,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     }
   } catch (error) {
     // It names who needs what.
-    conflicts.add({ kind: 'schema', schema: '', table: '', message: (error as Error).message });
+    conflicts.add({ kind: 'schema', schema: '', table: '', message: redacted((error as Error).message) });
     return { ...NO_STEP, notes: newNotes };
   }
   // What is done with a table or domain afterwards may run what its new owner has put there.
@@ -149,7 +126,12 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
       )
       // Its owner fills it, and may read less than who makes it.
       .map((sql) => sql.replace(/^(CREATE MATERIALIZED VIEW .*?);?$/s, '$1 WITH NO DATA'))
-      .flatMap((sql) => judgedByOwner(merged, sql));
+      .flatMap((sql) => judgedByOwner(merged, sql))
+      .map(redacted);
+  const withSecrets = new Map(
+    actions.flat().flatMap(({ sql }) => (redacted(sql) === sql ? [] : [[redacted(sql), secrets.reveal(sql)] as const])),
+  );
+  if (withSecrets.size > 0) await asPlatformWith(sides.rights, [sides.ours], () => sides.ours.query(NOT_LOGGED));
   const madeViews = actions
     .flat()
     .flatMap(({ verb, produces: [id] }) =>
@@ -162,6 +144,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
       before: [...updates, ...texts(actions.slice(0, 1), false)],
       after: texts(actions.slice(1), false),
       alone: texts(actions, true),
+      withSecrets,
     },
     newColumns: new Set(
       newColumns(facts.ours, merged).map(({ schema, table, column }) => columnKey(schema, table, column)),

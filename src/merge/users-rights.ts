@@ -107,6 +107,15 @@ export async function actAs(client: Client, role: string, keep = KEEP): Promise<
   await client.query(keep);
 }
 
+/** `rights`: undefined where the sessions are a superuser's all along. */
+export function asPlatformWith<T>(
+  rights: UsersRights | undefined,
+  clients: readonly Client[],
+  work: () => Promise<T>,
+): Promise<T> {
+  return rights === undefined ? work() : rights.asPlatform(clients, work);
+}
+
 async function asPlatform<T>(clients: readonly Client[], work: () => Promise<T>): Promise<T> {
   const roles = await Promise.all(
     clients.map(async (client) => {

@@ -630,6 +630,23 @@ test('rows swap unique values in a table to which others refer', async () => {
   assert.equal(await platform.psql('SELECT * FROM seats ORDER BY id'), '1|2\n2|1');
 });
 
+test('user mappings come with their passwords, which the answer does not have', async () => {
+  const branches = await MergedBranches.of(platform);
+  await branches.create('mapped');
+  const passwords = 'SELECT unnest(umoptions) FROM pg_user_mappings ORDER BY 1';
+  for (const change of [
+    `CREATE EXTENSION postgres_fdw; CREATE SERVER far FOREIGN DATA WRAPPER postgres_fdw;
+     CREATE USER MAPPING FOR CURRENT_USER SERVER far OPTIONS (user 'ann', password 'secret 1')`,
+    "ALTER USER MAPPING FOR CURRENT_USER SERVER far OPTIONS (SET password 'secret 2')",
+  ]) {
+    await branches.run('mapped', change);
+    const answer = await branches.merge('mapped');
+    assert.deepEqual(answer.conflicts, []);
+    assert.doesNotMatch(JSON.stringify(answer), /secret/);
+    assert.equal(await branches.run('main', passwords), await branches.run('mapped', passwords));
+  }
+});
+
 test('a role of users that is named like those of merges stays', async () => {
   await platform.psql(`CREATE ROLE strata_merge_fedcba9876543210 LOGIN PASSWORD 'secret'`);
   await create('with_role');
