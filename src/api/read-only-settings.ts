@@ -7,6 +7,9 @@ export const FORWARD_WRITES = 'strata.forward_writes';
 export const REPLICAS = 'strata.replicas';
 const MOST_REPLICAS = 16;
 
+/** Of one that shows the past, whatever the project says: no session gets from there to a compute that writes. */
+export const PAST_SETTINGS = { pg_settings: { [FORWARD_WRITES]: 'off', [REPLICAS]: '1' } } as const;
+
 export interface ReplicaLimits {
   readonly least: number;
   readonly greatest: number;

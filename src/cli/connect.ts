@@ -19,8 +19,6 @@ import { parameterOfVariable } from './source/connection-parameters.ts';
 /** A branch may have to wake first. */
 const CONNECT_TIMEOUT_MS = 60_000;
 const LOOPBACK = '127.0.0.1';
-/** What is written to the past would be gone with the session. */
-const READ_ONLY = '-c default_transaction_read_only=on';
 
 interface ConnectOptions extends ProjectOptions {
   readonly role?: string;
@@ -75,11 +73,11 @@ export function psqlCommand(
       const open = async (target: string | undefined): Promise<void> => {
         // In the environment, as everybody on the machine can read arguments.
         const environment = psqlEnvironment(await connectionUri(scope, target, options), context.environment);
-        if (options.at !== undefined) environment['PGOPTIONS'] = `${environment['PGOPTIONS']} ${READ_ONLY}`.trim();
         const code = await context.runProgram('psql', psqlArguments, environment);
         setExitCode(code ?? (await runOwnShell(psqlArguments, environment)));
       };
-      await (options.at === undefined ? open(wanted) : withBranchAt(context, scope, wanted, options.at, open));
+      if (options.at === undefined) await open(wanted);
+      else await withBranchAt(context, scope, wanted, options.at, (_branchId, readOnlyId) => open(readOnlyId));
     });
 }
 

@@ -32,7 +32,10 @@ function writerOf(state: State, { id, branch_id: branchId }: EndpointRow): Endpo
 
 function namedEndpoint(state: State, { endpointId, serverAddress }: EndpointRequest): EndpointRow | undefined {
   const find = (column: 'id' | 'address', value: string): EndpointRow | undefined =>
-    state.get<EndpointRow>(`SELECT * FROM endpoints WHERE ${column} = ? AND ${IS_VISIBLE_ENDPOINT}`, value);
+    state.get<EndpointRow>(
+      `SELECT * FROM endpoints WHERE ${column} = ? AND ${IS_VISIBLE_ENDPOINT} AND ${IS_LISTED_ENDPOINT}`,
+      value,
+    );
   const id = endpointId?.endsWith(POOLER_SUFFIX) ? endpointId.slice(0, -POOLER_SUFFIX.length) : endpointId;
   const byId = id === undefined ? undefined : find('id', id);
   if (id !== undefined && byId === undefined) {

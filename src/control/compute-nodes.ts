@@ -5,6 +5,13 @@ import { type EndpointRow, IS_LISTED_ENDPOINT, IS_VISIBLE_ENDPOINT } from './sta
 
 interface NodeRow extends EndpointRow {
   readonly branch_name: string;
+  readonly is_listed: number;
+}
+
+interface Known {
+  readonly nodes: readonly ComputeNode[];
+  /** Of all endpoints, those in the past too: they are in no list, and have it. */
+  readonly ids: readonly string[];
 }
 
 export class ComputeNodes {
@@ -12,7 +19,7 @@ export class ComputeNodes {
   /** By endpoint: where it was when it was last looked at. */
   readonly #lsns = new Map<string, string>();
   /** By project, until something changes in the state: it may have ten thousand branches, and is shown every few seconds. */
-  readonly #known = new Map<string, readonly ComputeNode[]>();
+  readonly #known = new Map<string, Known>();
 
   constructor(context: ControlContext) {
     this.#context = context;
@@ -28,33 +35,42 @@ export class ComputeNodes {
     const { computes } = this.#context;
     let known = this.#known.get(projectId);
     if (known === undefined) this.#known.set(projectId, (known = this.#read(projectId)));
-    const nodes = known.map((node) => ({ ...node, lsn: this.#lsns.get(node.endpoint) ?? null }));
-    const running = known.flatMap(({ endpoint }) => (computes.running(endpoint) === undefined ? [] : [endpoint]));
+    const nodes = known.nodes.map((node) => ({ ...node, lsn: this.#lsns.get(node.endpoint) ?? null }));
+    const running = known.ids.filter((id) => computes.running(id) !== undefined);
     computes.showNodes(running, nodes);
   }
 
-  #read(projectId: string): ComputeNode[] {
+  #read(projectId: string): Known {
     const rows = this.#context.state.all<NodeRow>(
-      `SELECT endpoints.*, (SELECT name FROM branches WHERE branches.id = branch_id) AS branch_name FROM endpoints
-        WHERE project_id = ? AND ${IS_VISIBLE_ENDPOINT} AND ${IS_LISTED_ENDPOINT} ORDER BY created_at, id`,
+      `SELECT endpoints.*, (SELECT name FROM branches WHERE branches.id = branch_id) AS branch_name, CASE WHEN ${IS_LISTED_ENDPOINT} THEN 1 ELSE 0 END AS is_listed
+        FROM endpoints WHERE project_id = ? AND ${IS_VISIBLE_ENDPOINT} ORDER BY created_at, id`,
       projectId,
     );
-    return rows.map(toNode);
+    return { nodes: rows.filter((row) => row.is_listed === 1).map(toNode), ids: rows.map(({ id }) => id) };
   }
 }
 
 function toNode(row: NodeRow): ComputeNode {
   const time = (ms: number | null): string | null => (ms === null ? null : new Date(ms).toISOString());
-  const limits = new Set([row.autoscaling_limit_min_cu, row.autoscaling_limit_max_cu]);
   return {
     endpoint: row.id,
     branch: row.branch_name,
     kind: row.type,
     state: row.state,
-    size: row.size_cu === null ? 'unlimited' : `${[...limits].join('-')} CU`,
+    size: sizeOf(row),
     address: row.address,
     started: time(row.started_at),
     last_active: time(row.last_active),
     lsn: null,
   };
+}
+
+/** What it has now, and the limits between which that follows the load: "1 CU (0.5-2)". */
+function sizeOf({
+  size_cu: size,
+  autoscaling_limit_min_cu: least,
+  autoscaling_limit_max_cu: greatest,
+}: NodeRow): string {
+  if (size === null) return 'unlimited';
+  return least === greatest ? `${size} CU` : `${size} CU (${least}-${greatest})`;
 }

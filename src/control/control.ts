@@ -195,7 +195,10 @@ export class Control implements WakeService {
   async wake(request: EndpointRequest, signal: AbortSignal): Promise<Admission> {
     if (this.#isClosed) throw new StrataError('unavailable', 'the platform is stopping');
     const endpoint = this.endpoints.resolve(request);
-    const id = request.at === undefined ? endpoint.id : await this.#pastEndpoints.find(endpoint, request.at);
+    const id =
+      request.at === undefined
+        ? endpoint.id
+        : await this.#pastEndpoints.find(endpoint, request.at, request.lastEndpointId);
     return this.endpoints.admit(id, signal);
   }
 

@@ -29,6 +29,7 @@ import {
   type EndpointRow,
   IS_LISTED_ENDPOINT,
   IS_VISIBLE_ENDPOINT,
+  PAST_BRANCH,
   type PasswordRow,
   type ProjectRow,
 } from './state.ts';
@@ -697,6 +698,10 @@ export class Endpoints {
     }
     refuseDisabled(endpoint);
     if (branch.state !== 'ready') throw new StrataError('unavailable', `branch ${branch.id} is still being created`);
+    if (endpoint.type === 'read_only' && branch.kept_for === PAST_BRANCH && !this.#catalog.isSettled(branch)) {
+      const nextStep = 'connect again; the log of the platform says why';
+      throw new StrataError('unavailable', `the past could not be given the passwords of today: ${nextStep}`);
+    }
     return {
       ...(endpoint.type === 'read_only'
         ? { ...commonSpecOf(project, branch, endpointId), readOnly: true }

@@ -1,7 +1,8 @@
 /**
- * Endpoints in the past: a client that names a point of a branch's history gets a compute of a branch that begins there. Nobody sees that branch, all who ask for the same point share it, and it
- * goes when its compute is idle.
+ * Endpoints in the past: a client that names a point of a branch's history gets a read-only compute, a hot standby, of a branch that begins there. Nobody sees that branch, all who ask for the
+ * same point share it, and it goes when its compute is idle. The one that gives it a checkpoint and the passwords of today has ended by then (Endpoints), and no client gets there.
  */
+import { PAST_SETTINGS } from '../api/read-only-settings.ts';
 import type { HistoryPoint } from '../api/wake.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Branches } from './branches.ts';
@@ -33,20 +34,26 @@ interface Opened {
 
 export class PastEndpoints {
   readonly #parts: PastEndpointsParts;
-  /** By branch and point. */
+  /** By #keyOf(). */
   readonly #opened = new Map<string, Opened>();
 
   constructor(parts: PastEndpointsParts) {
     this.#parts = parts;
   }
 
-  /** The id of the one that shows the endpoint's branch as it was. */
-  async find({ project_id: projectId, branch_id: branchId }: EndpointRow, point: HistoryPoint): Promise<string> {
-    const key = JSON.stringify([branchId, point]);
+  /** The id of the one that shows the endpoint's branch as it was. `lastId`: the one that a client of the pool has proved itself to. */
+  async find(
+    { project_id: projectId, branch_id: branchId }: EndpointRow,
+    point: HistoryPoint,
+    lastId?: string,
+  ): Promise<string> {
+    await this.#parts.endpoints.look(branchId); // Who may log in now.
+    const key = this.#keyOf(projectId, branchId, point);
     for (const [old, { endpointId }] of this.#opened) {
       if (endpointId !== undefined && !this.#parts.endpoints.isThere(endpointId)) this.#opened.delete(old);
     }
-    const known = this.#opened.get(key);
+    const had = [...this.#opened.values()].find(({ endpointId }) => lastId !== undefined && endpointId === lastId);
+    const known = had ?? this.#opened.get(key);
     if (known !== undefined) return known.opening;
     if ([...this.#opened.values()].filter((each) => each.projectId === projectId).length >= MOST) {
       const message = `clients look at ${MOST} other points of this project's past: try again in a minute`;
@@ -62,6 +69,13 @@ export class PastEndpoints {
     return opening;
   }
 
+  /** A point means one moment: times that depend on when they are read are refused. But an LSN is another one after a restore, and who may log in changes. */
+  #keyOf(projectId: string, branchId: string, point: HistoryPoint): string {
+    const { branches, catalog } = this.#parts;
+    const logins = catalog.roles(branchId).map((role) => [role.name, role.scram_verifier, role.can_log_in]);
+    return JSON.stringify([branchId, branches.get(projectId, branchId).timeline_id, point, logins]);
+  }
+
   async #open(projectId: string, branchId: string, { lsn, timestamp }: HistoryPoint): Promise<string> {
     const { context, catalog, projects, branches } = this.#parts;
     const point = { ...(lsn && { parent_lsn: lsn }), ...(timestamp && { parent_timestamp: timestamp }) };
@@ -71,7 +85,8 @@ export class PastEndpoints {
       { parent_id: branchId, ...point },
       [
         {
-          type: 'read_write',
+          type: 'read_only',
+          settings: PAST_SETTINGS,
           suspend_timeout_seconds: suspendTimeoutSeconds > 0 ? suspendTimeoutSeconds : UNUSED_MS / 1000,
         },
       ],

@@ -45,8 +45,7 @@ export function findTarget(parameters: ReadonlyMap<string, string>, serverName: 
 }
 
 /**
- * Takes `endpoint=<id>` (or `-c endpoint=<id>`, or `project=<id>`) out of libpq's options string, whose words may be escaped by backslashes; and `neon_lsn:<LSN>` or `neon_timestamp:<time>`,
- * in the place of which sessions are to read: what they wrote there would be gone.
+ * Takes `endpoint=<id>` (or `-c endpoint=<id>`, or `project=<id>`) out of libpq's options string, whose words may be escaped by backslashes; and `neon_lsn:<LSN>` or `neon_timestamp:<time>`.
  */
 function splitOptions(options: string): {
   endpointId: string | undefined;
@@ -77,7 +76,6 @@ function splitOptions(options: string): {
     }
     if (endpointId?.endsWith(POOLER_SUFFIX) !== true) endpointId = id;
   }
-  if (at !== undefined) rest.push('-c', 'default_transaction_read_only=on');
   return { endpointId, at, rest: rest.join(' ') };
 }
 

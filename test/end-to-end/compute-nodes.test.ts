@@ -20,6 +20,7 @@ describe('neon_local_pg.compute_nodes', () => {
 
   test('has those of the project, with their states and where they are', async () => {
     const main = await uriOf('main', '--project', project);
+    await platform.psql('SELECT 1', await uriOf('dev', '--project', project));
     const both = 'dev|read_write|active|t|t\nmain|read_write|active|t|t';
     await waitUntil(async () => (await platform.psql(nodes, main)) === both, 'both are up');
     await platform.cli(['endpoints', 'suspend', 'dev', '--project', project]);
@@ -36,8 +37,20 @@ describe('neon_local_pg.compute_nodes', () => {
     assert.match(stdout, /^size +0.5-2 CU$/m);
     const sizes = `SELECT string_agg(size, ', ' ORDER BY branch) FROM neon_local_pg.compute_nodes`;
     const main = await uriOf('main', '--project', project);
-    await waitUntil(async () => (await platform.psql(sizes, main)) === '0.5-2 CU, unlimited', 'its size is known');
+    await waitUntil(async () => (await platform.psql(sizes, main)) === '2 CU (0.5-2), unlimited', 'its size is known');
     assert.match((await platform.cli(['endpoints', 'list', '--project', project])).stdout, /0\.5-2 CU/);
+    for (const size of ['1', '0.5-2'])
+      await platform.cli(['endpoints', 'set', 'dev', '--cu', size, '--project', project]);
+    await waitUntil(async () => (await platform.psql(sizes, main)) === '1 CU (0.5-2), unlimited', 'it has another one');
+  });
+
+  test('is on a read-only endpoint too, which is in it', async () => {
+    const create = ['endpoints', 'create', 'main', '--read-only', '--project', project];
+    const { connection_uri: uri } = await platform.cliJson<{ connection_uri: string }>(create);
+    const kinds = `SELECT kind, state FROM neon_local_pg.compute_nodes WHERE branch = 'main' ORDER BY kind`;
+    assert.equal(await platform.psql(kinds, uri), 'read_only|active\nread_write|active');
+    const lsn = `SELECT lsn <= pg_last_wal_replay_lsn() FROM neon_local_pg.compute_nodes WHERE kind = 'read_only'`;
+    await waitUntil(async () => (await platform.psql(lsn, uri)) === 't', 'it is known how far it has replayed');
   });
 
   test('is in new databases, for roles without rights, and in no dump', async () => {
