@@ -5,6 +5,7 @@
  * needs the space, it is removed (Branches.hide).
  */
 import { StrataError } from '../base/errors.ts';
+import { keptExpiry } from './branch-expiry.ts';
 import type { Branches } from './branches.ts';
 import type { ControlContext } from './context.ts';
 import { recoveryMs } from './deleted-projects.ts';
@@ -46,12 +47,10 @@ export class DeletedBranches {
         throw new StrataError('not-found', message);
       }
       this.#branches.refuseNameInUse(projectId, row.name);
-      const parent = state.get<BranchRow>('SELECT * FROM branches WHERE id = ?', row.parent_id);
       state.update('branches', row.id, {
         deleted_at: null,
         recoverable_until: null,
-        expires_at: parent?.expires_at ?? null,
-        ttl_seconds: parent?.ttl_seconds ?? null,
+        ...keptExpiry(state, row),
         updated_at: now(),
       });
       return this.#branches.get(projectId, row.id);

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as turn, setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../base/errors.ts';
 import { formatLsn } from '../postgres/lsn.ts';
 import { branchChanges } from './branch-changes.ts';
@@ -240,7 +240,7 @@ test('a client that comes during a restore waits for it', async () => {
   commit(main);
   let isRestored = false;
   const restoring = restore(main, { source_lsn: good.lsn }).then(() => (isRestored = true));
-  while (world.computes.running(endpoint.id) !== undefined) await sleep(0);
+  while (world.computes.running(endpoint.id) !== undefined) await turn();
   assert(!isRestored);
   await world.control.endpoints.wake(endpoint.id);
   await restoring;
@@ -287,4 +287,23 @@ test('subscriptions are disabled in the restored branch and in its backup', asyn
     assert.deepEqual([copies_subscriptions, disabled_subscriptions], [1, '["news"]']);
   }
   assert.deepEqual(world.control.endpoints.missed(), []);
+});
+
+test('what is kept of a branch that expires stays until it is deleted, or its parent expires', async () => {
+  await using world = new World();
+  const { branches, snapshots } = world.control;
+  const { project, main, row, restore } = await shop(world);
+  const expiring = async (hours: number, parent: BranchRow) => {
+    const at = new Date(world.nowMs + hours * 3_600_000).toISOString();
+    return (await branches.create(project, { parent_id: parent.id, expires_at: at }, [])).branch;
+  };
+  const review = await expiring(2, main);
+  const trial = await expiring(1, review);
+  assert.equal((await restore(trial, { source_branch_id: review.id })).backup.expires_at, review.expires_at);
+  const { branch, backup } = await restore(review, { source_branch_id: main.id });
+  assert.deepEqual([branch.expires_at, backup.expires_at, backup.ttl_seconds], [review.expires_at, null, null]);
+
+  const { snapshot } = await snapshots.create(project.id, review.id, {});
+  const finalized = await snapshots.restore(project, snapshot.kept_for!, { finalize_restore: true });
+  assert.deepEqual([finalized.branch.expires_at, row(review).expires_at], [review.expires_at, null]);
 });

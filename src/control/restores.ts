@@ -11,7 +11,7 @@
  * Failing before 5 removes the backup again; the branch is as it was.
  */
 import { StrataError } from '../base/errors.ts';
-import { renewedExpiry } from './branch-expiry.ts';
+import { keptExpiry, renewedExpiry } from './branch-expiry.ts';
 import type { PointInHistory } from './branch-points.ts';
 import type { Branches } from './branches.ts';
 import type { Catalog } from './catalog.ts';
@@ -80,6 +80,7 @@ export class Restores {
         ...parentPoint(current, source, point),
         is_default: 0,
         protected: 0,
+        ...keptExpiry(state, current),
         init_source: source.id === current.id ? current.init_source : 'parent-data',
         restored_from: null,
         restored_as: null,

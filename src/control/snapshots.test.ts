@@ -115,6 +115,24 @@ test('snapshots are taken when they are due, once after a pause, and go when the
   assert.throws(wrong, fails('bad-request', 'weekly', 'day'));
 });
 
+test('a snapshot that is due and fails is tried again a minute later, and taken once', async () => {
+  const { world, project, main } = await worldWithSnapshot();
+  await using _ = world;
+  const countAfter = async (ms: number) => {
+    world.nowMs += ms;
+    world.control.dueWork.look();
+    world.control.dueWork.look();
+    await world.control.operations.idle();
+    return world.control.snapshots.list(project.id).length;
+  };
+  world.control.snapshots.setSchedule(project.id, main.id, [{ frequency: 'daily', hour: 3 }]);
+  world.storage.failures.push(new Error('no disk'));
+  assert.equal(await countAfter(DAY_MS), 1);
+  assert.equal(await countAfter(5_000), 1);
+  assert.equal(await countAfter(60_000), 2);
+  assert.equal(await countAfter(60_000), 2);
+});
+
 test('a schedule means the times that a calendar has', () => {
   const now = Date.UTC(2026, 1, 28, 12, 34); // a Saturday
   const due = (item: ScheduleItem) => new Date(lastDueMs(item, now)).toISOString().slice(0, 13);

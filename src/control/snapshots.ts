@@ -9,7 +9,7 @@
  */
 import { StrataError } from '../base/errors.ts';
 import { assertSchedule, lastDueMs, type ScheduleItem } from './backup-schedule.ts';
-import { expiryAt } from './branch-expiry.ts';
+import { expiryAt, keptExpiry } from './branch-expiry.ts';
 import type { PointOptions } from './branch-points.ts';
 import { newBranchRow } from './branch-row.ts';
 import type { BranchChange, Branches } from './branches.ts';
@@ -22,6 +22,8 @@ import { type BranchRow, IS_VISIBLE, type ProjectRow } from './state.ts';
 
 const IS_SNAPSHOT = `kept_for LIKE 'snap-%'`;
 const SCHEDULED = 'schedule';
+/** After which one that is due and has failed is tried again. */
+const RETRY_MS = 60_000;
 
 export interface SnapshotOptions extends PointOptions {
   readonly name?: string | undefined;
@@ -44,6 +46,8 @@ export class Snapshots {
   readonly #catalog: Catalog;
   readonly #branches: Branches;
   readonly #endpoints: Endpoints;
+  /** By branch: before which time no snapshot that is due is begun, as one is being taken or has failed. */
+  readonly #pausedUntilMs = new Map<string, number>();
 
   constructor(context: ControlContext, catalog: Catalog, branches: Branches, endpoints: Endpoints) {
     this.#context = context;
@@ -214,15 +218,28 @@ export class Snapshots {
     const { state, operations, now } = this.#context;
     const at = now();
     const sql = `SELECT * FROM branches WHERE backup_schedule <> '[]' AND ${IS_VISIBLE}`;
+    for (const [id, untilMs] of this.#pausedUntilMs) if (untilMs <= at) this.#pausedUntilMs.delete(id);
     for (const branch of state.all<BranchRow>(sql)) {
       const schedule = JSON.parse(branch.backup_schedule) as ScheduleItem[];
       const due = schedule.filter((item) => lastDueMs(item, at) > branch.backed_up_at!);
-      if (due.length === 0) continue;
+      if (due.length === 0 || this.#pausedUntilMs.has(branch.id)) continue;
       const seconds = Math.max(...due.map((item) => item.retention_seconds ?? Infinity));
       const expiry = seconds === Infinity ? {} : { expires_at: new Date(at + seconds * 1000).toISOString() };
-      state.update('branches', branch.id, { backed_up_at: at });
-      const taken = this.create(branch.project_id, branch.id, expiry, SCHEDULED);
-      operations.inBackground(`scheduled snapshot of branch ${branch.id}`, taken);
+      operations.inBackground(`scheduled snapshot of branch ${branch.id}`, this.#takeScheduled(branch, expiry, at));
+    }
+  }
+
+  /** It is due until it is there: after a crash there may be two, never none. */
+  async #takeScheduled(branch: BranchRow, options: SnapshotOptions, at: number): Promise<void> {
+    const { state, now } = this.#context;
+    this.#pausedUntilMs.set(branch.id, Infinity);
+    try {
+      await this.create(branch.project_id, branch.id, options, SCHEDULED);
+      state.run('UPDATE branches SET backed_up_at = ?1 WHERE id = ?2 AND backed_up_at < ?1', at, branch.id);
+      this.#pausedUntilMs.delete(branch.id);
+    } catch (error) {
+      this.#pausedUntilMs.set(branch.id, now() + RETRY_MS);
+      throw error;
     }
   }
 
@@ -270,7 +287,7 @@ export class Snapshots {
     const at = now();
     const changed = { state_changed_at: at, updated_at: at };
     const left = { name: oldName, is_default: 0, protected: 0, backup_schedule: '[]' };
-    state.update('branches', replaced.id, { ...left, ...changed });
+    state.update('branches', replaced.id, { ...left, ...keptExpiry(state, replaced), ...changed });
     state.update('branches', restored.id, {
       name: replaced.name,
       is_default: replaced.is_default,
