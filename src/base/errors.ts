@@ -10,6 +10,7 @@ export const errorTable = {
   'not-found': { httpStatus: 404, sqlState: '3D000', retry: false },
   conflict: { httpStatus: 409, sqlState: '42710', retry: false },
   'history-gone': { httpStatus: 410, sqlState: '22023', retry: false },
+  protected: { httpStatus: 422, sqlState: '42501', retry: false },
   locked: { httpStatus: 423, sqlState: '55006', retry: true },
   'not-implemented': { httpStatus: 501, sqlState: '0A000', retry: false },
   internal: { httpStatus: 500, sqlState: 'XX000', retry: false },

@@ -8,6 +8,7 @@ import { StrataError } from '../base/errors.ts';
 import type { Branches } from './branches.ts';
 import type { ControlContext } from './context.ts';
 import type { Endpoints } from './endpoints.ts';
+import { refuseProtected } from './protection.ts';
 import type { ProjectRow } from './state.ts';
 
 const RECOVERY_SECONDS = 7 * 86_400;
@@ -26,6 +27,12 @@ export class DeletedProjects {
     this.#context = context;
     this.#branches = branches;
     this.#endpoints = endpoints;
+  }
+
+  /** Before a user deletes it, in whichever way. */
+  refuseProtected({ id, name, deleted_at: deletedAt }: ProjectRow): void {
+    if (deletedAt !== null) return;
+    for (const branch of this.#branches.all(id)) refuseProtected(branch, `project ${name} is not deleted`);
   }
 
   /** Returns it as it is now, with the time until which it can be recovered. */

@@ -19,6 +19,7 @@ import type { ControlContext } from './context.ts';
 import type { Endpoints } from './endpoints.ts';
 import { idsAheadAt } from './ids-apart.ts';
 import { newBranchId, newTimelineId } from './ids.ts';
+import { refuseProtected } from './protection.ts';
 import type { BranchRow, ProjectRow, RestoreRow } from './state.ts';
 
 const NAME_LENGTH_MAX = 256;
@@ -56,7 +57,9 @@ export class Restores {
     const { source_lsn: lsn, source_timestamp: timestamp, preserve_under_name: name } = options;
     const branch = this.#branches.ready(project.id, branchId);
     const source = this.#branches.ready(project.id, options.source_branch_id);
-    if (source.id === branch.id && lsn === undefined && timestamp === undefined) {
+    const isHead = lsn === undefined && timestamp === undefined;
+    if (isHead && source.id === branch.parent_id) refuseProtected(branch, `it is not reset to ${source.name}`);
+    if (isHead && source.id === branch.id) {
       const advice = 'say to which point of its history, with source_timestamp or source_lsn';
       throw new StrataError('bad-request', `branch ${branch.name} cannot be restored from its own head: ${advice}`);
     }

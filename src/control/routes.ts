@@ -17,6 +17,7 @@ import { withDefaultPgSettings, withPgSettings } from './pg-settings.ts';
 import { checkPreloadLibraries } from './preload-routes.ts';
 import { updateProject } from './logical-replication.ts';
 import type { ProjectCreateOptions, ProjectUpdateOptions } from './projects.ts';
+import { refuseProtected } from './protection.ts';
 import * as fields from './request-fields.ts';
 import { refuseUnserved } from './request-fields.ts';
 import * as schemas from './schemas.ts';
@@ -195,8 +196,9 @@ function registerProjects(api: FastifyInstance, control: Control): void {
     { schema: { querystring: schemas.deleteQuery }, config: { reach: 'platform' } },
     (request) => {
       const isForGood = request.query.hard_delete === 'true';
-      const { id } = isForGood ? projects.kept(request.params.project) : projects.get(request.params.project);
-      return { project: show(isForGood ? deletedProjects.remove(id) : deletedProjects.delete(id)) };
+      const row = isForGood ? projects.kept(request.params.project) : projects.get(request.params.project);
+      deletedProjects.refuseProtected(row);
+      return { project: show(isForGood ? deletedProjects.remove(row.id) : deletedProjects.delete(row.id)) };
     },
   );
 
@@ -401,7 +403,11 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
 
   api.delete<{ Params: EndpointParams }>('/projects/:project/endpoints/:endpoint', ({ params }, reply) => {
     projects.get(params.project);
-    return unlessGone(reply, () => changed(endpoints.delete(params.project, params.endpoint)));
+    return unlessGone(reply, () => {
+      const { id, branch_id: branchId } = endpoints.get(params.project, params.endpoint);
+      refuseProtected(branches.get(params.project, branchId), `its endpoint ${id} is not deleted`);
+      return changed(endpoints.delete(params.project, id));
+    });
   });
   api.post<{ Params: EndpointParams }>('/projects/:project/endpoints/:endpoint/start', (request) =>
     changed(endpoints.start(request.params.project, request.params.endpoint)),
