@@ -2,6 +2,7 @@
  * Roles and databases that are made, changed and deleted by the API: in the branch's cluster, at once, as SQL would do it. Postgres decides what may be, and what there
  * is then is what the catalog has (catalog.ts). What belongs to Postgres or the platform is neither made nor touched.
  */
+import type { CatalogChange } from '../api/control.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Branches } from './branches.ts';
 import { type Catalog, type ListedDatabase, prepareRole } from './catalog.ts';
@@ -32,6 +33,13 @@ export class CatalogChanges {
     this.#endpoints = endpoints;
   }
 
+  /** `locked` while the branch is being created, or restored in whichever way. */
+  changeable(projectId: string, branchId: string): BranchRow {
+    const branch = this.#branches.ready(projectId, branchId);
+    this.#endpoints.catalogLanes.refuseRestored(branch);
+    return branch;
+  }
+
   /** With the rights of an owner and a random password, or, when it cannot log in, without one. */
   async createRole(
     projectId: string,
@@ -39,21 +47,22 @@ export class CatalogChanges {
     { name, no_login: cannotLogIn = false }: { readonly name: string; readonly no_login?: boolean },
   ): Promise<RoleChange> {
     assertRoleName(name);
-    const branch = this.#branches.get(projectId, branchId);
+    const branch = this.changeable(projectId, branchId);
     if (cannotLogIn) {
       const role = { name, scramVerifier: '', cannotLogIn } as const;
-      const operationId = await this.#endpoints.changeCatalog(branch, { kind: 'create-role', role });
+      const operationId = await this.#change(branch, { kind: 'create-role', role });
       return { role: this.#catalog.role(branchId, name), operationIds: [operationId] };
     }
     const made = await prepareRole(name);
     this.#catalog.keepPassword(branch, made);
     try {
       const role = { name, scramVerifier: made.verifier };
-      const operationId = await this.#endpoints.changeCatalog(branch, { kind: 'create-role', role });
+      const operationId = await this.#change(branch, { kind: 'create-role', role });
       return { role: this.#catalog.role(branchId, name), password: made.password, operationIds: [operationId] };
     } catch (error) {
       // Where nobody knows whether it was made, the password stays.
-      if (error instanceof StrataError && error.code === 'conflict') this.#catalog.forgetPassword(branch, made);
+      if (error instanceof StrataError && ['conflict', 'locked'].includes(error.code))
+        this.#catalog.forgetPassword(branch, made);
       throw error;
     }
   }
@@ -66,7 +75,7 @@ export class CatalogChanges {
       if (isReservedRole(name)) throw belongsToPlatform('role', name);
       return undefined;
     }
-    const operationId = await unlessGone(this.#endpoints.changeCatalog(branch, { kind: 'drop-role', name }));
+    const operationId = await unlessGone(this.#change(branch, { kind: 'drop-role', name }));
     return operationId === undefined ? undefined : { role, operationIds: [operationId] };
   }
 
@@ -79,7 +88,7 @@ export class CatalogChanges {
     const branch = await this.#look(projectId, branchId);
     const owner = this.#catalog.role(branchId, ownerName);
     const change = { kind: 'create-database', name, ownerName: owner.name } as const;
-    const operationId = await this.#endpoints.changeCatalog(branch, change);
+    const operationId = await this.#change(branch, change);
     return { database: this.#catalog.database(branchId, name), operationIds: [operationId] };
   }
 
@@ -98,7 +107,7 @@ export class CatalogChanges {
     const ownerName = asked.owner_name && this.#catalog.role(branchId, asked.owner_name).name;
     if (newName === undefined && ownerName === undefined) return { database, operationIds: [] };
     const change = { kind: 'change-database', name, newName, ownerName } as const;
-    const operationId = await this.#endpoints.changeCatalog(branch, change, () => {
+    const operationId = await this.#change(branch, change, () => {
       if (newName !== undefined) this.#catalog.renameDatabase(database.id, newName);
     });
     return { database: this.#catalog.database(branchId, newName ?? name), operationIds: [operationId] };
@@ -110,14 +119,19 @@ export class CatalogChanges {
     if (isClusterDatabase(name)) throw belongsToPlatform('database', name);
     const database = this.#catalog.databases(branchId).find((each) => each.name === name);
     if (database === undefined) return undefined;
-    const operationId = await unlessGone(this.#endpoints.changeCatalog(branch, { kind: 'drop-database', name }));
+    const operationId = await unlessGone(this.#change(branch, { kind: 'drop-database', name }));
     return operationId === undefined ? undefined : { database, operationIds: [operationId] };
   }
 
   async #look(projectId: string, branchId: string): Promise<BranchRow> {
-    const branch = this.#branches.get(projectId, branchId);
-    await this.#endpoints.lookOrWake(branch);
+    const branch = this.changeable(projectId, branchId);
+    await this.#endpoints.lookOrFail(branch);
     return branch;
+  }
+
+  /** A restore may have begun since the request did. */
+  #change({ project_id: projectId, id }: BranchRow, change: CatalogChange, also?: () => void): Promise<string> {
+    return this.#endpoints.changeCatalog(this.changeable(projectId, id), change, also);
   }
 }
 

@@ -73,7 +73,7 @@ function registerRoles(api: FastifyInstance, control: Control): void {
                 passwordOf: () => password,
               }),
             };
-      await branchId(control, request.params);
+      await control.endpoints.lookOrWake(catalogChanges.changeable(project, branch));
       connection(undefined); // What is wrong is said before anything changes.
       const { operationId, ...reset } = await control.resetPassword(project, branch, role);
       return { ...changed({ ...reset, operationIds: [operationId] }), ...connection(reset.password) };

@@ -166,6 +166,7 @@ export class Control implements WakeService {
     }
     this.imports.resume();
     this.#resumeDeletions();
+    this.endpoints.temporary.removeUnused();
     this.#removeIncomplete();
     this.#pastEndpoints.removeAll();
     for (const row of state.all<ProjectRow>('SELECT * FROM projects WHERE deleted_at IS NOT NULL'))
@@ -221,11 +222,11 @@ export class Control implements WakeService {
     roleName: string,
   ): Promise<{ role: RoleRow; password: string; operationId: string }> {
     const { state, operations } = this.context;
-    await this.endpoints.lookOrWake(this.branches.get(projectId, branchId));
+    await this.endpoints.lookOrWake(this.catalogChanges.changeable(projectId, branchId));
     this.catalog.loginRole(branchId, roleName);
     const renewed = await prepareRole(roleName);
     const { branch, operationId } = state.transaction(() => {
-      const row = this.branches.get(projectId, branchId);
+      const row = this.catalogChanges.changeable(projectId, branchId);
       this.catalog.role(branchId, roleName);
       this.catalog.setPassword(row, renewed);
       return { branch: row, operationId: operations.begin('apply_config', { projectId, branchId }) };
@@ -374,10 +375,7 @@ export class Control implements WakeService {
     for (const endpoint of endpoints) {
       const refs = { projectId: endpoint.project_id, branchId: endpoint.branch_id, endpointId: endpoint.id };
       const operationId = operations.begin('suspend_compute', refs);
-      operations.inBackground(
-        `removal of endpoint ${endpoint.id}`,
-        this.endpoints.finishDelete(operationId, endpoint.id),
-      );
+      operations.inBackground(`removal of endpoint ${endpoint.id}`, this.endpoints.finishDelete(operationId, endpoint));
     }
   }
 }

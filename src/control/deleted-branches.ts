@@ -26,7 +26,7 @@ export class DeletedBranches {
   /** Returns it as it is now, with the time until which it can be recovered. */
   delete(projectId: string, branchId: string): BranchRow {
     const { state, now } = this.#context;
-    const endpoints = this.#endpoints.ofBranch(branchId);
+    const endpoints = this.#endpoints.allOfBranch(branchId);
     const deleted = state.transaction(() => {
       const row = this.#branches.deletable(projectId, branchId);
       const change = { deleted_at: now(), recoverable_until: now() + recoveryMs() };

@@ -13,6 +13,7 @@ import type { ComputeSizes } from '../api/compute-sizes.ts';
 import type { PgSettings } from '../api/endpoint-settings.ts';
 import type { Admission, EndpointRequest, RunningCompute } from '../api/wake.ts';
 import { StrataError } from '../base/errors.ts';
+import { CatalogLanes } from './catalog-lanes.ts';
 import type { Catalog } from './catalog.ts';
 import { endpointForClient, refuseDisabled } from './client-endpoint.ts';
 import { ComputeNodes } from './compute-nodes.ts';
@@ -28,14 +29,19 @@ import {
   type BranchRow,
   type EndpointRow,
   IS_LISTED_ENDPOINT,
+  IS_LIVE_ENDPOINT,
   IS_VISIBLE_ENDPOINT,
   PAST_BRANCH,
   type PasswordRow,
   type ProjectRow,
+  TEMPORARY_ENDPOINT,
 } from './state.ts';
+import { TemporaryEndpoints } from './temporary-endpoints.ts';
 
 /** Whoever takes a branch's first endpoint for the branch's means the one that writes. */
 const WRITERS_FIRST = `type = 'read_only', created_at, id`;
+/** As Neon's `creation_source` has it. */
+const BY_USER = 'console';
 /** How long a suspend waits for entering clients: one that never sends its password must not keep an endpoint awake. */
 const ENTERING_TIMEOUT_MS = 2_000;
 /** Users can lock the tables that have roles and databases. */
@@ -69,11 +75,13 @@ export class Endpoints {
   readonly #context: ControlContext;
   readonly #catalog: Catalog;
   readonly nodes: ComputeNodes;
+  readonly temporary: TemporaryEndpoints;
+  readonly catalogLanes = new CatalogLanes();
   /** Undefined where nobody holds computes to them. */
   sizes: ComputeSizes | undefined;
   readonly #lanes = new Lanes();
-  /** By branch: changes of roles and databases, none of which must see an older state than the one before. */
-  readonly #catalogLanes = new Lanes();
+  /** By branch: the end of a deleted writer's compute, which may still bring commits to the log that the next one leads. */
+  readonly #removals = new Lanes();
   /** Branches. */
   readonly #beforeCommits = new Set<string>();
   #isClosed = false;
@@ -90,6 +98,7 @@ export class Endpoints {
     this.#context = context;
     this.#catalog = catalog;
     this.nodes = new ComputeNodes(context);
+    this.temporary = new TemporaryEndpoints(context.state, this);
     context.computes.onExit((endpointId, reason) => this.#onExit(endpointId, reason));
   }
 
@@ -99,7 +108,7 @@ export class Endpoints {
   }
 
   list(projectId: string): EndpointRow[] {
-    const sql = `SELECT * FROM endpoints WHERE project_id = ? AND ${IS_VISIBLE_ENDPOINT} ORDER BY ${WRITERS_FIRST}`;
+    const sql = `SELECT * FROM endpoints WHERE project_id = ? AND ${IS_LIVE_ENDPOINT} ORDER BY ${WRITERS_FIRST}`;
     return this.#context.state.all<EndpointRow>(sql, projectId);
   }
 
@@ -118,7 +127,17 @@ export class Endpoints {
     return state !== 'active' && !this.#lanes.isBusy(id) && this.#running(id) === undefined;
   }
 
+  /** Those that users have. */
   ofBranch(branchId: string): EndpointRow[] {
+    return this.allOfBranch(branchId).filter((row) => row.creation_source !== TEMPORARY_ENDPOINT);
+  }
+
+  /** It may be a temporary one. */
+  writerOf(branchId: string): EndpointRow | undefined {
+    return this.allOfBranch(branchId).find((endpoint) => endpoint.type === 'read_write');
+  }
+
+  allOfBranch(branchId: string): EndpointRow[] {
     const sql = `SELECT * FROM endpoints WHERE branch_id = ? AND deleted_at IS NULL ORDER BY ${WRITERS_FIRST}`;
     return this.#context.state.all<EndpointRow>(sql, branchId);
   }
@@ -140,7 +159,7 @@ export class Endpoints {
 
   /** As JSON: the names of the subscriptions that a branch is known to have. */
   subscriptionsOf(branchId: string): string {
-    return this.#writerOf(branchId)?.subscriptions ?? '[]';
+    return this.writerOf(branchId)?.subscriptions ?? '[]';
   }
 
   get(projectId: string, endpointId: string): EndpointRow {
@@ -150,36 +169,29 @@ export class Endpoints {
   }
 
   /** Writes the row, for use in a transaction. The compute starts when the first client comes, or when `start` is called. */
-  insert(project: ProjectRow, branchId: string, options: EndpointOptions): EndpointRow {
+  insert(project: ProjectRow, branchId: string, options: EndpointOptions, source = BY_USER): EndpointRow {
     const { state } = this.#context;
     const { type = 'read_write' } = options;
-    const existing = this.#writerOf(branchId);
+    const existing = this.writerOf(branchId);
     if (type === 'read_write' && existing !== undefined) {
       throw new StrataError('conflict', `branch ${branchId} already has a read-write endpoint, ${existing.id}`);
     }
-    const defaults = JSON.parse(project.default_endpoint_settings) as EndpointOptions;
     const now = this.#context.now();
     const row: EndpointRow = {
       id: newEndpointId(),
       address: newEndpointAddress(state),
       project_id: project.id,
       branch_id: branchId,
-      name: options.name ?? null,
       type,
       state: 'idle',
       pending_state: null,
-      settings: JSON.stringify(options.settings ?? {}),
-      ...sizeColumns(sizeLimits(options, defaults)),
-      suspend_timeout_seconds: options.suspend_timeout_seconds ?? defaults.suspend_timeout_seconds ?? 0,
-      pooler_enabled: options.pooler_enabled ? 1 : 0,
-      disabled: options.disabled ? 1 : 0,
-      passwordless_access: options.passwordless_access ? 1 : 0,
+      ...askedColumns(project, options),
       last_active: null,
       started_at: null,
       suspended_at: null,
       subscriptions: '[]',
       suspended_by_user: 0,
-      creation_source: 'console',
+      creation_source: source,
       created_at: now,
       updated_at: now,
       deleted_at: null,
@@ -188,8 +200,16 @@ export class Endpoints {
     return row;
   }
 
+  /** One that was temporary until now may run: the caller has it `configure`d and `resize`d. */
   create(project: ProjectRow, branch: BranchRow, options: EndpointOptions): EndpointChange {
-    return { endpoint: this.insert(project, branch.id, options), operationIds: [] };
+    const { state, now } = this.#context;
+    const writer = options.type === 'read_only' ? undefined : this.writerOf(branch.id);
+    if (writer?.creation_source !== TEMPORARY_ENDPOINT) {
+      return { endpoint: this.insert(project, branch.id, options), operationIds: [] };
+    }
+    const made = { creation_source: BY_USER, created_at: now(), updated_at: now() };
+    state.update('endpoints', writer.id, { ...askedColumns(project, options), ...made });
+    return { endpoint: this.get(project.id, writer.id), operationIds: [] };
   }
 
   /** Has a running compute take the Postgres settings that the state has, with a restart where Postgres needs one. Resolves to the operations of that. */
@@ -230,7 +250,7 @@ export class Endpoints {
 
   #pgSettingsOf(project: ProjectRow, endpoint: EndpointRow): PgSettings {
     const settings = pgSettingsOf(project, endpoint);
-    const writer = endpoint.type === 'read_only' ? this.#writerOf(endpoint.branch_id) : undefined;
+    const writer = endpoint.type === 'read_only' ? this.writerOf(endpoint.branch_id) : undefined;
     return writer === undefined ? settings : withRoomOf(settings, pgSettingsOf(project, writer));
   }
 
@@ -318,7 +338,7 @@ export class Endpoints {
     let left: string[] = [];
     const next = () => {
       if (left.length === 0) {
-        const all = branchIds.flatMap((branchId) => this.ofBranch(branchId));
+        const all = branchIds.flatMap((branchId) => this.allOfBranch(branchId));
         left = all.flatMap(({ id }) => (stopped.has(id) ? [] : [id])).toReversed();
       }
       return left.pop();
@@ -340,6 +360,12 @@ export class Endpoints {
       await this.#lanes.run(endpointId, () => this.#withDoorClosed(endpointId, stop));
     };
     return goOn();
+  }
+
+  /** changeStopped(), for branches that get other data: their roles and databases do not change meanwhile. */
+  restoreStopped(branches: readonly BranchRow[], prepare: () => Promise<void>, change: () => void): Promise<void> {
+    const branchIds = branches.map(({ id }) => id);
+    return this.catalogLanes.whileRestored(branches, () => this.changeStopped(branchIds, prepare, change));
   }
 
   resolve(request: EndpointRequest): EndpointRow {
@@ -374,25 +400,31 @@ export class Endpoints {
     return Promise.race([lag, tooLong(LOOK_TIMEOUT_MS)]).catch(() => undefined);
   }
 
-  /** Takes the endpoint from users' sight and stops its compute; the row goes when that is done. */
   delete(projectId: string, endpointId: string): EndpointChange {
-    const { state, operations, now } = this.#context;
-    const operationId = state.transaction(() => {
-      const row = this.get(projectId, endpointId);
-      state.update('endpoints', row.id, { deleted_at: now(), pending_state: 'idle' });
-      return operations.begin('suspend_compute', refsOf(row));
-    });
-    const endpoint = state.get<EndpointRow>('SELECT * FROM endpoints WHERE id = ?', endpointId)!;
-    operations.inBackground(`removal of endpoint ${endpointId}`, this.finishDelete(operationId, endpointId));
-    return { endpoint, operationIds: [operationId] };
+    return this.remove(this.get(projectId, endpointId));
   }
 
-  finishDelete(operationId: string, endpointId: string): Promise<void> {
-    const { operations, state } = this.#context;
-    return operations.run(operationId, () => this.destroyCompute(endpointId), {
-      retry: true,
-      onFinished: () => state.run('DELETE FROM endpoints WHERE id = ?', endpointId),
+  /** Takes the endpoint from users' sight and stops its compute; the row goes when that is done. */
+  remove(row: EndpointRow): EndpointChange {
+    const { state, operations, now } = this.#context;
+    const change = { deleted_at: now(), pending_state: 'idle' } as const;
+    const operationId = state.transaction(() => {
+      state.update('endpoints', row.id, change);
+      return operations.begin('suspend_compute', refsOf(row));
     });
+    operations.inBackground(`removal of endpoint ${row.id}`, this.finishDelete(operationId, row));
+    return { endpoint: { ...row, ...change }, operationIds: [operationId] };
+  }
+
+  finishDelete(operationId: string, { id, type, branch_id: branchId }: EndpointRow): Promise<void> {
+    const { operations, state } = this.#context;
+    const done = operations.run(operationId, () => this.destroyCompute(id), {
+      retry: true,
+      onFinished: () => state.run('DELETE FROM endpoints WHERE id = ?', id),
+    });
+    const ended = done.catch(() => {}); // The caller is told.
+    if (type === 'read_write') void this.#removals.run(branchId, () => ended);
+    return done;
   }
 
   /** Stops the compute at once and forgets its files. The row is the caller's. */
@@ -404,7 +436,7 @@ export class Endpoints {
   /** Gives a running compute the passwords that were asked for; one that does not run gets them when it starts. */
   applyCatalog(branch: BranchRow, operationId: string): Promise<void> {
     const { operations, computes } = this.#context;
-    const endpoint = this.#writerOf(branch.id);
+    const endpoint = this.writerOf(branch.id);
     const apply = async () => {
       if (endpoint === undefined || computes.running(endpoint.id) === undefined) return undefined;
       const spec = this.#catalog.spec(branch.id);
@@ -415,7 +447,7 @@ export class Endpoints {
     };
     const run = () =>
       this.#lanes.run(endpoint?.id ?? branch.id, () => operations.run(operationId, apply, { onFinished }));
-    return this.#catalogLanes.run(branch.id, run).then(() => this.#showToFollowers(branch.id));
+    return this.catalogLanes.run(branch.id, run).then(() => this.#showToFollowers(branch.id));
   }
 
   /**
@@ -424,7 +456,7 @@ export class Endpoints {
    */
   changeCatalog(branch: BranchRow, change: CatalogChange, also: () => void = () => {}): Promise<string> {
     const { state, operations, computes } = this.#context;
-    return this.#catalogLanes.run(branch.id, () =>
+    return this.catalogLanes.run(branch.id, () =>
       this.withCompute(branch, async (endpoint) => {
         const found = await computes.changeCatalog(endpoint.id, change);
         return state.transaction(() => {
@@ -446,24 +478,18 @@ export class Endpoints {
     }
   }
 
-  /** Has the branch's compute run for as long as `use` takes. A branch without an endpoint has one meanwhile. */
-  async withCompute<T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>): Promise<T> {
-    const { state } = this.#context;
-    const existing = this.#writerOf(branch.id);
-    const project = state.get<ProjectRow>('SELECT * FROM projects WHERE id = ?', branch.project_id)!;
-    const endpoint = existing ?? state.transaction(() => this.insert(project, branch.id, {}));
-    try {
+  /** Has the branch's compute run for as long as `use` takes, whether it has an endpoint or not. */
+  withCompute<T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>): Promise<T> {
+    return this.temporary.withWriter(branch, async (endpoint) => {
       const admission = await this.admit(endpoint.id);
-      return await use(endpoint).finally(() => admission.settled());
-    } finally {
-      if (existing === undefined) this.delete(project.id, endpoint.id);
-    }
+      return use(endpoint).finally(() => admission.settled());
+    });
   }
 
   /** Looks at what the branch's compute, if one runs, has by now. When that cannot be asked, what is known stays. */
   async look(branchId: string): Promise<void> {
     const { computes, state, log } = this.#context;
-    const endpoint = this.#writerOf(branchId);
+    const endpoint = this.writerOf(branchId);
     if (endpoint === undefined || computes.running(endpoint.id) === undefined) return;
     const appliedCount = this.#appliedCount;
     try {
@@ -475,12 +501,16 @@ export class Endpoints {
     }
   }
 
-  /** Looks, and starts the compute for it when nobody has looked yet what there was at the branch's point of the past. */
-  async lookOrWake(branch: BranchRow): Promise<void> {
-    const endpoint = this.#writerOf(branch.id);
-    if (branch.catalog_is_seen === 1 || endpoint === undefined) return this.look(branch.id);
-    await this.wake(endpoint.id).catch((error: unknown) =>
-      this.#context.log.warn({ endpointId: endpoint.id, err: error }, 'roles and databases of a branch are not known'),
+  /** Looks, and starts a compute for it when nobody has looked yet what there was at the branch's point of the past. Rejects when that does not start. */
+  lookOrFail(branch: BranchRow): Promise<void> {
+    if (branch.catalog_is_seen === 1 || branch.state !== 'ready') return this.look(branch.id);
+    return this.withCompute(branch, () => Promise.resolve());
+  }
+
+  /** lookOrFail(), for who can do with what is known. */
+  lookOrWake(branch: BranchRow): Promise<void> {
+    return this.lookOrFail(branch).catch((error: unknown) =>
+      this.#context.log.warn({ branchId: branch.id, err: error }, 'roles and databases of a branch are not known'),
     );
   }
 
@@ -537,7 +567,7 @@ export class Endpoints {
   /** For users: of a deleted project or branch there is none. */
   #find(endpointId: string): EndpointRow | undefined {
     return this.#context.state.get<EndpointRow>(
-      `SELECT * FROM endpoints WHERE id = ? AND ${IS_VISIBLE_ENDPOINT}`,
+      `SELECT * FROM endpoints WHERE id = ? AND ${IS_LIVE_ENDPOINT}`,
       endpointId,
     );
   }
@@ -547,10 +577,6 @@ export class Endpoints {
       'SELECT * FROM endpoints WHERE id = ? AND deleted_at IS NULL',
       endpointId,
     );
-  }
-
-  #writerOf(branchId: string): EndpointRow | undefined {
-    return this.ofBranch(branchId).find((endpoint) => endpoint.type === 'read_write');
   }
 
   /** In a transaction. */
@@ -573,13 +599,19 @@ export class Endpoints {
       return operations.begin('start_compute', refsOf(row));
     });
     const start = () => this.#lanes.run(row.id, () => this.#startNow(operationId, row.id));
-    const done = row.type === 'read_only' ? this.#makeFollowable(row.branch_id).then(start) : start();
+    const done = this.#beforeStart(row)?.then(start) ?? start();
     this.#starting.set(row.id, done);
     const forget = () => {
       if (this.#starting.get(row.id) === done) this.#starting.delete(row.id);
     };
     done.then(forget, forget);
     return { operationId, done };
+  }
+
+  /** What a start waits for outside of its lane, if anything. */
+  #beforeStart({ type, branch_id: branchId }: EndpointRow): Promise<void> | undefined {
+    if (type === 'read_only') return this.#makeFollowable(branchId);
+    return this.#removals.isBusy(branchId) ? this.#removals.run(branchId, () => Promise.resolve()) : undefined;
   }
 
   /** Those that run would not know a new password before the next start of the one that writes. */
@@ -739,6 +771,20 @@ export class Endpoints {
     this.#context.log.warn({ endpointId, reason }, 'a compute stopped by itself; the next connection starts it again');
     this.noteStopped(endpointId);
   }
+}
+
+/** What a new endpoint is asked to be, or its project says for all. */
+function askedColumns(project: ProjectRow, options: EndpointOptions) {
+  const defaults = JSON.parse(project.default_endpoint_settings) as EndpointOptions;
+  return {
+    name: options.name ?? null,
+    settings: JSON.stringify(options.settings ?? {}),
+    ...sizeColumns(sizeLimits(options, defaults)),
+    suspend_timeout_seconds: options.suspend_timeout_seconds ?? defaults.suspend_timeout_seconds ?? 0,
+    pooler_enabled: options.pooler_enabled ? 1 : 0,
+    disabled: options.disabled ? 1 : 0,
+    passwordless_access: options.passwordless_access ? 1 : 0,
+  };
 }
 
 /** What is the same for all computes of a branch. */

@@ -70,6 +70,7 @@ export class Restores {
     const id = newBranchId();
     const operationId = state.transaction(() => {
       const current = this.#branches.ready(project.id, branch.id);
+      this.#endpoints.catalogLanes.refuseRestored(current); // from a snapshot
       this.#branches.refuseNameInUse(project.id, name);
       const at = now();
       state.insert('branches', {
@@ -133,8 +134,8 @@ export class Restores {
         ancestor: { timelineId: backup.ancestor_timeline_id, lsn: backup.ancestor_lsn },
       });
       const { branch_id: branchId } = restore;
-      await this.#endpoints.changeStopped(
-        [branchId],
+      await this.#endpoints.restoreStopped(
+        [row(branchId)],
         // What only a stopped compute's disk had is in the log then; the next one takes its place there.
         async () => void (await storage.headLsn(row(branchId).timeline_id)),
         // Here, and not when the work is over: nobody may come in between.

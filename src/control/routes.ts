@@ -256,7 +256,9 @@ function registerBranches(api: FastifyInstance, control: Control): void {
     const checked = endpoints.map((each) => withPgSettings(context, project.pg_version, each));
     const created = await creator.create(project, { ...branch, annotation }, await Promise.all(checked));
     const endpoint = created.endpoints[0];
-    if (created.branch.catalog_is_seen === 0) await control.endpoints.lookOrWake(created.branch);
+    // Who asks for no endpoint gets no compute, and the roles and databases that the parent has now.
+    if (endpoint !== undefined && created.branch.catalog_is_seen === 0)
+      await control.endpoints.lookOrWake(created.branch);
     return reply.code(201).send({
       ...changed(created.branch, created.operationIds),
       endpoints: created.endpoints.map((row) => shapes.endpoint(row, context.config)),
@@ -337,8 +339,8 @@ function registerBranches(api: FastifyInstance, control: Control): void {
     },
   );
 
-  api.post<{ Params: BranchParams }>('/projects/:project/branches/:branch/set_as_default', (request) =>
-    changed(branches.setDefault(request.params.project, request.params.branch)),
+  api.post<{ Params: BranchParams }>('/projects/:project/branches/:branch/set_as_default', ({ params }) =>
+    changed(branches.setDefault(params.project, branches.ready(params.project, params.branch).id)),
   );
 
   api.get<{ Params: BranchParams }>('/projects/:project/branches/:branch/endpoints', async (request) => {
@@ -366,7 +368,12 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
       const project = projects.get(request.params.project);
       const endpoint = await withPgSettings(context, project.pg_version, request.body.endpoint);
       const branch = branches.ready(project.id, endpoint.branch_id);
-      return reply.code(201).send(changed(endpoints.create(project, branch, endpoint)));
+      const made = endpoints.create(project, branch, endpoint);
+      if (endpoints.isAsleep(made.endpoint)) return reply.code(201).send(changed(made));
+      const { id } = made.endpoint;
+      await endpoints.resize(id);
+      const operationIds = await endpoints.configure(project.id, id);
+      return reply.code(201).send(changed({ endpoint: endpoints.get(project.id, id), operationIds }));
     },
   );
 

@@ -140,6 +140,7 @@ export class Snapshots {
     const targetId = options.target_branch_id ?? this.#heirOf(snapshot);
     // Without a target there is nothing to take the place of, and still something to look at.
     if (isFinal || options.target_branch_id !== undefined) this.#branches.ready(project.id, targetId);
+    if (isFinal) this.#endpoints.catalogLanes.refuseRestored(this.#branches.get(project.id, targetId));
     const id = newBranchId();
     const at = now();
     const begun = state.transaction(() => {
@@ -184,8 +185,8 @@ export class Snapshots {
     const { restored, replaced } = both();
     this.#branches.refuseNameInUse(project.id, name);
     let operationId = '';
-    await this.#endpoints.changeStopped(
-      [replaced.id, branchId],
+    await this.#endpoints.restoreStopped(
+      [replaced, restored],
       // What only a stopped compute's disk had is in the log then: another endpoint's takes its place.
       async () => {
         for (const { timeline_id: id } of [restored, replaced]) await this.#context.storage.headLsn(id);
@@ -304,9 +305,9 @@ export class Snapshots {
       ...changed,
     });
     // No two that write belong to one branch, at any moment.
-    const previews = this.#endpoints.ofBranch(restored.id);
+    const previews = this.#endpoints.allOfBranch(restored.id);
     for (const { id } of previews) state.update('endpoints', id, { deleted_at: at });
-    for (const { id } of this.#endpoints.ofBranch(replaced.id)) {
+    for (const { id } of this.#endpoints.allOfBranch(replaced.id)) {
       state.update('endpoints', id, { branch_id: restored.id, subscriptions: '[]' });
     }
     for (const { id } of previews) state.update('endpoints', id, { branch_id: replaced.id, deleted_at: null });

@@ -356,9 +356,15 @@ export const MIGRATIONS: readonly string[] = [
 export const IS_VISIBLE =
   'deleted_at IS NULL AND EXISTS (SELECT 1 FROM projects WHERE projects.id = project_id AND projects.deleted_at IS NULL)';
 
-/** Condition on endpoints. */
-export const IS_VISIBLE_ENDPOINT = `${IS_VISIBLE}
+/** Condition on endpoints: neither they are deleted, nor what they belong to. */
+export const IS_LIVE_ENDPOINT = `${IS_VISIBLE}
   AND EXISTS (SELECT 1 FROM branches WHERE branches.id = branch_id AND branches.deleted_at IS NULL)`;
+
+/** `creation_source` of an endpoint that the platform has for itself (temporary-endpoints.ts). */
+export const TEMPORARY_ENDPOINT = 'temporary';
+
+/** Condition on endpoints: clients reach them. */
+export const IS_VISIBLE_ENDPOINT = `${IS_LIVE_ENDPOINT} AND creation_source <> '${TEMPORARY_ENDPOINT}'`;
 
 /** `kept_for` of a branch that clients in the past have, and that no user sees (past-endpoints.ts). */
 export const PAST_BRANCH = 'past';

@@ -43,7 +43,6 @@ export class Api implements AsyncDisposable {
   readonly servedRoutes = new Set<string>();
   /** Those of which a request succeeded. */
   readonly answeredRoutes = new Set<string>();
-  #route = '';
 
   /** `counts`: with the part about consumption. */
   constructor({ counts = false } = {}) {
@@ -63,8 +62,8 @@ export class Api implements AsyncDisposable {
       if (method !== 'HEAD' && url.startsWith(PREFIX))
         this.servedRoutes.add(`${String(method)} ${url.slice(PREFIX.length)}`);
     });
-    this.server.addHook('onRequest', async (request) => {
-      this.#route = request.routeOptions.url?.slice(PREFIX.length) ?? '';
+    this.server.addHook('onRequest', async (request, reply) => {
+      reply.header('x-route', request.routeOptions.url?.slice(PREFIX.length) ?? '');
     });
   }
 
@@ -95,9 +94,10 @@ export class Api implements AsyncDisposable {
     if (status !== 204)
       assert.match(String(response.headers['content-type']), /^application\/json/, `${method} ${path}`);
     const answer = status === 204 ? {} : response.json<Json>();
-    assertAsNeon(method, this.#route, status, answer);
-    own.assertAnswer(method, this.#route, status, answer);
-    if (status < 300) this.answeredRoutes.add(`${method} ${this.#route}`);
+    const route = String(response.headers['x-route']);
+    assertAsNeon(method, route, status, answer);
+    own.assertAnswer(method, route, status, answer);
+    if (status < 300) this.answeredRoutes.add(`${method} ${route}`);
     return { status, body: answer };
   }
 
