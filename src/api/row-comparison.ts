@@ -94,6 +94,8 @@ export type MergeConflictKind =
   | 'check'
   | 'not_null'
   | 'foreign_key'
+  | 'cast'
+  | 'column_missing'
   | 'schema';
 
 /** How a conflict ends: with one side's, or, for a cell, with another value. */

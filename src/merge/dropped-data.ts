@@ -1,8 +1,10 @@
 /** Of the tables and columns that theirs has dropped, those that have values in ours which the base does not have: they would be lost. */
 import type { StableId } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
-import { quoteName } from '../postgres/sql-text.ts';
+import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { isNewValue, withoutOthers } from './column-changes.ts';
 import { compareRows } from './compare-rows.ts';
+import { lockTables } from './lock-tables.ts';
 import type { Core, Sides } from './merge-facts.ts';
 import { pairTables } from './table-pairs.ts';
 import { readNamed, type Table } from './tables.ts';
@@ -61,29 +63,19 @@ async function heirsOf(client: Client, { schema, name }: Name): Promise<Name[]> 
 async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: string): Promise<boolean> {
   await role?.actAsOwnerOf(of);
   const [before, now] = await Promise.all(
-    [base, ours].map(async (client) => withoutOthers((await readNamed(client, [of]))[0], column)),
+    [base, ours].map(async (client) => {
+      const [table] = await readNamed(client, [of]);
+      return table === undefined || column === undefined ? table : withoutOthers(table, column);
+    }),
   );
   if (now === undefined) return false;
+  // Nobody writes between this look and the DROP.
+  await lockTables(ours, [ownRows(now)], 'SHARE');
   const options = { changed: 'all of it is compared', isBase: false, databaseOids: [0, 0] } as const;
   const pair = pairTables(before === undefined ? [] : [before], [now], options).pairs[0]!;
   const at = column === undefined ? undefined : pair.table.columns.indexOf(column);
   for await (const changes of compareRows(base, ours, pair)) {
-    for (const change of changes) {
-      if (change.kind === 'delete') continue;
-      if (at === undefined) return true;
-      const was = change.kind === 'update' ? change.before[at] : null;
-      if (change.after[at] !== null && change.after[at] !== was) return true;
-    }
+    if (changes.some((change) => (at === undefined ? change.kind !== 'delete' : isNewValue(change, at)))) return true;
   }
   return false;
-}
-
-/** With the column and those of the key alone, so that no changes of others are looked at; undefined where it has no such values. */
-function withoutOthers(table: Table | undefined, column: string | undefined): Table | undefined {
-  if (table === undefined || column === undefined) return table;
-  if (!table.columns.some(({ name }) => name === column)) return undefined;
-  return {
-    ...table,
-    columns: table.columns.filter(({ name }) => name === column || table.key?.includes(name) === true),
-  };
 }

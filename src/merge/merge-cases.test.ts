@@ -100,9 +100,9 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
   },
   'a type was changed on one side: cells that are the same are no changes': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a int, b int); INSERT INTO t VALUES (1, 1, 1), (2, 2, 2)',
-    theirs: 'ALTER TABLE t ALTER a TYPE bigint; UPDATE t SET a = 9000000000 WHERE id = 1',
+    theirs: 'ALTER TABLE t ALTER a TYPE bigint; UPDATE t SET b = 7; INSERT INTO t VALUES (3, 9000000000)',
     ours: 'UPDATE t SET a = 5 WHERE id = 2',
-    then: '1|9000000000|1\n2|5|2',
+    then: '1|1|7\n2|5|7\n3|9000000000|',
   },
   'types with a length: nothing is cut off': {
     base: "CREATE TABLE t (id char(3) PRIMARY KEY, a char(5), b varchar(5), c numeric(6, 2), d bit(3), e timestamp(0), f varchar(3)[]); INSERT INTO t VALUES ('1', 'a', 'b', 1, '001', '2026-01-01', '{a}'), ('2', 'a', 'b', 1, '001', '2026-01-01', '{a}')",
@@ -366,13 +366,13 @@ const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
   'theirs dropped a column that ours has written': {
     theirs: 'ALTER TABLE t DROP a',
     ours: "UPDATE t SET a = 'x'",
-    conflicts: ['schema a'],
+    conflicts: ['column_missing a'],
   },
   'theirs dropped a column that ours has written in a table that inherits it': {
     base: HEIR,
     theirs: 'ALTER TABLE t DROP a',
     ours: "UPDATE heir SET a = 'x'",
-    conflicts: ['schema a'],
+    conflicts: ['column_missing a'],
   },
   'theirs dropped a column, and left it to a table that inherits it': {
     base: HEIR,
@@ -383,7 +383,7 @@ const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
     base: HEIR,
     theirs: 'ALTER TABLE t DROP a',
     ours: "CREATE TABLE another () INHERITS (heir); INSERT INTO another VALUES (3, 'a')",
-    conflicts: ['schema a'],
+    conflicts: ['column_missing a'],
   },
   'theirs dropped a table that inherits, and ours has written what it inherits': {
     base: HEIR,
@@ -437,7 +437,7 @@ const REFUSED_VALUES: Readonly<Record<string, RefusedCase>> = {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a bigint); INSERT INTO t VALUES (1, 1)',
     theirs: 'UPDATE t SET a = 9000000000',
     ours: 'ALTER TABLE t ALTER a TYPE int',
-    conflicts: ['schema'],
+    conflicts: ['cast'],
   },
 };
 

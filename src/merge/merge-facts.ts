@@ -102,7 +102,8 @@ class FactMerge {
       const sides = { base: this.#show(fact), ours: this.#show(ours), theirs: null };
       this.#decide(fact.id, sides, 'changed here, and dropped in the other', drop);
     } else if (this.#isWritten(fact.id)) {
-      this.#decide(fact.id, {}, 'dropped in the other, and its values have changed here', drop);
+      const kind = fact.id.kind === 'column' ? 'column_missing' : 'schema';
+      this.#decide(fact.id, {}, 'dropped in the other, and its values have changed here', drop, kind);
     } else {
       drop();
     }
@@ -132,9 +133,10 @@ class FactMerge {
     sides: Pick<FoundConflict, 'base' | 'ours' | 'theirs'>,
     why: string,
     take: (() => void) | undefined,
+    kind: FoundConflict['kind'] = 'schema',
   ): void {
     const shown = Object.entries(sides).map(([side, text]) => [side, text && redacted(text)] as const);
-    const conflict = { ...subjectOf(id), ...Object.fromEntries(shown), message: `${id.kind}: ${why}` };
+    const conflict = { ...subjectOf(id), ...Object.fromEntries(shown), kind, message: `${id.kind}: ${why}` };
     const side = this.#conflicts.sideOf(conflict);
     if (side === 'theirs' && take !== undefined) take();
     else if (side === 'ours') this.#kept.add(this.#core.encodeId(id));

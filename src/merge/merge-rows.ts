@@ -28,8 +28,9 @@ import { compareRows } from './compare-rows.ts';
 import { Conflicts } from './conflicts.ts';
 import { findBroken, type WrittenTable } from './constraints.ts';
 import { mergeLargeObjects } from './merge-large-objects.ts';
-import { mergeSchema, NO_STEP, ownedIn, type SchemaStep } from './merge-schema.ts';
+import { columnKey, isRetyping, mergeSchema, NO_STEP, ownedIn, type SchemaStep } from './merge-schema.ts';
 import { TableMerge, VIOLATIONS } from './merge-table.ts';
+import { checkRetyped, NO_CAST } from './retyped-columns.ts';
 import { isSameSchema } from './same-schema.ts';
 import { pairTables, type Side, type TablePair } from './table-pairs.ts';
 import { AS_TEXT, type Column, readSequences, readTables, type Table } from './tables.ts';
@@ -54,6 +55,8 @@ export const WAITED_IN_VAIN: ReadonlySet<string> = new Set(['55P03', '40P01']);
 const UNDEFINED_OBJECT = '42704';
 /** data_exception */
 const IS_UNFIT = /^22/;
+const OF_SCHEMA: ReadonlySet<string> = new Set(['schema', 'cast', 'column_missing']);
+const BY_HAND = 'change the type here first, with a USING that fits';
 
 export interface MergedSides {
   readonly base: Client;
@@ -90,6 +93,8 @@ class Merger {
   readonly #conflicts: Conflicts;
   #renames: Pick<AlignedNames, 'statements' | 'reverse'> = { statements: [], reverse: [] };
   #step: SchemaStep = NO_STEP;
+  /** Columns whose values are compared as each side has them. */
+  #withoutCast: ReadonlySet<string> = new Set();
   #changeCount = 0;
 
   constructor(base: Client, theirs: Client, ours: Client, merge: RowMerge, rights: UsersRights | undefined) {
@@ -130,7 +135,7 @@ class Merger {
       await this.#ours.query(BY_ANY_WAY);
       if (this.#isClean) await this.#execute(this.#step.after, false);
       // So that all is told at once.
-      if (this.#conflicts.all.every(({ kind }) => kind !== 'schema')) {
+      if (this.#conflicts.all.every(({ kind }) => !OF_SCHEMA.has(kind))) {
         await findBroken(this.#ours, this.#written, this.#role, this.#conflicts);
       }
       if (this.#isClean) await this.#role?.actForAll();
@@ -195,6 +200,14 @@ class Merger {
         this.#conflicts,
       );
     }
+    if (this.#isClean) {
+      const options = { ...comparison, databaseOids };
+      const pairs = pairTables(...tables, options).pairs.filter(
+        ({ table }) => this.#merge.pick?.some((each) => isNamed(table, each.table)) !== false,
+      );
+      const retyped = { ...sides, role: this.#role, comparison: options, isTargetOfBase };
+      this.#withoutCast = await checkRetyped(retyped, pairs, this.#conflicts);
+    }
     return tables;
   }
 
@@ -210,11 +223,13 @@ class Merger {
         await this.#role?.actForAllAlone();
       }
       if (error === undefined) continue;
-      const { code = '', message, detail, schema = '', table = '' } = error;
-      const told = [message, ...(detail === undefined ? [] : [detail]), statement].join(': ');
+      const about = ownedIn(statement);
+      const { code = '', message, detail, schema = about?.schema ?? '', table = about?.name ?? '' } = error;
+      const kind = VIOLATIONS[code] ?? (NO_CAST.test(code) && isRetyping(statement) ? 'cast' : 'schema');
+      const told = [message, detail ?? [], kind === 'cast' ? BY_HAND : [], statement].flat().join(': ');
       // After a conflict, something that is missing is its consequence.
       if (code !== UNDEFINED_OBJECT || this.#isClean) {
-        this.#conflicts.add({ kind: VIOLATIONS[code] ?? 'schema', schema, table, message: told });
+        this.#conflicts.add({ kind, schema, table, message: told });
       }
       if (isFirstLast) break;
     }
@@ -245,7 +260,9 @@ class Merger {
     );
     const targetOf = ({ schema, name }: Table): Table | undefined => targets.get(quoteName(schema, name));
     const columnIn = (table: Table, column: string): Column | undefined =>
-      targetOf(table)?.columns.find(({ name }) => name === column);
+      this.#withoutCast.has(columnKey(table.schema, table.name, column))
+        ? undefined
+        : targetOf(table)?.columns.find(({ name }) => name === column);
     const { pairs } = pairTables(before, after, { ...this.#merge.comparison, databaseOids, columnIn });
     const { pick } = this.#merge;
     const missing = pick?.find(({ table }) => !pairs.some((pair) => isNamed(pair.table, table)));
@@ -267,7 +284,7 @@ class Merger {
         await Promise.all(all.map((client) => client.query('ROLLBACK TO tables')));
         const { schema, name } = pair.table;
         const message = `values of the other do not fit the types here: ${(error as Error).message}`;
-        this.#conflicts.add({ kind: 'schema', schema, table: name, message });
+        this.#conflicts.add({ kind: 'cast', schema, table: name, message });
         return;
       }
     }

@@ -178,7 +178,7 @@ test('what both have changed, each otherwise, is told with both definitions, and
     ['schema', 'customers', 'visits', 'column: both have changed this (type)'],
     ['schema', 'new', 'n', 'column: both have made this, each in its own way'],
     ['schema', 'names', '', 'view: both have changed this (def)'],
-    ['schema', 'customers', 'old', 'column: dropped in the other, and its values have changed here'],
+    ['column_missing', 'customers', 'old', 'column: dropped in the other, and its values have changed here'],
     ['schema', 'unused', 'more', 'column: new here, and part of what the other has dropped'],
   ]);
   assert.deepEqual([outcome.conflicts[0]!.ours, outcome.conflicts[0]!.theirs], ['smallint', 'bigint']);
@@ -197,7 +197,7 @@ test('settled for ours, ours stays, and what is dropped here and changed there s
   );
   assert.deepEqual(told(await merge('kept', { isPreview: true })), [
     ['schema', 'unused', '', 'table: dropped in the other, and its values have changed here'],
-    ['schema', 'customers', 'old', 'column: dropped in the other, and its values have changed here'],
+    ['column_missing', 'customers', 'old', 'column: dropped in the other, and its values have changed here'],
   ]);
   const before = await run('kept_ours', OBJECTS);
   assert.deepEqual(told(await merge('kept', { prefer: 'ours' })), []);
@@ -295,4 +295,66 @@ test('a change of the schema is noticed in whichever catalog it is alone', async
     await run('alone_theirs', change);
     assert.equal((await merge('alone', { isPreview: true })).statements.length, 1, change);
   }
+});
+
+const kinds = ({ conflicts }: MergeOutcome) =>
+  conflicts.map(({ kind, table, column = '', sides }) => `${kind} ${table}.${column} ${sides.join()}`.trim()).sort();
+
+const rowsOf = async (database: string, table: string): Promise<unknown> =>
+  (await run(database, `SELECT string_agg(t::text, ' ' ORDER BY t::text) AS rows FROM ${table} AS t`))[0]!['rows'];
+
+const PRICES = ['written', 'added', 'rekeyed', 'keyless', 'nulled']
+  .map(
+    (table) => `CREATE TABLE ${table} (id int ${table === 'keyless' ? '' : 'PRIMARY KEY'}, price numeric, name text);
+      INSERT INTO ${table} VALUES (1, 1.5, 'a'), (2, 0, 'b')`,
+  )
+  .join('; ');
+const IN_CENTS = `${['written', 'added', 'keyless'].map((table) => `ALTER TABLE ${table} ALTER price TYPE int USING price * 100`).join('; ')};
+  ALTER TABLE rekeyed ALTER id TYPE bigint USING id + 1; ALTER TABLE nulled ALTER price TYPE float8 USING NULLIF(price, 0)`;
+const IN_EUROS = `UPDATE written SET price = 7 WHERE id = 2; INSERT INTO added VALUES (3, 7); DELETE FROM rekeyed WHERE id = 2;
+  INSERT INTO keyless VALUES (3, 7); INSERT INTO nulled VALUES (3, 0)`;
+
+for (const [name, theirs, ours, side] of [
+  ['theirs', IN_CENTS, IN_EUROS, 'ours'],
+  ['ours', IN_EUROS, IN_CENTS, 'theirs'],
+] as const) {
+  test(`${name} changed a type with USING, and the other wrote values: a conflict, and no plain cast`, async () => {
+    await sidesOf(`using_${name}`, theirs, ours, PRICES);
+    const columns = ['added.price', 'keyless.price', 'nulled.price', 'rekeyed.id', 'written.price'];
+    assert.deepEqual(
+      kinds(await merge(`using_${name}`)),
+      columns.map((column) => `cast ${column} ${side}`),
+    );
+    // As it says.
+    await run(`using_${name}_${side}`, IN_CENTS);
+    for (const each of ['theirs', 'ours']) await run(`using_${name}_${each}`, 'DROP TABLE keyless, rekeyed');
+    assert.deepEqual(kinds(await merge(`using_${name}`)), []);
+    assert.equal(await rowsOf(`using_${name}_ours`, 'added'), '(1,150,a) (2,0,b) (3,700,)');
+  });
+}
+
+test('a type that was changed with USING comes where the other wrote nothing there, and a plain cast where it did', async () => {
+  await sidesOf(
+    'cast',
+    `ALTER TABLE written ALTER price TYPE int USING price * 100; ALTER TABLE added ALTER price TYPE int;
+     ALTER TABLE rekeyed ALTER id TYPE bigint; ALTER TABLE nulled ALTER name TYPE int USING ascii(name); INSERT INTO nulled VALUES (3, 1, 1)`,
+    `UPDATE written SET name = 'x'; UPDATE added SET price = 6.9 WHERE id = 1; INSERT INTO rekeyed VALUES (3)`,
+    PRICES,
+  );
+  // No cast leads there.
+  const refused = await merge('cast');
+  assert.deepEqual(kinds(refused), ['cast nulled.']);
+  assert.match(refused.conflicts[0]!.message!, /change the type here first/);
+  await run('cast_ours', 'ALTER TABLE nulled ALTER name TYPE int USING ascii(name)');
+  assert.deepEqual(kinds(await merge('cast')), []);
+  assert.deepEqual(await Promise.all(['written', 'added', 'nulled'].map((table) => rowsOf('cast_ours', table))), [
+    '(1,150,x) (2,0,x)',
+    '(1,7,a) (2,0,b)',
+    '(1,1.5,97) (2,0,98) (3,1,1)',
+  ]);
+});
+
+test('a column that ours dropped and theirs wrote is missing', async () => {
+  await sidesOf('missing', 'UPDATE written SET price = 7', 'ALTER TABLE written DROP price', PRICES);
+  assert.deepEqual(kinds(await merge('missing')), ['column_missing written.price ours']);
 });

@@ -52,6 +52,10 @@ export function ownedIn(statement: string): Owned | undefined {
 const OWNED =
   /^(ALTER DOMAIN|ALTER (?:FOREIGN )?TABLE(?: ONLY)?|CREATE (?:UNLOGGED )?TABLE "(?:[^"]|"")+"\."(?:[^"]|"")+" PARTITION OF) "((?:[^"]|"")+)"\."((?:[^"]|"")+)" /;
 
+export function isRetyping(statement: string): boolean {
+  return /^ALTER TABLE .+ ALTER COLUMN .+ TYPE .+ USING /s.test(statement);
+}
+
 export function columnKey(schema: string, table: string, column: string): string {
   return quoteName(schema, table, column);
 }

@@ -313,7 +313,7 @@ export class TableMerge {
         this.#missing.add(at);
         const { schema, name, columns } = this.#pair.table;
         const message = 'the column is gone here, and has changed in the other';
-        const conflict = { kind: 'schema', schema, table: name, column: columns[at]!, message } as const;
+        const conflict = { kind: 'column_missing', schema, table: name, column: columns[at]!, message } as const;
         if (this.#conflicts.sideOf(conflict) !== 'ours') this.#conflicts.add(conflict, ['ours']);
       }
     }

@@ -38,6 +38,8 @@ export interface PairOptions {
    * For a merge: columns that only the second side has are compared too, and all as they are in the target, where a type may be another. Undefined: as they are.
    */
   readonly columnIn?: (table: Table, column: string) => Column | undefined;
+  /** What is too long for such a column is cut off, as by a cast. */
+  readonly isCutOff?: boolean;
 }
 
 const NEW_FILE = 'its file was made anew since, as by VACUUM FULL or another type of a column';
@@ -101,7 +103,8 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
       const target = options.columnIn?.(after, each.after);
       const { type } = table.columns.find((column) => column.name === each[which])!;
       // A type with a schema is a user's, which this side may not have.
-      if (target?.type.includes('.') === false && target.type !== type) read.set(name, asIn(target, name));
+      if (target?.type.includes('.') === false && target.type !== type)
+        read.set(name, asIn(target, name, options.isCutOff));
       return name;
     });
     for (const { name, missing } of extra) {
@@ -133,9 +136,10 @@ function alwaysGenerated({ columns }: Table): string[] {
 }
 
 /** As the column has it. What is too long for it stays whole, so that Postgres refuses it when it is written: a cast would cut it off. */
-function asIn({ type, bareType }: Column, name: string): string {
+function asIn({ type, bareType }: Column, name: string, isCutOff = false): string {
+  if (!/^(?:character|bit)\b.*\(/.test(type)) return `${name}::${type}`;
   const typed = `${name}::text::${type}`;
-  if (!/^(?:character|bit)\b.*\(/.test(type)) return typed;
+  if (isCutOff) return typed;
   const whole = `${name}::text::${bareType}`;
   const collation = type.startsWith('bit') ? '' : ' COLLATE "C"';
   return `CASE WHEN ${typed} = ${whole}${collation} THEN ${typed} ELSE ${whole} END`;

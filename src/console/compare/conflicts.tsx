@@ -54,7 +54,7 @@ function Conflict({ conflict, branch, into, prefer, settlement, onSettle }: Conf
   const where = [schema === 'public' ? table : `${schema}.${table}`, ...row].join(', ');
   const written = settlement !== undefined && 'value' in settlement ? settlement.value : undefined;
   const taken = settlement === undefined ? prefer : 'take' in settlement ? settlement.take : '';
-  const none = kind === 'schema' ? 'as it is there' : 'no row';
+  const none = kind === 'schema' || kind === 'column_missing' ? 'as it is there' : 'no row';
   const side = (take: MergeSide, whose: string) => {
     const value = conflict[take];
     const text = value === undefined ? <i>{none}</i> : <Value value={value} />;

@@ -1,0 +1,182 @@
+/**
+ * Columns to which one side has given another type. What the other side has written there gets the plain cast, as Postgres does not keep a `USING`. Where the first side's values are
+ * not the plain cast of the base's, it may have had one, so that is a conflict. Nobody can tell it from an UPDATE.
+ */
+import type { Client, DatabaseError } from 'pg';
+import type { MergeSide, RowChange } from '../api/row-comparison.ts';
+import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { isNewValue, withoutOthers } from './column-changes.ts';
+import { compareRows } from './compare-rows.ts';
+import type { Conflicts } from './conflicts.ts';
+import { lockTables } from './lock-tables.ts';
+import { columnKey } from './merge-schema.ts';
+import { type PairOptions, pairTables, type TablePair } from './table-pairs.ts';
+import { type Column, readTables, type Table } from './tables.ts';
+import { type MergeRole, OWN_PATH } from './users-rights.ts';
+
+export interface RetypedSides extends Readonly<Record<Place, Client>> {
+  /** Of ours. */
+  readonly role: MergeRole | undefined;
+  /** Of the base and theirs. */
+  readonly comparison: PairOptions;
+  readonly isTargetOfBase: boolean;
+}
+
+type Place = 'base' | MergeSide;
+
+/** One column, in all three. */
+interface Retyped {
+  readonly tables: Readonly<Record<Place, Table>>;
+  readonly columns: Readonly<Record<Place, Column>>;
+  readonly name: string;
+  /** Rows are known by it: it is of the key, or there is none. */
+  readonly isIdentity: boolean;
+}
+
+/** data_exception, cannot_coerce */
+export const NO_CAST = /^(?:22|42846)/;
+const WHOLE = { changed: 'all of it is compared', isBase: false, databaseOids: [0, 0] } as const;
+/** Enough to see that both sides have done the same. */
+const CONVERSIONS_MAX = 1000;
+const MESSAGES: Readonly<Record<MergeSide, string>> = {
+  theirs:
+    'the other has changed the type, and values too, as by USING, which cannot be done to what was written here: change it here in the same way first, or settle for ours if a plain cast is right',
+  ours: 'the type has changed here, and values too, as by USING, which cannot be done to what the other has written: change it there in the same way first, or settle for theirs if a plain cast is right',
+};
+
+/** `pairs`: of the base and theirs. Gives the columns whose values in the base no cast makes into the new type, as `columnKey()` has them. */
+export async function checkRetyped(
+  sides: RetypedSides,
+  pairs: readonly TablePair[],
+  conflicts: Conflicts,
+): Promise<ReadonlySet<string>> {
+  const touched = pairs.filter(
+    ({ before, after, table }) => before.parts.length + after.parts.length + table.notes.length > 0,
+  );
+  const ours = new Map(
+    (touched.length === 0 ? [] : await readTables(sides.ours)).map((table) => [
+      quoteName(table.schema, table.name),
+      table,
+    ]),
+  );
+  const found = touched.flatMap((pair) => retypedIn(pair, ours.get(quoteName(pair.table.schema, pair.table.name))));
+  const check = new RetypedCheck(sides, conflicts);
+  // Rows are found by their keys when the others are looked at.
+  for (const each of found.toSorted((a, b) => Number(b.isIdentity) - Number(a.isIdentity))) await check.look(each);
+  if (found.length > 0) await sides.role?.actForAll();
+  return check.withoutCast;
+}
+
+function retypedIn({ beforeTable: base, afterTable: theirs, table }: TablePair, ours: Table | undefined): Retyped[] {
+  if (base === undefined || ours === undefined) return [];
+  return theirs.columns.flatMap((column) => {
+    const { name } = column;
+    const [was, here] = [base, ours].map(({ columns }) => columns.find((each) => each.name === name));
+    if (was === undefined || here === undefined || (was.type === column.type && was.type === here.type)) return [];
+    const isIdentity = table.key.length === 0 || table.key.includes(name);
+    return [{ tables: { base, theirs, ours }, columns: { base: was, theirs: column, ours: here }, name, isIdentity }];
+  });
+}
+
+class RetypedCheck {
+  readonly withoutCast = new Set<string>();
+  readonly #sides: RetypedSides;
+  readonly #conflicts: Conflicts;
+
+  constructor(sides: RetypedSides, conflicts: Conflicts) {
+    this.#sides = sides;
+    this.#conflicts = conflicts;
+  }
+
+  async look(retyped: Retyped): Promise<void> {
+    const { tables, columns, name } = retyped;
+    const { schema, name: table } = tables.theirs;
+    await this.#sides.role?.actAsOwnerOf(tables.ours);
+    // Spares reading the whole table.
+    const isTheirs = columns.theirs.type !== columns.base.type;
+    if (!isTheirs && (await this.#hasWritten('theirs', retyped, columns.ours)) === false) return;
+    const [theirs, ours] = [await this.#conversions('theirs', retyped), await this.#conversions('ours', retyped)];
+    if (theirs === undefined || ours === undefined) this.withoutCast.add(columnKey(schema, table, name));
+    // Both have run the same migration.
+    if (theirs === undefined ? ours === undefined : ours !== undefined && [...theirs].some((each) => ours.has(each)))
+      return;
+    for (const [side, other, conversions] of [
+      ['theirs', 'ours', theirs],
+      ['ours', 'theirs', ours],
+    ] as const) {
+      if (conversions?.size === 0) continue;
+      // Nobody writes between this look and the ALTER TABLE.
+      if (other === 'ours') await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
+      if ((await this.#hasWritten(other, retyped, columns[other])) === false) continue;
+      const types = { base: columns.base.type, ours: columns.ours.type, theirs: columns.theirs.type };
+      const conflict = { kind: 'cast', schema, table, column: name, ...types, message: MESSAGES[side] } as const;
+      if (this.#conflicts.sideOf(conflict) !== other) this.#conflicts.add(conflict, [other]);
+    }
+  }
+
+  /** Some of the side's values that are not the plain cast of the base's. Undefined: those have none. */
+  async #conversions(side: MergeSide, retyped: Retyped): Promise<ReadonlySet<string> | undefined> {
+    const { tables, columns, name } = retyped;
+    const { comparison, isTargetOfBase } = this.#sides;
+    const isOfBase = side === 'theirs' ? comparison.isBase : isTargetOfBase;
+    // What changes values makes the files anew.
+    const hasSameFiles = isOfBase && filesOf(tables[side]) === filesOf(tables.base);
+    if (columns[side].type === columns.base.type || hasSameFiles) return new Set();
+    const [was, is] = [tables.base, tables[side]].map((table) => withoutOthers(table, name)!);
+    const pair = this.#pair(was!, is!, WHOLE, columns[side]);
+    const at = pair.table.columns.indexOf(name);
+    // Where rows are known by the column, a converted one is gone, and another is new.
+    const isIdentity = pair.table.key.length === 0 || pair.table.key.includes(name);
+    const found = new Set<string>();
+    let isAnyGone = false;
+    const isEnough = await this.#some(side, pair, (change) => {
+      isAnyGone ||= change.kind !== 'insert';
+      if (change.kind === 'update' ? change.before[at] !== change.after[at] : isIdentity && change.kind === 'insert') {
+        if (found.size < CONVERSIONS_MAX) found.add(JSON.stringify(change));
+      }
+      return isAnyGone && found.size === CONVERSIONS_MAX;
+    });
+    if (isEnough === undefined) return undefined;
+    return isAnyGone ? found : new Set();
+  }
+
+  /** Values of the column, or any row if rows are known by it. Undefined: some cannot be cast to the type of `as`. */
+  #hasWritten(side: MergeSide, { tables, name, isIdentity }: Retyped, as: Column): Promise<boolean | undefined> {
+    const [was, is] = [tables.base, tables[side]].map((table) => (isIdentity ? table : withoutOthers(table, name)!));
+    const pair = this.#pair(was!, is!, side === 'theirs' ? this.#sides.comparison : WHOLE, as);
+    const at = pair.table.columns.indexOf(name);
+    return this.#some(side, pair, (change) => isIdentity || isNewValue(change, at));
+  }
+
+  /** The one column is read as `as` has it, the others as the second table has them. */
+  #pair(was: Table, is: Table, options: PairOptions, as: Column): TablePair {
+    const columnIn = ({ schema, name: table, columns }: Table, name: string): Column | undefined => {
+      if (name === as.name) return as;
+      return this.withoutCast.has(columnKey(schema, table, name))
+        ? undefined
+        : columns.find((each) => each.name === name);
+    };
+    return pairTables([was], [is], { ...options, columnIn, isCutOff: true }).pairs[0]!;
+  }
+
+  /** Of the changes from the base to the side. Undefined: a cast has failed. */
+  async #some(side: MergeSide, pair: TablePair, isOne: (change: RowChange) => boolean): Promise<boolean | undefined> {
+    const clients = [this.#sides.base, this.#sides[side]] as const;
+    const inBoth = (text: string) => Promise.all(clients.map((client) => client.query(text)));
+    if (this.#sides.role !== undefined) await inBoth(OWN_PATH);
+    await inBoth('SAVEPOINT casting');
+    try {
+      for await (const changes of compareRows(...clients, pair)) if (changes.some(isOne)) return true;
+      return false;
+    } catch (error) {
+      if (!NO_CAST.test((error as DatabaseError).code ?? '')) throw error;
+      return undefined;
+    } finally {
+      await inBoth('ROLLBACK TO casting; RELEASE casting');
+    }
+  }
+}
+
+function filesOf({ parts }: Table): string {
+  return parts.map(({ relfilenode }) => relfilenode).join();
+}
