@@ -170,6 +170,8 @@ export interface ComputeSpec {
   readonly endpointId: string;
   /** Of the endpoint alone, on this machine; absent when it has none. */
   readonly address?: string;
+  /** The read-only endpoint of whose computes it is one: clients come by that one's names too. */
+  readonly replicaOf?: Pick<ComputeSpec, 'endpointId' | 'address'>;
   readonly projectId: string;
   readonly branchId: string;
   readonly tenantId: string;

@@ -3,12 +3,15 @@
 /** What pooled clients write is done by the branch's compute that does (proxy/pool/forwarding.ts). */
 export const FORWARD_WRITES = 'strata.forward_writes';
 
+/** Clients go to the branch's compute that writes while the endpoint's own is not there (control/primary-fallback.ts). */
+export const FALL_BACK = 'strata.fall_back_to_primary';
+
 /** How many computes one has: "2", or "1-3" for what its clients need (control/replicas.ts). */
 export const REPLICAS = 'strata.replicas';
 const MOST_REPLICAS = 16;
 
 /** Of one that shows the past, whatever the project says: no session gets from there to a compute that writes. */
-export const PAST_SETTINGS = { pg_settings: { [FORWARD_WRITES]: 'off', [REPLICAS]: '1' } } as const;
+export const PAST_SETTINGS = { pg_settings: { [FORWARD_WRITES]: 'off', [FALL_BACK]: 'off', [REPLICAS]: '1' } } as const;
 
 export interface ReplicaLimits {
   readonly least: number;
@@ -26,5 +29,6 @@ export function readReplicaLimits(text: string): ReplicaLimits | undefined {
 export const READ_ONLY_SETTINGS: ReadonlyMap<string, readonly [takes: (text: string) => boolean, words: string]> =
   new Map([
     [FORWARD_WRITES, [(text) => text === 'on' || text === 'off', 'on or off']],
+    [FALL_BACK, [(text) => text === 'on' || text === 'off', 'on or off']],
     [REPLICAS, [(text) => readReplicaLimits(text) !== undefined, `a number up to ${MOST_REPLICAS}, or two as in 1-3`]],
   ]);

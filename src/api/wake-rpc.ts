@@ -42,7 +42,7 @@ export class WakeClient implements WakeService {
     };
     try {
       const { result } = await this.#rpc.call('admit', { id, request }, { signal, timeoutMs: TIMEOUT_MS });
-      return { ...(result as RunningCompute), settled: leave };
+      return { ...(result as Omit<Admission, 'settled'>), settled: leave };
     } catch (error) {
       leave();
       throw error;
@@ -107,8 +107,8 @@ export function wakeMethods(
           admission.settled();
           throw new StrataError('unavailable', 'the client has left');
         }
-        const { endpointId, socketPath, tlsClients } = admission;
-        return { result: { endpointId, socketPath, tlsClients } satisfies RunningCompute };
+        const { endpointId, socketPath, tlsClients, isStandIn = false } = admission;
+        return { result: { endpointId, socketPath, tlsClients, isStandIn } satisfies Omit<Admission, 'settled'> };
       } catch (error) {
         clients.delete(id);
         throw error;

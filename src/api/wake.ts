@@ -50,6 +50,8 @@ export interface RunningCompute {
 
 /** A compute that a client is on its way into. */
 export interface Admission extends RunningCompute {
+  /** It is the primary, in the place of the read-only endpoint that was named. */
+  readonly isStandIn?: boolean;
   /**
    * To be called when the client's session is ready, refused or gone; may be called again. Until then the compute is not suspended, but
    * for a bounded time only.

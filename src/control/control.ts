@@ -32,6 +32,7 @@ import { Lanes } from './lanes.ts';
 import { Operations } from './operations.ts';
 import { PastBranches } from './past-branches.ts';
 import { PastEndpoints } from './past-endpoints.ts';
+import { PrimaryFallback } from './primary-fallback.ts';
 import { Projects } from './projects.ts';
 import { answerQuestion } from './questions.ts';
 import { Restores } from './restores.ts';
@@ -95,6 +96,7 @@ export class Control implements WakeService {
   readonly pastBranches: PastBranches;
   readonly #idleMonitor: IdleMonitor;
   readonly #pastEndpoints: PastEndpoints;
+  readonly #fallback: PrimaryFallback;
   #isClosed = false;
 
   private constructor(context: ControlContext, apiKeyFile: string) {
@@ -114,6 +116,7 @@ export class Control implements WakeService {
     this.apiKeys = new ApiKeys(context.state, apiKeyFile, context.now);
     this.pastBranches = new PastBranches(this);
     this.#pastEndpoints = new PastEndpoints(this);
+    this.#fallback = new PrimaryFallback(context, this.endpoints);
     context.computes.onQuestion((...asked) => answerQuestion(this, ...asked));
     this.dueWork = new DueWork(context.log, {
       'the removal of branches that showed the past': () => this.#pastEndpoints.removeIdle(),
@@ -196,11 +199,10 @@ export class Control implements WakeService {
   async wake(request: EndpointRequest, signal: AbortSignal): Promise<Admission> {
     if (this.#isClosed) throw new StrataError('unavailable', 'the platform is stopping');
     const endpoint = this.endpoints.resolve(request);
-    const id =
-      request.at === undefined
-        ? endpoint.id
-        : await this.#pastEndpoints.find(endpoint, request.at, request.lastEndpointId);
-    return this.endpoints.admit(id, signal);
+    const { at, lastEndpointId: lastId } = request;
+    if (at !== undefined) return this.endpoints.admit(await this.#pastEndpoints.find(endpoint, at, lastId), signal);
+    // A client of the pool stays with one compute.
+    return lastId === undefined ? this.#fallback.admit(endpoint, signal) : this.endpoints.admit(endpoint.id, signal);
   }
 
   roleLogin(endpointId: string, user: string, database: string): Promise<RoleLogin> {

@@ -25,6 +25,7 @@ import { noteAdoption } from './adoption-notes.ts';
 import { Lanes } from './lanes.ts';
 import { hasLogicalReplication } from './logical-replication.ts';
 import { pgSettingsOf, withRoomOf } from './pg-settings.ts';
+import { replicaOf } from './replicas.ts';
 import {
   type BranchRow,
   type EndpointRow,
@@ -734,11 +735,14 @@ export class Endpoints {
       const nextStep = 'connect again; the log of the platform says why';
       throw new StrataError('unavailable', `the past could not be given the passwords of today: ${nextStep}`);
     }
+    const sharedId = replicaOf(endpoint);
+    const shared = sharedId === undefined ? undefined : this.#row(sharedId);
     return {
       ...(endpoint.type === 'read_only'
         ? { ...commonSpecOf(project, branch, endpointId), readOnly: true }
         : this.specOf(project, branch, endpointId)),
-      ...(endpoint.address === null ? {} : { address: endpoint.address }),
+      ...namesOf(endpoint),
+      ...(shared === undefined ? {} : { replicaOf: namesOf(shared) }),
       pgSettings: this.#pgSettingsOf(project, endpoint),
     };
   }
@@ -799,6 +803,10 @@ function commonSpecOf(project: ProjectRow, branch: BranchRow, endpointId: string
     ...preloadLibrariesOf(project),
     ...(hasLogicalReplication(project) ? { hasLogicalReplication: true } : {}),
   };
+}
+
+function namesOf({ id, address }: EndpointRow): Pick<ComputeSpec, 'endpointId' | 'address'> {
+  return { endpointId: id, ...(address === null ? {} : { address }) };
 }
 
 function preloadLibrariesOf({ settings }: ProjectRow): Pick<ComputeSpec, 'preloadLibraries'> {

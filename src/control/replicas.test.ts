@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ActivitySample } from '../api/control.ts';
+import { StrataError } from '../base/errors.ts';
 import { Autoscaler } from './autoscaler.ts';
 import { World } from './fake-world.ts';
 import { replicaOf } from './replicas.ts';
@@ -129,4 +130,23 @@ test('a disabled endpoint lets nobody in by any of its computes, which end', asy
   endpoints.update(projectId, id, { disabled: false });
   await readers.pass(5);
   assert.equal((await readers.connect(4)).size, 2);
+});
+
+test('clients go to the primary when a start fails, only where that is asked for, and back with the next that does not', async () => {
+  await using readers = await Readers.with('1');
+  const { computes, control } = readers.world;
+  const { project_id: projectId, branch_id: branchId, id } = readers.endpoint;
+  const [primary] = control.endpoints.ofBranch(branchId);
+  await control.endpoints.wake(primary!.id);
+  const connect = async (lastId?: string): Promise<string[]> => {
+    computes.startFailures.push(new StrataError('unavailable', 'no room'));
+    return [...(await readers.connect(1, lastId).finally(() => control.operations.idle()))];
+  };
+  await assert.rejects(connect(), /no room/);
+  control.endpoints.update(projectId, id, { settings: { pg_settings: { 'strata.fall_back_to_primary': 'on' } } });
+  assert.deepEqual([await connect(), await connect()], [[primary!.id], [primary!.id]]);
+  await assert.rejects(connect(id), /no room/, 'a client of the pool has one compute');
+  await readers.connect(1);
+  await control.operations.idle();
+  assert.deepEqual(await readers.connect(1), new Set([id]));
 });

@@ -437,9 +437,14 @@ export class LocalComputes implements Computes {
   }
 
   /** Those by which clients reach its Postgres. */
-  #namesOf({ endpointId, address }: ComputeSpec): readonly string[] {
+  #namesOf({
+    endpointId,
+    address,
+    replicaOf,
+  }: Pick<ComputeSpec, 'endpointId' | 'address' | 'replicaOf'>): readonly string[] {
     const names = this.#options.domains.map((domain) => `${endpointId}.${domain}`);
-    return address === undefined ? names : [address, ...names, 'localhost'];
+    const own = address === undefined ? names : [address, ...names, 'localhost'];
+    return replicaOf === undefined ? own : [...new Set([...own, ...this.#namesOf(replicaOf)])];
   }
 
   async #renewCertificate(compute: AnyCompute): Promise<void> {

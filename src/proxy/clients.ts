@@ -124,7 +124,7 @@ export class Clients {
     const attempt = { endpointId, serverAddress, clientAddress, user: UNKNOWN_ROLE };
     if (this.#passwords.isSlowed(attempt)) return false; // Here its role is known, and other roles are not slowed down with it.
     return this.#enter(client, attempt, async ({ compute, said, passwordTried }) => {
-      const { tlsClients } = compute;
+      const tlsClients = compute.isStandIn === true ? 'none' : compute.tlsClients; // Its certificate has other names.
       if (tlsClients === 'all' || (tlsClients === 'local' && isLoopback(serverAddress))) {
         const all = Buffer.concat([read, said]);
         return handOver(nativeSockets, client, compute, passwordTried, all, answeredBytes);

@@ -7,6 +7,7 @@ import { enterCompute } from '../upstream.ts';
 
 export interface Entrance {
   readonly endpointId: string;
+  readonly isStandIn: boolean;
   readonly login: RoleLogin;
 }
 
@@ -34,8 +35,8 @@ export class Entrances {
   /** Wakes the endpoint if need be, again when its Postgres dies before it has answered. Throws what WakeService throws. */
   ask(request: ClientRequest, signal: AbortSignal): Promise<Entrance> {
     return enterCompute(this.#wakeService, request, signal, async (compute) => {
-      const { endpointId } = compute;
-      const entrance = { endpointId, login: await this.#login(endpointId, request) };
+      const { endpointId, isStandIn = false } = compute;
+      const entrance = { endpointId, isStandIn, login: await this.#login(endpointId, request) };
       compute.settled();
       this.#entrances.set(keyOf(request), { value: entrance, untilMs: Date.now() + KEPT_MS });
       return entrance;

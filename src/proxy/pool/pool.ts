@@ -134,12 +134,12 @@ export class Pool {
     const { request } = session;
     const proved = await this.#authenticate(client, session, signal);
     if (proved === undefined) return;
-    const { endpointId, login, keys } = proved;
+    const { endpointId, isStandIn, login, keys } = proved;
     const parameters = new Map([...session.parameters].filter(([name]) => !name.startsWith('_pq_.')));
     if (!login.isAdmitted) (await logIn(wakeService, request, parameters, keys, signal)).socket.destroy();
     const endpoint = this.#endpoint(endpointId);
     endpoint.maxConnections = login.maxConnections;
-    const itsRequest = { ...request, lastEndpointId: endpointId };
+    const itsRequest = isStandIn ? toEndpoint(request, endpointId) : { ...request, lastEndpointId: endpointId };
     const group = await endpoint.group(itsRequest, parameters, login.settingsId, keys);
     if (client.destroyed) return;
     const reported = group.reported!;
@@ -181,8 +181,7 @@ export class Pool {
       this.#entrances.known(asked) ?? (await this.#entrances.ask(asked, this.#closing.signal));
     const endpoint = this.#endpoint(endpointId);
     endpoint.maxConnections = login.maxConnections;
-    const itsRequest = { ...request, endpointId, serverAddress: '' };
-    return endpoint.group(itsRequest, parameters, login.settingsId, keys);
+    return endpoint.group(toEndpoint(request, endpointId), parameters, login.settingsId, keys);
   }
 
   #endpoint(id: string): EndpointServers {
@@ -222,4 +221,9 @@ export class Pool {
       if (endpoint.isUnused) this.#endpoints.delete(id);
     }
   }
+}
+
+/** As if the client had named that one, whose own clients share its connections. */
+function toEndpoint(request: ClientRequest, endpointId: string): ClientRequest {
+  return { ...request, endpointId, serverAddress: '' };
 }
