@@ -2,6 +2,8 @@
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
 import { after, before, describe, test } from 'node:test';
+import { testsAll } from '../extent.ts';
+import { groupOf } from './control-group.ts';
 import { TestPlatform, waitUntil } from './platform.ts';
 
 interface Sized {
@@ -11,7 +13,6 @@ interface Sized {
   readonly size_refusal?: string;
 }
 
-const GROUPS = '/sys/fs/cgroup';
 const BUSY = 'SELECT count(*)::int AS count FROM generate_series(1, 2000000)';
 
 describe('a size in compute units', () => {
@@ -36,27 +37,24 @@ describe('a size in compute units', () => {
       await client.end();
       return context.skip(refusal);
     }
-    const group = GROUPS + /^0::(.*)$/m.exec(readFileSync(`/proc/${rows[0]!.pid}/cgroup`, 'utf8'))![1]!;
-    const read = (name: string) => readFileSync(`${group}/${name}`, 'utf8').trim();
-    assert.deepEqual([read('cpu.max'), read('memory.high')], ['5000 20000', String(2 ** 30)]);
-    assert.equal(read('cpu.weight'), '25');
+    const group = groupOf(rows[0]!.pid);
+    assert.deepEqual(group.limits(), { processors: 0.25, weight: 0.25, bytes: 2 ** 30 });
     const postmaster = /^PPid:\s+(\d+)/m.exec(readFileSync(`/proc/${rows[0]!.pid}/status`, 'utf8'))![1]!;
-    const inside = read('cgroup.procs').split('\n');
-    assert(inside.includes(postmaster) && inside.includes(String(rows[0]!.pid)));
+    assert.deepEqual(groupOf(Number(postmaster)).directories, group.directories);
+    for (const directory of groupOf(platform.pid).directories) assert(!group.directories.includes(directory));
     assert.equal((await client.query(BUSY)).rows[0].count, 2_000_000);
-    assert.match(read('cpu.stat'), /^nr_throttled [1-9]/m);
+    assert(group.throttledCount() > 0);
 
     await setSize('2');
-    assert.deepEqual([read('cpu.max'), read('memory.high')], ['40000 20000', String(2 ** 33)]);
-    assert.equal(read('cpu.weight'), '200');
+    assert.deepEqual(group.limits(), { processors: 2, weight: 2, bytes: 2 ** 33 });
     await setSize('none');
-    assert.deepEqual([read('cpu.max'), read('memory.high')], ['max 20000', 'max']);
+    assert.deepEqual(group.limits(), { processors: Infinity, weight: 10, bytes: Infinity });
     await setSize('0.25');
     await setSize('0.25-0.5');
     const getSize = () => platform.cliJson<Sized>(['endpoints', 'get', 'main']);
     assert.equal((await getSize()).size_cu, 0.25);
     while ((await getSize()).size_cu === 0.25) await client.query(BUSY);
-    assert.deepEqual([read('cpu.max'), read('memory.high')], ['10000 20000', String(2 ** 31)]);
+    assert.deepEqual(group.limits(), { processors: 0.5, weight: 0.5, bytes: 2 ** 31 });
     const { size_reason: reason } = await getSize();
     assert.match(reason!, /^its processes waited for processors for \d+ % of the time$/);
     assert((await platform.cli(['logs', 'main'])).stdout.includes(`size 0.5 CU: ${reason}`));
@@ -71,13 +69,38 @@ describe('a size in compute units', () => {
     await client.end();
 
     await platform.cli(['endpoints', 'suspend', 'main']);
-    await waitUntil(async () => !existsSync(group), 'its group is gone');
+    await waitUntil(() => !group.directories.some(existsSync), 'its group is gone');
     await platform.psql('SELECT 1');
     await waitUntil(
-      async () => existsSync(group) && read('cpu.max') === '20000 20000',
+      () => group.directories.every(existsSync) && group.limits().bytes === 2 ** 32,
       'it has its size from the start',
     );
     await platform.stop();
-    assert(!existsSync(group));
+    assert(!group.directories.some(existsSync));
   });
+
+  test(
+    'grows for memory, and becomes smaller than what is in use, while no process ends',
+    { skip: !testsAll },
+    async (context) => {
+      await platform.start();
+      const client = await platform.connect();
+      const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
+      const { size_refusal: refusal } = await setSize('0.25');
+      if (refusal !== undefined) return context.skip(refusal);
+      const group = groupOf(rows[0]!.pid);
+      // 1.2 GB, in the session's own memory.
+      await client.query(`SET temp_buffers = '2GB'; CREATE TEMPORARY TABLE large (body text) WITH (fillfactor = 10)`);
+      const filled = client.query(`INSERT INTO large SELECT repeat('x', 900) FROM generate_series(1, 150000)`);
+      await waitUntil(() => group.usedBytes() > 0.99 * 2 ** 30, 'it has all that it may', 120_000);
+      await setSize('0.25-0.5');
+      await filled;
+      const { size_reason: reason } = await platform.cliJson<Sized>(['endpoints', 'get', 'main']);
+      assert.match(reason!, /^its processes waited for memory/);
+
+      assert.equal((await setSize('0.25')).size_refusal, undefined);
+      await client.end();
+      await waitUntil(() => group.limits().bytes === 2 ** 30, 'it has less memory');
+    },
+  );
 });

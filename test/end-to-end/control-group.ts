@@ -1,0 +1,36 @@
+/** What the kernel says of the control group of a process, in either version. */
+import { readFileSync } from 'node:fs';
+import { groupsIn } from '../../src/compute/control-groups-v1.ts';
+
+export interface ControlGroup {
+  readonly directories: readonly string[];
+  /** `weight`: 1 is that of a group for which nothing is said. */
+  limits(): { processors: number; weight: number; bytes: number };
+  throttledCount(): number;
+  usedBytes(): number;
+}
+
+export function groupOf(pid: number): ControlGroup {
+  const list = readFileSync(`/proc/${pid}/cgroup`, 'utf8');
+  const first = groupsIn(list, readFileSync('/proc/self/mountinfo', 'utf8'));
+  const unified = `/sys/fs/cgroup${/^0::(.*)$/m.exec(list)?.[1]}`;
+  const read = (name: string): string =>
+    readFileSync(`${(name.startsWith('cpu.') ? first?.cpu : first?.memory) ?? unified}/${name}`, 'utf8').trim();
+  const limit = (text: string): number =>
+    text === 'max' || text === '-1' || Number(text) > 2 ** 60 ? Infinity : Number(text);
+  return {
+    directories: first === undefined ? [unified] : Object.values(first),
+    limits() {
+      const [quota, period] = first
+        ? [read('cpu.cfs_quota_us'), read('cpu.cfs_period_us')]
+        : read('cpu.max').split(' ');
+      return {
+        processors: limit(quota!) / Number(period),
+        weight: first ? Number(read('cpu.shares')) / 1024 : Number(read('cpu.weight')) / 100,
+        bytes: limit(read(first ? 'memory.limit_in_bytes' : 'memory.high')),
+      };
+    },
+    throttledCount: () => Number(/^nr_throttled (\d+)/m.exec(read('cpu.stat'))![1]),
+    usedBytes: () => Number(read(first ? 'memory.usage_in_bytes' : 'memory.current')),
+  };
+}
