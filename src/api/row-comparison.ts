@@ -130,6 +130,12 @@ export interface PickedRows {
   readonly where?: string;
 }
 
+/**
+ * Of the objects that a merge's source had, by their ids there (merge/align-names.ts): the id of each in the target; null: it has none. Those that have the same in both are
+ * left out.
+ */
+export type Counterparts = Readonly<Record<string, string | null>>;
+
 export interface RowMerge {
   readonly database: string;
   /** The cluster has others too, which may have the same conflicts. */
@@ -137,6 +143,8 @@ export interface RowMerge {
   readonly comparison: RowComparison;
   /** The first side is also where the target comes from. */
   readonly isTargetOfBase: boolean;
+  /** Of the merge whose source the first side was. */
+  readonly counterparts?: Counterparts | undefined;
   /** Some of it may have come since the base, by another merge. */
   readonly hasPartlyCome?: boolean;
   /** Undefined: of each sequence the further one goes on. Else each side has its own numbers, and those of ours are so many steps (postgres/sequence-steps.ts) ahead of theirs. */
@@ -176,6 +184,8 @@ export interface MergeOutcome {
   readonly isLeftOut?: true;
   /** Undefined: nothing was changed. */
   readonly commit?: CommitPoint | undefined;
+  /** Of one that is done, and not of single tables. */
+  readonly counterparts?: Counterparts | undefined;
   /** What changed in the schema, as SQL. */
   readonly statements: readonly string[];
   readonly tables: readonly MergedTable[];

@@ -1,5 +1,5 @@
 /** Brings what one branch changed since it and another were one into that other, or takes that back; or shows what it would be. */
-import type { ColumnRule, MergeOutcome, PickedRows, Settlement } from '../api/row-comparison.ts';
+import type { ColumnRule, Counterparts, MergeOutcome, PickedRows, Settlement } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { type ComparedBranches, type ComparedPoints, withComparedBranches } from './branch-rows.ts';
@@ -113,13 +113,14 @@ async function merge(control: Control, pair: MergedPair, options: MergeOptions):
           ? undefined
           : await sequenceStepsOf(control, pair, isPreview ? undefined : endpointId);
       const merges = compared.flatMap(({ group, compared: { sides } }) =>
-        group.map(({ database, isTargetOfBase, hasPartlyCome }) => ({
-          ...{ ...common, ...sides, database, isTargetOfBase, hasPartlyCome, sequenceSteps },
+        group.map(({ database, isTargetOfBase, hasPartlyCome, counterparts }) => ({
+          ...{ ...common, ...sides, database, isTargetOfBase, hasPartlyCome, counterparts, sequenceSteps },
         })),
       );
       const record = (outcomes: readonly MergeOutcome[]): MergeRecord => ({
         ...{ from_timeline_id: source.timeline_id, into_timeline_id: branch.timeline_id, from_lsn: sourceLsn },
         databases: merges.flatMap(({ database }, at) => (outcomes[at]!.isLeftOut ? [] : [database])),
+        counterparts: merges.map(({ database }, at) => [database, outcomes[at]!.counterparts ?? null]),
         ...{ merged_at: now(), isPartial: pick !== undefined },
         ...(undone === undefined ? {} : { undoneLsns: undone.map(({ after_lsn: after }) => after) }),
       });
@@ -217,6 +218,7 @@ interface MergePoints {
   /** The branch goes on from the base. */
   readonly isTargetOfBase: boolean;
   readonly hasPartlyCome: boolean;
+  readonly counterparts?: Counterparts | undefined;
 }
 
 /**
@@ -236,7 +238,8 @@ async function pointsOf(
     const from = last.from_timeline_id === source.timeline_id ? source : branch;
     const base = { branchId: from.id, lsn: formatLsn(last.from_lsn) };
     const hasPartlyCome = last.has_others_since === 1;
-    return { database, points: { base, changed }, isTargetOfBase: from === branch, hasPartlyCome };
+    const counterparts = last.counterparts === null ? undefined : (JSON.parse(last.counterparts) as Counterparts);
+    return { database, points: { base, changed }, isTargetOfBase: from === branch, hasPartlyCome, counterparts };
   }
   const common = await storage.commonLsn(
     { timelineId: source.timeline_id, lsn: await storage.headLsn(source.timeline_id) },

@@ -1,5 +1,5 @@
 /** What is remembered of merges: where the next one of the same two branches begins, how one is undone, and what was decided for conflicts. */
-import type { CommitPoint, Settlement } from '../api/row-comparison.ts';
+import type { CommitPoint, Counterparts, Settlement } from '../api/row-comparison.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { BranchRow, MergeRow, StartedMergeRow, State } from './state.ts';
 
@@ -65,6 +65,8 @@ export interface MergeRecord {
   readonly from_lsn: Lsn;
   readonly merged_at: number;
   readonly databases: readonly string[];
+  /** By database. */
+  readonly counterparts?: readonly (readonly [string, Counterparts | null])[];
   /** Only some tables or rows came. */
   readonly isPartial: boolean;
   /** Of the merge that it took back: the ends of its commits. */
@@ -100,9 +102,11 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
   if (undoneLsns !== undefined) return;
   for (const database of record.databases) {
     const commit = commits.get(database);
+    const counterparts = new Map(record.counterparts).get(database);
     state.insert('merges', {
       ...{ from_timeline_id: from, from_lsn, into_timeline_id: into, merged_at, db_name: database, undone_at: null },
       ...{ before_lsn: commit?.beforeLsn ?? null, after_lsn: commit?.afterLsn ?? null, is_partial: isPartial ? 1 : 0 },
+      counterparts: counterparts ? JSON.stringify(counterparts) : null,
     });
   }
 }

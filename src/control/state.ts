@@ -350,6 +350,10 @@ export const MIGRATIONS: readonly string[] = [
   UPDATE passwords SET created_at = rowid;
   `,
   // From here on each runs on Postgres too, for which the names of types alone are changed (platform/postgres-schema.ts).
+  // What is what in the two branches of a merge, so that the next one knows what was renamed (merge/counterparts.ts).
+  `
+  ALTER TABLE merges ADD COLUMN counterparts TEXT;
+  `,
 ];
 
 /** Condition on branches: users see it. */
@@ -474,6 +478,8 @@ export interface MergeRow {
   readonly undone_at: number | null;
   /** 1: only of some tables or rows. */
   readonly is_partial: number;
+  /** `Counterparts` as JSON; null: they are not known. */
+  readonly counterparts: string | null;
 }
 
 export interface IdsMoveRow {

@@ -2,11 +2,14 @@
  * Gives what three databases have in common one name in all of them: what one side has renamed since the base is renamed in the others. So whoever compares
  * them afterwards, or writes rows from one to the other, goes by names alone.
  *
- * Objects are known by their numbers where one database is the other's past, and by name elsewhere. All clients are in transactions that may write.
+ * The same goes for the schema in which something lies. Objects are known by their numbers (counterparts.ts). All clients are in transactions that may write.
  */
 import type { Client, DatabaseError } from 'pg';
 import { escapeLiteral } from 'pg';
+import type { Counterparts } from '../api/row-comparison.ts';
+import { quoteName } from '../postgres/sql-text.ts';
 import type { FoundConflict } from './conflicts.ts';
+import { pairNamed } from './counterparts.ts';
 import { readJson } from './tables.ts';
 
 export interface Lineage {
@@ -14,6 +17,8 @@ export interface Lineage {
   readonly isBaseOfTheirs: boolean;
   /** Ours does. */
   readonly isBaseOfOurs: boolean;
+  /** Of the base, in the side that does not come from it. */
+  readonly counterparts: Counterparts | undefined;
   /** Ours keeps its names, and the others get them. */
   readonly keepsOurs: boolean;
 }
@@ -32,6 +37,8 @@ export interface Named {
 interface Rename {
   readonly object: Named;
   readonly to: string;
+  /** Where it is not the name that changes, but the schema: the one in which it is. */
+  readonly fromSchema?: string;
 }
 
 /** format() gets the object, or what it is a part of, then both names. */
@@ -61,6 +68,10 @@ const isUsers = (catalog: string, oid: string): string => `${oid} >= 16384 AND N
 const select = (kind: Named['kind'], id: string, parent: string, name: string, args = `''`): string =>
   `SELECT '${kind}' AS kind, ${id} AS id, ${parent} AS parent, ${name}::text AS name, ${args} AS args`;
 
+/** Ids of what belongs to a session. */
+const TEMPORARY = `WITH temporary AS (SELECT oid FROM pg_namespace WHERE nspname ~ '^pg_temp_') SELECT 'n/' || oid FROM temporary
+  UNION ALL SELECT 'c/' || oid FROM pg_class WHERE relpersistence = 't' UNION ALL SELECT 't/' || oid FROM pg_type WHERE typnamespace IN (TABLE temporary)`;
+
 const NAMED = `SELECT json_build_object('kind', kind, 'id', id, 'parent', parent, 'name', name, 'args', args)::text FROM (
   ${select('schema', `'n/' || n.oid`, `''`, 'n.nspname')} FROM pg_namespace n WHERE n.nspname = 'public' OR ${isUsers('pg_namespace', 'n.oid')} AND n.nspname !~ '^pg_'
   UNION ALL ${select('relation', `'c/' || c.oid`, `'n/' || c.relnamespace`, 'c.relname', 'c.relkind::text')}
@@ -88,10 +99,10 @@ const NAMED = `SELECT json_build_object('kind', kind, 'id', id, 'parent', parent
   UNION ALL ${select('check', `'k/' || k.oid`, `'t/' || k.contypid`, 'k.conname')}
     FROM pg_constraint k WHERE k.contypid >= 16384 AND k.contype = 'c'
   UNION ALL ${select('label', `'e/' || e.oid`, `'t/' || e.enumtypid`, 'e.enumlabel')} FROM pg_enum e WHERE e.enumtypid >= 16384
-) AS named ORDER BY kind IN (${Array.from(PARTS, (kind) => escapeLiteral(kind)).join(', ')}), kind <> 'schema', id`;
+) AS named WHERE parent NOT IN (${TEMPORARY}) ORDER BY kind IN (${Array.from(PARTS, (kind) => escapeLiteral(kind)).join(', ')}), kind <> 'schema', id`;
 
 export interface AlignedNames {
-  /** What was renamed in ours. */
+  /** What was renamed or moved in ours. */
   readonly statements: readonly string[];
   /** Gives ours its own names back. */
   readonly reverse: readonly string[];
@@ -103,46 +114,58 @@ export function readNamed(client: Client): Promise<Named[]> {
   return readJson<Named>(client, NAMED);
 }
 
-/** What both have renamed, each in another way, is a conflict. */
+/** What both have renamed or moved, each in another way, is a conflict. */
 export async function alignNames(
   { base, theirs, ours }: { readonly base: Client; readonly theirs: Client; readonly ours: Client },
-  { isBaseOfTheirs, isBaseOfOurs, keepsOurs }: Lineage,
+  { isBaseOfTheirs, isBaseOfOurs, counterparts, keepsOurs }: Lineage,
 ): Promise<AlignedNames> {
-  const [was, their, our] = (await Promise.all([base, theirs, ours].map(readNamed))) as [Named[], Named[], Named[]];
-  const inTheirs = pair(was, their, isBaseOfTheirs);
-  const inOurs = pair(was, our, isBaseOfOurs);
-  const byId = new Map(was.map((object) => [object.id, object]));
+  const clients = [base, theirs, ours];
+  const all = await Promise.all(clients.map(readNamed));
+  const [was, their, our] = all as [Named[], Named[], Named[]];
+  const inTheirs = pairNamed(was, their, isBaseOfTheirs ? 'past' : counterparts);
+  const inOurs = pairNamed(was, our, isBaseOfOurs ? 'past' : counterparts);
+  const byId = all.map((some) => new Map(some.map((object) => [object.id, object])));
   const conflicts: FoundConflict[] = [];
-  const renames: readonly [Rename[], Rename[], Rename[]] = [[], [], []];
+  const renames: readonly Rename[][] = [[], [], []];
+  const moves: readonly Rename[][] = [[], [], []];
+  /** Of schemas, which come first. */
+  const newNames = new Map<Named, string>();
+  const agree = (object: Named, names: readonly (string | undefined)[], did: string): string | undefined => {
+    const [before, theirName, ourName] = names;
+    const changed = new Set(names.filter((name) => name !== undefined && name !== before));
+    if (keepsOurs && ourName !== undefined) return ourName;
+    if (changed.size < 2) return [...changed][0];
+    const message = `both have ${did} this ${object.kind}, each in its own way: give it one name`;
+    conflicts.push({ ...subjectOf(object, byId[0]!), base: before!, ours: ourName!, theirs: theirName!, message });
+    return undefined;
+  };
   for (const object of was) {
     const sides = [object, inTheirs.get(object), inOurs.get(object)];
-    const isElsewhere = (isBaseOfTheirs && isMoved(object, sides[1])) || (isBaseOfOurs && isMoved(object, sides[2]));
-    if (isElsewhere && !keepsOurs) {
-      const message = `this ${object.kind} is in another schema in one of the branches: do the same in the other (ALTER … SET SCHEMA)`;
-      conflicts.push({ ...subjectOf(object, byId), message });
-      continue;
-    }
-    const names = new Set(
-      keepsOurs && sides[2] !== undefined
-        ? [sides[2].name]
-        : sides.flatMap((side) => (side === undefined || side.name === object.name ? [] : [side.name])),
-    );
-    const [to] = names;
-    if (names.size > 1) {
-      const message = `both have renamed this ${object.kind}, each in its own way: give it one name`;
-      const [, theirName, ourName] = sides.map((side) => side!.name);
-      conflicts.push({ ...subjectOf(object, byId), base: object.name, ours: ourName!, theirs: theirName!, message });
-    } else if (to !== undefined) {
-      sides.forEach((side, at) => {
-        if (side !== undefined && side.name !== to) renames[at]!.push({ object: side, to });
-      });
-    }
+    const names = sides.map((side) => side?.name);
+    const name = agree(object, names, 'renamed');
+    const schemas = sides.map((side, at) => {
+      const schema = side === undefined || goesAlong(side) ? undefined : byId[at]!.get(side.parent);
+      return schema && (newNames.get(schema) ?? schema.name);
+    });
+    const schema = schemas[0] === undefined ? undefined : agree(object, schemas, 'moved');
+    sides.forEach((side, at) => {
+      if (side === undefined) return;
+      if (name !== undefined && side.name !== name) {
+        renames[at]!.push({ object: side, to: name });
+        newNames.set(side, name);
+      }
+      const fromSchema = schemas[at];
+      if (schema === undefined || fromSchema === undefined || fromSchema === schema) return;
+      moves[at]!.push({ object: side, to: schema, fromSchema });
+    });
   }
-  const clients = [base, theirs, ours];
-  const renamed = await Promise.all(renames.map((some, at) => renameAll(clients[at]!, some)));
-  for (const { object, to } of renamed.flatMap(({ refused }) => refused)) {
-    const message = `this ${object.kind} is to be ${JSON.stringify(to)}, as in one of the branches, and something else has that name: rename it`;
-    conflicts.push({ ...subjectOf(object, byId), message });
+  const renamed = await Promise.all(clients.map((client, at) => renameAll(client, [...renames[at]!, ...moves[at]!])));
+  for (const [at, { refused }] of renamed.entries()) {
+    for (const { object, to, fromSchema } of refused) {
+      const wanted = `${fromSchema === undefined ? '' : 'in the schema '}${JSON.stringify(to)}`;
+      const message = `this ${object.kind} is to be ${wanted}, as in one of the branches, and something else has that name: rename it`;
+      conflicts.push({ ...subjectOf(object, byId[at]!), message });
+    }
   }
   const { done } = renamed[2]!;
   return {
@@ -152,28 +175,13 @@ export async function alignNames(
   };
 }
 
-/** To each of the first, what it is in the second. */
-function pair(first: readonly Named[], second: readonly Named[], isPast: boolean): ReadonlyMap<Named, Named> {
-  const [keys, others] = [first, second].map((all) => (isPast ? all.map(({ id }) => id) : pathsOf(all)));
-  const byKey = new Map(second.map((object, at) => [others![at], object]));
-  return new Map(
-    first.flatMap((object, at) => (byKey.has(keys![at]) ? [[object, byKey.get(keys![at])!] as const] : [])),
-  );
-}
-
-function pathsOf(all: readonly Named[]): string[] {
-  const paths = new Map<string, string>();
-  return all.map(({ id, parent, kind, name, args }) => {
-    const path = JSON.stringify([paths.get(parent) ?? '', kind, name, args]);
-    paths.set(id, path);
-    return path;
-  });
+export function isMoved(object: Named, side: Named): boolean {
+  return !goesAlong(object) && side.parent !== object.parent;
 }
 
 /** Indexes and sequences go where their tables do. */
-export function isMoved(object: Named, side: Named | undefined): boolean {
-  const goesAlong = PARTS.has(object.kind) || (object.kind === 'relation' && /^[iIS]$/.test(object.args));
-  return side !== undefined && !goesAlong && side.parent !== object.parent;
+function goesAlong({ kind, args }: Named): boolean {
+  return PARTS.has(kind) || (kind === 'relation' && /^[iIS]$/.test(args));
 }
 
 function subjectOf(
@@ -202,6 +210,7 @@ async function renameAll(client: Client, renames: readonly Rename[]): Promise<Re
   for (let left = renames; ;) {
     const refused: Rename[] = [];
     for (const rename of left) {
+      if (rename.fromSchema !== undefined) done.push(...(await makeSchema(client, rename.to)));
       const renaming = await renameOne(client, rename);
       if (renaming === undefined) refused.push(rename);
       else done.push(renaming);
@@ -212,11 +221,14 @@ async function renameAll(client: Client, renames: readonly Rename[]): Promise<Re
 }
 
 /** Undefined when the name is taken. */
-export async function renameOne(client: Client, { object, to }: Rename): Promise<Renaming | undefined> {
-  const statement = await statementFor(client, object, object.name, to);
+export async function renameOne(client: Client, { object, to, fromSchema }: Rename): Promise<Renaming | undefined> {
+  const [renaming] = RENAMES[object.kind];
+  const template = fromSchema === undefined ? renaming : renaming.replace('RENAME TO', 'SET SCHEMA');
+  const from = fromSchema ?? object.name;
+  const statement = await statementFor(client, object, from, to, template);
   try {
     await client.query(`SAVEPOINT renamed; ${statement}; RELEASE renamed`);
-    return { statement, reverse: await statementFor(client, object, to, object.name) };
+    return { statement, reverse: await statementFor(client, object, to, from, template) };
   } catch (error) {
     if (!NAME_TAKEN.has((error as DatabaseError).code ?? '')) throw error;
     await client.query('ROLLBACK TO renamed; RELEASE renamed');
@@ -224,10 +236,13 @@ export async function renameOne(client: Client, { object, to }: Rename): Promise
   }
 }
 
-/** For what is no part of something else. */
-export async function moveToSchema(client: Client, object: Named, schema: string): Promise<void> {
-  const template = RENAMES[object.kind][0].replace('RENAME TO', 'SET SCHEMA');
-  await client.query(await statementFor(client, object, object.name, schema, template));
+/** Nothing where it is there. It has the same owner wherever it is made, and gets the right one with the other changes. */
+export async function makeSchema(client: Client, name: string): Promise<Renaming[]> {
+  const { rowCount } = await client.query('SELECT FROM pg_namespace WHERE nspname = $1', [name]);
+  if (rowCount !== 0) return [];
+  const statement = `CREATE SCHEMA ${quoteName(name)} AUTHORIZATION pg_database_owner`;
+  await client.query(statement);
+  return [{ statement, reverse: `DROP SCHEMA ${quoteName(name)}` }];
 }
 
 async function statementFor(
@@ -235,7 +250,7 @@ async function statementFor(
   { id, parent, kind }: Named,
   from: string,
   to: string,
-  template: string = RENAMES[kind][0],
+  template: string,
 ): Promise<string> {
   const oid = (PARTS.has(kind) ? parent : id).split('/')[1]!;
   const [format, ...names] = [template, from, to].map((each) => escapeLiteral(each));

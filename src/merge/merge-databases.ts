@@ -4,8 +4,10 @@ import type { MergeEnd, MergeOutcome, RowMerge } from '../api/row-comparison.ts'
 import { StrataError } from '../base/errors.ts';
 import { commitTogether, endJointCommits, readXid } from '../postgres/joint-commit.ts';
 import { quoteName } from '../postgres/sql-text.ts';
+import { readNamed } from './align-names.ts';
 import { findCommits, walEnd } from './commit-point.ts';
 import type { ComparedCluster } from './compare-databases.ts';
+import { counterpartsOf } from './counterparts.ts';
 import { notesOnLeftOut } from './left-out.ts';
 import { mergeRows, type OpenMerge, WAITED_IN_VAIN } from './merge-rows.ts';
 import { refreshViews } from './refreshed-views.ts';
@@ -52,8 +54,12 @@ export async function mergeDatabases(
       const merging = await mergeRows(sides, merge, ours.rights);
       const isAll = merge.pick === undefined;
       const notes = [...merging.outcome.notes, ...(isAll ? await notesOnLeftOut(sides.theirs) : [])];
+      const counterparts =
+        isAll && !isPreview && merging.outcome.conflicts.length === 0
+          ? counterpartsOf(...(await Promise.all([readNamed(sides.theirs), readNamed(sides.ours)])))
+          : undefined;
       merged.push({
-        ...{ ...merging, client: sides.ours, outcome: { ...merging.outcome, notes } },
+        ...{ ...merging, client: sides.ours, outcome: { ...merging.outcome, notes, counterparts } },
         refresh: isAll ? () => refreshViews(sides, merging.emptyViews) : undefined,
       });
     }

@@ -181,13 +181,18 @@ class Merger {
   /** Says what is to be done, and gives the tables of the base and of theirs. */
   async #mergeSchema(databaseOids: readonly [number, number]): Promise<readonly [readonly Table[], readonly Table[]]> {
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
-    const { comparison, isTargetOfBase } = this.#merge;
+    const { comparison, isTargetOfBase, counterparts } = this.#merge;
     const isPicked = this.#merge.pick !== undefined;
     // Before names are aligned, which changes both.
     const written = writtenFiles(comparison, databaseOids);
     const isSame =
       isPicked || (comparison.isBase && (await isSameSchema([this.#base, this.#theirs], written, this.#rights)));
-    const lineage = { isBaseOfTheirs: comparison.isBase, isBaseOfOurs: isTargetOfBase, keepsOurs: isPicked };
+    const lineage = {
+      isBaseOfTheirs: comparison.isBase,
+      isBaseOfOurs: isTargetOfBase,
+      counterparts,
+      keepsOurs: isPicked,
+    };
     const { conflicts, ...renames } = await alignNames(sides, lineage);
     this.#renames = renames;
     for (const conflict of conflicts) this.#conflicts.add(conflict);

@@ -358,3 +358,39 @@ test('a column that ours dropped and theirs wrote is missing', async () => {
   await sidesOf('missing', 'UPDATE written SET price = 7', 'ALTER TABLE written DROP price', PRICES);
   assert.deepEqual(kinds(await merge('missing')), ['column_missing written.price ours']);
 });
+
+test('what ours has renamed is known at later merges too', async () => {
+  await sidesOf(
+    'later',
+    'CREATE TABLE tags (id int PRIMARY KEY, gone int, tag text); ALTER TABLE tags DROP gone',
+    'ALTER TABLE customers RENAME name TO title; ALTER TABLE orders RENAME TO purchases',
+  );
+  const { counterparts } = await merge('later');
+  await run('template1', 'DROP DATABASE later_base');
+  await run('template1', 'CREATE DATABASE later_base TEMPLATE later_theirs');
+  await run('later_ours', 'ALTER TABLE tags RENAME tag TO label');
+  await run(
+    'later_theirs',
+    `UPDATE customers SET name = 'theirs' WHERE id = 1; UPDATE orders SET total = 0 WHERE id = 1; INSERT INTO tags VALUES (1, 'new')`,
+  );
+  assert.deepEqual(told(await merge('later', { isTargetOfBase: false, counterparts })), []);
+  const written = 'SELECT title, total, label FROM customers JOIN purchases USING (id) JOIN tags USING (id)';
+  assert.deepEqual(await run('later_ours', written), [{ title: 'theirs', total: 0, label: 'new' }]);
+});
+
+test('what one side or both have moved to another schema gets the other’s rows', async () => {
+  const move = (table: string, schema: string): string =>
+    `CREATE SCHEMA ${schema} AUTHORIZATION postgres; ALTER TABLE ${table} SET SCHEMA ${schema}`;
+  await sidesOf(
+    'moved',
+    `UPDATE orders SET total = 0 WHERE id = 1; ${move('customers', 'people')}; ${move('unused', 'attic')}; ALTER TYPE mood SET SCHEMA people;
+     ALTER TYPE people.mood ADD VALUE 'fine'`,
+    `UPDATE customers SET name = 'ours' WHERE id = 1; ${move('orders', 'shop')}; ${move('unused', 'attic')}`,
+  );
+  assert.deepEqual(told(await merge('moved')), []);
+  const written = 'SELECT name, total FROM people.customers JOIN shop.orders USING (id) WHERE id = 1';
+  assert.deepEqual(await run('moved_ours', written), [{ name: 'ours', total: 0 }]);
+  await run('moved_theirs', move('orders', 'shop'));
+  const schemas = `SELECT nspname, nspowner, COALESCE(nspacl, acldefault('n', nspowner))::text FROM pg_namespace ORDER BY 1`;
+  for (const all of [OBJECTS, schemas]) assert.deepEqual(await run('moved_ours', all), await run('moved_theirs', all));
+});

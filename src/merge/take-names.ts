@@ -5,7 +5,7 @@
  * The first is in a transaction that is rolled back.
  */
 import type { Client } from 'pg';
-import { isMoved, moveToSchema, type Named, readNamed, renameOne } from './align-names.ts';
+import { isMoved, makeSchema, type Named, readNamed, renameOne } from './align-names.ts';
 
 export interface RenamedObject extends Pick<Named, 'kind' | 'name' | 'args'> {
   /** Empty for a schema. */
@@ -56,8 +56,8 @@ export async function takeNames(
   for (const { object, aside, to } of moving) {
     const { schema, whole } = placeAfter(to);
     if (isMoved(object, to)) {
-      if (await makeSchema(before, schema)) newSchemas.add(schema);
-      await moveToSchema(before, aside, schema);
+      if ((await makeSchema(before, schema)).length > 0) newSchemas.add(schema);
+      await renameOne(before, { object: aside, to: schema, fromSchema: placeBefore(object).schema });
     }
     if ((await renameOne(before, { object: aside, to: to.name })) === undefined) continue;
     const { kind, name, args } = to;
@@ -93,17 +93,6 @@ function placesIn(all: readonly Named[]): PlaceIn {
     if (of === undefined || of.kind === 'schema') return { schema: of?.name ?? '', whole: '' };
     return { schema: byId.get(of.parent)?.name ?? '', whole: of.name };
   };
-}
-
-/** Whether it was not there. */
-async function makeSchema(client: Client, name: string): Promise<boolean> {
-  const { rows } = await client.query<{ create: string | null }>(
-    `SELECT format('CREATE SCHEMA %I', $1::text) AS create WHERE NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = $1)`,
-    [name],
-  );
-  if (rows[0]?.create == null) return false;
-  await client.query(rows[0].create);
-  return true;
 }
 
 async function quotedWhereNeeded(client: Client, names: readonly string[]): Promise<readonly string[]> {

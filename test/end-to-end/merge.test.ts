@@ -630,6 +630,33 @@ test('rows swap unique values in a table to which others refer', async () => {
   assert.equal(await platform.psql('SELECT * FROM seats ORDER BY id'), '1|2\n2|1');
 });
 
+test('what was renamed or moved is known at each merge, though both sides give new tables the same numbers', async () => {
+  const branches = await MergedBranches.of(platform);
+  await branches.run('main', 'CREATE TABLE pets (id int PRIMARY KEY, name text)');
+  await branches.create('renaming');
+  const merged = async (source: string, into: string) =>
+    assert.deepEqual((await branches.merge(source, { into })).conflicts, []);
+  await branches.run('renaming', 'CREATE TABLE toys (id int PRIMARY KEY, name text)');
+  await branches.run(
+    'main',
+    'CREATE TABLE bowls (id int PRIMARY KEY, name text); ALTER TABLE pets RENAME name TO title',
+  );
+  await merged('renaming', 'main');
+  await branches.run(
+    'main',
+    'ALTER TABLE toys RENAME name TO kind; CREATE SCHEMA play; ALTER TABLE toys SET SCHEMA play',
+  );
+  await branches.run('renaming', "INSERT INTO pets VALUES (1, 'Rex'); INSERT INTO toys VALUES (1, 'ball')");
+  await merged('renaming', 'main');
+  const shown = "SELECT string_agg(concat(title, kind), ' ' ORDER BY id) FROM pets FULL JOIN play.toys USING (id)";
+  assert.equal(await branches.run('main', shown), 'Rexball');
+  await branches.run('renaming', "INSERT INTO pets VALUES (2, 'Tom'); INSERT INTO toys VALUES (3, 'bone')");
+  await merged('main', 'renaming');
+  assert.equal(await branches.run('renaming', shown), 'Rexball Tom bone');
+  const owner = "SELECT nspowner::regrole FROM pg_namespace WHERE nspname = 'play'";
+  assert.equal(await branches.run('renaming', owner), 'stratadb_owner');
+});
+
 test('user mappings come with their passwords, which the answer does not have', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.create('mapped');
