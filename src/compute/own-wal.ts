@@ -227,7 +227,7 @@ async function findEnd(directory: string, startLsn: Lsn, pgVersion: PgVersion): 
   try {
     for await (const { lsn, bytes } of readWal(directory, startLsn, Infinity)) {
       reader.push(lsn, bytes);
-      while (reader.next() !== undefined);
+      reader.skipAll();
     }
   } catch (error) {
     if (!(error instanceof WalError)) throw error;

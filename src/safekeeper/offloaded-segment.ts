@@ -44,7 +44,8 @@ const MAGIC = Buffer.from('STRATAWL');
 const VERSION = 1;
 const FIXED_BYTES = 20;
 const CRC_BYTES = 4;
-const ZSTD_LEVEL = 1;
+/** Each chunk is a trip to another thread. */
+const ZSTD_OPTIONS = { chunkSize: 1024 * 1024, params: { [constants.ZSTD_c_compressionLevel]: 1 } };
 /** Hex digits of an LSN that all of a segment have in common. */
 const SEGMENT_DIGITS = 10;
 
@@ -82,7 +83,7 @@ export function parseOffloadedName(name: string): OffloadedName | undefined {
 
 export async function encodeOffloaded({ bytes, ...head }: OffloadedSegment): Promise<Buffer> {
   const payload = Buffer.from(JSON.stringify(head));
-  const packed = await compress(bytes, { params: { [constants.ZSTD_c_compressionLevel]: ZSTD_LEVEL } });
+  const packed = await compress(bytes, ZSTD_OPTIONS);
   const fixed = Buffer.alloc(FIXED_BYTES);
   MAGIC.copy(fixed);
   fixed.writeUInt32LE(VERSION, 8);

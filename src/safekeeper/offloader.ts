@@ -83,6 +83,8 @@ export class Offloader {
   /** Moved, or told of: their disk is looked at. */
   readonly #toTrim = new Set<Timeline>();
   readonly #trimmedTo = new Map<string, Lsn>();
+  /** For a segment each, kept while there is something to offload: so much that is new each time would have the whole heap collected each time. */
+  #spareMemory: Buffer[] = [];
   readonly #closing = new AbortController();
   #timer: NodeJS.Timeout | undefined;
   #looking: Promise<void> | undefined;
@@ -151,6 +153,7 @@ export class Offloader {
       }
     };
     await Promise.all(Array.from({ length: CONCURRENCY }, work));
+    if (this.#pending.size === 0) this.#spareMemory = [];
     for (const timeline of this.#toTrim) {
       this.#toTrim.delete(timeline);
       if (this.#closing.signal.aborted) return;
@@ -224,10 +227,12 @@ export class Offloader {
     if (!isThere && !isOurTurn) return false;
     pending.isStandIn = !isThere && this.#turn(timeline) > 0;
     if (!isThere) {
-      const bytes = await readSegment(timeline, fromLsn, endLsn);
+      const memory = this.#spareMemory.pop() ?? Buffer.allocUnsafeSlow(WAL_SEGMENT_SIZE);
+      const bytes = await readSegment(timeline, fromLsn, endLsn, memory);
       await pending.check.check(timeline, fromLsn, bytes);
       const history = historyUpTo(timeline.history, endLsn - 1);
       await wal.put({ ...segment, history, bytes });
+      this.#spareMemory.push(memory);
       if (timeline.isDeleted) await wal.removeBefore(identity, Infinity);
       const range = `${formatLsn(fromLsn)} to ${formatLsn(endLsn)}`;
       log.debug({ timelineId: identity.timelineId, range }, 'WAL offloaded');
@@ -265,10 +270,10 @@ export class Offloader {
   }
 }
 
-async function readSegment(timeline: Timeline, fromLsn: Lsn, endLsn: Lsn): Promise<Buffer> {
+async function readSegment(timeline: Timeline, fromLsn: Lsn, endLsn: Lsn, memory: Buffer): Promise<Buffer> {
   const files = new WalFileReader(timeline.directory);
   try {
-    return await files.readAll(fromLsn, endLsn);
+    return await files.readAll(fromLsn, endLsn, memory);
   } finally {
     await files.close();
   }

@@ -44,7 +44,7 @@ export class SegmentCheck {
       const reader = new WalReader(beginLsn, toPgVersion(identity.pgVersion));
       const read = ({ lsn, bytes: part }: Part): void => {
         reader.push(lsn, part);
-        while (reader.next() !== undefined);
+        reader.skipAll();
       };
       if (before !== undefined) read(before);
       for (let lsn = Math.max(beginLsn, fromLsn); lsn < endLsn; lsn += CHECK_BYTES) {

@@ -357,23 +357,28 @@ export class WalFileReader {
 
   /** Bytes from `lsn` on, at least one and at most up to `endLsn` and the segment's end. */
   async read(lsn: Lsn, endLsn: Lsn): Promise<Buffer> {
+    const buffer = Buffer.allocUnsafe(Math.min(endLsn, segmentStart(lsn) + WAL_SEGMENT_SIZE) - lsn);
+    return buffer.subarray(0, await this.#readInto(buffer, lsn));
+  }
+
+  /** All bytes from `lsn` to `endLsn`, at the start of `memory`. */
+  async readAll(lsn: Lsn, endLsn: Lsn, memory: Buffer = Buffer.allocUnsafe(endLsn - lsn)): Promise<Buffer> {
+    const bytes = memory.subarray(0, endLsn - lsn);
+    for (let at = 0; at < bytes.length;) at += await this.#readInto(bytes.subarray(at), lsn + at);
+    return bytes;
+  }
+
+  /** How many bytes: at least one, and none beyond the segment. */
+  async #readInto(buffer: Buffer, lsn: Lsn): Promise<number> {
     const startLsn = segmentStart(lsn);
     if (this.#file?.startLsn !== startLsn) {
       await this.close();
       this.#file = { startLsn, handle: await openHandle(segmentPath(this.#directory, lsn), 'r') };
     }
-    const length = Math.min(endLsn, startLsn + WAL_SEGMENT_SIZE) - lsn;
-    const buffer = Buffer.allocUnsafe(length);
+    const length = Math.min(buffer.length, startLsn + WAL_SEGMENT_SIZE - lsn);
     const { bytesRead } = await this.#file.handle.read(buffer, 0, length, segmentOffset(lsn));
     if (bytesRead === 0) throw new Error(`${segmentPath(this.#directory, lsn)} ends before ${formatLsn(lsn)}`);
-    return buffer.subarray(0, bytesRead);
-  }
-
-  /** All bytes from `lsn` to `endLsn`. */
-  async readAll(lsn: Lsn, endLsn: Lsn): Promise<Buffer> {
-    const parts: Buffer[] = [];
-    for (let at = lsn; at < endLsn; at += parts.at(-1)!.length) parts.push(await this.read(at, endLsn));
-    return Buffer.concat(parts);
+    return bytesRead;
   }
 
   async close(): Promise<void> {

@@ -83,7 +83,7 @@ export class WalBoundaryTracker {
       if (this.#lsn < this.#skipTo) took = this.#skip(here);
       else if (pageOffset(this.#lsn) < pageHeaderSize(this.#lsn)) took = this.#takePageHeader(bytes, at, here);
       else if (this.#left > 0) took = this.#takeBody(here);
-      else took = this.#takeRecordHeader(bytes, at, here);
+      else took = this.#takeWholeRecords(bytes, at, here) || this.#takeRecordHeader(bytes, at, here);
       at += took;
     }
     return this.#endLsn;
@@ -125,6 +125,25 @@ export class WalBoundaryTracker {
   /** How much of the current record is still to come; its first 4 bytes are always on its first page. */
   #expected(): number {
     return this.#headerLength > 0 ? this.#header.readUInt32LE(0) - this.#headerLength : this.#left;
+  }
+
+  /** Most records lie whole within a page and these bytes: of those only the length is read. What is out of the ordinary is left where it is. */
+  #takeWholeRecords(bytes: Buffer, from: number, here: number): number {
+    if (this.#headerLength > 0) return 0;
+    const end = from + Math.min(here, WAL_PAGE_SIZE - pageOffset(this.#lsn));
+    let at = from;
+    let last = from;
+    while (end - at >= RECORD_HEADER_SIZE && bytes[at + 17] !== RM_XLOG) {
+      const total = bytes[at]! | (bytes[at + 1]! << 8) | (bytes[at + 2]! << 16) | (bytes[at + 3]! << 24);
+      const length = (total + 7) & ~7;
+      if (total < RECORD_HEADER_SIZE || total > WAL_PAGE_SIZE || length > end - at) break;
+      last = at;
+      at += length;
+    }
+    if (at === from) return 0;
+    this.#lastRecordStart = this.#lsn + (last - from);
+    this.#endLsn = this.#skipTo = this.#lsn += at - from;
+    return at - from;
   }
 
   #takeRecordHeader(bytes: Buffer, at: number, here: number): number {

@@ -60,6 +60,7 @@ test('records come out whole however the stream is cut, over pages and segments'
       const wal = makeWal(start, sizes);
       const reader = new WalReader(start, TEST_VERSION, { prevLsn: wal.prevLsn });
       const tracker = new WalBoundaryTracker(start);
+      const skipper = new WalReader(start, TEST_VERSION, { prevLsn: wal.prevLsn });
       const found: WalRecord[] = [];
       for (const chunk of chunksOf(wal.bytes, cuts)) {
         reader.push(reader.pushLsn, chunk);
@@ -67,6 +68,9 @@ test('records come out whole however the stream is cut, over pages and segments'
         assert.ok(reader.position <= reader.pushLsn, 'no record is given out before all its bytes are here');
         assert.equal(tracker.push(chunk), reader.position);
         assert.equal(tracker.lastRecordStart, reader.lastRecordStart);
+        skipper.push(skipper.pushLsn, chunk);
+        skipper.skipAll();
+        assert.deepEqual([skipper.position, skipper.lastRecordStart], [reader.position, reader.lastRecordStart]);
       }
       assert.deepEqual(
         found.map(({ startLsn, endLsn, mainLength }) => ({ startLsn, endLsn, mainLength })),
@@ -125,6 +129,11 @@ test('any changed byte of a record or page header is noticed, and what came befo
       } catch (caught) {
         error = caught;
       }
+      const skipper = new WalReader(wal.startLsn, TEST_VERSION, { prevLsn: wal.prevLsn });
+      skipper.push(wal.startLsn, bytes);
+      if (error instanceof WalError) assert.throws(() => skipper.skipAll(), { message: error.message });
+      else skipper.skipAll();
+      assert.equal(skipper.position, reader.position);
       if (isUnchecked(wal.startLsn + at, wal.records)) {
         assert.equal(reader.position, wal.records.at(-1)!.endLsn);
         return;

@@ -42,6 +42,7 @@ const XLOG_SWITCH = 0x40;
 const XLOG_OVERWRITE_CONTRECORD = 0xd0;
 /** Memory taken at once for a record whose length is not yet known to be true. */
 const FIRST_ASSEMBLY_BYTES = 1024 * 1024;
+const NO_RECORD = -1;
 
 export interface WalReaderOptions extends PageHeaderRules {
   /** Start of the record before startLsn. Without it the first record's link back is only checked to point back. */
@@ -57,9 +58,9 @@ export class WalReader {
   #view = viewOf(this.#bytes);
   #base: Lsn;
   #at = 0;
-  readonly #startLsn: Lsn;
-  /** The last record given out: where it ends the next one begins, but for a page header. */
-  #last: WalRecord | undefined;
+  /** Of the last record given out or passed over: where it ends the next one begins, but for a page header. */
+  #lastStartLsn: Lsn = NO_RECORD;
+  #lastEndLsn: Lsn;
 
   // The record being put together, when it did not lie whole before us.
   #partial: Buffer | undefined;
@@ -76,7 +77,7 @@ export class WalReader {
   /** `startLsn` is the start of a record or the end of one (which may be the start of a page). */
   constructor(startLsn: Lsn, version: PgVersion, options: WalReaderOptions = {}) {
     this.#base = startLsn;
-    this.#startLsn = startLsn;
+    this.#lastEndLsn = startLsn;
     this.#version = version;
     this.#rules = options;
     this.#prevLsn = options.prevLsn;
@@ -84,12 +85,12 @@ export class WalReader {
 
   /** End LSN of the last record given out; startLsn before the first. */
   get position(): Lsn {
-    return this.#last?.endLsn ?? this.#startLsn;
+    return this.#lastEndLsn;
   }
 
   /** Start LSN of the last record given out. */
   get lastRecordStart(): Lsn | undefined {
-    return this.#last?.startLsn;
+    return this.#lastStartLsn === NO_RECORD ? undefined : this.#lastStartLsn;
   }
 
   /** The LSN that the next pushed bytes should begin at. */
@@ -115,16 +116,25 @@ export class WalReader {
    * on always.
    */
   next(): WalRecord | undefined {
+    return this.#next(true);
+  }
+
+  /** Checks all whole records that were pushed, and throws, as `next` does; for who wants to know no more than `position`. What is in a record is not looked at as a rule. */
+  skipAll(): void {
+    while (this.#next(false) !== undefined);
+  }
+
+  #next(isWanted: boolean): WalRecord | undefined {
     if (this.#failure !== undefined) throw this.#failure;
     try {
-      return this.#read();
+      return this.#read(isWanted);
     } catch (error) {
       if (error instanceof WalError) this.#failure = error;
       throw error;
     }
   }
 
-  #read(): WalRecord | undefined {
+  #read(isWanted: boolean): WalRecord | undefined {
     for (;;) {
       if (this.#pending !== undefined) return this.#takePending();
       const bytes = this.#bytes;
@@ -146,6 +156,13 @@ export class WalReader {
       if (total < RECORD_HEADER_SIZE || total > MAX_RECORD_SIZE) throw new WalError(lsn, `record length ${total}`);
       if (total <= WAL_PAGE_SIZE - inPage && maxAlign(total) <= bytes.length - at) {
         this.#checkHeader(this.#view, at, lsn);
+        if (!isWanted && bytes[at + 17] !== RM_XLOG && this.#overwritten === undefined) {
+          checkCrc(this.#view, at, total, lsn);
+          this.#at += maxAlign(total);
+          this.#lastStartLsn = lsn;
+          this.#lastEndLsn = this.#base + this.#at;
+          continue;
+        }
         const record = this.#finish(bytes, this.#view, at, total, lsn, lsn + maxAlign(total));
         if (record !== undefined) return record;
       } else {
@@ -216,7 +233,7 @@ export class WalReader {
     const rmid = view.getUint8(at + 17);
     if (!isValidRmgr(rmid)) throw new WalError(startLsn, `record of resource manager ${rmid}, which does not exist`);
     const prev = view.getUint32(at + 12, true) * 2 ** 32 + view.getUint32(at + 8, true);
-    const expected = this.#last === undefined ? this.#prevLsn : this.#last.startLsn;
+    const expected = this.#lastStartLsn === NO_RECORD ? this.#prevLsn : this.#lastStartLsn;
     if (expected === undefined ? prev >= startLsn : prev !== expected) {
       throw new WalError(
         startLsn,
@@ -264,7 +281,8 @@ export class WalReader {
 
   #took(record: WalRecord): void {
     this.#at = record.endLsn - this.#base;
-    this.#last = record;
+    this.#lastStartLsn = record.startLsn;
+    this.#lastEndLsn = record.endLsn;
   }
 }
 
@@ -288,7 +306,7 @@ export async function findEndOfWal(
   for await (const chunk of chunks) {
     reader.push(reader.pushLsn, chunk);
     try {
-      while (reader.next() !== undefined);
+      reader.skipAll();
     } catch (error) {
       if (!(error instanceof WalError)) throw error;
       stoppedBy = error;

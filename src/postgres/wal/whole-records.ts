@@ -64,7 +64,8 @@ export class WholeRecords {
     const reader = this.#reader;
     try {
       reader.push(reader.pushLsn, bytes);
-      for (let record = reader.next(); record !== undefined; record = reader.next()) this.#onRecord?.(record);
+      if (this.#onRecord === undefined) reader.skipAll();
+      else for (let record = reader.next(); record !== undefined; record = reader.next()) this.#onRecord(record);
     } catch (error) {
       if (!(error instanceof WalError)) throw error;
       this.#damage = error;
