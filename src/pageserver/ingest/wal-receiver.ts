@@ -47,6 +47,7 @@ const FEEDBACK_MS = 250;
 const FEEDBACK_BATCH = 10_000;
 const ANCESTOR_WAIT_MS = 60_000;
 const SLICE_MS = 2;
+const SMALL_BYTES = 256;
 /** Layers that ingest may find damaged, one after the other, without getting on. */
 const REPAIRS_MAX = 16;
 
@@ -308,6 +309,7 @@ export class WalReceiver {
   /** Takes all whole records that were pushed; false when it was aborted before the end. */
   async #ingestAll(reader: WalReader, reception: Reception, timeline: Timeline, signal: AbortSignal): Promise<boolean> {
     let sliceStartMs = performance.now();
+    let count = 0;
     const repair = (damage: LayerDamagedError): Promise<void> => this.#options.timelines.repair(damage);
     for (let record = reader.next(); record !== undefined; record = reader.next()) {
       if (timeline.isStopped) throw new IngestStopped(new Error('the timeline is gone'));
@@ -330,7 +332,8 @@ export class WalReceiver {
         return false;
       }
       timeline.freezeIfFull();
-      if (performance.now() - sliceStartMs > SLICE_MS) {
+      // To ask for the time takes a tenth of what a small record does.
+      if ((record.totalLength > SMALL_BYTES || ++count % 16 === 0) && performance.now() - sliceStartMs > SLICE_MS) {
         await yieldToOthers();
         if (signal.aborted) return false;
         sliceStartMs = performance.now();

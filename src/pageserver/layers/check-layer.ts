@@ -6,37 +6,44 @@ import { crc32 } from 'node:zlib';
 import { BLOCK_HEADER_BYTES, checkBlock, LayerDamagedError, storedBlockBytes } from './block.ts';
 import { decodeFooter, LAYER_FOOTER_BYTES, LAYER_HEADER_BYTES } from './layer-format.ts';
 
+/** A trip to another thread for each block would take longer than its checksum. */
+const READ_BYTES = 512 * 1024;
+
 /** The CRC-32 of all its bytes. Throws a LayerDamagedError when it is not. */
 export async function checkLayer(path: string): Promise<number> {
   await using file = await open(path, 'r');
   const { size } = await file.stat();
   const footerOffset = size - LAYER_FOOTER_BYTES;
+  const read = readerOf(file, path);
+  let checksum = crc32(await read(0, LAYER_HEADER_BYTES));
   let at = LAYER_HEADER_BYTES;
-  const beginning = await read(file, path, 0, at + BLOCK_HEADER_BYTES);
-  let checksum = crc32(beginning.subarray(0, at));
-  let header = beginning.subarray(at);
   while (at < footerOffset) {
-    const length = storedBlockBytes(header);
+    const length = storedBlockBytes(await read(at, BLOCK_HEADER_BYTES));
     if (at + length > footerOffset) throw new LayerDamagedError(path, at, 'a block does not end before the footer');
-    // With the header of the next one; behind the last there is the footer.
-    const bytes = await read(file, path, at, length + BLOCK_HEADER_BYTES);
-    const block = bytes.subarray(0, length);
+    const block = await read(at, length);
     checkBlock(block, path, at);
     checksum = crc32(block, checksum);
-    header = bytes.subarray(length);
     at += length;
   }
-  const footer = await read(file, path, at, LAYER_FOOTER_BYTES);
+  const footer = await read(at, LAYER_FOOTER_BYTES);
   decodeFooter(footer, path, at);
   return crc32(footer, checksum);
 }
 
-async function read(file: FileHandle, path: string, offset: number, length: number): Promise<Buffer> {
-  const bytes = Buffer.allocUnsafe(length);
-  const { bytesRead } = await file.read(bytes, 0, length, offset).catch((error: NodeJS.ErrnoException) => {
-    if (error.code !== 'EIO') throw error;
-    throw new LayerDamagedError(path, offset, 'the disk reports an error (EIO)');
-  });
-  if (bytesRead < length) throw new LayerDamagedError(path, offset, 'the file is too short for a layer');
-  return bytes;
+/** For offsets that never fall. What it gives is good until it is called again. */
+function readerOf(file: FileHandle, path: string): (offset: number, length: number) => Promise<Buffer> {
+  let memory = Buffer.alloc(0);
+  let [start, end] = [0, 0];
+  return async (offset, length) => {
+    if (offset + length > end) {
+      if (length > memory.length) memory = Buffer.allocUnsafeSlow(Math.max(length, READ_BYTES));
+      const { bytesRead } = await file.read(memory, 0, memory.length, offset).catch((error: NodeJS.ErrnoException) => {
+        if (error.code !== 'EIO') throw error;
+        throw new LayerDamagedError(path, offset, 'the disk reports an error (EIO)');
+      });
+      if (bytesRead < length) throw new LayerDamagedError(path, offset, 'the file is too short for a layer');
+      [start, end] = [offset, offset + bytesRead];
+    }
+    return memory.subarray(offset - start, offset - start + length);
+  };
 }
