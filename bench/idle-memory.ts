@@ -1,19 +1,25 @@
 /** How much memory does the platform take when nothing runs? Proportional set size of all its processes, the endpoint suspended. */
 import { readFileSync } from 'node:fs';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { Row } from './measure.ts';
 import type { Contenders } from './contenders.ts';
+
+const IDLE_MS = 60_000;
 
 export async function idleMemory({ strata }: Contenders): Promise<Row[]> {
   await strata.suspend();
   const processes = strata.processes();
-  const megabytes = processes.reduce((sum, { pid }) => sum + proportionalBytes(pid), 0) / 1e6;
+  const megabytes = (): number => processes.reduce((sum, { pid }) => sum + proportionalBytes(pid), 0) / 1e6;
+  const atOnce = megabytes();
+  await sleep(IDLE_MS);
   return [
     {
       question: `memory of the idle platform, ${processes.length} processes`,
       unit: 'MB',
       vanilla: undefined,
-      strata: megabytes,
+      strata: megabytes(),
       isRate: false,
+      note: `a minute after its last work; ${atOnce.toFixed(0)} MB at once`,
     },
   ];
 }

@@ -211,6 +211,7 @@ async function start(options: StartOptions): Promise<void> {
   console.log('ready');
   await notifyReady();
   isStarted = true;
+  (await import('./base/resting.ts')).restWhenIdle();
   flushCompileCache();
   const reason = await Promise.race([stopping.then(() => undefined), platform.lost]);
   forget();

@@ -51,6 +51,8 @@ export interface Pageserver {
   readonly rpcPort: number;
   readonly pagePort: number;
   metrics(): readonly Metric[];
+  /** Gives up caches and large open layers. */
+  rest(): Promise<void>;
   /** Stops serving and ingesting, flushes what is in memory and closes. */
   close(): Promise<void>;
 }
@@ -156,6 +158,10 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       rpcPort: rpc.port,
       pagePort: pages.port,
       metrics: () => stateMetrics({ timelines, receiver, remote }),
+      rest: async () => {
+        await timelines.rest();
+        await compactor.rest();
+      },
       close: async () => {
         isClosing = true;
         clearInterval(flushTimer);

@@ -42,13 +42,15 @@ export function takeArena(bytesMin: number, bytesWanted: number): Arena {
 export function letGo(arena: Arena): void {
   if (arena.bytes.length === ARENA_BYTES_MAX && free.length < FREE_COUNT_MAX) {
     free.push(arena);
-    timer ??= setTimeout(freeAll, FREE_MS).unref();
+    timer ??= setTimeout(freeArenas, FREE_MS).unref();
   } else {
     detach(arena);
   }
 }
 
-function freeAll(): void {
+/** Those that wait to be used again. */
+export function freeArenas(): void {
+  clearTimeout(timer);
   timer = undefined;
   for (const arena of free.splice(0)) detach(arena);
 }

@@ -83,6 +83,15 @@ export class BlockCache {
     this.#left = [];
   }
 
+  /** Gives up all memory. What was given before stays good: none of it is used again. */
+  clear(): void {
+    this.#blocks.clear();
+    this.#scanned.clear();
+    this.#free.clear();
+    this.#left = [];
+    this.#bytes = 0;
+  }
+
   #take(sizeBytes: number): Buffer {
     const roundBytes = Math.ceil(sizeBytes / STEP_BYTES) * STEP_BYTES;
     const free = this.#free.get(roundBytes)?.pop();

@@ -52,6 +52,13 @@ export class GenerationCache<V> {
     this.#add(key, { value, sizeBytes });
   }
 
+  /** Nobody is told of what leaves by this. */
+  clear(): void {
+    this.#young.clear();
+    this.#old.clear();
+    this.#youngBytes = this.#oldBytes = 0;
+  }
+
   #add(key: number, entry: Entry<V>): void {
     this.#young.set(key, entry);
     this.#youngBytes += entry.sizeBytes;

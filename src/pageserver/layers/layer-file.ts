@@ -48,6 +48,11 @@ export class LayerCache {
     this.#openFilesMax = options.openFilesMax;
   }
 
+  clear(): void {
+    this.blocks.clear();
+    this.keyBlocks.clear();
+  }
+
   nextLayerNumber(): number {
     return ++this.#layerCount;
   }

@@ -193,6 +193,22 @@ describe('timelines', () => {
     assert.equal(root.getImage(key, LSN + 8)?.[5], 1);
   });
 
+  test('at rest a large open layer is flushed, and a small one stays', async () => {
+    const [large, small] = [await importRoot(1), await importRoot(2)];
+    for (const [timeline, count] of [
+      [large, 1000],
+      [small, 10],
+    ] as const) {
+      for (let blk = 0; blk < count; blk++) {
+        timeline.put(relationBlockKey(1663, 5, 1259, 0, blk), LSN + 16, encodeImage(Buffer.alloc(8192, blk)));
+      }
+      timeline.advance(LSN + 16, LSN);
+    }
+    await timelines.rest();
+    assert.deepEqual([large.diskConsistentLsn, small.diskConsistentLsn], [LSN + 16, LSN]);
+    assert.deepEqual(large.getImage(relationBlockKey(1663, 5, 1259, 0, 7), LSN + 16), Buffer.alloc(8192, 7));
+  });
+
   test('a page that changes often gets images as it does, and reads end at them, flushed or not', async () => {
     const root = await importRoot();
     const key = relationBlockKey(1, 1, 1, 0, 3);
@@ -242,6 +258,7 @@ describe('timelines', () => {
       { weight: 2, arbitrary: fc.record({ do: fc.constant('scan' as const), t: fc.nat(), lsn: fc.nat() }) },
       { weight: 3, arbitrary: fc.record({ do: fc.constant('freeze' as const), t: fc.nat() }) },
       { weight: 2, arbitrary: fc.record({ do: fc.constant('flush' as const), t: fc.nat() }) },
+      { weight: 1, arbitrary: fc.record({ do: fc.constant('rest' as const), t: fc.nat() }) },
       { weight: 2, arbitrary: fc.record({ do: fc.constant('compact' as const), t: fc.nat() }) },
       { weight: 2, arbitrary: fc.record({ do: fc.constant('branch' as const), t: fc.nat(), lsn: fc.nat() }) },
       { weight: 1, arbitrary: fc.record({ do: fc.constant('delete' as const), t: fc.nat() }) },
@@ -333,6 +350,9 @@ describe('timelines', () => {
             }
             case 'freeze':
               timeline.freeze();
+              break;
+            case 'rest':
+              await timelines.rest();
               break;
             case 'flush':
               await timeline.flush();

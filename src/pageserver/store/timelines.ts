@@ -27,6 +27,7 @@ import { ImportTarget } from './import-target.ts';
 import { replaceFile, syncDirectory } from '../../base/durable-file.ts';
 import type { LayerDamagedError } from '../layers/block.ts';
 import { LayerCache } from '../layers/layer-file.ts';
+import { freeArenas } from '../layers/arena.ts';
 import { PageCache } from '../timeline/page-cache.ts';
 import { HistoryReader } from '../timeline/read.ts';
 import type { Replay } from '../timeline/read.ts';
@@ -121,12 +122,14 @@ export interface NewImport {
 
 const CLOSE_CONCURRENCY = 8;
 const MEMORY_CHECK_MS = 50;
+const RESTING_OPEN_BYTES_MAX = 4 * 1024 * 1024;
 
 export class Timelines {
   readonly #directory: string;
   readonly #options: TimelineOptions;
   readonly #limits: StoreLimits;
   readonly #log: Logger;
+  readonly #pageCache: PageCache;
   readonly #timelines = new Map<string, Timeline>();
   /** Timelines that could not be loaded, and why. */
   readonly #broken = new Map<string, string>();
@@ -158,9 +161,10 @@ export class Timelines {
     this.#log = options.log;
     this.#remote = options.remote;
     this.#brokenInStore = options.brokenInStore ?? new Map();
+    this.#pageCache = new PageCache(limits.pageCacheBytes);
     const layerCache = new LayerCache({ blockBytesMax: limits.blockCacheBytes, openFilesMax: limits.openFilesMax });
     this.#options = {
-      reader: new HistoryReader(new PageCache(limits.pageCacheBytes), layerCache.blocks, options.replay),
+      reader: new HistoryReader(this.#pageCache, layerCache.blocks, options.replay),
       layerCache,
       limits,
       now: options.now ?? Date.now,
@@ -458,6 +462,15 @@ export class Timelines {
       if (timeline.openSinceMs !== undefined && now - timeline.openSinceMs >= this.#limits.flushAgeMs)
         timeline.freeze();
     }
+  }
+
+  /** Nothing is going on: caches are emptied, and open layers that are worth it are flushed. Who cannot be flushed says so as ever. */
+  async rest(): Promise<void> {
+    const large = [...this.#timelines.values()].filter(({ openBytes }) => openBytes >= RESTING_OPEN_BYTES_MAX);
+    await Promise.allSettled(large.map((timeline) => timeline.flush()));
+    freeArenas();
+    this.#pageCache.clear();
+    this.layerCache.clear();
   }
 
   /** Has the largest open layer flushed while all together are too large. To be called between two records, when much was put. */

@@ -43,6 +43,10 @@ export class PageCache {
     const number = hash(timelineNumber, key);
     this.#entries.set(number, { timelineNumber, key, fromLsn, toLsn, image }, image.length + ENTRY_BYTES);
   }
+
+  clear(): void {
+    this.#entries.clear();
+  }
 }
 
 /** 53 bits: different keys may share them, so entries name their key. */

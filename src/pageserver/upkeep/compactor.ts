@@ -1,7 +1,7 @@
 /**
  * Where merges run: in a thread of their own, so that page reads and ingest stay smooth; or, for tests and tools, in this one.
  *
- * The thread is started when it is first needed, and again when it died. Merges that run at the same time take turns in it, a few milliseconds each.
+ * The thread is started when it is first needed, and again when it died or has rested. Merges that run at the same time take turns in it, a few milliseconds each.
  */
 
 import { Worker } from 'node:worker_threads';
@@ -58,6 +58,14 @@ export class ThreadCompactor implements Compactor {
     worker.ref();
     worker.postMessage({ id, job } satisfies MergeRequest);
     return promise;
+  }
+
+  /** Ends the thread unless it is at work. */
+  async rest(): Promise<void> {
+    if (this.#running.size > 0) return;
+    const worker = this.#worker;
+    this.#worker = undefined;
+    await worker?.terminate();
   }
 
   async close(): Promise<void> {
