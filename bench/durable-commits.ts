@@ -11,8 +11,8 @@ import { BenchedPlatform } from './strata.ts';
 
 /** Each round is cut into so many, as what else the machine does changes within minutes. */
 const TURNS = 3;
-/** What a backend has used is its parent's once it has ended. */
-const BACKENDS_END_MS = 300;
+/** What a backend has used is its parent's once it has ended, and the last batch of WAL is in pages by then. */
+const SETTLE_MS = 700;
 
 export async function durableCommits({ vanilla, strata, scale, ...size }: Contenders): Promise<Row[]> {
   const rounds = size.rounds * TURNS;
@@ -67,7 +67,7 @@ async function inTurnsMeasured(rounds: number, seconds: number, contenders: read
     ...contenders.map(({ pid, run }, index) => async () => {
       const before = processorSeconds(pid);
       const rate = await run();
-      await sleep(BACKENDS_END_MS);
+      await sleep(SETTLE_MS);
       sums[index]!.processor += processorSeconds(pid) - before;
       sums[index]!.transactions += rate * seconds;
       return rate;

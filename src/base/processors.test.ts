@@ -33,7 +33,7 @@ test('a process is kept to processors, and one that is gone does no harm', async
   await keepTo('0', 2 ** 30, log);
 });
 
-test('this process shares the processor from the first sender on until the last is gone', async (context) => {
+test('this process, and children on the way of commits, share the processor from the first sender on until the last is gone', async (context) => {
   const found = findProcessors();
   if (found === undefined) return context.skip('there are not few processors');
   const processor = new SharedProcessor(found, log);
@@ -46,12 +46,22 @@ test('this process shares the processor from the first sender on until the last 
       await sleep(5);
     }
   };
+  const service = (isSharing: boolean): number => {
+    const child = spawn('sleep', ['60']);
+    context.after(() => child.kill());
+    processor.place(child, isSharing);
+    return child.pid!;
+  };
+  const early = service(true);
   const [first, second] = children.map(({ pid }) => processor.keepSender(pid!));
-  for (const pid of [process.pid, ...children.map((child) => child.pid)]) await isOn(found.shared, pid);
+  for (const pid of [process.pid, early, ...children.map((child) => child.pid)]) await isOn(found.shared, pid);
+  const late = service(true);
+  await isOn(found.all, service(false));
+  await isOn(found.shared, late);
   first!();
   first!();
   await sleep(100);
   await isOn(found.shared);
   second!();
-  await isOn(found.all);
+  for (const pid of [process.pid, early, late]) await isOn(found.all, pid);
 });

@@ -6,7 +6,7 @@
  * above all, and the scheduler prefers an idle processor to a near one. What clients and pages need stays free: the rest of Postgres, the pageserver, the proxy. Where
  * processors are many, one of them would be too few for bulk writes. Measured in docs/decisions/commit-path.md.
  */
-import { execFile } from 'node:child_process';
+import { type ChildProcess, execFile } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { promisify } from 'node:util';
 import type { Logger } from './log.ts';
@@ -21,11 +21,12 @@ export interface Processors {
   readonly shared: string;
 }
 
-/** What commits share. To start a Postgres takes half as long again from there, so this process keeps to it only while one sends it WAL. */
+/** What commits share, while there is a Postgres whose commits wait for safekeepers. All else is slower from there: to start a Postgres takes half as long again. */
 export class SharedProcessor implements Processors {
   readonly all: string;
   readonly shared: string;
   readonly #log: Logger;
+  readonly #sharing = new Set([process.pid]);
   #senderCount = 0;
   #moved: Promise<void> = Promise.resolve();
 
@@ -35,7 +36,17 @@ export class SharedProcessor implements Processors {
     this.#log = log;
   }
 
-  /** Keeps a process that sends WAL to it, and this process until the function that is returned is called for each. */
+  /** A child of this process has its processors at first: from now on it has all, or, if it is on the way of commits, goes with this one. */
+  place(child: ChildProcess, isSharing: boolean): void {
+    const pid = child.pid!;
+    if (isSharing) {
+      this.#sharing.add(pid);
+      child.once('exit', () => this.#sharing.delete(pid));
+    }
+    this.#move(isSharing && this.#senderCount > 0 ? this.shared : this.all, [pid]);
+  }
+
+  /** Keeps a process that sends WAL to it, and those that share it until the function that is returned is called for each. */
   keepSender(pid: number): () => void {
     void keepTo(this.shared, pid, this.#log);
     if (this.#senderCount++ === 0) this.#move(this.shared);
@@ -47,8 +58,10 @@ export class SharedProcessor implements Processors {
   }
 
   /** One move after the other: the last one counts. */
-  #move(processors: string): void {
-    this.#moved = this.#moved.then(() => keepTo(processors, process.pid, this.#log));
+  #move(processors: string, pids: Iterable<number> = this.#sharing): void {
+    this.#moved = this.#moved.then(async () => {
+      for (const pid of pids) await keepTo(processors, pid, this.#log);
+    });
   }
 }
 

@@ -212,7 +212,7 @@ export class Compute {
         slotName: PROPOSER_SLOT,
         proposer,
         log,
-        processor: environment.processors,
+        processor: environment.ownWal === undefined ? environment.processors : undefined,
         isUnhurried: environment.ownWal !== undefined,
         ...(options.isFollowed === undefined ? {} : { isFollowed: options.isFollowed }),
       });

@@ -35,9 +35,8 @@ const RECONNECT_DELAY_MS = 50;
 const STATUS_INTERVAL_MS = 10_000;
 /** Shorter delays are not worth a timer: the next bytes bring more. */
 const SLOW_MS_MIN = 1;
-const UNHURRIED_STATUS_MS = 200;
 const FOLLOWED_MS = 5;
-/** After which without WAL Postgres sends the next at once: BATCH_MS of shim/walsender.c. */
+/** BATCH_MS of shim/walsender.c: Postgres, unhurried, sends its WAL so often, and whenever it is told anything. */
 const BATCH_MS = 500;
 /** A Postgres that has just started has better to do. */
 const KEEP_AFTER_MS = 1_000;
@@ -55,7 +54,7 @@ export class WalPush {
   readonly #options: WalPushOptions;
   readonly #onCommit = (lsn: Lsn): void => {
     if (this.#options.isUnhurried !== true || this.#isAsked) this.#client?.sendStatus(lsn);
-    else this.#laterTimer ??= setTimeout(() => this.tell(), UNHURRIED_STATUS_MS);
+    else this.#laterTimer ??= setTimeout(() => this.tell(), BATCH_MS);
   };
   readonly #onDrain = (): void => {
     this.#isFull = false;

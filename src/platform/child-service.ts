@@ -12,7 +12,6 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import { openLogFile } from '../base/log-file.ts';
-import { keepTo } from '../base/processors.ts';
 import type { Metric } from '../base/metrics.ts';
 import { ALIVE, ASKED, METRICS, PING } from '../base/service-process.ts';
 
@@ -23,8 +22,8 @@ export interface ChildServiceOptions {
   readonly command: readonly string[];
   /** Added to those of this process. */
   readonly nodeFlags?: readonly string[];
-  /** It is kept to these (base/processors.ts); otherwise to those of this process. */
-  readonly processors?: string | undefined;
+  /** Called with each process of it that has become ready. */
+  readonly onStarted?: (child: ChildProcess) => void;
   /** Sent as one line of JSON; may hold secrets. Asked for at each start of the process. */
   readonly config: () => unknown;
   readonly logFile: string;
@@ -125,7 +124,7 @@ export class ChildService {
   }
 
   async #launch(): Promise<void> {
-    const { name, command, nodeFlags = [], processors, config, logFile, log } = this.#options;
+    const { name, command, nodeFlags = [], onStarted, config, logFile, log } = this.#options;
     const startedAtMs = performance.now();
     const logHandle = openLogFile(logFile);
     const [, script] = process.argv;
@@ -162,7 +161,7 @@ export class ChildService {
       { service: name, pid: child.pid, startMs: Math.round(performance.now() - startedAtMs) },
       'service is ready',
     );
-    if (processors !== undefined) void keepTo(processors, child.pid!, log);
+    onStarted?.(child);
     const pings = this.#ping(child);
     lines.on('line', (line) => {
       if (line === ALIVE) this.#unansweredPings = 0;

@@ -1,6 +1,8 @@
 /**
  * The whole platform on one machine: safekeepers, a pageserver and the proxy as child processes, the control plane and the computes in this one.
  */
+import type { ChildProcess } from 'node:child_process';
+import { rmSync } from 'node:fs';
 import { isIP } from 'node:net';
 import { basename, join } from 'node:path';
 import { PLATFORM_FILE_NAME, type PlatformFile, type SafekeeperAdmin } from '../api/control.ts';
@@ -15,7 +17,7 @@ import { type DirectoryLock, lockDirectory } from '../base/directory-lock.ts';
 import { writeFileDurably } from '../base/durable-file.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import { createLog, type Logger } from '../base/log.ts';
-import { findProcessors, type Processors, SharedProcessor } from '../base/processors.ts';
+import { findProcessors, SharedProcessor } from '../base/processors.ts';
 import { serveRpc } from '../base/rpc.ts';
 import { TlsServer } from '../base/tls-server.ts';
 import { signToken } from '../base/token.ts';
@@ -67,7 +69,15 @@ import { forwardSql } from './sql-forwarding.ts';
 import { isInPostgres, openState } from './state-location.ts';
 import { ClusterStorage } from './storage.ts';
 import { WalHealer } from './wal-healer.ts';
-import { rmSync } from 'node:fs';
+
+/** Storage has small heaps, and its WAL and pages outside of them: V8 would collect a whole heap for every few megabytes that pass. */
+const FEWER_COLLECTIONS = '--heap-growing-percent=300';
+/** By service, after those of bin/strata. */
+const NODE_FLAGS: Readonly<Record<string, readonly string[]>> = {
+  // It makes much garbage when it has work: it gets Node's own defaults.
+  pageserver: ['--max-semi-space-size=16', '--parallel-scavenge', FEWER_COLLECTIONS],
+  safekeeper: [FEWER_COLLECTIONS],
+};
 
 export interface Platform {
   readonly connectionString: string;
@@ -415,7 +425,7 @@ async function startServices(
   objectStoreUrl: string,
   wakeService: Promise<WakeService>,
   certificateFor: CertificatesClient['for'],
-  processors: Processors | undefined,
+  processors: SharedProcessor | undefined,
   progress: (text: string) => void,
   log: Logger,
   cleanup: Cleanup,
@@ -447,9 +457,8 @@ async function startServices(
       config: () => ({ host: LOOPBACK, secret, ...config() }),
       logFile,
       log,
-      // It makes much garbage when it has work: it gets Node's own defaults, which bin/strata lowers.
-      processors: command[0] === 'safekeeper' ? processors?.shared : processors?.all,
-      nodeFlags: name === 'pageserver' ? ['--max-semi-space-size=16', '--parallel-scavenge'] : [],
+      onStarted: (child: ChildProcess) => processors?.place(child, command[0] === 'safekeeper'),
+      nodeFlags: NODE_FLAGS[command[0]!] ?? [],
       isPlatformStopping: () => cleanup.isRunning,
     };
     const service = await (onFailure === undefined

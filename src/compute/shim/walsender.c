@@ -89,10 +89,12 @@ EXPORT ssize_t send(int fd, const void *bytes, size_t length, int flags)
 		return -1;
 	if (handover_is_sent(fd, length))
 		return 1;
+	if (!is_physical_walsender())
+		return real.send(fd, bytes, length, flags);
 	ssize_t sent = real.send(fd, bytes, length, flags);
 	const unsigned char *message = bytes;
 	is_full = sent < (ssize_t)length;
-	if (is_physical_walsender() && sent > WAL_OFFSET && message[0] == 'd' && message[KIND_OFFSET] == 'w') {
+	if (sent > WAL_OFFSET && message[0] == 'd' && message[KIND_OFFSET] == 'w') {
 		client_fd = fd;
 		sent_ms = config.own_wal ? now_ms() : 0;
 		sent_lsn = big_endian(message + LSN_OFFSET) + (uint64_t)(sent - WAL_OFFSET);
@@ -109,9 +111,9 @@ EXPORT ssize_t recv(int fd, void *bytes, size_t length, int flags)
 	ssize_t got = handover_read(fd, bytes, length, flags);
 	if (got > 0)
 		return got;
-	got = real.recv(fd, bytes, length, flags);
 	if (fd != client_fd || !is_unanswered())
-		return got;
+		return real.recv(fd, bytes, length, flags);
+	got = real.recv(fd, bytes, length, flags);
 	if (got < 0 && errno == EAGAIN) {
 		if (wait_for_client())
 			got = real.recv(fd, bytes, length, flags);
