@@ -1,4 +1,4 @@
-/** `strata audit`: who changed what by the API or the command line. */
+/** `strata audit`: who changed what by the API or the command line, and what the platform did by itself. */
 import type { Command } from 'commander';
 import { type CliContext, type ProjectOptions, openPlatform, platformCommand, show } from './context.ts';
 import { findProject } from './entities.ts';
@@ -35,7 +35,7 @@ export function auditCommand(context: CliContext): Command {
           entries.map((entry) => [
             formatAgo(entry.at, context.now()),
             entry.api_key.name,
-            entry.address,
+            entry.address || '-',
             `${entry.method} ${entry.path.replace('/api/v2', '')}`,
             namesOf(entry.entity),
             entry.error ?? 'done',

@@ -6,8 +6,6 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import type { FastifyInstance } from 'fastify';
-import { createLog } from '../base/log.ts';
-import { AuditLog } from '../control/audit-log.ts';
 import { World } from '../control/fake-world.ts';
 import { StrataError } from '../base/errors.ts';
 import { createApiServer } from '../control/server.ts';
@@ -83,10 +81,8 @@ class Terminal {
 /** A control plane behind a real HTTP server, found through its data directory. */
 class RunningTerminal extends Terminal implements AsyncDisposable {
   readonly world = new World();
-  readonly #audit = AuditLog.open(join(this.world.dataDirectory, 'audit.db'), createLog({ name: 'test' }));
   readonly server: FastifyInstance = createApiServer({
     control: this.world.control,
-    audit: this.#audit,
     isReady: () => true,
   });
 
@@ -124,7 +120,6 @@ class RunningTerminal extends Terminal implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.server.close();
-    this.#audit.close();
     await this.world[Symbol.asyncDispose]();
   }
 }

@@ -18,12 +18,10 @@ function directoryFor(context: TestContext): string {
 
 async function auditedApi(context: TestContext) {
   const world = new World();
-  const path = join(directoryFor(context), 'audit.db');
-  const audit = AuditLog.open(path, log);
-  const server = createApiServer({ control: world.control, audit, isReady: () => true });
+  const path = join(world.dataDirectory, 'audit.db');
+  const server = createApiServer({ control: world.control, isReady: () => true });
   context.after(async () => {
     await server.close();
-    audit.close();
     await world[Symbol.asyncDispose]();
   });
   const key = readFileSync(join(world.dataDirectory, 'api-key'), 'utf8').trim();
@@ -39,7 +37,7 @@ async function auditedApi(context: TestContext) {
   };
   const entries = async (query = '') =>
     (await call<{ audit_log: Record<string, unknown>[] }>('GET', `/audit_log${query}`)).audit_log;
-  return { call, entries, path };
+  return { world, call, entries, path };
 }
 
 test('a change is in the log with who asked for it, what it was about and what came of it', async (context) => {
@@ -100,6 +98,44 @@ test('the log is read in pages, and by project', async (context) => {
   const next = await entries(`?limit=1&cursor=${first.pagination.cursor}`);
   assert.equal((next[0]!['entity'] as { project_name: string }).project_name, 'a');
   assert.equal((await entries(`?project_id=${project.id}`)).length, 1);
+});
+
+test('what the platform changes by itself is in the log, with why', async (context) => {
+  const { world, entries } = await auditedApi(context);
+  const { control } = world;
+  const { project, branch: main } = await control.projects.create({ name: 'shop' });
+  const inAnHour = new Date(world.nowMs + 3_600_000).toISOString();
+  const { branch } = await control.branches.create(project, { name: 'review', expires_at: inAnHour }, []);
+  control.snapshots.setSchedule(project.id, main.id, [
+    { frequency: 'monthly', day: 1, hour: 0, retention_seconds: 3600 },
+  ]);
+  const wait = async (hours: number) => {
+    world.nowMs += hours * 3_600_000;
+    control.dueWork.look();
+    await control.operations.idle();
+  };
+  await wait(1);
+  world.storage.failures.push(new Error('no disk'));
+  await wait(12);
+  await wait(1);
+  const [snapshot] = control.snapshots.list(project.id);
+  await wait(7 * 24);
+  control.deletedProjects.delete(project.id);
+  await wait(7 * 24);
+  const all = (await entries(`?project_id=${project.id}`)).toReversed();
+  const path = `/api/v2/projects/${project.id}`;
+  assert.deepEqual(
+    all.map((each) => [(each['api_key'] as { name: string }).name, each['method'], each['path'], each['error']]),
+    [
+      ['platform: expiry', 'DELETE', `${path}/branches/${branch.id}`, undefined],
+      ['platform: schedule', 'POST', `${path}/branches/${main.id}/snapshot`, 'no disk'],
+      ['platform: schedule', 'POST', `${path}/branches/${main.id}/snapshot`, undefined],
+      ['platform: end of recovery', 'DELETE', `${path}/branches/${branch.id}`, undefined],
+      ['platform: expiry', 'DELETE', `${path}/snapshots/${snapshot!.kept_for}`, undefined],
+      ['platform: end of recovery', 'DELETE', path, undefined],
+    ],
+  );
+  assert.deepEqual(all[0]!['entity'], { project_id: project.id, branch_id: branch.id, branch_name: 'review' });
 });
 
 const ENTRY: AuditEntry = {

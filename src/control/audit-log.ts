@@ -1,5 +1,6 @@
 /**
- * Who changed what by the API, and what came of it: one row for each request that a key was good for and that is no mere look.
+ * Who changed what by the API, and what came of it: one row for each request that a key was good for and that is no mere look, and for what the platform changes
+ * by itself (own-changes.ts).
  *
  * It is a file of its own beside the state (side-file.ts), and must never keep a change from being made. The answer to a change goes out after its row is written.
  *

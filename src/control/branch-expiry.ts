@@ -7,6 +7,7 @@ import { StrataError } from '../base/errors.ts';
 import { readTime } from '../base/written-time.ts';
 import type { ControlContext } from './context.ts';
 import type { DeletedBranches } from './deleted-branches.ts';
+import { branchDeletion, noteOwnChange } from './own-changes.ts';
 import { type BranchRow, IS_VISIBLE, type State } from './state.ts';
 import { formatTimestampMs } from './timestamps.ts';
 
@@ -67,7 +68,8 @@ function parentOf(state: State, { parent_id: parentId }: BranchRow): BranchRow |
 }
 
 /** What cannot be deleted just now, as it is being restored, is tried again with the next call. */
-export function deleteExpired({ state, now, log }: ControlContext, branches: DeletedBranches): void {
+export function deleteExpired(context: ControlContext, branches: DeletedBranches): void {
+  const { state, now, log } = context;
   const expired = state.all<BranchRow>(`SELECT * FROM branches WHERE expires_at <= ? AND ${IS_VISIBLE}`, now());
   const children = Map.groupBy(expired, (row) => row.parent_id);
   const left = new Set(expired);
@@ -76,7 +78,7 @@ export function deleteExpired({ state, now, log }: ControlContext, branches: Del
     for (const child of children.get(row.id) ?? []) remove(child);
     const { id, project_id: projectId, name } = row;
     try {
-      branches.delete(projectId, id);
+      noteOwnChange(context, 'expiry', branchDeletion(branches.delete(projectId, id)));
       log.info({ projectId, branchId: id, name }, 'a branch has expired and is deleted');
     } catch (error) {
       log.warn({ err: error, projectId, branchId: id, name }, 'a branch that has expired could not be deleted');

@@ -3,6 +3,7 @@
  */
 import type { Computes, Storage } from '../api/control.ts';
 import type { Logger } from '../base/log.ts';
+import type { AuditLog } from './audit-log.ts';
 import type { Operations } from './operations.ts';
 import type { SecretBox } from './secrets.ts';
 import type { State } from './state.ts';
@@ -29,6 +30,7 @@ export interface ControlContext {
   readonly computes: Computes;
   readonly operations: Operations;
   readonly secrets: SecretBox;
+  readonly audit: AuditLog;
   readonly config: ControlConfig;
   /** Milliseconds since 1970. */
   readonly now: () => number;

@@ -16,6 +16,7 @@ import {
 import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import { ApiKeys } from './api-keys.ts';
+import type { AuditLog } from './audit-log.ts';
 import { deleteExpired } from './branch-expiry.ts';
 import { Branches, purgeProject } from './branches.ts';
 import { CatalogChanges } from './catalog-changes.ts';
@@ -30,6 +31,7 @@ import { IdleMonitor } from './idle-monitor.ts';
 import { Imports } from './imports.ts';
 import { Lanes } from './lanes.ts';
 import { Operations } from './operations.ts';
+import { noteOwnChange, projectRemoval } from './own-changes.ts';
 import { PastBranches } from './past-branches.ts';
 import { PastEndpoints } from './past-endpoints.ts';
 import { PrimaryFallback } from './primary-fallback.ts';
@@ -58,6 +60,8 @@ const IMPORT_GIVEN_UP = new StrataError(
 export interface ControlOptions {
   /** Stays open when the control plane is closed. */
   readonly state: State;
+  /** So does this. */
+  readonly audit: AuditLog;
   readonly dataDirectory: string;
   readonly storage: Storage;
   readonly computes: Computes;
@@ -132,11 +136,11 @@ export class Control implements WakeService {
 
   /** Makes the files that are missing in the data directory: the key for passwords, an API key. */
   static open(options: ControlOptions): Control {
-    const { state, dataDirectory, storage, computes, config, log } = options;
+    const { state, audit, dataDirectory, storage, computes, config, log } = options;
     const now = options.now ?? Date.now;
     const operations = new Operations(state, now, log);
     const secrets = SecretBox.fromFile(join(dataDirectory, PASSWORD_KEY_FILE_NAME));
-    const context = { state, storage, computes, operations, secrets, config, now, log };
+    const context = { state, audit, storage, computes, operations, secrets, config, now, log };
     const control = new Control(context, join(dataDirectory, API_KEY_FILE_NAME));
     control.apiKeys.ensureFileKey();
     control.catalog.unsettleEarlier();
@@ -360,7 +364,7 @@ export class Control implements WakeService {
     for (const { id, name } of state.all<ProjectRow>(sql)) {
       log.info({ projectId: id, name }, 'a project that was still being filled is removed');
       try {
-        this.deletedProjects.remove(id);
+        noteOwnChange(this.context, 'unfinished import', projectRemoval(this.deletedProjects.remove(id)));
       } catch (error) {
         log.error({ err: error, projectId: id }, 'it cannot be removed yet: the next start tries again');
       }

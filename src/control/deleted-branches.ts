@@ -10,6 +10,7 @@ import type { Branches } from './branches.ts';
 import type { ControlContext } from './context.ts';
 import { recoveryMs } from './deleted-projects.ts';
 import type { Endpoints } from './endpoints.ts';
+import { branchDeletion, noteOwnChange } from './own-changes.ts';
 import type { BranchRow } from './state.ts';
 
 export class DeletedBranches {
@@ -78,7 +79,8 @@ export class DeletedBranches {
       AND EXISTS (SELECT 1 FROM projects WHERE projects.id = project_id AND projects.deleted_at IS NULL)`;
     for (const { id, project_id: projectId, name } of state.all<BranchRow>(sql, now())) {
       log.info({ projectId, branchId: id, name }, 'a deleted branch is removed, as its time to be recovered is over');
-      this.remove(projectId, id);
+      const { branch } = this.remove(projectId, id);
+      noteOwnChange(this.#context, 'end of recovery', { ...branchDeletion(branch), isForGood: true });
     }
   }
 

@@ -8,6 +8,7 @@ import { StrataError } from '../base/errors.ts';
 import type { Branches } from './branches.ts';
 import type { ControlContext } from './context.ts';
 import type { Endpoints } from './endpoints.ts';
+import { noteOwnChange, projectRemoval } from './own-changes.ts';
 import { refuseProtected } from './protection.ts';
 import type { ProjectRow } from './state.ts';
 
@@ -72,7 +73,7 @@ export class DeletedProjects {
     const sql = 'SELECT * FROM projects WHERE recoverable_until <= ?';
     for (const { id, name } of state.all<ProjectRow>(sql, now())) {
       log.info({ projectId: id, name }, 'a deleted project is removed, as its time to be recovered is over');
-      this.remove(id);
+      noteOwnChange(this.#context, 'end of recovery', projectRemoval(this.remove(id)));
     }
   }
 

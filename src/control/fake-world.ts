@@ -44,6 +44,7 @@ import type { RoleLogin, RunningCompute } from '../api/wake.ts';
 import { StrataError } from '../base/errors.ts';
 import { createLog } from '../base/log.ts';
 import type { Lsn } from '../postgres/lsn.ts';
+import { AuditLog } from './audit-log.ts';
 import type { ControlConfig } from './context.ts';
 import { Control } from './control.ts';
 import { STATE_FILE_NAME } from './state.ts';
@@ -494,6 +495,8 @@ export class World {
   readonly dataDirectory = mkdtempSync(join(tmpdir(), 'strata-control-'));
   nowMs = Date.UTC(2026, 0, 31, 12);
   state = openState(join(this.dataDirectory, STATE_FILE_NAME));
+  readonly #log = createLog({ name: 'test', level: 'silent' });
+  readonly #audit = AuditLog.open(join(this.dataDirectory, 'audit.db'), this.#log);
   control: Control;
 
   constructor(config: Partial<ControlConfig> = {}) {
@@ -516,6 +519,7 @@ export class World {
   async [Symbol.asyncDispose](): Promise<void> {
     await this.control.close();
     this.state.close();
+    this.#audit.close();
     rmSync(this.dataDirectory, { recursive: true });
   }
 
@@ -525,7 +529,8 @@ export class World {
       dataDirectory: this.dataDirectory,
       storage: this.storage,
       computes: this.computes,
-      log: createLog({ name: 'test', level: 'silent' }),
+      audit: this.#audit,
+      log: this.#log,
       now: () => this.nowMs,
       config: {
         proxyHost: '127.0.0.1',

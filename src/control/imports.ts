@@ -16,6 +16,7 @@ import type { ControlContext } from './context.ts';
 import type { DeletedProjects } from './deleted-projects.ts';
 import type { Endpoints } from './endpoints.ts';
 import { newImportId } from './ids.ts';
+import { noteOwnChange, projectRemoval } from './own-changes.ts';
 import type { Projects } from './projects.ts';
 import type { BranchRow, EndpointRow, ImportRow, ProjectRow } from './state.ts';
 
@@ -149,7 +150,9 @@ export class Imports {
         id,
       );
       // Who has deleted it meanwhile can have it back.
-      if (row.keep === 0 && this.#projects.has(row.project_id)) this.#deletedProjects.remove(row.project_id);
+      if (row.keep === 0 && this.#projects.has(row.project_id)) {
+        noteOwnChange(this.#context, 'unfinished import', projectRemoval(this.#deletedProjects.remove(row.project_id)));
+      }
       throw error;
     }
   }

@@ -12,7 +12,6 @@ import { StrataError, errorTable, toStrataError } from '../base/errors.ts';
 import { chooseRequestId, inRequest } from '../base/request-id.ts';
 import { admit } from './access.ts';
 import { registerApiKeys } from './api-key-routes.ts';
-import type { AuditLog } from './audit-log.ts';
 import { registerAuditLog } from './audit-routes.ts';
 import { registerBackups } from './backup-routes.ts';
 import type { Consumption } from './consumption.ts';
@@ -50,8 +49,6 @@ export interface ApiServerOptions {
   readonly backups?: BackupAdmin;
   /** Without it a database is imported by the command line alone. */
   readonly databaseImports?: DatabaseImportAdmin;
-  /** Without it nobody notes who changes what. */
-  readonly audit?: AuditLog;
   /** Without it nobody counts what is used. */
   readonly consumption?: Consumption;
   /** Without it there is no `/metrics`. */
@@ -106,7 +103,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
         admit(request, control.apiKeys);
       });
       registerOpenApi(api);
-      if (options.audit !== undefined) registerAuditLog(api, options.audit, control.context.log);
+      registerAuditLog(api, control.context.audit, control.context.log);
       if (options.safekeepers !== undefined) registerSafekeepers(api, options.safekeepers);
       registerApiKeys(api, control);
       if (options.consumption !== undefined) registerConsumption(api, control, options.consumption);

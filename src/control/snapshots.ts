@@ -7,7 +7,7 @@
  * Restoring one makes a branch that begins in it. *Finalizing* has that take the place of another: in one transaction, while the computes of both are stopped, the two change
  * endpoints, and the restored one gets name, parent and settings of the other, which stays under another name.
  */
-import { StrataError } from '../base/errors.ts';
+import { StrataError, toStrataError } from '../base/errors.ts';
 import { assertSchedule, lastDueMs, type ScheduleItem } from './backup-schedule.ts';
 import { expiryAt, keptExpiry } from './branch-expiry.ts';
 import type { PointOptions } from './branch-points.ts';
@@ -17,6 +17,7 @@ import type { Catalog } from './catalog.ts';
 import type { ControlContext } from './context.ts';
 import type { Endpoints } from './endpoints.ts';
 import { newBranchId, newSnapshotId } from './ids.ts';
+import { noteOwnChange, snapshotDeletion, snapshotTaking } from './own-changes.ts';
 import { backupName } from './restores.ts';
 import { type BranchRow, IS_VISIBLE, type ProjectRow } from './state.ts';
 
@@ -235,11 +236,13 @@ export class Snapshots {
     const { state, now } = this.#context;
     this.#pausedUntilMs.set(branch.id, Infinity);
     try {
-      await this.create(branch.project_id, branch.id, options, SCHEDULED);
+      const { snapshot } = await this.create(branch.project_id, branch.id, options, SCHEDULED);
+      noteOwnChange(this.#context, 'schedule', snapshotTaking(branch, snapshot));
       state.run('UPDATE branches SET backed_up_at = ?1 WHERE id = ?2 AND backed_up_at < ?1', at, branch.id);
       this.#pausedUntilMs.delete(branch.id);
     } catch (error) {
       this.#pausedUntilMs.set(branch.id, now() + RETRY_MS);
+      noteOwnChange(this.#context, 'schedule', { ...snapshotTaking(branch), error: toStrataError(error) });
       throw error;
     }
   }
@@ -250,7 +253,7 @@ export class Snapshots {
       AND EXISTS (SELECT 1 FROM projects WHERE projects.id = project_id AND projects.deleted_at IS NULL)`;
     for (const { project_id: projectId, kept_for: id, name } of state.all<BranchRow>(sql, now())) {
       log.info({ projectId, snapshotId: id, name }, 'a snapshot has expired and is deleted');
-      this.delete(projectId, id!);
+      noteOwnChange(this.#context, 'expiry', snapshotDeletion(this.delete(projectId, id!).snapshot));
     }
   }
 

@@ -268,8 +268,11 @@ async function bringUp(
   cleanup.add(() => groups.close());
   cleanup.add(() => computes.suspendAll());
 
+  const audit = AuditLog.open(join(directory.path, 'audit.db'), log);
+  cleanup.add(() => audit.close());
   const control = Control.open({
     state,
+    audit,
     dataDirectory: directory.path,
     storage,
     computes,
@@ -314,8 +317,6 @@ async function bringUp(
   });
   cleanup.add(() => backups.close());
   const databaseImports = new DatabaseImports({ dataDirectory: directory.path, log });
-  const audit = AuditLog.open(join(directory.path, 'audit.db'), log);
-  cleanup.add(() => audit.close());
   const consoleLinks = new ConsoleLinks(control.apiKeys, Date.now);
   const readMetrics = async () => [
     ...(await readPlatformMetrics({ version, services, computes: computes.all, pageserver })),
@@ -332,7 +333,6 @@ async function bringUp(
     control,
     consoleLinks,
     consumption,
-    audit,
     safekeepers: safekeeperAdmin,
     backups,
     databaseImports,

@@ -5,7 +5,6 @@ import { join } from 'node:path';
 import type { FastifyInstance } from 'fastify';
 import { createLog } from '../../src/base/log.ts';
 import type { Metric } from '../../src/base/metrics.ts';
-import { AuditLog } from '../../src/control/audit-log.ts';
 import { Consumption } from '../../src/control/consumption.ts';
 import { World } from '../../src/control/fake-world.ts';
 import { MetricHistory } from '../../src/control/metric-history.ts';
@@ -24,10 +23,6 @@ const NOTHING_DESCRIBED = new ApiDescription('nobody', { paths: {}, components: 
 export class Api implements AsyncDisposable {
   readonly world = new World();
   ready = true;
-  readonly #audit = AuditLog.open(
-    join(this.world.dataDirectory, 'audit.db'),
-    createLog({ name: 'test', level: 'silent' }),
-  );
   readonly consumption = this.countConsumption();
   /** What the next sample has. */
   metrics: readonly Metric[] = [];
@@ -49,7 +44,6 @@ export class Api implements AsyncDisposable {
     this.server = createApiServer({
       control: this.world.control,
       ...(counts ? { consumption: this.consumption } : {}),
-      audit: this.#audit,
       safekeepers: fakeSafekeepers,
       backups: fakeBackups,
       databaseImports: fakeDatabaseImports,
@@ -131,7 +125,6 @@ export class Api implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.server.close();
-    this.#audit.close();
     await this.consumption.close();
     await this.history.close();
     await this.world[Symbol.asyncDispose]();
