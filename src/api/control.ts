@@ -66,12 +66,29 @@ export interface StoredTimeline {
   readonly places: readonly string[];
   /** Why it cannot be read, or goes on no more. */
   readonly failure?: string;
+  /** Of safekeepers that answer, and should have its log whole. */
+  readonly logFaults: readonly LogFault[];
+}
+
+export interface LogFault {
+  readonly safekeeper: number;
+  /** `refused`: it is whole, and cannot be written. */
+  readonly kind: 'missing' | 'damaged' | 'refused';
+  readonly reason?: string;
+}
+
+/** All timelines that there are, as far as their keepers answer. */
+export interface StoredTimelines {
+  readonly timelines: readonly StoredTimeline[];
+  /** Why a place has not answered, by its name. */
+  readonly silent: ReadonlyMap<string, string>;
+  readonly safekeeperCount: number;
 }
 
 /** Safekeepers and pageserver as the control plane sees them. */
 export interface Storage {
-  /** All that there are. Safekeepers that do not answer are left out. */
-  listTimelines(): Promise<readonly StoredTimeline[]>;
+  /** Never rejects, and waits for nobody for long. */
+  listTimelines(): Promise<StoredTimelines>;
   /** The fresh cluster of that Postgres version that new projects branch from; made on the first call (slow), then immediate. */
   ensureTemplate(pgVersion: number): Promise<BranchPoint>;
   /** Durable when it resolves. Repeatable: a timeline that exists with the same ancestor is success. */

@@ -8,6 +8,7 @@ import { test } from 'node:test';
 import type { FastifyInstance } from 'fastify';
 import { World } from '../control/fake-world.ts';
 import { StrataError } from '../base/errors.ts';
+import { freePort } from '../base/free-port.ts';
 import { createApiServer } from '../control/server.ts';
 import { parsePoint } from './point.ts';
 import { psqlEnvironment } from './connect.ts';
@@ -604,6 +605,11 @@ test('doctor mends what it can, and tells the rest with the next step', async ()
   await control.operations.idle();
   assert.ok(!storage.timelines.has(old!.timeline_id));
   assert.doesNotMatch((await terminal.run('doctor')).out, /branch old/);
+
+  const gone = { id: 2, host: '127.0.0.1', port: await freePort() };
+  terminal.writePlatformFile({ pid: process.pid, httpPort: terminal.httpPort, safekeepers: [gone] });
+  storage.listTimelines = () => Promise.reject(new Error('no memory'));
+  assert.match((await terminal.run('doctor')).out, /^safekeeper 2: it does not answer .*\n.*\nplatform: .*no memory/);
 });
 
 test('a shell completes commands, options and the names of what there is', async () => {

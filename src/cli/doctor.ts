@@ -2,6 +2,7 @@
 import { statfs } from 'node:fs/promises';
 import type { Command } from 'commander';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from './context.ts';
+import { CliError } from './errors.ts';
 import { formatBytes } from './format.ts';
 import type { RunningPlatform } from './platform.ts';
 import { probeServices } from './status.ts';
@@ -21,14 +22,27 @@ export function doctorCommand(context: CliContext, setExitCode: (code: number) =
     .option('--mend', 'mend what can be mended without losing anything')
     .action(async (options: CommonOptions & { readonly mend?: boolean }) => {
       const platform = openPlatform(context, options);
-      const own = [...(await silentServices(platform)), ...(await fullDisk(platform))];
-      const call = options.mend === true ? platform.api.post('/doctor') : platform.api.get('/doctor');
-      const findings = [...own, ...((await call) as { findings: Finding[] }).findings];
+      const findings = await examine(platform, options.mend === true);
       if (findings.some((finding) => !finding.is_mended)) setExitCode(1);
       show(context, options, { findings }, () =>
         findings.length === 0 ? 'nothing is wrong' : findings.map((finding) => describe(finding)).join('\n'),
       );
     });
+}
+
+/** What is seen from here is told also when the control plane tells nothing. */
+async function examine(platform: RunningPlatform, mend: boolean): Promise<readonly Finding[]> {
+  const own = [...(await silentServices(platform)), ...(await fullDisk(platform))];
+  try {
+    const { findings } = (await (mend ? platform.api.post('/doctor') : platform.api.get('/doctor'))) as {
+      findings: Finding[];
+    };
+    return [...own.filter(({ about }) => !findings.some((other) => other.about === about)), ...findings];
+  } catch (error) {
+    if (own.length === 0 || !(error instanceof CliError)) throw error;
+    const problem = `it has compared nothing: ${error.message}`;
+    return [...own, { about: 'platform', problem, next_step: '"strata logs" says more', is_mended: false }];
+  }
 }
 
 function describe({ about, problem, next_step: next, is_mended: isMended }: Finding): string {

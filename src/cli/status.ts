@@ -6,7 +6,7 @@ import type { PlatformFile } from '../api/control.ts';
 import { describeRebuiltLog, readRebuiltLogs } from '../api/rebuilt-logs.ts';
 import { CliError } from './errors.ts';
 import { type BackpressureLimits, backpressureLimits } from '../api/backpressure-limits.ts';
-import type { WalLag, WalLags } from '../api/wal-status.ts';
+import { lostLogAdvice, type WalLag, type WalLags } from '../api/wal-status.ts';
 import type { ApiClient, RunningPlatform } from './platform.ts';
 import { branchNames, listEndpoints, listProjects } from './entities.ts';
 import { formatBytes, formatDuration, formatFields, formatSize } from './format.ts';
@@ -156,12 +156,8 @@ function describeLag(lag: WalLag, name: string, limits: BackpressureLimits, safe
 
 /** What a person should do about a log that is damaged. */
 function nextStep({ damaged }: WalLag, safekeeperCount: number): string | undefined {
-  if (damaged.length === 0) return undefined;
   const ids = damaged.map(({ safekeeper }) => safekeeper);
-  if (damaged.length <= (safekeeperCount - 1) / 2) {
-    return `the others heal it by themselves, in a minute or two: see to the disk, and if it stays so, run "strata safekeepers replace ${ids.join(' ')}"`;
-  }
-  return `too few others have it to heal it: bring back what was on the disk; failing that, "strata safekeepers rebuild" says first what would be lost`;
+  return ids.length === 0 ? undefined : lostLogAdvice(ids, safekeeperCount);
 }
 
 interface ObjectStore {

@@ -1,10 +1,12 @@
 /**
- * Compares what the state says with what there is: timelines in storage, computes, deletions, the object store. What can be mended without losing anything is mended when
+ * Compares what the state says with what there is: timelines in the pageserver, their logs on the safekeepers, computes, deletions, the object store. What can be mended without losing anything is mended when
  * that is asked for. All else is told with the next step.
  *
- * Storage is asked before the state is read: a timeline is made after its branch's row, and the row goes after the timeline.
+ * A timeline is made after its branch's row, and the row goes after the timeline. So one is unknown by the state as it is after storage was asked, and one is missed of
+ * a branch that was there before too. Whoever does not answer is a finding, and all else is looked at.
  */
-import type { StoredTimeline } from '../api/control.ts';
+import type { LogFault, Storage, StoredTimeline } from '../api/control.ts';
+import { lostLogAdvice } from '../api/wal-status.ts';
 import type { Control } from './control.ts';
 import type { BranchRow, EndpointRow, OperationRow, ProjectRow } from './state.ts';
 
@@ -16,41 +18,59 @@ export interface Finding {
   readonly is_mended: boolean;
 }
 
+const PAGESERVER = 'pageserver';
 /** A compute starts in less, and so does a branch. */
 const PATIENCE_MS = 5 * 60_000;
 
 export async function examine(control: Control, mend: boolean): Promise<readonly Finding[]> {
   const { state, storage } = control.context;
-  const [timelines, objectStore] = await Promise.all([storage.listTimelines(), storage.objectStore()]);
+  const live = `SELECT timeline_id FROM branches WHERE state = 'ready' AND deleted_at IS NULL`;
+  const liveBefore = new Set(state.all<Pick<BranchRow, 'timeline_id'>>(live).map((row) => row.timeline_id));
+  const [found, ofObjectStore] = await Promise.all([storage.listTimelines(), examineObjectStore(storage)]);
+  const { timelines, silent, safekeeperCount } = found;
   const stored = new Map(timelines.map((timeline) => [timeline.timelineId, timeline]));
   const projects = new Map(state.all<ProjectRow>('SELECT * FROM projects').map((row) => [row.id, row]));
   const branches = state.all<BranchRow>('SELECT * FROM branches');
   const nameOf = (row: BranchRow): string => `branch ${row.name} of project ${projects.get(row.project_id)!.name}`;
   return [
-    ...branches.flatMap((row) =>
-      row.state === 'ready' && row.deleted_at === null ? examineBranch(nameOf(row), stored.get(row.timeline_id)) : [],
-    ),
+    ...Array.from(silent, ([place, reason]) => silentFinding(place, reason)),
+    ...branches.flatMap((row) => {
+      if (row.deleted_at !== null || !liveBefore.has(row.timeline_id)) return [];
+      const timeline = stored.get(row.timeline_id);
+      return [
+        ...(silent.has(PAGESERVER) ? [] : examinePages(nameOf(row), timeline)),
+        ...examineLog(nameOf(row), timeline?.logFaults ?? [], safekeeperCount),
+      ];
+    }),
     ...examineUnknown(timelines, new Set(branches.map((row) => row.timeline_id))),
-    ...examineDeletions(control, nameOf, mend),
+    ...examineDeletions(control, nameOf, mend && silent.size === 0),
     ...examineEndpoints(control, mend),
     ...examineSizes(control),
     ...examineOperations(control),
-    ...(objectStore?.failure === undefined
-      ? []
-      : [
-          {
-            about: 'object store',
-            problem: `uploads fail: ${objectStore.failure}`,
-            next_step:
-              'see to the store, or to its credentials: uploads are tried again, and commits go on until this disk is full',
-            is_mended: false,
-          },
-        ]),
+    ...ofObjectStore,
   ];
 }
 
-function examineBranch(about: string, timeline: StoredTimeline | undefined): readonly Finding[] {
-  if (timeline?.places.includes('pageserver') !== true) {
+function silentFinding(place: string, reason: string): Finding {
+  return {
+    about: place,
+    problem: `it does not answer, so what it has was not compared: ${reason}`,
+    next_step: `the platform starts it anew; "strata logs ${place.replace(' ', '-')}" says what it ended with`,
+    is_mended: false,
+  };
+}
+
+/** Only the pageserver knows: that it does not answer is a finding of its own. */
+async function examineObjectStore(storage: Storage): Promise<readonly Finding[]> {
+  const status = await storage.objectStore().catch(() => undefined);
+  if (status?.failure === undefined) return [];
+  const next =
+    'see to the store, or to its credentials: uploads are tried again, and commits go on until this disk is full';
+  return [{ about: 'object store', problem: `uploads fail: ${status.failure}`, next_step: next, is_mended: false }];
+}
+
+function examinePages(about: string, timeline: StoredTimeline | undefined): readonly Finding[] {
+  if (timeline?.places.includes(PAGESERVER) !== true) {
     const next =
       'put back what is missing of the object store, or restore a backup; "strata branches delete" gives the branch up';
     return [{ about, problem: 'storage does not have it', next_step: next, is_mended: false }];
@@ -58,6 +78,19 @@ function examineBranch(about: string, timeline: StoredTimeline | undefined): rea
   if (timeline.failure === undefined) return [];
   const next = '"strata scrub --repair" brings back what is damaged, as far as it is somewhere';
   return [{ about, problem: timeline.failure, next_step: next, is_mended: false }];
+}
+
+function examineLog(about: string, faults: readonly LogFault[], safekeeperCount: number): readonly Finding[] {
+  const lostBy = faults.flatMap(({ kind, safekeeper }) => (kind === 'refused' ? [] : [safekeeper]));
+  return faults.map(({ safekeeper, kind, reason }) => ({
+    about,
+    problem: `its log is ${kind} on safekeeper ${safekeeper}${reason === undefined ? '' : `: ${reason}`}`,
+    next_step:
+      kind === 'refused'
+        ? `see to that disk; "strata logs safekeeper-${safekeeper}" says more`
+        : lostLogAdvice(lostBy, safekeeperCount),
+    is_mended: false,
+  }));
 }
 
 /** Never removed by itself: an older state.db, put back, does not know the newest branches either. */

@@ -23,7 +23,7 @@ import type {
   NewTimeline,
   StartedCompute,
   Storage,
-  StoredTimeline,
+  StoredTimelines,
   TimelineStatus,
 } from '../api/control.ts';
 import type {
@@ -102,12 +102,14 @@ export class FakeStorage implements Storage {
     });
   }
 
-  async listTimelines(): Promise<readonly StoredTimeline[]> {
-    return [...this.timelines].map(([timelineId, { tenantId }]) => ({
+  async listTimelines(): Promise<StoredTimelines> {
+    const timelines = [...this.timelines].map(([timelineId, { tenantId }]) => ({
       timelineId,
       isTemplate: tenantId === '0'.repeat(32),
       places: ['pageserver', 'safekeeper 1'],
+      logFaults: [],
     }));
+    return { timelines, silent: new Map(), safekeeperCount: 1 };
   }
 
   async inspectImport(dataDirectory: string): Promise<ImportableCluster> {

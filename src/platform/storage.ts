@@ -2,7 +2,7 @@
  * Safekeepers and pageserver as the control plane sees them (api/control.ts).
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { BranchPoint, NewImport, NewTimeline, Storage, StoredTimeline, TimelineStatus } from '../api/control.ts';
+import type { BranchPoint, NewImport, NewTimeline, Storage, StoredTimelines, TimelineStatus } from '../api/control.ts';
 import {
   type ChangesPage,
   type ChangedRows,
@@ -24,6 +24,7 @@ import { electProposer } from '../compute/proposer.ts';
 import { acknowledgedBound } from '../consensus/term-history.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { ShimLibrary } from '../compute/shim/library.ts';
+import { storedTimelines } from './stored-timelines.ts';
 import { TEMPLATE_TENANT_ID, templateTimelineId, withFreshCluster } from './template.ts';
 
 export interface ClusterStorageOptions {
@@ -87,26 +88,9 @@ export class ClusterStorage implements Storage {
     await Promise.all(safekeepers.map((safekeeper) => safekeeper.deleteTimeline(tenantId, timelineId)));
   }
 
-  async listTimelines(): Promise<readonly StoredTimeline[]> {
-    const found = new Map<string, StoredTimeline>();
-    for (const listed of await this.#options.pageserver.listTimelines()) {
-      const { timelineId } = listed;
-      const failure = listed.kind === 'broken' ? listed.reason : (listed.ingestError ?? listed.flushError);
-      const isTemplate = listed.kind === 'loaded' && listed.tenantId === TEMPLATE_TENANT_ID;
-      found.set(timelineId, {
-        timelineId,
-        isTemplate,
-        places: ['pageserver'],
-        ...(failure === undefined ? {} : { failure }),
-      });
-    }
-    for (const [nodeId, safekeeper] of this.#safekeepers) {
-      for (const { timelineId } of await safekeeper.list().catch(() => [])) {
-        const known = found.get(timelineId) ?? { timelineId, isTemplate: false, places: [] };
-        found.set(timelineId, { ...known, places: [...known.places, `safekeeper ${nodeId}`] });
-      }
-    }
-    return [...found.values()];
+  listTimelines(): Promise<StoredTimelines> {
+    const { pageserver, safekeepers } = this.#options;
+    return storedTimelines(pageserver, this.#safekeepers, safekeepers.current.configuration.members);
   }
 
   inspectImport(dataDirectory: string): Promise<ImportableCluster> {

@@ -1,17 +1,21 @@
 /** What `strata doctor` finds when the state and the storage of a real platform say different things. */
 import assert from 'node:assert/strict';
-import { copyFileSync, readdirSync, rmSync } from 'node:fs';
+import { copyFileSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import type { PlatformFile } from '../../src/api/control.ts';
+import { SafekeeperClient } from '../../src/api/safekeeper.ts';
+import { signToken } from '../../src/base/token.ts';
 import { TestPlatform } from './platform.ts';
 
-test('branches that an older state does not know, and one that storage has lost, are told apart', async (context) => {
+test('branches that an older state does not know, one that storage has lost, and a log that is damaged or gone are told apart, without the pageserver too', async (context) => {
   const platform = await TestPlatform.start();
   context.after(() => platform.destroy());
   const doctor = async (): Promise<{ about: string; problem: string }[]> => {
     const { stdout } = await platform.cli(['doctor', '--output', 'json']).catch((error: { stdout: string }) => error);
     return (JSON.parse(stdout) as { findings: { about: string; problem: string }[] }).findings;
   };
+  await platform.psql('CREATE TABLE notes ()');
   await platform.cli(['branches', 'create', '--name', 'lost']);
   assert.deepEqual(await doctor(), []);
 
@@ -32,10 +36,29 @@ test('branches that an older state does not know, and one that storage has lost,
       rmSync(join(directory, file), { recursive: true, force: true });
     }
   }
+  const logs = join(platform.dataDir, 'safekeeper-1');
+  const files = readdirSync(logs, { recursive: true, encoding: 'utf8' });
+  const control = files.find((each) => each.endsWith(`${timelineOf('main')}/control`))!;
+  const bytes = readFileSync(join(logs, control));
+  writeFileSync(join(logs, control), bytes.toReversed());
   await platform.start();
-  const found = await doctor();
-  assert.deepEqual(found.map(({ about }) => about).toSorted(), [
-    found.find(({ about }) => about.startsWith('branch lost of project '))!.about,
-    `timeline ${timelineOf('newest')}`,
-  ]);
+  const assertFound = async (...expected: readonly RegExp[]): Promise<void> => {
+    const found = (await doctor()).map(({ about, problem }) => `${about}: ${problem}`).toSorted();
+    assert.equal(found.length, expected.length, found.join('\n'));
+    for (const [index, pattern] of expected.entries()) assert.match(found[index]!, pattern);
+  };
+  const lost = /^branch lost of project first: storage does not have it$/;
+  const damaged = /^branch main of project first: its log is damaged on safekeeper 1: /;
+  const unknown = new RegExp(`^timeline ${timelineOf('newest')}: `);
+  await assertFound(lost, damaged, unknown);
+
+  const { pid } = platform.descendants().find(({ command }) => command.endsWith('pageserver'))!;
+  process.kill(pid, 'SIGSTOP');
+  await assertFound(damaged, /^pageserver: it does not answer/).finally(() => process.kill(pid, 'SIGCONT'));
+
+  const file = JSON.parse(readFileSync(join(platform.dataDir, 'platform.json'), 'utf8')) as PlatformFile;
+  const token = await signToken(platform.platformSecret, { scope: 'platform' });
+  const safekeeper = new SafekeeperClient({ address: file.safekeepers[0]!, token });
+  await safekeeper.deleteTimeline(control.split('/')[0]!, timelineOf('main')).finally(() => safekeeper.close());
+  await assertFound(lost, /^branch main of project first: its log is missing on safekeeper 1$/, unknown);
 });

@@ -103,7 +103,10 @@ function Findings() {
     queryFn: async ({ signal }) => {
       const [{ findings }, { object_store: store }] = await Promise.all([
         callApi<{ findings: Finding[] }>('GET', '/doctor', undefined, signal),
-        callApi<{ object_store: ObjectStore | null }>('GET', '/object_store', undefined, signal),
+        // When the pageserver does not answer, the findings say so.
+        callApi<{ object_store: ObjectStore | null }>('GET', '/object_store', undefined, signal).catch(() => ({
+          object_store: null,
+        })),
       ]);
       return { findings, store };
     },
