@@ -289,7 +289,10 @@ export const snapshotCreateQuery = {
   type: 'object',
   properties: { lsn: text, timestamp: text, name: nameText, expires_at: text },
 } as const;
-export const snapshotUpdateBody = body('snapshot', { name: nameText });
+export const snapshotUpdateBody = body('snapshot', {
+  name: nameText,
+  expires_at: { type: ['string', 'null'], maxLength: 64 },
+});
 export const snapshotRestoreQuery = { type: 'object', properties: { name: nameText } } as const;
 export const snapshotRestoreBody = {
   type: ['object', 'null'],

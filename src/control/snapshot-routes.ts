@@ -4,7 +4,7 @@ import type { ScheduleItem } from './backup-schedule.ts';
 import type { Control } from './control.ts';
 import * as schemas from './schemas.ts';
 import * as shapes from './shapes.ts';
-import type { SnapshotOptions, SnapshotRestoreOptions } from './snapshots.ts';
+import type { SnapshotOptions, SnapshotRestoreOptions, SnapshotUpdateOptions } from './snapshots.ts';
 
 interface ProjectParams {
   readonly project: string;
@@ -36,12 +36,12 @@ export function registerSnapshots(api: FastifyInstance, control: Control): void 
     snapshots: snapshots.list(projects.get(params.project).id).map(shapes.snapshot),
   }));
 
-  api.patch<{ Params: SnapshotParams; Body: { snapshot: { name?: string } } }>(
+  api.patch<{ Params: SnapshotParams; Body: { snapshot: SnapshotUpdateOptions } }>(
     one,
     { schema: { body: schemas.snapshotUpdateBody } },
     ({ params, body }) => {
       const { id } = projects.get(params.project);
-      return { snapshot: shapes.snapshot(snapshots.rename(id, params.snapshot, body.snapshot.name)) };
+      return { snapshot: shapes.snapshot(snapshots.update(id, params.snapshot, body.snapshot)) };
     },
   );
 

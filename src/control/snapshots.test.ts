@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { lastDueMs, type ScheduleItem } from './backup-schedule.ts';
 import { fails, World } from './fake-world.ts';
+import type { SnapshotUpdateOptions } from './snapshots.ts';
 
 const DAY_MS = 86_400_000;
 
@@ -27,7 +28,11 @@ test('a snapshot keeps a point of a branch that is no branch for users, until it
   assert.deepEqual(branches(), ['main']);
   await world.restart();
   await assert.rejects(world.control.snapshots.create(project.id, main.id, { name: 'v1' }), fails('conflict', '"v1"'));
-  assert.equal(world.control.snapshots.rename(project.id, id, 'first').name, 'first');
+  const update = (options: SnapshotUpdateOptions) => world.control.snapshots.update(project.id, id, options);
+  assert.equal(update({ expires_at: '2030-01-01T00:00:00Z' }).name, 'v1');
+  const renamed = update({ name: 'first' });
+  assert.deepEqual([renamed.name, renamed.expires_at], ['first', Date.UTC(2030, 0)]);
+  assert.equal(update({ expires_at: null }).expires_at, null);
   assert.throws(() => snapshots.get(project.id, 'snap-none'), fails('not-found', 'snap-none'));
   world.control.dueWork.look();
   assert(world.storage.timelines.has(snapshot.timeline_id));

@@ -31,6 +31,12 @@ export interface SnapshotOptions extends PointOptions {
   readonly expires_at?: string | undefined;
 }
 
+export interface SnapshotUpdateOptions {
+  readonly name?: string;
+  /** Null: never. */
+  readonly expires_at?: string | null;
+}
+
 export interface SnapshotRestoreOptions {
   readonly name?: string;
   readonly target_branch_id?: string;
@@ -111,13 +117,14 @@ export class Snapshots {
     return { snapshot: this.#row(id), operationIds: [operationId] };
   }
 
-  rename(projectId: string, snapshotId: string, name: string | undefined): BranchRow {
+  update(projectId: string, snapshotId: string, options: SnapshotUpdateOptions): BranchRow {
     const { state, now } = this.#context;
+    const expiry = expiryAt(options.expires_at, now());
     return state.transaction(() => {
       const row = this.get(projectId, snapshotId);
-      if (name === undefined || name === row.name) return row;
-      this.#refuseNameInUse(projectId, name);
-      state.update('branches', row.id, { name, updated_at: now() });
+      const { name = row.name } = options;
+      if (name !== row.name) this.#refuseNameInUse(projectId, name);
+      state.update('branches', row.id, { name, ...expiry, updated_at: now() });
       return this.#row(row.id);
     });
   }
