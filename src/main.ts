@@ -205,10 +205,9 @@ async function start(options: StartOptions): Promise<void> {
   const platform = await startPlatform(options, packageVersion(), (text) => console.error(`${text} …`));
   const forget = noteForCommandLine(options.dataDir);
   console.error(`the console, in a browser: ${platform.consoleUrl}`);
-  // For programs too: these three lines.
-  console.log(platform.connectionString);
-  console.log(platform.apiUrl);
-  console.log('ready');
+  // For programs too: three lines, or one.
+  const ready = { connection_uri: platform.connectionString, api_url: platform.apiUrl, state: 'ready' };
+  console.log(options.printsJson ? JSON.stringify(ready) : Object.values(ready).join('\n'));
   await notifyReady();
   isStarted = true;
   (await import('./base/resting.ts')).restWhenIdle();

@@ -5,7 +5,7 @@ const LEFT_OUT = new Set(['level', 'time', 'pid', 'hostname', 'name', 'msg']);
 
 /** A line of Postgres stays as it is. */
 export function readableLogLine(line: string): string {
-  const entry = parse(line);
+  const entry = parseLogLine(line);
   if (entry === undefined) return line;
   const { time, level, msg } = entry;
   const fields = Object.entries(entry).filter(([name]) => !LEFT_OUT.has(name));
@@ -15,7 +15,8 @@ export function readableLogLine(line: string): string {
   return [new Date(Number(time)).toISOString(), LEVELS[Number(level)] ?? '', String(msg), ...words].join(' ');
 }
 
-function parse(line: string): Record<string, unknown> | undefined {
+/** Undefined for one of Postgres. */
+export function parseLogLine(line: string): Record<string, unknown> | undefined {
   try {
     const entry = JSON.parse(line) as unknown;
     return typeof entry === 'object' && entry !== null && 'time' in entry ? { ...entry } : undefined;

@@ -1,5 +1,6 @@
 /** `strata api-keys [list] | create | revoke`: who may call the API. */
 import { Command, Option } from 'commander';
+import { type Ask, confirm, terminalAsk } from './ask.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from './context.ts';
 import { findProject } from './entities.ts';
 import { CliError } from './errors.ts';
@@ -18,7 +19,7 @@ interface ApiKey {
 
 const SCOPES = { all: 'everything', read: 'reading', metrics: 'metrics' } as const;
 
-export function apiKeysCommand(context: CliContext): Command {
+export function apiKeysCommand(context: CliContext, ask: () => Ask = terminalAsk): Command {
   const list = platformCommand('list', 'list the keys, and when each was last used', 'api-keys list').action(
     async (options: CommonOptions) => {
       const keys = await openPlatform(context, options).api.get<readonly ApiKey[]>('/api_keys');
@@ -50,11 +51,17 @@ export function apiKeysCommand(context: CliContext): Command {
     'api-keys revoke 2',
   )
     .argument('<id>', 'id of the key, from "strata api-keys"')
-    .action(async (id: string, options: CommonOptions) => {
+    .option('--yes', 'do not ask')
+    .action(async (id: string, options: CommonOptions & { readonly yes?: true }) => {
       if (!/^[1-9]\d{0,14}$/.test(id)) {
         throw new CliError(`"${id}" is not the id of an API key: "strata api-keys" lists them`, 2);
       }
-      const revoked = await openPlatform(context, options).api.delete<ApiKey>(`/api_keys/${id}`);
+      const { api } = openPlatform(context, options);
+      const asked = options.yes ? undefined : ask();
+      // Of one that is not there the API says so.
+      const key = asked && (await api.get<readonly ApiKey[]>('/api_keys')).find((each) => String(each.id) === id);
+      if (key) await confirm(`Revoke key ${id} (${key.name}) for good?`, [key.name, id], asked, 'revoked');
+      const revoked = await api.delete<ApiKey>(`/api_keys/${id}`);
       show(context, options, revoked, () => `key ${revoked.id} (${revoked.name}) opens nothing any more`);
     });
   return new Command('api-keys')

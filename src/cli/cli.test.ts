@@ -169,6 +169,7 @@ test('API keys are made, listed and revoked; the command line goes on when its o
     ['deploy', 'api-key file'],
   );
   assert(!(await terminal.ok('api-keys', 'list')).includes(key));
+  assert.equal((await terminal.json<unknown[]>('keys')).length, 2);
   await terminal.ok('projects', 'create', '--name', 'shop');
   await terminal.fails(2, ['api-keys create NAME'], 'api-keys', 'create');
   await terminal.fails(2, ['--metrics'], 'api-keys', 'create', '--name', 'its', '--metrics', '--read-only');
@@ -573,6 +574,21 @@ test('logs are printed for people, by process, endpoint or branch', async () => 
   assert.equal(await terminal.ok('logs', 'proxy', '-n', '1'), '1970-01-01T00:00:00.000Z WARN is late port=5 why="a b"');
   assert.deepEqual(await terminal.json('logs', 'proxy', '-n', '1'), entry);
   assert.equal(await terminal.ok('logs', 'main'), '2026-01-01 LOG:  {starting}');
+  const lines = [
+    '2026-01-01 00:00:01.500 UTC [7] LOG:  a@b ERROR:  c',
+    '2026-01-01 00:00:01.500 UTC [8] Ann B@shop STATEMENT:  SELECT',
+    '\t"x"',
+  ];
+  writeFileSync(join(directory, `${endpoint!.id}.log`), `${lines.join('\n')}\n`);
+  const time = Date.UTC(2026, 0, 1, 0, 0, 1, 500);
+  assert.deepEqual(
+    (await terminal.ok('logs', 'main', '-o', 'json')).split('\n').map((line) => JSON.parse(line) as unknown),
+    [
+      { time, pid: 7, severity: 'LOG', msg: 'a@b ERROR:  c' },
+      { time, pid: 8, user: 'Ann B', database: 'shop', severity: 'STATEMENT', msg: 'SELECT' },
+      { msg: '\t"x"' },
+    ],
+  );
   await terminal.fails(1, ['"nope"', 'proxy', 'main'], 'logs', 'nope');
   await terminal.fails(2, ['--lines', '"x"'], 'logs', '--lines', 'x');
 });

@@ -44,8 +44,12 @@ export function platformCommand(name: string, description: string, example: stri
       '--data-dir <directory>',
       'data directory of the platform (default: STRATA_DATA_DIR, else .strata here or above, else the one that runs)',
     )
-    .addOption(new Option('-o, --output <form>', 'form of the output').choices(['table', 'json']).default('table'))
+    .addOption(outputOption())
     .addHelpText('after', `\nExample:\n  $ strata ${example}`);
+}
+
+export function outputOption(): Option {
+  return new Option('-o, --output <form>', 'form of the output').choices(['table', 'json']).default('table');
 }
 
 /** A command about one project. */

@@ -1,6 +1,7 @@
 /** `strata endpoints create | list | get | start | suspend | delete`. */
 import { Command } from 'commander';
 import { REPLICAS } from '../api/read-only-settings.ts';
+import { type Ask, confirm, terminalAsk } from './ask.ts';
 import { describeSize, formatComputeSize, type SizeLimits, sizeOption } from './compute-size.ts';
 import { connectionUri } from './connect.ts';
 import { type CliContext, type ProjectOptions, openProject, projectCommand, show } from './context.ts';
@@ -18,7 +19,7 @@ interface CreateOptions extends ProjectOptions {
   readonly cu?: SizeLimits;
 }
 
-export function endpointsCommand(context: CliContext): Command {
+export function endpointsCommand(context: CliContext, ask: () => Ask = terminalAsk): Command {
   const list = projectCommand('list', 'list the endpoints of a project', 'endpoints list').action(
     async (options: ProjectOptions) => {
       const { api, project } = await openProject(context, options);
@@ -66,7 +67,7 @@ export function endpointsCommand(context: CliContext): Command {
       ),
     )
     .addCommand(changeCommand(context, 'suspend', 'suspend an endpoint and wait until it has stopped', 'idle'))
-    .addCommand(deleteCommand(context))
+    .addCommand(deleteCommand(context, ask))
     .addHelpText('after', '\nExample:\n  $ strata endpoints list');
 }
 
@@ -124,13 +125,15 @@ function getCommand(context: CliContext): Command {
     });
 }
 
-function deleteCommand(context: CliContext): Command {
+function deleteCommand(context: CliContext, ask: () => Ask): Command {
   return projectCommand('delete', 'delete an endpoint; its branch stays', 'endpoints delete ep-calm-sea-12345678')
     .argument('<endpoint>', 'its id')
-    .action(async (wanted: string, options: ProjectOptions) => {
+    .option('--yes', 'do not ask')
+    .action(async (wanted: string, options: ProjectOptions & { readonly yes?: true }) => {
       const scope = await openProject(context, options);
       const { id } = await findEndpoint(scope, wanted);
       if (id !== wanted) throw new CliError(`say which endpoint by its id: ${id} is that of branch ${wanted}`);
+      if (!options.yes) await confirm(`Delete endpoint ${id}? Its connection strings lead nowhere then.`, [id], ask());
       const path = `/projects/${scope.project.id}/endpoints/${id}`;
       const { endpoint, operations } = await scope.api.delete<{ endpoint: Endpoint; operations: Operation[] }>(path);
       for (const operation of operations) await waitFor(scope, operation, context);

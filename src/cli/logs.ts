@@ -10,6 +10,7 @@ import { type CliContext, type ProjectOptions, openProject, projectCommand } fro
 import { findEndpoint } from './find-endpoint.ts';
 import { quote } from './entities.ts';
 import { CliError } from './errors.ts';
+import { jsonLogLine } from './log-json.ts';
 import { findDataDirectory } from './platform.ts';
 
 interface LogsOptions extends ProjectOptions {
@@ -27,7 +28,7 @@ export function logsCommand(context: CliContext): Command {
       const path = await findLog(context, wanted, options);
       const forever = options.follow === true ? new AbortController().signal : undefined;
       for await (const line of lastLines(path, Number(options.lines), forever))
-        context.print(options.output === 'json' ? line : readableLogLine(line));
+        context.print(options.output === 'json' ? jsonLogLine(line) : readableLogLine(line));
     });
 }
 

@@ -134,6 +134,7 @@ const ALIASES: Readonly<Record<string, string>> = {
   endpoints: 'endpoint',
   databases: 'database',
   roles: 'role',
+  'api-keys': 'keys',
   psql: 'sql',
   list: 'ls',
   delete: 'rm',

@@ -5,6 +5,7 @@ import { Command, InvalidArgumentError } from 'commander';
 import { MIN_WAL_LIMIT_BYTES } from '../api/backpressure-limits.ts';
 import { PG_VERSIONS } from '../postgres/version.ts';
 import { DEFAULT_SUSPEND_TIMEOUT_SECONDS } from '../api/control.ts';
+import { type CommonOptions, outputOption } from './context.ts';
 import { CliError } from './errors.ts';
 import { wholeNumber } from './numbers.ts';
 import { chooseDataDirectory } from './platform.ts';
@@ -41,6 +42,8 @@ export interface StartOptions {
   readonly walLimitBytes?: number;
   /** Of each compute. */
   readonly computeCacheBytes?: number;
+  /** What is printed when it is ready is one line of JSON. */
+  readonly printsJson?: true;
 }
 
 export const DEFAULT_PG_PORT = 55432;
@@ -48,8 +51,7 @@ export const DEFAULT_HTTP_PORT = 55480;
 const MAX_SUSPEND_TIMEOUT_SECONDS = 604_800;
 const SAFEKEEPER_COUNTS = [1, 3, 5, 7];
 
-interface GivenOptions {
-  readonly dataDir?: string;
+interface GivenOptions extends CommonOptions {
   readonly pgPort: number;
   readonly pooledPort?: number;
   readonly httpPort: number;
@@ -139,6 +141,7 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
       'WAL of one branch that may wait on the safekeepers’ disks until its pages are in the object store, for example 4GB; its commits are slowed from a quarter of it on, and wait at it (default: 16GB)',
       walLimit,
     )
+    .addOption(outputOption())
     .addHelpText('after', '\nExample:\n  $ strata start --data-dir ~/strata --pg-port 5433')
     .action(async (given: GivenOptions) => {
       const ports = { '--pg-port': given.pgPort, '--pooled-port': given.pooledPort, '--http-port': given.httpPort };
@@ -166,6 +169,7 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
         ...(given.cacheSize === undefined ? {} : { cacheBytes: given.cacheSize }),
         ...(given.computeCacheSize === undefined ? {} : { computeCacheBytes: given.computeCacheSize }),
         ...(given.walLimit === undefined ? {} : { walLimitBytes: given.walLimit }),
+        ...(given.output === 'json' ? { printsJson: true } : {}),
       });
     });
 }

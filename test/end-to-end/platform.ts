@@ -133,7 +133,7 @@ export class TestPlatform {
     child.stdout.on('data', collect);
     child.stderr.on('data', collect);
     const deadline = Date.now() + START_TIMEOUT_MS;
-    while (!/^ready$/m.test(this.#output)) {
+    while (!/^ready$|"state":"ready"\}$/m.test(this.#output)) {
       if (child.exitCode !== null || child.signalCode !== null || Date.now() > deadline) {
         child.kill('SIGKILL');
         throw new Error(`the platform did not start:\n${this.#output}\n${this.logs()}`);

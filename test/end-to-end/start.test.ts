@@ -2,11 +2,13 @@
  * Starting: clear errors before anything is started, a health answer, and the command line against a running platform.
  */
 import assert from 'node:assert/strict';
-import { execFile } from 'node:child_process';
+import { execFile, spawn } from 'node:child_process';
+import { once } from 'node:events';
 import { chmodSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { dirname, join, resolve } from 'node:path';
+import { createInterface } from 'node:readline';
 import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
 import { freePort } from '../../src/base/free-port.ts';
@@ -107,6 +109,35 @@ describe('a running platform', () => {
   test('psql runs from the command line', { skip: noPsql }, async () => {
     const { stdout } = await platform.cli(['psql', '--', '-X', '-A', '-t', '-c', 'SELECT 6 * 7']);
     assert.equal(stdout.trim(), '42');
+  });
+
+  test('logs --follow goes on with what Postgres logs, as JSON too, until it is ended', async (context) => {
+    const fail = (word: string) => assert.rejects(platform.psql(`SELECT ${word}`));
+    await fail('before');
+    const args = ['logs', '-f', 'main', '--output', 'json', '--data-dir', platform.dataDir];
+    const logs = spawn(executable, args, { stdio: ['ignore', 'pipe', 'inherit'] });
+    context.after(() => logs.kill());
+    const entries: { severity?: string; database?: string; msg: string }[] = [];
+    createInterface({ input: logs.stdout }).on('line', (line) => entries.push(JSON.parse(line) as (typeof entries)[0]));
+    const errorOf = (word: string) => entries.find(({ msg }) => msg.startsWith(`column "${word}" does not exist`));
+    await waitUntil(() => errorOf('before') !== undefined, 'the last lines are printed');
+    await fail('since');
+    await waitUntil(() => errorOf('since') !== undefined, 'a new line is printed');
+    assert.deepEqual([errorOf('since')!.severity, errorOf('since')!.database], ['ERROR', 'stratadb']);
+    logs.kill('SIGINT');
+    await once(logs, 'exit');
+  });
+
+  test('with --output json it prints one line', async () => {
+    const { connectionString } = platform;
+    await platform.stop();
+    await platform.start(['--output', 'json']);
+    assert.deepEqual(JSON.parse(/^\{.*$/m.exec(platform.output)![0]), {
+      connection_uri: connectionString,
+      api_url: `http://127.0.0.1:${platform.httpPort}/api/v2`,
+      state: 'ready',
+    });
+    assert.doesNotMatch(platform.output, /^(ready|postgresql:.*)$/m);
   });
 });
 
