@@ -5,16 +5,23 @@ import { once } from 'node:events';
 import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { VanillaPostgres } from '../../test/end-to-end/vanilla.ts';
+import { testsAll } from '../../test/extent.ts';
 
 const FILES = [
   'api-keys',
   'branch-expiry',
   'consumption',
+  'deleted-branches',
+  'deleted-projects',
   'endpoint-addresses',
+  'imports',
   'parts',
+  'restores',
   'routes',
+  'schema-branches',
   'settings',
   'snapshots',
+  ...(testsAll ? ['catalog-lanes', 'control', 'temporary-endpoints'] : []),
 ];
 
 test('with its state in Postgres the control plane does the same', async () => {
