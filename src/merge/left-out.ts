@@ -1,9 +1,13 @@
-/** What a branch has that a merge does not bring, in words. */
+/** What a branch has that a merge does not bring, in words. Temporary tables are a session's, and no branch has them. */
 import type { Client } from 'pg';
 
-const UNLOGGED = `SELECT format('%I.%I: rows of an unlogged table do not come', nspname, relname) AS note
-  FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'r' AND relpersistence = 'u' ORDER BY 1`;
+const LEFT_OUT = `SELECT format('%I.%I: %s', nspname, relname, CASE
+    WHEN relkind = 'r' THEN 'rows of an unlogged table do not come'
+    WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attfdwoptions IS NOT NULL)
+      THEN 'rows of a foreign table do not come, nor the options of its columns: give it those here'
+    ELSE 'rows of a foreign table do not come' END) AS note
+  FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'f' OR relkind = 'r' AND relpersistence = 'u' ORDER BY 1`;
 
 export async function notesOnLeftOut(theirs: Client): Promise<string[]> {
-  return (await theirs.query<{ note: string }>(UNLOGGED)).rows.map(({ note }) => note);
+  return (await theirs.query<{ note: string }>(LEFT_OUT)).rows.map(({ note }) => note);
 }

@@ -422,15 +422,6 @@ const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
   },
 };
 
-/** Looked at when no definitions are in conflict. */
-const REFUSED_STATEMENTS: Readonly<Record<string, RefusedCase>> = {
-  'theirs detached a partition, which is to be done here by hand first': {
-    base: PARTS,
-    theirs: 'ALTER TABLE t DETACH PARTITION us',
-    conflicts: ['schema'],
-  },
-};
-
 /** The first is told. */
 const REFUSED_VALUES: Readonly<Record<string, RefusedCase>> = {
   'theirs wrote a number that is too large for a type that ours made smaller': {
@@ -523,7 +514,6 @@ for (const [group, refused] of Object.entries({
   rows: REFUSED,
   rules: REFUSED_AFTERWARDS,
   schemas: REFUSED_SCHEMAS,
-  statements: REFUSED_STATEMENTS,
   values: REFUSED_VALUES,
 })) {
   describe(`what is a conflict of ${group}`, () => {

@@ -60,7 +60,7 @@ export async function mergeDatabases(
           : undefined;
       merged.push({
         ...{ ...merging, client: sides.ours, outcome: { ...merging.outcome, notes, counterparts } },
-        refresh: isAll ? () => refreshViews(sides, merging.emptyViews) : undefined,
+        refresh: isAll ? () => refreshViews(sides, merge.comparison, merging) : undefined,
       });
     }
     const outcomes = merged.map(({ outcome }) => outcome);

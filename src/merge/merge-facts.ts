@@ -52,9 +52,10 @@ class FactMerge {
     const deltas = this.#core.diff(this.#sides.base, this.#sides.theirs);
     const removed: Fact[] = [];
     for (const delta of deltas) {
-      // A role that is missing is told by Postgres, when something is to be owned by it.
-      if (delta.verb === 'add' && (delta.fact.id.kind === 'role' || !NOT_MERGED.has(delta.fact.id.kind))) {
-        this.#add(delta.fact);
+      if (delta.verb === 'add') {
+        // Something may belong to a new role (new-roles.ts). One that is here stays as it is.
+        const { id } = delta.fact;
+        if (id.kind === 'role' ? !this.#sides.ours.has(id) : !NOT_MERGED.has(id.kind)) this.#add(delta.fact);
       } else if (delta.verb === 'remove' && !NOT_MERGED.has(delta.fact.id.kind)) {
         // One that is part of something else by now is added there.
         if (!this.#sides.theirs.has(delta.fact.id)) removed.push(delta.fact);

@@ -23,6 +23,7 @@ import { STEP } from '../postgres/sequence-steps.ts';
 import { literal, ownRows, quoteName } from '../postgres/sql-text.ts';
 import { AlreadyCome } from './already-come.ts';
 import { type AlignedNames, alignNames } from './align-names.ts';
+import { type AlignedPartitions, alignPartitions } from './align-partitions.ts';
 import { changedSequences, COMPARING, isNamed, readDatabase } from './compare-databases.ts';
 import { compareRows } from './compare-rows.ts';
 import { Conflicts } from './conflicts.ts';
@@ -92,6 +93,7 @@ class Merger {
   readonly #written: WrittenTable[] = [];
   readonly #conflicts: Conflicts;
   #renames: Pick<AlignedNames, 'statements' | 'reverse'> = { statements: [], reverse: [] };
+  #partitions: AlignedPartitions = { detached: [], attaching: [] };
   #step: SchemaStep = NO_STEP;
   /** Columns whose values are compared as each side has them. */
   #withoutCast: ReadonlySet<string> = new Set();
@@ -121,8 +123,10 @@ class Merger {
     }
     await Promise.all([this.#base.query(AS_REPLICA), this.#theirs.query(AS_REPLICA)]);
     const clients = [this.#base, this.#theirs, this.#ours];
-    this.#role = (await Promise.all(clients.map(async (client) => this.#rights?.forAll(client))))[2];
-    const [tablesBefore, tablesAfter] = await this.#mergeSchema([base.oid, theirs.oid]);
+    const roles = await Promise.all(clients.map(async (client) => this.#rights?.forAll(client)));
+    this.#role = roles[2];
+    const [tablesBefore, tablesAfter] = await this.#mergeSchema([base.oid, theirs.oid], roles);
+    const after = [...this.#step.after, ...this.#partitions.attaching];
     if (this.#step.alone.length > 0 && this.#isClean) {
       await Promise.all(clients.map((client) => client.query('ROLLBACK')));
       return this.#runAlone(this.#step.alone);
@@ -133,7 +137,7 @@ class Merger {
       await this.#mergeTables(tablesBefore, tablesAfter, [base.oid, theirs.oid]);
       if (this.#merge.pick === undefined) await this.#mergeLargeObjects([base.oid, theirs.oid]);
       await this.#ours.query(BY_ANY_WAY);
-      if (this.#isClean) await this.#execute(this.#step.after, false);
+      if (this.#isClean) await this.#execute(after, false);
       // So that all is told at once.
       if (this.#conflicts.all.every(({ kind }) => !OF_SCHEMA.has(kind))) {
         await findBroken(this.#ours, this.#written, this.#role, this.#conflicts);
@@ -141,7 +145,7 @@ class Merger {
       if (this.#isClean) await this.#role?.actForAll();
     }
     const outcome = {
-      statements: [...this.#renames.statements, ...this.#step.before, ...this.#step.after],
+      statements: [...this.#renames.statements, ...this.#partitions.detached, ...this.#step.before, ...after],
       tables: this.#tables,
       conflicts: this.#conflicts.all,
       notes: [...this.#step.notes, ...this.#conflicts.notes],
@@ -154,7 +158,7 @@ class Merger {
     await this.#role?.takeBack();
   }
 
-  /** New labels of enums, which harm nobody when the merge stops after all; then everything from the beginning. They are written for the names that things get. */
+  /** New roles and labels of enums, which harm nobody when the merge stops after all; then everything from the beginning. They are written for the names that things get. */
   async #runAlone(statements: readonly string[]): Promise<OpenMerge> {
     const { statements: renames, reverse } = this.#renames;
     for (const statement of statements) {
@@ -171,7 +175,8 @@ class Merger {
     }
     const open = await new Merger(this.#base, this.#theirs, this.#ours, this.#merge, this.#rights).run();
     const all = open.outcome.statements.toSpliced(renames.length, 0, ...statements);
-    return { ...open, outcome: { ...open.outcome, statements: all } };
+    const notes = [...new Set([...this.#step.notes, ...open.outcome.notes])];
+    return { ...open, outcome: { ...open.outcome, statements: all, notes } };
   }
 
   get #isClean(): boolean {
@@ -179,7 +184,10 @@ class Merger {
   }
 
   /** Says what is to be done, and gives the tables of the base and of theirs. */
-  async #mergeSchema(databaseOids: readonly [number, number]): Promise<readonly [readonly Table[], readonly Table[]]> {
+  async #mergeSchema(
+    databaseOids: readonly [number, number],
+    roles: readonly (MergeRole | undefined)[],
+  ): Promise<readonly [readonly Table[], readonly Table[]]> {
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     const { comparison, isTargetOfBase, counterparts } = this.#merge;
     const isPicked = this.#merge.pick !== undefined;
@@ -196,6 +204,7 @@ class Merger {
     const { conflicts, ...renames } = await alignNames(sides, lineage);
     this.#renames = renames;
     for (const conflict of conflicts) this.#conflicts.add(conflict);
+    if (this.#isClean && !isPicked) this.#partitions = await alignPartitions(sides, roles);
     // What users have put there cannot change what comes from there.
     await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
     const tables = await Promise.all([readTables(this.#base), readTables(this.#theirs)]);

@@ -394,3 +394,92 @@ test('what one side or both have moved to another schema gets the other’s rows
   const schemas = `SELECT nspname, nspowner, COALESCE(nspacl, acldefault('n', nspowner))::text FROM pg_namespace ORDER BY 1`;
   for (const all of [OBJECTS, schemas]) assert.deepEqual(await run('moved_ours', all), await run('moved_theirs', all));
 });
+
+const PARTS = `CREATE TABLE t (id int PRIMARY KEY, a text, b text) PARTITION BY RANGE (id);
+  CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (10); CREATE TABLE middle PARTITION OF t FOR VALUES FROM (10) TO (20);
+  CREATE TABLE high (id int PRIMARY KEY, a text, b text); CREATE TABLE wide PARTITION OF t FOR VALUES FROM (30) TO (40);
+  INSERT INTO t VALUES (1), (11), (12), (31); INSERT INTO high VALUES (21), (22)`;
+const REPARTITIONED = `ALTER TABLE t DETACH PARTITION middle; ALTER TABLE t ATTACH PARTITION high FOR VALUES FROM (20) TO (30);
+  ALTER TABLE t DETACH PARTITION wide; ALTER TABLE t ATTACH PARTITION wide FOR VALUES FROM (30) TO (90);
+  INSERT INTO t VALUES (77); UPDATE t SET a = 'a' WHERE id = 21; UPDATE middle SET a = 'a' WHERE id = 11`;
+const IN_PARTITIONS = `UPDATE t SET b = 'b' WHERE id = 11; DELETE FROM t WHERE id = 12; INSERT INTO t VALUES (13), (32);
+  UPDATE high SET b = 'b' WHERE id = 21; DELETE FROM high WHERE id = 22`;
+
+for (const [name, theirs, ours] of [
+  ['theirs', REPARTITIONED, IN_PARTITIONS],
+  ['ours', IN_PARTITIONS, REPARTITIONED],
+] as const) {
+  test(`${name} attached and detached partitions: the other’s rows go with them`, async () => {
+    await sidesOf(`partitions_${name}`, theirs, ours, PARTS);
+    assert.deepEqual(told(await merge(`partitions_${name}`)), []);
+    assert.equal(await rowsOf(`partitions_${name}_ours`, 't'), '(1,,) (21,a,b) (31,,) (32,,) (77,,)');
+    assert.equal(await rowsOf(`partitions_${name}_ours`, 'middle'), '(11,a,b) (13,,)');
+  });
+}
+
+test('theirs attached a table in which ours has a row beyond its bounds: a conflict', async () => {
+  await sidesOf('bounds', REPARTITIONED, 'INSERT INTO high VALUES (99)', PARTS);
+  assert.deepEqual(kinds(await merge('bounds')), ['check high.']);
+  assert.equal(await rowsOf('bounds_ours', 't'), '(1,,) (11,,) (12,,) (31,,)');
+});
+
+test('foreign tables come without rows and are named, a partition too', async () => {
+  await sidesOf(
+    'foreign',
+    `CREATE FOREIGN TABLE mapped (n int OPTIONS (column_name 'other')) SERVER far;
+     CREATE FOREIGN TABLE archive PARTITION OF events FOR VALUES IN (1) SERVER far`,
+    '',
+    `${FOREIGN}; CREATE TABLE events (n int) PARTITION BY LIST (n)`,
+  );
+  const outcome = await merge('foreign');
+  assert.deepEqual(told(outcome), []);
+  assert.deepEqual(outcome.notes, [
+    'public.archive: rows of a foreign table do not come',
+    'public.mapped: rows of a foreign table do not come, nor the options of its columns: give it those here',
+    'public.remote: rows of a foreign table do not come',
+  ]);
+  assert.equal(await rowsOf('foreign_ours', '(SELECT inhrelid::regclass FROM pg_inherits)'), '(archive)');
+});
+
+test('temporary tables neither come nor are touched', async () => {
+  await sidesOf('temporary', 'CREATE TABLE kept (n int)', '', '');
+  const [theirs, ours] = await Promise.all(['theirs', 'ours'].map((side) => postgres.connect(`temporary_${side}`)));
+  await theirs!.query(
+    'CREATE TEMP TABLE own (id serial PRIMARY KEY); CREATE TEMP TABLE other (n int); INSERT INTO own VALUES (1)',
+  );
+  await ours!.query('CREATE TEMP TABLE own (id serial PRIMARY KEY); INSERT INTO own VALUES (2)');
+  const { statements, tables, conflicts, notes } = await merge('temporary');
+  assert.deepEqual([tables, conflicts, notes], [[], [], []]);
+  assert.doesNotMatch(statements.join(), /own"|other|temp/);
+  assert.deepEqual((await ours!.query('SELECT id, (SELECT count(*)::int FROM kept) FROM own')).rows, [
+    { id: 2, count: 0 },
+  ]);
+  await Promise.all([theirs!.end(), ours!.end()]);
+});
+
+test('an extension from whose version nothing leads to the other’s is a conflict', async () => {
+  const base = "CREATE EXTENSION pg_trgm VERSION '1.5'";
+  const unknown = "UPDATE pg_extension SET extversion = '0.1' WHERE extname = 'pg_trgm'";
+  await sidesOf('versions', "ALTER EXTENSION pg_trgm UPDATE TO '1.6'", unknown, base);
+  const { conflicts } = await merge('versions');
+  assert.deepEqual(
+    conflicts.map(({ kind, table, ours, theirs }) => [kind, table, ours, theirs]),
+    [['schema', 'pg_trgm', '0.1', '1.6']],
+  );
+});
+
+test('a materialized view is refreshed if theirs was, with CONCURRENTLY too, and named if only its tables have changed', async () => {
+  await sidesOf(
+    'views',
+    'UPDATE t SET a = 2; REFRESH MATERIALIZED VIEW CONCURRENTLY fresh; REFRESH MATERIALIZED VIEW late',
+    'INSERT INTO t VALUES (2, 7)',
+    `CREATE TABLE t (id int PRIMARY KEY, a int); INSERT INTO t VALUES (1, 1); CREATE VIEW between_them AS TABLE t;
+     CREATE MATERIALIZED VIEW fresh AS TABLE t; CREATE UNIQUE INDEX ON fresh (id); CREATE MATERIALIZED VIEW stale AS TABLE between_them;
+     CREATE MATERIALIZED VIEW late AS TABLE t WITH NO DATA; CREATE MATERIALIZED VIEW apart AS SELECT 1`,
+  );
+  assert.deepEqual((await merge('views')).notes, [
+    '"public"."stale" is to be refreshed: rows have changed that it reads',
+  ]);
+  const rows = await Promise.all(['fresh', 'late', 'stale'].map((view) => rowsOf('views_ours', view)));
+  assert.deepEqual(rows, ['(1,2) (2,7)', '(1,2) (2,7)', '(1,1)']);
+});

@@ -10,6 +10,7 @@ import type { Conflicts } from './conflicts.ts';
 import { droppedWithNewValues } from './dropped-data.ts';
 import { extensionUpdates } from './extension-versions.ts';
 import { type Core, mergeFacts, subjectOf } from './merge-facts.ts';
+import { creationOf, newRoles, noteOnRole, rolesIn } from './new-roles.ts';
 import { readFacts } from './read-facts.ts';
 import { readViews } from './refreshed-views.ts';
 import { NOT_LOGGED, redacted, Secrets } from './secrets.ts';
@@ -22,7 +23,7 @@ export interface SchemaStep {
   readonly before: readonly string[];
   /** When all have come. */
   readonly after: readonly string[];
-  /** Before both: Postgres wants them committed before anybody uses what they make. */
+  /** Before both, and committed: Postgres wants that of labels of enums, and the other databases need the same roles. */
   readonly alone: readonly string[];
   /** What is run in place of those that are shown without their passwords. */
   readonly withSecrets: ReadonlyMap<string, string>;
@@ -92,7 +93,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   const updates = await extensionUpdates(sides, conflicts);
   if (conflicts.all.length > 0) return { ...NO_STEP, notes: newNotes };
   const early = withoutJudges(core, facts.ours, merged, sides.tables);
-  const assumedRoles = facts.ours.facts().flatMap(({ id }) => (id.kind === 'role' ? [id.name] : []));
+  const assumedRoles = [...rolesIn(facts.ours), ...newRoles(facts)];
   const actions: ReturnType<typeof plan>['actions'][] = [];
   try {
     for (const [from, to] of [
@@ -136,6 +137,10 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     actions.flat().flatMap(({ sql }) => (redacted(sql) === sql ? [] : [[redacted(sql), secrets.reveal(sql)] as const])),
   );
   if (withSecrets.size > 0) await asPlatformWith(sides.rights, [sides.ours], () => sides.ours.query(NOT_LOGGED));
+  const needed = new Set(actions.flat().flatMap(({ consumes }) => consumes.map(core.encodeId)));
+  const roles = newRoles(facts).filter((name) => needed.has(core.encodeId({ kind: 'role', name })));
+  const creations: string[] = [];
+  for (const role of roles) creations.push(await creationOf(sides.theirs, role, rolesIn(facts.ours)));
   const madeViews = actions
     .flat()
     .flatMap(({ verb, produces: [id] }) =>
@@ -147,14 +152,14 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     ...{
       before: [...updates, ...texts(actions.slice(0, 1), false)],
       after: texts(actions.slice(1), false),
-      alone: texts(actions, true),
+      alone: [...creations, ...texts(actions, true)],
       withSecrets,
     },
     newColumns: new Set(
       newColumns(facts.ours, merged).map(({ schema, table, column }) => columnKey(schema, table, column)),
     ),
     emptyViews: madeViews.filter((view) => filledViews.some(({ name }) => name === view)),
-    notes: newNotes,
+    notes: [...newNotes, ...roles.map(noteOnRole)],
   };
 }
 

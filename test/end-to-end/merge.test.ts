@@ -657,6 +657,39 @@ test('what was renamed or moved is known at each merge, though both sides give n
   assert.equal(await branches.run('renaming', owner), 'stratadb_owner');
 });
 
+test('roles come before their grants, and without their passwords; partitions and views change with users’ rights', async () => {
+  const branches = await MergedBranches.of(platform);
+  await branches.run(
+    'main',
+    `CREATE TABLE days (day int PRIMARY KEY) PARTITION BY LIST (day); CREATE TABLE monday PARTITION OF days FOR VALUES IN (1); CREATE TABLE tuesday (LIKE days);
+     INSERT INTO days VALUES (1); CREATE MATERIALIZED VIEW week AS TABLE days; CREATE UNIQUE INDEX ON week (day)`,
+  );
+  await branches.create('granting');
+  await branches.run(
+    'granting',
+    `CREATE ROLE analyst LOGIN CREATEDB PASSWORD 'a long secret'; CREATE ROLE keeper; CREATE ROLE unneeded; GRANT SELECT ON days TO analyst;
+     GRANT keeper TO CURRENT_USER; CREATE SCHEMA kept AUTHORIZATION keeper;
+     ALTER TABLE days DETACH PARTITION monday; ALTER TABLE days ATTACH PARTITION tuesday FOR VALUES IN (2); INSERT INTO days VALUES (2);
+     REFRESH MATERIALIZED VIEW CONCURRENTLY week`,
+  );
+  const roles =
+    "SELECT rolname, rolcanlogin, rolcreatedb FROM pg_roles WHERE rolname IN ('analyst', 'keeper', 'unneeded') ORDER BY 1";
+  assert.deepEqual((await branches.merge('granting', { preview: true })).conflicts, []);
+  assert.equal(await branches.run('main', roles), '');
+  const answer = await branches.merge('granting');
+  assert.deepEqual(answer.conflicts, []);
+  assert.match(answer.notes.join(), /role "analyst" is new here, cannot log in/);
+  assert.doesNotMatch(answer.schema_statements.join(), /PASSWORD/);
+  assert.equal(await branches.run('main', roles), 'analyst|f|f\nkeeper|f|f');
+  const shown =
+    "SELECT has_table_privilege('analyst', 'days', 'SELECT'), has_schema_privilege('kept', 'CREATE'), (TABLE days), (TABLE monday), (TABLE week)";
+  assert.equal(await branches.run('main', shown), 't|t|2|1|2');
+  await branches.run('main', "ALTER ROLE analyst LOGIN PASSWORD 'another long secret'");
+  // One with another name is no new one.
+  await branches.run('granting', 'ALTER ROLE keeper RENAME TO warden; CREATE TABLE kept.things (n int)');
+  assert.match((await branches.merge('granting')).conflicts[0]!.message!, /warden/);
+});
+
 test('user mappings come with their passwords, which the answer does not have', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.create('mapped');
