@@ -28,6 +28,7 @@ import { pool } from './pool.ts';
 import { redo } from './redo.ts';
 import { replicaLag } from './replica-lag.ts';
 import { scale as sizes } from './scale.ts';
+import { scaleUp } from './scale-up.ts';
 import { slowDisk } from './slow-disk.ts';
 import { space } from './space.ts';
 import { sqlOverHttp } from './sql-over-http.ts';
@@ -69,6 +70,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   space,
   'way-in': wayIn,
   'forwarded-writes': forwardedWrites,
+  'scale-up': scaleUp,
   pool,
 };
 
