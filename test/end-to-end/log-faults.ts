@@ -28,7 +28,7 @@ import { checkPgbench, generator, History, prepare, startPgbench, startWriters }
 import { CutProxy, type Link } from './cut-proxy.ts';
 import { NetworkNamespace } from './network-namespace.ts';
 import { waitUntil } from './platform.ts';
-import { runOwnWalFaults } from './own-wal-faults.ts';
+import { runOwnWalFaults, SUSPENDS } from './own-wal-faults.ts';
 import { SafekeeperProcess } from './safekeeper-process.ts';
 
 export interface FaultOptions {
@@ -333,7 +333,7 @@ if (import.meta.main) {
   const log = (text: string): void => console.log(text);
   const options = { rounds, seed, log, withPgbench: pgbench };
   const report = await (suspends
-    ? runOwnWalFaults({ ...options, choice: ['suspend'] })
+    ? runOwnWalFaults({ ...options, choice: SUSPENDS })
     : ownWal
       ? runOwnWalFaults(options)
       : runFaults({ ...options, withNamespaces: namespaces }));

@@ -1,6 +1,6 @@
 /**
  * Is anything lost that was acknowledged, when commits return with Postgres' own flush and their WAL follows to the one safekeeper (compute/own-wal.ts)? The whole platform runs, and clients that
- * write down what they were told (checked-writers.ts), while each of its processes, and all at once, are killed, stopped and suspended. Or it is only suspended, again and again, and woken by them.
+ * write down what they were told (checked-writers.ts), while each of its processes, and all at once, are killed, stopped and suspended. Or it is only suspended, again and again, and woken by them, with its cache and without.
  *
  * A power cut is a kill of everything after which the compute's WAL is changed past the last commit that was acknowledged: there no flush may have got through. Each sector is then the new one, or
  * empty, or has something else.
@@ -10,6 +10,7 @@ import { closeSync, existsSync, openSync, readFileSync, rmSync, writeSync } from
 import { join } from 'node:path';
 import { setImmediate, setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
+import { CACHE_FILE } from '../../src/compute/cache.ts';
 import { formatLsn, type Lsn, parseLsn, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../../src/postgres/lsn.ts';
 import { RM_XACT } from '../../src/postgres/rmgr.ts';
 import type { PgVersion } from '../../src/postgres/version.ts';
@@ -22,6 +23,7 @@ import { kill, TestPlatform, waitUntil } from './platform.ts';
 const SECTOR_BYTES = 512;
 const CATCH_UP_MS = 60_000;
 
+export const SUSPENDS = ['suspend', 'suspend, and wake without the cache'] as const;
 const FAULTS = [
   'kill Postgres',
   'kill a backend',
@@ -34,9 +36,19 @@ const FAULTS = [
   'cut the power',
   'cut the power, the safekeeper being behind',
   'stop the safekeeper',
-  'suspend',
+  ...SUSPENDS,
 ] as const;
 type Fault = (typeof FAULTS)[number];
+
+interface Operation {
+  readonly id: string;
+  readonly action: string;
+  readonly status: string;
+}
+
+interface Changed {
+  readonly operations: readonly Operation[];
+}
 
 export interface OwnWalFaultOptions extends Omit<FaultOptions, 'withNamespaces'> {
   /** Which there are; all when absent. */
@@ -198,12 +210,55 @@ class World {
         process.kill(pid, 'SIGCONT');
         return;
       }
-      case 'suspend': {
-        const path = `/projects/${this.#projectId}/endpoints/${this.#endpointId}/suspend`;
-        const { status, body } = await platform.api('POST', path);
-        assert(status < 300 || status === 423, `suspend: ${status} ${JSON.stringify(body)}`);
-      }
+      case 'suspend':
+        return this.#suspend(false);
+      case 'suspend, and wake without the cache':
+        return this.#suspend(true);
     }
+  }
+
+  /** Resolves when a Postgres that ran has ended cleanly, and the clients have woken the next one. */
+  async #suspend(isCold: boolean): Promise<void> {
+    const project = `/projects/${this.#projectId}`;
+    const endpoint = `${project}/endpoints/${this.#endpointId}`;
+    const call = async <T>(method: string, path: string, request?: object): Promise<T> => {
+      const { status, body } = await this.#platform.api(method, path, request);
+      assert.equal(status, 200, `${method} ${path}: ${JSON.stringify(body)}`);
+      return body as T;
+    };
+    const cache = isCold ? 'none' : 'kept';
+    const startCount = await this.#startCount(cache);
+    // One that is disabled is suspended, and no client wakes it.
+    const { operations } = await (isCold
+      ? call<Changed>('PATCH', endpoint, { endpoint: { disabled: true } })
+      : call<Changed>('POST', `${endpoint}/suspend`));
+    const suspend = operations.find(({ action }) => action === 'suspend_compute');
+    assert(suspend !== undefined, 'there is a compute to suspend');
+    await waitUntil(
+      async () => {
+        const { operation } = await call<{ operation: Operation }>('GET', `${project}/operations/${suspend.id}`);
+        assert.notEqual(operation.status, 'failed', JSON.stringify(operation));
+        return operation.status === 'finished';
+      },
+      'it is suspended',
+      CATCH_UP_MS,
+    );
+    if (isCold) {
+      rmSync(join(this.#platform.dataDir, 'computes', this.#endpointId, CACHE_FILE));
+      await call('PATCH', endpoint, { endpoint: { disabled: false } });
+    }
+    await waitUntil(
+      async () => (await this.#startCount(cache)) > startCount,
+      `it wakes with cache "${cache}"`,
+      CATCH_UP_MS,
+    );
+  }
+
+  async #startCount(cache: 'kept' | 'none'): Promise<number> {
+    const headers = { authorization: `Bearer ${this.#platform.apiKey}` };
+    const text = await (await fetch(`http://127.0.0.1:${this.#platform.httpPort}/metrics`, { headers })).text();
+    const count = new RegExp(`^strata_compute_start_duration_seconds_count\\{.*cache="${cache}".*\\} (\\d+)$`, 'm');
+    return Number(count.exec(text)?.[1] ?? 0);
   }
 
   /** A branch of the head has everything that was acknowledged before it was asked for. */
