@@ -79,6 +79,11 @@ suite('the cache of a compute', () => {
   });
 
   test('holds no more at a read-only endpoint, where every row is as it was at the LSN that it shows', async () => {
+    // Else most of what was replayed stays in Postgres' own buffers.
+    const canEvictBuffers = Number(await platform.psql('SHOW server_version_num')) >= 170_000;
+    const [writer] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
+    const superuser = await platform.connectAdmin(writer.id);
+    await superuser.query('CREATE EXTENSION pg_buffercache').finally(() => superuser.end());
     const created = ['endpoints', 'create', 'main', '--read-only'];
     const { id, connection_uri: uri } = await platform.cliJson<{ id: string; connection_uri: string }>(created);
     await content(uri);
@@ -99,8 +104,13 @@ suite('the cache of a compute', () => {
     await load;
     const lsn = await platform.psql('SELECT pg_current_wal_lsn()');
     await waitUntil(async () => parseLsn(await replayLsn()) >= parseLsn(lsn), 'it has replayed everything');
-    assert.equal(await content(uri), await content());
+    const original = await content();
+    assert.equal(await content(uri), original);
+    if (canEvictBuffers) await admin.query('SELECT pg_buffercache_evict(bufferid) FROM pg_buffercache');
     await waitUntil(() => isWithinLimit(id), 'what was replayed has left, too');
+    const misses = await metric('strata_compute_cache_misses_total', id);
+    assert.equal(await content(uri), original, 'with the pages that have come back');
+    await waitUntil(async () => (await metric('strata_compute_cache_misses_total', id)) > misses, 'they were fetched');
     assert((await metric('strata_compute_cache_evictions_total', id)) > 0);
     assert((await metric('strata_compute_cache_hits_total', id)) > 0);
     await admin.end();
