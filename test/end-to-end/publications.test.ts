@@ -144,10 +144,37 @@ for (const [name, args] of Object.entries({
       await assertSame();
     });
 
+    /** As Debezium's manual has it: a role for it alone. In 15 only a superuser could make one. */
+    const streamingRole = async (): Promise<string> => {
+      const create = () => platform.psql(`CREATE ROLE debezium REPLICATION LOGIN PASSWORD 'secret'`);
+      if (Number(await platform.psql('SHOW server_version_num')) < 160_000) {
+        await assert.rejects(create(), { hint: /strata roles create/ });
+        await platform.cli(['roles', 'create', 'debezium']);
+        return (await platform.cli(['connection-string', 'main', '--role', 'debezium'])).stdout.trim();
+      }
+      await create();
+      await platform.psql('GRANT SELECT ON feed, accounts TO debezium');
+      return Object.assign(new URL(platform.connectionString), { username: 'debezium', password: 'secret' }).href;
+    };
+    let debezium: string;
+
+    test('may have a role of its own, and one without the right is refused', async () => {
+      debezium = await streamingRole();
+      await platform.psql(`CREATE ROLE plain LOGIN PASSWORD 'secret'`);
+      const plain = Object.assign(new URL(debezium), { username: 'plain', password: 'secret' }).href;
+      assert.match(
+        await platform.psql('IDENTIFY_SYSTEM', `${debezium}${debezium.includes('?') ? '&' : '?'}replication=database`),
+        /\|stratadb$/,
+      );
+      await assert.rejects(platform.psql(`SELECT pg_create_logical_replication_slot('none', 'pgoutput')`, plain), {
+        code: '42501',
+      });
+    });
+
     test('may be a program that streams, as Debezium does by pgjdbc', { skip: noPgjdbc }, async () => {
       const stream = spawn('java', ['-cp', PGJDBC, 'PgjdbcStream.java'], {
         cwd: join(import.meta.dirname, 'drivers'),
-        env: { ...process.env, DATABASE_URL: platform.connectionString },
+        env: { ...process.env, DATABASE_URL: debezium },
         stdio: ['ignore', 'pipe', 'pipe'],
       });
       let lines = '';

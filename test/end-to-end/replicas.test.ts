@@ -3,7 +3,7 @@
  * compute that writes, and to the branch.
  */
 import assert from 'node:assert/strict';
-import { existsSync, mkdtempSync, rmSync } from 'node:fs';
+import { appendFileSync, existsSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
@@ -157,6 +157,39 @@ describe('read-only endpoints', () => {
       return { id: branch.id, uri: uris[0]!.connection_uri };
     }
   }
+
+  test('vacuum does not wait for a query there, which is cancelled when replay has waited long enough, and can be made again', async () => {
+    await platform.psql('CREATE TABLE fleeting AS SELECT generate_series(1, 1000) AS n');
+    await shown();
+    const [reader, admin] = [await platform.connect(uri), await platform.connectAdmin(replica.id)];
+    const setting = (name: string) => valueOf(admin, `current_setting('${name}')`);
+    assert.deepEqual(
+      [await setting('hot_standby_feedback'), await setting('max_standby_streaming_delay')],
+      ['off', '30s'],
+    );
+    // Until its next start.
+    appendFileSync(
+      join(postmasterOf(replica.id).dataDir, 'postgresql.auto.conf'),
+      `max_standby_streaming_delay = '200ms'\n`,
+    );
+    await admin.query('SELECT pg_reload_conf()');
+    const cancelled = assert.rejects(reader.query('SELECT pg_sleep(60)'), {
+      code: '40001',
+      message: 'canceling statement due to conflict with recovery',
+    });
+    const sleeps = `EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')`;
+    await waitUntil(async () => (await valueOf(admin, sleeps)) === 'true', 'the query has its snapshot');
+    await platform.psql('DELETE FROM fleeting WHERE n > 1');
+    await waitUntil(async () => {
+      await platform.psql('VACUUM fleeting'); // An ANALYZE of autovacuum may still see the rows.
+      return (await platform.psql(`SELECT pg_relation_size('fleeting')`)) === '8192';
+    }, 'they are removed');
+    await platform.psql('INSERT INTO fleeting VALUES (2)');
+    await cancelled;
+    await shown();
+    assert.deepEqual((await reader.query('SELECT n FROM fleeting ORDER BY n')).rows, [{ n: 1 }, { n: 2 }]);
+    await Promise.all([reader.end(), admin.end()]);
+  });
 
   test('it sleeps and wakes by itself, and while the compute that writes does not run', async () => {
     await platform.psql('INSERT INTO notes VALUES (2)');

@@ -44,6 +44,7 @@ static const struct {
     {"must be superuser to create an operator", "", "A wrong one could crash the server. Use those of an extension, such as btree_gin and btree_gist."},
     {"must be superuser to create FOR TABLES IN SCHEMA", "", SCHEMAS_HINT},
     {"must be superuser to add or set schemas", "", SCHEMAS_HINT},
+    {"must be superuser to create replication users", "", "In Postgres 15, make it with \"strata roles create NAME\": such a role may replicate where the project has logical replication enabled."},
     {"access to library", "", "A library has all rights of the server. A project's owner may load auto_explain."},
     {"unrecognized configuration parameter", "\"cron.database_name\"", "The project has to load it first: \"strata projects update PROJECT --preload pg_cron\"."},
     {"can only create extension in database", "", "Say that this endpoint has its jobs here: \"strata endpoints set BRANCH cron.database_name=DATABASE\"."},
