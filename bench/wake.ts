@@ -6,6 +6,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { elapsedMs, inTurns, median, percentile, type Row } from './measure.ts';
 import type { Contenders } from './contenders.ts';
 
+/** Of each kind, in a round. */
+const WAKES = 15;
 const READS = 300;
 /** Pages that were in use are here by then. */
 const WARM_MS = 5_000;
@@ -24,7 +26,7 @@ async function firstRows({ vanilla, strata, rounds }: Contenders): Promise<Row[]
     const after = await strata.startPartsMs();
     parts.push(new Map([...after].map(([part, ms]) => [part, ms - (before.get(part) ?? 0)])));
   };
-  for (let round = 0; round < Math.max(5, rounds * 3); round++) {
+  for (let round = 0; round < rounds * WAKES; round++) {
     await vanilla.stop();
     theirs.push(
       await elapsedMs(async () => {

@@ -12,6 +12,7 @@
 import { existsSync, readdirSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
+import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { type Client, DatabaseError } from 'pg';
 import type { BackpressureLimits } from '../api/backpressure-limits.ts';
 import type {
@@ -96,6 +97,8 @@ export interface ComputeEnvironment {
   /** Undefined when the scheduler decides. */
   readonly processors?: SharedProcessor | undefined;
   readonly platformSecret: Uint8Array;
+  /** Scope `platform`. */
+  readonly token: string;
   readonly adminPassword: string;
   /** When storage lags; those of api/backpressure-limits.ts when absent. */
   readonly backpressure?: BackpressureLimits;
@@ -185,10 +188,14 @@ export class Compute {
     const giveUp = new AbortController();
     const signal = options.signal === undefined ? giveUp.signal : AbortSignal.any([options.signal, giveUp.signal]);
     signal.throwIfAborted();
-    const token = await signToken(environment.platformSecret, { scope: 'platform' });
+    const timelineToken = await signToken(environment.platformSecret, {
+      scope: 'timeline',
+      timelineId: spec.timelineId,
+    });
+    // From a kept cache Postgres is started before any answer is waited for: it takes longest.
     const timeline = environment.pageserver.timelineIdentity(spec.timelineId, signal);
-    const election = elect(options, timeline, token, signal);
-    const branch = { options, timeline, token, election };
+    const election = elect(options, timeline, signal);
+    const branch = { options, timeline, timelineToken, election };
     const early = startInstance(branch, undefined, signal, times).catch((error: unknown) => {
       if (!signal.aborted) log.info({ err: error }, 'nothing could be started before the election was won');
       return undefined;
@@ -216,7 +223,7 @@ export class Compute {
         isUnhurried: environment.ownWal !== undefined,
         ...(options.isFollowed === undefined ? {} : { isFollowed: options.isFollowed }),
       });
-      const streaming = walPush.start();
+      const streaming = yieldToOthers().then(() => walPush.start()); // Who waits for this start is told first.
       streaming.catch(() => {}); // The push is closed then, and the compute ends.
       // The slot keeps WAL that nobody has taken yet. Where it is there from an earlier start, clients need not wait for the stream: their commits do, if they have to.
       const { instanceDir, isKept } = instance;
@@ -580,18 +587,17 @@ export class Compute {
 interface BranchToStart {
   readonly options: ComputeOptions;
   readonly timeline: Promise<TimelineIdentity>;
-  /** Scope `platform`. */
-  readonly token: string;
+  /** For its Postgres. */
+  readonly timelineToken: string;
   readonly election: Promise<Proposer>;
 }
 
 async function elect(
   { environment, log }: ComputeOptions,
   timeline: Promise<TimelineIdentity & { readonly hasWal: boolean }>,
-  token: string,
   signal: AbortSignal,
 ): Promise<Proposer> {
-  const { safekeepers, backpressure } = environment;
+  const { safekeepers, token, backpressure } = environment;
   const identity = await timeline;
   return electProposer({
     ...{ safekeepers, token, timeline: identity, mayCreate: !identity.hasWal },
@@ -623,14 +629,15 @@ interface Instance {
  * running when it throws.
  */
 async function startInstance(
-  { options, timeline, token, election }: BranchToStart,
+  { options, timeline, timelineToken, election }: BranchToStart,
   lsn: Lsn | undefined,
   signal: AbortSignal,
   times: Stopwatch,
 ): Promise<Instance> {
-  const { installation, user, shim, sharedMemoryDir, safekeepers } = options.environment;
+  const { installation, user, shim, sharedMemoryDir, safekeepers, token } = options.environment;
   const shimFile = await shim.file();
-  const directory = await times.lap('directory', prepareDirectory(options, lsn, signal));
+  const directory = await times.lap('directory', prepareDirectory(options, timelineToken, lsn, signal));
+  directory.lease.catch(() => {}); // awaited below
   const startedAtMs = Date.now();
   const walSocket = options.spec.hasLogicalReplication ? join(options.socketDir, 'wal') : undefined;
   const process = {
@@ -664,11 +671,19 @@ async function startInstance(
     }
     await clearStaleSocket(options.socketDir, SOCKET_NAME);
     const postgres = await times.lap('postgres', startConfirmed(options, directory, process, election, signal));
-    return { ...directory, postgres, process, earlierWal, startedAtMs, disabledSubscriptions };
+    return {
+      ...directory,
+      lease: await directory.lease,
+      postgres,
+      process,
+      earlierWal,
+      startedAtMs,
+      disabledSubscriptions,
+    };
   } catch (error) {
-    directory.lease.release();
+    directory.lease.then((lease) => lease.release()).catch(() => {});
     earlierWal?.close();
-    const isExpected = signal.aborted || error instanceof EndsElsewhere;
+    const isExpected = signal.aborted || error instanceof EndsElsewhere || toStrataError(error).code === 'history-gone';
     throw (isExpected ? undefined : await shim.refusal({ installation, user })) ?? error;
   }
 }
@@ -681,7 +696,7 @@ class EndsElsewhere extends Error {}
  */
 async function startConfirmed(
   { spec, environment }: ComputeOptions,
-  { instanceDir, lsn, mayHaveSubscriptions: mayHave }: Awaited<ReturnType<typeof prepareDirectory>>,
+  { instanceDir, lsn, lease, mayHaveSubscriptions: mayHave }: PreparedDirectory,
   process: PostgresProcessOptions,
   election: Promise<Proposer>,
   signal: AbortSignal,
@@ -689,7 +704,7 @@ async function startConfirmed(
   const { ownWal, installation } = environment;
   const refused = new AbortController();
   const confirmed = (async (): Promise<void> => {
-    const [{ startLsn, term }] = await Promise.all([election, ownWal?.prepare(instanceDir)]);
+    const [{ startLsn, term }] = await Promise.all([election, lease, ownWal?.prepare(instanceDir)]);
     if (startLsn !== lsn) throw new EndsElsewhere(`the branch ends at ${formatLsn(startLsn)}, not ${formatLsn(lsn)}`);
     await ownWal?.begin(spec.timelineId, { instanceDir, pgVersion: installation.pgVersion, term });
   })();
@@ -716,17 +731,23 @@ async function discard(instance: Instance | undefined): Promise<void> {
   await instance?.postgres.exited;
 }
 
+interface PreparedDirectory extends Pick<Instance, 'lsn' | 'instanceDir' | 'isKept'> {
+  /** Rejects with `history-gone` for a cache whose absent pages are no longer kept, which is of no use then. */
+  readonly lease: Promise<LsnLease>;
+  readonly mayHaveSubscriptions: boolean;
+}
+
 /** The kept folder when the branch is exactly where it was left, else a new one. */
 async function prepareDirectory(
   options: ComputeOptions,
+  token: string,
   lsn: Lsn | undefined,
   signal: AbortSignal,
-): Promise<Pick<Instance, 'lsn' | 'instanceDir' | 'isKept' | 'lease'> & { readonly mayHaveSubscriptions: boolean }> {
+): Promise<PreparedDirectory> {
   const { spec, cacheDir, socketDir, environment } = options;
-  const { installation, user, pageserver, platformSecret } = environment;
+  const { installation, user, pageserver } = environment;
   const { timelineId } = spec;
   const kept = takeCache(cacheDir, { timelineId, endLsn: lsn, fullVersion: installation.fullVersion });
-  const token = await signToken(platformSecret, { scope: 'timeline', timelineId });
   const settings = {
     pgVersion: installation.pgVersion,
     socketDir,
@@ -744,11 +765,10 @@ async function prepareDirectory(
       certificate: await options.certificate,
       instanceDir: kept.instanceDir,
     });
-    const lease = fetchLsn === undefined ? undefined : await leaseAt(fetchLsn).catch(unlessGone);
-    if (lease !== undefined) {
+    if (fetchLsn !== undefined) {
       const { endLsn, instanceDir } = kept;
       const mayHave = mayHaveSubscriptionsIn(join(instanceDir, 'data'));
-      return { lsn: endLsn, instanceDir, isKept: true, lease, mayHaveSubscriptions: mayHave };
+      return { lsn: endLsn, instanceDir, isKept: true, lease: leaseAt(fetchLsn), mayHaveSubscriptions: mayHave };
     }
   }
   const basebackup = await pageserver.basebackup(timelineId, lsn, BASEBACKUP_TIMEOUT_MS, signal);
@@ -756,14 +776,9 @@ async function prepareDirectory(
   signal.throwIfAborted();
   const instanceDir = newInstance(cacheDir);
   writeDataDirectory({ ...common, certificate, instanceDir }, basebackup);
-  const lease = await leaseAt(basebackup.lsn);
+  const lease = leaseAt(basebackup.lsn);
   const mayHave = mayHaveSubscriptions(basebackup);
   return { lsn: basebackup.lsn, instanceDir, isKept: false, lease, mayHaveSubscriptions: mayHave };
-}
-
-/** A cache whose absent pages are no longer kept is of no use. */
-function unlessGone(error: unknown): undefined {
-  if (toStrataError(error).code !== 'history-gone') throw error;
 }
 
 export function shimEnvironment(

@@ -1,6 +1,6 @@
 /**
  * A lease on the LSN at which a compute fetches absent pages, or an export reads, so that garbage collection never takes what it may still ask
- * for. A compute's is taken before Postgres starts and renewed as long as it runs; a pageserver that was started anew learns of it by the next renewal, and
+ * for. A compute's is taken before anybody is told of its Postgres, and renewed as long as it runs; a pageserver that was started anew learns of it by the next renewal, and
  * collects nothing before everybody has had the time for one.
  */
 import { randomUUID } from 'node:crypto';

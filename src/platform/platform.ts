@@ -256,6 +256,7 @@ async function bringUp(
       cacheBytes: options.computeCacheBytes,
       servicePorts: [pageserverAddress.port, supervisorPort],
       platformSecret: secrets.platformSecret,
+      token,
       adminPassword: secrets.adminPassword,
       backpressure: backpressureLimits(options.walLimitBytes),
       processors,

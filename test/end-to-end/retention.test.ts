@@ -142,8 +142,13 @@ describe('retention', () => {
 
     await platform.cli(['endpoints', 'suspend', 'old']);
     await platform.cli(['branches', 'delete', 'old', '--now']);
+    const cached = platform.postmasters()[0]!.dataDir;
     const left = of(await collect(), 'main').history_size;
     assert(left < main.history_size, `${left} of ${main.history_size} bytes without the branch`);
+    await platform.cli(['endpoints', 'suspend', 'main']);
+    await collect();
+    assert.equal(await platform.psql('SELECT count(*), sum(hashtext(pad)) FROM t'), expected, 'its cache is too old');
+    assert.notEqual(platform.postmasters()[0]?.dataDir, cached);
     await platform.cli(['endpoints', 'suspend', 'main']);
     for (const computes of [join(platform.dataDir, 'computes'), join(platform.runDir, 'computes')]) {
       for (const endpoint of existsSync(computes) ? readdirSync(computes) : []) {

@@ -2,7 +2,7 @@
  * What a wake may take for granted, and what it may not: a Postgres is started before the election has said where the branch ends.
  */
 import assert from 'node:assert/strict';
-import { existsSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { existsSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
 import { LocalPages } from '../../src/compute/page-map.ts';
@@ -42,6 +42,27 @@ suite('a wake', () => {
   test('uses the cache that a clean suspend left', async () => {
     await suspend();
     assert.equal(await rows(), '1000|500500');
+    assert.equal(starts().at(-1), true);
+  });
+
+  test('knows the catalogs as they were at the suspend, and as they are changed before and after it', async () => {
+    const initFile = join(platform.postmasters()[0]!.dataDir, 'global', 'pg_internal.init');
+    const change = async (table: string): Promise<void> => {
+      const admin = await platform.connectAdmin(endpointId);
+      await admin.query(`VACUUM FULL ${table}`).finally(() => admin.end());
+    };
+    const { mtimeMs } = statSync(initFile);
+    await suspend();
+    await rows();
+    assert.equal(statSync(initFile).mtimeMs, mtimeMs);
+    // Its new file is named in pg_class, and so in what Postgres has put aside.
+    await change('pg_opclass');
+    await suspend();
+    assert.equal(await rows(), '1000|500500');
+    await change('pg_opclass');
+    await change('pg_authid');
+    await platform.psql('CREATE INDEX ON kept (n)');
+    assert.notEqual(statSync(initFile).mtimeMs, mtimeMs);
     assert.equal(starts().at(-1), true);
   });
 

@@ -65,6 +65,8 @@ EXPORT int unlink(const char *path)
 	const struct map_entry *entry = live_entry(path);
 	if (entry != NULL)
 		return replace_name(entry, path, NULL);
+	if (relcache_stays(path))
+		return 0;
 	int result = real.unlink(path);
 	if (result == 0 && config.active)
 		decoding_unlinked(path);

@@ -157,6 +157,11 @@ void shim_log(const char *format, ...) __attribute__((format(printf, 1, 2)));
 /* Where the file lies that Postgres knows under this name: the control file elsewhere, all others there. */
 const char *control_path(const char *path);
 
+/* --- relcache.c --- */
+
+/* True for a file that Postgres wants to remove at its start, and that is still good. */
+bool relcache_stays(const char *path);
+
 /* --- memory.c --- */
 
 void memory_load(void);
