@@ -129,6 +129,8 @@ export const BASEBACKUP_TIMEOUT_MS = 120_000;
 const SUSPEND_TIMEOUT_MS = 60_000;
 /** Tables that were made since the start can leave no other way: a cache that is so many times larger than its limit is not kept. */
 const KEPT_SHARE = 1.25;
+/** Who has woken the endpoint logs in meanwhile. */
+const FIRST_CLIENT_MS = 10;
 const STALL_CHECK_MS = 250;
 const QUERY_CANCELED = '57014';
 
@@ -192,8 +194,8 @@ export class Compute {
       scope: 'timeline',
       timelineId: spec.timelineId,
     });
-    // From a kept cache Postgres is started before any answer is waited for: it takes longest.
-    const timeline = environment.pageserver.timelineIdentity(spec.timelineId, signal);
+    // From a kept cache Postgres is started before anybody is asked: it takes longest.
+    const timeline = yieldToOthers().then(() => environment.pageserver.timelineIdentity(spec.timelineId, signal));
     const election = elect(options, timeline, signal);
     const branch = { options, timeline, timelineToken, election };
     const early = startInstance(branch, undefined, signal, times).catch((error: unknown) => {
@@ -223,11 +225,11 @@ export class Compute {
         isUnhurried: environment.ownWal !== undefined,
         ...(options.isFollowed === undefined ? {} : { isFollowed: options.isFollowed }),
       });
-      const streaming = yieldToOthers().then(() => walPush.start()); // Who waits for this start is told first.
-      streaming.catch(() => {}); // The push is closed then, and the compute ends.
       // The slot keeps WAL that nobody has taken yet. Where it is there from an earlier start, clients need not wait for the stream: their commits do, if they have to.
       const { instanceDir, isKept } = instance;
       const hasSlot = existsSync(join(instanceDir, 'data', 'pg_replslot', PROPOSER_SLOT));
+      const streaming = walPush.start(hasSlot && environment.ownWal !== undefined ? FIRST_CLIENT_MS : 0);
+      streaming.catch(() => {}); // The push is closed then, and the compute ends.
       if (!hasSlot) await times.lap('walPush', streaming);
       const compute = new Compute(options, { ...instance, proposer, walPush, streaming });
       if (hasPrepared(instanceDir)) await compute.#endJointCommits();
@@ -767,8 +769,9 @@ async function prepareDirectory(
     });
     if (fetchLsn !== undefined) {
       const { endLsn, instanceDir } = kept;
+      const lease = yieldToOthers().then(() => leaseAt(fetchLsn));
       const mayHave = mayHaveSubscriptionsIn(join(instanceDir, 'data'));
-      return { lsn: endLsn, instanceDir, isKept: true, lease: leaseAt(fetchLsn), mayHaveSubscriptions: mayHave };
+      return { lsn: endLsn, instanceDir, isKept: true, lease, mayHaveSubscriptions: mayHave };
     }
   }
   const basebackup = await pageserver.basebackup(timelineId, lsn, BASEBACKUP_TIMEOUT_MS, signal);

@@ -92,8 +92,10 @@ export class WalPush {
   }
 
   /** As startWalPush(); when it throws the push is closed. */
-  async start(): Promise<void> {
+  async start(afterMs = 0): Promise<void> {
     try {
+      if (afterMs > 0) await sleep(afterMs);
+      if (this.#ended) return; // What listens there by now may be another Postgres.
       this.#options.signal?.throwIfAborted();
       await this.#connect();
     } catch (error) {
