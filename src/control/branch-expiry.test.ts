@@ -75,4 +75,5 @@ test('a branch that is reset has its whole time again', async () => {
   await world.control.operations.idle();
   const reset = await world.control.restores.restore(project, branch.id, { source_branch_id: main.id });
   assert.equal(reset.branch.expires_at, world.nowMs + 2 * HOUR_MS);
+  assert.equal(reset.backup.expires_at, branch.expires_at);
 });

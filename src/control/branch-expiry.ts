@@ -33,12 +33,6 @@ export function renewedExpiry(state: State, branch: BranchRow, nowMs: number): E
   return { expires_at: Math.min(nowMs + ttlSeconds * 1000, parentAt), ttl_seconds: ttlSeconds };
 }
 
-/** Of a branch that is kept for who wants it back: it stays for as long as its parent does. */
-export function keptExpiry(state: State, branch: BranchRow): Expiry {
-  const parent = parentOf(state, branch);
-  return { expires_at: parent?.expires_at ?? null, ttl_seconds: parent?.ttl_seconds ?? null };
-}
-
 /** Called in the transaction that changed the branch, which it ends with a `conflict` where that breaks the rules. */
 export function assertMayExpire(state: State, branch: BranchRow): BranchRow {
   const { name, expires_at: expiresAt } = branch;

@@ -5,7 +5,6 @@
  * needs the space, it is removed (Branches.hide).
  */
 import { StrataError } from '../base/errors.ts';
-import { keptExpiry } from './branch-expiry.ts';
 import type { Branches } from './branches.ts';
 import type { ControlContext } from './context.ts';
 import { recoveryMs } from './deleted-projects.ts';
@@ -48,10 +47,12 @@ export class DeletedBranches {
         throw new StrataError('not-found', message);
       }
       this.#branches.refuseNameInUse(projectId, row.name);
+      const parent = state.get<BranchRow>('SELECT * FROM branches WHERE id = ?', row.parent_id);
       state.update('branches', row.id, {
         deleted_at: null,
         recoverable_until: null,
-        ...keptExpiry(state, row),
+        expires_at: parent?.expires_at ?? null,
+        ttl_seconds: parent?.ttl_seconds ?? null,
         updated_at: now(),
       });
       return this.#branches.get(projectId, row.id);

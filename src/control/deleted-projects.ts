@@ -9,7 +9,6 @@ import type { Branches } from './branches.ts';
 import type { ControlContext } from './context.ts';
 import type { Endpoints } from './endpoints.ts';
 import { noteOwnChange, projectRemoval } from './own-changes.ts';
-import { refuseProtected } from './protection.ts';
 import type { ProjectRow } from './state.ts';
 
 const RECOVERY_SECONDS = 7 * 86_400;
@@ -32,8 +31,14 @@ export class DeletedProjects {
 
   /** Before a user deletes it, in whichever way. */
   refuseProtected({ id, name, deleted_at: deletedAt }: ProjectRow): void {
-    if (deletedAt !== null) return;
-    for (const branch of this.#branches.all(id)) refuseProtected(branch, `project ${name} is not deleted`);
+    const branch = deletedAt === null ? this.#branches.all(id).find((each) => each.protected === 1) : undefined;
+    if (branch === undefined) return;
+    const request = `PATCH /projects/${id}/branches/${branch.id} {"branch": {"protected": false}}`;
+    const advice = `unprotect it first, in the console or with ${request}`;
+    throw new StrataError(
+      'protected',
+      `branch ${branch.name} is protected, so project ${name} is not deleted: ${advice}`,
+    );
   }
 
   /** Returns it as it is now, with the time until which it can be recovered. */

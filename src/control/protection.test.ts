@@ -3,28 +3,23 @@ import { test } from 'node:test';
 import { Api } from '../../test/clients/control-api.ts';
 import { formatLsn } from '../postgres/lsn.ts';
 
-test('a protected branch is not reset, and neither its project nor its endpoint is deleted, until it is unprotected', async () => {
+test('the project of a protected branch is not deleted until that is unprotected; a restore keeps the protection', async () => {
   await using api = new Api();
   const { control, storage } = api.world;
   const { project, branch: main } = await control.projects.create({ name: 'shop' });
-  const { branch, endpoints } = await control.branches.create(project, { name: 'live', protected: true }, [{}]);
+  const { branch } = await control.branches.create(project, { name: 'live', protected: true }, [{}]);
   const path = `/projects/${project.id}`;
   const live = `${path}/branches/${branch.id}`;
   const words = ['live', 'protected', `PATCH ${live}`];
-  const reset = ['POST', `${live}/restore`, { source_branch_id: main.id }] as const;
-  const deleteEndpoint = ['DELETE', `${path}/endpoints/${endpoints[0]!.id}`] as const;
   await api.refused(422, [...words, 'shop'], 'DELETE', path);
   await api.refused(422, words, 'DELETE', `${path}?hard_delete=true`);
-  await api.refused(422, words, ...deleteEndpoint);
-  await api.refused(422, words, ...reset);
 
   const lsn = formatLsn(storage.commit(branch.timeline_id, api.world.nowMs * 1000));
   const { backup } = await api.ok(200, 'POST', `${live}/restore`, { source_branch_id: branch.id, source_lsn: lsn });
   await api.ok(200, 'POST', `${live}/restore`, { source_branch_id: (backup as { id: string }).id });
+  await api.ok(200, 'POST', `${live}/restore`, { source_branch_id: main.id });
   assert.equal(control.branches.get(project.id, branch.id).protected, 1);
 
   await api.ok(200, 'PATCH', live, { branch: { protected: false } });
-  await api.ok(200, ...reset);
-  await api.ok(200, ...deleteEndpoint);
   await api.ok(200, 'DELETE', path);
 });

@@ -288,22 +288,3 @@ test('subscriptions are disabled in the restored branch and in its backup', asyn
   }
   assert.deepEqual(world.control.endpoints.missed(), []);
 });
-
-test('what is kept of a branch that expires stays until it is deleted, or its parent expires', async () => {
-  await using world = new World();
-  const { branches, snapshots } = world.control;
-  const { project, main, row, restore } = await shop(world);
-  const expiring = async (hours: number, parent: BranchRow) => {
-    const at = new Date(world.nowMs + hours * 3_600_000).toISOString();
-    return (await branches.create(project, { parent_id: parent.id, expires_at: at }, [])).branch;
-  };
-  const review = await expiring(2, main);
-  const trial = await expiring(1, review);
-  assert.equal((await restore(trial, { source_branch_id: review.id })).backup.expires_at, review.expires_at);
-  const { branch, backup } = await restore(review, { source_branch_id: main.id });
-  assert.deepEqual([branch.expires_at, backup.expires_at, backup.ttl_seconds], [review.expires_at, null, null]);
-
-  const { snapshot } = await snapshots.create(project.id, review.id, {});
-  const finalized = await snapshots.restore(project, snapshot.kept_for!, { finalize_restore: true });
-  assert.deepEqual([finalized.branch.expires_at, row(review).expires_at], [review.expires_at, null]);
-});

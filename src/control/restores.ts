@@ -11,7 +11,7 @@
  * Failing before 5 removes the backup again; the branch is as it was.
  */
 import { StrataError } from '../base/errors.ts';
-import { keptExpiry, renewedExpiry } from './branch-expiry.ts';
+import { renewedExpiry } from './branch-expiry.ts';
 import type { PointInHistory } from './branch-points.ts';
 import type { Branches } from './branches.ts';
 import type { Catalog } from './catalog.ts';
@@ -19,7 +19,6 @@ import type { ControlContext } from './context.ts';
 import type { Endpoints } from './endpoints.ts';
 import { idsAheadAt } from './ids-apart.ts';
 import { newBranchId, newTimelineId } from './ids.ts';
-import { refuseProtected } from './protection.ts';
 import type { BranchRow, ProjectRow, RestoreRow } from './state.ts';
 
 const NAME_LENGTH_MAX = 256;
@@ -57,9 +56,7 @@ export class Restores {
     const { source_lsn: lsn, source_timestamp: timestamp, preserve_under_name: name } = options;
     const branch = this.#branches.ready(project.id, branchId);
     const source = this.#branches.ready(project.id, options.source_branch_id);
-    const isHead = lsn === undefined && timestamp === undefined;
-    if (isHead && source.id === branch.parent_id) refuseProtected(branch, `it is not reset to ${source.name}`);
-    if (isHead && source.id === branch.id) {
+    if (source.id === branch.id && lsn === undefined && timestamp === undefined) {
       const advice = 'say to which point of its history, with source_timestamp or source_lsn';
       throw new StrataError('bad-request', `branch ${branch.name} cannot be restored from its own head: ${advice}`);
     }
@@ -84,7 +81,6 @@ export class Restores {
         ...parentPoint(current, source, point),
         is_default: 0,
         protected: 0,
-        ...keptExpiry(state, current),
         init_source: source.id === current.id ? current.init_source : 'parent-data',
         restored_from: null,
         restored_as: null,

@@ -17,7 +17,6 @@ import { withDefaultPgSettings, withPgSettings } from './pg-settings.ts';
 import { checkPreloadLibraries } from './preload-routes.ts';
 import { updateProject } from './logical-replication.ts';
 import type { ProjectCreateOptions, ProjectUpdateOptions } from './projects.ts';
-import { refuseProtected } from './protection.ts';
 import * as fields from './request-fields.ts';
 import { refuseUnserved } from './request-fields.ts';
 import * as schemas from './schemas.ts';
@@ -410,11 +409,7 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
 
   api.delete<{ Params: EndpointParams }>('/projects/:project/endpoints/:endpoint', ({ params }, reply) => {
     projects.get(params.project);
-    return unlessGone(reply, () => {
-      const { id, branch_id: branchId } = endpoints.get(params.project, params.endpoint);
-      refuseProtected(branches.get(params.project, branchId), `its endpoint ${id} is not deleted`);
-      return changed(endpoints.delete(params.project, id));
-    });
+    return unlessGone(reply, () => changed(endpoints.delete(params.project, params.endpoint)));
   });
   api.post<{ Params: EndpointParams }>('/projects/:project/endpoints/:endpoint/start', (request) =>
     changed(endpoints.start(request.params.project, request.params.endpoint)),

@@ -9,7 +9,7 @@
  */
 import { StrataError, toStrataError } from '../base/errors.ts';
 import { assertSchedule, lastDueMs, type ScheduleItem } from './backup-schedule.ts';
-import { expiryAt, keptExpiry } from './branch-expiry.ts';
+import { expiryAt } from './branch-expiry.ts';
 import type { PointOptions } from './branch-points.ts';
 import { newBranchRow } from './branch-row.ts';
 import type { BranchChange, Branches } from './branches.ts';
@@ -298,7 +298,7 @@ export class Snapshots {
     const at = now();
     const changed = { state_changed_at: at, updated_at: at };
     const left = { name: oldName, is_default: 0, protected: 0, backup_schedule: '[]' };
-    state.update('branches', replaced.id, { ...left, ...keptExpiry(state, replaced), ...changed });
+    state.update('branches', replaced.id, { ...left, ...changed });
     state.update('branches', restored.id, {
       name: replaced.name,
       is_default: replaced.is_default,
