@@ -81,6 +81,9 @@ export interface ComparisonReader {
 /** What is done with a cell that both sides have changed. */
 export const COLUMN_RULES = ['greatest', 'least', 'sum', 'coalesce', 'json', 'ours', 'theirs'] as const;
 export type ColumnRule = (typeof COLUMN_RULES)[number];
+/** And with rows that both have made: `renumber` is for a key from a sequence, `once` for a table without a key. */
+export const MERGE_RULES = [...COLUMN_RULES, 'renumber', 'once'] as const;
+export type MergeRule = (typeof MERGE_RULES)[number];
 
 /** As Postgres names them in replication, where it has a name. */
 export type MergeConflictKind =
@@ -88,8 +91,11 @@ export type MergeConflictKind =
   | 'update_update'
   | 'update_missing'
   | 'delete_update'
+  | 'key_changed'
+  | 'renumbered'
   | 'count'
   | 'unique'
+  | 'multiple_unique'
   | 'exclusion'
   | 'check'
   | 'not_null'
@@ -136,6 +142,31 @@ export interface PickedRows {
  */
 export type Counterparts = Readonly<Record<string, string | null>>;
 
+/** What later merges of the same two branches have to know of a table into which rows came. It is stored; columns go by their numbers in that table. */
+export interface RememberedTable {
+  readonly oid: number;
+  readonly picked?: PickedNumbers;
+  readonly renumbered?: Renumbered;
+}
+
+export interface PickedNumbers {
+  readonly key: readonly number[];
+  /** Each key with the numbers that came, as the source had them. Null: they were too many. */
+  readonly rows: readonly (readonly [key: Cells, numbers: readonly (readonly [number, string | null])[]])[] | null;
+}
+
+export interface Renumbered {
+  readonly column: number;
+  /** The same table and column there. */
+  readonly source: { readonly oid: number; readonly column: number };
+  readonly ids: readonly (readonly [inSource: string, inTarget: string])[];
+}
+
+export interface EarlierTable extends RememberedTable {
+  /** Into which they came, as this merge calls it. */
+  readonly side: MergeSide;
+}
+
 export interface RowMerge {
   readonly database: string;
   /** The cluster has others too, which may have the same conflicts. */
@@ -147,13 +178,19 @@ export interface RowMerge {
   readonly counterparts?: Counterparts | undefined;
   /** Some of it may have come since the base, by another merge. */
   readonly hasPartlyCome?: boolean;
+  /** And `earlier` does not say what. */
+  readonly isBaseUnsure?: boolean;
+  /** Theirs is what ours was before a merge, and the base what it was after it. */
+  readonly isUndo?: boolean;
+  /** The oldest first. */
+  readonly earlier?: readonly EarlierTable[];
   /** Undefined: of each sequence the further one goes on. Else each side has its own numbers, and those of ours are so many steps (postgres/sequence-steps.ts) ahead of theirs. */
   readonly sequenceSteps?: number | undefined;
   readonly prefer?: 'ours' | 'theirs' | undefined;
   /** By the conflict's id. */
   readonly settled: ReadonlyMap<string, Settlement>;
-  /** By `table.column` or `schema.table.column`. */
-  readonly rules: ReadonlyMap<string, ColumnRule>;
+  /** By `table.column` or `schema.table.column`; `once` without the column. */
+  readonly rules: ReadonlyMap<string, MergeRule>;
   /** Undefined: all of the rows, and the schema. */
   readonly pick?: readonly PickedRows[] | undefined;
 }
@@ -189,6 +226,9 @@ export interface MergeOutcome {
   /** What changed in the schema, as SQL. */
   readonly statements: readonly string[];
   readonly tables: readonly MergedTable[];
+  /** Rows that were read again after they were written, and are not what they were to be. Absent: none. */
+  readonly remaining?: number;
+  readonly remembered?: readonly RememberedTable[];
   /** With any, nothing was changed. */
   readonly conflicts: readonly MergeConflict[];
   readonly notes: readonly string[];

@@ -1,10 +1,11 @@
 /**
  * Rows without a key that have come already, by a merge since the base: of single tables, or one that is no base as it took along what was undone later. Rows with a
- * key are the same rows then; of others only their number tells.
+ * key are the same rows then; of others only their number tells. By the rule `once`, so has whatever ours has done alike.
  */
 import { type Client, escapeLiteral } from 'pg';
 import type { Cells, RowChange } from '../api/row-comparison.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { lineOf } from './row-statements.ts';
 import type { TablePair } from './table-pairs.ts';
 import type { Table } from './tables.ts';
 
@@ -13,10 +14,18 @@ export class AlreadyCome {
   readonly #ours: Client;
   readonly #pair: TablePair;
   readonly #target: Table;
+  readonly #translate: (change: RowChange) => RowChange;
   /** Of each row, as JSON, how many more ours has than the base. */
   readonly #more = new Map<string, number>();
 
-  constructor(base: Client, ours: Client, pair: TablePair, target: Table) {
+  /** `translate`: into the numbers that rows have in ours. */
+  constructor(
+    { base, ours }: { readonly base: Client; readonly ours: Client },
+    pair: TablePair,
+    target: Table,
+    translate: (change: RowChange) => RowChange,
+  ) {
+    this.#translate = translate;
     this.#base = base;
     this.#ours = ours;
     this.#pair = pair;
@@ -25,7 +34,8 @@ export class AlreadyCome {
 
   async without(changes: readonly RowChange[]): Promise<RowChange[]> {
     const { beforeTable, before, table } = this.#pair;
-    const rows = [...new Set(changes.map(textOf))].filter((row) => !this.#more.has(row));
+    const inOurs = new Map(changes.map((change) => [textOf(change), textOf(this.#translate(change))]));
+    const rows = [...inOurs.keys()].filter((row) => !this.#more.has(row));
     const columns = before.columns.map((name) => before.read?.get(name) ?? name);
     const [was, is] = await Promise.all([
       beforeTable === undefined ? new Map<string, number>() : countRows(this.#base, beforeTable, columns, rows),
@@ -33,10 +43,10 @@ export class AlreadyCome {
         this.#ours,
         this.#target,
         table.columns.map((name) => quoteName(name)),
-        rows,
+        rows.map((row) => inOurs.get(row)!),
       ),
     ]);
-    for (const row of rows) this.#more.set(row, (is.get(row) ?? 0) - (was.get(row) ?? 0));
+    for (const row of rows) this.#more.set(row, (is.get(inOurs.get(row)!) ?? 0) - (was.get(row) ?? 0));
     return changes.filter((change) => {
       const row = textOf(change);
       const more = this.#more.get(row)!;
@@ -53,7 +63,7 @@ function textOf(change: RowChange): string {
   return JSON.stringify(row);
 }
 
-/** `columns`: SQL. Not every type can be compared, and text can. */
+/** `columns`: SQL. */
 async function countRows(
   client: Client,
   table: Table,
@@ -61,9 +71,8 @@ async function countRows(
   rows: readonly string[],
 ): Promise<Map<string, number>> {
   if (rows.length === 0) return new Map();
-  const cells = columns.map((each) => `CASE WHEN ${each} IS NULL THEN NULL ELSE pg_catalog.format('%s', ${each}) END`);
   const found = await client.query<{ line: string; count: number }>(
-    `SELECT line, count(*)::int AS count FROM (SELECT to_json(ARRAY[${cells.join(', ')}])::text AS line FROM ${ownRows(table)}) AS lines
+    `SELECT line, count(*)::int AS count FROM (SELECT ${lineOf(columns)} AS line FROM ${ownRows(table)}) AS lines
      WHERE line IN (${rows.map((row) => escapeLiteral(row)).join(', ')}) GROUP BY line`,
   );
   return new Map(found.rows.map(({ line, count }) => [line, count]));

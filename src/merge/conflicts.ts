@@ -3,6 +3,8 @@ import { createHash } from 'node:crypto';
 import type { MergeConflict, MergeSide, Settlement } from '../api/row-comparison.ts';
 
 export type FoundConflict = Omit<MergeConflict, 'id' | 'sides'>;
+/** Says more exactly what a conflict is. Its id stays. */
+export type Explanation = Pick<MergeConflict, 'kind' | 'message'>;
 export const BOTH_SIDES: readonly MergeSide[] = ['ours', 'theirs'];
 
 export class Conflicts {
@@ -25,9 +27,13 @@ export class Conflicts {
     this.#database = database;
   }
 
-  /** `sides`: that settle it, as sideOf() says. */
-  add(conflict: FoundConflict, sides: readonly MergeSide[] = []): void {
-    this.all.push({ id: idOf(conflict, this.#database), sides, ...conflict });
+  /** `sides`: that settle it, as sideOf() says. Gives its index. */
+  add(conflict: FoundConflict, sides: readonly MergeSide[] = []): number {
+    return this.all.push({ id: idOf(conflict, this.#database), sides, ...conflict }) - 1;
+  }
+
+  explain(index: number, explanation: Explanation | undefined): void {
+    this.all[index] = { ...this.all[index]!, ...explanation };
   }
 
   settlementOf(conflict: FoundConflict): Settlement | undefined {

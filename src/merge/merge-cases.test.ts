@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { VanillaPostgres } from '../../test/end-to-end/vanilla.ts';
-import type { ColumnRule, MergeOutcome, Settlement } from '../api/row-comparison.ts';
+import type { ColumnRule, MergeOutcome, MergeRule, RowMerge, Settlement } from '../api/row-comparison.ts';
 import { mergeDatabases } from './merge-databases.ts';
 
 interface Case {
@@ -13,17 +13,23 @@ interface Case {
   readonly base?: string;
   readonly theirs?: string;
   readonly ours?: string;
+  /** By `table.column`, or by the table. */
+  readonly rules?: Readonly<Record<string, MergeRule>>;
 }
 
 interface MergedCase extends Case {
   /** A query, and its rows: a line each, with `|` between columns. */
   readonly sees?: string;
   readonly then: string;
+  /** What is said of it; absent: nothing. */
+  readonly note?: RegExp;
 }
 
 interface RefusedCase extends Case {
   /** Kind, and column or the beginning of the message. */
   readonly conflicts: readonly string[];
+  /** Of the first. */
+  readonly message?: RegExp;
 }
 
 const ROWS = "CREATE TABLE t (id int PRIMARY KEY, a text, b text); INSERT INTO t VALUES (1, 'a', 'b'), (2, 'a', 'b')";
@@ -35,6 +41,9 @@ const FAMILY =
 
 const HEIR =
   "CREATE TABLE t (id int PRIMARY KEY, a text); CREATE TABLE heir (b text, PRIMARY KEY (id)) INHERITS (t); INSERT INTO heir VALUES (2, 'a', 'b')";
+
+const COUNTER = 'CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 10), (2, 10)';
+const SERIAL = "CREATE TABLE t (id serial PRIMARY KEY, a text); INSERT INTO t (a) VALUES ('old')";
 
 const MERGED: Readonly<Record<string, MergedCase>> = {
   'only theirs changed the row: theirs': { theirs: "UPDATE t SET a = 'x' WHERE id = 1", then: '1|x|b\n2|a|b' },
@@ -48,6 +57,42 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     theirs: "INSERT INTO t VALUES (3, 'c')",
     ours: "INSERT INTO t VALUES (3, 'c')",
     then: '1|a|b\n2|a|b\n3|c|',
+  },
+  'both inserted equal rows with a key from a sequence: one row, and a warning': {
+    base: SERIAL,
+    theirs: "INSERT INTO t (a) VALUES ('x')",
+    ours: "INSERT INTO t (a) VALUES ('x')",
+    then: '1|old\n2|x',
+    note: /both have made the same row with \(id\) = \(2\).* may be two/,
+  },
+  'by the rule sum, both added the same: both count': {
+    base: COUNTER,
+    theirs: 'UPDATE t SET n = n + 1 WHERE id = 1; UPDATE t SET n = NULL WHERE id = 2; INSERT INTO t VALUES (3, 1)',
+    ours: 'UPDATE t SET n = n + 1 WHERE id = 1; UPDATE t SET n = NULL WHERE id = 2; INSERT INTO t VALUES (3, 1)',
+    rules: { 't.n': 'sum', 't.id': 'sum' },
+    then: '1|12\n2|\n3|2',
+  },
+  'by the rule once, what both did alike to rows without a key is done once': {
+    base: "CREATE TABLE t (a text); INSERT INTO t VALUES ('gone'), ('gone')",
+    theirs: "DELETE FROM t WHERE ctid = '(0,1)'; INSERT INTO t VALUES ('x'), ('x'), ('y')",
+    ours: "DELETE FROM t WHERE ctid = '(0,1)'; INSERT INTO t VALUES ('x')",
+    rules: { t: 'once' },
+    then: 'gone\nx\nx\ny',
+  },
+  'by the rule renumber, theirs’ rows get new ids, and what refers to them follows': {
+    base: `CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, a text UNIQUE, up int REFERENCES t); INSERT INTO t (a) VALUES ('old');
+      CREATE TABLE more (id bigint PRIMARY KEY REFERENCES t); CREATE TABLE loose (of int REFERENCES more, a text); CREATE TABLE child (id serial PRIMARY KEY, of int REFERENCES t, a text);
+      INSERT INTO child (of, a) VALUES (1, 'old child')`,
+    theirs: `INSERT INTO t (a, up) VALUES ('theirs', 1), ('below', 2); INSERT INTO more VALUES (2); INSERT INTO loose VALUES (2, 'loose');
+      UPDATE child SET of = 2; INSERT INTO child (of, a) VALUES (2, 'child'); CREATE TABLE fresh (of int REFERENCES t, a text); INSERT INTO fresh VALUES (2, 'fresh')`,
+    ours: "INSERT INTO t (a) VALUES ('ours'); INSERT INTO more VALUES (2); INSERT INTO child (of, a) VALUES (2, 'child')",
+    rules: { 't.id': 'renumber', 'child.id': 'renumber' },
+    sees: `INSERT INTO t (a) VALUES ('next');
+      SELECT a, t.id, string_agg(referring, ', ' ORDER BY referring) FROM t LEFT JOIN (
+        SELECT up, a FROM t UNION ALL SELECT * FROM loose UNION ALL SELECT of, a FROM child UNION ALL SELECT * FROM fresh) AS others (of, referring) ON of = id
+      GROUP BY 1, 2 ORDER BY 2`,
+    then: 'old|1|theirs\nours|2|child\nbelow|3|\ntheirs|4|below, child, fresh, loose, old child\nnext|6|',
+    note: /t: row 2 of the other is 4 here/,
   },
   'both changed different cells: both changes': {
     theirs: "UPDATE t SET a = 'x' WHERE id = 1",
@@ -160,6 +205,12 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     ours: "SELECT setval('round', 3)",
     sees: "SELECT nextval('round')",
     then: '4',
+    note: /round: a cyclic sequence stays where it is here; the other is at 7/,
+  },
+  'such a sequence that is new: where theirs is': {
+    theirs: "CREATE SEQUENCE round MAXVALUE 9 CYCLE; SELECT setval('round', 7)",
+    sees: "SELECT nextval('round')",
+    then: '8',
   },
   'an extension was made on one side: with what is of its types': {
     theirs: "CREATE EXTENSION citext; CREATE TABLE names (name citext PRIMARY KEY); INSERT INTO names VALUES ('Ann')",
@@ -248,6 +299,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     base: 'CREATE UNLOGGED TABLE t (a text)',
     theirs: "INSERT INTO t VALUES ('x')",
     then: '',
+    note: /unlogged/,
   },
   'a label of an enum was renamed: no row has changed': {
     base: "CREATE TYPE mood AS ENUM ('good', 'bad'); CREATE TABLE t (id int PRIMARY KEY, a mood); INSERT INTO t VALUES (1, 'good'), (2, 'bad')",
@@ -287,7 +339,14 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
   'theirs changed the key of a row that ours changed': {
     theirs: 'UPDATE t SET id = 3 WHERE id = 1',
     ours: "UPDATE t SET a = 'x' WHERE id = 1",
-    conflicts: ['delete_update'],
+    conflicts: ['key_changed'],
+    message: /the same row moved to \(id\) = \(3\) in the other/,
+  },
+  'ours changed the key of a row that theirs changed': {
+    theirs: "UPDATE t SET a = 'x' WHERE id = 1",
+    ours: 'UPDATE t SET id = 3 WHERE id = 1',
+    conflicts: ['key_changed'],
+    message: /the same row moved to \(id\) = \(3\) here/,
   },
   'without any key, theirs deleted more than there are': {
     base: "CREATE TABLE t (a text); INSERT INTO t VALUES ('x')",
@@ -312,6 +371,20 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
     theirs: "INSERT INTO t VALUES (1, 'x')",
     ours: "INSERT INTO t VALUES (2, 'x')",
     conflicts: ['unique'],
+    message: /In the way: \(id\)=\(2\) in t_a_key$/,
+  },
+  'several unique indexes, in each another row': {
+    base: 'CREATE TABLE t (id int PRIMARY KEY, a text UNIQUE, b text); CREATE UNIQUE INDEX lowered ON t (lower(b)) WHERE id > 0; INSERT INTO t VALUES (4)',
+    theirs: "INSERT INTO t VALUES (1, 'x', 'Y'); UPDATE t SET a = 'v', b = 'w' WHERE id = 4",
+    ours: "INSERT INTO t VALUES (2, 'x', 'w'), (3, 'v', 'y')",
+    conflicts: ['multiple_unique', 'multiple_unique'],
+    message: /In the way: \(id\)=\((2|3)\) in lowered, \(id\)=\((?!\1)[23]\) in t_a_key$/,
+  },
+  'three rows break a unique index and two a foreign key: all five are told': {
+    base: `${FAMILY}; ALTER TABLE t ADD a int UNIQUE`,
+    theirs: 'INSERT INTO t VALUES (3, 3), (4, 4), (5, 5); INSERT INTO child VALUES (1, 1), (2, 2)',
+    ours: 'DELETE FROM t; INSERT INTO t VALUES (6, 3), (7, 4), (8, 5)',
+    conflicts: ['unique', 'unique', 'unique', 'foreign_key', 'foreign_key'],
   },
   'theirs wrote what is too long for a type that ours made shorter': {
     base: "CREATE DOMAIN code AS varchar(3); CREATE DOMAIN short AS code; CREATE TABLE t (id int PRIMARY KEY, a varchar(9), b char(9), c bit varying(9), d text, e varchar(9)[]); INSERT INTO t SELECT g, 'a', 'a', '1', 'a', '{a}' FROM generate_series(1, 7) g",
@@ -468,9 +541,9 @@ const schemaOf = (at: number): string => `case_${at}`;
 async function merge(
   name: string,
   cases: readonly Case[],
-  rules: Readonly<Record<string, ColumnRule>> = {},
+  rules: Readonly<Record<string, MergeRule>> = {},
 ): Promise<MergeOutcome> {
-  const make = (side: keyof Case, otherwise = '') =>
+  const make = (side: Exclude<keyof Case, 'rules'>, otherwise = '') =>
     cases.map((each, at) => `SET search_path = ${schemaOf(at)}; ${each[side] ?? otherwise}`).join(';\n');
   await run('template1', `CREATE DATABASE ${name}_base`);
   await run(`${name}_base`, cases.map((_, at) => `CREATE SCHEMA ${schemaOf(at)}`).join('; '));
@@ -479,10 +552,17 @@ async function merge(
     await run('template1', `CREATE DATABASE ${name}_${side} TEMPLATE ${name}_base`);
     await run(`${name}_${side}`, make(side));
   }
+  const own = cases.flatMap((each, at) =>
+    Object.entries(each.rules ?? {}).map(([of, rule]) => [`${schemaOf(at)}.${of}`, rule] as const),
+  );
+  return mergeAgain(name, { rules: new Map([...Object.entries(rules), ...own]) });
+}
+
+async function mergeAgain(name: string, options: Partial<RowMerge>): Promise<MergeOutcome> {
   const side = (of: string) => ({ databases: [name], open: () => postgres.connect(`${name}_${of}`) });
   const merged = {
     ...{ database: name, comparison: { changed: 'nobody knows', isBase: true }, isTargetOfBase: true },
-    ...{ settled: new Map<string, Settlement>(), rules: new Map(Object.entries(rules)) },
+    ...{ settled: new Map<string, Settlement>(), rules: new Map(), ...options },
     ...{ base: side('base'), theirs: side('theirs') },
   };
   return (await mergeDatabases(side('ours'), [merged], { isPreview: false, willCommit: () => {} }))[0]!;
@@ -497,10 +577,12 @@ describe('what is merged', () => {
       cases.map(([, each]) => each),
     );
   });
-  for (const [at, [name, { sees = SEES, then }]] of cases.entries()) {
+  for (const [at, [name, { sees = SEES, then, note = /^$/ }]] of cases.entries()) {
     test(name, async () => {
       assert.deepEqual(outcome.conflicts, []);
       assert.equal(await run('merged_ours', `SET search_path = ${schemaOf(at)}; ${sees}`), then);
+      assert.match(outcome.notes.filter((each) => each.startsWith(`${schemaOf(at)}.`)).join('\n'), note);
+      assert.equal(outcome.remaining, 0);
     });
   }
 });
@@ -525,7 +607,7 @@ for (const [group, refused] of Object.entries({
         cases.map(([, each]) => each),
       );
     });
-    for (const [at, [name, { conflicts }]] of cases.entries()) {
+    for (const [at, [name, { conflicts, message = /^/ }]] of cases.entries()) {
       test(name, () => {
         const found = outcome.conflicts.filter(({ schema }) => schema === schemaOf(at));
         assert.deepEqual(
@@ -533,6 +615,7 @@ for (const [group, refused] of Object.entries({
           conflicts,
           JSON.stringify(found),
         );
+        assert.match(found[0]!.message ?? '', message);
       });
     }
   });
@@ -559,6 +642,51 @@ test('theirs made types shorter, and ours has what is too long for them: nothing
     );
     assert.match(conflicts[0]!.message!, /too long.*"case_0"."t" ALTER COLUMN "a"/);
   }
+});
+
+test('a second diff finds rows that are not as they were written, and they are merged only when that is settled', async () => {
+  const meddling = (table: string, when: string, does: string): string =>
+    `CREATE FUNCTION ${table}_meddle() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$ BEGIN
+       IF current_setting('session_replication_role') = 'replica' THEN ${does}; END IF; RETURN NEW; END $$;
+     CREATE TRIGGER meddle ${when} ON ${table} FOR EACH ROW EXECUTE FUNCTION ${table}_meddle(); ALTER TABLE ${table} ENABLE ALWAYS TRIGGER meddle`;
+  const { conflicts } = await merge('verified', [
+    { base: `${ROWS}; ${meddling('t', 'BEFORE UPDATE', "NEW.a = 'other'")}`, theirs: "UPDATE t SET a = 'x'" },
+    {
+      base: `${ROWS}; ${meddling('t', 'AFTER DELETE', 'INSERT INTO t SELECT OLD.*')}`,
+      theirs: 'DELETE FROM t WHERE id = 2',
+    },
+    {
+      base: `CREATE TABLE t (a text); ${meddling('t', 'BEFORE INSERT', "NEW.a = 'y'")}`,
+      theirs: "INSERT INTO t VALUES ('x'), ('y')",
+    },
+    {
+      base: `${ROWS}; CREATE TABLE u (id int PRIMARY KEY); ${meddling('u', 'AFTER INSERT', 'DELETE FROM t WHERE id = 3')}`,
+      theirs: 'INSERT INTO t VALUES (3); INSERT INTO u VALUES (1)',
+    },
+  ]);
+  assert.deepEqual(
+    conflicts.map(({ table, message }) => `${table} ${parseInt(message!)}`),
+    ['t 2', 't 1', 't 1', 't 1'],
+  );
+  const settled = await mergeAgain('verified', { prefer: 'ours' });
+  assert.deepEqual([settled.conflicts, settled.remaining], [[], 5]);
+});
+
+test('the rules renumber and once are refused where they cannot be right', async () => {
+  const both = "INSERT INTO t (a) VALUES ('x')";
+  const sides = [
+    { theirs: 'DELETE FROM t' },
+    {
+      base: `${SERIAL}; CREATE TABLE child (n int, of int GENERATED ALWAYS AS (n + 1) STORED REFERENCES t)`,
+      theirs: both,
+      ours: both,
+    },
+  ];
+  await assert.rejects(merge('unruly', sides, { 'case_0.t.id': 'renumber' }), /case_0.t.id has no sequence/);
+  const by = (of: string, rule: MergeRule) => mergeAgain('unruly', { rules: new Map([[of, rule]]) });
+  await assert.rejects(by('case_1.t.a', 'renumber'), /is not the table’s key/);
+  await assert.rejects(by('case_1.t.id', 'renumber'), /"of" is generated, and cannot follow/);
+  await assert.rejects(by('t', 'once'), /has the key \(id\): the rule once is for a table without one/);
 });
 
 test('a rule says what is done with a cell that both have changed', async () => {

@@ -8,36 +8,24 @@
  * The base and theirs are copies that nobody else uses: they get the names that things have in the end, and are rolled back.
  */
 import type { Client, DatabaseError } from 'pg';
-import { escapeLiteral } from 'pg';
-import {
-  type Cells,
-  fileKey,
-  type MergedTable,
-  type MergeOutcome,
-  type PickedRows,
-  type RowChange,
-  type RowMerge,
-} from '../api/row-comparison.ts';
+import { fileKey, type MergeOutcome, type RowMerge } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
-import { STEP } from '../postgres/sequence-steps.ts';
-import { literal, ownRows, quoteName } from '../postgres/sql-text.ts';
-import { AlreadyCome } from './already-come.ts';
 import { type AlignedNames, alignNames } from './align-names.ts';
 import { type AlignedPartitions, alignPartitions } from './align-partitions.ts';
-import { changedSequences, COMPARING, isNamed, readDatabase } from './compare-databases.ts';
-import { compareRows } from './compare-rows.ts';
+import { COMPARING, isNamed, readDatabase } from './compare-databases.ts';
 import { Conflicts } from './conflicts.ts';
-import { findBroken, type WrittenTable } from './constraints.ts';
+import { findBroken } from './constraints.ts';
+import { ChangeMerge } from './merge-changes.ts';
 import { mergeLargeObjects } from './merge-large-objects.ts';
-import { columnKey, isRetyping, mergeSchema, NO_STEP, ownedIn, type SchemaStep } from './merge-schema.ts';
-import { TableMerge, VIOLATIONS } from './merge-table.ts';
+import { isRetyping, mergeSchema, NO_STEP, ownedIn, type SchemaStep } from './merge-schema.ts';
+import { mergeSequences } from './merge-sequences.ts';
+import { VIOLATIONS } from './merge-table.ts';
 import { checkRetyped, NO_CAST } from './retyped-columns.ts';
 import { isSameSchema } from './same-schema.ts';
-import { pairTables, type Side, type TablePair } from './table-pairs.ts';
-import { AS_TEXT, type Column, readSequences, readTables, type Table } from './tables.ts';
-import { FUNCTION_REFUSED, type MergeRole, OWN_PATH, type UsersRights } from './users-rights.ts';
+import { pairTables } from './table-pairs.ts';
+import { readTables, type Table } from './tables.ts';
+import { FUNCTION_REFUSED, type MergeRole, type UsersRights } from './users-rights.ts';
 
-const CHANGES_MAX = 500_000;
 /** No trigger fires, an event trigger neither. */
 const AS_REPLICA = 'SET LOCAL session_replication_role = replica';
 const WAITING = `SET LOCAL lock_timeout = '10s'`;
@@ -47,15 +35,9 @@ const MERGING = `BEGIN ISOLATION LEVEL READ COMMITTED; ${AS_REPLICA}; ${WAITING}
 /** Some rows of a table are found by its index, whatever its statistics say. */
 const BY_INDEX = 'SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off';
 const BY_ANY_WAY = 'SET LOCAL enable_hashjoin TO DEFAULT; SET LOCAL enable_mergejoin TO DEFAULT';
-const NO_TABLE = 'the table is gone here, and its rows have changed in the other';
-const NEW_TABLE =
-  'the table is new in the other, and rows come without their schema: merge the branch, or make it here';
-const OTHER_KEY = 'it has another key here: give both the same first';
 /** lock_not_available, deadlock_detected */
 export const WAITED_IN_VAIN: ReadonlySet<string> = new Set(['55P03', '40P01']);
 const UNDEFINED_OBJECT = '42704';
-/** data_exception */
-const IS_UNFIT = /^22/;
 const OF_SCHEMA: ReadonlySet<string> = new Set(['schema', 'cast', 'column_missing']);
 const BY_HAND = 'change the type here first, with a USING that fits';
 
@@ -89,15 +71,12 @@ class Merger {
   readonly #rights: UsersRights | undefined;
   /** Of ours. */
   #role: MergeRole | undefined;
-  readonly #tables: MergedTable[] = [];
-  readonly #written: WrittenTable[] = [];
   readonly #conflicts: Conflicts;
   #renames: Pick<AlignedNames, 'statements' | 'reverse'> = { statements: [], reverse: [] };
   #partitions: AlignedPartitions = { detached: [], attaching: [] };
   #step: SchemaStep = NO_STEP;
   /** Columns whose values are compared as each side has them. */
   #withoutCast: ReadonlySet<string> = new Set();
-  #changeCount = 0;
 
   constructor(base: Client, theirs: Client, ours: Client, merge: RowMerge, rights: UsersRights | undefined) {
     this.#base = base;
@@ -132,29 +111,36 @@ class Merger {
       return this.#runAlone(this.#step.alone);
     }
     if (this.#isClean) await this.#execute(this.#step.before, true);
+    const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
+    const rows = new ChangeMerge({
+      ...{ sides, merge: this.#merge, conflicts: this.#conflicts },
+      ...{ role: this.#role, newColumns: this.#step.newColumns, withoutCast: this.#withoutCast },
+    });
+    const isAll = this.#merge.pick === undefined;
     if (this.#isClean) {
       await this.#ours.query(BY_INDEX);
-      await this.#mergeTables(tablesBefore, tablesAfter, [base.oid, theirs.oid]);
-      if (this.#merge.pick === undefined) await this.#mergeLargeObjects([base.oid, theirs.oid]);
+      await rows.run(tablesBefore, tablesAfter, [base.oid, theirs.oid]);
+      if (isAll) await this.#mergeLargeObjects(rows, [base.oid, theirs.oid]);
       await this.#ours.query(BY_ANY_WAY);
       if (this.#isClean) await this.#execute(after, false);
       // So that all is told at once.
       if (this.#conflicts.all.every(({ kind }) => !OF_SCHEMA.has(kind))) {
-        await findBroken(this.#ours, this.#written, this.#role, this.#conflicts);
+        await findBroken(this.#ours, rows.written, this.#role, this.#conflicts);
       }
       if (this.#isClean) await this.#role?.actForAll();
     }
+    const sequences = isAll && this.#isClean ? await mergeSequences(sides, this.#merge.sequenceSteps) : undefined;
     const outcome = {
       statements: [...this.#renames.statements, ...this.#partitions.detached, ...this.#step.before, ...after],
-      tables: this.#tables,
+      ...{ tables: rows.tables, remaining: rows.remaining, remembered: rows.remembered },
       conflicts: this.#conflicts.all,
-      notes: [...this.#step.notes, ...this.#conflicts.notes],
+      notes: [...this.#step.notes, ...this.#conflicts.notes, ...(sequences?.notes ?? [])],
     };
-    return { outcome, emptyViews: this.#step.emptyViews, complete: () => this.#complete() };
+    return { outcome, emptyViews: this.#step.emptyViews, complete: () => this.#complete(sequences?.statements ?? []) };
   }
 
-  async #complete(): Promise<void> {
-    if (this.#merge.pick === undefined) await this.#mergeSequences();
+  async #complete(sequences: readonly string[]): Promise<void> {
+    if (sequences.length > 0) await this.#ours.query(sequences.join('; '));
     await this.#role?.takeBack();
   }
 
@@ -264,149 +250,12 @@ class Merger {
     }
   }
 
-  async #mergeTables(
-    before: readonly Table[],
-    after: readonly Table[],
-    databaseOids: readonly [number, number],
-  ): Promise<void> {
-    const targets = new Map(
-      (await readTables(this.#ours)).map((table) => [quoteName(table.schema, table.name), table]),
-    );
-    const targetOf = ({ schema, name }: Table): Table | undefined => targets.get(quoteName(schema, name));
-    const columnIn = (table: Table, column: string): Column | undefined =>
-      this.#withoutCast.has(columnKey(table.schema, table.name, column))
-        ? undefined
-        : targetOf(table)?.columns.find(({ name }) => name === column);
-    const { pairs } = pairTables(before, after, { ...this.#merge.comparison, databaseOids, columnIn });
-    const { pick } = this.#merge;
-    const missing = pick?.find(({ table }) => !pairs.some((pair) => isNamed(pair.table, table)));
-    if (missing !== undefined) throw new StrataError('not-found', `there is no table ${JSON.stringify(missing.table)}`);
-    const all = [this.#base, this.#theirs, this.#ours];
-    await Promise.all(all.map((client) => client.query('SAVEPOINT tables')));
-    for (const pair of pairs) {
-      const picked = pick?.filter(({ table }) => isNamed(pair.table, table));
-      if (picked?.length === 0) continue;
-      const keys = await this.#keysOf(pair, picked);
-      if (pair.before.parts.length + pair.after.parts.length === 0) continue;
-      if (this.#rights !== undefined) {
-        await Promise.all([this.#base, this.#theirs].map((client) => client.query(OWN_PATH)));
-      }
-      try {
-        await this.#mergeTable(pair, targetOf(pair.afterTable), keys);
-      } catch (error) {
-        if (!IS_UNFIT.test((error as DatabaseError).code ?? '')) throw error;
-        await Promise.all(all.map((client) => client.query('ROLLBACK TO tables')));
-        const { schema, name } = pair.table;
-        const message = `values of the other do not fit the types here: ${(error as Error).message}`;
-        this.#conflicts.add({ kind: 'cast', schema, table: name, message });
-        return;
-      }
-    }
-    await Promise.all(all.map((client) => client.query('RELEASE tables')));
-    await this.#role?.actForAll();
-  }
-
-  /** `keys`: of the rows that are wanted; undefined: all. */
-  async #mergeTable(pair: TablePair, target: Table | undefined, keys: ReadonlySet<string> | undefined): Promise<void> {
-    const { table } = pair;
-    let merging: TableMerge | undefined;
-    const keyAt = table.key.map((name) => table.columns.indexOf(name));
-    const isWhole = table.columns.every((name) => target?.columns.some((column) => column.name === name));
-    const isCounted = this.#merge.hasPartlyCome === true && keyAt.length === 0 && isWhole && target !== undefined;
-    const come = isCounted ? new AlreadyCome(this.#base, this.#ours, pair, target) : undefined;
-    for await (const changes of compareRows(this.#base, this.#theirs, pair)) {
-      const wanted = changes.filter(
-        (change) => keys?.has(JSON.stringify(keyAt.map((at) => oldestOf(change)[at]))) !== false,
-      );
-      if (wanted.length === 0) continue;
-      if (target === undefined || !isKeyThere(pair, target)) {
-        const isNew = pair.beforeTable === undefined;
-        const message = target !== undefined ? OTHER_KEY : isNew ? NEW_TABLE : NO_TABLE;
-        const conflict = { kind: 'schema', schema: table.schema, table: table.name, message } as const;
-        if (this.#conflicts.sideOf(conflict) !== 'ours') this.#conflicts.add(conflict, ['ours']);
-        return;
-      }
-      await this.#role?.actAsOwnerOf(target);
-      merging ??= new TableMerge(this.#ours, pair, target, this.#conflicts, {
-        ...{ rules: this.#merge.rules, newColumns: this.#step.newColumns },
-      });
-      this.#count(wanted.length);
-      const left = come === undefined ? wanted : await come.without(wanted);
-      if (left.length > 0) await merging.apply(left);
-    }
-    if (merging === undefined) return;
-    await merging.place();
-    this.#tables.push(merging.counts);
-    this.#written.push(merging.written);
-    if (this.#merge.pick === undefined) return;
-    for (const { name } of target!.columns.filter(({ bareType }) => bareType === 'oid')) {
-      const why = 'large objects are not picked, and a number that comes may be that of another one here, or of none';
-      this.#conflicts.notes.push(`${table.schema}.${table.name}.${name}: ${why}`);
-    }
-  }
-
-  #count(changes: number): void {
-    this.#changeCount += changes;
-    if (this.#changeCount <= CHANGES_MAX) return;
-    throw new StrataError('bad-request', `more than ${CHANGES_MAX} rows have changed: merge fewer tables at a time`);
-  }
-
-  async #mergeLargeObjects(databaseOids: readonly [number, number]): Promise<void> {
+  async #mergeLargeObjects(rows: ChangeMerge, databaseOids: readonly [number, number]): Promise<void> {
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     const comparison = { ...this.#merge.comparison, databaseOids };
-    const merge = () => mergeLargeObjects(sides, comparison, this.#conflicts, (changes) => this.#count(changes));
+    const merge = () => mergeLargeObjects(sides, comparison, this.#conflicts, (changes) => rows.count(changes));
     const counts = await (this.#rights === undefined ? merge() : this.#rights.asPlatform(Object.values(sides), merge));
-    if (counts.inserted + counts.updated + counts.deleted > 0) this.#tables.push(counts);
-  }
-
-  /** As JSON, in the words of the rows; undefined: all rows are wanted. */
-  async #keysOf(pair: TablePair, picked: readonly PickedRows[] | undefined): Promise<Set<string> | undefined> {
-    if (picked === undefined || picked.some(({ keys, where }) => keys === undefined && where === undefined)) {
-      return undefined;
-    }
-    const { name, key } = pair.table;
-    const is = key.length === 0 ? 'none' : `(${key.join(', ')})`;
-    const found = new Set<string>();
-    for (const where of picked.flatMap((each) => each.where ?? [])) {
-      if (key.length === 0)
-        throw new StrataError('bad-request', `${name} has no key: its rows are picked all together`);
-      for (const row of await findKeys(this.#theirs, pair.afterTable, pair.after, where)) found.add(row);
-      for (const row of await findKeys(this.#base, pair.beforeTable, pair.before, where)) found.add(row);
-    }
-    for (const values of picked.flatMap((each) => each.keys ?? [])) {
-      const told = JSON.stringify(values);
-      if (values.length !== key.length || key.length === 0) {
-        throw new StrataError('bad-request', `${told} is no key of a row of ${name}: its key is ${is}`);
-      }
-      const row =
-        (await findKey(this.#theirs, pair.afterTable, pair.after, values)) ??
-        (await findKey(this.#base, pair.beforeTable, pair.before, values));
-      if (row === undefined) throw new StrataError('not-found', `${name} has no row with ${is} = ${told}`);
-      found.add(JSON.stringify(row));
-    }
-    return found;
-  }
-
-  /** The one that is further goes on, in the direction in which it counts. With ids apart each does, where there is room for that. */
-  async #mergeSequences(): Promise<void> {
-    const { sequenceSteps: steps } = this.#merge;
-    const here = new Set((await readSequences(this.#ours)).map((each) => quoteName(each.schema, each.name)));
-    for (const { schema, name, before, after } of await changedSequences(this.#base, this.#theirs)) {
-      const sequence = quoteName(schema, name);
-      if (!here.has(sequence)) continue;
-      const isApart =
-        steps === undefined || before === undefined
-          ? 'false'
-          : `(s.last_value + ${Math.abs(steps)} * ${STEP} BETWEEN seqmin AND seqmax)`;
-      const further = `${after.lastValue} + ${before === undefined ? (steps ?? 0) : 0} * ${STEP}`;
-      await this.#ours.query(
-        `SELECT setval(${escapeLiteral(sequence)}, (CASE WHEN ${further} BETWEEN seqmin AND seqmax THEN ${further} ELSE ${after.lastValue} END)::bigint, ${after.isCalled})
-         FROM ${sequence} AS s, pg_sequence
-         WHERE seqrelid = ${escapeLiteral(sequence)}::regclass AND NOT seqcycle AND NOT ${isApart}
-           AND (CASE WHEN seqincrement > 0 THEN s.last_value < ${after.lastValue} ELSE s.last_value > ${after.lastValue} END
-             OR (s.last_value = ${after.lastValue} AND NOT s.is_called))`,
-      );
-    }
+    if (counts.inserted + counts.updated + counts.deleted > 0) rows.tables.push(counts);
   }
 }
 
@@ -418,54 +267,4 @@ function writtenFiles(
   if (typeof changed === 'string' || before !== after) return undefined;
   const prefix = fileKey(before, '');
   return [...changed.files].filter((file) => file.startsWith(prefix)).map((file) => file.slice(prefix.length));
-}
-
-function oldestOf(change: RowChange): Cells {
-  return change.kind === 'insert' ? change.after : change.before;
-}
-
-/** Of the rows for which the condition is true, as JSON. */
-async function findKeys(
-  client: Client,
-  table: Table | undefined,
-  { key, read }: Side,
-  where: string,
-): Promise<string[]> {
-  if (table === undefined) return [];
-  const columns = key.map((name) => read?.get(name) ?? name).join(', ');
-  // Extended: whatever it is, it is one statement.
-  const extended = { rowMode: 'array', types: AS_TEXT, queryMode: 'extended' } as const;
-  const text = `SELECT ${columns} FROM ${ownRows(table)} WHERE (${where}\n) LIMIT ${CHANGES_MAX}`;
-  try {
-    const { rows } = await client.query<(string | null)[]>({ text, ...extended });
-    if (rows.length < CHANGES_MAX) return rows.map((row) => JSON.stringify(row));
-  } catch (error) {
-    throw new StrataError('bad-request', `${JSON.stringify(where)}: ${(error as Error).message}`);
-  }
-  throw new StrataError('bad-request', `${where} is true for ${CHANGES_MAX} rows or more of ${table.name}: pick fewer`);
-}
-
-async function findKey(
-  client: Client,
-  table: Table | undefined,
-  { key, read }: Side,
-  values: readonly string[],
-): Promise<Cells | undefined> {
-  if (table === undefined) return undefined;
-  const text = `SELECT ${key.map((name) => read?.get(name) ?? name).join(', ')} FROM ${ownRows(table)}
-    WHERE (${key.join(', ')}) = (${values.map(literal).join(', ')})`;
-  try {
-    return (await client.query<(string | null)[]>({ text, rowMode: 'array', types: AS_TEXT })).rows[0];
-  } catch (error) {
-    if (!IS_UNFIT.test((error as DatabaseError).code ?? '')) throw error;
-    throw new StrataError(
-      'bad-request',
-      `${JSON.stringify(values)} is no key of ${table.name}: ${(error as Error).message}`,
-    );
-  }
-}
-
-/** By which rows are found. */
-function isKeyThere({ table: { key } }: TablePair, target: Table): boolean {
-  return key.length === 0 || (key.length === target.key?.length && key.every((name) => target.key!.includes(name)));
 }

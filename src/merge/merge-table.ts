@@ -6,16 +6,28 @@ import type {
   ColumnRule,
   MergeConflictKind,
   MergedTable,
+  MergeRule,
   RowChange,
-  RowMerge,
   Settlement,
 } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
-import { deleteOneRow, literal, ownRows, quoteName } from '../postgres/sql-text.ts';
+import { deleteOneRow, ownRows, quoteName } from '../postgres/sql-text.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from './conflicts.ts';
 import type { WrittenTable } from './constraints.ts';
 import { lockTables } from './lock-tables.ts';
 import { columnKey } from './merge-schema.ts';
+import {
+  deleteRow,
+  hasKeyIn,
+  insertRow,
+  type KeyedTable,
+  type PlacedCells,
+  type RowSql,
+  textOf,
+  updateRow,
+} from './row-statements.ts';
+import { expectedRow, SecondDiff } from './second-diff.ts';
+import { TableConflicts } from './table-conflicts.ts';
 import type { TablePair } from './table-pairs.ts';
 import { AS_TEXT, type Column, type Table } from './tables.ts';
 import { type CellRule, decide, type Decision, type MergedCell, type Settling } from './three-way.ts';
@@ -41,10 +53,23 @@ const NO_KEY =
 const CHECK_VIOLATION = '23514';
 const KEPT_BACK = 'a trigger or a rule of the table, which is ENABLE ALWAYS, keeps the row as it is';
 const MOVED_ON = 'others have written the same rows meanwhile, and nothing was merged: try again';
+const NO_SUM =
+  'some of the other’s change may have come by another merge, so the rule sum does not add it: say the value';
 const BY_NUMBER = new Intl.Collator('en', { numeric: true });
 
+/** In the numbers that rows have in ours. */
+export type MergedChange = RowChange & {
+  /** As it is in theirs, if that is otherwise. */
+  readonly source?: RowChange;
+  /** `PickedBefore.of()` */
+  readonly picked?: ReadonlyMap<number, string | null> | undefined;
+};
+
 export interface TableMergeOptions {
-  readonly rules: RowMerge['rules'];
+  /** Of each compared column. */
+  readonly rules: readonly (MergeRule | undefined)[];
+  /** `RowMerge.isBaseUnsure` */
+  readonly isBaseUnsure: boolean;
   /** In the words of columnKey(). */
   readonly newColumns: ReadonlySet<string>;
 }
@@ -55,7 +80,9 @@ export class TableMerge {
   readonly #client: Client;
   readonly #pair: TablePair;
   readonly #target: Table;
+  readonly #keyed: KeyedTable;
   readonly #rules: Settling['rules'];
+  readonly #isBaseUnsure: boolean;
   readonly #conflicts: Conflicts;
   /** Of each compared column, where it is in the target's; undefined: nowhere. */
   readonly #places: readonly (number | undefined)[];
@@ -67,13 +94,21 @@ export class TableMerge {
   /** New rows, and those that change their place in an index. */
   readonly #placed: Statement[] = [];
   readonly #missing = new Set<number>();
+  readonly #secondDiff: SecondDiff;
+  readonly #told: TableConflicts;
 
-  constructor(client: Client, pair: TablePair, target: Table, conflicts: Conflicts, options: TableMergeOptions) {
-    this.#client = client;
+  constructor(
+    sides: { readonly base: Client; readonly ours: Client },
+    pair: TablePair,
+    target: Table,
+    conflicts: Conflicts,
+    options: TableMergeOptions,
+  ) {
+    this.#client = sides.ours;
     this.#pair = pair;
     this.#target = target;
     this.#conflicts = conflicts;
-    const { schema, name: tableName, columns, key } = pair.table;
+    const { columns, key } = pair.table;
     this.#places = columns.map((name) => {
       const at = target.columns.findIndex((column) => column.name === name);
       return at < 0 ? undefined : at;
@@ -82,26 +117,67 @@ export class TableMerge {
     this.#keyAt = key.map((name) => columns.indexOf(name));
     this.#ownRows = ownRows(target);
     this.#columns = target.columns.map(({ name }) => quoteName(name)).join(', ');
-    const rules = columns.flatMap((name, at) => {
-      const rule = options.rules.get(`${schema}.${tableName}.${name}`) ?? options.rules.get(`${tableName}.${name}`);
-      return rule === undefined || this.#places[at] === undefined ? [] : [[at, this.#ruleFor(at, rule)] as const];
+    this.#keyed = { table: target, key: this.#keyAt.map((at) => this.#columnAt(at)!) };
+    this.#secondDiff = new SecondDiff(sides.ours, this.#keyed);
+    this.#told = new TableConflicts(sides, pair, this.#keyed, conflicts);
+    const rules = options.rules.flatMap((rule, at) => {
+      const isOfCells = rule !== undefined && rule !== 'renumber' && rule !== 'once' && !this.#keyAt.includes(at);
+      if (!isOfCells || this.#places[at] === undefined) return [];
+      // What a row has here in a new column is nobody's change.
+      const found = this.#ruleFor(at, rule === 'sum' && this.#isNew[at]! ? 'theirs' : rule);
+      return [[at, { ...found, isBaseUnsure: found.rule === 'sum' && options.isBaseUnsure }] as const];
     });
     this.#rules = new Map(rules);
+    this.#isBaseUnsure = options.isBaseUnsure;
     this.counts = { schema: target.schema, name: target.name, inserted: 0, updated: 0, deleted: 0 };
-    this.written = { table: target, key: this.#keyNames, written: [], gone: [], heldBack: [] };
+    this.written = { table: target, key, written: [], gone: [], heldBack: [] };
   }
 
-  async apply(changes: readonly RowChange[]): Promise<void> {
+  /** A scan by itself fetches many pages at a time that are not here yet; one within an update, each when its row comes. */
+  async fetchPages(changes: readonly RowChange[]): Promise<void> {
+    const old = this.#keyAt.length === 0 ? [] : changes.filter(({ kind }) => kind !== 'insert');
+    if (old.length > 0)
+      await this.#client.query(`SELECT count(ctid) FROM ${this.#ownRows} WHERE ${this.#isOneOf(old)}`);
+  }
+
+  async apply(changes: readonly MergedChange[]): Promise<void> {
     if (this.#keyAt.length === 0) return this.#applyWhole(changes);
     const left = await this.#updateUntouched(changes);
     for (let at = 0; at < left.length; at += BATCH_ROWS) await this.#applyBatch(left.slice(at, at + BATCH_ROWS));
   }
 
+  /** When all changes are applied. */
+  async finish(): Promise<void> {
+    await this.#told.explainGone(() =>
+      this.#placed.flatMap(({ change }) => (change.kind === 'insert' ? [change.after] : [])),
+    );
+    await this.#expect(await this.#place());
+    await this.#told.explainNotUnique();
+    if (!this.#isBaseUnsure) await this.#told.noteTwins();
+  }
+
+  /** By the second diff. Gives how many rows differ; that is a conflict, unless it is settled for what is here. */
+  async verify(): Promise<number> {
+    await this.#secondDiff.compare();
+    const { remaining, example } = this.#secondDiff;
+    if (remaining === 0) return 0;
+    const one = example.length === 0 ? '' : `, as (${this.written.key.join(', ')}) = (${example.join(', ')})`;
+    const message = `${remaining} of the rows are not as they were written${one}: look for a trigger that is ENABLE ALWAYS`;
+    const conflict = { kind: 'check', schema: this.#target.schema, table: this.#target.name, message } as const;
+    if (this.#conflicts.sideOf(conflict) !== 'ours') this.#conflicts.add(conflict, ['ours']);
+    return remaining;
+  }
+
+  async #expect(written: readonly Statement[]): Promise<void> {
+    const keyOf = (change: RowChange): Cells => this.#keyOf(change.kind === 'insert' ? change.after : change.before);
+    await this.#secondDiff.expect(written.map(({ change, cells }) => expectedRow(keyOf(change), cells)));
+  }
+
   /** Most rows: ours has not changed the same cells, and no unique index looks at these. Gives the others. */
-  async #updateUntouched(changes: readonly RowChange[]): Promise<readonly RowChange[]> {
+  async #updateUntouched(changes: readonly MergedChange[]): Promise<readonly MergedChange[]> {
     const written = new Set<RowChange>();
     const groups = Map.groupBy(changes, (change) =>
-      change.kind === 'update'
+      change.kind === 'update' && change.picked === undefined
         ? change.after.flatMap((cell, at) => (cell === change.before[at] ? [] : [at])).join()
         : undefined,
     );
@@ -118,12 +194,10 @@ export class TableMerge {
         after: changed.map((at) => after[at]!),
       }));
       let found: ReadonlySet<number> = new Set();
-      // A scan by itself fetches many pages at a time that are not here yet; one within the update, each when its row comes.
-      const fetched = `SELECT count(ctid) FROM ${this.#ownRows} WHERE ${this.#isOneOf(updates)}`;
-      await this.#client.query(`${fetched}; SAVEPOINT merged`);
+      await this.#client.query('SAVEPOINT merged');
       // After a violation, whoever looks at each row tells which one it is.
       await this.#tryToEnd(async () => {
-        found = await updateUntouched(this.#client, { table: this.#target, key: this.#keyColumns, columns, rows });
+        found = await updateUntouched(this.#client, { ...this.#keyed, columns, rows });
         await this.#client.query('RELEASE merged');
       });
       for (const at of found) {
@@ -131,11 +205,15 @@ export class TableMerge {
         this.written.written.push(rows[at]!.key);
         this.counts.updated++;
       }
+      const places = changed.map((at) => this.#places[at]!);
+      await this.#secondDiff.expect(
+        Array.from(found, (at) => ({ key: rows[at]!.key, places, cells: rows[at]!.after })),
+      );
     }
     return written.size === 0 ? changes : changes.filter((change) => !written.has(change));
   }
 
-  async #applyBatch(changes: readonly RowChange[]): Promise<void> {
+  async #applyBatch(changes: readonly MergedChange[]): Promise<void> {
     // Rows that one subtransaction locks and another one writes would each need a multixact.
     await this.#client.query('SAVEPOINT merged');
     const present = await this.#present(changes);
@@ -148,7 +226,13 @@ export class TableMerge {
       // A column that was not there has not been changed there.
       const ours = found && this.#places.map((place, at) => (isOther(place, at) ? row[at]! : found[place]!));
       const { action, conflicts } = this.#decide(change, ours);
-      for (const conflict of conflicts) this.#conflicts.add(conflict, BOTH_SIDES);
+      for (const conflict of conflicts) {
+        const index = this.#conflicts.add(conflict, BOTH_SIDES);
+        const isGone = change.kind === 'delete' || (change.kind === 'update' && ours === undefined);
+        if (isGone) this.#told.isGone(index, change);
+      }
+      if (change.kind === 'insert' && change.picked === undefined && isDeepStrictEqual(ours, row))
+        this.#told.isTwin(this.#keyOf(row));
       if (conflicts.length > 0) this.#holdBack(change);
       if (conflicts.length > 0 || action.kind === 'none') continue;
       const does = this.#rowSqlFor(action, found, row);
@@ -157,24 +241,32 @@ export class TableMerge {
       (isPlaced ? this.#placed : statements).push({ ...does, change, ours });
     }
     const error = await this.#tryToEnd(() => this.#write(statements.map(({ sql }) => sql)));
-    if (error === undefined) return;
+    if (error === undefined) return this.#expect(statements);
     const isSame = isDeepStrictEqual(await this.#present(changes), present);
     if (!isSame) throw new StrataError('unavailable', MOVED_ON);
-    await this.#executeHalves(statements, error);
+    const refused = new Set(await this.#executeHalves(statements, error));
+    await this.#expect(statements.filter((each) => !refused.has(each)));
   }
 
   /** By itself, by rules, or as somebody has settled it. */
   #decide(
-    change: RowChange,
+    change: MergedChange,
     ours: Cells | undefined,
   ): { readonly action: Decision['action']; readonly conflicts: readonly FoundConflict[] } {
-    const { action, conflicts } = decide(change, ours, { rules: this.#rules });
+    const sinceOf = (at: number, rule: CellRule): CellRule =>
+      rule.rule === 'sum' ? { ...rule, since: change.picked?.get(at) } : rule;
+    const given =
+      change.picked === undefined
+        ? this.#rules
+        : new Map(Array.from(this.#rules, ([at, rule]) => [at, sinceOf(at, rule)]));
+    const { action, conflicts } = decide(change, ours, { rules: given });
     if (conflicts.length === 0) return { action, conflicts: [] };
     const left: FoundConflict[] = [];
-    const rules = new Map(this.#rules);
+    const rules = new Map(given);
     let prefer: Settling['prefer'];
     for (const { kind, column } of conflicts) {
-      const conflict = this.#describe(kind, change, ours, column);
+      const why = column !== undefined && given.get(column)?.isBaseUnsure === true ? NO_SUM : undefined;
+      const conflict = this.#told.describe(kind, change.source ?? change, ours, column, why);
       const settlement = this.#conflicts.settlementOf(conflict);
       if (settlement === undefined) left.push(conflict);
       else if (column !== undefined) rules.set(column, this.#ruleFor(column, settlement));
@@ -196,12 +288,12 @@ export class TableMerge {
 
   /**
    * After all others of the table. If they can in no other way, rows leave their places, then all take the new ones. Where one cannot and is settled for ours, ours'
-   * row stays, and nobody else gets its place: the others begin anew.
+   * row stays, and nobody else gets its place: the others begin anew. Gives those that are written.
    */
-  async place(): Promise<void> {
+  async #place(): Promise<readonly Statement[]> {
     let rows: readonly Statement[] = this.#placed;
     if (rows.some(({ left }) => left !== undefined)) {
-      if (await this.#placeAtOnce(rows)) return;
+      if (await this.#placeAtOnce(rows)) return rows;
       // Who has waited for a row to refer to would find that it is gone, and not the new one.
       if (this.#target.isReferenced) await lockTables(this.#client, [this.#ownRows], 'EXCLUSIVE');
     }
@@ -209,15 +301,15 @@ export class TableMerge {
       await this.#client.query('SAVEPOINT placed');
       await this.#executeAll(rows.flatMap((row) => (row.left === undefined ? [] : [{ ...row, sql: row.left.leave }])));
       const refused = new Set(await this.#executeAll(rows));
+      rows = rows.filter((row) => !refused.has(row));
       if (this.#conflicts.all.length > 0 || ![...refused].some(({ left }) => left !== undefined)) break;
       await this.#client.query('ROLLBACK TO placed; RELEASE placed');
       // So that most of those that want the place of another come after it: in one of the two directions, where all have moved up or down.
       const placeOf = ({ left }: Statement): string => left?.place ?? '';
-      rows = rows
-        .filter((row) => !refused.has(row))
-        .toSorted((a, b) => direction * BY_NUMBER.compare(placeOf(a), placeOf(b)));
+      rows = rows.toSorted((a, b) => direction * BY_NUMBER.compare(placeOf(a), placeOf(b)));
     }
     await this.#client.query('RELEASE placed');
+    return rows;
   }
 
   /** Whether no row is in the way of another. */
@@ -234,22 +326,24 @@ export class TableMerge {
     action: Exclude<ReturnType<typeof decide>['action'], { kind: 'none' }>,
     found: Cells | undefined,
     row: Cells,
-  ): Pick<Statement, 'sql' | 'counted' | 'left'> | undefined {
+  ): Pick<Statement, 'sql' | 'counted' | 'left' | 'cells'> | undefined {
     const { counts, written } = this;
+    const [keyed, key] = [this.#keyed, this.#keyOf(row)];
     if (action.kind === 'insert') {
       counts.inserted++;
-      written.written.push(this.#keyOf(row));
-      return { sql: this.#insert(this.#inTarget(new Map(action.cells.entries()))), counted: 'inserted' };
+      written.written.push(key);
+      const cells = this.#inTarget(new Map(action.cells.entries()));
+      return { sql: insertRow(keyed, cells), counted: 'inserted', cells };
     }
     if (action.kind === 'delete') {
       counts.deleted++;
       written.gone.push(found!);
-      return { sql: this.#delete(row), counted: 'deleted' };
+      return { sql: deleteRow(keyed, key), counted: 'deleted', cells: undefined };
     }
     const cells = this.#inTarget(action.cells);
     if (cells.size === 0) return undefined;
     counts.updated++;
-    written.written.push(this.#keyOf(row));
+    written.written.push(key);
     const columns = [...cells.keys()].map((place) => this.#target.columns[place]!);
     written.gone.push(found!);
     if (columns.some(({ name }) => this.#target.constrained.includes(name))) {
@@ -259,43 +353,13 @@ export class TableMerge {
       );
       const isMadeAnew = columns.some(({ isAlwaysGenerated }) => isAlwaysGenerated);
       const left = {
-        ...{ leave: this.#delete(row), comeBack: this.#insert(new Map(found!.entries())) },
-        ...(isMadeAnew ? {} : { stay: this.#update(row, columns, [...cells.values()]) }),
-        place: JSON.stringify(place),
+        ...{ leave: deleteRow(keyed, key), comeBack: insertRow(keyed, new Map(found!.entries())) },
+        ...(isMadeAnew ? {} : { stay: updateRow(keyed, key, cells) }),
+        ...{ place: JSON.stringify(place), row: merged },
       };
-      return { sql: this.#insert(merged), counted: 'updated', left };
+      return { sql: insertRow(keyed, merged), counted: 'updated', left, cells };
     }
-    return { sql: this.#update(row, columns, [...cells.values()]), counted: 'updated' };
-  }
-
-  #insert(cells: ReadonlyMap<number, MergedCell>): RowSql {
-    const names = [...cells.keys()].map((place) => quoteName(this.#target.columns[place]!.name));
-    return {
-      head: `INSERT INTO ${quoteName(this.#target.schema, this.#target.name)} (${names.join(', ')}) OVERRIDING SYSTEM VALUE VALUES `,
-      row: `(${Array.from(cells.values(), sqlOf).join(', ')})`,
-    };
-  }
-
-  #delete(row: Cells): RowSql {
-    const names = this.#keyNames.map((name) => quoteName(name)).join(', ');
-    return {
-      head: `DELETE FROM ${this.#ownRows} WHERE (${names}) IN (`,
-      row: `(${this.#keyOf(row).map(literal).join(', ')})`,
-      tail: ')',
-    };
-  }
-
-  #update(row: Cells, columns: readonly Column[], cells: readonly MergedCell[]): RowSql {
-    const keys = this.#keyColumns;
-    const key = this.#keyOf(row).map(literal);
-    const changes = columns.map(({ name, bareType }, at) => `${quoteName(name)} = new.c${at}::${bareType}`);
-    const isRow = keys.map(({ name, bareType }, at) => `old.${quoteName(name)} = new.k${at}::${bareType}`);
-    const names = [...keys.map((_, at) => `k${at}`), ...columns.map((_, at) => `c${at}`)];
-    return {
-      head: `UPDATE ${this.#ownRows} AS old SET ${changes.join(', ')} FROM (VALUES `,
-      row: `(${[...key, ...cells.map(sqlOf)].join(', ')})`,
-      tail: `) AS new (${names.join(', ')}) WHERE ${isRow.join(' AND ')}`,
-    };
+    return { sql: updateRow(keyed, key, cells), counted: 'updated', cells };
   }
 
   #asInTarget(row: Cells): Cells {
@@ -320,11 +384,9 @@ export class TableMerge {
     return found;
   }
 
-  /** Has the key of one of the changes. */
   #isOneOf(changes: readonly RowChange[]): string {
-    const rows = changes.map((change) => (change.kind === 'insert' ? change.after : change.before));
-    const keys = rows.map((row) => `(${this.#keyOf(row).map(literal).join(', ')})`);
-    return `(${this.#keyNames.map((name) => quoteName(name)).join(', ')}) IN (${keys.join(', ')})`;
+    const keys = changes.map((change) => this.#keyOf(change.kind === 'insert' ? change.after : change.before));
+    return hasKeyIn(this.#keyed.key, keys);
   }
 
   /** The rows with the changes' keys, as they are now, and stay. */
@@ -339,8 +401,8 @@ export class TableMerge {
   async #applyWhole(changes: readonly RowChange[]): Promise<void> {
     for (const change of changes) {
       if (change.kind === 'insert') {
-        const sql = this.#insert(this.#inTarget(new Map(change.after.entries())));
-        this.#placed.push({ sql, counted: 'inserted', change, ours: undefined });
+        const cells = this.#inTarget(new Map(change.after.entries()));
+        this.#placed.push({ sql: insertRow(this.#keyed, cells), counted: 'inserted', change, ours: undefined, cells });
         this.counts.inserted++;
         continue;
       }
@@ -381,7 +443,10 @@ export class TableMerge {
     const statement = statements[0]!;
     const { message, detail, code } = error;
     const told = detail === undefined ? message : `${message}: ${detail}`;
-    this.#refuse(VIOLATIONS[code!]!, statement.change, statement.ours, told);
+    const index = this.#refuse(VIOLATIONS[code!]!, statement.change, statement.ours, told);
+    if (index !== undefined && VIOLATIONS[code!] === 'unique') {
+      this.#told.isNotUnique(index, statement.left?.row ?? statement.cells ?? new Map());
+    }
     this.counts[statement.counted]--;
     if (statement.left !== undefined) await this.#violationBy([statement.left.comeBack]);
     return [statement];
@@ -393,13 +458,14 @@ export class TableMerge {
     return this.#tryToEnd(() => this.#write(statements));
   }
 
-  /** In a savepoint, which it releases. So whatever is merged is there: Postgres says how many rows it has written. */
+  /** In a savepoint, which it releases. */
   async #write(statements: readonly RowSql[]): Promise<void> {
     for (let at = 0; at < statements.length; at += BATCH_ROWS) {
       const some = statements.slice(at, at + BATCH_ROWS);
-      const results = [await this.#client.query(textOf(some))].flat();
+      const results = [await this.#client.query<{ ctid: string }>(textOf(some))].flat();
       const written = results.reduce((sum, { rowCount }) => sum + (rowCount ?? 0), 0);
       if (written !== some.length) throw Object.assign(new Error(KEPT_BACK), { code: CHECK_VIOLATION });
+      for (const { ctid } of results.flatMap(({ rows }) => rows)) this.#secondDiff.isAt(ctid);
     }
     await this.#client.query('RELEASE merged');
   }
@@ -416,58 +482,24 @@ export class TableMerge {
     }
   }
 
-  /** What cannot be done; settled for ours, it need not be. */
-  #refuse(kind: MergeConflictKind, change: RowChange, ours: Cells | undefined, message?: string): void {
+  /** What cannot be done; settled for ours, it need not be. Gives the index of the conflict. */
+  #refuse(
+    kind: MergeConflictKind,
+    change: MergedChange,
+    ours: Cells | undefined,
+    message?: string,
+  ): number | undefined {
     // Without a key a changed row is one that is gone and another that is new.
     const isLoss = this.#keyAt.length === 0 && change.kind === 'insert' && this.counts.deleted > 0;
     const why = isLoss ? `${message}; ${NO_KEY}` : message;
-    const conflict = this.#describe(kind, change, ours, undefined, why);
-    if (!isLoss && this.#conflicts.sideOf(conflict) === 'ours') return;
-    this.#conflicts.add(conflict, isLoss ? [] : ['ours']);
+    const conflict = this.#told.describe(kind, change.source ?? change, ours, undefined, why);
+    if (!isLoss && this.#conflicts.sideOf(conflict) === 'ours') return undefined;
     this.#holdBack(change);
+    return this.#conflicts.add(conflict, isLoss ? [] : ['ours']);
   }
 
   #holdBack(change: RowChange): void {
     if (change.kind !== 'delete') this.written.heldBack.push(this.#asInTarget(change.after));
-  }
-
-  #describe(
-    kind: MergeConflictKind,
-    change: RowChange,
-    ours: Cells | undefined,
-    column?: number,
-    message?: string,
-  ): FoundConflict {
-    const { table } = this.#pair;
-    const before = 'before' in change ? change.before : undefined;
-    const after = 'after' in change ? change.after : undefined;
-    const row = (before ?? after)!;
-    const shown = (cells: Cells | undefined): string | null | undefined => {
-      if (cells === undefined) return undefined;
-      if (column !== undefined) return cells[column]!;
-      return JSON.stringify(Object.fromEntries(table.columns.map((name, at) => [name, cells[at]])));
-    };
-    const cells = { base: shown(before), ours: shown(ours), theirs: shown(after) };
-    return {
-      kind,
-      schema: table.schema,
-      table: table.name,
-      ...(table.key.length === 0
-        ? {}
-        : { key: Object.fromEntries(table.key.map((name, at) => [name, row[this.#keyAt[at]!]!])) }),
-      ...(column === undefined ? {} : { column: table.columns[column]! }),
-      ...Object.fromEntries(Object.entries(cells).filter(([, value]) => value !== undefined)),
-      ...(message === undefined ? {} : { message }),
-    };
-  }
-
-  /** In the target. */
-  get #keyColumns(): readonly Column[] {
-    return this.#keyAt.map((at) => this.#columnAt(at)!);
-  }
-
-  get #keyNames(): string[] {
-    return this.#keyColumns.map(({ name }) => name);
   }
 
   /** In the target, of a compared one. */
@@ -481,13 +513,6 @@ export class TableMerge {
   }
 }
 
-/** Rows with the same head and tail are one statement. */
-interface RowSql {
-  readonly head: string;
-  readonly row: string;
-  readonly tail?: string;
-}
-
 interface Statement {
   readonly sql: RowSql;
   readonly counted: 'inserted' | 'updated' | 'deleted';
@@ -499,21 +524,10 @@ interface Statement {
     readonly stay?: RowSql;
     /** The new one: what unique indexes look at. */
     readonly place: string;
+    readonly row: PlacedCells;
   };
-  readonly change: RowChange;
+  /** That it writes; undefined: it deletes the row. */
+  readonly cells: PlacedCells | undefined;
+  readonly change: MergedChange;
   readonly ours: Cells | undefined;
-}
-
-function textOf(statements: readonly RowSql[]): string {
-  const groups = new Map<string, { readonly rows: string[]; readonly tail: string }>();
-  for (const { head, row, tail = '' } of statements) {
-    const group = groups.get(head);
-    if (group === undefined) groups.set(head, { rows: [row], tail });
-    else group.rows.push(row);
-  }
-  return Array.from(groups, ([head, { rows, tail }]) => `${head}${rows.join(', ')}${tail}`).join(';\n');
-}
-
-function sqlOf(cell: MergedCell): string {
-  return typeof cell === 'object' && cell !== null ? cell.sql : literal(cell);
 }

@@ -34,6 +34,10 @@ export interface Settling {
 export interface CellRule {
   readonly rule: ColumnRule | { readonly value: string | null };
   readonly type: string;
+  /** For `sum`: the cell's base, where it is not the row's. */
+  readonly since?: string | null | undefined;
+  /** For `sum`: some of theirs may be in ours already, so nothing can be added up. */
+  readonly isBaseUnsure?: boolean;
 }
 
 const NONE = { kind: 'none' } as const;
@@ -74,14 +78,16 @@ function mergeCells(base: Cells | undefined, theirs: Cells, ours: Cells, { prefe
   const cells = new Map<number, MergedCell>();
   const conflicts: CellConflict[] = [];
   theirs.forEach((cell, column) => {
-    const was = base?.[column];
-    const is = ours[column]!;
-    if (cell === was || cell === is) return;
     const rule = rules.get(column);
+    const was = rule?.since === undefined ? base?.[column] : rule.since;
+    const is = ours[column]!;
+    // Two that each add 1 have not made the same change.
+    const areTwo = is !== null && (rule?.rule === 'sum' || typeof rule?.rule === 'object');
+    if (cell === was || (cell === is && !areTwo)) return;
     const joined = is !== was && rule?.rule === 'json' ? mergeJson(was ?? null, is, cell) : undefined;
     if (is === was) cells.set(column, cell);
     else if (joined !== undefined) cells.set(column, joined);
-    else if (rule !== undefined && rule.rule !== 'json')
+    else if (rule !== undefined && rule.rule !== 'json' && rule.isBaseUnsure !== true)
       apply(rule.rule, rule.type, was ?? null, is, cell, (to) => cells.set(column, to));
     else if (prefer === 'theirs') cells.set(column, cell);
     else if (prefer === undefined) conflicts.push({ kind: 'update_update', column });

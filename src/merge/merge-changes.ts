@@ -1,0 +1,302 @@
+/**
+ * Brings the rows of all tables into the target. Whoever wants a row that was written waits until the merge ends, so what takes time and writes nothing comes first:
+ * theirs' changes are read, as far as there is room for them, and the pages fetched that have these rows here.
+ */
+import type { DatabaseError } from 'pg';
+import type { MergedTable, MergeRule, RememberedTable, RowChange, RowMerge } from '../api/row-comparison.ts';
+import { StrataError } from '../base/errors.ts';
+import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { AlreadyCome } from './already-come.ts';
+import { isNamed } from './compare-databases.ts';
+import { compareRows } from './compare-rows.ts';
+import type { Conflicts } from './conflicts.ts';
+import type { WrittenTable } from './constraints.ts';
+import { lockTables } from './lock-tables.ts';
+import type { MergedSides } from './merge-rows.ts';
+import { columnKey } from './merge-schema.ts';
+import { type MergedChange, TableMerge } from './merge-table.ts';
+import { CHANGES_MAX, IS_UNFIT, pickedKeys } from './picked-keys.ts';
+import { keyOfChange, PickedBefore, PickedNow } from './picked-numbers.ts';
+import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
+import { pairTables, type TablePair } from './table-pairs.ts';
+import { type Column, readTables, type Table } from './tables.ts';
+import { type MergeRole, OWN_PATH } from './users-rights.ts';
+
+const READ_AHEAD_CHARACTERS = 32 * 1024 * 1024;
+const NO_TABLE = 'the table is gone here, and its rows have changed in the other';
+const NEW_TABLE =
+  'the table is new in the other, and rows come without their schema: merge the branch, or make it here';
+const OTHER_KEY = 'it has another key here: give both the same first';
+const OLD_NUMBERS =
+  'rows from here have other numbers in the other by the rule renumber: merge this branch into the other first, then all of that into this one';
+const NEW_NUMBERS =
+  'the merge gave rows here other numbers, and these have been written since: restore the branch to before it';
+const NOT_RENUMBERED = 'nothing is renumbered, as nobody knows which of the rows have come by another merge';
+const NO_OBJECTS = 'large objects are not picked, and a number that comes may be that of another one here, or of none';
+
+export interface ChangesToMerge {
+  readonly sides: MergedSides;
+  readonly merge: RowMerge;
+  readonly conflicts: Conflicts;
+  /** Of ours. */
+  readonly role: MergeRole | undefined;
+  /** `SchemaStep.newColumns` */
+  readonly newColumns: ReadonlySet<string>;
+  /** Columns whose values are compared as each side has them, as columnKey() has them. */
+  readonly withoutCast: ReadonlySet<string>;
+}
+
+/** Some changes of a table. */
+interface Batch {
+  readonly pair: TablePair;
+  readonly merging: TableMerge;
+  /** Undefined: there are no more. */
+  readonly changes: readonly MergedChange[] | undefined;
+}
+
+export class ChangeMerge {
+  readonly tables: MergedTable[] = [];
+  readonly written: WrittenTable[] = [];
+  readonly remembered: RememberedTable[] = [];
+  /** `MergeOutcome.remaining` */
+  remaining = 0;
+  readonly #context: ChangesToMerge;
+  #targets: ReadonlyMap<string, Table> = new Map();
+  /** That is being read or written. */
+  #pair: TablePair | undefined;
+  #changeCount = 0;
+
+  constructor(context: ChangesToMerge) {
+    this.#context = context;
+  }
+
+  /** `before` and `after`: the tables of the base and of theirs. */
+  async run(before: readonly Table[], after: readonly Table[], databaseOids: readonly [number, number]): Promise<void> {
+    const { sides, merge, conflicts, role } = this.#context;
+    this.#targets = new Map(
+      (await readTables(sides.ours)).map((table) => [quoteName(table.schema, table.name), table]),
+    );
+    const columnIn = (table: Table, column: string): Column | undefined =>
+      this.#context.withoutCast.has(columnKey(table.schema, table.name, column))
+        ? undefined
+        : this.#targetOf(table)?.columns.find(({ name }) => name === column);
+    const { pairs } = pairTables(before, after, { ...merge.comparison, databaseOids, columnIn });
+    const missing = merge.pick?.find(({ table }) => !pairs.some((pair) => isNamed(pair.table, table)));
+    if (missing !== undefined) throw new StrataError('not-found', `there is no table ${JSON.stringify(missing.table)}`);
+    const all = [sides.base, sides.theirs, sides.ours];
+    await Promise.all(all.map((client) => client.query('SAVEPOINT tables')));
+    try {
+      if (!(await this.#hasOldNumbers(pairs))) await this.#mergeTables(pairs);
+    } catch (error) {
+      if (!IS_UNFIT.test((error as DatabaseError).code ?? '') || this.#pair === undefined) throw error;
+      await Promise.all(all.map((client) => client.query('ROLLBACK TO tables')));
+      const { schema, name } = this.#pair.table;
+      const message = `values of the other do not fit the types here: ${(error as Error).message}`;
+      conflicts.add({ kind: 'cast', schema, table: name, message });
+      return;
+    }
+    await Promise.all(all.map((client) => client.query('RELEASE tables')));
+    await role?.actForAll();
+  }
+
+  count(changes: number): void {
+    this.#changeCount += changes;
+    if (this.#changeCount <= CHANGES_MAX) return;
+    throw new StrataError('bad-request', `more than ${CHANGES_MAX} rows have changed: merge fewer tables at a time`);
+  }
+
+  async #mergeTables(pairs: readonly TablePair[]): Promise<void> {
+    const { conflicts, role } = this.#context;
+    const numbering = await this.#renumber(pairs);
+    const merged: TableMerge[] = [];
+    let ahead: Batch[] = [];
+    let characters = 0;
+    const writeAhead = async (): Promise<void> => {
+      for (const { pair, merging, changes } of ahead) {
+        this.#pair = pair;
+        await role?.actAsOwnerOf(merging.written.table);
+        await (changes === undefined ? merging.finish() : merging.apply(changes));
+        if (changes === undefined) merged.push(merging);
+      }
+      ahead = [];
+      characters = 0;
+    };
+    for (const pair of pairs) {
+      for await (const batch of this.#read(pair, numbering)) {
+        ahead.push(batch);
+        characters += charactersIn(batch.changes ?? []);
+        if (characters > READ_AHEAD_CHARACTERS) await writeAhead();
+        this.#pair = pair;
+      }
+    }
+    await writeAhead();
+    this.tables.push(...merged.map(({ counts }) => counts));
+    this.written.push(...merged.map(({ written }) => written));
+    if (conflicts.all.length > 0) return;
+    for (const merging of merged) {
+      await role?.actAsOwnerOf(merging.written.table);
+      this.remaining += await merging.verify();
+    }
+  }
+
+  async *#read(pair: TablePair, numbering: Numbering): AsyncGenerator<Batch> {
+    const { sides, merge, conflicts, role, newColumns } = this.#context;
+    const { table } = pair;
+    const picks = merge.pick?.filter((each) => isNamed(table, each.table));
+    if (picks?.length === 0) return;
+    const keys = await pickedKeys(sides, pair, picks);
+    const target = this.#targetOf(pair.afterTable);
+    const hasKey = table.key.length > 0;
+    const summed = new Set(table.columns.flatMap((name, at) => (this.#ruleOf(pair, name) === 'sum' ? [at] : [])));
+    const picked = target && hasKey ? new PickedBefore(pair, target, merge.earlier ?? []) : undefined;
+    const withPicked = picked !== undefined && summed.size > 0;
+    if (!withPicked && pair.before.parts.length + pair.after.parts.length === 0) return;
+    const translate = numbering.translatorOf(pair);
+    const isWhole = table.columns.every((name) => target?.columns.some((column) => column.name === name));
+    const isCounted = (merge.hasPartlyCome === true || this.#isOnce(pair)) && !hasKey && isWhole;
+    const come = isCounted ? new AlreadyCome(sides, pair, target!, translate) : undefined;
+    let merging: TableMerge | undefined;
+    let pickedNow: PickedNow | undefined;
+    const compared = await this.#compare(pair);
+    for await (const all of withPicked ? picked.with(compared, sides.theirs) : compared) {
+      const wanted = keys === undefined ? all : all.filter((change) => keys.has(keyOfChange(pair, change)));
+      if (wanted.length === 0) continue;
+      if (target === undefined || !isKeyThere(pair, target)) return this.#refuseTable(pair, target);
+      await role?.actAsOwnerOf(target);
+      merging ??= new TableMerge(sides, pair, target, conflicts, {
+        ...{ newColumns, rules: table.columns.map((name) => this.#ruleOf(pair, name)) },
+        isBaseUnsure: merge.isBaseUnsure === true || picked?.isUnsure === true,
+      });
+      this.count(wanted.length);
+      if (picks !== undefined && hasKey) (pickedNow ??= new PickedNow(pair, target, summed)).add(wanted);
+      const changes = (come === undefined ? wanted : await come.without(wanted)).map((source): MergedChange => {
+        const [change, numbers] = [translate(source), picked?.of(source)];
+        return change === source && numbers === undefined ? source : { ...change, source, picked: numbers };
+      });
+      await merging.fetchPages(changes);
+      yield { pair, merging, changes };
+    }
+    if (merging === undefined) return;
+    if (pickedNow !== undefined) this.remembered.push({ oid: target!.oid, picked: pickedNow.remembered });
+    for (const { name, bareType } of picks === undefined ? [] : target!.columns) {
+      if (bareType === 'oid') conflicts.notes.push(`${table.schema}.${table.name}.${name}: ${NO_OBJECTS}`);
+    }
+    yield { pair, merging, changes: undefined };
+  }
+
+  async #compare(pair: TablePair): Promise<AsyncIterable<readonly RowChange[]>> {
+    const { sides, role } = this.#context;
+    this.#pair = pair;
+    if (role !== undefined) await Promise.all([sides.base, sides.theirs].map((client) => client.query(OWN_PATH)));
+    return compareRows(sides.base, sides.theirs, pair);
+  }
+
+  #refuseTable({ table, beforeTable }: TablePair, target: Table | undefined): void {
+    const { conflicts } = this.#context;
+    const message = target !== undefined ? OTHER_KEY : beforeTable === undefined ? NEW_TABLE : NO_TABLE;
+    const conflict = { kind: 'schema', schema: table.schema, table: table.name, message } as const;
+    if (conflicts.sideOf(conflict) !== 'ours') conflicts.add(conflict, ['ours']);
+  }
+
+  /** Of all tables before any is written, as those that refer to one may come before it. */
+  async #renumber(pairs: readonly TablePair[]): Promise<Numbering> {
+    const { sides, merge, conflicts, role } = this.#context;
+    const keys: (readonly [Table, Column, Ids])[] = [];
+    for (const pair of pairs) {
+      const target = this.#targetOf(pair.afterTable);
+      if (target === undefined) continue;
+      const ruled = target.columns.find(({ name }) => this.#ruleOf(pair, name) === 'renumber');
+      const [, column = ruled, ids = new Map<string, string>()] =
+        renumberedBefore(merge.earlier ?? [], 'ours', target) ?? [];
+      if (column === undefined || !pair.table.columns.includes(column.name)) continue;
+      const key = new RenumberedKey(sides.ours, role, target, column);
+      if (ruled !== undefined) await new RenumberedKey(sides.ours, role, target, ruled).sequence();
+      const picked = new PickedBefore(pair, target, merge.earlier ?? []);
+      const at = pair.table.columns.indexOf(column.name);
+      const inserted: string[] = [];
+      for await (const changes of await this.#compare(pair)) {
+        for (const change of changes) {
+          if (change.kind === 'insert' && picked.of(change) === undefined) inserted.push(change.after[at]!);
+        }
+      }
+      const name = `${target.schema}.${target.name}`;
+      const isUnsure = merge.isBaseUnsure === true || picked.isUnsure;
+      if (ruled !== undefined && isUnsure) conflicts.notes.push(`${name}: ${NOT_RENUMBERED}`);
+      // A number that another row of theirs was given is taken with the rule or without.
+      const taken = ruled === undefined || isUnsure ? new Set(ids.values()) : await key.taken(inserted);
+      for (const id of ids.values()) taken.add(id);
+      const moved = inserted.filter((id) => !ids.has(id) && taken.has(id));
+      if (moved.length > 0) {
+        const { number } = pair.afterTable.columns.find((each) => each.name === column.name)!;
+        const source = { oid: pair.afterTable.oid, column: number };
+        const renumbered = { column: column.number, source, ids: await key.draw(moved, new Set(inserted)) };
+        for (const [from, to] of renumbered.ids) ids.set(from, to);
+        this.remembered.push({ oid: target.oid, renumbered });
+        const [from, to] = renumbered.ids[0]!;
+        const others = moved.length === 1 ? '' : `, and ${moved.length - 1} more have new numbers`;
+        conflicts.notes.push(`${name}: row ${from} of the other is ${to} here${others}`);
+      }
+      if (ids.size > 0) keys.push([target, column, ids]);
+    }
+    return Numbering.of(keys, [sides.theirs, sides.ours]);
+  }
+
+  /** Whether ours has written under numbers that this merge gives to other rows (renumber.ts). That is a conflict. */
+  async #hasOldNumbers(pairs: readonly TablePair[]): Promise<boolean> {
+    const { sides, merge, conflicts, role } = this.#context;
+    const keys = Array.from(this.#targets.values(), (table) => renumberedBefore(merge.earlier ?? [], 'theirs', table));
+    const numbering = await Numbering.of(
+      keys.filter((key) => key !== undefined),
+      [sides.theirs, sides.ours],
+    );
+    let hasOld = false;
+    for (const target of this.#targets.values()) {
+      const columns = numbering.columnsOf(target);
+      if (columns.length === 0 || merge.pick?.some(({ table }) => isNamed(target, table)) === false) continue;
+      const before = pairs.find(({ afterTable }) => this.#targetOf(afterTable) === target)?.beforeTable;
+      const names = (before ?? target).columns.flatMap(({ name }) =>
+        target.columns.some((column) => column.name === name) ? [name] : [],
+      );
+      await role?.actAsOwnerOf(target);
+      await lockTables(sides.ours, [ownRows(target)], 'EXCLUSIVE');
+      const is = await sumOfRenumbered(sides.ours, target, columns, names);
+      if (merge.pick === undefined && is === (await sumOfRenumbered(sides.base, before, columns, names))) continue;
+      const message = merge.isUndo === true ? NEW_NUMBERS : OLD_NUMBERS;
+      conflicts.add({ kind: 'renumbered', schema: target.schema, table: target.name, message });
+      hasOld = true;
+    }
+    return hasOld;
+  }
+
+  #isOnce(pair: TablePair): boolean {
+    const { schema, name, key } = pair.table;
+    const { rules } = this.#context.merge;
+    const isOnce = [`${schema}.${name}`, name].some((each) => rules.get(each) === 'once');
+    if (!isOnce || key.length === 0) return isOnce;
+    const message = `${schema}.${name} has the key (${key.join(', ')}): the rule once is for a table without one`;
+    throw new StrataError('bad-request', message);
+  }
+
+  #ruleOf({ table: { schema, name } }: TablePair, column: string): MergeRule | undefined {
+    const { rules } = this.#context.merge;
+    return rules.get(`${schema}.${name}.${column}`) ?? rules.get(`${name}.${column}`);
+  }
+
+  #targetOf({ schema, name }: Table): Table | undefined {
+    return this.#targets.get(quoteName(schema, name));
+  }
+}
+
+function charactersIn(changes: readonly RowChange[]): number {
+  let count = 0;
+  for (const change of changes) {
+    if ('before' in change) for (const cell of change.before) count += cell?.length ?? 0;
+    if ('after' in change) for (const cell of change.after) count += cell?.length ?? 0;
+  }
+  return count;
+}
+
+/** By which rows are found. */
+function isKeyThere({ table: { key } }: TablePair, target: Table): boolean {
+  return key.length === 0 || (key.length === target.key?.length && key.every((name) => target.key!.includes(name)));
+}

@@ -1,0 +1,80 @@
+/** SQL that writes one row each, and is put together for many. */
+import { literal, ownRows, quoteName } from '../postgres/sql-text.ts';
+import type { Cells } from '../api/row-comparison.ts';
+import type { Column, Table } from './tables.ts';
+import type { MergedCell } from './three-way.ts';
+
+/** Rows with the same head and tail are one statement. */
+export interface RowSql {
+  readonly head: string;
+  readonly row: string;
+  readonly tail?: string;
+}
+
+export interface KeyedTable {
+  readonly table: Table;
+  /** Keys have their values in this order. Empty: there is none. */
+  readonly key: readonly Column[];
+}
+
+/** By place in the table's columns. */
+export type PlacedCells = ReadonlyMap<number, MergedCell>;
+
+/** A row without a key is found again by its place, which is returned. */
+export function insertRow({ table, key }: KeyedTable, cells: PlacedCells): RowSql {
+  const names = [...cells.keys()].map((place) => quoteName(table.columns[place]!.name));
+  return {
+    head: `INSERT INTO ${quoteName(table.schema, table.name)} (${names.join(', ')}) OVERRIDING SYSTEM VALUE VALUES `,
+    row: `(${Array.from(cells.values(), sqlOf).join(', ')})`,
+    ...(key.length === 0 ? { tail: ' RETURNING ctid' } : {}),
+  };
+}
+
+export function deleteRow({ table, key }: KeyedTable, values: Cells): RowSql {
+  return { head: `DELETE FROM ${ownRows(table)} WHERE ${namesOf(key)} IN (`, row: rowOf(values), tail: ')' };
+}
+
+export function updateRow({ table, key }: KeyedTable, values: Cells, cells: PlacedCells): RowSql {
+  const columns = [...cells.keys()].map((place) => table.columns[place]!);
+  const changes = columns.map(({ name, bareType }, at) => `${quoteName(name)} = new.c${at}::${bareType}`);
+  const isRow = key.map(({ name, bareType }, at) => `old.${quoteName(name)} = new.k${at}::${bareType}`);
+  const names = [...key.map((_, at) => `k${at}`), ...columns.map((_, at) => `c${at}`)];
+  return {
+    head: `UPDATE ${ownRows(table)} AS old SET ${changes.join(', ')} FROM (VALUES `,
+    row: rowOf([...values, ...cells.values()]),
+    tail: `) AS new (${names.join(', ')}) WHERE ${isRow.join(' AND ')}`,
+  };
+}
+
+/** A condition: the row has one of the keys. */
+export function hasKeyIn(key: readonly Pick<Column, 'name'>[], keys: readonly Cells[]): string {
+  return `${namesOf(key)} IN (${keys.map(rowOf).join(', ')})`;
+}
+
+export function textOf(statements: readonly RowSql[]): string {
+  const groups = new Map<string, { readonly rows: string[]; readonly tail: string }>();
+  for (const { head, row, tail = '' } of statements) {
+    const group = groups.get(head);
+    if (group === undefined) groups.set(head, { rows: [row], tail });
+    else group.rows.push(row);
+  }
+  return Array.from(groups, ([head, { rows, tail }]) => `${head}${rows.join(', ')}${tail}`).join(';\n');
+}
+
+export function sqlOf(cell: MergedCell): string {
+  return typeof cell === 'object' && cell !== null ? cell.sql : literal(cell);
+}
+
+/** SQL for the cells as JSON.stringify() writes them: not every type can be compared, and text can. `columns`: SQL. */
+export function lineOf(columns: readonly string[]): string {
+  const cells = columns.map((each) => `CASE WHEN ${each} IS NULL THEN NULL ELSE pg_catalog.format('%s', ${each}) END`);
+  return `to_json(ARRAY[${cells.join(', ')}])::text`;
+}
+
+function namesOf(columns: readonly Pick<Column, 'name'>[]): string {
+  return `(${columns.map(({ name }) => quoteName(name)).join(', ')})`;
+}
+
+function rowOf(cells: readonly MergedCell[]): string {
+  return `(${cells.map(sqlOf).join(', ')})`;
+}

@@ -1,0 +1,113 @@
+/**
+ * Compares the rows of a table that a merge has written with what they were to become, by reading them again before the commit. They are locked, so whatever differs
+ * is the merge's doing, or that of a trigger which is ENABLE ALWAYS.
+ */
+import type { Client } from 'pg';
+import type { Cells } from '../api/row-comparison.ts';
+import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { hasKeyIn, type KeyedTable, type PlacedCells } from './row-statements.ts';
+import { AS_TEXT } from './tables.ts';
+
+export interface ExpectedRow {
+  readonly key: Cells;
+  /** Of `cells` in the table's columns. Undefined: there is to be no such row. */
+  readonly places: readonly number[] | undefined;
+  readonly cells: Cells;
+}
+
+const BATCH_ROWS = 5000;
+/** With more than that, rows are compared now, and not when all tables are written. */
+const KEPT_CHARACTERS_MAX = 16 * 1024 * 1024;
+
+/** What a rule computes only Postgres knows. */
+export function expectedRow(key: Cells, cells: PlacedCells | undefined): ExpectedRow {
+  const known = [...(cells ?? [])].filter(([, cell]) => cell === null || typeof cell === 'string');
+  return { key, places: cells && known.map(([place]) => place), cells: known.map(([, cell]) => cell as string | null) };
+}
+
+export class SecondDiff {
+  /** How many rows differ, and the key of one. */
+  remaining = 0;
+  example: Cells = [];
+  readonly #client: Client;
+  readonly #keyed: KeyedTable;
+  #rows: ExpectedRow[] = [];
+  #characters = 0;
+  /** Of new rows without a key. */
+  readonly #ctids: string[] = [];
+
+  constructor(client: Client, keyed: KeyedTable) {
+    this.#client = client;
+    this.#keyed = keyed;
+  }
+
+  /** Of rows that are written by now. */
+  async expect(rows: readonly ExpectedRow[]): Promise<void> {
+    for (const row of rows) {
+      this.#rows.push(row);
+      for (const cell of row.cells) this.#characters += cell?.length ?? 0;
+    }
+    if (this.#characters > KEPT_CHARACTERS_MAX) await this.compare();
+  }
+
+  isAt(ctid: string): void {
+    this.#ctids.push(ctid);
+  }
+
+  /** As the table's owner. */
+  async compare(): Promise<void> {
+    const { key } = this.#keyed;
+    const size = key.length === 0 ? Infinity : BATCH_ROWS;
+    for (const alike of Map.groupBy(this.#rows, ({ places }) => places?.join()).values()) {
+      for (let at = 0; at < alike.length; at += size) {
+        const rows = alike.slice(at, at + size);
+        const isWanted =
+          key.length === 0
+            ? `ctid = ANY ('{"${this.#ctids.join('","')}"}')`
+            : hasKeyIn(
+                key,
+                rows.map((row) => row.key),
+              );
+        const differing = await this.#differing(rows, isWanted);
+        if (this.remaining === 0) this.example = differing[0]?.key ?? [];
+        this.remaining += differing.length;
+      }
+    }
+    this.#rows = [];
+    this.#characters = 0;
+  }
+
+  /** All have the same places. */
+  async #differing(rows: readonly ExpectedRow[], isWanted: string): Promise<readonly ExpectedRow[]> {
+    const { table, key } = this.#keyed;
+    const { places } = rows[0]!;
+    const columns = [...key, ...(places ?? []).map((place) => table.columns[place]!)];
+    const text = `SELECT ${columns.map(({ name }) => quoteName(name)).join(', ')} FROM ${ownRows(table)} WHERE ${isWanted}`;
+    const counts = new Map<string, number>();
+    for (const row of await this.#read(text, [])) {
+      const line = JSON.stringify(row);
+      counts.set(line, (counts.get(line) ?? 0) + 1);
+    }
+    const take = (row: Cells): boolean => {
+      const line = JSON.stringify(row);
+      const count = counts.get(line) ?? 0;
+      if (count > 0) counts.set(line, count - 1);
+      return count > 0;
+    };
+    if (places === undefined) return rows.filter((row) => take(row.key));
+    const others = rows.filter((row) => !take([...row.key, ...row.cells]));
+    if (others.length === 0) return [];
+    // A type may write a value otherwise than it was given: 7 as 7.00.
+    const names = columns.map((_, at) => `c${at}`);
+    const typed = await this.#read(
+      `SELECT ${columns.map(({ type }, at) => `c${at}::${type}`).join(', ')}
+       FROM unnest(${names.map((_, at) => `$${at + 1}::text[]`).join(', ')}) WITH ORDINALITY AS given (${names.join(', ')}, number) ORDER BY number`,
+      columns.map((_, at) => others.map((row) => (at < key.length ? row.key[at]! : row.cells[at - key.length]!))),
+    );
+    return others.filter((_, at) => !take(typed[at]!));
+  }
+
+  async #read(text: string, values: Cells[]): Promise<Cells[]> {
+    return (await this.#client.query<(string | null)[]>({ text, values, rowMode: 'array', types: AS_TEXT })).rows;
+  }
+}
