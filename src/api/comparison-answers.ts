@@ -117,6 +117,8 @@ export interface MergeAnswer {
   /** The first of them, where `conflict_count` is more. */
   readonly conflicts: readonly ConflictAnswer[];
   readonly conflict_count: number;
+  /** By a second diff before the commit: rows that are not what they were to become. Absent with conflicts. */
+  readonly remaining?: number;
   readonly notes: readonly string[];
 }
 

@@ -1,7 +1,7 @@
 /** `strata branches merge` and `branches pick`: bring what one branch changed into another, and take it back. */
 import type { Command } from 'commander';
 import { countRows, type MergeAnswer } from '../api/comparison-answers.ts';
-import { COLUMN_RULES, type Settlement } from '../api/row-comparison.ts';
+import { COLUMN_RULES, MERGE_RULES, type Settlement } from '../api/row-comparison.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from './context.ts';
 import { findBranch, listBranches } from './entities.ts';
 import { CliError } from './errors.ts';
@@ -14,6 +14,8 @@ interface SharedOptions extends ProjectOptions {
   readonly theirs: boolean;
   readonly settle: readonly string[];
   readonly database?: string;
+  readonly sourceLsn?: string;
+  readonly targetLsn?: string;
 }
 
 interface MergeOptions extends SharedOptions {
@@ -34,11 +36,13 @@ What only the branch has changed is taken, in the schema and in rows, cell by ce
 what the other changed, it is a conflict: they are listed, and nothing is merged. --rule says what is done with a column then, --settle with
 one conflict, --theirs or --ours with all else. What was settled is remembered until the merge is done.
 Rules: greatest, least, sum (both changes are added), coalesce (theirs where there is none), json (by key), ours, theirs.
+For rows that both have made: TABLE.KEY=renumber gives the branch's new ids, TABLE=once keeps one of two equal rows without a key.
 
 Examples:
   $ strata branches merge dev --preview
   $ strata branches merge dev --settle 5d0c1f29ab=theirs --settle '93b2e07c44="Ann"'
   $ strata branches merge dev --into main --rule orders.updated_at=greatest --rule posts.likes=sum
+  $ strata branches merge dev --rule orders.id=renumber --source-lsn 0/1A2B3C8
   $ strata branches merge dev --undo`;
 
 const PICK_NOTES = `
@@ -118,6 +122,8 @@ function withSharedOptions(command: Command, defaultDatabase: string): Command {
     )
     .option('--ours', 'where both have changed something, keep what the branch has that gets it', false)
     .option('--theirs', 'where both have changed something, take what comes', false)
+    .option('--source-lsn <lsn>', 'of a preview: refuse if the branch has changed since')
+    .option('--target-lsn <lsn>', 'the same for the branch that gets it')
     .option('--database <name>', `which database (default: ${defaultDatabase})`);
 }
 
@@ -137,6 +143,7 @@ async function merge(context: CliContext, wanted: string, options: SharedOptions
   const body = {
     ...{ source_branch_id: branch.id, preview: options.preview, ...more },
     ...(options.database === undefined ? {} : { db_name: options.database }),
+    ...{ source_lsn: options.sourceLsn, lsn: options.targetLsn },
     ...(options.settle.length === 0 ? {} : { settle }),
     ...(options.ours ? { prefer: 'ours' } : options.theirs ? { prefer: 'theirs' } : {}),
   };
@@ -155,10 +162,11 @@ async function merge(context: CliContext, wanted: string, options: SharedOptions
 }
 
 function parseRule(text: string): [string, string] {
-  const [, column, rule] = /^(.+\..+)=(.+)$/.exec(text) ?? [];
-  if (column !== undefined && COLUMN_RULES.some((each) => each === rule)) return [column, rule!];
+  const [, column, rule] = /^(.+)=(.+)$/.exec(text) ?? [];
+  const isNamed = column !== undefined && (rule === 'once' || /.\../.test(column));
+  if (isNamed && MERGE_RULES.some((each) => each === rule)) return [column, rule!];
   throw new CliError(
-    `--rule ${JSON.stringify(text)} is none: give TABLE.COLUMN=RULE, with ${COLUMN_RULES.join(', ')}`,
+    `--rule ${JSON.stringify(text)} is none: give TABLE.COLUMN=RULE, with ${[...COLUMN_RULES, 'renumber'].join(', ')}, or TABLE=once`,
     2,
   );
 }
@@ -191,7 +199,7 @@ const NOTHING_LEFT = {
 } as const;
 
 function textOf(answer: MergeAnswer, { from, into, verb, preview, project, database }: Told): string {
-  const { schema_statements: statements, tables, conflicts, notes } = answer;
+  const { schema_statements: statements, tables, conflicts, notes, remaining = 0 } = answer;
   const count = (value: number): string => (value === 0 ? '-' : String(value));
   const isOne = answer.db_name !== undefined;
   const rows = tables
@@ -217,6 +225,12 @@ function textOf(answer: MergeAnswer, { from, into, verb, preview, project, datab
       : [formatTable([...(isOne ? [] : ['DATABASE']), 'TABLE', 'INSERTED', 'UPDATED', 'DELETED'], rows)]),
     ...(conflicts.length === 0 ? [] : [conflictsText(answer)]),
     ...notes,
+    ...(remaining === 0 ? [] : [`rows that are not as they were written: ${remaining}`]),
+    ...(preview && (isChange || conflicts.length > 0)
+      ? [
+          `for this and nothing later: --source-lsn ${answer.source_lsn}; only while ${into} is as now: --target-lsn ${answer.lsn}`,
+        ]
+      : []),
     ...(preview || !isChange || verb === 'undo'
       ? []
       : [['to take it back: strata branches merge', from, '--into', into, ...scope, '--undo'].join(' ')]),

@@ -1,9 +1,10 @@
 /** Brings what one branch changed since it and another were one into that other, or takes that back; or shows what it would be. */
-import type { ColumnRule, Counterparts, MergeOutcome, PickedRows, Settlement } from '../api/row-comparison.ts';
+import type { Counterparts, MergeOutcome, MergeRule, PickedRows, RowMerge, Settlement } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { type ComparedBranches, type ComparedPoints, withComparedBranches } from './branch-rows.ts';
 import type { Control } from './control.ts';
+import { earlierMerges, renumberedAgain } from './earlier-merges.ts';
 import { sequenceStepsOf } from './ids-apart.ts';
 import {
   forgetStarted,
@@ -19,6 +20,7 @@ import {
   undoableMerges,
   type UndoableMerge,
 } from './merge-records.ts';
+import { refuseMovedOn } from './moved-on.ts';
 import type { BranchRow } from './state.ts';
 
 export interface MergeOptions {
@@ -29,14 +31,17 @@ export interface MergeOptions {
   readonly preview?: boolean;
   /** Whose value is taken where both have changed one. */
   readonly prefer?: 'ours' | 'theirs';
-  /** By `table.column` or `schema.table.column`. */
-  readonly rules?: Readonly<Record<string, ColumnRule>>;
+  /** By `table.column` or `schema.table.column`; `once` without the column. */
+  readonly rules?: Readonly<Record<string, MergeRule>>;
   /** By the conflict's id. It is remembered until all is merged, by a preview too; null forgets it. */
   readonly settle?: Readonly<Record<string, Settlement | null>>;
   /** Nothing else comes along, the schema neither. */
   readonly pick?: readonly PickedRows[];
   /** Takes back all that the last merge of the source into the branch changed, and leaves what was written since. */
   readonly undo?: boolean;
+  /** As a preview gave them: nothing is merged if the source, or the branch, has changed since. */
+  readonly source_lsn?: string;
+  readonly lsn?: string;
 }
 
 export interface BranchMerge {
@@ -97,7 +102,7 @@ async function merge(control: Control, pair: MergedPair, options: MergeOptions):
   const parts =
     undone === undefined
       ? await Promise.all(names.map((database) => pointsOf(control, pair, database, lsn)))
-      : undone.map((each) => undoingPoints(branch, each));
+      : undone.map((each) => undoingPoints(control, pair, each));
   const groups = [...Map.groupBy(parts, ({ points }) => JSON.stringify(points)).values()];
   const common = {
     ...{ prefer, pick, isOneOfSeveral, settled: settledConflicts(state, pair) },
@@ -108,19 +113,24 @@ async function merge(control: Control, pair: MergedPair, options: MergeOptions):
       const [first] = compared;
       const sourceLsn = first!.compared.lsn;
       const endpointId = first!.compared.endpointId!;
+      await refuseUnseen(control, pair, options, { sourceLsn, lsn });
       const sequenceSteps =
         undo === true || pick !== undefined
           ? undefined
           : await sequenceStepsOf(control, pair, isPreview ? undefined : endpointId);
       const merges = compared.flatMap(({ group, compared: { sides } }) =>
-        group.map(({ database, isTargetOfBase, hasPartlyCome, counterparts }) => ({
-          ...{ ...common, ...sides, database, isTargetOfBase, hasPartlyCome, counterparts, sequenceSteps },
-        })),
+        group.map(({ database, history }) => ({ ...common, ...sides, ...history, database, sequenceSteps })),
       );
       const record = (outcomes: readonly MergeOutcome[]): MergeRecord => ({
-        ...{ from_timeline_id: source.timeline_id, into_timeline_id: branch.timeline_id, from_lsn: sourceLsn },
+        ...{
+          from_timeline_id: source.timeline_id,
+          into_timeline_id: branch.timeline_id,
+          from_lsn: sourceLsn,
+          into_lsn: lsn,
+        },
         databases: merges.flatMap(({ database }, at) => (outcomes[at]!.isLeftOut ? [] : [database])),
         counterparts: merges.map(({ database }, at) => [database, outcomes[at]!.counterparts ?? null]),
+        remembered: outcomes.flatMap(({ isLeftOut, remembered = [] }) => (isLeftOut ? [] : [remembered])),
         ...{ merged_at: now(), isPartial: pick !== undefined },
         ...(undone === undefined ? {} : { undoneLsns: undone.map(({ after_lsn: after }) => after) }),
       });
@@ -152,6 +162,21 @@ async function merge(control: Control, pair: MergedPair, options: MergeOptions):
     : into(branch);
 }
 
+async function refuseUnseen(
+  control: Control,
+  { source, branch }: MergedPair,
+  { source_lsn: seenSource, lsn: seen, db_name: database, undo }: MergeOptions,
+  { sourceLsn, lsn }: Pick<BranchMerge, 'sourceLsn' | 'lsn'>,
+): Promise<void> {
+  if (seenSource !== undefined && undo !== true) {
+    await refuseMovedOn(control, source, { seen: seenSource, lsn: sourceLsn }, database);
+  } else if (seenSource !== undefined && seenSource.toUpperCase() !== formatLsn(sourceLsn)) {
+    const message = `the last merge is the one at ${formatLsn(sourceLsn)}, not at ${seenSource}, and nothing was taken back`;
+    throw new StrataError('conflict', `${message}: look at a new preview`);
+  }
+  if (seen !== undefined) await refuseMovedOn(control, branch, { seen, lsn }, database);
+}
+
 /** After a preview: changes of a schema are not, where Postgres wants one of them committed before the others. */
 function isRolledBack({ databases }: BranchMerge): boolean {
   return databases.every(
@@ -174,7 +199,10 @@ function withGroups<T>(
   before: readonly ComparedGroup[] = [],
 ): Promise<T> {
   if (group === undefined) return use(before);
-  const points = { ...group[0]!.points, target };
+  const { base, changed } = group[0]!.points;
+  // One point of the source is merged, and is the next base in all databases.
+  const lsn = changed.lsn ?? (before[0] && formatLsn(before[0].compared.lsn));
+  const points = { base, changed: { ...changed, lsn }, target };
   return withComparedBranches(control, target.project_id, points, (compared) =>
     withGroups(control, others, target, use, [...before, { group, compared }]),
   );
@@ -215,10 +243,10 @@ async function mergedDatabases(
 interface MergePoints {
   readonly database: string;
   readonly points: ComparedPoints;
-  /** The branch goes on from the base. */
-  readonly isTargetOfBase: boolean;
-  readonly hasPartlyCome: boolean;
-  readonly counterparts?: Counterparts | undefined;
+  readonly history: Pick<
+    RowMerge,
+    'isTargetOfBase' | 'hasPartlyCome' | 'isBaseUnsure' | 'earlier' | 'counterparts' | 'isUndo'
+  >;
 }
 
 /**
@@ -237,17 +265,25 @@ async function pointsOf(
   if (last !== undefined && (await storage.status(last.from_timeline_id)).oldestLsn <= last.from_lsn) {
     const from = last.from_timeline_id === source.timeline_id ? source : branch;
     const base = { branchId: from.id, lsn: formatLsn(last.from_lsn) };
-    const hasPartlyCome = last.has_others_since === 1;
     const counterparts = last.counterparts === null ? undefined : (JSON.parse(last.counterparts) as Counterparts);
-    return { database, points: { base, changed }, isTargetOfBase: from === branch, hasPartlyCome, counterparts };
+    const point = { timelineId: from.timeline_id, lsn: last.from_lsn };
+    const earlier = earlierMerges(state, pair, database, point, last.sequence);
+    const hasPartlyCome = last.has_others_since === 1 || earlier.isBaseUnsure;
+    return {
+      database,
+      points: { base, changed },
+      history: { ...earlier, isTargetOfBase: from === branch, hasPartlyCome, counterparts },
+    };
   }
   const common = await storage.commonLsn(
     { timelineId: source.timeline_id, lsn: await storage.headLsn(source.timeline_id) },
     { timelineId: branch.timeline_id, lsn },
   );
   const base = { branchId: source.id, lsn: formatLsn(common) };
-  const hasPartlyCome = hasMerges(state, pair, database);
-  return { database, points: { base, changed }, isTargetOfBase: true, hasPartlyCome };
+  const point = { timelineId: source.timeline_id, lsn: common };
+  const earlier = earlierMerges(state, pair, database, point, 0);
+  const hasPartlyCome = hasMerges(state, pair, database) || earlier.isBaseUnsure;
+  return { database, points: { base, changed }, history: { ...earlier, isTargetOfBase: true, hasPartlyCome } };
 }
 
 function findUndoable(
@@ -262,8 +298,10 @@ function findUndoable(
 }
 
 /** From what the branch was after the merge to what it was before: to that, too, it can be brought by a merge. */
-function undoingPoints({ id: branchId }: BranchRow, merge: UndoableMerge): MergePoints {
+function undoingPoints({ context: { state } }: Control, pair: MergedPair, merge: UndoableMerge): MergePoints {
+  const branchId = pair.branch.id;
   const base = { branchId, lsn: formatLsn(merge.after_lsn) };
   const changed = { branchId, lsn: formatLsn(merge.before_lsn), isBeforeMerge: true } as const;
-  return { database: merge.db_name, points: { base, changed }, isTargetOfBase: true, hasPartlyCome: false };
+  const history = { isTargetOfBase: true, isUndo: true, earlier: renumberedAgain(state, pair, merge) };
+  return { database: merge.db_name, points: { base, changed }, history };
 }

@@ -1,5 +1,5 @@
 /** What is remembered of merges: where the next one of the same two branches begins, how one is undone, and what was decided for conflicts. */
-import type { CommitPoint, Counterparts, Settlement } from '../api/row-comparison.ts';
+import type { CommitPoint, Counterparts, RememberedTable, Settlement } from '../api/row-comparison.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { BranchRow, MergeRow, StartedMergeRow, State } from './state.ts';
 
@@ -33,6 +33,12 @@ export function hasMerges(state: State, { source, branch }: MergedPair, database
   return found !== undefined;
 }
 
+/** In either direction, those that were undone too; the oldest first. */
+export function mergesOfPair(state: State, { source, branch }: MergedPair, database: string): MergeRow[] {
+  const sql = `SELECT * FROM merges WHERE ${OF_PAIR} ORDER BY sequence`;
+  return state.all<MergeRow>(sql, source.timeline_id, branch.timeline_id, database);
+}
+
 export interface LastMerge extends MergeRow {
   /** 1: there are later ones, which are no base. */
   readonly has_others_since: number;
@@ -63,10 +69,14 @@ export interface MergeRecord {
   readonly from_timeline_id: string;
   readonly into_timeline_id: string;
   readonly from_lsn: Lsn;
+  /** The target's head when it began. Absent: an earlier release began it. */
+  readonly into_lsn?: Lsn;
   readonly merged_at: number;
   readonly databases: readonly string[];
   /** By database. */
   readonly counterparts?: readonly (readonly [string, Counterparts | null])[];
+  /** Of each of `databases`. */
+  readonly remembered?: readonly (readonly RememberedTable[])[];
   /** Only some tables or rows came. */
   readonly isPartial: boolean;
   /** Of the merge that it took back: the ends of its commits. */
@@ -100,12 +110,17 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
     state.run('UPDATE merges SET undone_at = ? WHERE into_timeline_id = ? AND after_lsn = ?', merged_at, into, lsn);
   }
   if (undoneLsns !== undefined) return;
-  for (const database of record.databases) {
+  for (const [at, database] of record.databases.entries()) {
     const commit = commits.get(database);
     const counterparts = new Map(record.counterparts).get(database);
     state.insert('merges', {
       ...{ from_timeline_id: from, from_lsn, into_timeline_id: into, merged_at, db_name: database, undone_at: null },
-      ...{ before_lsn: commit?.beforeLsn ?? null, after_lsn: commit?.afterLsn ?? null, is_partial: isPartial ? 1 : 0 },
+      ...{
+        before_lsn: commit?.beforeLsn ?? record.into_lsn ?? null,
+        after_lsn: commit?.afterLsn ?? null,
+        is_partial: isPartial ? 1 : 0,
+      },
+      remembered: record.remembered === undefined ? null : JSON.stringify(record.remembered[at]),
       counterparts: counterparts ? JSON.stringify(counterparts) : null,
     });
   }

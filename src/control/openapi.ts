@@ -404,7 +404,13 @@ const routes: Readonly<Record<string, Route>> = {
         conflict_count: { ...count, description: 'of all; the first 1000 are listed' },
         notes: list(text),
       },
-      { db_name: { ...text, description: 'absent when several were merged' } },
+      {
+        db_name: { ...text, description: 'absent when several were merged' },
+        remaining: {
+          ...count,
+          description: 'rows that a second diff finds otherwise than they were written; absent with conflicts',
+        },
+      },
     ),
   },
   'GET /doctor': { summary: 'What is not as the platform’s state says', answer: findings },

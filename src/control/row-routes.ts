@@ -105,6 +105,7 @@ function registerMerge(api: FastifyInstance, control: Control): void {
           })),
         ),
         ...{ conflicts, conflict_count: count },
+        ...(count > 0 ? {} : { remaining: databases.reduce((sum, { remaining = 0 }) => sum + remaining, 0) }),
         notes: [
           ...databases.flatMap(({ database, notes }) => notes.map((note) => (isOne ? note : `${database}: ${note}`))),
           ...(count > conflicts.length ? [unlisted] : []),

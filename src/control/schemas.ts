@@ -3,7 +3,7 @@
  * but cannot do yet is refused by the logic, by name.
  */
 import { RETENTION_MS } from '../api/retention.ts';
-import { COLUMN_RULES } from '../api/row-comparison.ts';
+import { MERGE_RULES } from '../api/row-comparison.ts';
 import { API_KEY_SCOPES } from './access.ts';
 import { GREATEST_CU, LEAST_CU } from './compute-size.ts';
 
@@ -242,7 +242,7 @@ export const branchMergeBody = body(
     db_name: text,
     preview: flag,
     prefer: { type: 'string', enum: ['ours', 'theirs'] },
-    rules: { type: 'object', additionalProperties: { type: 'string', enum: COLUMN_RULES } },
+    rules: { type: 'object', additionalProperties: { type: 'string', enum: MERGE_RULES } },
     settle: { type: 'object', additionalProperties: settlement },
     pick: {
       type: 'array',
@@ -258,6 +258,8 @@ export const branchMergeBody = body(
       },
     },
     undo: flag,
+    source_lsn: { ...text, description: 'of a preview: 409 if rows or schemas of the source have changed since' },
+    lsn: { ...text, description: 'the same for this branch' },
   },
   ['source_branch_id'],
 );

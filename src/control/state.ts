@@ -354,6 +354,10 @@ export const MIGRATIONS: readonly string[] = [
   `
   ALTER TABLE merges ADD COLUMN counterparts TEXT;
   `,
+  // Which numbers a pick has brought, and which rows have other ids in the target (earlier-merges.ts).
+  `
+  ALTER TABLE merges ADD COLUMN remembered TEXT;
+  `,
 ];
 
 /** Condition on branches: users see it. */
@@ -472,7 +476,7 @@ export interface MergeRow {
   readonly merged_at: number;
   /** Null: from before these were written down. */
   readonly db_name: string | null;
-  /** Its commit lies between these two; null: it changed nothing. */
+  /** Its commit lies between these two. Without the second it changed nothing, or nobody knows where; the first is then where it began. */
   readonly before_lsn: number | null;
   readonly after_lsn: number | null;
   readonly undone_at: number | null;
@@ -480,6 +484,8 @@ export interface MergeRow {
   readonly is_partial: number;
   /** `Counterparts` as JSON; null: they are not known. */
   readonly counterparts: string | null;
+  /** JSON: RememberedTable[]. Null: from before that was written down. */
+  readonly remembered: string | null;
 }
 
 export interface IdsMoveRow {

@@ -238,13 +238,17 @@ describe('the console', { skip: noChromium }, () => {
     await dialog.getByText(/1 conflict: nothing was merged/).waitFor();
     await dialog.getByRole('combobox').selectOption('ours');
     await dialog.getByText('public.prices: 1 new, 3 changed, 0 deleted').waitFor();
+    await platform.psql("INSERT INTO prices VALUES (6, 'late')", stdout.trim());
+    await dialog.getByRole('button', { name: 'Merge' }).click();
+    await dialog.getByText(/branch feature has changed between/).waitFor();
+    await dialog.getByText('public.prices: 2 new, 3 changed, 0 deleted').waitFor();
     await dialog.getByRole('button', { name: 'Merge' }).click();
     await dialog.waitFor({ state: 'detached' });
     const merged = await platform.psql('SELECT price FROM prices ORDER BY id');
-    assert.equal(merged, ['feature', 'agreed', 'main', 'feature', 'new'].join('\n'));
+    assert.equal(merged, ['feature', 'agreed', 'main', 'feature', 'new', 'late'].join('\n'));
 
     await page.getByRole('button', { name: 'Take the last merge back …' }).click();
-    await dialog.getByText('public.prices: 0 new, 3 changed, 1 deleted').waitFor();
+    await dialog.getByText('public.prices: 0 new, 3 changed, 2 deleted').waitFor();
     await dialog.getByRole('button', { name: 'Take back' }).click();
     await dialog.waitFor({ state: 'detached' });
     assert.equal(

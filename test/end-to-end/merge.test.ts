@@ -7,7 +7,7 @@ import type { MergeAnswer } from '../../src/api/comparison-answers.ts';
 import { NO_PASSWORD } from '../../src/compute/admin.ts';
 import { parseLsn } from '../../src/postgres/lsn.ts';
 import { rounds } from '../extent.ts';
-import { MergedBranches } from './merged-branches.ts';
+import { MergedBranches, type MergedInto } from './merged-branches.ts';
 import { TestPlatform } from './platform.ts';
 
 const SCHEMA = `
@@ -19,18 +19,6 @@ const SCHEMA = `
   INSERT INTO log SELECT 'line' FROM generate_series(1, 3);
   CREATE FUNCTION noted() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO log VALUES ('by a trigger'); RETURN NEW; END $$;
   CREATE TRIGGER noted AFTER INSERT ON customers FOR EACH ROW EXECUTE FUNCTION noted();`;
-
-interface Merge {
-  readonly tables: readonly { name: string; inserted_rows: number; updated_rows: number; deleted_rows: number }[];
-  readonly conflicts: readonly {
-    id: string;
-    kind: string;
-    table_name: string;
-    key?: Readonly<Record<string, string>>;
-    column?: string;
-    message?: string;
-  }[];
-}
 
 let platform: TestPlatform;
 before(async () => {
@@ -44,10 +32,10 @@ const create = async (name: string): Promise<string> => {
   await platform.cli(['branches', 'create', '--name', name]);
   return uriOf(name);
 };
-const merge = (...args: string[]) => platform.cliJson<Merge>(['branches', 'merge', ...args]);
-const counts = ({ tables }: Merge) =>
+const merge = (...args: string[]) => platform.cliJson<MergeAnswer>(['branches', 'merge', ...args]);
+const counts = ({ tables }: MergeAnswer) =>
   Object.fromEntries(tables.map((each) => [each.name, [each.inserted_rows, each.updated_rows, each.deleted_rows]]));
-const kinds = ({ conflicts }: Merge) =>
+const kinds = ({ conflicts }: MergeAnswer) =>
   conflicts
     .map(({ kind, table_name: table, column }) => [kind, table, ...(column === undefined ? [] : [column])].join(' '))
     .sort();
@@ -274,7 +262,7 @@ test('single rows are picked, and the rest comes with the next merge', async () 
     "ALTER TABLE customers RENAME name TO title; UPDATE customers SET title = 'picked' WHERE id IN (300, 301); UPDATE orders SET total = 7 WHERE id = 7; INSERT INTO log VALUES ('picked')",
     seventh,
   );
-  const pick = (...args: string[]) => platform.cliJson<Merge>(['branches', 'pick', 'seventh', ...args]);
+  const pick = (...args: string[]) => platform.cliJson<MergeAnswer>(['branches', 'pick', 'seventh', ...args]);
   assert.deepEqual(counts(await pick('--table', 'customers', '--key', '["300"]')), { customers: [0, 1, 0] });
   const shown = (column: string) =>
     `SELECT ${column}, (SELECT total FROM orders WHERE id = 7) FROM customers WHERE id IN (300, 301) ORDER BY id`;
@@ -291,6 +279,133 @@ test('single rows are picked, and the rest comes with the next merge', async () 
   await merge('seventh');
   assert.equal(await platform.psql("SELECT count(*) FROM log WHERE line = 'picked'", main), '1');
   assert.equal(await platform.psql(shown('title'), main), 'picked|7\npicked|7');
+});
+
+test('by the rule sum each increment counts once: after picks, merges back and forth and an undo; where nobody knows, it asks', async () => {
+  const branches = await MergedBranches.of(platform);
+  await branches.run(
+    'main',
+    'CREATE TABLE likes (id int PRIMARY KEY, n int); INSERT INTO likes VALUES (1, 10), (2, 10)',
+  );
+  await branches.create('liked');
+  const rules = { 'likes.n': 'sum' } as const;
+  const add = (branch: string, n: number, where = 'true') =>
+    branches.run(branch, `UPDATE likes SET n = n + ${n} WHERE ${where}`);
+  const after = async (source: string, options: MergedInto = {}): Promise<string> => {
+    assert.deepEqual((await branches.merge(source, { rules, ...options })).conflicts, []);
+    return branches.run(options.into ?? 'main', `SELECT string_agg(n::text, ' ' ORDER BY id) FROM likes`);
+  };
+  const pick = [{ table: 'likes' }];
+  await add('liked', 5);
+  await branches.run('liked', 'INSERT INTO likes VALUES (3, 1)');
+  assert.equal(await after('liked', { pick, rules: {} }), '15 15 1');
+  await add('main', 1);
+  await add('liked', 1, 'id <> 2');
+  await add('liked', -5, 'id = 2'); // As in the base again.
+  assert.equal(await after('liked'), '17 11 3');
+  await add('main', 100);
+  assert.equal(await after('liked', { undo: true }), '116 116 102');
+  assert.equal(await after('main', { into: 'liked', pick }), '117 111 103');
+  await add('liked', 1000);
+  assert.equal(await after('liked'), '1117 1111 1103');
+  assert.equal(await after('main', { into: 'liked' }), '1117 1111 1103');
+
+  // What a branch of it has brought is in both, and in no base.
+  await add('liked', 1, 'id = 1');
+  await branches.create('liked-too', 'liked');
+  assert.equal((await branches.merge('liked-too', { rules })).conflict_count, 3);
+  assert.equal(await after('liked-too', { prefer: 'theirs' }), '1118 1111 1103');
+  const [unsure, ...others] = (await branches.merge('liked', { rules })).conflicts;
+  assert.deepEqual([unsure?.kind, unsure?.key, others], ['update_update', { id: '1' }, []]);
+  assert.match(unsure!.message!, /may have come by another merge/);
+  assert.equal(await after('liked', { settle: { [unsure!.id]: { value: '7' } } }), '7 1111 1103');
+  for (const branch of ['main', 'liked']) await add(branch, 1, 'id = 1');
+  assert.equal(await after('liked'), '9 1111 1103');
+  for (const name of ['liked-too', 'liked']) await branches.delete(name);
+});
+
+test('rows that were renumbered are the same rows in later merges, until the branch has their new numbers', async () => {
+  const branches = await MergedBranches.of(platform);
+  await branches.run(
+    'main',
+    'CREATE TABLE posts (id serial PRIMARY KEY, title text); CREATE TABLE remarks (post int REFERENCES posts, text text)',
+  );
+  await branches.create('posting');
+  const post = (branch: string, title: string) => branches.run(branch, `INSERT INTO posts (title) VALUES ('${title}')`);
+  const remark = (branch: string, title: string) =>
+    branches.run(branch, `INSERT INTO remarks SELECT id, 'on ' || title FROM posts WHERE title = '${title}'`);
+  const shown = (branch: string) =>
+    branches.run(
+      branch,
+      `SELECT string_agg(concat_ws(' ', title, text), ', ' ORDER BY title, text) FROM posts LEFT JOIN remarks ON post = id`,
+    );
+  const merged = async (source: string, options: MergedInto = {}) => kinds(await branches.merge(source, options));
+  const rules = { 'posts.id': 'renumber' } as const;
+  await post('main', 'a');
+  await post('posting', 'b');
+  await remark('posting', 'b');
+  assert.deepEqual(await merged('posting'), ['insert_exists posts']);
+  assert.deepEqual(await merged('posting', { rules }), []);
+  assert.deepEqual(await merged('posting', { undo: true }), []);
+  assert.equal(await shown('main'), 'a');
+  await merge('posting', '--rule', 'posts.id=renumber');
+  assert.equal(await shown('main'), 'a, b on b');
+
+  // Also with the very number that the first has got in main, and without the rule.
+  const taken = await branches.run('main', "SELECT id FROM posts WHERE title = 'b'");
+  await branches.run('posting', `UPDATE posts SET title = 'c'; INSERT INTO posts VALUES (${taken}, 'd')`);
+  for (const title of ['c', 'd']) await remark('posting', title);
+  assert.deepEqual(await merged('main', { into: 'posting' }), ['renumbered posts', 'renumbered remarks']);
+  assert.deepEqual(await merged('posting'), []);
+  assert.equal(await shown('main'), 'a, c on b, c on c, d on d');
+
+  assert.deepEqual(await merged('main', { into: 'posting' }), []);
+  const all = 'SELECT * FROM posts LEFT JOIN remarks ON post = id ORDER BY id, text';
+  assert.equal(await branches.run('posting', all), await branches.run('main', all));
+  await remark('posting', 'a');
+  assert.deepEqual(await merged('main', { into: 'posting', undo: true }), ['renumbered remarks']);
+  assert.deepEqual(await merged('posting'), []);
+  assert.equal(await shown('main'), 'a on a, c on b, c on c, d on d');
+  await branches.delete('posting');
+});
+
+test('with the LSNs of a preview, nothing is merged that has changed since; a vacuum and a suspend change nothing', async () => {
+  const branches = await MergedBranches.of(platform);
+  await branches.run('main', 'CREATE TABLE seen (id serial PRIMARY KEY)');
+  await branches.create('seen');
+  const insert = 'INSERT INTO seen DEFAULT VALUES';
+  const look = async () => {
+    const { source_lsn, lsn } = await branches.merge('seen', { preview: true });
+    return { source_lsn, lsn };
+  };
+  await branches.run('seen', insert);
+  for (const [branch, change, told] of [
+    ['seen', insert, /branch seen has changed between .*rows of public.seen/],
+    ['main', 'ALTER TABLE seen ADD n int', /branch main has changed between .*the schema of stratadb/],
+  ] as const) {
+    const lsns = await look();
+    await branches.run(branch, change);
+    const { status, body } = await branches.ask('seen', lsns);
+    assert.equal(status, 409);
+    assert.match((body as Error).message, told);
+  }
+  assert.equal(await branches.run('main', 'SELECT count(*) FROM seen'), '0');
+  const { source_lsn: sourceLsn, lsn } = await look();
+  for (const branch of ['main', 'seen']) await branches.run(branch, 'VACUUM ANALYZE seen');
+  await branches.suspend('seen');
+  const done = await platform.cliJson<MergeAnswer>([
+    'branches',
+    'merge',
+    'seen',
+    '--source-lsn',
+    sourceLsn,
+    '--target-lsn',
+    lsn,
+  ]);
+  assert(done.source_lsn !== sourceLsn && done.lsn !== lsn);
+  assert.deepEqual([counts(done), done.remaining], [{ seen: [2, 0, 0] }, 0]);
+  await assert.rejects(merge('seen', '--undo', '--source-lsn', sourceLsn), /nothing was taken back/);
+  await branches.delete('seen');
 });
 
 test('rows are gone after a merge that VACUUM has cut off with the end of their table since the last one', async () => {

@@ -40,6 +40,11 @@ export class MergedBranches {
     this.#ids.delete(name);
   }
 
+  async suspend(name: string): Promise<void> {
+    const { body } = await this.#platform.api('GET', `${this.#project}/branches/${this.#ids.get(name)}/endpoints`);
+    await this.#platform.cli(['endpoints', 'suspend', (body as { endpoints: { id: string }[] }).endpoints[0]!.id]);
+  }
+
   async uri(name: string, database = 'stratadb'): Promise<string> {
     const key = `${name} ${database}`;
     const known = this.#uris.get(key);

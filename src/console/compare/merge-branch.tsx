@@ -35,9 +35,11 @@ export function MergeBranch({ project, branch, into, database, isUndo = false, o
   const { settle, prefer } = decisions;
   // The answers have only what is still to be decided.
   const known = useRef(new Map<string, ConflictAnswer>());
-  const ask = async (preview: boolean, decided: Decisions, signal?: AbortSignal) => {
+  /** `seenLsn`: of the branch, in the preview that is shown; without, it is a preview. */
+  const ask = async (decided: Decisions, seenLsn?: string, signal?: AbortSignal) => {
     const decisive = { settle: decided.settle, ...(decided.prefer === '' ? {} : { prefer: decided.prefer }) };
-    const merge = { source_branch_id: branch.id, db_name: database, preview, undo: isUndo, ...decisive };
+    const seen = seenLsn === undefined ? { preview: true } : { source_lsn: seenLsn };
+    const merge = { source_branch_id: branch.id, db_name: database, undo: isUndo, ...seen, ...decisive };
     const path = `/projects/${project.id}/branches/${into.id}/merge`;
     const note = (answer: Partial<MergeAnswer> | undefined) =>
       answer?.conflicts?.forEach((conflict) => known.current.set(conflict.id, conflict));
@@ -50,9 +52,9 @@ export function MergeBranch({ project, branch, into, database, isUndo = false, o
       throw error;
     }
   };
-  const { data, error, isFetching } = useQuery({
+  const { data, error, isFetching, refetch } = useQuery({
     queryKey: ['merge', branch.id, into.id, database, isUndo, looked],
-    queryFn: ({ signal }) => ask(true, looked, signal),
+    queryFn: ({ signal }) => ask(looked, undefined, signal),
     placeholderData: keepPreviousData,
     gcTime: 0,
     staleTime: 0,
@@ -73,11 +75,18 @@ export function MergeBranch({ project, branch, into, database, isUndo = false, o
       command={[
         ...['branches', 'merge', branch.name, '--into', into.name, '--database', database],
         ...(isUndo ? ['--undo'] : []),
+        ...(data === undefined ? [] : ['--source-lsn', data.source_lsn]),
         ...Object.entries(settle).flatMap(([id, settlement]) => ['--settle', `${id}=${textOf(settlement)}`]),
         ...(prefer === '' ? [] : [`--${prefer}`]),
       ]}
       onConfirm={async () => {
-        await ask(false, decisions);
+        try {
+          if (data === undefined) throw new Error('Nothing is merged before it is shown here.');
+          await ask(decisions, data.source_lsn);
+        } catch (thrown) {
+          void refetch();
+          throw thrown;
+        }
         onMerged();
       }}
       onClose={onClose}
