@@ -1,6 +1,6 @@
 /** Of each sequence the side that is further goes on, in the direction in which it counts. With ids apart each does, where there is room for that. */
 import type { SequenceState } from '../api/row-comparison.ts';
-import { STEP } from '../postgres/sequence-steps.ts';
+import { hasRoomFor, STEP } from '../postgres/sequence-steps.ts';
 import { literal, quoteName } from '../postgres/sql-text.ts';
 import { changedSequences } from './compare-databases.ts';
 import type { MergedSides } from './merge-rows.ts';
@@ -47,11 +47,9 @@ function toFurther(
   steps: number | undefined,
 ): string {
   const isApart =
-    steps === undefined || before === undefined
-      ? 'false'
-      : `(s.last_value + ${Math.abs(steps)} * ${STEP} BETWEEN seqmin AND seqmax)`;
+    steps === undefined || before === undefined ? 'false' : hasRoomFor(`s.last_value + ${Math.abs(steps)} * ${STEP}`);
   const further = `${after.lastValue} + ${before === undefined ? (steps ?? 0) : 0} * ${STEP}`;
-  return `SELECT setval(${literal(sequence)}, (CASE WHEN ${further} BETWEEN seqmin AND seqmax THEN ${further} ELSE ${after.lastValue} END)::bigint, ${after.isCalled})
+  return `SELECT setval(${literal(sequence)}, (CASE WHEN ${hasRoomFor(further)} THEN ${further} ELSE ${after.lastValue} END)::bigint, ${after.isCalled})
     FROM ${sequence} AS s, pg_sequence
     WHERE seqrelid = ${literal(sequence)}::regclass AND NOT ${isApart}
       AND (CASE WHEN seqincrement > 0 THEN s.last_value < ${after.lastValue} ELSE s.last_value > ${after.lastValue} END

@@ -258,9 +258,19 @@ describe('the console', { skip: noChromium }, () => {
   });
 
   test('a conflict of schemas has the choices that settle it', async () => {
-    await platform.psql("CREATE TABLE goods (id int PRIMARY KEY, old text); INSERT INTO goods VALUES (1, 'old')");
-    await platform.cli(['branches', 'create', '--name', 'fewer']);
+    await platform.psql("CREATE TABLE goods (id serial PRIMARY KEY, old text); INSERT INTO goods (old) VALUES ('old')");
+    await goTo('Branches');
+    await page.getByRole('button', { name: 'main', exact: true }).click();
+    await page.getByRole('button', { name: 'New branch', exact: true }).click();
+    await page.getByLabel('Name').fill('fewer');
+    await page.getByRole('button', { name: 'Create branch' }).click();
+    await page.getByRole('region', { name: 'Branch fewer' }).waitFor();
     const { stdout } = await platform.cli(['connection-string', 'fewer']);
+    assert.equal(
+      await platform.psql("SELECT nextval('goods_id_seq') > 100000", stdout.trim()),
+      't',
+      'its ids are apart',
+    );
     await platform.psql('ALTER TABLE goods DROP old', stdout.trim());
     await platform.psql("UPDATE goods SET old = 'changed'");
     await goTo('Branches');

@@ -46,11 +46,14 @@ function CreateBranch(props: ActionProps) {
   const [, navigate] = useLocation();
   const [name, setName] = useState('');
   const at = pointOf(props);
+  // A branch of the past is made to look at what was, or to take it back: as it was.
+  const [isApart, setIsApart] = useState(at === undefined);
   const create = async () => {
     const path = `/projects/${project.id}/branches`;
     const { branch: created } = await callApi<{ branch: Branch }>('POST', path, {
       branch: {
         parent_id: branch.id,
+        ids_apart: isApart,
         ...(name === '' ? {} : { name }),
         ...(at === undefined ? {} : { [lsn === undefined ? 'parent_timestamp' : 'parent_lsn']: at }),
       },
@@ -64,7 +67,7 @@ function CreateBranch(props: ActionProps) {
     <Dialog
       title={`New branch of ${branch.name}`}
       verb="Create branch"
-      command={[...words, ...(at === undefined ? [] : ['--at', at])]}
+      command={[...words, ...(at === undefined ? [] : ['--at', at]), ...(isApart ? ['--ids-apart'] : [])]}
       onConfirm={create}
       onClose={onClose}
     >
@@ -76,6 +79,10 @@ function CreateBranch(props: ActionProps) {
         , and shares its pages until one of the two changes them.
       </p>
       <TextField label="Name" value={name} onChange={setName} placeholder="made up when empty" />
+      <label class="check">
+        <input type="checkbox" checked={isApart} onChange={() => setIsApart(!isApart)} /> Ids apart: its sequences go on
+        far ahead of those of {branch.name}, so that new rows of both can be merged
+      </label>
     </Dialog>
   );
 }
