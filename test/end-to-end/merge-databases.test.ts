@@ -73,7 +73,9 @@ test('a conflict in one database keeps all as they are, and each is settled by i
   const refused = platform.cli(['branches', 'merge', 'both', '--settle', `${conflicts[0]!.id}=theirs`]);
   await assert.rejects(refused, /update_update billing\.public\.items\.name id=2.*\n.*1 conflict: nothing was merged/s);
   assert.deepEqual(await names(), before);
-  // One can come before the others, and then has what was settled for it.
+  await platform.stop();
+  await platform.start();
+  // One can come before the others, and then has what was settled for it, before a restart too.
   await branches.merge('both', { db_name: 'stratadb' });
   assert.deepEqual(await names(), ['alone theirs', before[1]]);
   await branches.merge('both', { prefer: 'theirs' });

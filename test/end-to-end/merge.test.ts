@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import fc from 'fast-check';
-import type { MergeAnswer } from '../../src/api/comparison-answers.ts';
+import type { MergeAnswer, RowDifference } from '../../src/api/comparison-answers.ts';
 import { NO_PASSWORD } from '../../src/compute/admin.ts';
 import { parseLsn } from '../../src/postgres/lsn.ts';
 import { rounds } from '../extent.ts';
@@ -111,7 +111,14 @@ test('conflicts are all told, nothing is merged then, and rules settle them', as
     ...['delete_update customers', 'insert_exists customers', 'unique customers', 'update_missing customers'],
     ...['update_update customers name', 'update_update customers updated_at', 'update_update customers visits'],
   ];
-  assert.deepEqual(kinds(await merge('other', '--preview')), all);
+  const branches = await MergedBranches.of(platform);
+  // Whatever is read for the first time may be pruned, which is a record.
+  await platform.psql('VACUUM customers, orders, log', main);
+  const preview = await merge('other', '--preview');
+  assert.deepEqual(kinds(preview), all);
+  const written = () => branches.changedTables('main', preview.lsn);
+  assert.deepEqual(await written(), [], 'a preview writes nothing here');
+  assert.deepEqual((await branches.merge('other')).conflicts, preview.conflicts);
   await assert.rejects(platform.cli(['branches', 'merge', 'other']), /7 conflicts: nothing was merged/);
   assert.equal(await platform.psql('SELECT * FROM customers ORDER BY id', main), before);
 
@@ -127,6 +134,7 @@ test('conflicts are all told, nothing is merged then, and rules settle them', as
     '3001|theirs|0|',
     '3002|ours|0|',
   ]);
+  assert((await written()).includes('customers'), 'a merge does');
 });
 
 test('conflicts are a 409 with both LSNs, and where there are too many to list, it says how many', async () => {
@@ -147,8 +155,23 @@ test('conflicts are a 409 with both LSNs, and where there are too many to list, 
   assert.match((body as Error).message, /^1300 conflicts: nothing was merged/);
   assert.match(notes.join(), /fans_of_fkey: more rows break it than the 100 .*1000 of 1300 conflicts are listed/);
   assert(parseLsn(base) < parseLsn(source) && parseLsn(base) < parseLsn(lsn), `${base} ${source} ${lsn}`);
-  const at = ['branches', 'diff', 'crowded', '--table', 'crowd', '--from', source];
-  assert.doesNotMatch((await platform.cli(at)).stdout, /1200/);
+  await branches.run('crowded', 'UPDATE crowd SET n = 3 WHERE id = 7');
+  const diff = async (...args: string[]) => {
+    const { databases } = await platform.cliJson<RowDifference>([
+      'branches',
+      'diff',
+      ...args,
+      '--table',
+      'crowd',
+      '--rows',
+    ]);
+    return databases[0]!.tables[0]!;
+  };
+  assert.deepEqual((await diff('crowded', '--from', source)).rows, [
+    { change: 'update', before: { id: '7', n: '1' }, after: { id: '7', n: '3' } },
+  ]);
+  const { updated_rows: updated, deleted_rows: deleted } = await diff('main', '--from', base, '--to', lsn);
+  assert.deepEqual([updated, deleted], [1200, 1]);
   await branches.delete('crowded');
 });
 
@@ -157,7 +180,7 @@ test('a row of ours is never lost with its parent, and Postgres’ own rules hol
   const third = await create('third');
   await platform.psql('DELETE FROM customers WHERE id = 500; UPDATE orders SET total = 5000 WHERE id = 1', third);
   await platform.psql(
-    'INSERT INTO orders (id, customer, total) VALUES (9000, 500, 1); ALTER TABLE orders ADD CHECK (total < 1000)',
+    'INSERT INTO orders (id, customer, total) VALUES (-9000, 500, 1); ALTER TABLE orders ADD CHECK (total < 1000)',
     main,
   );
   assert.deepEqual(kinds(await merge('third', '--preview')), ['check orders', 'foreign_key orders']);
@@ -275,6 +298,17 @@ test('single rows are picked, and the rest comes with the next merge', async () 
   await assert.rejects(pick('--table', 'log', '--where', 'true'), /log has no key/);
   await assert.rejects(pick('--table', 'customers', '--key', '1,2'), /its key is \(id\)/);
   await assert.rejects(pick('--table', 'nothing'), /there is no table/);
+  await platform.psql(
+    "INSERT INTO customers VALUES (7000, 'picked'); INSERT INTO orders (id, customer, total) VALUES (-7000, 7000, 1)",
+    seventh,
+  );
+  assert.deepEqual(
+    (await pick('--table', 'orders', '--key', '[-7000]', '--preview')).conflicts.map(({ kind, message }) => [
+      kind,
+      message,
+    ]),
+    [['foreign_key', 'orders_customer_fkey: public.customers has no row with (id) = (7000)']],
+  );
   await pick('--table', 'log');
   await merge('seventh');
   assert.equal(await platform.psql("SELECT count(*) FROM log WHERE line = 'picked'", main), '1');
@@ -424,6 +458,7 @@ test('new rows of branches with ids apart have no number in common, merge after 
   const main = await uriOf('main');
   const order = (from: number) => `INSERT INTO orders (customer, total) SELECT 1, 900 FROM generate_series(1, ${from})`;
   const before = Number(await platform.psql('SELECT count(*) FROM orders', main));
+  await platform.psql("CREATE SEQUENCE wide; CREATE TABLE narrow (id smallint DEFAULT nextval('wide'))");
   const uris: string[] = [main];
   for (const name of ['apart', 'apart-too']) {
     await platform.cli(['branches', 'create', '--name', name, '--ids-apart']);
@@ -431,11 +466,11 @@ test('new rows of branches with ids apart have no number in common, merge after 
   }
   await platform.cli(['branches', 'create', '--name', 'apart-below', '--parent', 'apart', '--ids-apart']);
   uris.push(await uriOf('apart-below'));
-  for (const uri of uris) await platform.psql(order(1000), uri);
+  for (const uri of uris) await platform.psql(`${order(10_000)}; INSERT INTO narrow DEFAULT VALUES`, uri);
   await merge('apart-below', '--into', 'apart');
   for (let round = 1; round <= 2; round++) {
     for (const name of ['apart', 'apart-too']) await merge(name);
-    const count = round === 1 ? 4000 : 4000 + 300;
+    const count = round === 1 ? 40_000 : 40_000 + 300;
     assert.equal(await platform.psql('SELECT count(*) FROM orders', main), String(before + count));
     if (round === 1) for (const uri of uris.slice(0, 3)) await platform.psql(order(100), uri);
   }

@@ -45,6 +45,15 @@ export class MergedBranches {
     await this.#platform.cli(['endpoints', 'suspend', (body as { endpoints: { id: string }[] }).endpoints[0]!.id]);
   }
 
+  /** Of the schema `public`: those of which the branch's WAL has a record since. */
+  async changedTables(name: string, lsn: string): Promise<string[]> {
+    const path = `${this.#project}/branches/${this.#ids.get(name)}/changes?from_lsn=${lsn}`;
+    const { forks } = (await this.#platform.api('GET', path)).body as { forks: { relfilenode: number }[] };
+    const files = forks.map(({ relfilenode }) => relfilenode).join();
+    const tables = `SELECT relname FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relfilenode = ANY ('{${files}}')`;
+    return (await this.run(name, tables)).split('\n').filter((table) => table !== '');
+  }
+
   async uri(name: string, database = 'stratadb'): Promise<string> {
     const key = `${name} ${database}`;
     const known = this.#uris.get(key);
