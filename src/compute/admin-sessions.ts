@@ -14,6 +14,7 @@ import { type PostgresStatistics, readStatistics } from './statistics.ts';
 
 /** What users may set for a database or an endpoint, and we would stumble over. What they have logged is theirs: in our statements are verifiers of passwords. */
 const OWN_SETTINGS = [
+  'search_path=pg_catalog,pg_temp', // Nobody's functions come before Postgres' own.
   'default_transaction_read_only=off',
   'role=none',
   'idle_session_timeout=0',
@@ -38,11 +39,8 @@ export class AdminSessions {
   }
 
   /** A session of its own, which the caller ends. */
-  open(database?: string, { options, ...others }: AdminSessionOptions = {}): Promise<Client> {
-    return connectAdmin(this.#address, database, {
-      ...others,
-      options: [OWN_SETTINGS, options].filter(Boolean).join(' '),
-    });
+  open(database?: string, options: Omit<AdminSessionOptions, 'options'> = {}): Promise<Client> {
+    return connectAdmin(this.#address, database, { ...options, options: OWN_SETTINGS });
   }
 
   /** The one that stays. */

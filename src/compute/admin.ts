@@ -149,27 +149,30 @@ function passwordStatement({ name, scramVerifier }: RoleSpec): string {
   return `ALTER ROLE ${escapeIdentifier(name)} LOGIN PASSWORD ${escapeLiteral(scramVerifier)}`;
 }
 
+/** datconnlimit 0 keeps all out but superusers, -2 means that a DROP DATABASE was interrupted. Projects of before the template's were renamed have those beside their own. */
+const CATALOG_QUERY = `
+  SELECT (SELECT json_agg(json_build_array(rolname, coalesce(rolpassword, ''), rolcanlogin) ORDER BY rolname) FROM pg_authid WHERE ${USED_ROLES}) AS roles,
+         (SELECT json_agg(json_build_array(datname, pg_database.oid::int8, CASE WHEN datdba <> 10 THEN rolname END)
+                          ORDER BY datistemplate, datname = '${ADMIN_DATABASE}', pg_database.oid)
+            FROM pg_database JOIN pg_authid ON pg_authid.oid = datdba
+           WHERE datallowconn AND datconnlimit NOT IN (0, -2) AND datname NOT IN ('template0', 'template1')
+             AND rolpassword IS DISTINCT FROM '${NO_PASSWORD}') AS databases`;
+
+/** By one prepared statement: each new branch waits for it. */
 export async function readCatalog(client: Client): Promise<ClusterCatalog> {
-  const roles = await client.query<{ name: string; verifier: string; can_log_in: boolean }>(
-    `SELECT rolname AS name, coalesce(rolpassword, '') AS verifier, rolcanlogin AS can_log_in FROM pg_authid WHERE ${USED_ROLES} ORDER BY rolname`,
-  );
-  // datconnlimit 0 keeps all out but superusers, -2 means that a DROP DATABASE was interrupted. Projects of before the template's were renamed have those beside their own.
-  const databases = await client.query<{ name: string; oid: number; owner: string | null }>(
-    `SELECT datname AS name, pg_database.oid, CASE WHEN datdba <> 10 THEN rolname END AS owner
-       FROM pg_database JOIN pg_authid ON pg_authid.oid = datdba
-      WHERE datallowconn AND datconnlimit NOT IN (0, -2) AND datname NOT IN ('template0', 'template1')
-        AND rolpassword IS DISTINCT FROM '${NO_PASSWORD}'
-      ORDER BY datistemplate, datname = '${ADMIN_DATABASE}', pg_database.oid`,
-  );
+  const { rows } = await client.query<{
+    roles: [name: string, scramVerifier: string, canLogIn: boolean][] | null;
+    databases: [name: string, oid: number, ownerName: string | null][] | null;
+  }>({ name: 'catalog', text: CATALOG_QUERY });
+  const { roles, databases } = rows[0]!;
   return {
-    roles: roles.rows.map(({ name, verifier, can_log_in: canLogIn }) => ({
-      ...{ name, scramVerifier: verifier },
+    roles: (roles ?? []).map(([name, scramVerifier, canLogIn]) => ({
+      ...{ name, scramVerifier },
       ...(canLogIn ? {} : { cannotLogIn: true }),
     })),
-    databases: databases.rows.map(({ name, oid, owner }) => ({
-      name,
-      oid,
-      ...(owner === null ? {} : { ownerName: owner }),
+    databases: (databases ?? []).map(([name, oid, ownerName]) => ({
+      ...{ name, oid },
+      ...(ownerName === null ? {} : { ownerName }),
     })),
   };
 }

@@ -308,7 +308,7 @@ export class Compute {
   /** Every record that Postgres has written before the call is below it, and in the log. */
   async writtenLsn(signal: AbortSignal): Promise<Lsn> {
     const flushLsn = await this.#flushLsn(signal);
-    this.#walPush.tell();
+    if (flushLsn > this.#proposer.endLsn) this.#walPush.tell();
     await this.#proposer.waitTaken(flushLsn, signal);
     return this.commitLsn;
   }
@@ -433,7 +433,7 @@ export class Compute {
 
   /** A session of the platform's superuser in a users' database, in which nobody's functions come before Postgres' own. */
   openSession(database: string, isUnhurried = false): Promise<Client> {
-    return this.#sessions.open(database, { options: '-c search_path=pg_catalog,pg_temp', isUnhurried });
+    return this.#sessions.open(database, { isUnhurried });
   }
 
   async catalog(): Promise<ClusterCatalog> {
