@@ -1,4 +1,6 @@
 /** How long do people wait for what differs between two branches, and for a merge? And does it depend on the table's size? */
+import { randomInt } from 'node:crypto';
+import { setTimeout as pause } from 'node:timers/promises';
 import { TestPlatform } from '../test/end-to-end/platform.ts';
 import { elapsedMs, inTurns, percentile, type Row } from './measure.ts';
 
@@ -69,22 +71,45 @@ export async function merging({ quick }: { readonly quick: boolean }): Promise<R
       tell('the same while all computes sleep', (await inTurns(rounds, fromSleep))[0]!, note);
     }
     const [table, count] = quick ? ['of_2000000', 20_000] : ['of_10000000', 100_000];
-    const many = await changed('many', `UPDATE ${table} SET name = name || '+' WHERE id <= ${count}`);
-    // Somebody else writes all the time, other rows of the same table.
-    const other = await platform.connect();
-    const waits: number[] = [];
-    let isMerging = true;
-    const writing = (async () => {
-      for (let id = count + 1; isMerging; id++) {
-        waits.push(await elapsedMs(() => other.query(`UPDATE ${table} SET price = 0 WHERE id = ${id}`)));
-      }
-    })();
+    /** Somebody else writes until `work` is done: how long each write took. */
+    const whileWriting = async (idOf: (turn: number) => number, pauseMs: number, work: () => Promise<unknown>) => {
+      const other = await platform.connect();
+      const waits: number[] = [];
+      let isDone = false;
+      const writing = (async () => {
+        for (let turn = 0; !isDone; turn++) {
+          waits.push(await elapsedMs(() => other.query(`UPDATE ${table} SET price = 0 WHERE id = ${idOf(turn)}`)));
+          if (pauseMs > 0) await pause(pauseMs);
+        }
+      })();
+      await work();
+      isDone = true;
+      await writing;
+      await other.end();
+      return waits;
+    };
+    const rename = (last: number): string => `UPDATE ${table} SET name = name || '+' WHERE id <= ${last}`;
+    const many = await changed('many', rename(count));
     const note = `${count} rows, with a second index`;
-    tell('merge', await elapsedMs(() => merge(many.id, false)), note);
-    isMerging = false;
-    await writing;
-    await other.end();
-    tell('a write of somebody else meanwhile, 99th percentile', percentile(waits, 0.99), note);
+    const waits = await whileWriting(
+      (turn) => count + 1 + turn,
+      0,
+      async () => tell('merge', await elapsedMs(() => merge(many.id, false)), note),
+    );
+    tell('a write of other rows meanwhile, 99th percentile', percentile(waits, 0.99), note);
+    for (const last of [100, CHANGED, count]) {
+      const longest = async (): Promise<number> => {
+        await platform.psql(rename(last), many.uri);
+        return Math.max(
+          ...(await whileWriting(
+            () => 1 + randomInt(last),
+            2,
+            () => merge(many.id, false),
+          )),
+        );
+      };
+      tell('the longest write of rows that are being merged', (await inTurns(3, longest))[0]!, `${last} rows`);
+    }
     return rows;
   } finally {
     await platform.destroy();

@@ -11,6 +11,7 @@ import { isNamed } from './compare-databases.ts';
 import { compareRows } from './compare-rows.ts';
 import type { Conflicts } from './conflicts.ts';
 import type { WrittenTable } from './constraints.ts';
+import { inKeyOrder } from './key-order.ts';
 import { lockTables } from './lock-tables.ts';
 import type { MergedSides } from './merge-rows.ts';
 import { columnKey } from './merge-schema.ts';
@@ -111,31 +112,46 @@ export class ChangeMerge {
     const merged: TableMerge[] = [];
     let ahead: Batch[] = [];
     let characters = 0;
-    const writeAhead = async (): Promise<void> => {
-      for (const { pair, merging, changes } of ahead) {
-        this.#pair = pair;
-        await role?.actAsOwnerOf(merging.written.table);
-        await (changes === undefined ? merging.finish() : merging.apply(changes));
-        if (changes === undefined) merged.push(merging);
-      }
-      ahead = [];
-      characters = 0;
-    };
     for (const pair of pairs) {
       for await (const batch of this.#read(pair, numbering)) {
         ahead.push(batch);
+        if (batch.changes === undefined) merged.push(batch.merging);
         characters += charactersIn(batch.changes ?? []);
-        if (characters > READ_AHEAD_CHARACTERS) await writeAhead();
-        this.#pair = pair;
+        if (characters <= READ_AHEAD_CHARACTERS) continue;
+        await this.#write(ahead);
+        [ahead, characters] = [[], 0];
       }
     }
-    await writeAhead();
+    await this.#write(ahead);
     this.tables.push(...merged.map(({ counts }) => counts));
     this.written.push(...merged.map(({ written }) => written));
     if (conflicts.all.length > 0) return;
     for (const merging of merged) {
       await role?.actAsOwnerOf(merging.written.table);
       this.remaining += await merging.verify();
+    }
+  }
+
+  async #write(ahead: readonly Batch[]): Promise<void> {
+    const { role } = this.#context;
+    const tables: (readonly [last: Batch, pieces: readonly (readonly MergedChange[])[]])[] = [];
+    for (const batches of Map.groupBy(ahead, ({ merging }) => merging).values()) {
+      const { pair, merging } = batches[0]!;
+      const { columns, key } = pair.table;
+      const pieces = await inKeyOrder(
+        batches.map(({ changes = [] }) => changes),
+        columns.indexOf(key[0]!),
+      );
+      tables.push([batches.at(-1)!, pieces]);
+      this.#pair = pair;
+      await role?.actAsOwnerOf(merging.written.table);
+      for (const piece of pieces) await merging.fetchPages(piece);
+    }
+    for (const [{ pair, merging, changes }, pieces] of tables) {
+      this.#pair = pair;
+      await role?.actAsOwnerOf(merging.written.table);
+      for (const piece of pieces) await merging.apply(piece);
+      if (changes === undefined) await merging.finish();
     }
   }
 
@@ -173,7 +189,6 @@ export class ChangeMerge {
         const [change, numbers] = [translate(source), picked?.of(source)];
         return change === source && numbers === undefined ? source : { ...change, source, picked: numbers };
       });
-      await merging.fetchPages(changes);
       yield { pair, merging, changes };
     }
     if (merging === undefined) return;

@@ -2,6 +2,7 @@
  * Brings into a database the large objects that another has changed since a base, as rows are merged: what both have changed, each otherwise, is a conflict. Their
  * catalogs are written directly: Postgres' functions would lock each object that goes, or is given to others, and has room for some thousand locks.
  */
+import assert from 'node:assert/strict';
 import type { Client, DatabaseError } from 'pg';
 import { type Cells, LARGE_OBJECTS, type MergedTable, type RowChange } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
@@ -130,7 +131,13 @@ async function applyChanges(
   await ours.query(UNCOMMENT, [[...deleted, ...commented]]);
   await ours.query(COMMENT_ON, [commented, commented.map((oid) => wanted.get(oid)![COMMENT])]);
   await ours.query('DELETE FROM pg_largeobject WHERE loid = ANY ($1::oid[])', [deleted]);
-  await copyContent(withOther(CONTENT), theirs, ours);
+  const copied = withOther(CONTENT);
+  await copyContent(copied, theirs, ours);
+  // The second diff. No trigger can have had a hand in it.
+  const found = await readLargeObjects(ours, [...deleted, ...copied]);
+  for (const oid of [...deleted, ...copied]) {
+    assert(found.get(oid)?.[CONTENT] === wanted.get(oid)?.[CONTENT], `large object ${oid} is as it was written`);
+  }
 }
 
 /** By itself, or as somebody has settled it. */

@@ -176,13 +176,9 @@ export class TableMerge {
   /** Most rows: ours has not changed the same cells, and no unique index looks at these. Gives the others. */
   async #updateUntouched(changes: readonly MergedChange[]): Promise<readonly MergedChange[]> {
     const written = new Set<RowChange>();
-    const groups = Map.groupBy(changes, (change) =>
-      change.kind === 'update' && change.picked === undefined
-        ? change.after.flatMap((cell, at) => (cell === change.before[at] ? [] : [at])).join()
-        : undefined,
-    );
+    const groups = Map.groupBy(changes, changedPlaces);
     for (const [key, group] of groups) {
-      const changed = key?.split(',').map(Number) ?? [];
+      const changed = key === '' ? [] : key.slice(1).split(',').map(Number);
       const columns = changed.flatMap((at) => (this.#isNew[at]! ? [] : (this.#columnAt(at) ?? [])));
       const isPlaced = columns.some(({ name }) => this.#target.constrained.includes(name));
       const isFew = group.length * GROUPS_MAX < changes.length;
@@ -530,4 +526,12 @@ interface Statement {
   readonly cells: PlacedCells | undefined;
   readonly change: MergedChange;
   readonly ours: Cells | undefined;
+}
+
+/** Of an update that no pick has brought before, each after a comma. */
+function changedPlaces(change: MergedChange): string {
+  if (change.kind !== 'update' || change.picked !== undefined) return '';
+  let places = '';
+  for (let at = 0; at < change.after.length; at++) if (change.after[at] !== change.before[at]) places += `,${at}`;
+  return places;
 }

@@ -31,7 +31,8 @@ export class SecondDiff {
   example: Cells = [];
   readonly #client: Client;
   readonly #keyed: KeyedTable;
-  #rows: ExpectedRow[] = [];
+  /** By their places. */
+  readonly #rows = new Map<string | undefined, ExpectedRow[]>();
   #characters = 0;
   /** Of new rows without a key. */
   readonly #ctids: string[] = [];
@@ -43,8 +44,14 @@ export class SecondDiff {
 
   /** Of rows that are written by now. */
   async expect(rows: readonly ExpectedRow[]): Promise<void> {
+    let alike: ExpectedRow[] = [];
     for (const row of rows) {
-      this.#rows.push(row);
+      if (alike.length === 0 || row.places !== alike.at(-1)!.places) {
+        const places = row.places?.join();
+        alike = this.#rows.get(places) ?? [];
+        this.#rows.set(places, alike);
+      }
+      alike.push(row);
       for (const cell of row.cells) this.#characters += cell?.length ?? 0;
     }
     if (this.#characters > KEPT_CHARACTERS_MAX) await this.compare();
@@ -58,7 +65,7 @@ export class SecondDiff {
   async compare(): Promise<void> {
     const { key } = this.#keyed;
     const size = key.length === 0 ? Infinity : BATCH_ROWS;
-    for (const alike of Map.groupBy(this.#rows, ({ places }) => places?.join()).values()) {
+    for (const alike of this.#rows.values()) {
       for (let at = 0; at < alike.length; at += size) {
         const rows = alike.slice(at, at + size);
         const isWanted =
@@ -73,7 +80,7 @@ export class SecondDiff {
         this.remaining += differing.length;
       }
     }
-    this.#rows = [];
+    this.#rows.clear();
     this.#characters = 0;
   }
 
@@ -83,8 +90,14 @@ export class SecondDiff {
     const { places } = rows[0]!;
     const columns = [...key, ...(places ?? []).map((place) => table.columns[place]!)];
     const text = `SELECT ${columns.map(({ name }) => quoteName(name)).join(', ')} FROM ${ownRows(table)} WHERE ${isWanted}`;
+    const found = await this.#read(text, []);
+    // Mostly they lie in the order in which they were written.
+    const isAsFound = ({ key: values, cells }: ExpectedRow, at: number): boolean =>
+      found[at]?.every((cell, place) => cell === (place < key.length ? values[place] : cells[place - key.length])) ===
+      true;
+    if (places !== undefined && rows.every(isAsFound)) return [];
     const counts = new Map<string, number>();
-    for (const row of await this.#read(text, [])) {
+    for (const row of found) {
       const line = JSON.stringify(row);
       counts.set(line, (counts.get(line) ?? 0) + 1);
     }
