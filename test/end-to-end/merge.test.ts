@@ -114,6 +114,7 @@ test('conflicts are all told, nothing is merged then, and rules settle them', as
   const branches = await MergedBranches.of(platform);
   // Whatever is read for the first time may be pruned, which is a record.
   await platform.psql('VACUUM customers, orders, log', main);
+  await platform.psql("COMMENT ON TABLE log IS 'only a commit makes the records of a vacuum durable'", main);
   const preview = await merge('other', '--preview');
   assert.deepEqual(kinds(preview), all);
   const written = () => branches.changedTables('main', preview.lsn);
