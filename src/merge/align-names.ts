@@ -62,8 +62,9 @@ const PARTS: ReadonlySet<string> = new Set([
 /** Something else has the name: duplicate_schema, _table, _column, _object, _function */
 const NAME_TAKEN = new Set(['42P06', '42P07', '42701', '42710', '42723']);
 
+/** No extension's, and no part of something else, as the key's columns are of their partitioned table. */
 const isUsers = (catalog: string, oid: string): string => `${oid} >= 16384 AND NOT EXISTS (
-  SELECT FROM pg_depend d WHERE d.classid = '${catalog}'::regclass AND d.objid = ${oid} AND d.deptype IN ('e', 'i'))`;
+  SELECT FROM pg_depend d WHERE d.classid = '${catalog}'::regclass AND d.objid = ${oid} AND d.objsubid = 0 AND d.deptype IN ('e', 'i'))`;
 
 const select = (kind: Named['kind'], id: string, parent: string, name: string, args = `''`): string =>
   `SELECT '${kind}' AS kind, ${id} AS id, ${parent} AS parent, ${name}::text AS name, ${args} AS args`;

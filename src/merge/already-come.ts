@@ -3,7 +3,7 @@
  * key are the same rows then; of others only their number tells. By the rule `once`, so has whatever ours has done alike.
  */
 import { type Client, escapeLiteral } from 'pg';
-import type { Cells, RowChange } from '../api/row-comparison.ts';
+import type { RowChange } from '../api/row-comparison.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
 import { lineOf } from './row-statements.ts';
 import type { TablePair } from './table-pairs.ts';
@@ -34,15 +34,20 @@ export class AlreadyCome {
 
   async without(changes: readonly RowChange[]): Promise<RowChange[]> {
     const { beforeTable, before, table } = this.#pair;
+    // Columns that ours has dropped tell no rows apart.
+    const isHere = table.columns.map((name) => this.#target.columns.some((column) => column.name === name));
+    const here = <T>(all: readonly T[]): T[] => all.filter((_, at) => isHere[at]);
+    const textOf = (change: RowChange): string =>
+      JSON.stringify(here(change.kind === 'insert' ? change.after : change.before));
     const inOurs = new Map(changes.map((change) => [textOf(change), textOf(this.#translate(change))]));
     const rows = [...inOurs.keys()].filter((row) => !this.#more.has(row));
-    const columns = before.columns.map((name) => before.read?.get(name) ?? name);
+    const columns = here(before.columns).map((name) => before.read?.get(name) ?? name);
     const [was, is] = await Promise.all([
       beforeTable === undefined ? new Map<string, number>() : countRows(this.#base, beforeTable, columns, rows),
       countRows(
         this.#ours,
         this.#target,
-        table.columns.map((name) => quoteName(name)),
+        here(table.columns).map((name) => quoteName(name)),
         rows.map((row) => inOurs.get(row)!),
       ),
     ]);
@@ -56,11 +61,6 @@ export class AlreadyCome {
       return false;
     });
   }
-}
-
-function textOf(change: RowChange): string {
-  const row: Cells = change.kind === 'insert' ? change.after : change.before;
-  return JSON.stringify(row);
 }
 
 /** `columns`: SQL. */

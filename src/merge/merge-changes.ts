@@ -45,6 +45,8 @@ export interface ChangesToMerge {
   readonly newColumns: ReadonlySet<string>;
   /** Columns whose values are compared as each side has them, as columnKey() has them. */
   readonly withoutCast: ReadonlySet<string>;
+  /** `PairOptions.own` */
+  readonly own: ReadonlyMap<string, Table>;
 }
 
 /** Some changes of a table. */
@@ -81,7 +83,12 @@ export class ChangeMerge {
       this.#context.withoutCast.has(columnKey(table.schema, table.name, column))
         ? undefined
         : this.#targetOf(table)?.columns.find(({ name }) => name === column);
-    const { pairs } = pairTables(before, after, { ...merge.comparison, databaseOids, columnIn });
+    const { pairs } = pairTables(before, after, {
+      ...merge.comparison,
+      databaseOids,
+      columnIn,
+      own: this.#context.own,
+    });
     const missing = merge.pick?.find(({ table }) => !pairs.some((pair) => isNamed(pair.table, table)));
     if (missing !== undefined) throw new StrataError('not-found', `there is no table ${JSON.stringify(missing.table)}`);
     const all = [sides.base, sides.theirs, sides.ours];
@@ -168,8 +175,8 @@ export class ChangeMerge {
     const withPicked = picked !== undefined && summed.size > 0;
     if (!withPicked && pair.before.parts.length + pair.after.parts.length === 0) return;
     const translate = numbering.translatorOf(pair);
-    const isWhole = table.columns.every((name) => target?.columns.some((column) => column.name === name));
-    const isCounted = (merge.hasPartlyCome === true || this.#isOnce(pair)) && !hasKey && isWhole;
+    const isComparable = table.columns.some((name) => target?.columns.some((column) => column.name === name));
+    const isCounted = (merge.hasPartlyCome === true || this.#isOnce(pair)) && !hasKey && isComparable;
     const come = isCounted ? new AlreadyCome(sides, pair, target!, translate) : undefined;
     let merging: TableMerge | undefined;
     let pickedNow: PickedNow | undefined;

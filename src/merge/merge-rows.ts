@@ -10,6 +10,7 @@
 import type { Client, DatabaseError } from 'pg';
 import { fileKey, type MergeOutcome, type RowMerge } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
+import { quoteName } from '../postgres/sql-text.ts';
 import { type AlignedNames, alignNames } from './align-names.ts';
 import { type AlignedPartitions, alignPartitions } from './align-partitions.ts';
 import { COMPARING, isNamed, readDatabase } from './compare-databases.ts';
@@ -77,6 +78,8 @@ class Merger {
   #step: SchemaStep = NO_STEP;
   /** Columns whose values are compared as each side has them. */
   #withoutCast: ReadonlySet<string> = new Set();
+  /** `PairOptions.own` */
+  #own: ReadonlyMap<string, Table> = new Map();
 
   constructor(base: Client, theirs: Client, ours: Client, merge: RowMerge, rights: UsersRights | undefined) {
     this.#base = base;
@@ -114,7 +117,7 @@ class Merger {
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     const rows = new ChangeMerge({
       ...{ sides, merge: this.#merge, conflicts: this.#conflicts },
-      ...{ role: this.#role, newColumns: this.#step.newColumns, withoutCast: this.#withoutCast },
+      ...{ role: this.#role, newColumns: this.#step.newColumns, withoutCast: this.#withoutCast, own: this.#own },
     });
     const isAll = this.#merge.pick === undefined;
     if (this.#isClean) {
@@ -196,7 +199,7 @@ class Merger {
     const tables = await Promise.all([readTables(this.#base), readTables(this.#theirs)]);
     if (this.#isClean && !isSame) {
       this.#step = await mergeSchema(
-        { ...sides, rights: this.#rights, role: this.#role, tables: tables[1] },
+        { ...sides, rights: this.#rights, role: this.#role, baseTables: tables[0], tables: tables[1] },
         this.#conflicts,
       );
     }
@@ -206,7 +209,9 @@ class Merger {
         ({ table }) => this.#merge.pick?.some((each) => isNamed(table, each.table)) !== false,
       );
       const retyped = { ...sides, role: this.#role, comparison: options, isTargetOfBase };
-      this.#withoutCast = await checkRetyped(retyped, pairs, this.#conflicts);
+      const own = await readTables(this.#ours);
+      this.#own = new Map(own.map((table) => [quoteName(table.schema, table.name), table]));
+      this.#withoutCast = await checkRetyped(retyped, pairs, this.#own, this.#conflicts);
     }
     return tables;
   }

@@ -483,3 +483,66 @@ test('a materialized view is refreshed if theirs was, with CONCURRENTLY too, and
   const rows = await Promise.all(['fresh', 'late', 'stale'].map((view) => rowsOf('views_ours', view)));
   assert.deepEqual(rows, ['(1,2) (2,7)', '(1,2) (2,7)', '(1,1)']);
 });
+
+const YOUNGER = {
+  later: 'ADD c int; ALTER TABLE later ALTER c SET DEFAULT 8',
+  stored: 'ADD c int DEFAULT 7; ALTER TABLE stored ALTER c SET DEFAULT 8',
+  parted: 'ADD c int DEFAULT 7; ALTER TABLE parted ALTER c SET DEFAULT 8',
+  rewritten:
+    'ADD c int DEFAULT 7; ALTER TABLE rewritten ALTER id TYPE bigint; UPDATE rewritten SET c = NULL WHERE id = 1',
+  computed:
+    'ADD c int DEFAULT 7 + floor(random()); UPDATE computed SET c = NULL WHERE id = 1; DELETE FROM computed WHERE id = 2',
+};
+const OLDER = Object.keys(YOUNGER)
+  .map((table) => {
+    const parts = table === 'parted' ? ' PARTITION BY LIST (id); CREATE TABLE part PARTITION OF parted DEFAULT' : '';
+    return `CREATE TABLE ${table} (id int PRIMARY KEY)${parts}; INSERT INTO ${table} VALUES (1), (2)`;
+  })
+  .join('; ');
+const ADDING = Object.entries(YOUNGER)
+  .map(([table, change]) => `ALTER TABLE ${table} ${change}`)
+  .join('; ');
+const WRITING = `${Object.keys(YOUNGER)
+  .map((table) => `INSERT INTO ${table} VALUES (3)`)
+  .join('; ')}; DELETE FROM rewritten WHERE id = 2`;
+
+for (const [name, theirs, ours] of [
+  ['theirs', ADDING, WRITING],
+  ['ours', WRITING, ADDING],
+] as const) {
+  test(`${name} added columns: the other’s rows have what old rows have there, whatever became of the default and the file`, async () => {
+    await sidesOf(`added_${name}`, theirs, ours, OLDER);
+    assert.deepEqual(told(await merge(`added_${name}`)), []);
+    assert.deepEqual(await Promise.all(Object.keys(YOUNGER).map((table) => rowsOf(`added_${name}_ours`, table))), [
+      ...['(1,) (2,) (3,)', '(1,7) (2,7) (3,7)', '(1,7) (2,7) (3,7)'],
+      ...['(1,) (3,7)', '(1,) (3,7)'],
+    ]);
+  });
+}
+
+test('theirs deleted a row in which ours has written a new column: a conflict', async () => {
+  const ours = 'ALTER TABLE written ADD c int DEFAULT 1; UPDATE written SET c = 2 WHERE id = 2';
+  await sidesOf('younger', 'DELETE FROM written', ours, PRICES);
+  assert.deepEqual(kinds(await merge('younger')), ['delete_update written. ours,theirs']);
+});
+
+test('a partitioned table with another name is the same table', async () => {
+  await sidesOf(
+    'root',
+    'ALTER TABLE t RENAME TO events',
+    "ALTER TABLE t RENAME a TO c; UPDATE t SET c = 'c' WHERE id = 1",
+    PARTS,
+  );
+  assert.deepEqual((await merge('root')).statements, ['ALTER TABLE t RENAME TO events']);
+});
+
+test('rows without a key come once, though ours has dropped a column since they came', async () => {
+  await sidesOf(
+    'once',
+    'INSERT INTO keyless VALUES (3)',
+    'INSERT INTO keyless VALUES (3); ALTER TABLE keyless DROP name',
+    PRICES,
+  );
+  assert.deepEqual(told(await merge('once', { hasPartlyCome: true })), []);
+  assert.equal(await rowsOf('once_ours', 'keyless'), '(1,1.5) (2,0) (3,)');
+});

@@ -3,18 +3,20 @@
  *
  * What judges rows, as constraints do, comes after them: theirs' rows fit theirs' rules, and of rows of ours that do not, Postgres tells.
  */
-import type { Fact, FactBase, StableId } from '@supabase/pg-delta/core';
+import type { FactBase } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
-import { literal, quoteName } from '../postgres/sql-text.ts';
+import { quoteName } from '../postgres/sql-text.ts';
 import type { Conflicts } from './conflicts.ts';
 import { droppedWithNewValues } from './dropped-data.ts';
+import { tableOf, withoutJudges } from './early-schema.ts';
 import { extensionUpdates } from './extension-versions.ts';
-import { type Core, mergeFacts, subjectOf } from './merge-facts.ts';
+import { mergeFacts, subjectOf } from './merge-facts.ts';
 import { creationOf, newRoles, noteOnRole, rolesIn } from './new-roles.ts';
 import { readFacts } from './read-facts.ts';
 import { readViews } from './refreshed-views.ts';
+import { type Action, statementsOf } from './schema-statements.ts';
 import { NOT_LOGGED, redacted, Secrets } from './secrets.ts';
-import { bareTypeOf, readTables, type Table } from './tables.ts';
+import { readTables, type Table } from './tables.ts';
 import { asPlatformWith, type MergeRole, type Owned, type UsersRights } from './users-rights.ts';
 
 /** Statements, each by itself. */
@@ -68,6 +70,7 @@ export interface SchemaSides {
   readonly rights: UsersRights | undefined;
   /** Of ours. */
   readonly role: MergeRole | undefined;
+  readonly baseTables: readonly Table[];
   /** As theirs has them. */
   readonly tables: readonly Table[];
 }
@@ -92,9 +95,9 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   }
   const updates = await extensionUpdates(sides, conflicts);
   if (conflicts.all.length > 0) return { ...NO_STEP, notes: newNotes };
-  const early = withoutJudges(core, facts.ours, merged, sides.tables);
+  const early = withoutJudges(core, facts.ours, merged, sides);
   const assumedRoles = [...rolesIn(facts.ours), ...newRoles(facts)];
-  const actions: ReturnType<typeof plan>['actions'][] = [];
+  const actions: (readonly Action[])[] = [];
   try {
     for (const [from, to] of [
       [facts.ours, early],
@@ -109,7 +112,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   }
   // What is done with a table or domain afterwards may run what its new owner has put there.
   const made = new Set(actions.flat().flatMap(({ produces }) => produces.map(core.encodeId)));
-  const isGivenAway = ({ sql, consumes }: (typeof actions)[number][number]): boolean =>
+  const isGivenAway = ({ sql, consumes }: Action): boolean =>
     / OWNER TO "(?:[^"]|"")+"$/.test(sql) && !consumes.some((id) => made.has(core.encodeId(id)));
   actions[0] = actions[0]!.toSorted((a, b) => Number(isGivenAway(b)) - Number(isGivenAway(a)));
   for (const { sql, dataLoss, destroys } of actions.flat()) {
@@ -118,21 +121,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     const message = `${lost.kind}: it would be made anew, and its data lost (${sql}); change it here by hand first`;
     conflicts.add({ ...subjectOf(lost), message });
   }
-  const bareTypes = await bareTypesOf(
-    sides.theirs,
-    actions.flat().flatMap(({ sql }) => RETYPING.exec(sql)?.[2] ?? []),
-  );
-  const texts = (some: readonly (typeof actions)[number][], isAlone: boolean): string[] =>
-    some
-      .flat()
-      .filter(({ transactionality }) => (transactionality !== 'transactional') === isAlone)
-      .map(({ sql }) =>
-        sql.replace(RETYPING, (_, head: string, type: string) => `${head}${bareTypes.get(type) ?? type}`),
-      )
-      // Its owner fills it, and may read less than who makes it.
-      .map((sql) => sql.replace(/^(CREATE MATERIALIZED VIEW .*?);?$/s, '$1 WITH NO DATA'))
-      .flatMap((sql) => judgedByOwner(merged, sql))
-      .map(redacted);
+  const { before, after, alone } = await statementsOf(sides.theirs, merged, actions[0]!, actions[1]!);
   const withSecrets = new Map(
     actions.flat().flatMap(({ sql }) => (redacted(sql) === sql ? [] : [[redacted(sql), secrets.reveal(sql)] as const])),
   );
@@ -141,46 +130,29 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   const roles = newRoles(facts).filter((name) => needed.has(core.encodeId({ kind: 'role', name })));
   const creations: string[] = [];
   for (const role of roles) creations.push(await creationOf(sides.theirs, role, rolesIn(facts.ours)));
-  const madeViews = actions
-    .flat()
-    .flatMap(({ verb, produces: [id] }) =>
-      verb === 'create' && id?.kind === 'materializedView' ? [quoteName(id.schema, id.name)] : [],
-    );
-  const filledViews =
-    madeViews.length === 0 ? [] : (await Promise.all([sides.theirs, sides.ours].map(readViews))).flat();
   return {
     ...{
-      before: [...updates, ...texts(actions.slice(0, 1), false)],
-      after: texts(actions.slice(1), false),
-      alone: [...creations, ...texts(actions, true)],
+      before: [...updates, ...before],
+      after,
+      alone: [...creations, ...alone],
       withSecrets,
     },
     newColumns: new Set(
       newColumns(facts.ours, merged).map(({ schema, table, column }) => columnKey(schema, table, column)),
     ),
-    emptyViews: madeViews.filter((view) => filledViews.some(({ name }) => name === view)),
+    emptyViews: await emptyViewsOf(sides, actions.flat()),
     notes: [...newNotes, ...roles.map(noteOnRole)],
   };
 }
 
-/** A foreign key looks at the rows in a statement of its own, which needs no rights to both tables. Before Postgres 18 one of a partitioned table cannot. */
-function judgedByOwner(merged: FactBase, sql: string): string[] {
-  const [, table, schema, name, constraint] = FOREIGN_KEY.exec(sql) ?? [];
-  if (table === undefined || / NOT (VALID|ENFORCED)$/.test(sql)) return [sql];
-  const [of, inSchema] = [name!, schema!].map((each) => each.replaceAll('""', '"'));
-  const fact = merged.get({ kind: 'table', schema: inSchema!, name: of! });
-  if (fact === undefined || fact.payload['partitionKey'] !== null) return [sql];
-  return [`${sql} NOT VALID`, `${table} VALIDATE CONSTRAINT ${constraint}`];
-}
-
-const FOREIGN_KEY = /^(ALTER TABLE "((?:[^"]|"")+)"\."((?:[^"]|"")+)") ADD CONSTRAINT ("(?:[^"]|"")+") FOREIGN KEY /;
-
-/** To a column's new type, by a cast that cuts off what is too long. The assignment after one to the bare type refuses it. */
-const RETYPING = /^(ALTER TABLE .+ TYPE (.+) USING .+::)\2$/s;
-
-async function bareTypesOf(client: Client, types: readonly string[]): Promise<ReadonlyMap<string, string | null>> {
-  const text = `SELECT type, ${bareTypeOf('to_regtype(type)')} FROM unnest($1::text[]) AS type`;
-  return new Map((await client.query<[string, string | null]>({ text, values: [types], rowMode: 'array' })).rows);
+/** `SchemaStep.emptyViews` */
+async function emptyViewsOf(sides: SchemaSides, actions: readonly Action[]): Promise<string[]> {
+  const madeViews = actions.flatMap(({ verb, produces: [id] }) =>
+    verb === 'create' && id?.kind === 'materializedView' ? [quoteName(id.schema, id.name)] : [],
+  );
+  const filledViews =
+    madeViews.length === 0 ? [] : (await Promise.all([sides.theirs, sides.ours].map(readViews))).flat();
+  return madeViews.filter((view) => filledViews.some(({ name }) => name === view));
 }
 
 interface ColumnName {
@@ -190,55 +162,6 @@ interface ColumnName {
 }
 
 const HAS_DATA: ReadonlySet<string> = new Set(['table', 'column', 'sequence']);
-
-const JUDGES: ReadonlySet<string> = new Set(['constraint', 'index', 'materializedView']);
-
-/** `merged` while rows come: without what judges them or sums them up, and with that in new columns' old rows which theirs has there. */
-function withoutJudges(core: Core, ours: FactBase, merged: FactBase, theirTables: readonly Table[]): FactBase {
-  const { encodeId } = core;
-  const late = new Set<string>();
-  const delay = ({ id }: Fact): void => {
-    if (late.has(encodeId(id))) return;
-    late.add(encodeId(id));
-    for (const child of merged.childrenOf(id)) delay(child);
-    for (const { from } of merged.incomingEdges(id)) delay(merged.get(from)!);
-  };
-  for (const fact of merged.facts()) {
-    const isKeyOfNewTable = fact.payload['type'] === 'p' && !ours.has(fact.parent!);
-    if (JUDGES.has(fact.id.kind) && !ours.has(fact.id) && !isKeyOfNewTable) delay(fact);
-  }
-  const facts = merged.facts().flatMap((fact): Fact[] => {
-    const { id, payload } = fact;
-    const was = ours.get(id);
-    if (late.has(encodeId(id))) return was === undefined ? [] : [was];
-    if ((id.kind !== 'column' && id.kind !== 'default') || !ours.has(tableOf(id))) return [fact];
-    if (id.kind === 'column') {
-      const mayWait = payload['identity'] === null && was?.payload['notNull'] !== true;
-      const type =
-        was !== undefined && isShorter(payload['type'], was.payload['type']) ? was.payload['type']! : payload['type']!;
-      return [{ ...fact, payload: { ...payload, type, ...(mayWait ? { notNull: false } : {}) } }];
-    }
-    const column = theirTables
-      .find(({ schema, name }) => schema === id.schema && name === id.table)
-      ?.columns.find(({ name }) => name === id.name);
-    if (ours.has({ ...id, kind: 'column' }) || column === undefined || column.missing === null) return [fact];
-    return [{ ...fact, payload: { expr: `${literal(column.missing)}::${column.type}` } }];
-  });
-  const edges = [
-    ...merged.edges.filter(({ from }) => !late.has(encodeId(from))),
-    ...ours.edges.filter(({ from }) => late.has(encodeId(from))),
-  ];
-  return core.buildFactBase(facts, edges);
-}
-
-/** Theirs has shortened its own rows, which are still to come. */
-function isShorter(type: unknown, was: unknown): boolean {
-  const [length, before] = [type, was].map((each) => {
-    const found = /^(?:text|bpchar|character(?: varying)?(?:\((\d+)\))?)$/.exec(String(each));
-    return found === null ? NaN : Number(found[1] ?? Infinity);
-  });
-  return length! < before!;
-}
 
 /** In tables that ours has. */
 function newColumns(ours: FactBase, merged: FactBase): ColumnName[] {
@@ -257,8 +180,4 @@ async function inheritedInOurs(ours: Client, columns: readonly ColumnName[]): Pr
       (each) => each.schema === schema && each.name === table && each.columns.some(({ name }) => name === column),
     ),
   );
-}
-
-function tableOf({ schema, table }: { readonly schema: string; readonly table: string }): StableId {
-  return { kind: 'table', schema, name: table };
 }

@@ -218,7 +218,7 @@ export class TableMerge {
       const row = change.kind === 'insert' ? change.after : change.before;
       const found = present.get(JSON.stringify(this.#keyAt.map((at) => row[at])));
       const isOther = (place: number | undefined, at: number): place is undefined =>
-        place === undefined || (this.#isNew[at]! && change.kind === 'update');
+        place === undefined || (this.#isNew[at]! && change.kind !== 'insert');
       // A column that was not there has not been changed there.
       const ours = found && this.#places.map((place, at) => (isOther(place, at) ? row[at]! : found[place]!));
       const { action, conflicts } = this.#decide(change, ours);
@@ -404,7 +404,7 @@ export class TableMerge {
       }
       const cells = change.before.flatMap((cell, at) => {
         const place = this.#places[at];
-        return place === undefined ? [] : [[this.#target.columns[place]!.name, cell] as const];
+        return place === undefined || this.#isNew[at]! ? [] : [[this.#target.columns[place]!.name, cell] as const];
       });
       const { rowCount } = await this.#client.query(deleteOneRow(this.#ownRows, cells));
       if (rowCount === 0) {

@@ -11,7 +11,7 @@ import type { Conflicts } from './conflicts.ts';
 import { lockTables } from './lock-tables.ts';
 import { columnKey } from './merge-schema.ts';
 import { type PairOptions, pairTables, type TablePair } from './table-pairs.ts';
-import { type Column, readTables, type Table } from './tables.ts';
+import type { Column, Table } from './tables.ts';
 import { type MergeRole, OWN_PATH } from './users-rights.ts';
 
 export interface RetypedSides extends Readonly<Record<Place, Client>> {
@@ -48,18 +48,12 @@ const MESSAGES: Readonly<Record<MergeSide, string>> = {
 export async function checkRetyped(
   sides: RetypedSides,
   pairs: readonly TablePair[],
+  ours: ReadonlyMap<string, Table>,
   conflicts: Conflicts,
 ): Promise<ReadonlySet<string>> {
-  const touched = pairs.filter(
-    ({ before, after, table }) => before.parts.length + after.parts.length + table.notes.length > 0,
-  );
-  const ours = new Map(
-    (touched.length === 0 ? [] : await readTables(sides.ours)).map((table) => [
-      quoteName(table.schema, table.name),
-      table,
-    ]),
-  );
-  const found = touched.flatMap((pair) => retypedIn(pair, ours.get(quoteName(pair.table.schema, pair.table.name))));
+  const found = pairs
+    .filter(({ before, after, table }) => before.parts.length + after.parts.length + table.notes.length > 0)
+    .flatMap((pair) => retypedIn(pair, ours.get(quoteName(pair.table.schema, pair.table.name))));
   const check = new RetypedCheck(sides, conflicts);
   // Rows are found by their keys when the others are looked at.
   for (const each of found.toSorted((a, b) => Number(b.isIdentity) - Number(a.isIdentity))) await check.look(each);

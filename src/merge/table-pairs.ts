@@ -1,8 +1,8 @@
 /** Which tables and columns of two databases are the same, and in which of their pages rows can differ. */
-import { escapeLiteral } from 'pg';
 import type { ChangedRows } from '../api/pageserver.ts';
 import { type ChangedPages, type ComparedTable, fileKey } from '../api/row-comparison.ts';
-import { quoteName } from '../postgres/sql-text.ts';
+import { literal, quoteName } from '../postgres/sql-text.ts';
+import { NO_VALUE, oldCellOf } from './old-cells.ts';
 import { type Column, type Part, type Table } from './tables.ts';
 
 export interface ReadPart {
@@ -38,6 +38,8 @@ export interface PairOptions {
    * For a merge: columns that only the second side has are compared too, and all as they are in the target, where a type may be another. Undefined: as they are.
    */
   readonly columnIn?: (table: Table, column: string) => Column | undefined;
+  /** For a merge: the tables of the target as it began. Columns that only they have are compared too, with what old rows have there on both sides. */
+  readonly own?: ReadonlyMap<string, Table>;
   /** What is too long for such a column is cut off, as by a cast. */
   readonly isCutOff?: boolean;
 }
@@ -87,6 +89,7 @@ function newTable(table: Table): TablePair {
 function pair(before: Table, after: Table, options: PairOptions): TablePair {
   const { columns, added, notes } = pairColumns(before, after, options.isBase);
   const extra = options.columnIn === undefined ? [] : added;
+  const own = ownCells(before, after, options.own?.get(nameOf(after)));
   const nameAfter = new Map(columns.map((each) => [each.before, each.after]));
   const keyAfter = before.key?.map((name) => nameAfter.get(name));
   // With another key on the other side, a row there may be two here.
@@ -107,16 +110,21 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
         read.set(name, asIn(target, name, options.isCutOff));
       return name;
     });
-    for (const { name, missing } of extra) {
-      // In the first a name that no column has.
-      names.push(quoteName(which === 'before' ? ` ${name}` : name));
-      if (which === 'before')
-        read.set(names.at(-1)!, missing === null ? 'NULL::text' : `${escapeLiteral(missing)}::text`);
+    // Under a name that no column has.
+    const addLacking = (name: string, cell: string): void => {
+      names.push(quoteName(` ${name}`));
+      read.set(names.at(-1)!, cell);
+    };
+    for (const column of extra) {
+      if (which === 'after') names.push(quoteName(column.name));
+      // Where each row has its own, something that none has.
+      else addLacking(column.name, oldCellOf(before, after, column) ?? `${literal(column.default)}::text`);
     }
+    for (const [name, cell] of own) addLacking(name, cell);
     const keys = key.map((name) => quoteName(which === 'before' ? name : nameAfter.get(name)!));
     return { columns: names, read, key: keys, parts: parts[which] };
   };
-  const names = [...columns.map((each) => each.before), ...extra.map(({ name }) => name)];
+  const names = [...columns.map((each) => each.before), ...extra.map(({ name }) => name), ...own.keys()];
   const { schema, name, isPartitioned, isReferenced } = before;
   return {
     beforeTable: before,
@@ -129,6 +137,17 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
     before: side('before'),
     after: side('after'),
   };
+}
+
+/** SQL, by the names of the columns. Where there is none, or none that would do, new rows get the default. */
+function ownCells(before: Table, after: Table, target: Table | undefined): ReadonlyMap<string, string> {
+  const known = new Set([...before.columns, ...after.columns].map(({ name }) => name));
+  return new Map(
+    (target?.columns ?? []).flatMap((column) => {
+      const cell = known.has(column.name) ? undefined : oldCellOf(before, target!, column);
+      return cell === undefined || (cell === NO_VALUE && column.isNotNull) ? [] : [[column.name, cell] as const];
+    }),
+  );
 }
 
 function alwaysGenerated({ columns }: Table): string[] {

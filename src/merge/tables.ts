@@ -13,6 +13,9 @@ export interface Column {
   readonly bareType: string;
   /** What rows have that are older than the column. */
   readonly missing: string | null;
+  /** SQL, or words for an identity. */
+  readonly default: string | null;
+  readonly isNotNull: boolean;
   /** An identity that no UPDATE may set. */
   readonly isAlwaysGenerated: boolean;
 }
@@ -58,12 +61,18 @@ const IS_USERS = `n.nspname NOT IN ('pg_catalog', 'information_schema') AND n.ns
 /** As `bareType` of a column. `type`: SQL for its oid. */
 export const bareTypeOf = (type: string): string => `(WITH RECURSIVE over (type, base) AS (
     SELECT oid, typbasetype FROM pg_type WHERE oid = ${type}
-    UNION ALL SELECT t.oid, t.typbasetype FROM over JOIN pg_type t ON t.oid = over.base)
+    UNION ALL SELECT base, (SELECT typbasetype FROM pg_type WHERE oid = base) FROM over WHERE base <> 0)
   SELECT format_type(type, -1) FROM over WHERE base = 0)`;
 
+const MISSING_IN_PARTS = `SELECT p.attmissingval::text FROM pg_partition_tree(c.oid) JOIN pg_attribute p ON p.attrelid = relid
+  WHERE p.attname = a.attname AND p.atthasmissing ORDER BY relid LIMIT 1`;
+
 const COLUMNS = `SELECT json_agg(json_build_object('name', attname, 'number', attnum, 'type', format_type(atttypid, atttypmod), 'bareType', ${bareTypeOf('atttypid')},
-    'missing', (attmissingval::text::text[])[1], 'isAlwaysGenerated', attidentity = 'a') ORDER BY attnum)
-  FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''`;
+    'missing', (COALESCE(attmissingval::text, CASE WHEN c.relkind = 'p' THEN (${MISSING_IN_PARTS}) END)::text[])[1],
+    'default', CASE WHEN attidentity <> '' THEN 'GENERATED AS IDENTITY' WHEN atthasdef THEN (SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum)
+      ELSE (SELECT typdefault FROM pg_type WHERE oid = atttypid) END,
+    'isNotNull', attnotnull, 'isAlwaysGenerated', attidentity = 'a') ORDER BY attnum)
+  FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''`;
 
 /** The primary key, or the first other index that tells all rows apart. */
 const KEY = `SELECT json_agg(a.attname ORDER BY place)
@@ -79,7 +88,7 @@ const KEY = `SELECT json_agg(a.attname ORDER BY place)
 
 const PARTS = `SELECT json_agg(json_build_object('schema', pn.nspname, 'name', p.relname, 'relfilenode', pg_relation_filenode(p.oid)::int8) ORDER BY p.oid)
   FROM pg_class p JOIN pg_namespace pn ON pn.oid = p.relnamespace
-  WHERE p.relkind = 'r' AND CASE c.relkind WHEN 'r' THEN p.oid = c.oid ELSE p.oid IN (SELECT relid FROM pg_partition_tree(c.oid) WHERE isleaf) END`;
+  WHERE p.relkind = 'r' AND p.oid = ANY (CASE c.relkind WHEN 'r' THEN ARRAY[c.oid] ELSE ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid) WHERE isleaf) END)`;
 
 const CONSTRAINED = `SELECT json_agg(a.attname) FROM pg_attribute a
   WHERE a.attrelid = c.oid AND a.attnum > 0 AND (a.attidentity = 'a' OR EXISTS (
@@ -89,8 +98,8 @@ const CONSTRAINED = `SELECT json_agg(a.attname) FROM pg_attribute a
 
 const REFERENCES = `SELECT json_agg(DISTINCT confrelid::int8) FROM pg_constraint WHERE conrelid = c.oid AND contype = 'f' AND confrelid <> c.oid`;
 
-const IS_REFERENCED = `EXISTS (
-  SELECT FROM pg_constraint f WHERE f.contype = 'f' AND (f.confrelid = c.oid OR f.confrelid IN (SELECT relid FROM pg_partition_tree(c.oid))))`;
+const IS_REFERENCED = `c.oid IN (
+  SELECT COALESCE(relid::oid, confrelid) FROM pg_constraint LEFT JOIN pg_partition_ancestors(confrelid) ON true WHERE contype = 'f')`;
 
 /** One JSON text for each table. */
 const tablesWhere = (

@@ -1,0 +1,54 @@
+/** What pg-delta has planned, as the statements of a merge: they cut nothing off, need no more rights than an owner's, and show no secrets. */
+import type { FactBase } from '@supabase/pg-delta/core';
+import type { plan } from '@supabase/pg-delta/plan';
+import type { Client } from 'pg';
+import type { SchemaStep } from './merge-schema.ts';
+import { redacted } from './secrets.ts';
+import { bareTypeOf } from './tables.ts';
+
+export type Action = ReturnType<typeof plan>['actions'][number];
+
+/** `early`: for before the rows; `late`: for after them. */
+export async function statementsOf(
+  theirs: Client,
+  merged: FactBase,
+  early: readonly Action[],
+  late: readonly Action[],
+): Promise<Pick<SchemaStep, 'before' | 'after' | 'alone'>> {
+  const all = [...early, ...late];
+  const bareTypes = await bareTypesOf(
+    theirs,
+    all.flatMap(({ sql }) => RETYPING.exec(sql)?.[2] ?? []),
+  );
+  const texts = (actions: readonly Action[], isAlone: boolean): string[] =>
+    actions
+      .filter(({ transactionality }) => (transactionality !== 'transactional') === isAlone)
+      .map(({ sql }) =>
+        sql.replace(RETYPING, (_, head: string, type: string) => `${head}${bareTypes.get(type) ?? type}`),
+      )
+      // Its owner fills it, and may read less than who makes it.
+      .map((sql) => sql.replace(/^(CREATE MATERIALIZED VIEW .*?);?$/s, '$1 WITH NO DATA'))
+      .flatMap((sql) => judgedByOwner(merged, sql))
+      .map(redacted);
+  return { before: texts(early, false), after: texts(late, false), alone: texts(all, true) };
+}
+
+/** A foreign key looks at the rows in a statement of its own, which needs no rights to both tables. Before Postgres 18 one of a partitioned table cannot. */
+function judgedByOwner(merged: FactBase, sql: string): string[] {
+  const [, table, schema, name, constraint] = FOREIGN_KEY.exec(sql) ?? [];
+  if (table === undefined || / NOT (VALID|ENFORCED)$/.test(sql)) return [sql];
+  const [of, inSchema] = [name!, schema!].map((each) => each.replaceAll('""', '"'));
+  const fact = merged.get({ kind: 'table', schema: inSchema!, name: of! });
+  if (fact === undefined || fact.payload['partitionKey'] !== null) return [sql];
+  return [`${sql} NOT VALID`, `${table} VALIDATE CONSTRAINT ${constraint}`];
+}
+
+const FOREIGN_KEY = /^(ALTER TABLE "((?:[^"]|"")+)"\."((?:[^"]|"")+)") ADD CONSTRAINT ("(?:[^"]|"")+") FOREIGN KEY /;
+
+/** To a column's new type, by a cast that cuts off what is too long. The assignment after one to the bare type refuses it. */
+const RETYPING = /^(ALTER TABLE .+ TYPE (.+) USING .+::)\2$/s;
+
+async function bareTypesOf(client: Client, types: readonly string[]): Promise<ReadonlyMap<string, string | null>> {
+  const text = `SELECT type, ${bareTypeOf('to_regtype(type)')} FROM unnest($1::text[]) AS type`;
+  return new Map((await client.query<[string, string | null]>({ text, values: [types], rowMode: 'array' })).rows);
+}
