@@ -1,6 +1,6 @@
 /**
  * Merges of random schemas with random histories have the properties that whoever merges relies on. What a database has is compared as a whole, by SQL. Many schemas
- * lie beside each other in one database, as a merge of all costs little more than one.
+ * lie beside each other in one database, as a merge of all costs little more than one. Each has its seed in its name, and comes alone with STRATA_TEST_RUNS=1.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
@@ -9,17 +9,19 @@ import { amcheck, VanillaPostgres } from '../../test/end-to-end/vanilla.ts';
 import { rounds } from '../../test/extent.ts';
 import type { MergeOutcome, RowMerge, Settlement } from '../api/row-comparison.ts';
 import { mergeDatabases } from './merge-databases.ts';
+import { type ApartSchema, apartSchema } from './random-apart.test-data.ts';
 import { type RandomSchema, randomSchema } from './random-schemas.test-data.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
-const SCHEMAS = rounds(10, 20);
-const AT_ONCE = 40;
+/** Of each of the two kinds. */
+const SCHEMAS = rounds(100, 200);
+const AT_ONCE = 50;
 
 let postgres: VanillaPostgres;
 before(async () => {
   postgres = new VanillaPostgres(17);
   await postgres.initdb();
-  await postgres.start({ fsync: 'off', max_prepared_transactions: '10' });
+  await postgres.start({ fsync: 'off', autovacuum: 'off', jit: 'off', max_locks_per_transaction: '256' });
 });
 after(() => postgres[Symbol.asyncDispose]());
 
@@ -41,141 +43,192 @@ async function run(database: string, work: readonly string[], isTried = false): 
 }
 
 async function copy(from: string, to: string): Promise<string> {
-  await run('template1', [`DROP DATABASE IF EXISTS ${to}`, `CREATE DATABASE ${to} TEMPLATE ${from}`]);
+  await run('template1', [
+    `DROP DATABASE IF EXISTS ${to}`,
+    `CREATE DATABASE ${to} TEMPLATE ${from} STRATEGY file_copy`,
+  ]);
   return to;
 }
 
+/** `database` becomes what `from` is after these statements in each schema. */
+async function make<T extends RandomSchema>(
+  [from, database]: readonly [string, string],
+  schemas: readonly T[],
+  statementsOf: (schema: T) => readonly string[],
+  isTried = false,
+): Promise<void> {
+  await copy(from, database);
+  const work = schemas.flatMap((schema) => [`SET search_path = ${schema.name}`, ...statementsOf(schema)]);
+  // Catalogs are read faster with statistics.
+  await run(database, from === 'template0' ? [...work, 'ANALYZE'] : work, isTried);
+}
+
 type Sides = Readonly<Record<'base' | 'theirs' | 'ours', string>>;
+type Options = Partial<RowMerge> & { readonly isPreview?: boolean };
 
 async function merge(
   { base, theirs, ours }: Sides,
-  options: Partial<RowMerge> & { isPreview?: boolean } = {},
+  { isPreview = false, ...options }: Options = {},
 ): Promise<MergeOutcome> {
   const side = (name: string) => ({ databases: ['all'], open: () => postgres.connect(name) });
-  const { isPreview = false, ...more } = options;
   const merged = {
     ...{ database: 'all', comparison: { changed: 'nobody knows', isBase: true }, isTargetOfBase: true },
-    ...{ settled: new Map<string, Settlement>(), rules: new Map(), base: side(base), theirs: side(theirs), ...more },
+    ...{ settled: new Map<string, Settlement>(), rules: new Map(), base: side(base), theirs: side(theirs), ...options },
   };
   return (await mergeDatabases(side(ours), [merged], { isPreview, willCommit: () => {} }))[0]!;
 }
 
+/** Without a conflict. */
+async function mergeAll(schemas: readonly RandomSchema[], sides: Sides, options?: Options): Promise<MergeOutcome> {
+  const outcome = await merge(sides, options);
+  const [first] = outcome.conflicts;
+  const schema = first && schemas.find(({ name }) => name === schemaIn(first));
+  assert.equal(first, undefined, `${JSON.stringify([sides, first])}: ${schema === undefined ? '' : describe(schema)}`);
+  return outcome;
+}
+
+function schemaIn({ schema, message = '' }: MergeOutcome['conflicts'][number]): string {
+  return schema || (/\b(s\d+)"?\./.exec(message)?.[1] ?? '');
+}
+
 const TABLES = `SELECT n.nspname, c.relname, c.oid::regclass::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'r' AND nspname LIKE 's%' ORDER BY 1, 2`;
 const DEFINITIONS = `
-  SELECT n.nspname, c.relname || '.' || a.attname || ' ' || format_type(atttypid, atttypmod) || ' ' || attnotnull || ' ' || COALESCE(pg_get_expr(adbin, adrelid), '')
+  SELECT n.nspname, concat_ws(' ', c.relname || '.' || a.attname, format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid), col_description(c.oid, attnum))
     FROM pg_attribute a JOIN pg_class c ON c.oid = attrelid JOIN pg_namespace n ON n.oid = relnamespace LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
-    WHERE nspname LIKE 's%' AND attnum > 0 AND NOT attisdropped AND relkind IN ('r', 'v')
-  UNION ALL SELECT nspname, conname || ' ' || pg_get_constraintdef(k.oid) FROM pg_constraint k JOIN pg_namespace n ON n.oid = connamespace WHERE nspname LIKE 's%'
-  UNION ALL SELECT schemaname, indexdef FROM pg_indexes WHERE schemaname LIKE 's%'
+    WHERE nspname LIKE 's%' AND attnum > 0 AND NOT attisdropped AND relkind IN ('r', 'p', 'v')
+  UNION ALL SELECT nspname, conname || ' ' || pg_get_constraintdef(k.oid) FROM pg_constraint k JOIN pg_namespace n ON n.oid = connamespace WHERE nspname LIKE 's%' AND conparentid = 0
+  UNION ALL SELECT nspname, pg_get_indexdef(c.oid) FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname LIKE 's%' AND relkind IN ('i', 'I') AND NOT relispartition
+  UNION ALL SELECT schemaname, viewname || definition FROM pg_views WHERE schemaname LIKE 's%'
   UNION ALL SELECT schemaname, sequencename || ' at ' || COALESCE(last_value, 0) FROM pg_sequences WHERE schemaname LIKE 's%'`;
 
 /** Of each schema every definition and every row, as text in an order of its own. */
 async function contentsOf(database: string): Promise<Map<string, string[]>> {
   const tables = (await run(database, [TABLES])) as [string, string, string][];
+  // Each cell as Postgres writes it: jsonb would make the same of some that are not.
   const rows = tables.map(
-    ([schema, name, sql]) => `SELECT '${schema}', '${name} ' || to_jsonb(t)::text FROM ${sql} AS t`,
+    ([schema, name, sql]) =>
+      `SELECT '${schema}', '${name} ' || (SELECT json_object_agg(key, value ORDER BY key) FROM json_each(to_json(t)))::text FROM ONLY ${sql} AS t`,
   );
   const found = (await run(database, [[DEFINITIONS, ...rows].join(' UNION ALL ')])) as [string, string][];
-  const contents = new Map<string, string[]>();
-  for (const [schema, line] of found) contents.set(schema, [...(contents.get(schema) ?? []), line]);
-  for (const lines of contents.values()) lines.sort();
-  return contents;
+  const bySchema = Map.groupBy(found, ([schema]) => schema);
+  return new Map(Array.from(bySchema, ([schema, lines]) => [schema, lines.map(([, line]) => line).sort()]));
 }
 
 /** Tells of the first schema that differs all that is needed to see why. */
 async function assertSame(
   schemas: readonly RandomSchema[],
-  [actual, expected]: readonly [string, string],
+  databases: readonly [string, string],
   what: string,
 ): Promise<void> {
-  const [is, was] = [await contentsOf(actual), await contentsOf(expected)];
+  const [is, was] = await Promise.all(databases.map(contentsOf));
   for (const schema of schemas) {
-    const { name } = schema;
-    assert.deepEqual(is.get(name), was.get(name), `${what}: ${describe(schema)}`);
+    const [actual = [], expected = []] = [is!.get(schema.name), was!.get(schema.name)];
+    if (actual.join('\n') === expected.join('\n')) continue;
+    const only = (lines: string[], others: string[]) => lines.filter((line) => !others.includes(line)).join('\n');
+    assert.fail(`${what}: has\n${only(actual, expected)}\nand lacks\n${only(expected, actual)}\n${describe(schema)}`);
   }
 }
 
-function describe({ name, base, changes }: RandomSchema): string {
-  return [`${name}, seed ${SEED}`, ...base, '-- one side', ...changes[0], '-- the other', ...changes[1]].join(';\n');
+function describe({ name, base, changes, later = [] }: RandomSchema & Partial<ApartSchema>): string {
+  const sides = changes.flatMap((statements, side) => [`-- side ${side}`, ...statements]);
+  return [`seed ${name.slice(1)}`, ...base, ...sides, '-- later', ...later].join(';\n');
 }
 
-test(`random histories of random schemas come together (seed ${SEED})`, async () => {
-  for (let start = 0; start < SCHEMAS; start += AT_ONCE) {
-    const schemas = Array.from({ length: Math.min(AT_ONCE, SCHEMAS - start) }, (_, at) =>
-      randomSchema(SEED + start + at),
-    );
-    await check(schemas);
-  }
-});
+/** Those that Postgres has not judged while rows came, and checks: a second one of each looks at all rows. */
+const ANEW = `SELECT format('ALTER TABLE %s ADD %s', conrelid::regclass, pg_get_constraintdef(oid)) FROM pg_constraint
+  WHERE conrelid >= 16384 AND conparentid = 0 AND conislocal AND (contype IN ('c', 'f') OR condeferrable)`;
 
-async function check(all: readonly RandomSchema[]): Promise<void> {
-  await run('template1', ['DROP DATABASE IF EXISTS base', 'CREATE DATABASE base']);
-  for (const { name, base } of all) await run('base', [base[0]!, `SET search_path = ${name}`, ...base.slice(1)], true);
-  for (const [side, database] of ['one', 'other'].entries()) {
-    await copy('base', database);
-    for (const { name, changes } of all) await run(database, [`SET search_path = ${name}`, ...changes[side]!], true);
-  }
-
-  // What only one side has changed comes as it is, and changes nothing where nothing has.
-  await merge({ base: 'base', theirs: 'one', ours: await copy('base', 'merged') }).then(assertMerged(all));
-  await assertSame(all, ['merged', 'one'], 'only theirs has changed');
-  await merge({ base: 'base', theirs: await copy('base', 'same'), ours: 'merged' }).then(assertMerged(all));
-  await assertSame(all, ['merged', 'one'], 'only ours has changed');
-
-  const schemas = await withoutConflicts(all);
-  // Both directions give the same.
-  await merge({ base: 'base', theirs: 'one', ours: await copy('other', 'merged') }).then(assertMerged(schemas));
-  await merge({ base: 'base', theirs: 'other', ours: await copy('one', 'mirrored') }).then(assertMerged(schemas));
-  await assertSame(schemas, ['merged', 'mirrored'], 'the other way round');
-  // What was merged is the base of the next merges: one more brings nothing.
-  const sides = { base: 'one', theirs: await copy('one', 'same'), ours: await copy('merged', 'again') };
-  await merge(sides, { isTargetOfBase: false }).then(assertMerged(schemas));
-  await assertSame(schemas, ['again', 'merged'], 'merged twice');
-  // All rules hold, and what was merged can be taken back.
-  const client = await postgres.connect('merged');
+async function assertSound(database: string): Promise<void> {
+  const statements = (await run(database, [ANEW])).flat() as string[];
+  await run(database, ['BEGIN', ...statements, 'ROLLBACK']);
+  const client = await postgres.connect(database);
   assert.deepEqual(await amcheck(client), []);
+  await client.query('DROP EXTENSION amcheck');
   await client.end();
-  await merge({ base: 'merged', theirs: 'other', ours: 'again' }).then(assertMerged(schemas));
-  await assertSame(schemas, ['again', 'other'], 'taken back');
-  // The merge back makes both the same. What was renamed is something else there, which is a conflict where both have changed it.
-  const [renamed, others] = [true, false].map((isRenamed) =>
-    schemas.filter(({ changes }) => changes.flat().some((text) => text.includes(' RENAME ')) === isRenamed),
-  );
-  for (const name of ['one', 'merged', 'same']) await drop(name, renamed!);
-  const comparison = { changed: 'nobody knows', isBase: false };
-  await merge({ base: 'one', theirs: 'merged', ours: 'same' }, { comparison }).then(assertMerged(others!));
-  await assertSame(others!, ['same', 'merged'], 'merged back');
 }
 
-const assertMerged =
-  (schemas: readonly RandomSchema[]) =>
-  ({ conflicts }: MergeOutcome): void => {
-    const [first] = conflicts;
-    const schema = schemas.find(({ name }) => name === first?.schema);
-    assert.equal(first, undefined, `${JSON.stringify(first)}: ${schema === undefined ? '' : describe(schema)}`);
-  };
-
-/** In neither direction. Drops the others everywhere. */
-async function withoutConflicts(schemas: readonly RandomSchema[]): Promise<readonly RandomSchema[]> {
-  const outcomes = [
-    await merge({ base: 'base', theirs: 'one', ours: 'other' }, { isPreview: true }),
-    await merge({ base: 'base', theirs: 'other', ours: 'one' }, { isPreview: true }),
-  ];
-  const conflicts = outcomes.flatMap((outcome) => outcome.conflicts);
-  if (conflicts.length === 0) return schemas;
-  const names = new Set(
-    conflicts.map(({ schema, message }) => schema || (/\b(s\d+)"?\./.exec(message ?? '')?.[1] ?? '')),
-  );
-  const left = schemas.filter(({ name }) => !names.has(name));
-  assert(left.length < schemas.length, JSON.stringify(conflicts));
-  const refused = schemas.filter(({ name }) => names.has(name));
-  for (const database of ['base', 'one', 'other']) await drop(database, refused);
-  return withoutConflicts(left);
+async function inBatches<T>(
+  schemaOf: (seed: number) => T,
+  check: (schemas: readonly T[]) => Promise<void>,
+): Promise<void> {
+  for (let start = 0; start < SCHEMAS; start += AT_ONCE) {
+    await check(Array.from({ length: Math.min(AT_ONCE, SCHEMAS - start) }, (_, at) => schemaOf(SEED + start + at)));
+  }
 }
 
-async function drop(database: string, schemas: readonly RandomSchema[]): Promise<void> {
-  await run(
-    database,
-    schemas.map(({ name }) => `DROP SCHEMA ${name} CASCADE`),
+test(`three sides that keep apart come together in any order, without a conflict (seeds from ${SEED})`, () =>
+  inBatches(apartSchema, async (schemas) => {
+    await make(['template0', 'base'], schemas, ({ base }) => base);
+    for (const [side, name] of ['a', 'b', 'c'].entries())
+      await make(['base', name], schemas, ({ changes }) => changes[side]!);
+    await make(['b', 'b_later'], schemas, ({ later }) => later);
+    await make(['base', 'expected'], schemas, ({ all }) => all);
+
+    const { counterparts } = await mergeAll(schemas, { base: 'base', theirs: 'b', ours: await copy('a', 'merged') });
+    await mergeAll(schemas, { base: 'base', theirs: 'c', ours: 'merged' });
+    // What was merged is the base of the next merge.
+    await mergeAll(schemas, { base: 'b', theirs: 'b_later', ours: 'merged' }, { isTargetOfBase: false, counterparts });
+    await assertSame(schemas, ['merged', 'expected'], 'b, c and b again into a');
+    await assertSound('merged');
+
+    await mergeAll(schemas, { base: 'base', theirs: 'a', ours: 'c' });
+    await mergeAll(schemas, { base: 'base', theirs: 'c', ours: 'b_later' });
+    await assertSame(schemas, ['b_later', 'expected'], 'a into c, and that into b');
+    // The same changes once more, as when the first merge is no base any more.
+    await mergeAll(schemas, { base: 'base', theirs: 'a', ours: 'merged' }, { hasPartlyCome: true });
+    await assertSame(schemas, ['merged', 'expected'], 'merged twice');
+  }));
+
+test(`two sides that do what they like come together alike in both directions, and apart again (seeds from ${SEED})`, (t) =>
+  inBatches(randomSchema, async (all) => {
+    await make(['template0', 'base'], all, ({ base }) => base, true);
+    for (const [side, name] of ['a', 'b'].entries())
+      await make(['base', name], all, ({ changes }) => changes[side]!, true);
+
+    // What only one side has changed comes as it is, and nothing comes of one that has not.
+    await mergeAll(all, { base: 'base', theirs: 'a', ours: await copy('base', 'merged') });
+    const { statements, tables } = await mergeAll(all, {
+      base: 'base',
+      theirs: await copy('base', 'same'),
+      ours: 'merged',
+    });
+    assert.deepEqual([statements, tables], [[], []]);
+    await assertSame(all, ['merged', 'a'], 'only theirs has changed');
+
+    // Where both have changed something, b's is taken.
+    await copy('b', 'merged');
+    await copy('a', 'mirrored');
+    const first = await mergeSettled(all, { base: 'base', theirs: 'a', ours: 'merged' }, 'ours');
+    const { schemas } = await mergeSettled(first.schemas, { base: 'base', theirs: 'b', ours: 'mirrored' }, 'theirs');
+    t.diagnostic(`${all.length - schemas.length} of ${all.length} have conflicts that b’s side does not settle`);
+    assert(schemas.length >= Math.floor(all.length / 2), 'most conflicts can be settled');
+    await assertSame(schemas, ['merged', 'mirrored'], 'the other way round');
+    await assertSound('merged');
+
+    // The merge back makes both the same.
+    const back = { comparison: { changed: 'nobody knows', isBase: false }, counterparts: first.outcome.counterparts };
+    await mergeAll(schemas, { base: 'a', theirs: 'merged', ours: await copy('a', 'same') }, back);
+    await assertSame(schemas, ['same', 'merged'], 'merged back');
+    await mergeAll(schemas, { base: 'merged', theirs: 'b', ours: await copy('merged', 'same') });
+    await assertSame(schemas, ['same', 'b'], 'taken back');
+  }));
+
+/** Schemas with a conflict that the side does not settle are dropped everywhere. Gives the others. */
+async function mergeSettled(
+  schemas: readonly RandomSchema[],
+  sides: Sides,
+  prefer: 'ours' | 'theirs',
+): Promise<{ readonly schemas: readonly RandomSchema[]; readonly outcome: MergeOutcome }> {
+  const outcome = await merge(sides, { prefer });
+  const { conflicts } = outcome;
+  if (conflicts.length === 0) return { schemas, outcome };
+  const names = new Set(conflicts.map(schemaIn));
+  assert(!names.has('') && !conflicts.some((each) => each.sides.includes(prefer)), JSON.stringify(conflicts));
+  for (const database of ['base', 'a', 'b', 'merged', 'mirrored'])
+    await run(database, [`DROP SCHEMA ${[...names].join(', ')} CASCADE`]);
+  return mergeSettled(
+    schemas.filter(({ name }) => !names.has(name)),
+    sides,
+    prefer,
   );
 }

@@ -4,10 +4,8 @@
 export interface RandomSchema {
   readonly name: string;
   readonly base: readonly string[];
-  /** Of two sides. Some may fail, as those of users do. */
-  readonly changes: readonly [readonly string[], readonly string[]];
-  /** Neither side changes more than rows. */
-  readonly hasOnlyRows: boolean;
+  /** Of each side. */
+  readonly changes: readonly (readonly string[])[];
 }
 
 interface Column {
@@ -38,8 +36,8 @@ const VALUES: Readonly<Record<string, readonly string[]>> = {
   float8: ['0.1', '%', "'-0'", 'NULL'],
   bytea: ["'\\x00%'", 'NULL'],
 };
-const TYPES = Object.keys(VALUES);
-const KEYS: readonly (readonly Column[])[] = [
+export const TYPES = Object.keys(VALUES);
+export const KEYS: readonly (readonly Column[])[] = [
   [{ name: 'id', type: 'int' }],
   [{ name: 'id', type: 'int' }],
   [{ name: 'code', type: 'text' }],
@@ -50,7 +48,7 @@ const KEYS: readonly (readonly Column[])[] = [
   [],
 ];
 
-class Dice {
+export class Dice {
   #state: number;
 
   constructor(seed: number) {
@@ -75,6 +73,7 @@ class Dice {
   }
 }
 
+/** With two sides. Some of their statements fail, as those of users do. */
 export function randomSchema(seed: number): RandomSchema {
   const dice = new Dice(seed);
   const name = `s${seed}`;
@@ -89,7 +88,6 @@ export function randomSchema(seed: number): RandomSchema {
     name,
     base: [`CREATE SCHEMA ${name}`, ...tables.flatMap((table, at) => makeTable(dice, table, tables.slice(0, at)))],
     changes: [change(0), change(1)],
-    hasOnlyRows,
   };
 }
 
@@ -101,11 +99,12 @@ function randomTable(dice: Dice, name: string): RandomTable {
 function makeTable(dice: Dice, { name, key, columns }: RandomTable, others: readonly RandomTable[]): string[] {
   const names = key.map((column) => column.name).join(', ');
   const parent = others.find((table) => table.key[0]?.name === 'id');
+  const hasParent = parent !== undefined && dice.roll(2) === 0;
   const lines = [
     ...[...key, ...columns].map((column) => `${column.name} ${column.type}`),
     ...(key.length === 0 ? [] : [dice.roll(4) === 0 ? uniqueKey(key) : `PRIMARY KEY (${names})`]),
     ...(dice.roll(4) === 0 ? ['twice int GENERATED ALWAYS AS (2 * 21) STORED'] : []),
-    ...(parent !== undefined && dice.roll(2) === 0
+    ...(hasParent
       ? [`parent int REFERENCES ${parent.name} ON DELETE ${dice.one(['CASCADE', 'SET NULL', 'NO ACTION'])}`]
       : []),
   ];
@@ -113,6 +112,9 @@ function makeTable(dice: Dice, { name, key, columns }: RandomTable, others: read
   return [
     `CREATE TABLE ${name} (${lines.join(', ')})`,
     ...Array.from({ length: ROWS }, (_, at) => insert(dice, { name, key, columns }, at)),
+    ...(hasParent
+      ? [`UPDATE ${name} SET parent = ${dice.roll(ROWS)} WHERE ${some(dice, { name, key, columns })}`]
+      : []),
     ...(dice.roll(3) === 0 && type !== 'json'
       ? [`CREATE ${dice.one(['UNIQUE ', ''])}INDEX ON ${name} (${first})`]
       : []),
@@ -148,7 +150,7 @@ function rowChange(dice: Dice, table: RandomTable, side: number): string[] {
   // A few new keys are the same on both sides.
   const at = dice.roll(8) === 0 ? 900 + dice.roll(2) : 100 + side * 100 + dice.roll(100);
   const [first] = key;
-  switch (dice.roll(8)) {
+  switch (dice.roll(9)) {
     case 0:
     case 1:
       return [insert(dice, table, at)];
@@ -158,6 +160,8 @@ function rowChange(dice: Dice, table: RandomTable, side: number): string[] {
       return first === undefined
         ? []
         : [`UPDATE ${name} SET ${first.name} = ${keyValue(first, at)} WHERE ${some(dice, table)}`];
+    case 4:
+      return [`UPDATE ${name} SET parent = ${dice.roll(ROWS)} WHERE ${some(dice, table)}`];
     default:
       return [`UPDATE ${name} SET ${column} = ${dice.value(type)} WHERE ${some(dice, table)}`];
   }
@@ -167,7 +171,7 @@ function schemaChange(dice: Dice, table: RandomTable, side: number): string[] {
   const { name, columns } = table;
   const { name: column, type } = dice.one(columns);
   const own = `${name}_${side}_${dice.roll(100)}`;
-  switch (dice.roll(10)) {
+  switch (dice.roll(12)) {
     case 0:
       return [
         `ALTER TABLE ${name} ADD ${own} int DEFAULT ${dice.roll(9)}`,
@@ -194,6 +198,13 @@ function schemaChange(dice: Dice, table: RandomTable, side: number): string[] {
       return [`CREATE VIEW ${own} AS SELECT ${column} FROM ${name}`];
     case 8:
       return [`CREATE SEQUENCE ${own}`, `SELECT nextval('${own}')`];
+    case 9:
+      return [
+        `ALTER TABLE ${name} ADD ${own} int${dice.one(['', ' DEFAULT 1'])}`,
+        `ALTER TABLE ${name} ALTER ${own} SET DEFAULT 2`,
+      ];
+    case 10:
+      return [`DROP TABLE ${name}`];
     default:
       return [`ALTER TABLE ${name} RENAME TO ${own}`];
   }
