@@ -1,0 +1,50 @@
+import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { DatabaseSync } from 'node:sqlite';
+import { test } from 'node:test';
+import type { Lsn } from '../postgres/lsn.ts';
+import { newBranchRow } from './branch-row.ts';
+import { earlierMerges } from './earlier-merges.ts';
+import { recordMerge } from './merge-records.ts';
+import { MIGRATIONS, State } from './state.ts';
+
+const VERSION_WITHOUT_MEMORY = MIGRATIONS.findIndex((migration) => migration.includes('ADD COLUMN remembered'));
+
+test('nobody knows what a pick of an earlier release has brought, until a later merge is the base', (context) => {
+  const directory = mkdtempSync(join(tmpdir(), 'strata-state-'));
+  context.after(() => rmSync(directory, { recursive: true }));
+  const path = join(directory, 'state');
+  const database = new DatabaseSync(path);
+  for (const migration of MIGRATIONS.slice(0, VERSION_WITHOUT_MEMORY)) database.exec(migration);
+  database.exec(`
+    PRAGMA user_version = ${VERSION_WITHOUT_MEMORY};
+    INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings, store_passwords, history_retention_seconds, created_at, updated_at)
+      VALUES ('shop', 't', 'shop', 17, '{}', '{}', 1, 86400, 0, 0);
+    INSERT INTO merges (from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, is_partial)
+      VALUES ('dev', 300, 'main', 1, 'db', 400, 410, 1)`);
+  database.close();
+  const state = State.open(path);
+  const create = (id: string, ancestor: string, lsn: number) => {
+    const names = { id, name: id, timeline_id: id, project_id: 'shop', created_at: 0 };
+    const row = newBranchRow({ ...names, ancestor_timeline_id: ancestor, ancestor_lsn: lsn as Lsn });
+    state.insert('branches', row);
+    return row;
+  };
+  const pair = { branch: create('main', 'template', 100), source: create('dev', 'main', 200) };
+  const isUnsure = (lsn: number, sequence: number): boolean =>
+    earlierMerges(state, pair, 'db', { timelineId: 'dev', lsn: lsn as Lsn }, sequence).isBaseUnsure;
+  assert.equal(isUnsure(200, 0), true);
+  const merge = {
+    from_timeline_id: 'dev',
+    into_timeline_id: 'main',
+    merged_at: 2,
+    databases: ['db'],
+    isPartial: false,
+  };
+  recordMerge(state, { ...merge, from_lsn: 500 as Lsn, into_lsn: 600 as Lsn, remembered: [[]] }, new Map());
+  assert.equal(isUnsure(500, 2), false);
+  assert.equal(isUnsure(200, 0), true, 'and again when that is no longer kept');
+  state.close();
+});
