@@ -2,7 +2,7 @@
 import type { Fact, StableId } from '@supabase/pg-delta/core';
 import type { ExtractResult } from '@supabase/pg-delta/extract';
 import type { Client, Pool } from 'pg';
-import type { Secrets } from './secrets.ts';
+import { isOpenInMapping, type Secrets } from './secrets.ts';
 import { readJson } from './tables.ts';
 import { asPlatformWith, type UsersRights } from './users-rights.ts';
 
@@ -22,8 +22,6 @@ const OPTIONS = `SELECT json_build_object('id', id, 'options', ARRAY(SELECT unne
   UNION ALL SELECT json_build_object('kind', 'userMapping', 'server', srvname, 'role', COALESCE(rolname, 'PUBLIC')), umoptions
     FROM pg_user_mapping JOIN pg_foreign_server s ON s.oid = umserver LEFT JOIN pg_roles r ON r.oid = umuser
 ) AS found (id, options)`;
-/** Of a user mapping. Of other objects pg-delta knows which are no secrets. */
-const OPEN_OPTION = /^(?:user|password_required)=/;
 
 /** With stand-ins for what is secret. */
 export async function readFacts(
@@ -55,8 +53,9 @@ export async function readFacts(
   return { factBase: buildFactBase([...facts.values()], [...factBase.edges]), diagnostics };
 }
 
+/** Of a user mapping. Of other objects pg-delta knows which are no secrets. */
 function isOpen(option: string): boolean {
-  return OPEN_OPTION.test(option);
+  return isOpenInMapping(option.slice(0, option.indexOf('=')));
 }
 
 /** A pool of one client, which is in a transaction and stays there. */

@@ -17,7 +17,7 @@ export class Secrets {
 
   standIn(option: string, value: string): string {
     const mark = createHmac('sha256', this.#key).update(value).digest('hex').slice(0, 32);
-    const standIn = `__OPTION_${option.toUpperCase().replaceAll(/\W/g, '_')}__${mark}`;
+    const standIn = `${placeholderOf(option)}${mark}`;
     this.#values.set(standIn, value);
     return standIn;
   }
@@ -34,4 +34,13 @@ export class Secrets {
 /** As it is shown: `__OPTION_PASSWORD__` for any password. */
 export function redacted(text: string): string {
   return text.replaceAll(MARKED, '$1');
+}
+
+export function placeholderOf(option: string): string {
+  return `__OPTION_${option.toUpperCase().replaceAll(/\W/g, '_')}__`;
+}
+
+/** Whether that option of a user mapping is no secret. */
+export function isOpenInMapping(option: string): boolean {
+  return option === 'user' || option === 'password_required';
 }

@@ -124,7 +124,7 @@ async function copyDatabase(
   }
   await withSession(to, name, async (client) => {
     let entry: DumpEntry | undefined;
-    for await (const item of readScript(dumpSchema(from, name, ['--no-subscriptions']))) {
+    for await (const item of readScript(dumpSchema(from, name))) {
       if (item.kind === 'entry') ({ entry } = item);
       if (item.kind !== 'statement') continue;
       await make(client, item.sql, role).catch((error: Error) => {

@@ -52,6 +52,26 @@ describe('schemas', () => {
     await get(404, dev, 'schema?db_name=template1');
   });
 
+  test('a schema and its diff have no passwords, which a key that only reads would see', async () => {
+    const body = "CREATE SERVER kept FOREIGN DATA WRAPPER none OPTIONS (password 'kept');";
+    await platform.psql(`CREATE EXTENSION postgres_fdw;
+      CREATE SERVER "far' OPTIONS (" TYPE 'kept' FOREIGN DATA WRAPPER postgres_fdw OPTIONS (dbname 'kept', application_name ';');
+      CREATE USER MAPPING FOR CURRENT_USER SERVER "far' OPTIONS (" OPTIONS (user 'kept', password E'secret'' \\\\\\n);\\n secret', sslpassword 'secret');
+      CREATE FOREIGN TABLE remote (a text OPTIONS (column_name 'kept') DEFAULT 'kept') SERVER "far' OPTIONS (" OPTIONS (table_name 'kept');
+      CREATE FUNCTION told() RETURNS text LANGUAGE sql AS $$ SELECT $a$;\n${body}$a$ $$`);
+    await platform.psql(`CREATE SUBSCRIPTION "it's" CONNECTION 'password=''secret'' dbname=secret' PUBLICATION kept
+      WITH (connect = false, slot_name = NONE)`);
+    const { sql } = await get<{ sql: string }>(200, main, 'schema?db_name=stratadb');
+    const { diff } = await get<{ diff: string }>(200, dev, 'compare_schema?db_name=stratadb');
+    await platform.psql(`DROP SUBSCRIPTION "it's"; DROP EXTENSION postgres_fdw CASCADE; DROP FUNCTION told`);
+    for (const text of [sql, diff]) {
+      assert.doesNotMatch(text, /secret/);
+      assert.match(text, /password '__OPTION_PASSWORD__'/);
+      assert.equal(text.match(/'kept'/g)!.length, 7);
+      assert(text.includes(body));
+    }
+  });
+
   test('tables are described as JSON, also as they were', async () => {
     await platform.psql(`CREATE SCHEMA shop; CREATE TYPE shop.size AS ENUM ('s', 'm');
       CREATE TABLE shop.lines ("Line" int, item int UNIQUE, size shop.size, cents numeric(9, 2) NOT NULL, euros numeric GENERATED ALWAYS AS (cents / 100) STORED,
