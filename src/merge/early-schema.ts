@@ -8,12 +8,7 @@ import { NO_VALUE, oldCellOf } from './old-cells.ts';
 const JUDGES: ReadonlySet<string> = new Set(['constraint', 'index', 'materializedView']);
 
 /** `merged` while rows come: without what judges them or sums them up, and with that in new columns' old rows which theirs has there. */
-export function withoutJudges(
-  core: Core,
-  ours: FactBase,
-  merged: FactBase,
-  { baseTables, tables }: SchemaSides,
-): FactBase {
+export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, sides: SchemaSides): FactBase {
   const { encodeId } = core;
   const late = new Set<string>();
   const delay = ({ id }: Fact): void => {
@@ -31,26 +26,38 @@ export function withoutJudges(
     const was = ours.get(id);
     if (late.has(encodeId(id))) return was === undefined ? [] : [was];
     if ((id.kind !== 'column' && id.kind !== 'default') || !ours.has(tableOf(id))) return [fact];
-    if (id.kind === 'column') {
-      const mayWait = payload['identity'] === null && was?.payload['notNull'] !== true;
-      const type =
-        was !== undefined && isShorter(payload['type'], was.payload['type']) ? was.payload['type']! : payload['type']!;
-      return [{ ...fact, payload: { ...payload, type, ...(mayWait ? { notNull: false } : {}) } }];
-    }
-    if (ours.has({ ...id, kind: 'column' })) return [fact];
-    const [before, table] = [baseTables, tables].map((all) =>
-      all.find(({ schema, name }) => schema === id.schema && name === id.table),
-    );
-    const column = table?.columns.find(({ name }) => name === id.name);
-    if (column === undefined) return [fact];
-    if (column.missing === null) return oldCellOf(before, table!, column) === NO_VALUE ? [] : [fact];
-    return [{ ...fact, payload: { expr: `${literal(column.missing)}::${column.type}` } }];
+    const columnId = { ...id, kind: 'column' } as const;
+    const early = ours.has(columnId) ? undefined : earlyDefault(sides, columnId);
+    if (id.kind === 'default') return early === undefined ? [fact] : [];
+    const identity = typeof early === 'string' ? null : payload['identity']!;
+    const mayWait = payload['identity'] === null && was?.payload['notNull'] !== true;
+    const type =
+      was !== undefined && isShorter(payload['type'], was.payload['type']) ? was.payload['type']! : payload['type']!;
+    const column = { ...fact, payload: { ...payload, type, identity, ...(mayWait ? { notNull: false } : {}) } };
+    if (typeof early !== 'string') return [column];
+    return [column, { id: { ...id, kind: 'default' }, parent: id, payload: { expr: early } }];
   });
   const edges = [
     ...merged.edges.filter(({ from }) => !late.has(encodeId(from))),
     ...ours.edges.filter(({ from }) => late.has(encodeId(from))),
   ];
   return core.buildFactBase(facts, edges);
+}
+
+/** SQL that gives old rows in a new column what they have in theirs, whether it has a default by now or not. Null: no default does; undefined: its own. */
+function earlyDefault(
+  { baseTables, tables }: SchemaSides,
+  id: { readonly schema: string; readonly table: string; readonly name: string },
+): string | null | undefined {
+  const [before, table] = [baseTables, tables].map((all) =>
+    all.find(({ schema, name }) => schema === id.schema && name === id.table),
+  );
+  const column = table?.columns.find(({ name }) => name === id.name);
+  if (column === undefined) return undefined;
+  if (column.missing !== null) return `${literal(column.missing)}::${column.type}`;
+  if (oldCellOf(before, table!, column) !== NO_VALUE) return undefined;
+  // Or the default of a domain would fill it.
+  return column.default !== null && column.type !== column.bareType ? `NULL::${column.type}` : null;
 }
 
 /** Theirs has shortened its own rows, which are still to come. */

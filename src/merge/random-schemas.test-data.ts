@@ -200,8 +200,8 @@ function schemaChange(dice: Dice, table: RandomTable, side: number): string[] {
       return [`CREATE SEQUENCE ${own}`, `SELECT nextval('${own}')`];
     case 9:
       return [
-        `ALTER TABLE ${name} ADD ${own} int${dice.one(['', ' DEFAULT 1'])}`,
-        `ALTER TABLE ${name} ALTER ${own} SET DEFAULT 2`,
+        `ALTER TABLE ${name} ADD ${own} int${dice.one(['', ' DEFAULT 1', ' NOT NULL DEFAULT 1'])}`,
+        `ALTER TABLE ${name} ALTER ${own} ${dice.one(['SET DEFAULT 2', 'DROP DEFAULT'])}`,
       ];
     case 10:
       return [`DROP TABLE ${name}`];
