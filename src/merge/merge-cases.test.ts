@@ -310,6 +310,14 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
 };
 
 const REFUSED: Readonly<Record<string, RefusedCase>> = {
+  'both converted a column alike, and it has the rule sum: the conversion is not added up': {
+    base: COUNTER,
+    theirs: 'ALTER TABLE t ALTER n TYPE bigint USING n * 100',
+    ours: 'ALTER TABLE t ALTER n TYPE bigint USING n * 100',
+    rules: { 't.n': 'sum' },
+    conflicts: ['update_update n', 'update_update n'],
+    message: /both have changed the type/,
+  },
   'both inserted different rows with the same key': {
     theirs: "INSERT INTO t VALUES (3, 'x')",
     ours: "INSERT INTO t VALUES (3, 'y')",

@@ -19,6 +19,7 @@ import { type MergedChange, TableMerge } from './merge-table.ts';
 import { CHANGES_MAX, IS_UNFIT, pickedKeys } from './picked-keys.ts';
 import { keyOfChange, PickedBefore, PickedNow } from './picked-numbers.ts';
 import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
+import type { RetypedColumns } from './retyped-columns.ts';
 import { pairTables, type TablePair } from './table-pairs.ts';
 import { type Column, readTables, type Table } from './tables.ts';
 import { type MergeRole, OWN_PATH } from './users-rights.ts';
@@ -43,8 +44,7 @@ export interface ChangesToMerge {
   readonly role: MergeRole | undefined;
   /** `SchemaStep.newColumns` */
   readonly newColumns: ReadonlySet<string>;
-  /** Columns whose values are compared as each side has them, as columnKey() has them. */
-  readonly withoutCast: ReadonlySet<string>;
+  readonly retyped: RetypedColumns;
   /** `PairOptions.own` */
   readonly own: ReadonlyMap<string, Table>;
 }
@@ -80,7 +80,7 @@ export class ChangeMerge {
       (await readTables(sides.ours)).map((table) => [quoteName(table.schema, table.name), table]),
     );
     const columnIn = (table: Table, column: string): Column | undefined =>
-      this.#context.withoutCast.has(columnKey(table.schema, table.name, column))
+      this.#context.retyped.withoutCast.has(columnKey(table.schema, table.name, column))
         ? undefined
         : this.#targetOf(table)?.columns.find(({ name }) => name === column);
     const { pairs } = pairTables(before, after, {
@@ -163,7 +163,7 @@ export class ChangeMerge {
   }
 
   async *#read(pair: TablePair, numbering: Numbering): AsyncGenerator<Batch> {
-    const { sides, merge, conflicts, role, newColumns } = this.#context;
+    const { sides, merge, conflicts, role, newColumns, retyped } = this.#context;
     const { table } = pair;
     const picks = merge.pick?.filter((each) => isNamed(table, each.table));
     if (picks?.length === 0) return;
@@ -187,7 +187,7 @@ export class ChangeMerge {
       if (target === undefined || !isKeyThere(pair, target)) return this.#refuseTable(pair, target);
       await role?.actAsOwnerOf(target);
       merging ??= new TableMerge(sides, pair, target, conflicts, {
-        ...{ newColumns, rules: table.columns.map((name) => this.#ruleOf(pair, name)) },
+        ...{ newColumns, converted: retyped.converted, rules: table.columns.map((name) => this.#ruleOf(pair, name)) },
         isBaseUnsure: merge.isBaseUnsure === true || picked?.isUnsure === true,
       });
       this.count(wanted.length);

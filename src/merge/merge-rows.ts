@@ -21,7 +21,7 @@ import { mergeLargeObjects } from './merge-large-objects.ts';
 import { isRetyping, mergeSchema, NO_STEP, ownedIn, type SchemaStep } from './merge-schema.ts';
 import { mergeSequences } from './merge-sequences.ts';
 import { VIOLATIONS } from './merge-table.ts';
-import { checkRetyped, NO_CAST } from './retyped-columns.ts';
+import { checkRetyped, NO_CAST, type RetypedColumns } from './retyped-columns.ts';
 import { isSameSchema } from './same-schema.ts';
 import { pairTables } from './table-pairs.ts';
 import { readTables, type Table } from './tables.ts';
@@ -76,8 +76,7 @@ class Merger {
   #renames: Pick<AlignedNames, 'statements' | 'reverse'> = { statements: [], reverse: [] };
   #partitions: AlignedPartitions = { detached: [], attaching: [] };
   #step: SchemaStep = NO_STEP;
-  /** Columns whose values are compared as each side has them. */
-  #withoutCast: ReadonlySet<string> = new Set();
+  #retyped: RetypedColumns = { withoutCast: new Set(), converted: new Set() };
   /** `PairOptions.own` */
   #own: ReadonlyMap<string, Table> = new Map();
 
@@ -117,7 +116,7 @@ class Merger {
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     const rows = new ChangeMerge({
       ...{ sides, merge: this.#merge, conflicts: this.#conflicts },
-      ...{ role: this.#role, newColumns: this.#step.newColumns, withoutCast: this.#withoutCast, own: this.#own },
+      ...{ role: this.#role, newColumns: this.#step.newColumns, retyped: this.#retyped, own: this.#own },
     });
     const isAll = this.#merge.pick === undefined;
     if (this.#isClean) {
@@ -211,7 +210,7 @@ class Merger {
       const retyped = { ...sides, role: this.#role, comparison: options, isTargetOfBase };
       const own = await readTables(this.#ours);
       this.#own = new Map(own.map((table) => [quoteName(table.schema, table.name), table]));
-      this.#withoutCast = await checkRetyped(retyped, pairs, this.#own, this.#conflicts);
+      this.#retyped = await checkRetyped(retyped, pairs, this.#own, this.#conflicts);
     }
     return tables;
   }

@@ -55,6 +55,8 @@ const KEPT_BACK = 'a trigger or a rule of the table, which is ENABLE ALWAYS, kee
 const MOVED_ON = 'others have written the same rows meanwhile, and nothing was merged: try again';
 const NO_SUM =
   'some of the other’s change may have come by another merge, so the rule sum does not add it: say the value';
+const CONVERTED =
+  'both have changed the type, and values too, as by USING, so the rule sum cannot tell what was added: settle for a side, or say the value';
 const BY_NUMBER = new Intl.Collator('en', { numeric: true });
 
 /** In the numbers that rows have in ours. */
@@ -72,6 +74,8 @@ export interface TableMergeOptions {
   readonly isBaseUnsure: boolean;
   /** In the words of columnKey(). */
   readonly newColumns: ReadonlySet<string>;
+  /** `RetypedColumns.converted` */
+  readonly converted: ReadonlySet<string>;
 }
 
 export class TableMerge {
@@ -125,7 +129,9 @@ export class TableMerge {
       if (!isOfCells || this.#places[at] === undefined) return [];
       // What a row has here in a new column is nobody's change.
       const found = this.#ruleFor(at, rule === 'sum' && this.#isNew[at]! ? 'theirs' : rule);
-      return [[at, { ...found, isBaseUnsure: found.rule === 'sum' && options.isBaseUnsure }] as const];
+      const isConverted = options.converted.has(columnKey(target.schema, target.name, columns[at]!));
+      const whyUnsure = isConverted ? CONVERTED : options.isBaseUnsure ? NO_SUM : undefined;
+      return [[at, found.rule === 'sum' ? { ...found, whyUnsure } : found] as const];
     });
     this.#rules = new Map(rules);
     this.#isBaseUnsure = options.isBaseUnsure;
@@ -261,7 +267,7 @@ export class TableMerge {
     const rules = new Map(given);
     let prefer: Settling['prefer'];
     for (const { kind, column } of conflicts) {
-      const why = column !== undefined && given.get(column)?.isBaseUnsure === true ? NO_SUM : undefined;
+      const why = column === undefined ? undefined : given.get(column)?.whyUnsure;
       const conflict = this.#told.describe(kind, change.source ?? change, ours, column, why);
       const settlement = this.#conflicts.settlementOf(conflict);
       if (settlement === undefined) left.push(conflict);

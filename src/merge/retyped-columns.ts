@@ -22,6 +22,14 @@ export interface RetypedSides extends Readonly<Record<Place, Client>> {
   readonly isTargetOfBase: boolean;
 }
 
+/** Columns, as `columnKey()` has them. */
+export interface RetypedColumns {
+  /** No cast makes their values in the base into the new type, so they are compared as each side has them. */
+  readonly withoutCast: ReadonlySet<string>;
+  /** Both have converted their values, so the base does not tell what a side has added. */
+  readonly converted: ReadonlySet<string>;
+}
+
 type Place = 'base' | MergeSide;
 
 /** One column, in all three. */
@@ -44,13 +52,13 @@ const MESSAGES: Readonly<Record<MergeSide, string>> = {
   ours: 'the type has changed here, and values too, as by USING, which cannot be done to what the other has written: change it there in the same way first, or settle for theirs if a plain cast is right',
 };
 
-/** `pairs`: of the base and theirs. Gives the columns whose values in the base no cast makes into the new type, as `columnKey()` has them. */
+/** `pairs`: of the base and theirs. */
 export async function checkRetyped(
   sides: RetypedSides,
   pairs: readonly TablePair[],
   ours: ReadonlyMap<string, Table>,
   conflicts: Conflicts,
-): Promise<ReadonlySet<string>> {
+): Promise<RetypedColumns> {
   const found = pairs
     .filter(({ before, after, table }) => before.parts.length + after.parts.length + table.notes.length > 0)
     .flatMap((pair) => retypedIn(pair, ours.get(quoteName(pair.table.schema, pair.table.name))));
@@ -58,7 +66,7 @@ export async function checkRetyped(
   // Rows are found by their keys when the others are looked at.
   for (const each of found.toSorted((a, b) => Number(b.isIdentity) - Number(a.isIdentity))) await check.look(each);
   if (found.length > 0) await sides.role?.actForAll();
-  return check.withoutCast;
+  return check;
 }
 
 function retypedIn({ beforeTable: base, afterTable: theirs, table }: TablePair, ours: Table | undefined): Retyped[] {
@@ -72,8 +80,9 @@ function retypedIn({ beforeTable: base, afterTable: theirs, table }: TablePair, 
   });
 }
 
-class RetypedCheck {
+class RetypedCheck implements RetypedColumns {
   readonly withoutCast = new Set<string>();
+  readonly converted = new Set<string>();
   readonly #sides: RetypedSides;
   readonly #conflicts: Conflicts;
 
@@ -91,6 +100,7 @@ class RetypedCheck {
     if (!isTheirs && (await this.#hasWritten('theirs', retyped, columns.ours)) === false) return;
     const [theirs, ours] = [await this.#conversions('theirs', retyped), await this.#conversions('ours', retyped)];
     if (theirs === undefined || ours === undefined) this.withoutCast.add(columnKey(schema, table, name));
+    if (theirs?.size !== 0 && ours?.size !== 0) this.converted.add(columnKey(schema, table, name));
     // Both have run the same migration.
     if (theirs === undefined ? ours === undefined : ours !== undefined && [...theirs].some((each) => ours.has(each)))
       return;

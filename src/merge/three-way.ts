@@ -36,8 +36,8 @@ export interface CellRule {
   readonly type: string;
   /** For `sum`: the cell's base, where it is not the row's. */
   readonly since?: string | null | undefined;
-  /** For `sum`: some of theirs may be in ours already, so nothing can be added up. */
-  readonly isBaseUnsure?: boolean;
+  /** For `sum`: why the base does not tell what theirs has added, so that nothing can be added up. */
+  readonly whyUnsure?: string | undefined;
 }
 
 const NONE = { kind: 'none' } as const;
@@ -87,7 +87,7 @@ function mergeCells(base: Cells | undefined, theirs: Cells, ours: Cells, { prefe
     const joined = is !== was && rule?.rule === 'json' ? mergeJson(was ?? null, is, cell) : undefined;
     if (is === was) cells.set(column, cell);
     else if (joined !== undefined) cells.set(column, joined);
-    else if (rule !== undefined && rule.rule !== 'json' && rule.isBaseUnsure !== true)
+    else if (rule !== undefined && rule.rule !== 'json' && rule.whyUnsure === undefined)
       apply(rule.rule, rule.type, was ?? null, is, cell, (to) => cells.set(column, to));
     else if (prefer === 'theirs') cells.set(column, cell);
     else if (prefer === undefined) conflicts.push({ kind: 'update_update', column });
