@@ -16,6 +16,7 @@ import { lockTables } from './lock-tables.ts';
 import type { MergedSides } from './merge-rows.ts';
 import { columnKey } from './merge-schema.ts';
 import { type MergedChange, TableMerge } from './merge-table.ts';
+import { NO_VALUE, oldCellOf } from './old-cells.ts';
 import { CHANGES_MAX, IS_UNFIT, pickedKeys } from './picked-keys.ts';
 import { keyOfChange, PickedBefore, PickedNow } from './picked-numbers.ts';
 import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
@@ -276,13 +277,12 @@ export class ChangeMerge {
       const columns = numbering.columnsOf(target);
       if (columns.length === 0 || merge.pick?.some(({ table }) => isNamed(target, table)) === false) continue;
       const before = pairs.find(({ afterTable }) => this.#targetOf(afterTable) === target)?.beforeTable;
-      const names = (before ?? target).columns.flatMap(({ name }) =>
-        target.columns.some((column) => column.name === name) ? [name] : [],
-      );
+      const cells = ownAndOldCells(before, this.#context.own.get(quoteName(target.schema, target.name)), target);
       await role?.actAsOwnerOf(target);
       await lockTables(sides.ours, [ownRows(target)], 'EXCLUSIVE');
-      const is = await sumOfRenumbered(sides.ours, target, columns, names);
-      if (merge.pick === undefined && is === (await sumOfRenumbered(sides.base, before, columns, names))) continue;
+      const is = await sumOfRenumbered(sides.ours, target, columns, [...cells.keys()]);
+      const was = await sumOfRenumbered(sides.base, before, columns, [...cells.values()]);
+      if (merge.pick === undefined && is === was) continue;
       const message = merge.isUndo === true ? NEW_NUMBERS : OLD_NUMBERS;
       conflicts.add({ kind: 'renumbered', schema: target.schema, table: target.name, message });
       hasOld = true;
@@ -307,6 +307,19 @@ export class ChangeMerge {
   #targetOf({ schema, name }: Table): Table | undefined {
     return this.#targets.get(quoteName(schema, name));
   }
+}
+
+/** Of the columns that ours had as the merge began (`own`) and has still: SQL for ours, and SQL for what the base's rows have there if nobody has written them. */
+function ownAndOldCells(before: Table | undefined, own: Table | undefined, target: Table): ReadonlyMap<string, string> {
+  const isIn = (table: Table | undefined, { name }: Column) => table?.columns.some((each) => each.name === name);
+  return new Map(
+    (own?.columns ?? [])
+      .filter((column) => isIn(target, column))
+      .map((column) => {
+        const name = quoteName(column.name);
+        return [name, isIn(before, column) === true ? name : (oldCellOf(before, own!, column) ?? NO_VALUE)];
+      }),
+  );
 }
 
 function charactersIn(changes: readonly RowChange[]): number {

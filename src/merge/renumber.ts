@@ -172,12 +172,12 @@ export class RenumberedKey {
   }
 }
 
-/** A sum of the rows that have one of the old numbers, to tell whether any was written. `names`: of the columns that count. */
+/** A sum of the rows that have one of the old numbers, to tell whether any was written. `cells`: SQL for those that count. */
 export async function sumOfRenumbered(
   client: Client,
   table: Table | undefined,
   columns: readonly (readonly [string, Ids])[],
-  names: readonly string[],
+  cells: readonly string[],
 ): Promise<string> {
   const there = columns.filter(([name]) => table?.columns.some((column) => column.name === name));
   if (table === undefined || there.length === 0) return '0';
@@ -187,7 +187,7 @@ export async function sumOfRenumbered(
       Array.from(ids.keys(), (id) => [id]),
     ),
   );
-  const row = `ROW(${names.map((name) => quoteName(name)).join(', ')})::text COLLATE "C"`;
+  const row = `ROW(${cells.join(', ')})::text COLLATE "C"`;
   const text = `SELECT COALESCE(sum(hashtextextended(${row}, 0)), 0)::text AS sum FROM ${ownRows(table)} WHERE ${has.join(' OR ')}`;
   return (await client.query<{ sum: string }>(text)).rows[0]!.sum;
 }

@@ -386,6 +386,17 @@ test('rows that were renumbered are the same rows in later merges, until the bra
   await merge('posting', '--rule', 'posts.id=renumber');
   assert.equal(await shown('main'), 'a, b on b');
 
+  // What is written in a new column would stay with the number too.
+  const back = { into: 'posting', preview: true };
+  await branches.run(
+    'posting',
+    'ALTER TABLE posts ADD pinned bool, ADD stars int DEFAULT 3, ADD shown bool DEFAULT true',
+  );
+  assert.deepEqual(await merged('main', back), []);
+  await branches.run('posting', 'UPDATE posts SET pinned = true');
+  assert.deepEqual(await merged('main', back), ['renumbered posts']);
+  await branches.run('posting', 'ALTER TABLE posts DROP pinned, DROP stars, DROP shown');
+
   // Also with the very number that the first has got in main, and without the rule.
   const taken = await branches.run('main', "SELECT id FROM posts WHERE title = 'b'");
   await branches.run('posting', `UPDATE posts SET title = 'c'; INSERT INTO posts VALUES (${taken}, 'd')`);
