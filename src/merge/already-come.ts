@@ -15,6 +15,8 @@ export class AlreadyCome {
   readonly #pair: TablePair;
   readonly #target: Table;
   readonly #translate: (change: RowChange) => RowChange;
+  /** Of each compared column, whether both sides have it: others tell no rows apart. */
+  readonly #isShared: readonly boolean[];
   /** Of each row, as JSON, how many more ours has than the base. */
   readonly #more = new Map<string, number>();
 
@@ -30,12 +32,15 @@ export class AlreadyCome {
     this.#ours = ours;
     this.#pair = pair;
     this.#target = target;
+    this.#isShared = pair.table.columns.map(
+      (name) => target.columns.some((column) => column.name === name) && !pair.ownColumns.includes(name),
+    );
   }
 
   async without(changes: readonly RowChange[]): Promise<RowChange[]> {
     const { beforeTable, before, table } = this.#pair;
-    // Columns that ours has dropped tell no rows apart.
-    const isHere = table.columns.map((name) => this.#target.columns.some((column) => column.name === name));
+    const isHere = this.#isShared;
+    if (!isHere.includes(true)) return [...changes];
     const here = <T>(all: readonly T[]): T[] => all.filter((_, at) => isHere[at]);
     const textOf = (change: RowChange): string =>
       JSON.stringify(here(change.kind === 'insert' ? change.after : change.before));

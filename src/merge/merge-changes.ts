@@ -176,9 +176,8 @@ export class ChangeMerge {
     const withPicked = picked !== undefined && summed.size > 0;
     if (!withPicked && pair.before.parts.length + pair.after.parts.length === 0) return;
     const translate = numbering.translatorOf(pair);
-    const isComparable = table.columns.some((name) => target?.columns.some((column) => column.name === name));
-    const isCounted = (merge.hasPartlyCome === true || this.#isOnce(pair)) && !hasKey && isComparable;
-    const come = isCounted ? new AlreadyCome(sides, pair, target!, translate) : undefined;
+    const isCounted = (merge.hasPartlyCome === true || this.#isOnce(pair)) && !hasKey && target !== undefined;
+    const come = isCounted ? new AlreadyCome(sides, pair, target, translate) : undefined;
     let merging: TableMerge | undefined;
     let pickedNow: PickedNow | undefined;
     const compared = await this.#compare(pair);

@@ -560,6 +560,19 @@ test('theirs deleted a row in which ours has written a new column: a conflict', 
   assert.deepEqual(kinds(await merge('younger')), ['delete_update written. ours,theirs']);
 });
 
+test('a row that both have made is settled for theirs: a column that only ours has stays', async () => {
+  await sidesOf(
+    'own',
+    "INSERT INTO t VALUES (7, 'theirs')",
+    "ALTER TABLE t ADD credit int DEFAULT 100; INSERT INTO t VALUES (7, 'ours', 40)",
+    'CREATE TABLE t (id int PRIMARY KEY, a text)',
+  );
+  const [conflict] = (await merge('own')).conflicts;
+  assert.deepEqual([conflict?.kind, conflict?.theirs], ['insert_exists', '{"id":"7","a":"theirs"}']);
+  assert.deepEqual(told(await merge('own', { prefer: 'theirs' })), []);
+  assert.equal(await rowsOf('own_ours', 't'), '(7,theirs,40)');
+});
+
 test('a partitioned table with another name is the same table', async () => {
   await sidesOf(
     'root',

@@ -7,6 +7,7 @@ import type {
   MergeConflictKind,
   MergedTable,
   MergeRule,
+  MergeSide,
   RowChange,
   Settlement,
 } from '../api/row-comparison.ts';
@@ -92,6 +93,8 @@ export class TableMerge {
   readonly #places: readonly (number | undefined)[];
   /** Of each compared column, whether the target has it by this merge: its cells there are nobody's change. */
   readonly #isNew: readonly boolean[];
+  /** Of each compared column, the side that alone has it: its cells count, in a row that both have made too. */
+  readonly #onlyIn: readonly (MergeSide | undefined)[];
   readonly #keyAt: readonly number[];
   readonly #ownRows: string;
   readonly #columns: string;
@@ -124,11 +127,14 @@ export class TableMerge {
     this.#keyed = { table: target, key: this.#keyAt.map((at) => this.#columnAt(at)!) };
     this.#secondDiff = new SecondDiff(sides.ours, this.#keyed);
     this.#told = new TableConflicts(sides, pair, this.#keyed, conflicts);
-    const rules = options.rules.flatMap((rule, at) => {
+    this.#onlyIn = columns.map((name, at) =>
+      this.#isNew[at]! ? 'theirs' : pair.ownColumns.includes(name) ? 'ours' : undefined,
+    );
+    const rules = options.rules.flatMap((given, at) => {
+      const rule = this.#onlyIn[at] ?? given;
       const isOfCells = rule !== undefined && rule !== 'renumber' && rule !== 'once' && !this.#keyAt.includes(at);
       if (!isOfCells || this.#places[at] === undefined) return [];
-      // What a row has here in a new column is nobody's change.
-      const found = this.#ruleFor(at, rule === 'sum' && this.#isNew[at]! ? 'theirs' : rule);
+      const found = this.#ruleFor(at, rule);
       const isConverted = options.converted.has(columnKey(target.schema, target.name, columns[at]!));
       const whyUnsure = isConverted ? CONVERTED : options.isBaseUnsure ? NO_SUM : undefined;
       return [[at, found.rule === 'sum' ? { ...found, whyUnsure } : found] as const];
@@ -233,7 +239,8 @@ export class TableMerge {
         const isGone = change.kind === 'delete' || (change.kind === 'update' && ours === undefined);
         if (isGone) this.#told.isGone(index, change);
       }
-      if (change.kind === 'insert' && change.picked === undefined && isDeepStrictEqual(ours, row))
+      const isAlike = (cell: string | null, at: number): boolean => cell === row[at] || this.#onlyIn[at] !== undefined;
+      if (change.kind === 'insert' && change.picked === undefined && ours?.every(isAlike) === true)
         this.#told.isTwin(this.#keyOf(row));
       if (conflicts.length > 0) this.#holdBack(change);
       if (conflicts.length > 0 || action.kind === 'none') continue;

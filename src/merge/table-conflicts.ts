@@ -41,16 +41,17 @@ export class TableConflicts {
     column?: number,
     message?: string,
   ): FoundConflict {
-    const { table } = this.#pair;
+    const { table, ownColumns } = this.#pair;
     const before = 'before' in change ? change.before : undefined;
     const after = 'after' in change ? change.after : undefined;
     const row = (before ?? after)!;
-    const shown = (cells: Cells | undefined): string | null | undefined => {
+    const shown = (cells: Cells | undefined, lacking: readonly string[] = []): string | null | undefined => {
       if (cells === undefined) return undefined;
       if (column !== undefined) return cells[column]!;
-      return JSON.stringify(Object.fromEntries(table.columns.map((name, at) => [name, cells[at]])));
+      const named = table.columns.map((name, at) => [name, cells[at]] as const);
+      return JSON.stringify(Object.fromEntries(named.filter(([name]) => !lacking.includes(name))));
     };
-    const cells = { base: shown(before), ours: shown(ours), theirs: shown(after) };
+    const cells = { base: shown(before), ours: shown(ours), theirs: shown(after, ownColumns) };
     return {
       kind,
       schema: table.schema,

@@ -27,6 +27,8 @@ export interface TablePair {
   readonly afterTable: Table;
   readonly before: Side;
   readonly after: Side;
+  /** Compared columns that only the target has (`PairOptions.own`): their cells are nobody's change. */
+  readonly ownColumns: readonly string[];
 }
 
 export interface PairOptions {
@@ -77,6 +79,7 @@ function newTable(table: Table): TablePair {
   return {
     beforeTable: undefined,
     afterTable: table,
+    ownColumns: [],
     table: {
       ...{ schema, name, isPartitioned, isReferenced, columns: names, key: key ?? [], notes: ['the table is new'] },
       alwaysGenerated: alwaysGenerated(table),
@@ -129,6 +132,7 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
   return {
     beforeTable: before,
     afterTable: after,
+    ownColumns: [...own.keys()],
     table: {
       ...{ schema, name, isPartitioned, isReferenced, columns: names, key, notes },
       alwaysGenerated: alwaysGenerated(before).filter((each) => names.includes(each)),
