@@ -178,6 +178,8 @@ export interface RowMerge {
   readonly counterparts?: Counterparts | undefined;
   /** Some of it may have come since the base, by another merge. */
   readonly hasPartlyCome?: boolean;
+  /** How many changed rows are merged at most; absent: 500,000. */
+  readonly changesMax?: number;
   /** And `earlier` does not say what. */
   readonly isBaseUnsure?: boolean;
   /** Theirs is what ours was before a merge, and the base what it was after it. */

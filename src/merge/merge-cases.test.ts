@@ -720,6 +720,18 @@ test('the rules renumber and once are refused where they cannot be right', async
   await assert.rejects(by('t', 'once'), /has the key \(id\): the rule once is for a table without one/);
 });
 
+test('too many rows to be renumbered are refused before a number is drawn, for any table', async () => {
+  const each = {
+    base: SERIAL,
+    theirs: "INSERT INTO t (a) VALUES ('x'), ('y')",
+    ours: "INSERT INTO t (a) VALUES ('z')",
+  };
+  assert.equal((await merge('many', [each, each])).conflicts.length, 2);
+  const renumbering = mergeAgain('many', { rules: new Map([['t.id', 'renumber']]), changesMax: 3 });
+  await assert.rejects(renumbering, /more than 3 rows have changed in case_1.t/);
+  assert.equal(await run('many_ours', 'SELECT last_value FROM pg_sequences'), '2\n2');
+});
+
 test('a rule says what is done with a cell that both have changed', async () => {
   const change = {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a int); INSERT INTO t VALUES (1, 10)',

@@ -58,6 +58,21 @@ interface Batch {
   readonly changes: readonly MergedChange[] | undefined;
 }
 
+/** Theirs' new rows of a table whose key is renumbered. */
+interface NewRows {
+  readonly pair: TablePair;
+  readonly target: Table;
+  readonly column: Column;
+  /** Their numbers, but for those that a pick has brought. */
+  readonly inserted: readonly string[];
+  /** Given by earlier merges. */
+  readonly ids: Map<string, string>;
+  /** This merge has the rule. */
+  readonly isRuled: boolean;
+  /** Nobody knows which of them have come. */
+  readonly isUnsure: boolean;
+}
+
 export class ChangeMerge {
   readonly tables: MergedTable[] = [];
   readonly written: WrittenTable[] = [];
@@ -69,9 +84,11 @@ export class ChangeMerge {
   /** That is being read or written. */
   #pair: TablePair | undefined;
   #changeCount = 0;
+  readonly #changesMax: number;
 
   constructor(context: ChangesToMerge) {
     this.#context = context;
+    this.#changesMax = context.merge.changesMax ?? CHANGES_MAX;
   }
 
   /** `before` and `after`: the tables of the base and of theirs. */
@@ -110,8 +127,11 @@ export class ChangeMerge {
 
   count(changes: number): void {
     this.#changeCount += changes;
-    if (this.#changeCount <= CHANGES_MAX) return;
-    throw new StrataError('bad-request', `more than ${CHANGES_MAX} rows have changed: merge fewer tables at a time`);
+    if (this.#changeCount <= this.#changesMax) return;
+    throw new StrataError(
+      'bad-request',
+      `more than ${this.#changesMax} rows have changed: merge fewer tables at a time`,
+    );
   }
 
   async #mergeTables(pairs: readonly TablePair[]): Promise<void> {
@@ -220,10 +240,11 @@ export class ChangeMerge {
     if (conflicts.sideOf(conflict) !== 'ours') conflicts.add(conflict, ['ours']);
   }
 
-  /** Of all tables before any is written, as those that refer to one may come before it. */
-  async #renumber(pairs: readonly TablePair[]): Promise<Numbering> {
-    const { sides, merge, conflicts, role } = this.#context;
-    const keys: (readonly [Table, Column, Ids])[] = [];
+  /** Of the tables with a key that is renumbered, now or by an earlier merge. All are read before a number is drawn, which no rollback gives back. */
+  async #newRows(pairs: readonly TablePair[]): Promise<NewRows[]> {
+    const { sides, merge, role } = this.#context;
+    const found: NewRows[] = [];
+    let changeCount = 0;
     for (const pair of pairs) {
       const target = this.#targetOf(pair.afterTable);
       if (target === undefined) continue;
@@ -231,7 +252,6 @@ export class ChangeMerge {
       const [, column = ruled, ids = new Map<string, string>()] =
         renumberedBefore(merge.earlier ?? [], 'ours', target) ?? [];
       if (column === undefined || !pair.table.columns.includes(column.name)) continue;
-      const key = new RenumberedKey(sides.ours, role, target, column);
       if (ruled !== undefined) await new RenumberedKey(sides.ours, role, target, ruled).sequence();
       const picked = new PickedBefore(pair, target, merge.earlier ?? []);
       const at = pair.table.columns.indexOf(column.name);
@@ -240,12 +260,29 @@ export class ChangeMerge {
         for (const change of changes) {
           if (change.kind === 'insert' && picked.of(change) === undefined) inserted.push(change.after[at]!);
         }
+        // Of a pick nobody knows yet which rows come, and any new one may be referred to.
+        changeCount += changes.filter(({ kind }) => kind === 'insert' || merge.pick === undefined).length;
+        if (changeCount <= this.#changesMax) continue;
+        const message = `more than ${this.#changesMax} rows have changed in ${target.schema}.${target.name} and other tables that are renumbered: give the rows other numbers in their branch, and pick fewer at a time`;
+        throw new StrataError('bad-request', message);
       }
-      const name = `${target.schema}.${target.name}`;
       const isUnsure = merge.isBaseUnsure === true || picked.isUnsure;
-      if (ruled !== undefined && isUnsure) conflicts.notes.push(`${name}: ${NOT_RENUMBERED}`);
+      found.push({ pair, target, column, ids, inserted, isRuled: ruled !== undefined, isUnsure });
+    }
+    return found;
+  }
+
+  /** Of all tables before any is written, as those that refer to one may come before it. */
+  async #renumber(pairs: readonly TablePair[]): Promise<Numbering> {
+    const { sides, conflicts, role } = this.#context;
+    const keys: (readonly [Table, Column, Ids])[] = [];
+    for (const { pair, target, column, ids, inserted, isRuled, isUnsure } of await this.#newRows(pairs)) {
+      this.#pair = pair;
+      const key = new RenumberedKey(sides.ours, role, target, column);
+      const name = `${target.schema}.${target.name}`;
+      if (isRuled && isUnsure) conflicts.notes.push(`${name}: ${NOT_RENUMBERED}`);
       // A number that another row of theirs was given is taken with the rule or without.
-      const taken = ruled === undefined || isUnsure ? new Set(ids.values()) : await key.taken(inserted);
+      const taken = !isRuled || isUnsure ? new Set(ids.values()) : await key.taken(inserted);
       for (const id of ids.values()) taken.add(id);
       const moved = inserted.filter((id) => !ids.has(id) && taken.has(id));
       if (moved.length > 0) {
