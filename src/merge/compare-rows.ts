@@ -9,7 +9,7 @@ import type { Client } from 'pg';
 import type { Cells, RowChange } from '../api/row-comparison.ts';
 import { type Scans, scansOf } from './scans.ts';
 import type { Side, TablePair } from './table-pairs.ts';
-import { AS_TEXT } from './tables.ts';
+import { readCells } from './tables.ts';
 
 /** The bits of a hash that say which part it belongs to. */
 const PARTS_MASK = 2 ** 16 - 1;
@@ -114,8 +114,8 @@ class HashedRows {
   readonly #client: Client;
   readonly #select: string;
   #state: 'new' | 'open' | 'ended' = 'new';
-  #next: Promise<(string | null)[][]> | undefined;
-  #rows: readonly (string | null)[][] = [];
+  #next: Promise<Cells[]> | undefined;
+  #rows: readonly Cells[] = [];
   #hashes: readonly bigint[] = [];
   #at = 0;
   /** Before it, all rows with the same hash are here. */
@@ -165,10 +165,9 @@ class HashedRows {
     return taken;
   }
 
-  async #fetch(): Promise<(string | null)[][]> {
+  async #fetch(): Promise<Cells[]> {
     if (this.#state === 'new') await this.#client.query(`DECLARE compared NO SCROLL CURSOR FOR ${this.#select}`);
     this.#state = 'open';
-    const text = `FETCH ${FETCHED_ROWS} FROM compared`;
-    return (await this.#client.query<(string | null)[]>({ text, rowMode: 'array', types: AS_TEXT })).rows;
+    return readCells(this.#client, `FETCH ${FETCHED_ROWS} FROM compared`);
   }
 }

@@ -5,7 +5,7 @@ import type { Cells } from '../api/row-comparison.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
 import type { Conflicts, FoundConflict } from './conflicts.ts';
 import { lockTables } from './lock-tables.ts';
-import { AS_TEXT, bareTypeOf, readJson, type Table } from './tables.ts';
+import { bareTypeOf, readCells, readJson, type Table } from './tables.ts';
 import type { MergeRole } from './users-rights.ts';
 
 export interface WrittenTable {
@@ -188,8 +188,7 @@ async function referredValues(client: Client, key: ForeignKey, conditions: reado
   for (const condition of conditions) {
     const isThere = own.map((name) => `${name} IS NOT NULL`).join(' AND ');
     const text = `SELECT DISTINCT ${own.join(', ')} FROM ${ownRows(key.child)} AS c WHERE (${condition}) AND ${isThere}`;
-    const { rows } = await client.query<string[]>({ text, rowMode: 'array', types: AS_TEXT });
-    for (const row of rows) found.set(JSON.stringify(row), row);
+    for (const row of await readCells(client, text)) found.set(JSON.stringify(row), row);
   }
   return [...found.values()];
 }

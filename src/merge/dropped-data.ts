@@ -6,7 +6,7 @@ import { isNewValue, withoutOthers } from './column-changes.ts';
 import { compareRows } from './compare-rows.ts';
 import { lockTables } from './lock-tables.ts';
 import type { Core, Sides } from './merge-facts.ts';
-import { pairTables } from './table-pairs.ts';
+import { pairTables, WHOLE } from './table-pairs.ts';
 import { readNamed, type Table } from './tables.ts';
 import type { MergeRole } from './users-rights.ts';
 
@@ -71,8 +71,7 @@ async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: s
   if (now === undefined) return false;
   // Nobody writes between this look and the DROP.
   await lockTables(ours, [ownRows(now)], 'SHARE');
-  const options = { changed: 'all of it is compared', isBase: false, databaseOids: [0, 0] } as const;
-  const pair = pairTables(before === undefined ? [] : [before], [now], options).pairs[0]!;
+  const pair = pairTables(before === undefined ? [] : [before], [now], WHOLE).pairs[0]!;
   const at = column === undefined ? undefined : pair.table.columns.indexOf(column);
   for await (const changes of compareRows(base, ours, pair)) {
     if (changes.some((change) => (at === undefined ? change.kind !== 'delete' : isNewValue(change, at)))) return true;

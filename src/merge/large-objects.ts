@@ -7,7 +7,7 @@ import { type Cells, type ComparedTable, LARGE_OBJECTS, type RowChange } from '.
 import { quoteName } from '../postgres/sql-text.ts';
 import { compareRows } from './compare-rows.ts';
 import { type PairOptions, pairTables, type Side } from './table-pairs.ts';
-import { AS_TEXT, readNamed } from './tables.ts';
+import { readCells, readNamed } from './tables.ts';
 
 /** `content`: how much there is, and a hash of it. */
 export const COLUMNS = ['loid', 'content', 'owner', 'grants', 'comment'] as const;
@@ -86,8 +86,7 @@ function changeBetween(before: Cells | undefined, after: Cells | undefined): Row
 
 /** By OID. */
 export async function readLargeObjects(client: Client, oids: readonly string[]): Promise<ReadonlyMap<string, Cells>> {
-  const query = { text: STATES, values: [oids], rowMode: 'array', types: AS_TEXT } as const;
-  return new Map((await client.query<(string | null)[]>(query)).rows.map((row) => [row[0]!, row]));
+  return new Map((await readCells(client, STATES, [oids])).map((row) => [row[0]!, row]));
 }
 
 /** Many of them: they are mostly neighbours, and 32 neighbours take as much memory as one. */

@@ -13,7 +13,7 @@ import { StrataError } from '../base/errors.ts';
 import { quoteName } from '../postgres/sql-text.ts';
 import { type AlignedNames, alignNames } from './align-names.ts';
 import { type AlignedPartitions, alignPartitions } from './align-partitions.ts';
-import { COMPARING, isNamed, readDatabase } from './compare-databases.ts';
+import { AS_REPLICA, COMPARING, isNamed, readDatabase } from './compare-databases.ts';
 import { Conflicts } from './conflicts.ts';
 import { findBroken } from './constraints.ts';
 import { ChangeMerge } from './merge-changes.ts';
@@ -27,8 +27,6 @@ import { pairTables } from './table-pairs.ts';
 import { readTables, type Table } from './tables.ts';
 import { FUNCTION_REFUSED, type MergeRole, type UsersRights } from './users-rights.ts';
 
-/** No trigger fires, an event trigger neither. */
-const AS_REPLICA = 'SET LOCAL session_replication_role = replica';
 const WAITING = `SET LOCAL lock_timeout = '10s'`;
 /** Of two that wait for each other it is the merge that gives way: it looks first. */
 const GIVING_WAY = 'SET LOCAL deadlock_timeout = 10';

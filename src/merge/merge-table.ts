@@ -30,7 +30,7 @@ import {
 import { expectedRow, SecondDiff } from './second-diff.ts';
 import { TableConflicts } from './table-conflicts.ts';
 import type { TablePair } from './table-pairs.ts';
-import { AS_TEXT, type Column, type Table } from './tables.ts';
+import { type Column, readCells, type Table } from './tables.ts';
 import { type CellRule, decide, type Decision, type MergedCell, type Settling } from './three-way.ts';
 import { updateUntouched } from './untouched-rows.ts';
 
@@ -401,9 +401,9 @@ export class TableMerge {
   /** The rows with the changes' keys, as they are now, and stay. */
   async #present(changes: readonly RowChange[]): Promise<Map<string, Cells>> {
     const text = `SELECT ${this.#columns} FROM ${this.#ownRows} WHERE ${this.#isOneOf(changes)} FOR UPDATE`;
-    const found = await this.#client.query<(string | null)[]>({ text, rowMode: 'array', types: AS_TEXT });
+    const found = await readCells(this.#client, text);
     const places = this.#keyAt.map((at) => this.#places[at]!);
-    return new Map(found.rows.map((row) => [JSON.stringify(places.map((place) => row[place])), row]));
+    return new Map(found.map((row) => [JSON.stringify(places.map((place) => row[place])), row]));
   }
 
   /** Without a key, equal rows count. */

@@ -5,7 +5,7 @@ import { literal, ownRows, quoteName } from '../postgres/sql-text.ts';
 import type { Explanation } from './conflicts.ts';
 import { hasKeyIn, lineOf } from './row-statements.ts';
 import type { TablePair } from './table-pairs.ts';
-import { AS_TEXT, type Table } from './tables.ts';
+import { readCells, type Table } from './tables.ts';
 
 /** Of ours' rows, which no index finds by their cells. */
 const SEARCHED_ROWS_MAX = 100_000;
@@ -35,7 +35,7 @@ export async function findMoves(
     if (lines.length === 0) return [];
     const names = key.map((name) => quoteName(name)).join(', ');
     const line = lineOf(rest.map((name) => quoteName(name)));
-    const found = await read(
+    const found = await readCells(
       ours,
       `SELECT * FROM (SELECT ${line} AS " line", ${names} FROM ${ownRows(target)} LIMIT ${SEARCHED_ROWS_MAX}) AS lines
        WHERE " line" IN (${lines.map(literal).join(', ')}) LIMIT ${FOUND_ROWS_MAX}`,
@@ -45,7 +45,7 @@ export async function findMoves(
       key.map((name) => ({ name })),
       found.map((row) => row.slice(1)),
     );
-    const old = await read(base, `SELECT ${names} FROM ${ownRows(pair.beforeTable!)} WHERE ${isFound}`);
+    const old = await readCells(base, `SELECT ${names} FROM ${ownRows(pair.beforeTable!)} WHERE ${isFound}`);
     const oldKeys = new Set(old.map((row) => JSON.stringify(row)));
     return found.filter((row) => !oldKeys.has(JSON.stringify(row.slice(1))));
   };
@@ -65,8 +65,4 @@ export async function findMoves(
     const message = `the same row moved to ${to} ${where}: make the change there too; with ${both} it has both keys`;
     return { kind: 'key_changed', message };
   });
-}
-
-async function read(client: Client, text: string): Promise<Cells[]> {
-  return (await client.query<(string | null)[]>({ text, rowMode: 'array', types: AS_TEXT })).rows;
 }

@@ -4,7 +4,7 @@ import type { Cells, PickedRows } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { literal, ownRows } from '../postgres/sql-text.ts';
 import type { Side, TablePair } from './table-pairs.ts';
-import { AS_TEXT, type Table } from './tables.ts';
+import { AS_TEXT, readCells, type Table } from './tables.ts';
 
 export const CHANGES_MAX = 500_000;
 /** data_exception */
@@ -72,7 +72,7 @@ async function findKey(
   const text = `SELECT ${key.map((name) => read?.get(name) ?? name).join(', ')} FROM ${ownRows(table)}
     WHERE (${key.join(', ')}) = (${values.map(literal).join(', ')})`;
   try {
-    return (await client.query<(string | null)[]>({ text, rowMode: 'array', types: AS_TEXT })).rows[0];
+    return (await readCells(client, text))[0];
   } catch (error) {
     if (!IS_UNFIT.test((error as DatabaseError).code ?? '')) throw error;
     throw new StrataError(

@@ -7,7 +7,7 @@ import type { Cells, EarlierTable, PickedNumbers, RowChange } from '../api/row-c
 import { ownRows } from '../postgres/sql-text.ts';
 import { hasKeyIn } from './row-statements.ts';
 import type { TablePair } from './table-pairs.ts';
-import { AS_TEXT, type Table } from './tables.ts';
+import { readCells, type Table } from './tables.ts';
 
 /** Of a table, by one pick. */
 const REMEMBERED_ROWS_MAX = 10_000;
@@ -68,7 +68,7 @@ export class PickedBefore {
         table.key.map((name) => ({ name })),
         keys,
       )}`;
-    const { rows } = await theirs.query<(string | null)[]>({ text, rowMode: 'array', types: AS_TEXT });
+    const rows = await readCells(theirs, text);
     yield rows.map((row) => ({ kind: 'update', before: row, after: row }));
   }
 }

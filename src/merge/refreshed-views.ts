@@ -7,6 +7,7 @@ import type { Client } from 'pg';
 import { fileKey, type RowComparison } from '../api/row-comparison.ts';
 import { literal, quoteName } from '../postgres/sql-text.ts';
 import type { MergedSides, OpenMerge } from './merge-rows.ts';
+import { writersOf } from './same-schema.ts';
 
 interface View {
   /** As `quoteName()` has it. */
@@ -74,7 +75,7 @@ async function refreshedInTheirs({ base, theirs }: MergedSides, changed: RowComp
       (typeof changed === 'string' || changed.files.has(fileKey(databaseOid, file)))
     ) {
       // VACUUM writes it too, and leaves who wrote its rows.
-      const text = `SELECT count(*) || '/' || COALESCE(sum(xmin::text::int8), 0) AS writers FROM ${name}`;
+      const text = writersOf(name);
       const [first, second] = await Promise.all(
         [base, theirs].map((client) => client.query<{ writers: string }>(text)),
       );

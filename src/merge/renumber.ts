@@ -9,9 +9,10 @@ import type { EarlierTable, MergeSide, Renumbered, RowChange } from '../api/row-
 import { StrataError } from '../base/errors.ts';
 import { literal, ownRows, quoteName } from '../postgres/sql-text.ts';
 import { sequenceOf } from './key-sequence.ts';
+import { columnKey } from './merge-schema.ts';
 import { hasKeyIn } from './row-statements.ts';
 import type { TablePair } from './table-pairs.ts';
-import { AS_TEXT, type Column, readJson, type Table } from './tables.ts';
+import { type Column, readCells, readJson, type Table } from './tables.ts';
 import type { MergeRole } from './users-rights.ts';
 
 /** From the number that a row has in one branch to the one that it was given in the other. */
@@ -55,15 +56,16 @@ export class Numbering {
   }
 
   #follow(column: ColumnName, ids: Ids, references: readonly Reference[]): void {
-    const known = this.#columns.get(nameOf(column));
+    const key = columnKey(column.schema, column.table, column.name);
+    const known = this.#columns.get(key);
     if (known === ids) return;
     if (known !== undefined) {
-      throw new StrataError('bad-request', `${nameOf(column)} cannot have the new numbers of two tables: renumber one`);
+      throw new StrataError('bad-request', `${key} cannot have the new numbers of two tables: renumber one`);
     }
-    this.#columns.set(nameOf(column), ids);
-    for (const { from } of references.filter(({ to }) => nameOf(to) === nameOf(column))) {
+    this.#columns.set(key, ids);
+    for (const { from } of references.filter(({ to }) => columnKey(to.schema, to.table, to.name) === key)) {
       if (from.isGenerated) {
-        const message = `${nameOf(from)} is generated, and cannot follow ${nameOf(column)}: give the rows other numbers in their branch`;
+        const message = `${columnKey(from.schema, from.table, from.name)} is generated, and cannot follow ${key}: give the rows other numbers in their branch`;
         throw new StrataError('bad-request', message);
       }
       this.#follow(from, ids, references);
@@ -73,7 +75,7 @@ export class Numbering {
   /** By name. */
   columnsOf({ schema, name: table, columns }: Table): (readonly [string, Ids])[] {
     return columns.flatMap(({ name }) => {
-      const ids = this.#columns.get(nameOf({ schema, table, name }));
+      const ids = this.#columns.get(columnKey(schema, table, name));
       return ids === undefined ? [] : [[name, ids] as const];
     });
   }
@@ -90,10 +92,6 @@ export class Numbering {
       ...('after' in change ? { after: translate(change.after) } : {}),
     });
   }
-}
-
-function nameOf({ schema, table, name }: ColumnName): string {
-  return quoteName(schema, table, name);
 }
 
 /** What earlier merges into that side have renumbered, of a table of ours. */
@@ -168,7 +166,7 @@ export class RenumberedKey {
   }
 
   async #read(text: string): Promise<string[]> {
-    return (await this.#client.query<[string]>({ text, rowMode: 'array', types: AS_TEXT })).rows.flat();
+    return (await readCells(this.#client, text)).map(([id]) => id!);
   }
 }
 

@@ -10,7 +10,7 @@ import { compareRows } from './compare-rows.ts';
 import type { Conflicts } from './conflicts.ts';
 import { lockTables } from './lock-tables.ts';
 import { columnKey } from './merge-schema.ts';
-import { type PairOptions, pairTables, type TablePair } from './table-pairs.ts';
+import { type PairOptions, pairTables, type TablePair, WHOLE } from './table-pairs.ts';
 import type { Column, Table } from './tables.ts';
 import { type MergeRole, OWN_PATH } from './users-rights.ts';
 
@@ -43,7 +43,6 @@ interface Retyped {
 
 /** data_exception, cannot_coerce */
 export const NO_CAST = /^(?:22|42846)/;
-const WHOLE = { changed: 'all of it is compared', isBase: false, databaseOids: [0, 0] } as const;
 /** Enough to see that both sides have done the same. */
 const CONVERSIONS_MAX = 1000;
 const MESSAGES: Readonly<Record<MergeSide, string>> = {

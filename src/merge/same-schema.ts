@@ -21,11 +21,14 @@ export async function isSameSchema(
   const isWritten = written === undefined ? 'true' : `pg_relation_filenode(oid) = ANY ('{${written.join()}}'::oid[])`;
   const catalogs = [...new Set(await ofBoth(`${CATALOGS} AND ${isWritten}`))];
   if (catalogs.length === 0) return true;
-  const writers = catalogs.map(
-    (name) => `SELECT count(*) || '/' || COALESCE(sum(xmin::text::int8), 0) AS seen FROM ${name}`,
-  );
-  const text = `SELECT string_agg(seen, ' ') FROM (${writers.join(' UNION ALL ')}) AS writers`;
+  const writers = catalogs.map(writersOf);
+  const text = `SELECT string_agg(writers, ' ') FROM (${writers.join(' UNION ALL ')}) AS catalogs`;
   // No user may read those that have passwords.
   const [was, is] = await asPlatformWith(rights, clients, () => ofBoth(text));
   return was === is;
+}
+
+/** A query for one text, `writers`, that is another when rows of the relation were written. VACUUM leaves it. */
+export function writersOf(relation: string): string {
+  return `SELECT count(*) || '/' || COALESCE(sum(xmin::text::int8), 0) AS writers FROM ${relation}`;
 }

@@ -6,7 +6,7 @@ import type { Client } from 'pg';
 import type { Cells } from '../api/row-comparison.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
 import { hasKeyIn, type KeyedTable, type PlacedCells } from './row-statements.ts';
-import { AS_TEXT } from './tables.ts';
+import { readCells } from './tables.ts';
 
 export interface ExpectedRow {
   readonly key: Cells;
@@ -90,7 +90,7 @@ export class SecondDiff {
     const { places } = rows[0]!;
     const columns = [...key, ...(places ?? []).map((place) => table.columns[place]!)];
     const text = `SELECT ${columns.map(({ name }) => quoteName(name)).join(', ')} FROM ${ownRows(table)} WHERE ${isWanted}`;
-    const found = await this.#read(text, []);
+    const found = await readCells(this.#client, text);
     // Mostly they lie in the order in which they were written.
     const isAsFound = ({ key: values, cells }: ExpectedRow, at: number): boolean =>
       found[at]?.every((cell, place) => cell === (place < key.length ? values[place] : cells[place - key.length])) ===
@@ -112,15 +112,12 @@ export class SecondDiff {
     if (others.length === 0) return [];
     // A type may write a value otherwise than it was given: 7 as 7.00.
     const names = columns.map((_, at) => `c${at}`);
-    const typed = await this.#read(
+    const typed = await readCells(
+      this.#client,
       `SELECT ${columns.map(({ type }, at) => `c${at}::${type}`).join(', ')}
        FROM unnest(${names.map((_, at) => `$${at + 1}::text[]`).join(', ')}) WITH ORDINALITY AS given (${names.join(', ')}, number) ORDER BY number`,
       columns.map((_, at) => others.map((row) => (at < key.length ? row.key[at]! : row.cells[at - key.length]!))),
     );
     return others.filter((_, at) => !take(typed[at]!));
-  }
-
-  async #read(text: string, values: Cells[]): Promise<Cells[]> {
-    return (await this.#client.query<(string | null)[]>({ text, values, rowMode: 'array', types: AS_TEXT })).rows;
   }
 }

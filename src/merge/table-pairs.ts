@@ -46,6 +46,9 @@ export interface PairOptions {
   readonly isCutOff?: boolean;
 }
 
+/** For tables of which nothing is known: they are paired by name, and read whole. */
+export const WHOLE: PairOptions = { changed: 'all of it is compared', isBase: false, databaseOids: [0, 0] };
+
 const NEW_FILE = 'its file was made anew since, as by VACUUM FULL or another type of a column';
 
 export interface Pairs {

@@ -1,5 +1,6 @@
 /** The tables of a database whose rows are its users', as its catalogs have them. Rows of partitions are those of their root. */
 import type { Client } from 'pg';
+import type { Cells } from '../api/row-comparison.ts';
 import { literal, quoteName } from '../postgres/sql-text.ts';
 
 /** The types of a query whose values are wanted as Postgres writes them. */
@@ -152,6 +153,11 @@ export function readSequences(client: Client): Promise<Sequence[]> {
 
 export async function readLeftOut(client: Client): Promise<string[]> {
   return (await client.query<[string]>({ text: LEFT_OUT, rowMode: 'array' })).rows.map(([text]) => text);
+}
+
+/** The rows of a query, with their values as Postgres writes them. */
+export async function readCells(client: Client, text: string, values: readonly unknown[] = []): Promise<Cells[]> {
+  return (await client.query<(string | null)[]>({ text, values: [...values], rowMode: 'array', types: AS_TEXT })).rows;
 }
 
 /** Of a query that gives one JSON text for each row. */
