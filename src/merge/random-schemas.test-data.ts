@@ -171,7 +171,7 @@ function schemaChange(dice: Dice, table: RandomTable, side: number): string[] {
   const { name, columns } = table;
   const { name: column, type } = dice.one(columns);
   const own = `${name}_${side}_${dice.roll(100)}`;
-  switch (dice.roll(12)) {
+  switch (dice.roll(13)) {
     case 0:
       return [
         `ALTER TABLE ${name} ADD ${own} int DEFAULT ${dice.roll(9)}`,
@@ -200,11 +200,16 @@ function schemaChange(dice: Dice, table: RandomTable, side: number): string[] {
       return [`CREATE SEQUENCE ${own}`, `SELECT nextval('${own}')`];
     case 9:
       return [
-        `ALTER TABLE ${name} ADD ${own} int${dice.one(['', ' DEFAULT 1', ' NOT NULL DEFAULT 1'])}`,
-        `ALTER TABLE ${name} ALTER ${own} ${dice.one(['SET DEFAULT 2', 'DROP DEFAULT'])}`,
+        `ALTER TABLE ${name} ADD ${own} int${dice.one(['', ' DEFAULT 1'])}`,
+        `ALTER TABLE ${name} ALTER ${own} SET DEFAULT 2`,
       ];
     case 10:
       return [`DROP TABLE ${name}`];
+    case 11:
+      return [
+        `ALTER TABLE ${name} ADD ${own} int${dice.one(['', ' NOT NULL'])} DEFAULT 5`,
+        `ALTER TABLE ${name} ALTER ${own} DROP DEFAULT`,
+      ];
     default:
       return [`ALTER TABLE ${name} RENAME TO ${own}`];
   }
