@@ -217,7 +217,12 @@ export function walCommand(context: CliContext, tools: WalTools, setExitCode: (c
 async function findPlace(context: CliContext, place: string | undefined, options: ProjectOptions): Promise<DumpPlace> {
   if (place !== undefined && isDirectory(place)) return { kind: 'directory', path: place };
   if (place?.includes('/') === true) throw new CliError(`there is no directory ${place}`);
-  return findBranchPlace(context, place, options);
+  const { branchPath, ...found } = await findBranchPlace(context, place, options);
+  // To ask for its head brings all that is committed into the log. WAL is looked at when things are broken, too.
+  await found.platform.api.get(`${branchPath}/point`).catch((error: Error) => {
+    context.printError(`its last commits may be missing: ${error.message}`);
+  });
+  return found;
 }
 
 function isDirectory(path: string): boolean {
@@ -229,14 +234,11 @@ function assertOrder({ start, end }: { readonly start?: Lsn; readonly end?: Lsn 
   throw new CliError(`--start ${formatLsn(start)} is after --end ${formatLsn(end)}: nothing is between`, 2);
 }
 
-async function findBranchPlace(
-  context: CliContext,
-  place: string | undefined,
-  options: ProjectOptions,
-): Promise<DumpPlace & { readonly kind: 'branch' }> {
+async function findBranchPlace(context: CliContext, place: string | undefined, options: ProjectOptions) {
   const { project, ...platform } = await openProject(context, options);
   const branch = findBranch(await listBranches(platform.api, project), place);
-  return { kind: 'branch', platform, timelineId: branch.timeline_id };
+  const branchPath = `/projects/${project.id}/branches/${branch.id}`;
+  return { kind: 'branch', platform, timelineId: branch.timeline_id, branchPath } as const;
 }
 
 /** A line for each safekeeper, 0600: libpq reads it only so. */
