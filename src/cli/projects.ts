@@ -217,8 +217,8 @@ function settingsOf({ enableLogicalReplication, preload }: CreateOptions): objec
 
 async function restartActive(scope: ProjectScope, context: CliContext): Promise<void> {
   const { api, project } = scope;
-  for (const { id, current_state: state } of await listEndpoints(api, project)) {
-    if (state !== 'active') continue;
+  for (const { id, current_state: state, pending_state: pending } of await listEndpoints(api, project)) {
+    if (state !== 'active' && pending !== 'active') continue; // One that is starting has the settings of before.
     const restart = `/projects/${project.id}/endpoints/${id}/restart`;
     const { operations } = await api.post<{ operations: Operation[] }>(restart);
     for (const operation of operations) await waitFor(scope, operation, context);
