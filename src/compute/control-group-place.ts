@@ -9,8 +9,8 @@ export type GroupUsage = Omit<ComputeLoad, 'sessionCount'>;
 export interface Place {
   /** Of the group with that name: one in each hierarchy that has a part of its size. */
   directories(group: string): readonly string[];
-  /** Undefined: as large as the machine. False when it has more memory in use than that, and its earlier limit stays. */
-  limit(group: string, sizeCu: number | undefined): Promise<boolean>;
+  /** Undefined: as large as the machine. */
+  limit(group: string, sizeCu: number | undefined): Promise<void>;
   usage(group: string): Promise<GroupUsage>;
   /** Leaves everything as it was. */
   leave(): Promise<void>;

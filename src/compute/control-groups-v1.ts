@@ -2,8 +2,8 @@
  * Control groups of version 1 (Documentation/admin-guide/cgroup-v1/ of Linux), where processors, their accounts and memory may each have a hierarchy. A compute's groups lie directly below those
  * that the platform runs in, which are not changed, and whose limits hold for it too.
  *
- * Memory has a hard limit only. With the kernel's killer switched off for it, a process that finds none waits, as in version 2; a limit above it kills as it did. No time of waiting is
- * counted by the kernel: who waits at a look is taken to have done so since the last one.
+ * Memory is counted and not held. At the one limit that all kernels have, processes are killed, or else wait beyond any cancel while their writes fail. A compute whose processes hold more than its
+ * size at a look is taken to have waited for memory since the last one.
  */
 import { access, constants, readFile, writeFile } from 'node:fs/promises';
 import { join, relative } from 'node:path';
@@ -60,8 +60,8 @@ export function groupsIn(groups: string, mounts: string): OwnGroups | undefined 
 class PlaceV1 implements Place {
   readonly #own: OwnGroups;
   readonly #prefix: string;
-  /** By group, since it has its limits. */
-  readonly #lastLooks = new Map<string, GroupUsage>();
+  /** By group. */
+  readonly #sizes = new Map<string, { readonly bytes: number; lastLook?: GroupUsage }>();
 
   constructor(own: OwnGroups, prefix: string) {
     this.#own = own;
@@ -72,32 +72,34 @@ class PlaceV1 implements Place {
     return [...new Set(Object.values(this.#own))].map((parent) => join(parent, this.#prefix + group));
   }
 
-  async limit(group: string, sizeCu: number | undefined): Promise<boolean> {
+  async limit(group: string, sizeCu: number | undefined): Promise<void> {
     const write = (name: string, value: number) => writeFile(this.#file(group, name), String(value));
-    this.#lastLooks.delete(group);
+    this.#sizes.set(group, { bytes: (sizeCu ?? Infinity) * BYTES_PER_CU });
     await write('cpu.cfs_period_us', CPU_PERIOD_US);
     const quotaUs = sizeCu === undefined ? NO_LIMIT : Math.round(sizeCu * CPU_PERIOD_US);
-    // More than a group above has is refused: then that one holds it.
-    if (!(await unless('EINVAL', write('cpu.cfs_quota_us', quotaUs)))) await write('cpu.cfs_quota_us', NO_LIMIT);
+    await write('cpu.cfs_quota_us', quotaUs).catch((error: NodeJS.ErrnoException) => {
+      if (error.code !== 'EINVAL') throw error;
+      return write('cpu.cfs_quota_us', NO_LIMIT); // More than a group above has is refused: then that one holds it.
+    });
     await write('cpu.shares', Math.round((sizeCu ?? UNLIMITED_WEIGHT_CU) * SHARES_PER_CU));
-    await write('memory.oom_control', 1);
-    return unless('EBUSY', write('memory.limit_in_bytes', sizeCu === undefined ? NO_LIMIT : sizeCu * BYTES_PER_CU));
   }
 
   async usage(group: string): Promise<GroupUsage> {
-    const [used, cpu, memory, waits] = await Promise.all(
-      ['cpuacct.usage', 'cpu.stat', 'memory.stat', 'memory.oom_control'].map((name) => read(this.#file(group, name))),
+    const [used, cpu, memory] = await Promise.all(
+      ['cpuacct.usage', 'cpu.stat', 'memory.stat'].map((name) => read(this.#file(group, name))),
     );
+    const size = this.#sizes.get(group)!;
     const atMs = Date.now();
-    const last = this.#lastLooks.get(group) ?? { atMs, memoryWaitSeconds: 0 };
+    const last = size.lastLook ?? { atMs, memoryWaitSeconds: 0 };
+    const heldBytes = statistic(memory, 'rss') + statistic(memory, 'shmem');
     const usage = {
       atMs,
       cpuSeconds: Number(used) / 1e9,
       cpuWaitSeconds: statistic(cpu, 'throttled_time') / 1e9,
-      memoryWaitSeconds: last.memoryWaitSeconds + (statistic(waits, 'under_oom') > 0 ? (atMs - last.atMs) / 1000 : 0),
-      workingSetBytes: statistic(memory, 'rss') + statistic(memory, 'shmem') + statistic(memory, 'active_file'),
+      memoryWaitSeconds: last.memoryWaitSeconds + (heldBytes > size.bytes ? (atMs - last.atMs) / 1000 : 0),
+      workingSetBytes: heldBytes + statistic(memory, 'active_file'),
     };
-    this.#lastLooks.set(group, usage);
+    size.lastLook = usage;
     return usage;
   }
 
@@ -108,16 +110,5 @@ class PlaceV1 implements Place {
   /** A file's name begins with its controller's. */
   #file(group: string, name: string): string {
     return join(this.#own[name.split('.')[0] as keyof OwnGroups], this.#prefix + group, name);
-  }
-}
-
-/** False when it fails with that code. */
-async function unless(code: string, work: Promise<void>): Promise<boolean> {
-  try {
-    await work;
-    return true;
-  } catch (error) {
-    if ((error as NodeJS.ErrnoException).code !== code) throw error;
-    return false;
   }
 }

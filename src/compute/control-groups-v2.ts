@@ -58,7 +58,6 @@ function placeIn(parent: string, prefix: string, leave: () => Promise<void>): Pl
       await write('cpu.max', `${sizeCu === undefined ? 'max' : Math.round(sizeCu * CPU_PERIOD_US)} ${CPU_PERIOD_US}`);
       await write('cpu.weight', Math.round((sizeCu ?? UNLIMITED_WEIGHT_CU) * WEIGHT_PER_CU));
       await write('memory.high', sizeCu === undefined ? 'max' : sizeCu * BYTES_PER_CU);
-      return true;
     },
     async usage(group) {
       const [cpu, memory, waits] = await Promise.all(

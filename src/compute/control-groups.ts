@@ -11,15 +11,11 @@ import { type GroupUsage, moveWithChildren, type Place, remove } from './control
 import { findPlaceV1 } from './control-groups-v1.ts';
 import { findPlaceV2 } from './control-groups-v2.ts';
 
-/** While a compute has more memory in use than its new size. */
-const RETRY_MS = 1000;
-
 export class ControlGroups {
   readonly #name: string;
   readonly #log: Logger;
   #place: Place | undefined;
-  /** Sizes, by group. */
-  readonly #held = new Map<string, number | undefined>();
+  readonly #held = new Set<string>();
   #refusal: string | undefined;
   /** Changes come one after the other. */
   #last: Promise<void> = Promise.resolve();
@@ -42,8 +38,8 @@ export class ControlGroups {
       this.#place ??= (await findPlaceV1(this.#name)) ?? (await findPlaceV2(this.#name));
       const directories = this.#place.directories(group);
       for (const directory of directories) await mkdir(directory, { recursive: true });
-      this.#held.set(group, sizeCu);
-      await this.#limit(group);
+      this.#held.add(group);
+      await this.#place.limit(group, sizeCu);
       for (const directory of directories) await moveWithChildren(postmasterPid, directory);
       this.#refusal = undefined;
     };
@@ -75,14 +71,6 @@ export class ControlGroups {
       this.#place = undefined;
       await place?.leave();
     });
-  }
-
-  /** To the size that it is to have by then, as soon as it can be. */
-  async #limit(group: string): Promise<void> {
-    if (this.#place === undefined || !this.#held.has(group)) return;
-    if (await this.#place.limit(group, this.#held.get(group))) return;
-    const failed = (reason: string): void => this.#log.warn({ group, reason }, 'a compute keeps its memory');
-    setTimeout(() => void this.#next(() => this.#limit(group), failed), RETRY_MS).unref();
   }
 
   #next(work: () => Promise<void>, failed = (reason: string) => this.#notRemoved(reason)): Promise<void> {

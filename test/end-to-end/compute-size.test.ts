@@ -38,7 +38,7 @@ describe('a size in compute units', () => {
       return context.skip(refusal);
     }
     const group = groupOf(rows[0]!.pid);
-    assert.deepEqual(group.limits(), { processors: 0.25, weight: 0.25, bytes: 2 ** 30 });
+    assert.deepEqual(group.limits(), { processors: 0.25, weight: 0.25, bytes: group.held(2 ** 30) });
     const postmaster = /^PPid:\s+(\d+)/m.exec(readFileSync(`/proc/${rows[0]!.pid}/status`, 'utf8'))![1]!;
     assert.deepEqual(groupOf(Number(postmaster)).directories, group.directories);
     for (const directory of groupOf(platform.pid).directories) assert(!group.directories.includes(directory));
@@ -46,15 +46,18 @@ describe('a size in compute units', () => {
     assert(group.throttledCount() > 0);
 
     await setSize('2');
-    assert.deepEqual(group.limits(), { processors: 2, weight: 2, bytes: 2 ** 33 });
+    assert.deepEqual(group.limits(), { processors: 2, weight: 2, bytes: group.held(2 ** 33) });
     await setSize('none');
     assert.deepEqual(group.limits(), { processors: Infinity, weight: 10, bytes: Infinity });
     await setSize('0.25');
     await setSize('0.25-0.5');
     const getSize = () => platform.cliJson<Sized>(['endpoints', 'get', 'main']);
     assert.equal((await getSize()).size_cu, 0.25);
-    while ((await getSize()).size_cu === 0.25) await client.query(BUSY);
-    assert.deepEqual(group.limits(), { processors: 0.5, weight: 0.5, bytes: 2 ** 31 });
+    const busy = client.query('DO $$ BEGIN LOOP END LOOP; END $$').catch(() => {});
+    await waitUntil(async () => (await getSize()).size_cu !== 0.25, 'it has grown', 400_000);
+    await platform.psql(`SELECT pg_cancel_backend(${rows[0]!.pid})`);
+    await busy;
+    assert.deepEqual(group.limits(), { processors: 0.5, weight: 0.5, bytes: group.held(2 ** 31) });
     const { size_reason: reason } = await getSize();
     assert.match(reason!, /^its processes waited for processors for \d+ % of the time$/);
     assert((await platform.cli(['logs', 'main'])).stdout.includes(`size 0.5 CU: ${reason}`));
@@ -72,7 +75,7 @@ describe('a size in compute units', () => {
     await waitUntil(() => !group.directories.some(existsSync), 'its group is gone');
     await platform.psql('SELECT 1');
     await waitUntil(
-      () => group.directories.every(existsSync) && group.limits().bytes === 2 ** 32,
+      () => group.directories.every(existsSync) && group.limits().processors === 1,
       'it has its size from the start',
     );
     await platform.stop();
@@ -95,12 +98,13 @@ describe('a size in compute units', () => {
       await waitUntil(() => group.usedBytes() > 0.99 * 2 ** 30, 'it has all that it may', 120_000);
       await setSize('0.25-0.5');
       await filled;
+      await waitUntil(() => group.limits().processors === 0.5, 'it has grown', 60_000);
       const { size_reason: reason } = await platform.cliJson<Sized>(['endpoints', 'get', 'main']);
       assert.match(reason!, /^its processes waited for memory/);
 
       assert.equal((await setSize('0.25')).size_refusal, undefined);
       await client.end();
-      await waitUntil(() => group.limits().bytes === 2 ** 30, 'it has less memory');
+      assert.deepEqual(group.limits(), { processors: 0.25, weight: 0.25, bytes: group.held(2 ** 30) });
     },
   );
 });

@@ -4,6 +4,8 @@ import { groupsIn } from '../../src/compute/control-groups-v1.ts';
 
 export interface ControlGroup {
   readonly directories: readonly string[];
+  /** What `limits` has for a size in bytes: version 1 holds no memory. */
+  held(bytes: number): number;
   /** `weight`: 1 is that of a group for which nothing is said. */
   limits(): { processors: number; weight: number; bytes: number };
   throttledCount(): number;
@@ -20,6 +22,7 @@ export function groupOf(pid: number): ControlGroup {
     text === 'max' || text === '-1' || Number(text) > 2 ** 60 ? Infinity : Number(text);
   return {
     directories: first === undefined ? [unified] : Object.values(first),
+    held: (bytes: number) => (first ? Infinity : bytes),
     limits() {
       const [quota, period] = first
         ? [read('cpu.cfs_quota_us'), read('cpu.cfs_period_us')]
