@@ -13,6 +13,9 @@ const MOST_REPLICAS = 16;
 /** Of one that shows the past, whatever the project says: no session gets from there to a compute that writes. */
 export const PAST_SETTINGS = { pg_settings: { [FORWARD_WRITES]: 'off', [FALL_BACK]: 'off', [REPLICAS]: '1' } } as const;
 
+/** For its sessions, as on a command line. A hot standby refuses who is serializable by default, and where nothing changes there is no difference. */
+export const PAST_OPTIONS = '-c default_transaction_isolation=repeatable\\ read';
+
 export interface ReplicaLimits {
   readonly least: number;
   readonly greatest: number;

@@ -9,6 +9,7 @@ import {
   projectCommand,
   show,
 } from './context.ts';
+import { PAST_OPTIONS } from '../api/read-only-settings.ts';
 import { withBranchAt } from './branch-at.ts';
 import { waitFor } from './operations.ts';
 import { type Branch, type Database, findBranch, listBranches, listEndpoints, type Operation } from './entities.ts';
@@ -73,6 +74,7 @@ export function psqlCommand(
       const open = async (target: string | undefined): Promise<void> => {
         // In the environment, as everybody on the machine can read arguments.
         const environment = psqlEnvironment(await connectionUri(scope, target, options), context.environment);
+        if (options.at !== undefined) environment['PGOPTIONS'] = `${environment['PGOPTIONS']} ${PAST_OPTIONS}`.trim();
         const code = await context.runProgram('psql', psqlArguments, environment);
         setExitCode(code ?? (await runOwnShell(psqlArguments, environment)));
       };

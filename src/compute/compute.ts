@@ -769,8 +769,8 @@ async function prepareDirectory(
     });
     if (fetchLsn !== undefined) {
       const { endLsn, instanceDir } = kept;
-      const lease = yieldToOthers().then(() => leaseAt(fetchLsn));
       const mayHave = mayHaveSubscriptionsIn(join(instanceDir, 'data'));
+      const lease = yieldToOthers().then(() => leaseAt(fetchLsn));
       return { lsn: endLsn, instanceDir, isKept: true, lease, mayHaveSubscriptions: mayHave };
     }
   }
@@ -779,8 +779,8 @@ async function prepareDirectory(
   signal.throwIfAborted();
   const instanceDir = newInstance(cacheDir);
   writeDataDirectory({ ...common, certificate, instanceDir }, basebackup);
-  const lease = leaseAt(basebackup.lsn);
   const mayHave = mayHaveSubscriptions(basebackup);
+  const lease = leaseAt(basebackup.lsn);
   return { lsn: basebackup.lsn, instanceDir, isKept: false, lease, mayHaveSubscriptions: mayHave };
 }
 

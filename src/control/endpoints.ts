@@ -13,6 +13,7 @@ import type { ComputeSizes } from '../api/compute-sizes.ts';
 import type { PgSettings } from '../api/endpoint-settings.ts';
 import type { Admission, EndpointRequest, RunningCompute } from '../api/wake.ts';
 import { StrataError } from '../base/errors.ts';
+import { within } from '../base/time-limit.ts';
 import { CatalogLanes } from './catalog-lanes.ts';
 import type { Catalog } from './catalog.ts';
 import { endpointForClient, refuseDisabled } from './client-endpoint.ts';
@@ -125,7 +126,7 @@ export class Endpoints {
 
   /** And nothing is under way that changes it. */
   isAsleep({ id, state }: EndpointRow): boolean {
-    return state !== 'active' && !this.#lanes.isBusy(id) && this.#running(id) === undefined;
+    return state !== 'active' && !this.#starting.has(id) && !this.#lanes.isBusy(id) && this.#running(id) === undefined;
   }
 
   /** Those that users have. */
@@ -222,9 +223,10 @@ export class Endpoints {
       const project = state.get<ProjectRow>('SELECT * FROM projects WHERE id = ?', projectId)!;
       return computes.configure(endpointId, this.#pgSettingsOf(project, row));
     });
+    const endpoint = this.#find(endpointId);
+    if (endpoint === undefined) return []; // It has gone meanwhile, as temporary ones do.
     const operationIds = needsRestart ? this.restart(projectId, endpointId).operationIds : [];
     // They need as much room as it has, or will have when it wakes.
-    const endpoint = this.get(projectId, endpointId);
     const followers =
       endpoint.type === 'read_only' ? [] : this.ofBranch(endpoint.branch_id).filter(({ type }) => type === 'read_only');
     const others = await Promise.all(followers.map(({ id }) => this.configure(projectId, id)));
@@ -398,7 +400,7 @@ export class Endpoints {
   async lagBytes({ id, type, state }: EndpointRow): Promise<number | undefined> {
     if (type !== 'read_only' || state !== 'active') return undefined;
     const lag = this.#context.computes.replicaLagBytes(id);
-    return Promise.race([lag, tooLong(LOOK_TIMEOUT_MS)]).catch(() => undefined);
+    return within(LOOK_TIMEOUT_MS, lag).catch(() => undefined);
   }
 
   delete(projectId: string, endpointId: string): EndpointChange {
@@ -494,7 +496,7 @@ export class Endpoints {
     if (endpoint === undefined || computes.running(endpoint.id) === undefined) return;
     const appliedCount = this.#appliedCount;
     try {
-      const found = await Promise.race([computes.catalog(endpoint.id), tooLong(LOOK_TIMEOUT_MS)]);
+      const found = await within(LOOK_TIMEOUT_MS, computes.catalog(endpoint.id));
       // It may be of before a change that was applied meanwhile.
       if (appliedCount === this.#appliedCount) state.transaction(() => this.#see(branchId, found));
     } catch (error) {
@@ -818,11 +820,6 @@ function preloadLibrariesOf({ settings }: ProjectRow): Pick<ComputeSpec, 'preloa
 
 function refsOf(row: EndpointRow): { projectId: string; branchId: string; endpointId: string } {
   return { projectId: row.project_id, branchId: row.branch_id, endpointId: row.id };
-}
-
-async function tooLong(timeoutMs: number): Promise<never> {
-  await sleep(timeoutMs, undefined, { ref: false });
-  throw new StrataError('unavailable', `no answer after ${timeoutMs} ms`);
 }
 
 /** Ends the wait, not the work, when the signal aborts. */

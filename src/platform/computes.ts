@@ -173,22 +173,29 @@ export class LocalComputes implements Computes {
   }
 
   async #startReplica(options: ComputeOptions): Promise<Replica> {
-    const { pageserver } = options.environment;
-    const { timelineId } = options.spec;
-    const writer = this.#writerOf(timelineId);
+    const writer = this.#writerOf(options.spec.timelineId);
     if (writer !== undefined) {
-      const ingested = async (): Promise<void> => {
-        const lsn = await writer.writtenLsn(AbortSignal.timeout(HEAD_TIMEOUT_MS));
-        await pageserver.waitLsn(timelineId, lsn, HEAD_TIMEOUT_MS);
-      };
-      await ingested(); // Its first record at least, which is a checkpoint: the log may not have an earlier one.
-      const start = await pageserver.standbyStart(timelineId);
-      if (start === undefined || start.newestLsn - start.redoLsn > REPLAY_BYTES) {
-        await writer.checkpoint();
-        await ingested();
-      }
+      await this.#prepareForReplica(writer).catch((error: unknown) => {
+        if (!writer.isStopping) throw error; // Else it is as if none had run.
+      });
     }
     return Replica.start(options);
+  }
+
+  /** Has a checkpoint in pages from which there is little to replay. */
+  async #prepareForReplica(writer: Compute): Promise<void> {
+    const { pageserver } = this.#options.environment;
+    const { timelineId } = writer;
+    const ingested = async (): Promise<void> => {
+      const lsn = await writer.writtenLsn(AbortSignal.timeout(HEAD_TIMEOUT_MS));
+      await pageserver.waitLsn(timelineId, lsn, HEAD_TIMEOUT_MS);
+    };
+    await ingested(); // Its first record at least, which is a checkpoint: the log may not have an earlier one.
+    const start = await pageserver.standbyStart(timelineId);
+    if (start === undefined || start.newestLsn - start.redoLsn > REPLAY_BYTES) {
+      await writer.checkpoint();
+      await ingested();
+    }
   }
 
   #writerOf(timelineId: string): Compute | undefined {

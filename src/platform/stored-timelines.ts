@@ -3,11 +3,11 @@
  *
  * The pageserver is asked first: what it has WAL of by then, the safekeepers had before.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { LogFault, StoredTimeline, StoredTimelines } from '../api/control.ts';
 import type { ListedTimeline, PageserverClient } from '../api/pageserver.ts';
 import type { SafekeeperClient, TimelineWalStatus } from '../api/safekeeper.ts';
 import { toStrataError } from '../base/errors.ts';
+import { within } from '../base/time-limit.ts';
 import { TEMPLATE_TENANT_ID } from './template.ts';
 
 const ANSWER_TIMEOUT_MS = 5_000;
@@ -21,7 +21,7 @@ export async function storedTimelines(
   const silent = new Map<string, string>();
   const ask = async <T extends { readonly timelineId: string }>(place: string, answer: Promise<readonly T[]>) => {
     try {
-      return new Map((await Promise.race([answer, tooLong()])).map((each) => [each.timelineId, each]));
+      return new Map((await within(ANSWER_TIMEOUT_MS, answer)).map((each) => [each.timelineId, each]));
     } catch (error) {
       silent.set(place, toStrataError(error).message);
       return undefined;
@@ -63,9 +63,4 @@ function faultsOf(
   }
   if (log.damage !== undefined) return [{ safekeeper, kind: 'damaged', reason: log.damage }];
   return log.failure === undefined ? [] : [{ safekeeper, kind: 'refused', reason: log.failure }];
-}
-
-async function tooLong(): Promise<never> {
-  await sleep(ANSWER_TIMEOUT_MS, undefined, { ref: false });
-  throw new Error(`nothing came in ${ANSWER_TIMEOUT_MS / 1000} s`);
 }

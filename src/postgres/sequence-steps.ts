@@ -16,7 +16,7 @@ export const hasRoomFor = (value: string): string => `(${value} BETWEEN seqmin A
 
 /** Those that have no room for it, as of smallint, and cyclic ones stay where they are. */
 const moves = (steps: number): string => `
-  SELECT format('SELECT setval(%s::regclass, (last_value + %s)::bigint, is_called) FROM %s, pg_sequence, (SELECT %s AS move) AS m WHERE seqrelid = %s AND %s',
+  SELECT format('SELECT setval(%s::regclass, (last_value + %s)::bigint, is_called) FROM %s AS s, pg_sequence, (SELECT %s AS move) AS m WHERE seqrelid = %s AND %s',
     seqrelid::int8, move, seqrelid::regclass, move, seqrelid::int8, ${literal(hasRoomFor('last_value::numeric + move'))}) AS statement
   FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid, LATERAL (SELECT ${STEP} * ${steps} AS move) AS m
   WHERE NOT seqcycle AND c.relpersistence <> 't'`;

@@ -35,7 +35,7 @@ test('a name that ends in -pooler asks for a pooled session, wherever it stands'
 test('a point in the past is taken out', () => {
   const found = target('endpoint=ep-a neon_timestamp:2026-03-08T12:00:00Z');
   assert.deepEqual([found.endpointId, found.at], ['ep-a', { timestamp: '2026-03-08T12:00:00Z' }]);
-  assert.equal(found.parameters.get('options'), undefined);
+  assert.equal(found.parameters.get('options'), '-c default_transaction_isolation=repeatable\\ read');
   assert.deepEqual(target('neon_lsn:0/16B3748 -c geqo=off').at, { lsn: '0/16B3748' });
   assert.equal(target('endpoint=ep-a').at, undefined);
   assert.throws(() => target('neon_lsn:0/1 neon_timestamp:2026-03-08'), /two points in the past/);

@@ -470,7 +470,9 @@ test('new rows of branches with ids apart have no number in common, merge after 
   const main = await uriOf('main');
   const order = (from: number) => `INSERT INTO orders (customer, total) SELECT 1, 900 FROM generate_series(1, ${from})`;
   const before = Number(await platform.psql('SELECT count(*) FROM orders', main));
-  await platform.psql("CREATE SEQUENCE wide; CREATE TABLE narrow (id smallint DEFAULT nextval('wide'))");
+  await platform.psql(
+    "CREATE SEQUENCE m; CREATE SEQUENCE wide; CREATE TABLE narrow (id smallint DEFAULT nextval('wide'))",
+  );
   const uris: string[] = [main];
   for (const name of ['apart', 'apart-too']) {
     await platform.cli(['branches', 'create', '--name', name, '--ids-apart']);

@@ -13,6 +13,7 @@ describe('an endpoint in the past', () => {
   before(async () => {
     platform = await TestPlatform.start({ args: ['--suspend-timeout', '1'] });
     await platform.psql(`CREATE TABLE notes AS SELECT 1 AS id; CREATE ROLE guest LOGIN PASSWORD 'guest'`);
+    await platform.psql('ALTER DATABASE stratadb SET default_transaction_isolation = serializable');
     lsn = await platform.psql('SELECT pg_current_wal_insert_lsn()');
     time = await platform.psql(`SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"')`);
     await platform.psql('SELECT pg_sleep(0.01); INSERT INTO notes VALUES (2); DROP ROLE guest');
@@ -69,6 +70,7 @@ describe('an endpoint in the past', () => {
     }
     const psql = platform.cli(['psql', 'main', '--at', lsn, '--', '-c', 'BEGIN READ WRITE; DELETE FROM notes; COMMIT']);
     await assert.rejects(psql, /read-write mode/);
+    assert.equal((await platform.cli(['psql', 'main', '--at', lsn, '--', '-Atc', count])).stdout, '1\n');
     assert.equal(await platform.psql(count, await main()), '2');
   });
 

@@ -80,14 +80,11 @@ test(`what one client leaves is never seen by another, in ${HANDOVERS} handovers
     lastOf.set(pid, client);
   };
   let isOver = false;
-  const witness = async (id: number): Promise<void> => {
+  // Before the pool has clients: it would take all that the role may have.
+  const alice = { host: pooled.postgres.socketDir, user: 'alice', password: 'secret', database: 'alice' };
+  const directs = await Promise.all(Array.from({ length: WITNESSES }, () => connect(alice)));
+  const witness = async (direct: Client, id: number): Promise<void> => {
     const through = await connect();
-    const direct = await connect({
-      host: pooled.postgres.socketDir,
-      user: 'alice',
-      password: 'secret',
-      database: 'alice',
-    });
     const done: string[] = [];
     while (!isOver) {
       if (randomInt(8) === 0) {
@@ -116,10 +113,7 @@ test(`what one client leaves is never seen by another, in ${HANDOVERS} handovers
     }
     await client.end();
   };
-  const all = [
-    ...Array.from({ length: WITNESSES }, (_, index) => witness(index)),
-    ...Array.from({ length: OTHERS }, (_, index) => other(WITNESSES + index)),
-  ];
+  const all = [...directs.map(witness), ...Array.from({ length: OTHERS }, (_, index) => other(WITNESSES + index))];
   try {
     await Promise.all(all);
   } finally {
