@@ -126,9 +126,9 @@ async function askPlatform(vanilla: Vanilla): Promise<void> {
     console.error('loading both …');
     await load(vanilla.connectionString, scale);
     await load(strata.connectionString, scale);
-    await strata.caughtUp(); // as vanilla has after its checkpoint
     for (const name of platformNames) {
       console.error(`${name} …`);
+      await strata.caughtUp(); // as vanilla has after its checkpoint, and with what the last question has left
       rows.push(...(await QUESTIONS[name]!({ vanilla, strata, env, ...size })));
     }
   } finally {

@@ -9,9 +9,10 @@ import { Client } from 'pg';
 import { TestPlatform, withoutVerification } from '../test/end-to-end/platform.ts';
 import { elapsedMs } from './measure.ts';
 
-const IDLE_LOOK_MS = 2_000;
+/** Merges of layers wait for a pause, which is noticed within ten seconds. */
+const IDLE_LOOK_MS = 12_000;
 /** Of a core, by all processes of storage together. */
-const IDLE_SHARE = 0.2;
+const IDLE_SHARE = 0.03;
 
 export class BenchedPlatform {
   readonly #platform: TestPlatform;

@@ -62,6 +62,8 @@ export interface StoreLimits {
   readonly collectBytesMin: number;
   /** A merge of more than this does not hold up smaller ones. */
   readonly largeMergeBytes: number;
+  /** A timeline that was written much is merged when it has had little WAL for so long. */
+  readonly mergePauseMs: number;
   /** How long a lease on an LSN lasts that is not renewed. */
   readonly leaseMs: number;
 }
@@ -77,6 +79,7 @@ export const DEFAULT_LIMITS: StoreLimits = {
   openFilesMax: 512,
   collectBytesMin: 16 * 1024 * 1024,
   largeMergeBytes: 256 * 1024 * 1024,
+  mergePauseMs: 5_000,
   leaseMs: LEASE_MS,
 };
 
@@ -189,6 +192,7 @@ export class Timelines {
       compactor: this.#compactor,
       log: options.log,
       largeBytes: limits.largeMergeBytes,
+      pauseMs: limits.mergePauseMs,
       retentionOf: (timeline) => this.garbage.retentionOf(timeline),
       fetch: (damage) => this.fetch(damage),
       ...(options.repair === undefined ? {} : { repair: options.repair }),

@@ -6,6 +6,8 @@
  * newer ones together. So each run that stays is larger than all the newer ones together, sizes at least double from run to run, and a value is
  * rewritten about once for each doubling of the history.
  *
+ * While much WAL comes a merge waits for more runs, or for a pause: it would take the processors from those who write, and one merge of many runs is less work than several of few.
+ *
  * Invariant, when nothing is left to merge: there are at most RUNS_TO_MERGE - 1 + log2(bytes of all deltas / RUN_BYTES_MIN) runs.
  */
 
@@ -14,6 +16,10 @@ import type { LayerDescription, LayerKind } from '../layers/layer-format.ts';
 
 /** A merge is worth its while from this many runs on. */
 export const RUNS_TO_MERGE = 4;
+/** No merge of so many waits. */
+export const RUNS_TO_HURRY = 12;
+/** Of WAL, for a run that says that much is coming. */
+export const BUSY_RUN_BYTES = 16 * 1024 * 1024;
 /** Smaller runs count as being of this size. */
 export const RUN_BYTES_MIN = 1024 * 1024;
 
@@ -62,6 +68,12 @@ export function planMerge(runs: readonly LayerRun[]): readonly LayerRun[] | unde
     newerBytes += sizeBytes;
   }
   return runs.length - first >= RUNS_TO_MERGE ? runs.slice(first) : undefined;
+}
+
+/** Whether the merge of these runs is better left until their timeline is written less. */
+export function mayWait(runs: readonly LayerRun[]): boolean {
+  const { lsnStart, lsnEnd } = runs.at(-1)!;
+  return runs.length < RUNS_TO_HURRY && lsnEnd - lsnStart >= BUSY_RUN_BYTES;
 }
 
 /** How many runs there can be when nothing is left to merge. */

@@ -8,7 +8,15 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import fc from 'fast-check';
 import { encodePoke, replayPoke } from '../../../test/pageserver/history-model.ts';
 import { createLog } from '../../base/log.ts';
-import { deltaRuns, planMerge, RUN_BYTES_MIN, runCountMax, RUNS_TO_MERGE } from './compaction-plan.ts';
+import {
+  BUSY_RUN_BYTES,
+  deltaRuns,
+  planMerge,
+  RUN_BYTES_MIN,
+  runCountMax,
+  RUNS_TO_HURRY,
+  RUNS_TO_MERGE,
+} from './compaction-plan.ts';
 import type { LayerRun } from './compaction-plan.ts';
 import { inlineCompactor, ThreadCompactor } from './compactor.ts';
 import type { Compactor } from './compactor.ts';
@@ -127,6 +135,30 @@ describe('compaction', () => {
       );
     },
   );
+
+  test('while much WAL comes a merge waits for many runs, or for a pause', async () => {
+    const runCount = (): number => deltaRuns(timelines.get(ID).index.layers).length;
+    const writeRuns = async (count: number): Promise<void> => {
+      const root = timelines.get(ID);
+      for (let i = 0; i < count; i++) {
+        const lsn = root.lastRecordLsn + BUSY_RUN_BYTES;
+        root.put(relationBlockKey(1663, 5, 100, 0, 0), lsn, encodePoke('record', i, i));
+        root.advance(lsn, lsn - 8);
+        await root.flush();
+      }
+    };
+    await open(undefined, { mergePauseMs: 3_600_000 });
+    await importRoot();
+    await writeRuns(RUNS_TO_HURRY - 1);
+    await timelines.compaction.exclusively(async () => assert.equal(runCount(), RUNS_TO_HURRY - 1));
+    await writeRuns(1);
+    await timelines.compaction.exclusively(async () => assert.equal(runCount(), 1));
+    await timelines.close();
+
+    await open(undefined, { mergePauseMs: 20 });
+    await writeRuns(RUNS_TO_MERGE - 1);
+    while (runCount() > 1) await sleep(5);
+  });
 
   test('a page that changes in every layer gets an image, so that its chain does not grow with the history', async () => {
     await open();

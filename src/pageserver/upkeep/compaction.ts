@@ -1,7 +1,7 @@
 /**
  * Compaction of all timelines of a pageserver: which one is next, its merge, and the switch to the merged layers.
  *
- * A timeline is looked at after each of its flushes. One merge at a time, each timeline in its turn; but beside a large one, which takes minutes, small ones
+ * A timeline is looked at after each of its flushes, or, while much WAL comes, in its next pause. One merge at a time, each timeline in its turn; but beside a large one, which takes minutes, small ones
  * of timelines that have nothing to do with it. A merge that fails is tried again after the timeline's next flush, and
  * harms nothing, as its layers count only once the timeline's index names them.
  *
@@ -13,7 +13,7 @@
 import type { Logger } from '../../base/log.ts';
 import { SingleRun } from '../../base/single-run.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
-import { deltaRuns, planMerge } from './compaction-plan.ts';
+import { deltaRuns, mayWait, planMerge } from './compaction-plan.ts';
 import type { LayerRun } from './compaction-plan.ts';
 import type { Compactor } from './compactor.ts';
 import { compareKeys } from '../key.ts';
@@ -40,12 +40,18 @@ export interface CompactionOptions {
   readonly onStep?: OnStep;
   /** More than this is a large merge. */
   readonly largeBytes: number;
+  /** So long with little WAL is a pause. */
+  readonly pauseMs: number;
 }
+
+const PAUSE_WAL_BYTES = 1024 * 1024;
 
 export class Compaction {
   readonly #options: CompactionOptions;
   readonly #largeBytes: number;
   readonly #waiting = new Set<Timeline>();
+  /** Those that are looked at in their next pause. */
+  readonly #putOff = new Map<Timeline, NodeJS.Timeout>();
   readonly #runs = new SingleRun(
     () => this.#run(),
     () => this.#waiting.size > 0,
@@ -64,25 +70,47 @@ export class Compaction {
     this.#largeBytes = options.largeBytes;
   }
 
-  /** Has the timeline looked at, soon. */
+  /** Has the timeline looked at: soon, or in its next pause. */
   request(timeline: Timeline): void {
-    if (this.#isClosed || planMerge(deltaRuns(timeline.index.layers)) === undefined) return;
+    const runs = this.#isClosed ? undefined : planMerge(deltaRuns(timeline.index.layers));
+    if (runs === undefined) return;
+    if (!mayWait(runs)) this.#hurry(timeline);
+    else if (!this.#putOff.has(timeline)) this.#awaitPause(timeline);
+  }
+
+  #awaitPause(timeline: Timeline): void {
+    const { lastRecordLsn } = timeline;
+    const look = (): void => {
+      if (timeline.lastRecordLsn - lastRecordLsn < PAUSE_WAL_BYTES) this.#hurry(timeline);
+      else this.#awaitPause(timeline);
+    };
+    this.#putOff.set(timeline, setTimeout(look, this.#options.pauseMs).unref());
+  }
+
+  #hurry(timeline: Timeline): void {
+    clearTimeout(this.#putOff.get(timeline));
+    this.#putOff.delete(timeline);
     this.#waiting.add(timeline);
     this.#runs.start();
     this.#startSmall();
   }
 
-  /** Resolves when no merge is under way or wanted. */
+  /** Resolves when no merge is under way or wanted. None waits for a pause meanwhile. */
   async settled(): Promise<void> {
-    await this.#runs.settled();
-    await this.#last;
-    await this.#small;
+    do {
+      for (const timeline of this.#putOff.keys()) this.#hurry(timeline);
+      await this.#runs.settled();
+      await this.#last;
+      await this.#small;
+    } while (this.#putOff.size > 0);
   }
 
   /** No merge begins any more; the one under way ends with its timeline. */
   close(): void {
     this.#isClosed = true;
     this.#waiting.clear();
+    for (const timer of this.#putOff.values()) clearTimeout(timer);
+    this.#putOff.clear();
   }
 
   /** Merges runs of the timeline into one, when it is its turn: those that `choose` then takes of all runs, oldest first. False when it takes none. */
