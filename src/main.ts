@@ -32,6 +32,7 @@ interface PageserverProcessConfig {
   readonly host: string;
   readonly rpcPort: number;
   readonly pagePort: number;
+  readonly libraryDirs: readonly string[];
   readonly safekeepers: readonly { readonly host: string; readonly port: number }[];
   /** Hex. */
   readonly secret: string;

@@ -16,6 +16,8 @@ import { StrataError } from './errors.ts';
 const COMPILERS = ['cc', 'gcc', 'clang'];
 const FLAGS = ['-std=gnu11', '-O2', '-fPIC', '-shared', '-fvisibility=hidden', '-Wall', '-Wextra', '-Werror'];
 const COMPILE_TIMEOUT_MS = 120_000;
+/** For addons; they come with every Node. */
+export const NODE_HEADERS = join(dirname(dirname(process.execPath)), 'include/node');
 
 export interface NativeSources {
   /** For messages, for example `the page shim`. */
@@ -57,6 +59,23 @@ export async function buildNativeLibrary(sources: NativeSources, directory: stri
   // It may belong to somebody else.
   if (shared !== undefined) await add(shared, prefix, (output) => copyFileSync(path, output)).catch(() => {});
   return path;
+}
+
+/** What a Node-API addon exports, from the first of the directories from which it can be loaded: a file system may be mounted noexec. Throws when there is none. */
+export async function loadAddon<Exports>(sources: NativeSources, directories: readonly string[]): Promise<Exports> {
+  let refusal: unknown;
+  for (const directory of directories) {
+    const path = await buildNativeLibrary(sources, directory);
+    removeOtherBuilds(sources, path);
+    const module: { exports: unknown } = { exports: {} };
+    try {
+      process.dlopen(module, path);
+      return module.exports as Exports;
+    } catch (error) {
+      refusal = error;
+    }
+  }
+  throw refusal ?? new TypeError('no directory was given');
 }
 
 /** The path of the library in `directory` whose bytes are those that its name tells. */

@@ -1,6 +1,10 @@
 import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { trimHeap } from './heap/trim.ts';
 import { restWhenIdle } from './resting.ts';
 
 const CACHE_BYTES = 256 * 1024 * 1024;
@@ -9,10 +13,11 @@ const LOOK_MS = 100;
 test('what a process lets go of at rest goes back to the system, and it rests again only when it has grown again', async () => {
   let cache: Buffer | undefined;
   let restCount = 0;
-  restWhenIdle(async () => {
+  const letGo = async (): Promise<void> => {
     cache = undefined;
     restCount++;
-  }, LOOK_MS);
+  };
+  restWhenIdle({ letGo }, LOOK_MS);
   for (let round = 0; round < 2; round++) {
     cache = Buffer.alloc(CACHE_BYTES, 1);
     const grownBytes = process.memoryUsage.rss();
@@ -22,4 +27,16 @@ test('what a process lets go of at rest goes back to the system, and it rests ag
     await sleep(5 * LOOK_MS);
     assert.equal(restCount, count);
   }
+});
+
+test('memory that is free between what is in use goes back too', async (context) => {
+  const directory = mkdtempSync(join(tmpdir(), 'strata-trim-'));
+  context.after(() => rmSync(directory, { recursive: true }));
+  const pieceBytes = 64 * 1024;
+  const pieces = Array.from({ length: CACHE_BYTES / pieceBytes }, () => Buffer.allocUnsafeSlow(pieceBytes).fill(1));
+  for (const [index, { buffer }] of pieces.entries()) if (index % 16 !== 0) buffer.transfer(0);
+  const grownBytes = process.memoryUsage.rss();
+  await trimHeap([directory]);
+  assert(process.memoryUsage.rss() < grownBytes - CACHE_BYTES / 2);
+  assert.equal(pieces[16]![0], 1);
 });

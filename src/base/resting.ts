@@ -11,15 +11,23 @@ const IDLE_SHARE = 0.02;
 /** Less is not worth caches that have to be filled again. */
 const GROWN_BYTES = 16 * 1024 * 1024;
 
-/** For as long as the process lives. `letGo` drops what can be had again. */
-export function restWhenIdle(letGo?: () => Promise<void>, lookMs = LOOK_MS): void {
+/** What a process does besides having its garbage collected. Neither rejects. */
+export interface Resting {
+  /** Drops what can be had again. */
+  letGo(): Promise<void>;
+  collected?(): Promise<void>;
+}
+
+/** For as long as the process lives. */
+export function restWhenIdle(resting?: Resting, lookMs = LOOK_MS): void {
   let restedBytes = 0;
   let usage = process.cpuUsage();
   const look = async (): Promise<void> => {
     const { user, system } = process.cpuUsage(usage);
     if ((user + system) / 1000 < lookMs * IDLE_SHARE && process.memoryUsage.rss() > restedBytes + GROWN_BYTES) {
-      await letGo?.();
+      await resting?.letGo();
       collectGarbage();
+      await resting?.collected?.();
       restedBytes = process.memoryUsage.rss();
     }
     restedBytes = Math.min(restedBytes, process.memoryUsage.rss()); // What was collected goes back a little later.

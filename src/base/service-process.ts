@@ -11,7 +11,7 @@
  */
 import { createInterface } from 'node:readline';
 import { type Metric, readCounted } from './metrics.ts';
-import { restWhenIdle } from './resting.ts';
+import { type Resting, restWhenIdle } from './resting.ts';
 
 export const PING = 'ping';
 export const ALIVE = 'alive';
@@ -21,8 +21,7 @@ export const METRICS = 'metrics';
 export interface ServiceHandle {
   /** What is only looked at when somebody asks. */
   metrics?(): readonly Metric[];
-  /** It has had nothing to do for a while: what can be had again is let go of (resting.ts). Never rejects. */
-  rest?(): Promise<void>;
+  readonly resting?: Resting;
   close(): Promise<void>;
 }
 
@@ -61,7 +60,7 @@ export async function runServiceProcess<Config>(
   });
   const { service, ready } = await start(config);
   metrics = service.metrics?.bind(service);
-  restWhenIdle(service.rest?.bind(service));
+  restWhenIdle(service.resting);
   say(JSON.stringify(ready));
   isReady = true;
   if (isAsked) say(ASKED);

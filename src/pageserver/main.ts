@@ -1,9 +1,11 @@
 /** A pageserver: pulls WAL from safekeepers, keeps its history by page, and serves pages at any LSN. */
 
 import { lockDirectory } from '../base/directory-lock.ts';
+import { trimHeap } from '../base/heap/trim.ts';
 import type { Logger } from '../base/log.ts';
 import type { Metric } from '../base/metrics.ts';
 import { currentRequestId } from '../base/request-id.ts';
+import type { Resting } from '../base/resting.ts';
 import { serveRpc } from '../base/rpc.ts';
 import { signToken } from '../base/token.ts';
 import type { SafekeeperAddress } from '../api/safekeeper.ts';
@@ -37,6 +39,8 @@ export interface PageserverConfig {
   readonly limits?: Partial<StoreLimits>;
   /** Where timelines are kept for good; without it only here. */
   readonly remote?: RemoteConfig;
+  /** Where a native library may lie. */
+  readonly libraryDirs?: readonly string[];
   readonly log: Logger;
 }
 
@@ -52,7 +56,7 @@ export interface Pageserver {
   readonly pagePort: number;
   metrics(): readonly Metric[];
   /** Gives up caches and large open layers. */
-  rest(): Promise<void>;
+  readonly resting: Resting;
   /** Stops serving and ingesting, flushes what is in memory and closes. */
   close(): Promise<void>;
 }
@@ -158,9 +162,14 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       rpcPort: rpc.port,
       pagePort: pages.port,
       metrics: () => stateMetrics({ timelines, receiver, remote }),
-      rest: async () => {
-        await timelines.rest();
-        await compactor.rest();
+      resting: {
+        letGo: async () => {
+          await timelines.rest();
+          await compactor.rest();
+        },
+        // Its caches are many small pieces.
+        collected: () =>
+          trimHeap(config.libraryDirs ?? []).catch((error: unknown) => log.debug({ err: error }, 'free memory stays')),
       },
       close: async () => {
         isClosing = true;

@@ -16,6 +16,7 @@
  *   computes/       one folder per endpoint: a cache (may lie elsewhere, see `computesDir`)
  *   strata-shim-*   the page shim (may lie elsewhere, see `libraryDirs`)
  *   strata-proxy-*  the proxy's native part
+ *   strata-trim-*   by which the pageserver gives memory back
  *
  * Postgres runs unprivileged and its sockets' paths must be short, so sockets, and whatever Postgres must reach that it cannot reach here, lie in a *run
  * directory* in the system's temporary folder. Nothing there is needed after a restart.

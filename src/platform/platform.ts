@@ -511,6 +511,7 @@ async function startServices(
     dataDir: join(directory.path, 'pageserver'),
     rpcPort,
     pagePort,
+    libraryDirs: [directory.path, directory.runDir],
     safekeepers: addressesOf(safekeepers.current),
     objectStore: {
       url: objectStoreUrl,

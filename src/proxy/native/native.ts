@@ -1,6 +1,5 @@
 /** The proxy's native part, sockets.c: compiled, and loaded into this process. */
-import { dirname, join } from 'node:path';
-import { buildNativeLibrary, type NativeSources, removeOtherBuilds } from '../../base/native-library.ts';
+import { loadAddon, type NativeSources, NODE_HEADERS } from '../../base/native-library.ts';
 
 export interface NativeSockets {
   /**
@@ -28,22 +27,10 @@ export const SOCKETS_SOURCES: NativeSources = {
   title: 'the native part of the proxy',
   prefix: 'strata-proxy-',
   directory: import.meta.dirname,
-  headers: join(dirname(dirname(process.execPath)), 'include/node'), // come with every Node
+  headers: NODE_HEADERS,
 };
 
-/** From the first of the directories from which it can be loaded: a file system may be mounted noexec. Throws when there is none. */
-export async function loadNativeSockets(directories: readonly string[]): Promise<NativeSockets> {
-  let refusal: unknown;
-  for (const directory of directories) {
-    const path = await buildNativeLibrary(SOCKETS_SOURCES, directory);
-    removeOtherBuilds(SOCKETS_SOURCES, path);
-    const module: { exports: unknown } = { exports: {} };
-    try {
-      process.dlopen(module, path);
-      return module.exports as NativeSockets;
-    } catch (error) {
-      refusal = error;
-    }
-  }
-  throw refusal ?? new TypeError('no directory was given');
+/** As loadAddon. */
+export function loadNativeSockets(directories: readonly string[]): Promise<NativeSockets> {
+  return loadAddon(SOCKETS_SOURCES, directories);
 }

@@ -1,0 +1,19 @@
+/* As a Node-API addon: libc keeps memory that was freed for as long as anything above it is in use, unless it is told to give it back. */
+#include <malloc.h>
+#include <stddef.h>
+
+#include <node_api.h>
+
+static napi_value trim(napi_env env, napi_callback_info info)
+{
+	(void)env;
+	(void)info;
+	malloc_trim(0);
+	return NULL;
+}
+
+NAPI_MODULE_INIT()
+{
+	const napi_property_descriptor function = {.utf8name = "trim", .method = trim, .attributes = napi_default};
+	return napi_define_properties(env, exports, 1, &function) == napi_ok ? exports : NULL;
+}
