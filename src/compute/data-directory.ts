@@ -32,7 +32,7 @@ import { isSlot, WARM_PAGES_PATH } from '../api/decoding-files.ts';
 import type { Certificate } from '../base/certificate.ts';
 import { CONTROL_FILE_PATH, DB_SHUTDOWNED, decodeControlFile, encodeControlFile } from '../postgres/control-file.ts';
 import { type ForgedCheckpoint, forgeShutdownCheckpoint } from '../postgres/forge-checkpoint.ts';
-import { type Lsn, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
+import { type Lsn, segmentOffset, WAL_SEGMENT_SIZE, walFileName } from '../postgres/lsn.ts';
 import { decodeOriginsFile, ORIGINS_FILE_PATH } from '../postgres/replication-origin.ts';
 import type { PgVersion } from '../postgres/version.ts';
 import { WAL_TIMELINE_ID } from '../postgres/wal/page-header.ts';
@@ -91,6 +91,14 @@ export function writeDataDirectory(target: InstanceTarget, basebackup: Basebacku
     parameters: basebackup.parameters,
   });
   placeCheckpoint(target.instanceDir, forged, target.user);
+  if (target.settings.commitsByOwnWal) placeNextSegment(target, forged.endLsn);
+}
+
+/** In the last quarter of a segment Postgres makes the next one at its start (PreallocXlogFiles): to fill that and flush it takes as long as all else of a wake. */
+function placeNextSegment({ instanceDir, user }: InstanceTarget, endLsn: Lsn): void {
+  if (segmentOffset(endLsn - 1) < 0.75 * WAL_SEGMENT_SIZE) return;
+  const name = walFileName(WAL_TIMELINE_ID, endLsn - 1 + WAL_SEGMENT_SIZE);
+  new OwnedFiles(user).segment(join(instanceDir, 'data/pg_wal', name), { writes: [] });
 }
 
 /** Where a hot standby has its WAL from, checkpoint record included. */
@@ -309,7 +317,7 @@ class OwnedFiles {
     }
   }
 
-  segment(path: string, segment: SparseSegment): void {
+  segment(path: string, segment: Pick<SparseSegment, 'writes'>): void {
     const file = openSync(path, 'w', 0o600);
     try {
       ftruncateSync(file, WAL_SEGMENT_SIZE);

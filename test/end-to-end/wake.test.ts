@@ -98,6 +98,22 @@ suite('a wake', () => {
     await platform.psql('DROP TABLE used');
   });
 
+  test('without a cache fills no segment of WAL ahead, and goes on into the one that is empty', async () => {
+    const write = (megabytes: number) => `SELECT pg_logical_emit_message(true, '', repeat('x', ${megabytes} << 20))`;
+    const admin = await platform.connectAdmin(endpointId);
+    await admin.query(`SELECT pg_switch_wal(); ${write(13)}`).finally(() => admin.end());
+    await suspend();
+    for (const name of readdirSync(cacheDir)) rmSync(join(cacheDir, name), { recursive: true });
+    await platform.psql('SELECT 1');
+    const wal = join(platform.postmasters()[0]!.dataDir, 'pg_wal');
+    const segments = readdirSync(wal).filter((name) => /^[0-9A-F]{24}$/.test(name));
+    assert.deepEqual([segments.length, statSync(join(wal, segments.at(-1)!)).blocks], [2, 0]);
+    await platform.psql(`${write(4)}; CREATE TABLE later AS SELECT 7 AS n`);
+    await platform.killEverything();
+    await platform.start();
+    assert.equal(await platform.psql('SELECT n FROM later'), '7');
+  });
+
   test('makes the page shim anew when somebody has removed it, and takes over a cache of the time when control files lay in their usual place', async () => {
     await suspend();
     for (const folder of [platform.dataDir, platform.runDir]) {
