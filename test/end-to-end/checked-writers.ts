@@ -16,6 +16,8 @@ const WRITERS = 4;
 const ACCOUNTS = 10;
 const MONEY = 1_000;
 const XID = 'pg_current_xact_id()::xid::text AS xid';
+/** Of a list in one row, which each append writes anew: enough to be toasted. */
+const PART_ITEMS = 1024;
 
 interface Transaction {
   readonly xid: string;
@@ -43,7 +45,7 @@ export class History {
   snapshot(): Seen {
     return {
       lists: this.lists.map(({ acknowledged }) => acknowledged.slice()),
-      version: Math.max(0, ...this.versions.keys()),
+      version: this.versions.keys().reduce((highest, version) => Math.max(highest, version), 0),
     };
   }
 
@@ -51,11 +53,14 @@ export class History {
   async check(client: Client, seen: Seen, when: string): Promise<void> {
     assert.equal(this.contradiction, undefined, when);
     await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ');
-    const { rows } = await client.query<{ key: number; items: number[] }>('SELECT key, items FROM lists ORDER BY key');
+    const { rows } = await client.query<{ key: number; items: number[] }>(
+      'SELECT key, items FROM lists ORDER BY key, part',
+    );
     const bank = await client.query<{ sum: string }>('SELECT sum(amount) AS sum FROM bank');
     const register = await client.query<{ version: number; value: string }>('SELECT version, value FROM register');
     await client.query('COMMIT');
-    for (const { key, items } of rows) {
+    for (let key = 0; key < WRITERS; key++) {
+      const items = rows.flatMap((row) => (row.key === key ? row.items : []));
       const there = new Set(items);
       const lost = seen.lists[key]!.filter((n) => !there.has(n));
       assert.deepEqual(lost, [], `${when}: list ${key} has lost what was acknowledged`);
@@ -81,8 +86,7 @@ export class History {
 export async function prepare(connect: Connect): Promise<void> {
   const client = await connect();
   client.on('error', () => {}); // It stays open, and Postgres will be killed.
-  await client.query('CREATE TABLE lists (key int PRIMARY KEY, items int[] NOT NULL)');
-  await client.query(`INSERT INTO lists SELECT key, '{}' FROM generate_series(0, ${WRITERS - 1}) AS key`);
+  await client.query('CREATE TABLE lists (key int, part int, items int[] NOT NULL, PRIMARY KEY (key, part))');
   await client.query('CREATE TABLE register (version int NOT NULL, value text NOT NULL)');
   await client.query(`INSERT INTO register VALUES (0, '')`);
   await client.query('CREATE TABLE bank (account int PRIMARY KEY, amount int NOT NULL)');
@@ -114,7 +118,8 @@ export function startWriters(connect: Connect, history: History, random: () => n
     const list = history.lists[writer]!;
     if (count % 3 === 0) {
       const n = ++list.tried;
-      const sql = `UPDATE lists SET items = items || $1::int WHERE key = $2 RETURNING ${XID}`;
+      const sql = `INSERT INTO lists VALUES ($2, $1::int / ${PART_ITEMS}, ARRAY[$1::int])
+        ON CONFLICT (key, part) DO UPDATE SET items = lists.items || excluded.items RETURNING ${XID}`;
       const { rows } = await client.query<Transaction>(sql, [n, writer]);
       list.acknowledged.push(n);
       history.transactionIds.add(Number(rows[0]!.xid));
