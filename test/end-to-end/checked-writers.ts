@@ -45,7 +45,7 @@ export class History {
   snapshot(): Seen {
     return {
       lists: this.lists.map(({ acknowledged }) => acknowledged.slice()),
-      version: this.versions.keys().reduce((highest, version) => Math.max(highest, version), 0),
+      version: [...this.versions.keys()].reduce((highest, version) => Math.max(highest, version), 0),
     };
   }
 
