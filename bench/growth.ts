@@ -88,7 +88,7 @@ async function atSize(platform: BenchedPlatform, fromGb: number, toGb: number): 
       );
     }
   });
-  const catchUpMs = await elapsedMs(() => platform.caughtUp());
+  const catchUpMs = await platform.caughtUp();
   writeBack();
   sampling.abort();
   await sampled;

@@ -119,8 +119,9 @@ export class BenchedPlatform {
     }
   }
 
-  /** Resolves when all WAL is in pages, all pages that were flushed are in the object store, and no process of storage has work left (merges of layers). */
-  async caughtUp(): Promise<void> {
+  /** Resolves when all WAL is in pages, all pages that were flushed are in the object store, and no process of storage has work left (merges of layers): to the milliseconds until then, which are known only later. */
+  async caughtUp(): Promise<number> {
+    const beginMs = performance.now();
     for (;;) {
       const { wal, object_store: store } = await this.#platform.cliJson<{
         readonly wal: readonly { readonly not_in_pages_size: number }[];
@@ -128,8 +129,9 @@ export class BenchedPlatform {
       }>(['status']);
       const isDone = wal.every((lag) => lag.not_in_pages_size === 0) && (store?.pending_size ?? 0) === 0;
       const busySeconds = this.#storageCpuSeconds();
+      const waitedMs = performance.now() - beginMs;
       await sleep(IDLE_LOOK_MS);
-      if (isDone && this.#storageCpuSeconds() - busySeconds < IDLE_SHARE * (IDLE_LOOK_MS / 1000)) return;
+      if (isDone && this.#storageCpuSeconds() - busySeconds < IDLE_SHARE * (IDLE_LOOK_MS / 1000)) return waitedMs;
     }
   }
 
