@@ -127,7 +127,7 @@ export const SOCKET_NAME = '.s.PGSQL.5432';
 const ELECTION_TIMEOUT_MS = 60_000;
 export const BASEBACKUP_TIMEOUT_MS = 120_000;
 const SUSPEND_TIMEOUT_MS = 60_000;
-/** Tables that were made since the start can leave no other way: a cache that is so many times larger than its limit is not kept. */
+/** Unlogged tables can leave no other way: a cache that is so many times larger than its limit is not kept. */
 const KEPT_SHARE = 1.25;
 /** Who has woken the endpoint logs in meanwhile. */
 const FIRST_CLIENT_MS = 10;
@@ -758,7 +758,8 @@ async function prepareDirectory(
     hasLogicalReplication: spec.hasLogicalReplication === true,
     extra: preloadSettings(installation, spec, environment.allowedExtensions),
   };
-  const common = { timelineId, user, token, settings, pgSettings: spec.pgSettings };
+  const hasCacheLimit = environment.cacheBytes !== undefined;
+  const common = { timelineId, user, token, settings, hasCacheLimit, pgSettings: spec.pgSettings };
   const leaseAt = (fetchLsn: Lsn): Promise<LsnLease> =>
     LsnLease.take(pageserver, timelineId, fetchLsn, { signal, log: options.log });
   if (kept !== undefined) {

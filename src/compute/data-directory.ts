@@ -55,6 +55,7 @@ export interface InstanceTarget {
   readonly user: UnixUser | undefined;
   readonly token: string;
   readonly certificate: Certificate;
+  readonly hasCacheLimit: boolean;
   readonly settings: {
     readonly pgVersion: PgVersion;
     readonly socketDir: string;
@@ -189,6 +190,7 @@ function writeState(target: InstanceTarget, basebackup: Basebackup, decodingFile
     timelineId: target.timelineId,
     relations,
     filesOnFirstUse: true,
+    grows: target.hasCacheLimit,
     owner: user,
   });
   writeConfiguration(target, owned);
@@ -206,7 +208,10 @@ export function placeCheckpoint(instanceDir: string, checkpoint: ForgedCheckpoin
  * which its absent pages are fetched; undefined when it cannot be used.
  */
 export function refreshDataDirectory(target: InstanceTarget): Lsn | undefined {
-  const reuse = reusePageMap(join(target.instanceDir, 'pages.map'), { timelineId: target.timelineId });
+  const reuse = reusePageMap(join(target.instanceDir, 'pages.map'), {
+    timelineId: target.timelineId,
+    grows: target.hasCacheLimit,
+  });
   if (reuse.kind === 'unusable') return undefined;
   // Instances of earlier versions have it in its usual place.
   const usual = join(target.instanceDir, 'data', CONTROL_FILE_PATH);

@@ -1,6 +1,6 @@
 /**
  * Pages that a compute has written may leave its cache only when storage has them as they are (DESIGN 2.2). This sees to it, in the steps of shim/clean.c, as long as the cache is too large, or others
- * leave in their place.
+ * leave in their place. What is new since the start comes into the page map before that (shim/grow.c).
  *
  * All WAL from before the first step has to be in pages, those changes too that leave no LSN on their page.
  *
@@ -54,6 +54,8 @@ export async function keepCleaning(options: PageCleaningOptions, signal: AbortSi
       if (signal.aborted) break;
       waitMs = Math.min(waitMs * 2, LOOK_MS_MAX);
       try {
+        if ((readCacheUse(pageMap)?.writtenBeyond ?? 0) * BLOCK_SIZE > cacheBytes * WORTHWHILE_SHARE)
+          await (await options.session()).query(`SELECT pg_read_file('strata-pages/grow')`);
         const use = readCacheUse(pageMap);
         const isFull = use !== undefined && (use.pages * BLOCK_SIZE > cacheBytes || use.evictions > seenEvictions);
         const cleanedPages = isFull ? await clean(options, leases, signal) : 0;
@@ -117,11 +119,11 @@ export async function replayedEnd(session: Client, signal: AbortSignal): Promise
   }
 }
 
-/** Transactions that have written, and those that go through an index as VACUUM does, by their virtual ids, which do not come back. */
+/** Transactions that have written, and those that change a relation without that, as VACUUM and CREATE INDEX CONCURRENTLY do, by their virtual ids, which do not come back. */
 async function changersOf(session: Client): Promise<string[]> {
   const { rows } = await session.query<{ id: string }>(`
     SELECT l.virtualxid AS id FROM pg_locks l JOIN pg_stat_activity a USING (pid)
     WHERE l.locktype = 'virtualxid' AND l.mode = 'ExclusiveLock' AND (a.backend_xid IS NOT NULL
-      OR pid IN (SELECT pid FROM pg_stat_progress_vacuum UNION ALL SELECT pid FROM pg_stat_progress_create_index))`);
+      OR pid IN (SELECT pid FROM pg_locks WHERE mode = 'ShareUpdateExclusiveLock' AND granted))`);
   return rows.map(({ id }) => id);
 }

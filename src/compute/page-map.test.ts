@@ -151,7 +151,7 @@ test('a reuse counts what is here', () => {
   const [entry] = readPageMap(path).entries;
   damage((bytes) => [2, 6, 14, 18, 1, 3].forEach((state, i) => (bytes[entry!.statesOffset + i] = state)));
   assert.equal(reusePageMap(path, { timelineId: TIMELINE }).kind, 'ready');
-  assert.deepEqual(readCacheUse(path), { pages: 3, hits: 0, misses: 0, evictions: 0 });
+  assert.deepEqual(readCacheUse(path), { pages: 3, hits: 0, misses: 0, evictions: 0, writtenBeyond: 0 });
   assert.equal(countPresentPages(path).present, 4);
 });
 
@@ -162,6 +162,21 @@ test('a reuse goes on fetching at the LSN to which the last server came', () => 
     const reuse = reusePageMap(path, { timelineId: TIMELINE });
     assert.ok(reuse.kind === 'ready' && reuse.map.startLsn === 0x2_0000_0000);
   }
+});
+
+test('a map that grows has room for whole segments of logged tables, and takes none of the disk for that', () => {
+  createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations: [table, unlogged], grows: true });
+  const { entries, furtherEntries } = readPageMap(path);
+  const [first, second, third] = entries.map((entry) => entry.statesOffset);
+  assert.deepEqual([second! - first!, third! - second!], [131_072, 131_072]);
+  assert.equal(statSync(path).size, third! + 64 + furtherEntries * 131_072);
+  assert.ok(statSync(path).blocks * 512 < 2 * 1024 ** 2);
+  for (const grows of [true, false]) assert.equal(reusePageMap(path, { timelineId: TIMELINE, grows }).kind, 'ready');
+});
+
+test('a map that does not grow is of no use to a cache that has got a limit', () => {
+  create([table]);
+  assert.equal(reusePageMap(path, { timelineId: TIMELINE, grows: true }).kind, 'unusable');
 });
 
 test('a map of an earlier version, without use, can be used', () => {

@@ -18,16 +18,17 @@
  *       56     8  offset of the page states
  *       64    16  boot id of the machine: after a reboot the local files cannot be trusted, nothing was synced
  *       80    16  timeline id
- *       96     4  flags: 1 = the files are made on first use
- *      100     4  zero
+ *       96     4  flags: 1 = the files are made on first use, 2 = the map grows
+ *      100     4  entries for which there is room, with flag 2; else zero
  *      104     8  offset of the use, 128 bytes; 0 in maps of earlier versions, of whose pages none leaves
  *      112    16  zero
  *      128   48n  entries, one per segment file that had blocks at the start (with flag 1 also one per file without):
  *                   0 spc, 4 db, 8 rel, 12 fork, 16 segment: the key, u32 each
  *                  20 rel, 24 fork: from where its pages are fetched (another fork for unlogged tables, else the same), u32 each
- *                  28 blocks of this segment at the start, u32
+ *                  28 blocks of this segment at the start, or when the map grew last, u32
  *                  32 offset in this file of its page states, u64
  *                  40 zero, 8 bytes
+ *                 with flag 2 zeroes follow, for the further entries
  *        ·    4m  index: open addressing with linear probing; entry number + 1, or 0 for an empty slot; begins at hash(key) & (m - 1)
  *                 table end; zeroes up to the name words, which begin at a multiple of 64
  *        ·    4n  name words, one per entry: what is under the name of its file
@@ -38,12 +39,15 @@
  *        ·   128  use, at a multiple of 64: u64 each
  *                   0 pages that may be here (0: any number; the shim has it from its environment), 8 pages that were evicted,
  *                  16 the LSN at which absent pages are fetched by now (0: still the start LSN),
- *                  64 pages that are here, 72 pages that were read, 80 of these not here; the rest is the shim's
+ *                  64 pages that are here, 72 pages that were read, 80 of these not here,
+ *                 112 pages that were written where the map has no states, since it grew last; the rest is the shim's
  *        ·     ·  page states, one byte per block, each entry's at a multiple of 64:
  *                   0 absent, 1 claimed, 2 present, 3 claimed and somebody waits, 10 settling, 6 clean, 14 clean and unused, 18 cut (what they mean: shim/format.h)
  *
- * Everything before the table end never changes after the file is written. Blocks past an entry's count are always local. A map may be
- * used again only with the local files it describes, after a clean shutdown: a claim that was cut short then changed nothing.
+ * Blocks past an entry's count are always local. Without flag 2, nothing before the table end changes after the file is written. With it, entries are added and their
+ * blocks become more (shim/grow.c): those of logged main forks have room for the states of a whole segment, as have all further ones, in their order at the end of the file, which is sparse.
+ *
+ * A map may be used again only with the local files it describes, after a clean shutdown: a claim that was cut short then changed nothing.
  */
 import {
   closeSync,
@@ -66,6 +70,8 @@ import { BLOCK_SIZE } from '../postgres/page-size.ts';
 import {
   BLOCKS_PER_SEGMENT,
   databasePath,
+  DEFAULT_TABLESPACE,
+  FORK_MAIN,
   type RelationFile,
   type RelationForkKey,
   relationSegmentPath,
@@ -81,7 +87,11 @@ const MIN_SLOTS = 16;
 const BOOT_ID_FILE = '/proc/sys/kernel/random/boot_id';
 
 const FLAG_FILES_ON_FIRST_USE = 1;
+const FLAG_GROWS = 2;
 const FLAGS_OFFSET = 96;
+const ENTRY_ROOM_OFFSET = 100;
+/** Of a map that grows. */
+const FURTHER_ENTRIES = 16_384;
 const NAME_AT_START = 0;
 const NAME_GONE = 1;
 const NAME_BEING_MADE = 3;
@@ -115,6 +125,8 @@ export interface PageMapOptions {
    * files have to be there before Postgres starts (createSparseRelationFiles).
    */
   readonly filesOnFirstUse?: boolean;
+  /** It has room for what is added while Postgres runs, which can then leave a cache with a limit. */
+  readonly grows?: boolean;
   readonly owner?: FileOwner | undefined;
 }
 
@@ -134,6 +146,8 @@ export interface PageMap {
   /** 32 hex digits. */
   readonly bootId: string;
   readonly filesOnFirstUse: boolean;
+  /** For so many more it has room. */
+  readonly furtherEntries: number;
   readonly namesOffset: number;
   /** Undefined in maps of earlier versions. */
   readonly useOffset: number | undefined;
@@ -172,9 +186,9 @@ export function readPageMap(path: string): PageMap {
 
 /**
  * Makes the page map of a cleanly stopped compute fit for the next start with the same local files: claims that were cut short go back to
- * absent. Unusable when it is damaged, another timeline's, or from before a reboot; then the cache is to be thrown away.
+ * absent. Unusable when it is damaged, another timeline's, from before a reboot, or has little room where it is to grow; then the cache is to be thrown away.
  */
-export function reusePageMap(path: string, expected: { readonly timelineId: string }): PageMapReuse {
+export function reusePageMap(path: string, expected: Pick<PageMapOptions, 'timelineId' | 'grows'>): PageMapReuse {
   let file: number;
   try {
     file = openSync(path, 'r+');
@@ -186,6 +200,8 @@ export function reusePageMap(path: string, expected: { readonly timelineId: stri
     if (map.timelineId !== expected.timelineId)
       return { kind: 'unusable', reason: `it is of timeline ${map.timelineId}` };
     if (map.bootId !== readBootId()) return { kind: 'unusable', reason: 'the machine was started anew since' };
+    if (expected.grows && map.furtherEntries < FURTHER_ENTRIES / 2)
+      return { kind: 'unusable', reason: 'it has too little room to grow' };
     resetNames(file, map);
     const pages = resetClaims(file, map);
     if (map.useOffset !== undefined) writeUse(file, map.useOffset, pages);
@@ -261,6 +277,8 @@ export interface CacheUse {
   readonly hits: number;
   readonly misses: number;
   readonly evictions: number;
+  /** Writes of pages that are not counted among `pages` before the map has grown. */
+  readonly writtenBeyond: number;
 }
 
 /** Undefined when the map is of an earlier version, or gone. */
@@ -281,6 +299,7 @@ export function readCacheUse(path: string): CacheUse | undefined {
       hits: readLsn(bytes, 72) - misses,
       misses,
       evictions: readLsn(bytes, 8),
+      writtenBeyond: readLsn(bytes, 112),
     };
   } finally {
     closeSync(file);
@@ -376,11 +395,13 @@ function segmentsOf(relation: RelationFork, minSegments: number): Segment[] {
 
 /** All bytes that are not zero, and the length of the file. */
 function encodeTable(options: PageMapOptions, segments: readonly Segment[]): { bytes: Buffer; length: number } {
-  const slotCount = slotsFor(segments.length);
-  const indexOffset = HEADER_BYTES + segments.length * ENTRY_BYTES;
+  const furtherEntries = options.grows ? FURTHER_ENTRIES : 0;
+  const entryRoom = segments.length + furtherEntries;
+  const slotCount = slotsFor(entryRoom);
+  const indexOffset = HEADER_BYTES + entryRoom * ENTRY_BYTES;
   const tableEnd = indexOffset + slotCount * 4;
   const namesOffset = align64(tableEnd);
-  const useOffset = align64(namesOffset + segments.length * 4);
+  const useOffset = align64(namesOffset + entryRoom * 4);
   const statesOffset = useOffset + USE_BYTES;
   const bytes = Buffer.alloc(tableEnd);
 
@@ -392,16 +413,18 @@ function encodeTable(options: PageMapOptions, segments: readonly Segment[]): { b
       bytes.writeUInt32LE(value, at + i * 4),
     );
     writeU64(bytes, nextStates, at + 32);
-    nextStates = align64(nextStates + blocks);
+    const isLogged = spc === DEFAULT_TABLESPACE && fork === FORK_MAIN && sourceFork === FORK_MAIN;
+    nextStates = align64(nextStates + (options.grows && isLogged ? BLOCKS_PER_SEGMENT : blocks));
     let slot = hashKey(segment) & (slotCount - 1);
     while (bytes.readUInt32LE(indexOffset + slot * 4) !== 0) slot = (slot + 1) & (slotCount - 1);
     bytes.writeUInt32LE(number + 1, indexOffset + slot * 4);
   });
 
+  const length = nextStates + furtherEntries * BLOCKS_PER_SEGMENT;
   bytes.write(MAGIC, 0, 'latin1');
   bytes.writeUInt32LE(VERSION, 8);
   writeLsn(bytes, options.startLsn, 16);
-  writeU64(bytes, nextStates, 24);
+  writeU64(bytes, length, 24);
   bytes.writeUInt32LE(segments.length, 32);
   bytes.writeUInt32LE(slotCount, 36);
   bytes.writeUInt32LE(BLOCKS_PER_SEGMENT, 40);
@@ -410,10 +433,12 @@ function encodeTable(options: PageMapOptions, segments: readonly Segment[]): { b
   writeU64(bytes, statesOffset, 56);
   bytes.write(readBootId(), 64, 'hex');
   bytes.write(options.timelineId, 80, 'hex');
-  bytes.writeUInt32LE(options.filesOnFirstUse ? FLAG_FILES_ON_FIRST_USE : 0, FLAGS_OFFSET);
+  const flags = (options.filesOnFirstUse ? FLAG_FILES_ON_FIRST_USE : 0) | (options.grows ? FLAG_GROWS : 0);
+  bytes.writeUInt32LE(flags, FLAGS_OFFSET);
+  if (options.grows) bytes.writeUInt32LE(entryRoom, ENTRY_ROOM_OFFSET);
   writeU64(bytes, useOffset, USE_OFFSET);
   bytes.writeUInt32LE(crc32(bytes), CRC_OFFSET); // over the field while it is zero
-  return { bytes, length: nextStates };
+  return { bytes, length };
 }
 
 /** What is counted begins anew; the LSN stays. */
@@ -467,7 +492,8 @@ function readOpenPageMap(file: number): PageMap {
   const slotCount = header.readUInt32LE(36);
   const namesOffset = readLsn(header, 48);
   const useOffset = readLsn(header, USE_OFFSET);
-  const tableEnd = HEADER_BYTES + entryCount * ENTRY_BYTES + slotCount * 4;
+  const entryRoom = Math.max(entryCount, header.readUInt32LE(ENTRY_ROOM_OFFSET));
+  const tableEnd = HEADER_BYTES + entryRoom * ENTRY_BYTES + slotCount * 4;
   if (tableEnd > namesOffset || namesOffset + entryCount * 4 > length || useOffset + USE_BYTES > length)
     throw new Error('its parts overlap');
   const table = readAt(file, 0, tableEnd);
@@ -503,6 +529,7 @@ function readOpenPageMap(file: number): PageMap {
     timelineId,
     bootId: table.toString('hex', 64, 80),
     filesOnFirstUse: (table.readUInt32LE(FLAGS_OFFSET) & FLAG_FILES_ON_FIRST_USE) !== 0,
+    furtherEntries: entryRoom - entryCount,
     namesOffset,
     useOffset: useOffset === 0 ? undefined : useOffset,
     entries,
@@ -524,15 +551,11 @@ function resetNames(file: number, map: PageMap): void {
 }
 
 /**
- * Claims that were cut short go back to absent; how many pages are here then. Throws when a state is none of the known ones. All entries' states at once: they fill the rest of the
- * file, with zeroes between them.
+ * Claims that were cut short go back to absent; how many pages are here then. Throws when a state is none of the known ones.
  */
 function resetClaims(file: number, map: PageMap): number {
-  const end = fstatSync(file).size;
   const counts = new Float64Array(256);
-  let offset = map.entries.reduce((lowest, entry) => Math.min(lowest, entry.statesOffset), end);
-  for (; offset < end; offset += SCAN_CHUNK_BYTES) {
-    const states = readAt(file, offset, Math.min(SCAN_CHUNK_BYTES, end - offset));
+  const reset = (states: Buffer, offset: number): void => {
     let changed = false;
     for (const claimed of CLAIMED_STATES) {
       for (let at = states.indexOf(claimed); at >= 0; at = states.indexOf(claimed, at)) {
@@ -542,13 +565,28 @@ function resetClaims(file: number, map: PageMap): number {
     }
     for (let at = 0; at < states.length; at++) counts[states[at]!]!++;
     if (changed) writeSync(file, states, 0, states.length, offset);
-  }
+  };
+  for (const run of runsOfStates(map.entries)) scanStates(file, run, reset);
   const unknown = counts.findIndex((count, state) => count > 0 && state !== 0 && !PRESENT_STATES.includes(state));
   if (unknown >= 0) throw new Error(`it has a page in state ${unknown}`);
   return PRESENT_STATES.reduce((sum, state) => sum + (state === CUT ? 0 : counts[state]!), 0);
 }
 
-function scanStates(file: number, entry: PageMapEntry, visit: (states: Buffer, fileOffset: number) => void): void {
+type States = Pick<PageMapEntry, 'statesOffset' | 'blocks'>;
+
+/** Those of entries that follow each other closely are read at once, with the zeroes between them. */
+function runsOfStates(entries: readonly States[]): States[] {
+  const runs: { statesOffset: number; blocks: number }[] = [];
+  for (const { statesOffset, blocks } of entries) {
+    const last = runs.at(-1);
+    if (last !== undefined && statesOffset === align64(last.statesOffset + last.blocks))
+      last.blocks = statesOffset + blocks - last.statesOffset;
+    else runs.push({ statesOffset, blocks });
+  }
+  return runs;
+}
+
+function scanStates(file: number, entry: States, visit: (states: Buffer, fileOffset: number) => void): void {
   for (let done = 0; done < entry.blocks; done += SCAN_CHUNK_BYTES) {
     const offset = entry.statesOffset + done;
     visit(readAt(file, offset, Math.min(SCAN_CHUNK_BYTES, entry.blocks - done)), offset);

@@ -274,6 +274,7 @@ async function startPostgres(
       pgSettings: spec.pgSettings,
       token: await signToken(platformSecret, { scope: 'timeline', timelineId }),
       certificate: await options.certificate,
+      hasCacheLimit: environment.cacheBytes !== undefined,
       settings: {
         pgVersion: installation.pgVersion,
         socketDir,

@@ -1,6 +1,7 @@
 /** A compute whose local disk holds a part of its database: pages leave and come back, and every row stays as it is. */
 import assert from 'node:assert/strict';
 import { after, before, suite, test } from 'node:test';
+import { relationBytes } from '../../src/compute/page-map.ts';
 import { parseLsn } from '../../src/postgres/lsn.ts';
 import { kill, TestPlatform, waitUntil } from './platform.ts';
 
@@ -29,6 +30,11 @@ suite('the cache of a compute', () => {
     return (await metric('strata_compute_cache_bytes', endpointId)) <= (LIMIT_MB + SLACK_MB) * MB;
   }
 
+  /** As the file system counts it, of all that are awake. */
+  function areFilesWithinLimit(slackMb = SLACK_MB): boolean {
+    return platform.postmasters().every(({ dataDir }) => relationBytes(dataDir) <= (LIMIT_MB + slackMb) * MB);
+  }
+
   /** The next one begins with nothing. */
   function killPostgres(): void {
     const [postmaster] = platform.postmasters();
@@ -49,6 +55,52 @@ suite('the cache of a compute', () => {
     assert.equal(sums, '1');
     return platform.psql(rows.join(' UNION ALL '), connectionString);
   }
+
+  test('holds no more of tables and indexes that are new since the start, and keeps those that are unlogged', async () => {
+    const rows = `SELECT n, ARRAY[n % 1000] AS tags, point(n, n) AS at, md5(n::text) AS name FROM generate_series(1, 30000) n`;
+    await platform.psql(`CREATE EXTENSION amcheck; CREATE TABLE indexed AS ${rows}; CREATE UNLOGGED TABLE unlogged AS ${rows};
+      CREATE INDEX ON indexed USING gist (at); CREATE INDEX ON indexed USING hash (n);
+      CREATE INDEX ON indexed USING spgist (name); CREATE TABLE cut AS ${rows}; CREATE TABLE dropped AS ${rows}`);
+    // The page map grows while an index is built, when nothing shows yet that it is unlogged.
+    const [writer] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
+    const superuser = await platform.connectAdmin(writer.id);
+    await superuser
+      .query(`CREATE FUNCTION public.growing(n int) RETURNS int IMMUTABLE SECURITY DEFINER LANGUAGE plpgsql AS $$
+      BEGIN IF n = 30000 THEN PERFORM pg_read_file('strata-pages/grow'); END IF; RETURN n; END $$`)
+      .finally(() => superuser.end());
+    await platform.psql('CREATE INDEX ON unlogged USING hash (growing(n))');
+    await platform.psql('CREATE INDEX CONCURRENTLY ON indexed USING gin (tags)');
+    await platform.psql('CREATE DATABASE copied STRATEGY FILE_COPY');
+    const original = await content();
+    const readsUntilAllHaveLeft = (): Promise<void> =>
+      waitUntil(
+        async () => {
+          assert.equal(await content(), original);
+          await platform.psql('CHECKPOINT');
+          return areFilesWithinLimit(12);
+        },
+        'what is new has left',
+        120_000,
+      );
+    await readsUntilAllHaveLeft();
+    await platform.psql('DROP TABLE dropped; DELETE FROM cut WHERE n > 100');
+    await platform.psql('VACUUM cut');
+    await platform.psql(`INSERT INTO cut ${rows} WHERE n <= 10000`);
+    await readsUntilAllHaveLeft();
+
+    await platform.cli(['endpoints', 'suspend', 'main']); // Postgres' own buffers go; the cache is kept.
+    assert.equal(await content(), original); // What can leave does.
+    const found = await platform.psql(`SET enable_seqscan = off; SELECT
+      (SELECT count(*) FROM indexed WHERE tags && ARRAY(SELECT generate_series(0, 999))),
+      (SELECT count(*) FROM indexed WHERE at <@ box '(0,0),(30000,30000)'),
+      (SELECT count(*) FROM indexed WHERE n = ANY (ARRAY(SELECT generate_series(1, 30000)))),
+      (SELECT count(*) FROM indexed WHERE name ~>=~ '0'),
+      (SELECT count(name) FROM unlogged WHERE growing(n) = ANY (ARRAY(SELECT generate_series(1, 29000)))), (SELECT count(*) FROM cut),
+      bt_index_check('pgbench_accounts_pkey', true)`);
+    assert.deepEqual(found.match(/\d+/g), ['30000', '30000', '30000', '30000', '29000', '10100']);
+    const copied = Object.assign(new URL(platform.connectionString), { pathname: 'copied' }).href;
+    assert.equal(await platform.psql(`SELECT count(*) > 3000 FROM pg_proc`, copied), 't');
+  });
 
   test('holds no more than its limit, whatever is read', async () => {
     const before = await content();
@@ -102,12 +154,16 @@ suite('the cache of a compute', () => {
       await admin.query('SELECT pg_wal_replay_resume()');
     }
     await load;
+    await platform.psql('CREATE TABLE replayed AS TABLE pgbench_accounts LIMIT 400000'); // 50 MB
     const lsn = await platform.psql('SELECT pg_current_wal_lsn()');
     await waitUntil(async () => parseLsn(await replayLsn()) >= parseLsn(lsn), 'it has replayed everything');
     const original = await content();
     assert.equal(await content(uri), original);
     if (canEvictBuffers) await admin.query('SELECT pg_buffercache_evict(bufferid) FROM pg_buffercache');
     await waitUntil(() => isWithinLimit(id), 'what was replayed has left, too');
+    await waitUntil(() => areFilesWithinLimit(), 'and so has a new table');
+    const sum = 'SELECT count(*), sum(hashtextextended(t::text, 0)) FROM replayed t';
+    assert.equal(await platform.psql(sum, uri), await platform.psql(sum));
     const misses = await metric('strata_compute_cache_misses_total', id);
     assert.equal(await content(uri), original, 'with the pages that have come back');
     await waitUntil(async () => (await metric('strata_compute_cache_misses_total', id)) > misses, 'they were fetched');

@@ -6,6 +6,7 @@
  *   clean LSN     from now on absent pages are fetched at this LSN, before which that WAL ends; then what is still settling becomes clean
  *
  * Both are files that a superuser's function reads: `strata-pages/settle`, and `strata-pages/clean/` with the LSN in hexadecimal digits. They hold the number of pages that were marked.
+ * So is `strata-pages/grow` (grow.c).
  *
  * Never clean are pages whose WAL does not say all: free space maps and visibility maps, unlogged tables, and the first page of a relation, which may be all of a sequence.
  */
@@ -19,6 +20,7 @@
 
 #define PREFIX "strata-pages/"
 #define SETTLE PREFIX "settle"
+#define GROW PREFIX "grow"
 #define CLEAN PREFIX "clean/"
 #define HOLD_WAITS 1000
 
@@ -30,22 +32,31 @@ uint64_t clean_lsn(void)
 
 bool clean_is_command(const char *path) { return map_use != NULL && path != NULL && strncmp(path, PREFIX, sizeof PREFIX - 1) == 0; }
 
-/* A file with the number of pages that were changed. */
-static FILE *change_all(uint8_t from, uint8_t to)
+/* A file with the number, or NULL for -1. */
+static FILE *answer_with(int64_t pages)
 {
-	uint64_t count = 0;
+	static char answer[24];
+	return pages < 0 ? NULL : fmemopen(answer, (size_t)snprintf(answer, sizeof answer, "%lld", (long long)pages), "r");
+}
+
+/* How many pages were changed. */
+static int64_t change_all(uint8_t from, uint8_t to)
+{
+	int64_t count = 0;
 	const struct map_entry *entry;
 	for (uint32_t number = 0; (entry = map_entry_at(number)) != NULL; number++) {
-		if (entry->spc != 1663 || entry->fork != 0 || entry->source_fork != 0 || map_is_gone(entry))
+		if (!map_is_logged(entry) || map_is_gone(entry))
 			continue;
 		_Atomic uint8_t *states = map_states(entry);
+		/* An index that was being built when it got its entry. */
+		if (from == PAGE_SETTLING && map_grows() && memchr((const void *)states, from, entry->blocks) != NULL && grow_is_unlogged(entry->db, entry->rel))
+			continue;
 		for (uint32_t block = entry->segment == 0; block < entry->blocks; block++) {
 			uint8_t state = atomic_load_explicit(&states[block], memory_order_relaxed);
 			count += state == from && atomic_compare_exchange_strong(&states[block], &state, to);
 		}
 	}
-	static char answer[24];
-	return fmemopen(answer, (size_t)snprintf(answer, sizeof answer, "%llu", (unsigned long long)count), "r");
+	return count;
 }
 
 /* What was kept before a hold began may be settling; what is kept during one begins to settle later, and is not clean before the hold has ended. */
@@ -61,19 +72,21 @@ static bool await_holds(void)
 
 FILE *clean_open(const char *path)
 {
+	if (strcmp(path, GROW) == 0)
+		return answer_with(grow_map());
 	if (strcmp(path, SETTLE) == 0)
-		return change_all(PAGE_PRESENT, PAGE_SETTLING);
+		return answer_with(change_all(PAGE_PRESENT, PAGE_SETTLING));
 	uint64_t lsn = strncmp(path, CLEAN, sizeof CLEAN - 1) == 0 ? strtoull(path + sizeof CLEAN - 1, NULL, 16) : 0;
 	if (lsn < clean_lsn() || !await_holds()) {
 		errno = lsn < clean_lsn() ? EINVAL : EBUSY;
 		return NULL;
 	}
 	atomic_store(&map_use->fetch_lsn, lsn);
-	FILE *answer = change_all(PAGE_SETTLING, PAGE_CLEAN_UNUSED);
+	int64_t cleaned = change_all(PAGE_SETTLING, PAGE_CLEAN_UNUSED);
 	atomic_store(&map_use->evict_at, map_use->limit);
 	sigset_t signals;
 	block_signals(&signals);
 	evict_surplus();
 	restore_signals(&signals);
-	return answer;
+	return answer_with(cleaned);
 }

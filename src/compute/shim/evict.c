@@ -153,7 +153,7 @@ void evict_surplus(void)
 	uint64_t limit = map_use->limit, room = limit / 4 < ROOM_PAGES ? limit / 4 : ROOM_PAGES;
 	for (uint32_t looked_at = 0; looked_at < map->entry_count && atomic_load(&map_use->pages) > limit - room;) {
 		const struct map_entry *entry = map_entry_at(map_use->next_entry);
-		bool may_leave = entry->spc == 1663 || entry->spc == 1664;
+		bool may_leave = (entry->spc == 1663 || entry->spc == 1664) && !map_is_gone(entry);
 		if (may_leave && !evict_from(entry, limit - room)) {
 			complain();
 			break;

@@ -23,6 +23,8 @@ static const char *const fork_suffixes[] = {"", "_fsm", "_vm", "_init"};
 /* 0, or -1 and errno. */
 static int make(const struct map_entry *entry, const char *path)
 {
+	if (map_reserve(entry, entry->blocks) != 0)
+		return -1;
 	int fd = real.open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
 	if (fd < 0)
 		return -1;

@@ -19,16 +19,17 @@
  *       56     8  offset of the page states
  *       64    16  boot id of the machine: after a reboot the local files cannot be trusted, nothing was synced
  *       80    16  timeline id
- *       96     4  flags: 1 = the files are made on first use
- *      100     4  zero
+ *       96     4  flags: 1 = the files are made on first use, 2 = the map grows
+ *      100     4  entries for which there is room, with flag 2; else zero
  *      104     8  offset of the use, 128 bytes; 0 in maps of earlier versions, of whose pages none leaves
  *      112    16  zero
  *      128   48n  entries, one per segment file that had blocks at the start (with flag 1 also one per file without):
  *                   0 spc, 4 db, 8 rel, 12 fork, 16 segment: the key, u32 each
  *                  20 rel, 24 fork: from where its pages are fetched (another fork for unlogged tables, else the same), u32 each
- *                  28 blocks of this segment at the start, u32
+ *                  28 blocks of this segment at the start, or when the map grew last, u32
  *                  32 offset in this file of its page states, u64
  *                  40 zero, 8 bytes
+ *                 with flag 2 zeroes follow, for the further entries
  *        ·    4m  index: open addressing with linear probing; entry number + 1, or 0 for an empty slot; begins at hash(key) & (m - 1)
  *                 table end; zeroes up to the name words, which begin at a multiple of 64
  *        ·    4n  name words, one per entry: what is under the name of its file
@@ -47,7 +48,8 @@
  *                  14 clean, and nobody has read it since it was last looked at
  *                  18 present, and nothing there: the file was cut before it, and not written since
  *
- * Everything before the table end never changes after the file is written. Blocks past an entry's count are always local.
+ * Blocks past an entry's count are always local. Without flag 2, nothing before the table end changes after the file is written. With it, entries are added and their
+ * blocks become more (grow.c): those of logged main forks have room for the states of a whole segment, as have all further ones, in their order at the end of the file, which is sparse.
  */
 #ifndef STRATA_SHIM_FORMAT_H
 #define STRATA_SHIM_FORMAT_H
@@ -58,7 +60,7 @@
 #define MAP_MAGIC "STRPGMAP"
 #define MAP_VERSION 1u
 
-enum { MAP_FILES_ON_FIRST_USE = 1 };
+enum { MAP_FILES_ON_FIRST_USE = 1, MAP_GROWS = 2 };
 enum { NAME_AT_START = 0, NAME_GONE = 1, NAME_MADE = 2, NAME_BEING_MADE = 3 };
 enum { PAGE_ABSENT = 0, PAGE_CLAIMED = 1, PAGE_PRESENT = 2, PAGE_CLAIMED_AWAITED = 3, PAGE_CLEAN = 6, PAGE_SETTLING = 10, PAGE_CLEAN_UNUSED = 14, PAGE_CUT = 18 };
 
@@ -70,7 +72,7 @@ struct map_header {
 	uint32_t crc;
 	uint64_t start_lsn;
 	uint64_t length;
-	uint32_t entry_count;
+	_Atomic uint32_t entry_count;
 	uint32_t slot_count;
 	uint32_t blocks_per_segment;
 	uint32_t block_size;
@@ -79,7 +81,7 @@ struct map_header {
 	uint8_t boot_id[16];
 	uint8_t timeline[16];
 	uint32_t flags;
-	uint32_t zero;
+	uint32_t entry_room;
 	uint64_t use_offset;
 	uint8_t zeroes[16];
 };
@@ -87,7 +89,7 @@ struct map_header {
 struct map_entry {
 	uint32_t spc, db, rel, fork, segment;
 	uint32_t source_rel, source_fork;
-	uint32_t blocks;
+	_Atomic uint32_t blocks;
 	uint64_t states_offset;
 	uint64_t zero;
 };
@@ -105,7 +107,9 @@ struct map_use {
 	_Atomic uint32_t evicting; /* 1: somebody is at it, who alone uses what follows */
 	uint32_t next_entry, next_block;
 	_Atomic uint32_t holds; /* as long as there are any, no page becomes clean */
-	uint8_t zeroes[16];
+	_Atomic uint64_t written_beyond; /* pages that were written where the map has no states, since it grew last */
+	_Atomic uint32_t cutting;        /* how many keep the map from growing; the highest bit: it grows */
+	uint8_t zeroes[4];
 };
 
 _Static_assert(sizeof(struct map_use) == 128, "the use of a page map is 128 bytes");

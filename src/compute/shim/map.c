@@ -48,8 +48,8 @@ struct shim_config config;
 const struct map_header *map;
 struct map_use *map_use;
 static uint8_t *map_bytes;
-static const struct map_entry *map_entries;
-static const uint32_t *map_index;
+static struct map_entry *map_entries;
+static _Atomic uint32_t *map_index;
 
 void shim_log(const char *format, ...)
 {
@@ -84,9 +84,9 @@ _Atomic uint32_t *map_name(const struct map_entry *entry)
 /* --- finding --- */
 
 /* The same in page-map.ts. */
-static uint32_t hash_key(uint32_t spc, uint32_t db, uint32_t rel, uint32_t fork, uint32_t segment)
+static uint32_t hash_key(const struct file_key *key)
 {
-	uint32_t fields[5] = {spc, db, rel, fork, segment};
+	uint32_t fields[5] = {key->spc, key->db, key->rel, key->fork, key->segment};
 	uint32_t hash = 0;
 	for (int i = 0; i < 5; i++) {
 		hash = (hash ^ fields[i]) * 0x9e3779b1u;
@@ -95,16 +95,24 @@ static uint32_t hash_key(uint32_t spc, uint32_t db, uint32_t rel, uint32_t fork,
 	return hash;
 }
 
-static const struct map_entry *find(uint32_t spc, uint32_t db, uint32_t rel, uint32_t fork, uint32_t segment)
+/* The key's entry, or NULL; and the slot of the index that has it, or would. */
+static struct map_entry *find(const struct file_key *key, uint32_t *slot)
 {
 	uint32_t mask = map->slot_count - 1;
-	for (uint32_t slot = hash_key(spc, db, rel, fork, segment) & mask;; slot = (slot + 1) & mask) {
-		if (map_index[slot] == 0)
+	for (*slot = hash_key(key) & mask;; *slot = (*slot + 1) & mask) {
+		uint32_t number = map_index[*slot];
+		if (number == 0)
 			return NULL;
-		const struct map_entry *entry = &map_entries[map_index[slot] - 1];
-		if (entry->rel == rel && entry->db == db && entry->spc == spc && entry->fork == fork && entry->segment == segment)
+		struct map_entry *entry = &map_entries[number - 1];
+		if (entry->rel == key->rel && entry->db == key->db && entry->spc == key->spc && entry->fork == key->fork && entry->segment == key->segment)
 			return entry;
 	}
+}
+
+const struct map_entry *map_find(const struct file_key *key)
+{
+	uint32_t slot;
+	return find(key, &slot);
 }
 
 /* A decimal number without leading zeroes; moves *text past it. */
@@ -206,40 +214,46 @@ static bool is_in_data_dir(void)
 	return stat(".", &here) == 0 && here.st_ino == config.data_dir_ino && here.st_dev == config.data_dir_dev;
 }
 
-const struct map_entry *map_find_path(const char *path)
+/* True when the path is that of a relation file. */
+static bool take_key(const char *path, bool *relative, struct file_key *key)
 {
 	if (path == NULL)
-		return NULL;
+		return false;
 	size_t length = strnlen(path, PATH_MAX);
 	if (length < 5 || length >= PATH_MAX)
-		return NULL;
+		return false;
 	char last = path[length - 1]; /* of a number, _fsm, _vm or _init: most other files are refused here */
 	if (!(last >= '0' && last <= '9') && last != 'm' && last != 't')
-		return NULL;
+		return false;
 
 	char buffer[PATH_MAX];
-	bool relative;
-	uint32_t spc, db, rel, fork = 0, segment = 0;
-	const char *at = take_folder(path, buffer, &relative, &spc, &db);
-	if (at == NULL || *at++ != '/')
-		return NULL;
-	if (!take_number(&at, &rel))
-		return NULL;
+	*key = (struct file_key){0};
+	const char *at = take_folder(path, buffer, relative, &key->spc, &key->db);
+	if (at == NULL || *at++ != '/' || !take_number(&at, &key->rel))
+		return false;
 	if (take(&at, "_fsm"))
-		fork = 1;
+		key->fork = 1;
 	else if (take(&at, "_vm"))
-		fork = 2;
+		key->fork = 2;
 	else if (take(&at, "_init"))
-		fork = 3;
-	if (*at == '.') {
-		at++;
-		if (!take_number(&at, &segment))
-			return NULL;
-	}
-	if (*at != '\0')
-		return NULL;
-	const struct map_entry *entry = find(spc, db, rel, fork, segment);
+		key->fork = 3;
+	if (take(&at, ".") && !take_number(&at, &key->segment))
+		return false;
+	return *at == '\0';
+}
+
+const struct map_entry *map_find_path(const char *path)
+{
+	bool relative;
+	struct file_key key;
+	const struct map_entry *entry = take_key(path, &relative, &key) ? map_find(&key) : NULL;
 	return entry != NULL && relative && !is_in_data_dir() ? NULL : entry;
+}
+
+bool map_may_get(const char *path, struct file_key *key)
+{
+	bool relative;
+	return map_grows() && take_key(path, &relative, key) && key->spc == 1663 && key->fork == 0 && (!relative || is_in_data_dir());
 }
 
 bool map_find_folder(const char *path, uint32_t *spc, uint32_t *db)
@@ -266,7 +280,7 @@ bool map_is_file(const char *path, const char *name)
 
 const struct map_entry *map_entry_at(uint32_t number) { return number < map->entry_count ? &map_entries[number] : NULL; }
 
-/* --- loading --- */
+/* --- changing --- */
 
 static uint32_t crc32_of(uint32_t crc, const uint8_t *bytes, size_t length)
 {
@@ -284,42 +298,92 @@ static uint32_t crc32_of(uint32_t crc, const uint8_t *bytes, size_t length)
 	return ~crc;
 }
 
+static uint64_t index_offset_of(const struct map_header *header)
+{
+	return sizeof *header + (uint64_t)((header->flags & MAP_GROWS) != 0 ? header->entry_room : header->entry_count) * sizeof(struct map_entry);
+}
+
+static uint32_t table_crc(const struct map_header *header)
+{
+	static const uint8_t no_crc[4];
+	uint32_t crc = crc32_of(0, map_bytes, offsetof(struct map_header, crc));
+	crc = crc32_of(crc, no_crc, sizeof no_crc);
+	return crc32_of(crc, map_bytes + 16, index_offset_of(header) + (uint64_t)header->slot_count * 4 - 16);
+}
+
+void map_seal(void) { ((struct map_header *)map_bytes)->crc = table_crc(map); }
+
+int map_reserve(const struct map_entry *entry, uint32_t blocks)
+{
+	if (!map_grows() || blocks == 0) /* any other was given its room at once */
+		return 0;
+	int fd = real.open(config.page_map, O_RDWR | O_CLOEXEC);
+	if (fd < 0)
+		return -1;
+	bool is_full = real.fallocate(fd, 0, (off_t)entry->states_offset, blocks) != 0 && errno == ENOSPC;
+	real.close(fd);
+	errno = ENOSPC;
+	return is_full ? -1 : 0;
+}
+
+int map_extend(const struct file_key *key, uint32_t blocks)
+{
+	uint32_t slot, number = map->entry_count;
+	struct map_entry *entry = find(key, &slot);
+	bool is_new = entry == NULL;
+	if (is_new) {
+		entry = &map_entries[number];
+		*entry = (struct map_entry){key->spc, key->db, key->rel, key->fork, key->segment, .source_rel = key->rel,
+		                            .states_offset = map->length - (uint64_t)(map->entry_room - number) * map->blocks_per_segment};
+	}
+	if (map_reserve(entry, blocks) != 0)
+		return -1;
+	pages_set_states(entry, entry->blocks, blocks, PAGE_PRESENT);
+	entry->blocks = blocks;
+	if (is_new) {
+		atomic_store(map_name(entry), NAME_MADE);
+		map_index[slot] = number + 1;
+		((struct map_header *)map_bytes)->entry_count = number + 1;
+	}
+	return 0;
+}
+
+/* --- loading --- */
+
 /* NULL, or what is wrong with the file. */
 static const char *check_map(uint64_t length)
 {
 	const struct map_header *header = (const struct map_header *)map_bytes;
 	if (length < sizeof *header || memcmp(header->magic, MAP_MAGIC, 8) != 0)
 		return "it is not a page map";
-	if (header->version != MAP_VERSION || (header->flags & ~(uint32_t)MAP_FILES_ON_FIRST_USE) != 0)
+	if (header->version != MAP_VERSION || (header->flags & ~(uint32_t)(MAP_FILES_ON_FIRST_USE | MAP_GROWS)) != 0)
 		return "it is of an unknown version";
 	if (header->length != length)
 		return "its length is not what its header says";
 	if (header->block_size != PAGE_SIZE_BYTES || header->blocks_per_segment == 0)
 		return "its block or segment size is not supported";
 	uint64_t slots = header->slot_count;
-	uint64_t index_offset = sizeof *header + (uint64_t)header->entry_count * sizeof(struct map_entry);
+	bool grows = (header->flags & MAP_GROWS) != 0;
+	uint64_t room = grows ? header->entry_room : header->entry_count, index_offset = index_offset_of(header);
 	uint64_t table_end = index_offset + slots * 4;
-	if (slots == 0 || (slots & (slots - 1)) != 0 || slots <= header->entry_count)
+	if (slots == 0 || (slots & (slots - 1)) != 0 || slots <= room || room < header->entry_count)
 		return "its index has an impossible size";
 	if (table_end > header->names_offset || header->names_offset % 64 != 0 || header->states_offset % 64 != 0 ||
 	    header->names_offset > length || header->states_offset > length ||
-	    header->names_offset + (uint64_t)header->entry_count * 4 > header->states_offset)
+	    header->names_offset + room * 4 > header->states_offset ||
+	    (room - header->entry_count) * header->blocks_per_segment > length - header->states_offset)
 		return "its parts overlap";
 	uint64_t use = header->use_offset;
-	if (use != 0 && (use % 64 != 0 || use < header->names_offset + (uint64_t)header->entry_count * 4 ||
-	                 use + sizeof(struct map_use) > header->states_offset))
+	if ((use != 0 || grows) && (use % 64 != 0 || use < header->names_offset + room * 4 || use + sizeof(struct map_use) > header->states_offset))
 		return "its parts overlap";
-	static const uint8_t no_crc[4];
-	uint32_t crc = crc32_of(0, map_bytes, offsetof(struct map_header, crc));
-	crc = crc32_of(crc, no_crc, sizeof no_crc);
-	crc = crc32_of(crc, map_bytes + 16, table_end - 16);
-	if (crc != header->crc)
+	if (table_crc(header) != header->crc)
 		return "its checksum is wrong";
-	const struct map_entry *entries = (const struct map_entry *)(map_bytes + sizeof *header);
-	const uint32_t *index = (const uint32_t *)(map_bytes + index_offset);
+	struct map_entry *entries = (struct map_entry *)(map_bytes + sizeof *header);
+	_Atomic uint32_t *index = (_Atomic uint32_t *)(map_bytes + index_offset);
 	for (uint32_t i = 0; i < header->entry_count; i++)
 		if (entries[i].states_offset % 64 != 0 || entries[i].states_offset < header->states_offset ||
-		    entries[i].states_offset > length || entries[i].blocks > length - entries[i].states_offset ||
+		    entries[i].states_offset > length ||
+		    (grows && map_is_logged(&entries[i]) ? header->blocks_per_segment : entries[i].blocks) > length - entries[i].states_offset ||
 		    entries[i].blocks > header->blocks_per_segment ||
 		    (uint64_t)entries[i].segment * header->blocks_per_segment + entries[i].blocks > UINT32_MAX)
 			return "one of its entries is out of bounds";
@@ -344,8 +408,11 @@ static const char *load_map(const char *path)
 		real.close(fd);
 		return "it is empty";
 	}
-	/* Room on the disk for every state byte: a full disk would otherwise kill whoever claims a page. */
-	if (status.st_size <= MAX_RESERVED_BYTES && real.fallocate(fd, 0, 0, status.st_size) != 0 && errno == ENOSPC) {
+	/* As map_reserve does, for all at once; in a map that grows, for all but the states. */
+	struct map_header header;
+	bool grows = real.pread(fd, &header, sizeof header, 0) == sizeof header && (header.flags & MAP_GROWS) != 0;
+	off_t reserved = grows && header.states_offset < (uint64_t)status.st_size ? (off_t)header.states_offset : status.st_size;
+	if (reserved <= MAX_RESERVED_BYTES && real.fallocate(fd, 0, 0, reserved) != 0 && errno == ENOSPC) {
 		real.close(fd);
 		return "there is no room left on its disk";
 	}
@@ -358,6 +425,8 @@ static const char *load_map(const char *path)
 	if (problem != NULL) {
 		munmap(bytes, (size_t)status.st_size);
 		map_bytes = NULL;
+	} else if (grows) {
+		madvise(bytes, (size_t)status.st_size, MADV_RANDOM); /* reading ahead would fill memory with the room between states */
 	}
 	return problem;
 }
@@ -389,6 +458,8 @@ static const char *load_config(const char *map_path)
 	const char *missing = copy_variable("STRATA_DATA_DIR", config.data_dir, sizeof config.data_dir);
 	if (missing == NULL)
 		missing = copy_variable("STRATA_CONTROL_FILE", config.control_file, sizeof config.control_file);
+	if (missing == NULL)
+		missing = copy_variable("STRATA_PAGE_MAP", config.page_map, sizeof config.page_map);
 	if (missing == NULL)
 		missing = copy_variable("STRATA_TOKEN_FILE", config.token_file, sizeof config.token_file);
 	if (missing == NULL)

@@ -18,12 +18,19 @@ static const struct map_entry *live_entry(const char *path)
 	return entry != NULL && !map_is_gone(entry) ? entry : NULL;
 }
 
+/* True when the map may grow by the file, at any moment. */
+static bool may_grow(const char *path)
+{
+	struct file_key key;
+	return config.active && map_may_get(path, &key);
+}
+
 /* --- cutting --- */
 
 EXPORT int truncate(const char *path, off_t length)
 {
 	ready();
-	if (length < 0 || live_entry(path) == NULL)
+	if (length < 0 || (live_entry(path) == NULL && !may_grow(path)))
 		return real.truncate(path, length);
 	int fd = open(path, O_RDWR | O_CLOEXEC);
 	if (fd < 0)
@@ -59,9 +66,8 @@ static int replace_name(const struct map_entry *entry, const char *path, const c
 	return result;
 }
 
-EXPORT int unlink(const char *path)
+static int remove_name(const char *path)
 {
-	ready();
 	const struct map_entry *entry = live_entry(path);
 	if (entry != NULL)
 		return replace_name(entry, path, NULL);
@@ -70,6 +76,17 @@ EXPORT int unlink(const char *path)
 	int result = real.unlink(path);
 	if (result == 0 && config.active)
 		decoding_unlinked(path);
+	return result;
+}
+
+EXPORT int unlink(const char *path)
+{
+	ready();
+	if (!may_grow(path))
+		return remove_name(path);
+	grow_hold();
+	int result = remove_name(path);
+	grow_resume();
 	return result;
 }
 
@@ -94,9 +111,8 @@ static int ensure_whole(const char *path)
 	return result;
 }
 
-EXPORT int rename(const char *from, const char *to)
+static int move_name(const char *from, const char *to)
 {
-	ready();
 	const struct map_entry *source = live_entry(from), *target = live_entry(to);
 	if (source != NULL && source == target)
 		return real.rename(from, to);
@@ -116,6 +132,17 @@ EXPORT int rename(const char *from, const char *to)
 	return result;
 }
 
+EXPORT int rename(const char *from, const char *to)
+{
+	ready();
+	if (!may_grow(from) && !may_grow(to))
+		return move_name(from, to);
+	grow_hold();
+	int result = move_name(from, to);
+	grow_resume();
+	return result;
+}
+
 /* Stdio reads past the shim, so a file that is opened by it is made whole first. */
 EXPORT FILE *fopen(const char *path, const char *mode)
 {
@@ -124,7 +151,7 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 		return question_open(path);
 	if (clean_is_command(path))
 		return clean_open(path);
-	if (live_entry(path) != NULL) {
+	if (live_entry(path) != NULL || may_grow(path)) {
 		evict_hold(); /* for good: nobody tells when it was read */
 		bool cuts = mode != NULL && mode[0] == 'w';
 		if (cuts ? truncate(path, 0) != 0 && errno != ENOENT : ensure_whole(path) != 0)

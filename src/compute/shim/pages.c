@@ -123,14 +123,14 @@ static bool wait_for_claim(_Atomic uint8_t *state, int64_t deadline_ms)
 	}
 }
 
-/* When pages were last seen to be present. */
+/* When pages were last seen to be present; and the blocks of their entry, past which nothing was looked at. */
 static uint64_t seen_evictions;
+static uint32_t seen_blocks;
 
 bool pages_all_present(const struct map_entry *entry, uint32_t first, uint32_t end)
 {
 	_Atomic uint8_t *states = map_states(entry);
-	if (end > entry->blocks)
-		end = entry->blocks;
+	end = map_within(entry, end);
 	seen_evictions = map_use == NULL ? 0 : atomic_load(&map_use->evictions);
 	for (uint32_t block = first; block < end; block++) {
 		uint8_t state = atomic_load_explicit(&states[block], memory_order_acquire);
@@ -144,10 +144,11 @@ bool pages_all_present(const struct map_entry *entry, uint32_t first, uint32_t e
 
 bool pages_stayed(int fd)
 {
-	if (tracked(fd) == NULL || map_use == NULL)
-		return true;
 	atomic_thread_fence(memory_order_acquire);
-	return atomic_load(&map_use->evictions) == seen_evictions;
+	const struct open_file *file = tracked(fd);
+	if (file == NULL || map_use == NULL)
+		return true;
+	return atomic_load(&map_use->evictions) == seen_evictions && file->entry->blocks == seen_blocks;
 }
 
 /* True when the page is present, and the local file alone has it from now on. */
@@ -170,8 +171,7 @@ static bool keep(_Atomic uint8_t *state)
 bool pages_all_kept(const struct map_entry *entry, uint32_t first, uint32_t end)
 {
 	_Atomic uint8_t *states = map_states(entry);
-	if (end > entry->blocks)
-		end = entry->blocks;
+	end = map_within(entry, end);
 	for (uint32_t block = first; block < end; block++)
 		if (!keep(&states[block]))
 			return false;
@@ -491,8 +491,7 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		uint32_t limit = next_run(file, block, continues_read);
 		if (limit < end - block)
 			limit = end - block < MAX_RUN ? end - block : MAX_RUN;
-		if (limit > entry->blocks - block)
-			limit = entry->blocks - block;
+		limit = map_within(entry, block + limit) - block;
 		uint32_t count = claim_run(entry, block, limit);
 		if (count == 0)
 			return WIRE_OK;
@@ -525,8 +524,9 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 {
 	struct open_file *file = &open_files[fd];
 	const struct map_entry *entry = file->entry;
-	if (end > entry->blocks)
-		end = entry->blocks;
+	seen_blocks = entry->blocks;
+	if (end > seen_blocks)
+		end = seen_blocks;
 	if (pages_all_present(entry, first, end)) {
 		if (first < end)
 			evict_count_reads(end - first, 0);
@@ -585,8 +585,7 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 void pages_prefetch(int fd, uint32_t first, uint32_t end)
 {
 	const struct map_entry *entry = open_files[fd].entry;
-	if (end > entry->blocks)
-		end = entry->blocks;
+	end = map_within(entry, end);
 	if (first >= end || pages_all_present(entry, first, end) || now_ms() < no_prefetch_before_ms)
 		return;
 	int saved = errno;
@@ -628,8 +627,7 @@ int pages_keep(int fd, uint32_t first, uint32_t end)
 
 int pages_claim(struct claim *claim, const struct map_entry *entry, uint32_t first, uint32_t end)
 {
-	if (end > entry->blocks)
-		end = entry->blocks;
+	end = map_within(entry, end);
 	if (first > end)
 		first = end;
 	*claim = (struct claim){.entry = entry, .first = first, .end = end};

@@ -6,6 +6,7 @@
  *   pages.c    the states of pages: claims, waiting, making pages present, keeping writers and fetches apart
  *   evict.c    pages leave that nobody uses
  *   clean.c    pages that were written can leave, too
+ *   grow.c     and so can those that are new since the start
  *   wire.c     the connection to the pageserver, one per process
  *   files.c    files that are made on first use
  *   control.c  the control file, which only a server with a working shim finds
@@ -62,6 +63,7 @@ struct shim_config {
 	int64_t fetch_timeout_ms;
 	char host[256];
 	char port[16];
+	char page_map[PATH_MAX];
 	char token_file[PATH_MAX];
 	char timeline[TIMELINE_HEX_LENGTH + 1];
 	char data_dir[PATH_MAX];
@@ -133,11 +135,33 @@ static inline void ready(void)
 extern const struct map_header *map;
 extern struct map_use *map_use; /* NULL in maps of earlier versions */
 
+struct file_key {
+	uint32_t spc, db, rel, fork, segment;
+};
+
+const struct map_entry *map_find(const struct file_key *key);
 /* The entry that a path names, or NULL. Paths that are not the data directory's are NULL. */
 const struct map_entry *map_find_path(const char *path);
 _Atomic uint8_t *map_states(const struct map_entry *entry);
 _Atomic uint32_t *map_name(const struct map_entry *entry);
 static inline bool map_is_gone(const struct map_entry *entry) { return atomic_load(map_name(entry)) == NAME_GONE; }
+/* True when WAL says all about its pages. */
+static inline bool map_is_logged(const struct map_entry *entry) { return entry->spc == 1663 && entry->fork == 0 && entry->source_fork == 0; }
+/* `end`, or the entry's count of blocks where that is less. */
+static inline uint32_t map_within(const struct map_entry *entry, uint32_t end)
+{
+	uint32_t blocks = entry->blocks;
+	return end < blocks ? end : blocks;
+}
+
+static inline bool map_grows(void) { return map != NULL && (map->flags & MAP_GROWS) != 0; }
+/* True when the map may grow by the file that the path names, and its key. */
+bool map_may_get(const char *path, struct file_key *key);
+/* The file's entry, which is made if there is none, gets so many blocks; the new ones are present. By one process at a time, which seals the map afterwards. -1 and errno. */
+int map_extend(const struct file_key *key, uint32_t blocks);
+void map_seal(void);
+/* Room on the disk for the states of so many blocks: a full disk would otherwise kill whoever claims a page. -1 and errno. */
+int map_reserve(const struct map_entry *entry, uint32_t blocks);
 
 /* True when the path is the folder of a database, and which. */
 bool map_find_folder(const char *path, uint32_t *spc, uint32_t *db);
@@ -177,6 +201,23 @@ bool files_path(const struct map_entry *entry, const char *folder, char *path, s
 /* The name is to go: true when its file was never made, and now never will be. */
 bool files_forgo(const struct map_entry *entry);
 
+/* --- grow.c --- */
+
+/* Of a file that may get an entry. It has no blocks. */
+extern const struct map_entry no_entry;
+
+/* By how many blocks; -1 and errno. */
+int64_t grow_map(void);
+/* Until grow_resume, the map does not grow. Several holds add up. */
+void grow_hold(void);
+void grow_resume(void);
+/* Blocks [first, end) are about to be written. */
+void grow_count_write(const struct map_entry *entry, uint32_t first, uint32_t end);
+/* Gives the descriptor the entry that its file may have got. */
+void grow_find_entry(int fd);
+/* Of a relation in the default tablespace; true too when that cannot be told. An index shows it only when it is built. */
+bool grow_is_unlogged(uint32_t db, uint32_t rel);
+
 /* --- pages.c --- */
 
 /* All but those of a crash or an immediate shutdown. */
@@ -190,6 +231,8 @@ struct open_file {
 	uint32_t read_end;             /* the block after the last read */
 	uint32_t miss_end;             /* the block after the last fetch that a read caused */
 	uint32_t run;                  /* pages of that fetch */
+	struct file_key key;           /* with no_entry: which file it is */
+	uint32_t seen_entries;         /* and how many entries there were when it had none */
 };
 
 extern struct open_file open_files[MAX_TRACKED_FD];
@@ -198,6 +241,8 @@ static inline struct open_file *tracked(int fd)
 {
 	if ((unsigned)fd >= MAX_TRACKED_FD || open_files[fd].entry == NULL)
 		return NULL;
+	if (open_files[fd].entry == &no_entry && open_files[fd].seen_entries != map->entry_count)
+		grow_find_entry(fd);
 	return &open_files[fd];
 }
 

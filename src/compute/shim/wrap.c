@@ -79,14 +79,14 @@ static void forget(int fd)
 }
 
 /* The descriptor, or -1 with EMFILE. */
-static int remember(int fd, const struct map_entry *entry, int flags)
+static int remember(int fd, const struct map_entry *entry, struct file_key key, int flags)
 {
 	if (fd >= MAX_TRACKED_FD) {
 		real.close(fd);
 		errno = EMFILE;
 		return -1;
 	}
-	open_files[fd] = (struct open_file){.entry = entry, .flags = flags};
+	open_files[fd] = (struct open_file){.entry = entry, .flags = flags, .key = key};
 	return fd;
 }
 
@@ -96,7 +96,7 @@ static int remember_duplicate(int from, int to)
 		return to;
 	forget(to);
 	struct open_file *file = tracked(from);
-	return file == NULL ? to : remember(to, file->entry, file->flags);
+	return file == NULL ? to : remember(to, file->entry, file->key, file->flags);
 }
 
 /* The name belongs to a file that this compute made: nothing of the old one may ever come back. */
@@ -120,6 +120,8 @@ static int open_at(int directory, const char *path, int flags, mode_t mode)
 	if (directory == AT_FDCWD)
 		path = control_path(path);
 	const struct map_entry *entry = NULL;
+	struct file_key key = {0};
+	bool may_get_entry = false;
 	char full[PATH_MAX];
 	if (config.active && path != NULL) {
 		wal_await_room(path, flags);
@@ -139,7 +141,8 @@ static int open_at(int directory, const char *path, int flags, mode_t mode)
 		entry = map_find_path(named);
 		if (entry != NULL && files_make(entry, named) != 0)
 			return -1;
-		if (entry != NULL && (flags & O_TRUNC) != 0 && !map_is_gone(entry) && truncate(named, 0) != 0 && errno != ENOENT)
+		may_get_entry = entry == NULL && map_may_get(named, &key);
+		if ((flags & O_TRUNC) != 0 && (entry == NULL ? may_get_entry : !map_is_gone(entry)) && truncate(named, 0) != 0 && errno != ENOENT)
 			return -1;
 	}
 	int fd = directory == AT_FDCWD ? real.open(path, flags, mode) : real.openat(directory, path, flags, mode);
@@ -149,13 +152,15 @@ static int open_at(int directory, const char *path, int flags, mode_t mode)
 		fd = decoding_opened(path, flags, fd);
 	if (fd < 0)
 		return fd;
+	if (may_get_entry && (flags & O_PATH) == 0)
+		return remember(fd, &no_entry, key, flags);
 	if (entry == NULL || map_is_gone(entry) || (flags & O_PATH) != 0)
 		return fd;
 	if ((flags & (O_CREAT | O_EXCL)) == (O_CREAT | O_EXCL)) {
 		leave_to_local(entry);
 		return fd;
 	}
-	return remember(fd, entry, flags);
+	return remember(fd, entry, key, flags);
 }
 
 static mode_t mode_argument(int flags, va_list args) { return has_mode(flags) ? va_arg(args, mode_t) : 0; }
@@ -370,6 +375,7 @@ static int before_write(struct write_guard *guard, int fd, off_t offset, size_t 
 	if (offset < 0)
 		return 0;
 	uint32_t first = first_block(offset), end = end_block(offset, length);
+	grow_count_write(file->entry, first, end);
 	if (pages_all_kept(file->entry, first, end))
 		return 0;
 	uint64_t stop = (uint64_t)offset + length;
@@ -440,12 +446,9 @@ ssize_t pwritev64(int fd, const struct iovec *parts, int count, off_t offset) EX
 
 static uint32_t first_cut_block(off_t length) { return block_limit((uint64_t)length + PAGE_SIZE_BYTES - 1); }
 
-EXPORT int ftruncate(int fd, off_t length)
+static int cut(int fd, off_t length)
 {
-	ready();
 	struct open_file *file = tracked(fd);
-	if (file == NULL || length < 0)
-		return real.ftruncate(fd, length);
 	struct claim claim;
 	evict_hold();
 	bool claimed = (length % PAGE_SIZE_BYTES == 0 || pages_keep(fd, first_block(length), first_block(length) + 1) == 0) &&
@@ -458,6 +461,17 @@ EXPORT int ftruncate(int fd, off_t length)
 		pages_release_cut(&claim);
 	else
 		pages_release(&claim, 0);
+	return result;
+}
+
+EXPORT int ftruncate(int fd, off_t length)
+{
+	ready();
+	if (tracked(fd) == NULL || length < 0)
+		return real.ftruncate(fd, length);
+	grow_hold();
+	int result = cut(fd, length);
+	grow_resume();
 	return result;
 }
 int ftruncate64(int fd, off_t length) EXPORT_ALIAS("ftruncate");

@@ -8,7 +8,8 @@
  * ignore the locks, as they do in Postgres. A fetched page that lands on a written one, an old page after a truncation, a torn page or a page
  * of zeroes ends in a line that says which, and SIGKILL for the whole process group.
  *
- * With storage, a file from which the pageserver has its pages, each write goes there first, and one process makes what was written clean again and again.
+ * With storage, a file from which the pageserver has its pages, each write goes there first, and one process has the map grow and makes what was written clean, again and again.
+ * A file that is shorter than <blocks> grows.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -21,6 +22,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/stat.h>
 #include <sys/time.h>
 #include <sys/uio.h>
 #include <sys/wait.h>
@@ -180,8 +182,30 @@ static void write_part(uint32_t block)
 	unlock_pages(block, 1);
 }
 
+/* No fetch may have made it longer. */
+static void check_size(void)
+{
+	if (lseek(fd, 0, SEEK_END) != (off_t)shared->size * PAGE)
+		fail("the file's length", shared->size);
+}
+
+/* As Postgres extends a relation: by pages that it writes, or by zeroes of which storage hears nothing. */
+static void append(void)
+{
+	check_size();
+	uint32_t first = shared->size, count = 1 + random_below(MAX_PIECES);
+	if (count > max_blocks - first)
+		return;
+	shared->size += count;
+	if (random_below(2) == 0)
+		write_some(first, count);
+	else if (posix_fallocate(fd, (off_t)first * PAGE, (off_t)count * PAGE) != 0)
+		fail("posix_fallocate", first);
+}
+
 static void change_size(void)
 {
+	check_size();
 	uint32_t size = random_below(shared->size + 1);
 	if (storage >= 0 && ftruncate(storage, (off_t)size * PAGE) != 0)
 		fail("storage", size);
@@ -232,6 +256,13 @@ static void operate(bool may_replace)
 			replace_file();
 		else
 			change_size();
+		pthread_rwlock_unlock(&shared->file);
+		return;
+	}
+	if (dice % 50 == 1 && shared->size < max_blocks) {
+		pthread_rwlock_wrlock(&shared->file);
+		reopen();
+		append();
 		pthread_rwlock_unlock(&shared->file);
 		return;
 	}
@@ -297,6 +328,10 @@ static void clean(int64_t end_ms)
 {
 	for (unsigned lsn = 1000; now_ms() < end_ms; lsn++) {
 		char command[40];
+		FILE *grown = fopen("strata-pages/grow", "r");
+		if (grown == NULL)
+			fail("growing the map", 0);
+		fclose(grown);
 		FILE *settled = fopen("strata-pages/settle", "r");
 		usleep(random_below(5000));
 		snprintf(command, sizeof command, "strata-pages/clean/%x", lsn);
@@ -335,7 +370,12 @@ int main(int argc, char **argv)
 	pthread_rwlock_init(&shared->file, &rwlock);
 	for (uint32_t block = 0; block < max_blocks; block++)
 		pthread_mutex_init(&shared->page[block].lock, &mutex);
-	shared->size = max_blocks;
+	struct stat file;
+	if (stat(path, &file) != 0)
+		return 2;
+	shared->size = (uint32_t)(file.st_size / PAGE);
+	for (uint32_t block = shared->size; block < max_blocks; block++)
+		shared->page[block].version = ZEROES;
 
 	for (int i = 0; i < processes; i++)
 		if (fork() == 0) {
@@ -352,6 +392,7 @@ int main(int argc, char **argv)
 			fail("a process ended", 0);
 	random_state = seed;
 	reopen();
+	check_size();
 	for (uint32_t block = 0; block < shared->size; block++)
 		read_some(block, 1);
 	printf("%llu operations, %u pages at the end, replaced %u times\n", (unsigned long long)shared->operations, shared->size, shared->replaced);

@@ -14,6 +14,7 @@ import {
   createSparseRelationFiles,
   readCacheUse,
   type RelationFork,
+  reusePageMap,
 } from '../../page-map.ts';
 import { buildShim } from '../build.ts';
 import { shimEnvironment, TEST_TIMELINE, TEST_TOKEN } from '../test-cluster.ts';
@@ -78,6 +79,8 @@ interface StressOptions {
   readonly restartEveryMs?: number;
   /** Pages that may be here. What is written goes to storage, and may leave too. */
   readonly limit?: number;
+  /** The file begins with fewer blocks than may be here, and in every other pair of rounds the map does not have it. */
+  readonly grows?: boolean;
 }
 
 /** Rounds are short, each with a file of which no page is there: only while pages are absent is there anything to get wrong. */
@@ -109,11 +112,16 @@ async function stress(options: StressOptions): Promise<string> {
     for (let round = 0; round < options.rounds; round++) {
       const dataDir = join(root, `${options.name}-${round}`);
       mkdirSync(dataDir);
-      const relations: RelationFork[] = [{ ...RELATION, blocks: options.blocks }];
+      const { grows = false } = options;
+      const blocks = grows ? 20 : options.blocks;
+      const isNew = grows && round % 4 < 2;
+      const relations: RelationFork[] = [{ ...RELATION, rel: RELATION.rel + Number(isNew), blocks }];
+      const pages = (): Buffer => originalPages({ ...RELATION, lsn: 100, blk: 0, count: blocks });
       const pageMap = `${dataDir}.map`;
       const filesOnFirstUse = round % 2 === 1;
-      createPageMap(pageMap, { startLsn: 100, timelineId: TEST_TIMELINE, relations, filesOnFirstUse });
+      createPageMap(pageMap, { startLsn: 100, timelineId: TEST_TIMELINE, relations, filesOnFirstUse, grows });
       (filesOnFirstUse ? createRelationFolders : createSparseRelationFiles)(dataDir, 17, relations);
+      if (isNew) writeFileSync(join(dataDir, PATH), pages());
       const env = shimEnvironment({
         shim: options.limit === undefined ? shim : `${shim} ${lateReads}`,
         dataDir,
@@ -123,11 +131,12 @@ async function stress(options: StressOptions): Promise<string> {
       });
       const args = [PATH, String(options.blocks), '6', String(ROUND_MS), String(seed + round)];
       if (options.limit !== undefined) {
-        writeFileSync(storage, originalPages({ ...RELATION, lsn: 100, blk: 0, count: options.blocks }));
+        writeFileSync(storage, pages());
         args.push(storage);
       }
       reports.push(await run(args, dataDir, env));
       evictions += readCacheUse(pageMap)!.evictions;
+      assert.equal(reusePageMap(pageMap, { timelineId: TEST_TIMELINE, grows }).kind, 'ready');
       rmSync(dataDir, { recursive: true });
     }
   } finally {
@@ -159,6 +168,10 @@ test(`no fetched page overwrites a written one, none comes back after a truncati
 
 test(`nor when pages leave all the time (seed ${seed})`, async (t) => {
   t.diagnostic(await stress({ name: 'limit', blocks: 3000, rounds: 4, fault: () => 'none', limit: 1000 }));
+});
+
+test(`nor when the file and the map grow meanwhile (seed ${seed})`, async (t) => {
+  t.diagnostic(await stress({ name: 'grows', blocks: 3000, rounds: 8, fault: () => 'none', limit: 100, grows: true }));
 });
 
 test(`nor when the pageserver lies, stalls and hangs up (seed ${seed})`, async (t) => {
