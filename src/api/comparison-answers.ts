@@ -113,6 +113,8 @@ export interface MergeAnswer {
     readonly db_name: string;
     readonly schema_name: string;
     readonly name: string;
+    /** That both had changed, and a rule of their column has merged. */
+    readonly cells_by_rule: number;
   })[];
   /** The first of them, where `conflict_count` is more. */
   readonly conflicts: readonly ConflictAnswer[];

@@ -210,6 +210,8 @@ export interface MergedTable {
   inserted: number;
   updated: number;
   deleted: number;
+  /** That both had changed, and a rule of their column has merged. Absent: none. */
+  ruledCells?: number;
 }
 
 /** The states of a cluster just before and just after one transaction. */

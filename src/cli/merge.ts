@@ -223,6 +223,9 @@ function textOf(answer: MergeAnswer, { from, into, verb, preview, project, datab
     ...(rows.length === 0
       ? []
       : [formatTable([...(isOne ? [] : ['DATABASE']), 'TABLE', 'INSERTED', 'UPDATED', 'DELETED'], rows)]),
+    ...tables
+      .filter((table) => table.cells_by_rule > 0)
+      .map((table) => `cells merged by rules in ${table.schema_name}.${table.name}: ${table.cells_by_rule}`),
     ...(conflicts.length === 0 ? [] : [conflictsText(answer)]),
     ...notes,
     ...(remaining === 0 ? [] : [`rows that are not as they were written: ${remaining}`]),

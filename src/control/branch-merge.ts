@@ -49,6 +49,8 @@ export interface BranchMerge {
   readonly sourceLsn: Lsn;
   /** The branch's head when the merge began. */
   readonly lsn: Lsn;
+  /** A preview is none. */
+  readonly operationId?: string;
 }
 
 export interface MergedDatabase extends MergeOutcome {
@@ -75,10 +77,25 @@ export async function mergeBranch(
     throw new StrataError('bad-request', 'a merge is undone as a whole: leave pick out');
   }
   if (options.settle !== undefined) settleConflicts(control.context.state, pair, options.settle);
+  if (options.preview === true) return merge(control, pair, options);
+  const { operations } = control.context;
+  const operationId = operations.begin('apply_schema_from_branch', { projectId, branchId: pair.branch.id });
   // One that is begun while another ends would bring the same once more, in the other direction too.
-  return options.preview === true
-    ? merge(control, pair, options)
-    : control.merges.run(projectId, () => merge(control, readPair(), options));
+  const work = () => control.merges.run(projectId, () => merge(control, readPair(), options));
+  const onFinished = (merged: BranchMerge): void => {
+    if (countConflicts(merged) > 0) operations.fail(operationId, refusalOf(merged));
+  };
+  return { ...(await operations.run(operationId, work, { onFinished })), operationId };
+}
+
+export function countConflicts({ databases }: BranchMerge): number {
+  return databases.reduce((sum, each) => sum + each.conflicts.length, 0);
+}
+
+/** Of one with conflicts. */
+export function refusalOf(merged: BranchMerge): string {
+  const count = countConflicts(merged);
+  return `${count} ${count === 1 ? 'conflict' : 'conflicts'}: nothing was merged; settle each, or all by rules or a side, or in one of the branches`;
 }
 
 /** A branch that is restored goes on as another timeline, for which nothing was compared. */

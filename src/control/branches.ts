@@ -20,6 +20,7 @@ import type { EndpointOptions, Endpoints } from './endpoints.ts';
 import { idsAheadAt, takeIdsAhead } from './ids-apart.ts';
 import { newBranchId } from './ids.ts';
 import { Lanes } from './lanes.ts';
+import { forgetMerges, forgetUnreachedMerges } from './merge-records.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from './pagination.ts';
 import {
   type BranchRow,
@@ -336,10 +337,8 @@ export class Branches {
     const onFinished = (isRemoved: boolean) => {
       state.run('DELETE FROM endpoints WHERE branch_id = ?', branch.id);
       if (!isRemoved) return;
-      state.run('DELETE FROM merges WHERE ? IN (from_timeline_id, into_timeline_id)', branch.timeline_id);
-      state.run('DELETE FROM started_merges WHERE into_timeline_id = ?', branch.timeline_id);
+      forgetMerges(state, branch);
       state.run('DELETE FROM ids_moves WHERE timeline_id = ?', branch.timeline_id);
-      state.run('DELETE FROM settled_conflicts WHERE ? IN (from_timeline_id, into_timeline_id)', branch.timeline_id);
       state.run('DELETE FROM branches WHERE id = ?', branch.id); // Roles and databases go with it.
       state.run(
         'DELETE FROM restores WHERE ? IN (branch_id, backup_id) AND NOT EXISTS (SELECT 1 FROM branches WHERE id IN (branch_id, backup_id))',
@@ -475,6 +474,7 @@ export function purgeProject(state: State, projectId: string): void {
   state.run(`DELETE FROM imports WHERE project_id = ? AND state <> 'failed'`, projectId);
   state.run('DELETE FROM api_keys WHERE project_id = ?', projectId);
   state.run('DELETE FROM projects WHERE id = ?', projectId);
+  forgetUnreachedMerges(state);
 }
 
 /** For `lower(name)`: anything that contains the text, whatever the case of the letters A to Z. Of others the databases have rules of their own. */

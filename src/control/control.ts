@@ -335,6 +335,9 @@ export class Control implements WakeService {
           'the platform stopped before the compute had started; the next connection starts it',
         );
         break;
+      case 'apply_schema_from_branch':
+        operations.fail(operation.id, 'the platform stopped meanwhile, and all or nothing was merged: merge again');
+        break;
       case 'suspend_compute': // Nothing runs any more (see reconcile), or the endpoint's deletion goes on below.
       case 'apply_config': // Written; applied by the next start.
       case 'delete_timeline': // Goes on below, under a new operation.

@@ -7,8 +7,9 @@ import { test } from 'node:test';
 import type { Lsn } from '../postgres/lsn.ts';
 import { newBranchRow } from './branch-row.ts';
 import { earlierMerges } from './earlier-merges.ts';
-import { recordMerge } from './merge-records.ts';
-import { MIGRATIONS, State } from './state.ts';
+import { World } from './fake-world.ts';
+import { forgetUnreachedMerges, recordMerge } from './merge-records.ts';
+import { type BranchRow, MIGRATIONS, State } from './state.ts';
 
 const VERSION_WITHOUT_MEMORY = MIGRATIONS.findIndex((migration) => migration.includes('ADD COLUMN remembered'));
 
@@ -47,4 +48,48 @@ test('nobody knows what a pick of an earlier release has brought, until a later 
   assert.equal(isUnsure(500, 2), false);
   assert.equal(isUnsure(200, 0), true, 'and again when that is no longer kept');
   state.close();
+});
+
+test('what has come by way of removed branches stays known, and nothing else of them', async () => {
+  await using world = new World();
+  const { state, control } = world;
+  const { project, branch: main } = await control.projects.create({});
+  const create = async (name: string) => (await control.branches.create(project, { name }, [])).branch;
+  let lsn = 0x2000000;
+  const merge = (from: BranchRow, into: BranchRow): void => {
+    const timelines = { from_timeline_id: from.timeline_id, into_timeline_id: into.timeline_id };
+    const lsns = { from_lsn: ++lsn as Lsn, into_lsn: ++lsn as Lsn };
+    recordMerge(state, { ...timelines, ...lsns, merged_at: 1, databases: ['db'], isPartial: false }, new Map());
+  };
+  const remove = async ({ id }: BranchRow): Promise<void> => {
+    control.deletedBranches.remove(project.id, id);
+    await control.operations.idle();
+    assert.equal(state.get('SELECT 1 FROM branches WHERE id = ?', id), undefined);
+  };
+  const dev = await create('dev');
+  const base = { timelineId: dev.timeline_id, lsn: dev.ancestor_lsn as Lsn };
+  const isUnsure = (): boolean => earlierMerges(state, { source: dev, branch: main }, 'db', base, 0).isBaseUnsure;
+
+  const feature = await create('feature');
+  merge(main, feature);
+  merge(feature, main);
+  await remove(feature);
+  assert.deepEqual([isUnsure(), state.all('SELECT 1 FROM merges')], [false, []]);
+
+  const [first, second] = [await create('first'), await create('second')];
+  merge(dev, first);
+  merge(first, second);
+  merge(second, first);
+  merge(second, main);
+  for (const each of [first, second]) {
+    await remove(each);
+    assert.equal(isUnsure(), true);
+  }
+
+  forgetUnreachedMerges(state);
+  assert.equal(isUnsure(), true);
+  state.run('DELETE FROM endpoints');
+  for (const each of [dev, main]) state.run('DELETE FROM branches WHERE id = ?', each.id);
+  forgetUnreachedMerges(state);
+  assert.deepEqual(state.all('SELECT 1 FROM merges'), []);
 });

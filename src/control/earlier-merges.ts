@@ -2,7 +2,7 @@
 import type { BranchPoint } from '../api/control.ts';
 import type { EarlierTable, RememberedTable } from '../api/row-comparison.ts';
 import type { Lsn } from '../postgres/lsn.ts';
-import { type MergedPair, mergesOfPair } from './merge-records.ts';
+import { type MergedPair, mergesOfPair, withReached } from './merge-records.ts';
 import type { BranchRow, MergeRow, State } from './state.ts';
 
 export interface EarlierMerges {
@@ -77,8 +77,9 @@ function haveMoreInCommon(
   known: ReadonlySet<number>,
 ): boolean {
   const merges = state.all<Edge>(
-    `SELECT sequence, from_timeline_id, from_lsn, into_timeline_id, COALESCE(after_lsn, before_lsn) AS into_lsn FROM merges
-      WHERE into_timeline_id IN (SELECT timeline_id FROM branches WHERE project_id = ?1) AND COALESCE(db_name, ?2) = ?2 AND undone_at IS NULL
+    `${withReached('SELECT timeline_id FROM branches WHERE project_id = ?1')}
+      SELECT sequence, from_timeline_id, from_lsn, into_timeline_id, COALESCE(after_lsn, before_lsn) AS into_lsn FROM merges
+      WHERE into_timeline_id IN (SELECT timeline_id FROM reached) AND COALESCE(db_name, ?2) = ?2 AND undone_at IS NULL
         AND before_lsn IS NOT NULL ORDER BY sequence DESC`,
     ...[branch.project_id, database],
   );

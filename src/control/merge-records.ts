@@ -126,6 +126,46 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
   }
 }
 
+/** The beginning of a query, in which `reached` has the timelines that `start` selects, and all from which merges lead to these. */
+export function withReached(start: string): string {
+  return `WITH RECURSIVE reached (timeline_id) AS (${start}
+    UNION SELECT from_timeline_id FROM merges JOIN reached ON into_timeline_id = reached.timeline_id)`;
+}
+
+/**
+ * Of a branch that is removed. Where changes have gone by way of it from one timeline to another, or from it to several, that stays known (earlier-merges.ts): its
+ * merges do, and where it began becomes one.
+ */
+export function forgetMerges(state: State, branch: BranchRow): void {
+  const { timeline_id: timelineId, ancestor_timeline_id: ancestorId } = branch;
+  const its = '? IN (from_timeline_id, into_timeline_id)';
+  state.run('DELETE FROM started_merges WHERE into_timeline_id = ?', timelineId);
+  state.run(`DELETE FROM settled_conflicts WHERE ${its}`, timelineId);
+  const merges = state.all<Pick<MergeRow, 'from_timeline_id' | 'into_timeline_id'>>(
+    `SELECT from_timeline_id, into_timeline_id FROM merges WHERE ${its} AND undone_at IS NULL`,
+    timelineId,
+  );
+  const others = new Set([ancestorId, ...merges.flatMap((each) => [each.from_timeline_id, each.into_timeline_id])]);
+  others.delete(timelineId);
+  if (others.size === 1 || !merges.some((each) => each.from_timeline_id === timelineId)) {
+    state.run(`DELETE FROM merges WHERE ${its}`, timelineId);
+    return;
+  }
+  state.run(`UPDATE merges SET counterparts = NULL, remembered = NULL WHERE ${its}`, timelineId);
+  state.insert('merges', {
+    ...{ from_timeline_id: ancestorId, from_lsn: branch.ancestor_lsn, into_timeline_id: timelineId },
+    ...{ merged_at: branch.created_at, db_name: null, before_lsn: 0 as Lsn, after_lsn: null, undone_at: null },
+    ...{ is_partial: 1, remembered: null, counterparts: null },
+  });
+}
+
+/** Those among removed branches that have brought nothing to one that is there. */
+export function forgetUnreachedMerges(state: State): void {
+  state.run(
+    `DELETE FROM merges WHERE into_timeline_id NOT IN (${withReached('SELECT timeline_id FROM branches')} SELECT timeline_id FROM reached)`,
+  );
+}
+
 /** By the id of the conflict. */
 export function settledConflicts(state: State, { source, branch }: MergedPair): ReadonlyMap<string, Settlement> {
   const rows = state.all<{ conflict_id: string; settlement: string }>(

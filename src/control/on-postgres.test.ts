@@ -13,6 +13,7 @@ const FILES = [
   'consumption',
   'deleted-branches',
   'deleted-projects',
+  'earlier-merges',
   'endpoint-addresses',
   'imports',
   'parts',

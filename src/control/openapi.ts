@@ -386,8 +386,10 @@ const routes: Readonly<Record<string, Route>> = {
           record({
             ...{ db_name: text, schema_name: text, name: text },
             ...{ inserted_rows: count, updated_rows: count, deleted_rows: count },
+            cells_by_rule: { ...count, description: 'that both had changed, and a rule of their column has merged' },
           }),
         ),
+        operations: list(neons('an operation')),
         conflicts: list(
           record(
             { id: text, kind: text, sides: list(text), db_name: text, schema_name: text, table_name: text },

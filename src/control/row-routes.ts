@@ -6,12 +6,13 @@ import type { MergeAnswer } from '../api/comparison-answers.ts';
 import { StrataError } from '../base/errors.ts';
 import { formatLsn } from '../postgres/lsn.ts';
 import { quoteName } from '../postgres/sql-text.ts';
-import { mergeBranch, type MergeOptions } from './branch-merge.ts';
+import { countConflicts, mergeBranch, type MergeOptions, refusalOf } from './branch-merge.ts';
 import { type ComparedPoints, withComparedBranches } from './branch-rows.ts';
 import type { Control } from './control.ts';
 import { readRowDifference, SHOWN_ROWS_MAX } from './row-difference.ts';
 import { writePatch } from './row-patch.ts';
 import * as schemas from './schemas.ts';
+import * as shapes from './shapes.ts';
 
 const LISTED_CONFLICTS_MAX = 1000;
 
@@ -87,11 +88,9 @@ function registerMerge(api: FastifyInstance, control: Control): void {
           })),
         )
         .slice(0, LISTED_CONFLICTS_MAX);
-      const count = databases.reduce((sum, each) => sum + each.conflicts.length, 0);
+      const count = countConflicts(merge);
       const unlisted = `${conflicts.length} of ${count} conflicts are listed: the next come when these are settled`;
       const isRefused = count > 0 && body.merge.preview !== true;
-      const counted = `${count} ${count === 1 ? 'conflict' : 'conflicts'}`;
-      const message = `${counted}: nothing was merged; settle each, or all by rules or a side, or in one of the branches`;
       const answer: MergeAnswer = {
         ...(isOne ? { db_name: first!.database } : {}),
         ...{ base_lsn: formatLsn(first!.baseLsn), source_lsn: formatLsn(merge.sourceLsn), lsn: formatLsn(merge.lsn) },
@@ -101,7 +100,7 @@ function registerMerge(api: FastifyInstance, control: Control): void {
         tables: databases.flatMap(({ database, tables }) =>
           tables.map((table) => ({
             ...{ db_name: database, schema_name: table.schema, name: table.name, inserted_rows: table.inserted },
-            ...{ updated_rows: table.updated, deleted_rows: table.deleted },
+            ...{ updated_rows: table.updated, deleted_rows: table.deleted, cells_by_rule: table.ruledCells ?? 0 },
           })),
         ),
         ...{ conflicts, conflict_count: count },
@@ -111,8 +110,10 @@ function registerMerge(api: FastifyInstance, control: Control): void {
           ...(count > conflicts.length ? [unlisted] : []),
         ],
       };
-      const refusal = { request_id: id, code: 'CONFLICT', message };
-      return reply.code(isRefused ? 409 : 200).send(isRefused ? { ...refusal, ...answer } : answer);
+      const ids = merge.operationId === undefined ? [] : [merge.operationId];
+      const operations = control.operations.byIds(ids).map(shapes.operation);
+      const refusal = isRefused ? { request_id: id, code: 'CONFLICT', message: refusalOf(merge) } : {};
+      return reply.code(isRefused ? 409 : 200).send({ ...refusal, ...answer, operations });
     },
   );
 }

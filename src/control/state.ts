@@ -650,7 +650,9 @@ export type OperationAction =
   | 'delete_timeline'
   | 'start_compute'
   | 'suspend_compute'
-  | 'apply_config';
+  | 'apply_config'
+  /** A merge: of the actions that Neon's clients know, the nearest. */
+  | 'apply_schema_from_branch';
 
 export type OperationStatus = 'scheduling' | 'running' | 'finished' | 'failed';
 

@@ -268,7 +268,10 @@ export class TableMerge {
       change.picked === undefined
         ? this.#rules
         : new Map(Array.from(this.#rules, ([at, rule]) => [at, sinceOf(at, rule)]));
-    const { action, conflicts } = decide(change, ours, { rules: given });
+    const { action, conflicts, ruled = [] } = decide(change, ours, { rules: given });
+    for (const column of ruled) {
+      if (this.#onlyIn[column] === undefined) this.counts.ruledCells = (this.counts.ruledCells ?? 0) + 1;
+    }
     if (conflicts.length === 0) return { action, conflicts: [] };
     const left: FoundConflict[] = [];
     const rules = new Map(given);

@@ -22,6 +22,8 @@ export type RowAction =
 export interface Decision {
   readonly action: RowAction;
   readonly conflicts: readonly CellConflict[];
+  /** The columns in which both had changed the cell, and its rule has decided. */
+  readonly ruled?: readonly number[];
 }
 
 export interface Settling {
@@ -77,6 +79,7 @@ function isSame(a: Cells, b: Cells): boolean {
 function mergeCells(base: Cells | undefined, theirs: Cells, ours: Cells, { prefer, rules }: Settling): Decision {
   const cells = new Map<number, MergedCell>();
   const conflicts: CellConflict[] = [];
+  const ruled: number[] = [];
   theirs.forEach((cell, column) => {
     const rule = rules.get(column);
     const was = rule?.since === undefined ? base?.[column] : rule.since;
@@ -86,13 +89,16 @@ function mergeCells(base: Cells | undefined, theirs: Cells, ours: Cells, { prefe
     if (cell === was || (cell === is && !areTwo)) return;
     const joined = is !== was && rule?.rule === 'json' ? mergeJson(was ?? null, is, cell) : undefined;
     if (is === was) cells.set(column, cell);
-    else if (joined !== undefined) cells.set(column, joined);
-    else if (rule !== undefined && rule.rule !== 'json' && rule.whyUnsure === undefined)
+    else if (joined !== undefined) {
+      cells.set(column, joined);
+      ruled.push(column);
+    } else if (rule !== undefined && rule.rule !== 'json' && rule.whyUnsure === undefined) {
       apply(rule.rule, rule.type, was ?? null, is, cell, (to) => cells.set(column, to));
-    else if (prefer === 'theirs') cells.set(column, cell);
+      ruled.push(column);
+    } else if (prefer === 'theirs') cells.set(column, cell);
     else if (prefer === undefined) conflicts.push({ kind: 'update_update', column });
   });
-  return { action: cells.size === 0 ? NONE : { kind: 'update', cells }, conflicts };
+  return { action: cells.size === 0 ? NONE : { kind: 'update', cells }, conflicts, ruled };
 }
 
 function apply(

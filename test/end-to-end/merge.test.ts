@@ -124,7 +124,13 @@ test('conflicts are all told, nothing is merged then, and rules settle them', as
   assert.equal(await platform.psql('SELECT * FROM customers ORDER BY id', main), before);
 
   await platform.psql("UPDATE customers SET email = 'other@example.com' WHERE id = 3001", other);
-  await merge('other', '--theirs', '--rule', 'customers.visits=sum', '--rule', 'customers.updated_at=greatest');
+  const rules = ['--rule', 'customers.visits=sum', '--rule', 'customers.updated_at=greatest'];
+  const { tables } = await merge('other', '--theirs', ...rules);
+  assert.equal(tables.find(({ name }) => name === 'customers')?.cells_by_rule, 2);
+  const operations = await platform.cliJson<{ action: string; status: string; error?: string }[]>(['operations']);
+  const [done, refused] = operations.filter(({ action }) => action === 'apply_schema_from_branch');
+  assert.deepEqual([done?.status, refused?.status], ['finished', 'failed']);
+  assert.match(refused!.error!, /^7 conflicts: nothing was merged/);
   const shown =
     'SELECT id, name, visits, updated_at::date FROM customers WHERE id IN (10, 11, 12, 13, 3000, 3001, 3002) ORDER BY id';
   assert.deepEqual((await platform.psql(shown, main)).split('\n'), [
@@ -350,13 +356,14 @@ test('by the rule sum each increment counts once: after picks, merges back and f
   await branches.create('liked-too', 'liked');
   assert.equal((await branches.merge('liked-too', { rules })).conflict_count, 3);
   assert.equal(await after('liked-too', { prefer: 'theirs' }), '1118 1111 1103');
+  await branches.remove('liked-too'); // What it has brought stays known.
   const [unsure, ...others] = (await branches.merge('liked', { rules })).conflicts;
   assert.deepEqual([unsure?.kind, unsure?.key, others], ['update_update', { id: '1' }, []]);
   assert.match(unsure!.message!, /may have come by another merge/);
   assert.equal(await after('liked', { settle: { [unsure!.id]: { value: '7' } } }), '7 1111 1103');
   for (const branch of ['main', 'liked']) await add(branch, 1, 'id = 1');
   assert.equal(await after('liked'), '9 1111 1103');
-  for (const name of ['liked-too', 'liked']) await branches.delete(name);
+  await branches.delete('liked');
 });
 
 test('rows that were renumbered are the same rows in later merges, until the branch has their new numbers', async () => {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import type { MergeAnswer } from '../../src/api/comparison-answers.ts';
 import type { MergeOptions } from '../../src/control/branch-merge.ts';
-import type { TestPlatform } from './platform.ts';
+import { type TestPlatform, waitUntil } from './platform.ts';
 
 export type MergedInto = Partial<MergeOptions> & { readonly into?: string };
 
@@ -37,6 +37,17 @@ export class MergedBranches {
 
   async delete(name: string): Promise<void> {
     await this.#platform.api('DELETE', `${this.#project}/branches/${this.#ids.get(name)}`);
+    this.#ids.delete(name);
+  }
+
+  /** For good, and waits until it is. */
+  async remove(name: string): Promise<void> {
+    const path = `${this.#project}/branches/${this.#ids.get(name)}?hard_delete=true`;
+    const { operations } = (await this.#platform.api('DELETE', path)).body as { operations: { id: string }[] };
+    for (const { id } of operations) {
+      const read = async () => (await this.#platform.api('GET', `${this.#project}/operations/${id}`)).body;
+      await waitUntil(async () => /"status":"finished"/.test(JSON.stringify(await read())), `${name} is removed`);
+    }
     this.#ids.delete(name);
   }
 
