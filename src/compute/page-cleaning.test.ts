@@ -60,7 +60,8 @@ suite('a compute with a limit', () => {
     const full = initCluster(root);
     const original = await startCluster(full);
     const maker = await connectTo(full);
-    await maker.query(`CREATE TABLE big AS SELECT repeat('x', 900) FROM generate_series(1, 20000)`);
+    // More than the shim lets come between its looks for what can leave: else all of it may get to stay.
+    await maker.query(`CREATE TABLE big AS SELECT repeat('x', 900) FROM generate_series(1, 50000)`);
     await maker.query('VACUUM');
     await maker.end();
     await original.stop('fast', 10_000);
