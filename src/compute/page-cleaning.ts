@@ -54,8 +54,7 @@ export async function keepCleaning(options: PageCleaningOptions, signal: AbortSi
       if (signal.aborted) break;
       waitMs = Math.min(waitMs * 2, LOOK_MS_MAX);
       try {
-        if ((readCacheUse(pageMap)?.writtenBeyond ?? 0) * BLOCK_SIZE > cacheBytes * WORTHWHILE_SHARE)
-          await (await options.session()).query(`SELECT pg_read_file('strata-pages/grow')`);
+        await growMap(options, signal);
         const use = readCacheUse(pageMap);
         const isFull = use !== undefined && (use.pages * BLOCK_SIZE > cacheBytes || use.evictions > seenEvictions);
         const cleanedPages = isFull ? await clean(options, leases, signal) : 0;
@@ -68,6 +67,16 @@ export async function keepCleaning(options: PageCleaningOptions, signal: AbortSi
   } finally {
     await options.postgresExited;
     for (const lease of leases) lease.release();
+  }
+}
+
+/** Where it cannot, as on a full disk, the pages that it has are to leave all the more. */
+async function growMap({ pageMap, cacheBytes, session, log }: PageCleaningOptions, signal: AbortSignal): Promise<void> {
+  if ((readCacheUse(pageMap)?.writtenBeyond ?? 0) * BLOCK_SIZE <= cacheBytes * WORTHWHILE_SHARE) return;
+  try {
+    await (await session()).query(`SELECT pg_read_file('strata-pages/grow')`);
+  } catch (error) {
+    if (!signal.aborted) log.warn({ err: error }, 'pages that are new since the start cannot leave the cache yet');
   }
 }
 

@@ -101,6 +101,7 @@ const PRESENT_STATES = [2, 10, 6, 14, CUT];
 const USE_OFFSET = 104;
 const USE_BYTES = 128;
 const FETCH_LSN_OFFSET = 16;
+const WRITTEN_BEYOND_OFFSET = 112;
 const SCAN_CHUNK_BYTES = 1 << 20;
 
 /** A relation fork as it is at the start LSN. */
@@ -299,7 +300,7 @@ export function readCacheUse(path: string): CacheUse | undefined {
       hits: readLsn(bytes, 72) - misses,
       misses,
       evictions: readLsn(bytes, 8),
-      writtenBeyond: readLsn(bytes, 112),
+      writtenBeyond: readLsn(bytes, WRITTEN_BEYOND_OFFSET),
     };
   } finally {
     closeSync(file);
@@ -441,10 +442,10 @@ function encodeTable(options: PageMapOptions, segments: readonly Segment[]): { b
   return { bytes, length };
 }
 
-/** What is counted begins anew; the LSN stays. */
+/** What is counted begins anew; the LSN stays, and so does what the map has yet to grow by. */
 function writeUse(file: number, offset: number, pages: number): void {
   const bytes = Buffer.alloc(USE_BYTES);
-  readAt(file, offset + FETCH_LSN_OFFSET, 8).copy(bytes, FETCH_LSN_OFFSET);
+  for (const kept of [FETCH_LSN_OFFSET, WRITTEN_BEYOND_OFFSET]) readAt(file, offset + kept, 8).copy(bytes, kept);
   writeU64(bytes, pages, 64);
   writeSync(file, bytes, 0, bytes.length, offset);
 }

@@ -48,13 +48,19 @@ static int64_t change_all(uint8_t from, uint8_t to)
 		if (!map_is_logged(entry) || map_is_gone(entry))
 			continue;
 		_Atomic uint8_t *states = map_states(entry);
-		/* An index that was being built when it got its entry. */
-		if (from == PAGE_SETTLING && map_grows() && memchr((const void *)states, from, entry->blocks) != NULL && grow_is_unlogged(entry->db, entry->rel))
+		if (memchr((const void *)states, from, entry->blocks) == NULL)
 			continue;
+		/* An index that was being built when it got its entry. Like all that is unlogged, it stays, and takes nothing of the limit. */
+		bool stays = from == PAGE_SETTLING && map_grows() && grow_is_unlogged(entry->db, entry->rel);
+		int64_t changed = 0;
 		for (uint32_t block = entry->segment == 0; block < entry->blocks; block++) {
 			uint8_t state = atomic_load_explicit(&states[block], memory_order_relaxed);
-			count += state == from && atomic_compare_exchange_strong(&states[block], &state, to);
+			changed += state == from && atomic_compare_exchange_strong(&states[block], &state, stays ? PAGE_CUT : to);
 		}
+		if (stays)
+			evict_count(-changed);
+		else
+			count += changed;
 	}
 	return count;
 }

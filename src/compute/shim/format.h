@@ -46,7 +46,7 @@
  *                  10 settling  present, and not written since somebody began to make pages clean (clean.c)
  *                   6 clean     present, and what the pageserver gives for it is the same
  *                  14 clean, and nobody has read it since it was last looked at
- *                  18 present, and nothing there: the file was cut before it, and not written since
+ *                  18 present, and not counted: the file was cut before it, or has turned out to be unlogged; not written since
  *
  * Blocks past an entry's count are always local. Without flag 2, nothing before the table end changes after the file is written. With it, entries are added and their
  * blocks become more (grow.c): those of logged main forks have room for the states of a whole segment, as have all further ones, in their order at the end of the file, which is sparse.

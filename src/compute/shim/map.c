@@ -320,7 +320,9 @@ int map_reserve(const struct map_entry *entry, uint32_t blocks)
 	int fd = real.open(config.page_map, O_RDWR | O_CLOEXEC);
 	if (fd < 0)
 		return -1;
-	bool is_full = real.fallocate(fd, 0, (off_t)entry->states_offset, blocks) != 0 && errno == ENOSPC;
+	/* A page of memory is written whole, and may be larger than a block of the disk. */
+	uint64_t page = (uint64_t)getpagesize(), first = entry->states_offset / page * page, end = (entry->states_offset + blocks + page - 1) / page * page;
+	bool is_full = real.fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)first, (off_t)(end - first)) != 0 && errno == ENOSPC;
 	real.close(fd);
 	errno = ENOSPC;
 	return is_full ? -1 : 0;

@@ -526,6 +526,8 @@ static size_t before_copy(int from, const off_t *from_offset, int to, const off_
 		off_t at = to_offset == NULL ? position_of(to) : *to_offset;
 		if (at >= 0 && pages_keep(to, first_block(at), end_block(at, length)) != 0)
 			return 0;
+		if (at >= 0)
+			grow_count_write(open_files[to].entry, first_block(at), end_block(at, length));
 	}
 	return length;
 }
