@@ -26,6 +26,8 @@ export async function durableCommits({ vanilla, strata, env, scale, ...size }: C
       await compare(`${question}, as printed, with TLS`, rounds, clients, [vanilla, strata]),
     );
   }
+  const flushesASecond = 1e6 / Number(env['STRATA_SYNC_DELAY_US'] ?? 0);
+  if (rows[0]!.strata > flushesASecond) throw new Error('one client commits faster than the slow disk can flush');
   const quorum = await BenchedPlatform.start(['--safekeepers', '3'], env);
   try {
     await load(quorum.connectionString, scale);

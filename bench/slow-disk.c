@@ -7,17 +7,22 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
 
 static struct timespec delay;
+static char library[4096], delay_us[32];
 
 __attribute__((constructor)) static void begin(void)
 {
   const char *text = getenv("STRATA_SYNC_DELAY_US");
   long us = text == NULL ? 0 : atol(text);
+  snprintf(library, sizeof library, "%s", getenv("STRATA_SLOW_DISK"));
+  snprintf(delay_us, sizeof delay_us, "%ld", us);
   delay.tv_sec = us / 1000000;
   delay.tv_nsec = us % 1000000 * 1000;
 }
@@ -43,6 +48,21 @@ static ssize_t written(int file, ssize_t result)
   static typeof(name) *real; \
   if (real == NULL) \
     real = (typeof(name) *)dlsym(RTLD_NEXT, #name)
+
+/* The platform gives a compute an environment of its own, and it is that Postgres which flushes: so this follows into all that Node starts, behind the shim. */
+int execvp(const char *file, char *const arguments[])
+{
+  REAL(execvp);
+  char both[8192];
+  const char *others = getenv("LD_PRELOAD");
+  if (others == NULL || strstr(others, library) == NULL) {
+    snprintf(both, sizeof both, "%s %s", others == NULL ? "" : others, library);
+    setenv("LD_PRELOAD", both, 1);
+    setenv("STRATA_SLOW_DISK", library, 1);
+    setenv("STRATA_SYNC_DELAY_US", delay_us, 1);
+  }
+  return real(file, arguments);
+}
 
 int fsync(int file)
 {

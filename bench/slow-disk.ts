@@ -15,5 +15,5 @@ export function slowDisk(delayMs: number): Readonly<Record<string, string>> {
   const library = join(directory, 'slow-disk.so');
   const source = join(import.meta.dirname, 'slow-disk.c');
   execFileSync(process.env['CC'] ?? 'cc', ['-shared', '-fPIC', '-O1', '-o', library, source, '-ldl']);
-  return { LD_PRELOAD: library, STRATA_SYNC_DELAY_US: String(Math.round(delayMs * 1000)) };
+  return { LD_PRELOAD: library, STRATA_SLOW_DISK: library, STRATA_SYNC_DELAY_US: String(Math.round(delayMs * 1000)) };
 }
