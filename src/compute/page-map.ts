@@ -31,7 +31,7 @@
  *                 with flag 2 zeroes follow, for the further entries
  *        ·    4m  index: open addressing with linear probing; entry number + 1, or 0 for an empty slot; begins at hash(key) & (m - 1)
  *                 table end; zeroes up to the name words, which begin at a multiple of 64
- *        ·    4n  name words, one per entry: what is under the name of its file
+ *        ·    4n  name words, one per entry (with flag 2: per entry for which there is room): what is under the name of its file
  *                   0 the file of the start; with flag 1 it is not made yet, and whoever uses the name first makes it
  *                   1 nothing, or a file that this compute made after dropping the other: wholly local from then on
  *                   2 the file of the start, made on first use (with flag 1 only)

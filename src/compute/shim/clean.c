@@ -14,7 +14,6 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
 #include "shim.h"
 
@@ -71,7 +70,7 @@ static bool await_holds(void)
 	for (int waits = 0; atomic_load(&map_use->holds) != 0; waits++) {
 		if (waits == HOLD_WAITS)
 			return false;
-		nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
+		pause_ms(1);
 	}
 	return true;
 }

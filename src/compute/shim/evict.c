@@ -136,10 +136,8 @@ static bool evict_from(const struct map_entry *entry, uint64_t target)
 static void complain(void)
 {
 	static int64_t logged_ms;
-	if (logged_ms != 0 && now_ms() - logged_ms < LOG_INTERVAL_MS)
-		return;
-	logged_ms = now_ms();
-	shim_log("the cache cannot be kept within its limit: %s", strerror(errno));
+	if (log_is_due(&logged_ms))
+		shim_log("the cache cannot be kept within its limit: %s", strerror(errno));
 }
 
 void evict_surplus(void)

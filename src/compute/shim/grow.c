@@ -12,7 +12,6 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <string.h>
-#include <time.h>
 #include <unistd.h>
 
 #include "shim.h"
@@ -24,14 +23,12 @@
 
 const struct map_entry no_entry;
 
-static void pause_a_moment(void) { nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL); }
-
 void grow_hold(void)
 {
 	int saved = errno;
 	while (map_grows() && (atomic_fetch_add(&map_use->cutting, 1) & GROWING) != 0) {
 		atomic_fetch_sub(&map_use->cutting, 1);
-		pause_a_moment();
+		pause_ms(1);
 	}
 	errno = saved;
 }
@@ -69,10 +66,8 @@ bool grow_is_unlogged(uint32_t db, uint32_t rel)
 static void complain(void)
 {
 	static int64_t logged_ms;
-	if (logged_ms != 0 && now_ms() - logged_ms < LOG_INTERVAL_MS)
-		return;
-	logged_ms = now_ms();
-	shim_log("so many files were made since the start that further ones stay in the cache, until the endpoint is restarted");
+	if (log_is_due(&logged_ms))
+		shim_log("so many files were made since the start that further ones stay in the cache, until the endpoint is restarted");
 }
 
 /* By how many blocks its entry has grown; -1 and errno. */
@@ -132,7 +127,7 @@ static bool await_cutters(void)
 		uint32_t nobody = 0;
 		if (atomic_compare_exchange_strong(&map_use->cutting, &nobody, GROWING))
 			return true;
-		pause_a_moment();
+		pause_ms(1);
 	}
 	errno = EBUSY;
 	return false;

@@ -71,6 +71,14 @@ void shim_log(const char *format, ...)
 	errno = saved;
 }
 
+bool log_is_due(int64_t *logged_ms)
+{
+	if (*logged_ms != 0 && now_ms() - *logged_ms < LOG_INTERVAL_MS)
+		return false;
+	*logged_ms = now_ms();
+	return true;
+}
+
 _Atomic uint8_t *map_states(const struct map_entry *entry)
 {
 	return (_Atomic uint8_t *)(map_bytes + entry->states_offset);
@@ -298,10 +306,9 @@ static uint32_t crc32_of(uint32_t crc, const uint8_t *bytes, size_t length)
 	return ~crc;
 }
 
-static uint64_t index_offset_of(const struct map_header *header)
-{
-	return sizeof *header + (uint64_t)((header->flags & MAP_GROWS) != 0 ? header->entry_room : header->entry_count) * sizeof(struct map_entry);
-}
+static uint64_t entry_room_of(const struct map_header *header) { return (header->flags & MAP_GROWS) != 0 ? header->entry_room : header->entry_count; }
+
+static uint64_t index_offset_of(const struct map_header *header) { return sizeof *header + entry_room_of(header) * sizeof(struct map_entry); }
 
 static uint32_t table_crc(const struct map_header *header)
 {
@@ -366,7 +373,7 @@ static const char *check_map(uint64_t length)
 		return "its block or segment size is not supported";
 	uint64_t slots = header->slot_count;
 	bool grows = (header->flags & MAP_GROWS) != 0;
-	uint64_t room = grows ? header->entry_room : header->entry_count, index_offset = index_offset_of(header);
+	uint64_t room = entry_room_of(header), index_offset = index_offset_of(header);
 	uint64_t table_end = index_offset + slots * 4;
 	if (slots == 0 || (slots & (slots - 1)) != 0 || slots <= room || room < header->entry_count)
 		return "its index has an impossible size";

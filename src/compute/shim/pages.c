@@ -335,11 +335,9 @@ static enum wire_result receive(struct asked *asked, int64_t deadline_ms)
 	if (response.request_id != asked->id || response.reserved != 0 ||
 	    (pages ? response.length != asked->count * PAGE_SIZE_BYTES : response.length > MAX_MESSAGE_BYTES)) {
 		static int64_t logged_ms;
-		if (logged_ms == 0 || now_ms() - logged_ms > LOG_INTERVAL_MS) {
-			logged_ms = now_ms();
+		if (log_is_due(&logged_ms))
 			shim_log("the pageserver sent a malformed answer (request %u, status %u, length %u) to request %u for %u pages",
 				 response.request_id, response.status, response.length, asked->id, asked->count);
-		}
 		wire_drop();
 		return WIRE_LOST;
 	}
@@ -425,12 +423,6 @@ static void read_ahead(int fd, struct open_file *file, int64_t deadline_ms)
 }
 
 /* --- reading --- */
-
-static void pause_ms(int64_t duration_ms)
-{
-	struct timespec duration = {.tv_sec = duration_ms / 1000, .tv_nsec = duration_ms % 1000 * 1000000};
-	nanosleep(&duration, NULL);
-}
 
 /* The first absent block of the range, else the first claimed one, else `end`. */
 static uint32_t first_wanted(const struct map_entry *entry, uint32_t first, uint32_t end, bool *absent)

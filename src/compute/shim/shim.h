@@ -172,6 +172,8 @@ const struct map_entry *map_entry_at(uint32_t number);
 
 /* What may happen again and again is logged by a process at most this often. */
 #define LOG_INTERVAL_MS 10000
+/* True the first time, and when so long has passed since `logged_ms`, which then becomes now. */
+bool log_is_due(int64_t *logged_ms);
 
 /* One line to standard error, which is the server's log. */
 void shim_log(const char *format, ...) __attribute__((format(printf, 1, 2)));
@@ -397,5 +399,6 @@ int wire_fd(void);
 /* Grows by one with each connection that is dropped, and after a fork: what was asked before is not coming. */
 uint64_t wire_generation(void);
 int64_t now_ms(void);
+void pause_ms(int64_t duration_ms);
 
 #endif

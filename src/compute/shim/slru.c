@@ -11,7 +11,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
-#include <time.h>
 #include <unistd.h>
 
 #include "shim.h"
@@ -111,7 +110,7 @@ int slru_opened(const char *path, int fd)
 	if (fd < 0 || !find(path, &slru, &segment) || !is_marked(fd, &count))
 		return fd;
 	int saved = errno, error = 0;
-	int64_t deadline_ms = now_ms() + config.fetch_timeout_ms, pause_ms = 5;
+	int64_t deadline_ms = now_ms() + config.fetch_timeout_ms, backoff_ms = 5;
 	for (;;) {
 		sigset_t signals;
 		block_signals(&signals);
@@ -125,8 +124,8 @@ int slru_opened(const char *path, int fd)
 			deadline_ms = now_ms() + REFUSED_PATIENCE_MS;
 		if (error != 0 || now_ms() >= deadline_ms)
 			break;
-		nanosleep(&(struct timespec){.tv_nsec = pause_ms * 1000000}, NULL);
-		pause_ms = pause_ms * 2 > MAX_PAUSE_MS ? MAX_PAUSE_MS : pause_ms * 2;
+		pause_ms(backoff_ms);
+		backoff_ms = backoff_ms * 2 > MAX_PAUSE_MS ? MAX_PAUSE_MS : backoff_ms * 2;
 	}
 	shim_log("cannot get %s at %X/%X", path, (unsigned)(clean_lsn() >> 32), (unsigned)clean_lsn());
 	real.close(fd);

@@ -11,7 +11,6 @@
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 #include <unistd.h>
 
 #include "shim.h"
@@ -55,10 +54,8 @@ void wal_await_room(const char *path, int flags)
 		return;
 	int64_t logged_ms = now_ms();
 	while (start >= read_room() && getppid() == config.postmaster) {
-		nanosleep(&(struct timespec){.tv_nsec = LOOK_AGAIN_MS * 1000000}, NULL);
-		if (now_ms() - logged_ms < LOG_INTERVAL_MS)
-			continue;
-		logged_ms = now_ms();
-		shim_log("no more WAL is written until the safekeepers have taken in what there is");
+		pause_ms(LOOK_AGAIN_MS);
+		if (log_is_due(&logged_ms))
+			shim_log("no more WAL is written until the safekeepers have taken in what there is");
 	}
 }

@@ -39,6 +39,12 @@ static struct {
 	int64_t refusal_logged_ms;
 } connection = {.fd = -1};
 
+void pause_ms(int64_t duration_ms)
+{
+	struct timespec duration = {.tv_sec = duration_ms / 1000, .tv_nsec = duration_ms % 1000 * 1000000};
+	nanosleep(&duration, NULL);
+}
+
 int64_t now_ms(void)
 {
 	struct timespec now;
@@ -196,10 +202,8 @@ static size_t make_hello(uint8_t *hello)
 
 static void log_refusal(const char *reason)
 {
-	if (connection.refusal_logged_ms != 0 && now_ms() - connection.refusal_logged_ms < LOG_INTERVAL_MS)
-		return;
-	connection.refusal_logged_ms = now_ms();
-	shim_log("the pageserver at %s:%s refused the connection: %s", config.host, config.port, reason);
+	if (log_is_due(&connection.refusal_logged_ms))
+		shim_log("the pageserver at %s:%s refused the connection: %s", config.host, config.port, reason);
 }
 
 enum wire_result wire_connect(int64_t deadline_ms)
