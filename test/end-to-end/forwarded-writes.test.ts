@@ -1,8 +1,10 @@
 /** A read-only endpoint whose pool forwards what writes: clients write there as at any endpoint, and see at once what they wrote; or they get to hear what to do instead. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import postgres from 'postgres';
+import { KEPT_MS } from '../../src/proxy/pool/entrances.ts';
 import { copyIn } from '../clients/copy-in.ts';
 import { TestPlatform, waitUntil } from './platform.ts';
 
@@ -179,6 +181,7 @@ describe('a read-only endpoint that forwards writes', () => {
       hint: /strata connection-string/,
     });
     await set('off');
+    await sleep(KEPT_MS); // So long the pool believes what it was told for the last client.
     await assert.rejects(platform.psql('INSERT INTO notes VALUES (700)', uri), READ_FIRST);
     await assert.rejects(set('perhaps'), /strata.forward_writes is on or off/);
   });

@@ -16,7 +16,7 @@ interface Kept<T> {
   readonly untilMs: number;
 }
 
-const KEPT_MS = 500;
+export const KEPT_MS = 500;
 
 export class Entrances {
   readonly #wakeService: WakeService;
