@@ -11,7 +11,14 @@ import type { PgSettings } from './endpoint-settings.ts';
 import type { Extension } from './extensions.ts';
 import type { PreloadLibrary } from './preload-libraries.ts';
 import type { RebuildDamage } from './rebuilt-logs.ts';
-import type { ComparisonReader, MergeEnd, MergeOutcome, RowComparison, RowMerge } from './row-comparison.ts';
+import type {
+  CommitPoint,
+  ComparisonReader,
+  MergeEnd,
+  MergeOutcome,
+  RowComparison,
+  RowMerge,
+} from './row-comparison.ts';
 import type {
   ChangesPage,
   ChangedRows,
@@ -134,6 +141,8 @@ export interface Storage {
    * `history-gone` when that is no longer kept.
    */
   openSince(point: BranchPoint): Promise<Lsn>;
+  /** Where these transactions were committed in the timeline's own WAL after the point: all of them, or none. */
+  findCommits(point: BranchPoint, xids: readonly string[]): Promise<ReadonlyMap<string, CommitPoint>>;
   /** Frees now what of a project's history nobody can read any more; `unavailable` for a while after a start. */
   collectGarbage(tenantId: string): Promise<void>;
   /** How long the history of all branches of a project is kept. Windows that storage does not offer become the nearest that it does. */

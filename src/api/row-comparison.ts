@@ -197,11 +197,16 @@ export interface RowMerge {
   readonly pick?: readonly PickedRows[] | undefined;
 }
 
+/** No shorter wait can be promised. */
+export const MERGE_WAIT_MS_MIN = 50;
+
 export interface MergeEnd {
   /** Nothing is kept. */
   readonly isPreview: boolean;
-  /** Is called when only the commit is left, with the number of the transaction that decides whether all is merged or nothing, and what its outcomes will be. */
-  readonly willCommit: (xid: string, outcomes: readonly MergeOutcome[]) => void;
+  /** No client waits longer for it (merge/giving-way.ts). */
+  readonly maxWaitMs?: number | undefined;
+  /** Is called when only the commit is left, with the number of the transaction that decides whether all is merged or nothing, what its outcomes will be, and where the WAL ends. */
+  readonly willCommit: (xid: string, outcomes: readonly MergeOutcome[], startLsn: Lsn) => void;
 }
 
 export interface MergedTable {
@@ -223,7 +228,9 @@ export interface CommitPoint {
 export interface MergeOutcome {
   /** The target does not have that database, and may have it later. */
   readonly isLeftOut?: true;
-  /** Undefined: nothing was changed. */
+  /** Of its transaction. Undefined: nothing was changed. */
+  readonly xid?: string | undefined;
+  /** Of that transaction, if it was found in the WAL. */
   readonly commit?: CommitPoint | undefined;
   /** Of one that is done, and not of single tables. */
   readonly counterparts?: Counterparts | undefined;

@@ -1,7 +1,7 @@
 /** `strata branches merge` and `branches pick`: bring what one branch changed into another, and take it back. */
-import type { Command } from 'commander';
+import { type Command, InvalidArgumentError } from 'commander';
 import { countRows, type MergeAnswer } from '../api/comparison-answers.ts';
-import { COLUMN_RULES, MERGE_RULES, type Settlement } from '../api/row-comparison.ts';
+import { COLUMN_RULES, MERGE_RULES, MERGE_WAIT_MS_MIN, type Settlement } from '../api/row-comparison.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from './context.ts';
 import { findBranch, listBranches } from './entities.ts';
 import { CliError } from './errors.ts';
@@ -16,6 +16,8 @@ interface SharedOptions extends ProjectOptions {
   readonly database?: string;
   readonly sourceLsn?: string;
   readonly targetLsn?: string;
+  readonly maxWait?: number;
+  readonly preserveUnderName?: string;
 }
 
 interface MergeOptions extends SharedOptions {
@@ -43,6 +45,7 @@ Examples:
   $ strata branches merge dev --settle 5d0c1f29ab=theirs --settle '93b2e07c44="Ann"'
   $ strata branches merge dev --into main --rule orders.updated_at=greatest --rule posts.likes=sum
   $ strata branches merge dev --rule orders.id=renumber --source-lsn 0/1A2B3C8
+  $ strata branches merge dev --max-wait 100ms --preserve-under-name before-dev
   $ strata branches merge dev --undo`;
 
 const PICK_NOTES = `
@@ -124,6 +127,8 @@ function withSharedOptions(command: Command, defaultDatabase: string): Command {
     .option('--theirs', 'where both have changed something, take what comes', false)
     .option('--source-lsn <lsn>', 'of a preview: refuse if the branch has changed since')
     .option('--target-lsn <lsn>', 'the same for the branch that gets it')
+    .option('--max-wait <time>', 'refuse rather than have a client wait longer, as 100ms or 2s', parseWait)
+    .option('--preserve-under-name <name>', 'keep what the branch that gets it was before, as a new branch')
     .option('--database <name>', `which database (default: ${defaultDatabase})`);
 }
 
@@ -144,6 +149,7 @@ async function merge(context: CliContext, wanted: string, options: SharedOptions
     ...{ source_branch_id: branch.id, preview: options.preview, ...more },
     ...(options.database === undefined ? {} : { db_name: options.database }),
     ...{ source_lsn: options.sourceLsn, lsn: options.targetLsn },
+    ...{ max_wait_ms: options.maxWait, preserve_under_name: options.preserveUnderName },
     ...(options.settle.length === 0 ? {} : { settle }),
     ...(options.ours ? { prefer: 'ours' } : options.theirs ? { prefer: 'theirs' } : {}),
   };
@@ -159,6 +165,14 @@ async function merge(context: CliContext, wanted: string, options: SharedOptions
   });
   const verb = 'undo' in more ? 'undo' : 'pick' in more ? 'pick' : 'merge';
   show(context, options, answer, () => textOf(answer, { from: branch.name, into: target.name, verb, ...options }));
+}
+
+/** Without a unit it is milliseconds, as Postgres' own timeouts are. */
+function parseWait(text: string): number {
+  const [, count, unit = 'ms'] = /^(\d{1,9}(?:\.\d+)?) ?(ms|s|min)?$/i.exec(text.trim()) ?? [];
+  const ms = Math.round(Number(count) * { ms: 1, s: 1000, min: 60_000 }[unit.toLowerCase() as 'ms']);
+  if (ms >= MERGE_WAIT_MS_MIN) return ms;
+  throw new InvalidArgumentError(`It must be a time of ${MERGE_WAIT_MS_MIN}ms or more, in ms, s or min.`);
 }
 
 function parseRule(text: string): [string, string] {

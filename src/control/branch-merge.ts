@@ -1,5 +1,13 @@
 /** Brings what one branch changed since it and another were one into that other, or takes that back; or shows what it would be. */
-import type { Counterparts, MergeOutcome, MergeRule, PickedRows, RowMerge, Settlement } from '../api/row-comparison.ts';
+import type {
+  CommitPoint,
+  Counterparts,
+  MergeOutcome,
+  MergeRule,
+  PickedRows,
+  RowMerge,
+  Settlement,
+} from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { type ComparedBranches, type ComparedPoints, withComparedBranches } from './branch-rows.ts';
@@ -19,6 +27,7 @@ import {
   startedMerges,
   undoableMerges,
   type UndoableMerge,
+  UNKNOWN_LSN,
 } from './merge-records.ts';
 import { refuseMovedOn } from './moved-on.ts';
 import type { BranchRow } from './state.ts';
@@ -42,6 +51,10 @@ export interface MergeOptions {
   /** As a preview gave them: nothing is merged if the source, or the branch, has changed since. */
   readonly source_lsn?: string;
   readonly lsn?: string;
+  /** No client waits longer for the merge: it is refused first. */
+  readonly max_wait_ms?: number;
+  /** Of a new branch, which is what this one was as the merge began. There is none when nothing was merged. */
+  readonly preserve_under_name?: string;
 }
 
 export interface BranchMerge {
@@ -81,7 +94,7 @@ export async function mergeBranch(
   const { operations } = control.context;
   const operationId = operations.begin('apply_schema_from_branch', { projectId, branchId: pair.branch.id });
   // One that is begun while another ends would bring the same once more, in the other direction too.
-  const work = () => control.merges.run(projectId, () => merge(control, readPair(), options));
+  const work = () => control.merges.run(projectId, () => mergePreserving(control, readPair(), options));
   const onFinished = (merged: BranchMerge): void => {
     if (countConflicts(merged) > 0) operations.fail(operationId, refusalOf(merged));
   };
@@ -106,7 +119,26 @@ function refuseRestored({ branches }: Control, pair: MergedPair): void {
   }
 }
 
-async function merge(control: Control, pair: MergedPair, options: MergeOptions): Promise<BranchMerge> {
+async function mergePreserving(control: Control, pair: MergedPair, options: MergeOptions): Promise<BranchMerge> {
+  const { preserve_under_name: name } = options;
+  if (name === undefined) return merge(control, pair, options);
+  const project = control.projects.get(pair.branch.project_id);
+  const { branch: backup } = await control.branches.create(project, { name, parent_id: pair.branch.id }, []);
+  let isNeeded = false;
+  try {
+    return await merge(control, pair, options, () => (isNeeded = true));
+  } finally {
+    if (!isNeeded) control.branches.remove(backup);
+  }
+}
+
+/** `willCommit`: from then on the branch may have changed, whatever fails. */
+async function merge(
+  control: Control,
+  pair: MergedPair,
+  options: MergeOptions,
+  willCommit?: () => void,
+): Promise<BranchMerge> {
   const { state, storage, computes, now } = control.context;
   const { source, branch } = pair;
   const { pick, undo, prefer, preview: isPreview = false } = options;
@@ -148,20 +180,23 @@ async function merge(control: Control, pair: MergedPair, options: MergeOptions):
         databases: merges.flatMap(({ database }, at) => (outcomes[at]!.isLeftOut ? [] : [database])),
         counterparts: merges.map(({ database }, at) => [database, outcomes[at]!.counterparts ?? null]),
         remembered: outcomes.flatMap(({ isLeftOut, remembered = [] }) => (isLeftOut ? [] : [remembered])),
+        xids: outcomes.flatMap(({ isLeftOut, xid = null }) => (isLeftOut ? [] : [xid])),
         ...{ merged_at: now(), isPartial: pick !== undefined },
         ...(undone === undefined ? {} : { undoneLsns: undone.map(({ after_lsn: after }) => after) }),
       });
       let startedXid: string | undefined;
       const outcomes = await computes.mergeRows(endpointId, merges, {
         isPreview,
-        willCommit: (xid, all) => {
+        maxWaitMs: options.max_wait_ms,
+        willCommit: (xid, all, commitsLsn) => {
           refuseRestored(control, pair);
+          willCommit?.();
           startedXid = xid;
-          noteStarted(state, xid, record(all));
+          noteStarted(state, xid, { ...record(all), commitsLsn });
         },
       });
       if (!isPreview && outcomes.every(({ conflicts }) => conflicts.length === 0)) {
-        const commits = outcomes.flatMap(({ commit }, at) => (commit ? [[merges[at]!.database, commit] as const] : []));
+        const commits = outcomes.flatMap(({ xid, commit }) => (commit ? [[xid!, commit] as const] : []));
         state.transaction(() => {
           if (startedXid !== undefined) forgetStarted(state, branch, startedXid);
           recordMerge(state, record(outcomes), new Map(commits));
@@ -226,18 +261,30 @@ function withGroups<T>(
 }
 
 /** Whether those are committed at whose commit the platform died. */
-async function recordStarted({ endpoints, context: { state, computes } }: Control, branch: BranchRow): Promise<void> {
+async function recordStarted({ endpoints, context }: Control, branch: BranchRow): Promise<void> {
+  const { state, computes } = context;
   const started = startedMerges(state, branch);
   if (started.length === 0) return;
   await endpoints.withCompute(branch, async ({ id }) => {
-    for (const { xid, record } of started) {
-      const isCommitted = await computes.isCommitted(id, xid);
+    for (const { xid, record: text } of started) {
+      const record = JSON.parse(text) as MergeRecord;
+      const commits = (await computes.isCommitted(id, xid)) ? await commitsOf(context, record) : undefined;
       state.transaction(() => {
-        if (isCommitted) recordMerge(state, JSON.parse(record) as MergeRecord, new Map());
+        if (commits !== undefined) recordMerge(state, record, commits);
         forgetStarted(state, branch, xid);
       });
     }
   });
+}
+
+/** None where the WAL is gone, as in a backup: the merge is recorded all the same. */
+async function commitsOf(
+  { storage }: Control['context'],
+  { into_timeline_id: timelineId, commitsLsn: lsn, xids = [] }: MergeRecord,
+): Promise<ReadonlyMap<string, CommitPoint>> {
+  if (lsn === undefined) return new Map();
+  const changing = xids.filter((xid) => xid !== null);
+  return storage.findCommits({ timelineId, lsn }, changing).catch(() => new Map());
 }
 
 /** Of one that both have, or of all. */
@@ -309,8 +356,16 @@ function findUndoable(
   database: string | undefined,
 ): readonly UndoableMerge[] {
   const found = undoableMerges(state, pair, database);
-  if (found.length > 0) return found;
   const { source, branch } = pair;
+  const unknown = found.find(({ after_lsn: lsn }) => lsn === UNKNOWN_LSN);
+  if (unknown !== undefined) {
+    const advice = `restore it to where that began, ${formatLsn(unknown.before_lsn)}`;
+    throw new StrataError(
+      'conflict',
+      `nobody knows where the last merge is in the history of ${branch.name}: ${advice}`,
+    );
+  }
+  if (found.length > 0) return found;
   throw new StrataError('not-found', `no merge of ${source.name} into ${branch.name} can be undone: none is known`);
 }
 

@@ -78,7 +78,7 @@ function haveMoreInCommon(
 ): boolean {
   const merges = state.all<Edge>(
     `${withReached('SELECT timeline_id FROM branches WHERE project_id = ?1')}
-      SELECT sequence, from_timeline_id, from_lsn, into_timeline_id, COALESCE(after_lsn, before_lsn) AS into_lsn FROM merges
+      SELECT sequence, from_timeline_id, from_lsn, into_timeline_id, COALESCE(NULLIF(after_lsn, 0), before_lsn) AS into_lsn FROM merges
       WHERE into_timeline_id IN (SELECT timeline_id FROM reached) AND COALESCE(db_name, ?2) = ?2 AND undone_at IS NULL
         AND before_lsn IS NOT NULL ORDER BY sequence DESC`,
     ...[branch.project_id, database],

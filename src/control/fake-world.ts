@@ -226,6 +226,10 @@ export class FakeStorage implements Storage {
     return lsn;
   }
 
+  async findCommits(): Promise<ReadonlyMap<string, never>> {
+    return new Map<string, never>();
+  }
+
   async collectGarbage(tenantId: string): Promise<void> {
     this.collected.push(tenantId);
   }

@@ -9,6 +9,9 @@ export interface MergedPair {
   readonly branch: BranchRow;
 }
 
+/** As `after_lsn`: the merge has changed the database, and its commit was not found. */
+export const UNKNOWN_LSN = 0;
+
 /** Of two timelines and a database, in either direction. */
 const OF_PAIR = `((from_timeline_id = ?1 AND into_timeline_id = ?2) OR (into_timeline_id = ?1 AND from_timeline_id = ?2)) AND COALESCE(db_name, ?3) = ?3`;
 
@@ -77,6 +80,10 @@ export interface MergeRecord {
   readonly counterparts?: readonly (readonly [string, Counterparts | null])[];
   /** Of each of `databases`. */
   readonly remembered?: readonly (readonly RememberedTable[])[];
+  /** Of each of `databases`, the transaction that changes it, if one does. */
+  readonly xids?: readonly (string | null)[];
+  /** Their commits come after it. */
+  readonly commitsLsn?: Lsn;
   /** Only some tables or rows came. */
   readonly isPartial: boolean;
   /** Of the merge that it took back: the ends of its commits. */
@@ -100,7 +107,7 @@ export function forgetStarted(state: State, { timeline_id: into }: BranchRow, xi
   state.run('DELETE FROM started_merges WHERE into_timeline_id = ? AND xid = ?', into, xid);
 }
 
-/** `commits`: by database, where they are known. */
+/** `commits`: by transaction, where they are known. */
 export function recordMerge(state: State, record: MergeRecord, commits: ReadonlyMap<string, CommitPoint>): void {
   const { from_timeline_id: from, into_timeline_id: into, from_lsn, merged_at, isPartial, undoneLsns } = record;
   if (!isPartial) {
@@ -111,13 +118,14 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
   }
   if (undoneLsns !== undefined) return;
   for (const [at, database] of record.databases.entries()) {
-    const commit = commits.get(database);
+    const xid = record.xids?.[at] ?? undefined;
+    const commit = commits.get(xid ?? '');
     const counterparts = new Map(record.counterparts).get(database);
     state.insert('merges', {
       ...{ from_timeline_id: from, from_lsn, into_timeline_id: into, merged_at, db_name: database, undone_at: null },
       ...{
         before_lsn: commit?.beforeLsn ?? record.into_lsn ?? null,
-        after_lsn: commit?.afterLsn ?? null,
+        after_lsn: commit?.afterLsn ?? (xid === undefined ? null : UNKNOWN_LSN),
         is_partial: isPartial ? 1 : 0,
       },
       remembered: record.remembered === undefined ? null : JSON.stringify(record.remembered[at]),

@@ -3,7 +3,7 @@
  * but cannot do yet is refused by the logic, by name.
  */
 import { RETENTION_MS } from '../api/retention.ts';
-import { MERGE_RULES } from '../api/row-comparison.ts';
+import { MERGE_RULES, MERGE_WAIT_MS_MIN } from '../api/row-comparison.ts';
 import { API_KEY_SCOPES } from './access.ts';
 import { GREATEST_CU, LEAST_CU } from './compute-size.ts';
 
@@ -260,6 +260,12 @@ export const branchMergeBody = body(
     undo: flag,
     source_lsn: { ...text, description: 'of a preview: 409 if rows or schemas of the source have changed since' },
     lsn: { ...text, description: 'the same for this branch' },
+    max_wait_ms: {
+      type: 'integer',
+      minimum: MERGE_WAIT_MS_MIN,
+      description: '409 if clients would have to wait longer for the merge',
+    },
+    preserve_under_name: nameText,
   },
   ['source_branch_id'],
 );

@@ -476,7 +476,7 @@ export interface MergeRow {
   readonly merged_at: number;
   /** Null: from before these were written down. */
   readonly db_name: string | null;
-  /** Its commit lies between these two. Without the second it changed nothing, or nobody knows where; the first is then where it began. */
+  /** Its commit lies between these two. Without the second it changed nothing, and with 0 nobody knows where; the first is then where it began. */
   readonly before_lsn: number | null;
   readonly after_lsn: number | null;
   readonly undone_at: number | null;

@@ -189,7 +189,8 @@ async function merge(name: string, { base, theirs, ours = '', client = '' }: Omi
   const other = await postgres.connect(`${name}_ours`);
   await other.query(`BEGIN; ${client}`);
   let hasEnded = false;
-  const outcome = mergeDatabases(side('ours'), [merged], { isPreview: false, willCommit: () => {} })
+  // Clients are to meet this try of it, however long they wait.
+  const outcome = mergeDatabases(side('ours'), [merged], { isPreview: false, maxWaitMs: 60_000, willCommit: () => {} })
     .then(([first]) => first!)
     .finally(() => {
       hasEnded = true;

@@ -8,8 +8,9 @@ import { readNamed } from './align-names.ts';
 import { findCommits, walEnd } from './commit-point.ts';
 import type { ComparedCluster } from './compare-databases.ts';
 import { counterpartsOf } from './counterparts.ts';
+import { givingWay, type Watch } from './giving-way.ts';
 import { notesOnLeftOut } from './left-out.ts';
-import { mergeRows, type OpenMerge, WAITED_IN_VAIN } from './merge-rows.ts';
+import { type DoneAlone, mergeRows, type OpenMerge, WAITED_IN_VAIN } from './merge-rows.ts';
 import { refreshViews } from './refreshed-views.ts';
 
 const IS_NEW = 'the database is new in the other, and stays there: make one of that name here, and merge again';
@@ -25,7 +26,24 @@ export interface DatabaseMerge extends RowMerge {
 export async function mergeDatabases(
   ours: ComparedCluster,
   merges: readonly DatabaseMerge[],
+  end: MergeEnd,
+): Promise<MergeOutcome[]> {
+  const parts = merges.map((merge) => ({ ...merge, alone: { statements: [], notes: [] } }));
+  if (end.isPreview) return tryMerge(ours, parts, end, undefined);
+  const admin = await ours.open('template1');
+  try {
+    await endJointCommits(admin, (database) => ours.open(database), false);
+    return await givingWay(admin, end.maxWaitMs, (watch) => tryMerge(ours, parts, end, watch));
+  } finally {
+    await admin.end();
+  }
+}
+
+async function tryMerge(
+  ours: ComparedCluster,
+  merges: readonly (DatabaseMerge & { readonly alone: DoneAlone })[],
   { isPreview, willCommit }: MergeEnd,
+  watch: Watch | undefined,
 ): Promise<MergeOutcome[]> {
   const clients: Promise<Client>[] = [];
   const made: (() => Promise<void>)[] = [];
@@ -35,9 +53,14 @@ export async function mergeDatabases(
     return client;
   };
   try {
-    if (!isPreview) await endJointCommits(await open(ours, 'template1'), (database) => ours.open(database), false);
+    const sessions = new Map<string, Client>();
+    for (const { base, theirs, database } of merges) {
+      if (withoutSide({ base, theirs, ours }, database) === undefined)
+        sessions.set(database, await open(ours, database));
+    }
+    await watch?.begin([...sessions.values()]);
     const merged: Merged[] = [];
-    for (const { base, theirs, ...merge } of merges) {
+    for (const { base, theirs, alone, ...merge } of merges) {
       const { database } = merge;
       const outcome = withoutSide({ base, theirs, ours }, database);
       if (outcome !== undefined) {
@@ -49,9 +72,9 @@ export async function mergeDatabases(
         await execute(base, `CREATE DATABASE ${quoteName(database)} TEMPLATE template0`);
         made.push(() => execute(base, `DROP DATABASE ${quoteName(database)}`));
       }
-      const opened = await Promise.all([base, theirs, ours].map((cluster) => open(cluster, database)));
-      const sides = { base: opened[0]!, theirs: opened[1]!, ours: opened[2]! };
-      const merging = await mergeRows(sides, merge, ours.rights);
+      const opened = await Promise.all([base, theirs].map((cluster) => open(cluster, database)));
+      const sides = { base: opened[0]!, theirs: opened[1]!, ours: sessions.get(database)! };
+      const merging = await mergeRows(sides, merge, ours.rights, alone);
       const isAll = merge.pick === undefined;
       const notes = [...merging.outcome.notes, ...(isAll ? await notesOnLeftOut(sides.theirs) : [])];
       const counterparts =
@@ -66,6 +89,7 @@ export async function mergeDatabases(
     const outcomes = merged.map(({ outcome }) => outcome);
     if (isPreview || outcomes.some(({ conflicts }) => conflicts.length > 0)) {
       await Promise.all(merged.map(async ({ client }) => client?.query('ROLLBACK')));
+      await watch?.end();
       return outcomes;
     }
     const completed: Merged[] = [];
@@ -74,11 +98,12 @@ export async function mergeDatabases(
       await each.complete?.().catch(refuseAtEnd);
       completed.push({ ...each, outcome: { ...each.outcome, notes } });
     }
+    const waited = (await watch?.end()) ?? [];
     const openOurs = (database = 'template1') => ours.open(database);
     const committed = await commit(completed, openOurs, willCommit);
     // What cannot be dropped yet is by the next merge.
     await ours.rights?.dropRoles(openOurs).catch(() => {});
-    return committed;
+    return committed.map((each, at) => (at === 0 ? { ...each, notes: [...each.notes, ...waited] } : each));
   } catch (error) {
     if (!WAITED_IN_VAIN.has((error as DatabaseError).code ?? '')) throw error;
     const message = 'what is to be merged is locked by others, and nothing was merged: try again';
@@ -146,13 +171,13 @@ async function commit(
     else await client.query('COMMIT');
   }
   const [first] = xids.keys();
-  const outcomes = merged.map(({ outcome }) => outcome);
+  const outcomes = merged.map(({ client, outcome }) => ({ ...outcome, xid: client && xids.get(client) }));
   if (first === undefined) return outcomes;
   await Promise.all(Array.from(xids.keys(), (client) => client.query('SET LOCAL synchronous_commit = on')));
   const startLsn = await walEnd(first);
-  await commitTogether([...xids.keys()], open, (xid) => willCommit(xid, outcomes));
+  await commitTogether([...xids.keys()], open, (xid) => willCommit(xid, outcomes, startLsn));
   const points = await findCommits(first, [...xids.values()], startLsn);
-  return merged.map(({ client, outcome }) => ({ ...outcome, commit: points.get((client && xids.get(client)) ?? '') }));
+  return outcomes.map((outcome) => ({ ...outcome, commit: points.get(outcome.xid ?? '') }));
 }
 
 function hasChanged({ statements, tables }: MergeOutcome): boolean {

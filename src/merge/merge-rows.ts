@@ -54,12 +54,19 @@ export interface OpenMerge {
   complete(): Promise<void>;
 }
 
+/** Of `SchemaStep.alone`, what is committed: it stays when the merge begins again. */
+export interface DoneAlone {
+  readonly statements: string[];
+  readonly notes: string[];
+}
+
 export function mergeRows(
-  { base, theirs, ours }: MergedSides,
+  sides: MergedSides,
   merge: RowMerge,
   rights: UsersRights | undefined,
+  alone: DoneAlone,
 ): Promise<OpenMerge> {
-  return new Merger(base, theirs, ours, merge, rights).run();
+  return new Merger(sides, merge, rights, alone).run();
 }
 
 class Merger {
@@ -68,6 +75,7 @@ class Merger {
   readonly #ours: Client;
   readonly #merge: RowMerge;
   readonly #rights: UsersRights | undefined;
+  readonly #alone: DoneAlone;
   /** Of ours. */
   #role: MergeRole | undefined;
   readonly #conflicts: Conflicts;
@@ -78,12 +86,13 @@ class Merger {
   /** `PairOptions.own` */
   #own: ReadonlyMap<string, Table> = new Map();
 
-  constructor(base: Client, theirs: Client, ours: Client, merge: RowMerge, rights: UsersRights | undefined) {
+  constructor({ base, theirs, ours }: MergedSides, merge: RowMerge, rights: UsersRights | undefined, alone: DoneAlone) {
     this.#base = base;
     this.#theirs = theirs;
     this.#ours = ours;
     this.#merge = merge;
     this.#rights = rights;
+    this.#alone = alone;
     this.#conflicts = new Conflicts(
       merge.settled,
       merge.prefer,
@@ -131,10 +140,20 @@ class Merger {
     }
     const sequences = isAll && this.#isClean ? await mergeSequences(sides, this.#merge.sequenceSteps) : undefined;
     const outcome = {
-      statements: [...this.#renames.statements, ...this.#partitions.detached, ...this.#step.before, ...after],
+      statements: [
+        ...this.#renames.statements,
+        ...this.#alone.statements,
+        ...this.#partitions.detached,
+        ...this.#step.before,
+        ...after,
+      ],
       ...{ tables: rows.tables, remaining: rows.remaining, remembered: rows.remembered },
       conflicts: this.#conflicts.all,
-      notes: [...this.#step.notes, ...this.#conflicts.notes, ...(sequences?.notes ?? [])],
+      notes: [
+        ...new Set([...this.#alone.notes, ...this.#step.notes]),
+        ...this.#conflicts.notes,
+        ...(sequences?.notes ?? []),
+      ],
     };
     return { outcome, emptyViews: this.#step.emptyViews, complete: () => this.#complete(sequences?.statements ?? []) };
   }
@@ -147,10 +166,12 @@ class Merger {
   /** New roles and labels of enums, which harm nobody when the merge stops after all; then everything from the beginning. They are written for the names that things get. */
   async #runAlone(statements: readonly string[]): Promise<OpenMerge> {
     const { statements: renames, reverse } = this.#renames;
+    this.#alone.notes.push(...this.#step.notes);
     for (const statement of statements) {
       const all = ['BEGIN', AS_REPLICA, WAITING, ...renames, statement, ...reverse, 'COMMIT'];
       try {
         await this.#ours.query(all.join('; '));
+        this.#alone.statements.push(statement);
       } catch (error) {
         await this.#ours.query('ROLLBACK');
         const message = `${(error as Error).message}: do what this is to do here by hand first: ${statement}`;
@@ -159,10 +180,8 @@ class Merger {
         return { outcome, emptyViews: [], complete: async () => {} };
       }
     }
-    const open = await new Merger(this.#base, this.#theirs, this.#ours, this.#merge, this.#rights).run();
-    const all = open.outcome.statements.toSpliced(renames.length, 0, ...statements);
-    const notes = [...new Set([...this.#step.notes, ...open.outcome.notes])];
-    return { ...open, outcome: { ...open.outcome, statements: all, notes } };
+    const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
+    return mergeRows(sides, this.#merge, this.#rights, this.#alone);
   }
 
   get #isClean(): boolean {
@@ -205,6 +224,9 @@ class Merger {
       const pairs = pairTables(...tables, options).pairs.filter(
         ({ table }) => this.#merge.pick?.some((each) => isNamed(table, each.table)) !== false,
       );
+      // Storage takes its time to say which rows differ: that is before a statement locks their tables.
+      if (this.#step.before.length > 0)
+        for (const { changed } of pairs.flatMap(({ after }) => after.parts)) await changed?.();
       const retyped = { ...sides, role: this.#role, comparison: options, isTargetOfBase };
       const own = await readTables(this.#ours);
       this.#own = new Map(own.map((table) => [quoteName(table.schema, table.name), table]));

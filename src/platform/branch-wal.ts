@@ -166,7 +166,7 @@ async function newestCommit(
   return undefined;
 }
 
-async function* readRanges(
+export async function* readRanges(
   endpoints: readonly SafekeeperEndpoint[],
   ranges: readonly Range[],
 ): AsyncGenerator<WalChunk> {

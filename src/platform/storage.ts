@@ -15,15 +15,19 @@ import {
   type TimelineSizes,
 } from '../api/pageserver.ts';
 import type { RebuiltLog } from '../api/rebuilt-logs.ts';
+import type { CommitPoint } from '../api/row-comparison.ts';
 import { SafekeeperClient, type SafekeeperTimelineStatus } from '../api/safekeeper.ts';
-import type { SafekeeperDirectory } from '../api/safekeeper-set.ts';
+import { addressesOf, type SafekeeperDirectory } from '../api/safekeeper-set.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import type { Installations, UnixUser } from '../compute/installation.ts';
 import { electProposer } from '../compute/proposer.ts';
 import { acknowledgedBound } from '../consensus/term-history.ts';
+import { commitsIn } from '../merge/commit-point.ts';
 import type { Lsn } from '../postgres/lsn.ts';
+import { toPgVersion } from '../postgres/version.ts';
 import type { ShimLibrary } from '../compute/shim/library.ts';
+import { readRanges } from './branch-wal.ts';
 import { storedTimelines } from './stored-timelines.ts';
 import { TEMPLATE_TENANT_ID, templateTimelineId, withFreshCluster } from './template.ts';
 
@@ -173,6 +177,19 @@ export class ClusterStorage implements Storage {
 
   openSince({ timelineId, lsn }: BranchPoint): Promise<Lsn> {
     return this.#options.pageserver.openSince(timelineId, lsn);
+  }
+
+  async findCommits(
+    { timelineId, lsn }: BranchPoint,
+    xids: readonly string[],
+  ): Promise<ReadonlyMap<string, CommitPoint>> {
+    const { pageserver, safekeepers, token } = this.#options;
+    const { tenantId, pgVersion } = await pageserver.timelineIdentity(timelineId);
+    const endpoints = addressesOf(safekeepers.current).map((address) => ({ address, token }));
+    const chunks = readRanges(endpoints, [
+      { tenantId, timelineId, fromLsn: lsn, toLsn: await this.headLsn(timelineId) },
+    ]);
+    return commitsIn({ version: toPgVersion(pgVersion), startLsn: lsn, chunks }, xids);
   }
 
   collectGarbage(tenantId: string): Promise<void> {

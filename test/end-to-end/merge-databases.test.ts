@@ -281,7 +281,7 @@ const KILLS: readonly Kill[] = [
   },
 ];
 
-test('killed at any step, a merge is there as a whole or not at all, leaves nothing behind, and the next one is right', async () => {
+test('killed at any step, a merge is there as a whole or not at all, leaves nothing behind, can be undone, and the next one is right', async () => {
   const [endpoint] = await platform.cliJson<{ id: string; project_id: string; branch_id: string }[]>([
     ...['endpoints', 'list'],
   ]);
@@ -339,6 +339,10 @@ test('killed at any step, a merge is there as a whole or not at all, leaves noth
       ['stratadb_owner'],
       when,
     );
+    if (found[0] === 1) {
+      await branches.merge('killed', { undo: true });
+      assert.deepEqual(await onBoth((client) => count(client, `SELECT FROM log WHERE line = '${when}'`)), [0, 0], when);
+    }
     await branches.merge('killed');
     assert.deepEqual(await onBoth((client) => count(client, leftRoles)), [0, 0], when);
     assert.deepEqual(await onBoth((client) => count(client, seen)), [1, 1], when);
