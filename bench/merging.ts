@@ -97,19 +97,44 @@ export async function merging({ quick }: { readonly quick: boolean }): Promise<R
       async () => tell('merge', await elapsedMs(() => merge(many.id, false)), note),
     );
     tell('a write of other rows meanwhile, 99th percentile', percentile(waits, 0.99), note);
-    for (const last of [100, CHANGED, count]) {
-      const longest = async (): Promise<number> => {
-        await platform.psql(rename(last), many.uri);
-        return Math.max(
-          ...(await whileWriting(
-            () => 1 + randomInt(last),
-            2,
-            () => merge(many.id, false),
-          )),
-        );
-      };
-      tell('the longest write of rows that are being merged', (await inTurns(3, longest))[0]!, `${last} rows`);
+    const size = count * 100;
+    for (const [what, sql] of Object.entries({
+      new: `INSERT INTO ${table} SELECT i, 'item ' || i, i FROM generate_series(${size + 1}, ${size + count}) AS i`,
+      deleted: `DELETE FROM ${table} WHERE id > ${size}`,
+      'each tenth, in the indexed column': `UPDATE ${table} SET price = price + 1 WHERE id BETWEEN ${size - count * 10 + 1} AND ${size} AND id % 10 = 1`,
+    })) {
+      await platform.psql(sql, many.uri);
+      tell('merge', await elapsedMs(() => merge(many.id, false)), `${note}: ${what}`);
     }
+    const longest = async (last: number, pauseMs: number, work: () => Promise<unknown>): Promise<number> => {
+      await platform.psql(rename(last), many.uri);
+      return Math.max(...(await whileWriting(() => 1 + randomInt(last), pauseMs, work)));
+    };
+    const question = 'the longest write of rows that are being merged';
+    for (const last of [100, CHANGED, count]) {
+      const [ms] = await inTurns(3, () => longest(last, 2, () => merge(many.id, false)));
+      tell(question, ms!, `${last} rows, which are written all the time`);
+    }
+    const statuses: number[] = [];
+    const strictly = async (): Promise<void> => {
+      const body = { merge: { source_branch_id: many.id, max_wait_ms: 100 } };
+      statuses.push((await platform.api('POST', `${branches}/${main}/merge`, body)).status);
+    };
+    const strict: number[] = [];
+    for (let round = 0; round < 3; round++) strict.push(await longest(count, 2, strictly));
+    tell(question, Math.max(...strict), `the same with --max-wait 100ms; answers: ${statuses.join(', ')}`);
+    /** Somebody writes the first of the rows once, when the merge has it. */
+    const once = async (): Promise<number> => {
+      await platform.psql(rename(count), many.uri);
+      const other = await platform.connect();
+      const merged = merge(many.id, false);
+      while ((await other.query(`SELECT FROM ${table} WHERE id = 1 FOR UPDATE SKIP LOCKED`)).rowCount === 1)
+        await pause(20);
+      const ms = await elapsedMs(() => other.query(`UPDATE ${table} SET price = 1 WHERE id = 1`));
+      await Promise.all([merged, other.end()]);
+      return ms;
+    };
+    tell(question, (await inTurns(3, once))[0]!, `${count} rows, one of which is written once`);
     return rows;
   } finally {
     await platform.destroy();

@@ -8,7 +8,7 @@ import type { MergedCell } from './three-way.ts';
 export interface RowSql {
   readonly head: string;
   readonly row: string;
-  readonly tail?: string;
+  readonly tail: string;
 }
 
 export interface KeyedTable {
@@ -20,30 +20,53 @@ export interface KeyedTable {
 /** By place in the table's columns. */
 export type PlacedCells = ReadonlyMap<number, MergedCell>;
 
+type Frame = Omit<RowSql, 'row'>;
+
+/** By what a statement does, and to which columns. */
+const frames = new WeakMap<KeyedTable, Map<string, Frame>>();
+
 /** A row without a key is found again by its place, which is returned. */
-export function insertRow({ table, key }: KeyedTable, cells: PlacedCells): RowSql {
-  const names = [...cells.keys()].map((place) => quoteName(table.columns[place]!.name));
-  return {
-    head: `INSERT INTO ${quoteName(table.schema, table.name)} (${names.join(', ')}) OVERRIDING SYSTEM VALUE VALUES `,
-    row: `(${Array.from(cells.values(), sqlOf).join(', ')})`,
-    ...(key.length === 0 ? { tail: ' RETURNING ctid' } : {}),
-  };
+export function insertRow(keyed: KeyedTable, cells: PlacedCells): RowSql {
+  const { table, key } = keyed;
+  const { head, tail } = frameOf(keyed, 'insert', [...cells.keys()], (columns) => ({
+    head: `INSERT INTO ${quoteName(table.schema, table.name)} ${namesOf(columns)} OVERRIDING SYSTEM VALUE VALUES `,
+    tail: key.length === 0 ? ' RETURNING ctid' : '',
+  }));
+  return { head, row: rowOf([...cells.values()]), tail };
 }
 
-export function deleteRow({ table, key }: KeyedTable, values: Cells): RowSql {
-  return { head: `DELETE FROM ${ownRows(table)} WHERE ${namesOf(key)} IN (`, row: rowOf(values), tail: ')' };
+export function deleteRow(keyed: KeyedTable, values: Cells): RowSql {
+  const { head, tail } = frameOf(keyed, 'delete', [], () => ({
+    head: `DELETE FROM ${ownRows(keyed.table)} WHERE ${namesOf(keyed.key)} IN (`,
+    tail: ')',
+  }));
+  return { head, row: rowOf(values), tail };
 }
 
-export function updateRow({ table, key }: KeyedTable, values: Cells, cells: PlacedCells): RowSql {
-  const columns = [...cells.keys()].map((place) => table.columns[place]!);
-  const changes = columns.map(({ name, bareType }, at) => `${quoteName(name)} = new.c${at}::${bareType}`);
-  const isRow = key.map(({ name, bareType }, at) => `old.${quoteName(name)} = new.k${at}::${bareType}`);
-  const names = [...key.map((_, at) => `k${at}`), ...columns.map((_, at) => `c${at}`)];
-  return {
-    head: `UPDATE ${ownRows(table)} AS old SET ${changes.join(', ')} FROM (VALUES `,
-    row: rowOf([...values, ...cells.values()]),
-    tail: `) AS new (${names.join(', ')}) WHERE ${isRow.join(' AND ')}`,
-  };
+export function updateRow(keyed: KeyedTable, values: Cells, cells: PlacedCells): RowSql {
+  const { table, key } = keyed;
+  const { head, tail } = frameOf(keyed, 'update', [...cells.keys()], (columns) => {
+    const changes = columns.map(({ name, bareType }, at) => `${quoteName(name)} = new.c${at}::${bareType}`);
+    const isRow = key.map(({ name, bareType }, at) => `old.${quoteName(name)} = new.k${at}::${bareType}`);
+    const names = [...key.map((_, at) => `k${at}`), ...columns.map((_, at) => `c${at}`)];
+    return {
+      head: `UPDATE ${ownRows(table)} AS old SET ${changes.join(', ')} FROM (VALUES `,
+      tail: `) AS new (${names.join(', ')}) WHERE ${isRow.join(' AND ')}`,
+    };
+  });
+  return { head, row: rowOf([...values, ...cells.values()]), tail };
+}
+
+function frameOf(
+  keyed: KeyedTable,
+  verb: string,
+  places: readonly number[],
+  make: (columns: readonly Column[]) => Frame,
+): Frame {
+  if (!frames.has(keyed)) frames.set(keyed, new Map());
+  const [known, name] = [frames.get(keyed)!, `${verb} ${places.join()}`];
+  if (!known.has(name)) known.set(name, make(places.map((place) => keyed.table.columns[place]!)));
+  return known.get(name)!;
 }
 
 /** A condition: the row has one of the keys. */
@@ -53,7 +76,7 @@ export function hasKeyIn(key: readonly Pick<Column, 'name'>[], keys: readonly Ce
 
 export function textOf(statements: readonly RowSql[]): string {
   const groups = new Map<string, { readonly rows: string[]; readonly tail: string }>();
-  for (const { head, row, tail = '' } of statements) {
+  for (const { head, row, tail } of statements) {
     const group = groups.get(head);
     if (group === undefined) groups.set(head, { rows: [row], tail });
     else group.rows.push(row);

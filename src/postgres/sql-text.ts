@@ -16,7 +16,9 @@ export function ownRows(table: {
 }
 
 export function literal(value: string | null): string {
-  return value === null ? 'NULL' : escapeLiteral(value);
+  if (value === null) return 'NULL';
+  // escapeLiteral() goes letter by letter.
+  return /['\\]/.test(value) ? escapeLiteral(value) : `'${value}'`;
 }
 
 /** Deletes one of the rows whose columns are written so: not every type can be compared. `table`: as ownRows() has it. */

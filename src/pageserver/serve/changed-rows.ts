@@ -21,8 +21,8 @@ import { TRANSACTION_ABORTED, TRANSACTION_COMMITTED, TRANSACTIONS_PER_CLOG_PAGE 
 import type { Timeline } from '../timeline/timeline.ts';
 import { ownerOf } from './changes.ts';
 
-/** Of a page with more changed rows all are to be read: more than a part of its rows, and than a few. */
-const PLACES_PART = 1 / 4;
+/** Of a page with more changed rows all are to be read: more than a part of its rows, and than a few. A row that is read for nothing costs more than one that is named. */
+const PLACES_PART = 3 / 4;
 const FEW_PLACES = 4;
 /** Read together; others wait for no longer. */
 const BLOCKS_AT_ONCE = 32;
