@@ -1,5 +1,5 @@
 /** How long do people wait for what differs between two branches, and for a merge? And does it depend on the table's size? */
-import { randomInt } from 'node:crypto';
+import { randomInt, randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
 import { TestPlatform } from '../test/end-to-end/platform.ts';
 import { elapsedMs, inTurns, percentile, type Row } from './measure.ts';
@@ -8,7 +8,7 @@ const CHANGED = 1000;
 
 export async function merging({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
-  const rounds = quick ? 5 : 15;
+  const rounds = quick ? 3 : 7;
   const call = async <T>(method: string, path: string, body?: unknown): Promise<T> => {
     const answer = await platform.api(method, path, body);
     if (answer.status >= 300) throw new Error(`${method} ${path}: ${answer.status} ${JSON.stringify(answer.body)}`);
@@ -35,41 +35,50 @@ export async function merging({ quick }: { readonly quick: boolean }): Promise<R
     };
     const merge = (source: string, preview: boolean): Promise<unknown> =>
       call('POST', `${branches}/${main}/merge`, { merge: { source_branch_id: source, preview } });
-    /** All computes asleep, and both branches at other points than those that were compared last. */
-    const sleep = async (uri: string): Promise<void> => {
-      for (const each of [uri, platform.connectionString])
-        await platform.psql('INSERT INTO slept DEFAULT VALUES', each);
+    const suspendAll = async (): Promise<void> => {
       const endpoints = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
       for (const { id } of endpoints) await platform.cli(['endpoints', 'suspend', id]);
     };
+    const compare = (source: string): Promise<unknown> => call('GET', `${branches}/${source}/compare_rows`);
 
-    await platform.psql('CREATE TABLE slept (at timestamptz DEFAULT now())');
-    const tables: { readonly source: { readonly id: string; readonly uri: string }; readonly note: string }[] = [];
+    await platform.psql('CREATE TABLE moves (at timestamptz DEFAULT now())');
+    const sizes = quick ? [200_000, 2_000_000] : [1_000_000, 10_000_000];
     // Both are there before anything is measured: storage works on for a while after so many rows.
-    for (const size of quick ? [200_000, 2_000_000] : [1_000_000, 10_000_000]) {
+    for (const size of sizes) {
       await platform.psql(
         `CREATE TABLE of_${size} (id int PRIMARY KEY, name text, price int);
          INSERT INTO of_${size} SELECT i, 'item ' || i, i FROM generate_series(1, ${size}) AS i; CREATE INDEX ON of_${size} (price)`,
       );
       await platform.psql(`VACUUM of_${size}`);
-      tables.push({
-        source: await changed(`of-${size}`, `UPDATE of_${size} SET price = price + 1 WHERE id % ${size / CHANGED} = 0`),
-        note: `${CHANGED} of ${size} rows, each on a page of its own`,
-      });
     }
-    const compare = ({ source }: (typeof tables)[number]) =>
-      elapsedMs(() => call('GET', `${branches}/${source.id}/compare_rows`));
-    const differences = await inTurns(rounds, ...tables.map((table) => () => compare(table)));
-    tables.forEach(({ note }, at) => tell('rows that differ', differences[at]!, note));
-    for (const { source, note } of tables) {
-      const preview = (): Promise<number> => elapsedMs(() => merge(source.id, true));
-      const fromSleep = async (): Promise<number> => {
-        await sleep(source.uri);
-        return preview();
+    /** Asks of a new branch for each size in turns. The computes of a comparison are kept for a while, so `main` moves on before and after it is made. */
+    const ofNewBranches = async (question: string, ask: (source: string) => Promise<number>): Promise<void> => {
+      const ofSize = (size: number) => async (): Promise<number> => {
+        const step = size / CHANGED;
+        await platform.psql('INSERT INTO moves DEFAULT VALUES');
+        const { id } = await changed(
+          `few-${randomUUID()}`,
+          `UPDATE of_${size} SET price = price + 1 WHERE id = ANY (ARRAY(SELECT generate_series(${step}, ${size}, ${step})))`,
+        );
+        await platform.psql('INSERT INTO moves DEFAULT VALUES');
+        const ms = await ask(id);
+        await call('DELETE', `${branches}/${id}`);
+        return ms;
       };
-      tell('preview of a merge', (await inTurns(rounds, preview))[0]!, note);
-      tell('the same while all computes sleep', (await inTurns(rounds, fromSleep))[0]!, note);
-    }
+      const times = await inTurns(rounds, ...sizes.map(ofSize));
+      sizes.forEach((size, at) => tell(question, times[at]!, `${CHANGED} of ${size} rows, each on a page of its own`));
+    };
+    const again = async (work: () => Promise<unknown>): Promise<number> => {
+      await work();
+      return (await inTurns(3, () => elapsedMs(work)))[0]!;
+    };
+    await ofNewBranches('rows that differ, its computes awake', (id) => again(() => compare(id)));
+    await ofNewBranches('rows that differ, for the first time', (id) => elapsedMs(() => compare(id)));
+    await ofNewBranches('preview of a merge, its computes awake', (id) => again(() => merge(id, true)));
+    await ofNewBranches('preview of a merge, no compute awake', async (id) => {
+      await suspendAll();
+      return elapsedMs(() => merge(id, true));
+    });
     const [table, count] = quick ? ['of_2000000', 20_000] : ['of_10000000', 100_000];
     /** Somebody else writes until `work` is done: how long each write took. */
     const whileWriting = async (idOf: (turn: number) => number, pauseMs: number, work: () => Promise<unknown>) => {
@@ -91,10 +100,12 @@ export async function merging({ quick }: { readonly quick: boolean }): Promise<R
     const rename = (last: number): string => `UPDATE ${table} SET name = name || '+' WHERE id <= ${last}`;
     const many = await changed('many', rename(count));
     const note = `${count} rows, with a second index`;
+    tell('merge', await elapsedMs(() => merge(many.id, false)), note);
+    await platform.psql(rename(count), many.uri);
     const waits = await whileWriting(
       (turn) => count + 1 + turn,
       0,
-      async () => tell('merge', await elapsedMs(() => merge(many.id, false)), note),
+      async () => tell('merge', await elapsedMs(() => merge(many.id, false)), `${note}: beside a client that writes`),
     );
     tell('a write of other rows meanwhile, 99th percentile', percentile(waits, 0.99), note);
     const size = count * 100;

@@ -224,7 +224,9 @@ export interface ComputeSpec {
   readonly sequenceSteps?: number;
   /** Present when changes of several databases at once, of which only some were committed there, are to be taken as not made (postgres/joint-commit.ts). */
   readonly undoesJointCommits?: true;
-  /** Present for a hot standby, which shows what the branch's other compute writes. Then nothing of the three above is. */
+  /** Present when no client will come: the pages that clients used last are not fetched (compute/warm-pages.ts). */
+  readonly hasNoClients?: true;
+  /** Present for a hot standby, which shows what the branch's other compute writes. Then nothing of the four above is. */
   readonly readOnly?: true;
 }
 

@@ -1,5 +1,6 @@
 /** How the rows of two databases with a history in common differ: what makes the first into the second. Values are text, as Postgres writes them; null is NULL. */
 
+import type { Range } from '../base/ranges.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { ChangedRows } from './pageserver.ts';
 
@@ -45,6 +46,8 @@ export interface SequenceChange {
 export interface ChangedPages {
   /** As fileKey() names them. Others are the same. */
   readonly files: ReadonlySet<string>;
+  /** That were written, rising; of an index too. */
+  blocks(file: string): readonly Range[];
   /** Where rows of a table can differ. */
   rows(file: string): Promise<ChangedRows>;
 }

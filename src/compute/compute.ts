@@ -169,7 +169,7 @@ export class Compute {
     this.#proposer = parts.proposer;
     this.#walPush = parts.walPush;
     this.#streaming = parts.streaming;
-    if (!parts.isKept)
+    if (!parts.isKept && options.spec.hasNoClients === undefined)
       this.#warming = new Warming(parts.process, () => this.#die('a process that used its pages was killed'));
     this.#lease = parts.lease;
     this.#earlierWal = parts.earlierWal;

@@ -103,6 +103,10 @@ class Changed implements ChangedPages {
     this.files = new Set(this.#sides.keys());
   }
 
+  blocks(file: string): readonly Range[] {
+    return joinRanges((this.#sides.get(file) ?? []).flatMap(({ ranges }) => ranges));
+  }
+
   rows(file: string): Promise<ChangedRows> {
     const rows = this.#rows.get(file) ?? this.#find(this.#sides.get(file) ?? []);
     this.#rows.set(file, rows);

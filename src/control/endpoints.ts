@@ -755,6 +755,7 @@ export class Endpoints {
       ...commonSpecOf(project, branch, endpointId),
       ...(branch.copies_subscriptions === 1 ? { disableSubscriptions: true } : {}),
       ...(branch.ids_apart > branch.ids_ahead ? { sequenceSteps: branch.ids_apart - branch.ids_ahead } : {}),
+      ...(branch.kept_for === PAST_BRANCH ? { hasNoClients: true } : {}),
       ...(this.#beforeCommits.has(branch.id) ? { undoesJointCommits: true } : {}),
       ...(this.#catalog.isSettled(branch)
         ? {}

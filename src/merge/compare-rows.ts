@@ -7,6 +7,7 @@
  */
 import type { Client } from 'pg';
 import type { Cells, RowChange } from '../api/row-comparison.ts';
+import { prefetch } from './prefetch.ts';
 import { type Scans, scansOf } from './scans.ts';
 import type { Side, TablePair } from './table-pairs.ts';
 import { readCells } from './tables.ts';
@@ -14,6 +15,9 @@ import { readCells } from './tables.ts';
 /** The bits of a hash that say which part it belongs to. */
 const PARTS_MASK = 2 ** 16 - 1;
 const FETCHED_ROWS = 1000;
+/** The planner takes each place for a page of its own, and would read all of a large table for some ten thousand of them. */
+const BY_PLACES = 'SET LOCAL enable_seqscan = off';
+const BY_ANY_WAY = 'SET LOCAL enable_seqscan TO DEFAULT';
 
 /** Some changes at a time. Both clients are in a transaction in which all types are written alike (compare-databases.ts). */
 export async function* compareRows(
@@ -23,10 +27,12 @@ export async function* compareRows(
 ): AsyncGenerator<readonly RowChange[]> {
   if (pair.table.columns.length === 0) return;
   const [scansBefore, scansAfter] = await Promise.all([scansOf(pair.before), scansOf(pair.after)]);
+  await Promise.all([prefetch(first, scansBefore.blocks), prefetch(second, scansAfter.blocks)]);
   const [before, after] = [rowsOf(pair.before, scansBefore), rowsOf(pair.after, scansAfter)];
+  const isWhole = scansBefore.isWhole || scansAfter.isWhole;
   let where = '';
   // Where the places of changes are known, most rows there differ.
-  if (scansBefore.isWhole || scansAfter.isWhole) {
+  if (isWhole) {
     const [sumsBefore, sumsAfter] = await Promise.all([
       sumsOf(first, pair.before, before),
       sumsOf(second, pair.after, after),
@@ -37,8 +43,8 @@ export async function* compareRows(
     if (parts.length === 0) return;
     where = `WHERE " hash" & ${PARTS_MASK} = ANY ('{${parts.join()}}')`;
   }
-  const lefts = new HashedRows(first, `${before} ${where}`, pair.before);
-  const rights = new HashedRows(second, `${after} ${where}`, pair.after);
+  const lefts = new HashedRows(first, `${before} ${where}`, pair.before, isWhole);
+  const rights = new HashedRows(second, `${after} ${where}`, pair.after, isWhole);
   const keyAt = pair.table.key.map((name) => pair.table.columns.indexOf(name));
   try {
     for (;;) {
@@ -112,7 +118,7 @@ async function sumsOf(client: Client, { columns }: Side, rows: string): Promise<
 /** Rows in the order of their hashes. The next ones are on their way while these are looked at. */
 class HashedRows {
   readonly #client: Client;
-  readonly #select: string;
+  readonly #declare: string;
   #state: 'new' | 'open' | 'ended' = 'new';
   #next: Promise<Cells[]> | undefined;
   #rows: readonly Cells[] = [];
@@ -122,9 +128,10 @@ class HashedRows {
   #end = 0;
 
   /** `rows`: as rowsOf() has them. */
-  constructor(client: Client, rows: string, { columns }: Side) {
+  constructor(client: Client, rows: string, { columns }: Side, isWhole: boolean) {
     this.#client = client;
-    this.#select = `SELECT ${columns.join(', ')}, " hash" FROM ${rows} ORDER BY " hash"`;
+    const declare = `DECLARE compared NO SCROLL CURSOR FOR SELECT ${columns.join(', ')}, " hash" FROM ${rows} ORDER BY " hash"`;
+    this.#declare = isWhole ? declare : `${BY_PLACES}; ${declare}; ${BY_ANY_WAY}`;
   }
 
   /** All rows with the next hash are here, or it is the end. */
@@ -166,7 +173,7 @@ class HashedRows {
   }
 
   async #fetch(): Promise<Cells[]> {
-    if (this.#state === 'new') await this.#client.query(`DECLARE compared NO SCROLL CURSOR FOR ${this.#select}`);
+    if (this.#state === 'new') await this.#client.query(this.#declare);
     this.#state = 'open';
     return readCells(this.#client, `FETCH ${FETCHED_ROWS} FROM compared`);
   }

@@ -19,6 +19,7 @@ import { type MergedChange, TableMerge } from './merge-table.ts';
 import { NO_VALUE, oldCellOf } from './old-cells.ts';
 import { CHANGES_MAX, IS_UNFIT, pickedKeys } from './picked-keys.ts';
 import { keyOfChange, PickedBefore, PickedNow } from './picked-numbers.ts';
+import { prefetchAsChanged } from './prefetch.ts';
 import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
 import type { RetypedColumns } from './retyped-columns.ts';
 import { pairTables, type TablePair } from './table-pairs.ts';
@@ -161,7 +162,7 @@ export class ChangeMerge {
   }
 
   async #write(ahead: readonly Batch[]): Promise<void> {
-    const { role } = this.#context;
+    const { sides, merge, role } = this.#context;
     const tables: (readonly [last: Batch, pieces: readonly (readonly MergedChange[])[]])[] = [];
     for (const batches of Map.groupBy(ahead, ({ merging }) => merging).values()) {
       const { pair, merging } = batches[0]!;
@@ -173,6 +174,8 @@ export class ChangeMerge {
       tables.push([batches.at(-1)!, pieces]);
       this.#pair = pair;
       await role?.actAsOwnerOf(merging.written.table);
+      const rowCount = pieces.reduce((sum, { length }) => sum + length, 0);
+      await prefetchAsChanged(sides.ours, merging.written.table, merge.comparison.changed, rowCount);
       for (const piece of pieces) await merging.fetchPages(piece);
     }
     for (const [{ pair, merging, changes }, pieces] of tables) {

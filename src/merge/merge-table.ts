@@ -145,11 +145,12 @@ export class TableMerge {
     this.written = { table: target, key, written: [], gone: [], heldBack: [] };
   }
 
-  /** A scan by itself fetches many pages at a time that are not here yet; one within an update, each when its row comes. */
+  /** A bitmap scan fetches many pages at a time that are not here yet; an update, each when its row comes. */
   async fetchPages(changes: readonly RowChange[]): Promise<void> {
     const old = this.#keyAt.length === 0 ? [] : changes.filter(({ kind }) => kind !== 'insert');
-    if (old.length > 0)
-      await this.#client.query(`SELECT count(ctid) FROM ${this.#ownRows} WHERE ${this.#isOneOf(old)}`);
+    if (old.length === 0) return;
+    const count = `SELECT count(ctid) FROM ${this.#ownRows} WHERE ${this.#isOneOf(old)}`;
+    await this.#client.query(`SET LOCAL enable_indexscan = off; ${count}; SET LOCAL enable_indexscan TO DEFAULT`);
   }
 
   async apply(changes: readonly MergedChange[]): Promise<void> {

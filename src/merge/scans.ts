@@ -2,6 +2,7 @@
 import type { ChangedRows } from '../api/pageserver.ts';
 import { joinRanges, type Range } from '../base/ranges.ts';
 import { ownRows } from '../postgres/sql-text.ts';
+import type { FileBlocks } from './prefetch.ts';
 import type { ReadPart, Side } from './table-pairs.ts';
 
 export interface Scans {
@@ -9,6 +10,8 @@ export interface Scans {
   readonly isWhole: boolean;
   /** SELECTs of the side's columns. */
   readonly texts: readonly string[];
+  /** Of the rows that are read by their places. */
+  readonly blocks: readonly FileBlocks[];
 }
 
 /** Nearer ranges are read as one: a scan of its own costs more than a few pages. */
@@ -22,12 +25,13 @@ export async function scansOf({ columns, read, parts }: Side): Promise<Scans> {
   return {
     isWhole: scans.some(({ isWhole }) => isWhole),
     texts: scans.flatMap(({ texts }) => texts),
+    blocks: scans.flatMap(({ blocks }) => blocks),
   };
 }
 
 async function scan(cells: string, { part, changed }: ReadPart): Promise<Scans> {
   const select = `SELECT ${cells} FROM ${ownRows({ ...part, isPartitioned: false })}`;
-  if (changed === undefined) return { isWhole: true, texts: [select] };
+  if (changed === undefined) return { isWhole: true, texts: [select], blocks: [] };
   const found = await changed();
   const ranges = joinRanges(found.whole, RANGES_MAX, GAP_BLOCKS);
   const places = outside(ranges, found.places);
@@ -38,6 +42,7 @@ async function scan(cells: string, { part, changed }: ReadPart): Promise<Scans> 
       ...ranges.map(([start, end]) => `${select} WHERE ctid >= '(${start},0)' AND ctid < '(${end},0)'`),
       ...(places.length === 0 ? [] : [`${select} WHERE ctid = ANY ('{${listed}}')`]),
     ],
+    blocks: [{ file: found.file, ranges: joinRanges(places.map(([block]) => [block, block + 1])) }],
   };
 }
 

@@ -7,8 +7,8 @@ import { type Column, type Part, type Table } from './tables.ts';
 
 export interface ReadPart {
   readonly part: Part;
-  /** Where rows are that can differ; undefined: everywhere. */
-  readonly changed: (() => Promise<ChangedRows>) | undefined;
+  /** Where rows are that can differ, and fileKey() of their file; undefined: everywhere. */
+  readonly changed: (() => Promise<ChangedRows & { readonly file: string }>) | undefined;
 }
 
 /** What is to be read of one side; names are quoted, in the order of ComparedTable. */
@@ -224,7 +224,7 @@ function pairParts(before: Table, after: Table, { databaseOids, changed }: PairO
         return [{ part, changed: undefined }];
       }
       const file = fileKey(afterOid, part.relfilenode);
-      return changed.files.has(file) ? [{ part, changed: () => changed.rows(file) }] : [];
+      return changed.files.has(file) ? [{ part, changed: async () => ({ file, ...(await changed.rows(file)) }) }] : [];
     });
   const parts = { before: read(before, filesOf(after)), after: read(after, filesOf(before)) };
   return { parts, readWhole: isWhole ? (typeof changed === 'string' ? changed : NEW_FILE) : undefined };

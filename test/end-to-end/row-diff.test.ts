@@ -172,6 +172,29 @@ test('names rows that lay where a table has no pages any more', async () => {
   assert.deepEqual(counts(await diff('main', 'cut')), { items: [gone, 0, 0] });
 });
 
+test('reads the pages of many changed rows, and not their whole table', async () => {
+  const pagesRead = async (): Promise<number> => {
+    const headers = { authorization: `Bearer ${platform.apiKey}` };
+    const text = await (await fetch(`http://127.0.0.1:${platform.httpPort}/metrics`, { headers })).text();
+    return Number(/^strata_pages_read_total\S* (\d+)$/m.exec(text)![1]);
+  };
+  await create('large');
+  const uri = await branchUri('large');
+  await runAll(
+    `CREATE TABLE large (id int PRIMARY KEY, price int, filler char(500)) WITH (fillfactor = 50);
+     INSERT INTO large SELECT i, i, '' FROM generate_series(1, 70000) AS i;
+     VACUUM ANALYZE large`,
+    uri,
+  );
+  const pages = Number(await platform.psql(`SELECT relpages FROM pg_class WHERE relname = 'large'`, uri));
+  await create('larger', '--parent', 'large');
+  await platform.psql('UPDATE large SET price = 0 WHERE id <= 7000 AND id % 2 = 0', await branchUri('larger'));
+  const before = await pagesRead();
+  assert.deepEqual(counts(await diff('larger')), { large: [0, 3500, 0] });
+  const read = (await pagesRead()) - before;
+  assert(read < pages, `${read} pages were read for two sides of a table that has ${pages}`);
+});
+
 test('tells what is otherwise in the schema, and compares what both have', async () => {
   await create('other');
   const uri = await branchUri('other');

@@ -58,6 +58,11 @@ __attribute__((destructor)) static void bring_reads(void)
 	reads = misses = 0;
 }
 
+bool evict_has_room(uint32_t count)
+{
+	return map_use == NULL || map_use->limit == 0 || atomic_load(&map_use->pages) + count <= map_use->limit;
+}
+
 void evict_count_reads(uint32_t pages, uint32_t missed)
 {
 	reads += pages;

@@ -608,6 +608,7 @@ __attribute__((constructor)) static void load(void)
 	handover_load();
 	owner_load();
 	role_load();
+	prefetch_load();
 	session_load();
 	extension_load();
 	outgoing_load();

@@ -606,6 +606,18 @@ void pages_prefetch(int fd, uint32_t first, uint32_t end)
 	errno = saved;
 }
 
+void pages_await_prefetched(void)
+{
+	sigset_t signals;
+	block_signals(&signals);
+	int64_t deadline_ms = now_ms() + config.fetch_timeout_ms / 3 + 1;
+	sync_ring();
+	while (ring_length > 0 && receive_prefetched(deadline_ms) == WIRE_OK)
+		continue;
+	evict_surplus();
+	restore_signals(&signals);
+}
+
 int pages_keep(int fd, uint32_t first, uint32_t end)
 {
 	do {

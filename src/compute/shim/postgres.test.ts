@@ -157,6 +157,31 @@ for (const { mode, filesOnFirstUse } of MODES) {
   });
 }
 
+test('pages that the platform asks for ahead are there when it reads them; others may not ask', async () => {
+  const running = await startCold();
+  const { client } = running;
+  const file = (await one(client, `select pg_relation_filepath('accounts')`)).slice('base/'.length);
+  const rowsIn = (blocks: readonly number[]): Promise<string> =>
+    one(
+      client,
+      `select sum(aid) from accounts where ctid = any ('{${blocks.map((block) => `"(${block},1)"`).join()}}')`,
+    );
+  const blocks = Array.from({ length: 100 }, (_, at) => 5 + at * 9);
+  await rowsIn(blocks.map((block) => block + 4)); // with all that the statement needs of the catalogs
+  const asked = server.requestCount + blocks.length;
+  await client.query(`LOAD 'strata: fetch ${file} ${blocks.flatMap((block) => [block, block + 1]).join(' ')}'`);
+  assert.equal(server.requestCount, asked);
+  const aids = blocks.map((block) => block * 61 + 1).filter((aid) => aid % 7 !== 0);
+  assert.equal(await rowsIn(blocks), String(aids.reduce((sum, aid) => sum + aid)));
+  assert.equal(server.requestCount, asked);
+  for (const rest of ['', '1', '1/2 0 5', `${file} 7`, `${file} 9 3`, `${file} 900 4294967295`, `${file} x`])
+    await client.query(`LOAD 'strata: fetch ${rest}'`);
+  assert.deepEqual(await digestTables(client), digests);
+  await client.query('create role somebody; set session authorization somebody');
+  await assert.rejects(client.query(`LOAD 'strata: fetch ${file} 0 1'`), { code: '42501' });
+  await stop(running);
+});
+
 test('pages arrive once: a second read asks for nothing, nor does a start on the kept files', async () => {
   const running = await startCold();
   await digestTables(running.client);

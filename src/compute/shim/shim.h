@@ -7,6 +7,7 @@
  *   evict.c    pages leave that nobody uses
  *   clean.c    pages that were written can leave, too
  *   grow.c     and so can those that are new since the start
+ *   prefetch.c pages that a comparison or a merge is about to need
  *   wire.c     the connection to the pageserver, one per process
  *   files.c    files that are made on first use
  *   control.c  the control file, which only a server with a working shim finds
@@ -257,6 +258,8 @@ int pages_keep(int fd, uint32_t first, uint32_t end);
 
 /* Asks for those of blocks [first, end) that are absent, without waiting and without claims. */
 void pages_prefetch(int fd, uint32_t first, uint32_t end);
+/* Until all that was asked for so is stored, or will not come. */
+void pages_await_prefetched(void);
 
 /* The descriptor is about to be closed: answers still under way may not be written through it. */
 void pages_forget_fd(int fd);
@@ -294,6 +297,8 @@ void evict_hold(void);
 void evict_resume(void);
 /* Evicts what is beyond the limit, if anything is. Holding no claims, with signals blocked. */
 void evict_surplus(void);
+/* For so many pages that nobody needs yet: those that somebody reads are not to leave for them. */
+bool evict_has_room(uint32_t count);
 
 /* --- clean.c --- */
 
@@ -354,6 +359,10 @@ void owner_load(void);
 void role_load(void);
 /* A bit of the security context that Postgres has no use for: the shim runs these functions, and no user has a hand in them. */
 #define WORK_OF_SHIM 0x4000
+
+/* --- prefetch.c --- */
+
+void prefetch_load(void);
 
 /* --- session.c --- */
 

@@ -103,12 +103,6 @@ void warm_before_rename(const char *to)
 		munmap(pages, size);
 }
 
-/* Pages that somebody reads are not to leave for these. */
-static bool has_room(void)
-{
-	return map_use == NULL || map_use->limit == 0 || atomic_load(&map_use->pages) + SLICE <= map_use->limit;
-}
-
 void warm_load(void)
 {
 	char path[64];
@@ -121,7 +115,7 @@ void warm_load(void)
 	while (scanf("%63s %u %u", path, &first, &count) == 3) {
 		int fd = open(path, O_RDWR | O_CLOEXEC);
 		for (uint32_t done = 0; fd >= 0 && tracked(fd) != NULL && done < count; done += SLICE)
-			if (!has_room() || pages_ensure(fd, first + done, first + (count - done < SLICE ? count : done + SLICE)) != 0)
+			if (!evict_has_room(SLICE) || pages_ensure(fd, first + done, first + (count - done < SLICE ? count : done + SLICE)) != 0)
 				_exit(0);
 		if (fd >= 0)
 			close(fd);
