@@ -117,6 +117,11 @@ export async function merging({ quick }: { readonly quick: boolean }): Promise<R
       await platform.psql(sql, many.uri);
       tell('merge', await elapsedMs(() => merge(many.id, false)), `${note}: ${what}`);
     }
+    await platform.psql(
+      `CREATE TABLE log AS SELECT i, 'line ' || i AS line FROM generate_series(1, ${count * 10}) AS i`,
+    );
+    const keyless = await changed('keyless', `DELETE FROM log WHERE i % 10 = 0`);
+    tell('merge', await elapsedMs(() => merge(keyless.id, false)), `${count} rows without a key: each tenth deleted`);
     const longest = async (last: number, pauseMs: number, work: () => Promise<unknown>): Promise<number> => {
       await platform.psql(rename(last), many.uri);
       return Math.max(...(await whileWriting(() => 1 + randomInt(last), pauseMs, work)));

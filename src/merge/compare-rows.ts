@@ -7,6 +7,7 @@
  */
 import type { Client } from 'pg';
 import type { Cells, RowChange } from '../api/row-comparison.ts';
+import { byPlaces } from './by-places.ts';
 import { prefetch } from './prefetch.ts';
 import { type Scans, scansOf } from './scans.ts';
 import type { Side, TablePair } from './table-pairs.ts';
@@ -15,9 +16,6 @@ import { readCells } from './tables.ts';
 /** The bits of a hash that say which part it belongs to. */
 const PARTS_MASK = 2 ** 16 - 1;
 const FETCHED_ROWS = 1000;
-/** The planner takes each place for a page of its own, and would read all of a large table for some ten thousand of them. */
-const BY_PLACES = 'SET LOCAL enable_seqscan = off';
-const BY_ANY_WAY = 'SET LOCAL enable_seqscan TO DEFAULT';
 
 /** Some changes at a time. Both clients are in a transaction in which all types are written alike (compare-databases.ts). */
 export async function* compareRows(
@@ -118,7 +116,7 @@ async function sumsOf(client: Client, { columns }: Side, rows: string): Promise<
 /** Rows in the order of their hashes. The next ones are on their way while these are looked at. */
 class HashedRows {
   readonly #client: Client;
-  readonly #declare: string;
+  readonly #declare: () => Promise<unknown>;
   #state: 'new' | 'open' | 'ended' = 'new';
   #next: Promise<Cells[]> | undefined;
   #rows: readonly Cells[] = [];
@@ -130,8 +128,8 @@ class HashedRows {
   /** `rows`: as rowsOf() has them. */
   constructor(client: Client, rows: string, { columns }: Side, isWhole: boolean) {
     this.#client = client;
-    const declare = `DECLARE compared NO SCROLL CURSOR FOR SELECT ${columns.join(', ')}, " hash" FROM ${rows} ORDER BY " hash"`;
-    this.#declare = isWhole ? declare : `${BY_PLACES}; ${declare}; ${BY_ANY_WAY}`;
+    const text = `DECLARE compared NO SCROLL CURSOR FOR SELECT ${columns.join(', ')}, " hash" FROM ${rows} ORDER BY " hash"`;
+    this.#declare = () => (isWhole ? client.query(text) : byPlaces(client, () => client.query(text)));
   }
 
   /** All rows with the next hash are here, or it is the end. */
@@ -173,7 +171,7 @@ class HashedRows {
   }
 
   async #fetch(): Promise<Cells[]> {
-    if (this.#state === 'new') await this.#client.query(this.#declare);
+    if (this.#state === 'new') await this.#declare();
     this.#state = 'open';
     return readCells(this.#client, `FETCH ${FETCHED_ROWS} FROM compared`);
   }

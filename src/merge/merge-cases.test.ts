@@ -114,6 +114,17 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     ours: "UPDATE t SET b = 'ours'",
     then: 'x|theirs|ours',
   },
+  'without any key: theirs deleted many rows, in several partitions, among others that are nearly the same': {
+    base: `CREATE TABLE t (a int, b text, c json) PARTITION BY HASH (a);
+      CREATE TABLE t0 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 0); CREATE TABLE t1 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+      INSERT INTO t SELECT a, b, '{}' FROM generate_series(1, 6000) AS a, unnest(ARRAY['', NULL, 'x', 'x']) AS b`,
+    theirs: `DELETE FROM t WHERE a % 3 = 0 AND b IS NULL OR a % 3 = 1 AND b = '';
+      DELETE FROM t WHERE (tableoid, ctid) IN (SELECT tableoid, min(ctid) FROM t WHERE b = 'x' GROUP BY tableoid, a)`,
+    ours: "INSERT INTO t VALUES (3, NULL, '{}')",
+    sees: `SELECT count(*) FILTER (WHERE b IS NULL AND a % 3 = 0), count(*) FILTER (WHERE b = '' AND a % 3 = 1),
+      count(DISTINCT a) FILTER (WHERE b = 'x'), count(*) FROM t`,
+    then: '1|0|6000|14001',
+  },
   'without any key: equal rows are counted': {
     base: "CREATE TABLE t (a text); INSERT INTO t VALUES ('x'), ('x'), ('x')",
     theirs: 'DELETE FROM t WHERE ctid = (SELECT min(ctid) FROM t)',

@@ -12,9 +12,10 @@ import type {
   Settlement,
 } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
-import { deleteOneRow, ownRows, quoteName } from '../postgres/sql-text.ts';
+import { ownRows, quoteName } from '../postgres/sql-text.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from './conflicts.ts';
 import type { WrittenTable } from './constraints.ts';
+import { KeylessDeletes } from './keyless-deletes.ts';
 import { lockTables } from './lock-tables.ts';
 import { columnKey } from './merge-schema.ts';
 import {
@@ -96,10 +97,13 @@ export class TableMerge {
   /** Of each compared column, the side that alone has it: its cells count, in a row that both have made too. */
   readonly #onlyIn: readonly (MergeSide | undefined)[];
   readonly #keyAt: readonly number[];
+  /** The compared columns that the target had before. */
+  readonly #sharedAt: readonly number[];
   readonly #ownRows: string;
   readonly #columns: string;
   /** New rows, and those that change their place in an index. */
   readonly #placed: Statement[] = [];
+  readonly #keylessDeletes: KeylessDeletes<Exclude<RowChange, { kind: 'insert' }>>;
   readonly #missing = new Set<number>();
   readonly #secondDiff: SecondDiff;
   readonly #told: TableConflicts;
@@ -122,6 +126,11 @@ export class TableMerge {
     });
     this.#isNew = columns.map((name) => options.newColumns.has(columnKey(target.schema, target.name, name)));
     this.#keyAt = key.map((name) => columns.indexOf(name));
+    this.#sharedAt = columns.flatMap((_, at) => (this.#places[at] === undefined || this.#isNew[at]! ? [] : [at]));
+    this.#keylessDeletes = new KeylessDeletes(
+      target,
+      this.#sharedAt.map((at) => columns[at]!),
+    );
     this.#ownRows = ownRows(target);
     this.#columns = target.columns.map(({ name }) => quoteName(name)).join(', ');
     this.#keyed = { table: target, key: this.#keyAt.map((at) => this.#columnAt(at)!) };
@@ -161,6 +170,7 @@ export class TableMerge {
 
   /** When all changes are applied. */
   async finish(): Promise<void> {
+    await this.#deleteWhole();
     await this.#told.explainGone(() =>
       this.#placed.flatMap(({ change }) => (change.kind === 'insert' ? [change.after] : [])),
     );
@@ -411,7 +421,7 @@ export class TableMerge {
   }
 
   /** Without a key, equal rows count. */
-  async #applyWhole(changes: readonly RowChange[]): Promise<void> {
+  #applyWhole(changes: readonly RowChange[]): void {
     for (const change of changes) {
       if (change.kind === 'insert') {
         const cells = this.#inTarget(new Map(change.after.entries()));
@@ -419,18 +429,18 @@ export class TableMerge {
         this.counts.inserted++;
         continue;
       }
-      const cells = change.before.flatMap((cell, at) => {
-        const place = this.#places[at];
-        return place === undefined || this.#isNew[at]! ? [] : [[this.#target.columns[place]!.name, cell] as const];
-      });
-      const { rowCount } = await this.#client.query(deleteOneRow(this.#ownRows, cells));
-      if (rowCount === 0) {
-        this.#refuse('count', change, undefined);
-        continue;
-      }
-      this.counts.deleted++;
-      this.written.gone.push(this.#asInTarget(change.before));
+      this.#keylessDeletes.add(
+        this.#sharedAt.map((at) => change.before[at]!),
+        change,
+      );
     }
+  }
+
+  async #deleteWhole(): Promise<void> {
+    const { deleted, missing } = await this.#keylessDeletes.run(this.#client);
+    for (const change of missing) this.#refuse('count', change, undefined);
+    this.counts.deleted += deleted.length;
+    for (const { before } of deleted) this.written.gone.push(this.#asInTarget(before));
   }
 
   async #executeAll(statements: readonly Statement[]): Promise<Statement[]> {

@@ -2,6 +2,7 @@
 import type { ChangedRows } from '../api/pageserver.ts';
 import { joinRanges, type Range } from '../base/ranges.ts';
 import { ownRows } from '../postgres/sql-text.ts';
+import { isAtOneOf } from './by-places.ts';
 import type { FileBlocks } from './prefetch.ts';
 import type { ReadPart, Side } from './table-pairs.ts';
 
@@ -35,12 +36,12 @@ async function scan(cells: string, { part, changed }: ReadPart): Promise<Scans> 
   const found = await changed();
   const ranges = joinRanges(found.whole, RANGES_MAX, GAP_BLOCKS);
   const places = outside(ranges, found.places);
-  const listed = places.map(([block, item]) => `"(${block},${item})"`).join();
+  const isListed = isAtOneOf(places.map(([block, item]) => `(${block},${item})`));
   return {
     isWhole: false,
     texts: [
       ...ranges.map(([start, end]) => `${select} WHERE ctid >= '(${start},0)' AND ctid < '(${end},0)'`),
-      ...(places.length === 0 ? [] : [`${select} WHERE ctid = ANY ('{${listed}}')`]),
+      ...(places.length === 0 ? [] : [`${select} WHERE ${isListed}`]),
     ],
     blocks: [{ file: found.file, ranges: joinRanges(places.map(([block]) => [block, block + 1])) }],
   };

@@ -5,6 +5,7 @@
 import type { Client } from 'pg';
 import type { Cells } from '../api/row-comparison.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { byPlaces, isAtOneOf } from './by-places.ts';
 import { hasKeyIn, type KeyedTable, type PlacedCells } from './row-statements.ts';
 import { readCells } from './tables.ts';
 
@@ -68,14 +69,10 @@ export class SecondDiff {
     for (const alike of this.#rows.values()) {
       for (let at = 0; at < alike.length; at += size) {
         const rows = alike.slice(at, at + size);
-        const isWanted =
-          key.length === 0
-            ? `ctid = ANY ('{"${this.#ctids.join('","')}"}')`
-            : hasKeyIn(
-                key,
-                rows.map((row) => row.key),
-              );
-        const differing = await this.#differing(rows, isWanted);
+        const keys = rows.map((row) => row.key);
+        const differing = await (key.length === 0
+          ? byPlaces(this.#client, () => this.#differing(rows, isAtOneOf(this.#ctids)))
+          : this.#differing(rows, hasKeyIn(key, keys)));
         if (this.remaining === 0) this.example = differing[0]?.key ?? [];
         this.remaining += differing.length;
       }
