@@ -4,10 +4,8 @@ import type { MergeEnd, MergeOutcome, RowMerge } from '../api/row-comparison.ts'
 import { StrataError } from '../base/errors.ts';
 import { commitTogether, endJointCommits, readXid } from '../postgres/joint-commit.ts';
 import { quoteName } from '../postgres/sql-text.ts';
-import { readNamed } from './align-names.ts';
 import { findCommits, walEnd } from './commit-point.ts';
 import type { ComparedCluster } from './compare-databases.ts';
-import { counterpartsOf } from './counterparts.ts';
 import { givingWay, type Watch } from './giving-way.ts';
 import { notesOnLeftOut } from './left-out.ts';
 import { type DoneAlone, mergeRows, type OpenMerge, WAITED_IN_VAIN } from './merge-rows.ts';
@@ -33,18 +31,26 @@ export async function mergeDatabases(
   const admin = await ours.open('template1');
   try {
     await endJointCommits(admin, (database) => ours.open(database), false);
-    return await givingWay(admin, end.maxWaitMs, (watch) => tryMerge(ours, parts, end, watch));
+    return await givingWay(admin, end.maxWaitMs, (watch) => tryMerge(ours, parts, end, { watch, admin }));
   } finally {
     await admin.end();
   }
 }
 
+/** Of a merge that is no preview. */
+interface LiveTarget {
+  readonly watch: Watch;
+  /** The session that watches: it has nothing to do when the watch has ended. */
+  readonly admin: Client;
+}
+
 async function tryMerge(
   ours: ComparedCluster,
   merges: readonly (DatabaseMerge & { readonly alone: DoneAlone })[],
-  { isPreview, willCommit }: MergeEnd,
-  watch: Watch | undefined,
+  { willCommit }: MergeEnd,
+  live: LiveTarget | undefined,
 ): Promise<MergeOutcome[]> {
+  const isPreview = live === undefined;
   const clients: Promise<Client>[] = [];
   const made: (() => Promise<void>)[] = [];
   const open = (cluster: ComparedCluster, database: string): Promise<Client> => {
@@ -58,7 +64,7 @@ async function tryMerge(
       if (withoutSide({ base, theirs, ours }, database) === undefined)
         sessions.set(database, await open(ours, database));
     }
-    await watch?.begin([...sessions.values()]);
+    await live?.watch.begin([...sessions.values()]);
     const merged: Merged[] = [];
     for (const { base, theirs, alone, ...merge } of merges) {
       const { database } = merge;
@@ -74,22 +80,18 @@ async function tryMerge(
       }
       const opened = await Promise.all([base, theirs].map((cluster) => open(cluster, database)));
       const sides = { base: opened[0]!, theirs: opened[1]!, ours: sessions.get(database)! };
-      const merging = await mergeRows(sides, merge, ours.rights, alone);
+      const merging = await mergeRows(sides, { ...merge, isPreview }, ours.rights, alone);
       const isAll = merge.pick === undefined;
       const notes = [...merging.outcome.notes, ...(isAll ? await notesOnLeftOut(sides.theirs) : [])];
-      const counterparts =
-        isAll && !isPreview && merging.outcome.conflicts.length === 0
-          ? counterpartsOf(...(await Promise.all([readNamed(sides.theirs), readNamed(sides.ours)])))
-          : undefined;
       merged.push({
-        ...{ ...merging, client: sides.ours, outcome: { ...merging.outcome, notes, counterparts } },
+        ...{ ...merging, client: sides.ours, outcome: { ...merging.outcome, notes } },
         refresh: isAll ? () => refreshViews(sides, merge.comparison, merging) : undefined,
       });
     }
     const outcomes = merged.map(({ outcome }) => outcome);
     if (isPreview || outcomes.some(({ conflicts }) => conflicts.length > 0)) {
       await Promise.all(merged.map(async ({ client }) => client?.query('ROLLBACK')));
-      await watch?.end();
+      await live?.watch.end();
       return outcomes;
     }
     const completed: Merged[] = [];
@@ -98,9 +100,9 @@ async function tryMerge(
       await each.complete?.().catch(refuseAtEnd);
       completed.push({ ...each, outcome: { ...each.outcome, notes } });
     }
-    const waited = (await watch?.end()) ?? [];
+    const waited = await live.watch.end();
     const openOurs = (database = 'template1') => ours.open(database);
-    const committed = await commit(completed, openOurs, willCommit);
+    const committed = await commit(completed, live.admin, openOurs, willCommit);
     // What cannot be dropped yet is by the next merge.
     await ours.rights?.dropRoles(openOurs).catch(() => {});
     return committed.map((each, at) => (at === 0 ? { ...each, notes: [...each.notes, ...waited] } : each));
@@ -161,6 +163,7 @@ async function execute(cluster: ComparedCluster, statement: string): Promise<voi
 
 async function commit(
   merged: readonly Merged[],
+  idle: Client,
   open: (database?: string) => Promise<Client>,
   willCommit: MergeEnd['willCommit'],
 ): Promise<MergeOutcome[]> {
@@ -175,7 +178,7 @@ async function commit(
   if (first === undefined) return outcomes;
   await Promise.all(Array.from(xids.keys(), (client) => client.query('SET LOCAL synchronous_commit = on')));
   const startLsn = await walEnd(first);
-  await commitTogether([...xids.keys()], open, (xid) => willCommit(xid, outcomes, startLsn));
+  await commitTogether([...xids.keys()], idle, open, (xid) => willCommit(xid, outcomes, startLsn));
   const points = await findCommits(first, [...xids.values()], startLsn);
   return outcomes.map((outcome) => ({ ...outcome, commit: points.get(outcome.xid ?? '') }));
 }

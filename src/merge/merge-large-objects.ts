@@ -8,15 +8,7 @@ import { type Cells, LARGE_OBJECTS, type MergedTable, type RowChange } from '../
 import { StrataError } from '../base/errors.ts';
 import { quoteName } from '../postgres/sql-text.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from './conflicts.ts';
-import {
-  CLASS,
-  COLUMNS,
-  compareLargeObjects,
-  findLargeObjects,
-  type LargeObjectComparison,
-  Oids,
-  readLargeObjects,
-} from './large-objects.ts';
+import { CLASS, COLUMNS, compareLargeObjects, Oids, readLargeObjects } from './large-objects.ts';
 import { lockTables } from './lock-tables.ts';
 import type { MergedSides } from './merge-rows.ts';
 import { type CellRule, decide, type RowAction } from './three-way.ts';
@@ -50,10 +42,10 @@ const IS_BETWEEN =
 const START = [0, -1] as const;
 const END = [2 ** 32 - 1, 2 ** 31 - 1] as const;
 
-/** In sessions of superusers, in the transactions of the merge. `count`: is told how many have changed. */
+/** In sessions of superusers, in the transactions of the merge. `oids`: those that can differ. `count`: is told how many have changed. */
 export async function mergeLargeObjects(
   sides: MergedSides,
-  comparison: LargeObjectComparison,
+  oids: Oids,
   conflicts: Conflicts,
   count: (changes: number) => void,
 ): Promise<MergedTable> {
@@ -64,7 +56,6 @@ export async function mergeLargeObjects(
     count(changes.length);
     await applyChanges(changes, present, sides, conflicts, counts);
   };
-  const { oids } = await findLargeObjects(base, theirs, comparison);
   const oidsHere = new Oids();
   for (const some of oids) {
     const here = new Set((await ours.query<{ oid: string }>(HERE, [some])).rows.map(({ oid }) => oid));

@@ -8,14 +8,16 @@
  * The base and theirs are copies that nobody else uses: they get the names that things have in the end, and are rolled back.
  */
 import type { Client, DatabaseError } from 'pg';
-import { fileKey, type MergeOutcome, type RowMerge } from '../api/row-comparison.ts';
+import { type Counterparts, fileKey, type MergeEnd, type MergeOutcome, type RowMerge } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { quoteName } from '../postgres/sql-text.ts';
-import { type AlignedNames, alignNames } from './align-names.ts';
+import { type AlignedNames, alignNames, readNamed } from './align-names.ts';
 import { type AlignedPartitions, alignPartitions } from './align-partitions.ts';
 import { AS_REPLICA, COMPARING, isNamed, readDatabase } from './compare-databases.ts';
 import { Conflicts } from './conflicts.ts';
 import { findBroken } from './constraints.ts';
+import { counterpartsOf } from './counterparts.ts';
+import { findLargeObjects, type Oids } from './large-objects.ts';
 import { ChangeMerge } from './merge-changes.ts';
 import { mergeLargeObjects } from './merge-large-objects.ts';
 import { isRetyping, mergeSchema, NO_STEP, ownedIn, type SchemaStep } from './merge-schema.ts';
@@ -25,7 +27,7 @@ import { checkRetyped, NO_CAST, type RetypedColumns } from './retyped-columns.ts
 import { isSameSchema } from './same-schema.ts';
 import { pairTables } from './table-pairs.ts';
 import { readTables, type Table } from './tables.ts';
-import { FUNCTION_REFUSED, type MergeRole, type UsersRights } from './users-rights.ts';
+import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UsersRights } from './users-rights.ts';
 
 const WAITING = `SET LOCAL lock_timeout = '10s'`;
 /** Of two that wait for each other it is the merge that gives way: it looks first. */
@@ -60,9 +62,11 @@ export interface DoneAlone {
   readonly notes: string[];
 }
 
+type AskedMerge = RowMerge & Pick<MergeEnd, 'isPreview'>;
+
 export function mergeRows(
   sides: MergedSides,
-  merge: RowMerge,
+  merge: AskedMerge,
   rights: UsersRights | undefined,
   alone: DoneAlone,
 ): Promise<OpenMerge> {
@@ -73,7 +77,7 @@ class Merger {
   readonly #base: Client;
   readonly #theirs: Client;
   readonly #ours: Client;
-  readonly #merge: RowMerge;
+  readonly #merge: AskedMerge;
   readonly #rights: UsersRights | undefined;
   readonly #alone: DoneAlone;
   /** Of ours. */
@@ -86,7 +90,12 @@ class Merger {
   /** `PairOptions.own` */
   #own: ReadonlyMap<string, Table> = new Map();
 
-  constructor({ base, theirs, ours }: MergedSides, merge: RowMerge, rights: UsersRights | undefined, alone: DoneAlone) {
+  constructor(
+    { base, theirs, ours }: MergedSides,
+    merge: AskedMerge,
+    rights: UsersRights | undefined,
+    alone: DoneAlone,
+  ) {
     this.#base = base;
     this.#theirs = theirs;
     this.#ours = ours;
@@ -119,17 +128,20 @@ class Merger {
       await Promise.all(clients.map((client) => client.query('ROLLBACK')));
       return this.#runAlone(this.#step.alone);
     }
+    const isAll = this.#merge.pick === undefined;
+    // What can be read now is: from the first write on, others may be waiting.
+    const objects = isAll && this.#isClean ? await this.#findLargeObjects([base.oid, theirs.oid]) : undefined;
+    const known = this.#step.before.length + after.length === 0 ? await this.#readCounterparts() : undefined;
     if (this.#isClean) await this.#execute(this.#step.before, true);
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     const rows = new ChangeMerge({
       ...{ sides, merge: this.#merge, conflicts: this.#conflicts },
       ...{ role: this.#role, newColumns: this.#step.newColumns, retyped: this.#retyped, own: this.#own },
     });
-    const isAll = this.#merge.pick === undefined;
     if (this.#isClean) {
       await this.#ours.query(BY_INDEX);
       await rows.run(tablesBefore, tablesAfter, [base.oid, theirs.oid]);
-      if (isAll) await this.#mergeLargeObjects(rows, [base.oid, theirs.oid]);
+      if (objects !== undefined) await this.#mergeLargeObjects(rows, objects);
       await this.#ours.query(BY_ANY_WAY);
       if (this.#isClean) await this.#execute(after, false);
       // So that all is told at once.
@@ -148,6 +160,7 @@ class Merger {
         ...after,
       ],
       ...{ tables: rows.tables, remaining: rows.remaining, remembered: rows.remembered },
+      counterparts: this.#isClean ? (known ?? (await this.#readCounterparts())) : undefined,
       conflicts: this.#conflicts.all,
       notes: [
         ...new Set([...this.#alone.notes, ...this.#step.notes]),
@@ -274,11 +287,21 @@ class Merger {
     }
   }
 
-  async #mergeLargeObjects(rows: ChangeMerge, databaseOids: readonly [number, number]): Promise<void> {
+  /** Of a merge that is to be recorded as the base of the next. */
+  async #readCounterparts(): Promise<Counterparts | undefined> {
+    if (this.#merge.pick !== undefined || this.#merge.isPreview || !this.#isClean) return undefined;
+    return counterpartsOf(...(await Promise.all([readNamed(this.#theirs), readNamed(this.#ours)])));
+  }
+
+  async #findLargeObjects(databaseOids: readonly [number, number]): Promise<Oids> {
+    const find = () => findLargeObjects(this.#base, this.#theirs, { ...this.#merge.comparison, databaseOids });
+    return (await asPlatformWith(this.#rights, [this.#base, this.#theirs], find)).oids;
+  }
+
+  async #mergeLargeObjects(rows: ChangeMerge, oids: Oids): Promise<void> {
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
-    const comparison = { ...this.#merge.comparison, databaseOids };
-    const merge = () => mergeLargeObjects(sides, comparison, this.#conflicts, (changes) => rows.count(changes));
-    const counts = await (this.#rights === undefined ? merge() : this.#rights.asPlatform(Object.values(sides), merge));
+    const merge = () => mergeLargeObjects(sides, oids, this.#conflicts, (changes) => rows.count(changes));
+    const counts = await asPlatformWith(this.#rights, Object.values(sides), merge);
     if (counts.inserted + counts.updated + counts.deleted > 0) rows.tables.push(counts);
   }
 }

@@ -50,7 +50,7 @@ async function commitUntil(step: (typeof STEPS)[number]): Promise<string> {
     decider = xid;
     end('told');
   };
-  await commitTogether(clients, open, willCommit).catch(() => {});
+  await commitTogether(clients, await open(), open, willCommit).catch(() => {});
   return decider;
 }
 
@@ -82,7 +82,7 @@ test('one alone, of which a crash leaves nothing, is not taken for another with 
     xid = of;
     throw new Error('dead');
   };
-  await commitTogether([client], open, willCommit).catch(() => {});
+  await commitTogether([client], await open(), open, willCommit).catch(() => {});
   await postgres.stop('immediate');
   await postgres.start(SETTINGS);
   const after = await open('one');
@@ -108,7 +108,7 @@ test('when a deferred trigger refuses the commit that decides, nothing is left p
   for (const client of clients) await client.query("BEGIN; INSERT INTO steps VALUES ('refused')");
   await clients[0]!.query('INSERT INTO refused VALUES (1)');
   await assert.rejects(
-    commitTogether(clients, open, () => {}),
+    commitTogether(clients, await open(), open, () => {}),
     /none was: not this one/,
   );
   assert.equal((await clients[0]!.query('SELECT FROM pg_prepared_xacts')).rowCount, 0);
@@ -137,7 +137,7 @@ test('while the commit that decides waits to be durable nothing is decided, and 
     while ((await admin.query(isWaiting)).rowCount === 0);
     throw new Error('its answer is lost');
   }) as unknown as Client['query'];
-  const ended = commitTogether(clients, open, () => {});
+  const ended = commitTogether(clients, await open(), open, () => {});
   await assert.rejects(ended, { code: 'unavailable' });
   await assert.rejects(endJointCommits(admin, open, false), { code: 'unavailable' });
   await setStandby('');

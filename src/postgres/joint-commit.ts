@@ -18,10 +18,11 @@ const NOT_DECIDED = 'databases are still being changed together, and that waits 
 
 /**
  * Sessions of a superuser, each in a transaction that has written something. `willCommit` is told the number of the one that decides: by then no crash gives it to
- * another. `open` gives one more session, in any database or in the named one.
+ * another. `idle`: one more session, in no transaction. `open` gives another, in any database or in the named one.
  */
 export async function commitTogether(
   [first, ...others]: readonly Client[],
+  idle: Client,
   open: (database?: string) => Promise<Client>,
   willCommit: (xid: string) => void,
 ): Promise<void> {
@@ -35,7 +36,7 @@ export async function commitTogether(
       prepared.push({ client, name });
     }
     // Whatever is durable makes all durable that was written before.
-    if (others.length === 0) await writeDurably(await open());
+    if (others.length === 0) await idle.query(`SELECT pg_catalog.pg_logical_emit_message(true, 'strata', '')`);
     willCommit(xid);
   } catch (error) {
     await first.query('ROLLBACK');
@@ -94,14 +95,6 @@ export async function isCommitted(client: Client, xid: string): Promise<boolean>
 
 export async function readXid(client: Client): Promise<string> {
   return (await client.query<{ xid: string }>('SELECT pg_catalog.pg_current_xact_id()::text AS xid')).rows[0]!.xid;
-}
-
-async function writeDurably(client: Client): Promise<void> {
-  try {
-    await client.query(`SELECT pg_catalog.pg_logical_emit_message(true, 'strata', '')`);
-  } finally {
-    await client.end();
-  }
 }
 
 async function endPrepared(client: Client, statement: string): Promise<void> {
