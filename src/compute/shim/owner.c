@@ -411,9 +411,8 @@ static void on_start(void)
 
 void owner_load(void)
 {
-	if (&ProcessUtility_hook == NULL || standard_ProcessUtility == NULL)
+	if (hook_utility(on_utility) == NULL)
 		return;
-	ProcessUtility_hook = on_utility;
 	needs_fmgr_hook = is_event_trigger;
 	fmgr_hook = on_function;
 	shmem_startup_hook = on_start;

@@ -15,7 +15,6 @@
 #include "shim.h"
 
 #define FETCH "LOAD 'strata: fetch "
-#define TOP_LEVEL 0
 
 static utility_function *next;
 
@@ -76,8 +75,5 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 /* After owner_load. */
 void prefetch_load(void)
 {
-	if (&ProcessUtility_hook == NULL || standard_ProcessUtility == NULL)
-		return;
-	next = ProcessUtility_hook != NULL ? ProcessUtility_hook : standard_ProcessUtility;
-	ProcessUtility_hook = on_utility;
+	next = hook_utility(on_utility);
 }

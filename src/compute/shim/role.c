@@ -20,8 +20,7 @@
 #define KEEP "LOAD 'strata: keep role'"
 #define KEEP_ALONE "LOAD 'strata: keep role, without functions'"
 #define FREE "LOAD 'strata: free role'"
-/* tcop/utility.h; what a statement is made of has another context. */
-#define TOP_LEVEL 0
+/* More contexts (tcop/utility.h). */
 #define IN_FUNCTION 1
 #define IN_PROCEDURE 2
 
@@ -131,8 +130,6 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 /* After owner_load. */
 void role_load(void)
 {
-	if (&ProcessUtility_hook == NULL || standard_ProcessUtility == NULL || RegisterXactCallback == NULL)
-		return;
-	next = ProcessUtility_hook != NULL ? ProcessUtility_hook : standard_ProcessUtility;
-	ProcessUtility_hook = on_utility;
+	if (RegisterXactCallback != NULL)
+		next = hook_utility(on_utility);
 }

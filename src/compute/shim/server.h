@@ -5,6 +5,7 @@
 #define STRATA_SERVER_H
 
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 typedef uint32_t Oid;
@@ -31,6 +32,19 @@ typedef void utility_function(void *planned, const char *query, bool read_only, 
                               void *completion);
 extern utility_function *ProcessUtility_hook __attribute__((weak));
 extern utility_function standard_ProcessUtility __attribute__((weak));
+/* The context of a whole statement; what one is made of has another. */
+#define TOP_LEVEL 0
+
+/* Puts `hook` before those that are there, and gives what it is to call next; NULL in other programs. */
+static inline utility_function *hook_utility(utility_function *hook)
+{
+	if (&ProcessUtility_hook == NULL || standard_ProcessUtility == NULL)
+		return NULL;
+	utility_function *next = ProcessUtility_hook != NULL ? ProcessUtility_hook : standard_ProcessUtility;
+	ProcessUtility_hook = hook;
+	return next;
+}
+
 /* What kind of statement it is: a number that each major has anew, by its name. */
 extern int CreateCommandTag(void *statement) __attribute__((weak));
 extern int GetCommandTagEnum(const char *name) __attribute__((weak));

@@ -11,7 +11,6 @@
 #include "shim.h"
 
 #define CLEAR "LOAD 'strata: clear session'"
-#define TOP_LEVEL 0
 #define ADVISORY_LOCKS 2 /* USER_LOCKMETHOD in storage/lock.h */
 
 /* Postgres' own, the same in 15 to 18: those that DiscardAll calls (commands/discard.c). */
@@ -101,8 +100,5 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 /* After role_load. */
 void session_load(void)
 {
-	if (&ProcessUtility_hook == NULL || standard_ProcessUtility == NULL)
-		return;
-	next = ProcessUtility_hook != NULL ? ProcessUtility_hook : standard_ProcessUtility;
-	ProcessUtility_hook = on_utility;
+	next = hook_utility(on_utility);
 }
