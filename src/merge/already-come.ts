@@ -2,9 +2,9 @@
  * Rows without a key that have come already, by a merge since the base: of single tables, or one that is no base as it took along what was undone later. Rows with a
  * key are the same rows then; of others only their number tells. By the rule `once`, so has whatever ours has done alike.
  */
-import { type Client, escapeLiteral } from 'pg';
+import type { Client } from 'pg';
 import type { RowChange } from '../api/row-comparison.ts';
-import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { arrayLiteral, ownRows, quoteName } from '../postgres/sql-text.ts';
 import { lineOf } from './row-statements.ts';
 import type { TablePair } from './table-pairs.ts';
 import type { Table } from './tables.ts';
@@ -78,7 +78,7 @@ async function countRows(
   if (rows.length === 0) return new Map();
   const found = await client.query<{ line: string; count: number }>(
     `SELECT line, count(*)::int AS count FROM (SELECT ${lineOf(columns)} AS line FROM ${ownRows(table)}) AS lines
-     WHERE line IN (${rows.map((row) => escapeLiteral(row)).join(', ')}) GROUP BY line`,
+     WHERE line = ANY (${arrayLiteral(rows)}) GROUP BY line`,
   );
   return new Map(found.rows.map(({ line, count }) => [line, count]));
 }

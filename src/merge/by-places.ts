@@ -1,4 +1,5 @@
 import type { Client } from 'pg';
+import { arrayLiteral } from '../postgres/sql-text.ts';
 
 /**
  * For statements that name rows by `ctid`. The planner takes each place for a page of its own, and would read all of a large table for some ten thousand of them. A cursor is planned
@@ -13,5 +14,5 @@ export async function byPlaces<T>(client: Client, work: () => Promise<T>): Promi
 
 /** A condition. `places`: as Postgres writes a `ctid`. */
 export function isAtOneOf(places: readonly string[]): string {
-  return `ctid = ANY ('{${places.map((place) => `"${place}"`).join()}}')`;
+  return `ctid = ANY (${arrayLiteral(places)})`;
 }

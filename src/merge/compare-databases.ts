@@ -1,19 +1,13 @@
 /** How the rows and sequences of two clusters differ, database by database and table by table. */
 import type { Client } from 'pg';
-import {
-  type ComparisonReader,
-  fileKey,
-  LARGE_OBJECTS,
-  type RowComparison,
-  type SequenceChange,
-  type SequenceState,
-} from '../api/row-comparison.ts';
+import { type ComparisonReader, fileKey, LARGE_OBJECTS, type RowComparison } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { quoteName } from '../postgres/sql-text.ts';
 import { compareRows } from './compare-rows.ts';
+import { changedSequences } from './compare-sequences.ts';
 import { compareLargeObjects, findLargeObjects, type LargeObjectComparison } from './large-objects.ts';
 import { pairTables } from './table-pairs.ts';
-import { readLeftOut, readSequences, readTables, type Sequence } from './tables.ts';
+import { readLeftOut, readTables, type Table } from './tables.ts';
 import type { UsersRights } from './users-rights.ts';
 
 export interface ComparedCluster {
@@ -35,8 +29,6 @@ export const COMPARING = `SET LOCAL row_security = off; SET LOCAL statement_time
 /** No trigger fires, an event trigger neither. */
 export const AS_REPLICA = 'SET LOCAL session_replication_role = replica';
 const DATABASE = `SELECT json_build_object('oid', oid::int8, 'encoding', pg_encoding_to_char(encoding))::text FROM pg_database WHERE datname = current_database()`;
-/** In one query. */
-const SEQUENCES_MAX = 200;
 
 export async function compareDatabases(
   before: ComparedCluster,
@@ -119,7 +111,9 @@ async function compareDatabase(
       const compare = () => tellLargeObjects(first, second, options, reader);
       await (after.rights === undefined ? compare() : after.rights.asPlatform([first, second], compare));
     }
-    if (asked === undefined) await compareSequences(first, second, reader);
+    for (const { before, ...change } of asked === undefined ? await changedSequences(first, second, options) : []) {
+      if (before !== undefined) await reader.sequence({ ...change, before });
+    }
     return wanted.length > 0 || isObjects;
   } finally {
     reader.signal?.removeEventListener('abort', stop);
@@ -138,7 +132,7 @@ export async function readDatabase(
 }
 
 /** `name`, `schema.name`, or that as SQL has it. */
-export function isNamed({ schema, name }: Sequence, asked: string): boolean {
+export function isNamed({ schema, name }: Pick<Table, 'schema' | 'name'>, asked: string): boolean {
   return asked === name || asked === `${schema}.${name}` || asked === quoteName(schema, name);
 }
 
@@ -156,44 +150,4 @@ async function tellLargeObjects(
     isTold ||= changes.length > 0;
     for (const change of changes) await reader.change(change);
   }
-}
-
-async function compareSequences(first: Client, second: Client, reader: ComparisonReader): Promise<void> {
-  for (const { before, ...change } of await changedSequences(first, second)) {
-    if (before !== undefined) await reader.sequence({ ...change, before });
-  }
-}
-
-/** Those of the second that are new or go on elsewhere; without `before`: the first has none of that name. */
-export async function changedSequences(
-  first: Client,
-  second: Client,
-): Promise<(Omit<SequenceChange, 'before'> & { readonly before: SequenceState | undefined })[]> {
-  const [was, is] = await Promise.all([statesOf(first), statesOf(second)]);
-  return [...is.values()].flatMap(({ schema, name, state: after }) => {
-    const before = was.get(quoteName(schema, name))?.state;
-    const isSame = before?.lastValue === after.lastValue && before.isCalled === after.isCalled;
-    return isSame ? [] : [{ schema, name, before, after }];
-  });
-}
-
-async function statesOf(client: Client): Promise<Map<string, Sequence & { readonly state: SequenceState }>> {
-  const sequences = await readSequences(client);
-  const found = new Map<string, Sequence & { readonly state: SequenceState }>();
-  for (let at = 0; at < sequences.length; at += SEQUENCES_MAX) {
-    const some = sequences.slice(at, at + SEQUENCES_MAX);
-    const states = await readStates(client, some);
-    some.forEach((each, index) => found.set(quoteName(each.schema, each.name), { ...each, state: states[index]! }));
-  }
-  return found;
-}
-
-async function readStates(client: Client, sequences: readonly Sequence[]): Promise<SequenceState[]> {
-  const each = sequences.map(
-    ({ schema, name }, index) =>
-      `SELECT ${index} AS place, last_value::text, is_called FROM ${quoteName(schema, name)}`,
-  );
-  const text = `SELECT last_value, is_called FROM (${each.join(' UNION ALL ')}) AS states ORDER BY place`;
-  const { rows } = await client.query<{ last_value: string; is_called: boolean }>(text);
-  return rows.map((row) => ({ lastValue: row.last_value, isCalled: row.is_called }));
 }

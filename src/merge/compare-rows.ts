@@ -26,8 +26,10 @@ export async function* compareRows(
   if (pair.table.columns.length === 0) return;
   const [scansBefore, scansAfter] = await Promise.all([scansOf(pair.before), scansOf(pair.after)]);
   await Promise.all([prefetch(first, scansBefore.blocks), prefetch(second, scansAfter.blocks)]);
-  const [before, after] = [rowsOf(pair.before, scansBefore), rowsOf(pair.after, scansAfter)];
   const isWhole = scansBefore.isWhole || scansAfter.isWhole;
+  // Parts need keys that are spread evenly.
+  const isKeyHash = pair.isKeyInteger && !isWhole;
+  const [before, after] = [rowsOf(pair.before, scansBefore, isKeyHash), rowsOf(pair.after, scansAfter, isKeyHash)];
   let where = '';
   // Where the places of changes are known, most rows there differ.
   if (isWhole) {
@@ -97,12 +99,13 @@ function* compareWhole(before: readonly Cells[], after: readonly Cells[]): Gener
   }
 }
 
-/** The rows to be compared, as `rows`, with `hash`. */
-function rowsOf({ columns, key }: Side, { texts }: Scans): string {
+/** The rows to be compared, as `rows`, with `hash`. An integer can be its own: rows then come in an order in which they are quick to sort and to write. */
+function rowsOf({ columns, key }: Side, { texts }: Scans, isKeyHash: boolean): string {
   const names = columns.join(', ');
   const nothing = `SELECT ${columns.map((name) => `NULL AS ${name}`).join(', ')} WHERE false`;
   const identity = (key.length === 0 ? columns : key).join(', ');
-  return `(SELECT ${names}, hashtextextended(ROW(${identity})::text COLLATE "C", 0) AS " hash"
+  const hash = isKeyHash ? `${identity}::int8` : `hashtextextended(ROW(${identity})::text COLLATE "C", 0)`;
+  return `(SELECT ${names}, ${hash} AS " hash"
     FROM (${texts.length === 0 ? nothing : texts.join(' UNION ALL ')}) AS scanned) AS rows`;
 }
 

@@ -1,8 +1,8 @@
 /** What a session in the role of a replica does not enforce: foreign keys, and unique and exclusion constraints that are deferrable. Only rows that were written, and rows that refer to them, are looked at. */
 import type { Client } from 'pg';
-import { escapeLiteral } from 'pg';
 import type { Cells } from '../api/row-comparison.ts';
-import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { arrayLiteral, ownRows, quoteName } from '../postgres/sql-text.ts';
+import { hasKeyIn, keyColumns } from './by-keys.ts';
 import type { Conflicts, FoundConflict } from './conflicts.ts';
 import { lockTables } from './lock-tables.ts';
 import { bareTypeOf, readCells, readJson, type Table } from './tables.ts';
@@ -56,7 +56,8 @@ interface Exclusion {
   readonly areNullsEqual: boolean;
 }
 
-const BATCH = 500;
+/** Where the referring column has no index, each is a scan of its table. */
+const BATCH_ROWS = 25_000;
 const SHOWN = 100;
 /** By this transaction, or by others after it had begun to write. */
 const WRITTEN_SINCE = 'age(c.xmin) <= age(pg_current_xact_id()::xid)';
@@ -147,8 +148,8 @@ export async function findBroken(
 function writtenRows(table: WrittenTable | undefined): string[] {
   if (table === undefined) return [];
   if (table.key.length === 0) return [WRITTEN_SINCE];
-  const columns = table.key.map((name) => `c.${quoteName(name)}`).join(', ');
-  return batches(table.written).map((keys) => `(${columns}) IN (${keys})`);
+  const key = keyColumns(table.table, table.key);
+  return inBatches(table.written).map((keys) => hasKeyIn(key, keys));
 }
 
 /** What referred to a row that is gone, or changed, has to find another. */
@@ -157,13 +158,14 @@ function referringRows(key: ForeignKey, parent: WrittenTable | undefined): strin
   // Of a generated column nobody knows what it was.
   if (key.references.some((name) => !parent.table.columns.some((column) => column.name === name))) return ['true'];
   const values = referencedValues(key, parent, 'gone');
-  const gone = key.references.map((_, at) => `g${at}`);
+  const gone = key.references.map((_, at) => `" gone ${at}"`);
   const isReferring = key.columns.map(
     (name, at) => `${gone[at]}::${key.referencedTypes[at]} ${key.operators[at]} c.${quoteName(name)}`,
   );
-  return batches(values).map(
-    (rows) => `EXISTS (SELECT FROM (VALUES ${rows}) AS gone (${gone.join(', ')}) WHERE ${isReferring.join(' AND ')})`,
-  );
+  return inBatches(values).map((rows) => {
+    const arrays = gone.map((_, at) => `${arrayLiteral(rows.map((row) => row[at]!))}::text[]`);
+    return `EXISTS (SELECT FROM unnest(${arrays.join(', ')}) AS gone (${gone.join(', ')}) WHERE ${isReferring.join(' AND ')})`;
+  });
 }
 
 function referencedValues(key: ForeignKey, parent: WrittenTable | undefined, which: 'gone' | 'heldBack'): Cells[] {
@@ -172,12 +174,9 @@ function referencedValues(key: ForeignKey, parent: WrittenTable | undefined, whi
   return parent[which].map((row) => places.map((place) => row[place]!)).filter((row) => !row.includes(null as never));
 }
 
-function batches(rows: readonly Cells[]): string[] {
-  const texts = [
-    ...new Set(rows.map((row) => `(${row.map((cell) => (cell === null ? 'NULL' : escapeLiteral(cell))).join(', ')})`)),
-  ];
-  const found: string[] = [];
-  for (let at = 0; at < texts.length; at += BATCH) found.push(texts.slice(at, at + BATCH).join(', '));
+function inBatches(rows: readonly Cells[]): (readonly Cells[])[] {
+  const found: (readonly Cells[])[] = [];
+  for (let at = 0; at < rows.length; at += BATCH_ROWS) found.push(rows.slice(at, at + BATCH_ROWS));
   return found;
 }
 
@@ -220,12 +219,15 @@ async function orphans(
   missing: readonly Cells[],
 ): Promise<FoundConflict[]> {
   const own = key.columns.map((name) => `c.${quoteName(name)}`).join(', ');
+  const equal = key.isPeriod ? key.operators.with(-1, '=') : key.operators;
+  const columns = key.columns.map((name, at) => ({ name, bareType: key.types[at]!, equals: equal[at]! }));
+  const isMissing = hasKeyIn(columns, missing.slice(0, SHOWN + 1));
   const found = new Map<string, string>();
   for (const condition of conditions) {
     if (found.size > SHOWN) break;
     const { rows } = await client.query<{ row: string; values: string }>(
       `SELECT to_json(c)::text AS row, ROW(${own})::text AS values FROM ${ownRows(key.child)} AS c
-       WHERE (${condition}) AND (${own}) IN (${batches(missing)[0]}) LIMIT ${SHOWN + 1}`,
+       WHERE (${condition}) AND ${isMissing} LIMIT ${SHOWN + 1}`,
     );
     for (const { row, values } of rows) found.set(row, values);
   }

@@ -17,12 +17,12 @@ export async function inKeyOrder<T extends RowChange>(
 ): Promise<(readonly T[])[]> {
   if (at < 0) return batches.filter((batch) => batch.length > 0);
   const textOf = (change: RowChange): string => (change.kind === 'insert' ? change.after : change.before)[at]!;
-  // They come in the order of their hashes, which is as good as none.
-  const sample: string[] = [];
-  for (const batch of batches) sample.push(...batch.slice(0, SAMPLED_ROWS - sample.length).map(textOf));
+  const rowCount = batches.reduce((sum, { length }) => sum + length, 0);
+  const step = Math.ceil(rowCount / SAMPLED_ROWS);
+  const sample = batches.flatMap((batch) => batch.filter((_, index) => index % step === 0).map(textOf));
   const toPlace = sample.every((text) => Number.isFinite(Number(text))) ? Number : String;
   const sampled = sample.map((text): Place => toPlace(text)).sort(compare);
-  const count = Math.ceil(batches.reduce((sum, { length }) => sum + length, 0) / (PIECE_ROWS / 2));
+  const count = Math.ceil(rowCount / (PIECE_ROWS / 2));
   const starts = Array.from({ length: count }, (_, range) => sampled[Math.floor((range * sampled.length) / count)]!);
   const ranges = starts.map((): (readonly [Place, T])[] => []);
   for (const batch of batches) {

@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
+import { waitUntil } from '../../test/end-to-end/platform.ts';
 import { VanillaPostgres } from '../../test/end-to-end/vanilla.ts';
 import type { ColumnRule, MergeOutcome, MergeRule, RowMerge, Settlement } from '../api/row-comparison.ts';
 import { mergeDatabases } from './merge-databases.ts';
@@ -463,6 +464,14 @@ const REFUSED_AFTERWARDS: Readonly<Record<string, RefusedCase>> = {
     ours: 'DELETE FROM t WHERE id = 1',
     conflicts: ['foreign_key'],
   },
+  'theirs has a child whose parent ours deleted, by a key of two columns and an extension’s type': {
+    base: `CREATE EXTENSION ltree; CREATE TABLE t (a ltree, b int, PRIMARY KEY (a, b)); INSERT INTO t VALUES ('x.y', 1), ('x.y', 2);
+      CREATE TABLE child (a ltree, b bigint, n int, PRIMARY KEY (a, n), FOREIGN KEY (a, b) REFERENCES t)`,
+    theirs: "INSERT INTO child VALUES ('x.y', 1, 1), ('x.y', 2, 2)",
+    ours: 'DELETE FROM t WHERE b = 2',
+    conflicts: ['foreign_key'],
+    message: /has no row with \(a, b\) = \(x.y,2\)/,
+  },
   'theirs deleted a parent that has a child of ours': {
     base: FAMILY,
     theirs: 'DELETE FROM t WHERE id = 1',
@@ -712,6 +721,56 @@ test('a second diff finds rows that are not as they were written, and they are m
   );
   const settled = await mergeAgain('verified', { prefer: 'ours' });
   assert.deepEqual([settled.conflicts, settled.remaining], [[], 5]);
+});
+
+describe('rows are found by the index of their key, and so are their parents', () => {
+  const keys = [
+    { name: 'text that looks like an array', types: ['text'], of: [`'{"\\, NULL''' || i`] },
+    {
+      name: 'two columns',
+      types: ['int', 'text'],
+      of: ['i / 10', `CASE i % 10 WHEN 0 THEN 'NULL' ELSE repeat('"', i % 10 - 1) END`],
+    },
+    { name: 'citext', setup: 'CREATE EXTENSION citext', types: ['citext'], of: [`'A' || i`] },
+    { name: 'ltree', setup: 'CREATE EXTENSION ltree', types: ['ltree'], of: [`'A.' || i`] },
+    { name: 'an array', types: ['int[]'], of: ['ARRAY[i, NULL]'] },
+    { name: 'a composite', setup: 'CREATE TYPE pair AS (a int, b text)', types: ['pair'], of: [`ROW(i, 'a b')`] },
+    {
+      name: 'a domain over an enum',
+      setup: `CREATE TYPE e AS ENUM ('x'); CREATE DOMAIN d AS e`,
+      types: ['d', 'int'],
+      of: [`'x'`, 'i'],
+    },
+  ];
+  const cases = keys.map(({ setup = '', types, of }): Case => {
+    const columns = types.map((type, at) => `k${at} ${type}`).join(', ');
+    const key = types.map((_, at) => `k${at}`).join(', ');
+    const insert = (table: string, from: number, to: number): string =>
+      `INSERT INTO ${table} SELECT ${of.map((sql, at) => `(${sql})::${types[at]}`).join(', ')}, i FROM generate_series(${from}, ${to}) AS i`;
+    // Postgres' own triggers cannot compare a domain over an enum.
+    const refers = setup.includes('ENUM') ? '' : `ALTER TABLE child ADD FOREIGN KEY (${key}) REFERENCES t`;
+    return {
+      base: `${setup}; CREATE TABLE t (${columns}, n int, a text, b text, PRIMARY KEY (${key})); ${insert('t', 1, 30_000)};
+        CREATE TABLE child (${columns}, n int, PRIMARY KEY (${key})); ${refers}; ANALYZE t`,
+      theirs: `UPDATE t SET a = 'x' WHERE n <= 20; DELETE FROM t WHERE n > 29990; ${insert('t', 40_000, 40_000)}; ${insert('child', 1, 3)}`,
+      ours: `UPDATE t SET a = 'x', b = 'y' WHERE n = 1`,
+    };
+  });
+  let outcome: MergeOutcome;
+  before(async () => void (outcome = await merge('keys', cases)));
+  for (const [at, { name }] of keys.entries()) {
+    test(name, async () => {
+      assert.deepEqual([outcome.conflicts, outcome.remaining], [[], 0]);
+      const counted = `SELECT n_tup_del, seq_tup_read FROM pg_stat_user_tables WHERE relid = '${schemaOf(at)}.t'::regclass`;
+      await waitUntil(
+        async () => (await run('keys_ours', counted)).startsWith('10|'),
+        'the merge is in the statistics',
+      );
+      assert.equal(await run('keys_ours', counted), '10|30000', 'ours’ own update has read all rows, and nobody else');
+      const sees = 'SELECT count(*), count(a), count(b), max(n), (SELECT count(*) FROM child) FROM t';
+      assert.equal(await run('keys_ours', `SET search_path = ${schemaOf(at)}; ${sees}`), '29991|20|1|40000|3');
+    });
+  }
 });
 
 test('the rules renumber and once are refused where they cannot be right', async () => {

@@ -19,7 +19,7 @@ import { type MergedChange, TableMerge } from './merge-table.ts';
 import { NO_VALUE, oldCellOf } from './old-cells.ts';
 import { CHANGES_MAX, IS_UNFIT, pickedKeys } from './picked-keys.ts';
 import { keyOfChange, PickedBefore, PickedNow } from './picked-numbers.ts';
-import { prefetchAsChanged } from './prefetch.ts';
+import { PREFETCH_MIN, prefetchAsChanged } from './prefetch.ts';
 import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
 import type { RetypedColumns } from './retyped-columns.ts';
 import { pairTables, type TablePair } from './table-pairs.ts';
@@ -27,6 +27,9 @@ import { type Column, readTables, type Table } from './tables.ts';
 import { type MergeRole, OWN_PATH } from './users-rights.ts';
 
 const READ_AHEAD_CHARACTERS = 32 * 1024 * 1024;
+/** That one scan looks for. */
+const SCANNED_ROWS = 50_000;
+const SCANNED_CHARACTERS = 8 * 1024 * 1024;
 const NO_TABLE = 'the table is gone here, and its rows have changed in the other';
 const NEW_TABLE =
   'the table is new in the other, and rows come without their schema: merge the branch, or make it here';
@@ -173,8 +176,9 @@ export class ChangeMerge {
       );
       tables.push([batches.at(-1)!, pieces]);
       this.#pair = pair;
-      await role?.actAsOwnerOf(merging.written.table);
       const rowCount = pieces.reduce((sum, { length }) => sum + length, 0);
+      if (rowCount < PREFETCH_MIN) continue;
+      await role?.actAsOwnerOf(merging.written.table);
       await prefetchAsChanged(sides.ours, merging.written.table, merge.comparison.changed, rowCount);
       for (const piece of pieces) await merging.fetchPages(piece);
     }
@@ -203,12 +207,14 @@ export class ChangeMerge {
     const come = isCounted ? new AlreadyCome(sides, pair, target, translate) : undefined;
     let merging: TableMerge | undefined;
     let pickedNow: PickedNow | undefined;
-    const compared = await this.#compare(pair);
+    const found = await this.#compare(pair);
+    // Each batch is a scan of the table on two sides.
+    const compared = come === undefined ? found : inLargeBatches(found);
     for await (const all of withPicked ? picked.with(compared, sides.theirs) : compared) {
       const wanted = keys === undefined ? all : all.filter((change) => keys.has(keyOfChange(pair, change)));
       if (wanted.length === 0) continue;
       if (target === undefined || !isKeyThere(pair, target)) return this.#refuseTable(pair, target);
-      await role?.actAsOwnerOf(target);
+      if (come !== undefined) await role?.actAsOwnerOf(target);
       merging ??= new TableMerge(sides, pair, target, conflicts, {
         ...{ newColumns, converted: retyped.converted, rules: table.columns.map((name) => this.#ruleOf(pair, name)) },
         isBaseUnsure: merge.isBaseUnsure === true || picked?.isUnsure === true,
@@ -359,6 +365,19 @@ function ownAndOldCells(before: Table | undefined, own: Table | undefined, targe
         return [name, isIn(before, column) === true ? name : (oldCellOf(before, own!, column) ?? NO_VALUE)];
       }),
   );
+}
+
+async function* inLargeBatches(batches: AsyncIterable<readonly RowChange[]>): AsyncGenerator<readonly RowChange[]> {
+  let large: RowChange[] = [];
+  let characters = 0;
+  for await (const batch of batches) {
+    for (const change of batch) large.push(change);
+    characters += charactersIn(batch);
+    if (characters < SCANNED_CHARACTERS && large.length < SCANNED_ROWS) continue;
+    yield large;
+    [large, characters] = [[], 0];
+  }
+  yield large;
 }
 
 function charactersIn(changes: readonly RowChange[]): number {

@@ -59,16 +59,14 @@ async function tryMerge(
     return client;
   };
   try {
-    const sessions = new Map<string, Client>();
-    for (const { base, theirs, database } of merges) {
-      if (withoutSide({ base, theirs, ours }, database) === undefined)
-        sessions.set(database, await open(ours, database));
-    }
-    await live?.watch.begin([...sessions.values()]);
+    const leftOut = merges.map((merge) => withoutSide({ ...merge, ours }, merge.database));
+    const sessions = merges.map(({ database }, at) => (leftOut[at] === undefined ? open(ours, database) : undefined));
+    const watched = Promise.all(sessions.filter((each) => each !== undefined)).then((all) => live?.watch.begin(all));
+    watched.catch(() => {}); // Whoever waits for it gets it.
     const merged: Merged[] = [];
-    for (const { base, theirs, alone, ...merge } of merges) {
+    for (const [at, { base, theirs, alone, ...merge }] of merges.entries()) {
       const { database } = merge;
-      const outcome = withoutSide({ base, theirs, ours }, database);
+      const [outcome, session] = [leftOut[at], sessions[at]!];
       if (outcome !== undefined) {
         merged.push({ outcome });
         continue;
@@ -78,8 +76,8 @@ async function tryMerge(
         await execute(base, `CREATE DATABASE ${quoteName(database)} TEMPLATE template0`);
         made.push(() => execute(base, `DROP DATABASE ${quoteName(database)}`));
       }
-      const opened = await Promise.all([base, theirs].map((cluster) => open(cluster, database)));
-      const sides = { base: opened[0]!, theirs: opened[1]!, ours: sessions.get(database)! };
+      const opened = await Promise.all([open(base, database), open(theirs, database), session, watched]);
+      const sides = { base: opened[0], theirs: opened[1], ours: opened[2] };
       const merging = await mergeRows(sides, { ...merge, isPreview }, ours.rights, alone);
       const isAll = merge.pick === undefined;
       const notes = [...merging.outcome.notes, ...(isAll ? await notesOnLeftOut(sides.theirs) : [])];

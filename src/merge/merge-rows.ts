@@ -122,7 +122,8 @@ class Merger {
     const clients = [this.#base, this.#theirs, this.#ours];
     const roles = await Promise.all(clients.map(async (client) => this.#rights?.forAll(client)));
     this.#role = roles[2];
-    const [tablesBefore, tablesAfter] = await this.#mergeSchema([base.oid, theirs.oid], roles);
+    const databaseOids = [base.oid, theirs.oid] as const;
+    const [tablesBefore, tablesAfter] = await this.#mergeSchema(databaseOids, roles);
     const after = [...this.#step.after, ...this.#partitions.attaching];
     if (this.#step.alone.length > 0 && this.#isClean) {
       await Promise.all(clients.map((client) => client.query('ROLLBACK')));
@@ -130,7 +131,7 @@ class Merger {
     }
     const isAll = this.#merge.pick === undefined;
     // What can be read now is: from the first write on, others may be waiting.
-    const objects = isAll && this.#isClean ? await this.#findLargeObjects([base.oid, theirs.oid]) : undefined;
+    const objects = isAll && this.#isClean ? await this.#findLargeObjects(databaseOids) : undefined;
     const known = this.#step.before.length + after.length === 0 ? await this.#readCounterparts() : undefined;
     if (this.#isClean) await this.#execute(this.#step.before, true);
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
@@ -140,7 +141,7 @@ class Merger {
     });
     if (this.#isClean) {
       await this.#ours.query(BY_INDEX);
-      await rows.run(tablesBefore, tablesAfter, [base.oid, theirs.oid]);
+      await rows.run(tablesBefore, tablesAfter, databaseOids);
       if (objects !== undefined) await this.#mergeLargeObjects(rows, objects);
       await this.#ours.query(BY_ANY_WAY);
       if (this.#isClean) await this.#execute(after, false);
@@ -150,7 +151,9 @@ class Merger {
       }
       if (this.#isClean) await this.#role?.actForAll();
     }
-    const sequences = isAll && this.#isClean ? await mergeSequences(sides, this.#merge.sequenceSteps) : undefined;
+    const written = { ...this.#merge.comparison, databaseOids };
+    const sequences =
+      isAll && this.#isClean ? await mergeSequences(sides, written, this.#merge.sequenceSteps) : undefined;
     const outcome = {
       statements: [
         ...this.#renames.statements,

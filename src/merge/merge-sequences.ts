@@ -2,7 +2,7 @@
 import type { SequenceState } from '../api/row-comparison.ts';
 import { hasRoomFor, STEP } from '../postgres/sequence-steps.ts';
 import { literal, quoteName } from '../postgres/sql-text.ts';
-import { changedSequences } from './compare-databases.ts';
+import { changedSequences, type Written } from './compare-sequences.ts';
 import type { MergedSides } from './merge-rows.ts';
 import { readSequences } from './tables.ts';
 
@@ -17,9 +17,10 @@ const CYCLIC = `SELECT nspname AS schema, relname AS name FROM pg_sequence JOIN 
 /** `steps`: `RowMerge.sequenceSteps` */
 export async function mergeSequences(
   { base, theirs, ours }: MergedSides,
+  written: Written,
   steps: number | undefined,
 ): Promise<SequenceMerge> {
-  const changed = await changedSequences(base, theirs);
+  const changed = await changedSequences(base, theirs, written);
   const [statements, notes]: [string[], string[]] = [[], []];
   if (changed.length === 0) return { statements, notes };
   const names = (sequences: readonly { schema: string; name: string }[]): Set<string> =>

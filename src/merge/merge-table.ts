@@ -13,14 +13,15 @@ import type {
 } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { hasKeyIn, keyColumns } from './by-keys.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from './conflicts.ts';
 import type { WrittenTable } from './constraints.ts';
 import { KeylessDeletes } from './keyless-deletes.ts';
 import { lockTables } from './lock-tables.ts';
 import { columnKey } from './merge-schema.ts';
+import { prefetchRows } from './prefetch.ts';
 import {
   deleteRow,
-  hasKeyIn,
   insertRow,
   type KeyedTable,
   type PlacedCells,
@@ -133,7 +134,7 @@ export class TableMerge {
     );
     this.#ownRows = ownRows(target);
     this.#columns = target.columns.map(({ name }) => quoteName(name)).join(', ');
-    this.#keyed = { table: target, key: this.#keyAt.map((at) => this.#columnAt(at)!) };
+    this.#keyed = { table: target, key: keyColumns(target, key) };
     this.#secondDiff = new SecondDiff(sides.ours, this.#keyed);
     this.#told = new TableConflicts(sides, pair, this.#keyed, conflicts);
     this.#onlyIn = columns.map((name, at) =>
@@ -154,12 +155,10 @@ export class TableMerge {
     this.written = { table: target, key, written: [], gone: [], heldBack: [] };
   }
 
-  /** A bitmap scan fetches many pages at a time that are not here yet; an update, each when its row comes. */
   async fetchPages(changes: readonly RowChange[]): Promise<void> {
-    const old = this.#keyAt.length === 0 ? [] : changes.filter(({ kind }) => kind !== 'insert');
-    if (old.length === 0) return;
-    const count = `SELECT count(ctid) FROM ${this.#ownRows} WHERE ${this.#isOneOf(old)}`;
-    await this.#client.query(`SET LOCAL enable_indexscan = off; ${count}; SET LOCAL enable_indexscan TO DEFAULT`);
+    if (this.#keyAt.length === 0) return;
+    const keys = changes.flatMap((change) => (change.kind === 'insert' ? [] : [this.#keyOf(change.before)]));
+    await prefetchRows(this.#client, this.#keyed, keys);
   }
 
   async apply(changes: readonly MergedChange[]): Promise<void> {
@@ -192,8 +191,7 @@ export class TableMerge {
   }
 
   async #expect(written: readonly Statement[]): Promise<void> {
-    const keyOf = (change: RowChange): Cells => this.#keyOf(change.kind === 'insert' ? change.after : change.before);
-    await this.#secondDiff.expect(written.map(({ change, cells }) => expectedRow(keyOf(change), cells)));
+    await this.#secondDiff.expect(written.map(({ change, cells }) => expectedRow(this.#keyOfChange(change), cells)));
   }
 
   /** Most rows: ours has not changed the same cells, and no unique index looks at these. Gives the others. */
@@ -407,14 +405,10 @@ export class TableMerge {
     return found;
   }
 
-  #isOneOf(changes: readonly RowChange[]): string {
-    const keys = changes.map((change) => this.#keyOf(change.kind === 'insert' ? change.after : change.before));
-    return hasKeyIn(this.#keyed.key, keys);
-  }
-
   /** The rows with the changes' keys, as they are now, and stay. */
   async #present(changes: readonly RowChange[]): Promise<Map<string, Cells>> {
-    const text = `SELECT ${this.#columns} FROM ${this.#ownRows} WHERE ${this.#isOneOf(changes)} FOR UPDATE`;
+    const keys = changes.map((change) => this.#keyOfChange(change));
+    const text = `SELECT ${this.#columns} FROM ${this.#ownRows} WHERE ${hasKeyIn(this.#keyed.key, keys)} FOR UPDATE`;
     const found = await readCells(this.#client, text);
     const places = this.#keyAt.map((at) => this.#places[at]!);
     return new Map(found.map((row) => [JSON.stringify(places.map((place) => row[place])), row]));
@@ -529,6 +523,10 @@ export class TableMerge {
   #columnAt(at: number): Column | undefined {
     const place = this.#places[at];
     return place === undefined ? undefined : this.#target.columns[place];
+  }
+
+  #keyOfChange(change: RowChange): Cells {
+    return this.#keyOf(change.kind === 'insert' ? change.after : change.before);
   }
 
   #keyOf(row: Cells): Cells {

@@ -2,8 +2,9 @@
 import type { Client } from 'pg';
 import type { Cells, RowChange } from '../api/row-comparison.ts';
 import { literal, ownRows, quoteName } from '../postgres/sql-text.ts';
+import { hasKeyIn, keyColumns } from './by-keys.ts';
 import type { Explanation } from './conflicts.ts';
-import { hasKeyIn, lineOf } from './row-statements.ts';
+import { lineOf } from './row-statements.ts';
 import type { TablePair } from './table-pairs.ts';
 import { readCells, type Table } from './tables.ts';
 
@@ -42,7 +43,7 @@ export async function findMoves(
     );
     if (found.length === 0) return [];
     const isFound = hasKeyIn(
-      key.map((name) => ({ name })),
+      keyColumns(pair.beforeTable!, key),
       found.map((row) => row.slice(1)),
     );
     const old = await readCells(base, `SELECT ${names} FROM ${ownRows(pair.beforeTable!)} WHERE ${isFound}`);

@@ -2,7 +2,8 @@
 import type { Client, DatabaseError } from 'pg';
 import type { Cells, PickedRows } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
-import { literal, ownRows } from '../postgres/sql-text.ts';
+import { ownRows } from '../postgres/sql-text.ts';
+import { hasKeyIn, keyColumns } from './by-keys.ts';
 import type { Side, TablePair } from './table-pairs.ts';
 import { AS_TEXT, readCells, type Table } from './tables.ts';
 
@@ -33,8 +34,8 @@ export async function pickedKeys(
       throw new StrataError('bad-request', `${told} is no key of a row of ${name}: its key is ${is}`);
     }
     const row =
-      (await findKey(theirs, pair.afterTable, pair.after, values)) ??
-      (await findKey(base, pair.beforeTable, pair.before, values));
+      (await findKey(theirs, pair.afterTable, pair.after, key, values)) ??
+      (await findKey(base, pair.beforeTable, pair.before, key, values));
     if (row === undefined) throw new StrataError('not-found', `${name} has no row with ${is} = ${told}`);
     found.add(JSON.stringify(row));
   }
@@ -66,11 +67,12 @@ async function findKey(
   client: Client,
   table: Table | undefined,
   { key, read }: Side,
+  names: readonly string[],
   values: readonly string[],
 ): Promise<Cells | undefined> {
   if (table === undefined) return undefined;
   const text = `SELECT ${key.map((name) => read?.get(name) ?? name).join(', ')} FROM ${ownRows(table)}
-    WHERE (${key.join(', ')}) = (${values.map(literal).join(', ')})`;
+    WHERE ${hasKeyIn(keyColumns(table, names), [values])}`;
   try {
     return (await readCells(client, text))[0];
   } catch (error) {

@@ -5,7 +5,7 @@
 import type { Client } from 'pg';
 import type { Cells, EarlierTable, PickedNumbers, RowChange } from '../api/row-comparison.ts';
 import { ownRows } from '../postgres/sql-text.ts';
-import { hasKeyIn } from './row-statements.ts';
+import { hasKeyIn, keyColumns } from './by-keys.ts';
 import type { TablePair } from './table-pairs.ts';
 import { readCells, type Table } from './tables.ts';
 
@@ -64,10 +64,7 @@ export class PickedBefore {
     const { after, afterTable, table } = this.#pair;
     const keys = Array.from(left, (key) => JSON.parse(key) as Cells);
     const text = `SELECT ${after.columns.map((name) => after.read?.get(name) ?? name).join(', ')} FROM ${ownRows(afterTable)}
-      WHERE ${hasKeyIn(
-        table.key.map((name) => ({ name })),
-        keys,
-      )}`;
+      WHERE ${hasKeyIn(keyColumns(afterTable, table.key), keys)}`;
     const rows = await readCells(theirs, text);
     yield rows.map((row) => ({ kind: 'update', before: row, after: row }));
   }

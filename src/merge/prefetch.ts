@@ -1,7 +1,10 @@
 /** Has a compute fetch many pages at a time (compute/shim/prefetch.c). A statement would ask for each when it comes to it, and wait. */
-import type { Client } from 'pg';
-import type { ChangedPages } from '../api/row-comparison.ts';
+import type { Client, QueryResult } from 'pg';
+import type { Cells, ChangedPages } from '../api/row-comparison.ts';
 import type { Range } from '../base/ranges.ts';
+import { ownRows } from '../postgres/sql-text.ts';
+import { hasKeyIn } from './by-keys.ts';
+import type { KeyedTable } from './row-statements.ts';
 import type { Table } from './tables.ts';
 
 export interface FileBlocks {
@@ -12,16 +15,17 @@ export interface FileBlocks {
 
 /** In one statement, which nothing cancels. */
 const RANGES_MAX = 1000;
-/** For fewer it is not worth a statement. */
-const ROWS_MIN = 16;
+/** For fewer pages, or rows, it is not worth a statement. */
+export const PREFETCH_MIN = 16;
 /** A changed row has an old place and a new one. Where more pages were written, that was a vacuum or a new index. */
 const PAGES_PER_ROW = 2;
+const SAMPLED_EACH = 16;
 const FILES = `WITH parts (oid) AS (SELECT $1::pg_catalog.oid UNION SELECT relid FROM pg_catalog.pg_partition_tree($1::pg_catalog.oid))
   SELECT pg_catalog.substr(pg_catalog.pg_relation_filepath(oid), pg_catalog.length('base/') + 1) AS file
   FROM (TABLE parts UNION ALL SELECT indexrelid FROM pg_catalog.pg_index WHERE indrelid IN (TABLE parts)) AS relations`;
 
 export async function prefetch(client: Client, all: readonly FileBlocks[]): Promise<void> {
-  for (const { file, ranges } of all) {
+  for (const { file, ranges } of all.filter((each) => blockCount(each) >= PREFETCH_MIN)) {
     for (let at = 0; at < ranges.length; at += RANGES_MAX) {
       const blocks = ranges.slice(at, at + RANGES_MAX).flat();
       await client.query(`LOAD 'strata: fetch ${file} ${blocks.join(' ')}'`);
@@ -36,10 +40,30 @@ export async function prefetchAsChanged(
   changed: ChangedPages | string,
   rowCount: number,
 ): Promise<void> {
-  if (typeof changed === 'string' || rowCount < ROWS_MIN) return;
+  if (typeof changed === 'string') return;
   const { rows } = await client.query<{ file: string | null }>(FILES, [table.oid]);
   const all = rows.flatMap(({ file }) => (file === null ? [] : [{ file, ranges: changed.blocks(file) }]));
-  const isOfRows = ({ ranges }: FileBlocks): boolean =>
-    ranges.reduce((sum, [start, end]) => sum + end - start, 0) <= rowCount * PAGES_PER_ROW;
-  await prefetch(client, all.filter(isOfRows));
+  await prefetch(
+    client,
+    all.filter((each) => blockCount(each) <= rowCount * PAGES_PER_ROW),
+  );
+}
+
+/** Wherever they are by now. A bitmap scan fetches many pages at a time; an update, each when its row comes. `keys`: neighbours side by side. */
+export async function prefetchRows(client: Client, { table, key }: KeyedTable, keys: readonly Cells[]): Promise<void> {
+  const fetch = async (some: readonly Cells[]): Promise<number> => {
+    const pages = `SELECT count(DISTINCT (ctid::text::point)[0])::int AS pages FROM ${ownRows(table)} WHERE ${hasKeyIn(key, some)}`;
+    const results = await client.query(
+      `SET LOCAL enable_indexscan = off; ${pages}; SET LOCAL enable_indexscan TO DEFAULT`,
+    );
+    return (results as unknown as QueryResult<{ pages: number }>[])[1]!.rows[0]!.pages;
+  };
+  if (keys.length === 0) return;
+  // Where many of a sample share their pages, it has come upon those of the others too.
+  const sample = keys.filter((_, at) => at % SAMPLED_EACH === 0);
+  if ((await fetch(sample)) > sample.length / 2) await fetch(keys);
+}
+
+function blockCount({ ranges }: FileBlocks): number {
+  return ranges.reduce((sum, [start, end]) => sum + end - start, 0);
 }

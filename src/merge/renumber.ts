@@ -8,9 +8,9 @@ import type { Client } from 'pg';
 import type { EarlierTable, MergeSide, Renumbered, RowChange } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { literal, ownRows, quoteName } from '../postgres/sql-text.ts';
+import { hasKeyIn, keyColumns } from './by-keys.ts';
 import { sequenceOf } from './key-sequence.ts';
 import { columnKey } from './merge-schema.ts';
-import { hasKeyIn } from './row-statements.ts';
 import type { TablePair } from './table-pairs.ts';
 import { type Column, readCells, readJson, type Table } from './tables.ts';
 import type { MergeRole } from './users-rights.ts';
@@ -129,7 +129,7 @@ export class RenumberedKey {
     const found = new Set<string>();
     for (let at = 0; at < ids.length; at += BATCH) {
       const keys = ids.slice(at, at + BATCH).map((id) => [id]);
-      const from = `${ownRows(this.#table)} WHERE ${hasKeyIn([this.#column], keys)}`;
+      const from = `${ownRows(this.#table)} WHERE ${hasKeyIn(keyColumns(this.#table, [this.#column.name]), keys)}`;
       for (const id of await this.#read(`SELECT ${quoteName(this.#column.name)} FROM ${from}`)) found.add(id);
     }
     return found;
@@ -181,7 +181,7 @@ export async function sumOfRenumbered(
   if (table === undefined || there.length === 0) return '0';
   const has = there.map(([name, ids]) =>
     hasKeyIn(
-      [{ name }],
+      keyColumns(table, [name]),
       Array.from(ids.keys(), (id) => [id]),
     ),
   );

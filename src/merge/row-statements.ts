@@ -1,6 +1,7 @@
 /** SQL that writes one row each, and is put together for many. */
 import { literal, ownRows, quoteName } from '../postgres/sql-text.ts';
 import type { Cells } from '../api/row-comparison.ts';
+import { hasKey, type KeyColumn } from './by-keys.ts';
 import type { Column, Table } from './tables.ts';
 import type { MergedCell } from './three-way.ts';
 
@@ -14,7 +15,7 @@ export interface RowSql {
 export interface KeyedTable {
   readonly table: Table;
   /** Keys have their values in this order. Empty: there is none. */
-  readonly key: readonly Column[];
+  readonly key: readonly KeyColumn[];
 }
 
 /** By place in the table's columns. */
@@ -37,8 +38,8 @@ export function insertRow(keyed: KeyedTable, cells: PlacedCells): RowSql {
 
 export function deleteRow(keyed: KeyedTable, values: Cells): RowSql {
   const { head, tail } = frameOf(keyed, 'delete', [], () => ({
-    head: `DELETE FROM ${ownRows(keyed.table)} WHERE ${namesOf(keyed.key)} IN (`,
-    tail: ')',
+    head: `DELETE FROM ${ownRows(keyed.table)} AS old USING (VALUES `,
+    tail: joinedBy(keyed.key, []),
   }));
   return { head, row: rowOf(values), tail };
 }
@@ -47,11 +48,9 @@ export function updateRow(keyed: KeyedTable, values: Cells, cells: PlacedCells):
   const { table, key } = keyed;
   const { head, tail } = frameOf(keyed, 'update', [...cells.keys()], (columns) => {
     const changes = columns.map(({ name, bareType }, at) => `${quoteName(name)} = new.c${at}::${bareType}`);
-    const isRow = key.map(({ name, bareType }, at) => `old.${quoteName(name)} = new.k${at}::${bareType}`);
-    const names = [...key.map((_, at) => `k${at}`), ...columns.map((_, at) => `c${at}`)];
     return {
       head: `UPDATE ${ownRows(table)} AS old SET ${changes.join(', ')} FROM (VALUES `,
-      tail: `) AS new (${names.join(', ')}) WHERE ${isRow.join(' AND ')}`,
+      tail: joinedBy(key, columns),
     };
   });
   return { head, row: rowOf([...values, ...cells.values()]), tail };
@@ -69,9 +68,15 @@ function frameOf(
   return known.get(name)!;
 }
 
-/** A condition: the row has one of the keys. */
-export function hasKeyIn(key: readonly Pick<Column, 'name'>[], keys: readonly Cells[]): string {
-  return `${namesOf(key)} IN (${keys.map(rowOf).join(', ')})`;
+/** After the rows of VALUES. */
+function joinedBy(key: readonly KeyColumn[], columns: readonly Column[]): string {
+  const keys = key.map((_, at) => `k${at}`);
+  const names = [...keys, ...columns.map((_, at) => `c${at}`)];
+  return `) AS new (${names.join(', ')}) WHERE ${hasKey(
+    key,
+    'old.',
+    keys.map((name) => `new.${name}`),
+  )}`;
 }
 
 export function textOf(statements: readonly RowSql[]): string {

@@ -5,8 +5,9 @@
 import type { Client } from 'pg';
 import type { Cells } from '../api/row-comparison.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { hasKeyIn } from './by-keys.ts';
 import { byPlaces, isAtOneOf } from './by-places.ts';
-import { hasKeyIn, type KeyedTable, type PlacedCells } from './row-statements.ts';
+import type { KeyedTable, PlacedCells } from './row-statements.ts';
 import { readCells } from './tables.ts';
 
 export interface ExpectedRow {

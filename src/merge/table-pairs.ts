@@ -29,6 +29,8 @@ export interface TablePair {
   readonly after: Side;
   /** Compared columns that only the target has (`PairOptions.own`): their cells are nobody's change. */
   readonly ownColumns: readonly string[];
+  /** On both sides, and as it is read. */
+  readonly isKeyInteger: boolean;
 }
 
 export interface PairOptions {
@@ -49,6 +51,7 @@ export interface PairOptions {
 /** For tables of which nothing is known: they are paired by name, and read whole. */
 export const WHOLE: PairOptions = { changed: 'all of it is compared', isBase: false, databaseOids: [0, 0] };
 
+const INTEGERS: ReadonlySet<string> = new Set(['smallint', 'integer', 'bigint']);
 const NEW_FILE = 'its file was made anew since, as by VACUUM FULL or another type of a column';
 
 export interface Pairs {
@@ -83,6 +86,7 @@ function newTable(table: Table): TablePair {
     beforeTable: undefined,
     afterTable: table,
     ownColumns: [],
+    isKeyInteger: false,
     table: {
       ...{ schema, name, isPartitioned, isReferenced, columns: names, key: key ?? [], notes: ['the table is new'] },
       alwaysGenerated: alwaysGenerated(table),
@@ -132,10 +136,16 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
   };
   const names = [...columns.map((each) => each.before), ...extra.map(({ name }) => name), ...own.keys()];
   const { schema, name, isPartitioned, isReferenced } = before;
+  const isInteger = (column: Column | undefined): boolean => INTEGERS.has(column?.bareType ?? '');
+  const isKeyInteger =
+    key.length === 1 &&
+    [before, after].every((table) => isInteger(table.columns.find((column) => column.name === table.key![0]))) &&
+    (options.columnIn === undefined || isInteger(options.columnIn(after, after.key![0]!)));
   return {
     beforeTable: before,
     afterTable: after,
     ownColumns: [...own.keys()],
+    isKeyInteger,
     table: {
       ...{ schema, name, isPartitioned, isReferenced, columns: names, key, notes },
       alwaysGenerated: alwaysGenerated(before).filter((each) => names.includes(each)),

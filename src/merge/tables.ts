@@ -6,6 +6,8 @@ import { literal, quoteName } from '../postgres/sql-text.ts';
 /** The types of a query whose values are wanted as Postgres writes them. */
 export const AS_TEXT = { getTypeParser: () => String };
 
+const BTREE = 403;
+
 export interface Column {
   readonly name: string;
   readonly number: number;
@@ -37,6 +39,8 @@ export interface Table {
   readonly columns: readonly Column[];
   /** Columns by which a row is the same row; null: there are none. */
   readonly key: readonly string[] | null;
+  /** By which the key's index finds each of them equal; null: it is no B-tree. */
+  readonly keyOperators: readonly (string | null)[];
   readonly parts: readonly Part[];
   /** Columns that unique and exclusion constraints look at, and those that no UPDATE may set: a row in which one has changed is made anew. */
   readonly constrained: readonly string[];
@@ -46,11 +50,6 @@ export interface Table {
   readonly isReferenced: boolean;
   /** Some of its rows are in other servers. */
   readonly has_foreign_parts: boolean;
-}
-
-export interface Sequence {
-  readonly schema: string;
-  readonly name: string;
 }
 
 /** Also where an extension says that its table's rows are the users'. */
@@ -75,10 +74,17 @@ const COLUMNS = `SELECT json_agg(json_build_object('name', attname, 'number', at
     'isNotNull', attnotnull, 'isAlwaysGenerated', attidentity = 'a') ORDER BY attnum)
   FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''`;
 
+/** `opclass`: SQL for its oid. */
+const equalityOf = (
+  opclass: string,
+): string => `SELECT format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname) FROM pg_operator WHERE oid = (
+  SELECT (SELECT amopopr FROM pg_amop WHERE amopfamily = opcfamily AND amoplefttype = opcintype AND amoprighttype = opcintype AND amopstrategy = 3)
+  FROM pg_opclass WHERE oid = ${opclass} AND opcmethod = ${BTREE})`;
+
 /** The primary key, or the first other index that tells all rows apart. */
-const KEY = `SELECT json_agg(a.attname ORDER BY place)
+const KEY = `SELECT json_agg(a.attname ORDER BY place) AS names, json_agg((${equalityOf('i.indclass[place::int - 1]')}) ORDER BY place) AS operators
   FROM (
-    SELECT i.indkey, i.indnkeyatts FROM pg_index i
+    SELECT i.indkey, i.indclass, i.indnkeyatts FROM pg_index i
     WHERE i.indrelid = c.oid AND i.indisunique AND i.indimmediate AND i.indisvalid AND i.indpred IS NULL AND i.indexprs IS NULL
       AND NOT EXISTS (
         SELECT FROM unnest(i.indkey) WITH ORDINALITY AS k (number, place) JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = k.number
@@ -106,15 +112,16 @@ const IS_REFERENCED = `c.oid IN (
 const tablesWhere = (
   condition: string,
 ): string => `SELECT json_build_object('oid', c.oid::int8, 'schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p',
-    'constrained', COALESCE((${CONSTRAINED}), '[]'), 'references', COALESCE((${REFERENCES}), '[]'), 'columns', COALESCE((${COLUMNS}), '[]'), 'key', (${KEY}), 'parts', COALESCE((${PARTS}), '[]'),
+    'constrained', COALESCE((${CONSTRAINED}), '[]'), 'references', COALESCE((${REFERENCES}), '[]'), 'columns', COALESCE((${COLUMNS}), '[]'), 'key', key.names, 'keyOperators', COALESCE(key.operators, '[]'),
+    'parts', COALESCE((${PARTS}), '[]'),
     'isReferenced', ${IS_REFERENCED}, 'has_foreign_parts', c.relkind = 'p' AND EXISTS (
       SELECT FROM pg_partition_tree(c.oid) t JOIN pg_class f ON f.oid = t.relid WHERE f.relkind = 'f'))::text
-  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL (${KEY}) AS key
   WHERE c.relkind IN ('r', 'p') AND ${condition}
   ORDER BY n.nspname, c.relname`;
 const TABLES = tablesWhere(`NOT c.relispartition AND c.relpersistence = 'p' AND ${IS_USERS}`);
 
-const SEQUENCES = `SELECT json_build_object('schema', n.nspname, 'name', c.relname)::text
+const SEQUENCES = `SELECT json_build_object('schema', n.nspname, 'name', c.relname, 'relfilenode', c.relfilenode::int8)::text
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relkind = 'S' AND c.relpersistence = 'p' AND ${IS_USERS}
   ORDER BY n.nspname, c.relname`;
@@ -147,8 +154,8 @@ export function readNamed(client: Client, tables: readonly Pick<Table, 'schema' 
   return readJson<Table>(client, tablesWhere(`c.oid IN (${oids.join(', ')})`));
 }
 
-export function readSequences(client: Client): Promise<Sequence[]> {
-  return readJson<Sequence>(client, SEQUENCES);
+export function readSequences(client: Client): Promise<Part[]> {
+  return readJson<Part>(client, SEQUENCES);
 }
 
 export async function readLeftOut(client: Client): Promise<string[]> {

@@ -1,11 +1,12 @@
 /** Writes a merge's changes into rows whose cells are still what they were in the base: all of them in one statement, and nothing of them is read. */
 import type { Client } from 'pg';
-import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { arrayText, ownRows, quoteName } from '../postgres/sql-text.ts';
+import { hasKey, type KeyColumn } from './by-keys.ts';
 import type { Column, Table } from './tables.ts';
 
 export interface CellUpdates {
   readonly table: Table;
-  readonly key: readonly Column[];
+  readonly key: readonly KeyColumn[];
   readonly columns: readonly Column[];
   readonly rows: readonly {
     readonly key: readonly (string | null)[];
@@ -20,7 +21,11 @@ export async function updateUntouched(
   client: Client,
   { table, key, columns, rows }: CellUpdates,
 ): Promise<ReadonlySet<number>> {
-  const isRow = key.map(({ name, bareType }, at) => `old.${quoteName(name)} = new.k${at}::${bareType}`);
+  const isRow = hasKey(
+    key,
+    'old.',
+    key.map((_, at) => `new.k${at}`),
+  );
   const changes = columns.map(({ name, bareType }, at) => `${quoteName(name)} = new.a${at}::${bareType}`);
   // Not every type can be compared, and text can. format() makes an empty text of NULL, which is DISTINCT FROM all else, composites of NULLs too.
   const isSame = columns.map(({ name }, at) => {
@@ -34,7 +39,7 @@ export async function updateUntouched(
   ];
   const text = `UPDATE ${ownRows(table)} AS old SET ${changes.join(', ')}
     FROM unnest(${names.map((_, at) => `$${at + 1}::text[]`).join(', ')}) WITH ORDINALITY AS new (${names.join(', ')}, number)
-    WHERE ${[...isRow, ...isSame].join(' AND ')} RETURNING (new.number - 1)::int`;
-  const written = await client.query<[number]>({ text, values, rowMode: 'array' });
+    WHERE ${[isRow, ...isSame].join(' AND ')} RETURNING (new.number - 1)::int`;
+  const written = await client.query<[number]>({ text, values: values.map(arrayText), rowMode: 'array' });
   return new Set(written.rows.map(([at]) => at));
 }

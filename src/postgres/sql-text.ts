@@ -21,6 +21,16 @@ export function literal(value: string | null): string {
   return /['\\]/.test(value) ? escapeLiteral(value) : `'${value}'`;
 }
 
+/** Of any type that a cast says. */
+export function arrayLiteral(values: readonly (string | null)[]): string {
+  return literal(arrayText(values));
+}
+
+export function arrayText(values: readonly (string | null)[]): string {
+  const quoted = (value: string): string => `"${/["\\]/.test(value) ? value.replaceAll(/["\\]/g, '\\$&') : value}"`;
+  return `{${values.map((value) => (value === null ? 'NULL' : quoted(value))).join()}}`;
+}
+
 /** Deletes one of the rows whose columns are written so: not every type can be compared. `table`: as ownRows() has it. */
 export function deleteOneRow(
   table: string,

@@ -1,0 +1,45 @@
+/**
+ * SQL that finds rows by their keys, so that the key's index does it. Operators are named with their schema: the path has Postgres' own only, by which a `citext` would be
+ * compared as text, and an `ltree` not at all.
+ */
+import type { Cells } from '../api/row-comparison.ts';
+import { arrayLiteral, quoteName } from '../postgres/sql-text.ts';
+import type { Column, Table } from './tables.ts';
+
+export interface KeyColumn extends Column {
+  /** An operator. */
+  readonly equals: string;
+}
+
+type Compared = Pick<KeyColumn, 'name' | 'bareType' | 'equals'>;
+
+export function keyColumns({ columns, key, keyOperators }: Table, names: readonly string[]): KeyColumn[] {
+  return names.map((name) => ({
+    ...columns.find((column) => column.name === name)!,
+    equals: keyOperators[key?.indexOf(name) ?? -1] ?? '=',
+  }));
+}
+
+/** A condition: the row has one of the keys. A list of rows would be as many conditions, each planned by itself. */
+export function hasKeyIn(key: readonly Compared[], keys: readonly Cells[]): string {
+  const values = key.map((_, at) => arrayLiteral(keys.map((each) => each[at]!)));
+  const [first, second] = key as [Compared, Compared?];
+  // There are no arrays of arrays.
+  if (second === undefined && !first.bareType.endsWith('[]')) {
+    return `${quoteName(first.name)}::${first.bareType} ${first.equals} ANY (${values[0]}::${first.bareType}[])`;
+  }
+  const names = key.map((_, at) => `" key ${at}"`);
+  return `EXISTS (SELECT FROM unnest(${values.map((each) => `${each}::text[]`).join(', ')}) AS " keys" (${names.join(', ')})
+    WHERE ${hasKey(key, '', names)})`;
+}
+
+/** A condition of a join. `prefix`: of the table's columns; `texts`: SQL. */
+export function hasKey(key: readonly Compared[], prefix: string, texts: readonly string[]): string {
+  // A domain over an enum has no operators.
+  return key
+    .map(
+      ({ name, bareType, equals }, at) =>
+        `${prefix}${quoteName(name)}::${bareType} ${equals} ${texts[at]}::${bareType}`,
+    )
+    .join(' AND ');
+}
