@@ -3,10 +3,15 @@ import { randomInt, randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
 import { TestPlatform } from '../test/end-to-end/platform.ts';
 import { elapsedMs, inTurns, percentile, type Row } from './measure.ts';
+import { type Vanilla, withVanilla } from './vanilla.ts';
 
 const CHANGED = 1000;
 
-export async function merging({ quick }: { readonly quick: boolean }): Promise<Row[]> {
+export function merging({ quick }: { readonly quick: boolean }): Promise<Row[]> {
+  return withVanilla((vanilla) => measure(vanilla, quick));
+}
+
+async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
   const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
   const rounds = quick ? 3 : 7;
   const call = async <T>(method: string, path: string, body?: unknown): Promise<T> => {
@@ -41,15 +46,18 @@ export async function merging({ quick }: { readonly quick: boolean }): Promise<R
     };
     const compare = (source: string): Promise<unknown> => call('GET', `${branches}/${source}/compare_rows`);
 
+    const onBoth = async (sql: string): Promise<void> => {
+      for (const uri of [vanilla.connectionString, platform.connectionString]) await platform.psql(sql, uri);
+    };
     await platform.psql('CREATE TABLE moves (at timestamptz DEFAULT now())');
     const sizes = quick ? [200_000, 2_000_000] : [1_000_000, 10_000_000];
     // Both are there before anything is measured: storage works on for a while after so many rows.
     for (const size of sizes) {
-      await platform.psql(
+      await onBoth(
         `CREATE TABLE of_${size} (id int PRIMARY KEY, name text, price int);
          INSERT INTO of_${size} SELECT i, 'item ' || i, i FROM generate_series(1, ${size}) AS i; CREATE INDEX ON of_${size} (price)`,
       );
-      await platform.psql(`VACUUM of_${size}`);
+      await onBoth(`VACUUM of_${size}`);
     }
     /** Asks of a new branch for each size in turns. The computes of a comparison are kept for a while, so `main` moves on before and after it is made. */
     const ofNewBranches = async (question: string, ask: (source: string) => Promise<number>): Promise<void> => {
@@ -98,9 +106,22 @@ export async function merging({ quick }: { readonly quick: boolean }): Promise<R
       return waits;
     };
     const rename = (last: number): string => `UPDATE ${table} SET name = name || '+' WHERE id <= ${last}`;
-    const many = await changed('many', rename(count));
+    const many = await changed('many', 'SELECT');
     const note = `${count} rows, with a second index`;
-    tell('merge', await elapsedMs(() => merge(many.id, false)), note);
+    /** Vanilla has only the statement to run that made the change. */
+    const beside = async (what: string, sql: string, source = many, times = 1): Promise<void> => {
+      const [theirs, ours] = await inTurns(
+        times,
+        () => elapsedMs(() => platform.psql(sql, vanilla.connectionString)),
+        async () => {
+          await platform.psql(sql, source.uri);
+          return elapsedMs(() => merge(source.id, false));
+        },
+      );
+      const question = 'merge, beside the statement that made the change';
+      rows.push({ question, unit: 'ms', vanilla: theirs!, strata: ours!, isRate: false, note: what });
+    };
+    await beside(note, rename(count), many, 3);
     await platform.psql(rename(count), many.uri);
     const waits = await whileWriting(
       (turn) => count + 1 + turn,
@@ -114,14 +135,15 @@ export async function merging({ quick }: { readonly quick: boolean }): Promise<R
       deleted: `DELETE FROM ${table} WHERE id > ${size}`,
       'each tenth, in the indexed column': `UPDATE ${table} SET price = price + 1 WHERE id BETWEEN ${size - count * 10 + 1} AND ${size} AND id % 10 = 1`,
     })) {
-      await platform.psql(sql, many.uri);
-      tell('merge', await elapsedMs(() => merge(many.id, false)), `${note}: ${what}`);
+      await beside(`${note}: ${what}`, sql);
     }
-    await platform.psql(
-      `CREATE TABLE log AS SELECT i, 'line ' || i AS line FROM generate_series(1, ${count * 10}) AS i`,
+    await onBoth(
+      `CREATE TABLE log AS SELECT i, 'line ' || i AS line FROM generate_series(1, ${count * 10}) AS i;
+       CREATE TABLE pairs AS SELECT i / 10 AS a, 'k' || i % 10 AS b, i AS n FROM generate_series(1, ${count * 10}) AS i; ALTER TABLE pairs ADD PRIMARY KEY (a, b)`,
     );
-    const keyless = await changed('keyless', `DELETE FROM log WHERE i % 10 = 0`);
-    tell('merge', await elapsedMs(() => merge(keyless.id, false)), `${count} rows without a key: each tenth deleted`);
+    const shapes = await changed('shapes', 'SELECT');
+    await beside(`${count} rows without a key: each tenth deleted`, 'DELETE FROM log WHERE i % 10 = 0', shapes);
+    await beside(`${count} rows with a key of two columns`, `UPDATE pairs SET n = -n WHERE a < ${count / 10}`, shapes);
     const longest = async (last: number, pauseMs: number, work: () => Promise<unknown>): Promise<number> => {
       await platform.psql(rename(last), many.uri);
       return Math.max(...(await whileWriting(() => 1 + randomInt(last), pauseMs, work)));

@@ -9,6 +9,7 @@ import type {
   Settlement,
 } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
+import { holdAll, type Holder } from '../base/hold-all.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { type ComparedBranches, type ComparedPoints, withComparedBranches } from './branch-rows.ts';
 import type { Control } from './control.ts';
@@ -157,61 +158,63 @@ async function merge(
     ...{ prefer, pick, isOneOfSeveral, settled: settledConflicts(state, pair) },
     rules: new Map(Object.entries(options.rules ?? {})),
   };
-  const into = (target: BranchRow): Promise<BranchMerge> =>
-    withGroups(control, groups, target, async (compared) => {
-      const [first] = compared;
-      const sourceLsn = first!.compared.lsn;
-      const endpointId = first!.compared.endpointId!;
-      await refuseUnseen(control, pair, options, { sourceLsn, lsn });
-      const sequenceSteps =
-        undo === true || pick !== undefined
-          ? undefined
-          : await sequenceStepsOf(control, pair, isPreview ? undefined : endpointId);
-      const merges = compared.flatMap(({ group, compared: { sides } }) =>
-        group.map(({ database, history }) => ({ ...common, ...sides, ...history, database, sequenceSteps })),
-      );
-      const record = (outcomes: readonly MergeOutcome[]): MergeRecord => ({
-        ...{
-          from_timeline_id: source.timeline_id,
-          into_timeline_id: branch.timeline_id,
-          from_lsn: sourceLsn,
-          into_lsn: lsn,
-        },
-        databases: merges.flatMap(({ database }, at) => (outcomes[at]!.isLeftOut ? [] : [database])),
-        counterparts: merges.map(({ database }, at) => [database, outcomes[at]!.counterparts ?? null]),
-        remembered: outcomes.flatMap(({ isLeftOut, remembered = [] }) => (isLeftOut ? [] : [remembered])),
-        xids: outcomes.flatMap(({ isLeftOut, xid = null }) => (isLeftOut ? [] : [xid])),
-        ...{ merged_at: now(), isPartial: pick !== undefined },
-        ...(undone === undefined ? {} : { undoneLsns: undone.map(({ after_lsn: after }) => after) }),
-      });
-      let startedXid: string | undefined;
-      const outcomes = await computes.mergeRows(endpointId, merges, {
-        isPreview,
-        maxWaitMs: options.max_wait_ms,
-        willCommit: (xid, all, commitsLsn) => {
-          refuseRestored(control, pair);
-          willCommit?.();
-          startedXid = xid;
-          noteStarted(state, xid, { ...record(all), commitsLsn });
-        },
-      });
-      if (!isPreview && outcomes.every(({ conflicts }) => conflicts.length === 0)) {
-        const commits = outcomes.flatMap(({ xid, commit }) => (commit ? [[xid!, commit] as const] : []));
-        state.transaction(() => {
-          if (startedXid !== undefined) forgetStarted(state, branch, startedXid);
-          recordMerge(state, record(outcomes), new Map(commits));
-        });
-      }
-      const baseLsns = compared.flatMap(({ group, compared: { baseLsn } }) => group.map(() => baseLsn));
-      const databases = outcomes.map((outcome, at) => ({
-        ...{ ...outcome, database: merges[at]!.database, baseLsn: baseLsns[at]! },
-      }));
-      return { databases, sourceLsn, lsn };
+  const target: Holder<string, BranchMerge> = (hold) => {
+    const into = (written: BranchRow) => control.endpoints.withCompute(written, ({ id }) => hold(id));
+    // A preview is the merge itself, elsewhere.
+    return isPreview
+      ? control.pastBranches.use(branch.project_id, { branchId: branch.id, isWritten: true }, into, isRolledBack)
+      : into(branch);
+  };
+  const others: Holder<readonly ComparedGroup[], BranchMerge> = (hold) =>
+    withGroups(control, branch.project_id, groups, hold);
+  return holdAll([target, others], async ([endpointId, compared]): Promise<BranchMerge> => {
+    const sourceLsn = compared[0]!.compared.lsn;
+    await refuseUnseen(control, pair, options, { sourceLsn, lsn });
+    const sequenceSteps =
+      undo === true || pick !== undefined
+        ? undefined
+        : await sequenceStepsOf(control, pair, isPreview ? undefined : endpointId);
+    const merges = compared.flatMap(({ group, compared: { sides } }) =>
+      group.map(({ database, history }) => ({ ...common, ...sides, ...history, database, sequenceSteps })),
+    );
+    const record = (outcomes: readonly MergeOutcome[]): MergeRecord => ({
+      ...{
+        from_timeline_id: source.timeline_id,
+        into_timeline_id: branch.timeline_id,
+        from_lsn: sourceLsn,
+        into_lsn: lsn,
+      },
+      databases: merges.flatMap(({ database }, at) => (outcomes[at]!.isLeftOut ? [] : [database])),
+      counterparts: merges.map(({ database }, at) => [database, outcomes[at]!.counterparts ?? null]),
+      remembered: outcomes.flatMap(({ isLeftOut, remembered = [] }) => (isLeftOut ? [] : [remembered])),
+      xids: outcomes.flatMap(({ isLeftOut, xid = null }) => (isLeftOut ? [] : [xid])),
+      ...{ merged_at: now(), isPartial: pick !== undefined },
+      ...(undone === undefined ? {} : { undoneLsns: undone.map(({ after_lsn: after }) => after) }),
     });
-  // A preview is the merge itself, elsewhere.
-  return isPreview
-    ? control.pastBranches.use(branch.project_id, { branchId: branch.id, isWritten: true }, into, isRolledBack)
-    : into(branch);
+    let startedXid: string | undefined;
+    const outcomes = await computes.mergeRows(endpointId, merges, {
+      isPreview,
+      maxWaitMs: options.max_wait_ms,
+      willCommit: (xid, all, commitsLsn) => {
+        refuseRestored(control, pair);
+        willCommit?.();
+        startedXid = xid;
+        noteStarted(state, xid, { ...record(all), commitsLsn });
+      },
+    });
+    if (!isPreview && outcomes.every(({ conflicts }) => conflicts.length === 0)) {
+      const commits = outcomes.flatMap(({ xid, commit }) => (commit ? [[xid!, commit] as const] : []));
+      state.transaction(() => {
+        if (startedXid !== undefined) forgetStarted(state, branch, startedXid);
+        recordMerge(state, record(outcomes), new Map(commits));
+      });
+    }
+    const baseLsns = compared.flatMap(({ group, compared: { baseLsn } }) => group.map(() => baseLsn));
+    const databases = outcomes.map((outcome, at) => ({
+      ...{ ...outcome, database: merges[at]!.database, baseLsn: baseLsns[at]! },
+    }));
+    return { databases, sourceLsn, lsn };
+  });
 }
 
 async function refuseUnseen(
@@ -245,8 +248,8 @@ interface ComparedGroup {
 /** All of them at the same time. */
 function withGroups<T>(
   control: Control,
+  projectId: string,
   [group, ...others]: readonly (readonly MergePoints[])[],
-  target: BranchRow,
   use: (compared: readonly ComparedGroup[]) => Promise<T>,
   before: readonly ComparedGroup[] = [],
 ): Promise<T> {
@@ -254,9 +257,9 @@ function withGroups<T>(
   const { base, changed } = group[0]!.points;
   // One point of the source is merged, and is the next base in all databases.
   const lsn = changed.lsn ?? (before[0] && formatLsn(before[0].compared.lsn));
-  const points = { base, changed: { ...changed, lsn }, target };
-  return withComparedBranches(control, target.project_id, points, (compared) =>
-    withGroups(control, others, target, use, [...before, { group, compared }]),
+  const points = { base, changed: { ...changed, lsn } };
+  return withComparedBranches(control, projectId, points, (compared) =>
+    withGroups(control, projectId, others, use, [...before, { group, compared }]),
   );
 }
 

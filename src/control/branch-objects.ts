@@ -1,7 +1,7 @@
 /** How the schema of a branch differs from that of another, or of its own past, object by object. Both are looked at as branches of one point each, as their rows are (branch-rows.ts). */
 import type { SchemaDifference } from '../api/comparison-answers.ts';
 import { formatLsn } from '../postgres/lsn.ts';
-import { beginningOf, type ComparedPoints, withComputes } from './branch-rows.ts';
+import { type ComparedPoints, withComputes, withPoints } from './branch-rows.ts';
 import type { Control } from './control.ts';
 import type { BranchRow } from './state.ts';
 
@@ -9,27 +9,20 @@ import type { BranchRow } from './state.ts';
 export function compareObjects(
   control: Control,
   projectId: string,
-  { base, changed }: ComparedPoints,
+  points: ComparedPoints,
   database: string | undefined,
 ): Promise<SchemaDifference> {
-  const begin = base ?? beginningOf(control.branches.ready(projectId, changed.branchId));
-  return control.pastBranches.use(projectId, changed, (after) =>
-    control.pastBranches.use(projectId, begin, (before) =>
-      withOrigin(control, before, after, (origin) =>
-        withComputes(
-          control,
-          [before, after, ...(isBranch(origin) ? [origin] : [])],
-          async ([baseId, id, originId]) => ({
-            base_lsn: formatLsn(before.ancestor_lsn),
-            lsn: formatLsn(after.ancestor_lsn),
-            knows_renames: origin !== undefined,
-            databases: await control.context.computes.compareObjects(baseId!, id!, {
-              database,
-              origin: isBranch(origin) ? { endpointId: originId! } : origin,
-            }),
-          }),
-        ),
-      ),
+  return withPoints(control, projectId, points, ([before, after]) =>
+    withOrigin(control, before, after, (origin) =>
+      withComputes(control, [before, after, ...(isBranch(origin) ? [origin] : [])], async ([baseId, id, originId]) => ({
+        base_lsn: formatLsn(before.ancestor_lsn),
+        lsn: formatLsn(after.ancestor_lsn),
+        knows_renames: origin !== undefined,
+        databases: await control.context.computes.compareObjects(baseId!, id!, {
+          database,
+          origin: isBranch(origin) ? { endpointId: originId! } : origin,
+        }),
+      })),
     ),
   );
 }

@@ -5,6 +5,7 @@
 import type { EndpointMerge } from '../api/control.ts';
 import type { ComparisonReader, RowComparison } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
+import { holdAll, type Holder } from '../base/hold-all.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { changedPages } from './changed-pages.ts';
 import type { Control } from './control.ts';
@@ -15,8 +16,6 @@ export interface ComparedPoints {
   /** Undefined: where the branch began. */
   readonly base: PointOfBranch | undefined;
   readonly changed: PointOfBranch;
-  /** The branch that is to get the changes, if one is. */
-  readonly target?: BranchRow;
 }
 
 /** As the API is asked for them. */
@@ -35,61 +34,58 @@ export interface ComparedBranches {
   readonly lsn: Lsn;
   /** Can be called again, for the same answer. */
   read(asked: RowsAsked, reader: ComparisonReader): Promise<void>;
-  /** For a merge into the target. */
+  /** For a merge. */
   readonly sides: Pick<EndpointMerge, 'baseEndpointId' | 'theirEndpointId' | 'comparison'>;
-  /** Of the target. */
-  readonly endpointId: string | undefined;
 }
 
-export async function withComparedBranches<T>(
+export function withComparedBranches<T>(
   control: Control,
   projectId: string,
-  { base, changed, target }: ComparedPoints,
+  points: ComparedPoints,
   use: (compared: ComparedBranches) => Promise<T>,
 ): Promise<T> {
-  const { computes } = control.context;
-  const begin = base ?? beginningOf(control.branches.ready(projectId, changed.branchId));
-  return control.pastBranches.use(projectId, changed, (after) =>
-    control.pastBranches.use(projectId, begin, async (before) => {
-      const branches = [before, after, ...(target === undefined ? [] : [target])];
-      const changedBlocks = changedPages(control.context.storage, before, after);
-      changedBlocks.catch(() => {}); // Whoever waits for it below gets it.
-      return withComputes(control, branches, async ([baseId, id, targetId]) => {
-        const pages = await changedBlocks;
-        return use({
-          baseLsn: before.ancestor_lsn,
-          lsn: after.ancestor_lsn,
-          sides: { baseEndpointId: baseId!, theirEndpointId: id!, comparison: pages },
-          endpointId: targetId,
-          read: (asked, reader) => computes.compareRows(baseId!, id!, { ...asked, ...pages }, reader),
-        });
+  const { computes, storage } = control.context;
+  return withPoints(control, projectId, points, ([before, after]) => {
+    const changedBlocks = changedPages(storage, before, after);
+    changedBlocks.catch(() => {}); // Whoever waits for it below gets it.
+    return withComputes(control, [before, after], async ([baseId, id]) => {
+      const pages = await changedBlocks;
+      return use({
+        baseLsn: before.ancestor_lsn,
+        lsn: after.ancestor_lsn,
+        sides: { baseEndpointId: baseId!, theirEndpointId: id!, comparison: pages },
+        read: (asked, reader) => computes.compareRows(baseId!, id!, { ...asked, ...pages }, reader),
       });
-    }),
-  );
+    });
+  });
+}
+
+/** Each as a branch of its own. */
+export async function withPoints<T>(
+  { branches, pastBranches }: Control,
+  projectId: string,
+  { base, changed }: ComparedPoints,
+  use: (sides: readonly [before: BranchRow, after: BranchRow]) => Promise<T>,
+): Promise<T> {
+  const begin = base ?? beginningOf(branches.ready(projectId, changed.branchId));
+  const at =
+    (point: PointOfBranch): Holder<BranchRow, T> =>
+    (hold) =>
+      pastBranches.use(projectId, point, hold);
+  return holdAll([at(begin), at(changed)], use);
 }
 
 /** All start at the same time. */
-export async function withComputes<T>(
+export function withComputes<T>(
   { endpoints }: Control,
   branches: readonly BranchRow[],
   use: (endpointIds: readonly string[]) => Promise<T>,
 ): Promise<T> {
-  const end = Promise.withResolvers<void>();
-  const started = branches.map(() => Promise.withResolvers<string>());
-  const held = branches.map((branch, at) =>
-    endpoints
-      .withCompute(branch, ({ id }) => {
-        started[at]!.resolve(id);
-        return end.promise;
-      })
-      .catch((error: Error) => started[at]!.reject(error)),
-  );
-  try {
-    return await use(await Promise.all(started.map(({ promise }) => promise)));
-  } finally {
-    end.resolve();
-    await Promise.all(held);
-  }
+  const of =
+    (branch: BranchRow): Holder<string, T> =>
+    (hold) =>
+      endpoints.withCompute(branch, ({ id }) => hold(id));
+  return holdAll(branches.map(of), use);
 }
 
 export function beginningOf(branch: BranchRow): PointOfBranch {
