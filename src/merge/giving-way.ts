@@ -12,8 +12,9 @@ import { StrataError } from '../base/errors.ts';
 /** Where nobody has said how long clients may wait. */
 const FIRST_WAIT_MS = 100;
 /** Of the time that clients may wait: for the end of the sessions, or for the commit. */
-const RESERVE_MS = 40;
-const LOOK_MS = 5;
+const RESERVE_MS = 50;
+/** A look at all locks takes half a millisecond. */
+const LOOK_MS = 10;
 const TRIES = 3;
 const BETWEEN_TRIES_MS = 100;
 
@@ -92,19 +93,19 @@ class LockWatch implements Watch {
   }
 }
 
-/** A client waits for one lock after another, so the time counts from when somebody was first seen, for as long as anybody is. */
+/** A client waits for one lock after another, so the time counts from when the first began, for as long as anybody is seen. Before the last look he waited for others. */
 function watching(pids: readonly number[], key: number, limitMs: number): string {
   return `DO $$
     DECLARE
       pids int[] := '{${pids.join()}}';
-      is_watched bool; is_waited_for bool; since timestamptz; longest float8 := 0;
+      is_watched bool; waits_since timestamptz; since timestamptz; longest float8 := 0;
     BEGIN
       LOOP
         SELECT bool_or(locktype = 'advisory' AND pid = pids[1] AND objid = ${key}),
-            bool_or(CASE WHEN NOT granted THEN pg_blocking_pids(pid) && pids END)
-          INTO is_watched, is_waited_for FROM pg_locks;
+            min(CASE WHEN NOT granted THEN CASE WHEN pg_blocking_pids(pid) && pids THEN COALESCE(waitstart, clock_timestamp()) END END)
+          INTO is_watched, waits_since FROM pg_locks;
         EXIT WHEN is_watched IS NOT TRUE;
-        since := CASE WHEN is_waited_for THEN COALESCE(since, clock_timestamp()) END;
+        since := CASE WHEN waits_since IS NOT NULL THEN COALESCE(since, GREATEST(waits_since, clock_timestamp() - interval '${LOOK_MS} ms')) END;
         longest := GREATEST(longest, extract(epoch FROM clock_timestamp() - since) * 1000);
         IF longest >= '${limitMs}' THEN
           PERFORM pg_terminate_backend(pid) FROM unnest(pids) AS pid;
