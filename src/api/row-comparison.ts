@@ -154,6 +154,8 @@ export interface RememberedTable {
 
 export interface PickedNumbers {
   readonly key: readonly number[];
+  /** In which times are written in the keys; absent: UTC. */
+  readonly timeZone?: string;
   /** Each key with the numbers that came, as the source had them. Null: they were too many. */
   readonly rows: readonly (readonly [key: Cells, numbers: readonly (readonly [number, string | null])[]])[] | null;
 }
@@ -243,6 +245,8 @@ export interface MergeOutcome {
   /** Rows that were read again after they were written, and are not what they were to be. Absent: none. */
   readonly remaining?: number;
   readonly remembered?: readonly RememberedTable[];
+  /** Of the conflicts that were met, and had been settled one by one. */
+  readonly settledIds?: readonly string[];
   /** With any, nothing was changed. */
   readonly conflicts: readonly MergeConflict[];
   readonly notes: readonly string[];

@@ -104,12 +104,19 @@ export function pickCommand(context: CliContext): Command {
 
 function parseKey(text: string): string[] {
   try {
-    const values: unknown = JSON.parse(text);
+    const values = parseExactly(text);
     if (Array.isArray(values) && values.every((value) => typeof value !== 'object')) return values.map(String);
   } catch {
     // It is none.
   }
   return text.split(',');
+}
+
+/** Numbers are the texts that were written: JavaScript's own have 16 digits. */
+function parseExactly(json: string): unknown {
+  const asWritten = (_key: string, value: unknown, of?: { readonly source: string }): unknown =>
+    typeof value === 'number' ? of!.source : value;
+  return JSON.parse(json, asWritten);
 }
 
 function withSharedOptions(command: Command, defaultDatabase: string): Command {
@@ -158,6 +165,7 @@ async function merge(context: CliContext, wanted: string, options: SharedOptions
     // The answer to a merge that did not happen has its conflicts.
     const refused = error instanceof CliError ? (error.answer as Partial<MergeAnswer> | undefined) : undefined;
     if (refused?.conflicts === undefined) throw error;
+    if (options.output === 'json') show(context, options, refused, () => '');
     context.printError(
       [conflictsText({ ...refused, conflicts: refused.conflicts }), ...(refused.notes ?? [])].join('\n'),
     );
@@ -189,9 +197,9 @@ function parseSettlement(text: string): [string, Settlement] {
   const [, id, side] = /^([0-9a-f]+)=(.+)$/s.exec(text) ?? [];
   if (id !== undefined && (side === 'ours' || side === 'theirs')) return [id, { take: side }];
   try {
-    const value: unknown = JSON.parse(side!);
+    const value = parseExactly(side!);
     if (id !== undefined && (value === null || typeof value === 'string')) return [id, { value }];
-    if (id !== undefined && typeof value !== 'object') return [id, { value: JSON.stringify(value) }];
+    if (id !== undefined) return [id, { value: side!.trim() }];
   } catch {
     // said below
   }

@@ -12,7 +12,7 @@ interface RowDiffOptions extends ProjectOptions {
   readonly to?: string;
   readonly database?: string;
   readonly table?: string;
-  readonly rows?: string | true;
+  readonly rows?: number | true;
   readonly sql: boolean;
 }
 
@@ -41,13 +41,14 @@ export function rowDiffCommand(context: CliContext): Command {
     .option(
       '--rows [count]',
       `show rows, and of those that changed the old and the new cells (up to 1000 of each table; default ${SHOWN_ROWS})`,
+      parseRows,
     )
     .option('--sql', 'write SQL that makes the others’ rows into these', false)
     .addHelpText('after', NOTES)
     .action(async (wanted: string, baseWanted: string | undefined, options: RowDiffOptions) => {
       const from = pointOf(context, options.from, '--from');
       const to = pointOf(context, options.to, '--to');
-      const rows = shownRows(options.rows);
+      const rows = options.rows === true ? SHOWN_ROWS : (options.rows ?? 0);
       const { api, project } = await openProject(context, options);
       const branches = await listBranches(api, project);
       const branch = findBranch(branches, wanted);
@@ -78,11 +79,9 @@ function pointOf(context: CliContext, text: string | undefined, option: string):
   return text === undefined ? undefined : parsePoint(text, context, option);
 }
 
-function shownRows(asked: string | true | undefined): number {
-  if (asked === undefined) return 0;
-  if (asked === true) return SHOWN_ROWS;
+function parseRows(asked: string): number {
   if (/^\d{1,4}$/.test(asked) && Number(asked) <= 1000) return Number(asked);
-  throw new CliError(`--rows ${JSON.stringify(asked)} is no number from 0 to 1000`, 2);
+  throw new CliError(`--rows ${JSON.stringify(asked)} is no number from 0 to 1000: branches stand before --rows`, 2);
 }
 
 async function onlyDatabase(api: { get<T>(path: string): Promise<T> }, path: string): Promise<string> {

@@ -112,6 +112,14 @@ export function refusalOf(merged: BranchMerge): string {
   return `${count} ${count === 1 ? 'conflict' : 'conflicts'}: nothing was merged; settle each, or all by rules or a side, or in one of the branches`;
 }
 
+/** Of what was settled in this request. */
+export function notesOnUnknown({ databases }: BranchMerge, settle: MergeOptions['settle'] = {}): string[] {
+  const met = new Set(databases.flatMap(({ settledIds = [] }) => settledIds));
+  return Object.entries(settle)
+    .filter(([id, settlement]) => settlement !== null && !met.has(id))
+    .map(([id]) => `no conflict ${id} was met: it has another number when its values have changed`);
+}
+
 /** A branch that is restored goes on as another timeline, for which nothing was compared. */
 function refuseRestored({ branches }: Control, pair: MergedPair): void {
   for (const { project_id: projectId, id, name, timeline_id: timelineId } of [pair.source, pair.branch]) {

@@ -6,7 +6,7 @@ import type { MergeAnswer } from '../api/comparison-answers.ts';
 import { StrataError } from '../base/errors.ts';
 import { formatLsn } from '../postgres/lsn.ts';
 import { quoteName } from '../postgres/sql-text.ts';
-import { countConflicts, mergeBranch, type MergeOptions, refusalOf } from './branch-merge.ts';
+import { countConflicts, mergeBranch, type MergeOptions, notesOnUnknown, refusalOf } from './branch-merge.ts';
 import { type ComparedPoints, withComparedBranches } from './branch-rows.ts';
 import type { Control } from './control.ts';
 import { readRowDifference, SHOWN_ROWS_MAX } from './row-difference.ts';
@@ -108,6 +108,7 @@ function registerMerge(api: FastifyInstance, control: Control): void {
         notes: [
           ...databases.flatMap(({ database, notes }) => notes.map((note) => (isOne ? note : `${database}: ${note}`))),
           ...(count > conflicts.length ? [unlisted] : []),
+          ...notesOnUnknown(merge, body.merge.settle),
         ],
       };
       const ids = merge.operationId === undefined ? [] : [merge.operationId];

@@ -6,6 +6,8 @@ import type { Cells } from '../api/row-comparison.ts';
 import { arrayLiteral, quoteName } from '../postgres/sql-text.ts';
 import type { Column, Table } from './tables.ts';
 
+export const OWN_EQUALS = 'OPERATOR(pg_catalog.=)';
+
 export interface KeyColumn extends Column {
   /** An operator. */
   readonly equals: string;
@@ -16,7 +18,7 @@ type Compared = Pick<KeyColumn, 'name' | 'bareType' | 'equals'>;
 export function keyColumns({ columns, key, keyOperators }: Table, names: readonly string[]): KeyColumn[] {
   return names.map((name) => ({
     ...columns.find((column) => column.name === name)!,
-    equals: keyOperators[key?.indexOf(name) ?? -1] ?? '=',
+    equals: keyOperators[key?.indexOf(name) ?? -1] ?? OWN_EQUALS,
   }));
 }
 

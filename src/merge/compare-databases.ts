@@ -2,7 +2,7 @@
 import type { Client } from 'pg';
 import { type ComparisonReader, fileKey, LARGE_OBJECTS, type RowComparison } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
-import { quoteName } from '../postgres/sql-text.ts';
+import { quoteName, unquoted } from '../postgres/sql-text.ts';
 import { compareRows } from './compare-rows.ts';
 import { changedSequences } from './compare-sequences.ts';
 import { compareLargeObjects, findLargeObjects, type LargeObjectComparison } from './large-objects.ts';
@@ -133,7 +133,7 @@ export async function readDatabase(
 
 /** `name`, `schema.name`, or that as SQL has it. */
 export function isNamed({ schema, name }: Pick<Table, 'schema' | 'name'>, asked: string): boolean {
-  return asked === name || asked === `${schema}.${name}` || asked === quoteName(schema, name);
+  return [asked, unquoted(asked)].some((each) => each === name || each === `${schema}.${name}`);
 }
 
 async function tellLargeObjects(

@@ -11,6 +11,8 @@ export class Conflicts {
   readonly all: MergeConflict[] = [];
   /** What stops no merge, and is to be known. */
   readonly notes: string[] = [];
+  /** `MergeOutcome.settledIds` */
+  readonly settledIds = new Set<string>();
   readonly #settled: ReadonlyMap<string, Settlement>;
   readonly #prefer: 'ours' | 'theirs' | undefined;
 
@@ -29,7 +31,7 @@ export class Conflicts {
 
   /** `sides`: that settle it, as sideOf() says. Gives its index. */
   add(conflict: FoundConflict, sides: readonly MergeSide[] = []): number {
-    return this.all.push({ id: idOf(conflict, this.#database), sides, ...conflict }) - 1;
+    return this.all.push({ id: this.idOf(conflict), sides, ...conflict }) - 1;
   }
 
   explain(index: number, explanation: Explanation | undefined): void {
@@ -37,7 +39,9 @@ export class Conflicts {
   }
 
   settlementOf(conflict: FoundConflict): Settlement | undefined {
-    return this.#settled.get(idOf(conflict, this.#database)) ?? (this.#prefer && { take: this.#prefer });
+    const id = this.idOf(conflict);
+    if (this.#settled.has(id)) this.settledIds.add(id);
+    return this.#settled.get(id) ?? (this.#prefer && { take: this.#prefer });
   }
 
   /** Where there is nothing but the two sides. */
@@ -48,7 +52,11 @@ export class Conflicts {
 
   /** Somebody has seen this very conflict, and decided. */
   isSettledAlone(conflict: FoundConflict): boolean {
-    return this.#settled.has(idOf(conflict, this.#database));
+    return this.#settled.has(this.idOf(conflict));
+  }
+
+  idOf(conflict: FoundConflict): string {
+    return idOf(conflict, this.#database);
   }
 }
 

@@ -2,7 +2,7 @@
 import type { Client } from 'pg';
 import type { Cells } from '../api/row-comparison.ts';
 import { arrayLiteral, ownRows, quoteName } from '../postgres/sql-text.ts';
-import { hasKeyIn, keyColumns } from './by-keys.ts';
+import { hasKeyIn, keyColumns, OWN_EQUALS } from './by-keys.ts';
 import type { Conflicts, FoundConflict } from './conflicts.ts';
 import { lockTables } from './lock-tables.ts';
 import { bareTypeOf, readCells, readJson, type Table } from './tables.ts';
@@ -219,7 +219,7 @@ async function orphans(
   missing: readonly Cells[],
 ): Promise<FoundConflict[]> {
   const own = key.columns.map((name) => `c.${quoteName(name)}`).join(', ');
-  const equal = key.isPeriod ? key.operators.with(-1, '=') : key.operators;
+  const equal = key.isPeriod ? key.operators.with(-1, OWN_EQUALS) : key.operators;
   const columns = key.columns.map((name, at) => ({ name, bareType: key.types[at]!, equals: equal[at]! }));
   const isMissing = hasKeyIn(columns, missing.slice(0, SHOWN + 1));
   const found = new Map<string, string>();

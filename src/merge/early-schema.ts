@@ -44,6 +44,21 @@ export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, side
   return core.buildFactBase(facts, edges);
 }
 
+/** In which each new column, or attribute of a type, needs the one before it, so that they are made in theirs' order. */
+export function withColumnOrder(core: Core, ours: FactBase, early: FactBase): FactBase {
+  const placeOf = ({ payload }: Fact): number => Number(payload['_position']);
+  // A generated column may stand before those of which it is made.
+  const needsLater = (fact: Fact): boolean =>
+    early.outgoingEdges(fact.id).some(({ to }) => to.kind === 'column' && placeOf(early.get(to)!) > placeOf(fact));
+  const added = early.facts().filter((fact) => placeOf(fact) > 0 && !ours.has(fact.id) && !needsLater(fact));
+  const edges = [...Map.groupBy(added, ({ parent }) => core.encodeId(parent!)).values()].flatMap((columns) =>
+    columns
+      .toSorted((a, b) => placeOf(a) - placeOf(b))
+      .flatMap(({ id }, at, all) => (at === 0 ? [] : [{ from: id, to: all[at - 1]!.id, kind: 'depends' } as const])),
+  );
+  return edges.length === 0 ? early : core.buildFactBase([...early.facts()], [...early.edges, ...edges]);
+}
+
 /** SQL that gives old rows in a new column what they have in theirs, whether it has a default by now or not. Null: no default does; undefined: its own. */
 function earlyDefault(
   { baseTables, tables }: SchemaSides,

@@ -3,6 +3,7 @@ import type { Client } from 'pg';
 import type { Cells } from '../api/row-comparison.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
 import { byPlaces, isAtOneOf } from './by-places.ts';
+import type { WithPath } from './owners-path.ts';
 import { readCells, type Table } from './tables.ts';
 
 const FETCHED_ROWS = 5000;
@@ -33,7 +34,10 @@ export class KeylessDeletes<T> {
     cells.forEach((cell, at) => this.#texts[at]!.add(cell ?? ''));
   }
 
-  async run(client: Client): Promise<{ readonly deleted: readonly T[]; readonly missing: readonly T[] }> {
+  async run(
+    client: Client,
+    withPath: WithPath,
+  ): Promise<{ readonly deleted: readonly T[]; readonly missing: readonly T[] }> {
     const deleted: T[] = [];
     if (this.#wantedCount === 0) return { deleted, missing: [] };
     const mayBeOne = this.#columns.map((name, at) => `pg_catalog.format('%s', ${name}) COLLATE "C" = ANY ($${at + 1})`);
@@ -50,7 +54,7 @@ export class KeylessDeletes<T> {
       );
       if (rows.length === 0) break;
       for (const [part, inPart] of Map.groupBy(rows, ([oid]) => oid!)) {
-        deleted.push(...(await this.#deleteWanted(client, part, inPart)));
+        deleted.push(...(await this.#deleteWanted(client, withPath, part, inPart)));
       }
     }
     await client.query('CLOSE keyless');
@@ -58,15 +62,15 @@ export class KeylessDeletes<T> {
   }
 
   /** `part`: the oid of the table or partition that has the rows. For one that somebody has changed meanwhile, a later one may do. */
-  async #deleteWanted(client: Client, part: string, rows: readonly Cells[]): Promise<T[]> {
+  async #deleteWanted(client: Client, withPath: WithPath, part: string, rows: readonly Cells[]): Promise<T[]> {
     const taken = new Map<string, readonly [alike: T[], row: T]>();
     for (const [, place, ...cells] of rows) {
       const alike = this.#wanted.get(JSON.stringify(cells)) ?? [];
       if (alike.length > 0) taken.set(place!, [alike, alike.pop()!]);
     }
     if (taken.size === 0) return [];
-    const text = `DELETE FROM ${this.#table} WHERE tableoid = ${part} AND ${isAtOneOf([...taken.keys()])} RETURNING ctid`;
-    const gone = new Set((await byPlaces(client, () => readCells(client, text))).flat());
+    const text = `DELETE FROM ${this.#table} WHERE tableoid = ${part}::oid AND ${isAtOneOf([...taken.keys()])} RETURNING ctid`;
+    const gone = new Set((await byPlaces(client, () => withPath(() => readCells(client, text)))).flat());
     const deleted: T[] = [];
     for (const [place, [alike, row]] of taken) (gone.has(place) ? deleted : alike).push(row);
     this.#wantedCount -= deleted.length;

@@ -73,6 +73,27 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     rules: { 't.n': 'sum', 't.id': 'sum' },
     then: '1|12\n2|\n3|2',
   },
+  'by the rule sum: money, intervals, and integers whose sum on the way is too large for them': {
+    base: 'CREATE TABLE t (id int PRIMARY KEY, m money, i interval, n int); INSERT INTO t VALUES (1, 1, NULL, 2000000000)',
+    theirs: "UPDATE t SET m = 2, i = '1 day', n = n + 1",
+    ours: "UPDATE t SET m = 4, i = '2 hours', n = n + 2",
+    rules: { 't.m': 'sum', 't.i': 'sum', 't.n': 'sum' },
+    sees: 'SELECT m::numeric, i::text, n FROM t',
+    then: '5.00|1 day 02:00:00|2000000003',
+  },
+  'by the rule greatest, text goes by the collation of its column': {
+    base: `CREATE TABLE t (id int PRIMARY KEY, a text COLLATE "und-x-icu", b text COLLATE "C"); INSERT INTO t VALUES (1)`,
+    theirs: "UPDATE t SET a = 'B', b = 'B'",
+    ours: "UPDATE t SET a = 'a', b = 'a'",
+    rules: { 't.a': 'greatest', 't.b': 'greatest' },
+    then: '1|B|a',
+  },
+  'new columns come in their order, though one needs a new type': {
+    theirs: `CREATE TYPE kind AS ENUM ('k'); ALTER TABLE t ADD z kind DEFAULT 'k', ADD y int DEFAULT 7;
+      CREATE TABLE fresh (z kind, y int); INSERT INTO fresh VALUES ('k', 7)`,
+    sees: 'SELECT * FROM t, fresh WHERE id = 1',
+    then: '1|a|b|k|7|k|7',
+  },
   'by the rule once, what both did alike to rows without a key is done once': {
     base: "CREATE TABLE t (a text); INSERT INTO t VALUES ('gone'), ('gone')",
     theirs: "DELETE FROM t WHERE ctid = '(0,1)'; INSERT INTO t VALUES ('x'), ('x'), ('y')",
@@ -848,6 +869,22 @@ test('by the rule json, changes of different keys come together, and numbers sta
   assert.deepEqual(
     conflicts.map(({ kind, column }) => [kind, column]),
     [['update_update', 'a']],
+  );
+  const keys = {
+    base: 'CREATE TABLE t (id int PRIMARY KEY, a jsonb); INSERT INTO t VALUES (1, \'{"a": 1}\')',
+    theirs: `UPDATE t SET a = '{"a": 2}'`,
+    ours: `UPDATE t SET a = '{"a": 3, "b": 1}'`,
+  };
+  assert.equal((await merge('json_side', [keys], { 't.a': 'json' })).conflicts.length, 1);
+  await mergeAgain('json_side', { rules: new Map([['t.a', 'json']]), prefer: 'theirs' });
+  assert.equal(
+    await run('json_side_ours', 'SELECT a::text FROM case_0.t'),
+    '{"a": 2, "b": 1}',
+    'a side decides by key too',
+  );
+  await assert.rejects(
+    merge('no_sum', [{ theirs: "UPDATE t SET a = 'x'" }], { 't.a': 'sum' }),
+    /column a is text: the rule sum/,
   );
   await assert.rejects(merge('no_json', [{ theirs: "UPDATE t SET a = 'x'" }], { 't.a': 'json' }), /column a is text/);
 });

@@ -2,7 +2,7 @@
  * Brings the rows of all tables into the target. Whoever wants a row that was written waits until the merge ends, so what takes time and writes nothing comes first:
  * theirs' changes are read, as far as there is room for them, and the pages fetched that have these rows here.
  */
-import type { DatabaseError } from 'pg';
+import { DatabaseError } from 'pg';
 import type { MergedTable, MergeRule, RememberedTable, RowChange, RowMerge } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
@@ -17,19 +17,23 @@ import type { MergedSides } from './merge-rows.ts';
 import { columnKey } from './merge-schema.ts';
 import { type MergedChange, TableMerge } from './merge-table.ts';
 import { NO_VALUE, oldCellOf } from './old-cells.ts';
+import { OWN_PATH } from './owners-path.ts';
 import { CHANGES_MAX, IS_UNFIT, pickedKeys } from './picked-keys.ts';
 import { keyOfChange, PickedBefore, PickedNow } from './picked-numbers.ts';
 import { PREFETCH_MIN, prefetchAsChanged } from './prefetch.ts';
 import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
 import type { RetypedColumns } from './retyped-columns.ts';
+import { idleRules, ruleOf } from './rules.ts';
 import { pairTables, type TablePair } from './table-pairs.ts';
 import { type Column, readTables, type Table } from './tables.ts';
-import { type MergeRole, OWN_PATH } from './users-rights.ts';
+import type { MergeRole } from './users-rights.ts';
 
 const READ_AHEAD_CHARACTERS = 32 * 1024 * 1024;
 /** That one scan looks for. */
 const SCANNED_ROWS = 50_000;
 const SCANNED_CHARACTERS = 8 * 1024 * 1024;
+/** What users' functions raise, and what they or a rule do not find or may not do. */
+const OF_USERS = /^(?:P0|42|2F|38|39|0A)/;
 const NO_TABLE = 'the table is gone here, and its rows have changed in the other';
 const NEW_TABLE =
   'the table is new in the other, and rows come without their schema: merge the branch, or make it here';
@@ -45,6 +49,8 @@ export interface ChangesToMerge {
   readonly sides: MergedSides;
   readonly merge: RowMerge;
   readonly conflicts: Conflicts;
+  /** Of all three sessions. */
+  readonly timeZone: string;
   /** Of ours. */
   readonly role: MergeRole | undefined;
   /** `SchemaStep.newColumns` */
@@ -83,6 +89,8 @@ export class ChangeMerge {
   readonly remembered: RememberedTable[] = [];
   /** `MergeOutcome.remaining` */
   remaining = 0;
+  /** `OpenMerge.idleRules` */
+  idleRules: readonly string[] | undefined;
   readonly #context: ChangesToMerge;
   #targets: ReadonlyMap<string, Table> = new Map();
   /** That is being read or written. */
@@ -111,6 +119,7 @@ export class ChangeMerge {
       columnIn,
       own: this.#context.own,
     });
+    this.idleRules = idleRules(merge.rules, [...before, ...after, ...this.#targets.values()]);
     const missing = merge.pick?.find(({ table }) => !pairs.some((pair) => isNamed(pair.table, table)));
     if (missing !== undefined) throw new StrataError('not-found', `there is no table ${JSON.stringify(missing.table)}`);
     const all = [sides.base, sides.theirs, sides.ours];
@@ -118,10 +127,16 @@ export class ChangeMerge {
     try {
       if (!(await this.#hasOldNumbers(pairs))) await this.#mergeTables(pairs);
     } catch (error) {
-      if (!IS_UNFIT.test((error as DatabaseError).code ?? '') || this.#pair === undefined) throw error;
-      await Promise.all(all.map((client) => client.query('ROLLBACK TO tables')));
+      if (!(error instanceof DatabaseError) || this.#pair === undefined) throw error;
       const { schema, name } = this.#pair.table;
-      const message = `values of the other do not fit the types here: ${(error as Error).message}`;
+      if (OF_USERS.test(error.code ?? '')) {
+        const where = error.where === undefined ? '' : ` (${error.where.split('\n').at(-1)})`;
+        const message = `Postgres refused the rows of ${schema}.${name}, and nothing was merged: ${error.message}${where}`;
+        throw new StrataError('conflict', message, { cause: error });
+      }
+      if (!IS_UNFIT.test(error.code ?? '')) throw error;
+      await Promise.all(all.map((client) => client.query('ROLLBACK TO tables')));
+      const message = `values of the other do not fit the types here: ${error.message}`;
       conflicts.add({ kind: 'cast', schema, table: name, message });
       return;
     }
@@ -141,13 +156,13 @@ export class ChangeMerge {
   async #mergeTables(pairs: readonly TablePair[]): Promise<void> {
     const { conflicts, role } = this.#context;
     const numbering = await this.#renumber(pairs);
-    const merged: TableMerge[] = [];
+    const merged: Batch[] = [];
     let ahead: Batch[] = [];
     let characters = 0;
     for (const pair of pairs) {
       for await (const batch of this.#read(pair, numbering)) {
         ahead.push(batch);
-        if (batch.changes === undefined) merged.push(batch.merging);
+        if (batch.changes === undefined) merged.push(batch);
         characters += charactersIn(batch.changes ?? []);
         if (characters <= READ_AHEAD_CHARACTERS) continue;
         await this.#write(ahead);
@@ -155,11 +170,12 @@ export class ChangeMerge {
       }
     }
     await this.#write(ahead);
-    this.tables.push(...merged.map(({ counts }) => counts));
-    this.written.push(...merged.map(({ written }) => written));
+    this.tables.push(...merged.map(({ merging }) => merging.counts));
+    this.written.push(...merged.map(({ merging }) => merging.written));
     if (conflicts.all.length > 0) return;
-    for (const merging of merged) {
+    for (const { pair, merging } of merged) {
       await role?.actAsOwnerOf(merging.written.table);
+      this.#pair = pair;
       this.remaining += await merging.verify();
     }
   }
@@ -191,7 +207,7 @@ export class ChangeMerge {
   }
 
   async *#read(pair: TablePair, numbering: Numbering): AsyncGenerator<Batch> {
-    const { sides, merge, conflicts, role, newColumns, retyped } = this.#context;
+    const { sides, merge, conflicts, role, newColumns, retyped, timeZone } = this.#context;
     const { table } = pair;
     const picks = merge.pick?.filter((each) => isNamed(table, each.table));
     if (picks?.length === 0) return;
@@ -199,7 +215,7 @@ export class ChangeMerge {
     const target = this.#targetOf(pair.afterTable);
     const hasKey = table.key.length > 0;
     const summed = new Set(table.columns.flatMap((name, at) => (this.#ruleOf(pair, name) === 'sum' ? [at] : [])));
-    const picked = target && hasKey ? new PickedBefore(pair, target, merge.earlier ?? []) : undefined;
+    const picked = target && hasKey ? new PickedBefore(pair, target, merge.earlier ?? [], timeZone) : undefined;
     const withPicked = picked !== undefined && summed.size > 0;
     if (!withPicked && pair.before.parts.length + pair.after.parts.length === 0) return;
     const translate = numbering.translatorOf(pair);
@@ -228,7 +244,7 @@ export class ChangeMerge {
       yield { pair, merging, changes };
     }
     if (merging === undefined) return;
-    if (pickedNow !== undefined) this.remembered.push({ oid: target!.oid, picked: pickedNow.remembered });
+    if (pickedNow !== undefined) this.remembered.push({ oid: target!.oid, picked: pickedNow.remembered(timeZone) });
     for (const { name, bareType } of picks === undefined ? [] : target!.columns) {
       if (bareType === 'oid') conflicts.notes.push(`${table.schema}.${table.name}.${name}: ${NO_OBJECTS}`);
     }
@@ -251,7 +267,7 @@ export class ChangeMerge {
 
   /** Of the tables with a key that is renumbered, now or by an earlier merge. All are read before a number is drawn, which no rollback gives back. */
   async #newRows(pairs: readonly TablePair[]): Promise<NewRows[]> {
-    const { sides, merge, role } = this.#context;
+    const { sides, merge, role, timeZone } = this.#context;
     const found: NewRows[] = [];
     let changeCount = 0;
     for (const pair of pairs) {
@@ -262,7 +278,7 @@ export class ChangeMerge {
         renumberedBefore(merge.earlier ?? [], 'ours', target) ?? [];
       if (column === undefined || !pair.table.columns.includes(column.name)) continue;
       if (ruled !== undefined) await new RenumberedKey(sides.ours, role, target, ruled).sequence();
-      const picked = new PickedBefore(pair, target, merge.earlier ?? []);
+      const picked = new PickedBefore(pair, target, merge.earlier ?? [], timeZone);
       const at = pair.table.columns.indexOf(column.name);
       const inserted: string[] = [];
       for await (const changes of await this.#compare(pair)) {
@@ -337,16 +353,14 @@ export class ChangeMerge {
 
   #isOnce(pair: TablePair): boolean {
     const { schema, name, key } = pair.table;
-    const { rules } = this.#context.merge;
-    const isOnce = [`${schema}.${name}`, name].some((each) => rules.get(each) === 'once');
+    const isOnce = ruleOf(this.#context.merge.rules, pair.table) === 'once';
     if (!isOnce || key.length === 0) return isOnce;
     const message = `${schema}.${name} has the key (${key.join(', ')}): the rule once is for a table without one`;
     throw new StrataError('bad-request', message);
   }
 
-  #ruleOf({ table: { schema, name } }: TablePair, column: string): MergeRule | undefined {
-    const { rules } = this.#context.merge;
-    return rules.get(`${schema}.${name}.${column}`) ?? rules.get(`${name}.${column}`);
+  #ruleOf({ table }: TablePair, column: string): MergeRule | undefined {
+    return ruleOf(this.#context.merge.rules, table, column);
   }
 
   #targetOf({ schema, name }: Table): Table | undefined {

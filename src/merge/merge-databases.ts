@@ -10,6 +10,7 @@ import { givingWay, type Watch } from './giving-way.ts';
 import { notesOnLeftOut } from './left-out.ts';
 import { type DoneAlone, mergeRows, type OpenMerge, WAITED_IN_VAIN } from './merge-rows.ts';
 import { refreshViews } from './refreshed-views.ts';
+import { refuseIdleRules } from './rules.ts';
 
 const IS_NEW = 'the database is new in the other, and stays there: make one of that name here, and merge again';
 const IS_GONE = 'the database is gone in the other, and stays here: drop it here too if nobody needs it';
@@ -85,6 +86,14 @@ async function tryMerge(
         ...{ ...merging, client: sides.ours, outcome: { ...merging.outcome, notes } },
         refresh: isAll ? () => refreshViews(sides, merge.comparison, merging) : undefined,
       });
+    }
+    // Of a single database, a rule may be for another.
+    if (merges.length > 1 || merges[0]?.isOneOfSeveral !== true) {
+      const looked = merged.filter(({ client }) => client !== undefined);
+      refuseIdleRules(
+        merges[0]?.rules ?? new Map(),
+        looked.map(({ idleRules }) => idleRules),
+      );
     }
     const outcomes = merged.map(({ outcome }) => outcome);
     if (isPreview || outcomes.some(({ conflicts }) => conflicts.length > 0)) {

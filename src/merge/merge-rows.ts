@@ -10,7 +10,7 @@
 import type { Client, DatabaseError } from 'pg';
 import { type Counterparts, fileKey, type MergeEnd, type MergeOutcome, type RowMerge } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
-import { quoteName } from '../postgres/sql-text.ts';
+import { literal, quoteName } from '../postgres/sql-text.ts';
 import { type AlignedNames, alignNames, readNamed } from './align-names.ts';
 import { type AlignedPartitions, alignPartitions } from './align-partitions.ts';
 import { AS_REPLICA, COMPARING, isNamed, readDatabase } from './compare-databases.ts';
@@ -23,16 +23,17 @@ import { mergeLargeObjects } from './merge-large-objects.ts';
 import { isRetyping, mergeSchema, NO_STEP, ownedIn, type SchemaStep } from './merge-schema.ts';
 import { mergeSequences } from './merge-sequences.ts';
 import { VIOLATIONS } from './merge-table.ts';
+import { withOwnersPath, type WithPath } from './owners-path.ts';
 import { checkRetyped, NO_CAST, type RetypedColumns } from './retyped-columns.ts';
 import { isSameSchema } from './same-schema.ts';
 import { pairTables } from './table-pairs.ts';
-import { readTables, type Table } from './tables.ts';
+import { readCells, readTables, type Table } from './tables.ts';
 import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UsersRights } from './users-rights.ts';
 
 const WAITING = `SET LOCAL lock_timeout = '10s'`;
 /** Of two that wait for each other it is the merge that gives way: it looks first. */
 const GIVING_WAY = 'SET LOCAL deadlock_timeout = 10';
-const MERGING = `BEGIN ISOLATION LEVEL READ COMMITTED; ${AS_REPLICA}; ${WAITING}; ${GIVING_WAY}; SET LOCAL check_function_bodies = off; ${COMPARING}`;
+const MERGING = `BEGIN ISOLATION LEVEL READ COMMITTED; ${WAITING}; ${GIVING_WAY}; SET LOCAL check_function_bodies = off; ${COMPARING}`;
 /** Some rows of a table are found by its index, whatever its statistics say. */
 const BY_INDEX = 'SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off';
 const BY_ANY_WAY = 'SET LOCAL enable_hashjoin TO DEFAULT; SET LOCAL enable_mergejoin TO DEFAULT';
@@ -50,6 +51,8 @@ export interface MergedSides {
 
 export interface OpenMerge {
   readonly outcome: MergeOutcome;
+  /** That name nothing here. Undefined: rows were not looked at. */
+  readonly idleRules?: readonly string[] | undefined;
   /** `SchemaStep.emptyViews` */
   readonly emptyViews: readonly string[];
   /** The last before the commit: no rollback takes a sequence back. */
@@ -110,6 +113,7 @@ class Merger {
   }
 
   async run(): Promise<OpenMerge> {
+    const timeZone = (await readCells(this.#ours, 'SHOW TimeZone'))[0]![0]!;
     const [base, theirs] = await Promise.all([
       readDatabase(this.#base, 'read write'),
       readDatabase(this.#theirs, 'read write'),
@@ -118,8 +122,11 @@ class Merger {
     if (base.encoding === 'SQL_ASCII') {
       throw new StrataError('bad-request', 'its text has no encoding (SQL_ASCII), so that its rows cannot be merged');
     }
-    await Promise.all([this.#base.query(AS_REPLICA), this.#theirs.query(AS_REPLICA)]);
     const clients = [this.#base, this.#theirs, this.#ours];
+    // Casts, checks and views are to give what they give for the target's clients.
+    await Promise.all(
+      clients.map((client) => client.query(`${AS_REPLICA}; SET LOCAL TimeZone = ${literal(timeZone)}`)),
+    );
     const roles = await Promise.all(clients.map(async (client) => this.#rights?.forAll(client)));
     this.#role = roles[2];
     const databaseOids = [base.oid, theirs.oid] as const;
@@ -136,7 +143,7 @@ class Merger {
     if (this.#isClean) await this.#execute(this.#step.before, true);
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     const rows = new ChangeMerge({
-      ...{ sides, merge: this.#merge, conflicts: this.#conflicts },
+      ...{ sides, merge: this.#merge, conflicts: this.#conflicts, timeZone },
       ...{ role: this.#role, newColumns: this.#step.newColumns, retyped: this.#retyped, own: this.#own },
     });
     if (this.#isClean) {
@@ -164,14 +171,19 @@ class Merger {
       ],
       ...{ tables: rows.tables, remaining: rows.remaining, remembered: rows.remembered },
       counterparts: this.#isClean ? (known ?? (await this.#readCounterparts())) : undefined,
-      conflicts: this.#conflicts.all,
+      ...{ conflicts: this.#conflicts.all, settledIds: [...this.#conflicts.settledIds] },
       notes: [
         ...new Set([...this.#alone.notes, ...this.#step.notes]),
         ...this.#conflicts.notes,
         ...(sequences?.notes ?? []),
       ],
     };
-    return { outcome, emptyViews: this.#step.emptyViews, complete: () => this.#complete(sequences?.statements ?? []) };
+    return {
+      outcome,
+      idleRules: rows.idleRules,
+      emptyViews: this.#step.emptyViews,
+      complete: () => this.#complete(sequences?.statements ?? []),
+    };
   }
 
   async #complete(sequences: readonly string[]): Promise<void> {
@@ -259,7 +271,7 @@ class Merger {
       const owned = error?.code === FUNCTION_REFUSED ? ownedIn(statement) : undefined;
       if (owned !== undefined) {
         await this.#role?.actAsOwnerOf(owned);
-        error = await this.#refusalOf(statement);
+        error = await this.#refusalOf(statement, withOwnersPath(this.#ours, owned));
         await this.#role?.actForAllAlone();
       }
       if (error === undefined) continue;
@@ -277,10 +289,10 @@ class Merger {
   }
 
   /** Undefined: it is done. */
-  async #refusalOf(statement: string): Promise<DatabaseError | undefined> {
+  async #refusalOf(statement: string, withPath: WithPath = (work) => work()): Promise<DatabaseError | undefined> {
     await this.#ours.query('SAVEPOINT changing');
     try {
-      await this.#ours.query(this.#step.withSecrets.get(statement) ?? statement);
+      await withPath(() => this.#ours.query(this.#step.withSecrets.get(statement) ?? statement));
       await this.#ours.query('RELEASE changing');
       return undefined;
     } catch (error) {

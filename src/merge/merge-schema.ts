@@ -8,16 +8,17 @@ import type { Client } from 'pg';
 import { quoteName } from '../postgres/sql-text.ts';
 import type { Conflicts } from './conflicts.ts';
 import { droppedWithNewValues } from './dropped-data.ts';
-import { tableOf, withoutJudges } from './early-schema.ts';
+import { tableOf, withColumnOrder, withoutJudges } from './early-schema.ts';
 import { extensionUpdates } from './extension-versions.ts';
 import { mergeFacts, subjectOf } from './merge-facts.ts';
 import { creationOf, newRoles, noteOnRole, rolesIn } from './new-roles.ts';
+import type { Owned } from './owners-path.ts';
 import { readFacts } from './read-facts.ts';
 import { readViews } from './refreshed-views.ts';
 import { type Action, statementsOf } from './schema-statements.ts';
 import { NOT_LOGGED, redacted, Secrets } from './secrets.ts';
 import { readTables, type Table } from './tables.ts';
-import { asPlatformWith, type MergeRole, type Owned, type UsersRights } from './users-rights.ts';
+import { asPlatformWith, type MergeRole, type UsersRights } from './users-rights.ts';
 
 /** Statements, each by itself. */
 export interface SchemaStep {
@@ -98,13 +99,17 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   const early = withoutJudges(core, facts.ours, merged, sides);
   const assumedRoles = [...rolesIn(facts.ours), ...newRoles(facts)];
   const actions: (readonly Action[])[] = [];
-  try {
-    for (const [from, to] of [
-      [facts.ours, early],
-      [early, merged],
-    ] as const) {
-      actions.push(plan(from, to, { scope: 'database', assumedRoles }).actions);
+  const between = (from: FactBase, to: FactBase) => plan(from, to, { scope: 'database', assumedRoles }).actions;
+  const inOrder = (): readonly Action[] => {
+    try {
+      return between(facts.ours, withColumnOrder(core, facts.ours, early));
+    } catch {
+      // By way of a function, one needs a later one.
+      return between(facts.ours, early);
     }
+  };
+  try {
+    actions.push(inOrder(), between(early, merged));
   } catch (error) {
     // It names who needs what.
     conflicts.add({ kind: 'schema', schema: '', table: '', message: redacted((error as Error).message) });

@@ -19,6 +19,7 @@ import type { WrittenTable } from './constraints.ts';
 import { KeylessDeletes } from './keyless-deletes.ts';
 import { lockTables } from './lock-tables.ts';
 import { columnKey } from './merge-schema.ts';
+import { withOwnersPath, type WithPath } from './owners-path.ts';
 import { prefetchRows } from './prefetch.ts';
 import {
   deleteRow,
@@ -33,7 +34,7 @@ import { expectedRow, SecondDiff } from './second-diff.ts';
 import { TableConflicts } from './table-conflicts.ts';
 import type { TablePair } from './table-pairs.ts';
 import { type Column, readCells, type Table } from './tables.ts';
-import { type CellRule, decide, type Decision, type MergedCell, type Settling } from './three-way.ts';
+import { type CellRule, decide, type Decision, type MergedCell, type Settling, SUMMED_AS } from './three-way.ts';
 import { updateUntouched } from './untouched-rows.ts';
 
 const BATCH_ROWS = 500;
@@ -108,6 +109,8 @@ export class TableMerge {
   readonly #missing = new Set<number>();
   readonly #secondDiff: SecondDiff;
   readonly #told: TableConflicts;
+  /** For statements that run what users have put into the table. */
+  readonly #withPath: WithPath;
 
   constructor(
     sides: { readonly base: Client; readonly ours: Client },
@@ -117,6 +120,7 @@ export class TableMerge {
     options: TableMergeOptions,
   ) {
     this.#client = sides.ours;
+    this.#withPath = withOwnersPath(sides.ours, target);
     this.#pair = pair;
     this.#target = target;
     this.#conflicts = conflicts;
@@ -214,7 +218,7 @@ export class TableMerge {
       await this.#client.query('SAVEPOINT merged');
       // After a violation, whoever looks at each row tells which one it is.
       await this.#tryToEnd(async () => {
-        found = await updateUntouched(this.#client, { ...this.#keyed, columns, rows });
+        found = await this.#withPath(() => updateUntouched(this.#client, { ...this.#keyed, columns, rows }));
         await this.#client.query('RELEASE merged');
       });
       for (const at of found) {
@@ -258,6 +262,7 @@ export class TableMerge {
       const isPlaced = does.counted === 'inserted' || does.left !== undefined;
       (isPlaced ? this.#placed : statements).push({ ...does, change, ours });
     }
+    await this.#told.checkSettled();
     const error = await this.#tryToEnd(() => this.#write(statements.map(({ sql }) => sql)));
     if (error === undefined) return this.#expect(statements);
     const isSame = isDeepStrictEqual(await this.#present(changes), present);
@@ -290,7 +295,7 @@ export class TableMerge {
       const conflict = this.#told.describe(kind, change.source ?? change, ours, column, why);
       const settlement = this.#conflicts.settlementOf(conflict);
       if (settlement === undefined) left.push(conflict);
-      else if (column !== undefined) rules.set(column, this.#ruleFor(column, settlement));
+      else if (column !== undefined) rules.set(column, this.#ruleBy(settlement, conflict, column));
       else if ('take' in settlement) prefer = settlement.take;
       else left.push(conflict);
     }
@@ -299,12 +304,29 @@ export class TableMerge {
       : { action: decide(change, ours, { prefer, rules }).action, conflicts: [] };
   }
 
+  #ruleBy(settlement: Settlement, conflict: FoundConflict, column: number): CellRule {
+    if ('value' in settlement) {
+      this.#told.isSettledWith(conflict, this.#columnAt(column)!, settlement.value);
+      return this.#ruleFor(column, settlement);
+    }
+    // A side for all else leaves the keys that only the other has changed.
+    const rule = this.#rules.get(column);
+    const isByKey = rule?.rule === 'json' && !this.#conflicts.isSettledAlone(conflict);
+    return isByKey ? { ...rule, prefer: settlement.take } : this.#ruleFor(column, settlement);
+  }
+
   #ruleFor(column: number, rule: ColumnRule | Settlement): CellRule {
-    const { name, bareType } = this.#target.columns[this.#places[column]!]!;
+    const { name, bareType, collation } = this.#target.columns[this.#places[column]!]!;
+    if (rule === 'sum' && !SUMMED_AS.has(bareType)) {
+      throw new StrataError(
+        'bad-request',
+        `column ${name} is ${bareType}: the rule sum is for numbers, money and intervals`,
+      );
+    }
     if (rule === 'json' && !/^jsonb?$/.test(bareType)) {
       throw new StrataError('bad-request', `column ${name} is ${bareType}: the rule json is for json and jsonb`);
     }
-    return { rule: typeof rule === 'object' && 'take' in rule ? rule.take : rule, type: bareType };
+    return { rule: typeof rule === 'object' && 'take' in rule ? rule.take : rule, type: bareType, collation };
   }
 
   /**
@@ -431,7 +453,7 @@ export class TableMerge {
   }
 
   async #deleteWhole(): Promise<void> {
-    const { deleted, missing } = await this.#keylessDeletes.run(this.#client);
+    const { deleted, missing } = await this.#keylessDeletes.run(this.#client, this.#withPath);
     for (const change of missing) this.#refuse('count', change, undefined);
     this.counts.deleted += deleted.length;
     for (const { before } of deleted) this.written.gone.push(this.#asInTarget(before));
@@ -479,7 +501,7 @@ export class TableMerge {
   async #write(statements: readonly RowSql[]): Promise<void> {
     for (let at = 0; at < statements.length; at += BATCH_ROWS) {
       const some = statements.slice(at, at + BATCH_ROWS);
-      const results = [await this.#client.query<{ ctid: string }>(textOf(some))].flat();
+      const results = [await this.#withPath(() => this.#client.query<{ ctid: string }>(textOf(some)))].flat();
       const written = results.reduce((sum, { rowCount }) => sum + (rowCount ?? 0), 0);
       if (written !== some.length) throw Object.assign(new Error(KEPT_BACK), { code: CHECK_VIOLATION });
       for (const { ctid } of results.flatMap(({ rows }) => rows)) this.#secondDiff.isAt(ctid);

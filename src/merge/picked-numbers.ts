@@ -8,10 +8,12 @@ import { ownRows } from '../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from './by-keys.ts';
 import type { TablePair } from './table-pairs.ts';
 import { readCells, type Table } from './tables.ts';
+import { SUMMED_AS } from './three-way.ts';
 
 /** Of a table, by one pick. */
 const REMEMBERED_ROWS_MAX = 10_000;
-const IS_NUMBER = /^(?:smallint|integer|bigint|numeric|real|double precision)$/;
+const UTC = 'UTC';
+const HAS_ZONE = /:\d\d(?:\.\d+)?[+-]\d\d/;
 
 /** The key of the row that changed, as JSON. */
 export function keyOfChange({ table: { key, columns } }: TablePair, change: RowChange): string {
@@ -27,7 +29,7 @@ export class PickedBefore {
   /** By keyOfChange(), and by place in the compared columns. */
   readonly #rows = new Map<string, Map<number, string | null>>();
 
-  constructor(pair: TablePair, target: Table, earlier: readonly EarlierTable[]) {
+  constructor(pair: TablePair, target: Table, earlier: readonly EarlierTable[], timeZone: string) {
     this.#pair = pair;
     const { key, columns } = pair.table;
     for (const { side, oid, picked } of earlier) {
@@ -35,7 +37,10 @@ export class PickedBefore {
       if (oid !== table.oid || picked === undefined) continue;
       const nameOf = (number: number): string => table.columns.find((column) => column.number === number)?.name ?? '';
       const order = key.map((name) => picked.key.map(nameOf).indexOf(name));
-      if (picked.rows === null || order.includes(-1) || order.length !== picked.key.length) {
+      const isWrittenOtherwise =
+        (picked.timeZone ?? UTC) !== timeZone &&
+        picked.rows?.some(([values]) => values.some((value) => HAS_ZONE.test(value!))) === true;
+      if (picked.rows === null || isWrittenOtherwise || order.includes(-1) || order.length !== picked.key.length) {
         this.isUnsure = true;
         continue;
       }
@@ -85,9 +90,7 @@ export class PickedNow {
     this.#keyAt = key.map((name) => columns.indexOf(name));
     this.#key = key.map((name) => target.columns.find((column) => column.name === name)!.number);
     this.#numbers = target.columns.flatMap(({ name, number, bareType }) =>
-      IS_NUMBER.test(bareType) && columns.includes(name) && !key.includes(name)
-        ? [[columns.indexOf(name), number]]
-        : [],
+      SUMMED_AS.has(bareType) && columns.includes(name) && !key.includes(name) ? [[columns.indexOf(name), number]] : [],
     );
   }
 
@@ -104,7 +107,7 @@ export class PickedNow {
     }
   }
 
-  get remembered(): PickedNumbers {
-    return { key: this.#key, rows: this.#rows };
+  remembered(timeZone: string): PickedNumbers {
+    return { key: this.#key, rows: this.#rows, ...(timeZone === UTC ? {} : { timeZone }) };
   }
 }

@@ -7,6 +7,7 @@ import type { Client } from 'pg';
 import { fileKey, type RowComparison } from '../api/row-comparison.ts';
 import { literal, quoteName } from '../postgres/sql-text.ts';
 import type { MergedSides, OpenMerge } from './merge-rows.ts';
+import { type Owned, withOwnersPath } from './owners-path.ts';
 import { writersOf } from './same-schema.ts';
 
 interface View {
@@ -39,14 +40,16 @@ export async function refreshViews(
   const views = [...refreshed.filter((name) => !emptyViews.includes(name)), ...emptyViews];
   const notes: string[] = [];
   for (const view of views) {
-    const { rowCount } = await ours.query(
-      `SELECT FROM pg_class WHERE oid = to_regclass(${literal(view)}) AND relkind = 'm'`,
+    const {
+      rows: [owned],
+    } = await ours.query<Owned>(
+      `SELECT nspname AS schema, relname AS name FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass(${literal(view)}) AND relkind = 'm'`,
     );
-    if (rowCount === 0) continue;
+    if (owned === undefined) continue;
     await ours.query('SAVEPOINT refreshing');
     try {
       // CONCURRENTLY needs a temporary table, with which no transaction can be prepared.
-      await ours.query(`REFRESH MATERIALIZED VIEW ${view}`);
+      await withOwnersPath(ours, owned)(() => ours.query(`REFRESH MATERIALIZED VIEW ${view}`));
       await ours.query('RELEASE refreshing');
     } catch (error) {
       await ours.query('ROLLBACK TO refreshing; RELEASE refreshing');

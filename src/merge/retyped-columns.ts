@@ -10,9 +10,10 @@ import { compareRows } from './compare-rows.ts';
 import type { Conflicts } from './conflicts.ts';
 import { lockTables } from './lock-tables.ts';
 import { columnKey } from './merge-schema.ts';
+import { OWN_PATH } from './owners-path.ts';
 import { type PairOptions, pairTables, type TablePair, WHOLE } from './table-pairs.ts';
 import type { Column, Table } from './tables.ts';
-import { type MergeRole, OWN_PATH } from './users-rights.ts';
+import type { MergeRole } from './users-rights.ts';
 
 export interface RetypedSides extends Readonly<Record<Place, Client>> {
   /** Of ours. */

@@ -1,7 +1,9 @@
 /** What pg-delta has planned, as the statements of a merge: they cut nothing off, need no more rights than an owner's, and show no secrets. */
-import type { FactBase } from '@supabase/pg-delta/core';
+import { isDeepStrictEqual } from 'node:util';
+import type { FactBase, StableId } from '@supabase/pg-delta/core';
 import type { plan } from '@supabase/pg-delta/plan';
 import type { Client } from 'pg';
+import { quoteName } from '../postgres/sql-text.ts';
 import type { SchemaStep } from './merge-schema.ts';
 import { redacted } from './secrets.ts';
 import { bareTypeOf } from './tables.ts';
@@ -16,6 +18,7 @@ export async function statementsOf(
   late: readonly Action[],
 ): Promise<Pick<SchemaStep, 'before' | 'after' | 'alone'>> {
   const all = [...early, ...late];
+  const made = all.flatMap(({ produces }) => produces);
   const bareTypes = await bareTypesOf(
     theirs,
     all.flatMap(({ sql }) => RETYPING.exec(sql)?.[2] ?? []),
@@ -23,15 +26,31 @@ export async function statementsOf(
   const texts = (actions: readonly Action[], isAlone: boolean): string[] =>
     actions
       .filter(({ transactionality }) => (transactionality !== 'transactional') === isAlone)
-      .map(({ sql }) =>
-        sql.replace(RETYPING, (_, head: string, type: string) => `${head}${bareTypes.get(type) ?? type}`),
-      )
+      .flatMap(({ sql }) => [...sameOwners(merged, made, sql), sql])
+      .map((sql) => sql.replace(RETYPING, (_, head: string, type: string) => `${head}${bareTypes.get(type) ?? type}`))
       // Its owner fills it, and may read less than who makes it.
       .map((sql) => sql.replace(/^(CREATE MATERIALIZED VIEW .*?);?$/s, '$1 WITH NO DATA'))
       .flatMap((sql) => judgedByOwner(merged, sql))
       .map(redacted);
   return { before: texts(early, false), after: texts(late, false), alone: texts(all, true) };
 }
+
+/** A sequence belongs only to a table of its own owner, and what is new is the merge's at first. */
+function sameOwners(merged: FactBase, made: readonly StableId[], sql: string): string[] {
+  const names = OWNED_BY.exec(sql)
+    ?.slice(1)
+    .map((each) => each.replaceAll('""', '"'));
+  if (names === undefined) return [];
+  const table = { kind: 'table', schema: names[2]!, name: names[3]! } as const;
+  const both = [{ kind: 'sequence', schema: names[0]!, name: names[1]! } as const, table];
+  const [fresh, another] = both.filter((id) => made.some((each) => isDeepStrictEqual(each, id)));
+  const owner = merged.outgoingEdges(table).find(({ kind }) => kind === 'owner')?.to;
+  if (fresh === undefined || another !== undefined || owner?.kind !== 'role') return [];
+  return [`ALTER ${fresh.kind.toUpperCase()} ${quoteName(fresh.schema, fresh.name)} OWNER TO ${quoteName(owner.name)}`];
+}
+
+const NAME = '"((?:[^"]|"")+)"';
+const OWNED_BY = new RegExp(`^ALTER SEQUENCE ${NAME}\\.${NAME} OWNED BY ${NAME}\\.${NAME}\\.`);
 
 /** A foreign key looks at the rows in a statement of its own, which needs no rights to both tables. Before Postgres 18 one of a partitioned table cannot. */
 function judgedByOwner(merged: FactBase, sql: string): string[] {

@@ -1,12 +1,16 @@
 /** What is told of the rows of one table: conflicts, what is behind them, and rows that look like one and may be two. */
-import type { Client } from 'pg';
+import type { Client, DatabaseError } from 'pg';
 import type { Cells, MergeConflictKind, RowChange } from '../api/row-comparison.ts';
+import { StrataError } from '../base/errors.ts';
+import { literal } from '../postgres/sql-text.ts';
 import type { Conflicts, FoundConflict } from './conflicts.ts';
 import { sequenceOf } from './key-sequence.ts';
 import { findMoves } from './moved-rows.ts';
+import { IS_UNFIT } from './picked-keys.ts';
 import type { KeyedTable, PlacedCells } from './row-statements.ts';
 import { findRowsInTheWay, type RefusedRow } from './rows-in-the-way.ts';
 import type { TablePair } from './table-pairs.ts';
+import type { Column } from './tables.ts';
 
 /** Of each kind. */
 const EXPLAINED_MAX = 1000;
@@ -20,6 +24,7 @@ export class TableConflicts {
   readonly #gone = new Map<number, Exclude<RowChange, { kind: 'insert' }>>();
   readonly #notUnique = new Map<number, RefusedRow>();
   readonly #twins: Cells[] = [];
+  readonly #settled: { readonly id: string; readonly column: Column; readonly value: string | null }[] = [];
 
   constructor(
     sides: { readonly base: Client; readonly ours: Client },
@@ -74,6 +79,21 @@ export class TableConflicts {
   isNotUnique(index: number, cells: PlacedCells): void {
     const message = this.#conflicts.all[index]!.message!;
     if (this.#notUnique.size < EXPLAINED_MAX) this.#notUnique.set(index, { cells, message });
+  }
+
+  isSettledWith(conflict: FoundConflict, column: Column, value: string | null): void {
+    this.#settled.push({ id: this.#conflicts.idOf(conflict), column, value });
+  }
+
+  /** Before such values are written: Postgres would not say whose they are. */
+  async checkSettled(): Promise<void> {
+    for (const { id, column, value } of this.#settled.splice(0)) {
+      await this.#sides.ours.query(`SELECT ${literal(value)}::${column.bareType}`).catch((error: DatabaseError) => {
+        if (!IS_UNFIT.test(error.code ?? '')) throw error;
+        const message = `conflict ${id} was settled with ${JSON.stringify(value)}, which is no ${column.type} for ${this.#keyed.table.name}.${column.name}`;
+        throw new StrataError('bad-request', `${message} (${error.message}): settle it again`);
+      });
+    }
   }
 
   /** Both have made the row with this key, alike. */

@@ -7,6 +7,7 @@ import { literal, quoteName } from '../postgres/sql-text.ts';
 export const AS_TEXT = { getTypeParser: () => String };
 
 const BTREE = 403;
+const DEFAULT_COLLATION = 100;
 
 export interface Column {
   readonly name: string;
@@ -14,6 +15,8 @@ export interface Column {
   readonly type: string;
   /** Without a length, and of a domain what it is over: a cast to it cuts nothing off, and the assignment to the column refuses what is too long. */
   readonly bareType: string;
+  /** As SQL has it; null: it is the database's, or there is none. */
+  readonly collation: string | null;
   /** What rows have that are older than the column. */
   readonly missing: string | null;
   /** SQL, or words for an identity. */
@@ -68,6 +71,7 @@ const MISSING_IN_PARTS = `SELECT p.attmissingval::text FROM pg_partition_tree(c.
   WHERE p.attname = a.attname AND p.atthasmissing ORDER BY relid LIMIT 1`;
 
 const COLUMNS = `SELECT json_agg(json_build_object('name', attname, 'number', attnum, 'type', format_type(atttypid, atttypmod), 'bareType', ${bareTypeOf('atttypid')},
+    'collation', CASE WHEN attcollation NOT IN (0, ${DEFAULT_COLLATION}) THEN attcollation::regcollation::text END,
     'missing', (COALESCE(attmissingval::text, CASE WHEN c.relkind = 'p' THEN (${MISSING_IN_PARTS}) END)::text[])[1],
     'default', CASE WHEN attidentity <> '' THEN 'GENERATED AS IDENTITY' WHEN atthasdef THEN (SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum)
       ELSE (SELECT typdefault FROM pg_type WHERE oid = atttypid) END,

@@ -36,11 +36,21 @@ export interface Settling {
 export interface CellRule {
   readonly rule: ColumnRule | { readonly value: string | null };
   readonly type: string;
+  /** `Column.collation` */
+  readonly collation?: string | null;
+  /** For `json`: whose key it is where both have changed one; absent: that is a conflict. */
+  readonly prefer?: 'ours' | 'theirs' | undefined;
   /** For `sum`: the cell's base, where it is not the row's. */
   readonly since?: string | null | undefined;
   /** For `sum`: why the base does not tell what theirs has added, so that nothing can be added up. */
   readonly whyUnsure?: string | undefined;
 }
+
+/** The types that the rule `sum` is for, and as what they are added: no sum on the way is too large. */
+export const SUMMED_AS: ReadonlyMap<string, string> = new Map([
+  ...['smallint', 'integer', 'bigint', 'numeric'].map((type) => [type, 'numeric'] as const),
+  ...['real', 'double precision', 'money', 'interval'].map((type) => [type, type] as const),
+]);
 
 const NONE = { kind: 'none' } as const;
 
@@ -87,23 +97,23 @@ function mergeCells(base: Cells | undefined, theirs: Cells, ours: Cells, { prefe
     // Two that each add 1 have not made the same change.
     const areTwo = is !== null && (rule?.rule === 'sum' || typeof rule?.rule === 'object');
     if (cell === was || (cell === is && !areTwo)) return;
-    const joined = is !== was && rule?.rule === 'json' ? mergeJson(was ?? null, is, cell) : undefined;
+    const joined = is !== was && rule?.rule === 'json' ? mergeJson(was ?? null, is, cell, rule.prefer) : undefined;
     if (is === was) cells.set(column, cell);
     else if (joined !== undefined) {
       cells.set(column, joined);
       ruled.push(column);
     } else if (rule !== undefined && rule.rule !== 'json' && rule.whyUnsure === undefined) {
-      apply(rule.rule, rule.type, was ?? null, is, cell, (to) => cells.set(column, to));
+      apply(rule.rule, rule, was ?? null, is, cell, (to) => cells.set(column, to));
       ruled.push(column);
-    } else if (prefer === 'theirs') cells.set(column, cell);
-    else if (prefer === undefined) conflicts.push({ kind: 'update_update', column });
+    } else if ((rule?.prefer ?? prefer) === 'theirs') cells.set(column, cell);
+    else if ((rule?.prefer ?? prefer) === undefined) conflicts.push({ kind: 'update_update', column });
   });
   return { action: cells.size === 0 ? NONE : { kind: 'update', cells }, conflicts, ruled };
 }
 
 function apply(
   rule: Exclude<CellRule['rule'], 'json'>,
-  type: string,
+  { type, collation = null }: CellRule,
   base: string | null,
   ours: string | null,
   theirs: string | null,
@@ -120,8 +130,14 @@ function apply(
       return ours === null ? set(theirs) : undefined;
     case 'greatest':
     case 'least':
-      return set({ sql: `${rule}(${typed(ours)}, ${typed(theirs)})` });
-    case 'sum':
-      return set({ sql: `COALESCE(${typed(ours)}, 0) + COALESCE(${typed(theirs)}, 0) - COALESCE(${typed(base)}, 0)` });
+      return set({
+        sql: `${rule}(${typed(ours)}, ${typed(theirs)}${collation === null ? '' : ` COLLATE ${collation}`})`,
+      });
+    case 'sum': {
+      const [is, has, was] = [ours, theirs, base].map(
+        (cell) => `${escapeLiteral(cell ?? '0')}::${SUMMED_AS.get(type)}`,
+      );
+      return set({ sql: `(${is} + ${has} - ${was})::${type}` });
+    }
   }
 }

@@ -9,7 +9,7 @@ import { randomBytes } from 'node:crypto';
 import type { Client } from 'pg';
 import { StrataError } from '../base/errors.ts';
 import { literal, quoteName } from '../postgres/sql-text.ts';
-import type { Table } from './tables.ts';
+import { OWN_PATH, type Owned, withOwnersPath } from './owners-path.ts';
 
 const KEEP = `LOAD 'strata: keep role'`;
 /** The same, and no function runs that users may have a hand in. */
@@ -17,8 +17,6 @@ const KEEP_ALONE = `LOAD 'strata: keep role, without functions'`;
 /** It would have run one. */
 export const FUNCTION_REFUSED = '38003';
 const FREE = `LOAD 'strata: free role'`;
-/** What users have put into a table may leave a path on which its own functions and operators come first. */
-export const OWN_PATH = 'SET search_path = pg_catalog, pg_temp';
 const ROLE_PREFIX = 'strata_merge_';
 /** Users may give a role such a name too. `$1`: the platform's password. */
 const IS_MERGE_ROLE = `(rolname ~ '^${ROLE_PREFIX}[0-9a-f]{16}$' AND rolpassword IS NOT DISTINCT FROM $1)`;
@@ -41,11 +39,6 @@ const LEFT_ROLES = `SELECT rolname AS role, array_agg(DISTINCT datname::text) FI
 /** Of pg_auth_members, as versions before 16 have them, and since. */
 const MEMBER = 'role.oid, member.oid, 10, false';
 const MEMBER_16 = `pg_nextoid('pg_auth_members', 'oid', 'pg_auth_members_oid_index'), ${MEMBER}, true, true`;
-
-/** A table, if it is no domain. */
-export interface Owned extends Pick<Table, 'schema' | 'name'> {
-  readonly isDomain?: boolean;
-}
 
 /** What he has left himself without is lent to him. */
 interface Owner {
@@ -201,7 +194,7 @@ class Acting implements MergeRole {
     const { rows: tables } = await this.#client.query<Owned & { triggers: string }>(DEFERRED_TRIGGERS);
     for (const { triggers, ...table } of tables) {
       await this.actAsOwnerOf(table);
-      await this.#client.query(`SET CONSTRAINTS ${triggers} IMMEDIATE`);
+      await withOwnersPath(this.#client, table)(() => this.#client.query(`SET CONSTRAINTS ${triggers} IMMEDIATE`));
     }
     await this.#free();
     // No trigger has told a library that keeps in memory what is in its table, as pg_cron its jobs. It reads that anew when the table itself has changed.

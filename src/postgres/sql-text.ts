@@ -6,6 +6,11 @@ export function quoteName(...names: readonly string[]): string {
   return names.map((name) => escapeIdentifier(name)).join('.');
 }
 
+/** `shop."Order"` is `shop.Order`. */
+export function unquoted(name: string): string {
+  return name.replaceAll(/"((?:[^"]|"")+)"/g, (_, inner: string) => inner.replaceAll('""', '"'));
+}
+
 /** Where its own rows are read, changed or deleted, not those of tables that inherit from it. A partitioned table has none of its own. */
 export function ownRows(table: {
   readonly schema: string;

@@ -1,0 +1,152 @@
+/** What users have written means in a merge what it means in their sessions: functions, conditions, times, numbers and names. */
+import assert from 'node:assert/strict';
+import { after, before, test } from 'node:test';
+import type { MergeAnswer } from '../../src/api/comparison-answers.ts';
+import { MergedBranches } from './merged-branches.ts';
+import { TestPlatform } from './platform.ts';
+
+let platform: TestPlatform;
+let branches: MergedBranches;
+before(async () => {
+  platform = await TestPlatform.start();
+  branches = await MergedBranches.of(platform);
+  await platform.psql(
+    `CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions; CREATE EXTENSION unaccent SCHEMA extensions;
+     ALTER DATABASE stratadb SET TimeZone = 'Europe/Berlin'; ALTER ROLE stratadb_owner SET search_path = "$user", public, extensions`,
+  );
+});
+after(() => platform.destroy());
+
+async function sides(name: string, base: string, theirs: string, ours = ''): Promise<void> {
+  await branches.run('main', base);
+  await branches.create(name);
+  await branches.run(name, theirs);
+  if (ours !== '') await branches.run('main', ours);
+}
+
+async function refusal(source: string, options: Parameters<MergedBranches['ask']>[1]): Promise<string> {
+  const { status, body } = await branches.ask(source, options);
+  return `${status} ${(body as { message: string }).message}`;
+}
+
+test('functions find names by the path of their table’s owner, and one that refuses is named with its table', async () => {
+  await sides(
+    'path',
+    `CREATE FUNCTION slug(text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN unaccent($1); END';
+     CREATE TABLE posts (id int PRIMARY KEY, title text, slug text GENERATED ALWAYS AS (slug(title)) STORED); INSERT INTO posts VALUES (1, 'a');
+     CREATE TABLE lines (title text); CREATE TABLE gone (title text); INSERT INTO lines VALUES ('x');
+     CREATE FUNCTION noted() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+       IF OLD.title = 'kept' THEN RAISE 'it is kept'; END IF; INSERT INTO gone VALUES (OLD.title); RETURN OLD; END $$;
+     CREATE TRIGGER noted AFTER DELETE ON lines FOR EACH ROW EXECUTE FUNCTION noted()`,
+    `UPDATE posts SET title = 'à'; INSERT INTO posts VALUES (2, 'é'); ALTER TABLE posts ADD CHECK (slug(title) <> ''); TRUNCATE lines`,
+    `ALTER TABLE lines ENABLE ALWAYS TRIGGER noted`,
+  );
+  assert.deepEqual((await branches.merge('path')).conflicts, []);
+  assert.equal(await branches.run('main', 'SELECT slug FROM posts ORDER BY id; TABLE gone'), 'a\ne\nx');
+  await sides('refusing', `INSERT INTO lines VALUES ('kept')`, 'TRUNCATE lines');
+  assert.match(await refusal('refusing', {}), /^409 Postgres refused the rows of public.lines.*it is kept.*noted\(\)/);
+});
+
+test('the condition of a pick is true for the rows for which it is in psql', async () => {
+  await sides(
+    'picked',
+    `CREATE TABLE "User" (id int PRIMARY KEY, email citext, seen timestamptz, n int); CREATE TABLE staff (id int); INSERT INTO staff VALUES (1), (2), (3);
+     INSERT INTO "User" SELECT i, CASE i WHEN 1 THEN 'Ann@x' ELSE 'b' END, CASE i WHEN 3 THEN '2020-01-01' ELSE '2020-01-02 00:30' END::timestamptz, 0 FROM generate_series(1, 4) AS i`,
+    'UPDATE "User" SET n = 1',
+  );
+  const where = `email <> 'ann@x' AND seen >= '2020-01-02' AND id IN (SELECT id FROM staff)`;
+  await branches.merge('picked', { pick: [{ table: '"User"', where }] });
+  assert.equal(await branches.run('main', 'SELECT id FROM "User" WHERE n = 1'), '2');
+  assert.match(await refusal('picked', { pick: [{ table: 'User', where: ' ' }] }), /^400 the condition is empty/);
+});
+
+test('casts, checks and views have the time zone of the database', async () => {
+  await sides(
+    'times',
+    `CREATE TABLE events (id int PRIMARY KEY, at timestamp); INSERT INTO events VALUES (1, '2020-01-02 00:30')`,
+    `ALTER TABLE events ALTER at TYPE timestamptz, ADD CHECK (at::date >= '2020-01-02'); CREATE MATERIALIZED VIEW days AS SELECT DISTINCT at::date FROM events`,
+    `INSERT INTO events VALUES (2, '2020-01-02 00:30')`,
+  );
+  assert.deepEqual((await branches.merge('times')).conflicts, []);
+  assert.equal(
+    await branches.run('main', 'SELECT DISTINCT at FROM events; TABLE days'),
+    '2020-01-02 00:30:00+01\n2020-01-02',
+  );
+});
+
+test('what was picked in another time zone is not added up again', async () => {
+  await sides(
+    'zones',
+    `CREATE TABLE hours (at timestamptz PRIMARY KEY, n int); INSERT INTO hours VALUES ('2020-01-01', 10)`,
+    'UPDATE hours SET n = n + 1',
+    'UPDATE hours SET n = n + 5',
+  );
+  const rules = { 'hours.n': 'sum' } as const;
+  await branches.merge('zones', { pick: [{ table: 'hours' }], rules });
+  assert.deepEqual((await branches.merge('zones', { preview: true, rules })).conflicts, []);
+  await branches.run('main', `ALTER DATABASE stratadb SET TimeZone = 'Asia/Tokyo'`);
+  assert.match((await branches.merge('zones', { rules })).conflicts[0]!.message!, /does not add it/);
+  assert.equal(await branches.run('main', 'SELECT n FROM hours'), '16');
+});
+
+test('a conflict is settled with the very value that was typed, or that is refused by name', async () => {
+  await sides(
+    'values',
+    `CREATE TABLE amounts (id bigint PRIMARY KEY, big bigint, exact numeric, doc jsonb); INSERT INTO amounts VALUES (9007199254740993, 0, 0, '0')`,
+    `UPDATE amounts SET big = 1, exact = 1, doc = '1'`,
+    `UPDATE amounts SET big = 2, exact = 2, doc = '2'`,
+  );
+  const pick = ['branches', 'pick', 'values', '--table', 'amounts', '--key', '[9007199254740993]'];
+  const refused = await platform.cli([...pick, '-o', 'json']).then(
+    () => assert.fail('it was merged'),
+    (error: { stdout: string }) => JSON.parse(error.stdout) as MergeAnswer,
+  );
+  const [big, exact, doc] = refused.conflicts.map(({ id }) => id);
+  await assert.rejects(
+    platform.cli([...pick, '--preview', '--settle', `${big}="abc"`]),
+    new RegExp(`conflict ${big} was settled with "abc", which is no bigint for amounts.big`),
+  );
+  const values = [
+    `${big}=9007199254740993`,
+    `${exact}=1234567890.12345678901230`,
+    `${doc}={"a": [1.10]}`,
+    '0000000000=ours',
+  ];
+  const { stdout } = await platform.cli([...pick, ...values.flatMap((each) => ['--settle', each])]);
+  assert.deepEqual(stdout.match(/no conflict \w+/g), ['no conflict 0000000000']);
+  assert.equal(
+    await branches.run('main', 'SELECT big, exact, doc FROM amounts'),
+    '9007199254740993|1234567890.12345678901230|{"a": [1.10]}',
+  );
+});
+
+test('a rule that names nothing is refused, and one may be quoted as in SQL', async () => {
+  await sides(
+    'rules',
+    'CREATE TABLE likes (id int PRIMARY KEY, "likeCount" int); INSERT INTO likes VALUES (1, 10)',
+    'UPDATE likes SET "likeCount" = 11',
+    'UPDATE likes SET "likeCount" = 15',
+  );
+  for (const [name, rule] of [
+    ['likes.likecount', 'sum'],
+    ['like.likeCount', 'sum'],
+    ['likes.id', 'once'],
+  ] as const) {
+    const told = await refusal('rules', { prefer: 'theirs', rules: { [name]: rule } });
+    assert(told.startsWith(`400 the rule "${name}=${rule}" names no `), told);
+  }
+  await branches.merge('rules', { rules: { 'likes."likeCount"': 'sum' } });
+  assert.equal(await branches.run('main', 'SELECT "likeCount" FROM likes'), '16');
+});
+
+test('a new sequence belongs to an old column, and an old one to a new table', async () => {
+  await sides(
+    'owned',
+    'CREATE TABLE tickets (id int PRIMARY KEY); CREATE SEQUENCE loose',
+    `CREATE SEQUENCE numbers OWNED BY tickets.id; ALTER TABLE tickets ALTER id SET DEFAULT nextval('numbers'); INSERT INTO tickets DEFAULT VALUES;
+     CREATE TABLE fresh (id int); ALTER SEQUENCE loose OWNED BY fresh.id`,
+  );
+  assert.deepEqual((await branches.merge('owned')).conflicts, []);
+  const sees = `SELECT pg_get_serial_sequence('tickets', 'id'), pg_get_serial_sequence('fresh', 'id'), nextval('numbers') > 1`;
+  assert.equal(await branches.run('main', sees), 'public.numbers|public.loose|t');
+});
