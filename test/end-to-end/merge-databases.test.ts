@@ -214,6 +214,8 @@ interface Kill {
   readonly reached: (target: Target) => Promise<void>;
   /** Absent: it may have been committed or not. */
   readonly isMerged?: boolean;
+  /** The platform stands still when it writes down that the merge has started, or forgets that. */
+  readonly stallsAt?: 'INSERT' | 'DELETE';
 }
 
 interface Target {
@@ -236,6 +238,8 @@ const isWaiting = async ({ admin, billing }: Target): Promise<void> => {
 const isInFirst = ({ admin }: Target, step: string) =>
   until(async () => (await count(admin, `SELECT FROM log WHERE line = '${step}'`)) > 0);
 
+const FOR_EVER = 'SELECT count(*) FROM (WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT i FROM n)';
+
 const KILLS: readonly Kill[] = [
   {
     when: 'its sides start',
@@ -254,12 +258,8 @@ const KILLS: readonly Kill[] = [
   {
     when: 'one database is prepared',
     isMerged: false,
-    reached: async (target) => {
-      await isWaiting(target);
-      target.state.exec('BEGIN IMMEDIATE'); // Nothing can be written down.
-      await target.billing.query('ROLLBACK');
-      await until(async () => (await count(target.admin, 'SELECT FROM pg_prepared_xacts')) > 0);
-    },
+    stallsAt: 'INSERT',
+    reached: ({ admin }) => until(async () => (await count(admin, 'SELECT FROM pg_prepared_xacts')) > 0),
   },
   { when: 'it is decided', reached: isStarted },
   {
@@ -273,11 +273,9 @@ const KILLS: readonly Kill[] = [
   {
     when: 'all are committed',
     isMerged: true,
-    reached: async (target) => {
-      await isStarted(target);
-      target.state.exec('BEGIN IMMEDIATE');
-      await until(async () => (await count(target.billing, "SELECT FROM log WHERE line = 'all are committed'")) > 0);
-    },
+    stallsAt: 'DELETE',
+    reached: ({ billing }) =>
+      until(async () => (await count(billing, "SELECT FROM log WHERE line = 'all are committed'")) > 0),
   },
 ];
 
@@ -304,7 +302,7 @@ test('killed at any step, a merge is there as a whole or not at all, leaves noth
   );
   await branches.create('killed');
   // Those around the decision always.
-  for (const { when, reached, isMerged } of testsAll ? KILLS : KILLS.slice(2, 5)) {
+  for (const { when, reached, isMerged, stallsAt } of testsAll ? KILLS : KILLS.slice(2, 5)) {
     for (const database of DATABASES) {
       await branches.run(
         'killed',
@@ -314,13 +312,16 @@ test('killed at any step, a merge is there as a whole or not at all, leaves noth
     }
     await platform.psql('SELECT 1');
     const [admin, billing] = await Promise.all(DATABASES.map((name) => platform.connectAdmin(endpoint!.id, name)));
-    const state = new DatabaseSync(join(platform.dataDir, 'state.db'));
-    const merging = branches.merge('killed').catch(() => {});
+    const state = new DatabaseSync(join(platform.dataDir, 'state.db'), { timeout: 10_000 });
+    if (stallsAt !== undefined)
+      state.exec(`CREATE TRIGGER stall BEFORE ${stallsAt} ON started_merges BEGIN ${FOR_EVER}; END`);
+    const merging = branches.merge('killed');
     // Some moments are so short that they may be missed.
     await Promise.race([reached({ admin: admin!, billing: billing!, state }), merging]);
     await platform.killEverything();
+    state.exec('DROP TRIGGER IF EXISTS stall');
     state.close();
-    await merging;
+    await merging.catch(() => {});
     await platform.start();
     const seen = `SELECT FROM log JOIN items ON name = line WHERE line = '${when}'`;
     const found = await onBoth((client) => count(client, seen));

@@ -58,6 +58,7 @@ describe('a compute started from nothing', () => {
     await platform.psql('UPDATE v SET n = n + 1 WHERE id % 5 = 0');
     await platform.psql('DELETE FROM v WHERE id > 15000');
     await platform.psql('VACUUM v');
+    await platform.psql('CREATE TABLE flushed ()'); // A vacuum is no commit: its WAL may be lost.
     const queries = [
       'SELECT count(*), sum(n), sum(id) FROM v',
       "SELECT pg_relation_size('v'), pg_relation_size('v', 'vm')",
