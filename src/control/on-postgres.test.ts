@@ -7,23 +7,12 @@ import { test } from 'node:test';
 import { VanillaPostgres } from '../../test/end-to-end/vanilla.ts';
 import { testsAll } from '../../test/extent.ts';
 
-const FILES = [
-  'api-keys',
-  'branch-expiry',
-  'consumption',
-  'deleted-branches',
-  'deleted-projects',
-  'earlier-merges',
-  'endpoint-addresses',
-  'imports',
-  'parts',
-  'restores',
-  'routes',
-  'schema-branches',
-  'settings',
-  'snapshots',
-  ...(testsAll ? ['catalog-lanes', 'control', 'temporary-endpoints'] : []),
+const ALWAYS = ['api-keys', 'consumption', 'deleted-projects', 'earlier-merges', 'parts', 'restores', 'routes'];
+const OTHERS = [
+  ...['branch-expiry', 'catalog-lanes', 'control', 'deleted-branches', 'endpoint-addresses', 'imports'],
+  ...['schema-branches', 'settings', 'snapshots', 'temporary-endpoints'],
 ];
+const FILES = testsAll ? [...ALWAYS, ...OTHERS] : ALWAYS;
 
 test('with its state in Postgres the control plane does the same', async () => {
   await using server = new VanillaPostgres(17);

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
 import { after, before, describe, test } from 'node:test';
-import { testsAll } from '../extent.ts';
+import { unlessAll } from '../extent.ts';
 import { groupOf } from './control-group.ts';
 import { TestPlatform, waitUntil } from './platform.ts';
 
@@ -84,7 +84,7 @@ describe('a size in compute units', () => {
 
   test(
     'grows for memory, and becomes smaller than what is in use, while no process ends',
-    { skip: !testsAll },
+    { skip: unlessAll },
     async (context) => {
       await platform.start();
       const client = await platform.connect();

@@ -12,6 +12,7 @@ import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
 import { Client } from 'pg';
 import { freePort } from '../../src/base/free-port.ts';
+import { unlessAll } from '../extent.ts';
 
 const run = promisify(execFile);
 const repository = resolve(import.meta.dirname, '../..');
@@ -113,7 +114,7 @@ describe('on a machine with Node, npm, git and a C compiler', () => {
     await use(project, ['npx', 'strata', 'start'], ['npx', 'strata']);
   });
 
-  test('npm installs it from git', async () => {
+  test('npm installs it from git', { skip: unlessAll }, async () => {
     const git = async (...args: string[]): Promise<unknown> => run('git', args, { cwd: clone, env });
     await git('init', '--quiet');
     await git('add', '--all');

@@ -1,5 +1,6 @@
 /** A few rounds of log-faults.ts; `bin/node test/end-to-end/log-faults.ts --rounds 200` runs many. */
 import { test, type TestContext } from 'node:test';
+import { testsAll } from '../extent.ts';
 import { type FaultOptions, type FaultReport, runFaults } from './log-faults.ts';
 import { runOwnWalFaults, SUSPENDS } from './own-wal-faults.ts';
 
@@ -25,5 +26,5 @@ test('nor where commits return with the flush of Postgres, and the power is cut'
 test(
   'nor while an endpoint is suspended under load, and woken by its clients, again and again',
   { timeout: 300_000 },
-  (context) => runSome(context, (options) => runOwnWalFaults({ ...options, choice: SUSPENDS }), 30),
+  (context) => runSome(context, (options) => runOwnWalFaults({ ...options, choice: SUSPENDS }), testsAll ? 30 : 10),
 );
