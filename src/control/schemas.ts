@@ -73,6 +73,12 @@ function body(name: string, properties: object, required: readonly string[] = []
   } as const;
 }
 
+/** Where a field that is misspelt or misplaced, and passed over, would have something done that nobody wants. */
+function exactBody(name: string, properties: object, required: readonly string[]) {
+  const inner = { type: 'object', required, properties, additionalProperties: false } as const;
+  return { type: 'object', required: [name], properties: { [name]: inner }, additionalProperties: false } as const;
+}
+
 export const projectCreateBody = body('project', {
   name: nameText,
   region_id: text,
@@ -235,7 +241,7 @@ const settlement = {
   additionalProperties: false,
 } as const;
 
-export const branchMergeBody = body(
+export const branchMergeBody = exactBody(
   'merge',
   {
     source_branch_id: id,

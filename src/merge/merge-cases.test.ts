@@ -43,6 +43,8 @@ const FAMILY =
 const HEIR =
   "CREATE TABLE t (id int PRIMARY KEY, a text); CREATE TABLE heir (b text, PRIMARY KEY (id)) INHERITS (t); INSERT INTO heir VALUES (2, 'a', 'b')";
 
+const VIEW = `CREATE VIEW v AS TABLE t; ALTER VIEW v ALTER a SET DEFAULT 'x'; COMMENT ON COLUMN v.a IS 'it is'; GRANT SELECT (a) ON v TO reader`;
+
 const COUNTER = 'CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 10), (2, 10)';
 const SERIAL = "CREATE TABLE t (id serial PRIMARY KEY, a text); INSERT INTO t (a) VALUES ('old')";
 
@@ -87,6 +89,39 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     ours: "UPDATE t SET a = 'a', b = 'a'",
     rules: { 't.a': 'greatest', 't.b': 'greatest' },
     then: '1|B|a',
+  },
+  'a table was made again with its columns in another order: they go by name': {
+    theirs:
+      "DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY, b text, a text); INSERT INTO t VALUES (1, 'b', 'a'), (3, 'y', 'x')",
+    then: '1|a|b\n3|x|y',
+  },
+  'an index of a partitioned table: its partitions have it, and it holds': {
+    base: PARTS,
+    theirs: 'CREATE UNIQUE INDEX "on only" ON t (a, region)',
+    sees: `SELECT count(*), bool_and(indisvalid) FROM pg_partition_tree('"on only"') JOIN pg_index ON indexrelid = relid`,
+    then: '3|true',
+  },
+  'the index of a replica identity was made again: it still is that': {
+    base: 'CREATE TABLE t (a int NOT NULL, b int NOT NULL); CREATE UNIQUE INDEX u ON t (a); ALTER TABLE t REPLICA IDENTITY USING INDEX u',
+    theirs: 'DROP INDEX u; CREATE UNIQUE INDEX u ON t (a, b); ALTER TABLE t REPLICA IDENTITY USING INDEX u',
+    sees: "SELECT indnatts, indisreplident FROM pg_index WHERE indexrelid = 'u'::regclass",
+    then: '2|true',
+  },
+  'how columns and tables are stored and analysed comes along, beside what ours has set': {
+    base: `${ROWS}; ALTER TABLE t ALTER b SET STORAGE MAIN`,
+    theirs: `ALTER TABLE t ALTER a SET STORAGE EXTERNAL, ALTER a SET STATISTICS 500, ALTER a SET COMPRESSION pglz, ALTER a SET (n_distinct = 5),
+      ALTER b SET STORAGE EXTENDED, CLUSTER ON t_pkey, SET (toast.autovacuum_enabled = off)`,
+    ours: 'ALTER TABLE t ALTER b SET STATISTICS 7',
+    sees: `SELECT attstorage, attstattarget, attcompression, attoptions, indisclustered, toast.reloptions
+      FROM pg_attribute JOIN pg_index ON indrelid = attrelid JOIN pg_class c ON c.oid = attrelid JOIN pg_class toast ON toast.oid = c.reltoastrelid
+      WHERE attrelid = 't'::regclass AND attnum > 1 ORDER BY attnum`,
+    then: 'e|500|p|n_distinct=5|true|autovacuum_enabled=off\nx|7|||true|autovacuum_enabled=off',
+  },
+  'a view that is made again around a new type keeps what its columns have': {
+    base: `${ROWS}; ${VIEW}`,
+    theirs: `DROP VIEW v; ALTER TABLE t ALTER id TYPE bigint; ${VIEW}`,
+    sees: `SELECT col_description(adrelid, 2), pg_get_expr(adbin, adrelid), has_column_privilege('reader', adrelid, 'a', 'SELECT') FROM pg_attrdef WHERE adrelid = 'v'::regclass`,
+    then: "it is|'x'::text|true",
   },
   'new columns come in their order, though one needs a new type': {
     theirs: `CREATE TYPE kind AS ENUM ('k'); ALTER TABLE t ADD z kind DEFAULT 'k', ADD y int DEFAULT 7;
@@ -553,6 +588,11 @@ const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
     theirs: 'DROP TABLE t CASCADE',
     ours: "CREATE TABLE another () INHERITS (heir); INSERT INTO another VALUES (3, 'a')",
     conflicts: ['schema'],
+  },
+  'both changed how a column is analysed, each otherwise': {
+    theirs: 'ALTER TABLE t ALTER a SET STATISTICS 1',
+    ours: 'ALTER TABLE t ALTER a SET STATISTICS 2',
+    conflicts: ['schema a'],
   },
   'both changed a type, each otherwise': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a int)',

@@ -11,6 +11,7 @@ import { droppedWithNewValues } from './dropped-data.ts';
 import { tableOf, withColumnOrder, withoutJudges } from './early-schema.ts';
 import { extensionUpdates } from './extension-versions.ts';
 import { mergeFacts, subjectOf } from './merge-facts.ts';
+import { mergeProperties, propertyStatements } from './merge-properties.ts';
 import { creationOf, newRoles, noteOnRole, rolesIn } from './new-roles.ts';
 import type { Owned } from './owners-path.ts';
 import { readFacts } from './read-facts.ts';
@@ -94,6 +95,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     const message = 'inherited here, and the table’s own in the other: do here by hand first what was done there';
     conflicts.add({ ...id, kind: 'schema', message });
   }
+  const properties = await mergeProperties(sides, conflicts);
   const updates = await extensionUpdates(sides, conflicts);
   if (conflicts.all.length > 0) return { ...NO_STEP, notes: newNotes };
   const early = withoutJudges(core, facts.ours, merged, sides);
@@ -119,7 +121,10 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   const made = new Set(actions.flat().flatMap(({ produces }) => produces.map(core.encodeId)));
   const isGivenAway = ({ sql, consumes }: Action): boolean =>
     / OWNER TO "(?:[^"]|"")+"$/.test(sql) && !consumes.some((id) => made.has(core.encodeId(id)));
-  actions[0] = actions[0]!.toSorted((a, b) => Number(isGivenAway(b)) - Number(isGivenAway(a)));
+  // A table takes its sequences along, and they cannot go before it.
+  const turnOf = (action: Action): number =>
+    isGivenAway(action) ? Number(action.sql.startsWith('ALTER SEQUENCE')) : 2;
+  actions[0] = actions[0]!.toSorted((a, b) => turnOf(a) - turnOf(b));
   for (const { sql, dataLoss, destroys } of actions.flat()) {
     const lost = dataLoss === 'none' ? undefined : destroys.find((id) => HAS_DATA.has(id.kind) && merged.has(id));
     if (lost === undefined) continue;
@@ -127,6 +132,9 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     conflicts.add({ ...subjectOf(lost), message });
   }
   const { before, after, alone } = await statementsOf(sides.theirs, merged, actions[0]!, actions[1]!);
+  const remade = actions
+    .flat()
+    .flatMap(({ destroys }) => destroys.flatMap((id) => (id.kind === 'view' ? [quoteName(id.schema, id.name)] : [])));
   const withSecrets = new Map(
     actions.flat().flatMap(({ sql }) => (redacted(sql) === sql ? [] : [[redacted(sql), secrets.reveal(sql)] as const])),
   );
@@ -138,7 +146,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   return {
     ...{
       before: [...updates, ...before],
-      after,
+      after: [...after, ...propertyStatements(properties, new Set(remade))],
       alone: [...creations, ...alone],
       withSecrets,
     },

@@ -14,12 +14,13 @@ export const NO_VALUE = 'NULL::text';
  */
 export function oldCellOf(before: Table | undefined, table: Table, column: Column): string | undefined {
   if (column.missing !== null) return `${literal(column.missing)}::text`;
-  const hasOldFile = table.parts.some(({ relfilenode }) =>
-    before?.parts.some((part) => part.relfilenode === relfilenode),
-  );
-  if (column.default === null || hasOldFile) return NO_VALUE;
+  if (column.default === null || hasOldFile(before, table)) return NO_VALUE;
   const [, text, constant = text] = CONSTANT.exec(column.default) ?? [];
   // A type with a schema is a user's, which the others may not have.
   const type = [column.type, column.bareType].find((each) => !each.includes('.')) ?? 'text';
   return constant === undefined ? undefined : constant === 'NULL' ? NO_VALUE : `${constant}::${type}`;
+}
+
+export function hasOldFile(before: Table | undefined, table: Table): boolean {
+  return table.parts.some(({ relfilenode }) => before?.parts.some((part) => part.relfilenode === relfilenode));
 }

@@ -26,13 +26,29 @@ export async function statementsOf(
   const texts = (actions: readonly Action[], isAlone: boolean): string[] =>
     actions
       .filter(({ transactionality }) => (transactionality !== 'transactional') === isAlone)
-      .flatMap(({ sql }) => [...sameOwners(merged, made, sql), sql])
+      .flatMap(({ sql, produces }) => [
+        ...sameOwners(merged, made, sql),
+        sql,
+        ...produces.flatMap((id) => replicaIdentityBy(merged, id)),
+      ])
+      // As Postgres writes the index of a partitioned table. Its partitions would have none, and it would not hold.
+      .map((sql) => sql.replace(ON_ONLY, '$1 ON '))
       .map((sql) => sql.replace(RETYPING, (_, head: string, type: string) => `${head}${bareTypes.get(type) ?? type}`))
       // Its owner fills it, and may read less than who makes it.
       .map((sql) => sql.replace(/^(CREATE MATERIALIZED VIEW .*?);?$/s, '$1 WITH NO DATA'))
       .flatMap((sql) => judgedByOwner(merged, sql))
       .map(redacted);
   return { before: texts(early, false), after: texts(late, false), alone: texts(all, true) };
+}
+
+const ON_ONLY = /^(CREATE (?:UNIQUE )?INDEX (?:"(?:[^"]|"")+"|\S+)) ON ONLY /;
+
+/** An index that is made again is none any more. */
+function replicaIdentityBy(merged: FactBase, id: StableId): string[] {
+  if (id.kind !== 'index' && id.kind !== 'constraint') return [];
+  const table = merged.get(id)?.parent;
+  if (table?.kind !== 'table' || merged.get(table)?.payload['replicaIdentityIndex'] !== id.name) return [];
+  return [`ALTER TABLE ${quoteName(table.schema, table.name)} REPLICA IDENTITY USING INDEX ${quoteName(id.name)}`];
 }
 
 /** A sequence belongs only to a table of its own owner, and what is new is the merge's at first. */

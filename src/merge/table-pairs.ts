@@ -2,7 +2,7 @@
 import type { ChangedRows } from '../api/pageserver.ts';
 import { type ChangedPages, type ComparedTable, fileKey } from '../api/row-comparison.ts';
 import { literal, quoteName } from '../postgres/sql-text.ts';
-import { NO_VALUE, oldCellOf } from './old-cells.ts';
+import { hasOldFile, NO_VALUE, oldCellOf } from './old-cells.ts';
 import { type Column, type Part, type Table } from './tables.ts';
 
 export interface ReadPart {
@@ -52,6 +52,7 @@ export interface PairOptions {
 export const WHOLE: PairOptions = { changed: 'all of it is compared', isBase: false, databaseOids: [0, 0] };
 
 const INTEGERS: ReadonlySet<string> = new Set(['smallint', 'integer', 'bigint']);
+const OTHER_COLUMN = 'a column is not the one that it was, which no page tells';
 const NEW_FILE = 'its file was made anew since, as by VACUUM FULL or another type of a column';
 
 export interface Pairs {
@@ -97,8 +98,12 @@ function newTable(table: Table): TablePair {
 }
 
 function pair(before: Table, after: Table, options: PairOptions): TablePair {
-  const { columns, added, notes } = pairColumns(before, after, options.isBase);
+  // A table that was dropped and made again has numbers of its own.
+  const { columns, added, notes, isAnyOther } = pairColumns(before, after, options.isBase && before.oid === after.oid);
   const extra = options.columnIn === undefined ? [] : added;
+  // Before a merge that is undone, a column had values that is dropped since.
+  const isAnyBack = extra.some(({ number }) => number <= before.lastNumber);
+  const isUntold = (isAnyOther || isAnyBack) && hasOldFile(before, after);
   const own = ownCells(before, after, options.own?.get(nameOf(after)));
   const nameAfter = new Map(columns.map((each) => [each.before, each.after]));
   const keyAfter = before.key?.map((name) => nameAfter.get(name));
@@ -107,7 +112,7 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
   const key = isSameKey === true ? before.key! : [];
   if (nameOf(before) !== nameOf(after)) notes.push(`the table is now ${nameOf(after)}`);
   if (before.has_foreign_parts || after.has_foreign_parts) notes.push('partitions in other servers are left out');
-  const { parts, readWhole } = pairParts(before, after, options);
+  const { parts, readWhole } = pairParts(before, after, isUntold ? { ...options, changed: OTHER_COLUMN } : options);
   const side = (which: 'before' | 'after'): Side => {
     const table = which === 'before' ? before : after;
     const read = new Map<string, string>();
@@ -186,9 +191,11 @@ interface ColumnPairs {
   /** That only the second side has. */
   readonly added: readonly Column[];
   readonly notes: string[];
+  /** Of the same name, and made apart from the other: rows that nobody has written may differ there. */
+  readonly isAnyOther: boolean;
 }
 
-export function pairColumns(before: Table, after: Table, isBase: boolean): ColumnPairs {
+function pairColumns(before: Table, after: Table, isBase: boolean): ColumnPairs {
   const left = new Set<Column>(before.columns);
   const take = (isSame: (column: Column) => boolean): Column | undefined => {
     const found = [...left].find(isSame);
@@ -197,20 +204,25 @@ export function pairColumns(before: Table, after: Table, isBase: boolean): Colum
   };
   const notes: string[] = [];
   const added: Column[] = [];
-  const columns = after.columns.flatMap((column) => {
-    const other =
-      (isBase ? take(({ number }) => number === column.number) : undefined) ?? take(({ name }) => name === column.name);
+  let isAnyOther = false;
+  // First by number, as tables are.
+  const sameNumber = after.columns.map((column) =>
+    isBase ? take(({ number }) => number === column.number) : undefined,
+  );
+  const columns = after.columns.flatMap((column, at) => {
+    const other = sameNumber[at] ?? take(({ name }) => name === column.name);
     if (other === undefined) {
       notes.push(`column ${column.name} is new, and not compared`);
       added.push(column);
       return [];
     }
+    isAnyOther ||= other.number !== column.number || other.missing !== column.missing;
     if (other.name !== column.name) notes.push(`column ${other.name} is now ${column.name}`);
     if (other.type !== column.type) notes.push(`column ${other.name} was ${other.type}, and is now ${column.type}`);
     return [{ before: other.name, after: column.name }];
   });
   for (const { name } of left) notes.push(`column ${name} is gone`);
-  return { columns, added, notes };
+  return { columns, added, notes, isAnyOther };
 }
 
 interface PartPairs {

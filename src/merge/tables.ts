@@ -40,6 +40,8 @@ export interface Table {
   readonly isPartitioned: boolean;
   /** But for generated ones. */
   readonly columns: readonly Column[];
+  /** The highest number that a column has, or had. */
+  readonly lastNumber: number;
   /** Columns by which a row is the same row; null: there are none. */
   readonly key: readonly string[] | null;
   /** By which the key's index finds each of them equal; null: it is no B-tree. */
@@ -56,7 +58,7 @@ export interface Table {
 }
 
 /** Also where an extension says that its table's rows are the users'. */
-const IS_USERS = `n.nspname NOT IN ('pg_catalog', 'information_schema') AND n.nspname !~ '^pg_(toast|temp)' AND NOT EXISTS (
+export const IS_USERS = `n.nspname NOT IN ('pg_catalog', 'information_schema') AND n.nspname !~ '^pg_(toast|temp)' AND NOT EXISTS (
   SELECT FROM pg_depend d JOIN pg_extension e ON e.oid = d.refobjid
   WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.refclassid = 'pg_extension'::regclass AND d.deptype = 'e'
     AND c.oid <> ALL (COALESCE(e.extconfig, '{}')))`;
@@ -115,7 +117,7 @@ const IS_REFERENCED = `c.oid IN (
 /** One JSON text for each table. */
 const tablesWhere = (
   condition: string,
-): string => `SELECT json_build_object('oid', c.oid::int8, 'schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p',
+): string => `SELECT json_build_object('oid', c.oid::int8, 'schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p', 'lastNumber', c.relnatts,
     'constrained', COALESCE((${CONSTRAINED}), '[]'), 'references', COALESCE((${REFERENCES}), '[]'), 'columns', COALESCE((${COLUMNS}), '[]'), 'key', key.names, 'keyOperators', COALESCE(key.operators, '[]'),
     'parts', COALESCE((${PARTS}), '[]'),
     'isReferenced', ${IS_REFERENCED}, 'has_foreign_parts', c.relkind = 'p' AND EXISTS (

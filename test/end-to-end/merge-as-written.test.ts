@@ -150,3 +150,34 @@ test('a new sequence belongs to an old column, and an old one to a new table', a
   const sees = `SELECT pg_get_serial_sequence('tickets', 'id'), pg_get_serial_sequence('fresh', 'id'), nextval('numbers') > 1`;
   assert.equal(await branches.run('main', sees), 'public.numbers|public.loose|t');
 });
+
+test('a column that was dropped and made again has its new values, and an undo brings back those of a dropped one', async () => {
+  await sides(
+    'columns',
+    `CREATE TABLE again (id int PRIMARY KEY, a text); INSERT INTO again VALUES (1, 'old'); CREATE TABLE less AS TABLE again; ALTER TABLE less ADD PRIMARY KEY (id)`,
+    `ALTER TABLE again DROP a, ADD a text DEFAULT 'new'; ALTER TABLE less DROP a`,
+  );
+  await branches.merge('columns');
+  assert.equal(await branches.run('main', 'TABLE again; TABLE less'), '1|new\n1');
+  await branches.merge('columns', { undo: true });
+  assert.equal(await branches.run('main', 'TABLE again; TABLE less'), '1|old\n1|old');
+});
+
+test('a table with a serial column gets another owner, and more statistics', async () => {
+  await sides(
+    'given',
+    'CREATE TABLE given (id serial PRIMARY KEY); CREATE ROLE taker; GRANT taker TO current_user; GRANT ALL ON SCHEMA public TO taker',
+    'ALTER TABLE given ALTER id SET STATISTICS 500, OWNER TO taker',
+  );
+  assert.deepEqual((await branches.merge('given')).conflicts, []);
+  const sees = `SELECT relowner::regrole, attstattarget FROM pg_class c JOIN pg_attribute ON attrelid = c.oid WHERE relname = 'given' AND attnum = 1`;
+  assert.equal(await branches.run('main', sees), 'taker|500');
+});
+
+test('a request with a field that is misspelt or misplaced merges nothing', async () => {
+  await sides('asked', 'CREATE TABLE asked (a int)', 'INSERT INTO asked VALUES (1)');
+  assert.match(await refusal('asked', { dry_run: true } as object), /^400 .*dry_run/);
+  const misplaced = await branches.ask('asked', {}, { preview: true });
+  assert.match(`${misplaced.status} ${JSON.stringify(misplaced.body)}`, /^400 .*preview/);
+  assert.equal(await branches.run('main', 'TABLE asked'), '');
+});

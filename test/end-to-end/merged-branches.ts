@@ -89,8 +89,15 @@ export class MergedBranches {
   }
 
   /** For a merge, whatever the answer is. */
-  ask(source: string, { into = 'main', ...options }: MergedInto = {}): ReturnType<TestPlatform['api']> {
+  ask(
+    source: string,
+    { into = 'main', ...options }: MergedInto = {},
+    beside: object = {},
+  ): ReturnType<TestPlatform['api']> {
     const path = `${this.#project}/branches/${this.#ids.get(into)}/merge`;
-    return this.#platform.api('POST', path, { merge: { source_branch_id: this.#ids.get(source), ...options } });
+    return this.#platform.api('POST', path, {
+      merge: { source_branch_id: this.#ids.get(source), ...options },
+      ...beside,
+    });
   }
 }

@@ -1,0 +1,95 @@
+/** What the facts of pg-delta lack of columns and tables: how they are stored and analysed, and what a view's columns have. Each is known by the statement that gives it. */
+import type { Client } from 'pg';
+import { quoteName } from '../postgres/sql-text.ts';
+import { BOTH_SIDES, type Conflicts } from './conflicts.ts';
+import { IS_USERS, readJson } from './tables.ts';
+
+/** A relation, or a column of one. */
+interface Holder {
+  readonly schema: string;
+  readonly table: string;
+  readonly column: string | null;
+  /** By name. */
+  readonly properties: Readonly<Record<string, readonly [give: string, takeAway: string]>>;
+}
+
+/** The statement that gives a property; null: it is not there. */
+type Given = string | null;
+
+interface MergedProperty {
+  readonly relation: string;
+  readonly here: Given;
+  readonly merged: Given;
+  readonly takeAway: string;
+}
+
+const OF_COLUMN = `SELECT json_object_agg(name, ARRAY[give, take_away]) FROM (
+  SELECT name, altered || give, altered || take_away
+  FROM format('ALTER %s %s ALTER %I ', CASE relkind WHEN 'v' THEN 'VIEW' ELSE 'TABLE ONLY' END, c.oid::regclass, attname) AS altered, LATERAL (
+    SELECT 'storage', 'SET STORAGE ' || (kinds ->> attstorage::text), 'SET STORAGE ' || (kinds ->> typstorage::text)
+      FROM pg_type, CAST('{"p": "PLAIN", "e": "EXTERNAL", "m": "MAIN", "x": "EXTENDED"}' AS json) AS kinds WHERE oid = atttypid AND typstorage <> attstorage AND relkind <> 'v'
+    UNION ALL SELECT 'statistics', 'SET STATISTICS ' || attstattarget, 'SET STATISTICS -1' WHERE attstattarget >= 0
+    UNION ALL SELECT 'compression', 'SET COMPRESSION ' || CASE attcompression WHEN 'l' THEN 'lz4' ELSE 'pglz' END, 'SET COMPRESSION default' WHERE attcompression <> ''
+    UNION ALL SELECT option_name, format('SET (%I = %L)', option_name, option_value), format('RESET (%I)', option_name) FROM pg_options_to_table(attoptions)
+    UNION ALL SELECT 'default', 'SET DEFAULT ' || pg_get_expr(adbin, adrelid), 'DROP DEFAULT' FROM pg_attrdef WHERE relkind = 'v' AND adrelid = attrelid AND adnum = attnum
+  ) AS parts (name, give, take_away)
+  UNION ALL SELECT 'comment', head || quote_literal(comment), head || 'NULL'
+    FROM format('COMMENT ON COLUMN %s.%I IS ', c.oid::regclass, attname) AS head, col_description(attrelid, attnum) AS comment WHERE relkind = 'v' AND comment IS NOT NULL
+  UNION ALL SELECT privilege_type || ' of ' || whom, format('GRANT %s TO %s', what, whom) || CASE WHEN is_grantable THEN ' WITH GRANT OPTION' ELSE '' END, format('REVOKE %s FROM %s', what, whom)
+    FROM aclexplode(attacl), format('%s (%I) ON %s', privilege_type, attname, c.oid::regclass) AS what, COALESCE(NULLIF(grantee, 0)::regrole::text, 'PUBLIC') AS whom WHERE relkind = 'v'
+) AS found (name, give, take_away)`;
+
+const OF_RELATION = `SELECT json_object_agg(name, ARRAY[altered || give, altered || take_away]) FROM format('ALTER TABLE %s ', c.oid::regclass) AS altered, (
+  SELECT 'cluster', format('CLUSTER ON %I', i.relname), 'SET WITHOUT CLUSTER' FROM pg_index JOIN pg_class i ON i.oid = indexrelid WHERE indrelid = c.oid AND indisclustered
+  UNION ALL SELECT 'toast.' || option_name, format('SET (toast.%I = %L)', option_name, option_value), format('RESET (toast.%I)', option_name)
+    FROM pg_class t, pg_options_to_table(t.reloptions) WHERE t.oid = c.reltoastrelid
+) AS found (name, give, take_away)`;
+
+const HOLDERS = `SELECT json_build_object('schema', n.nspname, 'table', c.relname, 'column', holder.name, 'properties', COALESCE(holder.properties, '{}'))::text
+  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL (
+    SELECT NULL::name, (${OF_RELATION})
+    UNION ALL SELECT attname, (${OF_COLUMN}) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) AS holder (name, properties)
+  WHERE c.relkind IN ('r', 'p', 'v') AND c.relpersistence <> 't' AND ${IS_USERS} ORDER BY c.oid, holder.name`;
+
+/** For when all else is done. `remade`: views that the merge drops and makes again, as `quoteName()` has them. */
+export function propertyStatements(all: readonly MergedProperty[], remade: ReadonlySet<string>): string[] {
+  return all.flatMap(({ relation, here, merged, takeAway }) =>
+    merged === (remade.has(relation) ? null : here) ? [] : [merged ?? takeAway],
+  );
+}
+
+export async function mergeProperties(
+  sides: Readonly<Record<'base' | 'theirs' | 'ours', Client>>,
+  conflicts: Conflicts,
+): Promise<MergedProperty[]> {
+  const [base, theirs, ours] = await Promise.all([read(sides.base), read(sides.theirs), read(sides.ours)]);
+  return [...theirs].flatMap(([key, { schema, table, column, properties }]) => {
+    if (base.has(key) && !ours.has(key)) return []; // It is dropped here.
+    const all = [base.get(key)?.properties ?? {}, properties, ours.get(key)?.properties ?? {}];
+    return [...new Set(all.flatMap((each) => Object.keys(each)))].flatMap((name) => {
+      const [was, there, here] = all.map((each) => each[name]?.[0] ?? null) as [Given, Given, Given];
+      let merged = there === was ? here : there;
+      if (there !== was && here !== was && here !== there) {
+        const where = { schema, table, ...(column === null ? {} : { column }) };
+        const conflict = {
+          kind: 'schema',
+          ...where,
+          base: was,
+          ours: here,
+          theirs: there,
+          message: `both have changed this (${name})`,
+        } as const;
+        const side = conflicts.sideOf(conflict);
+        if (side === undefined) conflicts.add(conflict, BOTH_SIDES);
+        if (side !== 'theirs') merged = here;
+      }
+      const [, takeAway] = all.find((each) => Object.hasOwn(each, name))![name]!;
+      return { relation: quoteName(schema, table), here, merged, takeAway };
+    });
+  });
+}
+
+async function read(client: Client): Promise<ReadonlyMap<string, Holder>> {
+  const holders = await readJson<Holder>(client, HOLDERS);
+  return new Map(holders.map((each) => [JSON.stringify([each.schema, each.table, each.column]), each]));
+}
