@@ -45,6 +45,9 @@ const HEIR =
 
 const VIEW = `CREATE VIEW v AS TABLE t; ALTER VIEW v ALTER a SET DEFAULT 'x'; COMMENT ON COLUMN v.a IS 'it is'; GRANT SELECT (a) ON v TO reader`;
 
+const COMPOSITE =
+  'CREATE TYPE c AS (x int, y int); CREATE TABLE t (id int PRIMARY KEY, a c[]); INSERT INTO t VALUES (1, NULL)';
+
 const COUNTER = 'CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 10), (2, 10)';
 const SERIAL = "CREATE TABLE t (id serial PRIMARY KEY, a text); INSERT INTO t (a) VALUES ('old')";
 
@@ -122,6 +125,21 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     theirs: `DROP VIEW v; ALTER TABLE t ALTER id TYPE bigint; ${VIEW}`,
     sees: `SELECT col_description(adrelid, 2), pg_get_expr(adbin, adrelid), has_column_privilege('reader', adrelid, 'a', 'SELECT') FROM pg_attrdef WHERE adrelid = 'v'::regclass`,
     then: "it is|'x'::text|true",
+  },
+  'what a partition has otherwise than its table comes along, and stays': {
+    base: `${PARTS}; ALTER TABLE us ALTER a SET DEFAULT 'own'; CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+      ALTER TABLE us DISABLE TRIGGER g`,
+    theirs: `ALTER TABLE ONLY t ALTER a SET DEFAULT 'top'; ALTER TABLE eu ALTER a SET NOT NULL, DISABLE TRIGGER g; ALTER TABLE us ENABLE TRIGGER g;
+      CREATE TABLE uk PARTITION OF t (a DEFAULT 'new') FOR VALUES IN ('uk')`,
+    sees: `SELECT relid::text, pg_get_expr(adbin, adrelid), attnotnull, tgenabled FROM pg_partition_tree('t') JOIN pg_attribute ON attrelid = relid AND attname = 'a'
+      JOIN pg_trigger ON tgrelid = relid LEFT JOIN pg_attrdef ON adrelid = relid ORDER BY 1`,
+    then: "eu||true|D\nt|'top'::text|false|O\nuk|'new'::text|false|O\nus|'own'::text|false|O",
+  },
+  'a composite type got an attribute, and values with it': {
+    base: COMPOSITE,
+    theirs: 'ALTER TYPE c ADD ATTRIBUTE z int; INSERT INTO t VALUES (2, ARRAY[(3, 4, 5)::c])',
+    sees: 'SELECT a::text FROM t WHERE id = 2',
+    then: '{"(3,4,5)"}',
   },
   'new columns come in their order, though one needs a new type': {
     theirs: `CREATE TYPE kind AS ENUM ('k'); ALTER TABLE t ADD z kind DEFAULT 'k', ADD y int DEFAULT 7;
@@ -609,6 +627,19 @@ const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
 
 /** The first is told. */
 const REFUSED_VALUES: Readonly<Record<string, RefusedCase>> = {
+  'theirs dropped an attribute of a composite type and made it again': {
+    base: COMPOSITE,
+    theirs: 'ALTER TYPE c DROP ATTRIBUTE y, ADD ATTRIBUTE y int',
+    conflicts: ['cast a'],
+    message: /c.y was dropped and made again/,
+  },
+  'theirs wrote values of a composite type whose attributes are others here': {
+    base: COMPOSITE,
+    theirs: 'UPDATE t SET a = ARRAY[(1, 2)::c]',
+    ours: 'ALTER TYPE c DROP ATTRIBUTE x, ADD ATTRIBUTE z int',
+    conflicts: ['cast a'],
+    message: /same attributes in the same order/,
+  },
   'theirs wrote a number that is too large for a type that ours made smaller': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a bigint); INSERT INTO t VALUES (1, 1)',
     theirs: 'UPDATE t SET a = 9000000000',

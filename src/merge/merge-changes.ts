@@ -9,6 +9,7 @@ import { ownRows, quoteName } from '../postgres/sql-text.ts';
 import { AlreadyCome } from './already-come.ts';
 import { isNamed } from './compare-databases.ts';
 import { compareRows } from './compare-rows.ts';
+import { Composites } from './composites.ts';
 import type { Conflicts } from './conflicts.ts';
 import type { WrittenTable } from './constraints.ts';
 import { inKeyOrder } from './key-order.ts';
@@ -154,13 +155,16 @@ export class ChangeMerge {
   }
 
   async #mergeTables(pairs: readonly TablePair[]): Promise<void> {
-    const { conflicts, role } = this.#context;
+    const { sides, merge, conflicts, role } = this.#context;
+    const composites = await Composites.read(sides, pairs, conflicts);
+    if (merge.comparison.isBase && merge.pick === undefined) for (const pair of pairs) composites.lookForRemade(pair);
     const numbering = await this.#renumber(pairs);
     const merged: Batch[] = [];
     let ahead: Batch[] = [];
     let characters = 0;
     for (const pair of pairs) {
       for await (const batch of this.#read(pair, numbering)) {
+        if (!composites.fit(pair, batch.changes ?? [])) continue;
         ahead.push(batch);
         if (batch.changes === undefined) merged.push(batch);
         characters += charactersIn(batch.changes ?? []);

@@ -20,6 +20,7 @@ import { counterpartsOf } from './counterparts.ts';
 import { findLargeObjects, type Oids } from './large-objects.ts';
 import { ChangeMerge } from './merge-changes.ts';
 import { mergeLargeObjects } from './merge-large-objects.ts';
+import { propertyStatements } from './merge-properties.ts';
 import { isRetyping, mergeSchema, NO_STEP, ownedIn, type SchemaStep } from './merge-schema.ts';
 import { mergeSequences } from './merge-sequences.ts';
 import { VIOLATIONS } from './merge-table.ts';
@@ -152,6 +153,9 @@ class Merger {
       if (objects !== undefined) await this.#mergeLargeObjects(rows, objects);
       await this.#ours.query(BY_ANY_WAY);
       if (this.#isClean) await this.#execute(after, false);
+      const last = this.#isClean ? await propertyStatements(this.#ours, this.#step.properties) : [];
+      if (last.length > 0) await this.#execute(last, false);
+      after.push(...last);
       // So that all is told at once.
       if (this.#conflicts.all.every(({ kind }) => !OF_SCHEMA.has(kind))) {
         await findBroken(this.#ours, rows.written, this.#role, this.#conflicts);

@@ -11,7 +11,7 @@ import { droppedWithNewValues } from './dropped-data.ts';
 import { tableOf, withColumnOrder, withoutJudges } from './early-schema.ts';
 import { extensionUpdates } from './extension-versions.ts';
 import { mergeFacts, subjectOf } from './merge-facts.ts';
-import { mergeProperties, propertyStatements } from './merge-properties.ts';
+import { type MergedProperties, mergeProperties } from './merge-properties.ts';
 import { creationOf, newRoles, noteOnRole, rolesIn } from './new-roles.ts';
 import type { Owned } from './owners-path.ts';
 import { readFacts } from './read-facts.ts';
@@ -27,6 +27,8 @@ export interface SchemaStep {
   readonly before: readonly string[];
   /** When all have come. */
   readonly after: readonly string[];
+  /** To be given last. */
+  readonly properties: MergedProperties;
   /** Before both, and committed: Postgres wants that of labels of enums, and the other databases need the same roles. */
   readonly alone: readonly string[];
   /** What is run in place of those that are shown without their passwords. */
@@ -41,6 +43,7 @@ export interface SchemaStep {
 export const NO_STEP: SchemaStep = {
   before: [],
   after: [],
+  properties: new Map(),
   alone: [],
   withSecrets: new Map(),
   newColumns: new Set(),
@@ -132,9 +135,6 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     conflicts.add({ ...subjectOf(lost), message });
   }
   const { before, after, alone } = await statementsOf(sides.theirs, merged, actions[0]!, actions[1]!);
-  const remade = actions
-    .flat()
-    .flatMap(({ destroys }) => destroys.flatMap((id) => (id.kind === 'view' ? [quoteName(id.schema, id.name)] : [])));
   const withSecrets = new Map(
     actions.flat().flatMap(({ sql }) => (redacted(sql) === sql ? [] : [[redacted(sql), secrets.reveal(sql)] as const])),
   );
@@ -146,7 +146,8 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   return {
     ...{
       before: [...updates, ...before],
-      after: [...after, ...propertyStatements(properties, new Set(remade))],
+      after,
+      properties,
       alone: [...creations, ...alone],
       withSecrets,
     },

@@ -181,3 +181,14 @@ test('a request with a field that is misspelt or misplaced merges nothing', asyn
   assert.match(`${misplaced.status} ${JSON.stringify(misplaced.body)}`, /^400 .*preview/);
   assert.equal(await branches.run('main', 'TABLE asked'), '');
 });
+
+test('an undo that cannot bring back the values of an attribute says so', async () => {
+  await sides(
+    'attribute',
+    'CREATE TYPE spot AS (x int, y int); CREATE TABLE spots (id int PRIMARY KEY, at spot); INSERT INTO spots VALUES (1, (1, 2))',
+    'ALTER TYPE spot DROP ATTRIBUTE y',
+  );
+  assert.deepEqual((await branches.merge('attribute')).conflicts, []);
+  const { conflicts } = await branches.merge('attribute', { undo: true });
+  assert.match(conflicts.map(({ message }) => message).join(), /^public.spot.y would come back without its values/);
+});
