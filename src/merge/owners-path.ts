@@ -1,6 +1,6 @@
 /**
- * The platform's sessions find only Postgres' own by name. What users have written, the body of a function or the condition of a pick, counts on the path that a session of the
- * table's owner has. It is given only for as long as that runs, and never where a superuser owns the table: it would run with the rights of all.
+ * The platform's sessions find only Postgres' own by name. What users have written, the body of a function or the condition of a pick, counts on the path that an owner's session
+ * has. It is given only for as long as that runs, and never where a superuser owns the table: it would run with the rights of all.
  */
 import type { Client } from 'pg';
 import { literal } from '../postgres/sql-text.ts';
@@ -28,11 +28,18 @@ const pathOf = (owner: string): string => `SELECT replace(COALESCE((
 
 /** When `work` fails the path stays, until the rollback to a savepoint before it. */
 export function withOwnersPath(client: Client, { schema, name, isDomain = false }: Owned): WithPath {
+  return withPathOf(client, isDomain ? DOMAIN_OWNER : RELATION_OWNER, [schema, name]);
+}
+
+/** For what runs with the rights of all: a table's owner is not to choose whose operators that has. */
+export function withDatabaseOwnersPath(client: Client): WithPath {
+  return withPathOf(client, 'SELECT datdba FROM pg_database WHERE datname = current_database()', []);
+}
+
+function withPathOf(client: Client, owner: string, values: readonly string[]): WithPath {
   let found: Promise<string | undefined> | undefined;
   return async (work) => {
-    found ??= client
-      .query<{ path: string }>(pathOf(isDomain ? DOMAIN_OWNER : RELATION_OWNER), [schema, name])
-      .then(({ rows }) => rows[0]?.path);
+    found ??= client.query<{ path: string }>(pathOf(owner), [...values]).then(({ rows }) => rows[0]?.path);
     const path = await found;
     if (path === undefined) return work();
     const schemas = ['pg_catalog', ...(path === '' ? [] : [path]), 'pg_temp'];

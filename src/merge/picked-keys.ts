@@ -4,7 +4,7 @@ import type { Cells, PickedRows } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { ownRows } from '../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from './by-keys.ts';
-import { withOwnersPath } from './owners-path.ts';
+import { withDatabaseOwnersPath } from './owners-path.ts';
 import type { Side, TablePair } from './table-pairs.ts';
 import { AS_TEXT, readCells, type Table } from './tables.ts';
 
@@ -58,7 +58,7 @@ async function findKeys(
   const extended = { rowMode: 'array', types: AS_TEXT, queryMode: 'extended' } as const;
   const text = `SELECT ${columns} FROM ${ownRows(table)} WHERE (${where}\n) LIMIT ${CHANGES_MAX}`;
   try {
-    const { rows } = await withOwnersPath(client, table)(() => client.query<(string | null)[]>({ text, ...extended }));
+    const { rows } = await withDatabaseOwnersPath(client)(() => client.query<(string | null)[]>({ text, ...extended }));
     if (rows.length < CHANGES_MAX) return rows.map((row) => JSON.stringify(row));
   } catch (error) {
     throw new StrataError('bad-request', `${JSON.stringify(where)}: ${(error as Error).message}`);

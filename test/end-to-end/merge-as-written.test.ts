@@ -60,6 +60,19 @@ test('the condition of a pick is true for the rows for which it is in psql', asy
   assert.match(await refusal('picked', { pick: [{ table: 'User', where: ' ' }] }), /^400 the condition is empty/);
 });
 
+test('the owner of a table does not choose the operators of somebody else’s pick', async () => {
+  await sides(
+    'tenant',
+    `CREATE ROLE tenant; GRANT tenant TO current_user; CREATE SCHEMA tenant AUTHORIZATION tenant; ALTER ROLE tenant SET search_path = tenant;
+     SET ROLE tenant; CREATE TABLE tenant.notes (id varchar PRIMARY KEY);
+     CREATE FUNCTION tenant.same(varchar, varchar) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN RAISE 'run by %', current_user; END $$;
+     CREATE OPERATOR tenant.= (LEFTARG = varchar, RIGHTARG = varchar, FUNCTION = tenant.same)`,
+    `INSERT INTO tenant.notes VALUES ('a'), ('b')`,
+  );
+  await branches.merge('tenant', { pick: [{ table: 'notes', where: `id = 'a'` }] });
+  assert.equal(await branches.run('main', 'TABLE tenant.notes'), 'a');
+});
+
 test('casts, checks and views have the time zone of the database', async () => {
   await sides(
     'times',
