@@ -7,7 +7,7 @@ import { StrataError } from '../base/errors.ts';
 import { formatLsn } from '../postgres/lsn.ts';
 import { quoteName } from '../postgres/sql-text.ts';
 import { countConflicts, mergeBranch, type MergeOptions, notesOnUnknown, refusalOf } from './branch-merge.ts';
-import { type ComparedPoints, withComparedBranches } from './branch-rows.ts';
+import { pointsOf, withComparedBranches } from './branch-rows.ts';
 import type { Control } from './control.ts';
 import { readRowDifference, SHOWN_ROWS_MAX } from './row-difference.ts';
 import { writePatch } from './row-patch.ts';
@@ -117,13 +117,4 @@ function registerMerge(api: FastifyInstance, control: Control): void {
       return reply.code(isRefused ? 409 : 200).send({ ...refusal, ...answer, operations });
     },
   );
-}
-
-function pointsOf(branchId: string, query: RowsQuery): ComparedPoints {
-  const { base_branch_id: baseId, base_lsn: baseLsn, base_timestamp: baseTimestamp, lsn, timestamp } = query;
-  const hasBase = baseId !== undefined || baseLsn !== undefined || baseTimestamp !== undefined;
-  return {
-    base: hasBase ? { branchId: baseId ?? branchId, lsn: baseLsn, timestamp: baseTimestamp } : undefined,
-    changed: { branchId, lsn, timestamp },
-  };
 }

@@ -24,15 +24,23 @@ export function keyColumns({ columns, key, keyOperators }: Table, names: readonl
 
 /** A condition: the row has one of the keys. A list of rows would be as many conditions, each planned by itself. */
 export function hasKeyIn(key: readonly Compared[], keys: readonly Cells[]): string {
-  const values = key.map((_, at) => arrayLiteral(keys.map((each) => each[at]!)));
   const [first, second] = key as [Compared, Compared?];
   // There are no arrays of arrays.
   if (second === undefined && !first.bareType.endsWith('[]')) {
-    return `${quoteName(first.name)}::${first.bareType} ${first.equals} ANY (${values[0]}::${first.bareType}[])`;
+    return `${quoteName(first.name)}::${first.bareType} ${first.equals} ANY (${arrayLiteral(keys.map(([value]) => value!))}::${first.bareType}[])`;
   }
-  const names = key.map((_, at) => `" key ${at}"`);
-  return `EXISTS (SELECT FROM unnest(${values.map((each) => `${each}::text[]`).join(', ')}) AS " keys" (${names.join(', ')})
-    WHERE ${hasKey(key, '', names)})`;
+  return isTrueOfAny(keys, key.length, (texts) => hasKey(key, '', texts));
+}
+
+/** A condition. `condition` gets SQL for the texts of one of the rows, each of which has `width` cells. */
+export function isTrueOfAny(
+  rows: readonly Cells[],
+  width: number,
+  condition: (texts: readonly string[]) => string,
+): string {
+  const names = Array.from({ length: width }, (_, at) => `" key ${at}"`);
+  const arrays = names.map((_, at) => `${arrayLiteral(rows.map((row) => row[at]!))}::text[]`);
+  return `EXISTS (SELECT FROM unnest(${arrays.join(', ')}) AS " keys" (${names.join(', ')}) WHERE ${condition(names)})`;
 }
 
 /** A condition of a join. `prefix`: of the table's columns; `texts`: SQL. */

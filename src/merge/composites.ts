@@ -33,7 +33,6 @@ const ATTRIBUTES = `WITH RECURSIVE used (relation, name, type) AS (
 export class Composites {
   readonly #sides: Readonly<Record<keyof MergedSides, Attributes>>;
   readonly #conflicts: Conflicts;
-  readonly #told = new Set<string>();
 
   private constructor([base, theirs, ours]: readonly Attributes[], conflicts: Conflicts) {
     this.#sides = { base: base!, theirs: theirs!, ours: ours! };
@@ -109,9 +108,7 @@ export class Composites {
 
   #tell({ table: { schema, name } }: TablePair, column: string, message: string, maySettle = true): void {
     const conflict = { kind: 'cast', schema, table: name, column, message } as const;
-    const id = this.#conflicts.idOf(conflict);
-    if (this.#told.has(id) || (maySettle && this.#conflicts.sideOf(conflict) === 'ours')) return;
-    this.#told.add(id);
-    this.#conflicts.add(conflict, maySettle ? ['ours'] : []);
+    if (maySettle && this.#conflicts.sideOf(conflict) === 'ours') return;
+    this.#conflicts.addOnce(conflict, maySettle ? ['ours'] : []);
   }
 }

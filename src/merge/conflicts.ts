@@ -34,6 +34,12 @@ export class Conflicts {
     return this.all.push({ id: this.idOf(conflict), sides, ...conflict }) - 1;
   }
 
+  /** For what may be found again, and is one conflict all the same. */
+  addOnce(conflict: FoundConflict, sides: readonly MergeSide[] = []): void {
+    const id = this.idOf(conflict);
+    if (!this.all.some((each) => each.id === id)) this.add(conflict, sides);
+  }
+
   explain(index: number, explanation: Explanation | undefined): void {
     this.all[index] = { ...this.all[index]!, ...explanation };
   }
@@ -55,15 +61,10 @@ export class Conflicts {
     return this.#settled.has(this.idOf(conflict));
   }
 
-  idOf(conflict: FoundConflict): string {
-    return idOf(conflict, this.#database);
+  /** Of all that was known when it was decided: when a value is another by then, so is the id, and the conflict is asked about again. */
+  idOf({ kind, schema, table, key, column, base, ours, theirs, message }: FoundConflict): string {
+    const where = this.#database === undefined ? [] : [this.#database];
+    const known = JSON.stringify([kind, schema, table, key, column, base, ours, theirs, message, ...where]);
+    return createHash('sha256').update(known).digest('hex').slice(0, 10);
   }
-}
-
-/** Of all that was known when it was decided: when a value is another by then, so is the id, and the conflict is asked about again. */
-function idOf(conflict: FoundConflict, database: string | undefined): string {
-  const { kind, schema, table, key, column, base, ours, theirs, message } = conflict;
-  const where = database === undefined ? [] : [database];
-  const known = JSON.stringify([kind, schema, table, key, column, base, ours, theirs, message, ...where]);
-  return createHash('sha256').update(known).digest('hex').slice(0, 10);
 }

@@ -1,8 +1,8 @@
 /** What a session in the role of a replica does not enforce: foreign keys, and unique and exclusion constraints that are deferrable. Only rows that were written, and rows that refer to them, are looked at. */
 import type { Client } from 'pg';
 import type { Cells } from '../api/row-comparison.ts';
-import { arrayLiteral, ownRows, quoteName } from '../postgres/sql-text.ts';
-import { hasKeyIn, keyColumns, OWN_EQUALS } from './by-keys.ts';
+import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { hasKeyIn, isTrueOfAny, keyColumns, OWN_EQUALS } from './by-keys.ts';
 import type { Conflicts, FoundConflict } from './conflicts.ts';
 import { lockTables } from './lock-tables.ts';
 import { bareTypeOf, readCells, readJson, type Table } from './tables.ts';
@@ -158,14 +158,11 @@ function referringRows(key: ForeignKey, parent: WrittenTable | undefined): strin
   // Of a generated column nobody knows what it was.
   if (key.references.some((name) => !parent.table.columns.some((column) => column.name === name))) return ['true'];
   const values = referencedValues(key, parent, 'gone');
-  const gone = key.references.map((_, at) => `" gone ${at}"`);
-  const isReferring = key.columns.map(
-    (name, at) => `${gone[at]}::${key.referencedTypes[at]} ${key.operators[at]} c.${quoteName(name)}`,
-  );
-  return inBatches(values).map((rows) => {
-    const arrays = gone.map((_, at) => `${arrayLiteral(rows.map((row) => row[at]!))}::text[]`);
-    return `EXISTS (SELECT FROM unnest(${arrays.join(', ')}) AS gone (${gone.join(', ')}) WHERE ${isReferring.join(' AND ')})`;
-  });
+  const isReferring = (gone: readonly string[]): string =>
+    key.columns
+      .map((name, at) => `${gone[at]}::${key.referencedTypes[at]} ${key.operators[at]} c.${quoteName(name)}`)
+      .join(' AND ');
+  return inBatches(values).map((rows) => isTrueOfAny(rows, key.columns.length, isReferring));
 }
 
 function referencedValues(key: ForeignKey, parent: WrittenTable | undefined, which: 'gone' | 'heldBack'): Cells[] {

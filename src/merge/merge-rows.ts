@@ -241,8 +241,7 @@ class Merger {
     const { conflicts, ...renames } = await alignNames(sides, lineage);
     this.#renames = renames;
     // Each of the other sides may have told the same.
-    for (const conflict of new Map(conflicts.map((each) => [this.#conflicts.idOf(each), each])).values())
-      this.#conflicts.add(conflict);
+    for (const conflict of conflicts) this.#conflicts.addOnce(conflict);
     if (this.#isClean && !isPicked) this.#partitions = await alignPartitions(sides, roles);
     // What users have put there cannot change what comes from there.
     await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
