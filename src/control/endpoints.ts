@@ -38,6 +38,7 @@ import {
   type ProjectRow,
   TEMPORARY_ENDPOINT,
 } from './state.ts';
+import { NEVER_SUSPEND } from './suspend.ts';
 import { TemporaryEndpoints } from './temporary-endpoints.ts';
 
 /** Whoever takes a branch's first endpoint for the branch's means the one that writes. */
@@ -122,6 +123,12 @@ export class Endpoints {
 
   isThere(endpointId: string): boolean {
     return this.#find(endpointId) !== undefined;
+  }
+
+  /** Not one of a branch that is compared: whoever has that ends it (past-branches.ts). */
+  hasClients({ branch_id: branchId, suspend_timeout_seconds: timeout }: EndpointRow): boolean {
+    const sql = 'SELECT 1 FROM branches WHERE id = ? AND kept_for = ?';
+    return timeout !== NEVER_SUSPEND || this.#context.state.get(sql, branchId, PAST_BRANCH) === undefined;
   }
 
   /** And nothing is under way that changes it. */

@@ -79,6 +79,7 @@ export class IdleMonitor {
       this.#endpoints.noteStopped(endpoint.id);
       return;
     }
+    if (!this.#endpoints.hasClients(endpoint)) return;
     if (this.#context.now() - (endpoint.started_at ?? 0) >= STAYS_AFTER_MS) this.#restarts.delete(endpoint.id);
     const decision = await this.#decide(endpoint);
     await this.#endpoints.look(endpoint.branch_id);

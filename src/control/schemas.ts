@@ -75,8 +75,9 @@ function body(name: string, properties: object, required: readonly string[] = []
 
 /** Where a field that is misspelt or misplaced, and passed over, would have something done that nobody wants. */
 function exactBody(name: string, properties: object, required: readonly string[]) {
-  const inner = { type: 'object', required, properties, additionalProperties: false } as const;
-  return { type: 'object', required: [name], properties: { [name]: inner }, additionalProperties: false } as const;
+  const loose = body(name, properties, required);
+  const inner = { ...loose.properties[name]!, additionalProperties: false };
+  return { ...loose, properties: { [name]: inner }, additionalProperties: false };
 }
 
 export const projectCreateBody = body('project', {

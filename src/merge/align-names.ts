@@ -10,6 +10,7 @@ import type { Counterparts } from '../api/row-comparison.ts';
 import { quoteName } from '../postgres/sql-text.ts';
 import type { FoundConflict } from './conflicts.ts';
 import { pairNamed } from './counterparts.ts';
+import { freeName, INDEXED, makeWay, type Place } from './making-way.ts';
 import { readJson } from './tables.ts';
 
 export interface Lineage {
@@ -30,7 +31,7 @@ export interface Named {
   readonly parent: string;
   readonly kind: keyof typeof RENAMES;
   readonly name: string;
-  /** Tells overloaded functions apart. */
+  /** Tells overloaded functions apart, and kinds of relations and of constraints. */
   readonly args: string;
 }
 
@@ -87,7 +88,7 @@ const NAMED = `SELECT json_build_object('kind', kind, 'id', id, 'parent', parent
     FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid
     WHERE c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' AND a.attnum > 0 AND NOT a.attisdropped AND a.attinhcount = 0
       AND ${isUsers('pg_class', 'c.oid')}
-  UNION ALL ${select('constraint', `'k/' || k.oid`, `'c/' || k.conrelid`, 'k.conname')}
+  UNION ALL ${select('constraint', `'k/' || k.oid`, `'c/' || k.conrelid`, 'k.conname', `CASE WHEN k.contype IN ('c', 'f') THEN '' ELSE '${INDEXED}' END`)}
     FROM pg_constraint k WHERE k.conrelid >= 16384 AND k.contype IN ('p', 'u', 'f', 'c', 'x') AND k.conparentid = 0 AND k.coninhcount = 0
   UNION ALL ${select('trigger', `'g/' || g.oid`, `'c/' || g.tgrelid`, 'g.tgname')}
     FROM pg_trigger g WHERE NOT g.tgisinternal AND g.tgparentid = 0 AND ${isUsers('pg_class', 'g.tgrelid')}
@@ -140,27 +141,44 @@ export async function alignNames(
     conflicts.push({ ...subjectOf(object, byId[0]!), base: before!, ours: ourName!, theirs: theirName!, message });
     return undefined;
   };
-  for (const object of was) {
-    const sides = [object, inTheirs.get(object), inOurs.get(object)];
-    const names = sides.map((side) => side?.name);
-    const name = agree(object, names, 'renamed');
-    const schemas = sides.map((side, at) => {
+  const sidesOf = (object: Named) => [object, inTheirs.get(object), inOurs.get(object)];
+  const schemasOf = (object: Named) =>
+    sidesOf(object).map((side, at) => {
       const schema = side === undefined || goesAlong(side) ? undefined : byId[at]!.get(side.parent);
       return schema && (newNames.get(schema) ?? schema.name);
     });
-    const schema = schemas[0] === undefined ? undefined : agree(object, schemas, 'moved');
-    sides.forEach((side, at) => {
-      if (side === undefined) return;
-      if (name !== undefined && side.name !== name) {
-        renames[at]!.push({ object: side, to: name });
-        newNames.set(side, name);
-      }
-      const fromSchema = schemas[at];
-      if (schema === undefined || fromSchema === undefined || fromSchema === schema) return;
-      moves[at]!.push({ object: side, to: schema, fromSchema });
+  const taken = new Set(all.flat().map(({ name }) => name));
+  const placed = new Map<string, Place>();
+  // Schemas first, as all else says by their names where it lies.
+  for (const objects of [true, false].map((isSchema) => was.filter(({ kind }) => (kind === 'schema') === isSchema))) {
+    const places = objects.map((object): Place => {
+      const [sides, schemas] = [sidesOf(object), schemasOf(object)];
+      const names = sides.map((side) => side?.name);
+      const name = agree(object, names, 'renamed') ?? object.name;
+      const whole = placed.get(object.parent);
+      const own = schemas[0] === undefined ? undefined : (agree(object, schemas, 'moved') ?? schemas[0]);
+      const place = { object, name, schema: own ?? whole?.schema ?? whole?.name, isDropped: sides.includes(undefined) };
+      placed.set(object.id, place);
+      return place;
     });
+    for (const place of makeWay(places, taken)) {
+      const { object, name, schema } = place;
+      placed.set(object.id, place);
+      const schemas = schemasOf(object);
+      for (const [at, side] of sidesOf(object).entries()) {
+        if (side === undefined) continue;
+        if (side.name !== name) renames[at]!.push({ object: side, to: name });
+        newNames.set(side, name);
+        const fromSchema = schemas[at];
+        if (schema === undefined || fromSchema === undefined || fromSchema === schema) continue;
+        moves[at]!.push({ object: side, to: schema, fromSchema });
+      }
+    }
   }
-  const renamed = await Promise.all(clients.map((client, at) => renameAll(client, [...renames[at]!, ...moves[at]!])));
+  if (conflicts.length > 0) return { statements: [], reverse: [], conflicts };
+  const renamed = await Promise.all(
+    clients.map((client, at) => renameAll(client, [...renames[at]!, ...moves[at]!], taken)),
+  );
   for (const [at, { refused }] of renamed.entries()) {
     for (const { object, to, fromSchema } of refused) {
       const wanted = `${fromSchema === undefined ? '' : 'in the schema '}${JSON.stringify(to)}`;
@@ -205,9 +223,10 @@ interface Renamed {
   readonly refused: readonly Rename[];
 }
 
-/** Those that others are in the way of come after these. */
-async function renameAll(client: Client, renames: readonly Rename[]): Promise<Renamed> {
+/** Those that others are in the way of come after these. Of names that go round, one waits elsewhere. `taken`: all names. */
+async function renameAll(client: Client, renames: readonly Rename[], taken: ReadonlySet<string>): Promise<Renamed> {
   const done: Renaming[] = [];
+  const used = new Set(taken);
   for (let left = renames; ;) {
     const refused: Rename[] = [];
     for (const rename of left) {
@@ -216,8 +235,17 @@ async function renameAll(client: Client, renames: readonly Rename[]): Promise<Re
       if (renaming === undefined) refused.push(rename);
       else done.push(renaming);
     }
-    if (refused.length === 0 || refused.length === left.length) return { done, refused };
+    const isStuck = refused.length === left.length;
     left = refused;
+    if (!isStuck) continue;
+    const first = refused.find(
+      ({ object, fromSchema }) => fromSchema === undefined && refused.some(({ to }) => to === object.name),
+    );
+    if (first === undefined) return { done, refused };
+    const name = freeName(first.object.name, 'swapped', used);
+    used.add(name);
+    done.push((await renameOne(client, { ...first, to: name }))!);
+    left = refused.map((each) => (each === first ? { ...each, object: { ...each.object, name } } : each));
   }
 }
 

@@ -5,7 +5,7 @@ import { ownRows, quoteName } from '../postgres/sql-text.ts';
 import { hasKeyIn, isTrueOfAny, keyColumns, OWN_EQUALS } from './by-keys.ts';
 import type { Conflicts, FoundConflict } from './conflicts.ts';
 import { lockTables } from './lock-tables.ts';
-import { bareTypeOf, readCells, readJson, type Table } from './tables.ts';
+import { bareTypeOf, equalityOf, operatorNamed, readCells, readJson, type Table } from './tables.ts';
 import type { MergeRole } from './users-rights.ts';
 
 export interface WrittenTable {
@@ -92,13 +92,9 @@ const foreignKeys = (oids: string): string => `
 const deferrable = (oids: string): string => `
   SELECT json_build_object('name', conname, 'kind', CASE WHEN conexclop IS NULL THEN 'unique' ELSE 'exclusion' END, 'table', ${relation('conrelid')},
     'values', json_agg(pg_get_indexdef(indexrelid, place, true) ORDER BY place),
-    'operators', json_agg(format('OPERATOR(%I.%s)', nspname, oprname) ORDER BY place),
+    'operators', json_agg(${operatorNamed(`COALESCE(conexclop[place], ${equalityOf('indclass[place - 1]')})`)} ORDER BY place),
     'predicate', COALESCE(pg_get_expr(indpred, indrelid), 'true'), 'areNullsEqual', indnullsnotdistinct)::text
   FROM pg_constraint c JOIN pg_index ON indexrelid = conindid CROSS JOIN generate_series(1, indnkeyatts) AS place
-    JOIN pg_opclass k ON k.oid = indclass[place - 1]
-    JOIN pg_operator o ON o.oid = COALESCE(conexclop[place], (
-      SELECT amopopr FROM pg_amop WHERE amopfamily = opcfamily AND amoplefttype = opcintype AND amoprighttype = opcintype AND amopstrategy = 3))
-    JOIN pg_namespace n ON n.oid = oprnamespace
   WHERE contype IN ('p', 'u', 'x') AND condeferrable AND conparentid = 0 AND ${rootOf('conrelid')} = ANY (${oids})
   GROUP BY c.oid, indexrelid ORDER BY conname`;
 

@@ -1,4 +1,5 @@
 /** The schema that ours has while a merge's rows come. */
+import { isDeepStrictEqual } from 'node:util';
 import type { Fact, FactBase, StableId } from '@supabase/pg-delta/core';
 import { literal } from '../postgres/sql-text.ts';
 import type { Core } from './merge-facts.ts';
@@ -19,7 +20,7 @@ export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, side
   };
   for (const fact of merged.facts()) {
     const isKeyOfNewTable = fact.payload['type'] === 'p' && !ours.has(fact.parent!);
-    if (JUDGES.has(fact.id.kind) && !ours.has(fact.id) && !isKeyOfNewTable) delay(fact);
+    if (JUDGES.has(fact.id.kind) && !ours.has(fact.id) && !isKeyOfNewTable && !isOldKey(sides, fact)) delay(fact);
   }
   const facts = merged.facts().flatMap((fact): Fact[] => {
     const { id, payload } = fact;
@@ -42,6 +43,25 @@ export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, side
     ...ours.edges.filter(({ from }) => late.has(encodeId(from))),
   ];
   return core.buildFactBase(facts, edges);
+}
+
+/** Under a new name, as of a table that was copied: rows are found by it. */
+function isOldKey({ baseTables, tables }: SchemaSides, { id, parent }: Fact): boolean {
+  if (parent?.kind !== 'table' || !('name' in id)) return false;
+  const [was, is] = [baseTables, tables].map((all) =>
+    all.find(({ schema, name }) => schema === parent.schema && name === parent.name),
+  );
+  return is?.keyIndex === id.name && isDeepStrictEqual(was?.key?.toSorted(), is.key!.toSorted());
+}
+
+/** With each column's collation as a part of its type: pg-delta makes a column anew for another one, and leaves it out where it changes the type. */
+export function withCollatedTypes(core: Core, all: FactBase): FactBase {
+  const facts = all.facts().map((fact): Fact => {
+    const { type, collation } = fact.payload;
+    if (fact.id.kind !== 'column' || typeof collation !== 'string') return fact;
+    return { ...fact, payload: { ...fact.payload, type: `${type as string} COLLATE ${collation}`, collation: null } };
+  });
+  return core.buildFactBase(facts, [...all.edges]);
 }
 
 /** In which each new column, or attribute of a type, needs the one before it, so that they are made in theirs' order. */

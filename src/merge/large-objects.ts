@@ -3,7 +3,7 @@
  * and each is summed up where it lies: no content goes through this process.
  */
 import type { Client } from 'pg';
-import { type Cells, type ComparedTable, LARGE_OBJECTS, type RowChange } from '../api/row-comparison.ts';
+import { type Cells, type ComparedTable, fileKey, LARGE_OBJECTS, type RowChange } from '../api/row-comparison.ts';
 import { quoteName } from '../postgres/sql-text.ts';
 import { compareRows } from './compare-rows.ts';
 import { type PairOptions, pairTables, type Side } from './table-pairs.ts';
@@ -17,6 +17,7 @@ const OID_IN: Readonly<Record<string, string>> = {
   ...{ pg_largeobject: 'loid', pg_largeobject_metadata: 'oid', pg_description: 'objoid' },
 };
 const CATALOGS = Object.keys(OID_IN).map((name) => ({ schema: 'pg_catalog', name }));
+const FILES = `SELECT ${CATALOGS.map(({ name }) => `pg_relation_filenode('pg_catalog.${name}')`).join(', ')}`;
 /** LargeObjectRelationId, of which a comment is. */
 export const CLASS = '2613';
 const OBJECTS_AT_A_TIME = 1000;
@@ -44,10 +45,12 @@ export async function findLargeObjects(
   after: Client,
   comparison: LargeObjectComparison,
 ): Promise<{ readonly table: ComparedTable; readonly oids: Oids }> {
-  const [was, is] = await Promise.all([before, after].map((client) => readNamed(client, CATALOGS)));
+  const [was = [], is = []] = (await isUntouched(before, after, comparison))
+    ? []
+    : await Promise.all([before, after].map((client) => readNamed(client, CATALOGS)));
   const oids = new Oids();
   let readWhole: string | undefined;
-  for (const found of pairTables(was!, is!, comparison).pairs) {
+  for (const found of pairTables(was, is, comparison).pairs) {
     const { name } = found.table;
     const pair = { ...found, before: withHashes(found.before), after: withHashes(found.after) };
     if (pair.before.parts.length + pair.after.parts.length === 0) continue;
@@ -66,6 +69,17 @@ export async function findLargeObjects(
     ...{ isPartitioned: false, isReferenced: false, ...(readWhole === undefined ? {} : { readWhole }) },
   };
   return { table, oids };
+}
+
+/** Both have the same files of the catalogs, and none was written. */
+async function isUntouched(
+  before: Client,
+  after: Client,
+  { changed, databaseOids }: LargeObjectComparison,
+): Promise<boolean> {
+  if (typeof changed === 'string' || databaseOids[0] !== databaseOids[1]) return false;
+  const [was, is] = await Promise.all([before, after].map(async (client) => (await readCells(client, FILES))[0]!));
+  return was!.every((file, at) => file === is![at] && !changed.files.has(fileKey(databaseOids[0], file!)));
 }
 
 /** Of some objects. */

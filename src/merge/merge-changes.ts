@@ -25,7 +25,7 @@ import { PREFETCH_MIN, prefetchAsChanged } from './prefetch.ts';
 import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
 import type { RetypedColumns } from './retyped-columns.ts';
 import { idleRules, ruleOf } from './rules.ts';
-import { pairTables, type TablePair } from './table-pairs.ts';
+import { pairTables, type ReadPart, type TablePair } from './table-pairs.ts';
 import { type Column, readTables, type Table } from './tables.ts';
 import type { MergeRole } from './users-rights.ts';
 
@@ -199,7 +199,10 @@ export class ChangeMerge {
       const rowCount = pieces.reduce((sum, { length }) => sum + length, 0);
       if (rowCount < PREFETCH_MIN) continue;
       await role?.actAsOwnerOf(merging.written.table);
-      await prefetchAsChanged(sides.ours, merging.written.table, merge.comparison.changed, rowCount);
+      const files = await prefetchAsChanged(sides.ours, merging.written.table, merge.comparison.changed, rowCount);
+      const isFetched = ({ part }: ReadPart) => files.some((file) => file.endsWith(`/${part.relfilenode}`));
+      // The rows lie where the base has them, but for those that were written here since.
+      if (merge.isTargetOfBase && pair.before.parts.every((each) => each.changed && isFetched(each))) continue;
       for (const piece of pieces) await merging.fetchPages(piece);
     }
     for (const [{ pair, merging, changes }, pieces] of tables) {

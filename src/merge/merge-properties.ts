@@ -7,7 +7,8 @@ import { BOTH_SIDES, type Conflicts } from './conflicts.ts';
 import { IS_USERS, readJson } from './tables.ts';
 
 /** A relation, or a column of one. */
-interface Holder {
+interface Described {
+  readonly oid: number;
   readonly schema: string;
   readonly table: string;
   readonly column: string | null;
@@ -15,8 +16,12 @@ interface Holder {
   readonly properties: Readonly<Record<string, readonly [give: string, takeAway: string]>>;
 }
 
-/** Of each holder, the statements that give it what it is to have, by name. */
-export type MergedProperties = ReadonlyMap<string, ReadonlyMap<string, string>>;
+export interface MergedProperties {
+  /** Of each relation and column, the statements that give it what it is to have, by name. */
+  readonly wanted: ReadonlyMap<string, ReadonlyMap<string, string>>;
+  /** Oids of ours' relations that have something else. */
+  readonly differing: readonly number[];
+}
 
 const PARENTS =
   'FROM pg_inherits JOIN pg_attribute p ON p.attrelid = inhparent WHERE inhrelid = a.attrelid AND p.attname = a.attname';
@@ -53,11 +58,17 @@ const OF_RELATION = `SELECT json_object_agg(name, ARRAY[altered || give, altered
     WHERE g.tgrelid = c.oid AND NOT g.tgisinternal AND g.tgenabled <> p.tgenabled
 ) AS found (name, give, take_away)`;
 
-const HOLDERS = `SELECT json_build_object('schema', n.nspname, 'table', c.relname, 'column', holder.name, 'properties', COALESCE(holder.properties, '{}'))::text
+const describedWhere = (
+  condition: string,
+): string => `SELECT json_build_object('oid', c.oid::int8, 'schema', n.nspname, 'table', c.relname, 'column', holder.name, 'properties', COALESCE(holder.properties, '{}'))::text
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL (
     SELECT NULL::name, (${OF_RELATION})
     UNION ALL SELECT attname, (${OF_COLUMN}) FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) AS holder (name, properties)
-  WHERE c.relkind IN ('r', 'p', 'v') AND c.relpersistence <> 't' AND ${IS_USERS} ORDER BY c.oid, holder.name`;
+  WHERE c.relkind IN ('r', 'p', 'v') AND c.relpersistence <> 't' AND ${IS_USERS} AND ${condition} ORDER BY c.oid, holder.name`;
+
+/** By this transaction. A grant takes no lock, and is a property of views alone. */
+const IS_ALTERED = `c.relkind = 'v' OR c.oid IN (
+  SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock'))`;
 
 export async function mergeProperties(
   sides: Readonly<Record<'base' | 'theirs' | 'ours', Client>>,
@@ -65,6 +76,7 @@ export async function mergeProperties(
 ): Promise<MergedProperties> {
   const [base, theirs, ours] = await Promise.all([read(sides.base), read(sides.theirs), read(sides.ours)]);
   const merged = new Map<string, Map<string, string>>();
+  const differing = new Set<number>();
   for (const [key, { schema, table, column, properties }] of theirs) {
     const all = [base.get(key)?.properties ?? {}, properties, ours.get(key)?.properties ?? {}];
     const wanted = new Map<string, string>();
@@ -87,16 +99,18 @@ export async function mergeProperties(
         if (side !== 'theirs') taken = here;
       }
       if (taken !== null) wanted.set(name, taken);
+      if (taken !== here && ours.has(key)) differing.add(ours.get(key)!.oid);
     }
   }
-  return merged;
+  return { wanted: merged, differing: [...differing] };
 }
 
-/** When all else is done: a view may have been made again by then, and what a table was given has reached its partitions. */
-export async function propertyStatements(ours: Client, merged: MergedProperties): Promise<string[]> {
-  if (merged.size === 0) return [];
-  return [...(await read(ours))].flatMap(([key, { properties }]) => {
-    const wanted = merged.get(key);
+/** When all else is done: a view may have been made again by then, and what a table was given has reached its partitions. What others do meanwhile to other tables stays. */
+export async function propertyStatements(ours: Client, merged: MergedProperties | undefined): Promise<string[]> {
+  if (merged === undefined) return [];
+  const touched = await read(ours, `(c.oid = ANY ('{${merged.differing.join()}}') OR ${IS_ALTERED})`);
+  return [...touched].flatMap(([key, { properties }]) => {
+    const wanted = merged.wanted.get(key);
     if (wanted === undefined) return [];
     return [
       ...Object.entries(properties).flatMap(([name, [, takeAway]]) => (wanted.has(name) ? [] : [takeAway])),
@@ -105,7 +119,7 @@ export async function propertyStatements(ours: Client, merged: MergedProperties)
   });
 }
 
-async function read(client: Client): Promise<ReadonlyMap<string, Holder>> {
-  const holders = await readJson<Holder>(client, HOLDERS);
-  return new Map(holders.map((each) => [JSON.stringify([each.schema, each.table, each.column]), each]));
+async function read(client: Client, condition = 'true'): Promise<ReadonlyMap<string, Described>> {
+  const all = await readJson<Described>(client, describedWhere(condition));
+  return new Map(all.map((each) => [JSON.stringify([each.schema, each.table, each.column]), each]));
 }

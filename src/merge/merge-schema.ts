@@ -8,7 +8,7 @@ import type { Client } from 'pg';
 import { quoteName } from '../postgres/sql-text.ts';
 import type { Conflicts } from './conflicts.ts';
 import { droppedWithNewValues } from './dropped-data.ts';
-import { tableOf, withColumnOrder, withoutJudges } from './early-schema.ts';
+import { tableOf, withCollatedTypes, withColumnOrder, withoutJudges } from './early-schema.ts';
 import { extensionUpdates } from './extension-versions.ts';
 import { mergeFacts, subjectOf } from './merge-facts.ts';
 import { type MergedProperties, mergeProperties } from './merge-properties.ts';
@@ -28,7 +28,7 @@ export interface SchemaStep {
   /** When all have come. */
   readonly after: readonly string[];
   /** To be given last. */
-  readonly properties: MergedProperties;
+  readonly properties?: MergedProperties;
   /** Before both, and committed: Postgres wants that of labels of enums, and the other databases need the same roles. */
   readonly alone: readonly string[];
   /** What is run in place of those that are shown without their passwords. */
@@ -43,7 +43,6 @@ export interface SchemaStep {
 export const NO_STEP: SchemaStep = {
   before: [],
   after: [],
-  properties: new Map(),
   alone: [],
   withSecrets: new Map(),
   newColumns: new Set(),
@@ -98,13 +97,21 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     const message = 'inherited here, and the table’s own in the other: do here by hand first what was done there';
     conflicts.add({ ...id, kind: 'schema', message });
   }
+  for (const { id, payload } of merged.facts()) {
+    const here = id.kind === 'table' ? facts.ours.get(id) : undefined;
+    if (here === undefined || here.payload['partitionKey'] === payload['partitionKey']) continue;
+    const message =
+      'table: it is partitioned otherwise in the other, which takes a new table: do that here by hand first';
+    conflicts.add({ ...subjectOf(id), message });
+  }
   const properties = await mergeProperties(sides, conflicts);
   const updates = await extensionUpdates(sides, conflicts);
   if (conflicts.all.length > 0) return { ...NO_STEP, notes: newNotes };
   const early = withoutJudges(core, facts.ours, merged, sides);
   const assumedRoles = [...rolesIn(facts.ours), ...newRoles(facts)];
   const actions: (readonly Action[])[] = [];
-  const between = (from: FactBase, to: FactBase) => plan(from, to, { scope: 'database', assumedRoles }).actions;
+  const between = (from: FactBase, to: FactBase) =>
+    plan(withCollatedTypes(core, from), withCollatedTypes(core, to), { scope: 'database', assumedRoles }).actions;
   const inOrder = (): readonly Action[] => {
     try {
       return between(facts.ours, withColumnOrder(core, facts.ours, early));

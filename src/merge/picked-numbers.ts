@@ -13,6 +13,8 @@ import { SUMMED_AS } from './three-way.ts';
 /** Of a table, by one pick. */
 const REMEMBERED_ROWS_MAX = 10_000;
 const UTC = 'UTC';
+/** Picks that name no time zone may have remembered none of these. */
+const KEPT_LATER: ReadonlySet<string> = new Set(['money', 'interval']);
 const HAS_ZONE = /:\d\d(?:\.\d+)?[+-]\d\d/;
 
 /** The key of the row that changed, as JSON. */
@@ -40,7 +42,15 @@ export class PickedBefore {
       const isWrittenOtherwise =
         (picked.timeZone ?? UTC) !== timeZone &&
         picked.rows?.some(([values]) => values.some((value) => HAS_ZONE.test(value!))) === true;
-      if (picked.rows === null || isWrittenOtherwise || order.includes(-1) || order.length !== picked.key.length) {
+      const lacksNumbers =
+        picked.timeZone === undefined && table.columns.some(({ bareType }) => KEPT_LATER.has(bareType));
+      if (
+        picked.rows === null ||
+        isWrittenOtherwise ||
+        lacksNumbers ||
+        order.includes(-1) ||
+        order.length !== picked.key.length
+      ) {
         this.isUnsure = true;
         continue;
       }
@@ -108,6 +118,6 @@ export class PickedNow {
   }
 
   remembered(timeZone: string): PickedNumbers {
-    return { key: this.#key, rows: this.#rows, ...(timeZone === UTC ? {} : { timeZone }) };
+    return { key: this.#key, rows: this.#rows, timeZone };
   }
 }

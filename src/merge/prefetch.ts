@@ -33,20 +33,19 @@ export async function prefetch(client: Client, all: readonly FileBlocks[]): Prom
   }
 }
 
-/** To change `rowCount` rows here as the other has takes, for the most part, the pages of the table and its indexes that it wrote there. */
+/** To change `rowCount` rows here as the other has takes, for the most part, the pages of the table and its indexes that it wrote there. Gives the files of which these are fetched. */
 export async function prefetchAsChanged(
   client: Client,
   table: Table,
   changed: ChangedPages | string,
   rowCount: number,
-): Promise<void> {
-  if (typeof changed === 'string') return;
+): Promise<readonly string[]> {
+  if (typeof changed === 'string') return [];
   const { rows } = await client.query<{ file: string | null }>(FILES, [table.oid]);
   const all = rows.flatMap(({ file }) => (file === null ? [] : [{ file, ranges: changed.blocks(file) }]));
-  await prefetch(
-    client,
-    all.filter((each) => blockCount(each) <= rowCount * PAGES_PER_ROW),
-  );
+  const few = all.filter((each) => blockCount(each) <= rowCount * PAGES_PER_ROW);
+  await prefetch(client, few);
+  return few.map(({ file }) => file);
 }
 
 /** Wherever they are by now. A bitmap scan fetches many pages at a time; an update, each when its row comes. `keys`: neighbours side by side. */

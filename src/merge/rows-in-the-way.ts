@@ -3,7 +3,7 @@ import type { Client } from 'pg';
 import { literal, ownRows, quoteName } from '../postgres/sql-text.ts';
 import type { Explanation } from './conflicts.ts';
 import { type KeyedTable, type PlacedCells, sqlOf } from './row-statements.ts';
-import { readJson } from './tables.ts';
+import { equalityOf, operatorNamed, readJson } from './tables.ts';
 
 export interface RefusedRow {
   readonly cells: PlacedCells;
@@ -22,12 +22,9 @@ interface UniqueIndex {
 
 const uniqueIndexes = (oid: number): string => `
   SELECT json_build_object('name', i.relname, 'values', json_agg(pg_get_indexdef(indexrelid, place, true) ORDER BY place),
-    'operators', json_agg(format('OPERATOR(%I.%s)', nspname, oprname) ORDER BY place),
+    'operators', json_agg(${operatorNamed(equalityOf('indclass[place - 1]'))} ORDER BY place),
     'predicate', COALESCE(pg_get_expr(indpred, indrelid), 'true'), 'areNullsEqual', indnullsnotdistinct)::text
   FROM pg_index JOIN pg_class i ON i.oid = indexrelid CROSS JOIN generate_series(1, indnkeyatts) AS place
-    JOIN pg_opclass k ON k.oid = indclass[place - 1]
-    JOIN pg_amop ON amopfamily = opcfamily AND amoplefttype = opcintype AND amoprighttype = opcintype AND amopstrategy = 3
-    JOIN pg_operator o ON o.oid = amopopr JOIN pg_namespace n ON n.oid = oprnamespace
   WHERE indrelid = ${oid} AND indisunique AND NOT indisexclusion GROUP BY indexrelid, i.relname ORDER BY i.relname`;
 
 /** In the order of `rows`. As the table's owner. */

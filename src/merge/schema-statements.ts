@@ -38,10 +38,27 @@ export async function statementsOf(
       .map((sql) => sql.replace(/^(CREATE MATERIALIZED VIEW .*?);?$/s, '$1 WITH NO DATA'))
       .flatMap((sql) => judgedByOwner(merged, sql))
       .map(redacted);
-  return { before: texts(early, false), after: texts(late, false), alone: texts(all, true) };
+  const after = [...texts(late, false), ...columnGrantsAgain(merged, all)];
+  return { before: texts(early, false), after, alone: texts(all, true) };
 }
 
 const ON_ONLY = /^(CREATE (?:UNIQUE )?INDEX (?:"(?:[^"]|"")+"|\S+)) ON ONLY /;
+
+/** What is revoked on a table is on its columns too. */
+function columnGrantsAgain(merged: FactBase, actions: readonly Action[]): string[] {
+  const all = new Set(actions.map(({ sql }) => sql));
+  return merged.facts().flatMap(({ id, payload }) => {
+    if (id.kind !== 'acl' || id.column === undefined || !('schema' in id.target && 'name' in id.target)) return [];
+    const table = `TABLE ${quoteName(id.target.schema!, id.target.name)}`;
+    const grantee = id.grantee === 'PUBLIC' ? id.grantee : quoteName(id.grantee);
+    if (!all.has(`REVOKE ALL ON ${table} FROM ${grantee}`)) return [];
+    const [privileges, grantable] = [payload['privileges'], payload['grantable'] ?? []] as [string[], string[]];
+    const option = (privilege: string): string => (grantable.includes(privilege) ? ' WITH GRANT OPTION' : '');
+    return privileges.map(
+      (each) => `GRANT ${each} (${quoteName(id.column!)}) ON ${table} TO ${grantee}${option(each)}`,
+    );
+  });
+}
 
 /** An index that is made again is none any more. */
 function replicaIdentityBy(merged: FactBase, id: StableId): string[] {
@@ -81,7 +98,7 @@ function judgedByOwner(merged: FactBase, sql: string): string[] {
 const FOREIGN_KEY = /^(ALTER TABLE "((?:[^"]|"")+)"\."((?:[^"]|"")+)") ADD CONSTRAINT ("(?:[^"]|"")+") FOREIGN KEY /;
 
 /** To a column's new type, by a cast that cuts off what is too long. The assignment after one to the bare type refuses it. */
-const RETYPING = /^(ALTER TABLE .+ TYPE (.+) USING .+::)\2$/s;
+const RETYPING = /^(ALTER TABLE .+ TYPE (.+?)( COLLATE .+)? USING .+::)\2\3$/s;
 
 async function bareTypesOf(client: Client, types: readonly string[]): Promise<ReadonlyMap<string, string | null>> {
   const text = `SELECT type, ${bareTypeOf('to_regtype(type)')} FROM unnest($1::text[]) AS type`;

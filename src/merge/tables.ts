@@ -44,6 +44,8 @@ export interface Table {
   readonly lastNumber: number;
   /** Columns by which a row is the same row; null: there are none. */
   readonly key: readonly string[] | null;
+  /** Its name. */
+  readonly keyIndex: string | null;
   /** By which the key's index finds each of them equal; null: it is no B-tree. */
   readonly keyOperators: readonly (string | null)[];
   readonly parts: readonly Part[];
@@ -80,17 +82,19 @@ const COLUMNS = `SELECT json_agg(json_build_object('name', attname, 'number', at
     'isNotNull', attnotnull, 'isAlwaysGenerated', attidentity = 'a') ORDER BY attnum)
   FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''`;
 
-/** `opclass`: SQL for its oid. */
-const equalityOf = (
-  opclass: string,
-): string => `SELECT format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname) FROM pg_operator WHERE oid = (
+/** SQL for the oid of the operator by which a B-tree finds values equal. `opclass`: SQL for its oid. */
+export const equalityOf = (opclass: string): string => `(
   SELECT (SELECT amopopr FROM pg_amop WHERE amopfamily = opcfamily AND amoplefttype = opcintype AND amoprighttype = opcintype AND amopstrategy = 3)
   FROM pg_opclass WHERE oid = ${opclass} AND opcmethod = ${BTREE})`;
 
+/** SQL for an operator as a statement names it, whatever its path is. `oid`: SQL. */
+export const operatorNamed = (oid: string): string =>
+  `(SELECT format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname) FROM pg_operator WHERE oid = ${oid})`;
+
 /** The primary key, or the first other index that tells all rows apart. */
-const KEY = `SELECT json_agg(a.attname ORDER BY place) AS names, json_agg((${equalityOf('i.indclass[place::int - 1]')}) ORDER BY place) AS operators
+const KEY = `SELECT min(i.relname::text) AS index, json_agg(a.attname ORDER BY place) AS names, json_agg(${operatorNamed(equalityOf('i.indclass[place::int - 1]'))} ORDER BY place) AS operators
   FROM (
-    SELECT i.indkey, i.indclass, i.indnkeyatts FROM pg_index i
+    SELECT i.indkey, i.indclass, i.indnkeyatts, (SELECT relname FROM pg_class WHERE oid = i.indexrelid) FROM pg_index i
     WHERE i.indrelid = c.oid AND i.indisunique AND i.indimmediate AND i.indisvalid AND i.indpred IS NULL AND i.indexprs IS NULL
       AND NOT EXISTS (
         SELECT FROM unnest(i.indkey) WITH ORDINALITY AS k (number, place) JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = k.number
@@ -118,7 +122,7 @@ const IS_REFERENCED = `c.oid IN (
 const tablesWhere = (
   condition: string,
 ): string => `SELECT json_build_object('oid', c.oid::int8, 'schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p', 'lastNumber', c.relnatts,
-    'constrained', COALESCE((${CONSTRAINED}), '[]'), 'references', COALESCE((${REFERENCES}), '[]'), 'columns', COALESCE((${COLUMNS}), '[]'), 'key', key.names, 'keyOperators', COALESCE(key.operators, '[]'),
+    'constrained', COALESCE((${CONSTRAINED}), '[]'), 'references', COALESCE((${REFERENCES}), '[]'), 'columns', COALESCE((${COLUMNS}), '[]'), 'key', key.names, 'keyIndex', key.index, 'keyOperators', COALESCE(key.operators, '[]'),
     'parts', COALESCE((${PARTS}), '[]'),
     'isReferenced', ${IS_REFERENCED}, 'has_foreign_parts', c.relkind = 'p' AND EXISTS (
       SELECT FROM pg_partition_tree(c.oid) t JOIN pg_class f ON f.oid = t.relid WHERE f.relkind = 'f'))::text

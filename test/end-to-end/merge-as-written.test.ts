@@ -205,3 +205,33 @@ test('an undo that cannot bring back the values of an attribute says so', async 
   const { conflicts } = await branches.merge('attribute', { undo: true });
   assert.match(conflicts.map(({ message }) => message).join(), /^public.spot.y would come back without its values/);
 });
+
+test('a column takes the name of one that is dropped, two swap theirs, and a copy takes the place of its table', async () => {
+  await sides(
+    'contract',
+    `CREATE TABLE sums (id int PRIMARY KEY, total int, total_new bigint, l text, r text); INSERT INTO sums VALUES (1, 1, 1, 'l', 'r');
+     CREATE TABLE copied (id int PRIMARY KEY, n int); INSERT INTO copied VALUES (1, 1), (2, 2)`,
+    `ALTER TABLE sums DROP total; ALTER TABLE sums RENAME total_new TO total;
+     ALTER TABLE sums RENAME l TO x; ALTER TABLE sums RENAME r TO l; ALTER TABLE sums RENAME x TO r;
+     CREATE TABLE copy (LIKE copied INCLUDING ALL); INSERT INTO copy SELECT * FROM copied WHERE id = 2; DROP TABLE copied; ALTER TABLE copy RENAME TO copied`,
+    `UPDATE sums SET total_new = 7, l = 'left'; INSERT INTO copied VALUES (3, 3)`,
+  );
+  assert.deepEqual((await branches.merge('contract')).conflicts, []);
+  assert.equal(
+    await branches.run('main', 'SELECT total, l, r FROM sums; SELECT id FROM copied ORDER BY id'),
+    '7|r|left\n2\n3',
+  );
+  assert.deepEqual((await branches.merge('contract', { undo: true })).conflicts, []);
+  assert.equal(await branches.run('main', 'SELECT total, total_new, l FROM sums'), '1|7|left');
+});
+
+test('a column gets another collation, keeps its own with another type, and its grants with one on its table', async () => {
+  await sides(
+    'collated',
+    `CREATE TABLE words (a text, b varchar(5) COLLATE "POSIX"); INSERT INTO words VALUES ('a', 'b'); GRANT UPDATE (a) ON words TO PUBLIC`,
+    `ALTER TABLE words ALTER a TYPE text COLLATE "C", ALTER b TYPE text COLLATE "POSIX"; GRANT SELECT ON words TO PUBLIC`,
+  );
+  assert.deepEqual((await branches.merge('collated')).conflicts, []);
+  const shown = `SELECT collation for (a), collation for (b), has_column_privilege('public', 'words', 'a', 'UPDATE') FROM words`;
+  assert.equal(await branches.run('main', shown), '"C"|"POSIX"|t');
+});
