@@ -139,25 +139,24 @@ export interface PickedRows {
   readonly where?: string;
 }
 
-/**
- * Of the objects that a merge's source had, by their ids there (merge/align-names.ts): the id of each in the target; null: it has none. Those that have the same in both are
- * left out.
- */
+/** Of the objects that a merge's source had, by their ids there (merge/align-names.ts): the id of each in the target; null: it has none. */
 export type Counterparts = Readonly<Record<string, string | null>>;
 
 /** What later merges of the same two branches have to know of a table into which rows came. It is stored; columns go by their numbers in that table. */
 export interface RememberedTable {
   readonly oid: number;
-  readonly picked?: PickedNumbers;
+  readonly picked?: PickedCells;
   readonly renumbered?: Renumbered;
 }
 
-export interface PickedNumbers {
+/** Of an earlier release there is only `key`, beside what nobody reads. */
+export interface PickedCells {
   readonly key: readonly number[];
-  /** In which times are written in the keys; absent: UTC. */
+  /** In which times are written. */
   readonly timeZone?: string;
-  /** Each key with the numbers that came, as the source had them. Null: they were too many. */
-  readonly rows: readonly (readonly [key: Cells, numbers: readonly (readonly [number, string | null])[]])[] | null;
+  readonly columns?: readonly number[];
+  /** Each key with what came in `columns` (merge/picked-before.ts), or with null where the row was deleted. Null: they were too many. */
+  readonly cells?: readonly (readonly [key: Cells, cells: Cells | null])[] | null;
 }
 
 export interface Renumbered {
@@ -179,8 +178,8 @@ export interface RowMerge {
   readonly comparison: RowComparison;
   /** The first side is also where the target comes from. */
   readonly isTargetOfBase: boolean;
-  /** Of the merge whose source the first side was. */
-  readonly counterparts?: Counterparts | undefined;
+  /** Of the base, in each side that has it by merges. */
+  readonly counterparts?: Readonly<Partial<Record<MergeSide, Counterparts | undefined>>> | undefined;
   /** Some of it may have come since the base, by another merge. */
   readonly hasPartlyCome?: boolean;
   /** How many changed rows are merged at most; absent: 500,000. */

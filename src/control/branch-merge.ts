@@ -1,24 +1,16 @@
 /** Brings what one branch changed since it and another were one into that other, or takes that back; or shows what it would be. */
-import type {
-  CommitPoint,
-  Counterparts,
-  MergeOutcome,
-  MergeRule,
-  PickedRows,
-  RowMerge,
-  Settlement,
-} from '../api/row-comparison.ts';
+import type { CommitPoint, MergeOutcome, MergeRule, PickedRows, RowMerge, Settlement } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { holdAll, type Holder } from '../base/hold-all.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { type ComparedBranches, type ComparedPoints, withComparedBranches } from './branch-rows.ts';
 import type { Control } from './control.ts';
-import { earlierMerges, renumberedAgain } from './earlier-merges.ts';
+import { renumberedAgain } from './earlier-merges.ts';
 import { sequenceStepsOf } from './ids-apart.ts';
+import { findBase, type History } from './merge-base.ts';
+import { MergeGraph } from './merge-graph.ts';
 import {
   forgetStarted,
-  hasMerges,
-  lastMerge,
   type MergedPair,
   type MergeRecord,
   noteStarted,
@@ -159,7 +151,7 @@ async function merge(
   const undone = undo === true ? findUndoable(control, pair, options.db_name) : undefined;
   const parts =
     undone === undefined
-      ? await Promise.all(names.map((database) => pointsOf(control, pair, database, lsn)))
+      ? await Promise.all(names.map((database) => pointsOf(control, pair, database)))
       : undone.map((each) => undoingPoints(control, pair, each));
   const groups = [...Map.groupBy(parts, ({ points }) => JSON.stringify(points)).values()];
   const common = {
@@ -318,47 +310,12 @@ async function mergedDatabases(
 interface MergePoints {
   readonly database: string;
   readonly points: ComparedPoints;
-  readonly history: Pick<
-    RowMerge,
-    'isTargetOfBase' | 'hasPartlyCome' | 'isBaseUnsure' | 'earlier' | 'counterparts' | 'isUndo'
-  >;
+  readonly history: History & Pick<RowMerge, 'isUndo'>;
 }
 
-/**
- * What both come from: what the last merge of the two, in either direction, took from one into the other, as both have that since. Without one, or when it is no longer kept: where
- * they parted, which a branch keeps of its parent. Of that alone each is the successor, with the same numbers for the same tables.
- */
-async function pointsOf(
-  { context: { state, storage } }: Control,
-  pair: MergedPair,
-  database: string,
-  lsn: Lsn,
-): Promise<MergePoints> {
-  const { source, branch } = pair;
-  const changed = { branchId: source.id };
-  const last = lastMerge(state, pair, database);
-  if (last !== undefined && (await storage.status(last.from_timeline_id)).oldestLsn <= last.from_lsn) {
-    const from = last.from_timeline_id === source.timeline_id ? source : branch;
-    const base = { branchId: from.id, lsn: formatLsn(last.from_lsn) };
-    const counterparts = last.counterparts === null ? undefined : (JSON.parse(last.counterparts) as Counterparts);
-    const point = { timelineId: from.timeline_id, lsn: last.from_lsn };
-    const earlier = earlierMerges(state, pair, database, point, last.sequence);
-    const hasPartlyCome = last.has_others_since === 1 || earlier.isBaseUnsure;
-    return {
-      database,
-      points: { base, changed },
-      history: { ...earlier, isTargetOfBase: from === branch, hasPartlyCome, counterparts },
-    };
-  }
-  const common = await storage.commonLsn(
-    { timelineId: source.timeline_id, lsn: await storage.headLsn(source.timeline_id) },
-    { timelineId: branch.timeline_id, lsn },
-  );
-  const base = { branchId: source.id, lsn: formatLsn(common) };
-  const point = { timelineId: source.timeline_id, lsn: common };
-  const earlier = earlierMerges(state, pair, database, point, 0);
-  const hasPartlyCome = hasMerges(state, pair, database) || earlier.isBaseUnsure;
-  return { database, points: { base, changed }, history: { ...earlier, isTargetOfBase: true, hasPartlyCome } };
+async function pointsOf({ context }: Control, pair: MergedPair, database: string): Promise<MergePoints> {
+  const { base, history } = await findBase(context, pair, database);
+  return { database, points: { base, changed: { branchId: pair.source.id } }, history };
 }
 
 function findUndoable(
@@ -385,6 +342,7 @@ function undoingPoints({ context: { state } }: Control, pair: MergedPair, merge:
   const branchId = pair.branch.id;
   const base = { branchId, lsn: formatLsn(merge.after_lsn) };
   const changed = { branchId, lsn: formatLsn(merge.before_lsn), isBeforeMerge: true } as const;
-  const history = { isTargetOfBase: true, isUndo: true, earlier: renumberedAgain(state, pair, merge) };
+  const graph = new MergeGraph(state, pair.branch.project_id, merge.db_name);
+  const history = { isTargetOfBase: true, isUndo: true, earlier: renumberedAgain(state, graph, pair, merge) };
   return { database: merge.db_name, points: { base, changed }, history };
 }

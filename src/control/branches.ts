@@ -215,6 +215,40 @@ export class Branches {
     return { branch: this.get(project.id, id), endpoints: begun.endpoints, operationIds: [begun.operationId] };
   }
 
+  /** One that no user sees, at a state that is known to be kept, in the timeline of a branch that may be deleted. */
+  async createAt(
+    ownerId: string,
+    lsn: Lsn,
+    kept: Pick<BranchRow, 'kept_for'> & Partial<Pick<BranchRow, 'name' | 'deleted_at'>>,
+    endpoint?: EndpointOptions,
+  ): Promise<BranchRow> {
+    const { state, operations, now } = this.#context;
+    const id = newBranchId();
+    const operationId = state.transaction(() => {
+      const owner = state.get<BranchRow>(`SELECT * FROM branches WHERE id = ? AND ${IS_STORED}`, ownerId);
+      if (owner === undefined)
+        throw new StrataError('unavailable', `branch ${ownerId} was removed meanwhile: try again`);
+      const { project_id: projectId } = owner;
+      const row = newBranchRow({
+        ...{ id, name: id, project_id: projectId, created_at: now() },
+        ...{
+          ancestor_timeline_id: owner.timeline_id,
+          ancestor_lsn: lsn,
+          parent_id: owner.id,
+          parent_lsn: lsn,
+          ...kept,
+        },
+      });
+      state.insert('branches', row);
+      this.#catalog.copy(owner.id, id, false);
+      if (endpoint !== undefined)
+        this.#endpoints.insert(state.get<ProjectRow>('SELECT * FROM projects WHERE id = ?', projectId)!, id, endpoint);
+      return operations.begin('create_branch', { projectId, branchId: id });
+    });
+    await this.finishCreate(operationId, id);
+    return state.get<BranchRow>('SELECT * FROM branches WHERE id = ?', id)!;
+  }
+
   /**
    * Makes the branch's timeline and closes the operation. On failure the branch (and a project whose first it is) is removed. With `giveUp` it fails
    * with that.

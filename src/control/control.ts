@@ -28,6 +28,7 @@ import { DeletedProjects } from './deleted-projects.ts';
 import { DueWork } from './due-work.ts';
 import { Endpoints } from './endpoints.ts';
 import { IdleMonitor } from './idle-monitor.ts';
+import { KeptBases } from './kept-bases.ts';
 import { Imports } from './imports.ts';
 import { Lanes } from './lanes.ts';
 import { Operations } from './operations.ts';
@@ -122,9 +123,11 @@ export class Control implements WakeService {
     this.#pastEndpoints = new PastEndpoints(this);
     this.#fallback = new PrimaryFallback(context, this.endpoints);
     context.computes.onQuestion((...asked) => answerQuestion(this, ...asked));
+    const keptBases = new KeptBases(context, this.branches);
     this.dueWork = new DueWork(context.log, {
       'the removal of branches that showed the past': () => this.#pastEndpoints.removeIdle(),
       'the removal of branches that were compared': () => this.pastBranches.removeIdle(),
+      'keeping the bases of merges': () => keptBases.look(),
       'the removal of deleted projects': () => this.deletedProjects.removeExpired(),
       'the removal of deleted branches': () => this.deletedBranches.removeExpired(),
       'the deletion of snapshots that have expired': () => this.snapshots.deleteExpired(),

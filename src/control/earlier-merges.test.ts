@@ -8,6 +8,7 @@ import type { Lsn } from '../postgres/lsn.ts';
 import { newBranchRow } from './branch-row.ts';
 import { earlierMerges } from './earlier-merges.ts';
 import { World } from './fake-world.ts';
+import { MergeGraph } from './merge-graph.ts';
 import { forgetUnreachedMerges, recordMerge } from './merge-records.ts';
 import { type BranchRow, MIGRATIONS, State } from './state.ts';
 
@@ -34,9 +35,10 @@ test('nobody knows what a pick of an earlier release has brought, until a later 
     return row;
   };
   const pair = { branch: create('main', 'template', 100), source: create('dev', 'main', 200) };
-  const isUnsure = (lsn: number, sequence: number): boolean =>
-    earlierMerges(state, pair, 'db', { timelineId: 'dev', lsn: lsn as Lsn }, sequence).isBaseUnsure;
-  assert.equal(isUnsure(200, 0), true);
+  const isUnsure = (lsn: number): boolean =>
+    earlierMerges(state, new MergeGraph(state, 'shop', 'db'), pair, { timelineId: 'dev', lsn: lsn as Lsn })
+      .isBaseUnsure;
+  assert.equal(isUnsure(200), true);
   const merge = {
     from_timeline_id: 'dev',
     into_timeline_id: 'main',
@@ -45,8 +47,8 @@ test('nobody knows what a pick of an earlier release has brought, until a later 
     isPartial: false,
   };
   recordMerge(state, { ...merge, from_lsn: 500 as Lsn, into_lsn: 600 as Lsn, remembered: [[]] }, new Map());
-  assert.equal(isUnsure(500, 2), false);
-  assert.equal(isUnsure(200, 0), true, 'and again when that is no longer kept');
+  assert.equal(isUnsure(500), false);
+  assert.equal(isUnsure(200), true, 'and again when that is no longer kept');
   state.close();
 });
 
@@ -68,7 +70,8 @@ test('what has come by way of removed branches stays known, and nothing else of 
   };
   const dev = await create('dev');
   const base = { timelineId: dev.timeline_id, lsn: dev.ancestor_lsn as Lsn };
-  const isUnsure = (): boolean => earlierMerges(state, { source: dev, branch: main }, 'db', base, 0).isBaseUnsure;
+  const isUnsure = (): boolean =>
+    earlierMerges(state, new MergeGraph(state, project.id, 'db'), { source: dev, branch: main }, base).isBaseUnsure;
 
   const feature = await create('feature');
   merge(main, feature);

@@ -1,121 +1,79 @@
 /** What two branches have in common beyond the base of their next merge, and under which numbers. */
 import type { BranchPoint } from '../api/control.ts';
-import type { EarlierTable, RememberedTable } from '../api/row-comparison.ts';
-import type { Lsn } from '../postgres/lsn.ts';
-import { type MergedPair, mergesOfPair, withReached } from './merge-records.ts';
-import type { BranchRow, MergeRow, State } from './state.ts';
+import type { EarlierTable, MergeSide, RememberedTable } from '../api/row-comparison.ts';
+import { headOf, isIn, type Merge, type MergeGraph } from './merge-graph.ts';
+import { type MergedPair, rememberedOf } from './merge-records.ts';
+import type { MergeRow, State } from './state.ts';
 
 export interface EarlierMerges {
   readonly isBaseUnsure: boolean;
+  readonly hasPartlyCome: boolean;
   readonly earlier: readonly EarlierTable[];
 }
 
-type Edge = Pick<MergeRow, 'sequence' | 'from_timeline_id' | 'from_lsn' | 'into_timeline_id'> & {
-  readonly into_lsn: number;
-};
-type Origin = Pick<BranchRow, 'timeline_id' | 'ancestor_timeline_id' | 'ancestor_lsn'>;
+export interface MergeOfPair extends Merge {
+  /** Into which it came. */
+  readonly side: MergeSide;
+}
 
-/** `baseSequence`: of the merge that is the base; 0: none is. */
-export function earlierMerges(
-  state: State,
-  pair: MergedPair,
-  database: string,
-  base: BranchPoint,
-  baseSequence: number,
-): EarlierMerges {
-  const all = mergesOfPair(state, pair, database);
-  const done = all.filter(({ undone_at: undoneAt }) => undoneAt === null);
-  const hasUndone = ({ sequence, merged_at: mergedAt }: MergeRow): boolean =>
-    all.some((other) => other.sequence < sequence && other.undone_at !== null && other.undone_at >= mergedAt);
-  const picks = done.filter((each) => each.is_partial === 1 && each.remembered !== null && !hasUndone(each));
-  const picked = picks
-    .filter(({ sequence }) => sequence > baseSequence)
-    .flatMap((each) => tablesOf(each, pair).filter((table) => table.picked !== undefined));
+/** From the past of one into that of the other: also from before a restore, or before one began. */
+export function mergesOfPair(graph: MergeGraph, { source, branch }: MergedPair): MergeOfPair[] {
+  const [theirs, ours] = [graph.pastOf(headOf(source)), graph.pastOf(headOf(branch))];
+  return graph.merges.flatMap((merge) => {
+    const isInOurs = isIn(ours, merge.into);
+    if (isInOurs === isIn(theirs, merge.into) || !isIn(isInOurs ? theirs : ours, merge.from)) return [];
+    return [{ ...merge, side: isInOurs ? 'ours' : 'theirs' } as const];
+  });
+}
+
+export function earlierMerges(state: State, graph: MergeGraph, pair: MergedPair, base: BranchPoint): EarlierMerges {
+  const all = mergesOfPair(graph, pair);
+  const inBase = graph.contentsOf(base);
+  const known = all.filter(({ isPick, isRemembered, hasUndone }) => isPick && isRemembered && !hasUndone);
+  const picks = known.filter(({ from, into }) => !isIn(inBase, from) && !isIn(inBase, into));
+  const picked = picks.flatMap((each) => tablesOf(state, each).filter((table) => table.picked !== undefined));
+  const isBaseUnsure = haveMoreInCommon(graph, pair, base, new Set(known.map(({ sequence }) => sequence)));
   return {
-    isBaseUnsure: haveMoreInCommon(state, pair, database, base, new Set(picks.map(({ sequence }) => sequence))),
-    earlier: [...picked, ...renumberedBy(done, pair)],
+    ...{ isBaseUnsure, hasPartlyCome: isBaseUnsure || picks.length > 0 },
+    earlier: [...picked, ...renumberedBy(state, all)],
   };
 }
 
 /** For taking a merge back: the rows that it gave the source's numbers get their own again. */
-export function renumberedAgain(
-  state: State,
-  pair: MergedPair,
-  undone: MergeRow & { readonly db_name: string },
-): EarlierTable[] {
+export function renumberedAgain(state: State, graph: MergeGraph, pair: MergedPair, undone: MergeRow): EarlierTable[] {
   if (undone.is_partial === 1) return [];
-  const before = mergesOfPair(state, pair, undone.db_name).filter(
-    ({ sequence, undone_at: undoneAt }) => undoneAt === null && sequence < undone.sequence,
-  );
-  return renumberedBy(before, pair).filter(({ side }) => side === 'theirs');
+  const before = mergesOfPair(graph, pair).filter(({ sequence }) => sequence < undone.sequence);
+  return renumberedBy(state, before).filter(({ side }) => side === 'theirs');
 }
 
 /** After a whole merge in the other direction, both have the same numbers. */
-function renumberedBy(merges: readonly MergeRow[], pair: MergedPair): EarlierTable[] {
-  const isOver = ({ sequence, from_timeline_id: from }: MergeRow): boolean =>
-    merges.some((later) => later.sequence > sequence && later.is_partial === 0 && later.into_timeline_id === from);
-  return merges.flatMap((each) => {
-    const tables = tablesOf(each, pair).filter(({ renumbered }) => renumbered !== undefined);
-    return tables.length === 0 || isOver(each) ? [] : tables;
-  });
+function renumberedBy(state: State, merges: readonly MergeOfPair[]): EarlierTable[] {
+  const isOver = ({ sequence, side }: MergeOfPair): boolean =>
+    merges.some((later) => later.sequence > sequence && !later.isPick && later.side !== side);
+  return merges
+    .filter((each) => each.hasRenumbered && !isOver(each))
+    .flatMap((each) => tablesOf(state, each).filter(({ renumbered }) => renumbered !== undefined));
 }
 
-function tablesOf({ remembered, into_timeline_id: into }: MergeRow, { branch }: MergedPair): EarlierTable[] {
-  const side = into === branch.timeline_id ? 'ours' : 'theirs';
-  return (JSON.parse(remembered ?? '[]') as RememberedTable[]).map((table) => ({ ...table, side }));
+function tablesOf(state: State, { sequence, side }: MergeOfPair): EarlierTable[] {
+  return rememberedOf(state, sequence).map((table: RememberedTable) => ({ ...table, side }));
 }
 
 /**
- * Whether both have some timeline further than the base has it: by way of a third branch, by a merge whose base is no longer kept or that took along what was undone
- * later, or from before a restore. `known`: merges that do not count.
+ * Whether both have some timeline further than the base has it: by merges that crossed, by a pick of a third branch, or by a merge that is no base, as its state is no
+ * longer kept or it took along what was undone later. `known`: merges that do not count.
  */
 function haveMoreInCommon(
-  state: State,
+  graph: MergeGraph,
   { source, branch }: MergedPair,
-  database: string,
   base: BranchPoint,
   known: ReadonlySet<number>,
 ): boolean {
-  const merges = state.all<Edge>(
-    `${withReached('SELECT timeline_id FROM branches WHERE project_id = ?1')}
-      SELECT sequence, from_timeline_id, from_lsn, into_timeline_id, COALESCE(NULLIF(after_lsn, 0), before_lsn) AS into_lsn FROM merges
-      WHERE into_timeline_id IN (SELECT timeline_id FROM reached) AND COALESCE(db_name, ?2) = ?2 AND undone_at IS NULL
-        AND before_lsn IS NOT NULL ORDER BY sequence DESC`,
-    ...[branch.project_id, database],
+  const [inBase, inTheirs, inOurs] = [base, headOf(source), headOf(branch)].map((point) =>
+    graph.contentsOf(point, ({ sequence }) => !known.has(sequence)),
   );
-  const into = Map.groupBy(
-    merges.filter(({ sequence }) => !known.has(sequence)),
-    (each) => each.into_timeline_id,
-  );
-  if (into.size === 0) return false;
-  const sql = 'SELECT timeline_id, ancestor_timeline_id, ancestor_lsn FROM branches WHERE project_id = ?';
-  const origins = new Map(state.all<Origin>(sql, branch.project_id).map((each) => [each.timeline_id, each]));
-  const [inBase, inTheirs, inOurs] = [
-    base,
-    ...[source, branch].map(({ timeline_id: timelineId }) => ({ timelineId, lsn: Infinity as Lsn })),
-  ].map((point) => contentsOf(point, into, origins));
-  return [...inOurs!].some(
-    ([timeline, lsn]) => Math.min(lsn, inTheirs!.get(timeline) ?? 0) > (inBase!.get(timeline) ?? 0),
-  );
-}
-
-/** Up to where a state has what was written on each timeline. */
-function contentsOf(
-  start: BranchPoint,
-  into: ReadonlyMap<string, readonly Edge[]>,
-  origins: ReadonlyMap<string, Origin>,
-): ReadonlyMap<string, number> {
-  const contents = new Map<string, number>();
-  const points = [start];
-  for (const { timelineId, lsn } of points) {
-    if (lsn <= (contents.get(timelineId) ?? 0)) continue;
-    const origin = origins.get(timelineId);
-    if (origin === undefined || lsn > origin.ancestor_lsn) contents.set(timelineId, lsn);
-    for (const each of into.get(timelineId) ?? []) {
-      if (each.into_lsn <= lsn) points.push({ timelineId: each.from_timeline_id, lsn: each.from_lsn });
-    }
-    if (origin !== undefined)
-      points.push({ timelineId: origin.ancestor_timeline_id, lsn: Math.min(lsn, origin.ancestor_lsn) });
-  }
-  return contents;
+  return [...inOurs!].some(([timelineId, lsn]) => {
+    const common = { timelineId, lsn: Math.min(lsn, inTheirs!.get(timelineId) ?? 0) };
+    return graph.hasOwnWrites(common) && !isIn(inBase!, common);
+  });
 }

@@ -12,39 +12,18 @@ export interface MergedPair {
 /** As `after_lsn`: the merge has changed the database, and its commit was not found. */
 export const UNKNOWN_LSN = 0;
 
-/** Of two timelines and a database, in either direction. */
-const OF_PAIR = `((from_timeline_id = ?1 AND into_timeline_id = ?2) OR (into_timeline_id = ?1 AND from_timeline_id = ?2)) AND COALESCE(db_name, ?3) = ?3`;
+/** Of so many merges of one branch into another, the last ones, it stays known which object is which. */
+const COUNTERPARTS_KEPT = 20;
 
-/** In either direction, of all that has changed, and not undone; nor one that took along what was undone later. */
-export function lastMerge(state: State, { source, branch }: MergedPair, database: string): LastMerge | undefined {
-  return state.get<LastMerge>(
-    `WITH known AS (SELECT * FROM merges WHERE ${OF_PAIR})
-      SELECT *, EXISTS (SELECT 1 FROM known WHERE sequence > last.sequence AND undone_at IS NULL) AS has_others_since FROM known AS last
-      WHERE undone_at IS NULL AND is_partial = 0
-        AND NOT EXISTS (SELECT 1 FROM known WHERE sequence < last.sequence AND undone_at >= last.merged_at)
-      ORDER BY sequence DESC LIMIT 1`,
-    ...[source.timeline_id, branch.timeline_id, database],
-  );
+/** Undefined: nobody knows. */
+export function counterpartsOf(state: State, sequence: number): Counterparts | undefined {
+  const { counterparts } = state.get<MergeRow>('SELECT counterparts FROM merges WHERE sequence = ?', sequence) ?? {};
+  return typeof counterparts === 'string' ? (JSON.parse(counterparts) as Counterparts) : undefined;
 }
 
-/** Of any part, in either direction. */
-export function hasMerges(state: State, { source, branch }: MergedPair, database: string): boolean {
-  const found = state.get(
-    `SELECT 1 FROM merges WHERE ${OF_PAIR} AND undone_at IS NULL`,
-    ...[source.timeline_id, branch.timeline_id, database],
-  );
-  return found !== undefined;
-}
-
-/** In either direction, those that were undone too; the oldest first. */
-export function mergesOfPair(state: State, { source, branch }: MergedPair, database: string): MergeRow[] {
-  const sql = `SELECT * FROM merges WHERE ${OF_PAIR} ORDER BY sequence`;
-  return state.all<MergeRow>(sql, source.timeline_id, branch.timeline_id, database);
-}
-
-export interface LastMerge extends MergeRow {
-  /** 1: there are later ones, which are no base. */
-  readonly has_others_since: number;
+export function rememberedOf(state: State, sequence: number): RememberedTable[] {
+  const row = state.get<MergeRow>('SELECT remembered FROM merges WHERE sequence = ?', sequence);
+  return JSON.parse(row?.remembered ?? '[]') as RememberedTable[];
 }
 
 export interface UndoableMerge extends MergeRow {
@@ -131,6 +110,12 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
       remembered: record.remembered === undefined ? null : JSON.stringify(record.remembered[at]),
       counterparts: counterparts ? JSON.stringify(counterparts) : null,
     });
+    const known = 'from_timeline_id = ?1 AND into_timeline_id = ?2 AND db_name = ?3 AND counterparts IS NOT NULL';
+    state.run(
+      `UPDATE merges SET counterparts = NULL WHERE ${known}
+        AND sequence NOT IN (SELECT sequence FROM merges WHERE ${known} ORDER BY sequence DESC LIMIT ${COUNTERPARTS_KEPT})`,
+      ...[from, into, database],
+    );
   }
 }
 
@@ -141,7 +126,7 @@ export function withReached(start: string): string {
 }
 
 /**
- * Of a branch that is removed. Where changes have gone by way of it from one timeline to another, or from it to several, that stays known (earlier-merges.ts): its
+ * Of a branch that is removed. Where changes have gone by way of it from one timeline to another, or from it to several, that stays known (merge-graph.ts): its
  * merges do, and where it began becomes one.
  */
 export function forgetMerges(state: State, branch: BranchRow): void {
@@ -159,7 +144,7 @@ export function forgetMerges(state: State, branch: BranchRow): void {
     state.run(`DELETE FROM merges WHERE ${its}`, timelineId);
     return;
   }
-  state.run(`UPDATE merges SET counterparts = NULL, remembered = NULL WHERE ${its}`, timelineId);
+  state.run(`UPDATE merges SET remembered = NULL WHERE ${its} AND remembered NOT LIKE '%"renumbered":%'`, timelineId);
   state.insert('merges', {
     ...{ from_timeline_id: ancestorId, from_lsn: branch.ancestor_lsn, into_timeline_id: timelineId },
     ...{ merged_at: branch.created_at, db_name: null, before_lsn: 0 as Lsn, after_lsn: null, undone_at: null },

@@ -7,7 +7,16 @@ import { test } from 'node:test';
 import { VanillaPostgres } from '../../test/end-to-end/vanilla.ts';
 import { testsAll } from '../../test/extent.ts';
 
-const ALWAYS = ['api-keys', 'consumption', 'deleted-projects', 'earlier-merges', 'parts', 'restores', 'routes'];
+const ALWAYS = [
+  'api-keys',
+  'consumption',
+  'deleted-projects',
+  'earlier-merges',
+  'kept-bases',
+  'parts',
+  'restores',
+  'routes',
+];
 const OTHERS = [
   ...['branch-expiry', 'catalog-lanes', 'control', 'deleted-branches', 'endpoint-addresses', 'imports'],
   ...['schema-branches', 'settings', 'snapshots', 'temporary-endpoints'],

@@ -377,6 +377,9 @@ export const IS_VISIBLE_ENDPOINT = `${IS_LIVE_ENDPOINT} AND creation_source <> '
 /** `kept_for` of a branch that clients in the past have, and that no user sees (past-endpoints.ts). */
 export const PAST_BRANCH = 'past';
 
+/** `kept_for` of a branch that holds the base of a merge (kept-bases.ts). */
+export const MERGE_BASE = 'merge';
+
 /** Condition on endpoints that are visible: users see them. */
 export const IS_LISTED_ENDPOINT = `NOT EXISTS (SELECT 1 FROM branches WHERE branches.id = branch_id AND kept_for = '${PAST_BRANCH}')`;
 

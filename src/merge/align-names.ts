@@ -6,7 +6,7 @@
  */
 import type { Client, DatabaseError } from 'pg';
 import { escapeLiteral } from 'pg';
-import type { Counterparts } from '../api/row-comparison.ts';
+import type { RowMerge } from '../api/row-comparison.ts';
 import { quoteName } from '../postgres/sql-text.ts';
 import type { FoundConflict } from './conflicts.ts';
 import { pairNamed } from './counterparts.ts';
@@ -18,8 +18,7 @@ export interface Lineage {
   readonly isBaseOfTheirs: boolean;
   /** Ours does. */
   readonly isBaseOfOurs: boolean;
-  /** Of the base, in the side that does not come from it. */
-  readonly counterparts: Counterparts | undefined;
+  readonly counterparts: RowMerge['counterparts'];
   /** Ours keeps its names, and the others get them. */
   readonly keepsOurs: boolean;
 }
@@ -124,8 +123,8 @@ export async function alignNames(
   const clients = [base, theirs, ours];
   const all = await Promise.all(clients.map(readNamed));
   const [was, their, our] = all as [Named[], Named[], Named[]];
-  const inTheirs = pairNamed(was, their, isBaseOfTheirs ? 'past' : counterparts);
-  const inOurs = pairNamed(was, our, isBaseOfOurs ? 'past' : counterparts);
+  const inTheirs = pairNamed(was, their, isBaseOfTheirs ? 'past' : counterparts?.theirs);
+  const inOurs = pairNamed(was, our, isBaseOfOurs ? 'past' : counterparts?.ours);
   const byId = all.map((some) => new Map(some.map((object) => [object.id, object])));
   const conflicts: FoundConflict[] = [];
   const renames: readonly Rename[][] = [[], [], []];

@@ -5,6 +5,9 @@
 import type { Counterparts } from '../api/row-comparison.ts';
 import type { Named } from './align-names.ts';
 
+/** A base may be older than the state that a merge took, and have what was dropped by then. Earlier releases left out what has the same number on both sides. */
+const ALL_OTHERS = '*';
+
 /**
  * To each of the first, what it is in the second. `known`: `past` where one is the other's; undefined: nothing. What is not known, or was made anew since, goes by its name.
  * Whatever is a part of something comes after it.
@@ -16,7 +19,7 @@ export function pairNamed(
 ): ReadonlyMap<Named, Named> {
   const [firstById, secondById] = [first, second].map((all) => new Map(all.map((object) => [object.id, object])));
   const byNumber = ({ id, kind }: Named): Named | undefined => {
-    const otherId = known === undefined ? null : known === 'past' || !(id in known) ? id : known[id]!;
+    const otherId = known === undefined ? null : known === 'past' ? id : counterpartOf(known, id);
     const other = otherId === null ? undefined : secondById!.get(otherId);
     return other?.kind === kind ? other : undefined;
   };
@@ -42,5 +45,20 @@ export function pairNamed(
 export function counterpartsOf(theirs: readonly Named[], ours: readonly Named[]): Counterparts {
   const found = pairNamed(theirs, ours, undefined);
   const ids = theirs.map((object) => [object.id, found.get(object)?.id ?? null] as const);
-  return Object.fromEntries(ids.filter(([id, other]) => id !== other));
+  return Object.fromEntries([...ids, [ALL_OTHERS, null]]);
+}
+
+/** Of one merge and then another, from its target. */
+export function chained(first: Counterparts, second: Counterparts): Counterparts {
+  const ids = new Set([...Object.keys(first), ...Object.keys(second)]);
+  return Object.fromEntries(
+    Array.from(ids, (id) => {
+      const between = counterpartOf(first, id);
+      return [id, between === null ? null : counterpartOf(second, between)];
+    }),
+  );
+}
+
+function counterpartOf(known: Counterparts, id: string): string | null {
+  return id in known ? known[id]! : ALL_OTHERS in known ? null : id;
 }

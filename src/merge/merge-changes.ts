@@ -20,7 +20,7 @@ import { type MergedChange, TableMerge } from './merge-table.ts';
 import { NO_VALUE, oldCellOf } from './old-cells.ts';
 import { OWN_PATH } from './owners-path.ts';
 import { CHANGES_MAX, IS_UNFIT, pickedKeys } from './picked-keys.ts';
-import { keyOfChange, PickedBefore, PickedNow } from './picked-numbers.ts';
+import { keyOfChange, PickedBefore, PickedNow } from './picked-before.ts';
 import { PREFETCH_MIN, prefetchAsChanged } from './prefetch.ts';
 import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
 import type { RetypedColumns } from './retyped-columns.ts';
@@ -44,6 +44,8 @@ const OLD_NUMBERS =
 const NEW_NUMBERS =
   'the merge gave rows here other numbers, and these have been written since: restore the branch to before it';
 const NOT_RENUMBERED = 'nothing is renumbered, as nobody knows which of the rows have come by another merge';
+const PICKED_UNSURE =
+  'nobody knows which rows an earlier pick has brought: where a side has made one what it was before since, that is not seen';
 const NO_OBJECTS = 'large objects are not picked, and a number that comes may be that of another one here, or of none';
 
 export interface ChangesToMerge {
@@ -221,9 +223,9 @@ export class ChangeMerge {
     const keys = await pickedKeys(sides, pair, picks);
     const target = this.#targetOf(pair.afterTable);
     const hasKey = table.key.length > 0;
-    const summed = new Set(table.columns.flatMap((name, at) => (this.#ruleOf(pair, name) === 'sum' ? [at] : [])));
     const picked = target && hasKey ? new PickedBefore(pair, target, merge.earlier ?? [], timeZone) : undefined;
-    const withPicked = picked !== undefined && summed.size > 0;
+    const withPicked = picked?.isEmpty === false;
+    if (picked?.isUnsure === true) conflicts.notes.push(`${table.schema}.${table.name}: ${PICKED_UNSURE}`);
     if (!withPicked && pair.before.parts.length + pair.after.parts.length === 0) return;
     const translate = numbering.translatorOf(pair);
     const isCounted = (merge.hasPartlyCome === true || this.#isOnce(pair)) && !hasKey && target !== undefined;
@@ -233,7 +235,7 @@ export class ChangeMerge {
     const found = await this.#compare(pair);
     // Each batch is a scan of the table on two sides.
     const compared = come === undefined ? found : inLargeBatches(found);
-    for await (const all of withPicked ? picked.with(compared, sides.theirs) : compared) {
+    for await (const all of withPicked ? picked.since(compared, sides.theirs) : compared) {
       const wanted = keys === undefined ? all : all.filter((change) => keys.has(keyOfChange(pair, change)));
       if (wanted.length === 0) continue;
       if (target === undefined || !isKeyThere(pair, target)) return this.#refuseTable(pair, target);
@@ -243,10 +245,10 @@ export class ChangeMerge {
         isBaseUnsure: merge.isBaseUnsure === true || picked?.isUnsure === true,
       });
       this.count(wanted.length);
-      if (picks !== undefined && hasKey) (pickedNow ??= new PickedNow(pair, target, summed)).add(wanted);
+      if (picks !== undefined && hasKey) (pickedNow ??= new PickedNow(pair, target)).add(wanted);
       const changes = (come === undefined ? wanted : await come.without(wanted)).map((source): MergedChange => {
-        const [change, numbers] = [translate(source), picked?.of(source)];
-        return change === source && numbers === undefined ? source : { ...change, source, picked: numbers };
+        const [change, isPicked] = [translate(source), picked?.has(source) === true];
+        return change === source && !isPicked ? source : { ...change, source, isPicked };
       });
       yield { pair, merging, changes };
     }
@@ -288,10 +290,8 @@ export class ChangeMerge {
       const picked = new PickedBefore(pair, target, merge.earlier ?? [], timeZone);
       const at = pair.table.columns.indexOf(column.name);
       const inserted: string[] = [];
-      for await (const changes of await this.#compare(pair)) {
-        for (const change of changes) {
-          if (change.kind === 'insert' && picked.of(change) === undefined) inserted.push(change.after[at]!);
-        }
+      for await (const changes of picked.since(await this.#compare(pair), sides.theirs)) {
+        for (const change of changes) if (change.kind === 'insert') inserted.push(change.after[at]!);
         // Of a pick nobody knows yet which rows come, and any new one may be referred to.
         changeCount += changes.filter(({ kind }) => kind === 'insert' || merge.pick === undefined).length;
         if (changeCount <= this.#changesMax) continue;

@@ -42,6 +42,8 @@ const BY_ANY_WAY = 'SET LOCAL enable_hashjoin TO DEFAULT; SET LOCAL enable_merge
 export const WAITED_IN_VAIN: ReadonlySet<string> = new Set(['55P03', '40P01']);
 const UNDEFINED_OBJECT = '42704';
 const OF_SCHEMA: ReadonlySet<string> = new Set(['schema', 'cast', 'column_missing']);
+const BASE_UNSURE =
+  'both have more in common than any state that is kept: where a side has taken back some of that since, as by deleting a row that came, that is not seen';
 const BY_HAND = 'change the type here first, with a USING that fits';
 
 export interface MergedSides {
@@ -178,6 +180,7 @@ class Merger {
       ...{ conflicts: this.#conflicts.all, settledIds: [...this.#conflicts.settledIds] },
       notes: [
         ...new Set([...this.#alone.notes, ...this.#step.notes]),
+        ...(this.#merge.isBaseUnsure === true ? [BASE_UNSURE] : []),
         ...this.#conflicts.notes,
         ...(sequences?.notes ?? []),
       ],

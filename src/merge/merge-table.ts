@@ -20,6 +20,7 @@ import { KeylessDeletes } from './keyless-deletes.ts';
 import { lockTables } from './lock-tables.ts';
 import { columnKey } from './merge-schema.ts';
 import { withOwnersPath, type WithPath } from './owners-path.ts';
+import { withKnownCells } from './picked-before.ts';
 import { prefetchRows } from './prefetch.ts';
 import {
   deleteRow,
@@ -67,8 +68,8 @@ const BY_NUMBER = new Intl.Collator('en', { numeric: true });
 export type MergedChange = RowChange & {
   /** As it is in theirs, if that is otherwise. */
   readonly source?: RowChange;
-  /** `PickedBefore.of()` */
-  readonly picked?: ReadonlyMap<number, string | null> | undefined;
+  /** It is since a pick (picked-before.ts). */
+  readonly isPicked?: boolean;
 };
 
 export interface TableMergeOptions {
@@ -239,9 +240,10 @@ export class TableMerge {
     await this.#client.query('SAVEPOINT merged');
     const present = await this.#present(changes);
     const statements: Statement[] = [];
-    for (const change of changes) {
+    for (const given of changes) {
+      const found = present.get(JSON.stringify(this.#keyOfChange(given)));
+      const change = given.isPicked === true ? this.#withKnownCells(given, found) : given;
       const row = change.kind === 'insert' ? change.after : change.before;
-      const found = present.get(JSON.stringify(this.#keyAt.map((at) => row[at])));
       const isOther = (place: number | undefined, at: number): place is undefined =>
         place === undefined || (this.#isNew[at]! && change.kind !== 'insert');
       // A column that was not there has not been changed there.
@@ -253,8 +255,7 @@ export class TableMerge {
         if (isGone) this.#told.isGone(index, change);
       }
       const isAlike = (cell: string | null, at: number): boolean => cell === row[at] || this.#onlyIn[at] !== undefined;
-      if (change.kind === 'insert' && change.picked === undefined && ours?.every(isAlike) === true)
-        this.#told.isTwin(this.#keyOf(row));
+      if (change.kind === 'insert' && ours?.every(isAlike) === true) this.#told.isTwin(this.#keyOf(row));
       if (conflicts.length > 0) this.#holdBack(change);
       if (conflicts.length > 0 || action.kind === 'none') continue;
       const does = this.#rowSqlFor(action, found, row);
@@ -271,27 +272,26 @@ export class TableMerge {
     await this.#expect(statements.filter((each) => !refused.has(each)));
   }
 
+  #withKnownCells(change: MergedChange, found: Cells | undefined): MergedChange {
+    const ours = found && this.#places.map((place) => (place === undefined ? null : found[place]!));
+    return { ...withKnownCells(change, ours), source: withKnownCells(change.source!, ours) };
+  }
+
   /** By itself, by rules, or as somebody has settled it. */
   #decide(
     change: MergedChange,
     ours: Cells | undefined,
   ): { readonly action: Decision['action']; readonly conflicts: readonly FoundConflict[] } {
-    const sinceOf = (at: number, rule: CellRule): CellRule =>
-      rule.rule === 'sum' ? { ...rule, since: change.picked?.get(at) } : rule;
-    const given =
-      change.picked === undefined
-        ? this.#rules
-        : new Map(Array.from(this.#rules, ([at, rule]) => [at, sinceOf(at, rule)]));
-    const { action, conflicts, ruled = [] } = decide(change, ours, { rules: given });
+    const { action, conflicts, ruled = [] } = decide(change, ours, { rules: this.#rules });
     for (const column of ruled) {
       if (this.#onlyIn[column] === undefined) this.counts.ruledCells = (this.counts.ruledCells ?? 0) + 1;
     }
     if (conflicts.length === 0) return { action, conflicts: [] };
     const left: FoundConflict[] = [];
-    const rules = new Map(given);
+    const rules = new Map(this.#rules);
     let prefer: Settling['prefer'];
     for (const { kind, column } of conflicts) {
-      const why = column === undefined ? undefined : given.get(column)?.whyUnsure;
+      const why = column === undefined ? undefined : this.#rules.get(column)?.whyUnsure;
       const conflict = this.#told.describe(kind, change.source ?? change, ours, column, why);
       const settlement = this.#conflicts.settlementOf(conflict);
       if (settlement === undefined) left.push(conflict);
@@ -577,7 +577,7 @@ interface Statement {
 
 /** Of an update that no pick has brought before, each after a comma. */
 function changedPlaces(change: MergedChange): string {
-  if (change.kind !== 'update' || change.picked !== undefined) return '';
+  if (change.kind !== 'update' || change.isPicked === true) return '';
   let places = '';
   for (let at = 0; at < change.after.length; at++) if (change.after[at] !== change.before[at]) places += `,${at}`;
   return places;

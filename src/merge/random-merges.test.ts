@@ -167,7 +167,11 @@ test(`three sides that keep apart come together in any order, without a conflict
     const { counterparts } = await mergeAll(schemas, { base: 'base', theirs: 'b', ours: await copy('a', 'merged') });
     await mergeAll(schemas, { base: 'base', theirs: 'c', ours: 'merged' });
     // What was merged is the base of the next merge.
-    await mergeAll(schemas, { base: 'b', theirs: 'b_later', ours: 'merged' }, { isTargetOfBase: false, counterparts });
+    await mergeAll(
+      schemas,
+      { base: 'b', theirs: 'b_later', ours: 'merged' },
+      { isTargetOfBase: false, counterparts: { ours: counterparts } },
+    );
     await assertSame(schemas, ['merged', 'expected'], 'b, c and b again into a');
     await assertSound('merged');
 
@@ -206,7 +210,10 @@ test(`two sides that do what they like come together alike in both directions, a
     await assertSound('merged');
 
     // The merge back makes both the same.
-    const back = { comparison: { changed: 'nobody knows', isBase: false }, counterparts: first.outcome.counterparts };
+    const back = {
+      comparison: { changed: 'nobody knows', isBase: false },
+      counterparts: { theirs: first.outcome.counterparts },
+    };
     await mergeAll(schemas, { base: 'a', theirs: 'merged', ours: await copy('a', 'same') }, back);
     await assertSame(schemas, ['same', 'merged'], 'merged back');
     await mergeAll(schemas, { base: 'merged', theirs: 'b', ours: await copy('merged', 'same') });

@@ -40,8 +40,6 @@ export interface CellRule {
   readonly collation?: string | null;
   /** For `json`: whose key it is where both have changed one; absent: that is a conflict. */
   readonly prefer?: 'ours' | 'theirs' | undefined;
-  /** For `sum`: the cell's base, where it is not the row's. */
-  readonly since?: string | null | undefined;
   /** For `sum`: why the base does not tell what theirs has added, so that nothing can be added up. */
   readonly whyUnsure?: string | undefined;
 }
@@ -92,7 +90,7 @@ function mergeCells(base: Cells | undefined, theirs: Cells, ours: Cells, { prefe
   const ruled: number[] = [];
   theirs.forEach((cell, column) => {
     const rule = rules.get(column);
-    const was = rule?.since === undefined ? base?.[column] : rule.since;
+    const was = base?.[column];
     const is = ours[column]!;
     // Two that each add 1 have not made the same change.
     const areTwo = is !== null && (rule?.rule === 'sum' || typeof rule?.rule === 'object');

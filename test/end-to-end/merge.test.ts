@@ -351,11 +351,10 @@ test('by the rule sum each increment counts once: after picks, merges back and f
   assert.equal(await after('liked'), '1117 1111 1103');
   assert.equal(await after('main', { into: 'liked' }), '1117 1111 1103');
 
-  // What a branch of it has brought is in both, and in no base.
+  // What a pick from a branch of it has brought is in both, and in no base.
   await add('liked', 1, 'id = 1');
   await branches.create('liked-too', 'liked');
-  assert.equal((await branches.merge('liked-too', { rules })).conflict_count, 3);
-  assert.equal(await after('liked-too', { prefer: 'theirs' }), '1118 1111 1103');
+  assert.equal(await after('liked-too', { pick }), '1118 1111 1103');
   await branches.remove('liked-too'); // What it has brought stays known.
   const [unsure, ...others] = (await branches.merge('liked', { rules })).conflicts;
   assert.deepEqual([unsure?.kind, unsure?.key, others], ['update_update', { id: '1' }, []]);

@@ -51,6 +51,16 @@ export class MergedBranches {
     this.#ids.delete(name);
   }
 
+  /** To where it is now, after `meanwhile`: it goes on as another timeline. */
+  async restoreAfter(name: string, meanwhile: string): Promise<void> {
+    const id = this.#ids.get(name);
+    const lsn = await this.run(name, 'SELECT pg_current_wal_flush_lsn()');
+    await this.run(name, meanwhile);
+    const body = { source_branch_id: id, source_lsn: lsn, preserve_under_name: `${name} ${lsn}` };
+    const restored = await this.#platform.api('POST', `${this.#project}/branches/${id}/restore`, body);
+    assert.equal(restored.status, 200, JSON.stringify(restored.body));
+  }
+
   async suspend(name: string): Promise<void> {
     const { body } = await this.#platform.api('GET', `${this.#project}/branches/${this.#ids.get(name)}/endpoints`);
     await this.#platform.cli(['endpoints', 'suspend', (body as { endpoints: { id: string }[] }).endpoints[0]!.id]);
