@@ -23,6 +23,28 @@ const OPTIONS = `SELECT json_build_object('id', id, 'options', ARRAY(SELECT unne
     FROM pg_user_mapping JOIN pg_foreign_server s ON s.oid = umserver LEFT JOIN pg_roles r ON r.oid = umuser
 ) AS found (id, options)`;
 
+/** pg-delta knows stored ones alone. Of a virtual column the expression ends so. */
+const VIRTUAL = ' /* virtual */';
+
+/** In the queries of pg-delta: what they have, and what is asked in its place. */
+const MENDED: readonly (readonly [string, string])[] = [
+  [
+    'pg_get_expr(ad.adbin, ad.adrelid) AS default_expr',
+    `pg_get_expr(ad.adbin, ad.adrelid) || CASE a.attgenerated WHEN 'v' THEN '${VIRTUAL}' ELSE '' END AS default_expr`,
+  ],
+  // What needs a multirange, or an array of it, needs its range.
+  [
+    'THEN tt.typelem ELSE tt.oid END',
+    `THEN COALESCE((SELECT rngtypid FROM pg_range WHERE rngmultitypid = tt.typelem), tt.typelem)
+      ELSE COALESCE((SELECT rngtypid FROM pg_range WHERE rngmultitypid = tt.oid), tt.oid) END`,
+  ],
+];
+
+/** Of a statement that pg-delta has made of these facts. */
+export function withVirtualColumns(sql: string): string {
+  return sql.replaceAll(`${VIRTUAL}) STORED`, ') VIRTUAL');
+}
+
 /** With stand-ins for what is secret. */
 export async function readFacts(
   client: Client,
@@ -60,10 +82,13 @@ function isOpen(option: string): boolean {
 
 /** A pool of one client, which is in a transaction and stays there. */
 function poolOf(client: Client): Pool {
-  const query = async (text: unknown, values?: unknown[]): Promise<unknown> => {
-    if (typeof text === 'string' && text.startsWith('BEGIN')) return client.query('SAVEPOINT extracted');
+  const query = async (text: string, values?: unknown[]): Promise<unknown> => {
+    if (text.startsWith('BEGIN')) return client.query('SAVEPOINT extracted');
     if (text === 'COMMIT' || text === 'ROLLBACK') return client.query('ROLLBACK TO extracted; RELEASE extracted');
-    return client.query(text as string, values);
+    return client.query(
+      MENDED.reduce((sql, [was, is]) => sql.replace(was, is), text),
+      values,
+    );
   };
   return { connect: async () => ({ query, release: () => {} }) } as unknown as Pool;
 }

@@ -5,6 +5,7 @@ import type { plan } from '@supabase/pg-delta/plan';
 import type { Client } from 'pg';
 import { quoteName } from '../postgres/sql-text.ts';
 import type { SchemaStep } from './merge-schema.ts';
+import { withVirtualColumns } from './read-facts.ts';
 import { redacted } from './secrets.ts';
 import { bareTypeOf } from './tables.ts';
 
@@ -34,6 +35,7 @@ export async function statementsOf(
       // As Postgres writes the index of a partitioned table. Its partitions would have none, and it would not hold.
       .map((sql) => sql.replace(ON_ONLY, '$1 ON '))
       .map((sql) => sql.replace(RETYPING, (_, head: string, type: string) => `${head}${bareTypes.get(type) ?? type}`))
+      .map(withVirtualColumns)
       // Its owner fills it, and may read less than who makes it.
       .map((sql) => sql.replace(/^(CREATE MATERIALIZED VIEW .*?);?$/s, '$1 WITH NO DATA'))
       .flatMap((sql) => judgedByOwner(merged, sql))
