@@ -85,7 +85,7 @@ const NAMED = `SELECT json_build_object('kind', kind, 'id', id, 'parent', parent
     FROM pg_proc p WHERE ${isUsers('pg_proc', 'p.oid')}
   UNION ALL ${select('column', `'c/' || c.oid || '/' || a.attnum`, `'c/' || c.oid`, 'a.attname')}
     FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid
-    WHERE c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' AND a.attnum > 0 AND NOT a.attisdropped AND a.attinhcount = 0
+    WHERE c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' AND a.attnum > 0 AND NOT a.attisdropped AND a.attinhcount = 0 AND c.reloftype = 0
       AND ${isUsers('pg_class', 'c.oid')}
   UNION ALL ${select('constraint', `'k/' || k.oid`, `'c/' || k.conrelid`, 'k.conname', `CASE WHEN k.contype IN ('c', 'f') THEN '' ELSE '${INDEXED}' END`)}
     FROM pg_constraint k WHERE k.conrelid >= 16384 AND k.contype IN ('p', 'u', 'f', 'c', 'x') AND k.conparentid = 0 AND k.coninhcount = 0

@@ -135,6 +135,47 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
       JOIN pg_trigger ON tgrelid = relid LEFT JOIN pg_attrdef ON adrelid = relid ORDER BY 1`,
     then: "eu||true|D\nt|'top'::text|false|O\nuk|'new'::text|false|O\nus|'own'::text|false|O",
   },
+  'grants on inherited columns, on those of a materialized view and on the sequence of an identity come along, go and stay':
+    {
+      base: `${PARTS}; GRANT SELECT (id), UPDATE (a) ON eu TO PUBLIC; GRANT SELECT (a) ON us TO reader; GRANT SELECT (id) ON eu TO reader WITH GRANT OPTION;
+      CREATE TABLE i (n int GENERATED ALWAYS AS IDENTITY)`,
+      theirs: `REVOKE UPDATE (a) ON eu FROM PUBLIC; REVOKE GRANT OPTION FOR SELECT (id) ON eu FROM reader; GRANT INSERT ON us TO reader; GRANT USAGE ON i_n_seq TO reader;
+      CREATE MATERIALIZED VIEW m AS SELECT 1 AS n; GRANT SELECT (n) ON m TO reader`,
+      ours: 'ALTER SEQUENCE i_n_seq RENAME TO numbers',
+      sees: `SELECT relname, attname, attacl::text, has_sequence_privilege('reader', 'numbers', 'USAGE') FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+      WHERE relnamespace = current_schema::regnamespace AND attacl IS NOT NULL ORDER BY 1, 2`,
+      then: 'eu|id|{=r/postgres,reader=r/postgres}|true\nm|n|{reader=r/postgres}|true\nus|a|{reader=r/postgres}|true',
+    },
+  'comments come along on whatever has one, and a table that is attached keeps its own': {
+    base: `${PARTS}; CREATE TYPE c AS (x int); COMMENT ON COLUMN us.a IS 'gone';
+      CREATE TABLE uk (LIKE t); ALTER TABLE uk ALTER a SET DEFAULT 'own'; COMMENT ON COLUMN uk.a IS 'attached'`,
+    theirs: `COMMENT ON COLUMN eu.a IS 'partition'; COMMENT ON COLUMN us.a IS NULL; COMMENT ON COLUMN c.x IS 'attribute'; COMMENT ON INDEX t_pkey IS 'index';
+      CREATE MATERIALIZED VIEW m AS SELECT 1 AS n; COMMENT ON COLUMN m.n IS 'view'; ALTER TABLE t ATTACH PARTITION uk FOR VALUES IN ('uk');
+      CREATE TABLE i (n int GENERATED ALWAYS AS IDENTITY); COMMENT ON SEQUENCE i_n_seq IS 'sequence'`,
+    sees: `SELECT string_agg(description, ' ' ORDER BY description), (SELECT count(*) FROM pg_attrdef WHERE adrelid = 'uk'::regclass)
+      FROM pg_description JOIN pg_class c ON c.oid = objoid WHERE relnamespace = current_schema::regnamespace`,
+    then: 'attached attribute index partition sequence view|1',
+  },
+  'unlogged sequences, virtual columns and what depends on an extension arrive as that': {
+    base: `${ROWS}; CREATE SEQUENCE old; CREATE FUNCTION f() RETURNS int RETURN 1`,
+    theirs: `ALTER SEQUENCE old SET UNLOGGED; CREATE UNLOGGED SEQUENCE new; ALTER FUNCTION f DEPENDS ON EXTENSION plpgsql;
+      ALTER TABLE t ADD v int GENERATED ALWAYS AS (id + 1) VIRTUAL, ADD s int GENERATED ALWAYS AS (id + 1) STORED`,
+    sees: `SELECT relpersistence FROM pg_class WHERE oid IN ('old'::regclass, 'new'::regclass) UNION ALL SELECT deptype FROM pg_depend WHERE objid = 'f'::regproc AND deptype <> 'n'
+      UNION ALL SELECT attgenerated FROM pg_attribute WHERE attrelid = 't'::regclass AND attnum > 3 ORDER BY 1`,
+    then: 's\nu\nu\nv\nx',
+  },
+  'tables become of a type, change with it, and leave it': {
+    base: 'CREATE TYPE c AS (x int); CREATE TYPE gone AS (x int); CREATE TABLE t OF c; CREATE TABLE plain (x int); CREATE TABLE free OF gone; CREATE TYPE d AS (x int); CREATE TABLE renamed OF d',
+    theirs: `ALTER TABLE plain OF c; ALTER TYPE c ADD ATTRIBUTE y int CASCADE; CREATE TABLE fresh OF c; ALTER TABLE free NOT OF; DROP TYPE gone;
+      ALTER TYPE d RENAME ATTRIBUTE x TO z CASCADE`,
+    sees: `SELECT relname, reloftype::regtype, relnatts FROM pg_class WHERE relnamespace = current_schema::regnamespace AND relkind = 'r' ORDER BY 1`,
+    then: 'free|-|1\nfresh|c|2\nplain|c|2\nrenamed|d|1\nt|c|2',
+  },
+  'what has a new multirange comes after its range': {
+    theirs: `CREATE TYPE r AS RANGE (subtype = float8); CREATE TABLE n (m r_multirange); CREATE DOMAIN d AS r_multirange[]; INSERT INTO n VALUES ('{[1,2)}')`,
+    sees: 'SELECT m::text FROM n',
+    then: '{[1,2)}',
+  },
   'a composite type got an attribute, and values with it': {
     base: COMPOSITE,
     theirs: 'ALTER TYPE c ADD ATTRIBUTE z int; INSERT INTO t VALUES (2, ARRAY[(3, 4, 5)::c])',

@@ -155,7 +155,8 @@ class Merger {
       if (objects !== undefined) await this.#mergeLargeObjects(rows, objects);
       await this.#ours.query(BY_ANY_WAY);
       if (this.#isClean) await this.#execute(after, false);
-      const last = this.#isClean ? await propertyStatements(this.#ours, this.#step.properties) : [];
+      const done = [...this.#step.before, ...after];
+      const last = this.#isClean ? await propertyStatements(this.#ours, this.#step.properties, done) : [];
       if (last.length > 0) await this.#execute(last, false);
       after.push(...last);
       // So that all is told at once.

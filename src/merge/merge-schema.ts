@@ -11,7 +11,7 @@ import { droppedWithNewValues } from './dropped-data.ts';
 import { tableOf, withCollatedTypes, withColumnOrder, withoutJudges } from './early-schema.ts';
 import { extensionUpdates } from './extension-versions.ts';
 import { mergeFacts, subjectOf } from './merge-facts.ts';
-import { type MergedProperties, mergeProperties } from './merge-properties.ts';
+import { type MergedProperties, mergeProperties, untypingFor } from './merge-properties.ts';
 import { creationOf, newRoles, noteOnRole, rolesIn } from './new-roles.ts';
 import type { Owned } from './owners-path.ts';
 import { readFacts } from './read-facts.ts';
@@ -147,12 +147,14 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   );
   if (withSecrets.size > 0) await asPlatformWith(sides.rights, [sides.ours], () => sides.ours.query(NOT_LOGGED));
   const needed = new Set(actions.flat().flatMap(({ consumes }) => consumes.map(core.encodeId)));
-  const roles = newRoles(facts).filter((name) => needed.has(core.encodeId({ kind: 'role', name })));
+  const roles = newRoles(facts).filter(
+    (name) => needed.has(core.encodeId({ kind: 'role', name })) || properties.grantees.has(name),
+  );
   const creations: string[] = [];
   for (const role of roles) creations.push(await creationOf(sides.theirs, role, rolesIn(facts.ours)));
   return {
     ...{
-      before: [...updates, ...before],
+      before: [...updates, ...untypingFor(properties, before), ...before],
       after,
       properties,
       alone: [...creations, ...alone],
