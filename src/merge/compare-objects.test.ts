@@ -131,6 +131,31 @@ test('what went to another schema is known, and told with what changed about it'
   ]);
 });
 
+test('what a merge brings beside the facts is told too', async () => {
+  const both = `CREATE TABLE parts (n int GENERATED ALWAYS AS IDENTITY, a text) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF parts DEFAULT;
+    CREATE TRIGGER noted BEFORE INSERT ON parts FOR EACH ROW EXECUTE FUNCTION noted(); GRANT SELECT (a) ON part TO reader; COMMENT ON COLUMN totals.customer IS 'the same'`;
+  const objects = await differences(
+    'properties',
+    `${both}; REVOKE SELECT (a) ON part FROM reader; ALTER TABLE part ALTER a SET DEFAULT 'x', ALTER a SET NOT NULL, DISABLE TRIGGER noted;
+     GRANT USAGE ON parts_n_seq TO reader; COMMENT ON COLUMN totals.sum IS 'all'; COMMENT ON COLUMN place.town IS 'or village'; COMMENT ON INDEX orders_pkey IS 'key';
+     ALTER TABLE customers ALTER name SET STORAGE MAIN, CLUSTER ON customers_pkey; ALTER SEQUENCE orders_id_seq SET UNLOGGED; ALTER FUNCTION twice DEPENDS ON EXTENSION plpgsql`,
+    { main: both },
+  );
+  assert.deepEqual(inShort(objects), [
+    'changed table public.customers cluster',
+    'changed column public.customers.name storage',
+    'changed index public.orders.orders_pkey comment',
+    'changed sequence public.orders_id_seq unlogged',
+    'changed column public.part.a default not_null',
+    'removed grant public.part.a.reader',
+    'changed trigger public.part.noted enabled',
+    'added grant public.parts_n_seq.reader',
+    'changed type_attribute public.place.town comment',
+    'changed column public.totals.sum comment',
+    'changed function public.twice(integer) depends on plpgsql',
+  ]);
+});
+
 test('one that was made anew with the same definition has not changed', async () => {
   const again = 'DROP VIEW totals; CREATE VIEW totals AS SELECT customer, sum(cost) FROM orders GROUP BY customer';
   assert.deepEqual(await differences('again', again), []);

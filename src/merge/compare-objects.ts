@@ -12,6 +12,7 @@ import { readNamed } from './align-names.ts';
 import { AS_REPLICA, type ComparedCluster, readDatabase } from './compare-databases.ts';
 import { extensionVersions } from './extension-versions.ts';
 import { readFacts } from './read-facts.ts';
+import { grantOf, type Holder, readProperties } from './read-properties.ts';
 import { isSameSchema } from './same-schema.ts';
 import { redacted, Secrets } from './secrets.ts';
 import { type RenamedObject, type TakenNames, takeNames } from './take-names.ts';
@@ -66,7 +67,9 @@ async function compareDatabase(name: string, { before, after, origin }: Compared
       readObjects(first, secrets, before.rights),
       readObjects(second, secrets, after.rights),
     ]);
-    const found = JSON.parse(redacted(JSON.stringify(differences(was, is, taken)))) as ObjectDifference[];
+    const found = JSON.parse(
+      redacted(JSON.stringify(differences(withProperties(was, is), withProperties(is, was), taken))),
+    ) as ObjectDifference[];
     const unknown = [...was.unknown, ...is.unknown].filter(
       ({ message }) => ![was, is].every((side) => side.unknown.some((each) => each.message === message)),
     );
@@ -102,6 +105,8 @@ interface SchemaObject {
 
 interface SchemaObjects {
   readonly objects: ReadonlyMap<string, SchemaObject>;
+  /** Of what facts lack, each with the keys in `objects` that it and its whole have if they are facts. */
+  readonly holders: ReadonlyMap<string, Holder & { readonly factKey: string; readonly wholeKey: string | undefined }>;
   /** What tells of those that nobody compares. */
   readonly unknown: readonly Diagnostic[];
 }
@@ -128,7 +133,54 @@ async function readObjects(client: Client, secrets: Secrets, rights: UsersRights
     const impliedBy = isImplied(fact) ? encodeId(fact.parent!) : undefined;
     objects.set(encodeId(id), { place: placeOf(factBase, fact), attributes, key: keyOfFact(id), impliedBy });
   }
-  return { objects, unknown: diagnostics.filter(({ code }) => code === 'unmodeled_kind') };
+  const holders = new Map(
+    Array.from(await readProperties(client), ([key, holder]) => {
+      const wholeKey = holder.whole === null ? undefined : encodeId(holder.whole);
+      return [key, { ...holder, factKey: encodeId(holder.id), wholeKey }];
+    }),
+  );
+  return { objects, holders, unknown: diagnostics.filter(({ code }) => code === 'unmodeled_kind') };
+}
+
+/** What is no fact, as the column of a view, is an object where it has properties on one of the sides. */
+function withProperties(own: SchemaObjects, other: SchemaObjects): SchemaObjects {
+  const objects = new Map(own.objects);
+  for (const [key, { id, whole, properties, factKey, wholeKey }] of own.holders) {
+    // It is an extension's.
+    if (wholeKey !== undefined && !own.objects.has(wholeKey)) continue;
+    const on = whole === null ? undefined : { kind: kindOf(whole), name: nameOf(whole) };
+    const place = { kind: kindOf(id), schema_name: schemaOf(id)!, ...(on && { on }), name: nameOf(id) };
+    const attributes = attributesAmong(properties);
+    const fact = own.objects.get(factKey);
+    if (fact !== undefined) {
+      objects.set(factKey, { ...fact, attributes: { ...attributes, ...fact.attributes } });
+    } else if (
+      Object.keys({ ...attributes, ...attributesAmong(other.holders.get(key)?.properties ?? {}) }).length > 0
+    ) {
+      objects.set(key, { place, attributes, key: keyOfFact(id), impliedBy: undefined });
+    }
+    const grants = Object.values(properties).flatMap((property) => grantOf(property) ?? []);
+    for (const [name, some] of Map.groupBy(grants, ({ grantee }) => grantee)) {
+      const [privileges, grantable] = [some, some.filter(({ isGrantable }) => isGrantable)].map((each) =>
+        each.map(({ privilege }) => privilege),
+      );
+      const granted = on === undefined ? { kind: place.kind, name: place.name } : { ...on, column: place.name };
+      objects.set(`${key} ${name}`, {
+        ...{ place: { ...place, kind: 'grant', on: granted, name }, attributes: { privileges, grantable } },
+        ...{ key: '', impliedBy: undefined },
+      });
+    }
+  }
+  return { ...own, objects };
+}
+
+/** But for grants. */
+function attributesAmong(properties: Holder['properties']): Attributes {
+  return Object.fromEntries(
+    Object.entries(properties).flatMap(([name, { value }]) =>
+      typeof value === 'object' ? [] : [[name, WORDS[name]?.[String(value)] ?? value]],
+    ),
+  );
 }
 
 /** Its owner may do everything, and everybody may run a function and use a type, until somebody changes that. */
