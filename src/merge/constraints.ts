@@ -1,11 +1,12 @@
 /** What a session in the role of a replica does not enforce: foreign keys, and unique and exclusion constraints that are deferrable. Only rows that were written, and rows that refer to them, are looked at. */
 import type { Client } from 'pg';
 import type { Cells } from '../api/row-comparison.ts';
+import { equalityOf, operatorNamed } from '../postgres/operators.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
 import { hasKeyIn, isTrueOfAny, keyColumns, OWN_EQUALS } from './by-keys.ts';
 import type { Conflicts, FoundConflict } from './conflicts.ts';
 import { lockTables } from './lock-tables.ts';
-import { bareTypeOf, equalityOf, operatorNamed, readCells, readJson, type Table } from './tables.ts';
+import { bareTypeOf, readCells, readJson, type Table } from './tables.ts';
 import type { MergeRole } from './users-rights.ts';
 
 export interface WrittenTable {

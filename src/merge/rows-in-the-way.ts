@@ -1,9 +1,10 @@
 /** Postgres names the first unique index that refuses a row, and no row. This finds all such indexes, and who has the place in each. */
 import type { Client } from 'pg';
+import { equalityOf, operatorNamed } from '../postgres/operators.ts';
 import { literal, ownRows, quoteName } from '../postgres/sql-text.ts';
 import type { Explanation } from './conflicts.ts';
 import { type KeyedTable, type PlacedCells, sqlOf } from './row-statements.ts';
-import { equalityOf, operatorNamed, readJson } from './tables.ts';
+import { readJson } from './tables.ts';
 
 export interface RefusedRow {
   readonly cells: PlacedCells;

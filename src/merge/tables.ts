@@ -1,12 +1,12 @@
 /** The tables of a database whose rows are its users', as its catalogs have them. Rows of partitions are those of their root. */
 import type { Client } from 'pg';
 import type { Cells } from '../api/row-comparison.ts';
+import { equalityOf, operatorNamed } from '../postgres/operators.ts';
 import { literal, quoteName } from '../postgres/sql-text.ts';
 
 /** The types of a query whose values are wanted as Postgres writes them. */
 export const AS_TEXT = { getTypeParser: () => String };
 
-const BTREE = 403;
 const DEFAULT_COLLATION = 100;
 
 export interface Column {
@@ -81,15 +81,6 @@ const COLUMNS = `SELECT json_agg(json_build_object('name', attname, 'number', at
       ELSE (SELECT typdefault FROM pg_type WHERE oid = atttypid) END,
     'isNotNull', attnotnull, 'isAlwaysGenerated', attidentity = 'a') ORDER BY attnum)
   FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''`;
-
-/** SQL for the oid of the operator by which a B-tree finds values equal. `opclass`: SQL for its oid. */
-export const equalityOf = (opclass: string): string => `(
-  SELECT (SELECT amopopr FROM pg_amop WHERE amopfamily = opcfamily AND amoplefttype = opcintype AND amoprighttype = opcintype AND amopstrategy = 3)
-  FROM pg_opclass WHERE oid = ${opclass} AND opcmethod = ${BTREE})`;
-
-/** SQL for an operator as a statement names it, whatever its path is. `oid`: SQL. */
-export const operatorNamed = (oid: string): string =>
-  `(SELECT format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname) FROM pg_operator WHERE oid = ${oid})`;
 
 /** The primary key, or the first other index that tells all rows apart. */
 const KEY = `SELECT min(i.relname::text) AS index, json_agg(a.attname ORDER BY place) AS names, json_agg(${operatorNamed(equalityOf('i.indclass[place::int - 1]'))} ORDER BY place) AS operators
