@@ -110,6 +110,14 @@ const CASES: Readonly<Record<string, Case>> = {
     theirs: 'INSERT INTO child VALUES (1, 1)',
     breaks: [],
   },
+  'foreign keys that are NOT VALID, for rows that refer anew and no others': {
+    base: `CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int PRIMARY KEY, parent int, a int, b int UNIQUE); CREATE TABLE keyless (parent int, a int);
+      INSERT INTO child VALUES (1, 7), (2, 7), (3, 7); INSERT INTO keyless VALUES (7), (NULL)`,
+    theirs: `UPDATE child SET a = 1 WHERE id = 1; UPDATE child SET b = 1 WHERE id = 2; UPDATE child SET parent = 8 WHERE id = 3; INSERT INTO child VALUES (4, 7);
+      UPDATE keyless SET a = 1; INSERT INTO keyless VALUES (8)`,
+    ours: 'ALTER TABLE child ADD FOREIGN KEY (parent) REFERENCES parent NOT VALID; ALTER TABLE keyless ADD FOREIGN KEY (parent) REFERENCES parent NOT VALID',
+    breaks: ['foreign_key child_parent_fkey', 'foreign_key child_parent_fkey', 'foreign_key keyless_parent_fkey'],
+  },
   'what a new row refers to is in a table that inherits': {
     base: `${FAMILY}; CREATE TABLE heir () INHERITS (parent)`,
     theirs: 'INSERT INTO child VALUES (1, 1)',

@@ -6,7 +6,7 @@ import { ownRows, quoteName } from '../postgres/sql-text.ts';
 import { hasKeyIn, isTrueOfAny, keyColumns, OWN_EQUALS } from './by-keys.ts';
 import type { Conflicts, FoundConflict } from './conflicts.ts';
 import { lockTables } from './lock-tables.ts';
-import { bareTypeOf, readCells, readJson, type Table } from './tables.ts';
+import { bareTypeOf, readCells, readJson, type Column, type Table } from './tables.ts';
 import type { MergeRole } from './users-rights.ts';
 
 export interface WrittenTable {
@@ -15,6 +15,8 @@ export interface WrittenTable {
   readonly key: readonly string[];
   /** Keys of rows that are new or changed. */
   readonly written: Cells[];
+  /** Of those of them that are changed, the columns. */
+  readonly updated: Map<Cells, readonly Column[]>;
   /** Rows as they were before they were changed or deleted, in the order of the table's columns. */
   readonly gone: Cells[];
   /** Rows of theirs that a conflict keeps from here, in the same order: what refers to them is no conflict of its own. */
@@ -42,6 +44,7 @@ interface ForeignKey {
   readonly operators: readonly string[];
   /** The parent's ranges have to cover the child's together. */
   readonly isPeriod: boolean;
+  readonly isValid: boolean;
 }
 
 /** No two rows may have values for which all operators are true. */
@@ -83,7 +86,7 @@ const foreignKeys = (oids: string): string => `
     'types', ${types('f.conrelid', 'f.conkey')}, 'referencedTypes', ${types('f.confrelid', 'f.confkey')},
     'operators', (SELECT json_agg(format('OPERATOR(%I.%s)', nspname, oprname) ORDER BY place)
       FROM unnest(f.conpfeqop) WITH ORDINALITY AS k (number, place) JOIN pg_operator o ON o.oid = number JOIN pg_namespace n ON n.oid = oprnamespace),
-    'isPeriod', COALESCE((to_json(f) ->> 'conperiod')::bool, false))::text
+    'isValid', f.convalidated, 'isPeriod', COALESCE((to_json(f) ->> 'conperiod')::bool, false))::text
   FROM pg_constraint f
   WHERE f.contype = 'f' AND f.conparentid = 0 AND COALESCE((to_json(f) ->> 'conenforced')::bool, true)
     AND (${rootOf('f.conrelid')} = ANY (${oids}) OR ${rootOf('f.confrelid')} = ANY (${oids}))
@@ -115,7 +118,7 @@ export async function findBroken(
   };
   const exclusions = await readJson<Exclusion>(client, deferrable(oids));
   for (const key of await readJson<ForeignKey>(client, foreignKeys(oids))) {
-    const rows = [...writtenRows(byOid.get(key.child.root)), ...referringRows(key, byOid.get(key.parent.root))];
+    const rows = [...judgedRows(key, byOid.get(key.child.root)), ...referringRows(key, byOid.get(key.parent.root))];
     if (rows.length === 0) continue;
     await role?.actAsOwnerOf(key.child);
     const values = await referredValues(client, key, rows);
@@ -142,11 +145,25 @@ export async function findBroken(
 }
 
 /** New and changed rows, of a table that is called `c`. */
-function writtenRows(table: WrittenTable | undefined): string[] {
-  if (table === undefined) return [];
+function writtenRows(table: WrittenTable): string[] {
   if (table.key.length === 0) return [WRITTEN_SINCE];
   const key = keyColumns(table.table, table.key);
   return inBatches(table.written).map((keys) => hasKeyIn(key, keys));
+}
+
+/** Of the written rows. One that is older than a key that is NOT VALID may break it, as long as it refers to the same. */
+function judgedRows(key: ForeignKey, child: WrittenTable | undefined): string[] {
+  if (child === undefined) return [];
+  const places = key.columns.map((name) => child.table.columns.findIndex((column) => column.name === name));
+  if (key.isValid || places.includes(-1)) return writtenRows(child);
+  if (child.key.length > 0) {
+    const refersAnew = (row: Cells): boolean =>
+      child.updated.get(row)?.some(({ name }) => key.columns.includes(name)) ?? true;
+    return writtenRows({ ...child, written: child.written.filter(refersAnew) });
+  }
+  // Without a key a changed row is one that is gone and another that is new.
+  const old = child.gone.map((row) => places.map((place) => row[place]!));
+  return [`${WRITTEN_SINCE} AND (${hasKeyIn(referringColumns(key), old)}) IS NOT TRUE`];
 }
 
 /** What referred to a row that is gone, or changed, has to find another. */
@@ -166,6 +183,11 @@ function referencedValues(key: ForeignKey, parent: WrittenTable | undefined, whi
   if (parent === undefined) return [];
   const places = key.references.map((name) => parent.table.columns.findIndex((column) => column.name === name));
   return parent[which].map((row) => places.map((place) => row[place]!)).filter((row) => !row.includes(null as never));
+}
+
+function referringColumns(key: ForeignKey): Parameters<typeof hasKeyIn>[0] {
+  const equal = key.isPeriod ? key.operators.with(-1, OWN_EQUALS) : key.operators;
+  return key.columns.map((name, at) => ({ name, bareType: key.types[at]!, equals: equal[at]! }));
 }
 
 function inBatches(rows: readonly Cells[]): (readonly Cells[])[] {
@@ -213,9 +235,7 @@ async function orphans(
   missing: readonly Cells[],
 ): Promise<FoundConflict[]> {
   const own = key.columns.map((name) => `c.${quoteName(name)}`).join(', ');
-  const equal = key.isPeriod ? key.operators.with(-1, OWN_EQUALS) : key.operators;
-  const columns = key.columns.map((name, at) => ({ name, bareType: key.types[at]!, equals: equal[at]! }));
-  const isMissing = hasKeyIn(columns, missing.slice(0, SHOWN + 1));
+  const isMissing = hasKeyIn(referringColumns(key), missing.slice(0, SHOWN + 1));
   const found = new Map<string, string>();
   for (const condition of conditions) {
     if (found.size > SHOWN) break;

@@ -157,7 +157,7 @@ export class TableMerge {
     this.#rules = new Map(rules);
     this.#isBaseUnsure = options.isBaseUnsure;
     this.counts = { schema: target.schema, name: target.name, inserted: 0, updated: 0, deleted: 0 };
-    this.written = { table: target, key, written: [], gone: [], heldBack: [] };
+    this.written = { table: target, key, written: [], updated: new Map(), gone: [], heldBack: [] };
   }
 
   async fetchPages(changes: readonly RowChange[]): Promise<void> {
@@ -225,6 +225,7 @@ export class TableMerge {
       for (const at of found) {
         written.add(updates[at]!);
         this.written.written.push(rows[at]!.key);
+        this.written.updated.set(rows[at]!.key, columns);
         this.counts.updated++;
       }
       const places = changed.map((at) => this.#places[at]!);
@@ -388,6 +389,7 @@ export class TableMerge {
     counts.updated++;
     written.written.push(key);
     const columns = [...cells.keys()].map((place) => this.#target.columns[place]!);
+    written.updated.set(key, columns);
     written.gone.push(found!);
     if (columns.some(({ name }) => this.#target.constrained.includes(name))) {
       const merged = new Map([...found!.entries(), ...cells]);
