@@ -39,12 +39,15 @@ export async function changedSequences(
   });
 }
 
-function nameOf({ schema, name }: Part): string {
+function nameOf({ schema, name }: Pick<Part, 'schema' | 'name'>): string {
   return quoteName(schema, name);
 }
 
-/** By nameOf(). */
-async function readStates(client: Client, sequences: readonly Part[]): Promise<Map<string, SequenceState>> {
+/** By quoteName(). */
+export async function readStates(
+  client: Client,
+  sequences: readonly Pick<Part, 'schema' | 'name'>[],
+): Promise<Map<string, SequenceState>> {
   const found = new Map<string, SequenceState>();
   for (let at = 0; at < sequences.length; at += SEQUENCES_MAX) {
     const names = sequences.slice(at, at + SEQUENCES_MAX).map(nameOf);

@@ -22,7 +22,7 @@ import { ChangeMerge } from './merge-changes.ts';
 import { mergeLargeObjects } from './merge-large-objects.ts';
 import { propertyStatements } from './merge-properties.ts';
 import { isRetyping, mergeSchema, NO_STEP, ownedIn, type SchemaStep } from './merge-schema.ts';
-import { mergeSequences } from './merge-sequences.ts';
+import { mergeSequences, placeSequences, readNumbered, withRestarts } from './merge-sequences.ts';
 import { VIOLATIONS } from './merge-table.ts';
 import { withOwnersPath, type WithPath } from './owners-path.ts';
 import { checkRetyped, NO_CAST, type RetypedColumns } from './retyped-columns.ts';
@@ -143,8 +143,15 @@ class Merger {
     // What can be read now is: from the first write on, others may be waiting.
     const objects = isAll && this.#isClean ? await this.#findLargeObjects(databaseOids) : undefined;
     const known = this.#step.before.length + after.length === 0 ? await this.#readCounterparts() : undefined;
-    if (this.#isClean) await this.#execute(this.#step.before, true);
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
+    const numbered =
+      isAll && this.#isClean ? await readNumbered(sides, tablesBefore, [...this.#step.before, ...after]) : undefined;
+    if (numbered !== undefined)
+      this.#step = { ...this.#step, before: await withRestarts(sides, numbered, this.#step.before) };
+    if (this.#isClean) await this.#execute(this.#step.before, true);
+    if (numbered !== undefined && this.#isClean && [...this.#merge.rules.values()].includes('renumber')) {
+      await placeSequences(sides, numbered, this.#merge.sequenceSteps, this.#role);
+    }
     const rows = new ChangeMerge({
       ...{ sides, merge: this.#merge, conflicts: this.#conflicts, timeZone },
       ...{ role: this.#role, newColumns: this.#step.newColumns, retyped: this.#retyped, own: this.#own },
@@ -167,7 +174,9 @@ class Merger {
     }
     const written = { ...this.#merge.comparison, databaseOids };
     const sequences =
-      isAll && this.#isClean ? await mergeSequences(sides, written, this.#merge.sequenceSteps) : undefined;
+      numbered !== undefined && this.#isClean
+        ? await mergeSequences(sides, written, numbered, this.#merge.sequenceSteps, this.#role)
+        : undefined;
     const outcome = {
       statements: [
         ...this.#renames.statements,
