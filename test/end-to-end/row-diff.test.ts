@@ -44,6 +44,10 @@ const SCHEMA = `
   INSERT INTO rewritten SELECT i, 'row ' || i FROM generate_series(1, 1000) AS i;
   CREATE TABLE tickets (code text PRIMARY KEY, number int GENERATED ALWAYS AS IDENTITY, seat text UNIQUE, customer int REFERENCES customers DEFERRABLE INITIALLY DEFERRED);
   INSERT INTO tickets (code, seat, customer) VALUES ('a', '1A', 1), ('b', '1B', 2), ('c', '1C', 3);
+  CREATE TABLE codes (id int PRIMARY KEY, code text UNIQUE);
+  CREATE TABLE coded (id int PRIMARY KEY, code text REFERENCES codes (code) ON UPDATE CASCADE);
+  INSERT INTO codes VALUES (1, 'a'), (2, 'b');
+  INSERT INTO coded VALUES (1, 'a'), (2, 'b');
   CREATE TABLE stays (room int4range, during daterange, guest text, PRIMARY KEY (room, during));
   INSERT INTO stays VALUES ('[1,2)', '[2026-01-01,2026-02-01)', 'Ann');`;
 
@@ -63,6 +67,9 @@ const CHANGES = `
   DELETE FROM tickets WHERE code IN ('a', 'b');
   INSERT INTO tickets (code, seat, customer) VALUES ('a', '1A', 1000), ('d', '1B', 1000);
   UPDATE tickets SET number = DEFAULT, customer = NULL WHERE code = 'c';
+  UPDATE codes SET code = 'c' WHERE id = 1;
+  UPDATE codes SET code = 'a' WHERE id = 2;
+  UPDATE coded SET code = 'a' WHERE id = 1;
   UPDATE stays SET during = '[2026-01-01,2026-01-15)';
   UPDATE parted SET region = 'us' WHERE id = 2;
   VACUUM FULL rewritten;
@@ -98,6 +105,8 @@ test(
     await runAll(CHANGES, await branchUri('dev'));
     const tables = await diff('dev', '--rows');
     assert.deepEqual(counts(tables), {
+      coded: [0, 1, 0],
+      codes: [0, 2, 0],
       customers: [1, 0, 2],
       items: [1, 2, 1],
       log: [3, 0, 2],
