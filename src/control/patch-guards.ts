@@ -8,14 +8,18 @@
 import { equalityOf, operatorNamed } from '../postgres/operators.ts';
 import { arrayLiteral } from '../postgres/sql-text.ts';
 
-/** Before the first row. */
+/** Before the first row. Actions that follow a primary key find nothing to do, by the order of the rows. */
 export function withoutEffects(tables: readonly string[]): string {
   return block(`${declared(tables)}
 BEGIN
-  IF EXISTS (SELECT FROM pg_trigger WHERE ${isWritten('tgrelid')} AND tgenabled = 'O' AND (NOT tgisinternal OR tgfoid::regproc::text ~ '_(cascade|setnull|setdefault)_'))
+  IF EXISTS (SELECT FROM pg_trigger WHERE ${isWritten('tgrelid')} AND tgenabled = 'O' AND NOT tgisinternal)
+    OR EXISTS (SELECT FROM pg_constraint JOIN pg_index ON indexrelid = conindid
+      WHERE contype = 'f' AND ${isWritten('confrelid')} AND NOT indisprimary AND concat(confupdtype, confdeltype) ~ '[cnd]')
     OR EXISTS (SELECT FROM pg_rewrite WHERE ${isWritten('ev_class')}) THEN
     SET LOCAL session_replication_role = replica;
   END IF;
+EXCEPTION WHEN insufficient_privilege THEN
+  RAISE WARNING 'triggers and actions of foreign keys may add to these changes, as this role may not set session_replication_role';
 END`);
 }
 

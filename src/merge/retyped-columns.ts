@@ -123,8 +123,9 @@ class RetypedCheck implements RetypedColumns {
     const { tables, columns, name } = retyped;
     const { comparison, isTargetOfBase } = this.#sides;
     const isOfBase = side === 'theirs' ? comparison.isBase : isTargetOfBase;
-    // What changes values makes the files anew.
-    const hasSameFiles = isOfBase && filesOf(tables[side]) === filesOf(tables.base);
+    // What changes values makes the files anew, unless another column has taken its place.
+    const hasSameFiles =
+      isOfBase && columns[side].number === columns.base.number && filesOf(tables[side]) === filesOf(tables.base);
     if (columns[side].type === columns.base.type || hasSameFiles) return new Set();
     const [was, is] = [tables.base, tables[side]].map((table) => withoutOthers(table, name)!);
     const pair = this.#pair(was!, is!, WHOLE, columns[side]);

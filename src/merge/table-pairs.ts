@@ -166,6 +166,9 @@ function ownCells(before: Table, after: Table, target: Table | undefined): Reado
   const known = new Set([...before.columns, ...after.columns].map(({ name }) => name));
   return new Map(
     (target?.columns ?? []).flatMap((column) => {
+      // Ours has dropped its expression.
+      if ([before, after].every(({ generated }) => generated.includes(column.name)))
+        return [[column.name, quoteName(column.name)] as const];
       const cell = known.has(column.name) ? undefined : oldCellOf(before, target!, column);
       return cell === undefined || (cell === NO_VALUE && column.isNotNull) ? [] : [[column.name, cell] as const];
     }),

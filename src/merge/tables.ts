@@ -40,6 +40,8 @@ export interface Table {
   readonly isPartitioned: boolean;
   /** But for generated ones. */
   readonly columns: readonly Column[];
+  /** Names of those. */
+  readonly generated: readonly string[];
   /** The highest number that a column has, or had. */
   readonly lastNumber: number;
   /** Columns by which a row is the same row; null: there are none. */
@@ -113,6 +115,7 @@ const IS_REFERENCED = `c.oid IN (
 const tablesWhere = (
   condition: string,
 ): string => `SELECT json_build_object('oid', c.oid::int8, 'schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p', 'lastNumber', c.relnatts,
+    'generated', ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped AND attgenerated <> ''),
     'constrained', COALESCE((${CONSTRAINED}), '[]'), 'references', COALESCE((${REFERENCES}), '[]'), 'columns', COALESCE((${COLUMNS}), '[]'), 'key', key.names, 'keyIndex', key.index, 'keyOperators', COALESCE(key.operators, '[]'),
     'parts', COALESCE((${PARTS}), '[]'),
     'isReferenced', ${IS_REFERENCED}, 'has_foreign_parts', c.relkind = 'p' AND EXISTS (

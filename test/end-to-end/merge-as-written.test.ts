@@ -235,3 +235,19 @@ test('a column gets another collation, keeps its own with another type, and its 
   const shown = `SELECT collation for (a), collation for (b), has_column_privilege('public', 'words', 'a', 'UPDATE') FROM words`;
   assert.equal(await branches.run('main', shown), '"C"|"POSIX"|t');
 });
+
+test('converted values in a column that has taken the place of another are as after USING; those of a column that is generated no more come', async () => {
+  await sides(
+    'converted',
+    `CREATE TABLE prices (id int PRIMARY KEY, price int, twice int GENERATED ALWAYS AS (2 * id) STORED); INSERT INTO prices VALUES (1, 150)`,
+    `INSERT INTO prices VALUES (2, 40)`,
+    `ALTER TABLE prices ADD euros numeric, ALTER twice DROP EXPRESSION; UPDATE prices SET euros = price / 100.0;
+     ALTER TABLE prices DROP price; ALTER TABLE prices RENAME euros TO price`,
+  );
+  assert.deepEqual(
+    (await branches.merge('converted')).conflicts.map(({ kind, column }) => [kind, column]),
+    [['cast', 'price']],
+  );
+  await branches.merge('converted', { prefer: 'theirs' });
+  assert.equal(await branches.run('main', 'SELECT price, twice FROM prices WHERE id = 2'), '40|4');
+});
