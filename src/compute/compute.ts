@@ -232,6 +232,8 @@ export class Compute {
       streaming.catch(() => {}); // The push is closed then, and the compute ends.
       if (!hasSlot) await times.lap('walPush', streaming);
       const compute = new Compute(options, { ...instance, proposer, walPush, streaming });
+      // Who compares it asks for its databases next, when the others are up too.
+      if (spec.hasNoClients) compute.#sessions.kept().catch(() => {});
       if (hasPrepared(instanceDir)) await compute.#endJointCommits();
       if (spec.adoption !== undefined) await times.lap('adoption', compute.#adopt(spec.adoption.owner));
       if (spec.catalog !== undefined) {
