@@ -145,6 +145,12 @@ export type Counterparts = Readonly<Record<string, string | null>>;
 /** What later merges of the same two branches have to know of a table into which rows came. It is stored; columns go by their numbers in that table. */
 export interface RememberedTable {
   readonly oid: number;
+  /** Absent: an earlier release has stored it. Columns by their numbers. */
+  readonly names?: {
+    readonly schema: string;
+    readonly name: string;
+    readonly columns: Readonly<Record<number, string>>;
+  };
   readonly picked?: PickedCells;
   readonly renumbered?: Renumbered;
 }
@@ -152,11 +158,12 @@ export interface RememberedTable {
 /** Of an earlier release there is only `key`, beside what nobody reads. */
 export interface PickedCells {
   readonly key: readonly number[];
+  readonly keyTypes?: readonly string[];
   /** In which times are written. */
   readonly timeZone?: string;
   readonly columns?: readonly number[];
-  /** Each key with what came in `columns` (merge/picked-before.ts), or with null where the row was deleted. Null: they were too many. */
-  readonly cells?: readonly (readonly [key: Cells, cells: Cells | null])[] | null;
+  /** Each key with what came in `columns` (merge/picked-before.ts; 0: nothing), or with null where the row was deleted. Null: they were too many. */
+  readonly cells?: readonly (readonly [key: Cells, cells: readonly (string | null | 0)[] | null])[] | null;
 }
 
 export interface Renumbered {
@@ -169,6 +176,10 @@ export interface Renumbered {
 export interface EarlierTable extends RememberedTable {
   /** Into which they came, as this merge calls it. */
   readonly side: MergeSide;
+  /** It has them by way of a third branch, whose number `oid` is. */
+  readonly isOfOthers?: boolean;
+  /** They came from a later state than the other side has: those rows count that the base has. */
+  readonly isOfLater?: boolean;
 }
 
 export interface RowMerge {

@@ -342,7 +342,7 @@ function undoingPoints({ context: { state } }: Control, pair: MergedPair, merge:
   const branchId = pair.branch.id;
   const base = { branchId, lsn: formatLsn(merge.after_lsn) };
   const changed = { branchId, lsn: formatLsn(merge.before_lsn), isBeforeMerge: true } as const;
-  const graph = new MergeGraph(state, pair.branch.project_id, merge.db_name);
+  const graph = new MergeGraph(state, pair, merge.db_name);
   const history = { isTargetOfBase: true, isUndo: true, earlier: renumberedAgain(state, graph, pair, merge) };
   return { database: merge.db_name, points: { base, changed }, history };
 }

@@ -36,8 +36,7 @@ test('nobody knows what a pick of an earlier release has brought, until a later 
   };
   const pair = { branch: create('main', 'template', 100), source: create('dev', 'main', 200) };
   const isUnsure = (lsn: number): boolean =>
-    earlierMerges(state, new MergeGraph(state, 'shop', 'db'), pair, { timelineId: 'dev', lsn: lsn as Lsn })
-      .isBaseUnsure;
+    earlierMerges(state, new MergeGraph(state, pair, 'db'), pair, { timelineId: 'dev', lsn: lsn as Lsn }).isBaseUnsure;
   assert.equal(isUnsure(200), true);
   const merge = {
     from_timeline_id: 'dev',
@@ -71,7 +70,12 @@ test('what has come by way of removed branches stays known, and nothing else of 
   const dev = await create('dev');
   const base = { timelineId: dev.timeline_id, lsn: dev.ancestor_lsn as Lsn };
   const isUnsure = (): boolean =>
-    earlierMerges(state, new MergeGraph(state, project.id, 'db'), { source: dev, branch: main }, base).isBaseUnsure;
+    earlierMerges(
+      state,
+      new MergeGraph(state, { source: dev, branch: main }, 'db'),
+      { source: dev, branch: main },
+      base,
+    ).isBaseUnsure;
 
   const feature = await create('feature');
   merge(main, feature);

@@ -7,8 +7,8 @@ import type { Counterparts, RowMerge } from '../api/row-comparison.ts';
 import { chained } from '../merge/counterparts.ts';
 import { formatLsn } from '../postgres/lsn.ts';
 import type { ControlContext } from './context.ts';
-import { earlierMerges, mergesOfPair } from './earlier-merges.ts';
-import { headOf, type Merge, MergeGraph } from './merge-graph.ts';
+import { earlierMerges, renumberingsOf } from './earlier-merges.ts';
+import { headOf, isIn, type Merge, MergeGraph } from './merge-graph.ts';
 import { counterpartsOf, type MergedPair } from './merge-records.ts';
 import type { PointOfBranch } from './past-branches.ts';
 import { type BranchRow, IS_STORED, type State } from './state.ts';
@@ -27,14 +27,18 @@ export async function findBase(
   database: string,
 ): Promise<{ readonly base: PointOfBranch; readonly history: History }> {
   const { state } = context;
-  const graph = new MergeGraph(state, pair.branch.project_id, database);
+  const graph = new MergeGraph(state, pair, database);
   const routesTo = (point: BranchPoint) =>
     [pair.source, pair.branch].map((each) => graph.routeTo(point, headOf(each)) ?? []);
-  const translated = new Set(mergesOfPair(graph, pair).map(({ sequence }) => sequence));
-  const renumberings = graph.merges.filter(({ sequence, hasRenumbered }) => hasRenumbered && !translated.has(sequence));
   // Its rows have other numbers on one side, and nothing translates them.
-  const isRenumbered = ({ point }: Candidate): boolean =>
-    routesTo(point).some((route) => route.some((merge) => renumberings.some((each) => isSamePair(each, merge))));
+  const isRenumbered = ({ point }: Candidate): boolean => {
+    const translated = new Set(renumberingsOf(graph, pair, point).map(({ merge }) => merge));
+    const inBase = graph.contentsOf(point, ({ isPick }) => !isPick);
+    const others = graph.merges.filter(
+      (each) => each.hasRenumbered && each.undone === undefined && !translated.has(each) && !isIn(inBase, each.into),
+    );
+    return routesTo(point).some((route) => route.some((merge) => others.some((each) => isSamePair(each, merge))));
+  };
   const found = (await candidates(context, graph, pair)).find((each) => !isRenumbered(each));
   const point = found?.point ?? (await partedAt(context, pair));
   const [theirs, ours] = routesTo(point) as [readonly Merge[], readonly Merge[]];

@@ -1,7 +1,7 @@
-/** What has come from where in one database of a project: where each timeline began, and the merges between them. */
+/** What has come from where in one database, for a merge of two branches: where each timeline began, and the merges between them. */
 import type { BranchPoint } from '../api/control.ts';
 import type { Lsn } from '../postgres/lsn.ts';
-import { UNKNOWN_LSN, withReached } from './merge-records.ts';
+import { type MergedPair, UNKNOWN_LSN, withReached } from './merge-records.ts';
 import type { BranchRow, MergeRow, State } from './state.ts';
 
 export interface Merge {
@@ -10,9 +10,9 @@ export interface Merge {
   readonly from: BranchPoint;
   /** From which on the target has it. */
   readonly into: BranchPoint;
+  /** From which on it has it no more. */
+  readonly undone: BranchPoint | undefined;
   readonly isPick: boolean;
-  /** What it brought is in part taken back in its source, by the undo of an earlier one. */
-  readonly hasUndone: boolean;
   readonly hasRenumbered: boolean;
   /** `MergeRow.remembered` is there. */
   readonly isRemembered: boolean;
@@ -21,13 +21,13 @@ export interface Merge {
 /** Up to where a state has what was written on each timeline. */
 export type Contents = ReadonlyMap<string, number>;
 
-interface Row extends Omit<MergeRow, 'counterparts' | 'remembered' | 'db_name'> {
+interface Row extends Omit<MergeRow, 'counterparts' | 'remembered' | 'db_name' | 'merged_at' | 'undone_at'> {
   /** Null: nothing is remembered. */
   readonly has_renumbered: number | null;
 }
 
 const ROWS = `${withReached('SELECT timeline_id FROM branches WHERE project_id = ?1')}
-  SELECT sequence, from_timeline_id, from_lsn, into_timeline_id, before_lsn, after_lsn, is_partial, merged_at, undone_at,
+  SELECT sequence, from_timeline_id, from_lsn, into_timeline_id, before_lsn, after_lsn, is_partial, undone_lsn,
     CASE WHEN remembered LIKE '%"renumbered":%' THEN 1 WHEN remembered IS NOT NULL THEN 0 END AS has_renumbered
   FROM merges WHERE into_timeline_id IN (SELECT timeline_id FROM reached) AND COALESCE(db_name, ?2) = ?2 ORDER BY sequence`;
 
@@ -39,41 +39,62 @@ export function isIn(contents: Contents, { timelineId, lsn }: BranchPoint): bool
   return lsn <= (contents.get(timelineId) ?? 0);
 }
 
-/** Whoever has its result has all of its source. */
-export function isWhole({ isPick, hasUndone }: Merge): boolean {
-  return !isPick && !hasUndone;
+/** Whether a state has the merge, and not its undo. */
+export function hasMerge(contents: Contents, { into, undone }: Merge): boolean {
+  return isIn(contents, into) && (undone === undefined || !isIn(contents, undone));
 }
 
 export class MergeGraph {
-  /** But for those that were undone; the oldest first. */
+  /** The oldest first. */
   readonly merges: readonly Merge[];
   readonly #origins = new Map<string, BranchPoint>();
   /** By their target; the newest first. */
   readonly #into: ReadonlyMap<string, readonly Merge[]>;
+  /** One of the two has undone a merge of the other's work, which stays its own. These have taken that along meanwhile. */
+  readonly #withUndone: ReadonlySet<Merge>;
 
-  constructor(state: State, projectId: string, database: string) {
+  constructor(state: State, { source, branch }: MergedPair, database: string) {
     const sql = 'SELECT timeline_id, ancestor_timeline_id, ancestor_lsn FROM branches WHERE project_id = ?';
-    for (const row of state.all<BranchRow>(sql, projectId)) {
+    for (const row of state.all<BranchRow>(sql, branch.project_id)) {
       this.#origins.set(row.timeline_id, { timelineId: row.ancestor_timeline_id, lsn: row.ancestor_lsn });
     }
-    const rows = state.all<Row>(ROWS, projectId, database);
-    const undone = rows.filter((row) => row.undone_at !== null);
     const merges: Merge[] = [];
-    for (const row of rows.filter((each) => each.undone_at === null)) {
+    for (const row of state.all<Row>(ROWS, branch.project_id, database)) {
+      const { sequence, into_timeline_id: timelineId, undone_lsn: undoneLsn } = row;
       const from = { timelineId: row.from_timeline_id, lsn: row.from_lsn };
       // Where a removed branch began (forgetMerges()).
-      if (row.before_lsn === 0) this.#origins.set(row.into_timeline_id, from);
+      if (row.before_lsn === 0) this.#origins.set(timelineId, from);
       else {
         merges.push({
-          ...{ sequence: row.sequence, from, into: { timelineId: row.into_timeline_id, lsn: endOf(row) } },
-          ...{ isPick: row.is_partial === 1, hasUndone: undone.some((each) => isTakenAlong(each, row)) },
+          ...{ sequence, from, into: { timelineId, lsn: endOf(row) }, isPick: row.is_partial === 1 },
+          undone: undoneLsn === null ? undefined : { timelineId, lsn: undoneLsn },
           ...{ hasRenumbered: row.has_renumbered === 1, isRemembered: row.has_renumbered !== null },
         });
       }
     }
     this.merges = merges;
     this.#into = Map.groupBy(merges.toReversed(), ({ into }) => into.timelineId);
+    const heads = [source, branch].map(headOf);
+    const [all, pasts] = [heads.map((head) => this.#reach(head, () => true)), heads.map((head) => this.pastOf(head))];
+    const undone = merges.filter(
+      ({ from, undone }) =>
+        undone !== undefined && all.some((each) => isIn(each, undone)) && pasts.some((each) => isIn(each, from)),
+    );
+    this.#withUndone = new Set(
+      merges.filter(({ sequence, into }) => {
+        const earlier = undone.filter((each) => each.sequence < sequence);
+        const contents = earlier.length > 0 ? this.#reach(into, () => true) : new Map<string, number>();
+        return earlier.some((each) => hasMerge(contents, each));
+      }),
+    );
   }
+
+  hasUndone(merge: Merge): boolean {
+    return this.#withUndone.has(merge);
+  }
+
+  /** Whoever has its result has all of its source. */
+  readonly isWhole = (merge: Merge): boolean => !merge.isPick && !this.hasUndone(merge);
 
   /** Where nothing was written on the timeline yet, it is what it began as. */
   hasOwnWrites({ timelineId, lsn }: BranchPoint): boolean {
@@ -82,18 +103,29 @@ export class MergeGraph {
   }
 
   /** By way of its ancestors, and of the merges that count. */
-  contentsOf(start: BranchPoint, counts: (merge: Merge) => boolean = isWhole): Contents {
+  contentsOf(start: BranchPoint, counts: (merge: Merge) => boolean = this.isWhole): Contents {
+    return this.#reach(start, this.#unlessUndone(start, counts));
+  }
+
+  #unlessUndone(start: BranchPoint, counts: (merge: Merge) => boolean): (merge: Merge) => boolean {
+    let all: Contents | undefined;
+    return (merge) =>
+      counts(merge) &&
+      (merge.undone === undefined || !isIn((all ??= this.#reach(start, (each) => !each.isPick)), merge.undone));
+  }
+
+  #reach(start: BranchPoint, counts: (merge: Merge) => boolean): Contents {
     return new Map(Array.from(this.#walk(start, counts), ([{ timelineId, lsn }]) => [timelineId, lsn]));
   }
 
   /** By way of its ancestors alone. */
   pastOf(start: BranchPoint): Contents {
-    return this.contentsOf(start, () => false);
+    return this.#reach(start, () => false);
   }
 
   /** The merges by which `start` has the point, in their order: as few as there are. Undefined: it has not. */
   routeTo(point: BranchPoint, start: BranchPoint): readonly Merge[] | undefined {
-    for (const [{ timelineId, lsn }, route] of this.#walk(start, isWhole)) {
+    for (const [{ timelineId, lsn }, route] of this.#walk(start, this.#unlessUndone(start, this.isWhole))) {
       if (timelineId === point.timelineId && lsn >= point.lsn) return route;
     }
     return undefined;
@@ -123,11 +155,4 @@ export class MergeGraph {
 /** Of one that has changed nothing, or whose commit was not found: anything after it began. The first release wrote down neither. */
 function endOf({ before_lsn: before, after_lsn: after }: Row): Lsn {
   return after !== null && after !== UNKNOWN_LSN ? after : (before ?? Infinity) + 1;
-}
-
-function isTakenAlong(undone: Row, later: Row): boolean {
-  const isOfPair = [undone.from_timeline_id, undone.into_timeline_id].every((each) =>
-    [later.from_timeline_id, later.into_timeline_id].includes(each),
-  );
-  return isOfPair && undone.sequence < later.sequence && undone.undone_at! >= later.merged_at;
 }

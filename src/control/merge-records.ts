@@ -93,7 +93,10 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
     state.run('DELETE FROM settled_conflicts WHERE from_timeline_id = ? AND into_timeline_id = ?', from, into);
   }
   for (const lsn of undoneLsns ?? []) {
-    state.run('UPDATE merges SET undone_at = ? WHERE into_timeline_id = ? AND after_lsn = ?', merged_at, into, lsn);
+    const ends = Array.from(commits.values(), ({ afterLsn }) => afterLsn);
+    const undoneLsn = ends.length > 0 ? Math.min(...ends) : (record.into_lsn ?? lsn) + 1;
+    const sql = 'UPDATE merges SET undone_at = ?, undone_lsn = ? WHERE into_timeline_id = ? AND after_lsn = ?';
+    state.run(sql, merged_at, undoneLsn, into, lsn);
   }
   if (undoneLsns !== undefined) return;
   for (const [at, database] of record.databases.entries()) {
@@ -106,6 +109,7 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
         before_lsn: commit?.beforeLsn ?? record.into_lsn ?? null,
         after_lsn: commit?.afterLsn ?? (xid === undefined ? null : UNKNOWN_LSN),
         is_partial: isPartial ? 1 : 0,
+        undone_lsn: null,
       },
       remembered: record.remembered === undefined ? null : JSON.stringify(record.remembered[at]),
       counterparts: counterparts ? JSON.stringify(counterparts) : null,
@@ -148,7 +152,7 @@ export function forgetMerges(state: State, branch: BranchRow): void {
   state.insert('merges', {
     ...{ from_timeline_id: ancestorId, from_lsn: branch.ancestor_lsn, into_timeline_id: timelineId },
     ...{ merged_at: branch.created_at, db_name: null, before_lsn: 0 as Lsn, after_lsn: null, undone_at: null },
-    ...{ is_partial: 1, remembered: null, counterparts: null },
+    ...{ is_partial: 1, undone_lsn: null, remembered: null, counterparts: null },
   });
 }
 

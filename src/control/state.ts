@@ -358,6 +358,14 @@ export const MIGRATIONS: readonly string[] = [
   `
   ALTER TABLE merges ADD COLUMN remembered TEXT;
   `,
+  // Where in its target a merge was undone. Of earlier ones: behind the last state that a merge took from there before.
+  `
+  ALTER TABLE merges ADD COLUMN undone_lsn INTEGER;
+  UPDATE merges SET undone_lsn = COALESCE((
+      SELECT max(later.from_lsn) + 1 FROM merges AS later
+      WHERE later.from_timeline_id = merges.into_timeline_id AND later.from_lsn >= merges.after_lsn AND later.merged_at <= merges.undone_at
+    ), after_lsn) WHERE undone_at IS NOT NULL;
+  `,
 ];
 
 /** Condition on branches: users see it. */
@@ -483,6 +491,8 @@ export interface MergeRow {
   readonly before_lsn: number | null;
   readonly after_lsn: number | null;
   readonly undone_at: number | null;
+  /** From there on the target has it no more. */
+  readonly undone_lsn: number | null;
   /** 1: only of some tables or rows. */
   readonly is_partial: number;
   /** `Counterparts` as JSON; null: they are not known. */

@@ -15,6 +15,8 @@ export interface AlignedPartitions {
   readonly detached: readonly string[];
   /** For ours, when all rows have come: Postgres then says whether they fit. */
   readonly attaching: readonly string[];
+  /** In any of the three. */
+  readonly isAnyMoved: boolean;
 }
 
 interface Partition {
@@ -43,6 +45,7 @@ export async function alignPartitions(
   const [was, their, our] = await Promise.all([base, theirs, ours].map(readPartitions));
   const detached: string[] = [];
   const attaching: string[] = [];
+  let isAnyMoved = false;
   for (const [name, is] of their!) {
     // As a fact a new foreign table is no partition.
     const [before, here] = [was!, our!].map((all) => all.get(name) ?? (is.isForeign ? { ...is, of: null } : undefined));
@@ -55,17 +58,16 @@ export async function alignPartitions(
         : [[client, `ALTER TABLE ${quoteName(of.schema, of.name)} ATTACH PARTITION ${name} ${of.bound}`]];
     if (isSame(here, before) && !isSame(is, before)) {
       if (!(await tryAll([...detach(base, before), ...detach(theirs, is), ...detach(ours, here)], roles))) continue;
+      isAnyMoved = true;
       detached.push(...detach(ours, here).map(([, statement]) => statement));
       attaching.push(...attach(ours, is).map(([, statement]) => statement));
     } else if (parentOf(here) !== parentOf(before) && (isSame(is, before) || isSame(is, here))) {
       const behind = isSame(is, before) ? [base, theirs] : [base];
-      await tryAll(
-        behind.flatMap((client) => [...detach(client, before), ...attach(client, here)]),
-        roles,
-      );
+      const steps = behind.flatMap((client) => [...detach(client, before), ...attach(client, here)]);
+      if (await tryAll(steps, roles)) isAnyMoved = true;
     }
   }
-  return { detached, attaching };
+  return { detached, attaching, isAnyMoved };
 }
 
 async function readPartitions(client: Client): Promise<ReadonlyMap<string, Partition>> {

@@ -26,7 +26,7 @@ export function pairNamed(
   const placeOf = (parent: string | undefined, { kind, name, args }: Named): string =>
     JSON.stringify([parent, kind, name, args]);
   const taken = new Set(first.map(byNumber));
-  const others = known === 'past' ? [] : second.filter((object) => !taken.has(object));
+  const others = second.filter((object) => !taken.has(object));
   const byPlace = new Map(others.map((each) => [placeOf(secondById!.has(each.parent) ? each.parent : '', each), each]));
   const found = new Map<Named, Named>();
   for (const object of first) {

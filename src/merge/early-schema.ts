@@ -30,7 +30,9 @@ export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, side
     const columnId = { ...id, kind: 'column' } as const;
     const early = ours.has(columnId) ? undefined : earlyDefault(sides, columnId);
     if (id.kind === 'default') return early === undefined ? [fact] : [];
-    const identity = typeof early === 'string' ? null : payload['identity']!;
+    // pg-delta would make the identity first, and its bounds are of the new type.
+    const isRetypedFirst = was?.payload['identity'] === null && was.payload['type'] !== payload['type'];
+    const identity = typeof early === 'string' || isRetypedFirst ? null : payload['identity']!;
     const mayWait = payload['identity'] === null && was?.payload['notNull'] !== true;
     const type =
       was !== undefined && isShorter(payload['type'], was.payload['type']) ? was.payload['type']! : payload['type']!;

@@ -3,7 +3,14 @@
  * theirs' changes are read, as far as there is room for them, and the pages fetched that have these rows here.
  */
 import { DatabaseError } from 'pg';
-import type { MergedTable, MergeRule, RememberedTable, RowChange, RowMerge } from '../api/row-comparison.ts';
+import type {
+  EarlierTable,
+  MergedTable,
+  MergeRule,
+  RememberedTable,
+  RowChange,
+  RowMerge,
+} from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
 import { AlreadyCome } from './already-come.ts';
@@ -22,6 +29,7 @@ import { OWN_PATH } from './owners-path.ts';
 import { CHANGES_MAX, IS_UNFIT, pickedKeys } from './picked-keys.ts';
 import { keyOfChange, PickedBefore, PickedNow } from './picked-before.ts';
 import { PREFETCH_MIN, prefetchAsChanged } from './prefetch.ts';
+import { asOfNow, namesOf } from './remembered.ts';
 import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
 import type { RetypedColumns } from './retyped-columns.ts';
 import { idleRules, ruleOf } from './rules.ts';
@@ -96,6 +104,7 @@ export class ChangeMerge {
   idleRules: readonly string[] | undefined;
   readonly #context: ChangesToMerge;
   #targets: ReadonlyMap<string, Table> = new Map();
+  #earlier: readonly EarlierTable[] = [];
   /** That is being read or written. */
   #pair: TablePair | undefined;
   #changeCount = 0;
@@ -112,6 +121,14 @@ export class ChangeMerge {
     this.#targets = new Map(
       (await readTables(sides.ours)).map((table) => [quoteName(table.schema, table.name), table]),
     );
+    const tables = { base: before, theirs: after, ours: [...this.#targets.values()] };
+    this.#earlier = await asOfNow(merge.earlier ?? [], tables, sides.base);
+    // The next base is no past of the merge that gave these numbers.
+    for (const { side, isOfLater, oid, renumbered } of this.#earlier) {
+      const target = tables.ours.find((table) => table.oid === oid);
+      if (side === 'ours' && isOfLater === true)
+        this.remembered.push({ oid, names: namesOf(target!), renumbered: renumbered! });
+    }
     const columnIn = (table: Table, column: string): Column | undefined =>
       this.#context.retyped.withoutCast.has(columnKey(table.schema, table.name, column))
         ? undefined
@@ -223,7 +240,7 @@ export class ChangeMerge {
     const keys = await pickedKeys(sides, pair, picks);
     const target = this.#targetOf(pair.afterTable);
     const hasKey = table.key.length > 0;
-    const picked = target && hasKey ? new PickedBefore(pair, target, merge.earlier ?? [], timeZone) : undefined;
+    const picked = target && hasKey ? new PickedBefore(pair, target, this.#earlier, timeZone) : undefined;
     const withPicked = picked?.isEmpty === false;
     if (picked?.isUnsure === true) conflicts.notes.push(`${table.schema}.${table.name}: ${PICKED_UNSURE}`);
     if (!withPicked && pair.before.parts.length + pair.after.parts.length === 0) return;
@@ -253,7 +270,8 @@ export class ChangeMerge {
       yield { pair, merging, changes };
     }
     if (merging === undefined) return;
-    if (pickedNow !== undefined) this.remembered.push({ oid: target!.oid, picked: pickedNow.remembered(timeZone) });
+    if (pickedNow !== undefined)
+      this.remembered.push({ oid: target!.oid, names: namesOf(target!), picked: pickedNow.remembered(timeZone) });
     for (const { name, bareType } of picks === undefined ? [] : target!.columns) {
       if (bareType === 'oid') conflicts.notes.push(`${table.schema}.${table.name}.${name}: ${NO_OBJECTS}`);
     }
@@ -283,11 +301,10 @@ export class ChangeMerge {
       const target = this.#targetOf(pair.afterTable);
       if (target === undefined) continue;
       const ruled = target.columns.find(({ name }) => this.#ruleOf(pair, name) === 'renumber');
-      const [, column = ruled, ids = new Map<string, string>()] =
-        renumberedBefore(merge.earlier ?? [], 'ours', target) ?? [];
+      const [, column = ruled, ids = new Map<string, string>()] = renumberedBefore(this.#earlier, 'ours', target) ?? [];
       if (column === undefined || !pair.table.columns.includes(column.name)) continue;
       if (ruled !== undefined) await new RenumberedKey(sides.ours, role, target, ruled).sequence();
-      const picked = new PickedBefore(pair, target, merge.earlier ?? [], timeZone);
+      const picked = new PickedBefore(pair, target, this.#earlier, timeZone);
       const at = pair.table.columns.indexOf(column.name);
       const inserted: string[] = [];
       for await (const changes of picked.since(await this.#compare(pair), sides.theirs)) {
@@ -322,7 +339,7 @@ export class ChangeMerge {
         const source = { oid: pair.afterTable.oid, column: number };
         const renumbered = { column: column.number, source, ids: await key.draw(moved, new Set(inserted)) };
         for (const [from, to] of renumbered.ids) ids.set(from, to);
-        this.remembered.push({ oid: target.oid, renumbered });
+        this.remembered.push({ oid: target.oid, names: namesOf(target), renumbered });
         const [from, to] = renumbered.ids[0]!;
         const others = moved.length === 1 ? '' : `, and ${moved.length - 1} more have new numbers`;
         conflicts.notes.push(`${name}: row ${from} of the other is ${to} here${others}`);
@@ -335,7 +352,7 @@ export class ChangeMerge {
   /** Whether ours has written under numbers that this merge gives to other rows (renumber.ts). That is a conflict. */
   async #hasOldNumbers(pairs: readonly TablePair[]): Promise<boolean> {
     const { sides, merge, conflicts, role } = this.#context;
-    const keys = Array.from(this.#targets.values(), (table) => renumberedBefore(merge.earlier ?? [], 'theirs', table));
+    const keys = Array.from(this.#targets.values(), (table) => renumberedBefore(this.#earlier, 'theirs', table));
     const numbering = await Numbering.of(
       keys.filter((key) => key !== undefined),
       [sides.theirs, sides.ours],

@@ -90,7 +90,7 @@ class Merger {
   #role: MergeRole | undefined;
   readonly #conflicts: Conflicts;
   #renames: Pick<AlignedNames, 'statements' | 'reverse'> = { statements: [], reverse: [] };
-  #partitions: AlignedPartitions = { detached: [], attaching: [] };
+  #partitions: AlignedPartitions = { detached: [], attaching: [], isAnyMoved: false };
   #step: SchemaStep = NO_STEP;
   #retyped: RetypedColumns = { withoutCast: new Set(), converted: new Set() };
   /** `PairOptions.own` */
@@ -256,6 +256,12 @@ class Merger {
     // Each of the other sides may have told the same.
     for (const conflict of conflicts) this.#conflicts.addOnce(conflict);
     if (this.#isClean && !isPicked) this.#partitions = await alignPartitions(sides, roles);
+    if (this.#partitions.isAnyMoved) {
+      // A table by itself names its own columns.
+      const own = await alignNames(sides, lineage);
+      this.#partitions = { ...this.#partitions, detached: [...this.#partitions.detached, ...own.statements] };
+      for (const conflict of own.conflicts) this.#conflicts.addOnce(conflict);
+    }
     // What users have put there cannot change what comes from there.
     await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
     const tables = await Promise.all([readTables(this.#base), readTables(this.#theirs)]);

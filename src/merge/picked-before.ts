@@ -1,6 +1,6 @@
 /**
  * A pick does not move the base, but of its rows it is the base: what either side does with them afterwards is a change, also where that makes them what they were. So
- * the rows that came are remembered as the source had them: their numbers, which the rule `sum` needs, and of other cells a hash.
+ * the cells that came are remembered as the source had them: numbers, which the rule `sum` needs, and of others a hash.
  */
 import { hash } from 'node:crypto';
 import type { Client } from 'pg';
@@ -8,8 +8,8 @@ import type { Cells, EarlierTable, PickedCells, RowChange } from '../api/row-com
 import { ownRows } from '../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from './by-keys.ts';
 import type { TablePair } from './table-pairs.ts';
-import { readCells, type Table } from './tables.ts';
-import { SUMMED_AS } from './three-way.ts';
+import { type Column, readCells, type Table } from './tables.ts';
+import { AS_PICKED, SUMMED_AS } from './three-way.ts';
 
 /** Of a table, by one pick. */
 const REMEMBERED_ROWS_MAX = 10_000;
@@ -32,7 +32,7 @@ export function withKnownCells<T extends RowChange>(change: T, ours: Cells | und
   if (change.kind === 'insert') return change;
   const known = (cell: string | null, at: number): string | null => {
     if (cell?.startsWith(UNKNOWN) !== true) return cell;
-    return cell === hashOf(ours?.[at] ?? null) ? ours![at]! : '"(as it was picked)"';
+    return cell === hashOf(ours?.[at] ?? null) ? ours![at]! : AS_PICKED;
   };
   return { ...change, before: change.before.map(known) };
 }
@@ -59,14 +59,25 @@ export class PickedBefore {
       const isWrittenOtherwise =
         picked.timeZone !== timeZone &&
         rows?.some(([values]) => values.some((value) => HAS_ZONE.test(value!))) === true;
-      if (rows === null || isWrittenOtherwise || order.includes(-1) || order.length !== picked.key.length) {
+      const isRetyped = picked.keyTypes?.some(
+        (type, at) =>
+          writtenAs(type) !== writtenAs(table.columns.find(({ number }) => number === picked.key[at])?.type ?? ''),
+      );
+      if (
+        rows === null ||
+        isWrittenOtherwise ||
+        isRetyped === true ||
+        order.includes(-1) ||
+        order.length !== picked.key.length
+      ) {
         this.isUnsure = true;
         continue;
       }
       const places = picked.columns!.map((number) => columns.indexOf(nameOf(number)));
       for (const [values, cells] of rows) {
-        const row = cells && new Map(cells.map((cell, at) => [places[at]!, cell]));
-        this.#rows.set(JSON.stringify(order.map((at) => values[at])), row);
+        const row = JSON.stringify(order.map((at) => values[at]));
+        const come = cells?.flatMap((cell, at) => (cell === 0 ? [] : [[places[at]!, cell] as const]));
+        this.#rows.set(row, come === undefined ? null : new Map([...(this.#rows.get(row) ?? []), ...come]));
       }
     }
   }
@@ -124,14 +135,14 @@ export class PickedBefore {
 /** What is to be remembered of this pick. */
 export class PickedNow {
   readonly #keyAt: readonly number[];
-  readonly #key: readonly number[];
+  readonly #key: readonly Column[];
   /** Of the others that come: place among the compared ones, and number in the target. */
   readonly #columns: readonly { readonly at: number; readonly number: number; readonly isSummed: boolean }[];
-  #rows: [Cells, Cells | null][] | null = [];
+  #rows: NonNullable<PickedCells['cells']>[number][] | null = [];
 
   constructor({ table: { key, columns } }: TablePair, target: Table) {
     this.#keyAt = key.map((name) => columns.indexOf(name));
-    this.#key = key.map((name) => target.columns.find((column) => column.name === name)!.number);
+    this.#key = key.map((name) => target.columns.find((column) => column.name === name)!);
     this.#columns = target.columns
       .filter(({ name }) => columns.includes(name) && !key.includes(name))
       .map(({ name, number, bareType }) => ({ at: columns.indexOf(name), number, isSummed: SUMMED_AS.has(bareType) }));
@@ -141,19 +152,31 @@ export class PickedNow {
     for (const change of changes) {
       if (this.#rows === null) return;
       const row = change.kind === 'delete' ? change.before : change.after;
-      const cells = this.#columns.map(({ at, isSummed }) =>
-        isSummed || row[at] === null ? row[at]! : hashOf(row[at]!)!,
-      );
+      const cells = this.#columns.map(({ at, isSummed }) => {
+        if (change.kind === 'update' && change.before[at] === row[at]) return 0;
+        return isSummed ? row[at]! : (hashOf(row[at]!) ?? null);
+      });
       this.#rows.push([this.#keyAt.map((at) => row[at]!), change.kind === 'delete' ? null : cells]);
       if (this.#rows.length > REMEMBERED_ROWS_MAX) this.#rows = null;
     }
   }
 
   remembered(timeZone: string): PickedCells {
-    return { key: this.#key, timeZone, columns: this.#columns.map(({ number }) => number), cells: this.#rows };
+    return {
+      key: this.#key.map(({ number }) => number),
+      keyTypes: this.#key.map(({ type }) => type),
+      timeZone,
+      columns: this.#columns.map(({ number }) => number),
+      cells: this.#rows,
+    };
   }
 }
 
 function hashOf(cell: string | null): string | undefined {
   return cell === null ? undefined : UNKNOWN + hash('sha256', cell, 'base64').slice(0, HASH_CHARACTERS);
+}
+
+/** Types that write their values alike are one. */
+function writtenAs(type: string): string {
+  return type.replace(/^(?:smallint|bigint)$/, 'integer').replace(/^character varying(?:\(\d+\))?$/, 'text');
 }

@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
+import { contentsOf, differenceOf } from '../../test/end-to-end/schema-contents.ts';
 import { amcheck, VanillaPostgres } from '../../test/end-to-end/vanilla.ts';
 import { rounds } from '../../test/extent.ts';
 import type { MergeOutcome, RowMerge, Settlement } from '../api/row-comparison.ts';
@@ -91,27 +92,9 @@ function schemaIn({ schema, message = '' }: MergeOutcome['conflicts'][number]): 
   return schema || (/\b(s\d+)"?\./.exec(message)?.[1] ?? '');
 }
 
-const TABLES = `SELECT n.nspname, c.relname, c.oid::regclass::text FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'r' AND nspname LIKE 's%' ORDER BY 1, 2`;
-const DEFINITIONS = `
-  SELECT n.nspname, concat_ws(' ', c.relname || '.' || a.attname, format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid), col_description(c.oid, attnum))
-    FROM pg_attribute a JOIN pg_class c ON c.oid = attrelid JOIN pg_namespace n ON n.oid = relnamespace LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
-    WHERE nspname LIKE 's%' AND attnum > 0 AND NOT attisdropped AND relkind IN ('r', 'p', 'v')
-  UNION ALL SELECT nspname, conname || ' ' || pg_get_constraintdef(k.oid) FROM pg_constraint k JOIN pg_namespace n ON n.oid = connamespace WHERE nspname LIKE 's%' AND conparentid = 0
-  UNION ALL SELECT nspname, pg_get_indexdef(c.oid) FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname LIKE 's%' AND relkind IN ('i', 'I') AND NOT relispartition
-  UNION ALL SELECT schemaname, viewname || definition FROM pg_views WHERE schemaname LIKE 's%'
-  UNION ALL SELECT schemaname, sequencename || ' at ' || COALESCE(last_value, 0) FROM pg_sequences WHERE schemaname LIKE 's%'`;
-
-/** Of each schema every definition and every row, as text in an order of its own. */
-async function contentsOf(database: string): Promise<Map<string, string[]>> {
-  const tables = (await run(database, [TABLES])) as [string, string, string][];
-  // Each cell as Postgres writes it: jsonb would make the same of some that are not.
-  const rows = tables.map(
-    ([schema, name, sql]) =>
-      `SELECT '${schema}', '${name} ' || (SELECT json_object_agg(key, value ORDER BY key) FROM json_each(to_json(t)))::text FROM ONLY ${sql} AS t`,
-  );
-  const found = (await run(database, [[DEFINITIONS, ...rows].join(' UNION ALL ')])) as [string, string][];
-  const bySchema = Map.groupBy(found, ([schema]) => schema);
-  return new Map(Array.from(bySchema, ([schema, lines]) => [schema, lines.map(([, line]) => line).sort()]));
+async function read(database: string): Promise<Map<string, string[]>> {
+  const client = await postgres.connect(database);
+  return contentsOf(client).finally(() => client.end());
 }
 
 /** Tells of the first schema that differs all that is needed to see why. */
@@ -120,12 +103,10 @@ async function assertSame(
   databases: readonly [string, string],
   what: string,
 ): Promise<void> {
-  const [is, was] = await Promise.all(databases.map(contentsOf));
+  const [is, was] = await Promise.all(databases.map(read));
   for (const schema of schemas) {
-    const [actual = [], expected = []] = [is!.get(schema.name), was!.get(schema.name)];
-    if (actual.join('\n') === expected.join('\n')) continue;
-    const only = (lines: string[], others: string[]) => lines.filter((line) => !others.includes(line)).join('\n');
-    assert.fail(`${what}: has\n${only(actual, expected)}\nand lacks\n${only(expected, actual)}\n${describe(schema)}`);
+    const difference = differenceOf(is!.get(schema.name), was!.get(schema.name));
+    if (difference !== undefined) assert.fail(`${what}: ${difference}\n${describe(schema)}`);
   }
 }
 

@@ -1,13 +1,13 @@
 /**
  * Columns to which one side has given another type. What the other side has written there gets the plain cast, as Postgres does not keep a `USING`. Where the first side's values are
- * not the plain cast of the base's, it may have had one, so that is a conflict. Nobody can tell it from an UPDATE.
+ * not the plain cast of the base's, it may have had one, so that is a conflict. Nobody can tell it from an UPDATE. So it is where a new column has taken the place of the old.
  */
 import type { Client, DatabaseError } from 'pg';
 import type { MergeSide, RowChange } from '../api/row-comparison.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
 import { isNewValue, withoutOthers } from './column-changes.ts';
 import { compareRows } from './compare-rows.ts';
-import type { Conflicts } from './conflicts.ts';
+import { BOTH_SIDES, type Conflicts } from './conflicts.ts';
 import { lockTables } from './lock-tables.ts';
 import { columnKey } from './merge-schema.ts';
 import { OWN_PATH } from './owners-path.ts';
@@ -40,6 +40,8 @@ interface Retyped {
   readonly name: string;
   /** Rows are known by it: it is of the key, or there is none. */
   readonly isIdentity: boolean;
+  /** The sides in which it is another one than in the base. */
+  readonly remadeIn: readonly MergeSide[];
 }
 
 /** data_exception, cannot_coerce */
@@ -52,6 +54,12 @@ const MESSAGES: Readonly<Record<MergeSide, string>> = {
   ours: 'the type has changed here, and values too, as by USING, which cannot be done to what the other has written: change it there in the same way first, or settle for theirs if a plain cast is right',
 };
 
+const REMADE: Readonly<Record<MergeSide, string>> = {
+  theirs:
+    'the other has made the column anew, with other values, which cannot be done for what was written here: do the same here first, or settle for ours if that is to stay as it is',
+  ours: 'the column was made anew here, with other values, which cannot be done for what the other has written: do the same there first, or settle for theirs if that is to come as it is',
+};
+
 /** `pairs`: of the base and theirs. */
 export async function checkRetyped(
   sides: RetypedSides,
@@ -61,7 +69,7 @@ export async function checkRetyped(
 ): Promise<RetypedColumns> {
   const found = pairs
     .filter(({ before, after, table }) => before.parts.length + after.parts.length + table.notes.length > 0)
-    .flatMap((pair) => retypedIn(pair, ours.get(quoteName(pair.table.schema, pair.table.name))));
+    .flatMap((pair) => retypedIn(sides, pair, ours.get(quoteName(pair.table.schema, pair.table.name))));
   const check = new RetypedCheck(sides, conflicts);
   // Rows are found by their keys when the others are looked at.
   for (const each of found.toSorted((a, b) => Number(b.isIdentity) - Number(a.isIdentity))) await check.look(each);
@@ -69,15 +77,30 @@ export async function checkRetyped(
   return check;
 }
 
-function retypedIn({ beforeTable: base, afterTable: theirs, table }: TablePair, ours: Table | undefined): Retyped[] {
+function retypedIn(
+  sides: RetypedSides,
+  { beforeTable: base, afterTable: theirs, table }: TablePair,
+  ours: Table | undefined,
+): Retyped[] {
   if (base === undefined || ours === undefined) return [];
   return theirs.columns.flatMap((column) => {
     const { name } = column;
     const [was, here] = [base, ours].map(({ columns }) => columns.find((each) => each.name === name));
-    if (was === undefined || here === undefined || (was.type === column.type && was.type === here.type)) return [];
-    const isIdentity = table.key.length === 0 || table.key.includes(name);
-    return [{ tables: { base, theirs, ours }, columns: { base: was, theirs: column, ours: here }, name, isIdentity }];
+    if (was === undefined || here === undefined) return [];
+    const [tables, columns] = [
+      { base, theirs, ours },
+      { base: was, theirs: column, ours: here },
+    ];
+    const remadeIn = BOTH_SIDES.filter(
+      (side) => isOfBase(sides, side) && tables[side].oid === base.oid && columns[side].number !== was.number,
+    );
+    if (was.type === column.type && was.type === here.type && remadeIn.length === 0) return [];
+    return [{ tables, columns, name, remadeIn, isIdentity: table.key.length === 0 || table.key.includes(name) }];
   });
+}
+
+function isOfBase({ comparison, isTargetOfBase }: RetypedSides, side: MergeSide): boolean {
+  return side === 'theirs' ? comparison.isBase : isTargetOfBase;
 }
 
 class RetypedCheck implements RetypedColumns {
@@ -96,7 +119,7 @@ class RetypedCheck implements RetypedColumns {
     const { schema, name: table } = tables.theirs;
     await this.#sides.role?.actAsOwnerOf(tables.ours);
     // Spares reading the whole table.
-    const isTheirs = columns.theirs.type !== columns.base.type;
+    const isTheirs = columns.theirs.type !== columns.base.type || retyped.remadeIn.includes('theirs');
     if (!isTheirs && (await this.#hasWritten('theirs', retyped, columns.ours)) === false) return;
     const [theirs, ours] = [await this.#conversions('theirs', retyped), await this.#conversions('ours', retyped)];
     if (theirs === undefined || ours === undefined) this.withoutCast.add(columnKey(schema, table, name));
@@ -113,7 +136,8 @@ class RetypedCheck implements RetypedColumns {
       if (other === 'ours') await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
       if ((await this.#hasWritten(other, retyped, columns[other])) === false) continue;
       const types = { base: columns.base.type, ours: columns.ours.type, theirs: columns.theirs.type };
-      const conflict = { kind: 'cast', schema, table, column: name, ...types, message: MESSAGES[side] } as const;
+      const message = (retyped.remadeIn.includes(side) ? REMADE : MESSAGES)[side];
+      const conflict = { kind: 'cast', schema, table, column: name, ...types, message } as const;
       if (this.#conflicts.sideOf(conflict) !== other) this.#conflicts.add(conflict, [other]);
     }
   }
@@ -121,12 +145,10 @@ class RetypedCheck implements RetypedColumns {
   /** Some of the side's values that are not the plain cast of the base's. Undefined: those have none. */
   async #conversions(side: MergeSide, retyped: Retyped): Promise<ReadonlySet<string> | undefined> {
     const { tables, columns, name } = retyped;
-    const { comparison, isTargetOfBase } = this.#sides;
-    const isOfBase = side === 'theirs' ? comparison.isBase : isTargetOfBase;
-    // What changes values makes the files anew, unless another column has taken its place.
-    const hasSameFiles =
-      isOfBase && columns[side].number === columns.base.number && filesOf(tables[side]) === filesOf(tables.base);
-    if (columns[side].type === columns.base.type || hasSameFiles) return new Set();
+    // A new type that changes values makes the files anew.
+    const hasSameFiles = isOfBase(this.#sides, side) && filesOf(tables[side]) === filesOf(tables.base);
+    const isAsItWas = columns[side].type === columns.base.type || hasSameFiles;
+    if (isAsItWas && !retyped.remadeIn.includes(side)) return new Set();
     const [was, is] = [tables.base, tables[side]].map((table) => withoutOthers(table, name)!);
     const pair = this.#pair(was!, is!, WHOLE, columns[side]);
     const at = pair.table.columns.indexOf(name);
@@ -146,11 +168,19 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /** Values of the column, or any row if rows are known by it. Undefined: some cannot be cast to the type of `as`. */
-  #hasWritten(side: MergeSide, { tables, name, isIdentity }: Retyped, as: Column): Promise<boolean | undefined> {
+  #hasWritten(
+    side: MergeSide,
+    { tables, name, isIdentity, remadeIn }: Retyped,
+    as: Column,
+  ): Promise<boolean | undefined> {
     const [was, is] = [tables.base, tables[side]].map((table) => (isIdentity ? table : withoutOthers(table, name)!));
     const pair = this.#pair(was!, is!, side === 'theirs' ? this.#sides.comparison : WHOLE, as);
     const at = pair.table.columns.indexOf(name);
-    return this.#some(side, pair, (change) => isIdentity || isNewValue(change, at));
+    return this.#some(
+      side,
+      pair,
+      (change) => isIdentity || isNewValue(change, at) || (remadeIn.length > 0 && change.kind === 'insert'),
+    );
   }
 
   /** The one column is read as `as` has it, the others as the second table has them. */

@@ -98,8 +98,12 @@ function newTable(table: Table): TablePair {
 }
 
 function pair(before: Table, after: Table, options: PairOptions): TablePair {
-  // A table that was dropped and made again has numbers of its own.
-  const { columns, added, notes, isAnyOther } = pairColumns(before, after, options.isBase && before.oid === after.oid);
+  // A table that was dropped and made again has numbers of its own. In a merge, what is the same has one name.
+  const { columns, added, notes, isAnyOther } = pairColumns(
+    before,
+    after,
+    options.isBase && before.oid === after.oid && options.columnIn === undefined,
+  );
   const extra = options.columnIn === undefined ? [] : added;
   // Before a merge that is undone, a column had values that is dropped since.
   const isAnyBack = extra.some(({ number }) => number <= before.lastNumber);
@@ -121,8 +125,9 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
       const target = options.columnIn?.(after, each.after);
       const { type } = table.columns.find((column) => column.name === each[which])!;
       // A type with a schema is a user's, which this side may not have.
-      if (target?.type.includes('.') === false && target.type !== type)
-        read.set(name, asIn(target, name, options.isCutOff));
+      const common = [target?.type, target?.bareType].find((each) => each?.includes('.') === false);
+      if (common !== undefined && target!.type !== type)
+        read.set(name, asIn({ ...target!, type: common }, name, options.isCutOff));
       return name;
     });
     // Under a name that no column has.

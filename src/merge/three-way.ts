@@ -50,6 +50,9 @@ export const SUMMED_AS: ReadonlyMap<string, string> = new Map([
   ...['real', 'double precision', 'money', 'interval'].map((type) => [type, type] as const),
 ]);
 
+/** In the place of a cell of the base that nobody knows (picked-before.ts). No rule can tell what a side has done to it. */
+export const AS_PICKED = '(as it was picked)';
+
 const NONE = { kind: 'none' } as const;
 
 /** `ours`: the cells of the row with the same key, in the order of the compared columns; undefined where there is none. */
@@ -89,8 +92,9 @@ function mergeCells(base: Cells | undefined, theirs: Cells, ours: Cells, { prefe
   const conflicts: CellConflict[] = [];
   const ruled: number[] = [];
   theirs.forEach((cell, column) => {
-    const rule = rules.get(column);
     const was = base?.[column];
+    const given = rules.get(column);
+    const rule = was === AS_PICKED && (given?.rule === 'json' || given?.rule === 'sum') ? undefined : given;
     const is = ours[column]!;
     // Two that each add 1 have not made the same change.
     const areTwo = is !== null && (rule?.rule === 'sum' || typeof rule?.rule === 'object');

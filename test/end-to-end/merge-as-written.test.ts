@@ -176,6 +176,25 @@ test('a column that was dropped and made again has its new values, and an undo b
   assert.equal(await branches.run('main', 'TABLE again; TABLE less'), '1|old\n1|old');
 });
 
+test('a partition keeps its values when it is detached and its table renames a column; a serial key becomes a larger identity', async () => {
+  await sides(
+    'detached',
+    `CREATE TABLE parts (id int PRIMARY KEY, a text) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF parts DEFAULT; INSERT INTO parts VALUES (1, 'a');
+     CREATE TABLE widened (id serial PRIMARY KEY); INSERT INTO widened DEFAULT VALUES`,
+    `ALTER TABLE parts DETACH PARTITION part; ALTER TABLE parts RENAME a TO b;
+     ALTER TABLE widened ALTER id DROP DEFAULT, ALTER id TYPE bigint; DROP SEQUENCE widened_id_seq; ALTER TABLE widened ALTER id ADD GENERATED ALWAYS AS IDENTITY (START 2)`,
+    `INSERT INTO parts VALUES (2, 'ours')`,
+  );
+  assert.deepEqual((await branches.merge('detached')).conflicts, []);
+  assert.equal(
+    await branches.run(
+      'main',
+      'SELECT a FROM part ORDER BY id; INSERT INTO widened DEFAULT VALUES; SELECT count(*) FROM widened',
+    ),
+    'a\nours\n2',
+  );
+});
+
 test('a table with a serial column gets another owner, and more statistics', async () => {
   await sides(
     'given',

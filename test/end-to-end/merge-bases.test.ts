@@ -106,6 +106,70 @@ test('of rows that were picked, the pick is the base', async () => {
   await branches.delete('picking');
 });
 
+test('a pick is the base of the cells that it brought alone, and no rule guesses what they were', async () => {
+  await branches.run(
+    'main',
+    `CREATE TABLE cells (id int PRIMARY KEY, likes int, tags jsonb); INSERT INTO cells VALUES (1, 10, '{"a": 1, "b": 1}')`,
+  );
+  for (const each of ['tagging', 'liking']) await branches.create(each);
+  await branches.run('tagging', `UPDATE cells SET tags = tags || '{"c": 1}'`);
+  await merge('tagging', { pick: [{ table: 'cells' }] });
+  await branches.run('liking', 'UPDATE cells SET likes = 15');
+  for (const into of ['main', 'tagging']) await merge('liking', { into });
+  await branches.run('main', `UPDATE cells SET tags = tags - 'a'`);
+  await branches.run('tagging', `UPDATE cells SET tags = tags - 'b'`);
+  const rules = { 'cells.likes': 'sum', 'cells.tags': 'json' } as const;
+  assert.deepEqual(
+    (await branches.merge('tagging', { rules })).conflicts.map(({ column }) => column),
+    ['tags'],
+  );
+  await merge('tagging', { rules, prefer: 'ours' });
+  assert.equal(await branches.run('main', 'SELECT likes, tags FROM cells'), '15|{"b": 1, "c": 1}');
+  for (const each of ['tagging', 'liking']) await branches.delete(each);
+});
+
+test('a merge is undone where that was done, and its branch keeps its work, whoever has brought that back', async () => {
+  await branches.run('main', 'CREATE TABLE undone (id int PRIMARY KEY)');
+  await branches.create('working');
+  await branches.run('working', 'INSERT INTO undone VALUES (1), (2)');
+  await merge('working');
+  await branches.create('between');
+  await merge('between', { into: 'working' });
+  await merge('working', { undo: true });
+  await branches.run('between', 'DELETE FROM undone WHERE id = 1');
+  await merge('working', { into: 'between' });
+  await branches.merge('working');
+  assert.deepEqual([await rowsOf('between', 'undone'), await rowsOf('main', 'undone')], ['(2)', '(1) (2)']);
+  for (const each of ['working', 'between']) await branches.delete(each);
+});
+
+test('new numbers are known by way of third branches, and in a table that was made again and renamed', async () => {
+  await branches.run('main', 'CREATE TABLE notes (id serial PRIMARY KEY, text text)');
+  await branches.create('noting');
+  await branches.run('main', `INSERT INTO notes VALUES (100, 'ours'); SELECT setval('notes_id_seq', 200)`);
+  await branches.run('noting', `INSERT INTO notes VALUES (100, 'theirs')`);
+  await branches.create('noting-on', 'noting');
+  await branches.run('noting', `INSERT INTO notes VALUES (101, 'later')`);
+  await merge('noting', { rules: { 'notes.id': 'renumber' } });
+  await branches.create('carrier');
+  await merge('carrier', { into: 'noting' });
+  await branches.run(
+    'main',
+    'CREATE TABLE copy (LIKE notes INCLUDING INDEXES); INSERT INTO copy TABLE notes; DROP TABLE notes; ALTER TABLE copy RENAME TO notes',
+  );
+  for (const source of ['noting', 'noting-on', 'noting-on']) {
+    await branches.run(source, `UPDATE notes SET text = text || '+' WHERE id = 100`);
+    await merge(source);
+  }
+  await branches.run('noting-on', 'ALTER TABLE notes RENAME text TO line');
+  await merge('noting-on');
+  assert.equal(
+    await branches.run('main', `SELECT string_agg(line, ' ' ORDER BY id) FROM notes`),
+    'ours+ later theirs++',
+  );
+  for (const each of ['noting-on', 'noting', 'carrier']) await branches.delete(each);
+});
+
 const KEYS = [0, 1, 2, 3, 4, 5];
 /** Of a row, by how often it was written anywhere; a branch writes only rows of which it has the last. Null: there is none. */
 type Versions = readonly { readonly count: number; readonly value: string | null }[];

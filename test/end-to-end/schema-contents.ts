@@ -1,0 +1,47 @@
+/** All that the schemas `s1`, `s2`, … of a database have, as text: the oracle of merges. */
+import type { Client } from 'pg';
+
+const OF = `JOIN pg_namespace n ON nspname ~ '^s\\d' AND n.oid =`;
+const TABLES = `SELECT nspname, relname, c.oid::regclass::text FROM pg_class c ${OF} relnamespace WHERE relkind = 'r'`;
+const grants = (acl: string): string =>
+  `(SELECT string_agg(grantee::regrole || privilege_type, ' ' ORDER BY grantee, privilege_type) FROM aclexplode(${acl}))`;
+const DEFINITIONS = [
+  `concat_ws(' ', relname, relkind, reloptions, relreplident, relrowsecurity, pg_get_expr(relpartbound, c.oid), obj_description(c.oid, 'pg_class'),
+      ${grants(`COALESCE(relacl, acldefault('r', relowner))`)}, (SELECT string_agg(inhparent::regclass::text, ' ') FROM pg_inherits WHERE inhrelid = c.oid))
+    FROM pg_class c ${OF} relnamespace WHERE relkind IN ('r', 'p', 'v')`,
+  `concat_ws(' ', relname || '.' || attname, format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid), col_description(c.oid, attnum),
+      attidentity, attgenerated, attcollation::regcollation, attstattarget, ${grants('attacl')})
+    FROM pg_attribute JOIN pg_class c ON c.oid = attrelid ${OF} relnamespace LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
+    WHERE attnum > 0 AND NOT attisdropped AND relkind IN ('r', 'p', 'v')`,
+  `concat_ws(' ', conrelid::regclass, conname, pg_get_constraintdef(k.oid)) FROM pg_constraint k ${OF} connamespace WHERE conparentid = 0`,
+  `pg_get_indexdef(c.oid) || indisvalid FROM pg_class c JOIN pg_index ON indexrelid = c.oid ${OF} relnamespace WHERE NOT relispartition`,
+  `relname || pg_get_viewdef(c.oid) FROM pg_class c ${OF} relnamespace WHERE relkind = 'v'`,
+  `pg_get_triggerdef(g.oid) || tgenabled::text FROM pg_trigger g JOIN pg_class c ON c.oid = tgrelid ${OF} relnamespace WHERE NOT tgisinternal`,
+  `concat_ws(' ', relname, polname, pg_get_expr(polqual, polrelid)) FROM pg_policy JOIN pg_class c ON c.oid = polrelid ${OF} relnamespace`,
+  `pg_get_functiondef(p.oid) FROM pg_proc p ${OF} pronamespace`,
+  `concat_ws(' ', typname, typdefault, (SELECT string_agg(enumlabel, ' ' ORDER BY enumsortorder) FROM pg_enum WHERE enumtypid = t.oid))
+    FROM pg_type t ${OF} typnamespace WHERE typtype IN ('e', 'd')`,
+  `concat_ws(' ', relname, seqmax, seqstart, seqincrement, 'at', pg_sequence_last_value(c.oid),
+      (SELECT pg_describe_object(refclassid, refobjid, refobjsubid) FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND refobjsubid > 0))
+    FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid ${OF} relnamespace`,
+].map((each) => `SELECT nspname::text, ${each}`);
+
+/** Of each schema every definition and every row, in an order of its own. */
+export async function contentsOf(client: Client): Promise<Map<string, string[]>> {
+  const read = async (text: string) => (await client.query<string[]>({ text, rowMode: 'array' })).rows;
+  // Each cell as Postgres writes it: jsonb would make the same of some that are not.
+  const rows = (await read(TABLES)).map(
+    ([schema, name, sql]) =>
+      `SELECT '${schema}', '${name} ' || (SELECT json_object_agg(key, value ORDER BY key) FROM json_each(to_json(all_cells)))::text FROM ONLY ${sql} AS all_cells`,
+  );
+  const bySchema = Map.groupBy(await read([...DEFINITIONS, ...rows].join(' UNION ALL ')), ([schema]) => schema!);
+  return new Map(Array.from(bySchema, ([schema, lines]) => [schema, lines.map(([, line]) => line!).sort()]));
+}
+
+/** Undefined: there is none. */
+export function differenceOf(actual: readonly string[] = [], expected: readonly string[] = []): string | undefined {
+  if (actual.join('\n') === expected.join('\n')) return undefined;
+  const only = (lines: readonly string[], others: readonly string[]) =>
+    lines.filter((line) => !others.includes(line)).join('\n');
+  return `has\n${only(actual, expected)}\nand lacks\n${only(expected, actual)}`;
+}
