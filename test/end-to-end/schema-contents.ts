@@ -8,17 +8,17 @@ const grants = (acl: string): string =>
 const DEFINITIONS = [
   `concat_ws(' ', relname, relkind, reloptions, relreplident, relrowsecurity, pg_get_expr(relpartbound, c.oid), obj_description(c.oid, 'pg_class'),
       ${grants(`COALESCE(relacl, acldefault('r', relowner))`)}, (SELECT string_agg(inhparent::regclass::text, ' ') FROM pg_inherits WHERE inhrelid = c.oid))
-    FROM pg_class c ${OF} relnamespace WHERE relkind IN ('r', 'p', 'v')`,
+    FROM pg_class c ${OF} relnamespace WHERE relkind IN ('r', 'p', 'v', 'm')`,
   `concat_ws(' ', relname || '.' || attname, format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid), col_description(c.oid, attnum),
       attidentity, attgenerated, attcollation::regcollation, attstattarget, ${grants('attacl')})
     FROM pg_attribute JOIN pg_class c ON c.oid = attrelid ${OF} relnamespace LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
     WHERE attnum > 0 AND NOT attisdropped AND relkind IN ('r', 'p', 'v')`,
-  `concat_ws(' ', conrelid::regclass, conname, pg_get_constraintdef(k.oid)) FROM pg_constraint k ${OF} connamespace WHERE conparentid = 0`,
-  `pg_get_indexdef(c.oid) || indisvalid FROM pg_class c JOIN pg_index ON indexrelid = c.oid ${OF} relnamespace WHERE NOT relispartition`,
-  `relname || pg_get_viewdef(c.oid) FROM pg_class c ${OF} relnamespace WHERE relkind = 'v'`,
+  `concat_ws(' ', conrelid::regclass, conname, pg_get_constraintdef(k.oid), obj_description(k.oid, 'pg_constraint')) FROM pg_constraint k ${OF} connamespace WHERE conparentid = 0 AND conislocal`,
+  `concat_ws(' ', pg_get_indexdef(c.oid), indisvalid, indisclustered, indisreplident, obj_description(c.oid, 'pg_class')) FROM pg_class c JOIN pg_index ON indexrelid = c.oid ${OF} relnamespace WHERE NOT relispartition`,
+  `relname || pg_get_viewdef(c.oid) FROM pg_class c ${OF} relnamespace WHERE relkind IN ('v', 'm')`,
   `pg_get_triggerdef(g.oid) || tgenabled::text FROM pg_trigger g JOIN pg_class c ON c.oid = tgrelid ${OF} relnamespace WHERE NOT tgisinternal`,
   `concat_ws(' ', relname, polname, pg_get_expr(polqual, polrelid)) FROM pg_policy JOIN pg_class c ON c.oid = polrelid ${OF} relnamespace`,
-  `pg_get_functiondef(p.oid) FROM pg_proc p ${OF} pronamespace`,
+  `concat(pg_get_functiondef(p.oid), obj_description(p.oid, 'pg_proc'), ${grants(`COALESCE(proacl, acldefault('f', proowner))`)}) FROM pg_proc p ${OF} pronamespace`,
   `concat_ws(' ', typname, typdefault, (SELECT string_agg(enumlabel, ' ' ORDER BY enumsortorder) FROM pg_enum WHERE enumtypid = t.oid))
     FROM pg_type t ${OF} typnamespace WHERE typtype IN ('e', 'd')`,
   `concat_ws(' ', relname, seqmax, seqstart, seqincrement, 'at', pg_sequence_last_value(c.oid),
