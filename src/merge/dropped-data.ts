@@ -1,6 +1,7 @@
 /** Of the tables and columns that theirs has dropped, those that have values in ours which the base does not have: they would be lost. */
 import type { StableId } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
+import type { RowChange } from '../api/row-comparison.ts';
 import { ownRows, quoteName } from '../postgres/sql-text.ts';
 import { isNewValue, withoutOthers } from './column-changes.ts';
 import { compareRows } from './compare-rows.ts';
@@ -59,7 +60,7 @@ async function heirsOf(client: Client, { schema, name }: Name): Promise<Name[]> 
   return (await client.query<Name>(HEIRS, [quoteName(schema, name)])).rows;
 }
 
-/** In the column, or, without one, in the table. Rows that are only gone have none. */
+/** In the column, or, without one, in the table. Rows that are only gone have none, nor new ones with what the column began with. */
 async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: string): Promise<boolean> {
   await role?.actAsOwnerOf(of);
   const [before, now] = await Promise.all(
@@ -73,8 +74,13 @@ async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: s
   await lockTables(ours, [ownRows(now)], 'SHARE');
   const pair = pairTables(before === undefined ? [] : [before], [now], WHOLE).pairs[0]!;
   const at = column === undefined ? undefined : pair.table.columns.indexOf(column);
+  const initial = now.columns.find(({ name }) => name === column)?.missing;
+  const isNew = (change: RowChange): boolean => {
+    if (at === undefined) return change.kind !== 'delete';
+    return isNewValue(change, at) && (change.kind !== 'insert' || change.after[at] !== initial);
+  };
   for await (const changes of compareRows(base, ours, pair)) {
-    if (changes.some((change) => (at === undefined ? change.kind !== 'delete' : isNewValue(change, at)))) return true;
+    if (changes.some(isNew)) return true;
   }
   return false;
 }

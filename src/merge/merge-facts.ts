@@ -4,6 +4,7 @@
  */
 import type { DependencyEdge, Fact, FactBase, StableId } from '@supabase/pg-delta/core';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from './conflicts.ts';
+import { areAmong, mergeLabels } from './merge-labels.ts';
 import { redacted } from './secrets.ts';
 
 export type Core = typeof import('@supabase/pg-delta/core');
@@ -84,9 +85,9 @@ class FactMerge {
     const key = this.#core.encodeId(fact.id);
     const ours = this.#facts.get(key);
     const was = this.#sides.base.get(fact.id);
-    if (ours === undefined || (was !== undefined && this.#isSame(ours, was))) {
+    if (ours === undefined || (was !== undefined && this.#isSame(ours, was)) || hasLabelsOf(fact, ours)) {
       this.#facts.set(key, fact);
-    } else if (!this.#isSame(ours, fact)) {
+    } else if (!this.#isSame(ours, fact) && !hasLabelsOf(ours, fact)) {
       const sides = { ours: this.#show(ours), theirs: this.#show(fact) };
       this.#decide(fact.id, sides, 'both have made this, each in its own way', () => this.#facts.set(key, fact));
     }
@@ -119,11 +120,24 @@ class FactMerge {
       return;
     }
     const is = ours.payload[attribute] ?? null;
-    const take = (): void => {
-      this.#facts.set(key, { ...ours, payload: { ...ours.payload, [attribute]: to as never } });
+    const take = (value = to): void => {
+      this.#facts.set(key, { ...ours, payload: { ...ours.payload, [attribute]: value as never } });
     };
     if (textOf(is) === textOf(to)) return;
     if (textOf(is) === textOf(from)) return take();
+    if (id.kind === 'type' && attribute === 'values' && [from, to, is].every((each) => Array.isArray(each))) {
+      const [was, there, here] = [from, to, is] as [string[], string[], string[]];
+      // One that has put them into another order has made another type.
+      if (
+        [there, here].every((labels) =>
+          areAmong(
+            was.filter((label) => labels.includes(label)),
+            labels,
+          ),
+        )
+      )
+        return take(mergeLabels(was, there, here));
+    }
     const sides = { base: textOf(from), ours: textOf(is), theirs: textOf(to) };
     this.#decide(id, sides, `both have changed this (${attribute})`, take);
   }
@@ -187,6 +201,12 @@ class FactMerge {
   #edgeKey({ from, kind, to }: DependencyEdge): string {
     return `${this.#core.encodeId(from)}|${kind}|${this.#core.encodeId(to)}`;
   }
+}
+
+/** Of enums that both have made. */
+function hasLabelsOf({ id, payload }: Fact, other: Fact): boolean {
+  const [all, some] = [payload['values'], other.payload['values']];
+  return id.kind === 'type' && Array.isArray(all) && Array.isArray(some) && areAmong(some as string[], all as string[]);
 }
 
 export function subjectOf(id: StableId): Pick<FoundConflict, 'kind' | 'schema' | 'table' | 'column'> {

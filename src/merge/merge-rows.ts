@@ -24,6 +24,7 @@ import { propertyStatements } from './merge-properties.ts';
 import { isRetyping, mergeSchema, NO_STEP, ownedIn, type SchemaStep } from './merge-schema.ts';
 import { mergeSequences, placeSequences, readNumbered, withRestarts } from './merge-sequences.ts';
 import { VIOLATIONS } from './merge-table.ts';
+import { withColumnsBack } from './old-cells.ts';
 import { withOwnersPath, type WithPath } from './owners-path.ts';
 import { checkRetyped, NO_CAST, type RetypedColumns } from './retyped-columns.ts';
 import { isSameSchema } from './same-schema.ts';
@@ -265,6 +266,7 @@ class Merger {
     // What users have put there cannot change what comes from there.
     await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
     const tables = await Promise.all([readTables(this.#base), readTables(this.#theirs)]);
+    if (this.#merge.isUndo === true) tables[1] = withColumnsBack(...tables);
     if (this.#isClean && !isSame) {
       this.#step = await mergeSchema(
         { ...sides, rights: this.#rights, role: this.#role, baseTables: tables[0], tables: tables[1] },

@@ -245,6 +245,7 @@ export class TableMerge {
       const found = present.get(JSON.stringify(this.#keyOfChange(given)));
       const change = given.isPicked === true ? this.#withKnownCells(given, found) : given;
       const row = change.kind === 'insert' ? change.after : change.before;
+      if (found === undefined && this.#isOnlyBack(change)) continue;
       const isOther = (place: number | undefined, at: number): place is undefined =>
         place === undefined || (this.#isNew[at]! && change.kind !== 'insert');
       // A column that was not there has not been changed there.
@@ -271,6 +272,13 @@ export class TableMerge {
     if (!isSame) throw new StrataError('unavailable', MOVED_ON);
     const refused = new Set(await this.#executeHalves(statements, error));
     await this.#expect(statements.filter((each) => !refused.has(each)));
+  }
+
+  /** An undo has nothing for a row that was deleted since but cells of columns that come back. */
+  #isOnlyBack(change: RowChange): boolean {
+    const { table, afterTable } = this.#pair;
+    const isBack = (at: number) => afterTable.columns.some(({ name, isBack }) => isBack && name === table.columns[at]);
+    return change.kind === 'update' && change.after.every((cell, at) => cell === change.before[at] || isBack(at));
   }
 
   #withKnownCells(change: MergedChange, found: Cells | undefined): MergedChange {

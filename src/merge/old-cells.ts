@@ -14,11 +14,23 @@ export const NO_VALUE = 'NULL::text';
  */
 export function oldCellOf(before: Table | undefined, table: Table, column: Column): string | undefined {
   if (column.missing !== null) return `${literal(column.missing)}::text`;
-  if (column.default === null || hasOldFile(before, table)) return NO_VALUE;
+  if (column.default === null || (hasOldFile(before, table) && column.isBack === undefined)) return NO_VALUE;
   const [, text, constant = text] = CONSTANT.exec(column.default) ?? [];
   // A type with a schema is a user's, which the others may not have.
   const type = [column.type, column.bareType].find((each) => !each.includes('.')) ?? 'text';
   return constant === undefined ? undefined : constant === 'NULL' ? NO_VALUE : `${constant}::${type}`;
+}
+
+/** The tables before a merge that is undone. Rows that were made since get the default in a column that comes back. */
+export function withColumnsBack(after: readonly Table[], before: readonly Table[]): Table[] {
+  return before.map((table) => {
+    const left = after.find(({ oid }) => oid === table.oid)?.columns;
+    const isBack = ({ name }: Column): boolean => left?.every((each) => each.name !== name) === true;
+    return {
+      ...table,
+      columns: table.columns.map((each) => (isBack(each) ? { ...each, missing: null, isBack: true } : each)),
+    };
+  });
 }
 
 export function hasOldFile(before: Table | undefined, table: Table): boolean {

@@ -117,6 +117,7 @@ class RetypedCheck implements RetypedColumns {
   async look(retyped: Retyped): Promise<void> {
     const { tables, columns, name } = retyped;
     const { schema, name: table } = tables.theirs;
+    this.#lookForSuccessor(retyped);
     await this.#sides.role?.actAsOwnerOf(tables.ours);
     // Spares reading the whole table.
     const isTheirs = columns.theirs.type !== columns.base.type || retyped.remadeIn.includes('theirs');
@@ -131,7 +132,7 @@ class RetypedCheck implements RetypedColumns {
       ['theirs', 'ours', theirs],
       ['ours', 'theirs', ours],
     ] as const) {
-      if (conversions?.size === 0) continue;
+      if (conversions?.size === 0 || (await this.#areUpdates(retyped, conversions))) continue;
       // Nobody writes between this look and the ALTER TABLE.
       if (other === 'ours') await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
       if ((await this.#hasWritten(other, retyped, columns[other])) === false) continue;
@@ -140,6 +141,40 @@ class RetypedCheck implements RetypedColumns {
       const conflict = { kind: 'cast', schema, table, column: name, ...types, message } as const;
       if (this.#conflicts.sideOf(conflict) !== other) this.#conflicts.add(conflict, [other]);
     }
+  }
+
+  /** Both have given it the same type, and most of the side's values are as they were. */
+  async #areUpdates(
+    { tables, columns, name }: Retyped,
+    conversions: ReadonlySet<string> | undefined,
+  ): Promise<boolean> {
+    const isAlike = columns.theirs.type === columns.ours.type && columns.ours.type !== columns.base.type;
+    if (!isAlike || conversions === undefined || conversions.size >= CONVERSIONS_MAX) return false;
+    const values = `SELECT FROM ${ownRows(tables.base)} WHERE ${quoteName(name)} IS NOT NULL OFFSET ${2 * conversions.size} LIMIT 1`;
+    return (await this.#sides.base.query(values)).rowCount === 1;
+  }
+
+  /** Both have added a column, and in one side it has since taken the place of this one. */
+  #lookForSuccessor({ tables, columns, name, remadeIn }: Retyped): void {
+    const [side, both] = remadeIn;
+    if (side === undefined || both !== undefined) return;
+    const twin = tables[side === 'ours' ? 'theirs' : 'ours'].columns.find(
+      (each) =>
+        each.type === columns[side].type &&
+        (each.number === columns[side].number || each.name.includes(name)) &&
+        [tables.base, tables[side]].every((table) => table.columns.every((other) => other.name !== each.name)),
+    );
+    if (twin === undefined) return;
+    const [made, has] = side === 'ours' ? ['here', 'in the other'] : ['in the other', 'here'];
+    const message = `a new column has taken its place ${made}, and ${twin.name} is new ${has}: if that is the same, give it that place there too; if not, settle this for either side`;
+    const conflict = {
+      kind: 'schema',
+      schema: tables.theirs.schema,
+      table: tables.theirs.name,
+      column: name,
+      message,
+    } as const;
+    if (this.#conflicts.sideOf(conflict) === undefined) this.#conflicts.add(conflict, BOTH_SIDES);
   }
 
   /** Some of the side's values that are not the plain cast of the base's. Undefined: those have none. */

@@ -70,7 +70,7 @@ export function pairTables(before: readonly Table[], after: readonly Table[], op
   const pairs = after.map((table) => {
     const other = sameOid.get(table) ?? byName.get(nameOf(table));
     taken.add(other);
-    return other === undefined ? newTable(table) : pair(other, table, options);
+    return other === undefined ? newTable(table, options.own?.get(nameOf(table))) : pair(other, table, options);
   });
   return { pairs, gone: before.filter((table) => !taken.has(table)) };
 }
@@ -79,14 +79,21 @@ function nameOf({ schema, name }: Table): string {
   return quoteName(schema, name);
 }
 
-function newTable(table: Table): TablePair {
+/** `target`: ours has made it too. */
+function newTable(table: Table, target: Table | undefined): TablePair {
   const { schema, name, isPartitioned, isReferenced, columns, key, parts } = table;
-  const names = columns.map((column) => column.name);
-  const side = { columns: names.map((each) => quoteName(each)), key: (key ?? []).map((each) => quoteName(each)) };
+  const own = ownCells(table, table, target);
+  const names = [...columns.map((column) => column.name), ...own.keys()];
+  const read = new Map(Array.from(own, ([name, cell]) => [quoteName(` ${name}`), cell]));
+  const side = {
+    columns: [...columns.map((each) => quoteName(each.name)), ...read.keys()],
+    read,
+    key: (key ?? []).map((each) => quoteName(each)),
+  };
   return {
     beforeTable: undefined,
     afterTable: table,
-    ownColumns: [],
+    ownColumns: [...own.keys()],
     isKeyInteger: false,
     table: {
       ...{ schema, name, isPartitioned, isReferenced, columns: names, key: key ?? [], notes: ['the table is new'] },

@@ -24,6 +24,8 @@ export interface Column {
   readonly isNotNull: boolean;
   /** An identity that no UPDATE may set. */
   readonly isAlwaysGenerated: boolean;
+  /** A merge has dropped it, and is undone. */
+  readonly isBack?: true;
 }
 
 /** What has a file of its own. */

@@ -270,3 +270,43 @@ test('converted values in a column that has taken the place of another are as af
   await branches.merge('converted', { prefer: 'theirs' });
   assert.equal(await branches.run('main', 'SELECT price, twice FROM prices WHERE id = 2'), '40|4');
 });
+
+test('both add labels to an enum, make the same table and give a column the same type', async () => {
+  const both = `ALTER TABLE alike ALTER n TYPE bigint; CREATE TABLE twice (id int PRIMARY KEY); CREATE TYPE size AS ENUM ('s')`;
+  await sides(
+    'alike',
+    `CREATE TYPE mood AS ENUM ('a', 'z'); CREATE TABLE alike (id int PRIMARY KEY, n int); INSERT INTO alike SELECT i, i FROM generate_series(1, 3) i`,
+    `${both}; ALTER TYPE mood ADD VALUE 'b' BEFORE 'z'; ALTER TYPE mood ADD VALUE 'theirs'; ALTER TYPE size ADD VALUE 'm';
+     UPDATE alike SET n = 10 WHERE id = 1; INSERT INTO twice VALUES (1)`,
+    `${both}; ALTER TYPE mood ADD VALUE 'ours'; UPDATE alike SET n = 20 WHERE id = 2; ALTER TABLE twice ADD n int NOT NULL DEFAULT 4; ALTER TABLE twice ALTER n DROP DEFAULT`,
+  );
+  assert.deepEqual((await branches.merge('alike')).conflicts, []);
+  const shown = 'SELECT enum_range(NULL::mood), enum_range(NULL::size), (SELECT sum(n) FROM alike), n FROM twice';
+  assert.equal(await branches.run('main', shown), '{a,b,z,ours,theirs}|{s,m}|33|4');
+});
+
+test('a column that both have added, and that has taken another’s place in one, is asked about', async () => {
+  const expand = 'ALTER TABLE expanded ADD wide text; UPDATE expanded SET wide = upper(word)';
+  await sides(
+    'expanded',
+    `CREATE TABLE expanded (id int PRIMARY KEY, word text); INSERT INTO expanded VALUES (1, 'a')`,
+    `${expand}; ALTER TABLE expanded DROP word; ALTER TABLE expanded RENAME wide TO word`,
+    expand,
+  );
+  assert.match(
+    (await branches.merge('expanded')).conflicts[0]!.message!,
+    /taken its place in the other, and wide is new here/,
+  );
+});
+
+test('rows that were made or deleted since do not keep a merge of columns from being undone', async () => {
+  await sides(
+    'defaults',
+    `CREATE TABLE defaults (id int PRIMARY KEY, n int NOT NULL DEFAULT 5, at timestamptz NOT NULL DEFAULT now()); INSERT INTO defaults VALUES (1, 1, '2020-01-01'), (2, 2, now())`,
+    'ALTER TABLE defaults DROP n, DROP at, ADD added int DEFAULT 3',
+  );
+  await branches.merge('defaults');
+  await branches.run('main', 'INSERT INTO defaults VALUES (3); DELETE FROM defaults WHERE id = 2');
+  assert.deepEqual((await branches.merge('defaults', { undo: true })).conflicts, []);
+  assert.equal(await branches.run('main', `SELECT id, n, at < '2021-01-01' FROM defaults ORDER BY id`), '1|1|t\n3|5|f');
+});
