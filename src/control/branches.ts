@@ -9,6 +9,7 @@
  * Failing at 3 removes it again. Deleting hides the rows first, then stops computes, removes the timeline, and last the rows; a restart goes on where it stopped.
  * A timeline in which others begin is removed with the last of them.
  */
+import type { BranchPoint } from '../api/control.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import { newBranchRow } from './branch-row.ts';
@@ -217,17 +218,15 @@ export class Branches {
 
   /** One that no user sees, at a state that is known to be kept, in the timeline of a branch that may be deleted. */
   async createAt(
-    ownerId: string,
-    lsn: Lsn,
+    { timelineId, lsn }: BranchPoint,
     kept: Pick<BranchRow, 'kept_for'> & Partial<Pick<BranchRow, 'name' | 'deleted_at'>>,
     endpoint?: EndpointOptions,
   ): Promise<BranchRow> {
     const { state, operations, now } = this.#context;
     const id = newBranchId();
     const operationId = state.transaction(() => {
-      const owner = state.get<BranchRow>(`SELECT * FROM branches WHERE id = ? AND ${IS_STORED}`, ownerId);
-      if (owner === undefined)
-        throw new StrataError('unavailable', `branch ${ownerId} was removed meanwhile: try again`);
+      const owner = state.get<BranchRow>(`SELECT * FROM branches WHERE timeline_id = ? AND ${IS_STORED}`, timelineId);
+      if (owner === undefined) throw new StrataError('unavailable', 'a branch was removed meanwhile: try again');
       const { project_id: projectId } = owner;
       const row = newBranchRow({
         ...{ id, name: id, project_id: projectId, created_at: now() },

@@ -5,6 +5,8 @@ import { World } from './fake-world.ts';
 import { recordMerge } from './merge-records.ts';
 import { type BranchRow, MERGE_BASE } from './state.ts';
 
+const MINUTE_MS = 60_000;
+
 test('the last merge of two branches is kept from half of its time in history on, until there is a later one or a branch is gone', async () => {
   await using world = new World();
   const { state, control, storage } = world;
@@ -24,13 +26,15 @@ test('the last merge of two branches is kept from half of its time in history on
     world.nowMs += ms;
     control.dueWork.look();
     await control.operations.idle();
-    return state.all<BranchRow>('SELECT * FROM branches WHERE kept_for = ?', MERGE_BASE).map((row) => row.ancestor_lsn);
+    return state
+      .all<BranchRow>('SELECT * FROM branches WHERE kept_for = ? ORDER BY created_at', MERGE_BASE)
+      .map((row) => row.ancestor_lsn);
   };
   const first = merge(dev, main);
-  assert.deepEqual(await keptAfter(RETENTION_MS.default / 2 - 1), []);
-  assert.deepEqual(await keptAfter(1), [first]);
+  assert.deepEqual(await keptAfter(RETENTION_MS.default / 2 - MINUTE_MS), []);
+  assert.deepEqual(await keptAfter(MINUTE_MS), [first]);
   const second = merge(main, dev);
-  assert.deepEqual(await keptAfter(1), [first], 'the second may be undone');
+  assert.deepEqual(await keptAfter(RETENTION_MS.default / 2), [first, second], 'the second may be undone');
   assert.deepEqual(await keptAfter(RETENTION_MS.default / 2), [second]);
   assert.deepEqual(
     control.branches
@@ -42,6 +46,6 @@ test('the last merge of two branches is kept from half of its time in history on
   merge(dev, main);
   assert.equal((await keptAfter(RETENTION_MS.default)).length, 1);
   control.deletedBranches.remove(project.id, dev.id);
-  assert.deepEqual(await keptAfter(0), []);
+  assert.deepEqual(await keptAfter(MINUTE_MS), []);
   assert.equal(storage.timelines.has(dev.timeline_id), false);
 });

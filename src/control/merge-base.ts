@@ -8,7 +8,7 @@ import { chained } from '../merge/counterparts.ts';
 import { formatLsn } from '../postgres/lsn.ts';
 import type { ControlContext } from './context.ts';
 import { earlierMerges, renumberingsOf } from './earlier-merges.ts';
-import { headOf, isIn, type Merge, MergeGraph } from './merge-graph.ts';
+import { type Contents, headOf, isIn, type Merge, MergeGraph } from './merge-graph.ts';
 import { counterpartsOf, type MergedPair } from './merge-records.ts';
 import type { PointOfBranch } from './past-branches.ts';
 import { type BranchRow, IS_STORED, type State } from './state.ts';
@@ -39,11 +39,15 @@ export async function findBase(
     );
     return routesTo(point).some((route) => route.some((merge) => others.some((each) => isSamePair(each, merge))));
   };
-  const found = (await candidates(context, graph, pair)).find((each) => !isRenumbered(each));
+  const found = await newestKept(context, graph, pair, (each) => !isRenumbered(each));
   const point = found?.point ?? (await partedAt(context, pair));
   const [theirs, ours] = routesTo(point) as [readonly Merge[], readonly Merge[]];
   return {
-    base: { branchId: (found?.owner ?? pair.source).id, lsn: formatLsn(point.lsn), ...(found && { isKept: true }) },
+    base: {
+      branchId: (found?.owner ?? pair.source).id,
+      lsn: formatLsn(point.lsn),
+      ...(found && { timelineId: point.timelineId }),
+    },
     history: {
       ...earlierMerges(state, graph, pair, point),
       isTargetOfBase: ours.length === 0,
@@ -52,33 +56,39 @@ export async function findBase(
   };
 }
 
-/** Of each timeline the last state that both have, and that is kept. One that has another in it comes before that. */
-async function candidates(
-  { state, storage }: ControlContext,
+/** Of the states that both have, and that are kept. Where none has all the others in it: the one that has most. */
+async function newestKept(
+  context: ControlContext,
   graph: MergeGraph,
   { source, branch }: MergedPair,
-): Promise<Candidate[]> {
+  isFit: (candidate: Candidate) => boolean,
+): Promise<Candidate | undefined> {
   const inTheirs = graph.contentsOf(headOf(source));
-  const found: (Candidate & { readonly size: number })[] = [];
+  let best: (Candidate & { readonly contents: Contents }) | undefined;
+  const sizeOf = (contents: Contents = new Map()): number =>
+    [...contents.values()].reduce((sum, each) => sum + each, 0);
   for (const [timelineId, inOurs] of graph.contentsOf(headOf(branch))) {
-    const common = Math.min(inOurs, inTheirs.get(timelineId) ?? 0);
-    const owner =
-      common === 0
-        ? undefined
-        : state.get<BranchRow>(`SELECT * FROM branches WHERE timeline_id = ? AND ${IS_STORED}`, timelineId);
-    if (owner === undefined) continue;
-    const held = `SELECT max(ancestor_lsn) AS lsn FROM branches WHERE ancestor_timeline_id = ? AND ancestor_lsn <= ? AND ${IS_STORED}`;
-    const heldLsn = state.get<{ lsn: number | null }>(held, timelineId, common)!.lsn;
-    const lsn = heldLsn === common || (await storage.status(timelineId)).oldestLsn > common ? heldLsn : common;
-    if (lsn === null || !graph.hasOwnWrites({ timelineId, lsn })) continue;
-    const point = { timelineId, lsn };
-    found.push({
-      point,
-      owner,
-      size: [...graph.contentsOf(point).values()].reduce((sum, each) => sum + each, 0),
-    });
+    const common = { timelineId, lsn: Math.min(inOurs, inTheirs.get(timelineId) ?? 0) };
+    if (isIn(best?.contents ?? new Map(), common)) continue;
+    const kept = await lastKept(context, common);
+    if (kept === undefined || !graph.hasOwnWrites(kept.point) || !isFit(kept)) continue;
+    const contents = graph.contentsOf(kept.point);
+    if (sizeOf(contents) > sizeOf(best?.contents)) best = { ...kept, contents };
   }
-  return found.toSorted((a, b) => b.size - a.size);
+  return best;
+}
+
+/** That point or, when history has passed it, the last before it at which a branch begins. */
+async function lastKept(
+  { state, storage }: ControlContext,
+  { timelineId, lsn }: BranchPoint,
+): Promise<Candidate | undefined> {
+  const owner = state.get<BranchRow>(`SELECT * FROM branches WHERE timeline_id = ? AND ${IS_STORED}`, timelineId);
+  if (owner === undefined) return undefined;
+  const held = `SELECT max(ancestor_lsn) AS lsn FROM branches WHERE ancestor_timeline_id = ? AND ancestor_lsn <= ? AND ${IS_STORED}`;
+  const heldLsn = state.get<{ lsn: number | null }>(held, timelineId, lsn)!.lsn;
+  const keptLsn = heldLsn === lsn || (await storage.status(timelineId)).oldestLsn > lsn ? heldLsn : lsn;
+  return keptLsn === null ? undefined : { owner, point: { timelineId, lsn: keptLsn } };
 }
 
 /** Of two that have nothing in common but what every project begins with. */

@@ -51,7 +51,7 @@ export class MergeGraph {
   /** By their target; the newest first. */
   readonly #into: ReadonlyMap<string, readonly Merge[]>;
   /** One of the two has undone a merge of the other's work, which stays its own. These have taken that along meanwhile. */
-  readonly #withUndone: ReadonlySet<Merge>;
+  readonly #withUndone = new Set<Merge>();
 
   constructor(state: State, { source, branch }: MergedPair, database: string) {
     const sql = 'SELECT timeline_id, ancestor_timeline_id, ancestor_lsn FROM branches WHERE project_id = ?';
@@ -75,18 +75,29 @@ export class MergeGraph {
     this.merges = merges;
     this.#into = Map.groupBy(merges.toReversed(), ({ into }) => into.timelineId);
     const heads = [source, branch].map(headOf);
-    const [all, pasts] = [heads.map((head) => this.#reach(head, () => true)), heads.map((head) => this.pastOf(head))];
-    const undone = merges.filter(
-      ({ from, undone }) =>
-        undone !== undefined && all.some((each) => isIn(each, undone)) && pasts.some((each) => isIn(each, from)),
-    );
-    this.#withUndone = new Set(
-      merges.filter(({ sequence, into }) => {
-        const earlier = undone.filter((each) => each.sequence < sequence);
-        const contents = earlier.length > 0 ? this.#reach(into, () => true) : new Map<string, number>();
-        return earlier.some((each) => hasMerge(contents, each));
-      }),
-    );
+    const pasts = heads.map((head) => this.pastOf(head));
+    for (const { from, into, undone, sequence } of merges) {
+      if (undone === undefined || !pasts.some((each) => isIn(each, from))) continue;
+      const [hasIt, hasUndo] = [this.#spreadOf(into), this.#spreadOf(undone)];
+      if (!heads.some(hasUndo)) continue;
+      for (const later of merges) {
+        if (later.sequence > sequence && hasIt(later.into) && !hasUndo(later.into)) this.#withUndone.add(later);
+      }
+    }
+  }
+
+  /** Tells of a state whether anything of that point has reached it. */
+  #spreadOf(first: BranchPoint): (state: BranchPoint) => boolean {
+    const since = new Map([[first.timelineId, first.lsn]]);
+    const has = ({ timelineId, lsn }: BranchPoint): boolean => {
+      if (lsn >= (since.get(timelineId) ?? NaN)) return true;
+      const origin = this.#origins.get(timelineId);
+      return (
+        origin !== undefined && origin.timelineId !== timelineId && has({ ...origin, lsn: Math.min(lsn, origin.lsn) })
+      );
+    };
+    for (const { from, into } of this.merges) if (has(from) && !has(into)) since.set(into.timelineId, into.lsn);
+    return has;
   }
 
   hasUndone(merge: Merge): boolean {

@@ -1,4 +1,5 @@
 /** What is remembered of merges: where the next one of the same two branches begins, how one is undone, and what was decided for conflicts. */
+import { RETENTION_MS } from '../api/retention.ts';
 import type { CommitPoint, Counterparts, RememberedTable, Settlement } from '../api/row-comparison.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { BranchRow, MergeRow, StartedMergeRow, State } from './state.ts';
@@ -114,6 +115,7 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
       remembered: record.remembered === undefined ? null : JSON.stringify(record.remembered[at]),
       counterparts: counterparts ? JSON.stringify(counterparts) : null,
     });
+    if (!isPartial) forgetPicks(state, record, database);
     const known = 'from_timeline_id = ?1 AND into_timeline_id = ?2 AND db_name = ?3 AND counterparts IS NOT NULL';
     state.run(
       `UPDATE merges SET counterparts = NULL WHERE ${known}
@@ -121,6 +123,16 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
       ...[from, into, database],
     );
   }
+}
+
+/** Those before a whole merge that no history has any more, so that nothing can take it back. */
+function forgetPicks(state: State, record: MergeRecord, database: string): void {
+  const ofPair = 'from_timeline_id = ?1 AND into_timeline_id = ?2 AND db_name = ?3';
+  state.run(
+    `UPDATE merges SET remembered = NULL WHERE ${ofPair} AND is_partial = 1 AND remembered NOT LIKE '%"renumbered":%'
+      AND sequence < (SELECT max(sequence) FROM merges WHERE ${ofPair} AND is_partial = 0 AND undone_at IS NULL AND merged_at < ?4)`,
+    ...[record.from_timeline_id, record.into_timeline_id, database, record.merged_at - RETENTION_MS.max],
+  );
 }
 
 /** The beginning of a query, in which `reached` has the timelines that `start` selects, and all from which merges lead to these. */

@@ -17,8 +17,8 @@ const KEPT_MAX = 4;
 
 export interface PointOfBranch extends PointOptions {
   readonly branchId: string;
-  /** `lsn` is in the branch's own timeline, and kept, though the branch may be deleted or its history shorter. */
-  readonly isKept?: true;
+  /** In which `lsn` is, and is known to be kept, though the branch may be deleted or its history shorter. */
+  readonly timelineId?: string;
   /** Nothing is to be there of the merge that is committed at this point. */
   readonly isBeforeMerge?: true;
   /** Whoever has it writes there, and nobody else is to see that. */
@@ -82,16 +82,16 @@ export class PastBranches {
 
   async #take(
     projectId: string,
-    { branchId, lsn, timestamp, isKept, isBeforeMerge, isWritten }: PointOfBranch,
+    { branchId, lsn, timestamp, timelineId, isBeforeMerge, isWritten }: PointOfBranch,
   ): Promise<BranchRow | undefined> {
     if (this.#kept.length === 0) return undefined;
-    const { context, branches } = this.#parts;
-    const point = isKept
-      ? { branch: context.state.get<BranchRow>('SELECT * FROM branches WHERE id = ?', branchId), lsn: parseLsn(lsn!) }
-      : await branches.point(projectId, branchId, { lsn, timestamp });
+    const point =
+      timelineId === undefined
+        ? await this.#parts.branches.point(projectId, branchId, { lsn, timestamp })
+        : { branch: { timeline_id: timelineId }, lsn: parseLsn(lsn!) };
     const found = this.#kept.find(
       (each) =>
-        each.branch.ancestor_timeline_id === point.branch?.timeline_id &&
+        each.branch.ancestor_timeline_id === point.branch.timeline_id &&
         each.branch.ancestor_lsn === point.lsn &&
         each.isBeforeMerge === (isBeforeMerge === true) &&
         // No rollback takes back what a sequence has given out.
@@ -102,7 +102,7 @@ export class PastBranches {
     return found?.branch;
   }
 
-  async #create(projectId: string, { branchId, lsn, timestamp, isKept }: PointOfBranch): Promise<BranchRow> {
+  async #create(projectId: string, { branchId, lsn, timestamp, timelineId }: PointOfBranch): Promise<BranchRow> {
     const { projects, branches } = this.#parts;
     const options = {
       parent_id: branchId,
@@ -110,7 +110,8 @@ export class PastBranches {
       ...(timestamp && { parent_timestamp: timestamp }),
     };
     const endpoint = { type: 'read_write', suspend_timeout_seconds: NEVER_SUSPEND } as const;
-    if (isKept) return branches.createAt(branchId, parseLsn(lsn!), { kept_for: PAST_BRANCH }, endpoint);
+    if (timelineId !== undefined)
+      return branches.createAt({ timelineId, lsn: parseLsn(lsn!) }, { kept_for: PAST_BRANCH }, endpoint);
     return (await branches.create(projects.get(projectId), options, [endpoint], PAST_BRANCH)).branch;
   }
 

@@ -10,7 +10,10 @@ import { arrayLiteral } from '../postgres/sql-text.ts';
 
 /** Before the first row. Actions that follow a primary key find nothing to do, by the order of the rows. */
 export function withoutEffects(tables: readonly string[]): string {
-  return block(`${declared(tables)}
+  // The check at the end has to see what was committed before its lock.
+  return (
+    'SET TRANSACTION ISOLATION LEVEL READ COMMITTED;\n' +
+    block(`${declared(tables)}
 BEGIN
   IF EXISTS (SELECT FROM pg_trigger WHERE ${isWritten('tgrelid')} AND tgenabled = 'O' AND NOT tgisinternal)
     OR EXISTS (SELECT FROM pg_constraint JOIN pg_index ON indexrelid = conindid
@@ -20,7 +23,8 @@ BEGIN
   END IF;
 EXCEPTION WHEN insufficient_privilege THEN
   RAISE WARNING 'triggers and actions of foreign keys may add to these changes, as this role may not set session_replication_role';
-END`);
+END`)
+  );
 }
 
 /** After the last. Whoever writes what is looked at waits for the commit. */
@@ -28,6 +32,7 @@ export function constraintsChecked(tables: readonly string[]): string {
   return block(`${declared(tables)} rule record; is_broken bool;
 BEGIN
   IF current_setting('session_replication_role') <> 'replica' THEN RETURN; END IF;
+  SET LOCAL row_security = off;
   FOR rule IN ${FOREIGN_KEYS}
     UNION ALL ${DEFERRABLE}
   LOOP

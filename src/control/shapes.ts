@@ -7,7 +7,15 @@ import { POOLER_SUFFIX } from '../api/wake.ts';
 import type { PointInHistory } from './branch-points.ts';
 import type { BranchChanges } from './branch-changes.ts';
 import type { ListedDatabase } from './catalog.ts';
-import type { BranchRow, EndpointRow, ImportRow, OperationRow, ProjectRow, RoleRow } from './state.ts';
+import {
+  type BranchRow,
+  type EndpointRow,
+  type ImportRow,
+  MERGE_BASE,
+  type OperationRow,
+  type ProjectRow,
+  type RoleRow,
+} from './state.ts';
 import { ownPlace } from './connection-uri.ts';
 import { shownLimits } from './compute-size.ts';
 import type { ControlConfig } from './context.ts';
@@ -233,7 +241,7 @@ export function branchStorage(row: BranchRow, sizes: TimelineSizes): object {
   return {
     branch_id: row.id,
     name: row.name,
-    ...(row.deleted_at === null ? {} : { deleted: true }),
+    ...(row.deleted_at === null || row.kept_for === MERGE_BASE ? {} : { deleted: true }),
     ...optionalTime('recoverable_until', row.recoverable_until),
     ...(row.parent_id === null ? {} : { parent_id: row.parent_id }),
     logical_size: sizes.logicalBytes,

@@ -26,7 +26,7 @@ test('a copy of the state has everything, and goes on without the original’s s
   const path = join(directory, STATE_FILE_NAME);
   for (let count = 0; count < 2; count++) {
     const timelines = copyState(world.state, path);
-    assert.deepEqual(timelines, [{ timelineId: branch.timeline_id, isReady: true }]);
+    assert.deepEqual(timelines, [{ timelineId: branch.timeline_id, isReady: true, mergedLsn: 0 }]);
   }
   assert.deepEqual(readdirSync(directory), [STATE_FILE_NAME]);
   assert.equal(statSync(path).mode & 0o777, 0o600);

@@ -14,6 +14,8 @@ export interface BranchTimeline {
   readonly timelineId: string;
   /** It is there for its users. Others may be gone already. */
   readonly isReady: boolean;
+  /** The last point of it that a merge is known by: a backup that ends before would have the merge, and not its rows. */
+  readonly mergedLsn: number;
 }
 
 /** More endpoints than the original makes between a backup and its use. */
@@ -37,9 +39,16 @@ export function copyState(state: State, path: string): BranchTimeline[] {
     copy.exec(`BEGIN; ${CHANGES}`);
     renewSafekeepers(copy);
     copy.exec('COMMIT');
-    const branches = `SELECT timeline_id, state = 'ready' AND deleted_at IS NULL AS is_ready FROM branches`;
-    const rows = copy.prepare(branches).all() as { timeline_id: string; is_ready: number }[];
-    timelines = rows.map((row) => ({ timelineId: row.timeline_id, isReady: row.is_ready === 1 }));
+    const branches = `SELECT timeline_id, state = 'ready' AND deleted_at IS NULL AS is_ready, max(
+        (SELECT coalesce(max(from_lsn), 0) FROM merges WHERE from_timeline_id = timeline_id),
+        (SELECT coalesce(max(coalesce(undone_lsn, nullif(after_lsn, 0), before_lsn)), 0) FROM merges WHERE into_timeline_id = timeline_id)) AS merged_lsn
+      FROM branches`;
+    const rows = copy.prepare(branches).all() as { timeline_id: string; is_ready: number; merged_lsn: number }[];
+    timelines = rows.map((row) => ({
+      timelineId: row.timeline_id,
+      isReady: row.is_ready === 1,
+      mergedLsn: row.merged_lsn,
+    }));
   } finally {
     copy.close();
   }

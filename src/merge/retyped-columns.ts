@@ -60,6 +60,9 @@ const REMADE: Readonly<Record<MergeSide, string>> = {
   ours: 'the column was made anew here, with other values, which cannot be done for what the other has written: do the same there first, or settle for theirs if that is to come as it is',
 };
 
+const TAKEN_AS_UPDATES =
+  'both have given it the same type, and the few values that differ from a plain cast count as updates: look at them if a side had a USING';
+
 /** `pairs`: of the base and theirs. */
 export async function checkRetyped(
   sides: RetypedSides,
@@ -132,10 +135,15 @@ class RetypedCheck implements RetypedColumns {
       ['theirs', 'ours', theirs],
       ['ours', 'theirs', ours],
     ] as const) {
-      if (conversions?.size === 0 || (await this.#areUpdates(retyped, conversions))) continue;
+      if (conversions?.size === 0) continue;
       // Nobody writes between this look and the ALTER TABLE.
       if (other === 'ours') await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
       if ((await this.#hasWritten(other, retyped, columns[other])) === false) continue;
+      if (await this.#areUpdates(retyped, conversions)) {
+        const note = `${schema}.${table}.${name}: ${TAKEN_AS_UPDATES}`;
+        if (!this.#conflicts.notes.includes(note)) this.#conflicts.notes.push(note);
+        continue;
+      }
       const types = { base: columns.base.type, ours: columns.ours.type, theirs: columns.theirs.type };
       const message = (retyped.remadeIn.includes(side) ? REMADE : MESSAGES)[side];
       const conflict = { kind: 'cast', schema, table, column: name, ...types, message } as const;

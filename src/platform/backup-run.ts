@@ -81,8 +81,13 @@ export class BackupRun {
   async run(): Promise<BackupContent> {
     const { state, store } = this.#source;
     this.#layers = await BackupLayers.open(store, this.#target, this.#signal);
+    const mergedLsns = new Map<string, number>();
     for (;;) {
       const branches = copyState(state, join(this.#target.partial, STATE_FILE_NAME));
+      for (const { timelineId, mergedLsn } of branches) {
+        if (mergedLsn > (mergedLsns.get(timelineId) ?? 0)) this.#taken.delete(timelineId);
+        mergedLsns.set(timelineId, mergedLsn);
+      }
       const timelineIds = branches.map(({ timelineId }) => timelineId);
       const hasNews = await this.#takeTimelines(timelineIds);
       const absent = branches.filter(({ timelineId, isReady }) => isReady && !this.#taken.has(timelineId));

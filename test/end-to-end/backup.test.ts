@@ -6,7 +6,8 @@ import { cpSync, existsSync, mkdtempSync, readdirSync, rmSync, statSync } from '
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
-import { testsAll } from '../extent.ts';
+import { testsAll, unlessAll } from '../extent.ts';
+import { MergedBranches } from './merged-branches.ts';
 import { TestPlatform, waitUntil } from './platform.ts';
 
 interface Backup {
@@ -205,4 +206,27 @@ test('branches come and go, and the platform is killed while it makes a backup: 
   await makeBackup(platform, directory);
   const newer = await startCopy(directory);
   assert.equal(await newer.psql('SELECT count(*) FROM more'), String(ROWS));
+});
+
+test('a backup that knows of a merge has its rows', { skip: unlessAll }, async () => {
+  const directory = join(folder, 'merging');
+  await platform.cli(['branches', 'create', 'merged']);
+  await platform.psql('INSERT INTO accounts VALUES (-1, 0)', await uri(platform, 'merged'));
+  // The merge has only its end to do while the backup has much to copy.
+  await platform.psql('CREATE TABLE much AS SELECT md5(i::text) FROM generate_series(1, 3000000) AS i');
+  await makeBackup(platform, join(folder, 'flushed'));
+  const holder = await platform.connect();
+  await holder.query('BEGIN; LOCK accounts IN SHARE MODE');
+  const merged = (await MergedBranches.of(platform)).merge('merged');
+  await waitUntil(
+    async () => (await holder.query('SELECT FROM pg_locks WHERE NOT granted')).rowCount === 1,
+    'it waits',
+  );
+  const made = makeBackup(platform, directory);
+  const names = () => (existsSync(directory) ? readdirSync(directory, { recursive: true, encoding: 'utf8' }) : []);
+  await waitUntil(() => names().some((name) => /__[0-9A-F]{16}/.test(name)), 'it copies layers');
+  await Promise.all([holder.end(), merged, made]);
+  const copy = await startCopy(directory);
+  await copy.cli(['branches', 'merge', 'merged']);
+  assert.equal(await copy.psql('SELECT count(*) FROM accounts WHERE id = -1'), '1');
 });
