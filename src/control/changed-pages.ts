@@ -5,7 +5,7 @@ import { type ChangedPages, fileKey, type RowComparison } from '../api/row-compa
 import { StrataError } from '../base/errors.ts';
 import { joinRanges, type Range } from '../base/ranges.ts';
 import type { Lsn } from '../postgres/lsn.ts';
-import { FORK_MAIN, type RelationForkKey } from '../postgres/relation.ts';
+import { FORK_MAIN, FORK_VM, type RelationForkKey } from '../postgres/relation.ts';
 import type { BranchRow } from './state.ts';
 
 /** Of one file, on one of the two sides. */
@@ -15,6 +15,8 @@ interface ChangedFile {
   /** In any order. */
   ranges: Range[];
   readonly withOpen: boolean;
+  /** Its visibility map was written, and an index has none. */
+  isTable: boolean;
 }
 
 /** Looked at in one call. */
@@ -28,6 +30,9 @@ const PLACES_MAX = 500_000;
 const WHOLE_RANGES_MAX = 10_000;
 /** More than a page has rows. */
 const ITEMS_MAX = 2048;
+
+/** FirstNormalObjectId */
+const FIRST_USERS_OID = 16_384;
 
 type WrittenSince = Pick<RowComparison, 'changed' | 'isBase'>;
 
@@ -51,7 +56,9 @@ async function findChangedPages(storage: Storage, before: BranchRow, after: Bran
   const isBase = changedPoints.length < 2;
   try {
     const sides = await Promise.all(changedPoints.map((point) => changedFiles(storage, point, commonLsn)));
-    return { changed: new Changed(storage, commonLsn, sides.flat()), isBase };
+    const changed = new Changed(storage, commonLsn, sides.flat());
+    changed.lookAhead();
+    return { changed, isBase };
   } catch (error) {
     if (!(error instanceof StrataError) || error.code !== 'history-gone') throw error;
     return { changed: 'the history since the two were one is not all kept', isBase };
@@ -69,9 +76,10 @@ async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn
     for (let after: BlockPosition | undefined, isFirst = true; isFirst || after !== undefined; isFirst = false) {
       const page = await storage.changes({ ...window, ...(after === undefined ? {} : { after }) });
       for (const { fork, ranges = [], size } of page.forks) {
-        if (fork.fork !== FORK_MAIN) continue;
         const key = fileKey(fork.db, fork.rel);
-        const known = files.get(key) ?? { point, fork, ranges: [], withOpen };
+        if (fork.fork === FORK_VM && files.has(key)) files.get(key)!.isTable = true;
+        if (fork.fork !== FORK_MAIN) continue;
+        const known = files.get(key) ?? { point, fork, ranges: [], withOpen, isTable: false };
         files.set(key, known);
         known.ranges.push(...ranges);
         // What VACUUM has cut off had rows too.
@@ -101,6 +109,16 @@ class Changed implements ChangedPages {
     this.#commonLsn = commonLsn;
     this.#sides = Map.groupBy(files, ({ fork }) => fileKey(fork.db, fork.rel));
     this.files = new Set(this.#sides.keys());
+  }
+
+  /** While computes start: the rows of some pages of users' tables, which will be asked for. */
+  lookAhead(): void {
+    let left = BLOCKS_MAX;
+    for (const [file, sides] of this.#sides) {
+      if (!sides.some(({ isTable, fork }) => isTable && fork.rel >= FIRST_USERS_OID)) continue;
+      left -= this.blocks(file).reduce((sum, [start, end]) => sum + end - start, 0);
+      if (left >= 0) void this.rows(file);
+    }
   }
 
   blocks(file: string): readonly Range[] {

@@ -28,7 +28,7 @@ import { NO_VALUE, oldCellOf } from './old-cells.ts';
 import { OWN_PATH } from './owners-path.ts';
 import { CHANGES_MAX, IS_UNFIT, pickedKeys } from './picked-keys.ts';
 import { keyOfChange, PickedBefore, PickedNow } from './picked-before.ts';
-import { PREFETCH_MIN, prefetchAsChanged } from './prefetch.ts';
+import { PREFETCH_MIN, prefetchAhead, prefetchAsChanged } from './prefetch.ts';
 import { asOfNow, namesOf } from './remembered.ts';
 import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
 import type { RetypedColumns } from './retyped-columns.ts';
@@ -250,10 +250,14 @@ export class ChangeMerge {
     let merging: TableMerge | undefined;
     let pickedNow: PickedNow | undefined;
     const found = await this.#compare(pair);
+    const isIdle = target !== undefined && picks === undefined && come === undefined;
+    const fetched = isIdle ? prefetchAhead(sides.ours, target, pair, merge.comparison.changed) : undefined;
+    fetched?.catch(() => {}); // Whoever waits for it below gets it.
     // Each batch is a scan of the table on two sides.
     const compared = come === undefined ? found : inLargeBatches(found);
     for await (const all of withPicked ? picked.since(compared, sides.theirs) : compared) {
       const wanted = keys === undefined ? all : all.filter((change) => keys.has(keyOfChange(pair, change)));
+      await fetched;
       if (wanted.length === 0) continue;
       if (target === undefined || !isKeyThere(pair, target)) return this.#refuseTable(pair, target);
       if (come !== undefined) await role?.actAsOwnerOf(target);
@@ -269,6 +273,7 @@ export class ChangeMerge {
       });
       yield { pair, merging, changes };
     }
+    await fetched;
     if (merging === undefined) return;
     if (pickedNow !== undefined)
       this.remembered.push({ oid: target!.oid, names: namesOf(target!), picked: pickedNow.remembered(timeZone) });

@@ -265,8 +265,12 @@ class Merger {
     }
     // What users have put there cannot change what comes from there.
     await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
-    const tables = await Promise.all([readTables(this.#base), readTables(this.#theirs)]);
-    if (this.#merge.isUndo === true) tables[1] = withColumnsBack(...tables);
+    const [before, after, own] = await Promise.all([
+      readTables(this.#base),
+      readTables(this.#theirs),
+      readTables(this.#ours),
+    ]);
+    const tables = [before, this.#merge.isUndo === true ? withColumnsBack(before, after) : after] as const;
     if (this.#isClean && !isSame) {
       this.#step = await mergeSchema(
         { ...sides, rights: this.#rights, role: this.#role, baseTables: tables[0], tables: tables[1] },
@@ -282,7 +286,6 @@ class Merger {
       if (this.#step.before.length > 0)
         for (const { changed } of pairs.flatMap(({ after }) => after.parts)) await changed?.();
       const retyped = { ...sides, role: this.#role, comparison: options, isTargetOfBase };
-      const own = await readTables(this.#ours);
       this.#own = new Map(own.map((table) => [quoteName(table.schema, table.name), table]));
       this.#retyped = await checkRetyped(retyped, pairs, this.#own, this.#conflicts);
     }

@@ -5,6 +5,7 @@ import type { Range } from '../base/ranges.ts';
 import { ownRows } from '../postgres/sql-text.ts';
 import { hasKeyIn } from './by-keys.ts';
 import type { KeyedTable } from './row-statements.ts';
+import type { TablePair } from './table-pairs.ts';
 import type { Table } from './tables.ts';
 
 export interface FileBlocks {
@@ -19,6 +20,8 @@ const RANGES_MAX = 1000;
 export const PREFETCH_MIN = 16;
 /** A changed row has an old place and a new one. Where more pages were written, that was a vacuum or a new index. */
 const PAGES_PER_ROW = 2;
+/** Of more, nobody knows yet that they are not too many. */
+const AHEAD_ROWS_MAX = 200_000;
 const SAMPLED_EACH = 16;
 const FILES = `WITH parts (oid) AS (SELECT $1::pg_catalog.oid UNION SELECT relid FROM pg_catalog.pg_partition_tree($1::pg_catalog.oid))
   SELECT pg_catalog.substr(pg_catalog.pg_relation_filepath(oid), pg_catalog.length('base/') + 1) AS file
@@ -46,6 +49,18 @@ export async function prefetchAsChanged(
   const few = all.filter((each) => blockCount(each) <= rowCount * PAGES_PER_ROW);
   await prefetch(client, few);
   return few.map(({ file }) => file);
+}
+
+/** While the rows are still being read, where storage has named their places. */
+export async function prefetchAhead(
+  client: Client,
+  table: Table,
+  { after }: TablePair,
+  changed: ChangedPages | string,
+): Promise<void> {
+  const found = await Promise.all(after.parts.map(async (part) => (await part.changed?.())?.places.length ?? 0));
+  const rowCount = found.reduce((sum, count) => sum + count, 0) / PAGES_PER_ROW;
+  if (rowCount >= PREFETCH_MIN && rowCount <= AHEAD_ROWS_MAX) await prefetchAsChanged(client, table, changed, rowCount);
 }
 
 /** Wherever they are by now. A bitmap scan fetches many pages at a time; an update, each when its row comes. `keys`: neighbours side by side. */
