@@ -189,8 +189,8 @@ export interface RowMerge {
   readonly comparison: RowComparison;
   /** The first side is also where the target comes from. */
   readonly isTargetOfBase: boolean;
-  /** Of the base, in each side that has it by merges. */
-  readonly counterparts?: Readonly<Partial<Record<MergeSide, Counterparts | undefined>>> | undefined;
+  /** Of the base, in each side that has it by merges: of these, in their order. */
+  readonly counterparts?: Readonly<Partial<Record<MergeSide, readonly Counterparts[] | undefined>>> | undefined;
   /** Some of it may have come since the base, by another merge. */
   readonly hasPartlyCome?: boolean;
   /** How many changed rows are merged at most; absent: 500,000. */

@@ -8,7 +8,7 @@ import type { Lsn } from '../postgres/lsn.ts';
 import { newBranchRow } from './branch-row.ts';
 import { earlierMerges } from './earlier-merges.ts';
 import { World } from './fake-world.ts';
-import { MergeGraph } from './merge-graph.ts';
+import { headOf, MergeGraph } from './merge-graph.ts';
 import { forgetUnreachedMerges, recordMerge } from './merge-records.ts';
 import { type BranchRow, MIGRATIONS, State } from './state.ts';
 
@@ -48,6 +48,35 @@ test('nobody knows what a pick of an earlier release has brought, until a later 
   recordMerge(state, { ...merge, from_lsn: 500 as Lsn, into_lsn: 600 as Lsn, remembered: [[]] }, new Map());
   assert.equal(isUnsure(500), false);
   assert.equal(isUnsure(200), true, 'and again when that is no longer kept');
+  state.close();
+});
+
+test('what went back to a branch before an earlier release undid its merge is no base, and what went later is', (context) => {
+  const directory = mkdtempSync(join(tmpdir(), 'strata-state-'));
+  context.after(() => rmSync(directory, { recursive: true }));
+  const path = join(directory, 'state');
+  const database = new DatabaseSync(path);
+  const version = MIGRATIONS.findIndex((migration) => migration.includes('ADD COLUMN undone_lsn'));
+  for (const migration of MIGRATIONS.slice(0, version)) database.exec(migration);
+  database.exec(`
+    PRAGMA user_version = ${version};
+    INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings, store_passwords, history_retention_seconds, created_at, updated_at)
+      VALUES ('shop', 't', 'shop', 17, '{}', '{}', 1, 86400, 0, 0);
+    INSERT INTO merges (from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, undone_at)
+      VALUES ('dev', 300, 'main', 1, 'db', 400, 410, 3), ('main', 420, 'dev', 2, 'db', 310, 320, NULL), ('main', 500, 'dev', 4, 'db', 330, 340, NULL)`);
+  database.close();
+  const state = State.open(path);
+  const [branch, source] = [['main', 'template', 100] as const, ['dev', 'main', 200] as const].map(
+    ([id, ancestor, lsn]) => {
+      const names = { id, name: id, timeline_id: id, project_id: 'shop', created_at: 0 };
+      const row = newBranchRow({ ...names, ancestor_timeline_id: ancestor, ancestor_lsn: lsn });
+      state.insert('branches', row);
+      return row;
+    },
+  );
+  const graph = new MergeGraph(state, { source: source!, branch: branch! }, 'db');
+  assert.deepEqual(graph.merges.slice(1).map(graph.isWhole), [false, true]);
+  assert.equal(graph.contentsOf(headOf(branch!)).has('dev'), false);
   state.close();
 });
 

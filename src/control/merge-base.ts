@@ -4,7 +4,6 @@
  */
 import type { BranchPoint } from '../api/control.ts';
 import type { Counterparts, RowMerge } from '../api/row-comparison.ts';
-import { chained } from '../merge/counterparts.ts';
 import { formatLsn } from '../postgres/lsn.ts';
 import type { ControlContext } from './context.ts';
 import { earlierMerges, renumberingsOf } from './earlier-merges.ts';
@@ -109,7 +108,7 @@ function isSamePair(a: Merge, b: Merge): boolean {
 }
 
 /** Undefined: there is no merge, or nothing is known of one. */
-function counterpartsBy(state: State, route: readonly Merge[]): Counterparts | undefined {
+function counterpartsBy(state: State, route: readonly Merge[]): Counterparts[] | undefined {
   const all = route.map(({ sequence }) => counterpartsOf(state, sequence));
-  return all.length > 0 && all.every((each) => each !== undefined) ? all.reduce(chained) : undefined;
+  return all.length > 0 && all.every((each) => each !== undefined) ? all : undefined;
 }

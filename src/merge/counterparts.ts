@@ -9,17 +9,17 @@ import type { Named } from './align-names.ts';
 const ALL_OTHERS = '*';
 
 /**
- * To each of the first, what it is in the second. `known`: `past` where one is the other's; undefined: nothing. What is not known, or was made anew since, goes by its name.
+ * To each of the first, what it is in the second. `known`: of each merge on the way, or `past` where one is the other's; undefined: nothing. What is not known, or was made anew since, goes by its name.
  * Whatever is a part of something comes after it.
  */
 export function pairNamed(
   first: readonly Named[],
   second: readonly Named[],
-  known: Counterparts | 'past' | undefined,
+  known: readonly Counterparts[] | 'past' | undefined,
 ): ReadonlyMap<Named, Named> {
   const [firstById, secondById] = [first, second].map((all) => new Map(all.map((object) => [object.id, object])));
   const byNumber = ({ id, kind }: Named): Named | undefined => {
-    const otherId = known === undefined ? null : known === 'past' ? id : counterpartOf(known, id);
+    const otherId = known === undefined ? null : known === 'past' ? id : known.reduce(counterpartOf, id);
     const other = otherId === null ? undefined : secondById!.get(otherId);
     return other?.kind === kind ? other : undefined;
   };
@@ -48,17 +48,7 @@ export function counterpartsOf(theirs: readonly Named[], ours: readonly Named[])
   return Object.fromEntries([...ids, [ALL_OTHERS, null]]);
 }
 
-/** Of one merge and then another, from its target. */
-export function chained(first: Counterparts, second: Counterparts): Counterparts {
-  const ids = new Set([...Object.keys(first), ...Object.keys(second)]);
-  return Object.fromEntries(
-    Array.from(ids, (id) => {
-      const between = counterpartOf(first, id);
-      return [id, between === null ? null : counterpartOf(second, between)];
-    }),
-  );
-}
-
-function counterpartOf(known: Counterparts, id: string): string | null {
+function counterpartOf(id: string | null, known: Counterparts): string | null {
+  if (id === null) return null;
   return id in known ? known[id]! : ALL_OTHERS in known ? null : id;
 }

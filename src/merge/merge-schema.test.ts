@@ -373,7 +373,7 @@ test('what ours has renamed is known at later merges too', async () => {
     'later_theirs',
     `UPDATE customers SET name = 'theirs' WHERE id = 1; UPDATE orders SET total = 0 WHERE id = 1; INSERT INTO tags VALUES (1, 'new')`,
   );
-  assert.deepEqual(told(await merge('later', { isTargetOfBase: false, counterparts: { ours: counterparts } })), []);
+  assert.deepEqual(told(await merge('later', { isTargetOfBase: false, counterparts: { ours: [counterparts!] } })), []);
   const written = 'SELECT title, total, label FROM customers JOIN purchases USING (id) JOIN tags USING (id)';
   assert.deepEqual(await run('later_ours', written), [{ title: 'theirs', total: 0, label: 'new' }]);
 });

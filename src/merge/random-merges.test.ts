@@ -151,7 +151,7 @@ test(`three sides that keep apart come together in any order, without a conflict
     await mergeAll(
       schemas,
       { base: 'b', theirs: 'b_later', ours: 'merged' },
-      { isTargetOfBase: false, counterparts: { ours: counterparts } },
+      { isTargetOfBase: false, counterparts: { ours: [counterparts!] } },
     );
     await assertSame(schemas, ['merged', 'expected'], 'b, c and b again into a');
     await assertSound('merged');
@@ -193,7 +193,7 @@ test(`two sides that do what they like come together alike in both directions, a
     // The merge back makes both the same.
     const back = {
       comparison: { changed: 'nobody knows', isBase: false },
-      counterparts: { theirs: first.outcome.counterparts },
+      counterparts: { theirs: [first.outcome.counterparts!] },
     };
     await mergeAll(schemas, { base: 'a', theirs: 'merged', ours: await copy('a', 'same') }, back);
     await assertSame(schemas, ['same', 'merged'], 'merged back');
