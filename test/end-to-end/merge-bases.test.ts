@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { State, STATE_FILE_NAME } from '../../src/control/state.ts';
 import { Dice } from '../../src/merge/random-schemas.test-data.ts';
-import { rounds } from '../extent.ts';
+import { rounds, unlessAll } from '../extent.ts';
 import { FaultyDisk } from '../pageserver/faulty-disk.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 import { TestPlatform, waitUntil } from './platform.ts';
@@ -174,67 +174,71 @@ const KEYS = [0, 1, 2, 3, 4, 5];
 /** Of a row, by how often it was written anywhere; a branch writes only rows of which it has the last. Null: there is none. */
 type Versions = readonly { readonly count: number; readonly value: string | null }[];
 
-test(`among several branches each row is the newest that has reached it, or the answer says that nobody knows (seeds from ${SEED})`, async (t) => {
-  let [sure, unsure] = [0, 0];
-  for (let seed = SEED; seed < SEED + rounds(1, 10); seed++) {
-    const dice = new Dice(seed);
-    const table = `among_${seed}`;
-    const first = `${seed}-0`;
-    await branches.create(first);
-    await branches.run(first, `CREATE TABLE ${table} (id int PRIMARY KEY, value text)`);
-    const known = new Map<string, Versions>([[first, KEYS.map(() => ({ count: 0, value: null }))]]);
-    const counts = KEYS.map(() => 0);
-    const steps: string[] = [];
-    const write = async (branch: string): Promise<void> => {
-      const statements: string[] = [];
-      const written = known.get(branch)!.map((version, id) => {
-        if (version.count < counts[id]! || dice.roll(2) === 0) return version;
-        const value = dice.one(['a', 'b', null]);
-        statements.push(
-          `DELETE FROM ${table} WHERE id = ${id}`,
-          ...(value === null ? [] : [`INSERT INTO ${table} VALUES (${id}, '${value}')`]),
+test(
+  `among several branches each row is the newest that has reached it, or the answer says that nobody knows (seeds from ${SEED})`,
+  { skip: unlessAll },
+  async (t) => {
+    let [sure, unsure] = [0, 0];
+    for (let seed = SEED; seed < SEED + rounds(0, 10); seed++) {
+      const dice = new Dice(seed);
+      const table = `among_${seed}`;
+      const first = `${seed}-0`;
+      await branches.create(first);
+      await branches.run(first, `CREATE TABLE ${table} (id int PRIMARY KEY, value text)`);
+      const known = new Map<string, Versions>([[first, KEYS.map(() => ({ count: 0, value: null }))]]);
+      const counts = KEYS.map(() => 0);
+      const steps: string[] = [];
+      const write = async (branch: string): Promise<void> => {
+        const statements: string[] = [];
+        const written = known.get(branch)!.map((version, id) => {
+          if (version.count < counts[id]! || dice.roll(2) === 0) return version;
+          const value = dice.one(['a', 'b', null]);
+          statements.push(
+            `DELETE FROM ${table} WHERE id = ${id}`,
+            ...(value === null ? [] : [`INSERT INTO ${table} VALUES (${id}, '${value}')`]),
+          );
+          return { count: ++counts[id]!, value };
+        });
+        known.set(branch, written);
+        steps.push(`${branch}: ${JSON.stringify(written)}`);
+        await branches.run(branch, ['SELECT', ...statements].join('; '));
+      };
+      for (let step = 0; step < 16; step++) {
+        const source = dice.one([...known.keys()]);
+        await write(source);
+        const others = [...known.keys()].filter((name) => name !== source);
+        if (others.length < 3 && dice.roll(others.length + 1) === 0) {
+          const name = `${seed}-${known.size}`;
+          await branches.create(name, source);
+          known.set(name, known.get(source)!);
+          steps.push(`${name} from ${source}`);
+          continue;
+        }
+        const into = dice.one(others);
+        if (dice.roll(8) === 0) await branches.restoreAfter(into, `DELETE FROM ${table}`);
+        const [theirs, ours] = [known.get(source)!, known.get(into)!];
+        const ids = dice.roll(5) === 0 ? KEYS.filter((id) => theirs[id]!.value !== null && dice.roll(3) > 0) : KEYS;
+        const pick = ids === KEYS ? {} : { pick: [{ table, where: `id = ANY ('{${ids.join()}}')` }] };
+        const merged = ours.map((version, id) =>
+          ids.includes(id) && theirs[id]!.count > version.count ? theirs[id]! : version,
         );
-        return { count: ++counts[id]!, value };
-      });
-      known.set(branch, written);
-      steps.push(`${branch}: ${JSON.stringify(written)}`);
-      await branches.run(branch, ['SELECT', ...statements].join('; '));
-    };
-    for (let step = 0; step < 16; step++) {
-      const source = dice.one([...known.keys()]);
-      await write(source);
-      const others = [...known.keys()].filter((name) => name !== source);
-      if (others.length < 3 && dice.roll(others.length + 1) === 0) {
-        const name = `${seed}-${known.size}`;
-        await branches.create(name, source);
-        known.set(name, known.get(source)!);
-        steps.push(`${name} from ${source}`);
-        continue;
+        const expected = merged.flatMap(({ value }, id) => (value === null ? [] : [`(${id},${value})`])).join(' ');
+        steps.push(`${source} into ${into}: ${ids.join()}`);
+        const { conflicts, notes } = await branches.merge(source, { into, ...pick });
+        const isRight = conflicts.length === 0 && (await rowsOf(into, table)) === expected;
+        if (notes.length === 0)
+          assert(isRight, [`seed ${seed}`, ...steps, JSON.stringify(conflicts), await rowsOf(into, table)].join('\n'));
+        if (notes.length === 0) sure++;
+        else unsure++;
+        if (!isRight) break;
+        known.set(into, merged);
       }
-      const into = dice.one(others);
-      if (dice.roll(8) === 0) await branches.restoreAfter(into, `DELETE FROM ${table}`);
-      const [theirs, ours] = [known.get(source)!, known.get(into)!];
-      const ids = dice.roll(5) === 0 ? KEYS.filter((id) => theirs[id]!.value !== null && dice.roll(3) > 0) : KEYS;
-      const pick = ids === KEYS ? {} : { pick: [{ table, where: `id = ANY ('{${ids.join()}}')` }] };
-      const merged = ours.map((version, id) =>
-        ids.includes(id) && theirs[id]!.count > version.count ? theirs[id]! : version,
-      );
-      const expected = merged.flatMap(({ value }, id) => (value === null ? [] : [`(${id},${value})`])).join(' ');
-      steps.push(`${source} into ${into}: ${ids.join()}`);
-      const { conflicts, notes } = await branches.merge(source, { into, ...pick });
-      const isRight = conflicts.length === 0 && (await rowsOf(into, table)) === expected;
-      if (notes.length === 0)
-        assert(isRight, [`seed ${seed}`, ...steps, JSON.stringify(conflicts), await rowsOf(into, table)].join('\n'));
-      if (notes.length === 0) sure++;
-      else unsure++;
-      if (!isRight) break;
-      known.set(into, merged);
+      for (const name of [...known.keys()].toReversed()) await branches.delete(name);
     }
-    for (const name of [...known.keys()].toReversed()) await branches.delete(name);
-  }
-  t.diagnostic(`the base was known in ${sure} of ${sure + unsure} merges`);
-  assert(sure > unsure);
-});
+    t.diagnostic(`the base was known in ${sure} of ${sure + unsure} merges`);
+    assert(sure > unsure);
+  },
+);
 
 test('branches are merged when history has passed where they parted, and their last merge', async (context) => {
   if (disk === undefined) return context.skip('there is no C compiler');

@@ -1,27 +1,28 @@
 /**
  * Random migrations are merged as they are, or refused: never otherwise. Many schemas lie beside each other in one database; each has its seed in its name, and comes alone
- * with STRATA_TEST_RUNS=1.
+ * with STRATA_TEST_ALL and STRATA_TEST_RUNS=1.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import { type Migrations, randomMigrations } from '../../src/merge/random-migrations.test-data.ts';
-import { rounds } from '../extent.ts';
+import { rounds, testsAll, unlessAll } from '../extent.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 import { TestPlatform } from './platform.ts';
 import { contentsOf, differenceOf } from './schema-contents.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
-const SCHEMAS = rounds(15, 200);
+const SCHEMAS = rounds(0, 200);
 const AT_ONCE = 50;
 
 let platform: TestPlatform;
 let branches: MergedBranches;
 before(async () => {
+  if (!testsAll) return;
   platform = await TestPlatform.start();
   branches = await MergedBranches.of(platform);
 });
-after(() => platform.destroy());
+after(() => (testsAll ? platform.destroy() : undefined));
 
 /** Schemas of which none was refused so far. */
 class Batch {
@@ -107,47 +108,55 @@ async function inBatches(
   return `${merged} of ${SCHEMAS} were not refused`;
 }
 
-test(`what one side has migrated the other gets as it is: twice, the other way, and back (seeds from ${SEED})`, async (t) => {
-  const told = await inBatches('rounds', async (batch, target) => {
-    const source = `${target}-source`;
-    await branches.create(source, target);
-    for (const round of [0, 1]) {
-      await batch.run(source, ({ rounds: all }) => all[round]!);
-      await batch.merge(source, target);
-      await batch.assertHas(target, await read(source), `merge ${round + 1}`);
-    }
-    const was = await read(source);
-    await batch.run(target, ({ rounds: all }) => all[2]!);
-    await batch.merge(target, source);
-    await batch.assertHas(source, await read(target), 'the other way');
-    await batch.merge(target, source, { undo: true });
-    await batch.assertHas(source, was, 'undone');
-    for (const each of [source, target]) await branches.delete(each);
-  });
-  t.diagnostic(told);
-});
+test(
+  `what one side has migrated the other gets as it is: twice, the other way, and back (seeds from ${SEED})`,
+  { skip: unlessAll },
+  async (t) => {
+    const told = await inBatches('rounds', async (batch, target) => {
+      const source = `${target}-source`;
+      await branches.create(source, target);
+      for (const round of [0, 1]) {
+        await batch.run(source, ({ rounds: all }) => all[round]!);
+        await batch.merge(source, target);
+        await batch.assertHas(target, await read(source), `merge ${round + 1}`);
+      }
+      const was = await read(source);
+      await batch.run(target, ({ rounds: all }) => all[2]!);
+      await batch.merge(target, source);
+      await batch.assertHas(source, await read(target), 'the other way');
+      await batch.merge(target, source, { undo: true });
+      await batch.assertHas(source, was, 'undone');
+      for (const each of [source, target]) await branches.delete(each);
+    });
+    t.diagnostic(told);
+  },
+);
 
-test(`rows of one side and a migration of the other are as if the rows had come first (seeds from ${SEED})`, async (t) => {
-  const told = await inBatches('beside', async (batch, first, index) => {
-    const [rows, schema, both] = ['rows', 'schema', 'both'].map((name) => `${first}-${name}`) as [
-      string,
-      string,
-      string,
-    ];
-    for (const each of [rows, schema, both]) await branches.create(each, first);
-    for (const each of [rows, both]) await batch.run(each, ({ rowsOnly }) => rowsOnly);
-    const [alone, afterRows] = [
-      await batch.run(schema, ({ schemaOnly }) => schemaOnly),
-      await batch.run(both, ({ schemaOnly }) => schemaOnly),
-    ];
-    await batch.drop(
-      [...alone.keys()].filter((name) => alone.get(name) !== afterRows.get(name)),
-      [rows, schema],
-    );
-    const [source, into] = index % 2 === 0 ? [schema, rows] : [rows, schema];
-    await batch.merge(source, into);
-    await batch.assertHas(into, await read(both), `${source} into ${into}`);
-    for (const each of [rows, schema, both, first]) await branches.delete(each);
-  });
-  t.diagnostic(told);
-});
+test(
+  `rows of one side and a migration of the other are as if the rows had come first (seeds from ${SEED})`,
+  { skip: unlessAll },
+  async (t) => {
+    const told = await inBatches('beside', async (batch, first, index) => {
+      const [rows, schema, both] = ['rows', 'schema', 'both'].map((name) => `${first}-${name}`) as [
+        string,
+        string,
+        string,
+      ];
+      for (const each of [rows, schema, both]) await branches.create(each, first);
+      for (const each of [rows, both]) await batch.run(each, ({ rowsOnly }) => rowsOnly);
+      const [alone, afterRows] = [
+        await batch.run(schema, ({ schemaOnly }) => schemaOnly),
+        await batch.run(both, ({ schemaOnly }) => schemaOnly),
+      ];
+      await batch.drop(
+        [...alone.keys()].filter((name) => alone.get(name) !== afterRows.get(name)),
+        [rows, schema],
+      );
+      const [source, into] = index % 2 === 0 ? [schema, rows] : [rows, schema];
+      await batch.merge(source, into);
+      await batch.assertHas(into, await read(both), `${source} into ${into}`);
+      for (const each of [rows, schema, both, first]) await branches.delete(each);
+    });
+    t.diagnostic(told);
+  },
+);
