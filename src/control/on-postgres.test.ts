@@ -7,17 +7,9 @@ import { test } from 'node:test';
 import { VanillaPostgres } from '../../test/end-to-end/vanilla.ts';
 import { testsAll } from '../../test/extent.ts';
 
-const ALWAYS = [
-  'api-keys',
-  'consumption',
-  'deleted-projects',
-  'earlier-merges',
-  'kept-bases',
-  'parts',
-  'restores',
-  'routes',
-];
+const ALWAYS = ['earlier-merges', 'kept-bases', 'restores', 'routes'];
 const OTHERS = [
+  ...['api-keys', 'consumption', 'deleted-projects', 'parts'],
   ...['branch-expiry', 'catalog-lanes', 'control', 'deleted-branches', 'endpoint-addresses', 'imports'],
   ...['schema-branches', 'settings', 'snapshots', 'temporary-endpoints'],
 ];

@@ -6,7 +6,7 @@ import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { findCommits, walEnd } from '../../src/merge/commit-point.ts';
-import { testsAll } from '../extent.ts';
+import { testsAll, unlessAll } from '../extent.ts';
 import { MergedBranches } from './merged-branches.ts';
 import { TestPlatform } from './platform.ts';
 import { amcheck } from './vanilla.ts';
@@ -177,19 +177,23 @@ test('a merge that waits for another brings all that the branch lacks by then, a
   assert.equal(await found('slow'), '1 2');
 });
 
-test('a statement of a merge may take longer than the platform waits for others of its own', async () => {
-  await branches.run(
-    'main',
-    `CREATE UNLOGGED TABLE pauses (seconds int);
+test(
+  'a statement of a merge may take longer than the platform waits for others of its own',
+  { skip: unlessAll },
+  async () => {
+    await branches.run(
+      'main',
+      `CREATE UNLOGGED TABLE pauses (seconds int);
      CREATE FUNCTION pause() RETURNS bool LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(seconds) FROM public.pauses; RETURN true; END';
      CREATE TABLE slowly (id int PRIMARY KEY CHECK (pause()))`,
-  );
-  await branches.create('long');
-  await branches.run('long', 'INSERT INTO slowly VALUES (1)');
-  await branches.run('main', 'INSERT INTO pauses VALUES (23)');
-  await branches.merge('long');
-  assert.equal(await branches.run('main', 'SELECT id FROM slowly'), '1');
-});
+    );
+    await branches.create('long');
+    await branches.run('long', 'INSERT INTO slowly VALUES (1)');
+    await branches.run('main', 'INSERT INTO pauses VALUES (23)');
+    await branches.merge('long');
+    assert.equal(await branches.run('main', 'SELECT id FROM slowly'), '1');
+  },
+);
 
 test('where commits are in the WAL is known of all of them, or of none', async () => {
   const [endpoint] = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
