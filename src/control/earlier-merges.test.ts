@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
-import { test } from 'node:test';
+import { test, type TestContext } from 'node:test';
 import type { Lsn } from '../postgres/lsn.ts';
 import { newBranchRow } from './branch-row.ts';
 import { earlierMerges } from './earlier-merges.ts';
@@ -12,20 +12,19 @@ import { headOf, MergeGraph } from './merge-graph.ts';
 import { forgetUnreachedMerges, recordMerge } from './merge-records.ts';
 import { type BranchRow, MIGRATIONS, State } from './state.ts';
 
-const VERSION_WITHOUT_MEMORY = MIGRATIONS.findIndex((migration) => migration.includes('ADD COLUMN remembered'));
-
-test('nobody knows what a pick of an earlier release has brought, until a later merge is the base', (context) => {
+/** The state of a release without that column of merges, with `merges` in it, as today's opens it. */
+function upgraded(context: TestContext, column: string, merges: string) {
   const directory = mkdtempSync(join(tmpdir(), 'strata-state-'));
   context.after(() => rmSync(directory, { recursive: true }));
   const path = join(directory, 'state');
   const database = new DatabaseSync(path);
-  for (const migration of MIGRATIONS.slice(0, VERSION_WITHOUT_MEMORY)) database.exec(migration);
+  const version = MIGRATIONS.findIndex((migration) => migration.includes(`ADD COLUMN ${column}`));
+  for (const migration of MIGRATIONS.slice(0, version)) database.exec(migration);
   database.exec(`
-    PRAGMA user_version = ${VERSION_WITHOUT_MEMORY};
+    PRAGMA user_version = ${version};
     INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings, store_passwords, history_retention_seconds, created_at, updated_at)
       VALUES ('shop', 't', 'shop', 17, '{}', '{}', 1, 86400, 0, 0);
-    INSERT INTO merges (from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, is_partial)
-      VALUES ('dev', 300, 'main', 1, 'db', 400, 410, 1)`);
+    ${merges}`);
   database.close();
   const state = State.open(path);
   const create = (id: string, ancestor: string, lsn: number) => {
@@ -34,7 +33,16 @@ test('nobody knows what a pick of an earlier release has brought, until a later 
     state.insert('branches', row);
     return row;
   };
-  const pair = { branch: create('main', 'template', 100), source: create('dev', 'main', 200) };
+  return { state, pair: { branch: create('main', 'template', 100), source: create('dev', 'main', 200) } };
+}
+
+test('nobody knows what a pick of an earlier release has brought, until a later merge is the base', (context) => {
+  const { state, pair } = upgraded(
+    context,
+    'remembered',
+    `INSERT INTO merges (from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, is_partial)
+      VALUES ('dev', 300, 'main', 1, 'db', 400, 410, 1)`,
+  );
   const isUnsure = (lsn: number): boolean =>
     earlierMerges(state, new MergeGraph(state, pair, 'db'), pair, { timelineId: 'dev', lsn: lsn as Lsn }).isBaseUnsure;
   assert.equal(isUnsure(200), true);
@@ -52,31 +60,15 @@ test('nobody knows what a pick of an earlier release has brought, until a later 
 });
 
 test('what went back to a branch before an earlier release undid its merge is no base, and what went later is', (context) => {
-  const directory = mkdtempSync(join(tmpdir(), 'strata-state-'));
-  context.after(() => rmSync(directory, { recursive: true }));
-  const path = join(directory, 'state');
-  const database = new DatabaseSync(path);
-  const version = MIGRATIONS.findIndex((migration) => migration.includes('ADD COLUMN undone_lsn'));
-  for (const migration of MIGRATIONS.slice(0, version)) database.exec(migration);
-  database.exec(`
-    PRAGMA user_version = ${version};
-    INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings, store_passwords, history_retention_seconds, created_at, updated_at)
-      VALUES ('shop', 't', 'shop', 17, '{}', '{}', 1, 86400, 0, 0);
-    INSERT INTO merges (from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, undone_at)
-      VALUES ('dev', 300, 'main', 1, 'db', 400, 410, 3), ('main', 420, 'dev', 2, 'db', 310, 320, NULL), ('main', 500, 'dev', 4, 'db', 330, 340, NULL)`);
-  database.close();
-  const state = State.open(path);
-  const [branch, source] = [['main', 'template', 100] as const, ['dev', 'main', 200] as const].map(
-    ([id, ancestor, lsn]) => {
-      const names = { id, name: id, timeline_id: id, project_id: 'shop', created_at: 0 };
-      const row = newBranchRow({ ...names, ancestor_timeline_id: ancestor, ancestor_lsn: lsn });
-      state.insert('branches', row);
-      return row;
-    },
+  const { state, pair } = upgraded(
+    context,
+    'undone_lsn',
+    `INSERT INTO merges (from_timeline_id, from_lsn, into_timeline_id, merged_at, db_name, before_lsn, after_lsn, undone_at)
+      VALUES ('dev', 300, 'main', 1, 'db', 400, 410, 3), ('main', 420, 'dev', 2, 'db', 310, 320, NULL), ('main', 500, 'dev', 4, 'db', 330, 340, NULL)`,
   );
-  const graph = new MergeGraph(state, { source: source!, branch: branch! }, 'db');
+  const graph = new MergeGraph(state, pair, 'db');
   assert.deepEqual(graph.merges.slice(1).map(graph.isWhole), [false, true]);
-  assert.equal(graph.contentsOf(headOf(branch!)).has('dev'), false);
+  assert.equal(graph.contentsOf(headOf(pair.branch)).has('dev'), false);
   state.close();
 });
 

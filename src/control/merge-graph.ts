@@ -1,7 +1,7 @@
 /** What has come from where in one database, for a merge of two branches: where each timeline began, and the merges between them. */
 import type { BranchPoint } from '../api/control.ts';
 import type { Lsn } from '../postgres/lsn.ts';
-import { type MergedPair, UNKNOWN_LSN, withReached } from './merge-records.ts';
+import { HAS_RENUMBERED, type MergedPair, UNKNOWN_LSN, withReached } from './merge-records.ts';
 import type { BranchRow, MergeRow, State } from './state.ts';
 
 export interface Merge {
@@ -28,7 +28,7 @@ interface Row extends Omit<MergeRow, 'counterparts' | 'remembered' | 'db_name' |
 
 const ROWS = `${withReached('SELECT timeline_id FROM branches WHERE project_id = ?1')}
   SELECT sequence, from_timeline_id, from_lsn, into_timeline_id, before_lsn, after_lsn, is_partial, undone_lsn,
-    CASE WHEN remembered LIKE '%"renumbered":%' THEN 1 WHEN remembered IS NOT NULL THEN 0 END AS has_renumbered
+    CASE WHEN ${HAS_RENUMBERED} THEN 1 WHEN remembered IS NOT NULL THEN 0 END AS has_renumbered
   FROM merges WHERE into_timeline_id IN (SELECT timeline_id FROM reached) AND COALESCE(db_name, ?2) = ?2 ORDER BY sequence`;
 
 export function headOf({ timeline_id: timelineId }: BranchRow): BranchPoint {

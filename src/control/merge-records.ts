@@ -13,6 +13,9 @@ export interface MergedPair {
 /** As `after_lsn`: the merge has changed the database, and its commit was not found. */
 export const UNKNOWN_LSN = 0;
 
+/** Condition on merges; null where nothing is remembered. */
+export const HAS_RENUMBERED = `(remembered LIKE '%"renumbered":%')`;
+
 /** Of so many merges of one branch into another, the last ones, it stays known which object is which. */
 const COUNTERPARTS_KEPT = 20;
 
@@ -129,7 +132,7 @@ export function recordMerge(state: State, record: MergeRecord, commits: Readonly
 function forgetPicks(state: State, record: MergeRecord, database: string): void {
   const ofPair = 'from_timeline_id = ?1 AND into_timeline_id = ?2 AND db_name = ?3';
   state.run(
-    `UPDATE merges SET remembered = NULL WHERE ${ofPair} AND is_partial = 1 AND remembered NOT LIKE '%"renumbered":%'
+    `UPDATE merges SET remembered = NULL WHERE ${ofPair} AND is_partial = 1 AND NOT ${HAS_RENUMBERED}
       AND sequence < (SELECT max(sequence) FROM merges WHERE ${ofPair} AND is_partial = 0 AND undone_at IS NULL AND merged_at < ?4)`,
     ...[record.from_timeline_id, record.into_timeline_id, database, record.merged_at - RETENTION_MS.max],
   );
@@ -160,7 +163,7 @@ export function forgetMerges(state: State, branch: BranchRow): void {
     state.run(`DELETE FROM merges WHERE ${its}`, timelineId);
     return;
   }
-  state.run(`UPDATE merges SET remembered = NULL WHERE ${its} AND remembered NOT LIKE '%"renumbered":%'`, timelineId);
+  state.run(`UPDATE merges SET remembered = NULL WHERE ${its} AND NOT ${HAS_RENUMBERED}`, timelineId);
   state.insert('merges', {
     ...{ from_timeline_id: ancestorId, from_lsn: branch.ancestor_lsn, into_timeline_id: timelineId },
     ...{ merged_at: branch.created_at, db_name: null, before_lsn: 0 as Lsn, after_lsn: null, undone_at: null },

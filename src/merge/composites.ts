@@ -2,6 +2,7 @@
 import type { Client } from 'pg';
 import type { RowChange } from '../api/row-comparison.ts';
 import { quoteName } from '../postgres/sql-text.ts';
+import { isNewValue } from './column-changes.ts';
 import type { Conflicts } from './conflicts.ts';
 import type { MergedSides } from './merge-rows.ts';
 import type { TablePair } from './table-pairs.ts';
@@ -82,11 +83,7 @@ export class Composites {
     return pair.table.columns.every((column, at) => {
       const [, there, here] = this.#of(pair, column).map((all) => all.map(({ name }) => name).join(', '));
       if (there === here || there === '' || here === '') return true;
-      const isWritten = (change: RowChange): boolean =>
-        change.kind !== 'delete' &&
-        change.after[at] !== null &&
-        (change.kind === 'insert' || change.after[at] !== change.before[at]);
-      if (!changes.some(isWritten)) return true;
+      if (!changes.some((change) => isNewValue(change, at))) return true;
       this.#tell(
         pair,
         column,
