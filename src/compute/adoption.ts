@@ -19,13 +19,13 @@ import { basename, isAbsolute, join } from 'node:path';
 import { type Client, escapeIdentifier, escapeLiteral } from 'pg';
 import type { AdoptionReport, RoleSpec } from '../api/control.ts';
 import { StrataError } from '../base/errors.ts';
+import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 import type { PgVersion } from '../postgres/version.ts';
 import { ADMIN_DATABASE, createOwner, createOwnerGroup, OWNER_GROUP, SERVER_ROLES, setPassword } from './admin.ts';
 import { reassignOwned } from './reassign-owned.ts';
 import { ADMIN_ROLE } from './settings.ts';
 import { runSingleUser, type SingleUserOptions } from './single-user.ts';
 
-const FIRST_NORMAL_OID = 16_384;
 /** Of the platform's role, kept as its comment: who the heir is. */
 const HEIR_PREFIX = 'superuser of the platform; heir of what it owned: ';
 /** The comment of the owners' group when all is done. */

@@ -4,8 +4,8 @@
  * follow what they belong to.
  */
 import { type Client, escapeIdentifier } from 'pg';
+import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 
-const FIRST_NORMAL_OID = 16_384;
 const BATCH = 200;
 const LOCK_TIMEOUT_MS = 2_000;
 const LOCK_NOT_AVAILABLE = '55P03';

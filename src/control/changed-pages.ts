@@ -5,7 +5,7 @@ import { type ChangedPages, fileKey, type RowComparison } from '../api/row-compa
 import { StrataError } from '../base/errors.ts';
 import { joinRanges, type Range } from '../base/ranges.ts';
 import type { Lsn } from '../postgres/lsn.ts';
-import { FORK_MAIN, FORK_VM, type RelationForkKey } from '../postgres/relation.ts';
+import { FIRST_NORMAL_OID, FORK_MAIN, FORK_VM, type RelationForkKey } from '../postgres/relation.ts';
 import type { BranchRow } from './state.ts';
 
 /** Of one file, on one of the two sides. */
@@ -30,9 +30,6 @@ const PLACES_MAX = 500_000;
 const WHOLE_RANGES_MAX = 10_000;
 /** More than a page has rows. */
 const ITEMS_MAX = 2048;
-
-/** FirstNormalObjectId */
-const FIRST_USERS_OID = 16_384;
 
 type WrittenSince = Pick<RowComparison, 'changed' | 'isBase'>;
 
@@ -115,7 +112,7 @@ class Changed implements ChangedPages {
   lookAhead(): void {
     let left = BLOCKS_MAX;
     for (const [file, sides] of this.#sides) {
-      if (!sides.some(({ isTable, fork }) => isTable && fork.rel >= FIRST_USERS_OID)) continue;
+      if (!sides.some(({ isTable, fork }) => isTable && fork.rel >= FIRST_NORMAL_OID)) continue;
       left -= this.blocks(file).reduce((sum, [start, end]) => sum + end - start, 0);
       if (left >= 0) void this.rows(file);
     }

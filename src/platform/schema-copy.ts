@@ -14,9 +14,9 @@ import { readScript } from '../cli/restore/sql-script.ts';
 import { ADMIN_DATABASE, OWNER_GROUP } from '../compute/admin.ts';
 import type { Compute } from '../compute/compute.ts';
 import { actAs, type UsersRights } from '../merge/users-rights.ts';
+import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 import { dumpSchema } from './database-schema.ts';
 
-const FIRST_NORMAL_OID = 16_384;
 const BEGINNING_MAX = 200;
 /** Runs nothing of users', and may need more rights than they have today: whoever owns a table may have lost the right to make one there. */
 const IS_FOR_SUPERUSER =

@@ -18,6 +18,9 @@ export const FORK_FSM = 1;
 export const FORK_VM = 2;
 export const FORK_INIT = 3;
 
+/** FirstNormalObjectId: below it, everything is Postgres' own. */
+export const FIRST_NORMAL_OID = 16_384;
+
 export const DEFAULT_TABLESPACE = 1663;
 export const GLOBAL_TABLESPACE = 1664;
 
