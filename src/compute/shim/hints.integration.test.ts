@@ -1,0 +1,145 @@
+/** hints.c, on the pages that a real Postgres writes. */
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, before, test } from 'node:test';
+import type { Client } from 'pg';
+import { FORK_FSM, FORK_MAIN } from '../../postgres/relation.ts';
+import type { PostgresProcess } from '../process/postgres-process.ts';
+import { type Cluster, connectTo, initCluster, startCluster } from '../../../test/harness/shim-cluster.ts';
+
+const root = mkdtempSync(join(tmpdir(), 'strata-hints-'));
+const program = join(root, 'compare-pages');
+let cluster: Cluster;
+let postgres: PostgresProcess;
+let client: Client;
+
+before(async () => {
+  chmodSync(root, 0o755);
+  const sources = ['stress/compare-pages.c', 'hints.c'].map((name) => join(import.meta.dirname, name));
+  execFileSync('cc', ['-std=gnu11', '-O2', '-Wall', '-Wextra', '-Werror', '-o', program, ...sources]);
+  cluster = initCluster(root);
+  postgres = await startCluster(cluster);
+  client = await connectTo(cluster);
+  await client.query('CREATE EXTENSION pageinspect');
+});
+
+after(async () => {
+  await client.end();
+  await postgres.stop('immediate', 30_000);
+  rmSync(root, { recursive: true, force: true });
+});
+
+async function run(...statements: string[]): Promise<void> {
+  for (const statement of statements) await client.query(statement);
+}
+
+/** The fork as it is on disk after a checkpoint. */
+async function fileOf(relation: string, fork = FORK_MAIN): Promise<Buffer> {
+  await run('CHECKPOINT');
+  const { rows } = await client.query<{ path: string }>('SELECT pg_relation_filepath($1) AS path', [relation]);
+  return readFileSync(join(cluster.dataDir, rows[0]!.path + (fork === FORK_FSM ? '_fsm' : '')));
+}
+
+function compare(fork: number, ...files: Buffer[]): string {
+  const paths = files.map((_, index) => join(root, `pages-${index}`));
+  for (const [index, path] of paths.entries()) writeFileSync(path, files[index]!);
+  return execFileSync(program, [String(fork), ...paths], { encoding: 'utf8' });
+}
+
+/** What the statements do to each page: `=` nothing, `h` only hints, `X` a real change. */
+async function effect(relation: string, ...statements: string[]): Promise<string> {
+  const stored = await fileOf(relation);
+  await run(...statements);
+  return compare(FORK_MAIN, stored, await fileOf(relation));
+}
+
+test('reading a table adds only hints, whatever became of the transactions that wrote and locked its rows', async () => {
+  await run('CREATE TABLE t WITH (fillfactor = 50) AS SELECT g AS id FROM generate_series(1, 1000) g');
+  assert.match(await effect('t', 'SELECT count(*) FROM t'), /^h+$/);
+  await run('CREATE TABLE u (id int)', 'BEGIN', 'INSERT INTO u VALUES (1)', 'ROLLBACK');
+  assert.equal(await effect('u', 'TABLE u'), 'h');
+  for (const end of ['COMMIT', 'ROLLBACK']) {
+    await run('TRUNCATE u', 'INSERT INTO u VALUES (1)', 'BEGIN', 'DELETE FROM u', end);
+    assert.equal(await effect('u', 'TABLE u'), 'h');
+  }
+  await run('BEGIN', 'SELECT FROM u FOR SHARE', 'SAVEPOINT s', 'SELECT FROM u FOR UPDATE', 'COMMIT');
+  assert.equal(await effect('u', 'ANALYZE u'), 'h', 'a multixact of lockers has ended');
+  // The delete sets pd_prune_xid, and the read clears it, because the full page has nothing to prune.
+  await run('TRUNCATE u', 'INSERT INTO u SELECT generate_series(1, 226)', 'BEGIN', 'DELETE FROM u', 'ROLLBACK');
+  assert.equal(await effect('u', 'TABLE u'), 'h');
+});
+
+test('index scans that mark dead items add only hints to btree, hash and GiST indexes', async () => {
+  await run('SET enable_seqscan = off', 'SET enable_bitmapscan = off');
+  for (const method of ['btree', 'hash', 'gist']) {
+    await run(
+      `CREATE TABLE ${method} AS SELECT int4range(g, g + 1) AS r FROM generate_series(1, 1000) g`,
+      `CREATE INDEX ${method}_index ON ${method} USING ${method} (r)`,
+      `DELETE FROM ${method}`,
+    );
+    const scan = `SELECT (SELECT count(*) FROM ${method} WHERE r = int4range(g, g + 1)) FROM generate_series(1, 999) g`;
+    assert.match(await effect(`${method}_index`, scan), /^=[h=]*h[h=]*$/, method);
+    assert.match(await effect(`${method}_index`, `VACUUM ${method}`), /^[^h]*X[^h]*$/, method);
+  }
+  await run('RESET ALL');
+});
+
+test('changes that keep the page LSN are real changes', async () => {
+  const lsnOf = async (relation: string): Promise<bigint> => (await fileOf(relation)).readBigUInt64LE(0);
+  const assertReal = async (relation: string, statement: string): Promise<void> => {
+    const lsn = await lsnOf(relation);
+    assert.equal(await effect(relation, statement), 'X', statement);
+    assert.equal(await lsnOf(relation), lsn, statement);
+  };
+  await run('CREATE SEQUENCE s', `SELECT nextval('s')`);
+  const sequence = await fileOf('s');
+  await run(`SELECT nextval('s')`);
+  const next = await fileOf('s');
+  sequence.copy(next, 0, 0, 8); // The first nextval after a checkpoint writes WAL. The following ones do not.
+  assert.equal(compare(FORK_MAIN, sequence, next), 'X');
+
+  // Unlogged tables have no page LSNs. A checkpoint does not write their buffers, so pageinspect reads the page.
+  await run('CREATE UNLOGGED TABLE n AS SELECT 1 AS id', 'TABLE n');
+  const page = async (): Promise<Buffer> =>
+    (await client.query<{ page: Buffer }>(`SELECT get_raw_page('n', 0) AS page`)).rows[0]!.page;
+  for (const statement of ['VACUUM n', 'VACUUM FREEZE n', 'SELECT FROM n FOR UPDATE', 'DELETE FROM n']) {
+    const stored = await page();
+    await run(statement);
+    assert.equal(compare(FORK_MAIN, stored, await page()), 'X', statement);
+  }
+
+  await run('CREATE TABLE v AS SELECT 1 AS id', 'TABLE v');
+  if ((await client.query('SHOW data_checksums')).rows[0].data_checksums === 'off') await assertReal('v', 'VACUUM v');
+
+  await run('VACUUM t');
+  const freeSpace = await fileOf('t', FORK_FSM);
+  await run('DELETE FROM t WHERE id < 200', 'VACUUM t');
+  assert.match(compare(FORK_FSM, freeSpace, await fileOf('t', FORK_FSM)), /^[=X]*X$/);
+});
+
+test('of all bits of a heap page, only the hints can change', async () => {
+  await run(
+    'CREATE TABLE b (id int)',
+    'INSERT INTO b VALUES (1)',
+    'VACUUM FREEZE b',
+    'INSERT INTO b VALUES (2)',
+    'DELETE FROM b WHERE id = 2',
+    'INSERT INTO b VALUES (3)',
+  );
+  const page = await fileOf('b');
+  const { rows } = await client.query<{ lp_off: number }>('SELECT lp_off FROM heap_page_items($1) ORDER BY lp', [page]);
+  const bits = (offset: number, first: number, count: number): number[] =>
+    Array.from({ length: count }, (_, index) => 8 * offset + first + index);
+  const expected = [
+    ...bits(8, 0, 16), // pd_checksum
+    ...bits(10, 1, 1), // PD_PAGE_FULL
+    ...bits(20, 0, 32), // pd_prune_xid
+    ...bits(rows[2]!.lp_off + 20, 8, 2), // The xmin of row 3 has no hint.
+    ...bits(rows[1]!.lp_off + 20, 10, 2), // The xmax of row 2 has no hint.
+  ];
+  assert.equal(compare(FORK_MAIN, page).trim(), expected.join(' '));
+  assert.equal(compare(FORK_FSM, page), '');
+});

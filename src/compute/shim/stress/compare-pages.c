@@ -1,0 +1,34 @@
+/*
+ * Runs hints_only on files, for hints.integration.test.ts.
+ *
+ *   compare-pages FORK STORED WRITTEN   prints one character per page: = equal, h only hints added, X a real change
+ *   compare-pages FORK STORED           flips each bit of the first page, and prints the bits that count as hints
+ */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "../hints.h"
+
+int main(int argc, char **argv)
+{
+	uint8_t stored[8192], written[8192];
+	uint32_t fork = (uint32_t)atoi(argv[1]);
+	FILE *before = fopen(argv[2], "r"), *after = argc > 3 ? fopen(argv[3], "r") : NULL;
+	while (fread(stored, sizeof stored, 1, before) == 1) {
+		if (after == NULL) {
+			memcpy(written, stored, sizeof stored);
+			for (unsigned bit = 0; bit < 8 * sizeof stored; bit++) {
+				written[bit / 8] ^= 1 << bit % 8;
+				if (hints_only(stored, written, fork))
+					printf("%u ", bit);
+				written[bit / 8] ^= 1 << bit % 8;
+			}
+			break;
+		}
+		if (fread(written, sizeof written, 1, after) != 1)
+			break;
+		putchar(!hints_only(stored, written, fork) ? 'X' : memcmp(stored, written, sizeof stored) == 0 ? '=' : 'h');
+	}
+	return 0;
+}
