@@ -221,7 +221,7 @@ export interface MergeEnd {
   /** No client waits longer for it (merge/giving-way.ts). */
   readonly maxWaitMs?: number | undefined;
   /** Is called when only the commit is left, with the number of the transaction that decides whether all is merged or nothing, what its outcomes will be, and where the WAL ends. */
-  readonly willCommit: (xid: string, outcomes: readonly MergeOutcome[], startLsn: Lsn) => void;
+  readonly willCommit: (xid: string, outcomes: readonly MergeOutcome[], startLsn: Lsn) => void | Promise<void>;
 }
 
 export interface MergedTable {

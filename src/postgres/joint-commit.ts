@@ -25,7 +25,7 @@ export async function commitTogether(
   [first, ...others]: readonly Client[],
   idle: Client,
   open: (database?: string) => Promise<Client>,
-  willCommit: (xid: string) => void,
+  willCommit: (xid: string) => void | Promise<void>,
 ): Promise<void> {
   if (first === undefined) return;
   const xid = await readXid(first);
@@ -38,7 +38,7 @@ export async function commitTogether(
     }
     // Whatever is durable makes all durable that was written before.
     if (others.length === 0) await idle.query(`SELECT pg_catalog.pg_logical_emit_message(true, 'strata', '')`);
-    willCommit(xid);
+    await willCommit(xid);
   } catch (error) {
     await first.query('ROLLBACK');
     for (const { client, name } of prepared) await client.query(`ROLLBACK PREPARED ${name}`);
