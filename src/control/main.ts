@@ -11,6 +11,7 @@ import type { SafekeeperAdmin, Storage } from '../api/control.ts';
 import type { DatabaseImportAdmin } from '../api/database-imports.ts';
 import type { WakeService } from '../api/wake.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
+import type { LogSource } from '../base/disk/log-directory.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import type { Logger } from '../base/log.ts';
 import type { Metric } from '../base/metrics.ts';
@@ -43,7 +44,7 @@ export interface PlatformAdmin {
   readonly backups: BackupAdmin;
   readonly databaseImports: DatabaseImportAdmin;
   readonly readMetrics: () => Promise<readonly Metric[]>;
-  readonly logsDirectory: string;
+  readonly logs: LogSource;
 }
 
 const FIRST_PROJECT_NAME = 'first';

@@ -9,6 +9,7 @@ import type { FastifyInstance } from 'fastify';
 import { type AgentConfig, type LocalAgent, startAgent } from '../agent/main.ts';
 import type { WakeService } from '../api/wake.ts';
 import { readRebuiltLogs } from '../api/files/rebuilt-logs.ts';
+import { logDirectory } from '../base/disk/log-directory.ts';
 import { LOOPBACK } from '../base/net/addresses.ts';
 import { Cleanup } from '../base/process/cleanup.ts';
 import { TlsServer } from '../base/net/tls-server.ts';
@@ -32,6 +33,7 @@ import { LOCAL_DOMAIN } from './host/certificates.ts';
 import { portRefused } from './host/client-ports.ts';
 import { readPlatformMetrics } from './metrics.ts';
 import { chooseObjectStore } from './storage/object-store.ts';
+import { importTemplate } from './storage/template.ts';
 import { withPlace } from './host/platform-directory.ts';
 import { forwardSql } from './host/sql-forwarding.ts';
 import { openState } from './host/state-location.ts';
@@ -126,7 +128,7 @@ async function bringUp(
     databaseImports,
     readMetrics: () =>
       readPlatformMetrics({ version, services: children.started, computes: agent.computes.all, pageserver }),
-    logsDirectory: host.directory.logsDir,
+    logs: logDirectory(host.directory.logsDir),
   });
   await serveApi(api, options, host);
   wakeService.resolve(await control.recover(progress));
@@ -186,13 +188,16 @@ function createStorage(
     pageserver,
     safekeepers,
     token,
-    installations,
-    user,
-    runDir: directory.runDir,
     reserve: host.disk.reserve,
-    shim,
-    sharedMemoryDir,
-    adminPassword: secrets.adminPassword,
+    createTemplate: async (pgVersion) =>
+      importTemplate(pageserver, {
+        installation: await installations.of(pgVersion),
+        user,
+        runDir: directory.runDir,
+        env: { LD_PRELOAD: await shim.file(), STRATA_PARENT_DEATH: '1' },
+        sharedMemoryDir,
+        adminPassword: secrets.adminPassword,
+      }),
     rebuiltLogs: () => readRebuiltLogs(directory.path),
     commitLsnOf,
     progress,

@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import type { FastifyInstance } from 'fastify';
 import type { Route } from '../../src/api/v2/route.ts';
 import { ROUTES } from '../../src/api/v2/routes.ts';
+import { logDirectory } from '../../src/base/disk/log-directory.ts';
 import { createLog } from '../../src/base/log.ts';
 import type { Metric } from '../../src/base/metrics.ts';
 import { Consumption } from '../../src/control/usage/consumption.ts';
@@ -52,7 +53,7 @@ export class Api implements AsyncDisposable {
       databaseImports: fakeDatabaseImports,
       metrics: async () => this.metrics,
       history: this.history,
-      logsDirectory: join(this.world.dataDirectory, 'logs'),
+      logs: logDirectory(join(this.world.dataDirectory, 'logs')),
       isReady: () => this.ready,
     });
     this.server.addHook('onRoute', ({ method, url }) => {

@@ -12,6 +12,7 @@ import { StrataError, errorTable, publicCode, toStrataError } from '../../base/e
 import { sendErrorsAsJson } from '../../base/net/http-errors.ts';
 import type { Health } from '../../api/v2/monitoring.ts';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
+import type { LogSource } from '../../base/disk/log-directory.ts';
 import { chooseRequestId, inRequest } from '../../base/request-id.ts';
 import { admit } from '../routes/access.ts';
 import { registerApiKeys } from '../routes/api-key-routes.ts';
@@ -62,8 +63,8 @@ export interface ApiServerOptions {
   readonly metrics?: ReadMetrics;
   /** Without it nobody can ask how things were. */
   readonly history?: MetricHistory;
-  /** Where the processes' logs are. Without it there are no routes for them. */
-  readonly logsDirectory?: string;
+  /** Without it there are no routes for logs. */
+  readonly logs?: LogSource;
   /** Without it there is no console. */
   readonly consoleLinks?: ConsoleLinks;
   /** Asked at each request. */
@@ -144,7 +145,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       registerRowComparison(api, control);
       registerEvents(api, [control.context.state, options.databaseImports], options.history);
       if (options.history !== undefined) registerMonitoring(api, control, options.history, options.consumption);
-      if (options.logsDirectory !== undefined) registerLogs(api, options.logsDirectory);
+      if (options.logs !== undefined) registerLogs(api, options.logs);
       if (consoleLinks !== undefined) {
         serve(api, 'POST /console/links', () => ({ path: consoleLinks.create() }));
       }

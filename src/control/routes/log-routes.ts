@@ -4,34 +4,27 @@
  *
  * Our own processes log no secrets. Postgres logs statements that failed, which may set a password: that is left out here.
  */
-import { readdirSync } from 'node:fs';
-import { basename, join } from 'node:path';
 import { Readable } from 'node:stream';
 import type { FastifyInstance } from 'fastify';
 import { StrataError } from '../../base/errors.ts';
-import { lastLines } from '../../base/disk/last-lines.ts';
+import type { LogSource } from '../../base/disk/log-directory.ts';
 import { readableLogLine } from '../../base/log-line.ts';
 import { serve } from './serve.ts';
 
 const LINES_DEFAULT = 200;
 
-export function registerLogs(api: FastifyInstance, directory: string): void {
-  const names = (): string[] =>
-    readdirSync(directory)
-      .filter((name) => name.endsWith('.log'))
-      .map((name) => basename(name, '.log'))
-      .sort();
-
-  serve(api, 'GET /logs', () => ({ logs: names() }));
-  serve(api, 'GET /logs/:log', (request, reply) => {
+export function registerLogs(api: FastifyInstance, logs: LogSource): void {
+  serve(api, 'GET /logs', async () => ({ logs: await logs.names() }));
+  serve(api, 'GET /logs/:log', async (request, reply) => {
     const { log } = request.params;
     const { lines = LINES_DEFAULT, follow } = request.query;
-    if (!names().includes(log)) {
-      throw new StrataError('not-found', `log ${JSON.stringify(log)} does not exist (logs: ${names().join(', ')})`);
-    }
     const leave = new AbortController();
     reply.raw.once('close', () => leave.abort());
-    const text = lastLines(join(directory, `${log}.log`), Number(lines), follow === 'true' ? leave.signal : undefined);
+    const names = await logs.names();
+    if (!names.includes(log)) {
+      throw new StrataError('not-found', `log ${JSON.stringify(log)} does not exist (logs: ${names.join(', ')})`);
+    }
+    const text = logs.lines(log, Number(lines), follow === 'true' ? leave.signal : undefined);
     return reply
       .type('text/plain; charset=utf-8')
       .header('cache-control', 'no-store')

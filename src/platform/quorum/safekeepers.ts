@@ -10,7 +10,7 @@ import { existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { SafekeeperAdmin, SafekeeperChange, SafekeeperListing } from '../../api/control.ts';
-import { type SafekeeperAddress, SafekeeperClient, type TimelineProgress } from '../../api/safekeeper.ts';
+import type { SafekeeperAddress } from '../../api/safekeeper.ts';
 import type { SafekeeperDirectory, SafekeeperSet } from '../../api/safekeeper-set.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
@@ -25,6 +25,7 @@ import type { Settings } from '../../control/state/settings.ts';
 import type { ChildService } from '../host/child-service.ts';
 import type { PostgresCheck } from '../host/state-location.ts';
 import { type ChangeWorld, finishChange } from './membership-change.ts';
+import { listSafekeepers } from './safekeeper-listing.ts';
 import { keepSafekeeperPort } from '../host/ports.ts';
 
 export interface SafekeepersOptions {
@@ -53,7 +54,6 @@ export interface SafekeepersOptions {
 const DEFAULT_COUNT = 1;
 const COUNT_MAX = 7;
 const RETRY_MS = 2_000;
-const LIST_TIMEOUT_MS = 2_000;
 const DIRECTORY_NAME = /^safekeeper-(\d+)$/;
 
 export class Safekeepers implements SafekeeperDirectory, Omit<SafekeeperAdmin, 'rebuild'> {
@@ -114,31 +114,9 @@ export class Safekeepers implements SafekeeperDirectory, Omit<SafekeeperAdmin, '
   }
 
   async list(): Promise<SafekeeperListing> {
-    const { configuration } = this.#current;
-    const { version, members, newMembers } = configuration;
-    const nodes = nodesOf(configuration);
-    const lists = await Promise.all(nodes.map((nodeId) => this.#timelinesOf(nodeId)));
-    const newest = new Map<string, number>();
-    for (const { timelineId, commitLsn } of lists.flatMap((list) => list ?? [])) {
-      newest.set(timelineId, Math.max(newest.get(timelineId) ?? 0, commitLsn));
-    }
+    const { newMembers } = this.#current.configuration;
     return {
-      version,
-      safekeepers: nodes.map((nodeId, index) => {
-        const list = lists[index];
-        const behind = (list ?? []).map(({ timelineId, commitLsn }) => newest.get(timelineId)! - commitLsn);
-        const role = newMembers === undefined || (members.includes(nodeId) && newMembers.includes(nodeId));
-        const missingCount = list === undefined ? 0 : newest.size - list.length;
-        return {
-          id: nodeId,
-          address: addressText(this.#current.addresses.get(nodeId)),
-          state: list === undefined ? 'down' : 'up',
-          role: role ? 'member' : members.includes(nodeId) ? 'leaving' : 'joining',
-          timelineCount: list?.length ?? 0,
-          behindCount: behind.filter((bytes) => bytes > 0).length + missingCount,
-          behindBytes: behind.reduce((sum, bytes) => sum + bytes, 0),
-        };
-      }),
+      ...(await listSafekeepers(this.#current, this.#options.token)),
       ...(newMembers === undefined
         ? {}
         : {
@@ -336,18 +314,6 @@ export class Safekeepers implements SafekeeperDirectory, Omit<SafekeeperAdmin, '
       if (!nodes.includes(nodeId)) rmSync(directoryOf(this.#options.dataDir, nodeId), { recursive: true, force: true });
     }
   }
-
-  async #timelinesOf(nodeId: number): Promise<readonly TimelineProgress[] | undefined> {
-    const address = this.#current.addresses.get(nodeId);
-    if (address === undefined) return undefined;
-    const client = new SafekeeperClient({ address, token: this.#options.token });
-    const timeout = sleep(LIST_TIMEOUT_MS, undefined, { ref: false });
-    try {
-      return await Promise.race([client.list().catch(() => undefined), timeout]);
-    } finally {
-      client.close();
-    }
-  }
 }
 
 /**
@@ -420,8 +386,4 @@ function directoryIds(dataDir: string): number[] {
     return match === null ? [] : [Number(match[1])];
   });
   return ids.sort((a, b) => a - b);
-}
-
-function addressText(address: SafekeeperAddress | undefined): string {
-  return address === undefined ? 'none' : `${address.host}:${address.port}`;
 }

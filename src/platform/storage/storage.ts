@@ -28,32 +28,26 @@ import { addressesOf, type SafekeeperDirectory } from '../../api/safekeeper-set.
 import type { DiskReserve } from '../../base/disk/disk-reserve.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import type { Installations, UnixUser } from '../../compute/process/installation.ts';
 import { electProposer } from '../../proposer/proposer.ts';
 import { acknowledgedBound } from '../../consensus/term-history.ts';
 import { commitsIn } from '../../merge/commit-point.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { toPgVersion } from '../../postgres/version.ts';
-import type { ShimLibrary } from '../../compute/shim/library.ts';
 import { readRanges } from './branch-wal.ts';
 import { storedTimelines } from './stored-timelines.ts';
-import { TEMPLATE_TENANT_ID, templateTimelineId, withFreshCluster } from './template.ts';
+import { templateTimelineId } from './template.ts';
 
 export interface ClusterStorageOptions {
   readonly pageserver: PageserverClient;
   readonly safekeepers: SafekeeperDirectory;
   /** Scope `platform`. */
   readonly token: string;
-  readonly installations: Installations;
-  readonly user: UnixUser | undefined;
-  readonly runDir: string;
   readonly reserve: DiskReserve;
-  readonly shim: ShimLibrary;
-  readonly sharedMemoryDir: string;
-  readonly adminPassword: string;
+  /** Runs `importTemplate` on the pageserver's host. */
+  readonly createTemplate: (pgVersion: number) => Promise<void>;
   /** Those may begin after the last checkpoint. */
   readonly rebuiltLogs: () => readonly RebuiltLog[];
-  /** The commit LSN of a timeline whose compute runs on this host. */
+  /** The commit LSN of a timeline whose primary is running. */
   readonly commitLsnOf: (timelineId: string) => Promise<Lsn | undefined>;
   readonly progress: (text: string) => void;
   readonly log: Logger;
@@ -278,7 +272,7 @@ export class ClusterStorage implements Storage {
   }
 
   async #findOrMakeTemplate(pgVersion: number): Promise<BranchPoint> {
-    const { pageserver, installations, user, runDir, shim, sharedMemoryDir, adminPassword, progress } = this.#options;
+    const { pageserver, createTemplate, progress } = this.#options;
     const timelineId = templateTimelineId(pgVersion);
     try {
       return { timelineId, lsn: (await pageserver.timelineStatus(timelineId)).lastRecordLsn };
@@ -286,17 +280,7 @@ export class ClusterStorage implements Storage {
       if (!(error instanceof StrataError) || error.code !== 'not-found') throw error;
     }
     progress(`initialising Postgres ${pgVersion} (first use only)`);
-    const template = {
-      installation: await installations.of(pgVersion),
-      user,
-      runDir,
-      env: { LD_PRELOAD: await shim.file(), STRATA_PARENT_DEATH: '1' },
-      sharedMemoryDir,
-      adminPassword,
-    };
-    await withFreshCluster(template, (dataDirectory) =>
-      pageserver.importTimeline({ tenantId: TEMPLATE_TENANT_ID, timelineId, pgVersion, dataDirectory }),
-    );
+    await createTemplate(pgVersion);
     return { timelineId, lsn: (await pageserver.timelineStatus(timelineId)).lastRecordLsn };
   }
 }

@@ -6,6 +6,7 @@ import { execFile } from 'node:child_process';
 import { chownSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
+import type { PageserverClient } from '../../api/pageserver.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ADMIN_DATABASE, connectAdmin, createFirstDatabase } from '../../compute/admin/admin.ts';
 import {
@@ -49,6 +50,13 @@ export function templateTimelineId(pgVersion: number): string {
 }
 
 export const TEMPLATE_TENANT_ID = '0'.repeat(32);
+
+/** The pageserver must be on this host: it reads the data directory. */
+export async function importTemplate(pageserver: PageserverClient, options: TemplateOptions): Promise<void> {
+  const { pgVersion } = options.installation;
+  const timeline = { tenantId: TEMPLATE_TENANT_ID, timelineId: templateTimelineId(pgVersion), pgVersion };
+  await withFreshCluster(options, (dataDirectory) => pageserver.importTimeline({ ...timeline, dataDirectory }));
+}
 
 /** Makes a cleanly stopped cluster, gives its data directory to `use`, and removes it. */
 export async function withFreshCluster<T>(options: TemplateOptions, use: (dataDir: string) => Promise<T>): Promise<T> {

@@ -1,0 +1,22 @@
+/** The logs of a directory, by name: `NAME.log`. */
+import { readdirSync } from 'node:fs';
+import { basename, join } from 'node:path';
+import { lastLines } from './last-lines.ts';
+
+export interface LogSource {
+  /** Sorted. */
+  names(): Promise<readonly string[]>;
+  /** The last lines of a log that `names` lists. With a signal, new lines follow until it aborts. */
+  lines(name: string, count: number, until?: AbortSignal): AsyncIterable<string>;
+}
+
+export function logDirectory(directory: string): LogSource {
+  return {
+    names: async () =>
+      readdirSync(directory)
+        .filter((name) => name.endsWith('.log'))
+        .map((name) => basename(name, '.log'))
+        .sort(),
+    lines: (name, count, until) => lastLines(join(directory, `${name}.log`), count, until),
+  };
+}
