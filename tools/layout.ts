@@ -32,7 +32,7 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
  * `.` stands for the files directly in the folder, except those that are listed by name.
  */
 export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
-  api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'v2', '.', 'files', 'settings'],
+  api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'door', 'v2', '.', 'files', 'settings'],
   base: ['process', 'net', 'disk', 'heap', '.'],
   cli: ['.', 'admin', 'data', 'branches', 'projects', 'shell', 'client'],
   compute: ['.', 'wal', 'admin', 'shim', 'pgdata', 'process', 'cgroups'],

@@ -4,22 +4,21 @@
  * on (relay.ts). The proxy takes part in the password exchange only if Postgres cannot conduct it (relayed-login.ts).
  */
 import type { Duplex } from 'node:stream';
-import { type Admission, namesEndpoint } from '../api/wake.ts';
+import { namesEndpoint } from '../api/wake.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import { isLoopback } from '../base/net/addresses.ts';
 import type { TlsServer } from '../base/net/tls-server.ts';
 import { chooseRequestId, currentRequestId, inRequest } from '../base/request-id.ts';
 import { encodeStartupPacket } from '../postgres/wire.ts';
 import { HttpClients } from './http/http-clients.ts';
-import type { NativeSockets } from './native/native.ts';
 import { canBeHandedOver } from './native/socket-handle.ts';
 import type { Proof } from './pool/authentication.ts';
 import { Pool, type PoolOptions } from './pool/pool.ts';
 import { encodeSessionError, SessionError } from './pool/session-error.ts';
 import { RelayedLogins } from './relayed-login.ts';
 import type { Arrival } from './session/arrival.ts';
-import { passCancel } from './session/cancel.ts';
-import { handOver, READ_BYTES_MAX } from './session/hand-over.ts';
+import type { Passage } from './session/compute-access.ts';
+import { READ_BYTES_MAX } from './session/hand-over.ts';
 import { negotiate, type Startup, type TlsBeginning } from './session/negotiation.ts';
 import { encodeFatal, STARTUP_TIMEOUT_MS } from './session/packets.ts';
 import { type PasswordAttempt, PasswordGuard, type PasswordTried, UNKNOWN_ROLE } from './session/password-guard.ts';
@@ -32,13 +31,11 @@ import { WaitingClient } from './session/waiting-client.ts';
 
 export interface ClientsOptions extends PoolOptions {
   readonly tls: TlsServer;
-  /** Undefined: no client is handed over. */
-  readonly nativeSockets: NativeSockets | undefined;
 }
 
 /** A client at the door of its Postgres. */
 interface Entry {
-  readonly compute: Admission;
+  readonly passage: Passage;
   /** What it has said by then; nobody reads it now. */
   readonly said: Buffer;
   /** Aborted when it has left. */
@@ -49,13 +46,12 @@ interface Entry {
 export class Clients {
   readonly #options: ClientsOptions;
   readonly #passwords = new PasswordGuard();
-  readonly #logins: RelayedLogins;
+  readonly #logins = new RelayedLogins();
   readonly pool: Pool;
   readonly http: HttpClients;
 
   constructor(options: ClientsOptions) {
     this.#options = options;
-    this.#logins = new RelayedLogins(options.wakeService);
     this.pool = new Pool(options, this.#passwords);
     this.http = new HttpClients({
       serveClient: (stream, arrival) => this.serve(stream, arrival),
@@ -85,7 +81,7 @@ export class Clients {
             refusal = error; // The client reads the reason only in TLS.
             return false;
           }),
-        cancel: (message) => this.pool.cancel(message) || passCancel(this.#options.wakeService, message),
+        cancel: (request) => this.pool.cancel(request) || this.#options.access.cancel(request),
       });
       if (startup === undefined) return;
       if (refusal !== undefined) throw refusal;
@@ -114,21 +110,21 @@ export class Clients {
     { read, answeredBytes, serverName }: TlsBeginning,
   ): Promise<boolean> {
     const { serverAddress, clientAddress } = arrival;
-    const { nativeSockets } = this.#options;
+    const { access } = this.#options;
     const { endpointId, isPooled } = endpointOfServerName(serverName);
     const isNamed = namesEndpoint({ endpointId, serverAddress });
-    if (nativeSockets === undefined || !canBeHandedOver(client) || !isNamed || isPooled || arrival.isPooled)
+    if (access.handsOver === 'none' || !canBeHandedOver(client) || !isNamed || isPooled || arrival.isPooled)
       return false;
     const attempt = { endpointId, serverAddress, clientAddress, user: UNKNOWN_ROLE };
     if (this.#passwords.isSlowed(attempt)) return false; // Here its role is known, and other roles are not slowed down with it.
-    return this.#enter(client, attempt, async ({ compute, said, passwordTried }) => {
-      const tlsClients = compute.isStandIn === true ? 'none' : compute.tlsClients; // Its certificate has other names.
+    return this.#enter(client, attempt, async ({ passage, said, passwordTried }) => {
+      const tlsClients = passage.isStandIn ? 'none' : passage.tlsClients; // Its certificate has other names.
       if (tlsClients === 'all' || (tlsClients === 'local' && isLoopback(serverAddress))) {
         const decrypted = { ...arrival, isEncrypted: true, ...(serverName === undefined ? {} : { serverName }) };
         const tls = { answeredBytes, returned: (stream: Duplex) => void this.serve(stream, decrypted) };
-        return handOver(nativeSockets, client, { compute, passwordTried, read: Buffer.concat([read, said]), tls });
+        return passage.handOver(client, { passwordTried, read: Buffer.concat([read, said]), tls });
       }
-      compute.settled();
+      passage.settled();
       passwordTried(false);
       client.unshift(said);
       return false;
@@ -137,7 +133,7 @@ export class Clients {
 
   async #begin(startup: Startup, arrival: Arrival): Promise<void> {
     const { client, protocol } = startup;
-    const { nativeSockets, refusedRoles } = this.#options;
+    const { access, refusedRoles } = this.#options;
     const { serverAddress, clientAddress, isPooled } = arrival;
     const serverName = startup.serverName ?? arrival.serverName;
     const { endpointId, at, user, database, parameters, ...target } = findTarget(startup.parameters, serverName);
@@ -152,26 +148,26 @@ export class Clients {
       throw new StrataError('unauthorized', `role "${user}" is reserved for the platform`);
     const packet = encodeStartupPacket(parameters, protocol);
     const entered = await this.#enter(client, { ...endpoint, user }, async (entry) => {
-      const { compute, said, signal, passwordTried } = entry;
+      const { passage, said, signal, passwordTried } = entry;
       const read = Buffer.concat([packet, said]);
-      if (nativeSockets !== undefined && canBeHandedOver(client) && read.length <= READ_BYTES_MAX) {
-        return handOver(nativeSockets, client, { compute, passwordTried, read });
+      if (access.handsOver === 'all' && canBeHandedOver(client) && read.length <= READ_BYTES_MAX) {
+        return passage.handOver(client, { passwordTried, read });
       }
-      const upstream = await greet(compute, packet, signal);
+      const upstream = await greet(passage, packet, signal);
       return upstream && { ...entry, upstream };
     });
     if (entered === true) return;
-    const { upstream, compute, said, passwordTried } = entered;
+    const { upstream, passage, said, passwordTried } = entered;
     try {
-      await this.#logins.logIn(upstream, { client, said, endpointId: compute.endpointId, user, database, password });
+      await this.#logins.logIn(upstream, { client, said, compute: passage.compute, user, database, password });
     } catch (error) {
       upstream.destroy();
-      compute.settled();
+      passage.settled();
       passwordTried(false);
       if (!(error instanceof SessionError)) throw error;
       return void client.end(encodeSessionError(error)).resume();
     }
-    relay(client, upstream, compute, passwordTried);
+    relay(client, upstream, passage, passwordTried);
     relayedSessions.value++;
   }
 
@@ -186,10 +182,10 @@ export class Clients {
     let passwordTried: PasswordTried | undefined;
     try {
       const tried = (passwordTried = await this.#passwords.admit(attempt, signal));
-      return await enterCompute(this.#options.wakeService, attempt, signal, async (compute) => {
+      return await enterCompute(this.#options.access, attempt, signal, async (passage) => {
         let entered: T | undefined;
         try {
-          return (entered = await enter({ compute, said: waiting.hold(), signal, passwordTried: tried }));
+          return (entered = await enter({ passage, said: waiting.hold(), signal, passwordTried: tried }));
         } finally {
           if (entered === undefined) waiting.read();
         }

@@ -6,7 +6,6 @@ import { createLog, type Logger } from '../base/log.ts';
 import { signToken } from '../base/net/token.ts';
 import { runServiceProcess, type ServiceHandle } from '../base/process/service-process.ts';
 import { startProxy } from './proxy.ts';
-import { measured } from './session/session-metrics.ts';
 
 /** The entry point of the proxy's process. */
 export function runProxyProcess(): Promise<void> {
@@ -26,7 +25,7 @@ async function runProxy(config: ProxyProcessConfig, log: Logger): Promise<Servic
     ...options,
     log,
     certificateFor: (names) => certificates.for(names),
-    wakeService: measured(wakeService, log),
+    wakeService,
   });
   return {
     port: proxy.port,

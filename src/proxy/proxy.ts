@@ -1,5 +1,6 @@
 /** The proxy: one port for every endpoint, and for each client that comes in there what clients.ts does. */
 import { createServer, type Server, type Socket } from 'node:net';
+import type { WakeService } from '../api/wake.ts';
 import { plainAddress } from '../base/net/addresses.ts';
 import type { Metric } from '../base/metrics.ts';
 import { type CertificateFor, TlsServer } from '../base/net/tls-server.ts';
@@ -8,6 +9,8 @@ import { listenForClients, type ListenOptions } from './listener.ts';
 import { Connections } from './native/connections.ts';
 import { loadNativeSockets } from './native/native.ts';
 import type { PoolOptions } from './pool/pool.ts';
+import { measured } from './session/client-waits.ts';
+import { LocalAccess } from './session/local-access.ts';
 
 export interface ProxyOptions extends ListenOptions, PoolOptions {
   /** Whoever comes in there gets pooled sessions; undefined: there is no such port. */
@@ -26,15 +29,20 @@ export interface Proxy {
 /** The other side of a connection that is silent for this long is asked by TCP whether it is still there. */
 const KEEP_ALIVE_MS = 60_000;
 
-export async function startProxy(options: ProxyOptions): Promise<Proxy> {
-  const { certificateFor, libraryDirs } = options;
-  const nativeSockets = libraryDirs === undefined ? undefined : await loadNativeSockets(libraryDirs);
-  const clients = new Clients({
-    connections: nativeSockets && new Connections(nativeSockets),
-    ...options,
-    tls: new TlsServer(certificateFor),
-    nativeSockets,
-  });
+/** The proxy for the computes of this machine. */
+export async function startProxy(
+  options: Omit<ProxyOptions, 'access'> & { readonly wakeService: WakeService },
+): Promise<Proxy> {
+  const { wakeService, libraryDirs } = options;
+  const sockets = libraryDirs === undefined ? undefined : await loadNativeSockets(libraryDirs);
+  const connections = sockets && new Connections(sockets);
+  return serveClients({ connections, ...options, access: new LocalAccess(wakeService, sockets) });
+}
+
+/** Resolves when clients can connect. */
+export async function serveClients(options: ProxyOptions): Promise<Proxy> {
+  const { access, certificateFor, log } = options;
+  const clients = new Clients({ ...options, access: measured(access, log), tls: new TlsServer(certificateFor) });
   const proxy = new RunningProxy(options, clients);
   await proxy.listen();
   return proxy;

@@ -7,20 +7,19 @@
  */
 import { randomBytes } from 'node:crypto';
 import type { Duplex } from 'node:stream';
-import type { WakeService } from '../api/wake.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Password } from '../postgres/auth/saslprep.ts';
 import type { ScramKeys } from '../postgres/scram.ts';
 import { Authenticator, channelBindingOf } from './pool/authentication.ts';
 import { SessionError } from './pool/session-error.ts';
+import type { ComputeHandle } from './session/compute-access.ts';
 import { provePassword } from './session/password.ts';
 
 export interface RelayedClient {
   readonly client: Duplex;
   /** What has been read from the client after its startup message. */
   readonly said: Buffer;
-  /** Of the compute. */
-  readonly endpointId: string;
+  readonly compute: ComputeHandle;
   readonly user: string;
   readonly database: string;
   /** Set if the client has sent its password in clear text. */
@@ -30,12 +29,7 @@ export interface RelayedClient {
 const WRONG_PASSWORD = '28P01';
 
 export class RelayedLogins {
-  readonly #wakeService: WakeService;
   readonly #authenticator = new Authenticator();
-
-  constructor(wakeService: WakeService) {
-    this.#wakeService = wakeService;
-  }
 
   /**
    * `postgres` has answered the startup message. Resolves when the remaining bytes can be relayed. Throws if the client
@@ -52,8 +46,8 @@ export class RelayedLogins {
   }
 
   /** A wrong password yields random keys, so that Postgres rejects and logs the attempt. */
-  async #keys({ client, endpointId, user, database }: RelayedClient): Promise<ScramKeys> {
-    const { verifier } = await this.#wakeService.roleLogin(endpointId, user, database);
+  async #keys({ client, compute, user, database }: RelayedClient): Promise<ScramKeys> {
+    const { verifier } = await compute.roleLogin(user, database);
     try {
       const keys = await this.#authenticator.authenticate(client, user, verifier, { kind: 'scram' });
       if (keys === undefined) throw new StrataError('unavailable', 'the client disconnected');

@@ -4,10 +4,11 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
-import type { ClientRequest, RoleLogin, WakeService } from '../../api/wake.ts';
+import type { ClientRequest, RoleLogin } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ScramKeys } from '../../postgres/scram.ts';
 import type { TakeOver } from '../native/connections.ts';
+import type { ComputeAccess } from '../session/compute-access.ts';
 import { CatalogWatch } from './catalog/catalog-watch.ts';
 import type { Logins } from './catalog/logins.ts';
 import { answerPool, describePool, describeUse } from './pool-view.ts';
@@ -34,8 +35,7 @@ const REJECTED_FOR_MS = 1000;
 const TOO_MANY_CONNECTIONS = '53300';
 
 export class EndpointServers implements GroupOwner {
-  readonly #id: string;
-  readonly #wakeService: WakeService;
+  readonly #access: ComputeAccess;
   readonly #takeOver: TakeOver;
   readonly #signal: AbortSignal;
   readonly #waitMaxMs: number;
@@ -50,16 +50,8 @@ export class EndpointServers implements GroupOwner {
   #isSendingWal = false;
   readonly #noticed = new WeakSet<Borrower>();
 
-  constructor(
-    id: string,
-    wakeService: WakeService,
-    logins: Logins,
-    takeOver: TakeOver,
-    signal: AbortSignal,
-    waitMaxMs = WAIT_MAX_MS,
-  ) {
-    this.#id = id;
-    this.#wakeService = wakeService;
+  constructor(access: ComputeAccess, logins: Logins, takeOver: TakeOver, signal: AbortSignal, waitMaxMs = WAIT_MAX_MS) {
+    this.#access = access;
     this.#watch = new CatalogWatch(this, logins);
     this.#takeOver = takeOver;
     this.#signal = signal;
@@ -171,10 +163,11 @@ export class EndpointServers implements GroupOwner {
 
   /** Who still waits then asks again. */
   sendWal(): void {
-    if (this.#isSendingWal) return;
+    const { compute } = this.#watch;
+    if (this.#isSendingWal || compute === undefined) return;
     this.#isSendingWal = true;
     const sent = (): void => void (this.#isSendingWal = false);
-    this.#wakeService.sendWal(this.#id).then(sent, sent);
+    compute.sendWal().then(sent, sent);
   }
 
   describe(): string {
@@ -285,8 +278,8 @@ export class EndpointServers implements GroupOwner {
     const request = { ...group.request, ...(first === undefined ? {} : { clientAddress: first.address }) };
     let login: LoggedIn | undefined;
     try {
-      login = await logIn(this.#wakeService, request, group.parameters, group.keys, this.#signal);
-      await this.#watch.admit(group, login);
+      login = await logIn(this.#access, request, group.parameters, group.keys, this.#signal);
+      await this.#watch.admit(group, login.compute);
       if (login.socket.destroyed) throw new StrataError('unavailable', 'the connection to Postgres was lost');
       return login;
     } catch (error) {

@@ -2,9 +2,10 @@
  * Where clients of the pool are let in, and as whom: the control plane and the endpoint's Postgres are asked. What they say is believed for a moment, as clients of a pool come in
  * crowds, and those of HTTP again with each request.
  */
-import type { ClientRequest, RoleLogin, WakeService } from '../../api/wake.ts';
+import type { ClientRequest, RoleLogin } from '../../api/wake.ts';
+import type { ComputeAccess, ComputeHandle } from '../session/compute-access.ts';
 import { enterCompute } from '../session/upstream.ts';
-import { KEPT_MS, type LoginPlace, type Logins } from './catalog/logins.ts';
+import { KEPT_MS, type Logins } from './catalog/logins.ts';
 
 export interface Entrance {
   readonly endpointId: string;
@@ -15,17 +16,17 @@ export interface Entrance {
 
 interface Kept {
   readonly entrance: Entrance;
-  readonly place: LoginPlace;
+  readonly compute: ComputeHandle;
   readonly untilMs: number;
 }
 
 export class Entrances {
-  readonly #wakeService: WakeService;
+  readonly #access: ComputeAccess;
   readonly #entrances = new Map<string, Kept>();
   readonly #logins: Logins;
 
-  constructor(wakeService: WakeService, logins: Logins) {
-    this.#wakeService = wakeService;
+  constructor(access: ComputeAccess, logins: Logins) {
+    this.#access = access;
     this.#logins = logins;
   }
 
@@ -33,18 +34,19 @@ export class Entrances {
   known(request: ClientRequest): Entrance | undefined {
     const kept = this.#entrances.get(keyOf(request));
     if (kept === undefined || kept.untilMs <= Date.now()) return undefined;
-    const login = this.#logins.known(kept.place, request);
+    const login = this.#logins.known(kept.compute, request);
     return login && { ...kept.entrance, login };
   }
 
-  /** Wakes the endpoint if need be, again when its Postgres dies before it has answered. Throws what WakeService throws. */
+  /** Wakes the endpoint if need be, again when its Postgres dies before it has answered. Throws what ComputeAccess throws. */
   ask(request: ClientRequest, signal: AbortSignal): Promise<Entrance> {
-    return enterCompute(this.#wakeService, request, signal, async (compute) => {
-      const { endpointId, isStandIn = false, defaultEndpointId } = compute;
+    return enterCompute(this.#access, request, signal, async (passage) => {
+      const { compute, isStandIn, defaultEndpointId } = passage;
+      const { endpointId } = compute;
       const entrance = { endpointId, isStandIn, defaultEndpointId, login: await this.#logins.ask(compute, request) };
-      compute.settled();
+      passage.settled();
       if (defaultEndpointId !== undefined) return entrance; // The default branch can change before the next client.
-      this.#entrances.set(keyOf(request), { entrance, place: compute, untilMs: Date.now() + KEPT_MS });
+      this.#entrances.set(keyOf(request), { entrance, compute, untilMs: Date.now() + KEPT_MS });
       return entrance;
     });
   }

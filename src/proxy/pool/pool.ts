@@ -4,13 +4,14 @@
  */
 import { randomBytes } from 'node:crypto';
 import type { Duplex } from 'node:stream';
-import type { ClientRequest, WakeService } from '../../api/wake.ts';
+import type { ClientRequest } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import type { Metric } from '../../base/metrics.ts';
 import type { ScramKeys } from '../../postgres/scram.ts';
 import { encodeMessage, encodeNegotiation } from '../../postgres/wire.ts';
 import type { Connections, TakeOver } from '../native/connections.ts';
+import type { ComputeAccess } from '../session/compute-access.ts';
 import type { PasswordGuard } from '../session/password-guard.ts';
 import { pooledSessions } from '../session/session-metrics.ts';
 import { AUTHENTICATION_OK, Authenticator, type Proof } from './authentication.ts';
@@ -28,7 +29,7 @@ import { encodeSessionError, SessionError } from './session-error.ts';
 import { FIRST_PROCESS_ID } from './statements.ts';
 
 export interface PoolOptions {
-  readonly wakeService: WakeService;
+  readonly access: ComputeAccess;
   /** Roles that may not come in by this door (the platform's own superuser). */
   readonly refusedRoles: readonly string[];
   readonly log: Logger;
@@ -58,7 +59,7 @@ export class Pool {
   readonly #endpoints = new Map<string, EndpointServers>();
   /** By process id and secret, in hex, as clients have them. */
   readonly #clients = new Map<string, PooledClient>();
-  readonly #logins: Logins;
+  readonly #logins = new Logins();
   readonly #entrances: Entrances;
   readonly #takeOver: TakeOver = (stream) => this.#options.connections?.take(stream) ?? stream;
   readonly #closing = new AbortController();
@@ -68,8 +69,7 @@ export class Pool {
   constructor(options: PoolOptions, passwords: PasswordGuard) {
     this.#options = options;
     this.#passwords = passwords;
-    this.#logins = new Logins(options.wakeService);
-    this.#entrances = new Entrances(options.wakeService, this.#logins);
+    this.#entrances = new Entrances(options.access, this.#logins);
     this.#tending = setInterval(() => this.#tend(), TEND_INTERVAL_MS).unref();
   }
 
@@ -95,9 +95,9 @@ export class Pool {
     }
   }
 
-  /** `message`: a cancel request without its length. False when the key is none of the pool's; else resolves when the request can hit nothing that comes later. */
-  cancel(message: Buffer): false | Promise<void> {
-    const client = this.#clients.get(message.toString('hex', 4));
+  /** Takes a cancel request. False when the key is none of the pool's; else resolves when the request can hit nothing that comes later. */
+  cancel(request: Buffer): false | Promise<void> {
+    const client = this.#clients.get(request.toString('hex', 8));
     return client === undefined ? false : client.cancel();
   }
 
@@ -135,7 +135,7 @@ export class Pool {
   }
 
   async #join(client: Duplex, session: PoolSession, signal: AbortSignal): Promise<string | undefined> {
-    const { wakeService } = this.#options;
+    const { access } = this.#options;
     const proved = await this.#authenticate(client, session, signal);
     if (proved === undefined) return undefined;
     const { endpointId, isStandIn, login, keys } = proved;
@@ -143,7 +143,7 @@ export class Pool {
     const request = { ...session.request, endpointId: session.request.endpointId ?? proved.defaultEndpointId };
     const parameters = new Map([...session.parameters].filter(([name]) => !name.startsWith('_pq_.')));
     if (login.forwardsWrites) parameters.set(FORWARDING_PARAMETER, 'on');
-    if (!login.isAdmitted) (await logIn(wakeService, request, parameters, keys, signal)).socket.destroy();
+    if (!login.isAdmitted) (await logIn(access, request, parameters, keys, signal)).socket.destroy();
     const endpoint = this.#endpoint(endpointId);
     endpoint.maxConnections = login.maxConnections;
     const itsRequest = isStandIn ? toEndpoint(request, endpointId) : { ...request, lastEndpointId: endpointId };
@@ -195,15 +195,8 @@ export class Pool {
   #endpoint(id: string): EndpointServers {
     const known = this.#endpoints.get(id);
     if (known !== undefined) return known;
-    const { wakeService, waitMaxMs } = this.#options;
-    const endpoint = new EndpointServers(
-      id,
-      wakeService,
-      this.#logins,
-      this.#takeOver,
-      this.#closing.signal,
-      waitMaxMs,
-    );
+    const { access, waitMaxMs } = this.#options;
+    const endpoint = new EndpointServers(access, this.#logins, this.#takeOver, this.#closing.signal, waitMaxMs);
     this.#endpoints.set(id, endpoint);
     return endpoint;
   }

@@ -6,7 +6,6 @@
  * Sync, so do they.
  */
 import { decodeErrorResponse, encodeCancelRequest, type WireError } from '../../postgres/wire.ts';
-import { sendCancel } from '../session/cancel.ts';
 import type { Connection } from '../native/connections.ts';
 import { MessageCutter } from './message-cutter.ts';
 import {
@@ -369,8 +368,8 @@ export class ServerConnection implements Sender {
 
   /** Ends what Postgres does for this connection now. Resolves when that can hit nothing later. */
   cancel(): Promise<void> {
-    const { socketPath, cancelKey } = this.login;
-    const cancelled = sendCancel(socketPath, encodeCancelRequest(cancelKey.readUInt32BE(0), cancelKey.subarray(4)));
+    const { compute, cancelKey } = this.login;
+    const cancelled = compute.cancel(encodeCancelRequest(cancelKey.readUInt32BE(0), cancelKey.subarray(4)));
     const all = Promise.all([this.cancelling, cancelled]).then(() => {
       if (this.cancelling === all) this.cancelling = undefined;
     });

@@ -1,6 +1,6 @@
 /** A connection of the pool's own to an endpoint's Postgres, logged in as the client's role with the keys that the client's password makes. */
 import type { Socket } from 'node:net';
-import type { ClientRequest, WakeService } from '../../api/wake.ts';
+import type { ClientRequest } from '../../api/wake.ts';
 import { ScramClient, type ScramKeys } from '../../postgres/scram.ts';
 import {
   cstring,
@@ -9,6 +9,7 @@ import {
   encodeStartupPacket,
   MessageReader,
 } from '../../postgres/wire.ts';
+import type { ComputeAccess, ComputeHandle } from '../session/compute-access.ts';
 import { STARTUP_TIMEOUT_MS } from '../session/packets.ts';
 import { connectUpstream } from '../session/upstream.ts';
 import { POOL_MARKER } from './session/channel.ts';
@@ -16,8 +17,7 @@ import { SessionError } from './session-error.ts';
 
 export interface LoggedIn {
   readonly socket: Socket;
-  readonly endpointId: string;
-  readonly socketPath: string;
+  readonly compute: ComputeHandle;
   /** Settings that Postgres reports, by name. */
   readonly parameters: ReadonlyMap<string, string>;
   /** Process id and secret, as in BackendKeyData. */
@@ -28,27 +28,27 @@ const AUTHENTICATION = { ok: 0, sasl: 10, saslContinue: 11, saslFinal: 12 } as c
 
 /** Wakes the endpoint if need be. Throws SessionError with what Postgres answers when it does not let the role in. */
 export async function logIn(
-  wakeService: WakeService,
+  access: ComputeAccess,
   request: ClientRequest,
   parameters: ReadonlyMap<string, string>,
   keys: ScramKeys,
   signal: AbortSignal,
 ): Promise<LoggedIn> {
   const startup = Buffer.concat([POOL_MARKER, encodeStartupPacket(parameters)]);
-  const { socket, compute } = await connectUpstream(wakeService, request, startup, signal);
+  const { socket, passage } = await connectUpstream(access, request, startup, signal);
   const timer = setTimeout(() => socket.destroy(), STARTUP_TIMEOUT_MS);
   const drop = (): void => void socket.destroy();
   signal.addEventListener('abort', drop, { once: true });
   try {
     const session = await readSessionStart(socket, new ScramClient(keys));
-    return { socket, endpointId: compute.endpointId, socketPath: compute.socketPath, ...session };
+    return { socket, compute: passage.compute, ...session };
   } catch (error) {
     socket.destroy();
     throw error;
   } finally {
     clearTimeout(timer);
     signal.removeEventListener('abort', drop);
-    compute.settled();
+    passage.settled();
   }
 }
 

@@ -11,8 +11,8 @@ import { TLSSocket } from 'node:tls';
 import type { Admission } from '../../api/wake.ts';
 import type { NativeSockets } from '../native/native.ts';
 import { handleOf } from '../native/socket-handle.ts';
+import type { Handoff } from './compute-access.ts';
 import { readBytes } from './packets.ts';
-import type { PasswordTried } from './password-guard.ts';
 import { directSessions } from './session-metrics.ts';
 
 /** As much as Postgres' side takes of what was read from a client. */
@@ -22,20 +22,6 @@ export const READ_BYTES_MAX = 16 * 1024;
 const WRONG_PASSWORD = 1;
 const RETURNED = 2;
 const CERTIFICATE_BYTES_MAX = 128 * 1024;
-
-export interface Handoff {
-  readonly compute: Admission;
-  readonly passwordTried: PasswordTried;
-  /** What the client has sent. */
-  readonly read: Buffer;
-  /** Of a client that has begun TLS. */
-  readonly tls?: {
-    /** This many bytes of `read` have been answered. */
-    readonly answeredBytes: number;
-    /** Serves the client from its first packet if Postgres returns it. */
-    readonly returned: (client: Duplex) => void;
-  };
-}
 
 /** The handoff connection. As a subclass it is never handed off itself. */
 class HandoffSocket extends Socket {
@@ -47,8 +33,13 @@ class HandoffSocket extends Socket {
  * Resolves to true when Postgres has the client; to undefined when there is no Postgres that takes it. The client is
  * held, and stays so.
  */
-export async function handOver(sockets: NativeSockets, client: Socket, handoff: Handoff): Promise<true | undefined> {
-  const { compute, read, tls } = handoff;
+export async function handOver(
+  sockets: NativeSockets,
+  client: Socket,
+  compute: Admission,
+  handoff: Handoff,
+): Promise<true | undefined> {
+  const { read, tls } = handoff;
   const handle = handleOf(client);
   if (handle === null) return undefined;
   handle.readStop();
@@ -60,7 +51,7 @@ export async function handOver(sockets: NativeSockets, client: Socket, handoff: 
   if ((await readBytes(session, 1)) === undefined) return undefined;
   directSessions.value++;
   client.destroy(); // closes this process' descriptor; the connection goes on
-  follow(session, handoff).catch(() => session.destroy());
+  follow(session, compute, handoff).catch(() => session.destroy());
   return true;
 }
 
@@ -70,7 +61,7 @@ export function certificateShownTo(client: Duplex): X509Certificate | undefined 
   return client instanceof TLSSocket ? client.getX509Certificate() : undefined;
 }
 
-async function follow(session: HandoffSocket, { compute, passwordTried, tls }: Handoff): Promise<void> {
+async function follow(session: HandoffSocket, compute: Admission, { passwordTried, tls }: Handoff): Promise<void> {
   const outcome = (await readBytes(session, 1))?.[0];
   passwordTried(outcome === WRONG_PASSWORD);
   if (outcome !== RETURNED || tls === undefined) return void session.resume();

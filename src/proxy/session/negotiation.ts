@@ -5,12 +5,20 @@
 import type { Duplex } from 'node:stream';
 import { StrataError } from '../../base/errors.ts';
 import type { TlsServer } from '../../base/net/tls-server.ts';
-import { CANCEL_REQUEST_CODE, GSSENC_REQUEST_CODE, encodeSslRequest, SSL_REQUEST_CODE } from '../../postgres/wire.ts';
+import {
+  CANCEL_REQUEST_CODE,
+  GSSENC_REQUEST_CODE,
+  encodeCancelRequest,
+  encodeSslRequest,
+  SSL_REQUEST_CODE,
+} from '../../postgres/wire.ts';
 import { readClientHello } from './client-hello.ts';
 import { decodeParameters, readBytes, readStartupPacket } from './packets.ts';
 
 const PROTOCOL_MAJOR = 3;
 const TLS_HANDSHAKE_BYTE = 0x16;
+/** Code, process ID and secret. */
+const CANCEL_BYTES_MIN = 12;
 
 export interface Startup {
   readonly client: Duplex;
@@ -39,8 +47,8 @@ export interface NegotiationOptions {
   readonly secured: (socket: Duplex) => void;
   /** Given what the client said to begin TLS. True: TLS begins elsewhere, and the client is somebody else's. */
   readonly tlsBegun: (beginning: TlsBeginning) => Promise<boolean>;
-  /** Given the request without its length; the connection ends when this is done. */
-  readonly cancel: (message: Buffer) => Promise<void>;
+  /** Delivers a cancel request. The connection ends after that, so the request cannot hit the client's next query. */
+  readonly cancel: (request: Buffer) => Promise<void>;
 }
 
 /** Answers TLS and encryption requests until the startup message is there. Undefined when there is nothing to relay (cancelled, taken over, or gone). */
@@ -81,7 +89,8 @@ export async function negotiate(plain: Duplex, options: NegotiationOptions): Pro
       socket.write('N');
     } else if (code === CANCEL_REQUEST_CODE) {
       socket.allowHalfOpen = true; // Who says no more still waits for the end.
-      await cancel(message);
+      if (message.length >= CANCEL_BYTES_MIN)
+        await cancel(encodeCancelRequest(message.readUInt32BE(4), message.subarray(8)));
       socket.end();
       return undefined;
     } else if (code >>> 16 !== PROTOCOL_MAJOR) {

@@ -1,6 +1,6 @@
 /** A connection from its startup on: only bytes from one side to the other, the password exchange too. */
 import type { Duplex } from 'node:stream';
-import type { Admission } from '../../api/wake.ts';
+import type { Passage } from './compute-access.ts';
 import { ERROR_RESPONSE, MESSAGE_HEADER_BYTES } from './packets.ts';
 import type { PasswordTried } from './password-guard.ts';
 
@@ -9,10 +9,10 @@ const READY_FOR_QUERY = 0x5a; // 'Z'
 /** Among the fields of an error, which Postgres sends at once. */
 const WRONG_PASSWORD = '\0C28P01\0';
 
-export function relay(client: Duplex, upstream: Duplex, compute: Admission, passwordTried: PasswordTried): void {
+export function relay(client: Duplex, upstream: Duplex, passage: Passage, passwordTried: PasswordTried): void {
   const watcher = new SessionStartWatcher();
   const settle = (isWrong: boolean): void => {
-    compute.settled();
+    passage.settled();
     passwordTried(isWrong);
   };
   const watch = (chunk: Buffer): void => {

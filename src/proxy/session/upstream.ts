@@ -4,10 +4,11 @@
  * A Postgres that is just going down or coming up says so (SQLSTATE 57P03), or nothing, before it asks for a password. The client does not get to see
  * that: the endpoint is woken again, and the same startup message goes to the Postgres that is up then.
  */
-import { connect, type Socket } from 'node:net';
+import type { Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { Admission, EndpointRequest, WakeService } from '../../api/wake.ts';
+import type { EndpointRequest } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
+import type { ComputeAccess, Passage } from './compute-access.ts';
 import { ERROR_RESPONSE, MESSAGE_HEADER_BYTES, readBytes, STARTUP_TIMEOUT_MS } from './packets.ts';
 
 /** How long a Postgres that refuses for now is asked again. */
@@ -17,14 +18,14 @@ const CANNOT_CONNECT_NOW = '57P03';
 
 /** A connection to the endpoint's Postgres that has answered the startup message; the answer is still to be read from it. */
 export function connectUpstream(
-  wakeService: WakeService,
+  access: ComputeAccess,
   request: EndpointRequest,
   startup: Buffer,
   signal: AbortSignal,
-): Promise<{ socket: Socket; compute: Admission }> {
-  return enterCompute(wakeService, request, signal, async (compute) => {
-    const socket = await greet(compute, startup, signal);
-    return socket && { socket, compute };
+): Promise<{ socket: Socket; passage: Passage }> {
+  return enterCompute(access, request, signal, async (passage) => {
+    const socket = await greet(passage, startup, signal);
+    return socket && { socket, passage };
   });
 }
 
@@ -32,27 +33,27 @@ export function connectUpstream(
  * What `enter` gives for the endpoint's compute, which is woken for it. While that is undefined, as no Postgres takes clients there, the compute is asked for again.
  */
 export async function enterCompute<T>(
-  wakeService: WakeService,
+  access: ComputeAccess,
   request: EndpointRequest,
   signal: AbortSignal,
-  enter: (compute: Admission) => Promise<T | undefined>,
+  enter: (passage: Passage) => Promise<T | undefined>,
 ): Promise<T> {
   const deadline = Date.now() + REFUSED_FOR_MS;
   for (let attempt = 1; ; attempt++) {
-    const compute = await wakeService.wake(request, signal);
+    const passage = await access.admit(request, signal);
     let cause: unknown;
     try {
-      const entered = await enter(compute);
+      const entered = await enter(passage);
       if (entered !== undefined) return entered;
     } catch (error) {
       cause = error;
     }
-    compute.settled();
+    passage.settled();
     signal.throwIfAborted();
     if (Date.now() > deadline) {
       throw new StrataError(
         'unavailable',
-        `endpoint "${compute.endpointId}" is running but does not accept connections`,
+        `endpoint "${passage.compute.endpointId}" is running but does not accept connections`,
         cause === undefined ? {} : { cause },
       );
     }
@@ -61,8 +62,8 @@ export async function enterCompute<T>(
 }
 
 /** A connection to the compute's Postgres that has answered the startup message, as connectUpstream() gives it. Undefined: it takes no clients now. */
-export async function greet(compute: Admission, startup: Buffer, signal: AbortSignal): Promise<Socket | undefined> {
-  const socket = await connectUnix(compute.socketPath);
+export async function greet(passage: Passage, startup: Buffer, signal: AbortSignal): Promise<Socket | undefined> {
+  const socket = await passage.connect();
   return (await isAnswered(socket, startup, signal)) ? socket : undefined;
 }
 
@@ -92,15 +93,4 @@ async function isAnswered(socket: Socket, startup: Buffer, signal: AbortSignal):
     clearTimeout(timer);
     signal.removeEventListener('abort', drop);
   }
-}
-
-function connectUnix(path: string): Promise<Socket> {
-  return new Promise((resolve, reject) => {
-    const socket = connect(path);
-    socket.once('connect', () => resolve(socket));
-    socket.on('error', (error) => {
-      socket.destroy();
-      reject(error);
-    });
-  });
 }

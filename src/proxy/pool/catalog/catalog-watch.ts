@@ -5,13 +5,13 @@
  * clients get another group, and the old one is *retired*: it serves only the clients that it has, as their direct
  * sessions would continue too, and its connections close with the last of them.
  */
-import { readCatalogSignals } from '../../../api/files/catalog-signals.ts';
 import type { RoleLogin } from '../../../api/wake.ts';
 import type { ScramKeys } from '../../../postgres/scram.ts';
+import type { ComputeHandle } from '../../session/compute-access.ts';
 import type { ServerConnection } from '../server-connection.ts';
 import type { ServerGroup } from '../server-group.ts';
 import { SessionError } from '../session-error.ts';
-import { loginId, type LoginPlace, type Logins } from './logins.ts';
+import { loginId, type Logins } from './logins.ts';
 
 /** Postgres checks for other sessions in a claimed database at the same interval. */
 const CLAIMS_INTERVAL_MS = 100;
@@ -27,7 +27,7 @@ export class CatalogWatch {
   readonly #endpoint: WatchedGroups;
   readonly #logins: Logins;
   /** Where the last connection was opened. */
-  #place: LoginPlace | undefined;
+  #place: ComputeHandle | undefined;
   #timer: NodeJS.Timeout | undefined;
   #claimedDatabases: readonly number[] = [];
   /** They have older defaults than another connection of their group. */
@@ -38,12 +38,17 @@ export class CatalogWatch {
     this.#logins = logins;
   }
 
+  /** The compute to which the last connection was opened. */
+  get compute(): ComputeHandle | undefined {
+    return this.#place;
+  }
+
   /** Clients with equal keys can share server connections. */
   groupKey(parameters: ReadonlyMap<string, string>, login: RoleLogin, keys: ScramKeys): string {
     const sorted = [...parameters].sort(([left], [right]) => (left < right ? -1 : 1));
     // Postgres checks the privilege for such a role only at login, and any catalog change may have revoked it.
     const setsRole = sorted.some(([name, value]) => SETS_ROLE.test(name === 'options' ? value : `${name}=`));
-    const version = setsRole && this.#place && readCatalogSignals(this.#place.socketPath)?.version;
+    const version = setsRole && this.#place?.catalogVersion();
     return JSON.stringify([loginId(login), keys.serverKey.toString('hex'), String(version), ...sorted]);
   }
 
@@ -59,9 +64,9 @@ export class CatalogWatch {
    * Checks a session that has just begun at `place`, before it joins the group. Throws SessionError if the group's
    * names now belong to another role or database.
    */
-  async admit(group: ServerGroup, place: LoginPlace): Promise<void> {
+  async admit(group: ServerGroup, place: ComputeHandle): Promise<void> {
     const login = await this.#logins.ask(place, group.request);
-    this.#place = { endpointId: place.endpointId, socketPath: place.socketPath };
+    this.#place = place;
     this.#timer ??= setInterval(() => this.#readClaims(), CLAIMS_INTERVAL_MS).unref();
     if (loginId(login) !== loginId(group.login)) group.isRetired = true;
     const { user, database } = group.request;
@@ -101,7 +106,7 @@ export class CatalogWatch {
   }
 
   #readClaims(): void {
-    this.#claimedDatabases = readCatalogSignals(this.#place!.socketPath)?.claimedDatabases ?? [];
+    this.#claimedDatabases = this.#place!.poolSignals().claimedDatabases;
     if (this.#claimedDatabases.length > 0) for (const group of this.#endpoint.groups) this.#endpoint.sweep(group);
   }
 }

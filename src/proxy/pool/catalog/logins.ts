@@ -2,8 +2,7 @@
  * What the catalogs of an endpoint's Postgres say about a role's login to a database. Clients come in crowds, and SQL
  * over HTTP logs in for each request, so a result is cached. A committed catalog change invalidates it at once.
  */
-import { readCatalogSignals } from '../../../api/files/catalog-signals.ts';
-import type { ClientRequest, RoleLogin, WakeService } from '../../../api/wake.ts';
+import type { ClientRequest, RoleLogin } from '../../../api/wake.ts';
 
 /** Bounds the effect of changes that the catalog version does not show, such as an UPDATE of a system catalog. */
 export const KEPT_MS = 500;
@@ -11,7 +10,8 @@ export const KEPT_MS = 500;
 /** A running Postgres. */
 export interface LoginPlace {
   readonly endpointId: string;
-  readonly socketPath: string;
+  catalogVersion(): bigint | undefined;
+  roleLogin(user: string, database: string): Promise<RoleLogin>;
 }
 
 type LoginRequest = Pick<ClientRequest, 'user' | 'database'>;
@@ -24,25 +24,20 @@ interface Cached {
 }
 
 export class Logins {
-  readonly #wakeService: WakeService;
   readonly #cache = new Map<string, Cached>();
-
-  constructor(wakeService: WakeService) {
-    this.#wakeService = wakeService;
-  }
 
   /** Undefined unless a current result is cached. */
   known(place: LoginPlace, request: LoginRequest): RoleLogin | undefined {
-    return this.#find(keyOf(place, request), readCatalogSignals(place.socketPath)?.version)?.login;
+    return this.#find(keyOf(place, request), place.catalogVersion())?.login;
   }
 
-  /** Concurrent calls share one query. Throws what WakeService throws. */
+  /** Concurrent calls share one query. */
   ask(place: LoginPlace, request: LoginRequest): Promise<RoleLogin> {
     const key = keyOf(place, request);
-    const version = readCatalogSignals(place.socketPath)?.version;
+    const version = place.catalogVersion();
     const found = this.#find(key, version);
     if (found !== undefined) return found.pending;
-    const pending = this.#wakeService.roleLogin(place.endpointId, request.user, request.database);
+    const pending = place.roleLogin(request.user, request.database);
     if (version === undefined) return pending;
     const cached: Cached = { version, untilMs: Date.now() + KEPT_MS, pending };
     this.#cache.set(key, cached);

@@ -1,0 +1,73 @@
+/**
+ * How the proxy reaches a compute. Direct, relayed and pooled clients, forwarded writes and cancel requests all use this
+ * interface, so they do not depend on where the compute runs. local-access.ts implements it for one machine.
+ */
+import type { Socket } from 'node:net';
+import type { Duplex } from 'node:stream';
+import type { EndpointRequest, RoleLogin, TlsClients } from '../../api/wake.ts';
+import type { PasswordTried } from './password-guard.ts';
+
+export interface ComputeAccess {
+  /** The clients whose connections can be handed off to Postgres. The proxy relays the others. */
+  readonly handsOver: 'none' | 'tls' | 'all';
+  /** Finds the client's compute, and wakes it if necessary. Throws what `WakeService.wake` throws. */
+  admit(request: EndpointRequest, signal: AbortSignal): Promise<Passage>;
+  /**
+   * Delivers a cancel request whose key the pool does not know. Resolves when the request cannot hit a later query, also
+   * if no session has the key.
+   */
+  cancel(request: Buffer): Promise<void>;
+}
+
+/** A compute that was running when a client was admitted to it. */
+export interface ComputeHandle {
+  readonly endpointId: string;
+  /** Throws `unavailable` if the compute has stopped. */
+  roleLogin(user: string, database: string): Promise<RoleLogin>;
+  /** Sends the committed WAL to the read replicas now. */
+  sendWal(): Promise<void>;
+  /** Delivers a cancel request. Resolves when Postgres has processed it, or is unreachable. */
+  cancel(request: Buffer): Promise<void>;
+  /** The current catalog version (api/files/catalog-signals.ts). Undefined if it cannot be read without waiting. */
+  catalogVersion(): bigint | undefined;
+  /** The pool polls this for as long as it has connections to the compute. */
+  poolSignals(): PoolSignals;
+}
+
+export interface PoolSignals {
+  /** OIDs of the databases in which a running statement allows no other session. */
+  readonly claimedDatabases: readonly number[];
+}
+
+/** Permission for one connection to a compute. The compute is not suspended until `settled`, for a bounded time. */
+export interface Passage {
+  readonly compute: ComputeHandle;
+  /** The TLS clients that may be handed off. */
+  readonly tlsClients: TlsClients;
+  /** The compute is the primary, in place of the read-only endpoint that was named. */
+  readonly isStandIn: boolean;
+  /** The endpoint that was chosen for a request that names none. */
+  readonly defaultEndpointId: string | undefined;
+  /** A connection to the Unix socket of Postgres. Nothing has been sent on it. */
+  connect(): Promise<Socket>;
+  /**
+   * Lets Postgres serve the client's connection, and settles the passage later. Resolves to undefined if no Postgres takes
+   * it. The client is paused, and stays so.
+   */
+  handOver(client: Socket, handoff: Handoff): Promise<true | undefined>;
+  /** Call it when the session is ready, rejected or gone. Further calls have no effect. */
+  settled(): void;
+}
+
+export interface Handoff {
+  readonly passwordTried: PasswordTried;
+  /** What the client has sent. */
+  readonly read: Buffer;
+  /** Set for a client that has begun TLS. */
+  readonly tls?: {
+    /** This many bytes of `read` have been answered. */
+    readonly answeredBytes: number;
+    /** Serves the client from its first packet if Postgres returns it. */
+    readonly returned: (client: Duplex) => void;
+  };
+}

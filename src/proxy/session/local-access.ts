@@ -1,0 +1,59 @@
+/** Reaches the computes of this machine: by their Unix sockets, with socket handoff, and through the control plane. */
+import { once } from 'node:events';
+import { connect, type Socket } from 'node:net';
+import { sendCancel } from '../../api/door/cancel.ts';
+import { readCatalogSignals } from '../../api/files/catalog-signals.ts';
+import type { EndpointRequest, RunningCompute, WakeService } from '../../api/wake.ts';
+import type { NativeSockets } from '../native/native.ts';
+import type { ComputeAccess, ComputeHandle, Passage } from './compute-access.ts';
+import { handOver } from './hand-over.ts';
+
+export class LocalAccess implements ComputeAccess {
+  readonly handsOver: ComputeAccess['handsOver'];
+  readonly #wakeService: WakeService;
+  readonly #sockets: NativeSockets | undefined;
+
+  constructor(wakeService: WakeService, sockets: NativeSockets | undefined) {
+    this.#wakeService = wakeService;
+    this.#sockets = sockets;
+    this.handsOver = sockets === undefined ? 'none' : 'all';
+  }
+
+  async admit(request: EndpointRequest, signal: AbortSignal): Promise<Passage> {
+    const admission = await this.#wakeService.wake(request, signal);
+    const { tlsClients, isStandIn = false, defaultEndpointId } = admission;
+    return {
+      compute: this.#handleOf(admission),
+      tlsClients,
+      isStandIn,
+      defaultEndpointId,
+      connect: () => connectUnix(admission.socketPath),
+      handOver: (client, handoff) => handOver(this.#sockets!, client, admission, handoff),
+      settled: () => admission.settled(),
+    };
+  }
+
+  /** The process ID identifies the compute, and its Postgres checks the secret. */
+  async cancel(request: Buffer): Promise<void> {
+    const compute = await this.#wakeService.computeOf(request.readUInt32BE(8));
+    if (compute !== undefined) await sendCancel(compute.socketPath, request);
+  }
+
+  #handleOf({ endpointId, socketPath }: RunningCompute): ComputeHandle {
+    return {
+      endpointId,
+      roleLogin: (user, database) => this.#wakeService.roleLogin(endpointId, user, database),
+      sendWal: () => this.#wakeService.sendWal(endpointId),
+      cancel: (request) => sendCancel(socketPath, request),
+      catalogVersion: () => readCatalogSignals(socketPath)?.version,
+      poolSignals: () => ({ claimedDatabases: readCatalogSignals(socketPath)?.claimedDatabases ?? [] }),
+    };
+  }
+}
+
+async function connectUnix(path: string): Promise<Socket> {
+  const socket = connect(path);
+  socket.on('error', () => socket.destroy());
+  await once(socket, 'connect');
+  return socket;
+}
