@@ -55,6 +55,22 @@ test('a request is these 40 bytes', () => {
   assert.equal(decodePageRequest(bytes, 1), undefined);
 });
 
+test('hints are a feature of the welcome, and a part of the op', () => {
+  const welcome = encodeHelloReply({ kind: 'welcome', hasHints: true });
+  assert.equal(welcome.toString('latin1'), '\0\0\0\0\x05\0\0\0hints');
+  assert.deepEqual(decodeHelloReply(welcome)?.value, { kind: 'welcome', hasHints: true });
+  for (const [hints, op] of [
+    ['old', 0x101],
+    ['all', 0x201],
+  ] as const) {
+    const bytes = encodePageRequest({ ...range, hints, requestId: 9 });
+    assert.equal(bytes.readUInt32LE(0), op);
+    assert.deepEqual(decodePageRequest(bytes, 0), { ...range, hints, requestId: 9 });
+    bytes[1] = 3;
+    assert.throws(() => decodePageRequest(bytes, 0), { code: 'bad-request' });
+  }
+});
+
 test('an impossible request is refused', () => {
   for (const change of [{ count: 0 }, { count: 257 }, { fork: 4 }, { blk: 0xffff_ffff, count: 1 }]) {
     assert.throws(() => decodePageRequest(encodePageRequest({ ...range, ...change, requestId: 1 }), 0), {

@@ -5,12 +5,12 @@
  *   offset  size  field                           offset  size  field
  *        0     4  magic 0x50525453, "STRP"             0     4  status: 0 welcome, 1 refused
  *        4     2  version, 1                           4     4  message length
- *        6     2  token length n                       8     ·  message, UTF-8 (why it was refused)
+ *        6     2  token length n                       8     ·  message, UTF-8: why it was refused, or the server's features
  *        8     n  token, UTF-8
  *      8+n    32  timeline id, hex
  *
  *   request                                       response
- *        0     4  op: 1 = get pages                    0     4  request id
+ *        0     4  op: 1 = get pages, plus hints        0     4  request id
  *        4     4  request id, chosen by the client     4     4  status: 0 pages, 1 error
  *        8     8  LSN                                  8     4  length of what follows
  *       16     4  tablespace                          12     4  zero
@@ -19,6 +19,10 @@
  *       28     4  fork
  *       32     4  first block of the relation fork
  *       36     4  count of blocks, 1 to 256
+ *
+ * Pages are the exact result of redo. If the welcome names the feature `hints` (features are separated by spaces), a
+ * client may add 0x100 (`old`) or 0x200 (`all`) to the op. The server then sets hint bits on heap pages. With `all`,
+ * the client states that no transaction that has ended at the LSN is still running on it.
  *
  * Responses come in the order of their requests; a client may send the next request before. A block at or past the relation's size at that LSN
  * is a page of zeroes. An error is about its request only. Tablespace 0, which no relation has, is that of SLRUs (transaction statuses and the like): the database is
@@ -37,6 +41,8 @@ export const PAGE_REQUEST_BYTES = 40;
 export const PAGE_RESPONSE_HEADER_BYTES = 16;
 
 const OP_GET_PAGES = 1;
+const HINTS_BY_CODE = [undefined, 'old', 'all'] as const;
+const HINTS_FEATURE = 'hints';
 const STATUS_OK = 0;
 const STATUS_ERROR = 1;
 const HELLO_HEADER_BYTES = 8;
@@ -55,6 +61,8 @@ export interface PageRange extends RelationForkKey {
   /** First block, counted in the whole fork. */
   readonly blk: number;
   readonly count: number;
+  /** The transactions for which the pages get hint bits (pageserver/serve/hint-bits.ts). Absent: exact pages. */
+  readonly hints?: 'old' | 'all';
 }
 
 export interface PageRequest extends PageRange {
@@ -67,7 +75,9 @@ export interface Decoded<T> {
   readonly bytes: number;
 }
 
-export type HelloReply = { readonly kind: 'welcome' } | { readonly kind: 'refused'; readonly message: string };
+export type HelloReply =
+  | { readonly kind: 'welcome'; readonly hasHints?: true }
+  | { readonly kind: 'refused'; readonly message: string };
 
 export type PageResponse =
   | { readonly kind: 'pages'; readonly requestId: number; readonly pages: Buffer }
@@ -105,7 +115,7 @@ export function decodePageHello(bytes: Buffer): Decoded<PageHello> | undefined {
 }
 
 export function encodeHelloReply(reply: HelloReply): Buffer {
-  const message = messageBytes(reply.kind === 'refused' ? reply.message : '');
+  const message = messageBytes(reply.kind === 'refused' ? reply.message : reply.hasHints ? HINTS_FEATURE : '');
   const header = Buffer.alloc(HELLO_REPLY_HEADER_BYTES);
   header.writeUInt32LE(reply.kind === 'welcome' ? STATUS_OK : STATUS_ERROR, 0);
   header.writeUInt32LE(message.length, 4);
@@ -117,13 +127,15 @@ export function decodeHelloReply(bytes: Buffer): Decoded<HelloReply> | undefined
   if (bytes.length < HELLO_REPLY_HEADER_BYTES) return undefined;
   const end = HELLO_REPLY_HEADER_BYTES + checkedMessageLength(bytes.readUInt32LE(4));
   if (bytes.length < end) return undefined;
-  if (bytes.readUInt32LE(0) === STATUS_OK) return { value: { kind: 'welcome' }, bytes: end };
-  return { value: { kind: 'refused', message: bytes.toString('utf8', HELLO_REPLY_HEADER_BYTES, end) }, bytes: end };
+  const message = bytes.toString('utf8', HELLO_REPLY_HEADER_BYTES, end);
+  if (bytes.readUInt32LE(0) !== STATUS_OK) return { value: { kind: 'refused', message }, bytes: end };
+  const hasHints = message.split(' ').includes(HINTS_FEATURE);
+  return { value: hasHints ? { kind: 'welcome', hasHints } : { kind: 'welcome' }, bytes: end };
 }
 
 export function encodePageRequest(request: PageRequest): Buffer {
   const bytes = Buffer.allocUnsafe(PAGE_REQUEST_BYTES);
-  bytes.writeUInt32LE(OP_GET_PAGES, 0);
+  bytes.writeUInt32LE(OP_GET_PAGES | (HINTS_BY_CODE.indexOf(request.hints) << 8), 0);
   bytes.writeUInt32LE(request.requestId, 4);
   writeLsn(bytes, request.lsn, 8);
   bytes.writeUInt32LE(request.spc, 16);
@@ -142,7 +154,8 @@ export function encodePageRequest(request: PageRequest): Buffer {
 export function decodePageRequest(bytes: Buffer, offset: number): PageRequest | undefined {
   if (bytes.length - offset < PAGE_REQUEST_BYTES) return undefined;
   const op = bytes.readUInt32LE(offset);
-  if (op !== OP_GET_PAGES) throw new StrataError('bad-request', `unknown page protocol operation ${op}`);
+  if ((op & 0xff) !== OP_GET_PAGES || op >>> 8 >= HINTS_BY_CODE.length)
+    throw new StrataError('bad-request', `unknown page protocol operation ${op}`);
   const lsn = readLsn(bytes, offset + 8);
   if (!Number.isSafeInteger(lsn)) throw new StrataError('bad-request', 'the LSN of a page request is out of range');
   const fork = bytes.readUInt32LE(offset + 28);
@@ -151,7 +164,7 @@ export function decodePageRequest(bytes: Buffer, offset: number): PageRequest | 
   if (fork > 3 || count < 1 || count > MAX_PAGES_PER_REQUEST || blk + count > MAX_BLOCK) {
     throw new StrataError('bad-request', `invalid page request for ${count} blocks from block ${blk} of fork ${fork}`);
   }
-  return {
+  const request: { -readonly [Field in keyof PageRequest]: PageRequest[Field] } = {
     requestId: bytes.readUInt32LE(offset + 4),
     lsn,
     spc: bytes.readUInt32LE(offset + 16),
@@ -161,6 +174,9 @@ export function decodePageRequest(bytes: Buffer, offset: number): PageRequest | 
     blk,
     count,
   };
+  const hints = HINTS_BY_CODE[op >>> 8];
+  if (hints !== undefined) request.hints = hints;
+  return request;
 }
 
 /** What goes before `pagesBytes` bytes of pages. */

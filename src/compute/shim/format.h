@@ -121,6 +121,8 @@ _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "the formats are littl
 #define HELLO_VERSION 1u
 #define TIMELINE_HEX_LENGTH 32
 #define OP_GET_PAGES 1u
+#define OP_HINTS_OLD 0x100u
+#define OP_HINTS_ALL 0x200u
 #define MAX_RUN 128u /* pages per request; the protocol allows 256 */
 #define MAX_MESSAGE_BYTES 65536u
 

@@ -297,6 +297,7 @@ static enum wire_result ask(int fd, const struct map_entry *entry, uint32_t bloc
 		.block = entry->segment * map->blocks_per_segment + block,
 		.count = count,
 	};
+	request.op |= wire_hints(request.lsn);
 	enum wire_result result = wire_send(&request, sizeof request, deadline_ms);
 	if (result != WIRE_OK)
 		return result;

@@ -421,6 +421,8 @@ enum wire_result wire_connect(int64_t deadline_ms);
 enum wire_result wire_send(const void *bytes, size_t length, int64_t deadline_ms);
 enum wire_result wire_receive(void *bytes, size_t length, int64_t deadline_ms);
 void wire_drop(void);
+/* What to add to the op of a request for relation pages at this LSN, on the current connection. */
+uint32_t wire_hints(uint64_t lsn);
 /* The socket of this process, or -1. */
 int wire_fd(void);
 /* Grows by one with each connection that is dropped, and after a fork: what was asked before is not coming. */

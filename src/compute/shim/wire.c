@@ -206,6 +206,21 @@ static void log_refusal(const char *reason)
 		shim_log("the pageserver at %s:%s refused the connection: %s", config.host, config.port, reason);
 }
 
+static bool server_has_hints;
+
+/* `features` is a list that is separated by spaces. */
+static bool has_feature(const char *features, const char *name)
+{
+	size_t length = strlen(name);
+	for (const char *at = features; (at = strstr(at, name)) != NULL; at += length)
+		if ((at == features || at[-1] == ' ') && (at[length] == '\0' || at[length] == ' '))
+			return true;
+	return false;
+}
+
+/* After the start, a transaction whose commit is in storage may still count as running here, as in COMMIT PREPARED. */
+uint32_t wire_hints(uint64_t lsn) { return !server_has_hints ? 0 : lsn <= map->start_lsn ? OP_HINTS_ALL : OP_HINTS_OLD; }
+
 enum wire_result wire_connect(int64_t deadline_ms)
 {
 	leave_parents_connection();
@@ -243,6 +258,7 @@ enum wire_result wire_connect(int64_t deadline_ms)
 		left -= part;
 	}
 	message[shown] = '\0';
+	server_has_hints = has_feature(message, "hints");
 	if (reply.status == 0)
 		return WIRE_OK;
 	wire_drop();

@@ -30,6 +30,7 @@ import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { LayerAbsentError, LayerDamagedError } from '../layers/block.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { Timelines } from '../store/timelines.ts';
+import { setHintBits } from './hint-bits.ts';
 import { ResponseMemory } from './response-memory.ts';
 import { RepairBound } from '../timeline/whole-reads.ts';
 import type { Repair } from '../timeline/whole-reads.ts';
@@ -164,7 +165,7 @@ class PageConnection {
         }
         this.#timeline = this.#options.timelines.get(timelineId);
         clearTimeout(this.#helloTimer);
-        this.#socket.write(encodeHelloReply({ kind: 'welcome' }));
+        this.#socket.write(encodeHelloReply({ kind: 'welcome', hasHints: true }));
       }),
       (error) => {
         this.#options.log.warn({ timelineId, reason: error.message }, 'page connection refused');
@@ -225,6 +226,7 @@ class PageConnection {
         const pieceCount = Math.min(PIECE_PAGES, count - done);
         const offset = PAGE_RESPONSE_HEADER_BYTES + done * BLOCK_SIZE;
         timeline.readPages(request, blk + done, pieceCount, lsn, response, offset);
+        setHintBits(timeline, { ...request, count: pieceCount }, response, offset);
       } catch (error) {
         if (error instanceof LayerDamagedError) return this.#repairNow(timeline, request, error);
         this.#socket.write(this.#errorOf(timeline, request, error));
@@ -273,6 +275,7 @@ class PageConnection {
     try {
       const response = this.#memory.take(count);
       timeline.readPages(request, blk, count, lsn, response, PAGE_RESPONSE_HEADER_BYTES);
+      setHintBits(timeline, request, response, PAGE_RESPONSE_HEADER_BYTES);
       this.#writePages(request, response);
     } catch (error) {
       if (error instanceof LayerDamagedError) return error;

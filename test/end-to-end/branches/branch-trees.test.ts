@@ -1,0 +1,60 @@
+/** Branches share pages and hint bits with their relatives, and each still has exactly its own rows. */
+import assert from 'node:assert/strict';
+import { after, before, test } from 'node:test';
+import type { Client } from 'pg';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+
+let platform: TestPlatform;
+
+before(async () => {
+  platform = await TestPlatform.start();
+});
+after(() => platform.destroy());
+
+/** The rows of a scan, and the number of pages that the scan dirtied. */
+async function scan(client: Client, table: string): Promise<[rows: number, dirtied: number]> {
+  type Explained = { 'QUERY PLAN': [{ Plan: { 'Actual Rows': number; 'Shared Dirtied Blocks': number } }] };
+  const { rows } = await client.query<Explained>(`EXPLAIN (ANALYZE, BUFFERS, TIMING OFF, FORMAT JSON) TABLE ${table}`);
+  const { Plan: plan } = rows[0]!['QUERY PLAN'][0];
+  return [plan['Actual Rows'], plan['Shared Dirtied Blocks']];
+}
+
+test('a branch reads tables that were never vacuumed without dirtying pages, and decides open transactions itself', async () => {
+  const [parent, open] = [await platform.connect(), await platform.connect()];
+  const tables = ['inserted', 'updated', 'rolled_back', 'still_open', 'prepared'];
+  for (const table of tables) {
+    await parent.query(`CREATE TABLE ${table} WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 2000) AS n`);
+  }
+  await parent.query('UPDATE updated SET n = -n WHERE n % 10 = 0');
+  await parent.query(`BEGIN; SAVEPOINT a; DELETE FROM rolled_back; INSERT INTO rolled_back VALUES (0); ROLLBACK TO a;
+    DELETE FROM rolled_back WHERE n <= 500; RELEASE a; COMMIT`);
+  await parent.query(`BEGIN; DELETE FROM prepared WHERE n <= 500; PREPARE TRANSACTION 'p'`);
+  await open.query('BEGIN; SAVEPOINT a; DELETE FROM still_open WHERE n <= 500; RELEASE a');
+  await parent.query('CREATE TABLE flushes_wal ()');
+  await platform.cli(['branches', 'create', '--name', 'reader']);
+  await open.query('COMMIT');
+  await parent.query(`COMMIT PREPARED 'p'`);
+
+  const branch = await platform.connect((await platform.cli(['connection-string', 'reader'])).stdout.trim());
+  assert.deepEqual(await scan(branch, 'inserted'), [2000, 0]);
+  assert.deepEqual(await scan(branch, 'updated'), [2000, 0]);
+  assert.deepEqual(await scan(branch, 'rolled_back'), [1500, 0]);
+  assert.deepEqual(await scan(branch, 'prepared'), [2000, 0]);
+  assert.equal((await scan(branch, 'still_open'))[0], 2000);
+  await branch.query(`ROLLBACK PREPARED 'p'`);
+  assert.equal((await scan(branch, 'prepared'))[0], 2000);
+  for (const table of ['still_open', 'prepared']) assert.equal((await scan(parent, table))[0], 1500);
+
+  // The branch's own delete makes the next scan prune the page.
+  await branch.query('DELETE FROM updated WHERE n = 1');
+  const walBytes = async (): Promise<number> => {
+    type Explained = { 'QUERY PLAN': [{ Plan: { 'WAL Bytes': number } }] };
+    const { rows } = await branch.query<Explained>('EXPLAIN (ANALYZE, WAL, FORMAT JSON) TABLE updated');
+    return rows[0]!['QUERY PLAN'][0].Plan['WAL Bytes'];
+  };
+  await waitUntil(async () => (await walBytes()) > 0, 'a scan prunes the page');
+
+  await parent.query(`DROP TABLE ${tables.join()}, flushes_wal`);
+  await Promise.all([parent, open, branch].map((client) => client.end()));
+  await platform.cli(['branches', 'delete', 'reader', '--now']);
+});
