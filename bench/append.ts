@@ -19,7 +19,7 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
-import { signToken } from '../src/base/net/token.ts';
+import { credentialsOf, signToken } from '../src/base/trust/identity.test-data.ts';
 import { electProposer, type Proposer } from '../src/proposer/proposer.ts';
 import { blankState } from '../src/consensus/acceptor.ts';
 import { segmentStart } from '../src/postgres/lsn.ts';
@@ -97,7 +97,7 @@ export async function withSafekeepers(
     for (let index = 0; index < count; index++) safekeepers.push(await startSafekeeper(root, index, secret));
     const proposer = await electProposer({
       safekeepers: safekeepers.map(({ port, socketPath }) => ({ host: '127.0.0.1', port, socketPath })),
-      token: await signToken(secret, { scope: 'platform' }),
+      token: await signToken(secret, { scope: 'control' }),
       timeline: {
         tenantId: randomBytes(16).toString('hex'),
         timelineId: randomBytes(16).toString('hex'),
@@ -166,7 +166,7 @@ async function startSafekeeper(root: string, index: number, secret: Buffer): Pro
     host: '127.0.0.1',
     port: 0,
     socketPath: join(root, `safekeeper-${index}.sock`),
-    secret: secret.toString('hex'),
+    credentials: await credentialsOf(secret, 'safekeeper'),
   };
   child.stdin.write(`${JSON.stringify(config)}\n`);
   const lines = createInterface({ input: child.stdout });

@@ -12,7 +12,7 @@ import { createServer } from 'node:net';
 import { monitorEventLoopDelay } from 'node:perf_hooks';
 import { createLog } from '../src/base/log.ts';
 import { listen } from '../src/base/net/rpc.ts';
-import { signToken } from '../src/base/net/token.ts';
+import { identityOf, signToken } from '../src/base/trust/identity.test-data.ts';
 import { relationBlockKey, relationSizeKey } from '../src/pageserver/key.ts';
 import { PageService } from '../src/pageserver/serve/page-service.ts';
 import type { Timeline } from '../src/pageserver/timeline/timeline.ts';
@@ -46,7 +46,7 @@ export async function getPage({ quick }: { readonly quick: boolean }): Promise<R
     const { store, timeline, table } = recorded;
     await ingestAll(recorded);
     await timeline.flush();
-    const token = await signToken(SECRET, { scope: 'platform' });
+    const token = await signToken(SECRET, { scope: 'control' });
     const ids = { host: HOST, token, timelineId: TIMELINE_ID, lsn: timeline.lastRecordLsn };
     const all = { ...ids, table, singles: quick ? 500 : 2000, from: 0, to: 1 };
     using asker = new PageAsker();
@@ -114,9 +114,9 @@ async function putImages(timeline: Timeline, from: RecordedTable, rel: number, b
   return { spc, db, rel, blocks };
 }
 
-function serve(timelines: Timelines): Promise<PageService> {
+async function serve(timelines: Timelines): Promise<PageService> {
   const log = createLog({ name: 'bench', level: 'error' });
-  return PageService.start({ host: HOST, port: 0, secret: SECRET, timelines, log });
+  return PageService.start({ host: HOST, port: 0, identity: await identityOf(SECRET, 'pageserver'), timelines, log });
 }
 
 /** Some rounds for V8's compiler, then those that count. */

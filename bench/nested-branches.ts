@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { createLog } from '../src/base/log.ts';
 import type { Logger } from '../src/base/log.ts';
-import { signToken } from '../src/base/net/token.ts';
+import { identityOf, signToken } from '../src/base/trust/identity.test-data.ts';
 import { PageService } from '../src/pageserver/serve/page-service.ts';
 import { relationBlockKey, relationSizeKey } from '../src/pageserver/key.ts';
 import { replayValue } from '../src/pageserver/timeline/replay.ts';
@@ -88,10 +88,16 @@ async function overSocketUs(
 ): Promise<number[]> {
   const secret = Buffer.alloc(32, 1);
   const host = '127.0.0.1';
-  const service = await PageService.start({ host, port: 0, secret, timelines: store, log });
+  const service = await PageService.start({
+    host,
+    port: 0,
+    identity: await identityOf(secret, 'pageserver'),
+    timelines: store,
+    log,
+  });
   using asker = new PageAsker();
   try {
-    const token = await signToken(secret, { scope: 'platform' });
+    const token = await signToken(secret, { scope: 'control' });
     const times: number[][] = timelineIds.map(() => []);
     for (let round = 0; round < (quick ? 2 : 4); round++) {
       for (const [i, timelineId] of timelineIds.entries()) {

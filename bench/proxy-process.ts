@@ -2,7 +2,7 @@
 import { fork } from 'node:child_process';
 import { once } from 'node:events';
 import { Client } from 'pg';
-import type { Certificate } from '../src/base/net/certificate.ts';
+import type { Certificate } from '../src/base/trust/certificate.ts';
 import { createLog } from '../src/base/log.ts';
 import { readRoleLogin } from '../src/compute/admin/admin.ts';
 import { startProxy } from '../src/proxy/proxy.ts';

@@ -4,12 +4,12 @@
 import { chownSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import type { Certificate } from '../src/base/net/certificate.ts';
+import type { Certificate } from '../src/base/trust/certificate.ts';
 import { freePort } from '../src/base/net/free-port.ts';
 import { ADMIN_ROLE, encodeSettings } from '../src/compute/process/settings.ts';
 import { findInstallation, makeFolderFor, unprivilegedUser } from '../src/compute/process/installation.ts';
 import { PostgresProcess } from '../src/compute/process/postgres-process.ts';
-import { CertificateAuthority } from '../src/platform/host/certificate-authority.ts';
+import { openClientAuthority } from '../src/platform/host/client-authority.ts';
 import { withFreshCluster } from '../src/platform/storage/template.ts';
 
 export interface Vanilla {
@@ -42,7 +42,7 @@ export async function withVanilla<T>(
       writeFileSync(join(dataDir, name), text, { mode: 0o600 });
       if (user !== undefined) chownSync(join(dataDir, name), user.uid, user.gid);
     };
-    const certificate = await (await CertificateAuthority.open(runDir)).issue(['localhost', '127.0.0.1']);
+    const certificate = await (await openClientAuthority(runDir)).issue(['localhost', '127.0.0.1']);
     write('server.pem', certificate.key + certificate.cert);
     const settings = {
       listen_addresses: '127.0.0.1',

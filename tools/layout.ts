@@ -33,9 +33,9 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
  */
 export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'door', 'v2', '.', 'files', 'settings'],
-  base: ['process', 'net', 'disk', 'heap', '.'],
+  base: ['process', 'net', 'trust', 'disk', 'heap', '.'],
   cli: ['.', 'admin', 'data', 'branches', 'projects', 'shell', 'client'],
-  compute: ['.', 'wal', 'admin', 'shim', 'pgdata', 'process', 'cgroups'],
+  compute: ['.', 'relay', 'wal', 'timeline-credentials.ts', 'admin', 'shim', 'pgdata', 'process', 'cgroups'],
   console: [
     ...['main.tsx', 'lazy-pages.tsx', 'platform', 'settings', 'operations', 'activity', 'monitoring'],
     ...['tables', 'databases', 'compare', 'sql', 'branches', 'projects', 'connect', 'parts', '.'],

@@ -26,6 +26,7 @@ import { type Installations, makeFolderFor } from '../compute/process/installati
 import { Questions } from '../compute/admin/questions.ts';
 import { Replica } from '../compute/replica.ts';
 import { sealWal } from '../compute/wal/seal.ts';
+import type { TimelineAccess, TimelineCredentials } from '../compute/timeline-credentials.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import { replicaLagBytes } from './replica-lag.ts';
 import { WalSealer } from './wal-sealer.ts';
@@ -41,7 +42,9 @@ export interface ComputeDirectories {
 
 export interface LocalComputesOptions {
   readonly directory: ComputeDirectories;
-  readonly environment: Omit<ComputeEnvironment, 'installation' | 'ownWal'>;
+  readonly environment: Omit<ComputeEnvironment, 'installation' | 'ownWal' | 'access'> & {
+    readonly tokens: TimelineCredentials;
+  };
   readonly ownWal: OwnWal;
   readonly disk: DiskMonitor;
   readonly installations: Installations;
@@ -84,10 +87,12 @@ export class LocalComputes implements ComputeLifecycle {
   constructor(options: LocalComputesOptions) {
     this.#options = options;
     const { environment, ownWal, log } = options;
-    const { pageserver, safekeepers, token } = environment;
+    const { pageserver, safekeepers, tokens } = environment;
     const seal = async (timelineId: string, signal: AbortSignal): Promise<void> => {
       await ownWal.bring(timelineId);
-      await sealWal({ pageserver, safekeepers, token, log }, timelineId, signal);
+      await tokens.during(timelineId, ({ write: token }) =>
+        sealWal({ pageserver: pageserver.withToken(token), safekeepers, token, log }, timelineId, signal),
+      );
     };
     this.#sealer = new WalSealer(seal, this.#closing.signal, log);
     options.certificates.watch(() => {
@@ -104,18 +109,21 @@ export class LocalComputes implements ComputeLifecycle {
     const existing = this.#computes.get(spec.endpointId);
     if (existing?.isStopping === false) return toRunning(spec.endpointId, existing);
     await existing?.exited;
-    if (spec.isPointInTime) return this.#launch(spec, () => {});
+    const access = await this.#options.environment.tokens.hold(spec.timelineId, spec.tokens);
     const role = spec.readOnly ? 'replica' : 'primary';
-    const leave = (): void => this.#sealer.leave(spec.timelineId, role);
-    await this.#sealer.enter(spec.timelineId, role);
-    return this.#launch(spec, leave).catch((error: unknown) => {
+    const leave = (): void => {
+      access.release();
+      if (!spec.isPointInTime) this.#sealer.leave(spec.timelineId, role);
+    };
+    if (!spec.isPointInTime) await this.#sealer.enter(spec.timelineId, role);
+    return this.#launch(spec, access, leave).catch((error: unknown) => {
       leave();
       throw error;
     });
   }
 
   /** Calls `exited` when a compute that has started is gone. */
-  async #launch(spec: ComputeSpec, exited: () => void): Promise<StartedCompute> {
+  async #launch(spec: ComputeSpec, access: TimelineAccess, exited: () => void): Promise<StartedCompute> {
     const { directory, environment, installations, certificates, ownWal, log } = this.#options;
     if (spec.readOnly === undefined) await ownWal.bring(spec.timelineId);
     const cacheDir = join(directory.computesDir, spec.endpointId);
@@ -130,7 +138,12 @@ export class LocalComputes implements ComputeLifecycle {
       socketDir,
       logFile: join(directory.logsDir, `${spec.endpointId}.log`),
       certificate,
-      environment: { ...environment, installation: await installations.of(spec.pgVersion) },
+      environment: {
+        ...environment,
+        access,
+        pageserver: environment.pageserver.withToken(access.read),
+        installation: await installations.of(spec.pgVersion),
+      },
       signal: this.#closing.signal,
       log: log.child({ endpoint: spec.endpointId }),
     };
@@ -183,7 +196,7 @@ export class LocalComputes implements ComputeLifecycle {
   async #startReplica(options: ComputeOptions): Promise<Replica> {
     const writer = this.#writerOf(options.spec.timelineId);
     if (writer !== undefined) {
-      await this.#prepareForReplica(writer).catch((error: unknown) => {
+      await this.#prepareForReplica(writer, options.environment).catch((error: unknown) => {
         if (!writer.isStopping) throw error; // Else it is as if none had run.
       });
     }
@@ -191,8 +204,7 @@ export class LocalComputes implements ComputeLifecycle {
   }
 
   /** Has a checkpoint in pages from which there is little to replay. */
-  async #prepareForReplica(writer: Compute): Promise<void> {
-    const { pageserver } = this.#options.environment;
+  async #prepareForReplica(writer: Compute, { pageserver }: ComputeEnvironment): Promise<void> {
     const { timelineId } = writer;
     const ingested = async (): Promise<void> => {
       const lsn = await writer.writtenLsn(AbortSignal.timeout(HEAD_TIMEOUT_MS));

@@ -24,13 +24,13 @@ export interface LocalAgent extends Agent {
 /** Resolves when the safekeepers have all WAL that only a compute's disk had. From then on the head of a branch may be asked for. */
 export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise<LocalAgent> {
   const { dataDirectory, directory, environment, installations, disk, log } = config;
-  const { safekeepers, pageserver, token } = environment;
+  const { safekeepers, pageserver, tokens } = environment;
   const ownWal = new OwnWal({
     directory: join(dataDirectory, 'own-wal'),
     isLasting: directory.computesDir.startsWith(`${dataDirectory}/`),
     safekeepers,
     pageserver,
-    token,
+    tokens,
     log,
   });
   // Safekeepers without space cannot take it. Whoever needs a branch's head then sends that branch's WAL first.

@@ -3,8 +3,9 @@
  *
  *   certificate {names} → {cert, key}
  */
-import type { Certificate } from '../base/net/certificate.ts';
-import { RpcClient, type RpcMethod } from '../base/net/rpc.ts';
+import type { Certificate } from '../base/trust/certificate.ts';
+import { allow, RpcClient, type RpcMethod } from '../base/net/rpc.ts';
+import type { Token } from '../base/trust/credentials.ts';
 
 /** Issues and renews the certificates of servers. */
 export interface CertificateSource {
@@ -17,8 +18,7 @@ export interface CertificateSource {
 export interface CertificatesClientOptions {
   readonly host: string;
   readonly port: number;
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly token: Token;
 }
 
 const TIMEOUT_MS = 10_000;
@@ -27,7 +27,7 @@ export class CertificatesClient {
   readonly #rpc: RpcClient;
 
   constructor(options: CertificatesClientOptions) {
-    this.#rpc = new RpcClient({ ...options, service: 'supervisor' });
+    this.#rpc = new RpcClient({ ...options, role: 'control', service: 'supervisor' });
   }
 
   /** For a server that clients reach by these names and addresses. */
@@ -45,6 +45,8 @@ export function certificateMethods(
   certificateFor: (names: readonly string[]) => Promise<Certificate>,
 ): Readonly<Record<'certificate', RpcMethod>> {
   return {
-    certificate: async ({ names }: { names: readonly string[] }) => ({ result: await certificateFor(names) }),
+    certificate: allow(['proxy'], async ({ names }: { names: readonly string[] }) => ({
+      result: await certificateFor(names),
+    })),
   };
 }

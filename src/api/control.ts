@@ -20,6 +20,7 @@ import type {
   TimelineSizes,
 } from './pageserver.ts';
 import type { RunningCompute } from './wake.ts';
+import type { TimelineTokens } from '../base/trust/credentials.ts';
 
 /** A place in history: the state of a timeline with every record whose end is at or below `lsn`. */
 export interface BranchPoint {
@@ -192,6 +193,8 @@ export interface ComputeSpec {
   readonly branchId: string;
   readonly tenantId: string;
   readonly timelineId: string;
+  /** Saves an agent on another host a round trip. When absent, the agent asks for them. */
+  readonly tokens?: TimelineTokens;
   readonly pgVersion: number;
   /** Names; what the build has not is left out. */
   readonly preloadLibraries?: readonly string[];

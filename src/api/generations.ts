@@ -3,6 +3,7 @@
  * start of a pageserver gets a generation of its own, higher than all before.
  */
 import { RpcClient } from '../base/net/rpc.ts';
+import type { Token } from '../base/trust/credentials.ts';
 
 export interface Generations {
   /** A new generation, higher than all that were given out and than `above`. */
@@ -14,8 +15,7 @@ export interface Generations {
 export interface GenerationsClientOptions {
   readonly host: string;
   readonly port: number;
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly token: Token;
 }
 
 const TIMEOUT_MS = 10_000;
@@ -25,7 +25,7 @@ export class GenerationsClient implements Generations {
   readonly #rpc: RpcClient;
 
   constructor(options: GenerationsClientOptions) {
-    this.#rpc = new RpcClient({ ...options, service: 'supervisor' });
+    this.#rpc = new RpcClient({ ...options, role: 'control', service: 'supervisor' });
   }
 
   async next(above: number): Promise<number> {

@@ -4,7 +4,7 @@
  *   hello, client → server                        answer, server → client
  *   offset  size  field                           offset  size  field
  *        0     4  magic 0x50525453, "STRP"             0     4  status: 0 welcome, 1 refused
- *        4     2  version, 1                           4     4  message length
+ *        4     2  version range                        4     4  message length
  *        6     2  token length n                       8     ·  message, UTF-8: why it was refused, or the server's features
  *        8     n  token, UTF-8
  *      8+n    32  timeline id, hex
@@ -20,6 +20,8 @@
  *       32     4  first block of the relation fork
  *       36     4  count of blocks, 1 to 256
  *
+ * The version range is that of base/net/versions.ts; the only version is 1.
+ *
  * Pages are the exact result of redo. If the welcome names the feature `hints` (features are separated by spaces), a
  * client may add 0x100 (`old`) or 0x200 (`all`) to the op. The server then sets hint bits on heap pages. With `all`,
  * the client states that no transaction that has ended at the LSN is still running on it.
@@ -30,12 +32,13 @@
  */
 import { connect, type Socket } from 'node:net';
 import { StrataError } from '../base/errors.ts';
+import { chooseVersion, type VersionRange, writeVersions } from '../base/net/versions.ts';
 import { type Lsn, readLsn, writeLsn } from '../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../postgres/page-size.ts';
 import type { RelationForkKey } from '../postgres/relation.ts';
 
 export const PAGE_PROTOCOL_MAGIC = 0x50525453;
-export const PAGE_PROTOCOL_VERSION = 1;
+export const PAGE_PROTOCOL_VERSIONS: VersionRange = { oldest: 1, newest: 1 };
 export const MAX_PAGES_PER_REQUEST = 256;
 export const PAGE_REQUEST_BYTES = 40;
 export const PAGE_RESPONSE_HEADER_BYTES = 16;
@@ -87,25 +90,19 @@ export function encodePageHello(hello: PageHello): Buffer {
   const token = Buffer.from(hello.token);
   const bytes = Buffer.alloc(HELLO_HEADER_BYTES + token.length + TIMELINE_ID_BYTES);
   bytes.writeUInt32LE(PAGE_PROTOCOL_MAGIC, 0);
-  bytes.writeUInt16LE(PAGE_PROTOCOL_VERSION, 4);
+  writeVersions(PAGE_PROTOCOL_VERSIONS, bytes, 4);
   bytes.writeUInt16LE(token.length, 6);
   token.copy(bytes, HELLO_HEADER_BYTES);
   bytes.write(hello.timelineId, HELLO_HEADER_BYTES + token.length, 'latin1');
   return bytes;
 }
 
-/** Undefined while bytes are missing. Throws `bad-request` for anything that is not a hello of this version. */
+/** Undefined while bytes are missing. Throws `bad-request` for anything that is not a hello of a supported version. */
 export function decodePageHello(bytes: Buffer): Decoded<PageHello> | undefined {
   if (bytes.length < HELLO_HEADER_BYTES) return undefined;
   if (bytes.readUInt32LE(0) !== PAGE_PROTOCOL_MAGIC)
     throw new StrataError('bad-request', 'the client does not use the page protocol');
-  const version = bytes.readUInt16LE(4);
-  if (version !== PAGE_PROTOCOL_VERSION) {
-    throw new StrataError(
-      'bad-request',
-      `unsupported page protocol version ${version}, expected ${PAGE_PROTOCOL_VERSION}`,
-    );
-  }
+  chooseVersion('page', PAGE_PROTOCOL_VERSIONS, bytes, 4);
   const tokenEnd = HELLO_HEADER_BYTES + bytes.readUInt16LE(6);
   const end = tokenEnd + TIMELINE_ID_BYTES;
   if (bytes.length < end) return undefined;

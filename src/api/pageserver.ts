@@ -5,6 +5,7 @@
  * Every call may reject with `unavailable` or `timeout`; `not-found` where the timeline does not exist. All of them may be repeated.
  */
 import { RpcClient } from '../base/net/rpc.ts';
+import type { Token } from '../base/trust/credentials.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { RelationForkKey } from '../postgres/relation.ts';
 import { type Basebackup, type BasebackupHeader, decodeBasebackup } from './basebackup.ts';
@@ -217,8 +218,7 @@ export interface ChangedRows {
 export interface PageserverClientOptions {
   readonly host: string;
   readonly port: number;
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly token: Token;
 }
 
 const WAIT_MARGIN_MS = 5_000;
@@ -237,11 +237,21 @@ export interface LogIdentity extends TimelineIdentity {
   readonly hasWal: boolean;
 }
 
-export class PageserverClient {
-  readonly #rpc: RpcClient;
+type Caller = Pick<RpcClient, 'call' | 'close'>;
 
-  constructor(options: PageserverClientOptions) {
-    this.#rpc = new RpcClient({ ...options, service: 'pageserver' });
+export class PageserverClient {
+  readonly #rpc: Caller;
+
+  constructor(options: PageserverClientOptions | Caller) {
+    this.#rpc = 'call' in options ? options : new RpcClient({ ...options, role: 'pageserver' });
+  }
+
+  /** A client whose calls are authorized by `token`. It shares this client's connection, and need not be closed. */
+  withToken(token: Token): PageserverClient {
+    return new PageserverClient({
+      call: (method, params, options) => this.#rpc.call(method, params, { token, ...options }),
+      close: async () => {},
+    });
   }
 
   /** Durable when it resolves. The same timeline again is success; `conflict` with another tenant, ancestor or LSN. */

@@ -2,6 +2,7 @@
  * The configuration of each role that runs as a child process. The supervisor sends it as one line of JSON (base/service-process.ts), so it
  * holds plain data only. Both sides take their types from here.
  */
+import type { Credentials } from '../base/trust/credentials.ts';
 
 export interface ProcessConfigs {
   readonly safekeeper: SafekeeperProcessConfig;
@@ -20,8 +21,8 @@ export interface ServiceAddress {
 interface ProcessConfig {
   /** The address to listen on. */
   readonly host: string;
-  /** The platform's secret, in hexadecimal. */
-  readonly secret: string;
+  /** The first ones; the supervisor renews them. */
+  readonly credentials: Credentials;
 }
 
 export interface SafekeeperProcessConfig extends ProcessConfig {
@@ -35,6 +36,8 @@ export interface SafekeeperProcessConfig extends ProcessConfig {
   readonly objectStore?: string;
   readonly safekeeperCount?: number;
   readonly offload?: Partial<OffloadLimits>;
+  /** Verifies the WAL passwords of earlier releases. */
+  readonly supervisor?: ServiceAddress;
 }
 
 export interface PageserverProcessConfig extends ProcessConfig {

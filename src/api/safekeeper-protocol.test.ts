@@ -117,7 +117,7 @@ test('what acceptors send is decoded as it was encoded', () => {
 });
 
 test('hello, greeting-reply, wal and progress are decoded as they were encoded', () => {
-  assert.equal(decodeHello(frame(encodeHello('a.b.c')).payload), 'a.b.c');
+  assert.deepEqual(decodeHello(frame(encodeHello('a.b.c')).payload), { token: 'a.b.c', version: 4 });
   const joint = { version: 4, members: [1], newMembers: [1, 2, 3] };
   const none = { version: 0, members: [] };
   const replies: GreetingReply[] = [

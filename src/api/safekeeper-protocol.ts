@@ -3,9 +3,11 @@
  * ({u32 payload length, u8 type, payload}), little-endian, LSNs and terms as u64 (below 2^53).
  *
  *   type  name            direction  payload
- *      1  hello           c → s      u32 magic "STRS", u16 version = 3, token (UTF-8, the rest)
- *      2  hello-reply     s → c      u32 node id
+ *      1  hello           c → s      u32 magic "STRS", version range (base/net/versions.ts), token (UTF-8, the rest)
+ *      2  hello-reply     s → c      u32 node id, u8 version
  *      3  error           s → c      JSON {code, message}: the server closes after it
+ *      4  ping            c → s      nothing; allowed between any two frames after the hello
+ *      5  pong            s → c      nothing
  *
  *     10  greeting        c → s      JSON Greeting; makes the connection a proposer's
  *     11  greeting-reply  s → c      u32 node id, u8 flags (1 there is no log here, 2 blank, 4 has a leader), u64 incarnation, u64 term, u32 generation, configuration
@@ -35,6 +37,7 @@
  */
 import { StrataError } from '../base/errors.ts';
 import { encodeFrame, FRAME_HEADER_BYTES } from '../base/net/frames.ts';
+import { chooseVersion, type VersionRange, writeVersions } from '../base/net/versions.ts';
 import type { AcceptorState } from '../consensus/acceptor.ts';
 import type { Configuration } from '../consensus/configuration.ts';
 import type { AcceptorMessage, Append, ProposerMessage, VoteRequest } from '../consensus/messages.ts';
@@ -49,12 +52,14 @@ import {
 } from './log-fields.ts';
 
 export const PROTOCOL_MAGIC = 0x53525453; // "STRS"
-export const PROTOCOL_VERSION = 3;
+export const PROTOCOL_VERSIONS: VersionRange = { oldest: 4, newest: 4 };
 
 export const FRAME = {
   hello: 1,
   helloReply: 2,
   error: 3,
+  ping: 4,
+  pong: 5,
   create: 9,
   greeting: 10,
   greetingReply: 11,
@@ -197,27 +202,24 @@ export interface ErrorBody {
 export function encodeHello(token: string): Buffer {
   const fixed = Buffer.alloc(HELLO_FIXED_BYTES);
   fixed.writeUInt32LE(PROTOCOL_MAGIC, 0);
-  fixed.writeUInt16LE(PROTOCOL_VERSION, 4);
+  writeVersions(PROTOCOL_VERSIONS, fixed, 4);
   return encodeFrame(FRAME.hello, fixed, Buffer.from(token));
 }
 
-/** The token. Throws `bad-request` for another protocol or version. */
-export function decodeHello(payload: Buffer): string {
+/** The token, and the version to use. Throws `bad-request` for another protocol or no common version. */
+export function decodeHello(payload: Buffer): { readonly token: string; readonly version: number } {
   need(payload, HELLO_FIXED_BYTES, 'hello');
-  const magic = payload.readUInt32LE(0);
-  const version = payload.readUInt16LE(4);
-  if (magic !== PROTOCOL_MAGIC || version !== PROTOCOL_VERSION) {
-    throw new StrataError(
-      'bad-request',
-      `hello has magic ${magic.toString(16)} version ${version}, but this safekeeper supports version ${PROTOCOL_VERSION}`,
-    );
+  if (payload.readUInt32LE(0) !== PROTOCOL_MAGIC) {
+    throw new StrataError('bad-request', 'the hello is not of the safekeeper protocol');
   }
-  return payload.toString('utf8', HELLO_FIXED_BYTES);
+  const version = chooseVersion('safekeeper', PROTOCOL_VERSIONS, payload, 4);
+  return { token: payload.toString('utf8', HELLO_FIXED_BYTES), version };
 }
 
-export function encodeHelloReply(nodeId: number): Buffer {
-  const payload = Buffer.alloc(4);
+export function encodeHelloReply(nodeId: number, version = PROTOCOL_VERSIONS.newest): Buffer {
+  const payload = Buffer.alloc(5);
   payload.writeUInt32LE(nodeId);
+  payload.writeUInt8(version, 4);
   return encodeFrame(FRAME.helloReply, payload);
 }
 

@@ -10,7 +10,10 @@
  */
 import { connect, type OnReadOpts, type Socket } from 'node:net';
 import { errorTable, type ErrorCode, StrataError } from '../base/errors.ts';
-import { type Frame, FrameReader } from '../base/net/frames.ts';
+import { encodeFrame, type Frame, FrameReader } from '../base/net/frames.ts';
+import { DEFAULT_PINGS, keepPinging, type PingOptions } from '../base/net/pings.ts';
+import { certificateProblem, dial } from '../base/net/transport.ts';
+import { currentToken, type Token } from '../base/trust/credentials.ts';
 import type { AcceptorState } from '../consensus/acceptor.ts';
 import type { Configuration } from '../consensus/configuration.ts';
 import type { TermHistory } from '../consensus/messages.ts';
@@ -46,6 +49,7 @@ const RECEIVE_BYTES = 16 * 1024;
 const JOINED_BYTES_MAX = 4 * 1024;
 /** Frames that a stream's consumer has not taken yet; beyond it the socket is paused. */
 const MAX_QUEUED_FRAMES = 16;
+const PING = encodeFrame(FRAME.ping);
 
 export interface SafekeeperAddress {
   readonly host: string;
@@ -120,7 +124,9 @@ export interface RebuildRequest {
 
 export interface SafekeeperEndpoint {
   readonly address: SafekeeperAddress;
-  readonly token: string;
+  readonly token: Token;
+  /** When a silent safekeeper is given up; the defaults of base/net/pings.ts when absent. */
+  readonly pings?: PingOptions;
 }
 
 export interface ReadWalOptions extends SafekeeperEndpoint, ReadRequest {
@@ -312,13 +318,19 @@ export class SafekeeperConnection {
     this.#handlers = handlers;
     this.#name = `safekeeper ${host}:${port}`;
     const reader = new FrameReader();
+    const onGreeted = (): void => {
+      clearTimeout(timer);
+      keepPinging(socket, PING, endpoint.pings ?? DEFAULT_PINGS, (reason) =>
+        this.#close(new StrataError('unavailable', `${this.#name} ${reason}`)),
+      );
+    };
     const receive = (chunk: Buffer): void => {
       try {
         reader.push(chunk);
         for (let frame = reader.next(); frame !== undefined && !this.#closed; frame = reader.next()) {
-          if (frame.type === FRAME.helloReply) clearTimeout(timer);
+          if (frame.type === FRAME.helloReply) onGreeted();
           else if (frame.type === FRAME.error) this.#close(toError(decodeJson(frame.payload) as ErrorBody));
-          else handlers.onFrame(frame);
+          else if (frame.type !== FRAME.pong) handlers.onFrame(frame);
         }
         if (!keepsFrames) reader.keepRest();
       } catch (error) {
@@ -330,10 +342,10 @@ export class SafekeeperConnection {
       }
     };
     const onread = keepsFrames ? undefined : receiveInto(Buffer.allocUnsafeSlow(RECEIVE_BYTES), receive);
-    const socket = connect({
-      ...(socketPath === undefined ? { host, port, noDelay: true } : { path: socketPath }),
-      onread,
-    });
+    const socket =
+      socketPath === undefined
+        ? dial({ host, port }, 'safekeeper', endpoint.token, onread)
+        : connect({ path: socketPath, onread });
     this.#socket = socket;
     if (keepsFrames) socket.on('data', receive);
     const timer = setTimeout(
@@ -342,13 +354,14 @@ export class SafekeeperConnection {
       CONNECT_TIMEOUT_MS,
     );
     socket.on('error', (error) => {
-      this.#close(new StrataError('unavailable', `${this.#name}: ${error.message}`, { cause: error }));
+      const reason = certificateProblem(socket, error) ?? error.message;
+      this.#close(new StrataError('unavailable', `${this.#name}: ${reason}`, { cause: error }));
     });
     socket.on('close', () => {
       clearTimeout(timer);
       this.#close(new StrataError('unavailable', `${this.#name} closed the connection`));
     });
-    socket.write(encodeHello(endpoint.token));
+    socket.write(encodeHello(currentToken(endpoint.token)));
   }
 
   /** Bytes that wait in this process to be sent. */

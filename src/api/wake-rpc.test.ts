@@ -4,7 +4,7 @@ import { test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../base/errors.ts';
 import { serveRpc } from '../base/net/rpc.ts';
-import { signToken } from '../base/net/token.ts';
+import { identityOf, signToken } from '../base/trust/identity.test-data.ts';
 import type { Admission, EndpointRequest, RoleLogin, RunningCompute, WakeService } from './wake.ts';
 import { WakeClient, wakeMethods } from './wake-rpc.ts';
 
@@ -69,8 +69,8 @@ function once(work: () => void): () => void {
 async function serve(context: TestContext): Promise<{ service: SlowService; client: WakeClient }> {
   const service = new SlowService();
   const methods = wakeMethods(Promise.resolve(service));
-  const server = await serveRpc({ host: '127.0.0.1', port: 0, secret: SECRET, methods });
-  const token = await signToken(SECRET, { scope: 'platform' });
+  const server = await serveRpc({ host: '127.0.0.1', port: 0, identity: await identityOf(SECRET, 'control'), methods });
+  const token = await signToken(SECRET, { scope: 'proxy' });
   const client = new WakeClient({ host: '127.0.0.1', port: server.port, token });
   context.after(async () => {
     await client.close();

@@ -11,26 +11,27 @@
  * A connection that is lost takes all its clients along.
  */
 import { randomUUID } from 'node:crypto';
-import { RpcClient, type RpcContext, type RpcMethod } from '../base/net/rpc.ts';
+import { allow, RpcClient, type RpcContext, type RpcMethod } from '../base/net/rpc.ts';
 import { StrataError } from '../base/errors.ts';
+import type { Token } from '../base/trust/credentials.ts';
 import type { Admission, EndpointRequest, RoleLogin, RunningCompute, WakeService } from './wake.ts';
 
 /** More than a wake may take; the service ends those that take too long. */
 const TIMEOUT_MS = 600_000;
 const ROLE_TIMEOUT_MS = 30_000;
+const PROXY = ['proxy'] as const;
 
 export interface WakeClientOptions {
   readonly host: string;
   readonly port: number;
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly token: Token;
 }
 
 export class WakeClient implements WakeService {
   readonly #rpc: RpcClient;
 
   constructor(options: WakeClientOptions) {
-    this.#rpc = new RpcClient({ ...options, service: 'supervisor' });
+    this.#rpc = new RpcClient({ ...options, role: 'control', service: 'supervisor' });
   }
 
   async wake(request: EndpointRequest, signal: AbortSignal): Promise<Admission> {
@@ -98,7 +99,7 @@ export function wakeMethods(
     client?.admission?.settled();
   };
   return {
-    admit: async ({ id, request }: { id: string; request: EndpointRequest }, context) => {
+    admit: allow(PROXY, async ({ id, request }: { id: string; request: EndpointRequest }, context) => {
       const clients = clientsOf(context);
       const client: Client = { gone: new AbortController(), admission: undefined };
       clients.set(id, client);
@@ -116,24 +117,27 @@ export function wakeMethods(
         clients.delete(id);
         throw error;
       }
-    },
-    computeOf: async ({ processId }: { processId: number }) => ({
-      result: (await (await service).computeOf(processId)) ?? null,
     }),
-    keepAwake: ({ id }: { id: string }, context) => {
+    computeOf: allow(PROXY, async ({ processId }: { processId: number }) => ({
+      result: (await (await service).computeOf(processId)) ?? null,
+    })),
+    keepAwake: allow(PROXY, ({ id }: { id: string }, context) => {
       clientsOf(context).get(id)?.admission?.keepAwake?.();
       return { result: null };
-    },
-    leave: ({ id }: { id: string }, context) => {
+    }),
+    leave: allow(PROXY, ({ id }: { id: string }, context) => {
       leave(clientsOf(context), id);
       return { result: null };
-    },
-    role: async ({ endpointId, user, database }: { endpointId: string; user: string; database: string }) => ({
-      result: await (await service).roleLogin(endpointId, user, database),
     }),
-    sendWal: async ({ endpointId }: { endpointId: string }) => {
+    role: allow(
+      PROXY,
+      async ({ endpointId, user, database }: { endpointId: string; user: string; database: string }) => ({
+        result: await (await service).roleLogin(endpointId, user, database),
+      }),
+    ),
+    sendWal: allow(PROXY, async ({ endpointId }: { endpointId: string }) => {
       await (await service).sendWal(endpointId);
       return { result: null };
-    },
+    }),
   };
 }

@@ -21,7 +21,16 @@ const WARN = 40;
 
 export function createLog(options: LogOptions): Logger {
   const level = options.level ?? process.env['STRATA_LOG_LEVEL'] ?? 'info';
-  const redact = ['password', 'token', 'secret', '*.password', '*.token', '*.secret', 'req.headers.authorization'];
+  const redact = [
+    'password',
+    'token',
+    'secret',
+    '*.password',
+    '*.token',
+    '*.tokens',
+    '*.secret',
+    'req.headers.authorization',
+  ];
   const target = new LogWriter(options.file === undefined ? STDERR : openLogFile(options.file), (lineCount) => {
     const msg = `${lineCount} log lines could not be written`;
     return `${JSON.stringify({ level: WARN, time: Date.now(), pid: process.pid, name: options.name, msg })}\n`;

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import type { ActivitySample, ClusterCatalog, ComputeSpec } from '../api/control.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import type { RoleLogin, TlsClients } from '../api/wake.ts';
-import type { Certificate } from '../base/net/certificate.ts';
+import type { Certificate } from '../base/trust/certificate.ts';
 import { AdminSessions } from './admin/admin-sessions.ts';
 import { writeCertificate, writeNodes } from './pgdata/data-directory.ts';
 import type { LsnLease } from './pgdata/lsn-lease.ts';

@@ -4,7 +4,7 @@ import type { BackpressureLimits } from '../api/settings/backpressure-limits.ts'
 import type { ComputeSpec } from '../api/control.ts';
 import type { PageserverClient } from '../api/pageserver.ts';
 import { addressesOf, type SafekeeperDirectory } from '../api/safekeeper-set.ts';
-import type { Certificate } from '../base/net/certificate.ts';
+import type { Certificate } from '../base/trust/certificate.ts';
 import type { Logger } from '../base/log.ts';
 import type { SharedProcessor } from '../base/process/processors.ts';
 import { controlFileOf } from './pgdata/data-directory.ts';
@@ -13,6 +13,7 @@ import type { PostgresInstallation, UnixUser } from './process/installation.ts';
 import type { OwnWal } from './wal/own-wal.ts';
 import { questionSocket } from './admin/questions.ts';
 import type { ShimLibrary } from './shim/library.ts';
+import type { TimelineAccess } from './timeline-credentials.ts';
 
 export interface ComputeEnvironment {
   readonly installation: PostgresInstallation;
@@ -34,9 +35,8 @@ export interface ComputeEnvironment {
   readonly servicePorts?: readonly number[];
   /** Undefined when the scheduler decides. */
   readonly processors?: SharedProcessor | undefined;
-  readonly platformSecret: Uint8Array;
-  /** Scope `platform`. */
-  readonly token: string;
+  /** The tokens of the compute's timeline. */
+  readonly access: TimelineAccess;
   readonly adminPassword: string;
   /** When storage lags; those of api/settings/backpressure-limits.ts when absent. */
   readonly backpressure?: BackpressureLimits;

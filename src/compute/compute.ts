@@ -19,7 +19,6 @@ import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import { STATEMENT_STATISTICS } from '../api/settings/preload-libraries.ts';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
 import { toStrataError } from '../base/errors.ts';
-import { signToken } from '../base/net/token.ts';
 import { endJointCommits } from '../postgres/joint-commit.ts';
 import { formatLsn, type Lsn, parseLsn } from '../postgres/lsn.ts';
 import { moveSequences } from '../postgres/sequence-steps.ts';
@@ -30,7 +29,13 @@ import { Maintenance } from './admin/maintenance.ts';
 import { BaseCompute, type RunningPostgres } from './base-compute.ts';
 import { BASEBACKUP_TIMEOUT_MS, type ComputeOptions, shimEnvironment, SOCKET_NAME } from './compute-options.ts';
 import { keepCache, newInstance, takeCache } from './pgdata/cache.ts';
-import { placeCheckpoint, refreshDataDirectory, writeDataDirectory, writePgSettings } from './pgdata/data-directory.ts';
+import {
+  placeCheckpoint,
+  refreshDataDirectory,
+  renewToken,
+  writeDataDirectory,
+  writePgSettings,
+} from './pgdata/data-directory.ts';
 import { countStart, Stopwatch } from './start-metrics.ts';
 import { EarlierWal, removeEarlierWal } from './wal/earlier-wal.ts';
 import { makeRoom } from './pgdata/kept-caches.ts';
@@ -111,14 +116,10 @@ export class Compute extends BaseCompute {
     const giveUp = new AbortController();
     const signal = options.signal === undefined ? giveUp.signal : AbortSignal.any([options.signal, giveUp.signal]);
     signal.throwIfAborted();
-    const timelineToken = await signToken(environment.platformSecret, {
-      scope: 'timeline',
-      timelineId: spec.timelineId,
-    });
     // From a kept cache Postgres is started before anybody is asked: it takes longest.
     const timeline = yieldToOthers().then(() => environment.pageserver.timelineIdentity(spec.timelineId, signal));
     const election = elect(options, timeline, signal);
-    const branch = { options, timeline, timelineToken, election };
+    const branch = { options, timeline, election };
     const early = startInstance(branch, undefined, signal, times).catch((error: unknown) => {
       if (!signal.aborted) log.info({ err: error }, 'could not start Postgres ahead of the election');
       return undefined;
@@ -417,8 +418,6 @@ export class Compute extends BaseCompute {
 interface BranchToStart {
   readonly options: ComputeOptions;
   readonly timeline: Promise<TimelineIdentity>;
-  /** For its Postgres. */
-  readonly timelineToken: string;
   readonly election: Promise<Proposer>;
 }
 
@@ -427,10 +426,10 @@ async function elect(
   timeline: Promise<TimelineIdentity & { readonly hasWal: boolean }>,
   signal: AbortSignal,
 ): Promise<Proposer> {
-  const { safekeepers, token, backpressure } = environment;
+  const { safekeepers, access, backpressure } = environment;
   const identity = await timeline;
   return electProposer({
-    ...{ safekeepers, token, timeline: identity, mayCreate: !identity.hasWal },
+    ...{ safekeepers, token: access.write, timeline: identity, mayCreate: !identity.hasWal },
     ...(backpressure === undefined ? {} : { backpressure }),
     signal: AbortSignal.any([signal, AbortSignal.timeout(ELECTION_TIMEOUT_MS)]),
     log,
@@ -454,14 +453,14 @@ interface Instance extends RunningPostgres {
  * running when it throws.
  */
 async function startInstance(
-  { options, timeline, timelineToken, election }: BranchToStart,
+  { options, timeline, election }: BranchToStart,
   lsn: Lsn | undefined,
   signal: AbortSignal,
   times: Stopwatch,
 ): Promise<Instance> {
-  const { installation, user, shim, sharedMemoryDir, safekeepers, token } = options.environment;
+  const { installation, user, shim, sharedMemoryDir, safekeepers, access } = options.environment;
   const shimFile = await shim.file();
-  const directory = await times.lap('directory', prepareDirectory(options, timelineToken, lsn, signal));
+  const directory = await times.lap('directory', prepareDirectory(options, access.read.token, lsn, signal));
   directory.lease.catch(() => {}); // awaited below
   const startedAtMs = Date.now();
   const walSocket = options.spec.hasLogicalReplication ? join(options.socketDir, 'wal') : undefined;
@@ -479,9 +478,10 @@ async function startInstance(
   let earlierWal: EarlierWal | undefined;
   try {
     signal.throwIfAborted();
+    access.follow((token) => renewToken(directory.instanceDir, token, user));
     if (walSocket !== undefined) {
       const { instanceDir, lsn: endLsn } = directory;
-      const log = { timeline: await timeline, safekeepers, token, log: options.log };
+      const log = { timeline: await timeline, safekeepers, token: access.read, log: options.log };
       const opening = EarlierWal.open({ ...log, instanceDir, socketPath: walSocket, user }, endLsn, signal);
       earlierWal = await times.lap('earlierWal', opening);
     }

@@ -15,12 +15,11 @@ import type { ActivitySample } from '../api/control.ts';
 import type { Basebackup } from '../api/basebackup.ts';
 import { addressesOf } from '../api/safekeeper-set.ts';
 import { StrataError } from '../base/errors.ts';
-import { signToken } from '../base/net/token.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { BaseCompute, type RunningPostgres } from './base-compute.ts';
 import { BASEBACKUP_TIMEOUT_MS, type ComputeOptions, shimEnvironment, SOCKET_NAME } from './compute-options.ts';
 import { newInstance } from './pgdata/cache.ts';
-import { writeStandbyDirectory, writeStandbySettings } from './pgdata/data-directory.ts';
+import { renewToken, writeStandbyDirectory, writeStandbySettings } from './pgdata/data-directory.ts';
 import { LsnLease } from './pgdata/lsn-lease.ts';
 import { replayedEnd } from './pgdata/page-cleaning.ts';
 import { PostgresProcess } from './process/postgres-process.ts';
@@ -128,7 +127,7 @@ async function startPostgres(
   times: Stopwatch,
 ): Promise<Parts> {
   const { spec, cacheDir, socketDir, environment } = options;
-  const { installation, user, pageserver, platformSecret, sharedMemoryDir, safekeepers, shim } = environment;
+  const { installation, user, pageserver, access, sharedMemoryDir, safekeepers, shim } = environment;
   const { timelineId } = spec;
   const lease = await LsnLease.take(pageserver, timelineId, start.lsn, { signal, log: options.log });
   try {
@@ -141,7 +140,7 @@ async function startPostgres(
       timelineId,
       user,
       pgSettings: spec.pgSettings,
-      token: await signToken(platformSecret, { scope: 'timeline', timelineId }),
+      token: access.read.token,
       certificate: await options.certificate,
       hasCacheLimit: environment.cacheBytes !== undefined,
       settings: {
@@ -159,6 +158,7 @@ async function startPostgres(
       redoLsn,
       safekeepers: addressesOf(safekeepers.current),
     });
+    access.follow((token) => renewToken(target.instanceDir, token, user));
     await clearStaleSocket(socketDir, SOCKET_NAME);
     signal.throwIfAborted();
     const { instanceDir } = target;

@@ -8,7 +8,7 @@ import type { Metric } from '../base/metrics.ts';
 import { currentRequestId } from '../base/request-id.ts';
 import type { Resting } from '../base/process/resting.ts';
 import { serveRpc } from '../base/net/rpc.ts';
-import { signToken } from '../base/net/token.ts';
+import type { Identity } from '../base/trust/identity.ts';
 import type { SafekeeperAddress } from '../api/safekeeper.ts';
 import { runServiceProcess } from '../base/process/service-process.ts';
 import { ThreadCompactor } from './upkeep/compactor.ts';
@@ -38,8 +38,7 @@ export interface PageserverConfig {
   /** 0: any free port. */
   readonly pagePort: number;
   readonly safekeepers: readonly SafekeeperAddress[];
-  /** Of the platform; signs tokens. */
-  readonly secret: Uint8Array;
+  readonly identity: Identity;
   readonly limits?: Partial<StoreLimits>;
   /** Where timelines are kept for good; without it only here. */
   readonly remote?: RemoteConfig;
@@ -77,23 +76,22 @@ const CLOSE_UPLOADS_MS = 5_000;
 
 /** The entry point of the pageserver's process. */
 export function runPageserverProcess(): Promise<void> {
-  return runServiceProcess(async (config: PageserverProcessConfig) => {
+  return runServiceProcess(async (config: PageserverProcessConfig, identity) => {
     const log = createLog({ name: 'pageserver' });
-    const secret = Buffer.from(config.secret, 'hex');
     const { url, supervisor, cacheBytes } = config.objectStore;
-    const generations = new GenerationsClient({ ...supervisor, token: await signToken(secret, { scope: 'platform' }) });
+    const generations = new GenerationsClient({ ...supervisor, token: identity });
     const store = await openObjectStore(url, { retry: BRIEF_RETRY });
     const remote = { store, generations, ...(cacheBytes === undefined ? {} : { cacheBytes }) };
     const leaseSeconds = process.env['STRATA_TEST_LEASE_SECONDS'];
     const limits = leaseSeconds === undefined ? {} : { leaseMs: Number(leaseSeconds) * 1000 };
-    const service = await runPageserver({ ...config, limits, secret, remote, log });
+    const service = await runPageserver({ ...config, limits, identity, remote, log });
     return { service, ready: { rpcPort: service.rpcPort, pagePort: service.pagePort } };
   });
 }
 
 /** Resolves when the pageserver accepts connections. Throws `conflict` when another process has the data directory. */
 export async function runPageserver(config: PageserverConfig): Promise<Pageserver> {
-  const { dataDir, host, secret, safekeepers, log } = config;
+  const { dataDir, host, identity, safekeepers, log } = config;
   const startMs = performance.now();
   const lock = await lockDirectory(dataDir, LOCK_WAIT_MS);
   try {
@@ -116,10 +114,9 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       ...(remote === undefined || first === undefined ? {} : { remote, takeDamaged, brokenInStore: first.broken }),
       repair: (damage) => repairs.repair(damage),
     });
-    const token = await signToken(secret, { scope: 'platform' });
     const receiver = new WalReceiver({
       safekeepers,
-      token,
+      token: identity,
       timelines,
       log,
       repair: (damage) => repairs.repair(damage),
@@ -128,7 +125,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       timelines,
       ...(remote === undefined ? {} : { remote }),
       walOf: ({ tenantId, timelineId }, fromLsn, signal) =>
-        readWalOfAny(receiver.safekeepers, { token, tenantId, timelineId, fromLsn, signal }),
+        readWalOfAny(receiver.safekeepers, { token: identity, tenantId, timelineId, fromLsn, signal }),
       log,
     });
     timelines.repair = (damage) => repairs.repair(damage);
@@ -148,7 +145,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
     const rpc = await serveRpc({
       host,
       port: config.rpcPort,
-      secret,
+      identity,
       methods: pageserverMethods({ timelines, receiver, log, ...(remote === undefined ? {} : { remote }) }),
       onError: (method, error) => {
         if (error.code === 'internal') log.error({ method, err: error }, 'call failed');
@@ -161,7 +158,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
     const pages = await PageService.start({
       host,
       port: config.pagePort,
-      secret,
+      identity,
       timelines,
       log,
       repair: timelines.repair,

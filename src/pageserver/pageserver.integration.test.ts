@@ -14,7 +14,7 @@ import { MemoryTimeline } from '../../test/ingest/memory-timeline.ts';
 import { PageClient } from '../api/pages.ts';
 import { PageserverClient } from '../api/pageserver.ts';
 import { createLog } from '../base/log.ts';
-import { signToken } from '../base/net/token.ts';
+import { identityOf, signToken } from '../base/trust/identity.test-data.ts';
 import { electProposer } from '../proposer/proposer.ts';
 import { segmentOffset, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../postgres/lsn.ts';
 import type { Lsn } from '../postgres/lsn.ts';
@@ -55,7 +55,7 @@ describe('a pageserver', () => {
       rpcPort: 0,
       pagePort: 0,
       safekeepers: safekeepers.map(({ port }) => ({ host, port })),
-      secret,
+      identity: await identityOf(secret, 'pageserver'),
       limits: { flushBytes: 3_000_000 },
       log,
     });
@@ -72,10 +72,12 @@ describe('a pageserver', () => {
   }
 
   before(async () => {
-    token = await signToken(secret, { scope: 'platform' });
+    token = await signToken(secret, { scope: 'control' });
     for (const nodeId of [1, 2, 3]) {
       const dataDir = join(directory, `safekeeper-${nodeId}`);
-      safekeepers.push(await runSafekeeper({ nodeId, dataDir, host, port: 0, secret, log }));
+      safekeepers.push(
+        await runSafekeeper({ nodeId, dataDir, host, port: 0, identity: await identityOf(secret, 'safekeeper'), log }),
+      );
     }
     await startPageserver();
     cluster.initdb();
@@ -255,11 +257,11 @@ describe('a pageserver', () => {
 
   test('lets a token read its own timeline only', async () => {
     const { pagePort: port } = pageserver;
-    const own = await signToken(secret, { scope: 'timeline', timelineId: BRANCH });
+    const own = await signToken(secret, { scope: 'timeline-read', timelineId: BRANCH });
     (await PageClient.connect({ host, port, token: own, timelineId: BRANCH })).close();
     const foreign = PageClient.connect({ host, port, token: own, timelineId: ROOT });
     await assert.rejects(foreign, /this token is not for timeline/);
-    const forged = await signToken(Buffer.alloc(32, 8), { scope: 'platform' });
+    const forged = await signToken(Buffer.alloc(32, 8), { scope: 'control' });
     await assert.rejects(PageClient.connect({ host, port, token: forged, timelineId: ROOT }), /not signed/);
     const unknown = PageClient.connect({ host, port, token, timelineId: 'd'.repeat(32) });
     await assert.rejects(unknown, /does not exist/);

@@ -23,6 +23,7 @@ import { PG_VERSIONS } from '../postgres/version.ts';
 import { backpressureLimits } from '../api/settings/backpressure-limits.ts';
 import type { StartOptions } from '../api/start-options.ts';
 import type { ShimLibrary } from '../compute/shim/library.ts';
+import { TimelineCredentials } from '../compute/timeline-credentials.ts';
 import { Settings } from '../control/state/settings.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
 import { listenForApi } from './host/api-listener.ts';
@@ -207,7 +208,8 @@ function createStorage(
 
 function agentConfig({ options, host, services, shim }: Foundation): AgentConfig {
   const { directory, installations, certificates, user, sharedMemoryDir, secrets, progress, log } = host;
-  const { safekeepers, pageserver, pageserverAddress, pageAddress, supervisor, token, processors } = services;
+  const { safekeepers, pageserverAddress, pageAddress, supervisor, issuer, processors } = services;
+  const { identity, pageserver } = services.agent;
   const { host: name = LOOPBACK } = options;
   return {
     dataDirectory: directory.path,
@@ -227,8 +229,7 @@ function agentConfig({ options, host, services, shim }: Foundation): AgentConfig
       allowedExtensions: options.allowedExtensions,
       cacheBytes: options.computeCacheBytes,
       servicePorts: [pageserverAddress.port, supervisor.port],
-      platformSecret: secrets.platformSecret,
-      token,
+      tokens: new TimelineCredentials({ fetch: (timelineId) => issuer.timelineTokens(timelineId), identity, log }),
       adminPassword: secrets.adminPassword,
       backpressure: backpressureLimits(options.walLimitBytes),
       processors,

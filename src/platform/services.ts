@@ -1,6 +1,7 @@
 /** The child processes of a platform on one machine: the safekeepers, the pageserver and the proxy, with the configuration of each. */
 import { join } from 'node:path';
 import { certificateMethods } from '../api/certificates.ts';
+import { legacyPasswordMethods } from '../api/legacy-passwords.ts';
 import { PageserverClient } from '../api/pageserver.ts';
 import type { ServiceAddress } from '../api/process-config.ts';
 import type { WakeService } from '../api/wake.ts';
@@ -11,7 +12,11 @@ import { toStrataError } from '../base/errors.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import { findProcessors, SharedProcessor } from '../base/process/processors.ts';
 import { serveRpc } from '../base/net/rpc.ts';
-import { signToken } from '../base/net/token.ts';
+import { Identity } from '../base/trust/identity.ts';
+import { Issuer } from '../base/trust/issuer.ts';
+import { keepFresh } from '../base/trust/renewal.ts';
+import type { Role } from '../base/trust/scopes.ts';
+import type { Logger } from '../base/log.ts';
 import { nodesOf } from '../consensus/configuration.ts';
 import { ADMIN_ROLE } from '../compute/process/settings.ts';
 import { ChildRoles } from './host/child-roles.ts';
@@ -42,8 +47,11 @@ export interface Services {
   readonly pageAddress: ServiceAddress;
   /** Where child processes call the supervisor. */
   readonly supervisor: ServiceAddress;
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly issuer: Issuer;
+  /** Scope `control`. */
+  readonly token: Identity;
+  /** What the agent, which runs in this process, is given in place of `token` and `pageserver`. */
+  readonly agent: { readonly identity: Identity; readonly pageserver: PageserverClient };
   readonly processors: SharedProcessor | undefined;
 }
 
@@ -53,14 +61,19 @@ export async function startStorageServices(config: ServicesConfig, cleanup: Clea
   const { directory, secrets, pooledPort, log } = host;
   const few = findProcessors();
   const processors = few === undefined ? undefined : new SharedProcessor(few, log);
+  const lifetimeSeconds = process.env['STRATA_TEST_TOKEN_SECONDS'];
+  const lifetimeMs = lifetimeSeconds === undefined ? undefined : Number(lifetimeSeconds) * 1000;
+  const issuer = new Issuer({ secret: secrets.platformSecret, lifetimeMs });
+  const token = await ownIdentity(issuer, 'control', log, cleanup);
   const server = await serveRpc({
     host: LOOPBACK,
     port: 0,
-    secret: secrets.platformSecret,
+    identity: token,
     methods: {
       ...generationMethods(settings),
       ...wakeMethods(wakeService),
       ...certificateMethods(host.certificateFor),
+      ...legacyPasswordMethods(issuer),
     },
   });
   cleanup.add(() => server.close());
@@ -68,25 +81,31 @@ export async function startStorageServices(config: ServicesConfig, cleanup: Clea
   const clientPorts = [options.pgPort, options.httpPort, ...(pooledPort === undefined ? [] : [pooledPort])];
   const ports = await servicePorts(directory.path, LOOPBACK, Math.max(...nodes), clientPorts);
   const children = new ChildRoles({
+    issuer,
     logsDir: directory.logsDir,
     processors,
     isPlatformStopping: () => cleanup.isRunning,
     log,
   });
   cleanup.add(() => children.stop());
-  const token = await signToken(secrets.platformSecret, { scope: 'platform' });
+  const supervisor = { host: LOOPBACK, port: server.port };
   const pageserverAddress = { host: LOOPBACK, port: ports.rpcPort };
   const pageserver = new PageserverClient({ ...pageserverAddress, token });
   cleanup.add(() => pageserver.close());
-  const safekeepers = createSafekeepers(config, { children, pageserver, token });
+  const identity = await ownIdentity(issuer, 'agent', log, cleanup);
+  const agent = { identity, pageserver: new PageserverClient({ ...pageserverAddress, token: identity }) };
+  cleanup.add(() => agent.pageserver.close());
+  const safekeepers = createSafekeepers(config, { children, pageserver, supervisor, token });
   const services: Services = {
     children,
     safekeepers,
     pageserver,
     pageserverAddress,
     pageAddress: { host: LOOPBACK, port: ports.pagePort },
-    supervisor: { host: LOOPBACK, port: server.port },
+    supervisor,
+    issuer,
     token,
+    agent,
     processors,
   };
   await Promise.all([
@@ -104,10 +123,9 @@ export function startProxy(
   host: Host,
   { children, supervisor }: Services,
 ): Promise<ChildService> {
-  const { proxyPlace, pooledPort, secrets, directory } = host;
+  const { proxyPlace, pooledPort, directory } = host;
   return children.start('proxy', () => ({
     ...proxyPlace,
-    secret: secrets.platformSecret.toString('hex'),
     port: pgPort,
     ...(pooledPort === undefined ? {} : { pooledPort }),
     supervisor,
@@ -120,11 +138,22 @@ export function proxySocketPath(directory: PlatformDirectory): string {
   return join(directory.runDir, 'http.sock');
 }
 
+/** For a role that runs in this process. */
+async function ownIdentity(issuer: Issuer, role: Role, log: Logger, cleanup: Cleanup): Promise<Identity> {
+  const identity = new Identity(await issuer.credentials(role));
+  const renew = async (): Promise<string> => {
+    identity.update(await issuer.credentials(role));
+    return identity.token;
+  };
+  cleanup.add(keepFresh(identity.token, renew, log));
+  return identity;
+}
+
 function createSafekeepers(
   { host, settings, objectStoreUrl }: ServicesConfig,
-  { children, pageserver, token }: Pick<Services, 'children' | 'pageserver' | 'token'>,
+  { children, pageserver, supervisor, token }: Pick<Services, 'children' | 'pageserver' | 'supervisor' | 'token'>,
 ): Safekeepers {
-  const { directory, secrets, progress, log } = host;
+  const { directory, progress, log } = host;
   const safekeepers: Safekeepers = new Safekeepers({
     settings,
     hasStateInPostgres: isInPostgres(directory.path),
@@ -136,7 +165,7 @@ function createSafekeepers(
         'safekeeper',
         () => ({
           host: LOOPBACK,
-          secret: secrets.platformSecret.toString('hex'),
+          supervisor,
           nodeId,
           dataDir: directoryOf(directory.path, nodeId),
           port,
@@ -155,10 +184,9 @@ function createSafekeepers(
 }
 
 function startPageserver({ options, host, objectStoreUrl }: ServicesConfig, services: Services): Promise<ChildService> {
-  const { directory, secrets } = host;
+  const { directory } = host;
   return services.children.start('pageserver', () => ({
     host: LOOPBACK,
-    secret: secrets.platformSecret.toString('hex'),
     dataDir: join(directory.path, 'pageserver'),
     rpcPort: services.pageserverAddress.port,
     pagePort: services.pageAddress.port,

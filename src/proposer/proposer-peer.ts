@@ -8,6 +8,7 @@
 import type { Logger } from '../base/log.ts';
 import { errorTable, StrataError, toStrataError } from '../base/errors.ts';
 import type { Frame } from '../base/net/frames.ts';
+import type { Token } from '../base/trust/credentials.ts';
 import {
   greetingOf,
   readWal,
@@ -54,7 +55,7 @@ const NO_BYTES = Buffer.alloc(0);
 export interface ProposerPeerOptions {
   readonly index: number;
   readonly address: SafekeeperAddress;
-  readonly token: string;
+  readonly token: Token;
   readonly timeline: TimelineIdentity;
   readonly yieldsToLeader: boolean;
   /** After which who is silent is given up: a safekeeper that owes an answer, or one that another recovers from. */

@@ -17,7 +17,7 @@ import {
 } from '../api/safekeeper.ts';
 import type { StrataError } from '../base/errors.ts';
 import { createLog } from '../base/log.ts';
-import { signToken } from '../base/net/token.ts';
+import { identityOf, signToken } from '../base/trust/identity.test-data.ts';
 import { blankState } from '../consensus/acceptor.ts';
 import { FileSystemStore } from '../object-store/file-system-store.ts';
 import { segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
@@ -72,7 +72,7 @@ class Cluster {
       dataDir,
       host: '127.0.0.1',
       port,
-      secret: SECRET,
+      identity: await identityOf(SECRET, 'safekeeper'),
       log,
       ...this.#config,
     });
@@ -124,7 +124,7 @@ class Cluster {
   }
 
   token(): Promise<string> {
-    return signToken(SECRET, { scope: 'platform' });
+    return signToken(SECRET, { scope: 'control' });
   }
 
   async client(index: number): Promise<SafekeeperClient> {
@@ -457,7 +457,7 @@ test('an election ends with the reason when it cannot be won', async (context) =
   const cluster = await Cluster.start(context);
   const { tenantId, timelineId } = cluster.timeline;
   await assert.rejects(cluster.elect({ token: 'forged' }), { code: 'unauthorized' });
-  const otherTimeline = await signToken(SECRET, { scope: 'timeline', timelineId: 'f'.repeat(32) });
+  const otherTimeline = await signToken(SECRET, { scope: 'timeline-write', timelineId: 'f'.repeat(32) });
   await assert.rejects(cluster.elect({ token: otherTimeline }), { code: 'forbidden' });
   await assert.rejects(cluster.elect({ mayCreate: false }), { code: 'not-found' });
   for (const index of [0, 1, 2]) {

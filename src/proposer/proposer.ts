@@ -11,6 +11,7 @@ import { EventEmitter } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Logger } from '../base/log.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
+import type { Token } from '../base/trust/credentials.ts';
 import type { SafekeeperAddress, TimelineIdentity } from '../api/safekeeper.ts';
 import { fixedSafekeepers, type SafekeeperDirectory } from '../api/safekeeper-set.ts';
 import type { TermHistory } from '../consensus/messages.ts';
@@ -27,7 +28,7 @@ export interface ProposerOptions {
   /** A directory is followed as it changes; addresses alone are taken as a set that never does. */
   readonly safekeepers: SafekeeperDirectory | readonly SafekeeperAddress[];
   /** Scope `platform`, or `timeline` for this timeline. */
-  readonly token: string;
+  readonly token: Token;
   readonly timeline: TimelineIdentity;
   /** Aborting ends the election; a proposer that is elected goes on. */
   readonly signal?: AbortSignal;

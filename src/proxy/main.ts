@@ -3,22 +3,25 @@ import { CertificatesClient } from '../api/certificates.ts';
 import type { ProxyProcessConfig } from '../api/process-config.ts';
 import { WakeClient } from '../api/wake-rpc.ts';
 import { createLog, type Logger } from '../base/log.ts';
-import { signToken } from '../base/net/token.ts';
 import { runServiceProcess, type ServiceHandle } from '../base/process/service-process.ts';
+import type { Token } from '../base/trust/credentials.ts';
 import { startProxy } from './proxy.ts';
 
 /** The entry point of the proxy's process. */
 export function runProxyProcess(): Promise<void> {
-  return runServiceProcess(async (config: ProxyProcessConfig) => {
-    const service = await runProxy(config, createLog({ name: 'proxy' }));
+  return runServiceProcess(async (config: ProxyProcessConfig, identity) => {
+    const service = await runProxy(config, identity, createLog({ name: 'proxy' }));
     return { service, ready: { port: service.port } };
   });
 }
 
 /** Resolves when clients can connect. */
-async function runProxy(config: ProxyProcessConfig, log: Logger): Promise<ServiceHandle & { readonly port: number }> {
-  const { supervisor, secret, ...options } = config;
-  const token = await signToken(Buffer.from(secret, 'hex'), { scope: 'platform' });
+async function runProxy(
+  config: ProxyProcessConfig,
+  token: Token,
+  log: Logger,
+): Promise<ServiceHandle & { readonly port: number }> {
+  const { supervisor, credentials: _, ...options } = config;
   const wakeService = new WakeClient({ ...supervisor, token });
   const certificates = new CertificatesClient({ ...supervisor, token });
   const proxy = await startProxy({

@@ -12,7 +12,7 @@ import { Client } from 'pg';
 import type { EndpointRequest } from '../api/wake.ts';
 import { StrataError } from '../base/errors.ts';
 import { createLog } from '../base/log.ts';
-import { CertificateAuthority } from '../platform/host/certificate-authority.ts';
+import { openClientAuthority } from '../platform/host/client-authority.ts';
 import { encodeStartupPacket } from '../postgres/wire.ts';
 import { startProxy } from './proxy.ts';
 
@@ -28,7 +28,7 @@ test(
     const host = outside!.address;
     const directory = mkdtempSync(join(tmpdir(), 'strata-proxy-'));
     const requests: EndpointRequest[] = [];
-    const authority = await CertificateAuthority.open(directory);
+    const authority = await openClientAuthority(directory);
     const proxy = await startProxy({
       host,
       port: 0,

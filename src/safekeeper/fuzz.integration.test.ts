@@ -19,7 +19,7 @@ import {
   FRAME,
 } from '../api/safekeeper-protocol.ts';
 import { encodeFrame } from '../base/net/frames.ts';
-import { signToken } from '../base/net/token.ts';
+import { signToken } from '../base/trust/identity.test-data.ts';
 import { blankState } from '../consensus/acceptor.ts';
 import { NO_CONFIGURATION } from '../consensus/configuration.ts';
 import { cstring, encodeMessage, encodeSslRequest, encodeStartupPacket } from '../postgres/wire.ts';
@@ -48,11 +48,16 @@ type Conversation = readonly Buffer[];
 
 interface Tokens {
   readonly platform: string;
+  readonly pageserver: string;
   readonly reader: string;
 }
 
 /** New timelines each time, as a log that another has led refuses almost everything. */
-function conversations(timeline: TimelineIdentity, incarnation: string, { platform, reader }: Tokens): Conversation[] {
+function conversations(
+  timeline: TimelineIdentity,
+  incarnation: string,
+  { platform, pageserver, reader }: Tokens,
+): Conversation[] {
   const { tenantId, timelineId } = timeline;
   const hello = encodeHello(platform);
   const configuration = { version: 1, members: [1, 2, 3], newMembers: [1, 2, 4] };
@@ -93,7 +98,8 @@ function conversations(timeline: TimelineIdentity, incarnation: string, { platfo
       encodeFrame(FRAME.hurry, Buffer.alloc(8, 1)),
     ],
     [
-      hello,
+      encodeHello(pageserver),
+      encodeFrame(FRAME.ping),
       encodeJson(FRAME.watch, {}),
       encodeFeedback([{ timelineId, ingestedLsn: 1, flushedLsn: 2, remoteLsn: 3, oldestLsn: 4 }]),
     ],
@@ -204,7 +210,8 @@ test(
     const { incarnation } = await client.configure(NO_CONFIGURATION);
     const tokens = {
       platform: served.endpoint.token,
-      reader: await signToken(SECRET, { scope: 'timeline', timelineId: fuzzed.timelineId }),
+      pageserver: await signToken(SECRET, { scope: 'pageserver' }),
+      reader: await signToken(SECRET, { scope: 'timeline-read', timelineId: fuzzed.timelineId }),
     };
     const before = process.memoryUsage().rss;
     const one = async (): Promise<void> => {

@@ -14,7 +14,7 @@ import {
   FRAME,
 } from '../api/safekeeper-protocol.ts';
 import { createLog } from '../base/log.ts';
-import { signToken } from '../base/net/token.ts';
+import { identityOf, signToken } from '../base/trust/identity.test-data.ts';
 import { NO_CONFIGURATION } from '../consensus/configuration.ts';
 import type { AcceptorMessage } from '../consensus/messages.ts';
 import type { Lsn } from '../postgres/lsn.ts';
@@ -50,7 +50,7 @@ export async function startLedTimeline(
     dataDir: join(root, 'sk'),
     host,
     port: 0,
-    secret,
+    identity: await identityOf(secret, 'safekeeper'),
     log,
     ...config,
   });
@@ -60,7 +60,7 @@ export async function startLedTimeline(
   const timeline = { tenantId, timelineId, startLsn: MID_SEGMENT_LSN, pgVersion, systemId: String(SYSTEM_ID) };
   const endpoint = {
     address: { host, port: safekeeper.port },
-    token: await signToken(secret, { scope: 'platform' }),
+    token: await signToken(secret, { scope: 'control' }),
   };
   const client = new SafekeeperClient(endpoint);
   await client.createTimeline(timeline);

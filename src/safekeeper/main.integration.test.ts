@@ -18,7 +18,7 @@ import {
 } from '../api/safekeeper.ts';
 import { encodeHello, encodeJson, FRAME } from '../api/safekeeper-protocol.ts';
 import type { StrataError } from '../base/errors.ts';
-import { signToken } from '../base/net/token.ts';
+import { signToken } from '../base/trust/identity.test-data.ts';
 import { blankState } from '../consensus/acceptor.ts';
 import { NO_CONFIGURATION } from '../consensus/configuration.ts';
 import { type Lsn, segmentStart } from '../postgres/lsn.ts';
@@ -195,7 +195,7 @@ test('a token opens what it is for', async (context) => {
   platform.close();
   const client = new SafekeeperClient({
     ...served.endpoint,
-    token: await signToken(SECRET, { scope: 'timeline', timelineId }),
+    token: await signToken(SECRET, { scope: 'timeline-read', timelineId }),
   });
   assert.equal((await client.status(tenantId, timelineId)).timelineId, timelineId);
   await assert.rejects(client.status(tenantId, tenantId), { code: 'forbidden' });
@@ -203,7 +203,7 @@ test('a token opens what it is for', async (context) => {
   await assert.rejects(client.deleteTimeline(tenantId, timelineId), { code: 'forbidden' });
   client.close();
   const proposer = new SafekeeperConnection(
-    { ...served.endpoint, token: await signToken(SECRET, { scope: 'timeline', timelineId }) },
+    { ...served.endpoint, token: await signToken(SECRET, { scope: 'timeline-read', timelineId }) },
     { onFrame: () => {}, onClose: (error) => refused(error) },
   );
   let refused: (error: StrataError) => void = () => {};
@@ -212,7 +212,7 @@ test('a token opens what it is for', async (context) => {
   assert.equal((await closed).code, 'forbidden', 'a token to read proposes nothing');
   const forged = new SafekeeperClient({
     ...served.endpoint,
-    token: await signToken(randomBytes(32), { scope: 'platform' }),
+    token: await signToken(randomBytes(32), { scope: 'control' }),
   });
   await assert.rejects(forged.list(), { code: 'unauthorized' });
 });

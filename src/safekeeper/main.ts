@@ -6,11 +6,13 @@
  */
 import { chmod, rm, stat } from 'node:fs/promises';
 import { createServer, type Server, type Socket } from 'node:net';
-import type { OffloadLimits, SafekeeperProcessConfig } from '../api/process-config.ts';
+import type { OffloadLimits, SafekeeperProcessConfig, ServiceAddress } from '../api/process-config.ts';
 import { lockDirectory } from '../base/disk/directory-lock.ts';
 import { createLog, type Logger } from '../base/log.ts';
 import { listen } from '../base/net/rpc.ts';
 import { runServiceProcess } from '../base/process/service-process.ts';
+import { createRoleServer } from '../base/net/transport.ts';
+import type { Identity } from '../base/trust/identity.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
 import { OffloadedWal } from './offloaded-wal.ts';
 import { Offloader } from './offloader.ts';
@@ -26,8 +28,9 @@ export interface SafekeeperConfig {
   readonly port: number;
   /** A Unix socket to listen on too, for who is on the same machine. */
   readonly socketPath?: string;
-  /** Of the platform; signs tokens. */
-  readonly secret: Uint8Array;
+  readonly identity: Identity;
+  /** Verifies the WAL passwords of earlier releases; without it they are rejected. */
+  readonly supervisor?: ServiceAddress;
   readonly log: Logger;
   /** After which a silent reader of the replication protocol is gone; a minute when absent. */
   readonly readerTimeoutMs?: number;
@@ -53,7 +56,7 @@ const PRESENCE_INTERVAL_MS = 5_000;
 
 /** The entry point of a safekeeper's process. */
 export function runSafekeeperProcess(): Promise<void> {
-  return runServiceProcess(async (config: SafekeeperProcessConfig) => {
+  return runServiceProcess(async (config: SafekeeperProcessConfig, identity) => {
     const log = createLog({ name: `safekeeper-${config.nodeId}` });
     const offloadSeconds = process.env['STRATA_TEST_OFFLOAD_SECONDS'];
     const quietMs = Number(offloadSeconds) * 1000;
@@ -62,15 +65,14 @@ export function runSafekeeperProcess(): Promise<void> {
       log.fatal({ path }, 'files have disappeared from the data directory; restarting with the remaining files');
       process.exit(1);
     };
-    const secret = Buffer.from(config.secret, 'hex');
-    const service = await runSafekeeper({ ...offload, ...config, secret, log, onLost });
+    const service = await runSafekeeper({ ...offload, ...config, identity, log, onLost });
     return { service, ready: { port: service.port } };
   });
 }
 
 /** Resolves when the safekeeper accepts connections. Throws `conflict` when another process has the data directory. */
 export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeeper> {
-  const { nodeId, dataDir, host, secret, log, readerTimeoutMs } = config;
+  const { nodeId, dataDir, host, identity, supervisor, log, readerTimeoutMs } = config;
   const lock = await lockDirectory(dataDir, LOCK_WAIT_MS);
   try {
     const offloading = await startOffloading(config);
@@ -84,9 +86,10 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
     const accept = (socket: Socket): void => {
       sockets.add(socket);
       socket.once('close', () => sockets.delete(socket));
-      serveConnection(socket, { nodeId, secret, timelines, readerTimeoutMs });
+      serveConnection(socket, { nodeId, identity, supervisor, timelines, readerTimeoutMs });
     };
-    const server = createServer(accept);
+    // A TLS handshake may end after `close`.
+    const server = createRoleServer(identity, (socket) => (server.listening ? accept(socket) : socket.destroy()));
     await listen(server, host, config.port);
     const local = config.socketPath === undefined ? undefined : createServer(accept);
     if (local !== undefined) await listenUnix(local, config.socketPath!);

@@ -14,6 +14,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { readWal, type WalSource } from '../api/safekeeper.ts';
 import { syncDirectory } from '../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
+import type { Token } from '../base/trust/credentials.ts';
 import { formatLsn, type Lsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
 import { toPgVersion } from '../postgres/version.ts';
 import { WholeRecords } from '../postgres/wal/whole-records.ts';
@@ -27,7 +28,7 @@ export interface MendOptions {
   /** Other safekeepers, each up to where it knows the log to be committed. */
   readonly sources: readonly WalSource[];
   /** Opens them. */
-  readonly token: string;
+  readonly token: Token;
   /** False: the log is not that of this folder any more. */
   readonly isHere: () => boolean;
   /** Of each place that was found: what is before it is sound. */
@@ -164,7 +165,7 @@ async function mend(
 function committedOrigin(
   { identity: { tenantId, timelineId } }: Timeline,
   { nodeId, address, endLsn }: WalSource,
-  token: string,
+  token: Token,
   signal: AbortSignal,
 ): WalOrigin {
   async function* read(fromLsn: Lsn): AsyncGenerator<Buffer, void, void> {

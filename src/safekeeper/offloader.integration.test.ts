@@ -22,6 +22,7 @@ import fc from 'fast-check';
 import { readWal, SafekeeperClient, watchCommits } from '../api/safekeeper.ts';
 import { encodeHello, encodeJson, FRAME, type PageserverFeedback } from '../api/safekeeper-protocol.ts';
 import { createLog } from '../base/log.ts';
+import { identityOf } from '../base/trust/identity.test-data.ts';
 import { FaultyStore } from '../object-store/faulty-store.ts';
 import { FileSystemStore } from '../object-store/file-system-store.ts';
 import { type Lsn, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../postgres/lsn.ts';
@@ -194,7 +195,14 @@ test('a restart goes on from what was offloaded and removed, and damaged WAL is 
   const file = openSync(path, 'r+');
   writeSync(file, Buffer.from([good[9_000_000]! ^ 1]), 0, 1, 9_000_000);
   closeSync(file);
-  const config = { nodeId: 1, dataDir: join(led.root, 'sk'), host: '127.0.0.1', port: 0, secret: led.secret, log };
+  const config = {
+    nodeId: 1,
+    dataDir: join(led.root, 'sk'),
+    host: '127.0.0.1',
+    port: 0,
+    identity: await identityOf(led.secret, 'safekeeper'),
+    log,
+  };
   const offloading = { ...config, objectStore: store, offload: QUICK };
   const first = await runSafekeeper(offloading);
   await eventually(async () => (await objectsOf(store)).length === 1, 'the segment before the damage');
@@ -219,7 +227,14 @@ test('a restart goes on from what was offloaded and removed, and damaged WAL is 
 
 test('a record that goes over the end of a segment is looked at with both, whole', async (context) => {
   const { led, store, log, count } = await segmentsOnDisk(context);
-  const config = { nodeId: 1, dataDir: join(led.root, 'sk'), host: '127.0.0.1', port: 0, secret: led.secret, log };
+  const config = {
+    nodeId: 1,
+    dataDir: join(led.root, 'sk'),
+    host: '127.0.0.1',
+    port: 0,
+    identity: await identityOf(led.secret, 'safekeeper'),
+    log,
+  };
   const second = FIRST_SEGMENT + WAL_SEGMENT_SIZE;
   const objectsAfter = async (ms: number): Promise<number> => {
     const safekeeper = await runSafekeeper({ ...config, objectStore: store, offload: QUICK });
@@ -262,7 +277,13 @@ test('whose turn is later passes over what is there, and stands in for who is aw
   const { led, store, log, count } = await segmentsOnDisk(context);
 
   const parity = parseInt(led.timeline.timelineId.slice(-6), 16) % 2;
-  const config = { dataDir: join(led.root, 'sk'), host: '127.0.0.1', port: 0, secret: led.secret, log };
+  const config = {
+    dataDir: join(led.root, 'sk'),
+    host: '127.0.0.1',
+    port: 0,
+    identity: await identityOf(led.secret, 'safekeeper'),
+    log,
+  };
   const offloading = { ...config, safekeeperCount: 2, objectStore: store, offload: { ...QUICK, turnMs: 1_000 } };
   const first = await runSafekeeper({ ...offloading, nodeId: 2 + parity });
   await eventually(async () => (await objectsOf(store)).length === count, 'all of it');
@@ -358,11 +379,12 @@ async function objectsOf(store: string): Promise<string[]> {
 async function pageserver(context: TestContext, led: LedTimeline): Promise<(entry: PageserverFeedback) => void> {
   const aborter = new AbortController();
   context.after(() => aborter.abort());
+  const endpoint = { ...led.endpoint, token: await identityOf(led.secret, 'pageserver') };
   return new Promise((resolve) => {
     const onConnected = (tell: (entries: readonly PageserverFeedback[]) => void): void =>
       resolve((entry) => tell([entry]));
     const watch = async (): Promise<void> => {
-      for await (const batch of watchCommits({ ...led.endpoint, signal: aborter.signal, onConnected })) void batch;
+      for await (const batch of watchCommits({ ...endpoint, signal: aborter.signal, onConnected })) void batch;
     };
     void watch();
   });

@@ -5,6 +5,7 @@
 import type { TimelineIdentity, WalSource } from '../api/safekeeper.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
+import type { Token } from '../base/trust/credentials.ts';
 import type { LogPosition } from '../consensus/term-history.ts';
 import { formatLsn, type Lsn, segmentStart } from '../postgres/lsn.ts';
 import { FlushMark } from './flush-mark.ts';
@@ -42,7 +43,7 @@ export async function fetchWal(
 /** Who has the WAL of a log that is copied, the one that has most first; the store is asked after all of them. */
 export interface CopySources {
   readonly safekeepers: readonly WalSource[];
-  readonly token: string;
+  readonly token: Token;
   readonly wal: OffloadedWal | undefined;
 }
 

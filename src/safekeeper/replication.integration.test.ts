@@ -11,7 +11,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 import { DEBIAN_BIN_DIR, noDebianPostgres } from '../../test/clients/programs.ts';
-import { signToken } from '../base/net/token.ts';
+import { signToken } from '../base/trust/identity.test-data.ts';
 import { formatLsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../postgres/lsn.ts';
 import {
   cstring,
@@ -60,7 +60,7 @@ test(
       '1',
     ];
     const wrong = spawn(join(DEBIAN_BIN_DIR, 'pg_receivewal'), arguments_, {
-      env: { ...process.env, PGPASSWORD: await signToken(secret, { scope: 'timeline', timelineId: tenantId }) },
+      env: { ...process.env, PGPASSWORD: await signToken(secret, { scope: 'timeline-read', timelineId: tenantId }) },
       stdio: ['ignore', 'ignore', 'pipe'],
     });
     let complaint = '';
@@ -68,7 +68,7 @@ test(
     assert.notEqual((await once(wrong, 'close'))[0], 0);
     assert.match(complaint, /not for timeline/);
 
-    const env = { ...process.env, PGPASSWORD: await signToken(secret, { scope: 'timeline', timelineId }) };
+    const env = { ...process.env, PGPASSWORD: await signToken(secret, { scope: 'timeline-read', timelineId }) };
     receiver = spawn(
       join(DEBIAN_BIN_DIR, 'pg_receivewal'),
       [...arguments_, '--synchronous', `--endpos=${formatLsn(last - 8)}`],
@@ -161,7 +161,7 @@ class RawClient {
       ),
     );
     await this.until('R');
-    const token = password ?? (await signToken(led.secret, { scope: 'timeline', timelineId: user }));
+    const token = password ?? (await signToken(led.secret, { scope: 'timeline-read', timelineId: user }));
     this.socket.write(encodeMessage('p', cstring(token)));
   }
 
@@ -196,9 +196,9 @@ test('who may not read, asks for what is not there, or speaks nonsense is told s
   const stranger = open();
   await stranger.logIn(led, led.timeline.timelineId, 'no token');
   assert.equal((await stranger.error()).code, '28P01');
-  const token = await signToken(led.secret, { scope: 'timeline', timelineId: led.timeline.timelineId });
-  const otherToken = await signToken(led.secret, { scope: 'timeline', timelineId: 'e'.repeat(32) });
-  const forged = await signToken(randomBytes(32), { scope: 'platform' });
+  const token = await signToken(led.secret, { scope: 'timeline-read', timelineId: led.timeline.timelineId });
+  const otherToken = await signToken(led.secret, { scope: 'timeline-read', timelineId: 'e'.repeat(32) });
+  const forged = await signToken(randomBytes(32), { scope: 'control' });
   for (const [user, password, code] of [
     [led.timeline.timelineId, otherToken, '28000'],
     ['e'.repeat(32), token, '28000'],

@@ -3,7 +3,7 @@
  * chapter "Streaming Replication Protocol" of Postgres' documentation.)
  *
  *   user       the timeline's id
- *   password   a token that may read the timeline (base/net/token.ts), in clear: this listens where the platform trusts the network
+ *   password   a token that may read the timeline (base/trust/). There is no SSLRequest: with TLS, the whole connection is inside it
  *   database   anything
  *
  *   IDENTIFY_SYSTEM, SHOW, TIMELINE_HISTORY, START_REPLICATION [SLOT s] [PHYSICAL] X/X [TIMELINE 1]
@@ -22,8 +22,11 @@
  */
 import { once } from 'node:events';
 import type { Socket } from 'node:net';
-import { StrataError, toStrataError } from '../base/errors.ts';
-import { mayReadTimeline, verifyToken } from '../base/net/token.ts';
+import { isLegacyPassword, verifyLegacyPassword } from '../api/legacy-passwords.ts';
+import type { ServiceAddress } from '../api/process-config.ts';
+import { toStrataError } from '../base/errors.ts';
+import type { Identity } from '../base/trust/identity.ts';
+import type { Claims } from '../base/trust/scopes.ts';
 import { formatLsn, type Lsn, lsnHigh, lsnLow, parseLsn, segmentStart } from '../postgres/lsn.ts';
 import {
   cstring,
@@ -37,12 +40,15 @@ import {
   startupPacketLength,
   type WireMessage,
 } from '../postgres/wire.ts';
+import { authorizeStream } from './operation-scopes.ts';
 import type { Timeline } from './timeline.ts';
 import type { Timelines } from './timelines.ts';
 import { WalCursor } from './wal-cursor.ts';
 
 export interface ReplicationContext {
-  readonly secret: Uint8Array;
+  readonly identity: Identity;
+  /** Verifies the passwords of earlier releases. Undefined: they are rejected. */
+  readonly supervisor: ServiceAddress | undefined;
   readonly timelines: Timelines;
   readonly readerTimeoutMs: number | undefined;
 }
@@ -183,14 +189,9 @@ class ReplicationConnection {
     this.#socket.write(encodeMessage('R', u32(AUTHENTICATION_CLEARTEXT)));
     const message = await this.#next();
     if (message?.type !== 'p') throw new ProtocolError('expected a password message');
-    const claims = await verifyToken(
-      this.#context.secret,
-      message.payload.toString('utf8', 0, message.payload.length - 1),
-    );
+    const claims = await this.#verify(message.payload.toString('utf8', 0, message.payload.length - 1));
     const timelineId = parameters.get('user') ?? '';
-    if (!mayReadTimeline(claims, timelineId)) {
-      throw new StrataError('forbidden', `this token is not for timeline ${timelineId}`);
-    }
+    authorizeStream(claims, 'replication', { timelineId });
     const timeline = this.#context.timelines.getById(timelineId);
     await timeline.open();
     this.#socket.write(encodeMessage('R', u32(AUTHENTICATION_OK)));
@@ -206,6 +207,13 @@ class ReplicationConnection {
     }
     this.#socket.write(readyForQuery());
     return timeline;
+  }
+
+  #verify(password: string): Promise<Claims> {
+    const { identity, supervisor } = this.#context;
+    if (supervisor !== undefined && isLegacyPassword(password))
+      return verifyLegacyPassword(supervisor, identity, password);
+    return identity.verify(password);
   }
 
   async #startupPacket(): Promise<Extract<StartupPacket, { kind: 'startup' }> | undefined> {

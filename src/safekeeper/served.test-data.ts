@@ -16,7 +16,7 @@ import {
 } from '../api/safekeeper-protocol.ts';
 import type { StrataError } from '../base/errors.ts';
 import { createLog } from '../base/log.ts';
-import { signToken } from '../base/net/token.ts';
+import { identityOf, signToken } from '../base/trust/identity.test-data.ts';
 import { blankState } from '../consensus/acceptor.ts';
 import { NO_CONFIGURATION } from '../consensus/configuration.ts';
 import type { AcceptorMessage, ProposerMessage } from '../consensus/messages.ts';
@@ -28,7 +28,7 @@ const log = createLog({ name: 'test', level: process.env['STRATA_LOG_LEVEL'] ?? 
 
 export interface Served {
   safekeeper: Safekeeper;
-  endpoint: SafekeeperEndpoint;
+  endpoint: SafekeeperEndpoint & { readonly token: string };
   readonly dataDir: string;
   /** Again, once it was closed. */
   start(): Promise<void>;
@@ -37,9 +37,16 @@ export interface Served {
 
 export async function serve(context: TestContext, existing?: string): Promise<Served> {
   const dataDir = existing ?? (await mkdtemp(join(tmpdir(), 'strata-safekeeper-')));
-  const token = await signToken(SECRET, { scope: 'platform' });
+  const token = await signToken(SECRET, { scope: 'control' });
   const start = async (): Promise<void> => {
-    served.safekeeper = await runSafekeeper({ nodeId: 1, dataDir, host: '127.0.0.1', port: 0, secret: SECRET, log });
+    served.safekeeper = await runSafekeeper({
+      nodeId: 1,
+      dataDir,
+      host: '127.0.0.1',
+      port: 0,
+      identity: await identityOf(SECRET, 'safekeeper'),
+      log,
+    });
     served.endpoint = { address: { host: '127.0.0.1', port: served.safekeeper.port }, token };
   };
   const served = {
@@ -75,7 +82,7 @@ export class RawProposer {
   readonly closed: Promise<StrataError>;
   #wake: (() => void) | undefined;
 
-  constructor(endpoint: SafekeeperEndpoint, timeline: TimelineIdentity) {
+  constructor(endpoint: SafekeeperEndpoint & { readonly token: string }, timeline: TimelineIdentity) {
     let resolveClosed: (error: StrataError) => void;
     this.closed = new Promise((resolve) => (resolveClosed = resolve));
     this.#connection = new SafekeeperConnection(endpoint, {

@@ -7,9 +7,9 @@
  */
 import { once } from 'node:events';
 import type { Socket } from 'node:net';
-import { type Frame, FRAME_HEADER_BYTES, FrameReader } from '../base/net/frames.ts';
+import { encodeFrame, type Frame, FRAME_HEADER_BYTES, FrameReader } from '../base/net/frames.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
-import { mayReadTimeline, signToken, type TokenClaims, verifyToken } from '../base/net/token.ts';
+import { authorize, type Claims, type Target } from '../base/trust/scopes.ts';
 import type { MendRequest, RebuildRequest, TimelineIdentity } from '../api/safekeeper.ts';
 import {
   APPEND_FIXED_BYTES,
@@ -34,7 +34,15 @@ import {
 } from '../api/safekeeper-protocol.ts';
 import type { Configuration } from '../consensus/configuration.ts';
 import type { AcceptorMessage, Append, ProposerMessage } from '../consensus/messages.ts';
-import { serveReplication } from './replication.ts';
+import {
+  authorizeStream,
+  isMethod,
+  maySendLargeFrames,
+  METHOD_SCOPES,
+  type SafekeeperMethod,
+  type SafekeeperStream,
+} from './operation-scopes.ts';
+import { type ReplicationContext, serveReplication } from './replication.ts';
 import type { ProposerLink, Timeline } from './timeline.ts';
 import { progressOf, type Timelines } from './timelines.ts';
 import { oldestWalLsn, resumePoint } from './wal-cursor.ts';
@@ -45,16 +53,14 @@ const HELLO_TIMEOUT_MS = 10_000;
 const WATCH_INTERVAL_MS = 100;
 const WATCH_BATCH = 1_000;
 const MAX_QUEUED_FRAMES = 64;
-/** From who has not shown the platform's token. */
+/** Before the hello, and for scopes that only read. */
 const MAX_STRANGER_FRAME_BYTES = 16 * 1024;
 /** First bytes of the codes in startup packets: versions 3.x, and requests for encryption. */
 const POSTGRES_CODES: readonly number[] = [0x00, 0x04];
+const PONG = encodeFrame(FRAME.pong);
 
-export interface ServerContext {
+export interface ServerContext extends ReplicationContext {
   readonly nodeId: number;
-  readonly secret: Uint8Array;
-  readonly timelines: Timelines;
-  readonly readerTimeoutMs: number | undefined;
 }
 
 /** Serves one accepted connection until it closes. Its first bytes tell whether it is one of ours or a Postgres client's. */
@@ -83,7 +89,7 @@ class Connection implements ProposerLink {
   readonly #reader = new FrameReader(MAX_STRANGER_FRAME_BYTES);
   readonly #frames: Frame[] = [];
   readonly #gone = new AbortController();
-  #claims: TokenClaims | undefined;
+  #claims: Claims | undefined;
   #timeline: Timeline | undefined;
   /** Greeted for, and not there. */
   #offered: TimelineIdentity | undefined;
@@ -136,12 +142,18 @@ class Connection implements ProposerLink {
     while (!this.#isBeingVerified) {
       const frame = this.#reader.next();
       if (frame === undefined) break;
-      if (frame.type === FRAME.hurry && this.#timeline === undefined) this.#hurry.raise(decodeHurry(frame.payload));
+      if (frame.type === FRAME.ping && this.#claims !== undefined) this.#pong();
+      else if (frame.type === FRAME.hurry && this.#timeline === undefined)
+        this.#hurry.raise(decodeHurry(frame.payload));
       else if (this.#busy) this.#frames.push(frame);
       else this.#handle(frame);
     }
     if (this.#timeline !== undefined && this.#frames.length === 0) this.#beginAppend(this.#timeline);
     if (this.#frames.length > MAX_QUEUED_FRAMES || this.#isBeingVerified) this.#socket.pause();
+  }
+
+  #pong(): void {
+    if (this.#socket.writable && !this.#socket.writableNeedDrain) this.#socket.write(PONG);
   }
 
   /** The hello is looked at: what comes after it is not, before it is known whose it is. */
@@ -244,7 +256,7 @@ class Connection implements ProposerLink {
       case FRAME.read:
         return this.#read(decodeJson(payload) as ReadRequest);
       case FRAME.feedback:
-        this.#requirePlatform();
+        this.#authorize('feedback');
         this.#context.timelines.feedback(decodeFeedback(payload));
         return undefined;
       case FRAME.watch:
@@ -259,9 +271,10 @@ class Connection implements ProposerLink {
 
   async #hello(payload: Buffer): Promise<void> {
     if (this.#claims !== undefined) throw new StrataError('bad-request', 'duplicate hello frame');
-    this.#claims = await verifyToken(this.#context.secret, decodeHello(payload));
-    if (this.#claims.scope === 'platform') this.#reader.maxPayloadBytes = MAX_FRAME_BYTES;
-    this.#socket.write(encodeHelloReply(this.#context.nodeId));
+    const { token, version } = decodeHello(payload);
+    this.#claims = await this.#context.identity.verify(token);
+    if (maySendLargeFrames(this.#claims)) this.#reader.maxPayloadBytes = MAX_FRAME_BYTES;
+    this.#socket.write(encodeHelloReply(this.#context.nodeId, version));
   }
 
   /** A connection has one use. */
@@ -274,7 +287,7 @@ class Connection implements ProposerLink {
   async #greeting(greeting: Greeting): Promise<void> {
     this.#begin('proposer');
     const { tenantId, timelineId, startLsn, pgVersion, systemId } = greeting;
-    this.#requirePlatform(); // a compute's token lets it read; who may propose may also take the lead and write
+    this.#authorize('propose', greeting);
     const identity: TimelineIdentity = { tenantId, timelineId, startLsn, pgVersion, systemId };
     const { timelines, nodeId } = this.#context;
     const timeline = await timelines.find(identity);
@@ -310,15 +323,16 @@ class Connection implements ProposerLink {
 
   async #read(request: ReadRequest): Promise<void> {
     this.#begin('reader');
-    this.#authorize(request.timelineId);
+    this.#authorize('read', request);
+    if (request.term !== undefined) this.#authorize('readUncommitted', request);
+    if (request.isRebuild !== undefined) this.#authorize('readForRebuild', request);
     const timeline = this.#context.timelines.get(request.tenantId, request.timelineId);
-    if (request.isRebuild === true) this.#requirePlatform();
     if (request.term !== undefined || request.isRebuild === true) await timeline.open();
     await streamWal(this.#socket, timeline, request, this.#hurry, this.#gone.signal);
   }
 
   #watch(): void {
-    this.#requirePlatform();
+    this.#authorize('watch');
     this.#begin('watcher');
     const { timelines } = this.#context;
     const moved = new Set<Timeline>();
@@ -354,6 +368,8 @@ class Connection implements ProposerLink {
     const { id, method, params } = request;
     let reply: unknown;
     try {
+      if (!isMethod(method)) throw new StrataError('bad-request', `unknown method "${method}"`);
+      authorize(this.#claims!, METHOD_SCOPES[method], method, params as Target);
       reply = { id, result: (await this.#answer(method, params)) ?? null };
     } catch (error) {
       const { code, message } = toStrataError(error);
@@ -363,71 +379,51 @@ class Connection implements ProposerLink {
     await once(this.#socket, 'drain', { signal: this.#gone.signal }).catch(() => {});
   }
 
-  async #answer(method: string, params: unknown): Promise<unknown> {
+  async #answer(method: SafekeeperMethod, params: unknown): Promise<unknown> {
     const { timelines } = this.#context;
     const { tenantId, timelineId } = params as { tenantId: string; timelineId: string };
     switch (method) {
       case 'status': {
-        this.#authorize(timelineId);
         const timeline = timelines.get(tenantId, timelineId);
         await timeline.open();
         return timeline.status;
       }
       case 'walStatus':
-        this.#requirePlatform();
         return timelines.walStatus();
       case 'offloadAgain':
-        this.#requirePlatform();
         await timelines.offloadAgain(tenantId, timelineId);
         return null;
       case 'list':
-        this.#requirePlatform();
         return timelines.list();
       case 'resumePoint':
-        this.#requirePlatform();
         return resumePoint(timelines.get(tenantId, timelineId));
       case 'oldestWalLsn':
-        this.#requirePlatform();
         return oldestWalLsn(timelines.get(tenantId, timelineId));
       case 'rebuildTimeline':
-        this.#requirePlatform();
-        await timelines.rebuild(params as RebuildRequest, await signToken(this.#context.secret, { scope: 'platform' }));
+        await timelines.rebuild(params as RebuildRequest, this.#context.identity);
         return null;
       case 'mendWal':
-        this.#requirePlatform();
-        return timelines.mend(params as MendRequest, await signToken(this.#context.secret, { scope: 'platform' }));
+        return timelines.mend(params as MendRequest, this.#context.identity);
       case 'createTimeline':
-        this.#requirePlatform();
         await timelines.getOrCreate(params as TimelineIdentity);
         return null;
       case 'configure':
-        this.#requirePlatform();
         await timelines.configure((params as { configuration: Configuration }).configuration);
         return { incarnation: timelines.incarnation };
       case 'giveTimeline': {
-        this.#requirePlatform();
         const { timeline, incarnation, state } = params as GiveRequest;
         assertIncarnation(timelines, incarnation);
         await timelines.getOrCreate(timeline, state);
         return null;
       }
       case 'deleteTimeline':
-        this.#requirePlatform();
         await timelines.delete(tenantId, timelineId);
         return null;
-      default:
-        throw new StrataError('bad-request', `unknown method "${method}"`);
     }
   }
 
-  #authorize(timelineId: string): void {
-    if (this.#claims === undefined || !mayReadTimeline(this.#claims, timelineId)) {
-      throw new StrataError('forbidden', `this token is not for timeline ${timelineId}`);
-    }
-  }
-
-  #requirePlatform(): void {
-    if (this.#claims?.scope !== 'platform') throw new StrataError('forbidden', 'this token is for one timeline only');
+  #authorize(stream: SafekeeperStream, target?: Target): void {
+    authorizeStream(this.#claims!, stream, target);
   }
 }
 

@@ -21,6 +21,7 @@ import { lastLogTerm } from '../consensus/term-history.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { forEachLimited } from '../base/all-done.ts';
 import { syncDirectory } from '../base/disk/durable-file.ts';
+import type { Token } from '../base/trust/credentials.ts';
 import { CONTROL_FILE_NAME, type ControlFile, readControlFile, writeControlFile } from './control-file.ts';
 import { FLUSH_MARK_NAME, FlushMark } from './flush-mark.ts';
 import { KeptWal } from './kept-wal.ts';
@@ -252,7 +253,7 @@ export class Timelines {
   }
 
   /** Looks at the committed WAL on this disk and has the others mend it (mended-wal.ts); how many places were. `token` opens them. */
-  async mend({ tenantId, timelineId, sources }: MendRequest, token: string): Promise<number> {
+  async mend({ tenantId, timelineId, sources }: MendRequest, token: Token): Promise<number> {
     const timeline = this.get(tenantId, timelineId);
     timeline.throwIfFailed();
     const key = keyOf(tenantId, timelineId);
@@ -344,7 +345,7 @@ export class Timelines {
    */
   async rebuild(
     { timeline: identity, logStartLsn, state, copy, replace }: RebuildRequest,
-    token: string,
+    token: Token,
   ): Promise<void> {
     const known = await this.find(identity);
     const { tenantId, timelineId } = identity;

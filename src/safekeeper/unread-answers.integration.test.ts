@@ -13,7 +13,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { greetingOf } from '../api/safekeeper.ts';
 import { encodeHello, encodeJson, encodeProposerMessage, FRAME } from '../api/safekeeper-protocol.ts';
 import { FrameReader } from '../base/net/frames.ts';
-import { signToken } from '../base/net/token.ts';
+import { signToken } from '../base/trust/identity.test-data.ts';
 import { NO_CONFIGURATION } from '../consensus/configuration.ts';
 import { cstring, encodeMessage, encodeStartupPacket } from '../postgres/wire.ts';
 import { type LedTimeline, startLedTimeline } from './led-timeline.test-data.ts';
@@ -93,7 +93,7 @@ function socketBufferBytes(): number {
 /** What each kind of client says first, and what it asks again and again. */
 async function conversations(led: LedTimeline): Promise<Record<string, { opening: Buffer; question: Buffer }>> {
   const { tenantId, timelineId } = led.timeline;
-  const token = await signToken(led.secret, { scope: 'timeline', timelineId });
+  const token = await signToken(led.secret, { scope: 'timeline-read', timelineId });
   const startup = encodeStartupPacket(new Map(Object.entries({ user: timelineId, replication: 'true' })));
   const status = { id: 1, method: 'status', params: { tenantId, timelineId } };
   const vote = { kind: 'vote', term: 0, generation: 0, configuration: NO_CONFIGURATION } as const;

@@ -3,6 +3,7 @@ import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { resolve } from 'node:path';
 import { createInterface } from 'node:readline';
+import { credentialsOf } from '../../src/base/trust/identity.test-data.ts';
 
 export interface SafekeeperProcessOptions {
   readonly nodeId: number;
@@ -42,7 +43,14 @@ export class SafekeeperProcess {
       stdio: ['pipe', 'pipe', process.env['STRATA_LOG_LEVEL'] === undefined ? 'ignore' : 'inherit'],
     });
     this.#child = child;
-    const whole = { nodeId, dataDir, port: this.#port, host, secret: secret.toString('hex'), ...config };
+    const whole = {
+      nodeId,
+      dataDir,
+      port: this.#port,
+      host,
+      credentials: await credentialsOf(secret, 'safekeeper'),
+      ...config,
+    };
     child.stdin!.write(`${JSON.stringify(whole)}\n`);
     const [line] = (await once(createInterface({ input: child.stdout! }), 'line')) as [string];
     this.#port = (JSON.parse(line) as { port: number }).port;

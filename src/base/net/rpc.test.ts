@@ -3,20 +3,21 @@ import { once } from 'node:events';
 import { connect, type Socket } from 'node:net';
 import { test, type TestContext } from 'node:test';
 import { encodeFrame } from './frames.ts';
-import { RpcClient, serveRpc } from './rpc.ts';
-import { signToken } from './token.ts';
+import { allow, RpcClient, serveRpc } from './rpc.ts';
+import { identityOf, signToken } from '../trust/identity.test-data.ts';
 
 const SECRET = Buffer.alloc(32, 7);
 const HELLO = 1;
 const REQUEST = 2;
+const VERSIONS = Buffer.of(1, 0);
 
 async function serve(context: TestContext): Promise<number> {
   const server = await serveRpc({
     host: '127.0.0.1',
     port: 0,
-    secret: SECRET,
+    identity: await identityOf(SECRET, 'control'),
     methods: {
-      echo: (params: unknown, { attachment }) => ({ result: params, attachment: Buffer.from(attachment) }),
+      echo: allow(['control'], (params: unknown, { attachment }) => ({ result: params, attachment: Buffer.from(attachment) })),
     },
   });
   context.after(() => server.close());
@@ -24,15 +25,15 @@ async function serve(context: TestContext): Promise<number> {
 }
 
 async function client(context: TestContext, port: number, token?: string): Promise<RpcClient> {
-  const own = token ?? (await signToken(SECRET, { scope: 'platform' }));
-  const made = new RpcClient({ host: '127.0.0.1', port, token: own, service: 'echo' });
+  const own = token ?? (await signToken(SECRET, { scope: 'control' }));
+  const made = new RpcClient({ host: '127.0.0.1', port, token: own, role: 'control' });
   context.after(() => made.close());
   return made;
 }
 
 async function raw(port: number, ...writes: readonly Buffer[]): Promise<Socket> {
   const socket = connect(port, '127.0.0.1');
-  socket.on('error', () => {});
+  socket.on('error', () => {}).resume();
   await once(socket, 'connect');
   for (const bytes of writes) socket.write(bytes);
   return socket;
@@ -49,13 +50,15 @@ test('calls and their attachments come back, large ones too and many at once', a
   await assert.rejects(rpc.call('none', {}), { code: 'bad-request' });
 });
 
-test('who shows no token, a forged one, or one of a compute is cut off', async (context) => {
+test('a client without a token or with a forged one is disconnected, and a token of a compute calls nothing', async (context) => {
   const port = await serve(context);
   const request = encodeFrame(REQUEST, Buffer.from([2, 0, 0, 0]), Buffer.from('{}'));
   await once(await raw(port, request), 'close');
-  await once(await raw(port, encodeFrame(HELLO, Buffer.from('a.b.c')), request), 'close');
-  const ofCompute = await signToken(SECRET, { scope: 'timeline', timelineId: '1'.repeat(32) });
-  await once(await raw(port, encodeFrame(HELLO, Buffer.from(ofCompute)), request), 'close');
+  await once(await raw(port, encodeFrame(HELLO, VERSIONS, Buffer.from('a.b.c')), request), 'close');
+  const ofCompute = await signToken(SECRET, { scope: 'timeline-read', timelineId: '1'.repeat(32) });
+  await assert.rejects((await client(context, port, ofCompute)).call('echo', {}), { code: 'forbidden' });
+  const large = (await client(context, port, ofCompute)).call('echo', {}, { attachment: Buffer.alloc(1 << 20) });
+  await assert.rejects(large, { code: 'unavailable' });
 });
 
 test('a frame that is long before a token was shown is refused by its header', async (context) => {
@@ -67,8 +70,8 @@ test('a frame that is long before a token was shown is refused by its header', a
 
 test('a request that cannot be read ends its connection and nothing else', async (context) => {
   const port = await serve(context);
-  const token = await signToken(SECRET, { scope: 'platform' });
-  const hello = encodeFrame(HELLO, Buffer.from(token));
+  const token = await signToken(SECRET, { scope: 'control' });
+  const hello = encodeFrame(HELLO, VERSIONS, Buffer.from(token));
   for (const payload of ['', '\x05\0\0\0{', '\x02\0\0\0{]']) {
     await once(await raw(port, hello, encodeFrame(REQUEST, Buffer.from(payload, 'latin1'))), 'close');
   }

@@ -1,51 +1,31 @@
 /**
- * Remote calls between the platform's processes, over TCP.
+ * Remote calls between roles: the server, and two kinds of client. The protocol is in rpc-connection.ts.
  *
- * Frames (see frames.ts):
- *   1 hello      client → server  token, UTF-8; must be the first frame
- *   2 request    client → server  {u32 LE json length, json {id, method, params, requestId}, attachment bytes}
- *   3 response   server → client  {u32 LE json length, json {id, result} or {id, error: {code, message}}, attachment}
- *
- * A lost connection fails the calls in flight as `unavailable`; the client connects anew for the next call and keeps trying until
- * that call's deadline. Methods are made to be repeatable.
+ * A lost connection fails the calls in flight as `unavailable`, so methods are made to be repeatable.
  */
-import { connect, createServer, type Server, type Socket } from 'node:net';
-import { type ErrorCode, errorTable, StrataError, toStrataError } from '../errors.ts';
-import { encodeFrame, FrameReader } from './frames.ts';
-import { currentRequestId, inRequest } from '../request-id.ts';
-import { type TokenClaims, verifyToken } from './token.ts';
+import type { Server } from 'node:net';
+import { StrataError } from '../errors.ts';
+import type { Scopes } from '../trust/scopes.ts';
+import {
+  type AcceptOptions,
+  type CallOptions,
+  DEFAULT_TIMEOUT_MS,
+  type OpenOptions,
+  RpcConnection,
+  type RpcHandler,
+  type RpcMethod,
+  type RpcReply,
+} from './rpc-connection.ts';
+import { createRoleServer } from './transport.ts';
 
-const FRAME_HELLO = 1;
-const FRAME_REQUEST = 2;
-const FRAME_RESPONSE = 3;
-const DEFAULT_TIMEOUT_MS = 60_000;
-const HELLO_TIMEOUT_MS = 10_000;
+export type { CallOptions, RpcContext, RpcHandler, RpcMethod, RpcReply } from './rpc-connection.ts';
+
 const RECONNECT_DELAY_MS = 50;
-/** Of who has not shown a token yet. */
-const HELLO_BYTES_MAX = 8 * 1024;
-const REQUEST_BYTES_MAX = 1 << 30;
 
-export interface RpcReply {
-  readonly result: unknown;
-  readonly attachment?: Buffer;
-}
-
-export interface RpcContext {
-  readonly claims: TokenClaims;
-  /** Aborted when the caller's connection is gone. */
-  readonly signal: AbortSignal;
-  readonly attachment: Buffer;
-}
-
-export type RpcMethod = (params: never, context: RpcContext) => Promise<RpcReply> | RpcReply;
-
-export interface RpcServerOptions {
+export interface RpcServerOptions extends AcceptOptions {
   readonly host: string;
   readonly port: number;
-  readonly secret: Uint8Array;
   readonly methods: Readonly<Record<string, RpcMethod>>;
-  readonly onError?: (method: string, error: StrataError) => void;
-  readonly onAnswered?: (method: string, tookMs: number) => void;
 }
 
 export interface RpcServer {
@@ -53,20 +33,25 @@ export interface RpcServer {
   close(): Promise<void>;
 }
 
-/** Listens and answers calls of callers whose token has scope `platform`. */
+/** A method that only tokens with one of these scopes may call. */
+export function allow(scopes: Scopes, handle: RpcHandler): RpcMethod {
+  return { scopes, handle };
+}
+
 export async function serveRpc(options: RpcServerOptions): Promise<RpcServer> {
-  const sockets = new Set<Socket>();
-  const server = createServer((socket) => {
-    sockets.add(socket);
-    socket.once('close', () => sockets.delete(socket));
-    serveConnection(socket, options);
+  const connections = new Set<RpcConnection>();
+  const server = createRoleServer(options.identity, (socket) => {
+    if (!server.listening) return void socket.destroy(); // Its handshake ended after `close`.
+    const connection = RpcConnection.accept(socket, options);
+    connections.add(connection);
+    void connection.closed.then(() => connections.delete(connection));
   });
   await listen(server, options.host, options.port);
   const address = server.address();
   return {
     port: typeof address === 'object' && address !== null ? address.port : options.port,
     close: async () => {
-      for (const socket of sockets) socket.destroy();
+      for (const connection of connections) connection.close();
       await new Promise<void>((resolve) => server.close(() => resolve()));
     },
   };
@@ -83,111 +68,20 @@ export async function listen(server: Server, host: string, port: number): Promis
   });
 }
 
-function serveConnection(socket: Socket, options: RpcServerOptions): void {
-  const reader = new FrameReader(HELLO_BYTES_MAX);
-  const gone = new AbortController();
-  let claims: TokenClaims | undefined;
-  let isChecking = false;
-  socket.setNoDelay(true);
-  const timer = setTimeout(() => {
-    if (claims === undefined) socket.destroy();
-  }, HELLO_TIMEOUT_MS);
-  socket.on('error', () => socket.destroy());
-  socket.on('close', () => {
-    clearTimeout(timer);
-    gone.abort();
-  });
-
-  const check = async (hello: Buffer): Promise<void> => {
-    const found = await verifyToken(options.secret, hello.toString('utf8'));
-    if (found.scope !== 'platform')
-      throw new StrataError('forbidden', 'this token does not grant access to this service');
-    claims = found;
-    reader.maxPayloadBytes = REQUEST_BYTES_MAX;
-    isChecking = false;
-    socket.resume();
-    proceed();
-  };
-  const proceed = (): void => {
-    try {
-      while (!isChecking) {
-        const frame = reader.next();
-        if (frame === undefined) return;
-        const { type, payload } = frame;
-        if (type === FRAME_HELLO && claims === undefined) {
-          isChecking = true;
-          socket.pause();
-          check(payload).catch(() => socket.destroy());
-        } else if (type === FRAME_REQUEST && claims !== undefined) {
-          answer(socket, payload, claims, gone.signal, options).catch(() => socket.destroy());
-        } else {
-          throw new StrataError('bad-request', `unexpected frame type ${type}`);
-        }
-      }
-    } catch {
-      socket.destroy();
-    }
-  };
-  socket.on('data', (chunk) => {
-    reader.push(chunk);
-    proceed();
-  });
+/** Makes one attempt. Resolves when the server has accepted the token; rejects with the reason otherwise. */
+export async function connectRpc(options: OpenOptions): Promise<RpcConnection> {
+  const connection = RpcConnection.open(options);
+  await connection.greeted;
+  return connection;
 }
 
-async function answer(
-  socket: Socket,
-  payload: Buffer,
-  claims: TokenClaims,
-  signal: AbortSignal,
-  options: RpcServerOptions,
-): Promise<void> {
-  const { json, attachment } = decodeBody(payload);
-  type Request = { id: number; method: string; params: unknown; requestId?: string };
-  const { id, method, params, requestId } = json as Request;
-  const startMs = performance.now();
-  let reply: Buffer;
-  try {
-    const handler = Object.hasOwn(options.methods, method) ? options.methods[method] : undefined;
-    if (handler === undefined) throw new StrataError('bad-request', `unknown method "${method}"`);
-    const { result, attachment: bytes } = await inRequest(requestId, () =>
-      handler(params as never, { claims, signal, attachment }),
-    );
-    inRequest(requestId, () => options.onAnswered?.(method, performance.now() - startMs));
-    reply = encodeBody(FRAME_RESPONSE, { id, result }, bytes);
-  } catch (error) {
-    const coded = toStrataError(error);
-    if (!signal.aborted) options.onError?.(method, coded);
-    reply = encodeBody(FRAME_RESPONSE, { id, error: { code: coded.code, message: coded.message } });
-  }
-  if (!socket.destroyed) socket.write(reply);
-}
+export type RpcClientOptions = OpenOptions;
 
-export interface RpcClientOptions {
-  readonly host: string;
-  readonly port: number;
-  readonly token: string;
-  /** For messages: the service that is called. */
-  readonly service: string;
-}
-
-export interface CallOptions {
-  readonly attachment?: Uint8Array;
-  readonly timeoutMs?: number;
-  readonly signal?: AbortSignal;
-}
-
-interface PendingCall {
-  resolve(reply: RpcReply): void;
-  reject(error: StrataError): void;
-}
-
-/** One connection to a service, made when first needed and made anew after a loss. */
+/** Connects when a call needs it, and keeps trying until that call's deadline. */
 export class RpcClient {
   readonly #options: RpcClientOptions;
-  readonly #pending = new Map<number, PendingCall>();
-  #socket: Promise<Socket> | undefined;
-  #nextId = 1;
-  #closed = false;
+  #connection: RpcConnection | undefined;
+  #isClosed = false;
 
   constructor(options: RpcClientOptions) {
     this.#options = options;
@@ -195,126 +89,29 @@ export class RpcClient {
 
   /** Rejects with the callee's coded error, `timeout`, or `unavailable`. */
   async call(method: string, params: unknown, options: CallOptions = {}): Promise<RpcReply> {
-    const timeoutMs = options.timeoutMs ?? DEFAULT_TIMEOUT_MS;
-    const deadline = performance.now() + timeoutMs;
-    const socket = await this.#connected(deadline, options.signal);
-    const id = this.#nextId++;
-    return new Promise<RpcReply>((resolve, reject) => {
-      const finish = (): void => {
-        this.#pending.delete(id);
-        clearTimeout(timer);
-        options.signal?.removeEventListener('abort', onAbort);
-      };
-      const onAbort = (): void => {
-        finish();
-        reject(new StrataError('unavailable', `${this.#options.service}.${method} was aborted`));
-      };
-      const timer = setTimeout(
-        () => {
-          finish();
-          reject(new StrataError('timeout', `${this.#options.service}.${method} timed out after ${timeoutMs} ms`));
-        },
-        Math.max(1, deadline - performance.now()),
-      );
-      options.signal?.addEventListener('abort', onAbort, { once: true });
-      this.#pending.set(id, {
-        resolve: (reply) => {
-          finish();
-          resolve(reply);
-        },
-        reject: (error) => {
-          finish();
-          reject(error);
-        },
-      });
-      socket.write(
-        encodeBody(FRAME_REQUEST, { id, method, params, requestId: currentRequestId() }, options.attachment),
-      );
-    });
-  }
-
-  async close(): Promise<void> {
-    this.#closed = true;
-    const socket = await this.#socket?.catch(() => undefined);
-    socket?.destroy();
-  }
-
-  async #connected(deadline: number, signal: AbortSignal | undefined): Promise<Socket> {
+    const { host, port, role, service = role } = this.#options;
+    const deadlineMs = performance.now() + (options.timeoutMs ?? DEFAULT_TIMEOUT_MS);
     for (;;) {
-      if (this.#closed) throw new StrataError('unavailable', `the client of ${this.#options.service} is closed`);
-      signal?.throwIfAborted();
-      this.#socket ??= this.#connect();
-      const attempt = this.#socket;
+      if (this.#isClosed) throw new StrataError('unavailable', `the client of ${service} is closed`);
+      options.signal?.throwIfAborted();
+      if (this.#connection?.signal.aborted !== false) this.#connection = RpcConnection.open(this.#options);
+      const connection = this.#connection;
       try {
-        return await attempt;
+        return await connection.call(method, params, options, deadlineMs);
       } catch (error) {
-        if (this.#socket === attempt) this.#socket = undefined;
-        if (performance.now() + RECONNECT_DELAY_MS >= deadline) {
-          const { host, port, service } = this.#options;
+        if (connection.hasReachedPeer) throw error;
+        options.signal?.throwIfAborted();
+        if (performance.now() + RECONNECT_DELAY_MS >= deadlineMs) {
           throw new StrataError('unavailable', `could not connect to ${service} at ${host}:${port}`, { cause: error });
         }
+        if (!connection.signal.aborted) throw error;
         await new Promise((resolve) => setTimeout(resolve, RECONNECT_DELAY_MS));
       }
     }
   }
 
-  async #connect(): Promise<Socket> {
-    const { host, port, token, service } = this.#options;
-    const socket = connect({ host, port, noDelay: true });
-    const reader = new FrameReader();
-    await new Promise<void>((resolve, reject) => {
-      socket.once('connect', resolve);
-      socket.once('error', reject);
-    });
-    socket.removeAllListeners('error');
-    socket.on('error', () => socket.destroy());
-    socket.on('close', () => {
-      this.#socket = undefined;
-      const lost = new StrataError('unavailable', `the connection to ${service} was lost`);
-      for (const call of [...this.#pending.values()]) call.reject(lost);
-    });
-    socket.on('data', (chunk) => {
-      try {
-        reader.push(chunk);
-        for (let frame = reader.next(); frame !== undefined; frame = reader.next()) this.#receive(frame.payload);
-      } catch {
-        socket.destroy();
-      }
-    });
-    socket.write(encodeFrame(FRAME_HELLO, Buffer.from(token, 'utf8')));
-    return socket;
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    this.#connection?.close();
   }
-
-  #receive(payload: Buffer): void {
-    const { json, attachment } = decodeBody(payload);
-    const { id, result, error } = json as {
-      id: number;
-      result?: unknown;
-      error?: { code: string; message: string };
-    };
-    const call = this.#pending.get(id);
-    if (call === undefined) return;
-    if (error !== undefined) {
-      const code: ErrorCode = Object.hasOwn(errorTable, error.code) ? (error.code as ErrorCode) : 'internal';
-      call.reject(new StrataError(code, error.message));
-    } else {
-      call.resolve({ result, attachment });
-    }
-  }
-}
-
-function encodeBody(type: number, json: unknown, attachment?: Uint8Array): Buffer {
-  const text = Buffer.from(JSON.stringify(json), 'utf8');
-  const length = Buffer.allocUnsafe(4);
-  length.writeUInt32LE(text.length, 0);
-  return attachment === undefined ? encodeFrame(type, length, text) : encodeFrame(type, length, text, attachment);
-}
-
-function decodeBody(payload: Buffer): { json: unknown; attachment: Buffer } {
-  if (payload.length < 4) throw new StrataError('bad-request', `message of ${payload.length} bytes is too short`);
-  const length = payload.readUInt32LE(0);
-  if (4 + length > payload.length) {
-    throw new StrataError('bad-request', `message declares ${length} bytes of JSON but contains ${payload.length - 4}`);
-  }
-  return { json: JSON.parse(payload.toString('utf8', 4, 4 + length)), attachment: payload.subarray(4 + length) };
 }

@@ -2,7 +2,7 @@
 import type { Duplex } from 'node:stream';
 import { createSecureContext, type SecureContext, TLSSocket } from 'node:tls';
 import { callbackify } from 'node:util';
-import type { Certificate } from './certificate.ts';
+import type { Certificate } from '../trust/certificate.ts';
 import { StrataError } from '../errors.ts';
 
 /** How long a certificate is shown without asking whether it has been renewed. */

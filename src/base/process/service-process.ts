@@ -5,6 +5,7 @@
  *   - standard input stays open for the service's life: its end asks for a clean stop, and comes too when the supervisor is gone;
  *   - each line PING that follows is answered by a line ALIVE, which shows that the service is not stuck;
  *   - a line METRICS is answered by a line that begins with METRICS, and then has what the service counts (metrics.ts) as JSON;
+ *   - a line that begins with CREDENTIALS has, as JSON, credentials that replace those of the configuration;
  *   - SIGTERM is only passed on, as a line ASKED: one that reaches the whole process group must not stop the services before the Postgres that
  *     need them, and the supervisor knows which of the two it is. SIGINT (Ctrl-C) and SIGHUP (a terminal that closes) reach the group too and are the
  *     supervisor's alone.
@@ -13,12 +14,15 @@ import { flushCompileCache } from 'node:module';
 import { createInterface } from 'node:readline';
 import { ignoreOutputErrors } from '../log-writer.ts';
 import { type Metric, readCounted } from '../metrics.ts';
+import type { Credentials } from '../trust/credentials.ts';
+import { Identity } from '../trust/identity.ts';
 import { type Resting, restWhenIdle } from './resting.ts';
 
 export const PING = 'ping';
 export const ALIVE = 'alive';
 export const ASKED = 'asked';
 export const METRICS = 'metrics';
+export const CREDENTIALS = 'credentials';
 
 export interface ServiceHandle {
   /** What is only looked at when somebody asks. */
@@ -28,8 +32,11 @@ export interface ServiceHandle {
 }
 
 /** Runs the service until asked to stop or the supervisor is gone. `ready` is what the service tells the supervisor. */
-export async function runServiceProcess<Config>(
-  start: (config: Config) => Promise<{ service: ServiceHandle; ready: Readonly<Record<string, unknown>> }>,
+export async function runServiceProcess<Config extends { readonly credentials: Credentials }>(
+  start: (
+    config: Config,
+    identity: Identity,
+  ) => Promise<{ service: ServiceHandle; ready: Readonly<Record<string, unknown>> }>,
 ): Promise<void> {
   const say = (line: string): void => void process.stdout.write(`${line}\n`);
   ignoreOutputErrors(); // If the supervisor is gone, the end of the input says so too.
@@ -43,6 +50,13 @@ export async function runServiceProcess<Config>(
   process.on('SIGHUP', () => {});
   const lines = createInterface({ input: process.stdin });
   const ended = new Promise<void>((resolve) => lines.once('close', resolve));
+  let identity: Identity | undefined;
+  // Registered first, because such a line may arrive in the same chunk as the configuration.
+  lines.on('line', (line) => {
+    if (!line.startsWith(`${CREDENTIALS} {`)) return;
+    const credentials = JSON.parse(line.slice(CREDENTIALS.length)) as Credentials;
+    (identity ??= new Identity(credentials)).update(credentials);
+  });
   const config = await new Promise<Config>((resolve) => {
     lines.once('line', (line) => {
       try {
@@ -55,12 +69,13 @@ export async function runServiceProcess<Config>(
     if (process.stdin.isTTY) refuse();
   });
   lines.off('close', refuse);
+  identity ??= new Identity(config.credentials);
   let metrics: ServiceHandle['metrics'];
   lines.on('line', (line) => {
     if (line === PING) say(ALIVE);
     else if (line === METRICS) say(`${METRICS} ${JSON.stringify([...readCounted(), ...(metrics?.() ?? [])])}`);
   });
-  const { service, ready } = await start(config);
+  const { service, ready } = await start(config, identity);
   flushCompileCache();
   metrics = service.metrics?.bind(service);
   restWhenIdle(service.resting);

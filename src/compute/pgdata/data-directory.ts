@@ -23,6 +23,7 @@ import {
   readdirSync,
   readFileSync,
   renameSync,
+  rmSync,
   writeFileSync,
   writeSync,
 } from 'node:fs';
@@ -30,7 +31,7 @@ import { dirname, join } from 'node:path';
 import type { Basebackup } from '../../api/basebackup.ts';
 import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
 import { isSlot, WARM_PAGES_PATH } from '../../api/files/decoding-files.ts';
-import type { Certificate } from '../../base/net/certificate.ts';
+import type { Certificate } from '../../base/trust/certificate.ts';
 import { CONTROL_FILE_PATH, DB_SHUTDOWNED, decodeControlFile, encodeControlFile } from '../../postgres/control-file.ts';
 import { type ForgedCheckpoint, forgeShutdownCheckpoint } from '../../postgres/forge-checkpoint.ts';
 import { type Lsn, segmentOffset, WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
@@ -136,7 +137,7 @@ export function writeStandbyDirectory(target: InstanceTarget, basebackup: Baseba
   });
   owned.file(controlFileOf(instanceDir), controlFile);
   owned.file(join(instanceDir, 'data', 'standby.signal'), '');
-  owned.file(walPasswordFileOf(instanceDir), `*:*:*:*:${target.token}\n`); // Whoever reads settings would see it there.
+  owned.file(walPasswordFileOf(instanceDir), walPasswordOf(target.token)); // Whoever reads settings would see it there.
   writeStandbySettings(target, origin.safekeepers, basebackup.parameters);
 }
 
@@ -166,6 +167,22 @@ export function writePgSettings(target: Pick<InstanceTarget, 'instanceDir' | 'us
 
 function walPasswordFileOf(instanceDir: string): string {
   return join(instanceDir, 'wal-password');
+}
+
+function walPasswordOf(token: string): string {
+  return `*:*:*:*:${token}\n`;
+}
+
+/** Postgres reads these files for each new connection to storage, so they are replaced atomically. */
+export function renewToken(instanceDir: string, token: string, user: UnixUser | undefined): void {
+  const replace = (path: string, content: string): void => {
+    if (!existsSync(path) || holds(path, content)) return;
+    rmSync(`${path}.new`, { force: true });
+    new OwnedFiles(user).file(`${path}.new`, content);
+    renameSync(`${path}.new`, path);
+  };
+  replace(join(instanceDir, 'token'), token);
+  replace(walPasswordFileOf(instanceDir), walPasswordOf(token));
 }
 
 /** All but the control file, and the WAL that it names. */

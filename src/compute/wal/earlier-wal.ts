@@ -28,6 +28,7 @@ import { addressesOf, type SafekeeperDirectory } from '../../api/safekeeper-set.
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { within } from '../../base/time-limit.ts';
+import type { Token } from '../../base/trust/credentials.ts';
 import { decodeControlFile } from '../../postgres/control-file.ts';
 import {
   formatLsn,
@@ -51,8 +52,7 @@ export interface EarlierWalOptions {
   readonly socketPath: string;
   readonly user: UnixUser | undefined;
   readonly safekeepers: SafekeeperDirectory;
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly token: Token;
   readonly log: Logger;
 }
 

@@ -9,9 +9,12 @@ import { rounds } from '../../../test/extent.ts';
 import { readWal, type TimelineIdentity } from '../../api/safekeeper.ts';
 import { fixedSafekeepers } from '../../api/safekeeper-set.ts';
 import { createLog } from '../../base/log.ts';
+import type { Token } from '../../base/trust/credentials.ts';
+import { Issuer } from '../../base/trust/issuer.ts';
 import { type Lsn, maxAlign, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
 import { type MadeWal, makeWal, MID_SEGMENT_LSN } from '../../safekeeper/made-wal.test-data.ts';
-import { newTimeline, serve, type Served } from '../../safekeeper/served.test-data.ts';
+import { SECRET, newTimeline, serve, type Served } from '../../safekeeper/served.test-data.ts';
+import { TimelineCredentials } from '../timeline-credentials.ts';
 import { OwnWal } from './own-wal.ts';
 import { electProposer, type Proposer } from '../../proposer/proposer.ts';
 
@@ -43,15 +46,18 @@ class Host {
     return host;
   }
 
-  get #log(): { safekeepers: ReturnType<typeof fixedSafekeepers>; token: string } {
+  get #log(): { safekeepers: ReturnType<typeof fixedSafekeepers>; token: Token } {
     const { address, token } = this.#served.endpoint;
     return { safekeepers: fixedSafekeepers([address]), token };
   }
 
   /** As after a start of the platform. */
   ownWal(): OwnWal {
-    const pageserver = { timelineIdentity: async () => ({ ...this.timeline, hasWal: true }) };
-    return new OwnWal({ directory: join(this.root, 'own-wal'), isLasting: true, pageserver, log, ...this.#log });
+    const pageserver = { withToken: () => ({ timelineIdentity: async () => ({ ...this.timeline, hasWal: true }) }) };
+    const issuer = new Issuer({ secret: SECRET });
+    const tokens = new TimelineCredentials({ fetch: (id) => issuer.timelineTokens(id), identity: {}, log });
+    const { safekeepers } = this.#log;
+    return new OwnWal({ directory: join(this.root, 'own-wal'), isLasting: true, pageserver, log, safekeepers, tokens });
   }
 
   lead(mayCreate = false): Promise<Proposer> {

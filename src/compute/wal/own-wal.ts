@@ -17,12 +17,14 @@ import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import { replaceFile, syncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
+import type { Token } from '../../base/trust/credentials.ts';
 import { nextStep } from '../../consensus/own-copy.ts';
 import { formatLsn, type Lsn, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { WalError } from '../../postgres/wal/error.ts';
 import { WalReader } from '../../postgres/wal/reader.ts';
 import { electProposer, type Proposer } from '../../proposer/proposer.ts';
+import type { TimelineCredentials } from '../timeline-credentials.ts';
 
 export interface OwnWalOptions {
   /** Where the marks are; made when it is missing. */
@@ -30,9 +32,8 @@ export interface OwnWalOptions {
   /** Whether computes' folders outlast a restart of the machine, as the safekeeper's does. */
   readonly isLasting: boolean;
   readonly safekeepers: SafekeeperDirectory;
-  readonly pageserver: Pick<PageserverClient, 'timelineIdentity'>;
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly pageserver: { withToken(token: Token): Pick<PageserverClient, 'timelineIdentity'> };
+  readonly tokens: TimelineCredentials;
   readonly log: Logger;
 }
 
@@ -139,7 +140,9 @@ export class OwnWal {
     if (mark === undefined) return Promise.resolve();
     let bringing = this.#bringing.get(timelineId);
     if (bringing === undefined) {
-      bringing = this.#bring(timelineId, mark).finally(() => this.#bringing.delete(timelineId));
+      bringing = this.#options.tokens
+        .during(timelineId, ({ write }) => this.#bring(timelineId, mark, write))
+        .finally(() => this.#bringing.delete(timelineId));
       this.#bringing.set(timelineId, bringing);
     }
     return bringing;
@@ -186,11 +189,14 @@ export class OwnWal {
     await Promise.all(Array.from({ length: BRINGING_MAX }, bringSome));
   }
 
-  async #bring(timelineId: string, mark: Mark): Promise<void> {
-    const { safekeepers, pageserver, token, log } = this.#options;
-    const identity = await pageserver.timelineIdentity(timelineId).catch((error: unknown) => {
-      if (toStrataError(error).code !== 'not-found') throw error;
-    });
+  async #bring(timelineId: string, mark: Mark, token: Token): Promise<void> {
+    const { safekeepers, pageserver, log } = this.#options;
+    const identity = await pageserver
+      .withToken(token)
+      .timelineIdentity(timelineId)
+      .catch((error: unknown) => {
+        if (toStrataError(error).code !== 'not-found') throw error;
+      });
     if (identity === undefined) return this.#end(timelineId); // The branch is deleted.
     if (!existsSync(join(mark.instanceDir, 'data', 'pg_wal'))) {
       throw new StrataError(

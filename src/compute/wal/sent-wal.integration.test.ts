@@ -20,7 +20,7 @@ import type { SafekeeperDirectory, SafekeeperSet } from '../../api/safekeeper-se
 import { APPEND_FIXED_BYTES, FRAME } from '../../api/safekeeper-protocol.ts';
 import { FRAME_HEADER_BYTES } from '../../base/net/frames.ts';
 import { createLog } from '../../base/log.ts';
-import { signToken } from '../../base/net/token.ts';
+import { identityOf, signToken } from '../../base/trust/identity.test-data.ts';
 import { blankState } from '../../consensus/acceptor.ts';
 import { type Configuration, finalConfiguration, jointConfiguration, nodesOf } from '../../consensus/configuration.ts';
 import { readLsn } from '../../postgres/lsn.ts';
@@ -221,10 +221,17 @@ class World {
       for (const safekeeper of this.#safekeepers) await safekeeper.close();
       await rm(root, { recursive: true });
     });
-    this.token = await signToken(SECRET, { scope: 'platform' });
+    this.token = await signToken(SECRET, { scope: 'control' });
     const addresses = new Map<number, SafekeeperAddress>();
     for (const nodeId of [1, 2, 3, 4]) {
-      const config = { nodeId, dataDir: join(root, String(nodeId)), host: '127.0.0.1', port: 0, secret: SECRET, log };
+      const config = {
+        nodeId,
+        dataDir: join(root, String(nodeId)),
+        host: '127.0.0.1',
+        port: 0,
+        identity: await identityOf(SECRET, 'safekeeper'),
+        log,
+      };
       const safekeeper = await runSafekeeper(config);
       this.#safekeepers.push(safekeeper);
       const way = new Way(join(root, `${nodeId}.sock`), safekeeper.port, this.wal);

@@ -24,7 +24,7 @@ import { Client } from 'pg';
 import { readWal, SafekeeperClient, type SafekeeperEndpoint, type TimelineIdentity } from '../../api/safekeeper.ts';
 import { createLog } from '../../base/log.ts';
 import { findProcessors, SharedProcessor } from '../../base/process/processors.ts';
-import { signToken } from '../../base/net/token.ts';
+import { credentialsOf, signToken } from '../../base/trust/identity.test-data.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../postgres/lsn.ts';
 import { RM_XACT } from '../../postgres/rmgr.ts';
 import { WalReader } from '../../postgres/wal/reader.ts';
@@ -55,7 +55,7 @@ test('commits go on with one safekeeper of three killed, wait with two, and none
   context.after(() => safekeepers.forEach((safekeeper) => safekeeper.kill()));
   const [cluster] = await Promise.all([startPostgres(root, context), ...safekeepers.map((each) => each.start())]);
   const { socketDir, timeline, postgres } = cluster;
-  const token = await signToken(SECRET, { scope: 'platform' });
+  const token = await signToken(SECRET, { scope: 'control' });
   const addresses = safekeepers.map(({ address }) => address);
   const signal = AbortSignal.timeout(10_000);
 
@@ -169,7 +169,7 @@ class SafekeeperProcess {
     });
     this.#child = child;
     const config = { nodeId: this.#nodeId, dataDir: this.#dataDir, port: this.#port, host: '127.0.0.1' };
-    child.stdin!.write(`${JSON.stringify({ ...config, secret: SECRET.toString('hex') })}\n`);
+    child.stdin!.write(`${JSON.stringify({ ...config, credentials: await credentialsOf(SECRET, 'safekeeper') })}\n`);
     const [line] = (await once(createInterface({ input: child.stdout! }), 'line')) as [string];
     this.#port = (JSON.parse(line) as { port: number }).port;
   }

@@ -6,7 +6,7 @@ import { afterEach, beforeEach, test } from 'node:test';
 import { openState } from '../../../test/open-state.ts';
 import { GenerationsClient } from '../../api/generations.ts';
 import { serveRpc } from '../../base/net/rpc.ts';
-import { signToken } from '../../base/net/token.ts';
+import { identityOf, signToken } from '../../base/trust/identity.test-data.ts';
 import { generationMethods, Settings } from './settings.ts';
 import { type State, STATE_FILE_NAME } from './state.ts';
 
@@ -56,8 +56,13 @@ test('a setting is kept, and replaced', () => {
 
 test('a pageserver asks over a connection', async () => {
   const secret = Buffer.alloc(32, 7);
-  const server = await serveRpc({ host: '127.0.0.1', port: 0, secret, methods: generationMethods(settings) });
-  const token = await signToken(secret, { scope: 'platform' });
+  const server = await serveRpc({
+    host: '127.0.0.1',
+    port: 0,
+    identity: await identityOf(secret, 'control'),
+    methods: generationMethods(settings),
+  });
+  const token = await signToken(secret, { scope: 'pageserver' });
   const client = new GenerationsClient({ host: '127.0.0.1', port: server.port, token });
   const generation = await client.next(6);
   assert.equal(generation, 7);

@@ -5,7 +5,7 @@
 import type { Generations } from '../../api/generations.ts';
 import type { SafekeeperSet } from '../../api/safekeeper-set.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { RpcMethod } from '../../base/net/rpc.ts';
+import { allow, type RpcMethod } from '../../base/net/rpc.ts';
 import { IS_STORED } from './conditions.ts';
 import { db } from './query.ts';
 import type { State } from './state.ts';
@@ -99,9 +99,11 @@ export class Settings implements Generations {
 /** The calls of api/generations.ts. */
 export function generationMethods(generations: Generations): Record<string, RpcMethod> {
   return {
-    nextGeneration: async ({ above }: { above: number }) => ({ result: { generation: await generations.next(above) } }),
-    isLatestGeneration: async ({ generation }: { generation: number }) => ({
+    nextGeneration: allow(['pageserver'], async ({ above }: { above: number }) => ({
+      result: { generation: await generations.next(above) },
+    })),
+    isLatestGeneration: allow(['pageserver'], async ({ generation }: { generation: number }) => ({
       result: { isLatest: await generations.isLatest(generation) },
-    }),
+    })),
   };
 }

@@ -17,6 +17,7 @@ import type { PageserverFeedback, ReadWalOptions, SafekeeperAddress, WalChunk } 
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { counters } from '../../base/metrics.ts';
+import type { Token } from '../../base/trust/credentials.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { WalError } from '../../postgres/wal/error.ts';
@@ -29,8 +30,7 @@ import { isTransient } from '../transient-error.ts';
 
 export interface WalReceiverOptions {
   readonly safekeepers: readonly SafekeeperAddress[];
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly token: Token;
   readonly timelines: Timelines;
   readonly log: Logger;
   /** Makes a damaged layer whole that ingest has met. */

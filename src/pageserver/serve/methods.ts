@@ -32,6 +32,7 @@ import { takeBasebackup } from './basebackup.ts';
 import { changedRows } from './changed-rows.ts';
 import { changesPage } from './changes-page.ts';
 import { commonPoint } from './changes.ts';
+import { withScopes } from './method-scopes.ts';
 import { openSince } from './open-transactions.ts';
 import { importDataDirectory } from '../import/import.ts';
 import { ImportError, inspectDataDirectory } from '../import/import-check.ts';
@@ -86,7 +87,7 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
   const sizes = new StorageSizes();
   const indexed = (timeline: Timeline): IndexedTimeline => new Indexed(timeline);
 
-  return {
+  return withScopes({
     async createTimeline(request: CreateTimelineRequest, { signal }: RpcContext): Promise<RpcReply> {
       const { tenantId, timelineId, pgVersion, ancestorTimelineId, ancestorLsn } = request;
       const ancestor = timelines.get(ancestorTimelineId);
@@ -410,7 +411,7 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
       if (isStored) await timelines.stored(timeline);
       return { result: {} };
     },
-  };
+  });
 }
 
 function importable<T>(inspect: () => T): T {

@@ -9,7 +9,7 @@ import { rounds } from '../../../test/extent.ts';
 import { replayPoke } from '../../../test/pageserver/history-model.ts';
 import { encodePageHello, encodePageRequest, PageClient } from '../../api/pages.ts';
 import { createLog } from '../../base/log.ts';
-import { signToken } from '../../base/net/token.ts';
+import { identityOf, signToken } from '../../base/trust/identity.test-data.ts';
 import { relationBlockKey, relationSizeKey } from '../key.ts';
 import { LayerDamagedError } from '../layers/block.ts';
 import { PageService } from './page-service.ts';
@@ -58,12 +58,19 @@ describe('the page service', () => {
       }
     }
     repaired = Promise.withResolvers();
-    token = await signToken(secret, { scope: 'platform' });
+    token = await signToken(secret, { scope: 'control' });
     const repair = (damage: LayerDamagedError): Promise<void> => {
       damages.push(damage);
       return repaired.promise;
     };
-    service = await PageService.start({ host, port: 0, secret, timelines, log, repair });
+    service = await PageService.start({
+      host,
+      port: 0,
+      identity: await identityOf(secret, 'pageserver'),
+      timelines,
+      log,
+      repair,
+    });
   });
   after(async () => {
     await service.close();

@@ -7,7 +7,6 @@
  * client's socket when it has not taken the response before, so that of a scan one response travels while the next is made.
  */
 
-import { createServer } from 'node:net';
 import type { Server, Socket } from 'node:net';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import {
@@ -20,11 +19,13 @@ import {
   PAGE_RESPONSE_HEADER_BYTES,
 } from '../../api/pages.ts';
 import type { PageRequest } from '../../api/pages.ts';
-import { StrataError } from '../../base/errors.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { counters, histograms } from '../../base/metrics.ts';
 import { listen } from '../../base/net/rpc.ts';
-import { mayReadTimeline, verifyToken } from '../../base/net/token.ts';
+import { createRoleServer } from '../../base/net/transport.ts';
+import type { Identity } from '../../base/trust/identity.ts';
+import { authorize, TIMELINE_READERS } from '../../base/trust/scopes.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { LayerAbsentError, LayerDamagedError } from '../layers/block.ts';
@@ -38,7 +39,7 @@ import type { Repair } from '../timeline/whole-reads.ts';
 export interface PageServiceOptions {
   readonly host: string;
   readonly port: number;
-  readonly secret: Uint8Array;
+  readonly identity: Identity;
   readonly timelines: Timelines;
   readonly log: Logger;
   /** How long a request waits for its LSN. */
@@ -74,7 +75,8 @@ export class PageService {
 
   private constructor(options: PageServiceOptions) {
     this.#options = options;
-    this.#server = createServer((socket) => {
+    this.#server = createRoleServer(options.identity, (socket) => {
+      if (!this.#server.listening) return void socket.destroy(); // Its handshake ended after `close`.
       const connection = new PageConnection(socket, this.#options, this.#memory);
       this.#connections.add(connection);
       socket.once('close', () => this.#connections.delete(connection));
@@ -146,6 +148,9 @@ class PageConnection {
         { err: error, client: this.#socket.remoteAddress },
         'page connection closed after a protocol error',
       );
+      // The reason may be a version mismatch, which the shim should log.
+      const { message } = toStrataError(error);
+      if (this.#timeline === undefined) this.#socket.write(encodeHelloReply({ kind: 'refused', message }));
       this.#socket.destroy();
     }
   }
@@ -159,10 +164,8 @@ class PageConnection {
     this.#input = this.#input.subarray(hello.bytes);
     const { token, timelineId } = hello.value;
     this.#after(
-      verifyToken(this.#options.secret, token).then((claims) => {
-        if (!mayReadTimeline(claims, timelineId)) {
-          throw new StrataError('forbidden', `this token is not for timeline ${timelineId}`);
-        }
+      this.#options.identity.verify(token).then((claims) => {
+        authorize(claims, TIMELINE_READERS, 'reading pages', { timelineId });
         this.#timeline = this.#options.timelines.get(timelineId);
         clearTimeout(this.#helloTimer);
         this.#socket.write(encodeHelloReply({ kind: 'welcome', hasHints: true }));

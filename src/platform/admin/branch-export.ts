@@ -40,7 +40,7 @@ import { fsyncDirectory } from '../../base/disk/durable-file.ts';
 import { EVERYTHING, GIT_IGNORE_FILE_NAME } from '../../base/disk/git-ignore.ts';
 import { errorTable, StrataError, toStrataError } from '../../base/errors.ts';
 import { createLog } from '../../base/log.ts';
-import { signToken } from '../../base/net/token.ts';
+import { Issuer } from '../../base/trust/issuer.ts';
 import { countOrigins, DATA_DIRECTORY_FOLDERS } from '../../compute/pgdata/data-directory.ts';
 import {
   isReachableBy,
@@ -106,7 +106,7 @@ export async function exportBranch(options: BranchExportOptions): Promise<Export
   const staging = join(target, UNFINISHED_EXPORT);
   mkdirSync(staging, { mode: 0o700 });
   const { platformSecret } = readSecrets(options.dataDirectory);
-  const token = await signToken(platformSecret, { scope: 'platform' });
+  const token = await new Issuer({ secret: platformSecret }).token({ scope: 'control' });
   const pageserver = new PageserverClient({ ...options.file.pageserver, token });
   try {
     const exported = await exportInto({ ...options, target, staging, user, pageserver });

@@ -22,7 +22,7 @@ import type {
 import { toStrataError } from '../../base/errors.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
 import { createLog } from '../../base/log.ts';
-import { signToken } from '../../base/net/token.ts';
+import { Issuer } from '../../base/trust/issuer.ts';
 import { LsnLease } from '../../compute/pgdata/lsn-lease.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
@@ -46,7 +46,7 @@ export async function scrubPlatform(options: PlatformScrubOptions): Promise<Scru
   const { dataDirectory, file, timelineIds, branches, sample, seed, deleteOrphans, onProgress, signal } = options;
   beGentle();
   const { platformSecret } = readSecrets(dataDirectory);
-  const token = await signToken(platformSecret, { scope: 'platform' });
+  const token = await new Issuer({ secret: platformSecret }).token({ scope: 'control' });
   const pageserver = new PageserverClient({ ...file.pageserver, token });
   const scratchDirectory = mkdtempSync(join(tmpdir(), 'strata-scrub-'));
   try {

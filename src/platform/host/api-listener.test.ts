@@ -1,5 +1,5 @@
 import assert from 'node:assert/strict';
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { mkdtempSync, rmSync } from 'node:fs';
 import { request as httpRequest } from 'node:http';
 import { request as httpsRequest, type RequestOptions } from 'node:https';
 import { type AddressInfo, connect, createServer } from 'node:net';
@@ -10,13 +10,13 @@ import { test } from 'node:test';
 import fastify from 'fastify';
 import { TlsServer } from '../../base/net/tls-server.ts';
 import { assertOwnHost, listenForApi } from './api-listener.ts';
-import { CertificateAuthority } from './certificate-authority.ts';
+import { openClientAuthority } from './client-authority.ts';
 
 test('one port takes HTTPS from anywhere and HTTP from this machine', async (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-api-listener-'));
   context.after(() => rmSync(folder, { recursive: true }));
-  const authority = await CertificateAuthority.open(folder);
-  const ca = readFileSync(authority.certFile);
+  const authority = await openClientAuthority(folder);
+  const ca = authority.cert;
   const api = fastify();
   api.post('/length', async (request) => ({ length: String(request.body).length }));
   await listenForApi(

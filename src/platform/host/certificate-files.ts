@@ -5,7 +5,7 @@
 import { createPrivateKey, X509Certificate } from 'node:crypto';
 import { readFileSync, statSync } from 'node:fs';
 import { createSecureContext } from 'node:tls';
-import type { Certificate } from '../../base/net/certificate.ts';
+import type { Certificate } from '../../base/trust/certificate.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 
 export interface CertificateFiles {

@@ -16,9 +16,9 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { PemConverter, X509CertificateGenerator } from '@peculiar/x509';
-import type { Certificate } from '../../base/net/certificate.ts';
+import type { Certificate } from '../../base/trust/certificate.ts';
 import { createLog } from '../../base/log.ts';
-import { CertificateAuthority } from './certificate-authority.ts';
+import { openClientAuthority } from './client-authority.ts';
 import type { CertificateFiles } from './certificate-files.ts';
 import { type Certificates, openCertificates } from './certificates.ts';
 
@@ -73,7 +73,7 @@ test('a certificate that vouches for itself alone, as earlier releases made it, 
 test('files that no client could connect with are refused by name', async (context) => {
   const folder = temporaryFolder(context);
   const files = { certFile: join(folder, 'cert.pem'), keyFile: join(folder, 'key.pem') };
-  const authority = await CertificateAuthority.open(join(folder, 'authority'));
+  const authority = await openClientAuthority(join(folder, 'authority'));
   const [pair, other] = [await authority.issue(['one']), await authority.issue(['other'])];
   for (const [{ cert, key }, reason] of [
     [{ cert: pair.cert, key: other.key }, /key does not match the certificate/],
@@ -89,7 +89,7 @@ test('files that no client could connect with are refused by name', async (conte
 
 test('a certificate that is renewed in its files is taken when it is whole, however it comes there', async (context) => {
   const folder = temporaryFolder(context);
-  const authority = await CertificateAuthority.open(join(folder, 'authority'));
+  const authority = await openClientAuthority(join(folder, 'authority'));
   const [first, second, third, fourth] = await Promise.all(['1', '2', '3', '4'].map((name) => authority.issue([name])));
   const archive = (number: number, { cert, key }: Certificate): void => {
     writeFileSync(join(folder, `cert${number}.pem`), cert);

@@ -4,7 +4,7 @@ import { existsSync } from 'node:fs';
 import { isIP } from 'node:net';
 import { join } from 'node:path';
 import type { CertificateSource } from '../../api/certificates.ts';
-import type { Certificate } from '../../base/net/certificate.ts';
+import type { Certificate } from '../../base/trust/certificate.ts';
 import type { Logger } from '../../base/log.ts';
 import { type CertificateFiles, readCertificate, watchCertificate } from './certificate-files.ts';
 
@@ -34,19 +34,19 @@ const REPLACE = 'restore them from a backup, or remove both, restart the platfor
 export async function openCertificates(options: CertificatesOptions): Promise<Certificates> {
   if (options.files !== undefined) return certificateOfFiles(options.files, 'check --tls-cert and --tls-key', options);
   const folder = join(options.dataDirectory, 'tls');
-  const { authorityFiles, CertificateAuthority, isRoot } = await import('./certificate-authority.ts');
+  const { authorityFiles, isRoot, openClientAuthority } = await import('./client-authority.ts');
   const own = authorityFiles(folder);
   // Data directories from before there was an authority have a certificate that vouches for itself alone. Clients may know it, and then no other will do.
   if (existsSync(own.certFile) && !isRoot(readCertificate(own, REPLACE).cert)) {
     return certificateOfFiles(own, REPLACE, options);
   }
-  const authority = await CertificateAuthority.open(folder, REPLACE);
+  const authority = await openClientAuthority(folder, REPLACE);
   const listeners: (() => void)[] = [];
   const timer = setInterval(() => listeners.forEach((listener) => listener()), RENEWAL_CHECK_MS);
   timer.unref();
   return {
     for: (names) => authority.issue(names),
-    description: `certificates signed by the CA in ${authority.certFile}`,
+    description: `certificates signed by the CA in ${own.certFile}`,
     watch: (listener) => void listeners.push(listener),
     close: () => clearInterval(timer),
   };

@@ -4,9 +4,12 @@ import type { ProcessConfigs, ProcessRole } from '../../api/process-config.ts';
 import type { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { type SharedProcessor } from '../../base/process/processors.ts';
+import type { Issuer } from '../../base/trust/issuer.ts';
+import { keepFresh } from '../../base/trust/renewal.ts';
 import { ChildService, type ChildServiceOptions } from './child-service.ts';
 
 export interface ChildRolesOptions {
+  readonly issuer: Issuer;
   readonly logsDir: string;
   readonly processors: SharedProcessor | undefined;
   readonly isPlatformStopping: () => boolean;
@@ -47,7 +50,7 @@ export class ChildRoles {
   /** `config` is called at each start of the process. */
   start<Role extends ProcessRole>(
     role: Role,
-    config: () => ProcessConfigs[Role],
+    config: () => Omit<ProcessConfigs[Role], 'credentials'>,
     child: ChildOptions = {},
   ): Promise<ChildService> {
     const starting = this.#start(role, config, child);
@@ -60,14 +63,15 @@ export class ChildRoles {
     await Promise.all(this.#starts.map(async (starting) => (await starting.catch(() => undefined))?.stop()));
   }
 
-  async #start(role: ProcessRole, config: () => unknown, { id, onFailure }: ChildOptions): Promise<ChildService> {
-    const { logsDir, processors, isPlatformStopping, log } = this.#options;
+  async #start(role: ProcessRole, config: () => object, { id, onFailure }: ChildOptions): Promise<ChildService> {
+    const { issuer, logsDir, processors, isPlatformStopping, log } = this.#options;
     const command = id === undefined ? [role] : [role, String(id)];
     const name = command.join('-');
+    let credentials = await issuer.credentials(role);
     const options: ChildServiceOptions = {
       name,
       command,
-      config,
+      config: () => ({ ...config(), credentials }),
       logFile: join(logsDir, `${name}.log`),
       log,
       onStarted: (child) => processors?.place(child, role === 'safekeeper'),
@@ -78,6 +82,13 @@ export class ChildRoles {
       ? ChildService.start(options)
       : ChildService.startPersistently(options, onFailure));
     this.#started.push(service);
+    const renew = async (): Promise<string> => {
+      credentials = await issuer.credentials(role);
+      if (service.isStopping) stopRenewing();
+      else service.renew(credentials);
+      return credentials.token;
+    };
+    const stopRenewing = keepFresh(credentials.token, renew, log);
     return service;
   }
 }

@@ -8,6 +8,7 @@ import { test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { createLog } from '../../base/log.ts';
 import { runServiceProcess } from '../../base/process/service-process.ts';
+import { credentialsOf } from '../../base/trust/identity.test-data.ts';
 import { ChildService, type ChildServiceOptions } from './child-service.ts';
 
 const ROLE = 'a-service-for-tests';
@@ -18,10 +19,11 @@ if (process.argv[2] === ROLE) {
 
 async function startService(context: TestContext, options: Partial<ChildServiceOptions> = {}): Promise<ChildService> {
   const directory = mkdtempSync(join(tmpdir(), 'strata-child-service-'));
+  const credentials = await credentialsOf(Buffer.alloc(32), 'proxy');
   const service = await ChildService.start({
     name: 'test',
     command: [ROLE],
-    config: () => ({}),
+    config: () => ({ credentials }),
     logFile: join(directory, 'log'),
     log: createLog({ name: 'test', level: 'silent' }),
     ...options,

@@ -13,7 +13,8 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { openLogFile } from '../../base/log-file.ts';
 import type { Metric } from '../../base/metrics.ts';
-import { ALIVE, ASKED, METRICS, PING } from '../../base/process/service-process.ts';
+import { ALIVE, ASKED, CREDENTIALS, METRICS, PING } from '../../base/process/service-process.ts';
+import type { Credentials } from '../../base/trust/credentials.ts';
 import { withoutPgVariables } from '../../postgres/pg-variables.ts';
 
 export interface ChildServiceOptions {
@@ -98,6 +99,11 @@ export class ChildService {
 
   get name(): string {
     return this.#options.name;
+  }
+
+  /** Reaches the process that is running, if any. The next one gets its credentials from `config`. */
+  renew(credentials: Credentials): void {
+    this.#child?.stdin?.write(`${CREDENTIALS} ${JSON.stringify(credentials)}\n`);
   }
 
   /** What the service counts; undefined when it does not say so in time. */

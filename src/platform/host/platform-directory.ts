@@ -3,12 +3,12 @@
  *
  *   .gitignore      keeps all of this out of the user's repository
  *   lock            held while the platform runs
- *   secrets.json    platform secret (signs tokens), admin password, encryption key of stored passwords; 0600
+ *   secrets.json    platform secret (derives the key that signs tokens), admin password, encryption key of stored passwords; 0600
  *   api-key         an API key, for the command line; 0600
  *   platform.json   where the running platform listens (api/control.ts)
  *   state.db        the control plane's state; or state.json, which says what Postgres has it (state-location.ts); 0600
  *   state-commits   how far that Postgres was (commit-count.ts)
- *   tls/            the platform's certificate authority (certificate-authority.ts)
+ *   tls/            the platform's certificate authority (client-authority.ts)
  *   logs/           one file per process
  *   reserve/        disk space that is released when the disk is full (base/disk/disk-reserve.ts)
  *   imports/        dumps that came by the API, until they are imported

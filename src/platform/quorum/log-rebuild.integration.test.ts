@@ -10,6 +10,7 @@ import { readWal, SafekeeperClient, type SafekeeperTimelineStatus } from '../../
 import { fixedSafekeepers } from '../../api/safekeeper-set.ts';
 import type { StrataError } from '../../base/errors.ts';
 import { createLog } from '../../base/log.ts';
+import { identityOf } from '../../base/trust/identity.test-data.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
 import { formatLsn, type Lsn, segmentOffset } from '../../postgres/lsn.ts';
 import { findEndOfWal } from '../../postgres/wal/reader.ts';
@@ -53,7 +54,15 @@ async function survivor(context: TestContext, { committed, ingested, offloaded, 
   const running = new Map<number, Safekeeper>();
   const start = async (nodeId: number, port = 0): Promise<number> => {
     const dataDir = join(root, `sk-${nodeId}`);
-    const config = { nodeId, dataDir, host: '127.0.0.1', port, secret, log, objectStore: store };
+    const config = {
+      nodeId,
+      dataDir,
+      host: '127.0.0.1',
+      port,
+      identity: await identityOf(secret, 'safekeeper'),
+      log,
+      objectStore: store,
+    };
     running.set(nodeId, await runSafekeeper(config));
     return running.get(nodeId)!.port;
   };
@@ -133,7 +142,14 @@ async function survivor(context: TestContext, { committed, ingested, offloaded, 
   const made = (acceptedLsn?: Lsn) => rebuild.rebuild(timelineId, acceptedLsn);
   /** Without the leader that it had. */
   const startSurvivor = async (): Promise<void> => {
-    const config = { nodeId: 1, dataDir: join(root, 'sk'), host: '127.0.0.1', secret, log, objectStore: store };
+    const config = {
+      nodeId: 1,
+      dataDir: join(root, 'sk'),
+      host: '127.0.0.1',
+      identity: await identityOf(secret, 'safekeeper'),
+      log,
+      objectStore: store,
+    };
     running.set(1, await runSafekeeper({ ...config, port: led.safekeeper.port }));
   };
   const stop = async (nodeId: number): Promise<number> => {

@@ -32,6 +32,7 @@ import {
 } from '../../api/safekeeper.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
+import type { Token } from '../../base/trust/credentials.ts';
 import type { TermHistory } from '../../consensus/messages.ts';
 import { contradiction, highestCommonPoint } from '../../consensus/term-history.ts';
 import { formatLsn, type Lsn, segmentStart } from '../../postgres/lsn.ts';
@@ -50,8 +51,7 @@ export interface LogRebuildOptions {
     PageserverClient,
     'timelineIdentity' | 'timelineStatus' | 'listTimelines' | 'timestampOfLsn' | 'flush'
   >;
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly token: Token;
   readonly wal: OffloadedWal;
   readonly log: Logger;
 }

@@ -22,6 +22,7 @@ import { type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import { forEachLimited } from '../../base/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
+import type { Token } from '../../base/trust/credentials.ts';
 import { electProposer } from '../../proposer/proposer.ts';
 import { type AcceptorState, blankState } from '../../consensus/acceptor.ts';
 import {
@@ -42,8 +43,7 @@ export interface ChangeWorld {
   settledVersion(timelineId: string): number;
   /** Undefined: there is no such timeline any more. */
   identityOf(timelineId: string): Promise<(TimelineIdentity & { readonly hasWal: boolean }) | undefined>;
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly token: Token;
   readonly log: Logger;
   progress(done: number, total: number): void;
 }

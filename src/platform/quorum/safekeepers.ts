@@ -15,6 +15,7 @@ import type { SafekeeperDirectory, SafekeeperSet } from '../../api/safekeeper-se
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { freePort } from '../../base/net/free-port.ts';
+import type { Token } from '../../base/trust/credentials.ts';
 import {
   abandonedConfiguration,
   type Configuration,
@@ -44,8 +45,7 @@ export interface SafekeepersOptions {
     onFailure?: (error: StrataError) => void,
   ) => Promise<ChildService>;
   readonly identityOf: ChangeWorld['identityOf'];
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly token: Token;
   /** Is told what a person should know. */
   readonly progress: (text: string) => void;
   readonly log: Logger;

@@ -8,7 +8,7 @@ import { test } from 'node:test';
 import { type SafekeeperAddress, SafekeeperClient } from '../../api/safekeeper.ts';
 import { fixedSafekeepers } from '../../api/safekeeper-set.ts';
 import { createLog } from '../../base/log.ts';
-import { signToken } from '../../base/net/token.ts';
+import { identityOf, signToken } from '../../base/trust/identity.test-data.ts';
 import { electProposer } from '../../proposer/proposer.ts';
 import { segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../../postgres/lsn.ts';
 import { runSafekeeper, type Safekeeper } from '../../safekeeper/main.ts';
@@ -26,12 +26,19 @@ test('a safekeeper that was down, and then one that has lost its disk, get every
   const start = async (index: number): Promise<void> => {
     const dataDir = join(root, String(index));
     const port = addresses[index]?.port ?? 0;
-    const options = { nodeId: index + 1, dataDir, host: '127.0.0.1', port, secret: SECRET, log };
+    const options = {
+      nodeId: index + 1,
+      dataDir,
+      host: '127.0.0.1',
+      port,
+      identity: await identityOf(SECRET, 'safekeeper'),
+      log,
+    };
     safekeepers[index] = await runSafekeeper(options);
     addresses[index] = { host: '127.0.0.1', port: safekeepers[index].port };
   };
   for (const index of [0, 1, 2]) await start(index);
-  const token = await signToken(SECRET, { scope: 'platform' });
+  const token = await signToken(SECRET, { scope: 'control' });
   const [tenantId, timelineId] = [randomBytes(16).toString('hex'), randomBytes(16).toString('hex')];
   const identity = { tenantId, timelineId, startLsn: MID_SEGMENT_LSN, pgVersion: 17, systemId: String(SYSTEM_ID) };
   const pageserver = {
@@ -88,7 +95,7 @@ test('committed WAL that is damaged or gone on a disk is mended by the others, w
       dataDir: join(root, String(index)),
       host: '127.0.0.1',
       port: 0,
-      secret: SECRET,
+      identity: await identityOf(SECRET, 'safekeeper'),
       log,
     };
     safekeepers[index] = await runSafekeeper(options);
@@ -98,7 +105,7 @@ test('committed WAL that is damaged or gone on a disk is mended by the others, w
     await rm(root, { recursive: true });
   });
   const addresses = safekeepers.map(({ port }) => ({ host: '127.0.0.1', port }));
-  const token = await signToken(SECRET, { scope: 'platform' });
+  const token = await signToken(SECRET, { scope: 'control' });
   const [tenantId, timelineId] = [randomBytes(16).toString('hex'), randomBytes(16).toString('hex')];
   const startLsn = segmentStart(MID_SEGMENT_LSN) + WAL_SEGMENT_SIZE - 400_000;
   const identity = { tenantId, timelineId, startLsn, pgVersion: 17, systemId: String(SYSTEM_ID) };

@@ -14,14 +14,14 @@ import { addressesOf, type SafekeeperDirectory } from '../../api/safekeeper-set.
 import { forEachLimited } from '../../base/all-done.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
+import type { Token } from '../../base/trust/credentials.ts';
 import { electProposer } from '../../proposer/proposer.ts';
 import type { LogRebuild } from './log-rebuild.ts';
 
 export interface WalHealerOptions {
   readonly safekeepers: SafekeeperDirectory;
   readonly pageserver: Pick<PageserverClient, 'timelineIdentity' | 'listTimelines'>;
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly token: Token;
   readonly log: Logger;
   /** For logs that a majority has lost; without it they stay lost. */
   readonly rebuild?: LogRebuild;

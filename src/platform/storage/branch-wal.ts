@@ -17,7 +17,7 @@ import {
 import { type WalConnection, type WalLags, walLags } from '../../api/wal-status.ts';
 import type { TimelineWalStatus } from '../../api/safekeeper-protocol.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
-import { signToken } from '../../base/net/token.ts';
+import { Issuer } from '../../base/trust/issuer.ts';
 import type { WalChunk, WalSource } from '../../pageserver/verify/wal-directory.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { toPgVersion } from '../../postgres/version.ts';
@@ -26,6 +26,8 @@ import { TEMPLATE_TENANT_ID } from './template.ts';
 
 /** One that is stopped, or hangs, still takes connections. */
 const STATUS_TIMEOUT_MS = 3_000;
+/** Ten years: a user's standby cannot renew its password. */
+const PASSWORD_LIFETIME_MS = 3653 * 24 * 3600_000;
 
 export interface BranchWalOptions {
   readonly dataDirectory: string;
@@ -47,7 +49,7 @@ interface Range {
 export async function openBranchWal(options: BranchWalOptions): Promise<WalSource> {
   const { file, timelineId } = options;
   const { platformSecret } = readSecrets(options.dataDirectory);
-  const token = await signToken(platformSecret, { scope: 'platform' });
+  const token = await new Issuer({ secret: platformSecret }).token({ scope: 'control' });
   const endpoints = file.safekeepers.map((address) => ({ address, token }));
   const pageserver = new PageserverClient({ ...file.pageserver, token });
   try {
@@ -77,14 +79,17 @@ export async function branchWalConnection(
 ): Promise<WalConnection> {
   const { dataDirectory, file, timelineId } = options;
   const { platformSecret } = readSecrets(dataDirectory);
-  const password = await signToken(platformSecret, { scope: 'timeline', timelineId });
+  const password = await new Issuer({ secret: platformSecret }).token(
+    { scope: 'timeline-read', timelineId },
+    PASSWORD_LIFETIME_MS,
+  );
   return { safekeepers: file.safekeepers, user: timelineId, password };
 }
 
 /** What the WAL of all branches waits for, as far as safekeepers answer. */
 export async function readWalLags(options: Pick<BranchWalOptions, 'dataDirectory' | 'file'>): Promise<WalLags> {
   const { platformSecret } = readSecrets(options.dataDirectory);
-  const token = await signToken(platformSecret, { scope: 'platform' });
+  const token = await new Issuer({ secret: platformSecret }).token({ scope: 'control' });
   const statuses = new Map<number, readonly TimelineWalStatus[]>();
   const silent: number[] = [];
   await Promise.all(

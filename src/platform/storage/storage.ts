@@ -28,6 +28,7 @@ import { addressesOf, type SafekeeperDirectory } from '../../api/safekeeper-set.
 import type { DiskReserve } from '../../base/disk/disk-reserve.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
+import type { Token } from '../../base/trust/credentials.ts';
 import { electProposer } from '../../proposer/proposer.ts';
 import { acknowledgedBound } from '../../consensus/term-history.ts';
 import { commitsIn } from '../../merge/commit-point.ts';
@@ -40,8 +41,7 @@ import { templateTimelineId } from './template.ts';
 export interface ClusterStorageOptions {
   readonly pageserver: PageserverClient;
   readonly safekeepers: SafekeeperDirectory;
-  /** Scope `platform`. */
-  readonly token: string;
+  readonly token: Token;
   readonly reserve: DiskReserve;
   /** Runs `importTemplate` on the pageserver's host. */
   readonly createTemplate: (pgVersion: number) => Promise<void>;

@@ -8,7 +8,7 @@ import { connect } from 'node:net';
 import { after, before, describe, test } from 'node:test';
 import { PageClient } from '../../../src/api/pages.ts';
 import { PageserverClient } from '../../../src/api/pageserver.ts';
-import { signToken } from '../../../src/base/net/token.ts';
+import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { DEBIAN_BIN_DIR, noDebianPostgres } from '../../clients/programs.ts';
 import { isAlive, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { resetSocket } from '../../reset-socket.ts';
@@ -216,8 +216,8 @@ describe('isolation', () => {
         await once(socket, 'close');
       }
     }
-    const own = await signToken(platform.platformSecret, { scope: 'timeline', timelineId: '1'.repeat(32) });
-    const forged = await signToken(randomBytes(32), { scope: 'platform' });
+    const own = await signToken(platform.platformSecret, { scope: 'timeline-read', timelineId: '1'.repeat(32) });
+    const forged = await signToken(randomBytes(32), { scope: 'control' });
     for (const port of platform.listeningPorts('pageserver')) {
       for (const token of [own, forged, '']) {
         const options = { host: '127.0.0.1', port, timelineId: TEMPLATE, token };

@@ -11,8 +11,8 @@ import { connect as connectTls, type PeerCertificate, type TLSSocket } from 'nod
 import { promisify } from 'node:util';
 import { Client } from 'pg';
 import { freePort } from '../../../src/base/net/free-port.ts';
-import type { Certificate } from '../../../src/base/net/certificate.ts';
-import { CertificateAuthority } from '../../../src/platform/host/certificate-authority.ts';
+import type { Certificate } from '../../../src/base/trust/certificate.ts';
+import { openClientAuthority } from '../../../src/platform/host/client-authority.ts';
 import { encodeSslRequest } from '../../../src/postgres/wire.ts';
 import { noPsql } from '../../clients/programs.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
@@ -93,7 +93,7 @@ describe('the platform’s own authority', () => {
 test('an own certificate is shown by all, and renewed while they run', async (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-certificate-'));
   context.after(() => rmSync(folder, { recursive: true }));
-  const authority = await CertificateAuthority.open(join(folder, 'authority'));
+  const authority = await openClientAuthority(join(folder, 'authority'));
   const files = [join(folder, 'cert.pem'), join(folder, 'key.pem')] as const;
   const write = ({ cert, key }: Certificate): void => {
     writeFileSync(files[0], cert);
@@ -120,7 +120,7 @@ test('an own certificate is shown by all, and renewed while they run', async (co
 
   const platform = await TestPlatform.start({ args: ['--host', '127.0.0.1', ...tls] });
   context.after(() => platform.destroy());
-  const ca = readFileSync(authority.certFile, 'utf8');
+  const ca = authority.cert;
   assert.equal(await healthAt('localhost', platform.httpPort, ca), 200);
   const { username, password, hostname: own } = new URL(platform.connectionString);
   const client = new Client({

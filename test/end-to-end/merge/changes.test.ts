@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { PageserverClient } from '../../../src/api/pageserver.ts';
-import { signToken } from '../../../src/base/net/token.ts';
+import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../../src/postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -55,7 +55,7 @@ describe('what changed in a branch', () => {
     const file = JSON.parse(readFileSync(join(platform.dataDir, 'platform.json'), 'utf8')) as {
       pageserver: { host: string; port: number };
     };
-    const token = await signToken(platform.platformSecret, { scope: 'platform' });
+    const token = await signToken(platform.platformSecret, { scope: 'control' });
     pageserver = new PageserverClient({ ...file.pageserver, token });
     project = (await platform.cliJson<{ id: string }[]>(['projects', 'list']))[0]!.id;
   });

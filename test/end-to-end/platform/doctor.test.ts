@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import type { PlatformFile } from '../../../src/api/control.ts';
 import { SafekeeperClient } from '../../../src/api/safekeeper.ts';
-import { signToken } from '../../../src/base/net/token.ts';
+import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 test('branches that an older state does not know, one that storage has lost, and a log that is damaged or gone are told apart, without the pageserver too', async (context) => {
@@ -57,7 +57,7 @@ test('branches that an older state does not know, one that storage has lost, and
   await assertFound(damaged, /^pageserver: not responding/).finally(() => process.kill(pid, 'SIGCONT'));
 
   const file = JSON.parse(readFileSync(join(platform.dataDir, 'platform.json'), 'utf8')) as PlatformFile;
-  const token = await signToken(platform.platformSecret, { scope: 'platform' });
+  const token = await signToken(platform.platformSecret, { scope: 'control' });
   const safekeeper = new SafekeeperClient({ address: file.safekeepers[0]!, token });
   await safekeeper.deleteTimeline(control.split('/')[0]!, timelineOf('main')).finally(() => safekeeper.close());
   await assertFound(lost, /^branch main of project first: its WAL is missing on safekeeper 1$/, unknown);

@@ -6,7 +6,7 @@ import type { WakeService } from '../../../src/api/wake.ts';
 import { createLog } from '../../../src/base/log.ts';
 import { readRoleLogin } from '../../../src/compute/admin/admin.ts';
 import { buildShim } from '../../../src/compute/shim/build.ts';
-import { CertificateAuthority } from '../../../src/platform/host/certificate-authority.ts';
+import { openClientAuthority } from '../../../src/platform/host/client-authority.ts';
 import { Connections } from '../../../src/proxy/native/connections.ts';
 import { loadNativeSockets } from '../../../src/proxy/native/native.ts';
 import type { PoolOptions } from '../../../src/proxy/pool/pool.ts';
@@ -63,7 +63,7 @@ export class PooledPostgres implements AsyncDisposable {
       sendWal: async () => {},
     };
     const directory = postgres.socketDir;
-    const authority = await CertificateAuthority.open(directory);
+    const authority = await openClientAuthority(directory);
     const proxy = await startProxy({
       ...poolOptions,
       host: '127.0.0.1',

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type PageserverFeedback, watchCommits } from '../../../src/api/safekeeper.ts';
-import { signToken } from '../../../src/base/net/token.ts';
+import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { electProposer } from '../../../src/proposer/proposer.ts';
 import { startWalPush } from '../../../src/compute/wal/wal-push.ts';
 import { boundWal } from '../../../src/compute/wal/wal-room.ts';
@@ -38,7 +38,7 @@ test(
     const { lsn: startLsn, pgVersion, systemId } = inspectDataDirectory(primary.dataDir);
     const [tenantId, timelineId] = [randomBytes(16).toString('hex'), randomBytes(16).toString('hex')];
     await primary.start(`synchronous_standby_names = 'strata_proposer'\n`);
-    const token = await signToken(SECRET, { scope: 'platform' });
+    const token = await signToken(SECRET, { scope: 'control' });
     const ingest = { softBytes: 2 * MB, hardBytes: 8 * MB };
     const proposer = await electProposer({
       safekeepers: [safekeeper.address],
@@ -61,8 +61,9 @@ test(
     const roomBytes = (): number => readLsn(readFileSync(join(root, 'wal-room')), 0) - segmentStart(proposer.commitLsn);
     assert.equal(roomBytes(), 256 * MB);
 
+    const ofPageserver = await signToken(SECRET, { scope: 'pageserver' });
     const tell = await new Promise<(entry: PageserverFeedback) => void>((resolve) => {
-      const endpoint = { address: safekeeper.address, token, signal: watching.signal };
+      const endpoint = { address: safekeeper.address, token: ofPageserver, signal: watching.signal };
       const onConnected = (all: (entries: readonly PageserverFeedback[]) => void): void =>
         resolve((entry) => all([entry]));
       void (async () => {

@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { SafekeeperClient } from '../../../src/api/safekeeper.ts';
-import { signToken } from '../../../src/base/net/token.ts';
+import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { electProposer } from '../../../src/proposer/proposer.ts';
 import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../../src/safekeeper/made-wal.test-data.ts';
 import { waitUntil } from '../../harness/platform.ts';
@@ -33,7 +33,7 @@ test('a full disk of one safekeeper stops neither commits nor, for long, that sa
   await Promise.all(safekeepers.map((safekeeper) => safekeeper.start()));
   const [tenantId, timelineId] = [randomBytes(16).toString('hex'), randomBytes(16).toString('hex')];
   const timeline = { tenantId, timelineId, startLsn: MID_SEGMENT_LSN, pgVersion: 17, systemId: String(SYSTEM_ID) };
-  const token = await signToken(SECRET, { scope: 'platform' });
+  const token = await signToken(SECRET, { scope: 'control' });
   const addresses = safekeepers.map(({ address }) => address);
   const proposer = await electProposer({ safekeepers: addresses, token, timeline, mayCreate: true });
   const wal = makeWal(

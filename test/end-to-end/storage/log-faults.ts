@@ -16,7 +16,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import type { Client } from 'pg';
 import { readWal, type TimelineIdentity } from '../../../src/api/safekeeper.ts';
-import { signToken } from '../../../src/base/net/token.ts';
+import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { electProposer, type Proposer } from '../../../src/proposer/proposer.ts';
 import { buildShim } from '../../../src/compute/shim/build.ts';
 import { startWalPush, type WalPush } from '../../../src/compute/wal/wal-push.ts';
@@ -89,12 +89,12 @@ export async function runFaults(options: FaultOptions): Promise<FaultReport> {
     const env = { LD_PRELOAD: await buildShim(join(root, 'shim')) };
     const startPrimary = (): Promise<void> => primary.start(SETTINGS, env);
     await startPrimary();
-    const leader = new Leader(primary, links, timeline, await signToken(secret, { scope: 'platform' }));
+    const leader = new Leader(primary, links, timeline, await signToken(secret, { scope: 'control' }));
     await leader.replace(true);
     const connect = (): Promise<Client> => primary.connect();
     await prepare(connect);
     const { timelineId } = timeline;
-    const password = await signToken(secret, { scope: 'timeline', timelineId });
+    const password = await signToken(secret, { scope: 'timeline-read', timelineId });
     const hosts = links.map(({ address }) => address.host).join(',');
     const ports = links.map(({ address }) => address.port).join(',');
     const conninfo = `host=${hosts} port=${ports} user=${timelineId} password=${password} sslmode=disable connect_timeout=2`;
@@ -133,7 +133,7 @@ export async function runFaults(options: FaultOptions): Promise<FaultReport> {
     await history.check(onStandby, seen, 'at the end');
     if (pgbenchRuns !== undefined)
       log(`pgbench: ${await checkPgbench(onStandby, 'at the end')} transactions in ${pgbenchRuns} runs`);
-    await equalLogs(safekeepers, timeline, await signToken(secret, { scope: 'platform' }), leader.commitLsn);
+    await equalLogs(safekeepers, timeline, await signToken(secret, { scope: 'control' }), leader.commitLsn);
     await leader.close();
     return { rounds, acknowledged: history.acknowledged, unknown: history.unknown, faults };
   } finally {

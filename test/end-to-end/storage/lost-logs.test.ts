@@ -8,7 +8,7 @@ import type { PlatformFile } from '../../../src/api/control.ts';
 import { PageserverClient } from '../../../src/api/pageserver.ts';
 import { readRebuiltLogs, type RebuiltLog } from '../../../src/api/files/rebuilt-logs.ts';
 import { SafekeeperClient } from '../../../src/api/safekeeper.ts';
-import { signToken } from '../../../src/base/net/token.ts';
+import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { parseLsn, segmentOffset } from '../../../src/postgres/lsn.ts';
 import { FlushMark } from '../../../src/safekeeper/flush-mark.ts';
 import { segmentPath } from '../../../src/safekeeper/wal-store.ts';
@@ -81,7 +81,7 @@ describe('safekeepers that have lost their disks', () => {
   }> {
     const [branch] = await platform.cliJson<{ timeline_id: string }[]>(['branches', 'list']);
     const file = JSON.parse(readFileSync(join(platform.dataDir, 'platform.json'), 'utf8')) as PlatformFile;
-    const token = await signToken(platform.platformSecret, { scope: 'platform' });
+    const token = await signToken(platform.platformSecret, { scope: 'control' });
     const safekeeper = new SafekeeperClient({ address: file.safekeepers[0]!, token });
     const pageserver = new PageserverClient({ ...file.pageserver, token });
     const close = async (): Promise<void> => {

@@ -11,7 +11,7 @@ import type { Client } from 'pg';
 import { PageClient } from '../../../src/api/pages.ts';
 import { type ListedTimeline, PageserverClient } from '../../../src/api/pageserver.ts';
 import { readWal } from '../../../src/api/safekeeper.ts';
-import { signToken } from '../../../src/base/net/token.ts';
+import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { restoreImage } from '../../../src/pageserver/redo/image.ts';
 import { maskPage } from '../../../src/pageserver/redo/redo.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../../src/postgres/lsn.ts';
@@ -112,7 +112,7 @@ describe('pages of a pgbench run', () => {
     await load;
     await platform.psql('VACUUM (FREEZE) pgbench_tellers');
 
-    const token = await signToken(platform.platformSecret, { scope: 'platform' });
+    const token = await signToken(platform.platformSecret, { scope: 'control' });
     [pageserver, pages, timeline] = await connectStorage(platform, token);
     await admin.query('CHECKPOINT');
     await admin.query('BEGIN; CREATE TEMPORARY TABLE last (n int) ON COMMIT DROP; COMMIT');
@@ -130,7 +130,7 @@ describe('pages of a pgbench run', () => {
   test('are the same as the images of wal_consistency_checking, at the end and in the past', async (t) => {
     const [port] = platform.listeningPorts('safekeeper 1');
     assert(port !== undefined);
-    const token = await signToken(platform.platformSecret, { scope: 'platform' });
+    const token = await signToken(platform.platformSecret, { scope: 'control' });
     const last = new Map<string, Image>();
     let imageCount = 0;
     let pastCount = 0;

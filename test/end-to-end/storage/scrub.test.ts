@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { PageserverClient } from '../../../src/api/pageserver.ts';
-import { signToken } from '../../../src/base/net/token.ts';
+import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import type { Key } from '../../../src/pageserver/key.ts';
 import { LayerCache, LayerFile } from '../../../src/pageserver/layers/layer-file.ts';
 import { layerFileName } from '../../../src/pageserver/layers/layer-format.ts';
@@ -55,7 +55,7 @@ describe('scrub', () => {
     const file = JSON.parse(readFileSync(join(platform.dataDir, 'platform.json'), 'utf8')) as {
       pageserver: { host: string; port: number };
     };
-    const token = await signToken(platform.platformSecret, { scope: 'platform' });
+    const token = await signToken(platform.platformSecret, { scope: 'control' });
     pageserver = new PageserverClient({ ...file.pageserver, token });
     const branches = await platform.cliJson<{ name: string; timeline_id: string }[]>(['branches', 'list']);
     timelineId = branches.find(({ name }) => name === 'main')!.timeline_id;

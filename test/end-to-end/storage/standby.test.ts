@@ -12,7 +12,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import type { Client } from 'pg';
 import type { TimelineIdentity } from '../../../src/api/safekeeper.ts';
-import { signToken } from '../../../src/base/net/token.ts';
+import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { electProposer } from '../../../src/proposer/proposer.ts';
 import { startWalPush } from '../../../src/compute/wal/wal-push.ts';
 import { inspectDataDirectory } from '../../../src/pageserver/import/import-check.ts';
@@ -51,7 +51,7 @@ for (const binDir of BIN_DIRS) {
 
       const proposer = await electProposer({
         safekeepers: safekeepers.map(({ address }) => address),
-        token: await signToken(SECRET, { scope: 'platform' }),
+        token: await signToken(SECRET, { scope: 'control' }),
         timeline,
         mayCreate: true,
       });
@@ -75,7 +75,7 @@ for (const binDir of BIN_DIRS) {
       const { timelineId } = timeline;
       const hosts = safekeepers.map(({ address }) => address.host).join(',');
       const ports = safekeepers.map(({ address }) => address.port).join(',');
-      const password = await signToken(SECRET, { scope: 'timeline', timelineId });
+      const password = await signToken(SECRET, { scope: 'timeline-read', timelineId });
       const conninfo = `host=${hosts} port=${ports} user=${timelineId} password=${password} sslmode=disable`;
       await standby.start(`${STANDBY_SETTINGS}primary_conninfo = '${conninfo}'`);
       const onStandby = await standby.connect();

@@ -6,7 +6,7 @@ import { after, before, describe, test } from 'node:test';
 import { PageserverClient } from '../../../src/api/pageserver.ts';
 import { SafekeeperClient, type SafekeeperTimelineStatus } from '../../../src/api/safekeeper.ts';
 import type { PlatformFile } from '../../../src/api/control.ts';
-import { signToken } from '../../../src/base/net/token.ts';
+import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { openObjectStore } from '../../../src/object-store/open-object-store.ts';
 import { OffloadedWal } from '../../../src/safekeeper/offloaded-wal.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
@@ -42,7 +42,7 @@ describe('WAL that is in the object store only', () => {
     work: (safekeepers: SafekeeperClient[], pageserver: PageserverClient) => Promise<T>,
   ): Promise<T> {
     const file = JSON.parse(readFileSync(join(platform.dataDir, 'platform.json'), 'utf8')) as PlatformFile;
-    const token = await signToken(platform.platformSecret, { scope: 'platform' });
+    const token = await signToken(platform.platformSecret, { scope: 'control' });
     const safekeepers = file.safekeepers.map((address) => new SafekeeperClient({ address, token }));
     const pageserver = new PageserverClient({ ...file.pageserver, token });
     try {

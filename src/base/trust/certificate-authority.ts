@@ -1,14 +1,6 @@
-/**
- * The platform's own certificate authority. The first start makes it; with its root certificate clients verify every server of the platform, by whatever name or address
- * they reach it.
- *
- *   <data dir>/tls/cert.pem   the root certificate: for clients
- *   <data dir>/tls/key.pem    its key, 0600: who has it can pass for any server that such a client asks for
- */
+/** Issues server certificates. One authority serves clients, and a separate one serves the roles of a cluster. */
 import { createPrivateKey, webcrypto } from 'node:crypto';
-import { existsSync } from 'node:fs';
 import { isIP } from 'node:net';
-import { join } from 'node:path';
 import {
   AuthorityKeyIdentifierExtension,
   BasicConstraintsExtension,
@@ -21,10 +13,7 @@ import {
   X509Certificate,
   X509CertificateGenerator,
 } from '@peculiar/x509';
-import type { Certificate } from '../../base/net/certificate.ts';
-import { makeDirectories } from '../../base/disk/directories.ts';
-import { writeFileDurably } from '../../base/disk/durable-file.ts';
-import { type CertificateFiles, readCertificate } from './certificate-files.ts';
+import type { Certificate } from './certificate.ts';
 
 const DAY_MS = 24 * 3600 * 1000;
 const ROOT_LIFE_MS = 20 * 365 * DAY_MS;
@@ -34,36 +23,28 @@ const RENEWAL_MS = 120 * DAY_MS;
 /** For clocks that are behind. */
 const BACKDATED_MS = DAY_MS;
 const KEPT_MAX = 1000;
-const ROOT_NAME = 'Strata';
 const ALGORITHM = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' };
 
 export class CertificateAuthority {
-  /** The root certificate's. */
-  readonly certFile: string;
+  /** The root certificate, as PEM. */
+  readonly cert: string;
   readonly #root: X509Certificate;
   readonly #key: webcrypto.CryptoKey;
   /** By names; the one that was asked for last is the last. */
   readonly #issued = new Map<string, { readonly certificate: Promise<Certificate>; readonly renewedAtMs: number }>();
 
-  private constructor(certFile: string, root: X509Certificate, key: webcrypto.CryptoKey) {
-    this.certFile = certFile;
-    this.#root = root;
+  private constructor(cert: string, key: webcrypto.CryptoKey) {
+    this.cert = cert;
+    this.#root = new X509Certificate(cert);
     this.#key = key;
   }
 
-  /** Makes it when it is not there. Throws `conflict`, with the `next` step, for files that are no certificate with its key. */
-  static async open(folder: string, next = 'remove both files'): Promise<CertificateAuthority> {
-    const { certFile, keyFile } = authorityFiles(folder);
-    if (!existsSync(certFile)) {
-      const { cert, key } = await makeRoot();
-      makeDirectories(folder, 0o700);
-      writeFileDurably(keyFile, key, 0o600);
-      writeFileDurably(certFile, cert, 0o644);
-    }
-    const { cert, key } = readCertificate({ certFile, keyFile }, next);
+  /** `root` is from `makeRoot`. */
+  static async of(root: Certificate): Promise<CertificateAuthority> {
+    const { cert, key } = root;
     const der = createPrivateKey(key).export({ type: 'pkcs8', format: 'der' });
     const signingKey = await webcrypto.subtle.importKey('pkcs8', der, ALGORITHM, false, ['sign']);
-    return new CertificateAuthority(certFile, new X509Certificate(cert), signingKey);
+    return new CertificateAuthority(cert, signingKey);
   }
 
   /** For a server with these names and addresses, the best known first. The same again until it nears its end. */
@@ -104,20 +85,12 @@ export class CertificateAuthority {
   }
 }
 
-export function authorityFiles(folder: string): CertificateFiles {
-  return { certFile: join(folder, 'cert.pem'), keyFile: join(folder, 'key.pem') };
-}
-
-/** Of such an authority. */
-export function isRoot(cert: string): boolean {
-  return new X509Certificate(cert).subject.startsWith(`CN=${ROOT_NAME} `);
-}
-
-async function makeRoot(): Promise<Certificate> {
+/** A self-signed certificate for a new authority, with its key. */
+export async function makeRoot(name: string): Promise<Certificate> {
   const keys = await newKeys();
   const root = await X509CertificateGenerator.createSelfSigned({
     // A name of its own: clients may have the roots of several platforms.
-    name: [{ CN: [`${ROOT_NAME} ${webcrypto.randomUUID().slice(0, 8)}`] }],
+    name: [{ CN: [`${name} ${webcrypto.randomUUID().slice(0, 8)}`] }],
     ...lifeOf(ROOT_LIFE_MS),
     signingAlgorithm: ALGORITHM,
     keys,

@@ -1,0 +1,91 @@
+/**
+ * Connections between roles: plain TCP on one machine, TLS 1.3 when the credentials have certificates.
+ *
+ * The server proves its role with a certificate, and the client proves its scope with a token. What a client writes
+ * before the handshake ends is sent only after it has verified the server.
+ */
+import { connect, createServer, type OnReadOpts, type Server, type Socket } from 'node:net';
+import { connect as connectTls, createSecureContext, createServer as createTlsServer } from 'node:tls';
+import type { SecureContext, TLSSocket } from 'node:tls';
+import type { Certificate } from '../trust/certificate.ts';
+import { certifiedName, type Token } from '../trust/credentials.ts';
+import type { Identity } from '../trust/identity.ts';
+import { type Role, ROLES } from '../trust/scopes.ts';
+
+const MIN_VERSION = 'TLSv1.3';
+const HANDSHAKE_TIMEOUT_MS = 10_000;
+/** The kernel then probes an idle peer, which finds a dead host but not a paused process. */
+const KEEPALIVE_MS = 20_000;
+
+export interface RoleAddress {
+  readonly host: string;
+  readonly port: number;
+  /** With TLS, the peer must be this node of its role. */
+  readonly node?: string | undefined;
+}
+
+let clientContext: { readonly roots: string; readonly context: SecureContext } | undefined;
+
+/** Accepts only TLS if the identity has a certificate. Each handshake uses the current one. */
+export function createRoleServer(identity: Identity, onSocket: (socket: Socket) => void): Server {
+  const first = identity.certificate;
+  if (first === undefined) return createServer(onSocket);
+  let shown: Certificate = first;
+  let context: SecureContext | undefined;
+  const server = createTlsServer(
+    {
+      minVersion: MIN_VERSION,
+      handshakeTimeout: HANDSHAKE_TIMEOUT_MS,
+      noDelay: true,
+      keepAlive: true,
+      keepAliveInitialDelay: KEEPALIVE_MS,
+      SNICallback: (_name, done) => {
+        const current = identity.certificate ?? shown;
+        if (current !== shown) context = undefined;
+        shown = current;
+        context ??= createSecureContext({ ...current, minVersion: MIN_VERSION });
+        done(null, context);
+      },
+    },
+    onSocket,
+  );
+  server.on('tlsClientError', (_error, socket) => socket.destroy());
+  return server;
+}
+
+/** Uses TLS if the token has roots. The caller may write at once, and must handle 'error'. */
+export function dial(
+  { host, port, node }: RoleAddress,
+  role: Role,
+  token: Token | { readonly roots: string | undefined },
+  onread?: OnReadOpts,
+): Socket {
+  const roots = typeof token === 'string' ? undefined : token.roots;
+  if (roots === undefined) return connect({ host, port, noDelay: true, onread });
+  if (clientContext?.roots !== roots) {
+    clientContext = { roots, context: createSecureContext({ ca: roots, minVersion: MIN_VERSION }) };
+  }
+  const options = { host, port, onread, servername: certifiedName(role, node), secureContext: clientContext.context };
+  // Explicit, because NODE_TLS_REJECT_UNAUTHORIZED changes the default.
+  const socket = connectTls({ ...options, rejectUnauthorized: true });
+  return socket.setNoDelay(true).setKeepAlive(true, KEEPALIVE_MS);
+}
+
+/** Calls back when a socket from `dial` has connected and, with TLS, has verified its peer. */
+export function onceEstablished(socket: Socket, callback: () => void): void {
+  socket.once('encrypted' in socket ? 'secureConnect' : 'connect', callback);
+}
+
+/** Why `dial` rejected the peer's certificate; undefined for any other error of the socket. */
+export function certificateProblem(socket: Socket, error: Error): string | undefined {
+  if (!(socket as Partial<TLSSocket>).authorizationError) return undefined;
+  const { code, cert } = error as Error & { code?: string; cert?: { subjectaltname?: string } };
+  if (code === 'ERR_TLS_CERT_ALTNAME_INVALID') {
+    const role = ROLES.find((each) => cert?.subjectaltname?.includes(`DNS:${certifiedName(each)}`));
+    return `the peer is not the expected role or node: its certificate is for role ${role ?? 'none'}; check the address`;
+  }
+  if (code === 'CERT_HAS_EXPIRED' || code === 'CERT_NOT_YET_VALID') {
+    return `the peer's certificate is not valid now (${error.message}): check the clocks`;
+  }
+  return `the peer's certificate is not from this installation (${error.message}): check the address`;
+}

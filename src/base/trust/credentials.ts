@@ -1,0 +1,59 @@
+/**
+ * What the control plane gives to the other roles. All of it is plain JSON.
+ *
+ * A token is a JSON Web Token, signed with Ed25519 (RFC 8037):
+ *
+ *   header    alg "EdDSA"; kid, the id of the signing key
+ *   payload   aud, the installation; iat and exp, in seconds since 1970; the claims of scopes.ts
+ */
+import { createHash } from 'node:crypto';
+import type { Certificate } from './certificate.ts';
+import type { Role } from './scopes.ts';
+
+export const TOKEN_ALGORITHM = 'EdDSA';
+/** How far the issuer's clock may be ahead of a verifier's. */
+export const CLOCK_SKEW_MS_MAX = 5 * 60_000;
+
+/** What a role needs to recognize the other roles of its installation. None of it is secret. */
+export interface Trust {
+  /** 16 hexadecimal digits. */
+  readonly installation: string;
+  /** Ed25519 public keys in base64url, by key id. */
+  readonly keys: Readonly<Record<string, string>>;
+  /** The root certificates of the internal authority, as PEM. Absent: the roles do not use TLS. */
+  readonly roots?: string;
+}
+
+export interface Credentials {
+  readonly trust: Trust;
+  /** Has the scope of the role. */
+  readonly token: string;
+  /** Present when the roles use TLS. */
+  readonly certificate?: Certificate;
+}
+
+/** Postgres gets only `read`. The proposer, which runs in the agent, gets `write`. */
+export interface TimelineTokens {
+  readonly read: string;
+  readonly write: string;
+}
+
+/** A token that may change. A client reads it for each new connection. */
+export interface TokenHolder {
+  readonly token: string;
+  /** When set, the token is sent only over TLS, to a peer that these roots certify. */
+  readonly roots?: string | undefined;
+}
+
+/** What a client presents. A string is sent without TLS. */
+export type Token = string | TokenHolder;
+
+export function currentToken(token: Token): string {
+  return typeof token === 'string' ? token : token.token;
+}
+
+/** The name in the certificate of a role, or of one of its nodes. It is never looked up in DNS. */
+export function certifiedName(role: Role, node?: string): string {
+  const name = `${role}.strata.internal`;
+  return node === undefined ? name : `${createHash('sha256').update(node).digest('hex').slice(0, 32)}.${name}`;
+}

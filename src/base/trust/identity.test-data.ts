@@ -1,0 +1,17 @@
+/** Tokens and credentials of the installation that has a given secret, without TLS. */
+import type { Credentials } from './credentials.ts';
+import { Identity } from './identity.ts';
+import { Issuer } from './issuer.ts';
+import type { Claims, Role } from './scopes.ts';
+
+export function signToken(secret: Uint8Array, claims: Claims): Promise<string> {
+  return new Issuer({ secret }).token(claims);
+}
+
+export function credentialsOf(secret: Uint8Array, role: Role): Promise<Credentials> {
+  return new Issuer({ secret }).credentials(role);
+}
+
+export async function identityOf(secret: Uint8Array, role: Role): Promise<Identity> {
+  return new Identity(await credentialsOf(secret, role));
+}

@@ -1,0 +1,39 @@
+/** The current credentials of a process. Its servers and clients read them for each new connection. */
+import type { Certificate } from './certificate.ts';
+import type { Credentials, TokenHolder } from './credentials.ts';
+import type { Claims } from './scopes.ts';
+import { Verifier } from './verifier.ts';
+
+export class Identity implements TokenHolder {
+  #credentials: Credentials;
+  #verifier: Verifier;
+
+  constructor(credentials: Credentials) {
+    this.#credentials = credentials;
+    this.#verifier = new Verifier(credentials.trust);
+  }
+
+  get token(): string {
+    return this.#credentials.token;
+  }
+
+  get roots(): string | undefined {
+    return this.#credentials.trust.roots;
+  }
+
+  get certificate(): Certificate | undefined {
+    return this.#credentials.certificate;
+  }
+
+  /** Open connections are not affected. A server that is listening cannot switch between TLS and plain TCP. */
+  update(credentials: Credentials): void {
+    const hasNewTrust = JSON.stringify(credentials.trust) !== JSON.stringify(this.#credentials.trust);
+    if (hasNewTrust) this.#verifier = new Verifier(credentials.trust);
+    this.#credentials = credentials;
+  }
+
+  /** Verifies a peer's token. Throws `unauthorized`, with the reason. */
+  verify(token: string): Promise<Claims> {
+    return this.#verifier.verify(token);
+  }
+}

@@ -1,0 +1,99 @@
+/**
+ * Signs tokens and certificates. Only the control plane, and commands that can read its secret, have an issuer.
+ *
+ * The signing key and the installation's id are derived from the secret with HKDF-SHA256, so neither is stored.
+ */
+import { createHash, createPrivateKey, createPublicKey, hkdfSync, type KeyObject } from 'node:crypto';
+import { jwtVerify, SignJWT } from 'jose';
+import { StrataError } from '../errors.ts';
+import type { CertificateAuthority } from './certificate-authority.ts';
+import { certifiedName, type Credentials, type TimelineTokens, TOKEN_ALGORITHM, type Trust } from './credentials.ts';
+import { isDue, type Lifetime, lifetimeOf } from './renewal.ts';
+import type { Claims, Role } from './scopes.ts';
+
+export interface IssuerOptions {
+  /** At least 32 random bytes. */
+  readonly secret: Uint8Array;
+  /** The internal authority, never the one that clients trust. With it, the roles use TLS. */
+  readonly authority?: CertificateAuthority | undefined;
+  /** Of tokens; 7 days by default. */
+  readonly lifetimeMs?: number | undefined;
+}
+
+const LIFETIME_MS = 7 * 24 * 3600_000;
+const CACHED_TIMELINES_MAX = 2_000;
+/** The DER bytes before the 32-byte seed of an Ed25519 private key in PKCS #8 (RFC 8410, section 7). */
+const PKCS8_PREFIX = Buffer.from('302e020100300506032b657004220420', 'hex');
+
+export class Issuer {
+  readonly trust: Trust;
+  readonly #options: IssuerOptions;
+  readonly #key: KeyObject;
+  readonly #keyId: string;
+  /** A wake that gets the same tokens again needs no signature, and the servers have already verified them. */
+  readonly #timelines = new Map<string, { readonly tokens: TimelineTokens; readonly lifetime: Lifetime }>();
+
+  constructor(options: IssuerOptions) {
+    const { secret, authority } = options;
+    const derive = (purpose: string, bytes: number): Buffer =>
+      Buffer.from(hkdfSync('sha256', secret, '', `strata ${purpose}`, bytes));
+    this.#options = options;
+    const key = Buffer.concat([PKCS8_PREFIX, derive('token key', 32)]);
+    this.#key = createPrivateKey({ key, format: 'der', type: 'pkcs8' });
+    const publicKey = createPublicKey(this.#key).export({ format: 'jwk' }).x!;
+    this.#keyId = createHash('sha256').update(publicKey).digest('hex').slice(0, 8);
+    this.trust = {
+      installation: derive('installation', 8).toString('hex'),
+      keys: { [this.#keyId]: publicKey },
+      ...(authority === undefined ? {} : { roots: authority.cert }),
+    };
+  }
+
+  token(claims: Claims, lifetimeMs = this.#options.lifetimeMs ?? LIFETIME_MS): Promise<string> {
+    const nowMs = Date.now();
+    return new SignJWT({ ...claims })
+      .setProtectedHeader({ alg: TOKEN_ALGORITHM, kid: this.#keyId })
+      .setAudience(this.trust.installation)
+      .setIssuedAt(Math.floor(nowMs / 1000))
+      .setExpirationTime(Math.ceil((nowMs + lifetimeMs) / 1000))
+      .sign(this.#key);
+  }
+
+  /** Call it again to renew them. Without `node`, all processes of the role share one certificate key. */
+  async credentials(role: Role, node?: string): Promise<Credentials> {
+    const names = [certifiedName(role), ...(node === undefined ? [] : [certifiedName(role, node)])];
+    const [token, certificate] = await Promise.all([
+      this.token(node === undefined ? { scope: role } : { scope: role, node }),
+      this.#options.authority?.issue(names),
+    ]);
+    return { trust: this.trust, token, ...(certificate === undefined ? {} : { certificate }) };
+  }
+
+  /** Returns the same tokens until they are due for renewal. */
+  async timelineTokens(timelineId: string): Promise<TimelineTokens> {
+    const cached = this.#timelines.get(timelineId);
+    if (cached !== undefined && !isDue(cached.lifetime)) return cached.tokens;
+    const [read, write] = await Promise.all([
+      this.token({ scope: 'timeline-read', timelineId }),
+      this.token({ scope: 'timeline-write', timelineId }),
+    ]);
+    const tokens = { read, write };
+    this.#timelines.delete(timelineId);
+    this.#timelines.set(timelineId, { tokens, lifetime: lifetimeOf(read) });
+    const [oldest] = this.#timelines.keys();
+    if (this.#timelines.size > CACHED_TIMELINES_MAX) this.#timelines.delete(oldest!);
+    return tokens;
+  }
+
+  /**
+   * The timeline that a WAL password of an earlier release may read. These are HS256 tokens without an expiry, which
+   * users keep in the configuration of their standbys. Throws `unauthorized` for any other token.
+   */
+  async timelineOfLegacyPassword(password: string): Promise<string> {
+    const options = { issuer: 'strata', algorithms: ['HS256'] };
+    const verified = await jwtVerify(password, this.#options.secret, options).catch(() => undefined);
+    const { scope, timelineId } = verified?.payload ?? {};
+    if (scope === 'timeline' && typeof timelineId === 'string') return timelineId;
+    throw new StrataError('unauthorized', 'the token is not signed by this installation');
+  }
+}

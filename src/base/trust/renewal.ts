@@ -1,0 +1,66 @@
+/**
+ * Renews tokens. A token is due after a seventh of its lifetime, which leaves six days to reach the control plane.
+ *
+ * The wall clock is checked every second, because a timer counts neither the time that a machine is suspended nor a
+ * step of its clock. A token is also due when the clock has moved back to before it was issued.
+ */
+import { decodeJwt } from 'jose';
+import type { Logger } from '../log.ts';
+import { CLOCK_SKEW_MS_MAX } from './credentials.ts';
+
+const CHECK_MS = 1_000;
+const DUE_FRACTION = 1 / 7;
+/** After a failure, the number of checks to skip doubles up to this. */
+const SKIPPED_CHECKS_MAX = 32;
+
+/** Milliseconds since 1970. */
+export interface Lifetime {
+  readonly issuedAtMs: number;
+  readonly expiresAtMs: number;
+}
+
+/** All tokens of a process share one timer. */
+const checks = new Set<() => void>();
+let timer: NodeJS.Timeout | undefined;
+
+/** Calls `renew`, which resolves to the next token, whenever the current one is due. Returns a function that stops. */
+export function keepFresh(token: string, renew: () => Promise<string>, log: Logger): () => void {
+  let lifetime = lifetimeOf(token);
+  let failures = 0;
+  let skippedChecks = 0;
+  const attempt = async (): Promise<void> => {
+    skippedChecks = Infinity;
+    try {
+      lifetime = lifetimeOf(await renew());
+      // A new token is already due when the issuer's clock differs from ours. Asking again at once would not help.
+      failures = isDue(lifetime) ? failures + 1 : 0;
+    } catch (error) {
+      const expiresAt = new Date(lifetime.expiresAtMs).toISOString();
+      if (failures++ % 100 === 0) log.warn({ err: error, expiresAt }, 'could not renew a token; retrying');
+    }
+    skippedChecks = Math.min(2 ** failures - 1, SKIPPED_CHECKS_MAX);
+  };
+  const check = (): void => {
+    if (skippedChecks > 0) skippedChecks--;
+    else if (isDue(lifetime)) void attempt();
+  };
+  checks.add(check);
+  timer ??= setInterval(() => checks.forEach((each) => each()), CHECK_MS).unref();
+  return () => {
+    checks.delete(check);
+    if (checks.size > 0) return;
+    clearInterval(timer);
+    timer = undefined;
+  };
+}
+
+export function isDue({ issuedAtMs, expiresAtMs }: Lifetime): boolean {
+  const ageMs = Date.now() - issuedAtMs;
+  return ageMs >= (expiresAtMs - issuedAtMs) * DUE_FRACTION || ageMs < -CLOCK_SKEW_MS_MAX / 2;
+}
+
+/** Does not verify the token. */
+export function lifetimeOf(token: string): Lifetime {
+  const { iat = 0, exp = 0 } = decodeJwt(token);
+  return { issuedAtMs: iat * 1000, expiresAtMs: exp * 1000 };
+}

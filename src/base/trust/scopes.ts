@@ -1,0 +1,61 @@
+/** What a token permits. Each operation lists the scopes that it accepts, and no scope implies another. */
+import { StrataError } from '../errors.ts';
+
+export const ROLES = ['control', 'proxy', 'agent', 'pageserver', 'safekeeper'] as const;
+export type Role = (typeof ROLES)[number];
+
+export type Claims =
+  /** A process of that role. `node` tells it from the others. */
+  | { readonly scope: Role; readonly node?: string }
+  /** May ask the control plane for the credentials of that role. */
+  | { readonly scope: 'join'; readonly role: Role }
+  /** What a proxy shows to one agent. Its own token would let that agent pose as a proxy. The agent checks `node`. */
+  | { readonly scope: 'door'; readonly node: string }
+  | { readonly scope: 'timeline-read' | 'timeline-write'; readonly timelineId: string }
+  | { readonly scope: 'project-admin'; readonly projectId: string };
+
+export type Scope = Claims['scope'];
+export type Scopes = readonly [Scope, ...Scope[]];
+
+/** The scopes that may read a timeline's pages and committed WAL. */
+export const TIMELINE_READERS = ['control', 'timeline-read', 'timeline-write'] as const;
+
+/** What an operation acts on, as the caller sent it. */
+export interface Target {
+  readonly timelineId?: unknown;
+  readonly projectId?: unknown;
+}
+
+/**
+ * Throws `forbidden` unless the token has one of the scopes. A token for a timeline or project must also match the
+ * target, so an operation without a target rejects it.
+ */
+export function authorize(claims: Claims, scopes: Scopes, operation: string, target?: Target | null): void {
+  if (!scopes.includes(claims.scope)) {
+    const needed = scopes.join(' or ');
+    throw new StrataError('forbidden', `${operation} needs scope ${needed}, but this token has scope ${claims.scope}`);
+  }
+  if ('timelineId' in claims && claims.timelineId !== target?.timelineId) {
+    throw new StrataError('forbidden', `this token is not for timeline ${String(target?.timelineId)}`);
+  }
+  if ('projectId' in claims && claims.projectId !== target?.projectId) {
+    throw new StrataError('forbidden', `this token is not for project ${String(target?.projectId)}`);
+  }
+}
+
+export function isRole(value: unknown): value is Role {
+  return ROLES.some((role) => role === value);
+}
+
+/** The claims in a token's payload; undefined for an unknown scope or a missing field. */
+export function claimsOf(payload: Readonly<Record<string, unknown>>): Claims | undefined {
+  const { scope, node, role, timelineId, projectId } = payload;
+  if (isRole(scope)) return typeof node === 'string' ? { scope, node } : { scope };
+  if (scope === 'join' && isRole(role)) return { scope, role };
+  if (scope === 'door' && typeof node === 'string') return { scope, node };
+  if (scope === 'project-admin' && typeof projectId === 'string') return { scope, projectId };
+  if ((scope === 'timeline-read' || scope === 'timeline-write') && typeof timelineId === 'string') {
+    return { scope, timelineId };
+  }
+  return undefined;
+}

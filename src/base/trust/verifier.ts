@@ -1,0 +1,87 @@
+/** Verifies tokens with public keys. A signature is checked once; the lifetime is checked at every use. */
+import { createPublicKey, type KeyObject } from 'node:crypto';
+import { compactVerify, decodeJwt, decodeProtectedHeader } from 'jose';
+import { StrataError } from '../errors.ts';
+import { CLOCK_SKEW_MS_MAX, TOKEN_ALGORITHM, type Trust } from './credentials.ts';
+import { type Lifetime, lifetimeOf } from './renewal.ts';
+import { type Claims, claimsOf } from './scopes.ts';
+
+/** About 3 MB. */
+const CACHED_TOKENS_MAX = 5_000;
+const NOT_OURS = 'the token is not signed by this installation';
+
+interface Verified extends Lifetime {
+  readonly claims: Claims;
+}
+
+export class Verifier {
+  readonly #installation: string;
+  readonly #keys: ReadonlyMap<string, KeyObject>;
+  /** Holds promises, so that calls with the same token proceed in the order in which they arrived. */
+  readonly #cache = new Map<string, Promise<Verified>>();
+
+  constructor({ installation, keys }: Trust) {
+    const toKey = (x: string): KeyObject => createPublicKey({ key: { kty: 'OKP', crv: 'Ed25519', x }, format: 'jwk' });
+    this.#installation = installation;
+    this.#keys = new Map(Object.entries(keys).map(([id, key]) => [id, toKey(key)]));
+  }
+
+  /** Throws `unauthorized`, with the reason. */
+  async verify(token: string): Promise<Claims> {
+    const verified = await (this.#cache.get(token) ?? this.#add(token));
+    assertCurrent(verified);
+    return verified.claims;
+  }
+
+  #add(token: string): Promise<Verified> {
+    const cache = this.#cache;
+    const verifying = this.#verifySignature(token);
+    cache.set(token, verifying);
+    verifying.then(
+      () => {
+        const [oldest] = cache.keys();
+        if (cache.size > CACHED_TOKENS_MAX) cache.delete(oldest!);
+      },
+      () => cache.delete(token),
+    );
+    return verifying;
+  }
+
+  async #verifySignature(token: string): Promise<Verified> {
+    try {
+      const payload = decodeJwt(token);
+      // Nothing is verified yet, so the message repeats the audience only if it looks like an installation's id.
+      if (payload.aud !== this.#installation) {
+        const other = /^[0-9a-f]{16}$/.exec(String(payload.aud))?.[0];
+        const reason = `: it belongs to installation ${other}, and this is installation ${this.#installation}`;
+        throw new StrataError('unauthorized', other === undefined ? NOT_OURS : NOT_OURS + reason);
+      }
+      const key = this.#keys.get(decodeProtectedHeader(token).kid ?? '');
+      if (key === undefined) throw new StrataError('unauthorized', `${NOT_OURS}: its key is unknown or retired`);
+      await compactVerify(token, key, { algorithms: [TOKEN_ALGORITHM] });
+      const claims = claimsOf(payload);
+      if (claims === undefined) throw new StrataError('unauthorized', 'the token has no known scope');
+      return { claims, ...lifetimeOf(token) };
+    } catch (error) {
+      throw error instanceof StrataError ? error : new StrataError('unauthorized', NOT_OURS, { cause: error });
+    }
+  }
+}
+
+function assertCurrent({ issuedAtMs, expiresAtMs }: Lifetime): void {
+  const nowMs = Date.now();
+  const time = (ms: number): string => new Date(ms).toISOString();
+  if (nowMs >= expiresAtMs) {
+    throw new StrataError(
+      'unauthorized',
+      `the token expired at ${time(expiresAtMs)}, and this host's clock shows ${time(nowMs)}: get a new token, or correct the clock`,
+    );
+  }
+  if (issuedAtMs - nowMs > CLOCK_SKEW_MS_MAX) {
+    const seconds = Math.round((issuedAtMs - nowMs) / 1000);
+    throw new StrataError(
+      'unauthorized',
+      `the token is not valid yet: the clock skew between its issuer and this host is at least ${seconds} s, and the limit is ${CLOCK_SKEW_MS_MAX / 1000} s: synchronize the clocks`,
+    );
+  }
+}

@@ -1,0 +1,72 @@
+/** The agent's access to storage. Its own token opens no timeline: it gets tokens for each from the control plane. */
+import type { Logger } from '../base/log.ts';
+import type { TimelineTokens, TokenHolder } from '../base/trust/credentials.ts';
+import { keepFresh } from '../base/trust/renewal.ts';
+
+export interface TimelineCredentialsOptions {
+  /** Asks the control plane. */
+  readonly fetch: (timelineId: string) => Promise<TimelineTokens>;
+  /** The agent's, which says whether storage is reached over TLS. */
+  readonly identity: Pick<TokenHolder, 'roots'>;
+  readonly log: Logger;
+}
+
+/** The tokens of one timeline. They are renewed until `release`. */
+export interface TimelineAccess {
+  readonly read: TokenHolder;
+  readonly write: TokenHolder;
+  /** Calls `listener` with the read token, now and after each renewal. It replaces the previous listener. */
+  follow(listener: (readToken: string) => void): void;
+  release(): void;
+}
+
+export class TimelineCredentials {
+  readonly #options: TimelineCredentialsOptions;
+
+  constructor(options: TimelineCredentialsOptions) {
+    this.#options = options;
+  }
+
+  /** `given` are the tokens that came with the request, if any did. */
+  async hold(timelineId: string, given?: TimelineTokens): Promise<TimelineAccess> {
+    const { fetch, identity, log } = this.#options;
+    let tokens = given ?? (await fetch(timelineId));
+    let listener: ((readToken: string) => void) | undefined;
+    const renew = async (): Promise<string> => {
+      tokens = await fetch(timelineId);
+      listener?.(tokens.read);
+      return tokens.read;
+    };
+    const stop = keepFresh(tokens.read, renew, log);
+    const holderOf = (kind: keyof TimelineTokens): TokenHolder => ({
+      get token() {
+        return tokens[kind];
+      },
+      get roots() {
+        return identity.roots;
+      },
+    });
+    return {
+      read: holderOf('read'),
+      write: holderOf('write'),
+      follow: (next) => {
+        listener = next;
+        next(tokens.read);
+      },
+      release: () => {
+        listener = undefined;
+        stop();
+      },
+    };
+  }
+
+  /** Holds the timeline's tokens while `work` runs. */
+  async during<T>(timelineId: string, work: (access: TimelineAccess) => Promise<T>): Promise<T> {
+    const access = await this.hold(timelineId);
+    try {
+      return await work(access);
+    } finally {
+      access.release();
+    }
+  }
+}

@@ -1,0 +1,47 @@
+/** Who may call each method of the pageserver. A method that is missing here is a type error. */
+import type { RpcHandler, RpcMethod } from '../../base/net/rpc.ts';
+import { type Scopes, TIMELINE_READERS } from '../../base/trust/scopes.ts';
+
+const CONTROL = ['control'] as const;
+
+/** A method that takes TIMELINE_READERS must touch only `params.timelineId` and what that timeline inherits. */
+const SCOPES = {
+  timelineIdentity: TIMELINE_READERS,
+  waitLsn: TIMELINE_READERS,
+  standbyStart: TIMELINE_READERS,
+  basebackup: TIMELINE_READERS,
+  leaseLsn: TIMELINE_READERS,
+  releaseLsn: TIMELINE_READERS,
+  createTimeline: CONTROL,
+  setSafekeepers: CONTROL,
+  inspectImport: CONTROL,
+  importTimeline: CONTROL,
+  importProgress: CONTROL,
+  cancelImport: CONTROL,
+  deleteTimeline: CONTROL,
+  timelineStatus: CONTROL,
+  listTimelines: CONTROL,
+  resolveLsn: CONTROL,
+  lsnForTimestamp: CONTROL,
+  timestampOfLsn: CONTROL,
+  lastCommitLsn: CONTROL,
+  getPages: CONTROL,
+  setRetention: CONTROL,
+  collectGarbage: CONTROL,
+  changes: CONTROL,
+  changedRows: CONTROL,
+  commonLsn: CONTROL,
+  openSince: CONTROL,
+  storageSizes: CONTROL,
+  objectStoreStatus: CONTROL,
+  repairLayer: CONTROL,
+  restoreObjects: CONTROL,
+  flush: CONTROL,
+} as const satisfies Record<string, Scopes>;
+
+export type PageserverMethod = keyof typeof SCOPES;
+export const PAGESERVER_METHODS = Object.keys(SCOPES) as readonly PageserverMethod[];
+
+export function withScopes(handlers: Readonly<Record<PageserverMethod, RpcHandler>>): Record<string, RpcMethod> {
+  return Object.fromEntries(PAGESERVER_METHODS.map((name) => [name, { scopes: SCOPES[name], handle: handlers[name] }]));
+}

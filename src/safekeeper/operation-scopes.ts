@@ -1,0 +1,51 @@
+/** Who may do what on a safekeeper. A timeline's token must also match the timeline of the operation. */
+import { authorize, type Claims, type Scopes, type Target, TIMELINE_READERS } from '../base/trust/scopes.ts';
+
+const CONTROL = ['control'] as const;
+const WRITERS = ['control', 'timeline-write'] as const;
+
+/** The uses of a connection other than calls. */
+export const STREAM_SCOPES = {
+  propose: WRITERS,
+  read: [...TIMELINE_READERS, 'pageserver', 'safekeeper'],
+  /** A leader reads the WAL of its term to copy it to another safekeeper. */
+  readUncommitted: WRITERS,
+  readForRebuild: ['control', 'safekeeper'],
+  watch: ['control', 'pageserver'],
+  /** It allows the safekeeper to delete WAL. */
+  feedback: ['pageserver'],
+  /** Postgres' own protocol. */
+  replication: TIMELINE_READERS,
+} as const satisfies Record<string, Scopes>;
+
+export const METHOD_SCOPES = {
+  status: TIMELINE_READERS,
+  oldestWalLsn: TIMELINE_READERS,
+  resumePoint: WRITERS,
+  walStatus: CONTROL,
+  offloadAgain: CONTROL,
+  list: CONTROL,
+  rebuildTimeline: CONTROL,
+  mendWal: CONTROL,
+  createTimeline: CONTROL,
+  configure: CONTROL,
+  giveTimeline: CONTROL,
+  deleteTimeline: CONTROL,
+} as const satisfies Record<string, Scopes>;
+
+export type SafekeeperStream = keyof typeof STREAM_SCOPES;
+export type SafekeeperMethod = keyof typeof METHOD_SCOPES;
+
+export function isMethod(name: string): name is SafekeeperMethod {
+  return Object.hasOwn(METHOD_SCOPES, name);
+}
+
+/** Throws `forbidden`. */
+export function authorizeStream(claims: Claims, stream: SafekeeperStream, target?: Target): void {
+  authorize(claims, STREAM_SCOPES[stream], stream, target);
+}
+
+/** Only appends and feedback need large frames. */
+export function maySendLargeFrames({ scope }: Claims): boolean {
+  return [...STREAM_SCOPES.propose, ...STREAM_SCOPES.feedback].some((each) => each === scope);
+}
