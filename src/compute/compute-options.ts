@@ -3,6 +3,7 @@ import { dirname, join } from 'node:path';
 import type { BackpressureLimits } from '../api/settings/backpressure-limits.ts';
 import type { ComputeSpec } from '../api/control.ts';
 import type { PageserverClient } from '../api/pageserver.ts';
+import type { ServiceAddress } from '../api/process-config.ts';
 import { addressesOf, type SafekeeperDirectory } from '../api/safekeeper-set.ts';
 import type { Certificate } from '../base/trust/certificate.ts';
 import type { Logger } from '../base/log.ts';
@@ -12,6 +13,7 @@ import { extensionsEnvironment } from './admin/extensions.ts';
 import type { PostgresInstallation, UnixUser } from './process/installation.ts';
 import type { OwnWal } from './wal/own-wal.ts';
 import { questionSocket } from './admin/questions.ts';
+import type { StorageRelay } from './relay/storage-relay.ts';
 import type { ShimLibrary } from './shim/library.ts';
 import type { TimelineAccess } from './timeline-credentials.ts';
 
@@ -27,6 +29,8 @@ export interface ComputeEnvironment {
   readonly pageserver: PageserverClient;
   /** Where the shim asks for pages. */
   readonly pageAddress: { readonly host: string; readonly port: number };
+  /** If present, Postgres reaches the pageserver and the safekeepers through it. */
+  readonly relay?: StorageRelay | undefined;
   /** Extensions that owners may create besides those of any platform. */
   readonly allowedExtensions?: readonly string[] | undefined;
   /** Local disk for pages that storage has; undefined: as much as there are. */
@@ -64,6 +68,11 @@ export interface ComputeOptions {
 export const SOCKET_NAME = '.s.PGSQL.5432';
 export const BASEBACKUP_TIMEOUT_MS = 120_000;
 
+/** Where a standby's WAL receiver connects. */
+export function walAddresses({ relay, safekeepers }: ComputeEnvironment): readonly ServiceAddress[] {
+  return relay?.safekeeperAddresses ?? addressesOf(safekeepers.current);
+}
+
 export function shimEnvironment(
   options: ComputeOptions,
   instanceDir: string,
@@ -71,6 +80,7 @@ export function shimEnvironment(
 ): Record<string, string> {
   const {
     pageAddress,
+    relay,
     processors,
     safekeepers,
     servicePorts = [],
@@ -78,9 +88,10 @@ export function shimEnvironment(
     cacheBytes,
   } = options.environment;
   const safekeeperPorts = addressesOf(safekeepers.current).map(({ port }) => port);
+  const pages = relay?.pageAddress ?? pageAddress;
   return {
     LD_PRELOAD: shimFile,
-    STRATA_PAGESERVER: `${pageAddress.host}:${pageAddress.port}`,
+    STRATA_PAGESERVER: `${pages.host}:${pages.port}`,
     STRATA_TIMELINE: options.spec.timelineId,
     STRATA_TOKEN_FILE: join(instanceDir, 'token'),
     STRATA_PAGE_MAP: join(instanceDir, 'pages.map'),
@@ -93,7 +104,7 @@ export function shimEnvironment(
     ...extensionsEnvironment(allowedExtensions),
     STRATA_SOCKETS: dirname(options.socketDir),
     STRATA_QUESTIONS: questionSocket(options.socketDir),
-    STRATA_PORTS: [...servicePorts, pageAddress.port, ...safekeeperPorts].join(','),
+    STRATA_PORTS: [...servicePorts, pageAddress.port, ...safekeeperPorts, ...(relay?.ports ?? [])].join(','),
     ...(options.environment.ownWal === undefined ? {} : { STRATA_OWN_WAL: '1' }),
     ...(processors === undefined ? {} : { STRATA_PROCESSORS: processors.all }),
   };

@@ -13,11 +13,16 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import type { ActivitySample } from '../api/control.ts';
 import type { Basebackup } from '../api/basebackup.ts';
-import { addressesOf } from '../api/safekeeper-set.ts';
 import { StrataError } from '../base/errors.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { BaseCompute, type RunningPostgres } from './base-compute.ts';
-import { BASEBACKUP_TIMEOUT_MS, type ComputeOptions, shimEnvironment, SOCKET_NAME } from './compute-options.ts';
+import {
+  BASEBACKUP_TIMEOUT_MS,
+  type ComputeOptions,
+  shimEnvironment,
+  SOCKET_NAME,
+  walAddresses,
+} from './compute-options.ts';
 import { newInstance } from './pgdata/cache.ts';
 import { renewToken, writeStandbyDirectory, writeStandbySettings } from './pgdata/data-directory.ts';
 import { LsnLease } from './pgdata/lsn-lease.ts';
@@ -94,9 +99,9 @@ export class Replica extends BaseCompute {
 
   protected override writeSettings(pgSettings: PgSettings | undefined): void {
     this.#pgSettings = pgSettings;
-    const { user, safekeepers } = this.options.environment;
+    const { user } = this.options.environment;
     const target = { instanceDir: this.instanceDir, timelineId: this.timelineId, user, pgSettings };
-    writeStandbySettings(target, addressesOf(safekeepers.current), this.#parameters);
+    writeStandbySettings(target, walAddresses(this.options.environment), this.#parameters);
   }
 
   #followSafekeepers(): void {
@@ -127,7 +132,7 @@ async function startPostgres(
   times: Stopwatch,
 ): Promise<Parts> {
   const { spec, cacheDir, socketDir, environment } = options;
-  const { installation, user, pageserver, access, sharedMemoryDir, safekeepers, shim } = environment;
+  const { installation, user, pageserver, access, sharedMemoryDir, shim } = environment;
   const { timelineId } = spec;
   const lease = await LsnLease.take(pageserver, timelineId, start.lsn, { signal, log: options.log });
   try {
@@ -156,7 +161,7 @@ async function startPostgres(
     writeStandbyDirectory(target, basebackup, {
       checkpointLsn,
       redoLsn,
-      safekeepers: addressesOf(safekeepers.current),
+      safekeepers: walAddresses(environment),
     });
     access.follow((token) => renewToken(target.instanceDir, token, user));
     await clearStaleSocket(socketDir, SOCKET_NAME);

@@ -17,7 +17,10 @@ async function serve(context: TestContext): Promise<number> {
     port: 0,
     identity: await identityOf(SECRET, 'control'),
     methods: {
-      echo: allow(['control'], (params: unknown, { attachment }) => ({ result: params, attachment: Buffer.from(attachment) })),
+      echo: allow(['control'], (params: unknown, { attachment }) => ({
+        result: params,
+        attachment: Buffer.from(attachment),
+      })),
     },
   });
   context.after(() => server.close());
