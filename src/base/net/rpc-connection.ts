@@ -251,7 +251,8 @@ export class RpcConnection {
       const version = chooseVersion('RPC', RPC_VERSIONS, hello, 0);
       const claims = await identity.verify(hello.toString('utf8', VERSION_RANGE_BYTES));
       if (socket.destroyed) return;
-      const isExpected = isRole(claims.scope) && Object.values(methods).some((m) => m.scopes.includes(claims.scope));
+      const isOfRole = isRole(claims.scope) || claims.scope === 'join';
+      const isExpected = isOfRole && Object.values(methods).some((m) => m.scopes.includes(claims.scope));
       this.#peer = claims.scope;
       this.#begin(claims, version, isExpected ? FRAME_BYTES_MAX : SMALL_FRAME_BYTES_MAX);
       socket.write(encodeFrame(FRAME.welcome, Buffer.of(version)));
