@@ -173,6 +173,7 @@ export class BenchedPlatform {
       'a suspended compute leaves a cache; without one "cold" is not measured',
     );
     for (const name of left) rmSync(join(folder, name), { recursive: true, force: true });
+    rmSync(join(dirname(folder), 'bases'), { recursive: true, force: true, maxRetries: 3 });
   }
 
   async createBranch(name: string): Promise<void> {

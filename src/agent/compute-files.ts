@@ -11,6 +11,7 @@ import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import type { ComputeFiles, FileOwner } from '../api/agent.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import type { Logger } from '../base/log.ts';
+import type { Bases } from '../compute/pgdata/bases.ts';
 import { CACHE_FILE, readCacheMark } from '../compute/pgdata/cache.ts';
 import type { OwnWal } from '../compute/wal/own-wal.ts';
 import type { ComputeDirectories } from './computes.ts';
@@ -18,6 +19,7 @@ import type { ComputeDirectories } from './computes.ts';
 export interface LocalComputeFilesOptions {
   readonly directory: ComputeDirectories;
   readonly ownWal: OwnWal;
+  readonly bases: Bases;
   readonly disk: DiskMonitor;
   /** Whether the endpoint's compute is starting, running or stopping. */
   readonly isInUse: (endpointId: string) => boolean;
@@ -47,7 +49,15 @@ export class LocalComputeFiles implements ComputeFiles {
   }
 
   discardWal(timelineId: string): Promise<void> {
+    this.#options.bases.retireWhere(({ point }) => point.timelineId === timelineId);
     return this.#options.ownWal.abandon(timelineId);
+  }
+
+  async retainBases(projectIds: readonly string[]): Promise<void> {
+    const { bases, disk } = this.#options;
+    const retained = new Set(projectIds);
+    bases.retireWhere(({ projectId }) => !retained.has(projectId));
+    if (disk.level !== 'ok') for (const { id } of bases.list()) await bases.remove(id);
   }
 
   async removeUnused(ownerOf: (endpointId: string) => FileOwner): Promise<boolean> {

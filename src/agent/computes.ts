@@ -21,6 +21,7 @@ import type { Logger } from '../base/log.ts';
 import { OLD_LINES } from '../base/log-file.ts';
 import { Compute } from '../compute/compute.ts';
 import type { ComputeEnvironment, ComputeOptions } from '../compute/compute-options.ts';
+import { Bases } from '../compute/pgdata/bases.ts';
 import type { OwnWal } from '../compute/wal/own-wal.ts';
 import { type Installations, makeFolderFor } from '../compute/process/installation.ts';
 import { Questions } from '../compute/admin/questions.ts';
@@ -42,7 +43,7 @@ export interface ComputeDirectories {
 
 export interface LocalComputesOptions {
   readonly directory: ComputeDirectories;
-  readonly environment: Omit<ComputeEnvironment, 'installation' | 'ownWal' | 'access'> & {
+  readonly environment: Omit<ComputeEnvironment, 'installation' | 'ownWal' | 'access' | 'bases'> & {
     readonly tokens: TimelineCredentials;
   };
   readonly ownWal: OwnWal;
@@ -71,6 +72,7 @@ const REPLAY_BYTES = 16 * 1024 * 1024;
 export type AnyCompute = Compute | Replica;
 
 export class LocalComputes implements ComputeLifecycle {
+  readonly bases: Bases;
   readonly #options: LocalComputesOptions;
   readonly #computes = new Map<string, AnyCompute>();
   /** Those that were told to end, and have not yet. */
@@ -87,7 +89,8 @@ export class LocalComputes implements ComputeLifecycle {
   constructor(options: LocalComputesOptions) {
     this.#options = options;
     const { environment, ownWal, log } = options;
-    const { pageserver, safekeepers, tokens } = environment;
+    const { pageserver, safekeepers, tokens, user } = environment;
+    this.bases = new Bases({ directory: join(options.directory.computesDir, 'bases'), user, log });
     const seal = async (timelineId: string, signal: AbortSignal): Promise<void> => {
       await ownWal.bring(timelineId);
       await tokens.during(timelineId, ({ write: token }) =>
@@ -141,6 +144,7 @@ export class LocalComputes implements ComputeLifecycle {
       environment: {
         ...environment,
         access,
+        bases: this.bases,
         pageserver: environment.pageserver.withToken(access.read),
         installation: await installations.of(spec.pgVersion),
       },

@@ -43,7 +43,14 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   return {
     computes,
     computeAdmin: new LocalComputeAdmin(computes, installations, environment.allowedExtensions),
-    computeFiles: new LocalComputeFiles({ directory, ownWal, disk, log, isInUse: (id) => computes.isInUse(id) }),
+    computeFiles: new LocalComputeFiles({
+      directory,
+      ownWal,
+      bases: computes.bases,
+      disk,
+      log,
+      isInUse: (id) => computes.isInUse(id),
+    }),
     merger: new LocalComputeMerger(computes),
     sizes: new LocalComputeSizes(computes.all, groups, directory.logsDir),
   };

@@ -72,6 +72,8 @@ export interface ComputeFiles {
   discardWal(timelineId: string): Promise<void>;
   /** Removes what no start can use. Resolves to false when it had to skip a deleted endpoint that is still stopping. */
   removeUnused(ownerOf: (endpointId: string) => FileOwner): Promise<boolean>;
+  /** Removes the shared page caches of all other projects. On a full disk, it also removes all that are not in use. */
+  retainBases(projectIds: readonly string[]): Promise<void>;
 }
 
 /** SQL administration of one running compute, and what each Postgres version supports. */

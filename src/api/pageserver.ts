@@ -9,6 +9,7 @@ import type { Token } from '../base/trust/credentials.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { RelationForkKey } from '../postgres/relation.ts';
 import { type Basebackup, type BasebackupHeader, decodeBasebackup } from './basebackup.ts';
+import type { BaseChoice, BaseRequest } from './bases.ts';
 import type { SafekeeperAddress, TimelineIdentity } from './safekeeper.ts';
 
 export interface CreateTimelineRequest {
@@ -354,6 +355,13 @@ export class PageserverClient {
     const options = { timeoutMs: timeoutMs + WAIT_MARGIN_MS, ...(signal === undefined ? {} : { signal }) };
     const { result, attachment } = await this.#rpc.call('basebackup', { timelineId, lsn, timeoutMs, isWhole }, options);
     return decodeBasebackup(result as BasebackupHeader, attachment ?? Buffer.alloc(0));
+  }
+
+  /** Which base a compute that starts now should use, and what has changed since that base. */
+  async chooseBase(request: BaseRequest, signal: AbortSignal): Promise<BaseChoice> {
+    const { result, attachment } = await this.#rpc.call('chooseBase', request, { signal });
+    const changed = new Uint32Array(new Uint8Array(attachment ?? []).buffer);
+    return { ...(result as Omit<BaseChoice, 'changed'>), changed };
   }
 
   /** For people and tests: `count` pages as they were at `lsn`. */

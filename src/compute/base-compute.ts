@@ -8,6 +8,7 @@ import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import type { RoleLogin, TlsClients } from '../api/wake.ts';
 import type { Certificate } from '../base/trust/certificate.ts';
 import { AdminSessions } from './admin/admin-sessions.ts';
+import type { BaseUse } from './pgdata/bases.ts';
 import { writeCertificate, writeNodes } from './pgdata/data-directory.ts';
 import type { LsnLease } from './pgdata/lsn-lease.ts';
 import { type CacheUse, readCacheUse } from './pgdata/page-map.ts';
@@ -25,6 +26,7 @@ export interface RunningPostgres {
   readonly process: PostgresProcessOptions;
   /** On the LSN at which absent pages are fetched. */
   readonly lease: LsnLease;
+  readonly base: BaseUse | undefined;
 }
 
 interface ComputeTraits {
@@ -43,6 +45,7 @@ export abstract class BaseCompute {
   protected readonly sessions: AdminSessions;
   readonly #kind: ComputeTraits['kind'];
   readonly #lease: LsnLease;
+  readonly #base: BaseUse | undefined;
   readonly #warming: Warming | undefined;
   readonly #closing = new AbortController();
   #isStopping = false;
@@ -56,6 +59,7 @@ export abstract class BaseCompute {
     this.exited = new Promise((resolve) => (this.#resolveExited = resolve));
     this.#kind = kind;
     this.#lease = running.lease;
+    this.#base = running.base;
     if (prewarms)
       this.#warming = new Warming(running.process, () => this.die('a process that used the page map was killed'));
     void running.lease.lost.then((reason) => this.#onLeaseLost(reason));
@@ -83,6 +87,11 @@ export abstract class BaseCompute {
 
   get tlsClients(): TlsClients {
     return this.options.environment.installation.tlsClients;
+  }
+
+  /** Of the base from which it reads shared pages. */
+  get baseId(): string | undefined {
+    return this.#base?.id;
   }
 
   /** Of the postmaster. */
@@ -177,6 +186,7 @@ export abstract class BaseCompute {
   protected async close(): Promise<void> {
     this.#closing.abort();
     this.#lease.release();
+    this.#base?.release();
     await this.#warming?.stop();
   }
 

@@ -8,6 +8,7 @@ import { addressesOf, type SafekeeperDirectory } from '../api/safekeeper-set.ts'
 import type { Certificate } from '../base/trust/certificate.ts';
 import type { Logger } from '../base/log.ts';
 import type { SharedProcessor } from '../base/process/processors.ts';
+import type { Bases, BaseUse } from './pgdata/bases.ts';
 import { controlFileOf } from './pgdata/data-directory.ts';
 import { extensionsEnvironment } from './admin/extensions.ts';
 import type { PostgresInstallation, UnixUser } from './process/installation.ts';
@@ -35,6 +36,7 @@ export interface ComputeEnvironment {
   readonly allowedExtensions?: readonly string[] | undefined;
   /** Local disk for pages that storage has; undefined: as much as there are. */
   readonly cacheBytes?: number | undefined;
+  readonly bases: Bases;
   /** Other ports of the platform's own, to which no session is to connect. */
   readonly servicePorts?: readonly number[];
   /** Undefined when the scheduler decides. */
@@ -77,6 +79,7 @@ export function shimEnvironment(
   options: ComputeOptions,
   instanceDir: string,
   shimFile: string,
+  base: BaseUse | undefined,
 ): Record<string, string> {
   const {
     pageAddress,
@@ -97,6 +100,7 @@ export function shimEnvironment(
     STRATA_PAGE_MAP: join(instanceDir, 'pages.map'),
     STRATA_DATA_DIR: join(instanceDir, 'data'),
     STRATA_CONTROL_FILE: controlFileOf(instanceDir),
+    ...(base === undefined ? {} : { STRATA_BASE: base.directory }),
     STRATA_PARENT_DEATH: '1',
     STRATA_STORAGE_DIR: options.environment.storageDir,
     ...(cacheBytes === undefined ? {} : { STRATA_CACHE_SIZE: String(cacheBytes) }),

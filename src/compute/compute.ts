@@ -36,6 +36,7 @@ import {
   writeDataDirectory,
   writePgSettings,
 } from './pgdata/data-directory.ts';
+import { reattachBase, writeSharedInstance } from './sharing.ts';
 import { countStart, Stopwatch } from './start-metrics.ts';
 import { EarlierWal, removeEarlierWal } from './wal/earlier-wal.ts';
 import { makeRoom } from './pgdata/kept-caches.ts';
@@ -470,7 +471,7 @@ async function startInstance(
     logFile: options.logFile,
     user,
     env: {
-      ...shimEnvironment(options, directory.instanceDir, shimFile),
+      ...shimEnvironment(options, directory.instanceDir, shimFile, directory.base),
       ...(walSocket === undefined ? {} : { STRATA_WAL_SOCKET: walSocket }),
     },
     sharedMemoryDir,
@@ -507,6 +508,7 @@ async function startInstance(
     };
   } catch (error) {
     directory.lease.then((lease) => lease.release()).catch(() => {});
+    directory.base?.release();
     earlierWal?.close();
     const isExpected = signal.aborted || error instanceof EndsElsewhere || toStrataError(error).code === 'history-gone';
     throw (isExpected ? undefined : await shim.refusal({ installation, user })) ?? error;
@@ -551,12 +553,13 @@ async function startConfirmed(
 /** Its directory is no cache (takeCache took the mark away): the next one puts it aside. */
 async function discard(instance: Instance | undefined): Promise<void> {
   instance?.lease.release();
+  instance?.base?.release();
   instance?.earlierWal?.close();
   instance?.postgres.kill();
   await instance?.postgres.exited;
 }
 
-interface PreparedDirectory extends Pick<Instance, 'lsn' | 'instanceDir' | 'isKept'> {
+interface PreparedDirectory extends Pick<Instance, 'lsn' | 'instanceDir' | 'isKept' | 'base'> {
   /** Rejects with `history-gone` for a cache whose absent pages are no longer kept, which is of no use then. */
   readonly lease: Promise<LsnLease>;
   readonly mayHaveSubscriptions: boolean;
@@ -589,26 +592,30 @@ async function prepareDirectory(
   const leaseAt = (fetchLsn: Lsn): Promise<LsnLease> =>
     LsnLease.take(pageserver, timelineId, fetchLsn, { signal, log: options.log });
   if (kept !== undefined) {
-    const fetchLsn = refreshDataDirectory({
+    const map = refreshDataDirectory({
       ...common,
       certificate: await options.certificate,
       instanceDir: kept.instanceDir,
     });
-    if (fetchLsn !== undefined) {
+    if (map !== undefined) {
       const { endLsn, instanceDir } = kept;
       const mayHave = mayHaveSubscriptionsIn(join(instanceDir, 'data'));
-      const lease = yieldToOthers().then(() => leaseAt(fetchLsn));
-      return { lsn: endLsn, instanceDir, isKept: true, lease, mayHaveSubscriptions: mayHave };
+      const lease = yieldToOthers().then(() => leaseAt(map.startLsn));
+      const base = reattachBase(options, map);
+      return { lsn: endLsn, instanceDir, isKept: true, lease, base, mayHaveSubscriptions: mayHave };
     }
   }
   const basebackup = await pageserver.basebackup(timelineId, lsn, BASEBACKUP_TIMEOUT_MS, signal);
   const certificate = await options.certificate;
   signal.throwIfAborted();
   const instanceDir = newInstance(cacheDir);
-  writeDataDirectory({ ...common, certificate, instanceDir }, basebackup);
+  const target = { ...common, certificate, instanceDir };
   const mayHave = mayHaveSubscriptions(basebackup);
+  const base = await writeSharedInstance(options, { target, basebackup, signal }, () =>
+    writeDataDirectory(target, basebackup),
+  );
   const lease = leaseAt(basebackup.lsn);
-  return { lsn: basebackup.lsn, instanceDir, isKept: false, lease, mayHaveSubscriptions: mayHave };
+  return { lsn: basebackup.lsn, instanceDir, isKept: false, lease, base, mayHaveSubscriptions: mayHave };
 }
 
 /** A transaction that a crash has left prepared. */

@@ -23,6 +23,7 @@ import {
   SOCKET_NAME,
   walAddresses,
 } from './compute-options.ts';
+import type { BaseUse } from './pgdata/bases.ts';
 import { newInstance } from './pgdata/cache.ts';
 import { renewToken, writeStandbyDirectory, writeStandbySettings } from './pgdata/data-directory.ts';
 import { LsnLease } from './pgdata/lsn-lease.ts';
@@ -30,6 +31,7 @@ import { replayedEnd } from './pgdata/page-cleaning.ts';
 import { PostgresProcess } from './process/postgres-process.ts';
 import { preloadSettings } from './admin/preload-libraries.ts';
 import { clearStaleSocket } from './process/stale-socket.ts';
+import { writeSharedInstance } from './sharing.ts';
 import { Stopwatch } from './start-metrics.ts';
 
 const STOP_TIMEOUT_MS = 10_000;
@@ -135,6 +137,7 @@ async function startPostgres(
   const { installation, user, pageserver, access, sharedMemoryDir, shim } = environment;
   const { timelineId } = spec;
   const lease = await LsnLease.take(pageserver, timelineId, start.lsn, { signal, log: options.log });
+  let base: BaseUse | undefined;
   try {
     const basebackup = await times.lap(
       'basebackup',
@@ -158,11 +161,9 @@ async function startPostgres(
       },
     };
     const { checkpointLsn, redoLsn } = start;
-    writeStandbyDirectory(target, basebackup, {
-      checkpointLsn,
-      redoLsn,
-      safekeepers: walAddresses(environment),
-    });
+    base = await writeSharedInstance(options, { target, basebackup, signal }, () =>
+      writeStandbyDirectory(target, basebackup, { checkpointLsn, redoLsn, safekeepers: walAddresses(environment) }),
+    );
     access.follow((token) => renewToken(target.instanceDir, token, user));
     await clearStaleSocket(socketDir, SOCKET_NAME);
     signal.throwIfAborted();
@@ -172,13 +173,14 @@ async function startPostgres(
       dataDir: join(instanceDir, 'data'),
       logFile: options.logFile,
       user,
-      env: shimEnvironment(options, instanceDir, shimFile),
+      env: shimEnvironment(options, instanceDir, shimFile, base),
       sharedMemoryDir,
     };
     const postgres = await times.lap('postgres', PostgresProcess.start(process, signal));
-    return { instanceDir, postgres, process, lease, parameters: basebackup.parameters };
+    return { instanceDir, postgres, process, lease, base, parameters: basebackup.parameters };
   } catch (error) {
     lease.release();
+    base?.release();
     throw (signal.aborted ? undefined : await shim.refusal({ installation, user })) ?? error;
   }
 }

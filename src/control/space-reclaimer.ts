@@ -5,6 +5,7 @@
 import type { FileOwner } from '../api/agent.ts';
 import type { Branches } from './branches/branches.ts';
 import type { ControlContext } from './core/context.ts';
+import { db } from './state/query.ts';
 
 const TICK_MS = 1_000;
 /** Between two passes that no change has asked for. */
@@ -46,7 +47,7 @@ export class SpaceReclaimer {
   }
 
   async #reclaim(): Promise<void> {
-    const { disk, computeFiles } = this.#context;
+    const { disk, computeFiles, state } = this.#context;
     const isFull = disk !== undefined && disk.level !== 'ok';
     const hasRecovered = this.#wasFull && !isFull;
     this.#wasFull = isFull;
@@ -57,6 +58,8 @@ export class SpaceReclaimer {
     this.#lastPassMs = performance.now();
     const isComplete = await computeFiles.removeUnused((endpointId) => this.#ownerOf(endpointId));
     this.#isWanted ||= !isComplete;
+    const projects = state.all(db.selectFrom('projects').select('id').where('deleted_at', 'is', null));
+    await computeFiles.retainBases(projects.map(({ id }) => id));
   }
 
   #ownerOf(endpointId: string): FileOwner {

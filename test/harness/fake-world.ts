@@ -61,6 +61,7 @@ const NO_FILES: ComputeFiles = {
   cacheBytes: async () => 0,
   discardWal: async () => {},
   removeUnused: async () => true,
+  retainBases: async () => {},
 };
 
 interface FakeTimeline {

@@ -39,9 +39,10 @@ import { decodeOriginsFile, ORIGINS_FILE_PATH } from '../../postgres/replication
 import type { PgVersion } from '../../postgres/version.ts';
 import { WAL_TIMELINE_ID } from '../../postgres/wal/page-header.ts';
 import type { SparseSegment } from '../../postgres/wal/writer.ts';
+import type { SharedStart } from './bases.ts';
 import { NODES_FILE } from './compute-nodes.ts';
 import type { UnixUser } from '../process/installation.ts';
-import { createPageMap, createRelationFolders, type RelationFork, reusePageMap } from './page-map.ts';
+import { createPageMap, createRelationFolders, type PageMap, type RelationFork, reusePageMap } from './page-map.ts';
 import {
   computeSettings,
   encodeSettings,
@@ -82,7 +83,7 @@ export function controlFileOf(instanceDir: string): string {
   return join(instanceDir, 'pg_control');
 }
 
-/** Makes the data directory, the page map and the token in an empty instance folder. */
+/** Makes the data directory and the token in an empty instance folder. `writePageMap` completes the instance. */
 export function writeDataDirectory(target: InstanceTarget, basebackup: Basebackup): void {
   writeState(target, basebackup, basebackup.decodingFiles);
   const forged = forgeShutdownCheckpoint({
@@ -185,7 +186,7 @@ export function renewToken(instanceDir: string, token: string, user: UnixUser | 
   replace(walPasswordFileOf(instanceDir), walPasswordOf(token));
 }
 
-/** All but the control file, and the WAL that it names. */
+/** All but the page map, the control file, and the WAL that it names. */
 function writeState(target: InstanceTarget, basebackup: Basebackup, decodingFiles: Basebackup['decodingFiles']): void {
   const { instanceDir, user, settings } = target;
   const dataDir = join(instanceDir, 'data');
@@ -201,17 +202,20 @@ function writeState(target: InstanceTarget, basebackup: Basebackup, decodingFile
     owned.file(join(dataDir, path), bytes);
   }
 
-  const relations = basebackup.relations.map(toRelationFork);
-  createRelationFolders(dataDir, settings.pgVersion, relations, user);
-  createPageMap(join(instanceDir, 'pages.map'), {
-    startLsn: basebackup.lsn,
+  createRelationFolders(dataDir, settings.pgVersion, basebackup.relations, user);
+  writeConfiguration(target, owned);
+}
+
+export function writePageMap(target: InstanceTarget, startLsn: Lsn, { base, relations }: SharedStart): void {
+  createPageMap(join(target.instanceDir, 'pages.map'), {
+    startLsn,
     timelineId: target.timelineId,
     relations,
+    baseId: base?.id,
     filesOnFirstUse: true,
     grows: target.hasCacheLimit,
-    owner: user,
+    owner: target.user,
   });
-  writeConfiguration(target, owned);
 }
 
 /** Has the next Postgres begin there. */
@@ -222,10 +226,10 @@ export function placeCheckpoint(instanceDir: string, checkpoint: ForgedCheckpoin
 }
 
 /**
- * Makes a kept instance ready for another start: configuration and token anew, claims on pages that were cut short released. Gives the LSN at
- * which its absent pages are fetched; undefined when it cannot be used.
+ * Makes a kept instance ready for another start: configuration and token anew, claims on pages that were cut short released. Gives its
+ * page map; undefined when it cannot be used.
  */
-export function refreshDataDirectory(target: InstanceTarget): Lsn | undefined {
+export function refreshDataDirectory(target: InstanceTarget): PageMap | undefined {
   const reuse = reusePageMap(join(target.instanceDir, 'pages.map'), {
     timelineId: target.timelineId,
     grows: target.hasCacheLimit,
@@ -235,7 +239,7 @@ export function refreshDataDirectory(target: InstanceTarget): Lsn | undefined {
   const usual = join(target.instanceDir, 'data', CONTROL_FILE_PATH);
   if (existsSync(usual)) renameSync(usual, controlFileOf(target.instanceDir));
   writeConfiguration(target, new OwnedFiles(target.user));
-  return reuse.map.startLsn;
+  return reuse.map;
 }
 
 function writeConfiguration(target: InstanceTarget, owned: OwnedFiles): void {
@@ -285,7 +289,7 @@ function certificateFileOf(instanceDir: string): string {
   return join(instanceDir, 'tls.pem');
 }
 
-function toRelationFork(relation: Basebackup['relations'][number]): RelationFork {
+export function toRelationFork(relation: Basebackup['relations'][number]): RelationFork {
   const { spc, db, rel, fork, sourceFork, blocks } = relation;
   return fork === sourceFork
     ? { spc, db, rel, fork, blocks }

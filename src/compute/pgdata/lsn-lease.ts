@@ -9,13 +9,15 @@ import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 
+export type LeaseClient = Pick<PageserverClient, 'leaseLsn' | 'releaseLsn'>;
+
 /** A lease is renewed after this part of the time that it lasts, so that there are several tries. */
 const RENEW_FRACTION = 1 / 5;
 /** After a failure, at the latest. */
 const RETRY_MS = 10_000;
 
 export class LsnLease {
-  readonly #pageserver: PageserverClient;
+  readonly #pageserver: LeaseClient;
   readonly #timelineId: string;
   readonly #lsn: Lsn;
   readonly #holder: string;
@@ -27,7 +29,7 @@ export class LsnLease {
   /** Resolves, with why, when the pageserver no longer has what the compute may ask for. */
   readonly lost = new Promise<string>((resolve) => (this.#resolveLost = resolve));
 
-  private constructor(pageserver: PageserverClient, timelineId: string, lsn: Lsn, kind: string, log: Logger) {
+  private constructor(pageserver: LeaseClient, timelineId: string, lsn: Lsn, kind: string, log: Logger) {
     this.#holder = `${kind} ${randomUUID()}`;
     this.#pageserver = pageserver;
     this.#timelineId = timelineId;
@@ -37,10 +39,10 @@ export class LsnLease {
 
   /** `kind` says who holds it. Throws `history-gone` when the LSN cannot be read any more. */
   static async take(
-    pageserver: PageserverClient,
+    pageserver: LeaseClient,
     timelineId: string,
     lsn: Lsn,
-    options: { readonly signal: AbortSignal; readonly log: Logger; readonly kind?: string },
+    options: { readonly signal?: AbortSignal; readonly log: Logger; readonly kind?: string },
   ): Promise<LsnLease> {
     const lease = new LsnLease(pageserver, timelineId, lsn, options.kind ?? 'compute', options.log);
     const { durationMs } = await pageserver.leaseLsn(timelineId, lsn, lease.#holder, options.signal);

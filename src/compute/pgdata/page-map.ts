@@ -21,13 +21,14 @@
  *       96     4  flags: 1 = the files are made on first use, 2 = the map grows
  *      100     4  entries for which there is room, with flag 2; else zero
  *      104     8  offset of the use, 128 bytes; 0 in maps of earlier versions, of whose pages none leaves
- *      112    16  zero
+ *      112    16  id of the base (base-files.ts); zero without one
  *      128   48n  entries, one per segment file that had blocks at the start (with flag 1 also one per file without):
  *                   0 spc, 4 db, 8 rel, 12 fork, 16 segment: the key, u32 each
  *                  20 rel, 24 fork: from where its pages are fetched (another fork for unlogged tables, else the same), u32 each
  *                  28 blocks of this segment at the start, or when the map grew last, u32
  *                  32 offset in this file of its page states, u64
- *                  40 zero, 8 bytes
+ *                  40 the page of the base that holds block 0, u32
+ *                  44 blocks for which the base has a page, u32
  *                 with flag 2 zeroes follow, for the further entries
  *        ·    4m  index: open addressing with linear probing; entry number + 1, or 0 for an empty slot; begins at hash(key) & (m - 1)
  *                 table end; zeroes up to the name words, which begin at a multiple of 64
@@ -42,7 +43,7 @@
  *                  64 pages that are here, 72 pages that were read, 80 of these not here,
  *                 112 pages that were written where the map has no states, since it grew last; the rest is the shim's
  *        ·     ·  page states, one byte per block, each entry's at a multiple of 64:
- *                   0 absent, 1 claimed, 2 present, 3 claimed and somebody waits, 10 settling, 6 clean, 14 clean and unused, 18 cut (what they mean: shim/format.h)
+ *                   0 absent, 4 absent and not to be read from the base, 1 claimed, 2 present, 3 claimed and somebody waits, 10 settling, 6 clean, 14 clean and unused, 18 cut (what they mean: shim/format.h)
  *
  * Blocks past an entry's count are always local. Without flag 2, nothing before the table end changes after the file is written. With it, entries are added and their
  * blocks become more (shim/grow.c): those of logged main forks have room for the states of a whole segment, as have all further ones, in their order at the end of the file, which is sparse.
@@ -96,8 +97,12 @@ const NAME_AT_START = 0;
 const NAME_GONE = 1;
 const NAME_BEING_MADE = 3;
 const CLAIMED_STATES = [1, 3];
+const ABSENT = 0;
+const UNSHARED = 4;
 const CUT = 18;
 const PRESENT_STATES = [2, 10, 6, 14, CUT];
+const BASE_ID_OFFSET = 112;
+const NO_BASE = '0'.repeat(32);
 const USE_OFFSET = 104;
 const USE_BYTES = 128;
 const FETCH_LSN_OFFSET = 16;
@@ -109,6 +114,15 @@ export interface RelationFork extends RelationForkKey {
   readonly blocks: number;
   /** From where its pages come when not from itself: the main fork of an unlogged table starts as a copy of its init fork. */
   readonly source?: { readonly rel: number; readonly fork: number };
+  readonly shared?: SharedBlocks;
+}
+
+/** The first `blocks` blocks are pages of the base, from `firstPage` on. */
+export interface SharedBlocks {
+  readonly firstPage: number;
+  readonly blocks: number;
+  /** Ranges `[start, end)` of blocks that differ from the base, in ascending order. */
+  readonly changed: readonly (readonly [start: number, end: number])[];
 }
 
 /** The user that Postgres runs as. */
@@ -121,6 +135,8 @@ export interface PageMapOptions {
   readonly startLsn: Lsn;
   readonly timelineId: string;
   readonly relations: readonly RelationFork[];
+  /** 32 hex digits. Required if a fork has shared blocks. */
+  readonly baseId?: string | undefined;
   /**
    * The shim makes each relation file when its name is first used, and only their folders have to be there (createRelationFolders). Else all
    * files have to be there before Postgres starts (createSparseRelationFiles).
@@ -137,6 +153,8 @@ export interface PageMapEntry extends RelationForkKey {
   readonly sourceFork: number;
   readonly blocks: number;
   readonly statesOffset: number;
+  /** The page of the base that holds block 0. */
+  readonly basePage: number;
   readonly gone: boolean;
 }
 
@@ -146,6 +164,7 @@ export interface PageMap {
   readonly timelineId: string;
   /** 32 hex digits. */
   readonly bootId: string;
+  readonly baseId: string | undefined;
   readonly filesOnFirstUse: boolean;
   /** For so many more it has room. */
   readonly furtherEntries: number;
@@ -167,7 +186,8 @@ export function createPageMap(path: string, options: PageMapOptions): void {
   const file = openSync(temporary, 'w', 0o600);
   try {
     if (options.owner !== undefined) fchownSync(file, options.owner.uid, options.owner.gid);
-    for (let offset = 0; offset < table.bytes.length;) offset += writeSync(file, table.bytes, offset);
+    writeAt(file, table.bytes, 0);
+    segments.forEach((segment, number) => markChanged(file, segment, table.statesOffsets[number]!));
     ftruncateSync(file, table.length);
   } finally {
     closeSync(file);
@@ -374,6 +394,8 @@ interface Segment extends RelationForkKey {
   readonly sourceRel: number;
   readonly sourceFork: number;
   readonly blocks: number;
+  /** Blocks are counted from the beginning of the segment. */
+  readonly shared: SharedBlocks | undefined;
 }
 
 /** At least `minSegments`, the last of which may then have no blocks. */
@@ -390,13 +412,39 @@ function segmentsOf(relation: RelationFork, minSegments: number): Segment[] {
       sourceRel: source?.rel ?? rel,
       sourceFork: source?.fork ?? fork,
       blocks: Math.min(blocks - segment * BLOCKS_PER_SEGMENT, BLOCKS_PER_SEGMENT),
+      shared: sharedFrom(relation.shared, segment * BLOCKS_PER_SEGMENT),
     });
   }
   return segments;
 }
 
-/** All bytes that are not zero, and the length of the file. */
-function encodeTable(options: PageMapOptions, segments: readonly Segment[]): { bytes: Buffer; length: number } {
+/** The part that lies in the segment which begins at block `first`. */
+function sharedFrom(shared: SharedBlocks | undefined, first: number): SharedBlocks | undefined {
+  if (shared === undefined || shared.blocks <= first) return undefined;
+  const blocks = Math.min(shared.blocks - first, BLOCKS_PER_SEGMENT);
+  const changed = shared.changed
+    .filter(([start, end]) => start < first + blocks && end > first)
+    .map(([start, end]) => [Math.max(start - first, 0), Math.min(end - first, blocks)] as const);
+  return { firstPage: shared.firstPage + first, blocks, changed };
+}
+
+function markChanged(file: number, { shared }: Segment, statesOffset: number): void {
+  if (shared === undefined || shared.changed.length === 0) return;
+  const first = shared.changed[0]![0];
+  const states = Buffer.alloc(shared.changed.at(-1)![1] - first);
+  for (const [start, end] of shared.changed) states.fill(UNSHARED, start - first, end - first);
+  writeAt(file, states, statesOffset + first);
+}
+
+function writeAt(file: number, bytes: Buffer, offset: number): void {
+  for (let done = 0; done < bytes.length;) done += writeSync(file, bytes, done, bytes.length - done, offset + done);
+}
+
+/** The bytes up to the table end, the length of the file, and where each segment has its states. */
+function encodeTable(
+  options: PageMapOptions,
+  segments: readonly Segment[],
+): { bytes: Buffer; length: number; statesOffsets: number[] } {
   const furtherEntries = options.grows ? FURTHER_ENTRIES : 0;
   const entryRoom = segments.length + furtherEntries;
   const slotCount = slotsFor(entryRoom);
@@ -408,6 +456,7 @@ function encodeTable(options: PageMapOptions, segments: readonly Segment[]): { b
   const bytes = Buffer.alloc(tableEnd);
 
   let nextStates = statesOffset;
+  const statesOffsets: number[] = [];
   segments.forEach((segment, number) => {
     const at = HEADER_BYTES + number * ENTRY_BYTES;
     const { spc, db, rel, fork, sourceRel, sourceFork, blocks } = segment;
@@ -415,6 +464,9 @@ function encodeTable(options: PageMapOptions, segments: readonly Segment[]): { b
       bytes.writeUInt32LE(value, at + i * 4),
     );
     writeU64(bytes, nextStates, at + 32);
+    statesOffsets.push(nextStates);
+    bytes.writeUInt32LE(segment.shared?.firstPage ?? 0, at + 40);
+    bytes.writeUInt32LE(segment.shared?.blocks ?? 0, at + 44);
     const isLogged = spc === DEFAULT_TABLESPACE && fork === FORK_MAIN && sourceFork === FORK_MAIN;
     nextStates = align64(nextStates + (options.grows && isLogged ? BLOCKS_PER_SEGMENT : blocks));
     let slot = hashKey(segment) & (slotCount - 1);
@@ -435,12 +487,13 @@ function encodeTable(options: PageMapOptions, segments: readonly Segment[]): { b
   writeU64(bytes, statesOffset, 56);
   bytes.write(readBootId(), 64, 'hex');
   bytes.write(options.timelineId, 80, 'hex');
+  bytes.write(options.baseId ?? NO_BASE, BASE_ID_OFFSET, 'hex');
   const flags = (options.filesOnFirstUse ? FLAG_FILES_ON_FIRST_USE : 0) | (options.grows ? FLAG_GROWS : 0);
   bytes.writeUInt32LE(flags, FLAGS_OFFSET);
   if (options.grows) bytes.writeUInt32LE(entryRoom, ENTRY_ROOM_OFFSET);
   writeU64(bytes, useOffset, USE_OFFSET);
   bytes.writeUInt32LE(crc32(bytes), CRC_OFFSET); // over the field while it is zero
-  return { bytes, length };
+  return { bytes, length, statesOffsets };
 }
 
 /** What is counted begins anew; the LSN stays, and so does what the map has yet to grow by. */
@@ -476,7 +529,7 @@ function writeU64(bytes: Buffer, value: number, offset: number): void {
 }
 
 /** 32 hex digits. */
-function readBootId(): string {
+export function readBootId(): string {
   return readFileSync(BOOT_ID_FILE, 'latin1').trim().replaceAll('-', '');
 }
 
@@ -523,14 +576,17 @@ function readOpenPageMap(file: number): PageMap {
       sourceFork: field(6),
       blocks,
       statesOffset,
+      basePage: field(10),
       gone: names.readUInt32LE(number * 4) === NAME_GONE,
     });
   }
   const timelineId = table.toString('hex', 80, 96);
+  const baseId = table.toString('hex', BASE_ID_OFFSET, BASE_ID_OFFSET + 16);
   return {
     startLsn: (useOffset > 0 && readLsn(readAt(file, useOffset + FETCH_LSN_OFFSET, 8), 0)) || readLsn(table, 16),
     timelineId,
     bootId: table.toString('hex', 64, 80),
+    baseId: baseId === NO_BASE ? undefined : baseId,
     filesOnFirstUse: (table.readUInt32LE(FLAGS_OFFSET) & FLAG_FILES_ON_FIRST_USE) !== 0,
     furtherEntries: entryRoom - entryCount,
     namesOffset,
@@ -562,7 +618,7 @@ function resetClaims(file: number, map: PageMap): number {
     let changed = false;
     for (const claimed of CLAIMED_STATES) {
       for (let at = states.indexOf(claimed); at >= 0; at = states.indexOf(claimed, at)) {
-        states[at] = 0;
+        states[at] = map.baseId === undefined ? ABSENT : UNSHARED; // It may have been evicted after a write.
         changed = true;
       }
     }
@@ -570,7 +626,8 @@ function resetClaims(file: number, map: PageMap): number {
     if (changed) writeSync(file, states, 0, states.length, offset);
   };
   for (const run of runsOfStates(map.entries)) scanStates(file, run, reset);
-  const unknown = counts.findIndex((count, state) => count > 0 && state !== 0 && !PRESENT_STATES.includes(state));
+  const known = [ABSENT, UNSHARED, ...PRESENT_STATES];
+  const unknown = counts.findIndex((count, state) => count > 0 && !known.includes(state));
   if (unknown >= 0) throw new Error(`it has a page in state ${unknown}`);
   return PRESENT_STATES.reduce((sum, state) => sum + (state === CUT ? 0 : counts[state]!), 0);
 }

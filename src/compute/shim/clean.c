@@ -6,7 +6,7 @@
  *   clean LSN     from now on absent pages are fetched at this LSN, before which that WAL ends; then what is still settling becomes clean
  *
  * Both are files that a superuser's function reads: `strata-pages/settle`, and `strata-pages/clean/` with the LSN in hexadecimal digits. They hold the number of pages that were marked.
- * So is `strata-pages/grow` (grow.c).
+ * So is `strata-pages/grow` (grow.c). `strata-pages/trim` evicts what exceeds the limits of the cache and of its base.
  *
  * Never clean are pages whose WAL does not say all: free space maps and visibility maps, unlogged tables, and the first page of a relation, which may be all of a sequence.
  */
@@ -20,6 +20,7 @@
 #define PREFIX "strata-pages/"
 #define SETTLE PREFIX "settle"
 #define GROW PREFIX "grow"
+#define TRIM PREFIX "trim"
 #define CLEAN PREFIX "clean/"
 #define HOLD_WAITS 1000
 
@@ -75,8 +76,25 @@ static bool await_holds(void)
 	return true;
 }
 
+/* The first round of a clock may only mark pages as unused. */
+static void trim(void)
+{
+	sigset_t signals;
+	block_signals(&signals);
+	for (int round = 0; round < 2; round++) {
+		base_evict(UINT32_MAX);
+		atomic_store(&map_use->evict_at, map_use->limit);
+		evict_surplus();
+	}
+	restore_signals(&signals);
+}
+
 FILE *clean_open(const char *path)
 {
+	if (strcmp(path, TRIM) == 0) {
+		trim();
+		return answer_with(0);
+	}
 	if (strcmp(path, GROW) == 0)
 		return answer_with(grow_map());
 	if (strcmp(path, SETTLE) == 0)

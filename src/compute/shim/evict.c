@@ -19,6 +19,8 @@
 /* Room is made for so many more at once (in a small cache for a quarter of it), several times what one process has under way. */
 #define ROOM_PAGES 1024
 #define MAX_HOLE 1024
+/* A read evicts at most this many pages from the base, however far its limit was lowered. */
+#define MAX_BASE_EVICTIONS 16384
 /* Reads are counted together only now and then: the counter is everybody's. */
 #define COUNTED_READS 256
 
@@ -76,7 +78,7 @@ static bool make_hole(int fd, const struct map_entry *entry, uint32_t first, uin
 {
 	atomic_fetch_add(&map_use->evictions, count);
 	bool made = real.fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)first * PAGE_SIZE_BYTES, (off_t)count * PAGE_SIZE_BYTES) == 0;
-	pages_set_states(entry, first, first + count, made ? PAGE_ABSENT : PAGE_CLEAN);
+	pages_set_states(entry, first, first + count, made ? map_absent_state(entry) : PAGE_CLEAN);
 	if (made)
 		evict_count(-(int64_t)count);
 	return made;
@@ -147,6 +149,7 @@ static void complain(void)
 
 void evict_surplus(void)
 {
+	base_evict(MAX_BASE_EVICTIONS);
 	if (map_use == NULL || map_use->limit == 0 || atomic_load_explicit(&map_use->pages, memory_order_relaxed) <= atomic_load(&map_use->evict_at))
 		return;
 	uint32_t nobody = 0;

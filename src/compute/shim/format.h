@@ -22,13 +22,14 @@
  *       96     4  flags: 1 = the files are made on first use, 2 = the map grows
  *      100     4  entries for which there is room, with flag 2; else zero
  *      104     8  offset of the use, 128 bytes; 0 in maps of earlier versions, of whose pages none leaves
- *      112    16  zero
+ *      112    16  id of the base (base.c); zero without one
  *      128   48n  entries, one per segment file that had blocks at the start (with flag 1 also one per file without):
  *                   0 spc, 4 db, 8 rel, 12 fork, 16 segment: the key, u32 each
  *                  20 rel, 24 fork: from where its pages are fetched (another fork for unlogged tables, else the same), u32 each
  *                  28 blocks of this segment at the start, or when the map grew last, u32
  *                  32 offset in this file of its page states, u64
- *                  40 zero, 8 bytes
+ *                  40 the page of the base that holds block 0, u32
+ *                  44 blocks for which the base has a page, u32
  *                 with flag 2 zeroes follow, for the further entries
  *        ·    4m  index: open addressing with linear probing; entry number + 1, or 0 for an empty slot; begins at hash(key) & (m - 1)
  *                 table end; zeroes up to the name words, which begin at a multiple of 64
@@ -39,7 +40,8 @@
  *                   3 somebody is making it (with flag 1 only; waited for by a futex)
  *        ·   128  use: what is counted, and how many pages may be here (struct map_use, evict.c); begins at a multiple of 64
  *        ·     ·  page states, one byte per block, each entry's at a multiple of 64 (so that a state's aligned 4 bytes can be waited on):
- *                   0 absent    the local file does not have the page, the pageserver does
+ *                   0 absent    the local file does not have the page, the pageserver does; a page of the base is the same
+ *                   4 unshared  absent, and the page of the base must not be used: it has changed since the base's LSN
  *                   1 claimed   one process is fetching, writing or evicting it; it, and only it, moves the state on
  *                   2 present   the local file has it, and it alone
  *                   3 claimed, and somebody waits for it (a futex on the aligned 4 bytes)
@@ -54,6 +56,7 @@
 #ifndef STRATA_SHIM_FORMAT_H
 #define STRATA_SHIM_FORMAT_H
 
+#include <stdbool.h>
 #include <stdint.h>
 
 #define PAGE_SIZE_BYTES 8192u
@@ -62,9 +65,10 @@
 
 enum { MAP_FILES_ON_FIRST_USE = 1, MAP_GROWS = 2 };
 enum { NAME_AT_START = 0, NAME_GONE = 1, NAME_MADE = 2, NAME_BEING_MADE = 3 };
-enum { PAGE_ABSENT = 0, PAGE_CLAIMED = 1, PAGE_PRESENT = 2, PAGE_CLAIMED_AWAITED = 3, PAGE_CLEAN = 6, PAGE_SETTLING = 10, PAGE_CLEAN_UNUSED = 14, PAGE_CUT = 18 };
+enum { PAGE_ABSENT = 0, PAGE_UNSHARED = 4, PAGE_CLAIMED = 1, PAGE_PRESENT = 2, PAGE_CLAIMED_AWAITED = 3, PAGE_CLEAN = 6, PAGE_SETTLING = 10, PAGE_CLEAN_UNUSED = 14, PAGE_CUT = 18 };
 
 static inline int is_present(uint8_t state) { return (state & 3) == PAGE_PRESENT; }
+static inline bool is_absent(uint8_t state) { return (state & 3) == PAGE_ABSENT; }
 
 struct map_header {
 	char magic[8];
@@ -83,7 +87,7 @@ struct map_header {
 	uint32_t flags;
 	uint32_t entry_room;
 	uint64_t use_offset;
-	uint8_t zeroes[16];
+	uint8_t base_id[16];
 };
 
 struct map_entry {
@@ -91,7 +95,7 @@ struct map_entry {
 	uint32_t source_rel, source_fork;
 	_Atomic uint32_t blocks;
 	uint64_t states_offset;
-	uint64_t zero;
+	uint32_t base_first, base_blocks;
 };
 
 /* The first half is read with each read of a page, the second is written with each miss. */
@@ -116,6 +120,29 @@ _Static_assert(sizeof(struct map_use) == 128, "the use of a page map is 128 byte
 _Static_assert(sizeof(struct map_header) == 128, "the header of the page map is 128 bytes");
 _Static_assert(sizeof(struct map_entry) == 48, "an entry of the page map is 48 bytes");
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "the formats are little-endian");
+
+/* The `states` file of a base: this header, then one byte per page. compute/pgdata/base-files.ts has the table. */
+#define BASE_MAGIC "STRPBASE"
+#define BASE_VERSION 1u
+
+enum { BASE_EMPTY = 0, BASE_UNUSED = 1, BASE_USED = 2 };
+
+struct base_header {
+	char magic[8];
+	uint32_t version;
+	uint32_t blocks;
+	uint64_t lsn;
+	uint8_t id[16];
+	_Atomic uint32_t limit;
+	_Atomic uint32_t is_closed;
+	_Atomic uint64_t evictions;
+	uint8_t zero[8];
+	_Atomic uint32_t pages;
+	uint32_t next_page;
+	uint8_t zeroes[56];
+};
+
+_Static_assert(sizeof(struct base_header) == 128, "the header of a base is 128 bytes");
 
 #define HELLO_MAGIC 0x50525453u
 #define HELLO_VERSION 1u

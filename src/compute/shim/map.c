@@ -9,6 +9,7 @@
  *   STRATA_TIMELINE          32 hex digits; must be the page map's
  *   STRATA_FETCH_TIMEOUT_MS  how long a call waits for a page before it fails with EIO (60000)
  *   STRATA_CACHE_SIZE        bytes of pages that may be here (evict.c); without it as many as there are
+ *   STRATA_BASE              directory of the page map's base (base.c); without it, no page is shared
  *   STRATA_PARENT_DEATH      1 or the parent's pid: the first process gets SIGQUIT when its parent dies
  *   STRATA_SHARED_MEMORY     a folder in memory (memory.c)
  *   STRATA_OWN_WAL           1: what Postgres flushes of its WAL is a copy of the log (flush.c, walsender.c, subscriber.c)
@@ -503,8 +504,10 @@ static const char *load_config(const char *map_path)
 	const char *problem = load_map(map_path);
 	if (problem == NULL && !is_our_timeline())
 		return "the page map belongs to another timeline";
-	if (problem == NULL)
+	if (problem == NULL) {
 		evict_load();
+		base_load();
+	}
 	return problem;
 }
 
@@ -618,7 +621,7 @@ __attribute__((constructor)) static void load(void)
 	static const char *const names[] = {"STRATA_PAGE_MAP", "STRATA_DATA_DIR", "STRATA_CONTROL_FILE", "STRATA_PAGESERVER", "STRATA_TOKEN_FILE",
 	                                    "STRATA_TIMELINE", "STRATA_FETCH_TIMEOUT_MS", "STRATA_CACHE_SIZE", "STRATA_PARENT_DEATH", "STRATA_PROCESSORS",
 	                                    "STRATA_SHARED_MEMORY", "STRATA_ENDPOINT", "STRATA_OWN_WAL", "STRATA_EXTENSIONS",
-	                                    "STRATA_EXTENSION_REFUSALS", "STRATA_SOCKETS", "STRATA_PORTS", "STRATA_WAL_SOCKET", "STRATA_QUESTIONS"};
+	                                    "STRATA_EXTENSION_REFUSALS", "STRATA_SOCKETS", "STRATA_PORTS", "STRATA_WAL_SOCKET", "STRATA_QUESTIONS", "STRATA_BASE"};
 	for (size_t i = 0; i < sizeof names / sizeof *names; i++)
 		unsetenv(names[i]);
 }

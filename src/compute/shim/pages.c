@@ -10,6 +10,9 @@
  *             stored and made present; the others are thrown away. So is all of it when pages are fetched at a later LSN by now: one of them may have been
  *             here, changed, and left again.
  *
+ * A page that equals the base's (base.c) is fetched at the base's LSN and stored there, and its state stays `absent`. Its claim only keeps the
+ * processes of this compute from fetching it twice. One request is either for the base or for the local file.
+ *
  * A call fails with EIO when no page came for config.fetch_timeout_ms, or the pageserver answered with errors for REFUSED_PATIENCE_MS.
  */
 #define _GNU_SOURCE
@@ -41,6 +44,7 @@ struct asked {
 	int fd; /* -1: closed since, the answer is thrown away */
 	uint32_t block, count;
 	uint64_t lsn;
+	bool for_base;
 	bool claimed;
 };
 
@@ -88,19 +92,44 @@ void pages_set_states(const struct map_entry *entry, uint32_t first, uint32_t en
 		set_state(&states[block], to);
 }
 
-static bool claim_one(_Atomic uint8_t *state)
+static enum page_place place_of(const struct map_entry *entry, uint32_t block, uint8_t state)
 {
-	uint8_t expected = PAGE_ABSENT;
-	return atomic_compare_exchange_strong(state, &expected, PAGE_CLAIMED);
+	if (is_present(state))
+		return IN_FILE;
+	return state == PAGE_ABSENT ? base_place(entry, block) : state == PAGE_UNSHARED ? MISSING_FROM_FILE : IN_TRANSIT;
 }
 
-/* Claims blocks from `first` on while they are absent; how many. */
-static uint32_t claim_run(const struct map_entry *entry, uint32_t first, uint32_t limit)
+enum page_place pages_place(const struct map_entry *entry, uint32_t block)
+{
+	return place_of(entry, block, atomic_load_explicit(&map_states(entry)[block], memory_order_acquire));
+}
+
+static bool is_missing(enum page_place place) { return place == MISSING_FROM_FILE || place == MISSING_FROM_BASE; }
+
+void pages_unshare(const struct map_entry *entry, uint32_t first, uint32_t end)
+{
+	for (uint32_t block = first; block < end && block < entry->base_blocks; block++) {
+		uint8_t expected = PAGE_ABSENT;
+		atomic_compare_exchange_strong(&map_states(entry)[block], &expected, PAGE_UNSHARED);
+	}
+}
+
+static bool claim_one(_Atomic uint8_t *state)
+{
+	uint8_t seen = atomic_load(state);
+	return is_absent(seen) && atomic_compare_exchange_strong(state, &seen, PAGE_CLAIMED);
+}
+
+/* Claims blocks from `first` on while they are missing from the same place; how many. */
+static uint32_t claim_run(const struct map_entry *entry, uint32_t first, uint32_t limit, enum page_place missing)
 {
 	_Atomic uint8_t *states = map_states(entry);
 	uint32_t count = 0;
-	while (count < limit && claim_one(&states[first + count]))
-		count++;
+	for (; count < limit; count++) {
+		uint8_t seen = atomic_load(&states[first + count]);
+		if (place_of(entry, first + count, seen) != missing || !atomic_compare_exchange_strong(&states[first + count], &seen, PAGE_CLAIMED))
+			break;
+	}
 	return count;
 }
 
@@ -127,7 +156,7 @@ static bool wait_for_claim(_Atomic uint8_t *state, int64_t deadline_ms)
 static uint64_t seen_evictions;
 static uint32_t seen_blocks;
 
-bool pages_all_present(const struct map_entry *entry, uint32_t first, uint32_t end)
+bool pages_all_readable(const struct map_entry *entry, uint32_t first, uint32_t end)
 {
 	_Atomic uint8_t *states = map_states(entry);
 	end = map_within(entry, end);
@@ -136,7 +165,7 @@ bool pages_all_present(const struct map_entry *entry, uint32_t first, uint32_t e
 		uint8_t state = atomic_load_explicit(&states[block], memory_order_acquire);
 		if (state == PAGE_CLEAN_UNUSED && atomic_compare_exchange_strong(&states[block], &state, PAGE_CLEAN))
 			continue;
-		if (!is_present(state))
+		if (!is_present(state) && place_of(entry, block, state) != IN_BASE)
 			return false;
 	}
 	return true;
@@ -191,21 +220,14 @@ static int writable_fd(int fd)
 	return real.open(path, O_RDWR | O_CLOEXEC);
 }
 
-/* 0, or -1 and errno. */
-static int store(int fd, uint32_t first, uint32_t count, const uint8_t *pages)
+int pages_write(int fd, uint32_t first, uint32_t count, const uint8_t *pages)
 {
-	int target = writable_fd(fd);
-	if (target < 0)
-		return -1;
 	off_t offset = (off_t)first * PAGE_SIZE_BYTES;
 	size_t left = (size_t)count * PAGE_SIZE_BYTES;
 	while (left > 0) {
-		ssize_t written = real.pwrite(target, pages, left, offset);
+		ssize_t written = real.pwrite(fd, pages, left, offset);
 		if (written <= 0 && !(written < 0 && errno == EINTR)) {
-			int error = written == 0 ? ENOSPC : errno;
-			if (target != fd)
-				real.close(target);
-			errno = error;
+			errno = written == 0 ? ENOSPC : errno;
 			return -1;
 		}
 		if (written > 0) {
@@ -214,30 +236,45 @@ static int store(int fd, uint32_t first, uint32_t count, const uint8_t *pages)
 			left -= (size_t)written;
 		}
 	}
+	return 0;
+}
+
+/* 0, or -1 and errno. */
+static int store(int fd, uint32_t first, uint32_t count, const uint8_t *pages)
+{
+	int target = writable_fd(fd);
+	if (target < 0)
+		return -1;
+	int result = pages_write(target, first, count, pages), error = errno;
 	if (target != fd)
 		real.close(target);
-	return 0;
+	errno = error;
+	return result;
 }
 
 /* Stores those of the pages that are still absent. */
 static void store_unclaimed(const struct asked *asked)
 {
+	if (asked->for_base) {
+		base_store(asked->entry, asked->block, asked->count, buffer);
+		return;
+	}
 	if (asked->fd < 0 || open_files[asked->fd].entry != asked->entry)
 		return;
 	uint32_t end = asked->block + asked->count;
 	for (uint32_t block = asked->block; block < end;) {
-		uint32_t count = claim_run(asked->entry, block, end - block);
+		uint32_t count = claim_run(asked->entry, block, end - block, MISSING_FROM_FILE);
 		if (count == 0) {
 			block++;
 			continue;
 		}
 		if (clean_lsn() != asked->lsn) {
-			pages_set_states(asked->entry, block, block + count, PAGE_ABSENT);
+			pages_set_states(asked->entry, block, block + count, map_absent_state(asked->entry));
 			return;
 		}
 		const uint8_t *pages = buffer + (size_t)(block - asked->block) * PAGE_SIZE_BYTES;
 		bool stored = store(asked->fd, block, count, pages) == 0;
-		pages_set_states(asked->entry, block, block + count, stored ? PAGE_CLEAN : PAGE_ABSENT);
+		pages_set_states(asked->entry, block, block + count, stored ? PAGE_CLEAN : map_absent_state(asked->entry));
 		if (stored)
 			evict_count(count);
 		block += count;
@@ -284,12 +321,14 @@ void pages_forget_fd(int fd)
 			ring_at(i)->fd = -1;
 }
 
-static enum wire_result ask(int fd, const struct map_entry *entry, uint32_t block, uint32_t count, bool claimed, int64_t deadline_ms)
+static enum wire_result ask(int fd, const struct map_entry *entry, uint32_t block, uint32_t count, enum page_place missing, bool claimed,
+                            int64_t deadline_ms)
 {
+	bool for_base = missing == MISSING_FROM_BASE;
 	struct page_request request = {
 		.op = OP_GET_PAGES,
 		.request_id = ++last_request_id,
-		.lsn = clean_lsn(),
+		.lsn = for_base ? base_lsn() : clean_lsn(),
 		.spc = entry->spc,
 		.db = entry->db,
 		.rel = entry->source_rel,
@@ -301,18 +340,12 @@ static enum wire_result ask(int fd, const struct map_entry *entry, uint32_t bloc
 	enum wire_result result = wire_send(&request, sizeof request, deadline_ms);
 	if (result != WIRE_OK)
 		return result;
-	*ring_at(ring_length++) = (struct asked){request.request_id, entry, fd, block, count, request.lsn, claimed};
+	*ring_at(ring_length++) = (struct asked){request.request_id, entry, fd, block, count, request.lsn, for_base, claimed};
 	return WIRE_OK;
 }
 
 /* No page of this timeline can be newer than the LSN that it was asked at. */
-static bool is_plausible(const uint8_t *page, uint64_t asked_lsn)
-{
-	uint32_t high, low;
-	memcpy(&high, page, 4);
-	memcpy(&low, page + 4, 4);
-	return (((uint64_t)high << 32) | low) <= asked_lsn;
-}
+static bool is_plausible(const uint8_t *page, uint64_t asked_lsn) { return page_lsn(page) <= asked_lsn; }
 
 static enum wire_result receive_refusal(uint32_t length, int64_t deadline_ms)
 {
@@ -365,15 +398,24 @@ static enum wire_result receive_prefetched(int64_t deadline_ms)
 	return result == WIRE_LOST ? WIRE_LOST : WIRE_OK;
 }
 
+/* Ends the claims of a fetch for the base. Pages that the base cannot get are fetched into the local file next. */
+static enum wire_result store_in_base(const struct map_entry *entry, uint32_t block, uint32_t count, enum wire_result result)
+{
+	bool stays_shared = result == WIRE_LOST || (result == WIRE_OK && base_store(entry, block, count, buffer));
+	pages_set_states(entry, block, block + count, stays_shared ? PAGE_ABSENT : PAGE_UNSHARED);
+	return result == WIRE_LOST ? WIRE_LOST : WIRE_OK;
+}
+
 /* Fetches blocks that we have claimed and makes them present; or returns the claims. *error is set when storing failed. */
-static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uint32_t block, uint32_t count, int64_t deadline_ms, int *error)
+static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uint32_t block, uint32_t count, enum page_place missing,
+                                      int64_t deadline_ms, int *error)
 {
 	struct asked asked;
 	enum wire_result result = WIRE_OK;
 	while (result == WIRE_OK && ring_length == MAX_ASKED)
 		result = receive_prefetched(deadline_ms);
 	if (result == WIRE_OK)
-		result = ask(fd, entry, block, count, true, deadline_ms);
+		result = ask(fd, entry, block, count, missing, true, deadline_ms);
 	while (result == WIRE_OK) {
 		result = receive(&asked, deadline_ms);
 		if (asked.claimed)
@@ -383,21 +425,23 @@ static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uin
 		else if (result == WIRE_REFUSED)
 			result = WIRE_OK; /* only a prefetch */
 	}
+	if (missing == MISSING_FROM_BASE)
+		return store_in_base(entry, block, count, result);
 	if (result == WIRE_OK && store(fd, block, count, buffer) != 0)
 		*error = errno;
 	bool stored = result == WIRE_OK && *error == 0;
-	pages_set_states(entry, block, block + count, stored ? PAGE_CLEAN : PAGE_ABSENT);
+	pages_set_states(entry, block, block + count, stored ? PAGE_CLEAN : map_absent_state(entry));
 	if (stored)
 		evict_count(count);
 	return result;
 }
 
-/* Absent blocks from `first` on, at most `limit`. */
-static uint32_t absent_run(const struct map_entry *entry, uint32_t first, uint32_t limit)
+/* Blocks from `first` on that are missing from one place, at most `limit`; and that place. */
+static uint32_t missing_run(const struct map_entry *entry, uint32_t first, uint32_t limit, enum page_place *missing)
 {
-	_Atomic uint8_t *states = map_states(entry);
+	*missing = first < entry->blocks ? pages_place(entry, first) : IN_FILE;
 	uint32_t count = 0;
-	while (count < limit && first + count < entry->blocks && atomic_load(&states[first + count]) == PAGE_ABSENT)
+	while (is_missing(*missing) && count < limit && first + count < entry->blocks && pages_place(entry, first + count) == *missing)
 		count++;
 	return count;
 }
@@ -416,8 +460,9 @@ static void read_ahead(int fd, struct open_file *file, int64_t deadline_ms)
 			block = asked->block + asked->count;
 			continue;
 		}
-		uint32_t count = absent_run(file->entry, block, MAX_RUN);
-		if (count == 0 || ask(fd, file->entry, block, count, false, deadline_ms) != WIRE_OK)
+		enum page_place missing;
+		uint32_t count = missing_run(file->entry, block, MAX_RUN, &missing);
+		if (count == 0 || ask(fd, file->entry, block, count, missing, false, deadline_ms) != WIRE_OK)
 			return;
 		block += count;
 	}
@@ -425,19 +470,18 @@ static void read_ahead(int fd, struct open_file *file, int64_t deadline_ms)
 
 /* --- reading --- */
 
-/* The first absent block of the range, else the first claimed one, else `end`. */
+/* The first missing block of the range, else the first claimed one, else `end`. */
 static uint32_t first_wanted(const struct map_entry *entry, uint32_t first, uint32_t end, bool *absent)
 {
-	_Atomic uint8_t *states = map_states(entry);
 	uint32_t claimed = end;
 	*absent = false;
 	for (uint32_t block = first; block < end; block++) {
-		uint8_t state = atomic_load_explicit(&states[block], memory_order_acquire);
-		if (state == PAGE_ABSENT) {
+		enum page_place place = pages_place(entry, block);
+		if (is_missing(place)) {
 			*absent = true;
 			return block;
 		}
-		if (!is_present(state) && claimed == end)
+		if (place == IN_TRANSIT && claimed == end)
 			claimed = block;
 	}
 	return claimed;
@@ -452,9 +496,8 @@ static uint32_t next_run(const struct open_file *file, uint32_t block, bool cont
 {
 	bool doubles = continues_read;
 	if (!doubles && block >= file->miss_end && block - file->miss_end <= MAX_SKIP) {
-		_Atomic uint8_t *states = map_states(file->entry);
 		uint32_t between = file->miss_end;
-		while (between < block && atomic_load_explicit(&states[between], memory_order_relaxed) != PAGE_ABSENT)
+		while (between < block && !is_missing(pages_place(file->entry, between)))
 			between++;
 		if (between < block)
 			return block - file->miss_end <= SMALL_STEP ? file->run : 1;
@@ -485,10 +528,11 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		if (limit < end - block)
 			limit = end - block < MAX_RUN ? end - block : MAX_RUN;
 		limit = map_within(entry, block + limit) - block;
-		uint32_t count = claim_run(entry, block, limit);
+		enum page_place missing = pages_place(entry, block);
+		uint32_t count = is_missing(missing) ? claim_run(entry, block, limit, missing) : 0;
 		if (count == 0)
 			return WIRE_OK;
-		result = fetch_claimed(fd, entry, block, count, deadline_ms, error);
+		result = fetch_claimed(fd, entry, block, count, missing, deadline_ms, error);
 		file->miss_end = block + count;
 		file->run = limit;
 	}
@@ -508,8 +552,10 @@ static int give_up(const struct map_entry *entry, uint32_t block, const char *re
 static uint32_t count_missing(const struct map_entry *entry, uint32_t first, uint32_t end)
 {
 	uint32_t count = 0;
-	for (uint32_t block = first; block < end; block++)
-		count += !is_present(atomic_load_explicit(&map_states(entry)[block], memory_order_relaxed));
+	for (uint32_t block = first; block < end; block++) {
+		enum page_place place = pages_place(entry, block);
+		count += place != IN_FILE && place != IN_BASE;
+	}
 	return count;
 }
 
@@ -520,7 +566,7 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 	seen_blocks = entry->blocks;
 	if (end > seen_blocks)
 		end = seen_blocks;
-	if (pages_all_present(entry, first, end)) {
+	if (pages_all_readable(entry, first, end)) {
 		if (first < end)
 			evict_count_reads(end - first, 0);
 		return 0;
@@ -533,7 +579,7 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 		bool absent;
 		uint32_t block = first_wanted(entry, first, end, &absent);
 		if (block == end) {
-			if (!pages_all_present(entry, first, end))
+			if (!pages_all_readable(entry, first, end))
 				continue; /* some have left again */
 			errno = saved;
 			return 0;
@@ -579,7 +625,7 @@ void pages_prefetch(int fd, uint32_t first, uint32_t end)
 {
 	const struct map_entry *entry = open_files[fd].entry;
 	end = map_within(entry, end);
-	if (first >= end || pages_all_present(entry, first, end) || now_ms() < no_prefetch_before_ms)
+	if (first >= end || pages_all_readable(entry, first, end) || now_ms() < no_prefetch_before_ms)
 		return;
 	int saved = errno;
 	sigset_t signals;
@@ -588,7 +634,8 @@ void pages_prefetch(int fd, uint32_t first, uint32_t end)
 	enum wire_result result = wire_connect(deadline_ms);
 	for (uint32_t block = first; result == WIRE_OK && block < end;) {
 		uint32_t left = end - block;
-		uint32_t count = absent_run(entry, block, left < MAX_RUN ? left : MAX_RUN);
+		enum page_place missing;
+		uint32_t count = missing_run(entry, block, left < MAX_RUN ? left : MAX_RUN, &missing);
 		if (count == 0 || find_asked(entry, block) != NULL) {
 			block++;
 			continue;
@@ -597,7 +644,7 @@ void pages_prefetch(int fd, uint32_t first, uint32_t end)
 		while (result == WIRE_OK && ring_length > 0 && (ring_length == MAX_ASKED || asked_pages() + count > MAX_ASKED_PAGES))
 			result = receive_prefetched(deadline_ms);
 		if (result == WIRE_OK)
-			result = ask(fd, entry, block, count, false, deadline_ms);
+			result = ask(fd, entry, block, count, missing, false, deadline_ms);
 		block += count;
 	}
 	if (result != WIRE_OK)
@@ -622,6 +669,7 @@ void pages_await_prefetched(void)
 int pages_keep(int fd, uint32_t first, uint32_t end)
 {
 	do {
+		pages_unshare(open_files[fd].entry, first, end);
 		if (pages_ensure(fd, first, end) != 0)
 			return -1;
 	} while (!pages_all_kept(open_files[fd].entry, first, end));
@@ -662,7 +710,7 @@ void pages_release(struct claim *claim, uint32_t present_end)
 	for (uint32_t block = claim->first; block < claim->end; block++) {
 		if (is_present(atomic_load(&states[block])))
 			continue;
-		set_state(&states[block], block < present_end ? PAGE_PRESENT : PAGE_ABSENT);
+		set_state(&states[block], block < present_end ? PAGE_PRESENT : map_absent_state(claim->entry));
 		written += block < present_end;
 	}
 	evict_count(written);

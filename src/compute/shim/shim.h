@@ -4,6 +4,7 @@
  *   wrap.c     the libc calls on descriptors that Postgres makes, each deciding whether it is about a mapped relation file
  *   names.c    the libc calls on names, likewise
  *   pages.c    the states of pages: claims, waiting, making pages present, keeping writers and fetches apart
+ *   base.c     pages that are shared with other computes
  *   evict.c    pages leave that nobody uses
  *   clean.c    pages that were written can leave, too
  *   grow.c     and so can those that are new since the start
@@ -51,6 +52,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdio.h>
+#include <string.h>
 #include <sys/epoll.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
@@ -158,6 +160,9 @@ static inline uint32_t map_within(const struct map_entry *entry, uint32_t end)
 	return end < blocks ? end : blocks;
 }
 
+/* The state of a page that is absent again. It may have been written meanwhile, so it is never read from the base. */
+static inline uint8_t map_absent_state(const struct map_entry *entry) { return entry->base_blocks > 0 ? PAGE_UNSHARED : PAGE_ABSENT; }
+
 static inline bool map_grows(void) { return map != NULL && (map->flags & MAP_GROWS) != 0; }
 /* True when the map may grow by the file that the path names, and its key. */
 bool map_may_get(const char *path, struct file_key *key);
@@ -252,11 +257,28 @@ static inline struct open_file *tracked(int fd)
 	return &open_files[fd];
 }
 
-/* Makes blocks [first, end) of the file present. -1 and errno (EIO, or what the local write failed with) when it cannot. */
+static inline uint64_t page_lsn(const void *page)
+{
+	uint32_t halves[2];
+	memcpy(halves, page, sizeof halves);
+	return (uint64_t)halves[0] << 32 | halves[1];
+}
+
+/* Where a page can be read, or where it is stored when it has been fetched. */
+enum page_place { IN_FILE, IN_BASE, MISSING_FROM_FILE, MISSING_FROM_BASE, IN_TRANSIT };
+
+/* `block` is within the entry. */
+enum page_place pages_place(const struct map_entry *entry, uint32_t block);
+/* Absent blocks of [first, end) are no longer read from the base. */
+void pages_unshare(const struct map_entry *entry, uint32_t first, uint32_t end);
+/* Writes whole pages. 0, or -1 and errno. */
+int pages_write(int fd, uint32_t first, uint32_t count, const uint8_t *pages);
+
+/* Makes blocks [first, end) readable, in the file or in the base. -1 and errno (EIO, or what the local write failed with) when it cannot. */
 int pages_ensure(int fd, uint32_t first, uint32_t end);
 /* After a read of what was made present: false when some of it may have left meanwhile, and the read has to be made again. */
 bool pages_stayed(int fd);
-/* The same as pages_ensure, and none of the blocks leaves as long as there is a hold (evict_hold). */
+/* The same as pages_ensure, but all blocks are in the file, and none leaves as long as there is a hold (evict_hold). */
 int pages_keep(int fd, uint32_t first, uint32_t end);
 
 /* Asks for those of blocks [first, end) that are absent, without waiting and without claims. */
@@ -282,11 +304,36 @@ void pages_release(struct claim *claim, uint32_t present_end);
 /* The file ends before them, or is another one. */
 void pages_release_cut(struct claim *claim);
 
-bool pages_all_present(const struct map_entry *entry, uint32_t first, uint32_t end);
+/* True when all are in the file or in the base. */
+bool pages_all_readable(const struct map_entry *entry, uint32_t first, uint32_t end);
 /* True when all are present, and none of them can leave before it is made clean. */
 bool pages_all_kept(const struct map_entry *entry, uint32_t first, uint32_t end);
 /* By whoever has claimed them. */
 void pages_set_states(const struct map_entry *entry, uint32_t first, uint32_t end, uint8_t to);
+
+/* --- base.c --- */
+
+#define READ_AGAIN (-2)
+
+void base_load(void);
+bool base_owns_fd(int fd);
+/* The number is about to be given to another file. */
+void base_leave_fd(int fd);
+uint64_t base_lsn(void);
+/* The place of a block whose state is PAGE_ABSENT. */
+enum page_place base_place(const struct map_entry *entry, uint32_t block);
+/* Stores pages that were fetched at base_lsn. Signals are blocked. */
+bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, const uint8_t *pages);
+/* Evicts about `most` pages at most, if the base exceeds its limit. Signals are blocked. */
+void base_evict(uint32_t most);
+/* True when pages from this offset on may be in the base. The next two functions require it. */
+bool base_covers(int fd, off_t offset);
+/* Like preadv, after pages_ensure; `length` is the sum of the parts. READ_AGAIN when a page has moved meanwhile. */
+ssize_t base_read(int fd, const struct iovec *parts, int count, off_t offset, size_t length);
+/* Like posix_fadvise with POSIX_FADV_WILLNEED. */
+int base_advise(int fd, off_t offset, size_t length);
+/* True when the write only changes hints of a page that is in the base, and can be skipped. */
+bool base_absorbs_write(int fd, const void *page, size_t length, off_t offset);
 
 /* --- evict.c --- */
 

@@ -198,7 +198,7 @@ int creat64(const char *path, mode_t mode) EXPORT_ALIAS("creat");
 EXPORT int close(int fd)
 {
 	ready();
-	if (fd >= 0 && fd == wire_fd()) { /* whoever closes every number in sight does not mean ours */
+	if ((fd >= 0 && fd == wire_fd()) || base_owns_fd(fd)) { /* whoever closes every number in sight does not mean ours */
 		errno = EBADF;
 		return -1;
 	}
@@ -218,6 +218,8 @@ EXPORT int dup2(int fd, int to)
 	ready();
 	if (to >= 0 && to == wire_fd() && fd != to)
 		wire_drop();
+	if (fd != to)
+		base_leave_fd(to);
 	return remember_duplicate(fd, real.dup2(fd, to));
 }
 
@@ -226,6 +228,8 @@ EXPORT int dup3(int fd, int to, int flags)
 	ready();
 	if (to >= 0 && to == wire_fd() && fd != to)
 		wire_drop();
+	if (fd != to)
+		base_leave_fd(to);
 	return remember_duplicate(fd, real.dup3(fd, to, flags));
 }
 
@@ -290,8 +294,8 @@ EXPORT ssize_t pread(int fd, void *to, size_t length, off_t offset)
 	for (;;) {
 		if (before_read(fd, offset, length) != 0 || decoding_before_read(fd, offset, length) != 0)
 			return -1;
-		ssize_t got = real.pread(fd, to, length, offset);
-		if (got <= 0 || pages_stayed(fd))
+		ssize_t got = base_covers(fd, offset) ? base_read(fd, &(struct iovec){to, length}, 1, offset, length) : real.pread(fd, to, length, offset);
+		if (got != READ_AGAIN && (got <= 0 || pages_stayed(fd)))
 			return got;
 	}
 }
@@ -303,8 +307,8 @@ EXPORT ssize_t preadv(int fd, const struct iovec *parts, int count, off_t offset
 	for (;;) {
 		if (tracked(fd) != NULL && before_read(fd, offset, total_of(parts, count)) != 0)
 			return -1;
-		ssize_t got = real.preadv(fd, parts, count, offset);
-		if (got <= 0 || pages_stayed(fd))
+		ssize_t got = base_covers(fd, offset) ? base_read(fd, parts, count, offset, total_of(parts, count)) : real.preadv(fd, parts, count, offset);
+		if (got != READ_AGAIN && (got <= 0 || pages_stayed(fd)))
 			return got;
 	}
 }
@@ -424,6 +428,8 @@ EXPORT ssize_t pwrite(int fd, const void *from, size_t length, off_t offset)
 {
 	ready();
 	struct write_guard guard;
+	if (base_absorbs_write(fd, from, length, offset))
+		return (ssize_t)length;
 	if (!disk_may_write(fd, offset) || before_write(&guard, fd, offset, length) != 0)
 		return -1;
 	return after_write(&guard, real.pwrite(fd, from, length, offset));
@@ -438,6 +444,8 @@ EXPORT ssize_t pwritev(int fd, const struct iovec *parts, int count, off_t offse
 		return -1;
 	if (tracked(fd) == NULL)
 		return real.pwritev(fd, parts, count, offset);
+	if (count == 1 && base_absorbs_write(fd, parts->iov_base, parts->iov_len, offset))
+		return (ssize_t)parts->iov_len;
 	if (before_write(&guard, fd, offset, total_of(parts, count)) != 0)
 		return -1;
 	return after_write(&guard, real.pwritev(fd, parts, count, offset));
@@ -506,10 +514,12 @@ EXPORT int posix_fadvise(int fd, off_t offset, off_t length, int advice)
 	ready();
 	if (advice == POSIX_FADV_WILLNEED && tracked(fd) != NULL && offset >= 0 && length >= 0) {
 		uint32_t first = first_block(offset), end = length == 0 ? first + MAX_RUN : end_block(offset, (size_t)length);
-		if (!pages_all_present(open_files[fd].entry, first, end)) {
+		if (!pages_all_readable(open_files[fd].entry, first, end)) {
 			pages_prefetch(fd, first, end);
 			return 0;
 		}
+		if (base_covers(fd, offset))
+			return base_advise(fd, offset, length == 0 ? MAX_RUN * PAGE_SIZE_BYTES : (size_t)length);
 	}
 	return real.posix_fadvise(fd, offset, length, advice);
 }
@@ -523,8 +533,11 @@ static size_t before_copy(int from, const off_t *from_offset, int to, const off_
 		length = MAX_COPY_BYTES;
 	if (reads) {
 		off_t at = from_offset == NULL ? position_of(from) : *from_offset;
-		if (before_read(from, at, length) != 0 || (at >= 0 && pages_keep(from, first_block(at), end_block(at, length)) != 0))
-			return 0;
+		if (at >= 0 && length > 0) {
+			if (pages_keep(from, first_block(at), end_block(at, length)) != 0)
+				return 0;
+			open_files[from].read_end = end_block(at, length);
+		}
 	}
 	if (writes) {
 		off_t at = to_offset == NULL ? position_of(to) : *to_offset;

@@ -53,6 +53,12 @@ export interface ChangesOptions {
   readonly rangesMax?: number;
   /** How long it works before it lets others; 0, for tests: as short as can be. */
   readonly sliceMs?: number;
+  /** `next` throws TooManyChanges when it has passed more blocks than this, including those that no longer exist. */
+  readonly keysMax?: number;
+}
+
+export class TooManyChanges extends Error {
+  override name = 'TooManyChanges';
 }
 
 /** A part of history that changes are looked for in: LSNs `floor < LSN <= lsn`. */
@@ -76,6 +82,7 @@ export class ChangeScan {
   readonly #fromLsn: Lsn;
   readonly #toLsn: Lsn;
   readonly #rangesMax: number;
+  #keysLeft: number;
   readonly #windows: readonly Window[];
   readonly #clock: SliceClock;
   readonly #sizes: ChangedKeys;
@@ -90,6 +97,7 @@ export class ChangeScan {
     this.#fromLsn = fromLsn;
     this.#toLsn = toLsn;
     this.#rangesMax = rangesMax;
+    this.#keysLeft = options.keysMax ?? Infinity;
     this.#clock = new SliceClock(sliceMs);
     this.#windows = windowsOf(timeline, fromLsn, toLsn);
     this.#sizes = new ChangedKeys(this.#windows, after === undefined ? SIZES : sizesAfter(after), this.#clock);
@@ -178,6 +186,7 @@ export class ChangeScan {
           next = blk + 1;
         }
       }
+      if (--this.#keysLeft < 0) throw new TooManyChanges('too many blocks have changed');
       blocks.advance();
     }
   }
@@ -199,7 +208,7 @@ export function commonPoint(
 }
 
 /** The timeline and its ancestors, nearest first, and up to where each counts. */
-function pathOf(timeline: Timeline, lsn: Lsn): { timeline: Timeline; lsn: Lsn }[] {
+export function pathOf(timeline: Timeline, lsn: Lsn): { timeline: Timeline; lsn: Lsn }[] {
   const inherited = timeline.ancestry().map((step) => ({ timeline: step.timeline, lsn: Math.min(lsn, step.endLsn) }));
   return [{ timeline, lsn }, ...inherited];
 }

@@ -10,6 +10,7 @@ const SCOPES = {
   waitLsn: TIMELINE_READERS,
   standbyStart: TIMELINE_READERS,
   basebackup: TIMELINE_READERS,
+  chooseBase: TIMELINE_READERS,
   leaseLsn: TIMELINE_READERS,
   releaseLsn: TIMELINE_READERS,
   createTimeline: CONTROL,

@@ -21,6 +21,7 @@ import type {
   TimelineSizes,
 } from '../../api/pageserver.ts';
 import { encodeBasebackup } from '../../api/basebackup.ts';
+import type { BaseRequest } from '../../api/bases.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import type { RpcContext, RpcMethod, RpcReply } from '../../base/net/rpc.ts';
@@ -28,6 +29,7 @@ import { decodeControlFile } from '../../postgres/control-file.ts';
 import { formatLsn, segmentStart } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { decodeCheckpointState } from '../ingest/checkpoint-state.ts';
+import { chooseBase } from './base-choice.ts';
 import { takeBasebackup } from './basebackup.ts';
 import { changedRows } from './changed-rows.ts';
 import { changesPage } from './changes-page.ts';
@@ -266,6 +268,13 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
       const tookMs = Math.round(performance.now() - startMs);
       log.debug({ timelineId: params.timelineId, bytes: attachment.length, tookMs }, 'basebackup');
       return { result: header, attachment };
+    },
+
+    async chooseBase(request: BaseRequest, { signal }: RpcContext): Promise<RpcReply> {
+      const timeline = timelines.get(request.timelineId);
+      await timeline.waitLsn(request.lsn, ANCESTOR_WAIT_MS, signal);
+      const { changed, ...result } = await repairing(() => chooseBase(timeline, request));
+      return { result, attachment: Buffer.from(changed.buffer, changed.byteOffset, changed.byteLength) };
     },
 
     async getPages(

@@ -4,9 +4,12 @@
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
+import { rmSync } from 'node:fs';
+import { dirname, join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
+import { readCacheUse, readPageMap, relationBytes } from '../../../src/compute/pgdata/page-map.ts';
 import { executable } from '../../harness/cli.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
@@ -45,6 +48,43 @@ describe('branches', () => {
       );
     }
     assert.equal(await platform.psql('SELECT count(*) FROM orders'), '0');
+  });
+
+  test('a second branch that only reads fetches no pages and takes no disk, and survives the loss of its base', async () => {
+    await platform.psql(`CREATE TABLE shared WITH (autovacuum_enabled = off) AS
+      SELECT n, repeat('x', 500) AS pad FROM generate_series(1, 30000) n`); // 2,000 pages without hint bits
+    const sums = 'SELECT count(*), sum(n) FROM shared';
+    const readOn = async (name: string) => {
+      const before = new Set(platform.postmasters().map(({ pid }) => pid));
+      await platform.cli(['branches', 'create', '--name', name]);
+      const uri = await connectionString(name);
+      const found = await platform.psql(sums, uri);
+      await platform.psql('CHECKPOINT', uri);
+      const { dataDir } = platform.postmasters().find(({ pid }) => !before.has(pid))!;
+      return { uri, found, dataDir, pageMap: join(dirname(dataDir), 'pages.map') };
+    };
+    const first = await readOn('first-reader');
+    await platform.psql('UPDATE shared SET n = 0 WHERE n = 7');
+    const second = await readOn('second-reader');
+    assert.deepEqual([first.found, second.found], ['30000|450015000', '30000|450014993']);
+    await platform.psql('UPDATE shared SET n = 0 WHERE n = 20000', second.uri);
+    assert.equal(await platform.psql(sums, first.uri), first.found);
+
+    await platform.cli(['endpoints', 'suspend', 'second-reader']); // Every process has added its counts.
+    const { hits, misses } = readCacheUse(second.pageMap)!;
+    assert(hits > 2000 && misses < 100, `${hits} hits, ${misses} misses`);
+    assert(relationBytes(second.dataDir) < 1024 ** 2, `${relationBytes(second.dataDir)} bytes`);
+    const { baseId } = readPageMap(second.pageMap);
+    assert.equal(baseId, readPageMap(first.pageMap).baseId);
+
+    rmSync(join(second.dataDir, '../../../bases', baseId!), { recursive: true });
+    assert.equal(await platform.psql(sums, second.uri), '30000|449994993');
+    assert(
+      platform.postmasters().some(({ dataDir }) => dataDir === second.dataDir),
+      'the kept cache is used',
+    );
+    assert.equal(await platform.psql(sums, first.uri), first.found);
+    for (const name of ['first-reader', 'second-reader']) await platform.cli(['branches', 'delete', name, '--now']);
   });
 
   test('psql reads a branch as it was, writes nothing there, and leaves nothing behind, however it ends', async () => {

@@ -1,6 +1,6 @@
 /** Deleted branches and projects on real storage: they come back whole, also after a crash or restart, and when their time is over their space is free. */
 import assert from 'node:assert/strict';
-import { readdirSync, statSync } from 'node:fs';
+import { existsSync, readdirSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
@@ -68,9 +68,12 @@ test('a deleted project comes back with its rows, branches and connection string
   await platform.psql('INSERT INTO kept VALUES (0, NULL)'); // just before
   const timelineIds = (await get<Branches>(`${path}/branches`)).branches.map((branch) => branch.timeline_id);
 
+  const computes = [platform.dataDir, platform.runDir].map((parent) => join(parent, 'computes')).find(existsSync)!;
+  assert.notDeepEqual(readdirSync(join(computes, 'bases')), []);
   assert.equal((await platform.api('DELETE', path)).status, 200);
   await assert.rejects(platform.psql('SELECT 1', main), /no endpoint has the address/);
   await waitUntil(() => platform.postmasters().length === 0, 'its computes are gone');
+  await waitUntil(() => readdirSync(join(computes, 'bases')).length === 0, 'its shared pages are gone');
   await platform.stop();
   await platform.start(undefined, { STRATA_TEST_RECOVERY_SECONDS: '1' });
   const [deleted] = (await get<Listed>('/projects?recoverable=true')).projects;

@@ -5,7 +5,8 @@ import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
-import { LocalPages } from '../../../src/compute/pgdata/page-map.ts';
+import { BASE_HEADER_BYTES } from '../../../src/compute/pgdata/base-files.ts';
+import { LocalPages, readPageMap } from '../../../src/compute/pgdata/page-map.ts';
 import { parseRelationPath } from '../../../src/postgres/relation.ts';
 import { isAlive, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -89,10 +90,16 @@ suite('a wake', () => {
     ).split('|');
     await suspend();
     for (const name of readdirSync(cacheDir)) rmSync(join(cacheDir, name), { recursive: true, force: true });
+    rmSync(join(dirname(cacheDir), 'bases'), { recursive: true, force: true, maxRetries: 3 });
     await platform.psql('SELECT 1');
     const instanceDir = dirname(platform.postmasters()[0]!.dataDir);
     const file = parseRelationPath(path!)!;
-    const isHere = (block: number): boolean => !new LocalPages(join(instanceDir, 'pages.map')).isAbsent(file, block);
+    const { baseId, entries } = readPageMap(join(instanceDir, 'pages.map'));
+    const { basePage } = entries.find(({ db, rel, fork }) => db === file.db && rel === file.rel && fork === 0)!;
+    const baseStates = join(dirname(cacheDir), 'bases', baseId!, 'states');
+    const isHere = (block: number): boolean =>
+      readFileSync(baseStates)[BASE_HEADER_BYTES + basePage + block]! > 0 ||
+      !new LocalPages(join(instanceDir, 'pages.map')).isAbsent(file, block);
     await waitUntil(() => isHere(0) && isHere(Number(pages) - 1), 'the pages of the table are here');
     assert.equal(await platform.psql('SELECT count(*), sum(n), min(length(pad)) FROM used'), '20000|200010000|500');
     await platform.psql('DROP TABLE used');

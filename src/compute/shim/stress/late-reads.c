@@ -4,13 +4,16 @@
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <sys/syscall.h>
 #include <sys/types.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
-static void read_all(int fd)
+/* By name, because the read that comes late may be one of the base. */
+static void read_all(void)
 {
+	int fd = open("base/5/16384", O_RDWR);
 	static char page[8192];
 	ssize_t (*shim_read)(int, void *, size_t, off_t);
 	*(void **)&shim_read = dlsym(RTLD_DEFAULT, "pread64");
@@ -27,7 +30,7 @@ ssize_t pread(int fd, void *to, size_t length, off_t offset)
 		pid_t child = fork();
 		if (child == 0) {
 			reads = 1u << 31; /* none of its own comes late */
-			read_all(fd);
+			read_all();
 			_exit(0);
 		}
 		while (waitpid(child, NULL, 0) < 0 && errno == EINTR)

@@ -1,13 +1,15 @@
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
-import { closeSync, mkdirSync, mkdtempSync, openSync, readSync, rmSync, writeFileSync } from 'node:fs';
+import { randomBytes } from 'node:crypto';
+import { closeSync, mkdirSync, mkdtempSync, openSync, readFileSync, readSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
-import { after, before, test } from 'node:test';
+import { basename, join } from 'node:path';
+import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import type { PageRange } from '../../../api/pages.ts';
 import { BLOCK_SIZE } from '../../../postgres/page-size.ts';
+import { allocatedBaseBytes, closeBase, createBaseFiles, limitBase, shareForks } from '../../pgdata/base-files.ts';
 import {
   createPageMap,
   createRelationFolders,
@@ -18,15 +20,18 @@ import {
 } from '../../pgdata/page-map.ts';
 import { buildShim } from '../build.ts';
 import { shimEnvironment, TEST_TIMELINE, TEST_TOKEN } from '../../../../test/harness/shim-cluster.ts';
+import { waitUntil } from '../../../../test/harness/platform.ts';
 import { type Fault, TestPageServer } from '../../../../test/harness/shim-page-server.ts';
 
 const PATH = 'base/5/16384';
 const RELATION = { spc: 1663, db: 5, rel: 16384, fork: 0 };
 const ROUND_MS = 300;
+const BASE_LSN = 50;
 const root = mkdtempSync(join(tmpdir(), 'strata-stress-'));
 let shim: string;
 let program: string;
 let lateReads: string;
+let tornWrites: string;
 
 before(async () => {
   shim = await buildShim(root);
@@ -35,14 +40,11 @@ before(async () => {
   const flags = ['-std=gnu11', '-O1', '-Wall', '-Wextra', '-Werror'];
   await promisify(execFile)('cc', [...flags, '-o', program, source, '-lpthread']);
   lateReads = join(root, 'late-reads.so');
-  await promisify(execFile)('cc', [
-    ...flags,
-    '-fPIC',
-    '-shared',
-    '-o',
-    lateReads,
-    join(import.meta.dirname, 'late-reads.c'),
-  ]);
+  tornWrites = join(root, 'torn-writes.so');
+  for (const library of [lateReads, tornWrites]) {
+    const input = join(import.meta.dirname, `${basename(library, '.so')}.c`);
+    await promisify(execFile)('cc', [...flags, '-fPIC', '-shared', '-o', library, input]);
+  }
 });
 
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -63,6 +65,78 @@ function originalPages(range: PageRange): Buffer {
   return Buffer.from(words.buffer);
 }
 
+/** Whether the block differs between the base and the start of the computes that are checked. */
+const isChanged = (block: number): boolean => block % 41 < 2 || block % 1000 > 950;
+
+/** At the base's LSN, changed blocks have other bytes. */
+function withBasePages(atStart: (range: PageRange) => Buffer): (range: PageRange) => Buffer {
+  return (range) => {
+    if (range.lsn !== BASE_LSN) return atStart(range);
+    const pages = originalPages({ ...range, lsn: 100 });
+    for (let page = 0; page < range.count; page++) {
+      if (isChanged(range.blk + page)) pages.fill(0xee, page * BLOCK_SIZE + 8, (page + 1) * BLOCK_SIZE);
+    }
+    return pages;
+  };
+}
+
+interface TestBase {
+  readonly directory: string;
+  /** For a compute at the base's LSN, and for one that starts later. */
+  readonly unchanged: readonly RelationFork[];
+  readonly changed: readonly RelationFork[];
+}
+
+/** Another fork comes first, and the base has no room for the last blocks. */
+function createBase(blocks: number): TestBase {
+  const directory = join(root, randomBytes(16).toString('hex'));
+  const point = { timelineId: TEST_TIMELINE, lsn: BASE_LSN, stamp: '' };
+  const forks = [
+    { ...RELATION, rel: 1, blocks: 5 },
+    { ...RELATION, blocks: blocks - 10 },
+  ];
+  const description = createBaseFiles(directory, { projectId: 'project', point }, forks);
+  const share = (changed: readonly number[]): RelationFork[] => {
+    const words = changed.flatMap((block) => [...Object.values(RELATION), block, block + 1]);
+    return shareForks(directory, description, [{ ...RELATION, blocks }], Uint32Array.from(words));
+  };
+  const all = Array.from({ length: blocks }, (_, block) => block);
+  return { directory, unchanged: share([]), changed: share(all.filter(isChanged)) };
+}
+
+let readerCount = 0;
+
+/** A compute of its own that copies the file to its standard output. */
+function startReader(base: TestBase, relations: readonly RelationFork[], port: number, extra = {}) {
+  const dataDir = join(root, `reader-${readerCount++}`);
+  const pageMap = `${dataDir}.map`;
+  const baseId = basename(base.directory);
+  createPageMap(pageMap, { startLsn: 100, timelineId: TEST_TIMELINE, relations, baseId, filesOnFirstUse: true });
+  createRelationFolders(dataDir, 17, relations);
+  const env = shimEnvironment({ shim, dataDir, pageMap, port, extra: { STRATA_BASE: base.directory, ...extra } });
+  // Reads begin and end in the middle of pages.
+  const child = spawn('dd', [`if=${PATH}`, 'bs=50000'], {
+    cwd: dataDir,
+    env: { PATH: '/usr/bin:/bin', ...env },
+    stdio: ['ignore', 'pipe', 'ignore'],
+  });
+  const chunks: Buffer[] = [];
+  child.stdout.on('data', (chunk: Buffer) => chunks.push(chunk));
+  const output = new Promise<Buffer>((resolve) => child.once('close', () => resolve(Buffer.concat(chunks))));
+  return { child, output, dataDir, pageMap };
+}
+
+/** Other computes fill the base, also with the changed blocks, and are killed. */
+async function killFillers(base: TestBase, port: number): Promise<void> {
+  for (let count = 0; count < 4; count++) {
+    const { child, output, dataDir } = startReader(base, base.unchanged, port);
+    await sleep(Math.random() * 100);
+    child.kill('SIGKILL');
+    await output;
+    rmSync(dataDir, { recursive: true });
+  }
+}
+
 function seededRandom(seed: number): () => number {
   let state = seed;
   return () => {
@@ -81,6 +155,8 @@ interface StressOptions {
   readonly limit?: number;
   /** The file begins with fewer blocks than may be here, and in every other pair of rounds the map does not have it. */
   readonly grows?: boolean;
+  /** Pages that its base may hold; 0: all. Without it, there is no base. */
+  readonly baseLimit?: number;
 }
 
 /** Rounds are short, each with a file of which no page is there: only while pages are absent is there anything to get wrong. */
@@ -93,7 +169,7 @@ async function stress(options: StressOptions): Promise<string> {
     closeSync(file);
     return pages;
   };
-  const server = new TestPageServer(options.limit === undefined ? originalPages : storedPages, {
+  const server = new TestPageServer(withBasePages(options.limit === undefined ? originalPages : storedPages), {
     token: TEST_TOKEN,
     fault: options.fault,
   });
@@ -115,11 +191,14 @@ async function stress(options: StressOptions): Promise<string> {
       const { grows = false } = options;
       const blocks = grows ? 20 : options.blocks;
       const isNew = grows && round % 4 < 2;
-      const relations: RelationFork[] = [{ ...RELATION, rel: RELATION.rel + Number(isNew), blocks }];
+      const base = options.baseLimit === undefined ? undefined : createBase(blocks);
+      if (base !== undefined) limitBase(base.directory, options.baseLimit);
+      const baseId = base && basename(base.directory);
+      const relations = base?.changed ?? [{ ...RELATION, rel: RELATION.rel + Number(isNew), blocks }];
       const pages = (): Buffer => originalPages({ ...RELATION, lsn: 100, blk: 0, count: blocks });
       const pageMap = `${dataDir}.map`;
       const filesOnFirstUse = round % 2 === 1;
-      createPageMap(pageMap, { startLsn: 100, timelineId: TEST_TIMELINE, relations, filesOnFirstUse, grows });
+      createPageMap(pageMap, { startLsn: 100, timelineId: TEST_TIMELINE, relations, baseId, filesOnFirstUse, grows });
       (filesOnFirstUse ? createRelationFolders : createSparseRelationFiles)(dataDir, 17, relations);
       if (isNew) writeFileSync(join(dataDir, PATH), pages());
       const env = shimEnvironment({
@@ -127,14 +206,19 @@ async function stress(options: StressOptions): Promise<string> {
         dataDir,
         pageMap,
         port: server.port,
-        extra: options.limit === undefined ? {} : { STRATA_CACHE_SIZE: String(options.limit * BLOCK_SIZE) },
+        extra: {
+          ...(options.limit === undefined ? {} : { STRATA_CACHE_SIZE: String(options.limit * BLOCK_SIZE) }),
+          ...(base === undefined ? {} : { STRATA_BASE: base.directory }),
+        },
       });
       const args = [PATH, String(options.blocks), '6', String(ROUND_MS), String(seed + round)];
       if (options.limit !== undefined) {
         writeFileSync(storage, pages());
         args.push(storage);
       }
-      reports.push(await run(args, dataDir, env));
+      const [report] = await Promise.all([run(args, dataDir, env), base && killFillers(base, server.port)]);
+      reports.push(report);
+      if (base !== undefined) rmSync(base.directory, { recursive: true });
       evictions += readCacheUse(pageMap)!.evictions;
       assert.equal(reusePageMap(pageMap, { timelineId: TEST_TIMELINE, grows }).kind, 'ready');
       rmSync(dataDir, { recursive: true });
@@ -174,6 +258,15 @@ test(`nor when the file and the map grow meanwhile (seed ${seed})`, async (t) =>
   t.diagnostic(await stress({ name: 'grows', blocks: 3000, rounds: 8, fault: () => 'none', limit: 100, grows: true }));
 });
 
+test(`nor with a base that other computes fill until they are killed (seed ${seed})`, async (t) => {
+  t.diagnostic(await stress({ name: 'base', blocks: 3000, rounds: 2, fault: () => 'none', baseLimit: 0 }));
+});
+
+test(`nor when pages leave both the base and the compute's file (seed ${seed})`, async (t) => {
+  const limits = { limit: 100, baseLimit: 300 };
+  t.diagnostic(await stress({ name: 'base-limit', blocks: 2000, rounds: 2, fault: () => 'none', ...limits }));
+});
+
 test(`nor when the pageserver lies, stalls and hangs up (seed ${seed})`, async (t) => {
   const random = seededRandom(seed);
   const faults: Fault[] = ['disconnect', 'short', 'wrong-id', 'wrong-length', 'error', 'slow'];
@@ -183,4 +276,84 @@ test(`nor when the pageserver lies, stalls and hangs up (seed ${seed})`, async (
 
 test(`nor when it is killed and started again (seed ${seed})`, async (t) => {
   t.diagnostic(await stress({ name: 'restarts', blocks: 20_000, rounds: 4, fault: () => 'none', restartEveryMs: 60 }));
+});
+
+describe('computes that share a base', () => {
+  const blocks = 600;
+  const expected = originalPages({ ...RELATION, lsn: 100, blk: 0, count: blocks });
+  const privateBlocks = Array.from({ length: blocks }, (_, at) => at).filter(
+    (at) => isChanged(at) || at >= blocks - 10,
+  );
+  let isBaseGone = false;
+  const server = new TestPageServer(
+    (range) => {
+      if (isBaseGone && range.lsn === BASE_LSN) throw new Error('no longer kept');
+      return withBasePages(originalPages)(range);
+    },
+    { token: TEST_TOKEN },
+  );
+  before(() => server.start());
+  after(() => server.stop());
+
+  /** Returns the number of pages that the compute has in its own file afterwards. */
+  async function readAll(base: TestBase, extra = {}): Promise<number> {
+    const { output, pageMap } = startReader(base, base.changed, server.port, extra);
+    assert((await output).equals(expected), 'the file has the pages of the start LSN');
+    return readCacheUse(pageMap)!.pages;
+  }
+
+  test('fetch only the changed pages once the base is filled', async () => {
+    const base = createBase(blocks);
+    await startReader(base, base.unchanged, server.port).output;
+    const fetched = server.pageCount;
+    assert.equal(await readAll(base), privateBlocks.length);
+    assert.equal(server.pageCount - fetched, privateBlocks.length);
+  });
+
+  test('see no torn page after a kill or a full disk in the middle of a fill', async () => {
+    const base = createBase(blocks);
+    const LD_PRELOAD = `${shim} ${tornWrites}`;
+    const killed = startReader(base, base.changed, server.port, { LD_PRELOAD, TORN_WRITE: 'kill' });
+    await killed.output;
+    assert.equal(killed.child.signalCode, 'SIGKILL');
+    assert.equal(await readAll(base, { LD_PRELOAD, TORN_WRITE: 'full' }), blocks);
+    assert.equal(await readAll(base), privateBlocks.length);
+  });
+
+  test('do not wait for a compute that has stopped in the middle of a fill', async () => {
+    const base = createBase(blocks);
+    const extra = { LD_PRELOAD: `${shim} ${tornWrites}`, TORN_WRITE: 'stop' };
+    const { child, output } = startReader(base, base.changed, server.port, extra);
+    try {
+      await waitUntil(() => readFileSync(`/proc/${child.pid}/stat`, 'latin1').includes(') T '), 'it has stopped');
+      assert((await readAll(base)) > privateBlocks.length);
+    } finally {
+      child.kill('SIGKILL');
+      await output;
+    }
+  });
+
+  test('read more than the limit of the base', async () => {
+    const base = createBase(blocks);
+    limitBase(base.directory, 100);
+    assert.equal(await readAll(base), privateBlocks.length);
+    assert(allocatedBaseBytes(base.directory) < 300 * BLOCK_SIZE);
+  });
+
+  test('use their own files when the base is closed, cut, replaced or deleted, or its LSN is not retained', async () => {
+    const closed = createBase(blocks);
+    closeBase(closed.directory);
+    assert.equal(await readAll(closed), blocks);
+
+    const cut = createBase(blocks);
+    await readAll(cut);
+    assert.equal(await readAll(createBase(blocks), { STRATA_BASE: cut.directory }), blocks);
+    writeFileSync(join(cut.directory, 'pages'), '');
+    assert.equal(await readAll(cut), blocks);
+    rmSync(cut.directory, { recursive: true });
+    assert.equal(await readAll(cut), blocks);
+
+    isBaseGone = true;
+    assert.equal(await readAll(createBase(blocks)), blocks);
+  });
 });

@@ -1,0 +1,37 @@
+/**
+ * How the agent asks the pageserver which base a starting compute should use. A base holds pages of one point in
+ * history, and the computes of a host share it (compute/pgdata/bases.ts).
+ */
+import type { Lsn } from '../postgres/lsn.ts';
+
+export interface BasePoint {
+  /** The timeline that wrote the record which ends at `lsn`. A branch without records is its parent's point. */
+  readonly timelineId: string;
+  readonly lsn: Lsn;
+  /** Identifies the history up to `lsn`. After lost WAL or a restored backup, the same LSN can have other pages. */
+  readonly stamp: string;
+}
+
+export interface BaseRequest {
+  /** Where the compute starts. */
+  readonly timelineId: string;
+  readonly lsn: Lsn;
+  /** The size of all its relations. */
+  readonly totalBlocks: number;
+  /** The bases that the host has for the compute's project. */
+  readonly candidates: readonly BasePoint[];
+}
+
+export interface BaseChoice {
+  /** One of the candidates, or else the point for a new base. */
+  readonly point: BasePoint;
+  /** Indexes of candidates that no compute can use again. */
+  readonly obsolete: readonly number[];
+  /**
+   * The blocks that may differ between the point and the compute's start, in ascending order. Each range is six
+   * numbers: tablespace, database, relation, fork, first block, and the block after the last.
+   */
+  readonly changed: Uint32Array;
+}
+
+export const CHANGED_RANGE_WORDS = 6;

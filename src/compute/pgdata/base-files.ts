@@ -1,0 +1,196 @@
+/**
+ * The files of one base. The shim reads and fills it (shim/base.c). Integers are little-endian. Nothing is synced, so a
+ * base is not used after a reboot. Nor is a copy, which may have been made while the base was being filled.
+ *
+ *   base.json  version (1), projectId, point (api/bases.ts), forksCrc, bootId, and pagesInode, the inode of `pages`. It is
+ *              written last. Its modification time is the last use.
+ *   forks      20 bytes per relation fork, in ascending order: tablespace, database, relation, fork and blocks, u32 each.
+ *              The forks follow each other in `pages` in this order.
+ *   pages      A sparse file of 8192-byte pages, each as the pageserver returns it at the base's LSN.
+ *   states     Mapped by all computes that use the base:
+ *
+ *     offset  size  field
+ *          0     8  magic "STRPBASE"
+ *          8     4  version, 1
+ *         12     4  number of pages, n
+ *         16     8  LSN
+ *         24    16  id, which is the name of the directory. Page maps refer to the base by this id.
+ *         40     4  pages that may be filled; 0: no limit
+ *         44     4  1: the base is closed, and gets no more pages
+ *         48     8  incremented by each eviction
+ *         64     4  pages that are filled
+ *         68     4  the page at which eviction continues; all other bytes of the header are zero
+ *        128     n  one byte per page: 0 empty, 1 filled and not read since eviction last passed it, 2 filled
+ *
+ * The forks have the sizes that the base's first compute saw, which may differ from their sizes at the base's LSN. That
+ * is safe, because a block that was added after that LSN counts as changed.
+ */
+import { closeSync, fchownSync, ftruncateSync, mkdirSync, openSync, readFileSync, statSync } from 'node:fs';
+import { readSync, writeFileSync, writeSync } from 'node:fs';
+import { basename, join } from 'node:path';
+import { crc32 } from 'node:zlib';
+import { type BasePoint, CHANGED_RANGE_WORDS } from '../../api/bases.ts';
+import { writeLsn } from '../../postgres/lsn.ts';
+import { BLOCK_SIZE } from '../../postgres/page-size.ts';
+import type { RelationForkKey } from '../../postgres/relation.ts';
+import { type FileOwner, readBootId, type RelationFork } from './page-map.ts';
+
+export interface BaseDescription {
+  readonly projectId: string;
+  readonly point: BasePoint;
+  readonly forksCrc: number;
+}
+
+interface Place {
+  readonly bootId: string;
+  readonly pagesInode: number;
+}
+
+export const DESCRIPTION_FILE = 'base.json';
+export const BASE_HEADER_BYTES = 128;
+const VERSION = 1;
+const LIMIT_OFFSET = 40;
+const CLOSED_OFFSET = 44;
+const FORK_WORDS = 5;
+/** 8 TB. ext4 has no files of 16 TB. */
+const PAGES_MAX = 2 ** 30;
+const STAT_BLOCK_BYTES = 512;
+
+/** `relations` are in ascending order. The directory's name is 32 hex digits, and it does not exist yet. */
+export function createBaseFiles(
+  directory: string,
+  { projectId, point }: Omit<BaseDescription, 'forksCrc'>,
+  relations: readonly RelationFork[],
+  owner?: FileOwner,
+): BaseDescription {
+  const words: number[] = [];
+  let pageCount = 0;
+  for (const { spc, db, rel, fork, blocks, source } of relations) {
+    if (source !== undefined || blocks === 0 || pageCount + blocks > PAGES_MAX) continue;
+    words.push(spc, db, rel, fork, blocks);
+    pageCount += blocks;
+  }
+  const forks = Uint32Array.from(words);
+  const header = Buffer.alloc(BASE_HEADER_BYTES);
+  header.write('STRPBASE', 0, 'latin1');
+  header.writeUInt32LE(VERSION, 8);
+  header.writeUInt32LE(pageCount, 12);
+  writeLsn(header, point.lsn, 16);
+  header.write(basename(directory), 24, 'hex');
+  mkdirSync(directory, { recursive: true, mode: 0o711 });
+  writeFileSync(join(directory, 'forks'), forks, { mode: 0o600 });
+  createSparseFile(join(directory, 'states'), header, BASE_HEADER_BYTES + pageCount, owner);
+  createSparseFile(join(directory, 'pages'), Buffer.alloc(0), pageCount * BLOCK_SIZE, owner);
+  const description = { projectId, point, forksCrc: crc32(forks) };
+  const text = JSON.stringify({ version: VERSION, ...description, ...placeOf(directory) });
+  writeFileSync(join(directory, DESCRIPTION_FILE), `${text}\n`, { mode: 0o600 });
+  return description;
+}
+
+/** Undefined if the base is incomplete or a copy, has another version, or is from before the last reboot. */
+export function readBaseDescription(directory: string): BaseDescription | undefined {
+  try {
+    const text = readFileSync(join(directory, DESCRIPTION_FILE), 'utf8');
+    const found = JSON.parse(text) as BaseDescription & Place & { readonly version: number };
+    const { bootId, pagesInode } = placeOf(directory);
+    return found.version === VERSION && found.bootId === bootId && found.pagesInode === pagesInode ? found : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+/**
+ * Adds to each fork where the base has its pages, and which of them have changed. `relations` and `changed` are in
+ * ascending order. Throws if the base's list of forks is corrupt.
+ */
+export function shareForks(
+  directory: string,
+  { forksCrc }: BaseDescription,
+  relations: readonly RelationFork[],
+  changed: Uint32Array,
+): RelationFork[] {
+  const bytes = readFileSync(join(directory, 'forks'));
+  if (crc32(bytes) !== forksCrc) throw new Error(`the list of forks in ${directory} has a wrong checksum`);
+  const forks = new Uint32Array(new Uint8Array(bytes).buffer);
+  let at = 0;
+  let firstPage = 0;
+  let changedAt = 0;
+  return relations.map((relation) => {
+    // The main fork of an unlogged relation is a copy of its init fork, and is written without WAL.
+    if (relation.source !== undefined) return relation;
+    for (; at < forks.length && compare(forks, at, relation) < 0; at += FORK_WORDS) firstPage += forks[at + 4]!;
+    if (at === forks.length || compare(forks, at, relation) > 0) return relation;
+    const ranges: [number, number][] = [];
+    for (; changedAt < changed.length; changedAt += CHANGED_RANGE_WORDS) {
+      const order = compare(changed, changedAt, relation);
+      if (order > 0) break;
+      if (order === 0) ranges.push([changed[changedAt + 4]!, changed[changedAt + 5]!]);
+    }
+    return { ...relation, shared: { firstPage, blocks: Math.min(relation.blocks, forks[at + 4]!), changed: ranges } };
+  });
+}
+
+/** False if the base is closed, or if one of its files has been deleted. */
+export function isBaseOpen(directory: string): boolean {
+  try {
+    statSync(join(directory, 'pages'));
+    return withStates(directory, (file) => {
+      const flag = Buffer.alloc(1, 1);
+      readSync(file, flag, 0, 1, CLOSED_OFFSET);
+      return flag[0] === 0;
+    });
+  } catch {
+    return false;
+  }
+}
+
+/** Running computes still read the pages that the base has, and fetch all others into their own files. */
+export function closeBase(directory: string): void {
+  writeWord(directory, CLOSED_OFFSET, 1);
+}
+
+export function limitBase(directory: string, pages: number | undefined): void {
+  writeWord(directory, LIMIT_OFFSET, Math.min(pages ?? 0, PAGES_MAX));
+}
+
+export function allocatedBaseBytes(directory: string): number {
+  const blocksOf = (name: string): number => statSync(join(directory, name), { throwIfNoEntry: false })?.blocks ?? 0;
+  return (blocksOf('pages') + blocksOf('states')) * STAT_BLOCK_BYTES;
+}
+
+function placeOf(directory: string): Place {
+  return { bootId: readBootId(), pagesInode: statSync(join(directory, 'pages')).ino };
+}
+
+function compare(words: Uint32Array, at: number, { spc, db, rel, fork }: RelationForkKey): number {
+  return words[at]! - spc || words[at + 1]! - db || words[at + 2]! - rel || words[at + 3]! - fork;
+}
+
+function createSparseFile(path: string, start: Buffer, length: number, owner: FileOwner | undefined): void {
+  const file = openSync(path, 'wx', 0o600);
+  try {
+    if (owner !== undefined) fchownSync(file, owner.uid, owner.gid);
+    writeFileSync(file, start);
+    ftruncateSync(file, length);
+  } finally {
+    closeSync(file);
+  }
+}
+
+/** A base whose files have been deleted needs no settings. */
+function writeWord(directory: string, offset: number, value: number): void {
+  try {
+    withStates(directory, (file) => writeSync(file, Uint32Array.of(value), 0, 4, offset));
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
+  }
+}
+
+function withStates<T>(directory: string, use: (file: number) => T): T {
+  const file = openSync(join(directory, 'states'), 'r+');
+  try {
+    return use(file);
+  } finally {
+    closeSync(file);
+  }
+}

@@ -1,0 +1,133 @@
+import assert from 'node:assert/strict';
+import { cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, test } from 'node:test';
+import { waitUntil } from '../../../test/harness/platform.ts';
+import { StrataError } from '../../base/errors.ts';
+import { createLog } from '../../base/log.ts';
+import { BLOCKS_PER_SEGMENT } from '../../postgres/relation.ts';
+import { isBaseOpen } from './base-files.ts';
+import { Bases, type BaseUser } from './bases.ts';
+import { createPageMap, readPageMap, type RelationFork, reusePageMap } from './page-map.ts';
+
+const root = mkdtempSync(join(tmpdir(), 'strata-bases-'));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+const USER = userWith();
+const { signal } = new AbortController();
+const fork = (rel: number, blocks: number): RelationFork => ({ spc: 1663, db: 5, rel, fork: 0, blocks });
+
+/** With a pageserver that takes the first candidate, or else the start of the compute. */
+function userWith(changed: readonly number[] = [], pageserver: Partial<BaseUser['pageserver']> = {}): BaseUser {
+  return {
+    projectId: 'one',
+    timelineId: 'a'.repeat(32),
+    pageserver: {
+      chooseBase: async ({ timelineId, lsn, candidates }) => ({
+        point: candidates[0] ?? { timelineId, lsn, stamp: '' },
+        obsolete: [],
+        changed: Uint32Array.from(changed),
+      }),
+      leaseLsn: async () => ({ durationMs: 600_000 }),
+      releaseLsn: async () => {},
+      ...pageserver,
+    },
+  };
+}
+
+function open(name: string): Bases {
+  return new Bases({ directory: join(root, name), user: undefined, log: createLog({ name: 'test', level: 'silent' }) });
+}
+
+test('computes that wake at once get one base, but never that of another project', async () => {
+  const bases = open('at-once');
+  const wakes = Array.from({ length: 20 }, (_, n) => bases.attach(USER, 100 + n, [fork(1, 10)], signal));
+  const ids = new Set((await Promise.all(wakes)).map(({ base }) => base!.id));
+  assert.equal(ids.size, 1);
+  const other = { ...USER, projectId: 'other' };
+  assert(!ids.has((await bases.attach(other, 100, [fork(1, 10)], signal)).base!.id));
+  assert.equal(bases.reattach(other, [...ids][0]!), undefined);
+});
+
+test('a page map shares the unchanged blocks that the base has room for, in every segment', async () => {
+  const size = BLOCKS_PER_SEGMENT;
+  const unlogged = { ...fork(5, 1), source: { rel: 5, fork: 3 } };
+  const bases = open('layout');
+  const user = userWith([1663, 5, 2, 0, 0, 4, 1663, 5, 3, 0, size - 1, size + 2, 1663, 5, 3, 0, size + 9, size + 20]);
+  await bases.attach(user, 100, [fork(1, 7), fork(3, size + 10), fork(4, 6), fork(5, 1)], signal);
+  const { base, relations } = await bases.attach(
+    user,
+    200,
+    [fork(2, 4), fork(3, size + 20), fork(4, 2), unlogged],
+    signal,
+  );
+  const path = join(root, 'layout.map');
+  createPageMap(path, { startLsn: 200, timelineId: user.timelineId, relations, baseId: base!.id });
+  const { entries } = readPageMap(path);
+  const bytes = readFileSync(path);
+  const found = entries.map(({ rel, basePage, statesOffset, blocks }, number) => ({
+    rel,
+    basePage,
+    baseBlocks: bytes.readUInt32LE(128 + number * 48 + 44),
+    unshared: [...bytes.subarray(statesOffset, statesOffset + blocks)].flatMap((state, at) =>
+      state === 4 ? [at] : [],
+    ),
+  }));
+  assert.deepEqual(found, [
+    { rel: 2, basePage: 0, baseBlocks: 0, unshared: [] },
+    { rel: 3, basePage: 7, baseBlocks: size, unshared: [size - 1] },
+    { rel: 3, basePage: 7 + size, baseBlocks: 10, unshared: [0, 1, 9] },
+    { rel: 4, basePage: 17 + size, baseBlocks: 2, unshared: [] },
+    { rel: 5, basePage: 0, baseBlocks: 0, unshared: [] },
+  ]);
+
+  // A claim that was cut short may be that of a written page which was being evicted.
+  const claimed = entries[3]!.statesOffset;
+  writeFileSync(path, bytes.fill(1, claimed, claimed + 1));
+  assert.equal(reusePageMap(path, user).kind, 'ready');
+  assert.equal(readFileSync(path)[claimed], 4);
+});
+
+test('a base outlives a restart of the agent but not a copy or a reboot, and is removed only when it is unused', async () => {
+  const first = open('restart');
+  const { base } = await first.attach(USER, 100, [fork(1, 10)], signal);
+  assert.equal(await first.remove(base!.id), false);
+  base!.release();
+  assert.equal(open('restart').reattach(USER, base!.id)?.id, base!.id);
+
+  cpSync(join(root, 'restart'), join(root, 'copy'), { recursive: true });
+  assert.deepEqual(open('copy').list(), []);
+
+  const file = join(base!.directory, 'base.json');
+  writeFileSync(file, readFileSync(file, 'utf8').replace(/"bootId":"\w+"/, '"bootId":"earlier"'));
+  assert.deepEqual(open('restart').list(), []);
+  await waitUntil(() => !existsSync(base!.directory), 'the base is removed');
+});
+
+test('a base that was deleted behind the agent is replaced by one with another id', async () => {
+  const bases = open('deleted');
+  const { base } = await bases.attach(USER, 100, [fork(1, 10)], signal);
+  base!.release();
+  rmSync(join(root, 'deleted'), { recursive: true });
+  const next = await bases.attach(USER, 100, [fork(1, 10)], signal);
+  assert.deepEqual(readdirSync(join(root, 'deleted')), [next.base!.id]);
+  assert.equal(bases.reattach(USER, base!.id), undefined);
+});
+
+test('a base that cannot be leased gets no more pages or computes, and is removed after its last use', async () => {
+  const bases = open('gone');
+  const user = userWith([], { leaseLsn: () => Promise.reject(new StrataError('history-gone', 'gone')) });
+  const { base } = await bases.attach(user, 100, [fork(1, 10)], signal);
+  await waitUntil(() => !isBaseOpen(base!.directory), 'the base is closed');
+  assert.equal(bases.reattach(user, base!.id), undefined);
+  assert(existsSync(base!.directory));
+  base!.release();
+  await waitUntil(() => !existsSync(base!.directory), 'the base is removed');
+});
+
+test('a compute starts without a base when none can be chosen', async () => {
+  const bases = open('failing');
+  const user = userWith([], { chooseBase: () => Promise.reject(new StrataError('unavailable', 'down')) });
+  assert.deepEqual(await bases.attach(user, 100, [fork(1, 10)], signal), { base: undefined, relations: [fork(1, 10)] });
+});

@@ -1,0 +1,282 @@
+/**
+ * The bases of this host. A base holds pages of one project at one point in its history. A compute that starts at or
+ * after that point reads its unchanged pages from the base, so related computes share disk space and the kernel's page
+ * cache. base-files.ts has the format, and the pageserver chooses the base (pageserver/serve/base-choice.ts).
+ *
+ * A base is a cache. A compute that has none, or whose base is gone, fetches all pages into its own files.
+ */
+import { randomBytes } from 'node:crypto';
+import { existsSync, readdirSync, rmSync, statSync, utimesSync } from 'node:fs';
+import { rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import { setImmediate as yieldToOthers } from 'node:timers/promises';
+import type { BaseChoice, BasePoint } from '../../api/bases.ts';
+import type { PageserverClient } from '../../api/pageserver.ts';
+import { toStrataError } from '../../base/errors.ts';
+import type { Logger } from '../../base/log.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
+import { BLOCK_SIZE } from '../../postgres/page-size.ts';
+import {
+  allocatedBaseBytes,
+  type BaseDescription,
+  closeBase,
+  createBaseFiles,
+  DESCRIPTION_FILE,
+  isBaseOpen,
+  limitBase,
+  readBaseDescription,
+  shareForks,
+} from './base-files.ts';
+import { type LeaseClient, LsnLease } from './lsn-lease.ts';
+import type { FileOwner, RelationFork } from './page-map.ts';
+
+export interface BasesOptions {
+  /** Holds one directory per base. */
+  readonly directory: string;
+  /** The user that Postgres runs as. */
+  readonly user: FileOwner | undefined;
+  readonly log: Logger;
+}
+
+export interface BaseStatus {
+  readonly id: string;
+  readonly projectId: string;
+  /** Allocated on the disk. */
+  readonly bytes: number;
+  /** Milliseconds since 1970; the current time while the base is in use. */
+  readonly usedAtMs: number;
+  readonly isInUse: boolean;
+}
+
+/** A compute's hold on its base. */
+export interface BaseUse {
+  readonly id: string;
+  readonly directory: string;
+  release(): void;
+}
+
+export interface BaseUser {
+  readonly projectId: string;
+  readonly timelineId: string;
+  /** Authorized for that timeline. */
+  readonly pageserver: Pick<PageserverClient, 'chooseBase'> & LeaseClient;
+}
+
+export interface SharedStart {
+  readonly base: BaseUse | undefined;
+  /** The compute's forks, each with its place in the base. */
+  readonly relations: readonly RelationFork[];
+}
+
+interface Base extends BaseDescription {
+  readonly id: string;
+  readonly directory: string;
+  usedAtMs: number;
+  userCount: number;
+  /** No further compute gets it, and it is removed after its last use. */
+  isObsolete: boolean;
+}
+
+/** Processes evict each other's pages before they can read them if the limit is smaller. */
+const LIMIT_PAGES_MIN = 1024;
+const BASE_ID = /^[0-9a-f]{32}$/;
+
+export class Bases {
+  readonly #options: BasesOptions;
+  readonly #bases = new Map<string, Base>();
+  #defaultLimitBytes: number | undefined;
+
+  constructor(options: BasesOptions) {
+    this.#options = options;
+    for (const id of existsSync(options.directory) ? readdirSync(options.directory) : []) {
+      const directory = join(options.directory, id);
+      const description = BASE_ID.test(id) ? readBaseDescription(directory) : undefined;
+      if (description === undefined) void this.#delete(directory);
+      else this.#add(id, description).usedAtMs = statSync(join(directory, DESCRIPTION_FILE)).mtimeMs;
+    }
+  }
+
+  /** Finds or creates the base for a compute that starts at `lsn` with these forks. A failure means no base. */
+  async attach(
+    user: BaseUser,
+    lsn: Lsn,
+    relations: readonly RelationFork[],
+    signal: AbortSignal,
+  ): Promise<SharedStart> {
+    const unshared = { base: undefined, relations };
+    if (areBasesDisabled()) return unshared;
+    const totalBlocks = relations.reduce((sum, { blocks }) => sum + blocks, 0);
+    try {
+      for (;;) {
+        const offered = this.#usableBy(user);
+        const request = {
+          timelineId: user.timelineId,
+          lsn,
+          totalBlocks,
+          candidates: offered.map(({ point }) => point),
+        };
+        const choice = await user.pageserver.chooseBase(request, signal);
+        for (const index of choice.obsolete) this.#retire(offered[index]!);
+        const shared = this.#accept(user, choice, offered, relations);
+        if (shared !== undefined) return shared;
+      }
+    } catch (error) {
+      if (!signal.aborted) this.#options.log.warn({ err: error }, 'starting a compute without the shared page cache');
+      return unshared;
+    }
+  }
+
+  /** For a kept cache, whose page map names its base. Undefined if that base is gone. */
+  reattach(user: BaseUser, id: string): BaseUse | undefined {
+    const base = this.#bases.get(id);
+    if (base?.projectId !== user.projectId || areBasesDisabled() || !this.#isIntact(base)) return undefined;
+    return this.#use(base, user);
+  }
+
+  list(): BaseStatus[] {
+    return [...this.#bases.values()].map(({ id, projectId, directory, usedAtMs, userCount }) => ({
+      id,
+      projectId,
+      bytes: allocatedBaseBytes(directory),
+      usedAtMs: userCount > 0 ? Date.now() : usedAtMs,
+      isInUse: userCount > 0,
+    }));
+  }
+
+  /** False if the base is in use. The base leaves the list at once, and its space is free when the promise resolves. */
+  async remove(id: string): Promise<boolean> {
+    const base = this.#bases.get(id);
+    if (base === undefined) return true;
+    if (base.userCount > 0) return false;
+    this.#bases.delete(id);
+    await this.#delete(base.directory);
+    return true;
+  }
+
+  /** Removes these bases now, or after their last use. No further compute gets them. */
+  retireWhere(isUnwanted: (base: { readonly projectId: string; readonly point: BasePoint }) => boolean): void {
+    for (const base of this.#bases.values()) if (!base.isObsolete && isUnwanted(base)) this.#retire(base);
+  }
+
+  /** The computes that fill the base evict pages beyond this limit. It ends with the base's last use. */
+  setLimit(id: string, bytes: number | undefined): void {
+    const base = this.#bases.get(id);
+    const pages = bytes === undefined ? undefined : Math.max(Math.floor(bytes / BLOCK_SIZE), LIMIT_PAGES_MIN);
+    if (base !== undefined) limitBase(base.directory, pages);
+  }
+
+  /** The limit that a base gets when it comes into use. */
+  setDefaultLimit(bytes: number | undefined): void {
+    this.#defaultLimitBytes = bytes;
+  }
+
+  #usableBy({ projectId }: BaseUser): Base[] {
+    return [...this.#bases.values()].filter((base) => base.projectId === projectId && !base.isObsolete);
+  }
+
+  /** Undefined if the bases have changed since they were offered, and the pageserver must choose again. */
+  #accept(
+    user: BaseUser,
+    { point, changed }: BaseChoice,
+    offered: readonly Base[],
+    relations: readonly RelationFork[],
+  ): SharedStart | undefined {
+    const usable = this.#usableBy(user);
+    const existing = usable.find((base) => isSamePoint(base.point, point));
+    if (existing === undefined && usable.some((base) => !offered.includes(base))) return undefined;
+    if (existing !== undefined && !this.#isIntact(existing)) return undefined;
+    const base = existing ?? this.#create(user, point, relations);
+    try {
+      return { relations: shareForks(base.directory, base, relations, changed), base: this.#use(base, user) };
+    } catch (error) {
+      this.#retire(base);
+      throw error;
+    }
+  }
+
+  #create({ projectId }: BaseUser, point: BasePoint, relations: readonly RelationFork[]): Base {
+    const id = randomBytes(16).toString('hex');
+    const directory = join(this.#options.directory, id);
+    try {
+      return this.#add(id, createBaseFiles(directory, { projectId, point }, relations, this.#options.user));
+    } catch (error) {
+      void this.#delete(directory);
+      throw error;
+    }
+  }
+
+  #add(id: string, { projectId, point, forksCrc }: BaseDescription): Base {
+    const directory = join(this.#options.directory, id);
+    const base = { id, directory, projectId, point, forksCrc, usedAtMs: Date.now(), userCount: 0, isObsolete: false };
+    this.#bases.set(id, base);
+    return base;
+  }
+
+  /** Retires the base if it is not. */
+  #isIntact(base: Base): boolean {
+    if (!base.isObsolete && !isBaseOpen(base.directory)) this.#retire(base);
+    return !base.isObsolete;
+  }
+
+  /** The lease lets the compute fill the base. No start waits for it: without it, a fill fails but is never wrong. */
+  #use(base: Base, { timelineId, pageserver }: BaseUser): BaseUse {
+    const { log } = this.#options;
+    if (base.userCount === 0) this.#tolerate(() => this.setLimit(base.id, this.#defaultLimitBytes));
+    base.userCount++;
+    let isReleased = false;
+    const lease = (async () => {
+      await yieldToOthers(); // Postgres is started first.
+      return LsnLease.take(pageserver, timelineId, base.point.lsn, { log, kind: 'base' });
+    })();
+    void lease.then(
+      ({ lost }) => lost.then(() => this.#retire(base)),
+      (error: unknown) => toStrataError(error).code === 'history-gone' && this.#retire(base),
+    );
+    return {
+      id: base.id,
+      directory: base.directory,
+      release: () => {
+        if (isReleased) return;
+        isReleased = true;
+        lease.then((taken) => taken.release()).catch(() => {});
+        base.userCount--;
+        base.usedAtMs = Date.now();
+        if (base.isObsolete) void this.remove(base.id);
+        else this.#tolerate(() => utimesSync(join(base.directory, DESCRIPTION_FILE), new Date(), new Date()));
+      },
+    };
+  }
+
+  #retire(base: Base): void {
+    base.isObsolete = true;
+    this.#tolerate(() => closeBase(base.directory));
+    void this.remove(base.id);
+  }
+
+  /** Without its description, a directory that is left half deleted is no base. */
+  async #delete(directory: string): Promise<void> {
+    this.#tolerate(() => rmSync(join(directory, DESCRIPTION_FILE), { force: true }));
+    await rm(directory, { recursive: true, force: true, maxRetries: 3 }).catch((error: unknown) =>
+      this.#options.log.warn({ err: error, directory }, 'could not remove a shared page cache'),
+    );
+  }
+
+  /** A compute must start and stop even if its base's files cannot be changed. */
+  #tolerate(change: () => void): void {
+    try {
+      change();
+    } catch (error) {
+      this.#options.log.debug({ err: error }, 'could not update a shared page cache');
+    }
+  }
+}
+
+function isSamePoint(a: BasePoint, b: BasePoint): boolean {
+  return a.timelineId === b.timelineId && a.lsn === b.lsn && a.stamp === b.stamp;
+}
+
+/** Tests compare computes with one that uses no base. They create the file that the variable names before its start. */
+function areBasesDisabled(): boolean {
+  const file = process.env['STRATA_TEST_NO_BASES'];
+  return file !== undefined && existsSync(file);
+}

@@ -1,0 +1,41 @@
+/** Connects a starting compute to a base (pgdata/bases.ts). */
+import { setImmediate as yieldToOthers } from 'node:timers/promises';
+import type { Basebackup } from '../api/basebackup.ts';
+import type { ComputeOptions } from './compute-options.ts';
+import type { Bases, BaseUse, BaseUser } from './pgdata/bases.ts';
+import { type InstanceTarget, toRelationFork, writePageMap } from './pgdata/data-directory.ts';
+import type { PageMap } from './pgdata/page-map.ts';
+
+/** Calls `writeDirectory` while the pageserver chooses a base, and then writes the page map. */
+export async function writeSharedInstance(
+  options: ComputeOptions,
+  { target, basebackup, signal }: { target: InstanceTarget; basebackup: Basebackup; signal: AbortSignal },
+  writeDirectory: () => void,
+): Promise<BaseUse | undefined> {
+  const relations = basebackup.relations.map(toRelationFork);
+  const attaching = basesOf(options)?.attach(userOf(options), basebackup.lsn, relations, signal);
+  try {
+    await yieldToOthers(); // The request is sent.
+    writeDirectory();
+    const shared = (await attaching) ?? { base: undefined, relations };
+    writePageMap(target, basebackup.lsn, shared);
+    return shared.base;
+  } catch (error) {
+    (await attaching)?.base?.release();
+    throw error;
+  }
+}
+
+/** The base of a kept cache, if it still exists. */
+export function reattachBase(options: ComputeOptions, { baseId }: PageMap): BaseUse | undefined {
+  return baseId === undefined ? undefined : basesOf(options)?.reattach(userOf(options), baseId);
+}
+
+function userOf({ spec: { projectId, timelineId }, environment }: ComputeOptions): BaseUser {
+  return { projectId, timelineId, pageserver: environment.pageserver };
+}
+
+/** A compute with a configured cache limit uses no base, through which it could exceed that limit. */
+function basesOf({ environment }: ComputeOptions): Bases | undefined {
+  return environment.cacheBytes === undefined ? environment.bases : undefined;
+}

@@ -1,0 +1,138 @@
+import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterEach, beforeEach, describe, test } from 'node:test';
+import { replayPoke } from '../../../test/pageserver/history-model.ts';
+import type { BasePoint } from '../../api/bases.ts';
+import { createLog } from '../../base/log.ts';
+import { WalIndexWriter } from '../ingest/wal-index-writer.ts';
+import { CHECKPOINT_STATE_KEY, relationBlockKey, relationSizeKey } from '../key.ts';
+import { Timelines } from '../store/timelines.ts';
+import type { Timeline } from '../timeline/timeline.ts';
+import { encodeCountImage, encodeImage, encodeTombstone } from '../value.ts';
+import { chooseBase } from './base-choice.ts';
+
+const LSN = 0x1000000;
+/** Further than a new base is moved back. */
+const FAR = 0x1000000;
+const BLOCKS = 20_000;
+const FORK = [1663, 5, 100, 0] as const;
+const id = (n: number): string => n.toString(16).padStart(32, '0');
+
+describe('the choice of a base', () => {
+  let directory: string;
+  let timelines: Timelines;
+  let main: Timeline;
+  let indexes: Map<Timeline, WalIndexWriter>;
+
+  beforeEach(async () => {
+    directory = mkdtempSync(join(tmpdir(), 'strata-base-choice-'));
+    timelines = await Timelines.open(directory, { replay: replayPoke, log: createLog({ name: 't', level: 'silent' }) });
+    indexes = new Map();
+    const root = { tenantId: id(0), timelineId: id(1), pgVersion: 17, lsn: LSN, recordLsn: LSN - 8 } as const;
+    main = await timelines.import(root, async (target) => {
+      target.put(relationSizeKey(...FORK), encodeCountImage(BLOCKS).subarray(1));
+      await target.drain();
+    });
+    write(main, 0, 0);
+  });
+  afterEach(async () => {
+    await timelines.close();
+    rmSync(directory, { recursive: true });
+  });
+
+  /** One record that changes blocks `[start, end)`. Returns its end. */
+  function write(timeline: Timeline, start: number, end: number, walBytes = 64): number {
+    if (!indexes.has(timeline)) indexes.set(timeline, new WalIndexWriter(timeline));
+    const index = indexes.get(timeline)!;
+    timeline.beforeFlush = () => index.flush();
+    timeline.indexTail = () => index.tail;
+    const startLsn = timeline.lastRecordLsn;
+    const lsn = startLsn + walBytes;
+    for (let blk = start; blk < end; blk++) timeline.put(relationBlockKey(...FORK, blk), lsn, encodeTombstone());
+    timeline.put(CHECKPOINT_STATE_KEY, lsn, encodeImage(Buffer.from(`${timeline.timelineId} ${lsn}`)));
+    index.append(startLsn, lsn, undefined);
+    timeline.advance(lsn, startLsn);
+    return lsn;
+  }
+
+  function branch(n: number, parent: Timeline): Promise<Timeline> {
+    const ids = { tenantId: id(0), timelineId: id(n), ancestorTimelineId: parent.timelineId };
+    return timelines.create({
+      ...ids,
+      ancestorLsn: parent.lastRecordLsn,
+      ancestorRecordLsn: parent.lastRecordStartLsn,
+    });
+  }
+
+  async function choose(timeline: Timeline, candidates: readonly BasePoint[] = [], lsn = timeline.lastRecordLsn) {
+    const request = { timelineId: timeline.timelineId, lsn, totalBlocks: BLOCKS, candidates };
+    const choice = await chooseBase(timeline, request);
+    return { ...choice, changed: [...choice.changed] };
+  }
+
+  test('branches without records of their own have the point of the timeline that wrote last', async () => {
+    const { point } = await choose(main);
+    assert.deepEqual([point.timelineId, point.lsn], [main.timelineId, main.lastRecordLsn]);
+    const grandchild = await branch(3, await branch(2, main));
+    assert.deepEqual(await choose(grandchild), { point, obsolete: [], changed: [] });
+  });
+
+  test('lists the changes of every timeline since the base, but none after a branch point', async () => {
+    const { point } = await choose(main);
+    write(main, 10, 12, FAR);
+    const child = await branch(2, main);
+    write(main, 50, 51);
+    await main.flush();
+    write(child, 12, 13);
+    const grandchild = await branch(3, child);
+    write(child, 60, 61);
+    write(grandchild, 20, 21);
+    const changed = [...FORK, 10, 13, ...FORK, 20, 21];
+    assert.deepEqual(await choose(grandchild, [point]), { point, obsolete: [], changed });
+  });
+
+  test('takes the nearest base, and never a later one or that of a sibling', async () => {
+    const { point: oldest } = await choose(main);
+    write(main, 0, 1, FAR);
+    const { point: nearest } = await choose(main);
+    const [child, sibling] = [await branch(2, main), await branch(3, main)];
+    for (const timeline of [main, child, sibling]) write(timeline, 1, 2, FAR);
+    const others = [(await choose(main)).point, (await choose(sibling)).point];
+    assert.deepEqual(
+      others.map(({ lsn }) => lsn),
+      [child.lastRecordLsn, child.lastRecordLsn],
+    );
+    assert.deepEqual((await choose(child, [oldest, ...others, nearest])).point, nearest);
+    assert.deepEqual((await choose(main, [oldest, ...others], nearest.lsn)).point, oldest);
+  });
+
+  test('starts a new base when more than a tenth of the blocks has changed', async () => {
+    const { point } = await choose(main);
+    write(main, 0, BLOCKS / 10, FAR);
+    assert.deepEqual((await choose(main, [point])).point, point);
+    const lsn = write(main, BLOCKS - 1, BLOCKS);
+    const choice = await choose(main, [point]);
+    assert.deepEqual([choice.point.lsn, choice.changed, choice.obsolete], [lsn, [], []]);
+  });
+
+  test('places a new base where older branches can use it too', async () => {
+    const older = await branch(2, main);
+    write(main, 7, 8);
+    const { point, changed } = await choose(await branch(3, main));
+    assert.deepEqual([point.lsn, changed], [older.lastRecordLsn, [...FORK, 7, 8]]);
+    assert.deepEqual((await choose(older, [point])).point, point);
+  });
+
+  test('gives up bases of another history, and those below the retention period', async () => {
+    const { point: collected } = await choose(main);
+    write(main, 0, 1, FAR);
+    const { point } = await choose(main);
+    await main.flush();
+    await main.setHorizon({ lsn: point.lsn, timeMs: 0 });
+    const candidates = [collected, { ...point, stamp: 'other' }, { ...point, timelineId: id(9) }];
+    const choice = await choose(main, candidates);
+    assert.deepEqual([choice.point, new Set(choice.obsolete)], [point, new Set([0, 1])]);
+  });
+});

@@ -1,0 +1,120 @@
+/**
+ * Chooses the base for a starting compute (api/bases.ts), and lists the pages that changed since that base.
+ *
+ * A base is usable if its point is on the compute's lineage, at or before its start, and still readable. A later point
+ * is never usable, even for unchanged pages: their hint bits can describe commits that the compute does not have.
+ *
+ * Changed pages are not shared, and listing them delays the wake. So the nearest usable base is chosen only while few
+ * pages have changed. Otherwise the compute gets a new base.
+ */
+
+import { createHash } from 'node:crypto';
+import type { BaseChoice, BasePoint, BaseRequest } from '../../api/bases.ts';
+import { toStrataError } from '../../base/errors.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
+import { CHECKPOINT_STATE_KEY } from '../key.ts';
+import { Indexed } from '../timeline/indexed-timeline.ts';
+import type { Timeline } from '../timeline/timeline.ts';
+import { WalIndexError } from '../timeline/wal-index.ts';
+import { resolveLsn } from '../timeline/wal-search.ts';
+import { ChangeScan, ownerOf, pathOf, TooManyChanges } from './changes.ts';
+
+const CHANGED_SHARE_MAX = 0.1;
+/** 8 MB. Without this, a small database would get a new base at almost every wake. */
+const CHANGED_BLOCKS_MIN = 1024;
+/** 256 MB. It bounds the time that a wake spends on the list. */
+const CHANGED_BLOCKS_MAX = 32_768;
+/** A new base is placed at a branch point up to this far back, where the branches around the compute can use it too. */
+const LOOK_BACK_BYTES = 8 * 1024 * 1024;
+
+/** `request.lsn` is visible. */
+export async function chooseBase(
+  timeline: Timeline,
+  { lsn, totalBlocks, candidates }: BaseRequest,
+): Promise<BaseChoice> {
+  const blocksMax = Math.min(Math.max(totalBlocks * CHANGED_SHARE_MAX, CHANGED_BLOCKS_MIN), CHANGED_BLOCKS_MAX);
+  const obsolete: number[] = [];
+  const ends = new Map(pathOf(timeline, lsn).map((step) => [step.timeline.timelineId, step.lsn]));
+  const inherited = candidates.filter((point) => point.lsn <= (ends.get(point.timelineId) ?? -1));
+  for (const point of inherited.toSorted((a, b) => b.lsn - a.lsn)) {
+    const actual = unlessGone(() => pointAt(timeline, point.lsn));
+    if (actual?.stamp !== point.stamp || actual.timelineId !== point.timelineId) {
+      obsolete.push(candidates.indexOf(point));
+      continue;
+    }
+    const changed = await changedRanges(timeline, point.lsn, lsn, blocksMax);
+    if (changed !== undefined) return { point, obsolete, changed };
+    break;
+  }
+  const earlier = unlessGone(() => pointAt(timeline, earliestBranchPoint(timeline, lsn)));
+  const changed = earlier === undefined ? undefined : await changedRanges(timeline, earlier.lsn, lsn, blocksMax / 2);
+  if (earlier !== undefined && changed !== undefined) return { point: earlier, obsolete, changed };
+  return { point: pointAt(timeline, lsn), obsolete, changed: new Uint32Array() };
+}
+
+/** Every start of a compute writes a checkpoint with the time, so two histories never have the same checkpoint state. */
+function pointAt(timeline: Timeline, lsn: Lsn): BasePoint {
+  const owner = ownerOf(timeline, lsn);
+  const state = owner.getImage(CHECKPOINT_STATE_KEY, lsn);
+  const { startLsn, endLsn } = resolveLsn(new Indexed(owner), lsn);
+  const hash = createHash('sha256').update(`${startLsn} ${endLsn} `);
+  return {
+    timelineId: owner.timelineId,
+    lsn,
+    stamp: hash
+      .update(state ?? '')
+      .digest('hex')
+      .slice(0, 16),
+  };
+}
+
+/** Leases count too: they are the points at which other computes have started. */
+function earliestBranchPoint(timeline: Timeline, lsn: Lsn): Lsn {
+  const floor = lsn - LOOK_BACK_BYTES;
+  let earliest = lsn;
+  for (const step of pathOf(timeline, lsn)) {
+    if (step.lsn < floor) break;
+    for (const retained of step.timeline.retainedLsns()) {
+      if (retained >= floor && retained <= step.lsn && retained < earliest) earliest = retained;
+    }
+  }
+  return earliest;
+}
+
+/** Undefined if more than `blocksMax` blocks have changed, or if `fromLsn` is no longer retained. */
+async function changedRanges(
+  timeline: Timeline,
+  fromLsn: Lsn,
+  toLsn: Lsn,
+  blocksMax: number,
+): Promise<Uint32Array | undefined> {
+  if (fromLsn === toLsn) return new Uint32Array();
+  const scan = unlessGone(() => new ChangeScan(timeline, { fromLsn, toLsn, keysMax: blocksMax }));
+  if (scan === undefined) return undefined;
+  const words: number[] = [];
+  try {
+    for (let piece = await scan.next(); piece !== undefined; piece = await scan.next()) {
+      const { spc, db, rel, fork } = piece.fork;
+      for (const [start, end] of piece.ranges) words.push(spc, db, rel, fork, start, end);
+    }
+    // Garbage collection may have passed the point during the scan, and dropped changes that only it could see.
+    ownerOf(timeline, fromLsn).assertReadable(fromLsn);
+  } catch (error) {
+    if (error instanceof TooManyChanges || isGone(error)) return undefined;
+    throw error;
+  }
+  return Uint32Array.from(words);
+}
+
+function unlessGone<T>(read: () => T): T | undefined {
+  try {
+    return read();
+  } catch (error) {
+    if (isGone(error)) return undefined;
+    throw error;
+  }
+}
+
+function isGone(error: unknown): boolean {
+  return error instanceof WalIndexError || toStrataError(error).code === 'history-gone';
+}
