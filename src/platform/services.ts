@@ -1,6 +1,7 @@
 /** The child processes of a platform on one machine: the safekeepers, the pageserver and the proxy, with the configuration of each. */
 import { join } from 'node:path';
 import { certificateMethods } from '../api/certificates.ts';
+import type { Generations } from '../api/generations.ts';
 import { legacyPasswordMethods } from '../api/legacy-passwords.ts';
 import { PageserverClient } from '../api/pageserver.ts';
 import type { ServiceAddress } from '../api/process-config.ts';
@@ -11,7 +12,7 @@ import { LOOPBACK } from '../base/net/addresses.ts';
 import { toStrataError } from '../base/errors.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import { findProcessors, SharedProcessor } from '../base/process/processors.ts';
-import { serveRpc } from '../base/net/rpc.ts';
+import { type RpcMethod, serveRpc } from '../base/net/rpc.ts';
 import { Identity } from '../base/trust/identity.ts';
 import { Issuer } from '../base/trust/issuer.ts';
 import { keepFresh } from '../base/trust/renewal.ts';
@@ -69,12 +70,7 @@ export async function startStorageServices(config: ServicesConfig, cleanup: Clea
     host: LOOPBACK,
     port: 0,
     identity: token,
-    methods: {
-      ...generationMethods(settings),
-      ...wakeMethods(wakeService),
-      ...certificateMethods(host.certificateFor),
-      ...legacyPasswordMethods(issuer),
-    },
+    methods: supervisorMethods({ generations: settings, wakeService, certificateFor: host.certificateFor, issuer }),
   });
   cleanup.add(() => server.close());
   const nodes = nodesOf(chooseSafekeepers(settings, directory.path, options.safekeeperCount));
@@ -136,6 +132,21 @@ export function startProxy(
 
 export function proxySocketPath(directory: PlatformDirectory): string {
   return join(directory.runDir, 'http.sock');
+}
+
+/** What the child processes may ask of the supervisor. */
+export function supervisorMethods(parts: {
+  readonly generations: Generations;
+  readonly wakeService: Promise<WakeService>;
+  readonly certificateFor: Host['certificateFor'];
+  readonly issuer: Issuer;
+}): Record<string, RpcMethod> {
+  return {
+    ...generationMethods(parts.generations),
+    ...wakeMethods(parts.wakeService),
+    ...certificateMethods(parts.certificateFor),
+    ...legacyPasswordMethods(parts.issuer),
+  };
 }
 
 /** For a role that runs in this process. */

@@ -4,7 +4,7 @@ import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
 import { existsSync, mkdirSync, readdirSync, readlinkSync, writeFileSync } from 'node:fs';
 import { mkdir, rmdir, writeFile } from 'node:fs/promises';
-import { connect } from 'node:net';
+import { type AddressInfo, connect, createServer } from 'node:net';
 import { basename, join } from 'node:path';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -19,6 +19,7 @@ import {
 import { encodeHello, encodeJson, FRAME } from '../api/safekeeper-protocol.ts';
 import type { StrataError } from '../base/errors.ts';
 import { signToken } from '../base/trust/identity.test-data.ts';
+import { listen } from '../base/net/rpc.ts';
 import { blankState } from '../consensus/acceptor.ts';
 import { NO_CONFIGURATION } from '../consensus/configuration.ts';
 import { type Lsn, segmentStart } from '../postgres/lsn.ts';
@@ -215,6 +216,30 @@ test('a token opens what it is for', async (context) => {
     token: await signToken(randomBytes(32), { scope: 'control' }),
   });
   await assert.rejects(forged.list(), { code: 'unauthorized' });
+});
+
+test('a reader that gets no WAL is kept by pings, and notices a safekeeper that goes silent', async (context) => {
+  const served = await serve(context);
+  const timeline = newTimeline();
+  const client = new SafekeeperClient(served.endpoint);
+  await client.createTimeline(timeline);
+  client.close();
+  let answers = 0;
+  const network = createServer((near) => {
+    const far = connect(served.endpoint.address).on('error', () => {});
+    near.on('error', () => {}).pipe(far);
+    far.on('data', (chunk: Buffer) => void (answers++ < 10 && near.write(chunk)));
+  });
+  await listen(network, '127.0.0.1', 0);
+  context.after(() => network.close());
+  const address = { host: '127.0.0.1', port: (network.address() as AddressInfo).port };
+  const pings = { intervalMs: 5, missesMax: 200 };
+  const chunks = readWal({ ...served.endpoint, ...timeline, address, pings, fromLsn: timeline.startLsn });
+  const readAll = async (): Promise<void> => {
+    for await (const chunk of chunks) assert.equal(chunk.bytes.length, 0);
+  };
+  await assert.rejects(readAll(), { code: 'unavailable', message: /did not answer 200 pings/ });
+  assert(answers > 10);
 });
 
 test('strangers are disconnected: no hello, a frame too large, another protocol', async (context) => {

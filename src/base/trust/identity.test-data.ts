@@ -1,4 +1,4 @@
-/** Tokens and credentials of the installation that has a given secret, without TLS. */
+/** Tokens and credentials of the installation that has a given secret. */
 import type { Credentials } from './credentials.ts';
 import { Identity } from './identity.ts';
 import { Issuer } from './issuer.ts';
@@ -14,4 +14,10 @@ export function credentialsOf(secret: Uint8Array, role: Role): Promise<Credentia
 
 export async function identityOf(secret: Uint8Array, role: Role): Promise<Identity> {
   return new Identity(await credentialsOf(secret, role));
+}
+
+/** An issuer with a new authority, whose roles use TLS. */
+export async function tlsIssuer(secret: Uint8Array): Promise<Issuer> {
+  const { CertificateAuthority, makeRoot } = await import('./certificate-authority.ts'); // slow to load
+  return new Issuer({ secret, authority: await CertificateAuthority.of(await makeRoot('Test')) });
 }

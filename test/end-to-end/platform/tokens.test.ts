@@ -1,0 +1,79 @@
+/** A platform that outlives its tokens. */
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { after, before, describe, test } from 'node:test';
+import { decodeJwt, SignJWT } from 'jose';
+import { Client } from 'pg';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+
+const LIFETIME_SECONDS = 20;
+
+describe('tokens with a short lifetime', () => {
+  let platform: TestPlatform;
+
+  before(async () => {
+    platform = await TestPlatform.start({ env: { STRATA_TEST_TOKEN_SECONDS: String(LIFETIME_SECONDS) } });
+  });
+  after(() => platform.destroy());
+
+  const computeTokens = () =>
+    platform.postmasters().map(({ dataDir }) => decodeJwt(readFileSync(join(dataDir, '..', 'token'), 'utf8')));
+
+  async function createReplica(): Promise<string> {
+    const get = async <T>(path: string): Promise<T> => (await platform.api('GET', path)).body as T;
+    const project = `/projects/${(await get<{ projects: { id: string }[] }>('/projects')).projects[0]!.id}`;
+    const { branches } = await get<{ branches: { id: string }[] }>(`${project}/branches`);
+    const request = { endpoint: { branch_id: branches[0]!.id, type: 'read_only' } };
+    const { body } = await platform.api('POST', `${project}/endpoints`, request);
+    const query = `database_name=stratadb&role_name=stratadb_owner&endpoint_id=${(body as { endpoint: { id: string } }).endpoint.id}`;
+    return (await get<{ uri: string }>(`${project}/connection_uri?${query}`)).uri;
+  }
+
+  test('processes and computes make new connections after their first tokens have expired', async () => {
+    await platform.psql('CREATE TABLE t AS SELECT 1 AS n');
+    const replica = await createReplica();
+    const isReplicated = async (count: number): Promise<boolean> =>
+      (await platform.psql('SELECT count(*) FROM t', replica)) === String(count);
+    assert(await isReplicated(1));
+    const first = computeTokens();
+    assert.deepEqual(
+      first.map(({ scope }) => scope),
+      ['timeline-read', 'timeline-read'],
+    );
+    const expiredAtMs = Date.now() + (LIFETIME_SECONDS + 1) * 1000;
+    assert(first.every(({ exp }) => exp! * 1000 <= expiredAtMs));
+    await waitUntil(() => Date.now() > expiredAtMs, 'the first tokens have expired', 10 * LIFETIME_SECONDS * 1000);
+
+    // The proposer, the standby and the pageserver must connect to the new safekeeper.
+    platform.killService('safekeeper 1');
+    await platform.psql('INSERT INTO t VALUES (2)');
+    await waitUntil(() => isReplicated(2), 'the replica has the new row');
+    await platform.cliJson(['branches', 'create', 'child']);
+
+    // The shim reads these pages for the first time, over a new connection.
+    for (const uri of [platform.connectionString, replica]) {
+      assert.equal(await platform.psql('SELECT count(description) > 1000 FROM pg_description', uri), 't');
+    }
+  });
+
+  test('WAL passwords do not expire with them, and those of earlier releases keep working', async () => {
+    const { stdout } = await platform.cli(['wal', 'connection-string', 'main']);
+    const [, port, user, password] = /port=(\d+) user=(\w+) password=(\S+)/.exec(stdout)!;
+    assert(decodeJwt(password!).exp! * 1000 > Date.now() + 9 * 365 * 24 * 3600_000);
+    const legacy = (timelineId: string, secret = platform.platformSecret): Promise<string> =>
+      new SignJWT({ scope: 'timeline', timelineId })
+        .setProtectedHeader({ alg: 'HS256' })
+        .setIssuer('strata')
+        .sign(secret);
+    const logIn = async (token: string): Promise<void> => {
+      const client = new Client({ host: '127.0.0.1', port: Number(port), user, password: token });
+      await client.connect();
+      await client.end();
+    };
+    await logIn(password!);
+    await logIn(await legacy(user!));
+    await assert.rejects(logIn(await legacy('1'.repeat(32))), { code: '28000' });
+    await assert.rejects(logIn(await legacy(user!, Buffer.alloc(32))), { code: '28P01' });
+  });
+});
