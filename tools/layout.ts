@@ -32,6 +32,7 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
  * `.` stands for the files directly in the folder, except those that are listed by name.
  */
 export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
+  agent: ['.', 'resources'],
   api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'door', 'v2', '.', 'files', 'settings'],
   base: ['process', 'net', 'trust', 'disk', 'heap', '.'],
   cli: ['.', 'admin', 'data', 'branches', 'projects', 'shell', 'client'],
@@ -42,7 +43,7 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   ],
   control: [
     ...['main.ts', 'http', 'routes', '.', 'merge', 'diff', 'history', 'projects', 'branches'],
-    ...['scaling', 'endpoints', 'usage', 'core', 'state'],
+    ...['scaling', 'endpoints', 'admission', 'usage', 'core', 'state'],
   ],
   merge: ['.', 'rows', 'schema', 'diff', 'core', 'testing'],
   pageserver: [

@@ -14,6 +14,7 @@ import type {
   StartedCompute,
 } from '../api/control.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
+import type { HostMemory } from '../api/settings/host-resources.ts';
 import type { RunningCompute } from '../api/wake.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import { StrataError } from '../base/errors.ts';
@@ -30,6 +31,7 @@ import { sealWal } from '../compute/wal/seal.ts';
 import type { TimelineAccess, TimelineCredentials } from '../compute/timeline-credentials.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import { replicaLagBytes } from './replica-lag.ts';
+import { MemoryMeter } from './resources/memory-meter.ts';
 import { WalSealer } from './wal-sealer.ts';
 
 /** Each holds one entry per endpoint. */
@@ -52,6 +54,8 @@ export interface LocalComputesOptions {
   readonly certificates: CertificateSource;
   /** `<endpoint id>.<domain>` is one of an endpoint's names. */
   readonly domains: readonly string[];
+  /** For all computes together. Undefined: the default for this host. */
+  readonly memoryLimitBytes?: number | undefined;
   readonly log: Logger;
   /** Is told what takes long. */
   readonly progress?: (text: string) => void;
@@ -84,6 +88,7 @@ export class LocalComputes implements ComputeLifecycle {
   readonly #closing = new AbortController();
   readonly #exitListeners: ComputeExitListener[] = [];
   readonly #sealer: WalSealer;
+  readonly #memory: MemoryMeter;
   #answerer: SqlAnswerer | undefined;
 
   constructor(options: LocalComputesOptions) {
@@ -98,6 +103,8 @@ export class LocalComputes implements ComputeLifecycle {
       );
     };
     this.#sealer = new WalSealer(seal, this.#closing.signal, log);
+    const present = (): AnyCompute[] => [...this.#computes.values(), ...this.#ending.keys()];
+    this.#memory = new MemoryMeter(present, options.memoryLimitBytes, this.#closing.signal);
     options.certificates.watch(() => {
       for (const compute of this.#computes.values()) void this.#renewCertificate(compute);
     });
@@ -321,6 +328,10 @@ export class LocalComputes implements ComputeLifecycle {
   async maintain(endpointId: string, idleSinceMs: number): Promise<boolean> {
     const compute = this.#computes.get(endpointId);
     return compute instanceof Compute && !compute.isStopping && compute.maintenance.start(idleSinceMs);
+  }
+
+  async memory(): Promise<HostMemory> {
+    return this.#memory.read();
   }
 
   onExit(listener: ComputeExitListener): void {

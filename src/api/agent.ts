@@ -17,6 +17,7 @@ import type {
 } from './control.ts';
 import type { PgSettings } from './settings/endpoint-settings.ts';
 import type { Extension } from './settings/extensions.ts';
+import type { HostMemory } from './settings/host-resources.ts';
 import type { PreloadLibrary } from './settings/preload-libraries.ts';
 import type { ComparisonReader, MergeEnd, MergeOutcome, RowComparison, RowMerge } from './row-comparison.ts';
 import type { DatabaseObjects } from './v2/diffs.ts';
@@ -55,6 +56,8 @@ export interface ComputeLifecycle {
   maintain(endpointId: string, idleSinceMs: number): Promise<boolean>;
   /** WAL of the branch that a running hot standby does not show yet; undefined for any other compute. */
   replicaLagBytes(endpointId: string): Promise<number | undefined>;
+  /** Called before each wake, so it must be cheap. */
+  memory(): Promise<HostMemory>;
   /** Called when a compute stops without having been asked to. */
   onExit(listener: ComputeExitListener): void;
   /** Who answers what SQL functions ask. */

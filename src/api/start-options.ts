@@ -31,6 +31,8 @@ export interface StartOptions {
   readonly walLimitBytes?: number;
   /** Of each compute. */
   readonly computeCacheBytes?: number;
+  /** Of all computes together; undefined: the default for this host. */
+  readonly computeMemoryBytes?: number;
   /** What is printed when it is ready is one line of JSON. */
   readonly printsJson?: true;
 }

@@ -16,6 +16,7 @@ export const errorTable = {
   internal: { httpStatus: 500, sqlState: 'XX000', retry: false },
   unavailable: { httpStatus: 503, sqlState: '57P03', retry: true },
   timeout: { httpStatus: 504, sqlState: '57P03', retry: true },
+  'out-of-memory': { httpStatus: 503, sqlState: '53200', retry: true },
   'disk-full': { httpStatus: 507, sqlState: '53100', retry: false },
 } as const;
 

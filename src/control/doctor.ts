@@ -9,6 +9,8 @@ import type { LogFault, Storage, StoredTimeline } from '../api/control.ts';
 import type { Finding } from '../api/v2/monitoring.ts';
 import { lostLogAdvice } from '../api/wal-status.ts';
 import { describeShortage, FREE_SPACE_ADVICE } from '../base/disk/disk-monitor.ts';
+import { formatCount } from '../base/format.ts';
+import { MEMORY_ADVICE } from './admission/wake-queue.ts';
 import type { Branches } from './branches/branches.ts';
 import type { ControlContext } from './core/context.ts';
 import type { Endpoints } from './endpoints/endpoints.ts';
@@ -44,6 +46,7 @@ export async function examine(parts: DoctorParts, mend: boolean): Promise<readon
     `${row.kept_for === null ? 'branch ' : ''}${labelOf(state, row)} of project ${projects.get(row.project_id)!.name}`;
   return [
     ...examineDisk(parts.context),
+    ...examineMemory(parts),
     ...Array.from(silent, ([place, reason]) => silentFinding(place, reason)),
     ...branches.flatMap((row) => {
       if (row.deleted_at !== null || !liveBefore.has(row.timeline_id)) return [];
@@ -67,6 +70,14 @@ function examineDisk({ disk }: ControlContext): readonly Finding[] {
   if (shortage === undefined) return [];
   const problem = `${describeShortage(shortage)}, so writes are rejected`;
   return [{ about: shortage.path, problem, next_step: FREE_SPACE_ADVICE, is_mended: false }];
+}
+
+function examineMemory({ context, endpoints }: DoctorParts): readonly Finding[] {
+  const { rejectedCount, lastRejectedAtMs = -Infinity } = endpoints.lifecycle.wakes.status;
+  if (lastRejectedAtMs < context.now() - PATIENCE_MS) return [];
+  const failed = formatCount(rejectedCount, 'wake has', 'wakes have');
+  const problem = `${failed} failed for lack of memory, most recently at ${new Date(lastRejectedAtMs).toISOString()}`;
+  return [{ about: 'compute memory', problem, next_step: MEMORY_ADVICE, is_mended: false }];
 }
 
 function silentFinding(place: string, reason: string): Finding {

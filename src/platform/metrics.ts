@@ -10,7 +10,7 @@ import { BLOCK_SIZE } from '../postgres/page-size.ts';
 import type { ChildService } from './host/child-service.ts';
 import type { AnyCompute } from '../agent/computes.ts';
 import { inTime } from '../agent/in-time.ts';
-import { usageWithChildren } from './process-usage.ts';
+import { usageWithChildren } from '../agent/resources/process-usage.ts';
 import { replicaLagBytes } from '../agent/replica-lag.ts';
 
 export interface PlatformMetricsOptions {

@@ -215,6 +215,7 @@ function agentConfig({ options, host, services, shim }: Foundation): AgentConfig
     dataDirectory: directory.path,
     directory,
     disk: host.disk,
+    memoryLimitBytes: options.computeMemoryBytes,
     installations,
     certificates,
     domains: [LOCAL_DOMAIN, ...(isIP(name) === 0 ? [name.toLowerCase()] : [])],

@@ -42,6 +42,7 @@ import type {
 } from '../../src/api/pageserver.ts';
 import type { PgSettings } from '../../src/api/settings/endpoint-settings.ts';
 import type { Extension } from '../../src/api/settings/extensions.ts';
+import type { HostMemory } from '../../src/api/settings/host-resources.ts';
 import { PRELOAD_LIBRARIES, type PreloadLibrary } from '../../src/api/settings/preload-libraries.ts';
 import type { ComparisonReader, MergeOutcome, RowComparison } from '../../src/api/row-comparison.ts';
 import type { DatabaseObjects, ObjectDifference } from '../../src/api/v2/diffs.ts';
@@ -284,6 +285,8 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
   readonly copiedSubscriptions: string[] = [];
   /** Thrown by the next starts. */
   readonly startFailures: Error[] = [];
+  /** How many computes fit into memory. */
+  capacity = 1_000_000;
   readonly #busy = new Set<string>();
   #exitListener: ComputeExitListener = () => {};
 
@@ -461,6 +464,13 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
 
   async preloadLibraries(): Promise<readonly PreloadLibrary[]> {
     return PRELOAD_LIBRARIES.map((library) => ({ ...library, version: '17.10' }));
+  }
+
+  async memory(): Promise<HostMemory> {
+    const wakeBytes = 100 * 1024 ** 2;
+    const usage = { usedBytes: wakeBytes / 4, reservedBytes: wakeBytes };
+    const computes = Array.from(this.specs.keys(), (endpointId) => ({ endpointId, ...usage }));
+    return { limitBytes: this.capacity * wakeBytes, availableBytes: 2 ** 50, wakeBytes, computes };
   }
 
   onExit(listener: ComputeExitListener): void {

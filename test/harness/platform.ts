@@ -45,7 +45,7 @@ const OFTEN_STARTED = new Set([
   `--pg-version 15 --pg-bin-dir ${DEBIAN_BIN_DIR}`,
 ]);
 /** Those that change nothing of what a first start makes. One safekeeper is the default. */
-const OF_EACH_START = / ?(--(suspend-timeout|compute-cache-size|allow-extensions) \S+|--safekeepers 1(?!\S))/g;
+const OF_EACH_START = / ?(--(suspend-timeout|compute-\S+|allow-extensions) \S+|--safekeepers 1(?!\S))/g;
 
 export interface PlatformOptions {
   readonly dataDir?: string;

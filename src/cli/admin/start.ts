@@ -34,6 +34,7 @@ interface GivenOptions extends CommonOptions {
   readonly state?: string;
   readonly cacheSize?: number;
   readonly computeCacheSize?: number;
+  readonly computeMemory?: number;
   readonly walLimit?: number;
 }
 
@@ -107,6 +108,11 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
       computeCacheSize,
     )
     .option(
+      '--compute-memory <size>',
+      'memory for all computes together, such as 8GB; at the limit, idle endpoints are suspended early and wakes wait (default: 85% of the memory of the machine or container, less 512MB)',
+      totalForComputes,
+    )
+    .option(
       '--wal-limit <size>',
       'maximum WAL per branch that safekeepers hold until its pages are in the object store, such as 4GB; commits are throttled above a quarter of the limit and blocked at the limit (default: 16GB)',
       walLimit,
@@ -138,6 +144,7 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
         ...(state === undefined || state === '' ? {} : { state }),
         ...(given.cacheSize === undefined ? {} : { cacheBytes: given.cacheSize }),
         ...(given.computeCacheSize === undefined ? {} : { computeCacheBytes: given.computeCacheSize }),
+        ...(given.computeMemory === undefined ? {} : { computeMemoryBytes: given.computeMemory }),
         ...(given.walLimit === undefined ? {} : { walLimitBytes: given.walLimit }),
         ...(given.output === 'json' ? { printsJson: true } : {}),
       });
@@ -178,6 +185,7 @@ function notEmpty(text: string): string {
 }
 
 const MIN_COMPUTE_CACHE_BYTES = 64 * 1024 ** 2;
+const MIN_TOTAL_FOR_COMPUTES_BYTES = 256 * 1024 ** 2;
 const UNITS = { KB: 1024, MB: 1024 ** 2, GB: 1024 ** 3, TB: 1024 ** 4 } as const;
 
 function sizeInBytes(text: string): number {
@@ -194,6 +202,12 @@ function computeCacheSize(text: string): number {
   throw new InvalidArgumentError(
     'It must be at least 64MB: in a smaller cache, sessions would evict pages that other sessions are using.',
   );
+}
+
+function totalForComputes(text: string): number {
+  const bytes = sizeInBytes(text);
+  if (bytes >= MIN_TOTAL_FOR_COMPUTES_BYTES) return bytes;
+  throw new InvalidArgumentError('It must be at least 256MB, which is enough for one compute.');
 }
 
 function walLimit(text: string): number {

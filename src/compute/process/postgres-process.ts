@@ -27,6 +27,15 @@ const READY_POLL_MS = 2;
 const READY_TIMEOUT_MS = 60_000;
 const LOG_TAIL_BYTES = 2_000;
 
+/**
+ * If memory runs out, the kernel should kill a Postgres process rather than storage, on which all computes depend. Each
+ * child of the postmaster writes this value when it is forked ("Linux Memory Overcommit" in the Postgres manual).
+ */
+const OOM_ENVIRONMENT = {
+  PG_OOM_ADJUST_FILE: '/proc/self/oom_score_adj',
+  PG_OOM_ADJUST_VALUE: String(Math.min(1000, ownOomScoreAdjustment() + 500)),
+};
+
 export interface PostgresExit {
   readonly code: number | null;
   readonly signal: NodeJS.Signals | null;
@@ -59,7 +68,13 @@ export class PostgresProcess {
       cwd: options.dataDir,
       detached: true, // its own process group: a Ctrl-C in the terminal is the supervisor's to handle
       stdio: ['ignore', log, log],
-      env: { ...installationEnvironment(options.installation), LC_ALL: 'C.UTF-8', ...memory.env, ...options.env },
+      env: {
+        ...installationEnvironment(options.installation),
+        LC_ALL: 'C.UTF-8',
+        ...OOM_ENVIRONMENT,
+        ...memory.env,
+        ...options.env,
+      },
       ...(options.user === undefined ? {} : { uid: options.user.uid, gid: options.user.gid }),
     });
     closeSync(log);
@@ -164,6 +179,14 @@ function childrenOf(parentPid: number): readonly number[] {
     return text.trim().split(/\s+/).filter(Boolean).map(Number);
   } catch {
     return [];
+  }
+}
+
+function ownOomScoreAdjustment(): number {
+  try {
+    return Number(readFileSync('/proc/self/oom_score_adj', 'utf8'));
+  } catch {
+    return 0;
   }
 }
 

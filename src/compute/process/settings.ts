@@ -13,6 +13,8 @@ export const PROPOSER_SLOT = 'strata';
 /** The name under which the proposer connects; commits wait for it. A subscription connects under its own name, and nobody calls one so. */
 export const PROPOSER_NAME = 'strata_proposer';
 
+export const SHARED_BUFFERS_MB = 128;
+
 export type Settings = Readonly<Record<string, string>>;
 
 /** Settings of every compute; `extra` may change any of those that are not about durability. */
@@ -28,7 +30,7 @@ export function computeSettings(options: {
 }): Settings {
   const { pgVersion, socketDir, certificateFile, commitsByOwnWal, hasLogicalReplication, extra } = options;
   return {
-    shared_buffers: '128MB', // In the smallest size of a compute too, which is 1 GB: it cannot change while Postgres runs.
+    shared_buffers: `${SHARED_BUFFERS_MB}MB`, // In the smallest size of a compute too, which is 1 GB: it cannot change while Postgres runs.
     max_connections: '100',
     max_prepared_transactions: '64',
     max_wal_size: '1GB',

@@ -160,7 +160,9 @@ export class SchemaBranches {
     const template = await storage.ensureTemplate(pgVersion);
     await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor: template });
     try {
-      const catalog = await merger.copySchema(from, { ...to, timelineId });
+      const { wakes } = this.#endpoints.lifecycle;
+      const copy = () => merger.copySchema(from, { ...to, timelineId });
+      const catalog = await wakes.together(() => wakes.withMemory(from, () => wakes.withMemory(to, copy)));
       return { catalog, endLsn: await storage.headLsn(timelineId) };
     } finally {
       await forget();

@@ -87,7 +87,7 @@ export function withComputes<T>(
     (branch: BranchRow): Holder<string, T> =>
     (hold) =>
       endpoints.lifecycle.withCompute(branch, ({ id }) => hold(id));
-  return holdAll(branches.map(of), use);
+  return endpoints.lifecycle.wakes.together(() => holdAll(branches.map(of), use));
 }
 
 export function beginningOf(branch: BranchRow): PointOfBranch {

@@ -11,6 +11,7 @@ import type { Admission, RunningCompute } from '../../api/wake.ts';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
 import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
+import { WakeAbandoned, WakeQueue } from '../admission/wake-queue.ts';
 import type { ControlContext } from '../core/context.ts';
 import { Lanes } from '../core/lanes.ts';
 import { db } from '../state/query.ts';
@@ -23,6 +24,8 @@ import type { ComputeNodes } from './compute-nodes.ts';
 import type { ComputeSpecs } from './compute-specs.ts';
 import { type EndpointChange, type EndpointOptions, type EndpointRecords, refsOf } from './endpoint-records.ts';
 import { EnteringClients } from './entering-clients.ts';
+import { PendingStart } from './pending-start.ts';
+import { effectiveSuspendTimeout, isIdleNow, NEVER_SUSPEND } from './suspend.ts';
 import { TemporaryEndpoints } from './temporary-endpoints.ts';
 
 const LAG_TIMEOUT_MS = 3_000;
@@ -41,6 +44,7 @@ export interface LifecycleParts {
 
 export class EndpointLifecycle {
   readonly temporary: TemporaryEndpoints;
+  readonly wakes: WakeQueue;
   /** Undefined where compute sizes are not enforced. */
   sizes: ComputeSizes | undefined;
   readonly #context: ControlContext;
@@ -53,7 +57,7 @@ export class EndpointLifecycle {
   /** By branch: the end of a deleted writer's compute, which may still bring commits to the log that the next one leads. */
   readonly #removals = new Lanes();
   /** The start that the next wake may wait for: asked, and no suspend asked after it. */
-  readonly #starting = new Map<string, Promise<RunningCompute>>();
+  readonly #starting = new Map<string, PendingStart>();
   readonly #entering = new EnteringClients();
   #isClosed = false;
 
@@ -65,12 +69,17 @@ export class EndpointLifecycle {
     this.#observer = observer;
     this.#nodes = nodes;
     this.temporary = new TemporaryEndpoints(context.state, records, (row) => this.remove(row));
+    this.wakes = new WakeQueue(context, {
+      candidateIds: () => records.active().flatMap((row) => (this.#maySuspendEarly(row) ? row.id : [])),
+      suspendIfIdle: (endpointId) => this.#suspendIfIdle(endpointId),
+    });
     context.computes.onExit((endpointId, reason) => this.#onExit(endpointId, reason));
   }
 
   /** From now on computes may stop without it being written. */
   close(): void {
     this.#isClosed = true;
+    this.wakes.close();
   }
 
   /** The compute is not running, and no start or other work is pending. */
@@ -120,11 +129,12 @@ export class EndpointLifecycle {
   /** Begins to start the compute; does nothing when it runs or already starts. */
   start(projectId: string, endpointId: string): EndpointChange {
     const row = this.#records.get(projectId, endpointId);
+    this.#starting.get(endpointId)?.keep();
     if (this.#running(endpointId) !== undefined || this.#starting.has(endpointId))
       return { endpoint: row, operationIds: [] };
-    const { operationId, done } = this.#beginStart(row);
-    this.#context.operations.inBackground(`start of endpoint ${endpointId}`, done);
-    return { endpoint: this.#records.get(projectId, endpointId), operationIds: [operationId] };
+    const starting = this.#beginStart(row, 'start');
+    starting.keep();
+    return { endpoint: this.#records.get(projectId, endpointId), operationIds: [starting.operationId] };
   }
 
   /** Begins to suspend the compute. */
@@ -151,6 +161,7 @@ export class EndpointLifecycle {
   suspendAll(endpoints: readonly EndpointRow[]): void {
     for (const { id, state } of endpoints) {
       if (state !== 'active' && !this.#lanes.isBusy(id)) continue;
+      this.#starting.delete(id);
       const done = this.suspendIf(id, () => Promise.resolve(true));
       this.#context.operations.inBackground(`suspend of endpoint ${id} of a deleted branch or project`, done);
     }
@@ -207,18 +218,20 @@ export class EndpointLifecycle {
     if (row === undefined) throw new StrataError('not-found', `endpoint ${endpointId} does not exist`);
     const running = this.#running(endpointId);
     if (running !== undefined) return running;
-    let starting = this.#starting.get(endpointId);
-    if (starting === undefined) {
-      starting = this.#beginStart(row).done;
-      this.#context.operations.inBackground(`wake of endpoint ${endpointId}`, starting);
+    try {
+      return await (this.#starting.get(endpointId) ?? this.#beginStart(row, 'wake')).wait(signal);
+    } catch (error) {
+      if (!(error instanceof WakeAbandoned)) throw error;
+      return this.wake(endpointId, signal); // A suspend, a restore or a deletion went first.
     }
-    return signal === undefined ? starting : abortable(starting, signal);
   }
 
   /** wake(), for a client that is going to connect. */
   async admit(endpointId: string, signal?: AbortSignal): Promise<Admission> {
+    this.wakes.noteNeed(endpointId);
     for (;;) {
       const compute = await this.wake(endpointId, signal);
+      this.wakes.noteUse(endpointId);
       if (this.#entering.mayEnter(endpointId)) return { ...compute, ...this.#entering.enter(endpointId) };
     }
   }
@@ -322,7 +335,23 @@ export class EndpointLifecycle {
     return this.#lanes.isBusy(endpointId) ? undefined : this.#context.computes.running(endpointId);
   }
 
-  #beginStart(row: EndpointRow): { operationId: string; done: Promise<RunningCompute> } {
+  /** The computes that are kept for the next diff never time out, but they have no clients either. */
+  #maySuspendEarly(row: EndpointRow): boolean {
+    if (this.#lanes.isBusy(row.id) || this.#entering.hasAny(row.id)) return false;
+    const timeout = effectiveSuspendTimeout(row.suspend_timeout_seconds, this.#context.config.suspendTimeoutSeconds);
+    return timeout !== NEVER_SUSPEND || !this.#records.hasClients(row);
+  }
+
+  async #suspendIfIdle(endpointId: string): Promise<boolean> {
+    const isIdle = async (): Promise<boolean> => {
+      const sample = await this.#context.computes.activity(endpointId).catch(() => undefined);
+      return sample !== undefined && isIdleNow(sample) && !this.#entering.hasAny(endpointId);
+    };
+    // The first check is outside the lane, so that the clients of a busy endpoint do not wait for it.
+    return (await isIdle()) && !this.#isClosed && this.suspendIf(endpointId, isIdle);
+  }
+
+  #beginStart(row: EndpointRow, what: 'start' | 'wake'): PendingStart {
     const { state, operations, disk, now } = this.#context;
     refuseDisabled(row);
     if (disk?.level === 'exhausted') throw disk.error();
@@ -330,14 +359,20 @@ export class EndpointLifecycle {
       state.update('endpoints', row.id, { pending_state: 'active', suspended_by_user: 0, updated_at: now() });
       return operations.begin('start_compute', refsOf(row));
     });
-    const start = () => this.#lanes.run(row.id, () => this.#startNow(operationId, row.id));
+    const isWanted = (): boolean => this.#starting.get(row.id) === pending && pending.isWanted;
+    const start = () => this.#lanes.run(row.id, () => this.#startNow(operationId, row, isWanted));
     const done = this.#beforeStart(row)?.then(start) ?? start();
-    this.#starting.set(row.id, done);
+    const pending = new PendingStart(operationId, done);
+    this.#starting.set(row.id, pending);
     const forget = () => {
-      if (this.#starting.get(row.id) === done) this.#starting.delete(row.id);
+      if (this.#starting.get(row.id) === pending) this.#starting.delete(row.id);
     };
     done.then(forget, forget);
-    return { operationId, done };
+    const unlessAbandoned = (error: unknown): void => {
+      if (!(error instanceof WakeAbandoned)) throw error;
+    };
+    operations.inBackground(`${what} of endpoint ${row.id}`, done.catch(unlessAbandoned));
+    return pending;
   }
 
   /** What a start waits for outside of its lane, if anything. */
@@ -346,12 +381,13 @@ export class EndpointLifecycle {
     return this.#removals.isBusy(branchId) ? this.#removals.run(branchId, () => Promise.resolve()) : undefined;
   }
 
-  #startNow(operationId: string, endpointId: string): Promise<StartedCompute> {
+  #startNow(operationId: string, row: EndpointRow, isWanted: () => boolean): Promise<StartedCompute> {
     const { state, operations, computes, now } = this.#context;
+    const { id: endpointId, project_id: projectId } = row;
     let branchId = '';
     let applied: CatalogSpec | undefined;
     let hasMovedIds = false;
-    const work = async () => {
+    const start = async () => {
       const spec = this.#specs.ofEndpoint(endpointId);
       branchId = spec.branchId;
       applied = spec.catalog;
@@ -361,6 +397,10 @@ export class EndpointLifecycle {
         throw disk !== undefined && (isDiskFull(error) || disk.level === 'exhausted') ? disk.error(error) : error;
       });
     };
+    const hasRunningReplica = (): boolean =>
+      row.type === 'read_write' &&
+      this.#records.ofBranch(row.branch_id).some(({ id }) => computes.running(id) !== undefined);
+    const work = () => this.wakes.withMemory({ endpointId, projectId, isWanted, hasRunningReplica }, start);
     return operations.run(operationId, work, {
       onFinished: ({ catalog, adoption, disabledSubscriptions }) => {
         const at = now();
@@ -380,10 +420,10 @@ export class EndpointLifecycle {
           state.update('branches', branchId, { copies_subscriptions: 0, disabled_subscriptions: names });
         }
         if (adoption !== undefined) noteAdoption(this.#context, branchId, adoption);
-        const row = this.#records.row(endpointId);
-        if (row === undefined) return;
-        this.#nodes.show(row.project_id);
-        void this.sizes?.resize(endpointId, row.size_cu ?? undefined); // The first client does not wait for it.
+        const started = this.#records.row(endpointId);
+        if (started === undefined) return;
+        this.#nodes.show(projectId);
+        void this.sizes?.resize(endpointId, started.size_cu ?? undefined); // The first client does not wait for it.
       },
       onFailed: () => this.#clearPending(endpointId, 'active'),
     });
@@ -441,15 +481,4 @@ export class EndpointLifecycle {
       this.#context.log.error({ endpointId, err: error }, 'could not record that a compute has stopped');
     }
   }
-}
-
-/** Ends the wait, not the work, when the signal aborts. */
-function abortable<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
-  if (signal.aborted) return Promise.reject(signal.reason as Error);
-  return new Promise((resolve, reject) => {
-    const onAbort = () => reject(signal.reason as Error);
-    signal.addEventListener('abort', onAbort, { once: true });
-    const settled = () => signal.removeEventListener('abort', onAbort);
-    work.then(resolve, reject).finally(settled);
-  });
 }

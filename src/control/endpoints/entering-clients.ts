@@ -26,6 +26,10 @@ export class EnteringClients {
     return !this.#leaving.has(endpointId);
   }
 
+  hasAny(endpointId: string): boolean {
+    return this.#entering.has(endpointId);
+  }
+
   isKeptAwake(endpointId: string): boolean {
     return [...(this.#entering.get(endpointId) ?? [])].some(({ keepsAwake }) => keepsAwake);
   }

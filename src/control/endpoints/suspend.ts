@@ -37,10 +37,18 @@ export function effectiveSuspendTimeout(endpointSeconds: number, platformSeconds
   return endpointSeconds === 0 ? platformSeconds : endpointSeconds;
 }
 
+/** Whether a compute may be suspended before its timeout, to free memory. */
+export function isIdleNow(sample: ActivitySample): boolean {
+  return !isBusy(sample) && sample.autovacuumWorkerCount === 0;
+}
+
+function isBusy(sample: ActivitySample): boolean {
+  return sample.clientCount > 0 || sample.subscriptionNames.length > 0;
+}
+
 function lastActivity(sample: ActivitySample | undefined, nowMs: number): number {
   if (sample === undefined) return nowMs;
-  const busy = sample.clientCount > 0 || sample.subscriptionNames.length > 0;
-  if (busy) return nowMs;
+  if (isBusy(sample)) return nowMs;
   // A compute's clock is ours, but a time ahead of now must not keep an endpoint awake for ever.
   return Math.min(sample.lastVisitMs ?? 0, nowMs);
 }

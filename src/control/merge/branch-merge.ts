@@ -120,12 +120,13 @@ function refuseRestored({ branches }: MergeParts, pair: MergedPair): void {
 
 async function mergePreserving(parts: MergeParts, pair: MergedPair, options: MergeOptions): Promise<BranchMerge> {
   const { preserve_under_name: name } = options;
-  if (name === undefined) return merge(parts, pair, options);
+  const { wakes } = parts.endpoints.lifecycle;
+  if (name === undefined) return wakes.together(() => merge(parts, pair, options));
   const project = parts.projects.get(pair.branch.project_id);
   const { branch: backup } = await parts.branches.create(project, { name, parent_id: pair.branch.id }, []);
   let isNeeded = false;
   try {
-    return await merge(parts, pair, options, () => (isNeeded = true));
+    return await wakes.together(() => merge(parts, pair, options, () => (isNeeded = true)));
   } finally {
     if (!isNeeded) parts.branches.remove(backup);
   }

@@ -49,6 +49,7 @@ export class IdleMonitor {
   /** One look at every active endpoint but those that an earlier look is still at, and at those that are missed. */
   async poll(): Promise<void> {
     for (const endpoint of this.#endpoints.records.missed()) this.#restart(endpoint);
+    this.#endpoints.lifecycle.wakes.check();
     const active = this.#endpoints.records.active();
     const ids = new Set(active.map((endpoint) => endpoint.id));
     for (const id of this.#lastActiveMs.keys()) if (!ids.has(id)) this.#lastActiveMs.delete(id);
@@ -112,6 +113,7 @@ export class IdleMonitor {
       ? { kind: 'stay', lastActiveMs: now() }
       : decideSuspend({ nowMs: now(), lastActiveMs, timeoutSeconds, sample });
     this.#lastActiveMs.set(endpoint.id, decision.lastActiveMs);
+    this.#endpoints.lifecycle.wakes.noteUse(endpoint.id, decision.lastActiveMs);
     if (decision.lastActiveMs - (endpoint.last_active ?? 0) >= LAST_ACTIVE_STEP_MS) {
       state.update('endpoints', endpoint.id, { last_active: decision.lastActiveMs });
     }

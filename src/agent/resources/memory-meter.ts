@@ -1,0 +1,90 @@
+/**
+ * Measures the memory of this host's computes, for the control plane's wake queue.
+ *
+ * A compute starts small and grows, so it reserves all of its shared buffers from the start. A background loop measures
+ * the processes; a wake only reads the results.
+ */
+import { setImmediate as yieldToOthers, setTimeout as sleep } from 'node:timers/promises';
+import type { HostMemory } from '../../api/settings/host-resources.ts';
+import { SHARED_BUFFERS_MB } from '../../compute/process/settings.ts';
+import { memoryWithChildren, type ProcessMemory } from './process-usage.ts';
+import { SystemMemory } from './system-memory.ts';
+
+export interface MeteredCompute {
+  readonly spec: { readonly endpointId: string };
+  readonly processId: number | undefined;
+}
+
+const MB = 1024 ** 2;
+/** Shared buffers, WAL buffers and lock tables. */
+const SHARED_BYTES = (SHARED_BUFFERS_MB + 16) * MB;
+/** Private memory of the background processes and a few sessions. */
+const PRIVATE_BYTES = 32 * MB;
+/** A compute that has outgrown that reserves this much more than it uses. */
+const GROWTH_SHARE = 0.25;
+/** For the platform's own processes, the operating system and a minimum of page cache. */
+const PLATFORM_BYTES = 512 * MB;
+const PLATFORM_SHARE = 0.15;
+/** Of the total: wakes leave this much available. */
+const MARGIN_SHARE = 0.05;
+/** For this long after its start, a compute is expected to take all that it has reserved. */
+const GROWING_MS = 10_000;
+const INTERVAL_MS = 1_000;
+const UNMEASURED: ProcessMemory = { privateBytes: 0, sharedBytes: 0 };
+
+export const WAKE_BYTES = SHARED_BYTES + PRIVATE_BYTES;
+
+export function defaultMemoryLimit(totalBytes: number): number {
+  return Math.max(WAKE_BYTES, Math.floor(totalBytes * (1 - PLATFORM_SHARE)) - PLATFORM_BYTES);
+}
+
+export function reservedBytesOf({ privateBytes, sharedBytes }: ProcessMemory): number {
+  return Math.max(sharedBytes, SHARED_BYTES) + Math.max(Math.ceil(privateBytes * (1 + GROWTH_SHARE)), PRIVATE_BYTES);
+}
+
+export class MemoryMeter {
+  readonly #system = new SystemMemory();
+  readonly #computes: () => readonly MeteredCompute[];
+  readonly #limitBytes: number | undefined;
+  readonly #measured = new WeakMap<MeteredCompute, { readonly sinceMs: number; memory: ProcessMemory }>();
+
+  /** `limitBytes` undefined: the default for this host. */
+  constructor(computes: () => readonly MeteredCompute[], limitBytes: number | undefined, signal: AbortSignal) {
+    this.#computes = computes;
+    this.#limitBytes = limitBytes;
+    void this.#keepMeasuring(signal);
+  }
+
+  read(): HostMemory {
+    const { totalBytes, availableBytes } = this.#system.read();
+    let growthBytes = 0;
+    const computes = this.#computes().map((compute) => {
+      const { sinceMs, memory } = this.#entryOf(compute);
+      const [usedBytes, reservedBytes] = [memory.privateBytes + memory.sharedBytes, reservedBytesOf(memory)];
+      if (performance.now() - sinceMs < GROWING_MS) growthBytes += reservedBytes - usedBytes;
+      return { endpointId: compute.spec.endpointId, usedBytes, reservedBytes };
+    });
+    return {
+      limitBytes: this.#limitBytes ?? defaultMemoryLimit(totalBytes),
+      availableBytes: availableBytes - Math.ceil(totalBytes * MARGIN_SHARE) - growthBytes,
+      wakeBytes: WAKE_BYTES,
+      computes,
+    };
+  }
+
+  #entryOf(compute: MeteredCompute) {
+    let entry = this.#measured.get(compute);
+    if (entry === undefined) this.#measured.set(compute, (entry = { sinceMs: performance.now(), memory: UNMEASURED }));
+    return entry;
+  }
+
+  async #keepMeasuring(signal: AbortSignal): Promise<void> {
+    while (await sleep(INTERVAL_MS, true, { signal, ref: false }).catch(() => false)) {
+      for (const compute of this.#computes()) {
+        const { processId } = compute;
+        this.#entryOf(compute).memory = (processId !== undefined && memoryWithChildren(processId)) || UNMEASURED;
+        await yieldToOthers();
+      }
+    }
+  }
+}

@@ -1,0 +1,66 @@
+/** What a process of this machine and its children take of it, as /proc has it (proc(5)). */
+import { readFileSync } from 'node:fs';
+
+export interface ProcessUsage {
+  /** Of children that have ended, too. */
+  readonly cpuSeconds: number;
+  /** What they share is counted once. */
+  readonly memoryBytes: number;
+}
+
+export interface ProcessMemory {
+  readonly privateBytes: number;
+  readonly sharedBytes: number;
+}
+
+/** USER_HZ, which is 100 wherever Linux runs Node. */
+const TICKS_PER_SECOND = 100;
+
+/** Undefined when there is no such process. */
+export function usageWithChildren(pid: number): ProcessUsage | undefined {
+  const [ticks, memory] = [readWithChildren(pid, cpuTicks), memoryWithChildren(pid)];
+  if (ticks === undefined || memory === undefined) return undefined;
+  return {
+    cpuSeconds: ticks.reduce((sum, { own }) => sum + own, ticks[0]!.ofEnded) / TICKS_PER_SECOND,
+    memoryBytes: memory.privateBytes + memory.sharedBytes,
+  };
+}
+
+/** Undefined when there is no such process. */
+export function memoryWithChildren(pid: number): ProcessMemory | undefined {
+  return readWithChildren(pid, memoryOf)?.reduce((sum, each) => ({
+    privateBytes: sum.privateBytes + each.privateBytes,
+    sharedBytes: Math.max(sum.sharedBytes, each.sharedBytes),
+  }));
+}
+
+/** The process itself is first. */
+function readWithChildren<T>(pid: number, read: (pid: number) => T): T[] | undefined {
+  try {
+    const results = [read(pid)];
+    for (const child of readFileSync(`/proc/${pid}/task/${pid}/children`, 'latin1').split(' ').filter(Boolean)) {
+      try {
+        results.push(read(Number(child)));
+      } catch {
+        // It has just ended.
+      }
+    }
+    return results;
+  } catch {
+    return undefined;
+  }
+}
+
+/** Behind the name in brackets, which may have any letter: utime is field 14 of all, stime, cutime and cstime follow. */
+function cpuTicks(pid: number): { own: number; ofEnded: number } {
+  const text = readFileSync(`/proc/${pid}/stat`, 'latin1');
+  const fields = text.slice(text.lastIndexOf(')') + 2).split(' ');
+  const [user = 0, system = 0, endedUser = 0, endedSystem = 0] = fields.slice(11, 15).map(Number);
+  return { own: user + system, ofEnded: endedUser + endedSystem };
+}
+
+function memoryOf(pid: number): ProcessMemory {
+  const text = readFileSync(`/proc/${pid}/status`, 'utf8');
+  const [, anonymous = 0, shared = 0] = /^RssAnon:\s+(\d+)[^]*?^RssShmem:\s+(\d+)/m.exec(text) ?? [];
+  return { privateBytes: 1024 * Number(anonymous), sharedBytes: 1024 * Number(shared) };
+}

@@ -1,0 +1,61 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { chooseSuspends, decideWakes, type WaitingWake } from './wake-decision.ts';
+
+interface Situation {
+  readonly running: readonly number[];
+  readonly waiting?: readonly WaitingWake[];
+  readonly startingIds?: readonly string[];
+  readonly turns?: readonly string[];
+  readonly availableBytes?: number;
+}
+
+/** The limit is 400, and a wake needs 100. */
+function decide({ running, waiting = [], startingIds = [], turns = [], availableBytes = 10_000 }: Situation) {
+  const computes = running.map((reservedBytes, index) => ({ endpointId: `ep-${index}`, usedBytes: 1, reservedBytes }));
+  const memory = { limitBytes: 400, availableBytes, wakeBytes: 100, computes };
+  const { admitted, missingBytes } = decideWakes({ memory, startingIds, waiting, turns });
+  return { admitted: admitted.map((wake) => waiting.indexOf(wake)), missingBytes };
+}
+
+const wakes = (...projectIds: string[]): WaitingWake[] => projectIds.map((projectId) => ({ projectId }));
+
+test('wakes are admitted up to the limit, and a starting compute is counted once', () => {
+  const waiting = wakes('a', 'a', 'a');
+  assert.deepEqual(decide({ running: [150], waiting }), { admitted: [0, 1], missingBytes: 50 });
+  assert.deepEqual(decide({ running: [150], waiting, startingIds: ['ep-0', 'ep-new'] }), {
+    admitted: [0],
+    missingBytes: 150,
+  });
+});
+
+test('memory that other programs use delays wakes, but one compute can always run', () => {
+  const waiting = wakes('a', 'a');
+  assert.deepEqual(decide({ running: [100], waiting, availableBytes: 130 }), { admitted: [0], missingBytes: 70 });
+  assert.deepEqual(decide({ running: [], waiting, availableBytes: -5 }).admitted, [0]);
+  assert.equal(decide({ running: [900] }).missingBytes, 0);
+});
+
+test('computes that have grown beyond the limit need room without a wake', () => {
+  assert.equal(decide({ running: [350, 100] }).missingBytes, 50);
+  assert.equal(decide({ running: [100, 100], availableBytes: -30 }).missingBytes, 30);
+});
+
+test('projects take turns', () => {
+  const waiting = wakes('a', 'a', 'a', 'b', 'b', 'c');
+  assert.deepEqual(decide({ running: [], waiting }).admitted, [0, 3, 5, 1]);
+  assert.deepEqual(decide({ running: [300], waiting, turns: ['c', 'b', 'a'] }).admitted, [5]);
+});
+
+test('a wake that running computes wait for may exceed the limit, but not the available memory', () => {
+  const [operation, replica] = [{ isNeededBy: 'operation' }, { isNeededBy: 'replica' }] as const;
+  const waiting = [{}, replica, replica, operation, operation].map((need) => ({ projectId: 'a', ...need }));
+  assert.deepEqual(decide({ running: [400], waiting }).admitted, [1, 3, 4]);
+  assert.deepEqual(decide({ running: [400], waiting, availableBytes: 99 }).admitted, []);
+});
+
+test('the least recently used computes are suspended, and no more than needed', () => {
+  const candidates = [30, 10, 20].map((usedAtMs) => ({ endpointId: `ep-${usedAtMs}`, reservedBytes: 100, usedAtMs }));
+  const chosen = (missingBytes: number) => chooseSuspends(candidates, missingBytes).map(({ usedAtMs }) => usedAtMs);
+  assert.deepEqual([chosen(0), chosen(100), chosen(101), chosen(999)], [[], [10], [10, 20], [10, 20, 30]]);
+});

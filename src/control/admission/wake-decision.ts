@@ -1,0 +1,86 @@
+/**
+ * Which wakes fit into a host's memory, and which idle computes must make room: pure decisions.
+ *
+ * Projects take turns, and the wakes of one project go in the order of arrival.
+ */
+import type { HostMemory } from '../../api/settings/host-resources.ts';
+
+export interface WaitingWake {
+  readonly projectId: string;
+  /**
+   * Set when other computes cannot release their memory before this one has started. Such a wake may exceed the limit,
+   * but never the memory that is available.
+   *
+   *   operation   the oldest diff, merge or schema copy needs it
+   *   replica     a read replica of its branch is running; only while the limit is not yet exceeded
+   */
+  readonly isNeededBy?: 'operation' | 'replica' | undefined;
+}
+
+export interface WakeInput<Wake extends WaitingWake> {
+  readonly memory: HostMemory;
+  /** Endpoints that were admitted. `memory` does not show them before they run. */
+  readonly startingIds: readonly string[];
+  /** In the order of arrival. */
+  readonly waiting: readonly Wake[];
+  /** Projects that recently had a turn; the latest is last. */
+  readonly turns: readonly string[];
+}
+
+export interface WakeDecision<Wake> {
+  readonly admitted: readonly Wake[];
+  readonly turns: readonly string[];
+  /** By running and starting computes, including those admitted now. */
+  readonly reservedBytes: number;
+  readonly availableBytes: number;
+  /** What must be freed so that the running computes and all remaining wakes fit. */
+  readonly missingBytes: number;
+}
+
+export function decideWakes<Wake extends WaitingWake>(input: WakeInput<Wake>): WakeDecision<Wake> {
+  const { limitBytes, wakeBytes, computes } = input.memory;
+  const runningIds = new Set(computes.map(({ endpointId }) => endpointId));
+  const startingBytes = input.startingIds.filter((id) => !runningIds.has(id)).length * wakeBytes;
+  let reservedBytes = computes.reduce((sum, compute) => sum + compute.reservedBytes, startingBytes);
+  let availableBytes = input.memory.availableBytes - startingBytes;
+  const fits = ({ isNeededBy }: Wake): boolean => {
+    if (reservedBytes === 0) return true; // A host can always run one compute.
+    if (availableBytes < wakeBytes) return false;
+    return isNeededBy === 'operation' || reservedBytes + (isNeededBy === 'replica' ? 0 : wakeBytes) <= limitBytes;
+  };
+
+  const admitted: Wake[] = [];
+  let { waiting, turns } = input;
+  for (;;) {
+    const ranks = new Map(turns.map((projectId, rank) => [projectId, rank]));
+    const rankOf = ({ projectId }: Wake): number => ranks.get(projectId) ?? -1;
+    const next = waiting.filter(fits).sort((a, b) => rankOf(a) - rankOf(b))[0];
+    if (next === undefined) break;
+    admitted.push(next);
+    waiting = waiting.filter((wake) => wake !== next);
+    turns = [...turns.filter((projectId) => projectId !== next.projectId), next.projectId];
+    reservedBytes += wakeBytes;
+    availableBytes -= wakeBytes;
+  }
+  const roomBytes = Math.min(limitBytes - reservedBytes, availableBytes);
+  const isAlone = waiting.length === 0 && computes.length <= 1 && reservedBytes === computes[0]?.reservedBytes;
+  const missingBytes = isAlone ? 0 : Math.max(0, waiting.length * wakeBytes - roomBytes);
+  return { admitted, turns, reservedBytes, availableBytes, missingBytes };
+}
+
+export interface IdleCandidate {
+  readonly endpointId: string;
+  readonly reservedBytes: number;
+  readonly usedAtMs: number;
+}
+
+/** The least recently used candidates that together free `missingBytes`, or all of them. */
+export function chooseSuspends(candidates: readonly IdleCandidate[], missingBytes: number): IdleCandidate[] {
+  const chosen: IdleCandidate[] = [];
+  for (const candidate of candidates.toSorted((a, b) => a.usedAtMs - b.usedAtMs)) {
+    if (missingBytes <= 0) break;
+    chosen.push(candidate);
+    missingBytes -= candidate.reservedBytes;
+  }
+  return chosen;
+}

@@ -1,0 +1,265 @@
+/**
+ * Keeps the computes of a host within its memory. A wake that does not fit waits here while idle endpoints are suspended
+ * early, and fails after 30 seconds. wake-decision.ts makes the decisions.
+ */
+import { AsyncLocalStorage } from 'node:async_hooks';
+import type { HostMemory } from '../../api/settings/host-resources.ts';
+import { StrataError } from '../../base/errors.ts';
+import { formatBytes, formatCount } from '../../base/format.ts';
+import { counters, histograms } from '../../base/metrics.ts';
+import { inRequest } from '../../base/request-id.ts';
+import type { ControlContext } from '../core/context.ts';
+import { chooseSuspends, decideWakes, type WaitingWake, type WakeDecision } from './wake-decision.ts';
+
+export const WAIT_LIMIT_MS = 30_000;
+export const MEMORY_ADVICE =
+  'close unused connections, suspend endpoints with "strata endpoints suspend", or add memory (see --compute-memory of "strata start")';
+
+const RETRY_MS = 100;
+/** An endpoint that was used this recently is not idle. It is also the pause between two checks of a busy one. */
+const IDLE_AFTER_MS = 1_000;
+/** If a suspend takes longer, wakes stop counting on its memory. */
+const SLOW_SUSPEND_MS = 3_000;
+/** Each suspend writes a checkpoint. */
+const SUSPENDS_MAX = 8;
+
+const earlySuspends = counters('strata_early_suspends_total', 'Idle endpoints suspended early to free memory').of();
+const rejections = counters('strata_wakes_rejected_total', 'Wakes that failed for lack of memory').of();
+const waits = histograms('strata_wake_wait_duration_seconds', 'Time that queued wakes waited for memory').of();
+
+export interface WakeRequest {
+  readonly endpointId: string;
+  readonly projectId: string;
+  /** Polled while the wake waits. */
+  readonly isWanted?: () => boolean;
+  readonly hasRunningReplica?: () => boolean;
+}
+
+/** The endpoints whose memory the queue can take. */
+export interface IdleEndpoints {
+  /** Those that may be suspended if they turn out to be idle. */
+  candidateIds(): readonly string[];
+  /** Resolves to false if the endpoint is in use. */
+  suspendIfIdle(endpointId: string): Promise<boolean>;
+}
+
+export interface WakeQueueStatus {
+  readonly waitingCount: number;
+  /** Since the platform started. */
+  readonly earlySuspendCount: number;
+  readonly rejectedCount: number;
+  readonly lastRejectedAtMs: number | undefined;
+}
+
+/** A wake left the queue because it was no longer wanted. */
+export class WakeAbandoned extends StrataError {
+  constructor(endpointId: string) {
+    super('unavailable', `the wake of endpoint ${endpointId} was cancelled while it waited for memory`);
+  }
+}
+
+interface Waiter extends WakeRequest {
+  readonly sinceMs: number;
+  readonly turn: PromiseWithResolvers<void>;
+  hasWaited: boolean;
+}
+
+/** The endpoints that one operation needs at the same time. */
+type Operation = Set<string>;
+
+export class WakeQueue {
+  readonly #context: Pick<ControlContext, 'computes' | 'now' | 'log'>;
+  readonly #idle: IdleEndpoints;
+  readonly #waiting = new Set<Waiter>();
+  readonly #starting = new Set<Waiter>();
+  /** By endpoint: when its early suspend began. */
+  readonly #suspending = new Map<string, number>();
+  readonly #usedAtMs = new Map<string, number>();
+  /** The oldest is first. */
+  readonly #operations = new Set<Operation>();
+  readonly #currentOperation = new AsyncLocalStorage<Operation>();
+  #turns: readonly string[] = [];
+  #isChecking = false;
+  #isCheckDue = false;
+  #timer: NodeJS.Timeout | undefined;
+  #isClosed = false;
+  #earlySuspendCount = 0;
+  #rejectedCount = 0;
+  #lastRejectedAtMs: number | undefined;
+
+  constructor(context: Pick<ControlContext, 'computes' | 'now' | 'log'>, idle: IdleEndpoints) {
+    this.#context = context;
+    this.#idle = idle;
+  }
+
+  get status(): WakeQueueStatus {
+    return {
+      waitingCount: [...this.#waiting].filter(({ hasWaited }) => hasWaited).length,
+      earlySuspendCount: this.#earlySuspendCount,
+      rejectedCount: this.#rejectedCount,
+      lastRejectedAtMs: this.#lastRejectedAtMs,
+    };
+  }
+
+  /** Calls `start` when the compute fits. Throws `out-of-memory`, or WakeAbandoned. */
+  async withMemory<T>(request: WakeRequest, start: () => Promise<T>): Promise<T> {
+    const { computes, now } = this.#context;
+    if (computes.running(request.endpointId) !== undefined) return start();
+    const waiter: Waiter = { ...request, sinceMs: now(), turn: Promise.withResolvers(), hasWaited: false };
+    this.noteNeed(request.endpointId);
+    this.#waiting.add(waiter);
+    this.check();
+    await waiter.turn.promise;
+    try {
+      return await start();
+    } finally {
+      this.#starting.delete(waiter);
+      this.noteUse(request.endpointId);
+    }
+  }
+
+  /**
+   * Runs work that holds several computes at once. If each of several such operations held some and waited for the rest,
+   * none could finish. The oldest one may therefore exceed the limit.
+   */
+  async together<T>(work: () => Promise<T>): Promise<T> {
+    const outer = this.#currentOperation.getStore();
+    if (outer !== undefined && this.#operations.has(outer)) return work();
+    const operation: Operation = new Set();
+    this.#operations.add(operation);
+    try {
+      return await this.#currentOperation.run(operation, work);
+    } finally {
+      this.#operations.delete(operation);
+    }
+  }
+
+  /** The operation that is calling, if any, needs this endpoint. Another caller may have queued its wake. */
+  noteNeed(endpointId: string): void {
+    this.#currentOperation.getStore()?.add(endpointId);
+  }
+
+  noteUse(endpointId: string, atMs = this.#context.now()): void {
+    this.#usedAtMs.set(endpointId, Math.max(atMs, this.#usedAtMs.get(endpointId) ?? 0));
+  }
+
+  /** Admits what fits and suspends what must go. Call it regularly, because running computes grow. */
+  check(): void {
+    this.#isCheckDue = true;
+    if (!this.#isChecking) void inRequest(undefined, () => this.#checkWhileDue());
+  }
+
+  /** Fails the wakes that wait. */
+  close(): void {
+    this.#isClosed = true;
+    this.check();
+  }
+
+  async #checkWhileDue(): Promise<void> {
+    this.#isChecking = true;
+    clearTimeout(this.#timer);
+    while (this.#isCheckDue) {
+      this.#isCheckDue = false;
+      try {
+        await this.#check();
+      } catch (error) {
+        this.#context.log.warn({ err: error }, 'could not check the memory of computes; wakes proceed unchecked');
+        for (const waiter of this.#waiting) this.#admit(waiter);
+      }
+    }
+    this.#isChecking = false;
+    if (this.#waiting.size > 0) this.#timer = setTimeout(() => this.check(), RETRY_MS);
+    else this.#turns = [];
+  }
+
+  async #check(): Promise<void> {
+    // Read first: a start that finishes during the call may be missing from its result.
+    const startingIds = Array.from(this.#starting, ({ endpointId }) => endpointId);
+    const memory = await this.#context.computes.memory();
+    for (const waiter of this.#waiting) if (waiter.hasWaited) this.#dropIfUnwanted(waiter);
+    const [oldest] = this.#operations;
+    const waiting = Array.from(this.#waiting, (waiter): WaitingWake & { readonly waiter: Waiter } => {
+      const { projectId, endpointId, hasWaited, hasRunningReplica } = waiter;
+      if (oldest?.has(endpointId) === true) return { waiter, projectId, isNeededBy: 'operation' };
+      return { waiter, projectId, isNeededBy: hasWaited && hasRunningReplica?.() === true ? 'replica' : undefined };
+    });
+    const decision = decideWakes({ memory, startingIds, waiting, turns: this.#turns });
+    this.#turns = decision.turns;
+    for (const { waiter } of decision.admitted) this.#admit(waiter);
+    for (const waiter of this.#waiting) this.#keepWaiting(waiter, memory, decision);
+    if (decision.missingBytes > 0 && !this.#isClosed) this.#free(memory, decision.missingBytes);
+    const runningIds = new Set([...startingIds, ...memory.computes.map(({ endpointId }) => endpointId)]);
+    for (const id of this.#usedAtMs.keys()) if (!runningIds.has(id)) this.#usedAtMs.delete(id);
+  }
+
+  #admit(waiter: Waiter): void {
+    this.#waiting.delete(waiter);
+    this.#starting.add(waiter);
+    if (waiter.hasWaited) waits.observe((this.#context.now() - waiter.sinceMs) / 1000);
+    waiter.turn.resolve();
+  }
+
+  #reject(waiter: Waiter, error: StrataError): void {
+    this.#waiting.delete(waiter);
+    waiter.turn.reject(error);
+  }
+
+  #dropIfUnwanted(waiter: Waiter): void {
+    if (this.#isClosed) this.#reject(waiter, new StrataError('unavailable', 'the platform is stopping'));
+    else if (waiter.isWanted?.() === false) this.#reject(waiter, new WakeAbandoned(waiter.endpointId));
+  }
+
+  #keepWaiting(waiter: Waiter, memory: HostMemory, decision: WakeDecision<unknown>): void {
+    const { now, log } = this.#context;
+    const { endpointId, sinceMs, hasWaited } = waiter;
+    const { reservedBytes, availableBytes } = decision;
+    const { limitBytes, wakeBytes, computes } = memory;
+    if (!hasWaited) log.info({ endpointId, limitBytes, reservedBytes, availableBytes }, 'a wake is waiting for memory');
+    waiter.hasWaited = true;
+    if (now() - sinceMs < WAIT_LIMIT_MS) return;
+    rejections.value++;
+    this.#rejectedCount++;
+    this.#lastRejectedAtMs = now();
+    const shortage =
+      reservedBytes + wakeBytes > limitBytes
+        ? `${formatBytes(reservedBytes)} of the limit of ${formatBytes(limitBytes)} is reserved`
+        : `the host has only ${formatBytes(Math.max(0, availableBytes))} to spare`;
+    const figures = `it needs ${formatBytes(wakeBytes)}, and ${shortage}`;
+    const active = `${formatCount(computes.length, 'compute is', 'computes are')} in use or set never to suspend`;
+    const problem = `not enough memory to wake endpoint ${endpointId} after waiting ${WAIT_LIMIT_MS / 1000} s`;
+    this.#reject(waiter, new StrataError('out-of-memory', `${problem} (${figures}; ${active}): ${MEMORY_ADVICE}`));
+  }
+
+  #free({ computes }: HostMemory, missingBytes: number): void {
+    const nowMs = this.#context.now();
+    const comingBytes = computes
+      .filter(({ endpointId }) => nowMs - (this.#suspending.get(endpointId) ?? -Infinity) < SLOW_SUSPEND_MS)
+      .reduce((sum, { reservedBytes }) => sum + reservedBytes, 0);
+    if (comingBytes >= missingBytes) return;
+    const ids = new Set(this.#idle.candidateIds());
+    const candidates = computes
+      .filter(({ endpointId }) => ids.has(endpointId) && !this.#suspending.has(endpointId))
+      .map((compute) => ({ ...compute, usedAtMs: this.#usedAtMs.get(compute.endpointId) ?? 0 }))
+      .filter(({ usedAtMs }) => nowMs - usedAtMs >= IDLE_AFTER_MS);
+    const chosen = chooseSuspends(candidates, missingBytes - comingBytes);
+    for (const { endpointId } of chosen.slice(0, SUSPENDS_MAX - this.#suspending.size)) void this.#suspend(endpointId);
+  }
+
+  async #suspend(endpointId: string): Promise<void> {
+    const { now, log } = this.#context;
+    this.#suspending.set(endpointId, now());
+    const isSuspended = await this.#idle.suspendIfIdle(endpointId).catch((error: unknown) => {
+      log.warn({ endpointId, err: error }, 'could not suspend an endpoint to free memory');
+      return false;
+    });
+    this.#suspending.delete(endpointId);
+    if (isSuspended) {
+      earlySuspends.value++;
+      this.#earlySuspendCount++;
+      log.info({ endpointId }, 'idle endpoint suspended early to free memory');
+    } else {
+      this.noteUse(endpointId);
+    }
+    this.check();
+  }
+}

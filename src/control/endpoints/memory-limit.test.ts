@@ -1,0 +1,109 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setImmediate as turn } from 'node:timers/promises';
+import { quietSample, World } from '../../../test/harness/fake-world.ts';
+import { WAIT_LIMIT_MS } from '../admission/wake-queue.ts';
+import { withComputes } from '../diff/branch-rows.ts';
+import { examine } from '../doctor.ts';
+
+/** A project with `count` suspended endpoints, on a host that has memory for `capacity` computes. */
+async function setUp(world: World, count: number, capacity: number) {
+  const { control, computes } = world;
+  const { lifecycle, records } = control.endpoints;
+  const { project, branch: main } = await control.projects.create({});
+  await control.operations.idle();
+  await lifecycle.suspendIf(records.writerOf(main.id)!.id, async () => true);
+  const branches = [];
+  for (let index = 0; index < count; index++) {
+    branches.push((await control.branches.create(project, { name: `b${index}` }, [{ type: 'read_write' }])).branch);
+  }
+  await control.operations.idle();
+  computes.capacity = capacity;
+  const ids = branches.map(({ id }) => records.writerOf(id)!.id);
+  /** Advances the clock, and lets the queue act on it. */
+  const pass = async (ms: number): Promise<void> => {
+    world.nowMs += ms;
+    lifecycle.wakes.check();
+    for (let turns = 0; turns < 20; turns++) await turn();
+  };
+  const visit = async (index: number, signal?: AbortSignal) => (await lifecycle.admit(ids[index]!, signal)).settled();
+  const running = () => ids.flatMap((id, index) => (computes.running(id) === undefined ? [] : index));
+  return { project, branches, ids, lifecycle, pass, visit, running };
+}
+
+test('a wake that does not fit suspends the least recently used idle endpoint', async () => {
+  await using world = new World();
+  const { lifecycle, pass, visit, running } = await setUp(world, 3, 2);
+  for (const index of [0, 1, 0]) {
+    await visit(index);
+    await pass(5000);
+  }
+  await visit(2);
+  assert.deepEqual(running(), [0, 2]);
+  await pass(0);
+  assert.equal(lifecycle.wakes.status.earlySuspendCount, 1);
+});
+
+test('endpoints that are in use or never suspend stay, and the wake fails with the figures', async () => {
+  await using world = new World();
+  const { project, ids, lifecycle, pass, visit, running } = await setUp(world, 6, 5);
+  for (const index of [0, 1, 2, 3]) await visit(index);
+  world.computes.samples.set(ids[0]!, { ...quietSample, clientCount: 1 });
+  world.computes.samples.set(ids[1]!, { ...quietSample, subscriptionNames: ['orders'] });
+  world.computes.samples.set(ids[2]!, { ...quietSample, autovacuumWorkerCount: 1 });
+  lifecycle.update(project.id, ids[3]!, { suspend_timeout_seconds: -1 });
+  await lifecycle.admit(ids[4]!); // Its client is still authenticating.
+  const failed = assert.rejects(visit(5), {
+    code: 'out-of-memory',
+    message: /after waiting 30 s \(it needs 100 MB, and 500 MB of the limit of 500 MB is reserved; 5 computes.*: close/,
+  });
+  await pass(0);
+  for (let step = 0; step < 9; step++) await pass(WAIT_LIMIT_MS / 10);
+  assert.equal(lifecycle.wakes.status.waitingCount, 1);
+  await pass(WAIT_LIMIT_MS / 10);
+  await failed;
+  assert.deepEqual(running(), [0, 1, 2, 3, 4]);
+  const findings = await examine(world.control, false);
+  assert.match(findings.find(({ about }) => about === 'compute memory')!.problem, /1 wake has failed/);
+});
+
+test('a wake leaves the queue with its last client, and when its endpoint is deleted', async () => {
+  await using world = new World();
+  const { project, ids, lifecycle, pass, visit, running } = await setUp(world, 3, 1);
+  const holder = await lifecycle.admit(ids[0]!);
+  const clients = [new AbortController(), new AbortController()];
+  const left = clients.map(({ signal }) => assert.rejects(visit(1, signal), { name: 'AbortError' }));
+  const deleted = assert.rejects(visit(2), { code: 'not-found' });
+  await pass(0);
+  const counts = [lifecycle.wakes.status.waitingCount];
+  for (const leave of [
+    () => clients[0]!.abort(),
+    () => clients[1]!.abort(),
+    () => lifecycle.delete(project.id, ids[2]!),
+  ]) {
+    leave();
+    await turn();
+    await pass(0);
+    counts.push(lifecycle.wakes.status.waitingCount);
+  }
+  await Promise.all([...left, deleted]);
+  assert.deepEqual(counts, [2, 2, 1, 0]);
+  holder.settled();
+  await pass(5000);
+  assert.deepEqual(running(), [0]);
+  assert.equal(world.state.byId('endpoints', ids[1]!)!.pending_state, null);
+});
+
+test('operations that each need more computes than fit finish one after the other', async () => {
+  await using world = new World();
+  const { branches, pass, running } = await setUp(world, 6, 2);
+  let finishedCount = 0;
+  for (const own of [branches.slice(0, 3), branches.slice(3)]) {
+    void withComputes(world.control, own, async (ids) => {
+      if (ids.every((id) => world.computes.running(id) !== undefined)) finishedCount++;
+    });
+  }
+  for (let step = 0; step < 5; step++) await pass(1000);
+  assert.equal(finishedCount, 2);
+  assert.equal(running().length, 2);
+});

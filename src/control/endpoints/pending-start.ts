@@ -1,0 +1,43 @@
+/** The start of a compute, shared by all clients that wait for it. */
+import type { RunningCompute } from '../../api/wake.ts';
+
+export class PendingStart {
+  readonly operationId: string;
+  readonly #done: Promise<RunningCompute>;
+  #waiterCount = 0;
+
+  constructor(operationId: string, done: Promise<RunningCompute>) {
+    this.operationId = operationId;
+    this.#done = done;
+  }
+
+  /** False when all clients have left. */
+  get isWanted(): boolean {
+    return this.#waiterCount > 0;
+  }
+
+  /** The start stays wanted without a client. */
+  keep(): void {
+    this.#waiterCount++;
+  }
+
+  async wait(signal: AbortSignal | undefined): Promise<RunningCompute> {
+    this.#waiterCount++;
+    try {
+      return await (signal === undefined ? this.#done : abortable(this.#done, signal));
+    } finally {
+      this.#waiterCount--;
+    }
+  }
+}
+
+/** Ends the wait, not the work, when the signal aborts. */
+function abortable<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
+  if (signal.aborted) return Promise.reject(signal.reason as Error);
+  return new Promise((resolve, reject) => {
+    const onAbort = () => reject(signal.reason as Error);
+    signal.addEventListener('abort', onAbort, { once: true });
+    const settled = () => signal.removeEventListener('abort', onAbort);
+    work.then(resolve, reject).finally(settled);
+  });
+}
