@@ -122,7 +122,7 @@ export class KeyRows {
   }
 
   /** The rows in the order of their keys; only of the forks that are wanted. */
-  sorted(isWanted: (fork: ForkKey) => boolean = () => true): Int32Array {
+  sorted(isWanted: (fork: ForkKey) => boolean = () => true, isRowWanted?: (row: number) => boolean): Int32Array {
     const forks = this.#forkList
       .filter(isWanted)
       .sort((a, b) => a.kind - b.kind || a.spc - b.spc || a.db - b.db || a.rel - b.rel || a.fork - b.fork);
@@ -133,7 +133,7 @@ export class KeyRows {
     let count = 0;
     for (let row = 0; row < this.#count; row++) {
       const rank = ranks[this.#rows[row * ROW_WORDS + FORK]!]!;
-      if (rank !== NONE) places[count++] = rank * 2 ** 32 + this.#blockOf(row);
+      if (rank !== NONE && isRowWanted?.(row) !== false) places[count++] = rank * 2 ** 32 + this.#blockOf(row);
     }
     const sorted = places.subarray(0, count).sort();
     const rows = new Int32Array(count);

@@ -192,10 +192,12 @@ export class MemoryLayer implements ValueSource {
   *#keysWithin(arenas: readonly Arena[], range: KeyRange, floor: Lsn, lsn: Lsn): Generator<Key, undefined> {
     const isWanted = (fork: ForkKey): boolean =>
       compareKeys({ ...fork, blk: 0xffffffff }, range.start) >= 0 && compareKeys({ ...fork, blk: 0 }, range.end) < 0;
-    for (const row of this.#keys.sorted(isWanted)) {
+    const isWithin = (row: number): boolean => {
       let entry = this.#keys.newestOf(row);
       while (entry !== NONE && lsnOf(arenas, entry) > lsn) entry = olderThan(arenas, entry);
-      if (entry === NONE || lsnOf(arenas, entry) <= floor) continue;
+      return entry !== NONE && lsnOf(arenas, entry) > floor;
+    };
+    for (const row of this.#keys.sorted(isWanted, isWithin)) {
       const key = this.#keys.keyOf(row);
       if (compareKeys(key, range.start) >= 0 && compareKeys(key, range.end) < 0) yield key;
     }

@@ -3,6 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
+import fc from 'fast-check';
 import { replayPoke } from '../../../test/pageserver/history-model.ts';
 import type { BasePoint } from '../../api/bases.ts';
 import { createLog } from '../../base/log.ts';
@@ -12,6 +13,7 @@ import { Timelines } from '../store/timelines.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { encodeCountImage, encodeImage, encodeTombstone } from '../value.ts';
 import { chooseBase } from './base-choice.ts';
+import { ChangedRanges } from './changed-ranges.ts';
 
 const LSN = 0x1000000;
 /** Further than a new base is moved back. */
@@ -23,6 +25,7 @@ const id = (n: number): string => n.toString(16).padStart(32, '0');
 describe('the choice of a base', () => {
   let directory: string;
   let timelines: Timelines;
+  const changes = new ChangedRanges();
   let main: Timeline;
   let indexes: Map<Timeline, WalIndexWriter>;
 
@@ -68,7 +71,7 @@ describe('the choice of a base', () => {
 
   async function choose(timeline: Timeline, candidates: readonly BasePoint[] = [], lsn = timeline.lastRecordLsn) {
     const request = { timelineId: timeline.timelineId, lsn, totalBlocks: BLOCKS, candidates };
-    const choice = await chooseBase(timeline, request);
+    const choice = await chooseBase(timeline, request, changes);
     return { ...choice, changed: [...choice.changed] };
   }
 
@@ -91,6 +94,33 @@ describe('the choice of a base', () => {
     write(grandchild, 20, 21);
     const changed = [...FORK, 10, 13, ...FORK, 20, 21];
     assert.deepEqual(await choose(grandchild, [point]), { point, obsolete: [], changed });
+  });
+
+  test('lists exactly the written blocks in random trees, whichever parts are cached', async () => {
+    const { point } = await choose(main);
+    let count = 1;
+    const step = fc.tuple(fc.nat(9), fc.nat(), fc.nat(60), fc.integer({ min: 1, max: 4 }));
+    const property = fc.asyncProperty(fc.array(step, { minLength: 30, maxLength: 60 }), async (steps) => {
+      const nodes = [{ timeline: await branch(++count, main), writes: [] as { lsn: number; blk: number }[] }];
+      for (const [what, which, start, length] of steps) {
+        const { timeline, writes } = nodes[which % nodes.length]!;
+        if (what === 0) nodes.push({ timeline: await branch(++count, timeline), writes: [...writes] });
+        else if (what < 6) {
+          const lsn = write(timeline, start, start + length);
+          for (let blk = start; blk < start + length; blk++) writes.push({ lsn, blk });
+        } else {
+          const lsn = (what < 8 ? writes[start % writes.length]?.lsn : undefined) ?? timeline.lastRecordLsn;
+          const written = new Set(writes.filter((each) => each.lsn <= lsn).map(({ blk }) => blk));
+          const expected: number[] = [];
+          for (const blk of [...written].toSorted((a, b) => a - b)) {
+            if (written.has(blk - 1)) expected[expected.length - 1] = blk + 1;
+            else expected.push(...FORK, blk, blk + 1);
+          }
+          assert.deepEqual(await choose(timeline, [point], lsn), { point, obsolete: [], changed: expected });
+        }
+      }
+    });
+    await fc.assert(property, { numRuns: 4 });
   });
 
   test('takes the nearest base, and never a later one or that of a sibling', async () => {

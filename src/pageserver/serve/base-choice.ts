@@ -17,7 +17,8 @@ import { Indexed } from '../timeline/indexed-timeline.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { WalIndexError } from '../timeline/wal-index.ts';
 import { resolveLsn } from '../timeline/wal-search.ts';
-import { ChangeScan, ownerOf, pathOf, TooManyChanges } from './changes.ts';
+import type { ChangedRanges } from './changed-ranges.ts';
+import { ownerOf, pathOf } from './changes.ts';
 
 const CHANGED_SHARE_MAX = 0.1;
 /** 8 MB. Without this, a small database would get a new base at almost every wake. */
@@ -31,6 +32,7 @@ const LOOK_BACK_BYTES = 8 * 1024 * 1024;
 export async function chooseBase(
   timeline: Timeline,
   { lsn, totalBlocks, candidates }: BaseRequest,
+  changes: ChangedRanges,
 ): Promise<BaseChoice> {
   const blocksMax = Math.min(Math.max(totalBlocks * CHANGED_SHARE_MAX, CHANGED_BLOCKS_MIN), CHANGED_BLOCKS_MAX);
   const obsolete: number[] = [];
@@ -42,12 +44,12 @@ export async function chooseBase(
       obsolete.push(candidates.indexOf(point));
       continue;
     }
-    const changed = await changedRanges(timeline, point.lsn, lsn, blocksMax);
+    const changed = await changes.between(timeline, point.lsn, lsn, blocksMax);
     if (changed !== undefined) return { point, obsolete, changed };
     break;
   }
   const earlier = unlessGone(() => pointAt(timeline, earliestBranchPoint(timeline, lsn)));
-  const changed = earlier === undefined ? undefined : await changedRanges(timeline, earlier.lsn, lsn, blocksMax / 2);
+  const changed = earlier === undefined ? undefined : await changes.between(timeline, earlier.lsn, lsn, blocksMax / 2);
   if (earlier !== undefined && changed !== undefined) return { point: earlier, obsolete, changed };
   return { point: pointAt(timeline, lsn), obsolete, changed: new Uint32Array() };
 }
@@ -81,40 +83,11 @@ function earliestBranchPoint(timeline: Timeline, lsn: Lsn): Lsn {
   return earliest;
 }
 
-/** Undefined if more than `blocksMax` blocks have changed, or if `fromLsn` is no longer retained. */
-async function changedRanges(
-  timeline: Timeline,
-  fromLsn: Lsn,
-  toLsn: Lsn,
-  blocksMax: number,
-): Promise<Uint32Array | undefined> {
-  if (fromLsn === toLsn) return new Uint32Array();
-  const scan = unlessGone(() => new ChangeScan(timeline, { fromLsn, toLsn, keysMax: blocksMax }));
-  if (scan === undefined) return undefined;
-  const words: number[] = [];
-  try {
-    for (let piece = await scan.next(); piece !== undefined; piece = await scan.next()) {
-      const { spc, db, rel, fork } = piece.fork;
-      for (const [start, end] of piece.ranges) words.push(spc, db, rel, fork, start, end);
-    }
-    // Garbage collection may have passed the point during the scan, and dropped changes that only it could see.
-    ownerOf(timeline, fromLsn).assertReadable(fromLsn);
-  } catch (error) {
-    if (error instanceof TooManyChanges || isGone(error)) return undefined;
-    throw error;
-  }
-  return Uint32Array.from(words);
-}
-
 function unlessGone<T>(read: () => T): T | undefined {
   try {
     return read();
   } catch (error) {
-    if (isGone(error)) return undefined;
+    if (error instanceof WalIndexError || toStrataError(error).code === 'history-gone') return undefined;
     throw error;
   }
-}
-
-function isGone(error: unknown): boolean {
-  return error instanceof WalIndexError || toStrataError(error).code === 'history-gone';
 }

@@ -53,8 +53,15 @@ export interface ChangesOptions {
   readonly rangesMax?: number;
   /** How long it works before it lets others; 0, for tests: as short as can be. */
   readonly sliceMs?: number;
-  /** `next` throws TooManyChanges when it has passed more blocks than this, including those that no longer exist. */
-  readonly keysMax?: number;
+  readonly budget?: ScanBudget;
+}
+
+/** A scan subtracts its work, and throws TooManyChanges when a number becomes negative. */
+export interface ScanBudget {
+  /** Blocks that have changed, including those that no longer exist. */
+  keys: number;
+  /** Blocks of the layers' indexes. */
+  keyBlocks: number;
 }
 
 export class TooManyChanges extends Error {
@@ -82,7 +89,7 @@ export class ChangeScan {
   readonly #fromLsn: Lsn;
   readonly #toLsn: Lsn;
   readonly #rangesMax: number;
-  #keysLeft: number;
+  readonly #budget: ScanBudget;
   readonly #windows: readonly Window[];
   readonly #clock: SliceClock;
   readonly #sizes: ChangedKeys;
@@ -97,11 +104,15 @@ export class ChangeScan {
     this.#fromLsn = fromLsn;
     this.#toLsn = toLsn;
     this.#rangesMax = rangesMax;
-    this.#keysLeft = options.keysMax ?? Infinity;
+    this.#budget = options.budget ?? { keys: Infinity, keyBlocks: Infinity };
     this.#clock = new SliceClock(sliceMs);
     this.#windows = windowsOf(timeline, fromLsn, toLsn);
-    this.#sizes = new ChangedKeys(this.#windows, after === undefined ? SIZES : sizesAfter(after), this.#clock);
-    this.#blocks = new ChangedKeys(this.#windows, after === undefined ? BLOCKS : blocksAfter(after), this.#clock);
+    this.#sizes = this.#keysOf(after === undefined ? SIZES : sizesAfter(after));
+    this.#blocks = this.#keysOf(after === undefined ? BLOCKS : blocksAfter(after));
+  }
+
+  #keysOf(range: KeyRange): ChangedKeys {
+    return new ChangedKeys(this.#windows, range, this.#clock, this.#budget);
   }
 
   /** Blocks of layers' indexes that were read. */
@@ -135,7 +146,7 @@ export class ChangeScan {
 
   /** How many pages of transaction status and the like (SLRUs) have values in the window. */
   async slruPageCount(): Promise<number> {
-    const pages = new ChangedKeys(this.#windows, SLRU_PAGES, this.#clock);
+    const pages = this.#keysOf(SLRU_PAGES);
     let count = 0;
     for (;;) {
       if (!pages.isReady) await pages.prepare();
@@ -186,7 +197,7 @@ export class ChangeScan {
           next = blk + 1;
         }
       }
-      if (--this.#keysLeft < 0) throw new TooManyChanges('too many blocks have changed');
+      if (--this.#budget.keys < 0) throw new TooManyChanges('too many blocks have changed');
       blocks.advance();
     }
   }
@@ -295,6 +306,7 @@ class ChangedKeys {
   readonly #windows: readonly Window[];
   readonly #range: KeyRange;
   readonly #clock: SliceClock;
+  readonly #budget: ScanBudget;
   /** The key that was taken last. */
   #taken: Key | undefined;
   /** Sources by their key: a heap. */
@@ -306,7 +318,8 @@ class ChangedKeys {
   #isReady = false;
   keyBlocksRead = 0;
 
-  constructor(windows: readonly Window[], range: KeyRange, clock: SliceClock) {
+  constructor(windows: readonly Window[], range: KeyRange, clock: SliceClock, budget: ScanBudget) {
+    this.#budget = budget;
     this.#windows = windows;
     this.#range = range;
     this.#clock = clock;
@@ -365,6 +378,7 @@ class ChangedKeys {
       if (value !== undefined) return value;
       if (done === true) return undefined;
       this.keyBlocksRead++;
+      if (--this.#budget.keyBlocks < 0) throw new TooManyChanges('too much history has to be read');
       if (this.#clock.isOver) return SEARCHING;
     }
   }

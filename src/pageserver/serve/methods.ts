@@ -31,6 +31,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { decodeCheckpointState } from '../ingest/checkpoint-state.ts';
 import { chooseBase } from './base-choice.ts';
 import { takeBasebackup } from './basebackup.ts';
+import { ChangedRanges } from './changed-ranges.ts';
 import { changedRows } from './changed-rows.ts';
 import { changesPage } from './changes-page.ts';
 import { commonPoint } from './changes.ts';
@@ -87,6 +88,7 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
   const repairing = <T>(read: () => T): Promise<T> => readWhole(read, timelines.repair);
   const imports = new Map<string, RunningImport>();
   const sizes = new StorageSizes();
+  const changedRanges = new ChangedRanges();
   const indexed = (timeline: Timeline): IndexedTimeline => new Indexed(timeline);
 
   return withScopes({
@@ -273,7 +275,7 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
     async chooseBase(request: BaseRequest, { signal }: RpcContext): Promise<RpcReply> {
       const timeline = timelines.get(request.timelineId);
       await timeline.waitLsn(request.lsn, ANCESTOR_WAIT_MS, signal);
-      const { changed, ...result } = await repairing(() => chooseBase(timeline, request));
+      const { changed, ...result } = await repairing(() => chooseBase(timeline, request, changedRanges));
       return { result, attachment: Buffer.from(changed.buffer, changed.byteOffset, changed.byteLength) };
     },
 

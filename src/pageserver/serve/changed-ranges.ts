@@ -1,0 +1,135 @@
+/**
+ * The blocks that changed between a base and the start of a compute, in the format of api/bases.ts. A wake waits for
+ * them, so the work is bounded, and each timeline's own part is cached. The next wake of a child or sibling then scans
+ * only the history that is new.
+ *
+ * The result is the union of the parts. It has every block that differs, and may also have blocks that were written and
+ * then dropped.
+ */
+
+import { CHANGED_RANGE_WORDS as WORDS } from '../../api/bases.ts';
+import { toStrataError } from '../../base/errors.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
+import type { Timeline } from '../timeline/timeline.ts';
+import { ChangeScan, ownerOf, pathOf, type ScanBudget, TooManyChanges } from './changes.ts';
+
+/** A key block has a few thousand entries. */
+const KEY_BLOCKS_MAX = 128;
+const CACHE_BYTES_MAX = 16 * 1024 * 1024;
+/** What a cached part takes besides its ranges. */
+const PART_BYTES = 256;
+/** Children can branch from many points of a timeline. */
+const PARTS_PER_TIMELINE = 8;
+const START = 4;
+const END = 5;
+
+/** The changes of one timeline from a fixed LSN up to `toLsn`. */
+interface Part {
+  readonly toLsn: Lsn;
+  readonly ranges: Uint32Array;
+}
+
+export class ChangedRanges {
+  /** By timeline and first LSN, least recently used first. The parts of each are oldest first. */
+  readonly #parts = new Map<string, readonly Part[]>();
+  #bytes = 0;
+
+  /** Undefined if more than `blocksMax` blocks have changed, if the scan is too long, or if history is missing. */
+  async between(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn, blocksMax: number): Promise<Uint32Array | undefined> {
+    const budget = { keys: blocksMax, keyBlocks: KEY_BLOCKS_MAX };
+    const lists: Uint32Array[] = [];
+    try {
+      for (const step of pathOf(timeline, toLsn)) {
+        const floor = Math.max(fromLsn, step.timeline.index.startLsn);
+        if (floor < step.lsn) lists.push(await this.#ownChanges(step.timeline, floor, step.lsn, budget));
+      }
+    } catch (error) {
+      if (error instanceof TooManyChanges || toStrataError(error).code === 'history-gone') return undefined;
+      throw error;
+    }
+    const ranges = unionOfAll(lists);
+    let blocks = 0;
+    for (let at = 0; at < ranges.length; at += WORDS) blocks += ranges[at + END]! - ranges[at + START]!;
+    return blocks > blocksMax ? undefined : ranges;
+  }
+
+  async #ownChanges(timeline: Timeline, floor: Lsn, toLsn: Lsn, budget: ScanBudget): Promise<Uint32Array> {
+    const key = `${timeline.number} ${floor}`;
+    const cached = this.#parts.get(key) ?? [];
+    let part = cached.find((each) => each.toLsn === toLsn);
+    if (part === undefined) {
+      const retainedFrom = timeline.horizon?.lsn ?? 0;
+      const earlier = cached.filter((each) => each.toLsn < toLsn && each.toLsn >= retainedFrom);
+      const nearest = earlier.toSorted((a, b) => a.toLsn - b.toLsn).at(-1);
+      const added = await scan(timeline, nearest?.toLsn ?? floor, toLsn, budget);
+      part = { toLsn, ranges: nearest === undefined ? added : union(nearest.ranges, added) };
+    }
+    this.#keep(key, part);
+    return part.ranges;
+  }
+
+  #keep(key: string, part: Part): void {
+    const others = this.#remove(key).filter(({ toLsn }) => toLsn !== part.toLsn);
+    const parts = [...others, part].slice(-PARTS_PER_TIMELINE);
+    this.#parts.set(key, parts);
+    this.#bytes += bytesOf(parts);
+    for (const oldest of this.#parts.keys()) {
+      if (this.#bytes <= CACHE_BYTES_MAX) break;
+      this.#remove(oldest);
+    }
+  }
+
+  #remove(key: string): readonly Part[] {
+    const parts = this.#parts.get(key) ?? [];
+    this.#parts.delete(key);
+    this.#bytes -= bytesOf(parts);
+    return parts;
+  }
+}
+
+function bytesOf(parts: readonly Part[]): number {
+  return parts.reduce((sum, { ranges }) => sum + PART_BYTES + ranges.byteLength, 0);
+}
+
+async function scan(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn, budget: ScanBudget): Promise<Uint32Array> {
+  const changes = new ChangeScan(timeline, { fromLsn, toLsn, budget });
+  const words: number[] = [];
+  for (let piece = await changes.next(); piece !== undefined; piece = await changes.next()) {
+    const { spc, db, rel, fork } = piece.fork;
+    for (const [start, end] of piece.ranges) words.push(spc, db, rel, fork, start, end);
+  }
+  // Garbage collection may have passed either end during the scan, and dropped changes that only that end could see.
+  for (const lsn of [fromLsn, toLsn]) ownerOf(timeline, lsn).assertReadable(lsn);
+  return new Uint32Array(words);
+}
+
+function unionOfAll(lists: readonly Uint32Array[]): Uint32Array {
+  if (lists.length <= 1) return lists[0] ?? new Uint32Array();
+  const half = lists.length >> 1;
+  return union(unionOfAll(lists.slice(0, half)), unionOfAll(lists.slice(half)));
+}
+
+/** Ranges that overlap or touch become one. */
+function union(a: Uint32Array, b: Uint32Array): Uint32Array {
+  const result = new Uint32Array(a.length + b.length);
+  let length = 0;
+  for (let atA = 0, atB = 0; atA < a.length || atB < b.length;) {
+    const isA =
+      atB === b.length || (atA < a.length && (compareForks(a, atA, b, atB) || a[atA + START]! - b[atB + START]!) <= 0);
+    const list = isA ? a : b;
+    const at = isA ? atA : atB;
+    if (isA) atA += WORDS;
+    else atB += WORDS;
+    const last = length - WORDS;
+    if (last >= 0 && compareForks(result, last, list, at) === 0 && list[at + START]! <= result[last + END]!) {
+      result[last + END] = Math.max(result[last + END]!, list[at + END]!);
+    } else {
+      for (let word = 0; word < WORDS; word++) result[length++] = list[at + word]!;
+    }
+  }
+  return length === result.length ? result : result.slice(0, length);
+}
+
+function compareForks(a: Uint32Array, atA: number, b: Uint32Array, atB: number): number {
+  return a[atA]! - b[atB]! || a[atA + 1]! - b[atB + 1]! || a[atA + 2]! - b[atB + 2]! || a[atA + 3]! - b[atB + 3]!;
+}
