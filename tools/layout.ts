@@ -32,7 +32,7 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
  * `.` stands for the files directly in the folder, except those that are listed by name.
  */
 export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
-  agent: ['.', 'resources'],
+  agent: ['door', '.', 'resources'],
   api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'door', 'v2', '.', 'files', 'settings'],
   base: ['process', 'net', 'trust', 'disk', 'heap', '.'],
   cli: ['.', 'admin', 'data', 'branches', 'projects', 'shell', 'client'],
@@ -42,7 +42,7 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
     ...['tables', 'databases', 'compare', 'sql', 'branches', 'projects', 'connect', 'parts', '.'],
   ],
   control: [
-    ...['main.ts', 'http', 'routes', '.', 'merge', 'diff', 'history', 'projects', 'branches'],
+    ...['main.ts', 'http', 'routes', '.', 'doors', 'merge', 'diff', 'history', 'projects', 'branches'],
     ...['scaling', 'endpoints', 'admission', 'usage', 'core', 'state'],
   ],
   merge: ['.', 'rows', 'schema', 'diff', 'core', 'testing'],
@@ -53,5 +53,5 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   'pg-tools': ['restore', 'source', 'pg-dump', '.'],
   platform: ['.', 'admin', 'storage', 'quorum', 'host'],
   postgres: ['forge-checkpoint.ts', 'xact-record.ts', 'replication-origin.ts', 'wal', '.', 'auth'],
-  proxy: ['.', 'http', 'pool', 'session', 'native'],
+  proxy: ['remote', '.', 'http', 'pool', 'session', 'native'],
 };

@@ -88,6 +88,8 @@ export interface RoleLogin {
   readonly hasLoginTriggers?: boolean;
   /** The password expires within seconds, so this result must not be cached. */
   readonly expiresSoon?: boolean;
+  /** The catalog version before this result was read. Set by an agent's door, whose caller cannot read it. */
+  readonly catalogVersion?: string;
   /** Of its Postgres, for all sessions together. */
   readonly maxConnections: number;
   /** Of a read-only endpoint: what its pooled clients write is done by the branch's compute that does. */

@@ -308,7 +308,9 @@ export class Control implements WakeService {
     const own = host === undefined ? ownPlace(endpoint, isPooled, config) : undefined;
     if (own !== undefined) return { ...own, endpointName: undefined };
     const endpointName = isPooled ? `${endpoint.id}${POOLER_SUFFIX}` : endpoint.id;
-    return { host: host ?? config.proxyHost, port: config.proxyPort, endpointName };
+    // The option stays beside the name, because a client that sends no server name would reach the default branch.
+    const named = config.hasEndpointNames === true ? `${endpointName}.${config.domain}` : undefined;
+    return { host: host ?? named ?? config.proxyHost, port: config.proxyPort, endpointName };
   }
 
   /** The role's password, or `conflict` that says how to come by one. */

@@ -18,6 +18,7 @@ import type { Metric } from '../base/metrics.ts';
 import { Control } from './control.ts';
 import { AuditLog } from './core/audit-log.ts';
 import type { ControlConfig } from './core/context.ts';
+import { Doors, type DoorsOptions } from './doors/doors.ts';
 import { sizeMetric } from './endpoints/compute-size.ts';
 import { ConsoleLinks } from './http/console-files.ts';
 import { createApiServer } from './http/server.ts';
@@ -57,6 +58,7 @@ export class ControlRole {
   readonly #consumption: Consumption;
   readonly #consoleLinks: ConsoleLinks;
   #history: MetricHistory | undefined;
+  #doors: Doors | undefined;
   #isReady = false;
 
   constructor({ sizes, ...options }: ControlRoleConfig, cleanup: Cleanup) {
@@ -96,6 +98,7 @@ export class ControlRole {
       metrics,
       history,
       isReady: () => this.#isReady,
+      published: () => this.#doors?.settled(),
     });
     this.#cleanup.add(async () => {
       await api.close();
@@ -112,6 +115,15 @@ export class ControlRole {
       await control.projects.create({ name: FIRST_PROJECT_NAME });
     }
     return control;
+  }
+
+  /** In a cluster, after `recover`: begins to serve the proxies and the doors of the agents. */
+  startDoors(options: DoorsOptions): Doors {
+    const control = this.#control;
+    const doors = new Doors(control.context, control, options);
+    this.#doors = control.endpoints.lifecycle.doors = doors;
+    this.#cleanup.add(() => doors.close());
+    return doors;
   }
 
   /** Starts the background jobs and reports readiness. */

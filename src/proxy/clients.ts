@@ -4,6 +4,7 @@
  * on (relay.ts). The proxy takes part in the password exchange only if Postgres cannot conduct it (relayed-login.ts).
  */
 import type { Duplex } from 'node:stream';
+import { READ_BYTES_MAX } from '../api/door/handoff.ts';
 import { namesEndpoint } from '../api/wake.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import { isLoopback } from '../base/net/addresses.ts';
@@ -11,14 +12,13 @@ import type { TlsServer } from '../base/net/tls-server.ts';
 import { chooseRequestId, currentRequestId, inRequest } from '../base/request-id.ts';
 import { encodeStartupPacket } from '../postgres/wire.ts';
 import { HttpClients } from './http/http-clients.ts';
-import { canBeHandedOver } from './native/socket-handle.ts';
+import { canBeHandedOver } from '../base/net/socket-handle.ts';
 import type { Proof } from './pool/authentication.ts';
 import { Pool, type PoolOptions } from './pool/pool.ts';
 import { encodeSessionError, SessionError } from './pool/session-error.ts';
 import { RelayedLogins } from './relayed-login.ts';
 import type { Arrival } from './session/arrival.ts';
 import type { Passage } from './session/compute-access.ts';
-import { READ_BYTES_MAX } from './session/hand-over.ts';
 import { negotiate, type Startup, type TlsBeginning } from './session/negotiation.ts';
 import { encodeFatal, STARTUP_TIMEOUT_MS } from './session/packets.ts';
 import { type PasswordAttempt, PasswordGuard, type PasswordTried, UNKNOWN_ROLE } from './session/password-guard.ts';
@@ -119,7 +119,8 @@ export class Clients {
     if (this.#passwords.isSlowed(attempt)) return false; // Here its role is known, and other roles are not slowed down with it.
     return this.#enter(client, attempt, async ({ passage, said, passwordTried }) => {
       const tlsClients = passage.isStandIn ? 'none' : passage.tlsClients; // Its certificate has other names.
-      if (tlsClients === 'all' || (tlsClients === 'local' && isLoopback(serverAddress))) {
+      const isTaken = tlsClients === 'all' || (tlsClients === 'local' && isLoopback(serverAddress));
+      if (isTaken && read.length + said.length <= READ_BYTES_MAX) {
         const decrypted = { ...arrival, isEncrypted: true, ...(serverName === undefined ? {} : { serverName }) };
         const tls = { answeredBytes, returned: (stream: Duplex) => void this.serve(stream, decrypted) };
         return passage.handOver(client, { passwordTried, read: Buffer.concat([read, said]), tls });

@@ -17,6 +17,8 @@ export interface ListenOptions {
   readonly port: number;
   /** `127.0.0.1`: programs of this machine come in, and nobody else. With another address or name, whoever reaches it too; `0.0.0.0` and `::` are all. */
   readonly host: string;
+  /** Listens on `host` alone, and not on loopback too. */
+  readonly isHostOnly?: boolean;
   /** Where the proxy's native part may lie. Undefined: this system cannot listen on all loopback addresses, and 127.0.0.1 alone is listened on. */
   readonly libraryDirs: readonly string[] | undefined;
 }
@@ -39,8 +41,8 @@ export async function listenForClients(newServer: () => Server, options: ListenO
     return (server.address() as AddressInfo).port;
   };
   try {
-    if (isAnyAddress(host.address)) {
-      await listen({ host: host.address, port }); // on the loopback addresses too
+    if (options.isHostOnly === true || isAnyAddress(host.address)) {
+      await listen({ host: host.address, port });
       return servers;
     }
     const taken = await listen(

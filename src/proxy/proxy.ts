@@ -23,6 +23,8 @@ export interface ProxyOptions extends ListenOptions, PoolOptions {
 export interface Proxy {
   readonly port: number;
   metrics(): readonly Metric[];
+  /** Delivers a cancel request to a pooled client. False if none has its key. */
+  cancelPooled(request: Buffer): false | Promise<void>;
   close(): Promise<void>;
 }
 
@@ -89,6 +91,10 @@ class RunningProxy implements Proxy {
 
   metrics(): readonly Metric[] {
     return this.#clients.pool.metrics();
+  }
+
+  cancelPooled(request: Buffer): false | Promise<void> {
+    return this.#clients.pool.cancel(request);
   }
 
   async close(): Promise<void> {

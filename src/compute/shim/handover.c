@@ -5,11 +5,16 @@
  * The proxy connects to the server's Unix socket from a socket with a name, which no other client has, and sends one message with the client's descriptor (SCM_RIGHTS):
  *
  *   u32 answered   so many of the bytes that follow, an SSLRequest, the client has the answer to: one byte, which Postgres is not to send again
+ *   origin         only if the top bit of `answered` is set: the client's port (u16, big-endian) and its address as text
+ *                  (46 bytes, padded with zeros). The door of a cluster's agent sends it, as its socket leads to a proxy.
  *   bytes          what the client had sent by then
  *
  * `accept` gives the postmaster the client's descriptor for the proxy's, answers the proxy by one byte (0), and keeps that connection open until the client's session has
  * begun, was refused, or is gone: its end tells the proxy. Another byte (1) says before that its password was wrong. What was read from the client is given first to whoever reads from it, packet by packet, as Postgres refuses a
  * client that goes on before it was answered.
+ *
+ * A client with an origin is on another host than the proxy that gets its cancel requests. After its authentication, the
+ * handoff connection therefore carries a byte (3), the length of its cancel key (u8), and the key as in BackendKeyData.
  *
  * What a client writes into `options` for the proxy, `endpoint=ep-…` or `project=ep-…`, reaches Postgres when it came encrypted. Here it becomes a setting that means
  * nothing, when it is this endpoint's; with another's Postgres refuses the client, since it knows no such argument.
@@ -17,6 +22,7 @@
  * A TLS client whose first packet needs the proxy is returned on the same connection (handback.c).
  */
 #define _GNU_SOURCE
+#include <arpa/inet.h>
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -33,12 +39,23 @@
 #define MOST_BYTES 16384 /* the proxy sends no more */
 #define MESSAGE_TIMEOUT_MS 1000 /* the message follows the connection at once, unless the proxy has died between them */
 #define MOST_NAME 100
-#define STATUS_ERROR -1 /* c.h */
+#define STATUS_OK 0 /* c.h */
+#define STATUS_ERROR -1
+#define HAS_ORIGIN 0x80000000u
+#define MOST_SECRET_BYTES 32 /* MAX_CANCEL_KEY_LENGTH */
+
+struct origin {
+	uint16_t port;
+	char address[INET6_ADDRSTRLEN];
+};
 
 /* Postgres' own (postmaster/postmaster.h); without an address in other programs. */
 extern bool ClientAuthInProgress __attribute__((weak));
 /* libpq/auth.h: called when a client's password has been looked at, before it is told the result. */
 extern void (*ClientAuthentication_hook)(void *port, int status) __attribute__((weak));
+/* miscadmin.h. The key is an int32 before Postgres 18, which makes it an array and adds the length. */
+extern unsigned char MyCancelKey[] __attribute__((weak));
+extern int MyCancelKeyLength __attribute__((weak));
 static void (*others_hook)(void *port, int status);
 
 /* The client that was accepted last; in its backend, the one that is served. */
@@ -47,9 +64,11 @@ static struct {
 	int proxy;
 	uint32_t answered;
 	bool is_tls;
+	bool has_origin;
+	struct origin origin;
 	size_t length;
 	size_t read;
-	unsigned char bytes[MOST_BYTES];
+	unsigned char bytes[sizeof(struct origin) + MOST_BYTES];
 } handed = {.client = -1, .proxy = -1};
 
 /* The ids under which clients reach this compute, separated by commas: a replica also serves its endpoint's clients. */
@@ -69,12 +88,30 @@ static void leave_proxy(void)
 	handed.proxy = -1;
 }
 
+static void report_cancel_key(void)
+{
+	bool is_array = &MyCancelKeyLength != NULL;
+	size_t length = is_array ? (size_t)MyCancelKeyLength : sizeof(uint32_t);
+	if (MyCancelKey == NULL || length > MOST_SECRET_BYTES)
+		return;
+	uint32_t words[] = {htonl((uint32_t)getpid()), 0};
+	memcpy(&words[1], MyCancelKey, sizeof words[1]);
+	words[1] = htonl(words[1]);
+	unsigned char report[2 + sizeof words[0] + MOST_SECRET_BYTES] = {3, (unsigned char)(sizeof words[0] + length)};
+	memcpy(report + 2, words, sizeof words);
+	if (is_array)
+		memcpy(report + 2 + sizeof words[0], MyCancelKey, length);
+	real.send(handed.proxy, report, 2 + (size_t)report[1], MSG_DONTWAIT | MSG_NOSIGNAL);
+}
+
 static void password_tried(void *port, int status)
 {
 	if (others_hook != NULL)
 		others_hook(port, status);
 	if (status == STATUS_ERROR && handed.proxy >= 0)
 		real.send(handed.proxy, "\1", 1, MSG_DONTWAIT | MSG_NOSIGNAL);
+	if (status == STATUS_OK && handed.proxy >= 0 && handed.has_origin)
+		report_cancel_key();
 }
 
 /* The client's descriptor, or -1 when the proxy sent none. */
@@ -93,8 +130,31 @@ static int take_client(int proxy)
 	memcpy(&client, CMSG_DATA(rights), sizeof client);
 	handed.length = (size_t)length - sizeof handed.answered;
 	handed.read = 0;
+	handed.has_origin = (handed.answered & HAS_ORIGIN) != 0 && handed.length >= sizeof handed.origin;
+	handed.answered &= ~HAS_ORIGIN;
+	if (handed.has_origin) {
+		memcpy(&handed.origin, handed.bytes, sizeof handed.origin);
+		handed.origin.address[sizeof handed.origin.address - 1] = '\0';
+		handed.length -= sizeof handed.origin;
+		memmove(handed.bytes, handed.bytes + sizeof handed.origin, handed.length);
+	}
 	handed.is_tls = handed.answered > 0;
 	return client;
+}
+
+/* As getpeername, but the origin takes precedence. */
+static int client_address(int client, struct sockaddr *address, socklen_t *length)
+{
+	if (!handed.has_origin)
+		return getpeername(client, address, length);
+	struct sockaddr_in v4 = {.sin_family = AF_INET, .sin_port = handed.origin.port};
+	struct sockaddr_in6 v6 = {.sin6_family = AF_INET6, .sin6_port = handed.origin.port};
+	bool is_v4 = inet_pton(AF_INET, handed.origin.address, &v4.sin_addr) == 1;
+	if (*length < sizeof v6 || (!is_v4 && inet_pton(AF_INET6, handed.origin.address, &v6.sin6_addr) != 1))
+		return -1;
+	*length = is_v4 ? sizeof v4 : sizeof v6;
+	memcpy(address, is_v4 ? (void *)&v4 : (void *)&v6, *length);
+	return 0;
 }
 
 EXPORT int accept(int listener, struct sockaddr *restrict address, socklen_t *restrict address_length)
@@ -106,7 +166,7 @@ EXPORT int accept(int listener, struct sockaddr *restrict address, socklen_t *re
 		return proxy;
 	int client = take_client(proxy);
 	*address_length = room;
-	if (client < 0 || getpeername(client, address, address_length) != 0) { /* a client that is gone has no address */
+	if (client < 0 || client_address(client, address, address_length) != 0) { /* a client that is gone has no address */
 		if (client >= 0)
 			real.close(client);
 		real.close(proxy);

@@ -19,6 +19,8 @@ export interface ControlConfig {
   readonly pooledPort: number | undefined;
   /** `<endpoint id>.<domain>` is an endpoint's host name; for clients that route by TLS server name. */
   readonly domain: string;
+  /** Those names resolve to the proxies, so connection strings use them. */
+  readonly hasEndpointNames?: boolean;
   readonly defaultPgVersion: number;
   /** The majors that there are binaries for. */
   readonly availablePgVersions: readonly number[];

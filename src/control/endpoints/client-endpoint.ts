@@ -4,7 +4,7 @@
  */
 import { type EndpointRequest, isEndpointAddress, POOLER_SUFFIX } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
-import { type AllowedIps, isAllowed } from './allowed-ips.ts';
+import { type AllowedIps, assertAllowedAddress } from '../../api/settings/allowed-ips.ts';
 import { chooseReplica } from './replicas.ts';
 import { IS_LISTED_ENDPOINT, IS_VISIBLE, IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
@@ -77,7 +77,7 @@ function namedEndpoint(state: State, { endpointId, serverAddress }: EndpointRequ
 }
 
 /** The endpoint of the only project's default branch. With several projects, the only endpoint that they have. */
-function defaultEndpoint(state: State): EndpointRow {
+export function defaultEndpoint(state: State): EndpointRow {
   const [branch, ofOtherProject] = state.all(twoDefaultBranches());
   if (branch !== undefined && ofOtherProject === undefined) {
     const row = state.get(firstOfBranch(branch.id));
@@ -99,7 +99,6 @@ function defaultEndpoint(state: State): EndpointRow {
 
 function assertAllowed(state: State, endpoint: EndpointRow, clientAddress: string): void {
   const { settings, is_protected } = state.get(accessOfBranch(endpoint.branch_id))!;
-  const { allowed_ips: allowed } = JSON.parse(settings) as { allowed_ips?: AllowedIps | null };
-  if (isAllowed(allowed, clientAddress, is_protected === 1)) return;
-  throw new StrataError('forbidden', `${clientAddress} is not among the allowed_ips of project ${endpoint.project_id}`);
+  const { allowed_ips: allowedIps } = JSON.parse(settings) as { allowed_ips?: AllowedIps | null };
+  assertAllowedAddress({ projectId: endpoint.project_id, allowedIps, isProtected: is_protected === 1 }, clientAddress);
 }

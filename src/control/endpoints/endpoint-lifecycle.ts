@@ -6,6 +6,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { CatalogSpec, StartedCompute } from '../../api/control.ts';
+import { EnteringClients } from '../../api/door/entering-clients.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
 import type { Admission, RunningCompute } from '../../api/wake.ts';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
@@ -23,7 +24,6 @@ import { refuseDisabled } from './client-endpoint.ts';
 import type { ComputeNodes } from './compute-nodes.ts';
 import type { ComputeSpecs } from './compute-specs.ts';
 import { type EndpointChange, type EndpointOptions, type EndpointRecords, refsOf } from './endpoint-records.ts';
-import { EnteringClients } from './entering-clients.ts';
 import { PendingStart } from './pending-start.ts';
 import { effectiveSuspendTimeout, isIdleNow, NEVER_SUSPEND } from './suspend.ts';
 import { TemporaryEndpoints } from './temporary-endpoints.ts';
@@ -42,7 +42,21 @@ export interface LifecycleParts {
   readonly nodes: ComputeNodes;
 }
 
+/** The doors of a cluster's agents, which admit clients without the control plane. */
+export interface RemoteDoors {
+  /** Stops admitting clients to the endpoint's compute. Never rejects. */
+  hold(endpointId: string, waitsForClients: boolean): Promise<HeldDoor>;
+}
+
+export interface HeldDoor {
+  readonly isKeptAwake: boolean;
+  /** Never rejects. */
+  release(): Promise<void>;
+}
+
 export class EndpointLifecycle {
+  /** Undefined on one machine, where `admit` sees every client. */
+  doors: RemoteDoors | undefined;
   readonly temporary: TemporaryEndpoints;
   readonly wakes: WakeQueue;
   /** Undefined where compute sizes are not enforced. */
@@ -59,6 +73,7 @@ export class EndpointLifecycle {
   /** The start that the next wake may wait for: asked, and no suspend asked after it. */
   readonly #starting = new Map<string, PendingStart>();
   readonly #entering = new EnteringClients();
+  readonly #heldDoors = new Map<string, HeldDoor>();
   #isClosed = false;
 
   constructor({ context, catalog, records, specs, observer, nodes }: LifecycleParts) {
@@ -89,7 +104,7 @@ export class EndpointLifecycle {
 
   /** The compute carries a connection that its activity does not show. */
   isKeptAwake(endpointId: string): boolean {
-    return this.#entering.isKeptAwake(endpointId);
+    return this.#entering.isKeptAwake(endpointId) || this.#heldDoors.get(endpointId)?.isKeptAwake === true;
   }
 
   /** Has a running compute take the Postgres settings that the state has, with a restart where Postgres needs one. Resolves to the operations of that. */
@@ -151,7 +166,7 @@ export class EndpointLifecycle {
     });
     this.#starting.delete(endpointId);
     const done = this.#lanes.run(endpointId, () =>
-      this.#entering.withDoorClosed(endpointId, () => this.#suspendNow(operationId, endpointId)),
+      this.#withDoorClosed(endpointId, () => this.#suspendNow(operationId, endpointId)),
     );
     this.#context.operations.inBackground(`suspend of endpoint ${endpointId}`, done);
     return { endpoint: this.#records.get(projectId, endpointId), operationIds: [operationId] };
@@ -176,7 +191,7 @@ export class EndpointLifecycle {
   /** Suspends when `mayStill`, asked when nothing else is under way, still agrees. Resolves to whether it was suspended. */
   suspendIf(endpointId: string, mayStill: () => Promise<boolean>): Promise<boolean> {
     const suspend = async (): Promise<boolean> => (await mayStill()) && this.#suspendActive(endpointId);
-    return this.#lanes.run(endpointId, () => this.#entering.withDoorClosed(endpointId, suspend));
+    return this.#lanes.run(endpointId, () => this.#withDoorClosed(endpointId, suspend));
   }
 
   /**
@@ -208,7 +223,7 @@ export class EndpointLifecycle {
         stopped.add(endpointId);
         await goOn();
       };
-      await this.#lanes.run(endpointId, () => this.#entering.withDoorClosed(endpointId, stop));
+      await this.#lanes.run(endpointId, () => this.#withDoorClosed(endpointId, stop));
     };
     return goOn();
   }
@@ -286,7 +301,7 @@ export class EndpointLifecycle {
 
   /** Runs `work` while the endpoint's compute is neither started nor stopped. Clients that arrive meanwhile wait. */
   inLane<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
-    return this.#lanes.run(endpointId, work);
+    return this.#lanes.run(endpointId, () => this.#withDoorHeld(endpointId, false, work));
   }
 
   /**
@@ -330,6 +345,24 @@ export class EndpointLifecycle {
     state.update('endpoints', endpointId, { state: 'idle', updated_at: now() });
   }
 
+  /** In its lane. Waits for the clients that are entering, and admits no others until `work` is done. */
+  #withDoorClosed<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
+    return this.#entering.withDoorClosed(endpointId, () => this.#withDoorHeld(endpointId, true, work));
+  }
+
+  /** In its lane. The agent's door sends new clients to the control plane, where they wait for the lane. */
+  async #withDoorHeld<T>(endpointId: string, waitsForClients: boolean, work: () => Promise<T>): Promise<T> {
+    if (this.doors === undefined) return work();
+    const held = await this.doors.hold(endpointId, waitsForClients);
+    this.#heldDoors.set(endpointId, held);
+    try {
+      return await work();
+    } finally {
+      this.#heldDoors.delete(endpointId);
+      await held.release();
+    }
+  }
+
   /** The compute that a client can be sent to: running, and nothing asked that might end it. */
   #running(endpointId: string): RunningCompute | undefined {
     return this.#lanes.isBusy(endpointId) ? undefined : this.#context.computes.running(endpointId);
@@ -345,7 +378,8 @@ export class EndpointLifecycle {
   async #suspendIfIdle(endpointId: string): Promise<boolean> {
     const isIdle = async (): Promise<boolean> => {
       const sample = await this.#context.computes.activity(endpointId).catch(() => undefined);
-      return sample !== undefined && isIdleNow(sample) && !this.#entering.hasAny(endpointId);
+      const hasClients = this.#entering.hasAny(endpointId) || this.isKeptAwake(endpointId);
+      return sample !== undefined && isIdleNow(sample) && !hasClients;
     };
     // The first check is outside the lane, so that the clients of a busy endpoint do not wait for it.
     return (await isIdle()) && !this.#isClosed && this.suspendIf(endpointId, isIdle);
@@ -468,6 +502,7 @@ export class EndpointLifecycle {
         .set({ pending_state: null })
         .where('id', '=', endpointId)
         .where('pending_state', '=', pending),
+      endpointId,
     );
   }
 

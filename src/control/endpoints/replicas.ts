@@ -51,9 +51,19 @@ let turn = 0;
 export function chooseReplica(state: State, endpoint: EndpointRow, lastId: string | undefined): EndpointRow {
   const all = [endpoint, ...replicasOf(state, endpoint)];
   if (all.length === 1) return endpoint;
-  const { least } = replicaLimits(state, endpoint);
-  if (lastId !== undefined)
-    return all.find((each, at) => each.id === lastId && (at < least || each.state === 'active')) ?? endpoint;
-  const there = all.filter((each, at) => at < least || takesPart(each));
+  if (lastId !== undefined) return keptReplicas(state, all).find(({ id }) => id === lastId) ?? endpoint;
+  const there = balancedReplicas(state, all);
   return there[turn++ % there.length]!;
+}
+
+/** Those that get new connections. `all`: an endpoint, followed by its replicas in order. */
+export function balancedReplicas(state: State, all: readonly EndpointRow[]): EndpointRow[] {
+  const { least } = replicaLimits(state, all[0]!);
+  return all.filter((each, at) => at < least || takesPart(each));
+}
+
+/** Those to which a pooled client may return. */
+export function keptReplicas(state: State, all: readonly EndpointRow[]): EndpointRow[] {
+  const { least } = replicaLimits(state, all[0]!);
+  return all.filter((each, at) => at < least || each.state === 'active');
 }

@@ -67,6 +67,8 @@ export interface ApiServerOptions {
   readonly logs?: LogSource;
   /** Without it there is no console. */
   readonly consoleLinks?: ConsoleLinks;
+  /** In a cluster: resolves when the proxies and agents know the changes so far. */
+  readonly published?: () => Promise<void> | undefined;
   /** Asked at each request. */
   readonly isReady: () => boolean;
 }
@@ -129,6 +131,12 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
         admitOnFullDisk(request, disk);
       });
       api.addHook('preHandler', async (request) => assertRepresentable(request));
+      api.addHook('onSend', (request, _reply, _payload, done) => {
+        // A connection that follows the response must meet the change, for example of allowed_ips.
+        const published = request.method === 'GET' ? undefined : options.published?.();
+        if (published === undefined) done();
+        else void published.finally(done);
+      });
       registerOpenApi(api);
       registerAuditLog(api, control.context.audit, control.context.log);
       if (options.safekeepers !== undefined) registerSafekeepers(api, options.safekeepers);

@@ -9,7 +9,7 @@ import type { BranchPoint } from '../../api/control.ts';
 import { settingsJson } from '../core/settings-json.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { StrataError } from '../../base/errors.ts';
-import { assertAllowedIps } from '../endpoints/allowed-ips.ts';
+import { assertAllowedIps } from '../../api/settings/allowed-ips.ts';
 import { newBranchRow } from '../branches/branch-row.ts';
 import type { Branches } from '../branches/branches.ts';
 import { type Catalog, type NewRole, prepareRole } from '../endpoints/catalog.ts';

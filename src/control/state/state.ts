@@ -166,9 +166,9 @@ export class State {
     return this.#database.get(`SELECT * FROM ${table} WHERE id = ?`, [id as SQLInputValue]) as Row<Table> | undefined;
   }
 
-  /** Returns how many rows changed. */
-  run(query: Query<unknown>): number {
-    return this.#write(undefined, ...compile(query));
+  /** Returns how many rows changed. `id` tells watchers that the query changes only that row. */
+  run(query: Query<unknown>, id?: string): number {
+    return this.#write(id, ...compile(query));
   }
 
   #write(id: StateChange['id'], sql: string, parameters: Parameters): number {

@@ -203,6 +203,18 @@ napi_value end_connection_js(napi_env env, napi_callback_info info)
 	return result;
 }
 
+/* cutConnection(fd: number): number; below 0: the number of an error */
+napi_value cut_connection_js(napi_env env, napi_callback_info info)
+{
+	napi_value result;
+	int32_t fd;
+
+	if (!get_descriptor(env, info, &fd, "cutConnection takes a descriptor"))
+		return NULL;
+	napi_create_int32(env, shutdown(fd, SHUT_RDWR) == 0 ? 0 : -errno, &result);
+	return result;
+}
+
 /* copyDescriptor(fd: number): number; below 0: the number of an error */
 napi_value copy_descriptor_js(napi_env env, napi_callback_info info)
 {

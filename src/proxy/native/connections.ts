@@ -4,10 +4,9 @@
  */
 import { EventEmitter } from 'node:events';
 import { closeSync } from 'node:fs';
-import type { Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
 import type { NativeSockets } from './native.ts';
-import { canBeHandedOver, handleOf } from './socket-handle.ts';
+import { canBeHandedOver, handleOf, readWhatCame } from '../../base/net/socket-handle.ts';
 
 /** Of a stream, what the pool needs. */
 export interface Connection {
@@ -222,13 +221,4 @@ class PolledConnection extends EventEmitter implements Connection {
   #await(): void {
     if (!this.destroyed) this.#watch.awaits(!this.#isPaused && !this.#isOtherEnded, this.isWriting);
   }
-}
-
-/** Whatever Node has read already; from here on it reads no more. */
-function readWhatCame(stream: Socket): Buffer {
-  const parts: Buffer[] = [];
-  for (let part = stream.read() as Buffer | null; part !== null; part = stream.read() as Buffer | null)
-    parts.push(part);
-  handleOf(stream)!.readStop();
-  return Buffer.concat(parts);
 }

@@ -1,17 +1,13 @@
 /** The proxy's native part, sockets.c: compiled, and loaded into this process. */
+import type { SocketHandoff } from '../../api/door/handoff.ts';
 import { loadAddon, type NativeSources, NODE_HEADERS } from '../../base/native-library.ts';
 
-export interface NativeSockets {
+export interface NativeSockets extends SocketHandoff {
   /**
    * The descriptor of a socket that listens on an IPv4 address, `0.0.0.0` for any, for what comes in by one network device; below 0: the number of
    * an error.
    */
   listenOnDevice(device: string, host: string, port: number): number;
-  /**
-   * Gives the client's socket to the Postgres that listens at `socketPath`, with what was read from it; the first `answeredBytes` have got their answer. The descriptor of a
-   * connection on which Postgres says by one byte that it has the client, and which ends when the client's session has begun, was refused, or is gone; below 0: the number of an error.
-   */
-  handOver(socketPath: string, clientFd: number, answeredBytes: number, bytes: Buffer): number;
   /** For connections.ts. `receive` is called when receiveFromConnections would give something. */
   watchConnections(receive: () => void): number;
   /** How many events there were: of each its connection's id and the length of what was read, or what connections.c says instead. */
@@ -21,12 +17,17 @@ export interface NativeSockets {
   sendToConnection(fd: number, bytes: Buffer): number;
   endConnection(fd: number): number;
   copyDescriptor(fd: number): number;
+  /** Shuts down both directions. */
+  cutConnection(fd: number): number;
+  /** For joiner.ts: the descriptor of the new thread's control socket. */
+  startJoiner(): number;
 }
 
 export const SOCKETS_SOURCES: NativeSources = {
   title: 'the native part of the proxy',
   prefix: 'strata-proxy-',
   directory: import.meta.dirname,
+  flags: ['-pthread'],
   headers: NODE_HEADERS,
 };
 

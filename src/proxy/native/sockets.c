@@ -132,6 +132,8 @@ NAPI_MODULE_INIT()
 		{.utf8name = "sendToConnection", .method = send_to_connection_js, .attributes = napi_default},
 		{.utf8name = "endConnection", .method = end_connection_js, .attributes = napi_default},
 		{.utf8name = "copyDescriptor", .method = copy_descriptor_js, .attributes = napi_default},
+		{.utf8name = "cutConnection", .method = cut_connection_js, .attributes = napi_default},
+		{.utf8name = "startJoiner", .method = start_joiner_js, .attributes = napi_default},
 	};
 
 	if (napi_define_properties(env, exports, sizeof(functions) / sizeof(functions[0]), functions) != napi_ok)

@@ -6,6 +6,7 @@
  */
 import { createHmac, hash, randomBytes } from 'node:crypto';
 import type { Duplex } from 'node:stream';
+import { readBytes } from '../../base/net/read-bytes.ts';
 import { certificateHash } from '../../postgres/auth/channel-binding.ts';
 import type { Password } from '../../postgres/auth/saslprep.ts';
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
@@ -17,7 +18,7 @@ import {
   type ScramVerifier,
 } from '../../postgres/scram.ts';
 import { certificateShownTo } from '../session/hand-over.ts';
-import { MESSAGE_HEADER_BYTES, readBytes, STARTUP_TIMEOUT_MS } from '../session/packets.ts';
+import { MESSAGE_HEADER_BYTES, STARTUP_TIMEOUT_MS } from '../session/packets.ts';
 import { SessionError } from './session-error.ts';
 
 /** How a client shows who it is. */

@@ -10,7 +10,7 @@ import type { ScramKeys } from '../../postgres/scram.ts';
 import type { TakeOver } from '../native/connections.ts';
 import type { ComputeAccess } from '../session/compute-access.ts';
 import { CatalogWatch } from './catalog/catalog-watch.ts';
-import type { Logins } from './catalog/logins.ts';
+import type { Logins } from '../../api/door/logins.ts';
 import { answerPool, describePool, describeUse } from './pool-view.ts';
 import { ServerConnection } from './server-connection.ts';
 import { type GroupOwner, ServerGroup } from './server-group.ts';
@@ -18,7 +18,7 @@ import { type LoggedIn, logIn } from './server-login.ts';
 import type { Borrower } from './server-source.ts';
 import { encodeNotice, SessionError } from './session-error.ts';
 
-/** Of all connections that Postgres takes. */
+/** Of all connections that Postgres takes. The proxies that use a compute divide it equally. */
 const SHARE = 0.6;
 /** So many connections of a group are opened as soon as they are asked for. */
 const SOON_OPEN = 8;
@@ -42,7 +42,7 @@ export class EndpointServers implements GroupOwner {
   readonly #groups = new Map<string, ServerGroup>();
   readonly #watch: CatalogWatch;
   #retiredCount = 0;
-  #limit = 1;
+  #maxConnections = 1;
   #serverCount = 0;
   #openingCount = 0;
   /** Why Postgres took no connection lately. */
@@ -67,7 +67,7 @@ export class EndpointServers implements GroupOwner {
   }
 
   set maxConnections(maxConnections: number) {
-    this.#limit = Math.max(1, Math.floor(maxConnections * SHARE));
+    this.#maxConnections = maxConnections;
   }
 
   /** For clients with these startup parameters. A login trigger runs for each client, so such a client shares no connections. */
@@ -103,6 +103,7 @@ export class EndpointServers implements GroupOwner {
     if (server.isClosed) return;
     group.noteRelease();
     if (server.spoiledBy !== undefined || this.#watch.mustClose(group, server)) return this.#end(group, server);
+    if (this.#hasSurplus && group.servers.size > 1) return this.#end(group, server);
     const poorer = this.#groups.size > 1 && this.#isFull ? this.#poorerThan(group) : undefined;
     if (poorer !== undefined) {
       this.#end(group, server);
@@ -131,7 +132,7 @@ export class EndpointServers implements GroupOwner {
   tend(): void {
     const nowMs = Date.now();
     for (const [key, group] of this.#groups) {
-      while (group.idle[0] !== undefined && nowMs - group.idle[0].idleSinceMs > IDLE_MS) {
+      while (group.idle[0] !== undefined && (this.#hasSurplus || nowMs - group.idle[0].idleSinceMs > IDLE_MS)) {
         this.#end(group, group.idle[0]);
       }
       for (const [client, sinceMs] of group.waiting) {
@@ -181,6 +182,15 @@ export class EndpointServers implements GroupOwner {
   close(): void {
     this.#watch.close();
     for (const group of this.#groups.values()) for (const server of group.servers) server.close();
+  }
+
+  get #limit(): number {
+    return Math.max(1, Math.floor((this.#maxConnections * SHARE) / this.#watch.proxyCount));
+  }
+
+  /** Another proxy has begun to use the compute. */
+  get #hasSurplus(): boolean {
+    return this.#serverCount > this.#limit;
   }
 
   get #isFull(): boolean {

@@ -5,7 +5,7 @@
 import type { ClientRequest, RoleLogin } from '../../api/wake.ts';
 import type { ComputeAccess, ComputeHandle } from '../session/compute-access.ts';
 import { enterCompute } from '../session/upstream.ts';
-import { KEPT_MS, type Logins } from './catalog/logins.ts';
+import { KEPT_MS, type Logins } from '../../api/door/logins.ts';
 
 export interface Entrance {
   readonly endpointId: string;

@@ -2,7 +2,7 @@
  * The door to pooled sessions: a client proves who it is (authentication.ts), and from then on shares the pool's connections to its endpoint's Postgres with others, one
  * transaction at a time (client.ts).
  */
-import { randomBytes } from 'node:crypto';
+import { randomBytes, randomInt } from 'node:crypto';
 import type { Duplex } from 'node:stream';
 import type { ClientRequest } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -15,7 +15,7 @@ import type { ComputeAccess } from '../session/compute-access.ts';
 import type { PasswordGuard } from '../session/password-guard.ts';
 import { pooledSessions } from '../session/session-metrics.ts';
 import { AUTHENTICATION_OK, Authenticator, type Proof } from './authentication.ts';
-import { Logins } from './catalog/logins.ts';
+import { Logins } from '../../api/door/logins.ts';
 import { PooledClient } from './client.ts';
 import { EndpointServers } from './endpoint-servers.ts';
 import { type Entrance, Entrances } from './entrances.ts';
@@ -64,7 +64,8 @@ export class Pool {
   readonly #takeOver: TakeOver = (stream) => this.#options.connections?.take(stream) ?? stream;
   readonly #closing = new AbortController();
   readonly #tending: NodeJS.Timeout;
-  #clientCount = 0;
+  /** Begins at random, so that `pg_cancel_backend` through another proxy does not hit a client with the same ID. */
+  #clientCount = randomInt(FIRST_PROCESS_ID);
 
   constructor(options: PoolOptions, passwords: PasswordGuard) {
     this.#options = options;

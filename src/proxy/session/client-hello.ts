@@ -2,7 +2,7 @@
  * What a client says first in TLS, before anything is encrypted. Format: https://www.rfc-editor.org/rfc/rfc8446#section-4.1.2, server name: https://www.rfc-editor.org/rfc/rfc6066#section-3
  */
 import type { Duplex } from 'node:stream';
-import { readBytes } from './packets.ts';
+import { readBytes } from '../../base/net/read-bytes.ts';
 
 export interface ClientHello {
   /** All that was read. */

@@ -1,9 +1,11 @@
 /**
  * How the proxy reaches a compute. Direct, relayed and pooled clients, forwarded writes and cancel requests all use this
- * interface, so they do not depend on where the compute runs. local-access.ts implements it for one machine.
+ * interface, so they do not depend on where the compute runs. local-access.ts implements it for one machine, and
+ * remote/ for a cluster.
  */
 import type { Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
+import type { PoolSignals } from '../../api/door/door-protocol.ts';
 import type { EndpointRequest, RoleLogin, TlsClients } from '../../api/wake.ts';
 import type { PasswordTried } from './password-guard.ts';
 
@@ -34,11 +36,6 @@ export interface ComputeHandle {
   poolSignals(): PoolSignals;
 }
 
-export interface PoolSignals {
-  /** OIDs of the databases in which a running statement allows no other session. */
-  readonly claimedDatabases: readonly number[];
-}
-
 /** Permission for one connection to a compute. The compute is not suspended until `settled`, for a bounded time. */
 export interface Passage {
   readonly compute: ComputeHandle;
@@ -55,6 +52,8 @@ export interface Passage {
    * it. The client is paused, and stays so.
    */
   handOver(client: Socket, handoff: Handoff): Promise<true | undefined>;
+  /** Takes the BackendKeyData of the session on `connect`'s connection, if cancel requests are routed by it. */
+  noteCancelKey?(key: Buffer): void;
   /** Call it when the session is ready, rejected or gone. Further calls have no effect. */
   settled(): void;
 }

@@ -8,26 +8,21 @@ import { X509Certificate } from 'node:crypto';
 import { Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
 import { TLSSocket } from 'node:tls';
+import { HANDOFF_REPORT } from '../../api/door/handoff.ts';
 import type { Admission } from '../../api/wake.ts';
+import { readBytes } from '../../base/net/read-bytes.ts';
 import type { NativeSockets } from '../native/native.ts';
-import { handleOf } from '../native/socket-handle.ts';
+import { handleOf } from '../../base/net/socket-handle.ts';
 import type { Handoff } from './compute-access.ts';
-import { readBytes } from './packets.ts';
 import { directSessions } from './session-metrics.ts';
 
-/** As much as Postgres' side takes of what was read from a client. */
-export const READ_BYTES_MAX = 16 * 1024;
-
-/** What Postgres' side says when it was one. */
-const WRONG_PASSWORD = 1;
-const RETURNED = 2;
 const CERTIFICATE_BYTES_MAX = 128 * 1024;
 
 /** The handoff connection. As a subclass it is never handed off itself. */
-class HandoffSocket extends Socket {
-  /** The certificate that Postgres has shown to the client that it returned. */
-  certificate: X509Certificate | undefined;
-}
+class HandoffSocket extends Socket {}
+
+/** For each client that Postgres has returned: the certificate that Postgres has shown to it. */
+const returnedClients = new WeakMap<Duplex, X509Certificate>();
 
 /**
  * Resolves to true when Postgres has the client; to undefined when there is no Postgres that takes it. The client is
@@ -57,18 +52,22 @@ export async function handOver(
 
 /** The server certificate of a client whose TLS session is not with the Postgres that will serve it. */
 export function certificateShownTo(client: Duplex): X509Certificate | undefined {
-  if (client instanceof HandoffSocket) return client.certificate;
-  return client instanceof TLSSocket ? client.getX509Certificate() : undefined;
+  return returnedClients.get(client) ?? (client instanceof TLSSocket ? client.getX509Certificate() : undefined);
+}
+
+/** `stream` carries what Postgres sends on the handoff connection after it has reported a returned client. */
+export async function serveReturned(stream: Duplex, returned: (client: Duplex) => void): Promise<void> {
+  const length = (await readBytes(stream, 4))?.readUInt32BE(0) ?? Infinity;
+  const der = length > CERTIFICATE_BYTES_MAX ? undefined : await readBytes(stream, length);
+  if (der === undefined) return void stream.destroy();
+  returnedClients.set(stream, new X509Certificate(der));
+  returned(stream);
 }
 
 async function follow(session: HandoffSocket, compute: Admission, { passwordTried, tls }: Handoff): Promise<void> {
   const outcome = (await readBytes(session, 1))?.[0];
-  passwordTried(outcome === WRONG_PASSWORD);
-  if (outcome !== RETURNED || tls === undefined) return void session.resume();
+  passwordTried(outcome === HANDOFF_REPORT.wrongPassword);
+  if (outcome !== HANDOFF_REPORT.returned || tls === undefined) return void session.resume();
   compute.keepAwake?.();
-  const length = (await readBytes(session, 4))?.readUInt32BE(0) ?? Infinity;
-  const der = length > CERTIFICATE_BYTES_MAX ? undefined : await readBytes(session, length);
-  if (der === undefined) return void session.destroy();
-  session.certificate = new X509Certificate(der);
-  tls.returned(session);
+  await serveReturned(session, tls.returned);
 }

@@ -46,7 +46,7 @@ export class LocalAccess implements ComputeAccess {
       sendWal: () => this.#wakeService.sendWal(endpointId),
       cancel: (request) => sendCancel(socketPath, request),
       catalogVersion: () => readCatalogSignals(socketPath)?.version,
-      poolSignals: () => ({ claimedDatabases: readCatalogSignals(socketPath)?.claimedDatabases ?? [] }),
+      poolSignals: () => ({ claimedDatabases: readCatalogSignals(socketPath)?.claimedDatabases ?? [], proxyCount: 1 }),
     };
   }
 }

@@ -5,6 +5,7 @@
 import type { Duplex } from 'node:stream';
 import { StrataError } from '../../base/errors.ts';
 import type { TlsServer } from '../../base/net/tls-server.ts';
+import { readBytes } from '../../base/net/read-bytes.ts';
 import {
   CANCEL_REQUEST_CODE,
   GSSENC_REQUEST_CODE,
@@ -13,7 +14,7 @@ import {
   SSL_REQUEST_CODE,
 } from '../../postgres/wire.ts';
 import { readClientHello } from './client-hello.ts';
-import { decodeParameters, readBytes, readStartupPacket } from './packets.ts';
+import { decodeParameters, readStartupPacket } from './packets.ts';
 
 const PROTOCOL_MAJOR = 3;
 const TLS_HANDSHAKE_BYTE = 0x16;

@@ -4,32 +4,12 @@
  */
 import type { Duplex } from 'node:stream';
 import { errorTable, StrataError } from '../../base/errors.ts';
+import { readBytes } from '../../base/net/read-bytes.ts';
 import { encodeErrorResponse, MAX_STARTUP_PACKET_BYTES } from '../../postgres/wire.ts';
 
 export const STARTUP_TIMEOUT_MS = 60_000; // authentication_timeout of Postgres
 export const MESSAGE_HEADER_BYTES = 5;
 export const ERROR_RESPONSE = 0x45; // 'E'
-
-/**
- * Exactly `count` bytes, or undefined when the other side goes first. The listener stays for the whole wait: a new one is called at once while
- * anything is buffered, and adding one again and again for the rest of a message would keep the event loop from ever reading that rest.
- */
-export function readBytes(socket: Duplex, count: number): Promise<Buffer | undefined> {
-  if (count === 0) return Promise.resolve(Buffer.alloc(0));
-  return new Promise((resolve) => {
-    const finish = (bytes: Buffer | undefined): void => {
-      for (const event of ['readable', 'end', 'close']) socket.off(event, attempt);
-      resolve(bytes);
-    };
-    const attempt = (): void => {
-      const bytes = socket.read(count) as Buffer | null;
-      if (bytes !== null) finish(bytes.length === count ? bytes : undefined);
-      else if (socket.readableEnded || socket.destroyed) finish(undefined);
-    };
-    for (const event of ['readable', 'end', 'close']) socket.on(event, attempt);
-    attempt();
-  });
-}
 
 /** The packet without its length: code, then parameters. */
 export async function readStartupPacket(socket: Duplex): Promise<Buffer | undefined> {

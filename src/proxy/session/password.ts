@@ -4,10 +4,11 @@
  */
 import type { Duplex } from 'node:stream';
 import { StrataError } from '../../base/errors.ts';
+import { readBytes } from '../../base/net/read-bytes.ts';
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
 import type { Password } from '../../postgres/auth/saslprep.ts';
 import { ScramClient, type ScramKeys } from '../../postgres/scram.ts';
-import { MESSAGE_HEADER_BYTES, readBytes } from './packets.ts';
+import { MESSAGE_HEADER_BYTES } from './packets.ts';
 
 const AUTHENTICATION_REQUEST = 0x52; // 'R'
 const NEGOTIATE_PROTOCOL_VERSION = 0x76; // 'v'

@@ -1,16 +1,19 @@
 /** A connection from its startup on: only bytes from one side to the other, the password exchange too. */
 import type { Duplex } from 'node:stream';
+import { TLSSocket } from 'node:tls';
 import type { Passage } from './compute-access.ts';
 import { ERROR_RESPONSE, MESSAGE_HEADER_BYTES } from './packets.ts';
 import type { PasswordTried } from './password-guard.ts';
 
 const READY_FOR_QUERY = 0x5a; // 'Z'
+const BACKEND_KEY_DATA = 0x4b; // 'K'
+const CANCEL_KEY_BYTES_MAX = 4 + 256;
 
 /** Among the fields of an error, which Postgres sends at once. */
 const WRONG_PASSWORD = '\0C28P01\0';
 
 export function relay(client: Duplex, upstream: Duplex, passage: Passage, passwordTried: PasswordTried): void {
-  const watcher = new SessionStartWatcher();
+  const watcher = new SessionStartWatcher((key) => passage.noteCancelKey?.(key));
   const settle = (isWrong: boolean): void => {
     passage.settled();
     passwordTried(isWrong);
@@ -30,7 +33,8 @@ export function relay(client: Duplex, upstream: Duplex, passage: Passage, passwo
     settle(false);
     upstream.unpipe(client);
     upstream.resume();
-    upstream.end(() => upstream.destroy());
+    // Closing a tunnel could reset it before the last bytes arrive, so the agent closes it.
+    upstream.end(() => upstream instanceof TLSSocket || upstream.destroy());
   };
   upstream.pipe(client);
   client.pipe(upstream);
@@ -44,11 +48,25 @@ class SessionStartWatcher {
   #header: Buffer = Buffer.alloc(0);
   /** Of the message that is passing. */
   #bytesToCome = 0;
+  /** Defined while BackendKeyData is passing. */
+  #key: Buffer | undefined;
+  readonly #onKey: (key: Buffer) => void;
+
+  constructor(onKey: (key: Buffer) => void) {
+    this.#onKey = onKey;
+  }
 
   push(chunk: Buffer): boolean {
     for (let at = 0; ;) {
       const passing = Math.min(this.#bytesToCome, chunk.length - at);
       this.#bytesToCome -= passing;
+      if (this.#key !== undefined) {
+        this.#key = Buffer.concat([this.#key, chunk.subarray(at, at + passing)]);
+        if (this.#bytesToCome === 0) {
+          this.#onKey(this.#key);
+          this.#key = undefined;
+        }
+      }
       at += passing;
       if (at === chunk.length) return false;
       const part = chunk.subarray(at, at + MESSAGE_HEADER_BYTES - this.#header.length);
@@ -56,7 +74,9 @@ class SessionStartWatcher {
       at += part.length;
       if (this.#header.length < MESSAGE_HEADER_BYTES) return false;
       if (this.#header[0] === READY_FOR_QUERY || this.#header[0] === ERROR_RESPONSE) return true;
-      this.#bytesToCome = this.#header.readUInt32BE(1) - 4;
+      this.#bytesToCome = Math.max(0, this.#header.readUInt32BE(1) - 4);
+      if (this.#header[0] === BACKEND_KEY_DATA && this.#bytesToCome <= CANCEL_KEY_BYTES_MAX)
+        this.#key = Buffer.alloc(0);
       this.#header = Buffer.alloc(0);
     }
   }

@@ -8,8 +8,9 @@ import type { Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { EndpointRequest } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
+import { readBytes } from '../../base/net/read-bytes.ts';
 import type { ComputeAccess, Passage } from './compute-access.ts';
-import { ERROR_RESPONSE, MESSAGE_HEADER_BYTES, readBytes, STARTUP_TIMEOUT_MS } from './packets.ts';
+import { ERROR_RESPONSE, MESSAGE_HEADER_BYTES, STARTUP_TIMEOUT_MS } from './packets.ts';
 
 /** How long a Postgres that refuses for now is asked again. */
 const REFUSED_FOR_MS = 30_000;

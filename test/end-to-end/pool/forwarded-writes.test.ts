@@ -4,7 +4,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import postgres from 'postgres';
-import { KEPT_MS } from '../../../src/proxy/pool/catalog/logins.ts';
+import { KEPT_MS } from '../../../src/api/door/logins.ts';
 import { copyIn } from '../../clients/copy-in.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 

@@ -11,7 +11,7 @@ import type { ComputeHandle } from '../../session/compute-access.ts';
 import type { ServerConnection } from '../server-connection.ts';
 import type { ServerGroup } from '../server-group.ts';
 import { SessionError } from '../session-error.ts';
-import { loginId, type Logins } from './logins.ts';
+import { loginId, type Logins } from '../../../api/door/logins.ts';
 
 /** Postgres checks for other sessions in a claimed database at the same interval. */
 const CLAIMS_INTERVAL_MS = 100;
@@ -30,6 +30,8 @@ export class CatalogWatch {
   #place: ComputeHandle | undefined;
   #timer: NodeJS.Timeout | undefined;
   #claimedDatabases: readonly number[] = [];
+  /** The number of proxies whose pools share the compute's connections. */
+  proxyCount = 1;
   /** They have older defaults than another connection of their group. */
   readonly #outdated = new WeakSet<ServerConnection>();
 
@@ -48,7 +50,7 @@ export class CatalogWatch {
     const sorted = [...parameters].sort(([left], [right]) => (left < right ? -1 : 1));
     // Postgres checks the privilege for such a role only at login, and any catalog change may have revoked it.
     const setsRole = sorted.some(([name, value]) => SETS_ROLE.test(name === 'options' ? value : `${name}=`));
-    const version = setsRole && this.#place?.catalogVersion();
+    const version = setsRole && (login.catalogVersion ?? this.#place?.catalogVersion());
     return JSON.stringify([loginId(login), keys.serverKey.toString('hex'), String(version), ...sorted]);
   }
 
@@ -106,7 +108,9 @@ export class CatalogWatch {
   }
 
   #readClaims(): void {
-    this.#claimedDatabases = this.#place!.poolSignals().claimedDatabases;
+    const { claimedDatabases, proxyCount } = this.#place!.poolSignals();
+    this.#claimedDatabases = claimedDatabases;
+    this.proxyCount = proxyCount;
     if (this.#claimedDatabases.length > 0) for (const group of this.#endpoint.groups) this.#endpoint.sweep(group);
   }
 }

@@ -34,6 +34,19 @@ export function assertAllowedIps(value: unknown): void {
   }
 }
 
+/** What decides who may connect to a branch. */
+export interface BranchAccess {
+  readonly projectId: string;
+  readonly allowedIps: AllowedIps | null | undefined;
+  readonly isProtected: boolean;
+}
+
+/** Throws `forbidden` unless a client of that address may connect. */
+export function assertAllowedAddress({ projectId, allowedIps, isProtected }: BranchAccess, address: string): void {
+  if (isAllowed(allowedIps, address, isProtected)) return;
+  throw new StrataError('forbidden', `${address} is not among the allowed_ips of project ${projectId}`);
+}
+
 /** Whether a client of that address may come in. */
 export function isAllowed(allowed: AllowedIps | null | undefined, address: string, isProtected: boolean): boolean {
   const { ips = [], protected_branches_only: isForProtected = false } = allowed ?? {};

@@ -16,3 +16,12 @@ export function canBeHandedOver(client: Duplex): client is Socket {
 export function handleOf(socket: Socket): SocketHandle | null {
   return (socket as unknown as { _handle: SocketHandle | null })._handle;
 }
+
+/** Whatever Node has read already; from here on it reads no more. */
+export function readWhatCame(stream: Socket): Buffer {
+  const parts: Buffer[] = [];
+  for (let part = stream.read() as Buffer | null; part !== null; part = stream.read() as Buffer | null)
+    parts.push(part);
+  handleOf(stream)?.readStop();
+  return Buffer.concat(parts);
+}

@@ -2,7 +2,7 @@
  * What the catalogs of an endpoint's Postgres say about a role's login to a database. Clients come in crowds, and SQL
  * over HTTP logs in for each request, so a result is cached. A committed catalog change invalidates it at once.
  */
-import type { ClientRequest, RoleLogin } from '../../../api/wake.ts';
+import type { ClientRequest, RoleLogin } from '../wake.ts';
 
 /** Bounds the effect of changes that the catalog version does not show, such as an UPDATE of a system catalog. */
 export const KEPT_MS = 500;

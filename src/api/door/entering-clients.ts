@@ -6,7 +6,7 @@
  * it is counted here, and keeps the endpoint awake.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { Admission } from '../../api/wake.ts';
+import type { Admission } from '../wake.ts';
 
 /** How long a suspend waits for entering clients: one that never sends its password must not keep an endpoint awake. */
 const ENTERING_TIMEOUT_MS = 2_000;
@@ -52,19 +52,23 @@ export class EnteringClients {
     return { settled, keepAwake };
   }
 
+  /** Resolves when the clients that are entering now are in, or after a bounded time. */
+  async waitFor(endpointId: string): Promise<void> {
+    const entering = [...(this.#entering.get(endpointId) ?? [])];
+    if (entering.length === 0) return;
+    const timeout = new AbortController();
+    await Promise.race([
+      Promise.all(entering.map(({ gone }) => gone)),
+      sleep(ENTERING_TIMEOUT_MS, undefined, { signal: timeout.signal }).catch(() => {}),
+    ]);
+    timeout.abort();
+  }
+
   /** Does `work` when the clients that were entering are in, and lets nobody enter until it is done. */
   async withDoorClosed<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
     this.#leaving.add(endpointId);
     try {
-      const entering = [...(this.#entering.get(endpointId) ?? [])];
-      if (entering.length > 0) {
-        const timeout = new AbortController();
-        await Promise.race([
-          Promise.all(entering.map(({ gone }) => gone)),
-          sleep(ENTERING_TIMEOUT_MS, undefined, { signal: timeout.signal }).catch(() => {}),
-        ]);
-        timeout.abort();
-      }
+      await this.waitFor(endpointId);
       return await work();
     } finally {
       this.#leaving.delete(endpointId);

@@ -1,0 +1,60 @@
+/**
+ * Decides which clients the door admits. A compute admits clients only while the control plane has given it a gate, so a
+ * stale route cannot reach a compute that is disabled, deleted or replaced. Gates stay while the control plane is down.
+ */
+import type { ComputeLifecycle } from '../../api/agent.ts';
+import { EnteringClients } from '../../api/door/entering-clients.ts';
+import type { Gate, GateUpdate } from '../../api/door/routes.ts';
+import { assertAllowedAddress } from '../../api/settings/allowed-ips.ts';
+import type { Admission, RunningCompute } from '../../api/wake.ts';
+import { StrataError } from '../../base/errors.ts';
+
+export class Gates {
+  readonly #computes: Pick<ComputeLifecycle, 'running'>;
+  readonly #gates = new Map<string, Gate>();
+  /** By endpoint: the signal of the link that holds its door. */
+  readonly #holds = new Map<string, AbortSignal>();
+  readonly #entering = new EnteringClients();
+
+  constructor(computes: Pick<ComputeLifecycle, 'running'>) {
+    this.#computes = computes;
+  }
+
+  update({ isComplete, gates, removedEndpointIds }: GateUpdate): void {
+    if (isComplete) this.#gates.clear();
+    for (const endpointId of removedEndpointIds) this.#gates.delete(endpointId);
+    for (const gate of gates) this.#gates.set(gate.endpointId, gate);
+    for (const [endpointId, link] of this.#holds) if (link.aborted) this.#holds.delete(endpointId);
+  }
+
+  /** Throws `forbidden` for an address that is not allowed, and `unavailable` if the proxy must ask the control plane. */
+  admit(endpointId: string, clientAddress: string): Admission {
+    const compute = this.require(endpointId);
+    const gate = this.#gates.get(endpointId);
+    if (gate === undefined || this.#holds.get(endpointId)?.aborted === false) {
+      throw new StrataError('unavailable', `endpoint "${endpointId}" does not accept connections now`);
+    }
+    assertAllowedAddress(gate, clientAddress);
+    return { ...compute, ...this.#entering.enter(endpointId) };
+  }
+
+  require(endpointId: string): RunningCompute {
+    const compute = this.#computes.running(endpointId);
+    if (compute === undefined) throw new StrataError('unavailable', `endpoint "${endpointId}" is not running`);
+    return compute;
+  }
+
+  /**
+   * Admits no client until `release`, or until the link is lost. Resolves to whether the compute carries a connection
+   * that is not one of its sessions.
+   */
+  async hold(endpointId: string, waitsForClients: boolean, link: AbortSignal): Promise<boolean> {
+    this.#holds.set(endpointId, link);
+    if (waitsForClients) await this.#entering.waitFor(endpointId);
+    return this.#entering.isKeptAwake(endpointId);
+  }
+
+  release(endpointId: string): void {
+    this.#holds.delete(endpointId);
+  }
+}

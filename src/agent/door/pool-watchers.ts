@@ -1,0 +1,42 @@
+/** Tells the pools of the proxies about a compute. A proxy uses a compute for as long as it keeps asking. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { isDeepStrictEqual } from 'node:util';
+import type { PoolSignals } from '../../api/door/door-protocol.ts';
+import { readCatalogSignals } from '../../api/files/catalog-signals.ts';
+import type { RunningCompute } from '../../api/wake.ts';
+
+/** Postgres checks for other sessions in a claimed database at the same interval. */
+const POLL_MS = 100;
+const POLLS_MAX = 30;
+/** How long a proxy still counts after its call has returned. */
+const GRACE_MS = 2000;
+
+export class PoolWatchers {
+  /** By endpoint, and by the signal of a proxy's connection: the number of its current and recent calls. */
+  readonly #proxies = new Map<string, Map<AbortSignal, number>>();
+
+  /** Resolves when the signals differ from `known`, or after a few seconds. */
+  async watch(
+    { endpointId, socketPath }: RunningCompute,
+    known: PoolSignals,
+    proxy: AbortSignal,
+  ): Promise<PoolSignals> {
+    const proxies = this.#proxies.get(endpointId) ?? new Map<AbortSignal, number>();
+    this.#proxies.set(endpointId, proxies.set(proxy, (proxies.get(proxy) ?? 0) + 1));
+    const forget = (): void => {
+      const count = proxies.get(proxy)! - 1;
+      if (count > 0) proxies.set(proxy, count);
+      else proxies.delete(proxy);
+      if (proxies.size === 0) this.#proxies.delete(endpointId);
+    };
+    for (let poll = 1; ; poll++) {
+      const claimedDatabases = readCatalogSignals(socketPath)?.claimedDatabases ?? [];
+      const signals = { claimedDatabases, proxyCount: proxies.size };
+      if (poll === POLLS_MAX || proxy.aborted || !isDeepStrictEqual(signals, known)) {
+        setTimeout(forget, GRACE_MS).unref();
+        return signals;
+      }
+      await sleep(POLL_MS);
+    }
+  }
+}

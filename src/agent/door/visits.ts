@@ -1,0 +1,106 @@
+/** A *visit* lasts from a proxy's `enter` to its `leave`, and has one ticket. */
+import { randomBytes } from 'node:crypto';
+import type { Socket } from 'node:net';
+import { type HandoffOutcome, TICKET_BYTES, ticketIdOf } from '../../api/door/door-protocol.ts';
+import type { Admission } from '../../api/wake.ts';
+
+const TICKET_LIFETIME_MS = 10_000;
+
+/** What belongs to one RPC connection of a proxy, and ends with it. */
+interface ProxyState {
+  readonly visits: Set<Visit>;
+  readonly sockets: Set<Socket>;
+}
+
+export class Visits {
+  /** By ticket ID. */
+  readonly #visits = new Map<string, Visit>();
+  readonly #proxies = new WeakMap<AbortSignal, ProxyState>();
+
+  /** Returns the ticket, in hex. `proxySignal` aborts when the proxy's connection is lost. */
+  begin(admission: Admission, clientAddress: string, proxySignal: AbortSignal): string {
+    const ticket = randomBytes(TICKET_BYTES);
+    const id = ticketIdOf(ticket);
+    const proxy = this.#proxyOf(proxySignal);
+    const visit: Visit = new Visit(id, admission, clientAddress, proxy.sockets, () => {
+      this.#visits.delete(id);
+      proxy.visits.delete(visit);
+    });
+    this.#visits.set(id, visit);
+    proxy.visits.add(visit);
+    if (proxySignal.aborted) visit.leave();
+    return ticket.toString('hex');
+  }
+
+  find(ticketId: string): Visit | undefined {
+    return this.#visits.get(ticketId);
+  }
+
+  #proxyOf(signal: AbortSignal): ProxyState {
+    const known = this.#proxies.get(signal);
+    if (known !== undefined) return known;
+    const proxy: ProxyState = { visits: new Set(), sockets: new Set() };
+    this.#proxies.set(signal, proxy);
+    signal.addEventListener('abort', () => {
+      for (const visit of proxy.visits) visit.leave();
+      for (const socket of proxy.sockets) socket.destroy(); // Their sessions would keep their locks.
+    });
+    return proxy;
+  }
+}
+
+export class Visit {
+  readonly id: string;
+  readonly admission: Admission;
+  readonly clientAddress: string;
+  readonly isTaken = Promise.withResolvers<boolean>();
+  readonly outcome = Promise.withResolvers<HandoffOutcome>();
+  /** The handoff connection of a spliced client. Its end settles the admission. */
+  handoff: Socket | undefined;
+  /** Postgres has returned the client, and `handoff` carries its decrypted bytes. */
+  isReturned = false;
+  readonly #sockets: Set<Socket>;
+  readonly #forget: () => void;
+  /** Defined while the ticket can be redeemed. */
+  #expiry: NodeJS.Timeout | undefined;
+
+  constructor(id: string, admission: Admission, clientAddress: string, sockets: Set<Socket>, forget: () => void) {
+    this.id = id;
+    this.admission = admission;
+    this.clientAddress = clientAddress;
+    this.#sockets = sockets;
+    this.#forget = forget;
+    this.#offer();
+  }
+
+  /** False if the ticket has been used. Otherwise the socket is closed if the proxy is lost. */
+  redeem(socket: Socket): boolean {
+    if (this.#expiry === undefined) return false;
+    clearTimeout(this.#expiry);
+    this.#expiry = undefined;
+    this.#sockets.add(socket);
+    socket.once('close', () => this.#sockets.delete(socket));
+    return true;
+  }
+
+  /** Makes the ticket valid for a tunnel to the handoff connection. */
+  noteReturned(): void {
+    this.isReturned = true;
+    this.admission.keepAwake?.();
+    this.#offer();
+  }
+
+  leave(): void {
+    if (this.#expiry !== undefined) this.handoff?.destroy();
+    clearTimeout(this.#expiry);
+    this.#expiry = undefined;
+    this.#forget();
+    this.isTaken.resolve(false);
+    this.outcome.resolve({ kind: 'ended' });
+    if (this.handoff === undefined) this.admission.settled();
+  }
+
+  #offer(): void {
+    this.#expiry = setTimeout(() => this.leave(), TICKET_LIFETIME_MS).unref();
+  }
+}

@@ -1,0 +1,67 @@
+/**
+ * The protocol between a proxy and an agent's door, through which clients reach the computes of another host.
+ *
+ * Calls, with a token of scope `door`:
+ *
+ *   enter {endpointId, clientAddress} → Entered      the compute is not suspended until `leave`, for a bounded time
+ *   leave {ticketId}
+ *   isTaken {ticketId} → boolean                     whether Postgres has taken a spliced connection
+ *   outcome {ticketId} → HandoffOutcome              how its authentication ended
+ *   roleLogin {endpointId, user, database} → RoleLogin
+ *   poolSignals {endpointId, known} → PoolSignals    waits for a few seconds while they equal `known`
+ *   sendWal {endpointId}
+ *   cancel {endpointId}, with the cancel request as the attachment
+ *
+ * A ticket is 32 random bytes, and opens one connection. Its ID is its SHA-256 hash. A connection begins unencrypted, so
+ * the door rejects a peer without a ticket before any TLS handshake:
+ *
+ *   u8        1 for a tunnel, 2 for a spliced connection
+ *   32 bytes  ticket ID
+ *
+ * A tunnel continues with TLS. In it, the proxy sends the ticket and then what it would send on the Unix socket of
+ * Postgres. A network observer learns only the ID, and cannot open a tunnel.
+ *
+ * A spliced connection continues with the beginning of the client's own TLS, and then belongs to Postgres:
+ *
+ *   u16       the client's port, big-endian
+ *   u16       length of the rest, big-endian
+ *   bytes     the SSLRequest, which the proxy has answered, and the ClientHello
+ *
+ * If Postgres returns the client (compute/shim/handback.c), the same ticket opens a tunnel to the handoff connection.
+ */
+import { hash } from 'node:crypto';
+import type { TlsClients } from '../wake.ts';
+
+export const TICKET_BYTES = 32;
+export const CONNECTION_KIND = { tunnel: 1, splice: 2 } as const;
+/** Both ends notice a silent peer after five seconds, and then end its sessions. */
+export const DOOR_PINGS = { intervalMs: 1000, missesMax: 5 } as const;
+/** The same for a connection that Postgres holds. Node sends ten probes, one second apart. */
+export const DOOR_KEEP_ALIVE_MS = 10_000;
+
+export interface Entered {
+  /** In hex. */
+  readonly ticket: string;
+  readonly tlsClients: TlsClients;
+}
+
+export type HandoffOutcome =
+  /** `cancelKey`: the process ID and the secret, in hex. */
+  | { readonly kind: 'authenticated'; readonly cancelKey: string }
+  | { readonly kind: 'wrong-password' | 'returned' | 'ended' };
+
+export interface PoolSignals {
+  /** OIDs of the databases in which a running statement allows no other session. */
+  readonly claimedDatabases: readonly number[];
+  /** The number of proxies whose pools have connections to the compute. */
+  readonly proxyCount: number;
+}
+
+/** In hex. */
+export function ticketIdOf(ticket: Buffer): string {
+  return hash('sha256', ticket);
+}
+
+export function encodeOpening(kind: keyof typeof CONNECTION_KIND, ticketId: string): Buffer {
+  return Buffer.concat([Buffer.of(CONNECTION_KIND[kind]), Buffer.from(ticketId, 'hex')]);
+}

@@ -1,0 +1,29 @@
+/** TLS 1.3 between roles, as in transport.ts, on a connection that has begun without it. */
+import type { Socket } from 'node:net';
+import { connect, createSecureContext, type SecureContext, TLSSocket } from 'node:tls';
+import { StrataError } from '../errors.ts';
+import { certifiedName } from '../trust/credentials.ts';
+import type { Identity } from '../trust/identity.ts';
+import type { Role } from '../trust/scopes.ts';
+
+const MIN_VERSION = 'TLSv1.3';
+
+let server: { readonly cert: string; readonly context: SecureContext } | undefined;
+let client: { readonly roots: string; readonly context: SecureContext } | undefined;
+
+/** The caller must handle 'error'. */
+export function acceptTls(socket: Socket, { certificate }: Identity): TLSSocket {
+  if (certificate === undefined) throw new StrataError('internal', 'this role has no certificate');
+  if (server?.cert !== certificate.cert) {
+    server = { cert: certificate.cert, context: createSecureContext({ ...certificate, minVersion: MIN_VERSION }) };
+  }
+  return new TLSSocket(socket, { isServer: true, secureContext: server.context });
+}
+
+/** The peer must prove that it is that node. The caller may write at once, and must handle 'error'. */
+export function startTls(socket: Socket, role: Role, node: string, { roots }: Identity): TLSSocket {
+  if (roots === undefined) throw new StrataError('internal', 'this role has no certificate authority');
+  if (client?.roots !== roots) client = { roots, context: createSecureContext({ ca: roots, minVersion: MIN_VERSION }) };
+  const servername = certifiedName(role, node);
+  return connect({ socket, servername, secureContext: client.context, rejectUnauthorized: true });
+}

@@ -1,0 +1,66 @@
+/** Reads the routes and gates (api/door/routes.ts) of awake branches from the metadata database. */
+import type { Gate, Route } from '../../api/door/routes.ts';
+import type { AllowedIps } from '../../api/settings/allowed-ips.ts';
+import { balancedReplicas, keptReplicas, replicaOf } from '../endpoints/replicas.ts';
+import { IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
+import { db, lit } from '../state/query.ts';
+import { type EndpointRow, PAST_BRANCH, type State } from '../state/state.ts';
+
+/** An enabled endpoint on a branch with an awake endpoint. */
+export interface RoutedEndpoint {
+  readonly branchId: string;
+  /** Undefined while it is suspended. */
+  readonly agent: string | undefined;
+  /** Undefined for a point in time, which clients cannot name. */
+  readonly route: Route | undefined;
+  readonly gate: Gate;
+}
+
+/** By endpoint ID, for the given branches or for all. */
+export function readRoutes(
+  state: State,
+  branchIds: readonly string[] | undefined,
+  agentOf: (endpointId: string) => string | undefined,
+): Map<string, RoutedEndpoint> {
+  const awake = db.selectFrom('endpoints').select('branch_id').where('state', '=', lit('active'));
+  const rows = state.all(
+    db
+      .selectFrom('endpoints')
+      .innerJoin('branches as branch', 'branch.id', 'endpoints.branch_id')
+      .innerJoin('projects as project', 'project.id', 'endpoints.project_id')
+      .selectAll('endpoints')
+      .select(['branch.protected as is_protected', 'branch.kept_for', 'project.settings as project_settings'])
+      .where(IS_VISIBLE_ENDPOINT)
+      .where('endpoints.branch_id', 'in', branchIds === undefined ? awake : awake.where('branch_id', 'in', branchIds))
+      .orderBy('endpoints.created_at')
+      .orderBy('endpoints.id'),
+  );
+  const branches = Map.groupBy(rows, (row) => row.branch_id);
+  const found = new Map<string, RoutedEndpoint>();
+  for (const row of rows) {
+    if (row.disabled) continue;
+    const { id: endpointId, branch_id: branchId } = row;
+    const agent = row.state === 'active' ? agentOf(endpointId) : undefined;
+    const settings = JSON.parse(row.project_settings) as { allowed_ips?: AllowedIps | null };
+    const access = { allowedIps: settings.allowed_ips ?? null, isProtected: row.is_protected === 1 };
+    const gate = { endpointId, projectId: row.project_id, ...access };
+    const route =
+      row.kept_for === PAST_BRANCH
+        ? undefined
+        : { endpointId, agent, ...replicasOf(state, row, branches.get(branchId)!) };
+    found.set(endpointId, { branchId, agent, route, gate });
+  }
+  return found;
+}
+
+function replicasOf(state: State, row: EndpointRow, ofBranch: readonly EndpointRow[]): Pick<Route, 'readOnly'> {
+  if (row.type === 'read_write') return {};
+  const all = [row, ...ofBranch.filter((other) => replicaOf(other) === row.id)];
+  return {
+    readOnly: {
+      writerId: ofBranch.find(({ type }) => type === 'read_write')?.id,
+      balancedIds: balancedReplicas(state, all).map(({ id }) => id),
+      keptIds: keptReplicas(state, all).map(({ id }) => id),
+    },
+  };
+}

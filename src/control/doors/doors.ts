@@ -1,0 +1,267 @@
+/**
+ * The control plane's side of the way into a cluster (api/door/routes.ts). It pushes routes to the proxies and gates to the
+ * agents, wakes endpoints for the proxies, and holds an agent's door while it changes a compute.
+ */
+import type { CertificateSource } from '../../api/certificates.ts';
+import type {
+  AgentContact,
+  Destination,
+  DoorAddress,
+  GateUpdate,
+  Peer,
+  ProxyAddress,
+  RouteUpdate,
+} from '../../api/door/routes.ts';
+import type { EndpointRequest, WakeService } from '../../api/wake.ts';
+import { allow, type RpcMethod } from '../../base/net/rpc.ts';
+import type { Issuer } from '../../base/trust/issuer.ts';
+import type { ControlContext } from '../core/context.ts';
+import type { HeldDoor, RemoteDoors } from '../endpoints/endpoint-lifecycle.ts';
+import { type RouteChange, RouteChanges } from './route-changes.ts';
+
+export interface DoorsOptions {
+  /** The name of the agent that runs the endpoint's compute. */
+  readonly agentOf: (endpointId: string) => string | undefined;
+  readonly issuer: Pick<Issuer, 'token'>;
+  /** Issues the certificates that clients see. */
+  readonly certificates: Pick<CertificateSource, 'for'>;
+  /** False if computes have no certificate that clients accept. */
+  readonly maySplice: boolean;
+}
+
+/** A link that is silent for this long is lost anyway. */
+const CALL_TIMEOUT_MS = 6000;
+const RETRY_MS = 1000;
+const RENEWAL_MS = 12 * 3600 * 1000;
+
+interface LinkedAgent {
+  readonly peer: Peer;
+  contact: AgentContact;
+  /** Resolves when the agent has the gates that were sent last. */
+  updated: Promise<unknown>;
+}
+
+interface LinkedProxy {
+  readonly peer: Peer;
+  readonly address: ProxyAddress;
+}
+
+export class Doors implements RemoteDoors {
+  /** They answer the proxies on the link. */
+  readonly methods: Readonly<Record<string, RpcMethod>>;
+  readonly #context: ControlContext;
+  readonly #options: DoorsOptions;
+  readonly #routes: RouteChanges;
+  readonly #agents = new Map<string, LinkedAgent>();
+  readonly #proxies = new Map<string, LinkedProxy>();
+  /** Updates that have not been acknowledged yet. */
+  readonly #pending = new Set<Promise<unknown>>();
+  readonly #unwatch: () => void;
+  readonly #renewal = setInterval(() => this.#track(this.#renew()), RENEWAL_MS).unref();
+  #publishing: NodeJS.Timeout | undefined;
+  #isClosed = false;
+
+  constructor(context: ControlContext, control: Pick<WakeService, 'wake'>, options: DoorsOptions) {
+    this.#context = context;
+    this.#options = options;
+    this.#routes = new RouteChanges(context.state, options.agentOf);
+    this.#unwatch = context.state.watch((changes) => {
+      for (const change of changes) this.#routes.note(change);
+      this.#publishLater(0);
+    });
+    const wake = allow(['proxy'], async (request: EndpointRequest, { signal }) => ({
+      result: await this.#wake(control, request, signal),
+    }));
+    this.methods = { wake };
+  }
+
+  /** Call it for each link of an agent, when `agentOf` knows the computes that the agent may keep. */
+  addAgent(name: string, address: DoorAddress, peer: Peer): void {
+    const add = async (): Promise<void> => {
+      const contact = await this.#contactOf(name, address);
+      if (peer.signal.aborted) return;
+      this.#routes.noteAll();
+      this.#publish();
+      const gates = [...this.#routes.current.values()].flatMap(({ agent, gate }) => (agent === name ? [gate] : []));
+      const agent: LinkedAgent = { peer, contact, updated: Promise.resolve() };
+      this.#agents.set(name, agent);
+      this.#sendGates(agent, { isComplete: true, gates, removedEndpointIds: [] });
+      this.#broadcast({ agents: [contact] });
+      // Proxies keep the contact for as long as routes name it, because they may still reach the agent.
+      peer.signal.addEventListener('abort', () => {
+        if (this.#agents.get(name) !== agent) return;
+        this.#agents.delete(name);
+        this.#forgetIfUnused(name);
+      });
+    };
+    this.#track(add());
+  }
+
+  /** Call it for each link of a proxy. */
+  addProxy(name: string, address: ProxyAddress, peer: Peer): void {
+    const add = async (): Promise<void> => {
+      const tls = await this.#tlsOf(address);
+      if (peer.signal.aborted) return;
+      this.#publish();
+      const proxy = { peer, address };
+      this.#proxies.set(name, proxy);
+      const { current, defaultEndpointId } = this.#routes;
+      const routes = [...current.values()].flatMap(({ route }) => route ?? []);
+      const agents = Array.from(this.#agents.values(), ({ contact }) => contact);
+      this.#sendRoutes(proxy, { isComplete: true, tls, routes, agents, defaultEndpointId });
+      this.#sendProxies();
+      peer.signal.addEventListener('abort', () => {
+        if (this.#proxies.get(name) !== proxy) return;
+        this.#proxies.delete(name);
+        this.#sendProxies();
+      });
+    };
+    this.#track(add());
+  }
+
+  /** Resolves when all proxies and agents have the changes so far, or are unreachable. */
+  async settled(): Promise<void> {
+    this.#publish();
+    await Promise.all(this.#pending);
+  }
+
+  async hold(endpointId: string, waitsForClients: boolean): Promise<HeldDoor> {
+    const peer = this.#agents.get(this.#options.agentOf(endpointId) ?? '')?.peer;
+    if (peer === undefined) return { isKeptAwake: false, release: () => Promise.resolve() };
+    const holding = this.#call(peer, 'holdDoor', { endpointId, waitsForClients });
+    if (!waitsForClients) this.#track(holding);
+    const result = (await holding) as { isKeptAwake?: unknown } | undefined;
+    const release = async (): Promise<void> => {
+      this.#publish(); // The gate may have closed meanwhile.
+      await this.#call(peer, 'releaseDoor', { endpointId });
+    };
+    return { isKeptAwake: result?.isKeptAwake === true, release };
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#unwatch();
+    clearTimeout(this.#publishing);
+    clearInterval(this.#renewal);
+  }
+
+  async #wake(
+    control: Pick<WakeService, 'wake'>,
+    request: EndpointRequest,
+    signal: AbortSignal,
+  ): Promise<Destination | null> {
+    const admission = await control.wake(request, signal);
+    const { endpointId, isStandIn = false, defaultEndpointId } = admission;
+    try {
+      const name = this.#options.agentOf(endpointId);
+      if (this.#routes.current.get(endpointId)?.agent !== name)
+        this.#routes.note({ table: 'endpoints', id: endpointId });
+      this.#publish();
+      const agent = this.#agents.get(name ?? '');
+      await agent?.updated;
+      return agent === undefined ? null : { endpointId, agent: agent.contact, isStandIn, defaultEndpointId };
+    } finally {
+      admission.settled(); // If a suspend precedes the proxy's `enter`, the proxy asks again.
+    }
+  }
+
+  #publishLater(delayMs: number): void {
+    if (this.#routes.isStale) this.#publishing ??= setTimeout(() => this.#publish(), delayMs).unref();
+  }
+
+  #publish(): void {
+    clearTimeout(this.#publishing);
+    this.#publishing = undefined;
+    if (this.#isClosed || !this.#routes.isStale) return;
+    const formerDefaultId = this.#routes.defaultEndpointId;
+    let changes: readonly RouteChange[];
+    try {
+      changes = this.#routes.take();
+    } catch (error) {
+      this.#context.log.warn({ err: error }, 'could not read the routes of endpoints');
+      return this.#publishLater(RETRY_MS);
+    }
+    const { defaultEndpointId } = this.#routes;
+    if (changes.length === 0 && defaultEndpointId === formerDefaultId) return;
+    for (const name of new Set(
+      changes.flatMap(({ before, after }) => [before?.agent ?? [], after?.agent ?? []].flat()),
+    )) {
+      const agent = this.#agents.get(name);
+      if (agent === undefined) this.#forgetIfUnused(name);
+      else this.#sendGates(agent, gateUpdateFor(name, changes));
+    }
+    const routes = changes.flatMap(({ after }) => after?.route ?? []);
+    const removedEndpointIds = changes.flatMap(({ endpointId, after }) =>
+      after?.route === undefined ? endpointId : [],
+    );
+    this.#broadcast({ routes, removedEndpointIds, defaultEndpointId });
+  }
+
+  #forgetIfUnused(name: string): void {
+    if (![...this.#routes.current.values()].some(({ agent }) => agent === name))
+      this.#broadcast({ removedAgents: [name] });
+  }
+
+  async #renew(): Promise<void> {
+    for (const agent of this.#agents.values()) agent.contact = await this.#contactOf(agent.contact.name, agent.contact);
+    this.#broadcast({ agents: Array.from(this.#agents.values(), ({ contact }) => contact) });
+    for (const proxy of this.#proxies.values()) this.#sendRoutes(proxy, { tls: await this.#tlsOf(proxy.address) });
+  }
+
+  async #contactOf(name: string, { host, port, rpcPort }: DoorAddress): Promise<AgentContact> {
+    return { name, host, port, rpcPort, token: await this.#options.issuer.token({ scope: 'door', node: name }) };
+  }
+
+  async #tlsOf({ host }: ProxyAddress): Promise<NonNullable<RouteUpdate['tls']>> {
+    const { certificates, maySplice } = this.#options;
+    const { domain, proxyHost } = this.#context.config;
+    return { certificate: await certificates.for([...new Set([`*.${domain}`, domain, proxyHost, host])]), maySplice };
+  }
+
+  #sendProxies(): void {
+    const all = [...this.#proxies.values()];
+    for (const proxy of all)
+      this.#sendRoutes(proxy, { proxies: all.flatMap((each) => (each === proxy ? [] : each.address)) });
+  }
+
+  #broadcast(update: RouteUpdate): void {
+    for (const proxy of this.#proxies.values()) this.#sendRoutes(proxy, update);
+  }
+
+  #sendRoutes({ peer }: LinkedProxy, update: RouteUpdate): void {
+    // Links close one by one at a shutdown, and the proxies must keep what they know.
+    if (!this.#isClosed) this.#track(this.#call(peer, 'updateRoutes', update));
+  }
+
+  #sendGates(agent: LinkedAgent, update: GateUpdate): void {
+    this.#track((agent.updated = this.#call(agent.peer, 'updateGates', update)));
+  }
+
+  /** Never rejects. A call that timed out still arrives in order, unless the link is lost and the role joins again. */
+  async #call(peer: Peer, method: string, params: unknown): Promise<unknown> {
+    try {
+      return (await peer.call(method, params, { timeoutMs: CALL_TIMEOUT_MS })).result;
+    } catch (error) {
+      if (!peer.signal.aborted)
+        this.#context.log.warn({ err: error, method }, 'a proxy or agent did not confirm a call');
+      return undefined;
+    }
+  }
+
+  #track(work: Promise<unknown>): void {
+    const tracked: Promise<unknown> = work
+      .catch((error: unknown) => this.#context.log.error({ err: error }, 'could not update the proxies and agents'))
+      .finally(() => this.#pending.delete(tracked));
+    this.#pending.add(tracked);
+  }
+}
+
+function gateUpdateFor(name: string, changes: readonly RouteChange[]): GateUpdate {
+  return {
+    isComplete: false,
+    gates: changes.flatMap(({ after }) => (after?.agent === name ? after.gate : [])),
+    removedEndpointIds: changes.flatMap(({ endpointId, before, after }) =>
+      before?.agent === name && after?.agent !== name ? endpointId : [],
+    ),
+  };
+}

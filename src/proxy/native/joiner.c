@@ -1,0 +1,213 @@
+/*
+ * A thread that copies the bytes of spliced connections between the client's socket and the server's (joiner.ts).
+ *
+ * Node sends it two descriptors, each an int32, on a control socket. It sends them back when their connection has
+ * ended, and Node closes them. A connection ends when the server has closed it or the client cannot be written to. The
+ * end of the client's stream is passed on, and Postgres still reads what the client sent before.
+ *
+ * It uses recv and send. splice(2) needs as many system calls and a pipe, and most messages are too small to gain from it.
+ */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <pthread.h>
+#include <stdbool.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "connections.h"
+
+#define EVENTS_MAX 64
+#define READ_MAX (64 * 1024)
+enum { CLIENT, SERVER };
+
+struct side {
+	struct pair *pair;
+	int fd;
+	uint32_t events;
+	bool has_ended;
+	/* Read from the other side, which is not read again until these bytes are sent. */
+	char *unsent;
+	size_t unsent_start, unsent_end;
+};
+
+struct pair {
+	struct side sides[2];
+	bool is_finished;
+};
+
+struct joiner {
+	int control, epoll;
+	char bytes[READ_MAX];
+};
+
+static struct side *other_of(struct side *side)
+{
+	return &side->pair->sides[side == &side->pair->sides[CLIENT] ? SERVER : CLIENT];
+}
+
+/* Returns how many bytes are dealt with. If the socket has failed, that is all of them, and the source is not read again. */
+static size_t send_to(struct side *side, const char *bytes, size_t length)
+{
+	ssize_t sent = send(side->fd, bytes, length, MSG_DONTWAIT | MSG_NOSIGNAL);
+	if (sent >= 0 || errno == EAGAIN || errno == EINTR)
+		return sent < 0 ? 0 : (size_t) sent;
+	other_of(side)->has_ended = true;
+	return length;
+}
+
+static void send_unsent(struct side *side)
+{
+	side->unsent_start += send_to(side, side->unsent + side->unsent_start, side->unsent_end - side->unsent_start);
+	if (side->unsent_start < side->unsent_end)
+		return;
+	free(side->unsent);
+	side->unsent = NULL;
+}
+
+/* False if there is no memory. */
+static bool copy_from(struct side *side, char *bytes)
+{
+	struct side *other = other_of(side);
+	ssize_t length = recv(side->fd, bytes, READ_MAX, MSG_DONTWAIT);
+	if (length < 0 && (errno == EAGAIN || errno == EINTR))
+		return true;
+	if (length <= 0) {
+		side->has_ended = true;
+		shutdown(other->fd, SHUT_WR);
+		return true;
+	}
+	size_t sent = send_to(other, bytes, (size_t) length);
+	if (sent == (size_t) length)
+		return true;
+	other->unsent_start = 0;
+	other->unsent_end = (size_t) length - sent;
+	other->unsent = malloc(other->unsent_end);
+	if (other->unsent != NULL)
+		memcpy(other->unsent, bytes + sent, other->unsent_end);
+	return other->unsent != NULL;
+}
+
+/* A socket that awaits nothing leaves the set, because epoll would keep reporting its hangup. */
+static bool await_events(int epoll, struct side *side, uint32_t events)
+{
+	struct epoll_event event = {.events = events, .data.ptr = side};
+	int operation = side->events == 0 ? EPOLL_CTL_ADD : events == 0 ? EPOLL_CTL_DEL : EPOLL_CTL_MOD;
+	if (events != side->events && epoll_ctl(epoll, operation, side->fd, &event) != 0)
+		return false;
+	side->events = events;
+	return true;
+}
+
+/* False if the connection is over. */
+static bool await_pair(int epoll, struct pair *pair)
+{
+	for (struct side *side = pair->sides; side < pair->sides + 2; side++) {
+		bool reads = !side->has_ended && other_of(side)->unsent == NULL;
+		if (!await_events(epoll, side, (reads ? EPOLLIN : 0) | (side->unsent != NULL ? EPOLLOUT : 0)))
+			return false;
+	}
+	return !pair->sides[SERVER].has_ended;
+}
+
+static void give_back(struct joiner *joiner, const int32_t fds[2])
+{
+	while (send(joiner->control, fds, 2 * sizeof *fds, MSG_NOSIGNAL) < 0 && errno == EINTR)
+		;
+}
+
+static void finish(struct joiner *joiner, struct pair *pair)
+{
+	int32_t fds[] = {pair->sides[CLIENT].fd, pair->sides[SERVER].fd};
+	for (struct side *side = pair->sides; side < pair->sides + 2; side++) {
+		await_events(joiner->epoll, side, 0);
+		free(side->unsent);
+	}
+	free(pair);
+	give_back(joiner, fds);
+}
+
+/* False when Node has closed the control socket. */
+static bool take_pair(struct joiner *joiner)
+{
+	int32_t fds[2];
+	ssize_t length = recv(joiner->control, fds, sizeof fds, MSG_WAITALL);
+	if (length != sizeof fds)
+		return length < 0 && errno == EINTR;
+	struct pair *pair = calloc(1, sizeof *pair);
+	if (pair == NULL) {
+		give_back(joiner, fds);
+		return true;
+	}
+	for (int index = CLIENT; index <= SERVER; index++)
+		pair->sides[index] = (struct side){.pair = pair, .fd = fds[index]};
+	if (!await_pair(joiner->epoll, pair))
+		finish(joiner, pair);
+	return true;
+}
+
+static void *run(void *argument)
+{
+	struct joiner *joiner = argument;
+	for (bool is_running = true; is_running;) {
+		struct epoll_event ready[EVENTS_MAX];
+		struct pair *finished[EVENTS_MAX]; /* A later event of the same batch can refer to one. */
+		int count = epoll_wait(joiner->epoll, ready, EVENTS_MAX, -1), finished_count = 0;
+		for (int index = 0; index < count; index++) {
+			struct side *side = ready[index].data.ptr;
+			if (side == NULL)
+				is_running = take_pair(joiner);
+			if (side == NULL || side->pair->is_finished)
+				continue;
+			if (side->unsent != NULL)
+				send_unsent(side);
+			bool is_intact = (side->events & EPOLLIN) == 0 || copy_from(side, joiner->bytes);
+			if (is_intact && await_pair(joiner->epoll, side->pair))
+				continue;
+			side->pair->is_finished = true;
+			finished[finished_count++] = side->pair;
+		}
+		while (finished_count > 0)
+			finish(joiner, finished[--finished_count]);
+	}
+	close(joiner->control);
+	close(joiner->epoll);
+	free(joiner);
+	return NULL;
+}
+
+static int start_joiner(void)
+{
+	struct joiner *joiner = malloc(sizeof *joiner);
+	struct epoll_event event = {.events = EPOLLIN, .data.ptr = NULL};
+	int control[2] = {-1, -1}, epoll = epoll_create1(EPOLL_CLOEXEC), error;
+	pthread_t thread;
+	if (joiner == NULL || epoll < 0 || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, control) != 0 ||
+		epoll_ctl(epoll, EPOLL_CTL_ADD, control[0], &event) != 0) {
+		error = errno;
+	} else {
+		joiner->control = control[0];
+		joiner->epoll = epoll;
+		if ((error = pthread_create(&thread, NULL, run, joiner)) == 0) {
+			pthread_detach(thread);
+			return control[1];
+		}
+	}
+	close(control[0]);
+	close(control[1]);
+	close(epoll);
+	free(joiner);
+	return -error;
+}
+
+/* startJoiner(): number, the descriptor of the control socket; below 0: the number of an error */
+napi_value start_joiner_js(napi_env env, napi_callback_info info)
+{
+	napi_value result;
+	(void) info;
+	napi_create_int32(env, start_joiner(), &result);
+	return result;
+}

@@ -1,0 +1,56 @@
+/** Joins two sockets, so that a native thread copies the bytes between them (joiner.c). */
+import { closeSync } from 'node:fs';
+import { Socket } from 'node:net';
+import { handleOf, readWhatCame } from '../../base/net/socket-handle.ts';
+import type { NativeSockets } from './native.ts';
+
+export class Joiner {
+  readonly #sockets: NativeSockets;
+  /** Carries pairs of descriptors to the thread, and back when their connection has ended. */
+  readonly #thread: Socket;
+  /** By the client's descriptor. This thread closes the descriptors, so none is reused while the other thread has it. */
+  readonly #endings = new Map<number, () => void>();
+
+  constructor(sockets: NativeSockets) {
+    this.#sockets = sockets;
+    const fd = sockets.startJoiner();
+    if (fd < 0) throw new Error(`could not start the thread for spliced connections: error number ${-fd}`);
+    this.#thread = new Socket({ fd, readable: true, writable: true }).unref();
+    this.#thread.on('readable', () => {
+      for (let pair; (pair = this.#thread.read(8) as Buffer | null) !== null;)
+        this.#endings.get(pair.readInt32LE())?.();
+    });
+  }
+
+  /** Takes both sockets from Node. Returns a function that cuts the connection. `ended` is called once, later. */
+  join(client: Socket, server: Socket, ended: () => void): () => void {
+    const said = [readWhatCame(client), readWhatCame(server)];
+    const fds = [client, server].map((socket) => this.#sockets.copyDescriptor(handleOf(socket)?.fd ?? -1));
+    client.destroy();
+    server.destroy();
+    let isOpen = true;
+    const end = (): void => {
+      isOpen = false;
+      this.#endings.delete(fds[0]!);
+      for (const fd of fds) if (fd >= 0) closeSync(fd);
+      queueMicrotask(ended);
+    };
+    // The first messages of a TLS handshake always fit into an empty socket buffer.
+    const isSent = (fd: number, bytes: Buffer): boolean => this.#sockets.sendToConnection(fd, bytes) === bytes.length;
+    if (fds.every((fd, index) => fd >= 0 && isSent(fd, said[1 - index]!))) {
+      this.#endings.set(fds[0]!, end);
+      this.#thread.write(new Uint8Array(Int32Array.from(fds).buffer));
+    } else {
+      end();
+    }
+    return () => {
+      if (isOpen) for (const fd of fds) this.#sockets.cutConnection(fd);
+    };
+  }
+
+  /** Ends the thread when all connections have ended. */
+  close(): void {
+    if (this.#endings.size === 0) this.#thread.destroy();
+    else setTimeout(() => this.close(), 10).unref();
+  }
+}

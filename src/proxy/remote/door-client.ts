@@ -1,0 +1,126 @@
+/**
+ * The proxy's calls to one agent's door, on a connection that is opened when needed. The loss of that connection means
+ * that the agent is dead or silent. An agent runs the code of users, so its responses are checked.
+ */
+import type { Socket } from 'node:net';
+import { DOOR_PINGS, type Entered, type PoolSignals } from '../../api/door/door-protocol.ts';
+import type { AgentContact } from '../../api/door/routes.ts';
+import type { RoleLogin } from '../../api/wake.ts';
+import { StrataError } from '../../base/errors.ts';
+import { connectRpc } from '../../base/net/rpc.ts';
+import type { CallOptions, RpcConnection } from '../../base/net/rpc-connection.ts';
+import { startTls } from '../../base/net/tls-upgrade.ts';
+import type { Identity } from '../../base/trust/identity.ts';
+import type { ComputeHandle } from '../session/compute-access.ts';
+
+const CALL_TIMEOUT_MS = 30_000;
+const ALONE: PoolSignals = { claimedDatabases: [], proxyCount: 1 };
+/** Also the delay after a failed call. */
+const SIGNALS_KEPT_MS = 1000;
+
+interface Watched {
+  signals: PoolSignals;
+  /** Runs between two calls, and removes the entry unless the pool asks again. */
+  expiry: NodeJS.Timeout | undefined;
+  isCalling: boolean;
+}
+
+export class DoorClient {
+  /** Replaced when its token is renewed. */
+  contact: AgentContact;
+  lastCallMs = performance.now();
+  readonly #identity: Identity;
+  readonly #onLost: () => void;
+  /** By endpoint. */
+  readonly #watched = new Map<string, Watched>();
+  #connection: Promise<RpcConnection> | undefined;
+  #isClosed = false;
+
+  constructor(contact: AgentContact, identity: Identity, onLost: () => void) {
+    this.contact = contact;
+    this.#identity = identity;
+    this.#onLost = onLost;
+  }
+
+  /** Begins the TLS of a tunnel. */
+  secure(socket: Socket): Socket {
+    return startTls(socket, 'agent', this.contact.name, this.#identity);
+  }
+
+  async enter(endpointId: string, clientAddress: string): Promise<Entered> {
+    const entered = await this.call<Partial<Entered> | null>('enter', { endpointId, clientAddress });
+    if (typeof entered?.ticket !== 'string') throw this.#malformed('enter');
+    return { ticket: entered.ticket, tlsClients: entered.tlsClients === 'all' ? 'all' : 'none' };
+  }
+
+  handleOf(endpointId: string): ComputeHandle {
+    return {
+      endpointId,
+      roleLogin: async (user, database) => {
+        const login = await this.call<RoleLogin | null>('roleLogin', { endpointId, user, database });
+        if (typeof login?.maxConnections !== 'number') throw this.#malformed('roleLogin');
+        return login;
+      },
+      sendWal: () => this.call('sendWal', { endpointId }),
+      cancel: (attachment) => this.call<void>('cancel', { endpointId }, { attachment }).catch(() => {}),
+      catalogVersion: () => undefined,
+      poolSignals: () => this.#poolSignals(endpointId),
+    };
+  }
+
+  async call<Result>(method: string, params: unknown, options: CallOptions = {}): Promise<Result> {
+    if (this.#isClosed) throw new StrataError('unavailable', `the connection to ${this.contact.name} is closed`);
+    this.lastCallMs = performance.now();
+    const connection = await (this.#connection ??= this.#connect());
+    return (await connection.call(method, params, { timeoutMs: CALL_TIMEOUT_MS, ...options })).result as Result;
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#connection?.then(
+      (connection) => connection.close(),
+      () => {},
+    );
+  }
+
+  async #connect(): Promise<RpcConnection> {
+    const { name, host, rpcPort: port } = this.contact;
+    const token = { token: this.contact.token, roots: this.#identity.roots };
+    try {
+      const connection = await connectRpc({ host, port, node: name, token, role: 'agent', pings: DOOR_PINGS });
+      void connection.closed.then(() => {
+        this.#connection = undefined;
+        this.#onLost();
+      });
+      return connection;
+    } catch (error) {
+      this.#connection = undefined;
+      throw new StrataError('unavailable', `could not connect to ${name}`, { cause: error });
+    }
+  }
+
+  /** Returns the last response, and keeps one call waiting for the next. */
+  #poolSignals(endpointId: string): PoolSignals {
+    const watched = this.#watched.get(endpointId) ?? { signals: ALONE, expiry: undefined, isCalling: false };
+    this.#watched.set(endpointId, watched);
+    if (watched.isCalling) return watched.signals;
+    watched.isCalling = true;
+    clearTimeout(watched.expiry);
+    const finish = (signals: PoolSignals): void => {
+      watched.signals = signals;
+      watched.isCalling = false;
+      watched.expiry = setTimeout(() => this.#watched.delete(endpointId), SIGNALS_KEPT_MS).unref();
+    };
+    this.call<PoolSignals>('poolSignals', { endpointId, known: watched.signals })
+      .then(({ claimedDatabases, proxyCount }) => {
+        if (!Array.isArray(claimedDatabases) || !(proxyCount >= 1)) throw this.#malformed('poolSignals');
+        finish({ claimedDatabases, proxyCount });
+      })
+      .catch(() => setTimeout(finish, SIGNALS_KEPT_MS, { ...watched.signals, claimedDatabases: [] }).unref());
+    return watched.signals;
+  }
+
+  #malformed(method: string): StrataError {
+    return new StrataError('internal', `${this.contact.name} sent a malformed response to ${method}`);
+  }
+}

@@ -1,0 +1,149 @@
+/** Reaches the computes of a cluster through the doors of their agents. The control plane is asked only to wake. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { AgentContact, Destination, Peer, RouteUpdate } from '../../api/door/routes.ts';
+import type { EndpointRequest } from '../../api/wake.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
+import type { Identity } from '../../base/trust/identity.ts';
+import type { Joiner } from '../native/joiner.ts';
+import type { ComputeAccess, Passage } from '../session/compute-access.ts';
+import { DoorClient } from './door-client.ts';
+import { DoorPassage } from './door-passage.ts';
+import { OtherProxies } from './other-proxies.ts';
+import { RouteTable } from './route-table.ts';
+import { DoorSessions } from './sessions.ts';
+
+/** How long a client waits while the control plane or the compute's agent is unreachable. */
+const UNREACHABLE_FOR_MS = 30_000;
+const RETRY_DELAY_MAX_MS = 250;
+/** More than a wake may take. The control plane ends those that take too long. */
+const WAKE_TIMEOUT_MS = 600_000;
+const ROUTE_CHECK_MS = 100;
+const DOOR_IDLE_MS = 60_000;
+
+export class RemoteAccess implements ComputeAccess {
+  readonly handsOver = 'tls';
+  readonly sessions = new DoorSessions();
+  /** The current or last link to the control plane. */
+  control: Peer | undefined;
+  readonly #identity: Identity;
+  readonly #joiner: Joiner;
+  readonly #routes = new RouteTable();
+  readonly #others: OtherProxies;
+  /** By name and address. */
+  readonly #doors = new Map<string, DoorClient>();
+  readonly #tending = setInterval(() => this.#closeIdleDoors(), DOOR_IDLE_MS).unref();
+  #maySplice = false;
+
+  constructor(identity: Identity, joiner: Joiner) {
+    this.#identity = identity;
+    this.#joiner = joiner;
+    this.#others = new OtherProxies(identity);
+  }
+
+  update(update: RouteUpdate): void {
+    this.#routes.update(update);
+    this.#maySplice = update.tls?.maySplice ?? this.#maySplice;
+    if (update.proxies !== undefined) this.#others.update(update.proxies);
+    for (const contact of update.agents ?? []) {
+      const door = this.#doors.get(keyOf(contact));
+      if (door !== undefined) door.contact = contact;
+    }
+    // A missing route cuts nothing, because a control plane that has just started does not know all computes yet.
+    for (const { endpointId, agent } of update.routes ?? []) {
+      if (agent !== undefined) this.sessions.cutOthers(endpointId, agent);
+    }
+  }
+
+  async admit(request: EndpointRequest, signal: AbortSignal): Promise<Passage> {
+    let deadlineMs: number | undefined;
+    for (let attempt = 0; ; attempt++) {
+      const control = this.control?.signal.aborted === false ? this.control : undefined;
+      const known =
+        attempt === 0 || control === undefined ? this.#routes.find(request, control !== undefined) : undefined;
+      const destination = known ?? (control && (await wake(control, request, signal)));
+      let cause: StrataError | undefined;
+      try {
+        if (destination !== undefined) return await this.#enter(destination, request);
+      } catch (error) {
+        cause = toStrataError(error);
+        if (cause.code !== 'unavailable' && cause.code !== 'timeout') throw error;
+      }
+      signal.throwIfAborted();
+      deadlineMs ??= performance.now() + UNREACHABLE_FOR_MS;
+      if (performance.now() > deadlineMs) throw unreachable(request, control !== undefined, cause);
+      if (attempt > 0) await sleep(Math.min(20 * attempt, RETRY_DELAY_MAX_MS));
+    }
+  }
+
+  cancel(request: Buffer): Promise<void> {
+    return this.sessions.cancel(request) || this.#others.cancel(request);
+  }
+
+  async close(): Promise<void> {
+    clearInterval(this.#tending);
+    for (const { cut } of this.sessions.all()) cut();
+    for (const door of this.#doors.values()) door.close();
+    await this.#others.close();
+  }
+
+  async #enter(destination: Destination, { clientAddress }: EndpointRequest): Promise<Passage> {
+    const door = this.#doorOf(destination.agent);
+    const { ticket, tlsClients } = await this.#unlessMoved(
+      destination,
+      door.enter(destination.endpointId, clientAddress),
+    );
+    const parts = { door, sessions: this.sessions, joiner: this.#joiner };
+    return new DoorPassage(parts, destination, { ticket, tlsClients: this.#maySplice ? tlsClients : 'none' });
+  }
+
+  /** A silent host keeps a client waiting only until the control plane withdraws its route. */
+  async #unlessMoved<T>({ endpointId, agent }: Destination, work: Promise<T>): Promise<T> {
+    if (!this.#routes.isAt(endpointId, agent.name)) return work;
+    const moved = Promise.withResolvers<never>();
+    const timer = setInterval(() => {
+      if (this.#routes.isAt(endpointId, agent.name)) return;
+      moved.reject(new StrataError('unavailable', `endpoint "${endpointId}" has left ${agent.name}`));
+    }, ROUTE_CHECK_MS);
+    return Promise.race([work, moved.promise]).finally(() => clearInterval(timer));
+  }
+
+  #doorOf(contact: AgentContact): DoorClient {
+    const known = this.#doors.get(keyOf(contact));
+    if (known !== undefined) return known;
+    const door: DoorClient = new DoorClient(contact, this.#identity, () => {
+      for (const session of this.sessions.all()) if (session.door === door) session.cut();
+    });
+    this.#doors.set(keyOf(contact), door);
+    return door;
+  }
+
+  #closeIdleDoors(): void {
+    const used = new Set(Array.from(this.sessions.all(), ({ door }) => door));
+    for (const [key, door] of this.#doors) {
+      if (used.has(door) || performance.now() - door.lastCallMs < DOOR_IDLE_MS) continue;
+      door.close();
+      this.#doors.delete(key);
+    }
+  }
+}
+
+/** Undefined if the link or the compute's agent was lost meanwhile. */
+async function wake(control: Peer, request: EndpointRequest, signal: AbortSignal): Promise<Destination | undefined> {
+  try {
+    const { result } = await control.call('wake', request, { signal, timeoutMs: WAKE_TIMEOUT_MS });
+    return (result as Destination | null) ?? undefined;
+  } catch (error) {
+    if (control.signal.aborted) return undefined;
+    throw error;
+  }
+}
+
+function unreachable({ endpointId }: EndpointRequest, hasControl: boolean, cause: unknown): StrataError {
+  const endpoint = endpointId === undefined ? 'the default endpoint' : `endpoint "${endpointId}"`;
+  const reason = hasControl ? 'its host is unreachable' : 'the control plane is unreachable';
+  return new StrataError('unavailable', `could not connect to ${endpoint} because ${reason}: try again`, { cause });
+}
+
+function keyOf({ name, host, port, rpcPort }: AgentContact): string {
+  return [name, host, port, rpcPort].join(' ');
+}

@@ -1,0 +1,54 @@
+/** The routes that the control plane has pushed. They follow the rules of control/endpoints/client-endpoint.ts. */
+import type { AgentContact, Destination, Route, RouteUpdate } from '../../api/door/routes.ts';
+import { type EndpointRequest, isEndpointAddress } from '../../api/wake.ts';
+
+export class RouteTable {
+  readonly #routes = new Map<string, Route>();
+  readonly #agents = new Map<string, AgentContact>();
+  #defaultEndpointId: string | undefined;
+  #turn = 0;
+
+  update(update: RouteUpdate): void {
+    if (update.isComplete === true) {
+      this.#routes.clear();
+      this.#agents.clear();
+    }
+    for (const name of update.removedAgents ?? []) this.#agents.delete(name);
+    for (const agent of update.agents ?? []) this.#agents.set(agent.name, agent);
+    for (const endpointId of update.removedEndpointIds ?? []) this.#routes.delete(endpointId);
+    for (const route of update.routes ?? []) this.#routes.set(route.endpointId, route);
+    if (update.defaultEndpointId !== undefined) this.#defaultEndpointId = update.defaultEndpointId ?? undefined;
+  }
+
+  /**
+   * Undefined if only the control plane can tell. `canWake`: the control plane is reachable. Otherwise, the awake
+   * computes of a load-balanced endpoint also take the turns of the suspended ones.
+   */
+  find(request: EndpointRequest, canWake: boolean): Destination | undefined {
+    if (request.at !== undefined || isEndpointAddress(request.serverAddress)) return undefined;
+    const route = this.#routes.get(request.endpointId ?? this.#defaultEndpointId ?? '');
+    const endpointId = route && this.#choose(route, request, canWake);
+    const agent = this.#agentOf(endpointId);
+    if (endpointId === undefined || agent === undefined) return undefined;
+    const defaultEndpointId = request.endpointId === undefined ? this.#defaultEndpointId : undefined;
+    return { endpointId, agent, isStandIn: false, defaultEndpointId };
+  }
+
+  /** Whether the endpoint's compute runs on that agent. */
+  isAt(endpointId: string, agent: string): boolean {
+    return this.#routes.get(endpointId)?.agent === agent;
+  }
+
+  #choose({ endpointId, readOnly }: Route, request: EndpointRequest, canWake: boolean): string | undefined {
+    if (readOnly === undefined) return endpointId;
+    const { isToWrite, lastEndpointId } = request;
+    if (isToWrite === true) return readOnly.writerId;
+    if (lastEndpointId !== undefined) return readOnly.keptIds.includes(lastEndpointId) ? lastEndpointId : endpointId;
+    const awake = readOnly.balancedIds.filter((id) => this.#agentOf(id) !== undefined);
+    return canWake && awake.length < readOnly.balancedIds.length ? undefined : awake[this.#turn++ % awake.length];
+  }
+
+  #agentOf(endpointId: string | undefined): AgentContact | undefined {
+    return this.#agents.get(this.#routes.get(endpointId ?? '')?.agent ?? '');
+  }
+}

@@ -1,0 +1,85 @@
+/** The proxy of a cluster. It gets its routes and its certificate from the control plane (api/door/routes.ts). */
+import type { Peer, RouteUpdate } from '../../api/door/routes.ts';
+import type { Logger } from '../../base/log.ts';
+import type { Metric } from '../../base/metrics.ts';
+import type { Certificate } from '../../base/trust/certificate.ts';
+import { allow, type RpcMethod, serveRpc } from '../../base/net/rpc.ts';
+import type { Identity } from '../../base/trust/identity.ts';
+import { Connections } from '../native/connections.ts';
+import { Joiner } from '../native/joiner.ts';
+import { loadNativeSockets } from '../native/native.ts';
+import { serveClients } from '../proxy.ts';
+import { RemoteAccess } from './remote-access.ts';
+
+export interface ClusterProxyOptions {
+  /** Where clients connect. */
+  readonly host: string;
+  readonly port: number;
+  readonly pooledPort?: number | undefined;
+  /** Where other proxies call. */
+  readonly rpcHost: string;
+  readonly rpcPort: number;
+  readonly identity: Identity;
+  /** Where the proxy's native library may be built. */
+  readonly libraryDirs: readonly string[];
+  readonly refusedRoles: readonly string[];
+  readonly log: Logger;
+}
+
+export interface ClusterProxy {
+  readonly port: number;
+  readonly rpcPort: number;
+  /** They answer the control plane on the link. */
+  readonly methods: Readonly<Record<string, RpcMethod>>;
+  /** Resolves when the proxy has the routes. Clients that connect earlier wait. */
+  readonly ready: Promise<void>;
+  /** Call it for each new link to the control plane. */
+  linked(control: Peer): void;
+  metrics(): readonly Metric[];
+  close(): Promise<void>;
+}
+
+export async function startClusterProxy(options: ClusterProxyOptions): Promise<ClusterProxy> {
+  const { identity } = options;
+  const sockets = await loadNativeSockets(options.libraryDirs);
+  const joiner = new Joiner(sockets);
+  const access = new RemoteAccess(identity, joiner);
+  const ready = Promise.withResolvers<void>();
+  let certificate: Certificate | undefined;
+  const proxy = await serveClients({
+    ...options,
+    libraryDirs: undefined,
+    isHostOnly: true,
+    access,
+    connections: new Connections(sockets),
+    certificateFor: () => ready.promise.then(() => certificate!),
+  });
+  const cancel = allow(['proxy'], async (_: unknown, { attachment }) => {
+    const cancelling = proxy.cancelPooled(attachment) || access.sessions.cancel(attachment);
+    return { result: (await cancelling) !== false };
+  });
+  const rpc = await serveRpc({ host: options.rpcHost, port: options.rpcPort, identity, methods: { cancel } }).catch(
+    async (error: unknown) => {
+      await proxy.close();
+      throw error;
+    },
+  );
+  const updateRoutes = allow(['control'], (update: RouteUpdate) => {
+    certificate = update.tls?.certificate ?? certificate;
+    access.update(update);
+    if (update.isComplete === true) ready.resolve();
+    return { result: null };
+  });
+  return {
+    port: proxy.port,
+    rpcPort: rpc.port,
+    methods: { updateRoutes },
+    ready: ready.promise,
+    linked: (control) => void (access.control = control),
+    metrics: () => proxy.metrics(),
+    close: async () => {
+      await Promise.all([proxy.close(), access.close(), rpc.close()]);
+      joiner.close();
+    },
+  };
+}
