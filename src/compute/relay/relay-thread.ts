@@ -5,6 +5,7 @@ import { LOOPBACK } from '../../base/net/addresses.ts';
 import { listen } from '../../base/net/rpc.ts';
 import { certificateProblem, dial, onceEstablished, type RoleAddress } from '../../base/net/transport.ts';
 import { encodeErrorResponse } from '../../postgres/wire.ts';
+import { flushGathered, forwardTo } from './gathered-writes.ts';
 
 export interface RelayPort {
   readonly role: 'pageserver' | 'safekeeper';
@@ -58,20 +59,21 @@ class Listener {
     client.on('error', () => client.destroy());
     client.once('close', () => this.#clients.delete(client));
     if (target === undefined) return this.#refuse(client, `no ${role} is assigned to this port`);
-    const server = dial(target, role, { roots: this.#roots });
+    const server = dial(target, role, { roots: this.#roots }, forwardTo(client));
     let failure: string | undefined = `no answer in ${CONNECT_TIMEOUT_MS} ms`;
     const timer = setTimeout(() => server.destroy(), CONNECT_TIMEOUT_MS);
     client.once('close', () => server.destroy());
     onceEstablished(server, () => {
       clearTimeout(timer);
       failure = this.#lastFailure = undefined;
-      client.pipe(server).pipe(client);
+      client.on('drain', () => server.resume()).pipe(server);
     });
     server.on('error', (error) => {
       if (failure !== undefined) failure = certificateProblem(server, error) ?? error.message;
     });
     server.once('close', () => {
       clearTimeout(timer);
+      flushGathered();
       if (client.destroyed) return;
       if (failure === undefined) client.destroySoon();
       else this.#refuse(client, `could not connect to the ${role} at ${target.host}:${target.port}: ${failure}`);

@@ -4,6 +4,7 @@ import { once } from 'node:events';
 import { type AddressInfo, connect, type Socket } from 'node:net';
 import { buffer } from 'node:stream/consumers';
 import { test, type TestContext } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { ServiceAddress } from '../../api/process-config.ts';
 import { fixedSafekeepers } from '../../api/safekeeper-set.ts';
 import { createLog } from '../../base/log.ts';
@@ -35,6 +36,22 @@ async function open(address: ServiceAddress, letter: string): Promise<Socket> {
   return socket;
 }
 
+/** Sends more than the kernel's buffers hold, and reads the echo after a delay. */
+async function echo(socket: Socket, delayMs: number): Promise<void> {
+  const sent = randomBytes(12 << 20);
+  socket.pause().write(sent);
+  await sleep(delayMs);
+  const chunks: Buffer[] = [];
+  await new Promise<void>((resolve) => {
+    let bytes = 0;
+    socket.resume().on('data', (chunk: Buffer) => {
+      chunks.push(chunk);
+      if ((bytes += chunk.length) === sent.length) resolve();
+    });
+  });
+  assert(Buffer.concat(chunks).equals(sent));
+}
+
 test('the relay passes bytes unchanged, follows storage that moves, and reaches only the right role', async (context) => {
   const [first, second] = [await serve(context, 'pageserver', 'a'), await serve(context, 'pageserver', 'b')];
   const [staying, joining] = [await serve(context, 'safekeeper', 's'), await serve(context, 'safekeeper', 't')];
@@ -48,17 +65,8 @@ test('the relay passes bytes unchanged, follows storage that moves, and reaches 
   context.after(() => relay.close());
 
   const pages = await open(relay.pageAddress, 'a');
-  const sent = randomBytes(4 << 20);
-  pages.write(sent);
-  const chunks: Buffer[] = [];
-  await new Promise<void>((resolve) => {
-    let bytes = 0;
-    pages.on('data', (chunk: Buffer) => {
-      chunks.push(chunk);
-      if ((bytes += chunk.length) === sent.length) resolve();
-    });
-  });
-  assert(Buffer.concat(chunks).equals(sent));
+  const others = [await open(relay.pageAddress, 'a'), await open(relay.pageAddress, 'a')];
+  await Promise.all([echo(pages, 0), echo(others[0]!, 0), echo(others[1]!, 300)]);
 
   const wal = await open(relay.safekeeperAddresses[0]!, 's');
   relay.repoint(second);

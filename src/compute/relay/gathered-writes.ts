@@ -1,0 +1,49 @@
+/**
+ * Forwards what a TLS socket decrypts, without a buffer and a system call for each record of 16 kB. All connections of
+ * the thread share the two buffers here.
+ */
+import type { OnReadOpts, Socket } from 'node:net';
+
+const RECORD_BYTES = 16 * 1024;
+const GATHERED_BYTES_MAX = 256 * 1024;
+
+const received = Buffer.allocUnsafeSlow(RECORD_BYTES);
+let gathered = Buffer.allocUnsafeSlow(GATHERED_BYTES_MAX);
+let gatheredBytes = 0;
+/** The socket for which the gathered bytes are meant. */
+let owner: Socket | undefined;
+let isScheduled = false;
+
+/** The `onread` option of the source. It stops reading while `target` is full: resume it at the target's 'drain'. */
+export function forwardTo(target: Socket): OnReadOpts {
+  const callback = (bytes: number): boolean => {
+    if (owner !== target) flushGathered();
+    owner = target;
+    gatheredBytes += received.copy(gathered, gatheredBytes, 0, bytes);
+    // A short record ends a message, for which the target is waiting.
+    if (bytes < RECORD_BYTES || gatheredBytes + RECORD_BYTES > GATHERED_BYTES_MAX) {
+      flushGathered();
+    } else if (!isScheduled) {
+      isScheduled = true;
+      setImmediate(() => {
+        isScheduled = false;
+        flushGathered();
+      });
+    }
+    return !target.writableNeedDrain;
+  };
+  return { buffer: received, callback };
+}
+
+/** Must be called before a target is ended. */
+export function flushGathered(): void {
+  if (owner?.writable === true && owner.writableLength > 0) {
+    owner.write(Buffer.from(gathered.subarray(0, gatheredBytes))); // It will wait in the queue, so it gets a copy.
+  } else if (owner?.writable === true) {
+    owner.write(gathered.subarray(0, gatheredBytes));
+    // The socket keeps the memory of a write that the kernel has not taken whole.
+    if (owner.writableLength > 0) gathered = Buffer.allocUnsafeSlow(GATHERED_BYTES_MAX);
+  }
+  owner = undefined;
+  gatheredBytes = 0;
+}
