@@ -1,15 +1,26 @@
 /** Branches share pages and hint bits with their relatives, and each still has exactly its own rows. */
 import assert from 'node:assert/strict';
+import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import type { Client } from 'pg';
-import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { rounds } from '../../extent.ts';
+import { type TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { randomFrom } from '../pool/random-pipelines.ts';
+import { TreePlatform } from './tree-platform.ts';
+import { RandomTree } from './tree-steps.ts';
 
+const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
+/** The short round leaves out the steps that restart the pageserver, and some others. */
+const FULL_ROUNDS = rounds(0, 3);
+
+let world: TreePlatform;
 let platform: TestPlatform;
 
 before(async () => {
-  platform = await TestPlatform.start();
+  world = await TreePlatform.start();
+  ({ platform } = world);
 });
-after(() => platform.destroy());
+after(() => world?.destroy());
 
 /** The rows of a scan, and the number of pages that the scan dirtied. */
 async function scan(client: Client, table: string): Promise<[rows: number, dirtied: number]> {
@@ -57,4 +68,20 @@ test('a branch reads tables that were never vacuumed without dirtying pages, and
   await parent.query(`DROP TABLE ${tables.join()}, flushes_wal`);
   await Promise.all([parent, open, branch].map((client) => client.end()));
   await platform.cli(['branches', 'delete', 'reader', '--now']);
+});
+
+test('every branch of a random tree has the rows of its model, and equals a compute that uses no base', async (context) => {
+  context.diagnostic(`STRATA_TEST_SEED=${SEED}`);
+  const tree = new RandomTree(world, randomFrom(SEED));
+  try {
+    await tree.begin();
+    if (FULL_ROUNDS === 0) await tree.round('short');
+    for (let round = 0; round < FULL_ROUNDS; round++) await tree.round('full');
+    await tree.end();
+  } catch (error) {
+    context.diagnostic(tree.history.slice(-150).join('\n'));
+    throw error;
+  }
+  context.diagnostic(`${tree.sharedPages} table pages were read from bases in the final checks`);
+  assert(tree.sharedPages > 0, 'bases were used');
 });

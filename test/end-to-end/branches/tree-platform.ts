@@ -1,0 +1,182 @@
+/** The branches of a random tree on a real platform, and the operations and faults that the test applies to them. */
+import assert from 'node:assert/strict';
+import { chmodSync, existsSync, mkdtempSync, readdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { dirname, join } from 'node:path';
+import type { Client } from 'pg';
+import { CACHE_FILE } from '../../../src/compute/pgdata/cache.ts';
+import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
+import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { FaultyDisk } from '../../pageserver/faulty-disk.ts';
+import { valueOf } from './tree-checks.ts';
+import type { Table } from './tree-model.ts';
+
+export interface Endpoint {
+  readonly id: string;
+  readonly uri: string;
+  /** Known after the first suspend. */
+  cacheDir?: string;
+}
+
+const RETENTION_SECONDS = 6 * 3600;
+const LEASE_SECONDS = 5;
+const WAIT_MS = 180_000;
+
+export class TreePlatform {
+  readonly platform: TestPlatform;
+  readonly #scratch: string;
+  readonly #clock: FaultyDisk;
+  #project = '';
+
+  private constructor(platform: TestPlatform, scratch: string, clock: FaultyDisk) {
+    this.platform = platform;
+    this.#scratch = scratch;
+    this.#clock = clock;
+  }
+
+  static async start(): Promise<TreePlatform> {
+    const scratch = mkdtempSync(join(tmpdir(), 'strata-trees-'));
+    chmodSync(scratch, 0o755);
+    const clock = FaultyDisk.make(join(scratch, 'unused'), scratch, 'pageserver');
+    assert(clock !== undefined, 'a C compiler is installed');
+    const env = {
+      ...clock.environment,
+      STRATA_TEST_LEASE_SECONDS: String(LEASE_SECONDS),
+      STRATA_TEST_NO_BASES: join(scratch, 'no-bases'),
+    };
+    const tree = new TreePlatform(await TestPlatform.start({ env }), scratch, clock);
+    const { projects } = await tree.#api<{ projects: [{ id: string }] }>('GET', '/projects');
+    tree.#project = `/projects/${projects[0].id}`;
+    await tree.#api('PATCH', '', { project: { history_retention_seconds: RETENTION_SECONDS } });
+    return tree;
+  }
+
+  async destroy(): Promise<void> {
+    await this.platform.destroy();
+    rmSync(this.#scratch, { recursive: true, force: true });
+  }
+
+  async #api<T>(method: string, path: string, request?: unknown): Promise<T> {
+    const { status, body } = await this.platform.api(method, this.#project + path, request);
+    assert(status < 300, `${method} ${path}: ${status} ${JSON.stringify(body)}`);
+    return body as T;
+  }
+
+  async #endpoint(id: string): Promise<Endpoint> {
+    const query = `database_name=stratadb&role_name=stratadb_owner&endpoint_id=${id}`;
+    return { id, uri: (await this.#api<{ uri: string }>('GET', `/connection_uri?${query}`)).uri };
+  }
+
+  async root(): Promise<{ id: string; primary: Endpoint }> {
+    const { endpoints } = await this.#api<{ endpoints: [{ id: string; branch_id: string }] }>('GET', '/endpoints');
+    return { id: endpoints[0].branch_id, primary: await this.#endpoint(endpoints[0].id) };
+  }
+
+  async createBranch(name: string, parentId: string, lsn?: string): Promise<{ id: string; primary: Endpoint }> {
+    type Created = { branch: { id: string }; endpoints: [{ id: string }] };
+    const branch = { name, parent_id: parentId, parent_lsn: lsn };
+    const created = await this.#api<Created>('POST', '/branches', { branch, endpoints: [{ type: 'read_write' }] });
+    return { id: created.branch.id, primary: await this.#endpoint(created.endpoints[0].id) };
+  }
+
+  async deleteBranch(id: string): Promise<void> {
+    await this.#api('DELETE', `/branches/${id}?hard_delete=true`);
+  }
+
+  async createReplica(branchId: string): Promise<Endpoint> {
+    const endpoint = { branch_id: branchId, type: 'read_only' };
+    return this.#endpoint(
+      (await this.#api<{ endpoint: { id: string } }>('POST', '/endpoints', { endpoint })).endpoint.id,
+    );
+  }
+
+  /** `lsn` selects a point-in-time endpoint of the branch. */
+  async session<T>(
+    endpoint: Endpoint,
+    work: (client: Client) => Promise<T>,
+    { database, lsn }: { readonly database?: string; readonly lsn?: string } = {},
+  ): Promise<T> {
+    const uri = new URL(endpoint.uri);
+    if (database !== undefined) uri.pathname = database;
+    const options = [uri.searchParams.get('options') ?? [], lsn === undefined ? [] : `neon_lsn:${lsn}`].flat();
+    if (options.length > 0) uri.searchParams.set('options', options.join(' '));
+    const client = await this.platform.connect(uri.href.replaceAll('+', '%20'));
+    try {
+      return await work(client);
+    } finally {
+      await client.end();
+    }
+  }
+
+  #postmaster({ id }: Endpoint): { pid: number; dataDir: string } | undefined {
+    return this.platform.postmasters().find(({ dataDir }) => dataDir.includes(id));
+  }
+
+  async #untilIdle({ id }: Endpoint): Promise<void> {
+    const state = async (): Promise<string> =>
+      (await this.#api<{ endpoint: { current_state: string } }>('GET', `/endpoints/${id}`)).endpoint.current_state;
+    await waitUntil(async () => (await state()) === 'idle', `${id} is idle`, WAIT_MS);
+  }
+
+  async suspend(endpoint: Endpoint, cache: 'keep cache' | 'drop cache'): Promise<void> {
+    const running = this.#postmaster(endpoint);
+    if (running !== undefined) endpoint.cacheDir = dirname(dirname(running.dataDir));
+    await this.#api('POST', `/endpoints/${endpoint.id}/suspend`);
+    await this.#untilIdle(endpoint);
+    if (cache === 'drop cache' && endpoint.cacheDir !== undefined) {
+      rmSync(join(endpoint.cacheDir, CACHE_FILE), { force: true });
+    }
+  }
+
+  /** kill -9 of one backend, or of the postmaster. Either ends the compute. */
+  async killCompute(endpoint: Endpoint, backendPid?: number): Promise<void> {
+    const running = this.#postmaster(endpoint);
+    assert(running !== undefined, `${endpoint.id} is running`);
+    kill(backendPid ?? running.pid);
+    await waitUntil(() => !isAlive(running.pid), 'the postmaster has exited', WAIT_MS);
+    await this.#untilIdle(endpoint);
+  }
+
+  async killPageserver(): Promise<void> {
+    const pid = this.platform.killService('pageserver');
+    await waitUntil(() => !isAlive(pid), 'the pageserver has exited', WAIT_MS);
+    const isBack = async (): Promise<boolean> =>
+      (await this.platform.api('GET', `${this.#project}/storage`)).status === 200;
+    await waitUntil(isBack, 'the pageserver is back', WAIT_MS);
+  }
+
+  /** Removes all history except branch points and leased LSNs. The pageserver accepts a later clock only at its start. */
+  async collectGarbage(): Promise<void> {
+    this.#clock.setClockAhead(RETENTION_SECONDS + 600);
+    await this.killPageserver();
+    const isCollected = async (): Promise<boolean> =>
+      (await this.platform.api('POST', `${this.#project}/storage/collect`)).status < 300;
+    await waitUntil(isCollected, 'garbage is collected', WAIT_MS);
+    this.#clock.setClockAhead(0);
+  }
+
+  baseDirectories(): string[] {
+    const root = join(this.platform.dataDir, 'computes', 'bases');
+    return existsSync(root) ? readdirSync(root).map((name) => join(root, name)) : [];
+  }
+
+  deleteBases(): void {
+    for (const directory of this.baseDirectories()) rmSync(directory, { recursive: true, force: true, maxRetries: 5 });
+  }
+
+  /** Computes that start during `work` use no base. */
+  async withoutBases<T>(work: () => Promise<T>): Promise<T> {
+    const file = join(this.#scratch, 'no-bases');
+    writeFileSync(file, '');
+    return work().finally(() => rmSync(file));
+  }
+
+  /** The number of the tables' pages that the compute's own files do not hold. After a scan, they are in a base. */
+  async sharedPages(endpoint: Endpoint, client: Client, tables: readonly Table[]): Promise<number> {
+    const paths = tables.map(({ name }) => `pg_relation_filepath('${name}')`);
+    const { dataDir } = this.#postmaster(endpoint)!;
+    return (await valueOf<string[]>(client, `SELECT ARRAY[${paths.join()}]`))
+      .map((path) => statSync(join(dataDir, path)))
+      .reduce((sum, { size, blocks }) => sum + Math.max(0, Math.floor((size - blocks * 512) / BLOCK_SIZE)), 0);
+  }
+}

@@ -1,0 +1,407 @@
+/** The steps of the random test. A round runs a fixed set of steps, in random order and on random branches. */
+import assert from 'node:assert/strict';
+import { existsSync } from 'node:fs';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { Client } from 'pg';
+import { DESCRIPTION_FILE, limitBase } from '../../../src/compute/pgdata/base-files.ts';
+import { waitUntil } from '../../harness/platform.ts';
+import { CHECK_FUNCTIONS, checkPages, checkRows, physicalDigest, valueOf } from './tree-checks.ts';
+import { beginTransaction, changeRows, createTable, deleteTail, endTransaction, pick, truncate } from './tree-model.ts';
+import type { Contents, Random, Table } from './tree-model.ts';
+import type { Endpoint, TreePlatform } from './tree-platform.ts';
+
+interface Branch {
+  readonly id: string;
+  readonly name: string;
+  readonly parent: Branch | undefined;
+  readonly primary: Endpoint;
+  readonly contents: Contents;
+  replica?: Endpoint;
+  /** Of the postmaster that the last session saw. */
+  startedAt?: string;
+  /** The next compute starts without a cache, so its unlogged table must be empty. */
+  isCold: boolean;
+}
+
+interface Point {
+  readonly branch: Branch;
+  readonly lsn: string;
+  readonly contents: Contents;
+}
+
+type Step = (branch: Branch) => Promise<void>;
+
+const BRANCHES_MAX = 6;
+/** Each copy of the database has this OID, so its relations reuse the file names of the copy before. */
+const COPY_OID = 77777;
+/** Fewer than a check reads. */
+const BASE_LIMIT_PAGES = 256;
+
+export class RandomTree {
+  /** What the test did, for its failure message. */
+  readonly history: string[] = [];
+  /** Table pages that the final checks read from bases. */
+  sharedPages = 0;
+  readonly #world: TreePlatform;
+  readonly #random: Random;
+  #branches: Branch[] = [];
+  #points: Point[] = [];
+  #branchCount = 0;
+
+  constructor(world: TreePlatform, random: Random) {
+    this.#world = world;
+    this.#random = random;
+  }
+
+  async begin(): Promise<void> {
+    const kinds = ['plain', 'plain', 'plain', 'indexed', 'unlogged'] as const;
+    const tables = kinds.map((kind, index): Table => ({ name: `${kind}${index}`, kind, rows: new Map() }));
+    const contents: Contents = { tables, prepared: [], copy: undefined, lastSequenceValue: 0 };
+    const root: Branch = { ...(await this.#world.root()), name: 'main', parent: undefined, contents, isCold: true };
+    this.#branches = [root];
+    await this.#world.session(root.primary, async (client) => {
+      const admin = await this.#world.platform.connectAdmin(root.primary.id);
+      await admin.query(CHECK_FUNCTIONS).finally(() => admin.end());
+      await client.query('CREATE SEQUENCE counter; CREATE TABLE ticks AS SELECT 0 AS n');
+      for (const table of tables) await client.query(createTable(this.#random, table));
+      await this.#mark(root, client);
+      for (const table of tables) await client.query(changeRows(this.#random, table));
+      await client.query('VACUUM plain0');
+    });
+    // The first base does not have these tables.
+    await this.#suspend(root, 'drop cache');
+    this.#world.deleteBases();
+    await this.#check(root);
+  }
+
+  async round(length: 'short' | 'full'): Promise<void> {
+    const deck = Object.entries(this.#steps).flatMap(([name, [short, full, step]]) =>
+      Array.from({ length: { short, full }[length] }, () => ({ name, step })),
+    );
+    while (deck.length > 0) {
+      const { name, step } = deck.splice(this.#random(deck.length), 1)[0]!;
+      const branch = pick(this.#random, this.#branches);
+      this.history.push(`${branch.name}: ${name}`);
+      await step(branch);
+    }
+  }
+
+  /** Checks each branch as it is, and after a start without the cache with and without a base. */
+  async end(): Promise<void> {
+    for (const branch of this.#branches) {
+      this.history.push(`${branch.name}: final check`);
+      await this.#check(branch, branch.contents.tables);
+      const restart = async (): Promise<{ digest: string; sharedPages: number }> => {
+        await this.#suspend(branch, 'drop cache');
+        return this.#session(branch, async (client) => {
+          const logged = branch.contents.tables.filter(({ kind }) => kind !== 'unlogged');
+          const digest = await physicalDigest(client, logged);
+          return { digest, sharedPages: await this.#world.sharedPages(branch.primary, client, logged) };
+        });
+      };
+      const withBase = await restart();
+      this.sharedPages += withBase.sharedPages;
+      assert.deepEqual(await this.#world.withoutBases(restart), { digest: withBase.digest, sharedPages: 0 });
+    }
+  }
+
+  /** How often a short round and a full round run each step. */
+  readonly #steps: Readonly<Record<string, readonly [short: number, full: number, step: Step]>> = {
+    write: [3, 5, (branch) => this.#write(branch, (table) => [changeRows(this.#random, table)])],
+    transaction: [1, 2, (branch) => this.#transaction(branch)],
+    vacuum: [1, 2, (branch) => this.#write(branch, ({ name }) => [`VACUUM (FREEZE ${this.#random(2)}) ${name}`])],
+    'vacuum and restart with the cache': [1, 2, (branch) => this.#vacuumAndRestart(branch)],
+    'shrink and grow': [1, 1, (branch) => this.#write(branch, (table) => this.#shrinkAndGrow(table))],
+    rewrite: [1, 2, (branch) => this.#write(branch, (table) => [this.#rewrite(table)])],
+    'copy the database': [1, 2, (branch) => this.#copyDatabase(branch)],
+    'branch with open transactions': [2, 3, (branch) => this.#branchAtHead(branch)],
+    'branch in the past': [1, 1, () => this.#branchInThePast()],
+    'point-in-time endpoint': [0, 1, () => this.#checkPoint()],
+    replica: [1, 1, (branch) => this.#addReplica(branch)],
+    'restart without the cache': [
+      0,
+      2,
+      (branch) => this.#suspend(branch, 'drop cache').then(() => this.#check(branch)),
+    ],
+    'kill the compute': [0, 1, (branch) => this.#kill(branch)],
+    'kill the compute during a fill': [1, 1, (branch) => this.#killDuringFill(branch)],
+    'kill the pageserver': [0, 1, (branch) => this.#killPageserver(branch)],
+    'delete the bases': [0, 1, (branch) => this.#deleteBases(branch)],
+    evict: [1, 1, (branch) => this.#evict(branch)],
+    'collect garbage': [0, 1, (branch) => this.#collectGarbage(branch)],
+  };
+
+  async #session<T>(branch: Branch, work: (client: Client) => Promise<T>): Promise<T> {
+    return this.#world.session(branch.primary, async (client) => {
+      const startedAt = await valueOf(client, 'SELECT pg_postmaster_start_time()::text');
+      const unlogged = branch.contents.tables.find(({ kind }) => kind === 'unlogged')!;
+      // The platform may remove a kept cache at any time.
+      const isLost = async (): Promise<boolean> =>
+        !(await valueOf<boolean>(client, `SELECT EXISTS (TABLE ${unlogged.name})`));
+      if (branch.isCold || (startedAt !== branch.startedAt && (await isLost()))) unlogged.rows = new Map();
+      [branch.startedAt, branch.isCold] = [startedAt, false];
+      return work(client);
+    });
+  }
+
+  /** Commits, so that all earlier WAL is flushed. Returns the LSN after the commit. */
+  async #flush(client: Client): Promise<string> {
+    await client.query('UPDATE ticks SET n = n + 1');
+    return valueOf(client, 'SELECT pg_current_wal_lsn()');
+  }
+
+  async #mark(branch: Branch, client: Client): Promise<void> {
+    this.#points.push({ branch, lsn: await this.#flush(client), contents: structuredClone(branch.contents) });
+  }
+
+  async #advanceSequence({ contents }: Branch, client: Client): Promise<void> {
+    const value = Number(await valueOf(client, `SELECT nextval('counter')`));
+    assert(value > contents.lastSequenceValue, `the sequence returned ${value} after ${contents.lastSequenceValue}`);
+    contents.lastSequenceValue = value;
+  }
+
+  /** Ends the prepared transactions that hold locks on these tables. */
+  async #unlock({ contents }: Branch, client: Client, tables: readonly Table[]): Promise<void> {
+    for (const pending of contents.prepared.filter(({ table }) => tables.some(({ name }) => name === table))) {
+      await client.query(`${endTransaction(this.#random, contents, pending)} PREPARED '${pending.table}'`);
+      contents.prepared = contents.prepared.filter((other) => other !== pending);
+    }
+  }
+
+  async #write(branch: Branch, statementsFor: (table: Table) => readonly string[]): Promise<void> {
+    await this.#session(branch, async (client) => {
+      const table = pick(this.#random, branch.contents.tables);
+      await this.#unlock(branch, client, [table]);
+      for (const statement of statementsFor(table)) {
+        this.history.push(`    ${statement.replace(/\s+/g, ' ').slice(0, 110)}`);
+        await client.query(statement);
+      }
+      await this.#advanceSequence(branch, client);
+      await this.#mark(branch, client);
+      // Often the pages stay unread, so that a later branch inherits them without hints.
+      if (this.#random(2) === 0) await checkRows(client, table);
+    });
+  }
+
+  #transaction(branch: Branch): Promise<void> {
+    return this.#write(branch, (table) => {
+      const { sql, pending } = beginTransaction(this.#random, table);
+      return [sql, endTransaction(this.#random, branch.contents, pending)];
+    });
+  }
+
+  #shrinkAndGrow(table: Table): string[] {
+    return [deleteTail(this.#random, table), `VACUUM ${table.name}`, changeRows(this.#random, table)];
+  }
+
+  #rewrite(table: Table): string {
+    return pick(this.#random, [
+      () => truncate(this.#random, table),
+      () => `DROP TABLE ${table.name}; ${createTable(this.#random, table)}`,
+      () => `VACUUM FULL ${table.name}`,
+      () => `REINDEX TABLE ${table.name}`,
+    ])();
+  }
+
+  /** The restart empties shared buffers, so the check sees what the compute wrote to its files. */
+  async #vacuumAndRestart(branch: Branch): Promise<void> {
+    await this.#session(branch, async (client) => {
+      const names = branch.contents.tables.map(({ name }) => name);
+      await client.query(`VACUUM (TRUNCATE false) ${names.join()}`);
+      await this.#advanceSequence(branch, client);
+      await this.#advanceSequence(branch, client);
+      await this.#flush(client);
+    });
+    await this.#suspend(branch, 'keep cache');
+    await this.#check(branch, branch.contents.tables);
+  }
+
+  async #copyDatabase(branch: Branch): Promise<void> {
+    await this.#session(branch, async (client) => {
+      await this.#unlock(branch, client, branch.contents.tables);
+      await client.query('DROP DATABASE IF EXISTS copy WITH (FORCE)');
+      await client.query(`CREATE DATABASE copy TEMPLATE stratadb STRATEGY FILE_COPY OID ${COPY_OID}`);
+      branch.contents.copy = structuredClone(branch.contents.tables.filter(({ kind }) => kind !== 'unlogged'));
+      await this.#mark(branch, client);
+    });
+  }
+
+  async #addBranch(parent: Branch, contents: Contents, lsn?: string): Promise<Branch> {
+    const name = `b${++this.#branchCount}`;
+    this.history.push(`    ${name} from ${parent.name} at ${lsn ?? 'its head'}`);
+    const created = await this.#world.createBranch(name, parent.id, lsn);
+    const branch = { ...created, name, parent, contents: structuredClone(contents), isCold: true };
+    this.#branches.push(branch);
+    return branch;
+  }
+
+  async #pruneTree(): Promise<void> {
+    if (this.#branches.length <= BRANCHES_MAX) return;
+    const leaves = this.#branches.filter((branch) => this.#branches.every(({ parent }) => parent !== branch));
+    const leaf = pick(this.#random, leaves);
+    this.history.push(`    delete ${leaf.name}`);
+    await this.#world.deleteBranch(leaf.id);
+    this.#branches = this.#branches.filter((branch) => branch !== leaf);
+    this.#points = this.#points.filter(({ branch }) => branch !== leaf);
+  }
+
+  /** One transaction is prepared at the branch point, and one is open. The parent reads the rows after ending the open one. */
+  async #branchAtHead(parent: Branch): Promise<void> {
+    const { contents } = parent;
+    const logged = contents.tables.filter(({ kind }) => kind !== 'unlogged');
+    const [first, second] = [0, 1].map(() => logged.splice(this.#random(logged.length), 1)[0]!) as [Table, Table];
+    const child = await this.#session(parent, async (client) => {
+      await this.#unlock(parent, client, [first, second]);
+      const prepared = beginTransaction(this.#random, first);
+      await client.query(`${prepared.sql}; PREPARE TRANSACTION '${first.name}'`);
+      contents.prepared.push(prepared.pending);
+      const open = beginTransaction(this.#random, second);
+      await client.query(open.sql);
+      await this.#session(parent, (other) => this.#mark(parent, other));
+      const created = await this.#addBranch(parent, contents);
+      await client.query(endTransaction(this.#random, contents, open.pending));
+      if (this.#random(2) === 0) await this.#unlock(parent, client, [first]);
+      for (const table of [first, second]) await checkRows(client, table);
+      return created;
+    });
+    await this.#check(child);
+    await this.#pruneTree();
+  }
+
+  /** First the branch gets a new base at its head, which a compute at the earlier point must not use. */
+  async #pointBeforeNewBase(): Promise<Point> {
+    if (this.#points.length === 0) await this.#transaction(pick(this.#random, this.#branches));
+    const point = pick(this.#random, this.#points);
+    if (this.#random(3) > 0) {
+      await this.#suspend(point.branch, 'drop cache');
+      this.#world.deleteBases();
+      await this.#check(point.branch);
+    }
+    return point;
+  }
+
+  async #branchInThePast(): Promise<void> {
+    const { branch, contents, lsn } = await this.#pointBeforeNewBase();
+    await this.#check(await this.#addBranch(branch, contents, lsn));
+    await this.#pruneTree();
+  }
+
+  async #checkPoint(): Promise<void> {
+    const { branch, contents, lsn } = await this.#pointBeforeNewBase();
+    this.history.push(`    ${branch.name} at ${lsn}`);
+    await this.#world.session(branch.primary, (client) => this.#checkLogged(client, contents.tables), { lsn });
+  }
+
+  /** The replica stays, and replays the later steps of its branch. */
+  async #addReplica(branch: Branch): Promise<void> {
+    if (branch.replica !== undefined) await this.#world.suspend(branch.replica, 'keep cache');
+    branch.replica ??= await this.#world.createReplica(branch.id);
+    await this.#checkReplica(branch, branch.replica);
+    await this.#transaction(branch);
+    await this.#checkReplica(branch, branch.replica);
+  }
+
+  async #suspend(branch: Branch, cache: 'keep cache' | 'drop cache'): Promise<void> {
+    await this.#world.suspend(branch.primary, cache);
+    if (cache === 'drop cache') branch.isCold = true;
+  }
+
+  async #kill(branch: Branch): Promise<void> {
+    await this.#session(branch, async (client) => {
+      const table = pick(this.#random, branch.contents.tables);
+      await this.#unlock(branch, client, [table]);
+      await client.query(beginTransaction(this.#random, table).sql);
+      await this.#session(branch, (other) => this.#flush(other));
+      await this.#world.killCompute(branch.primary);
+    });
+    branch.isCold = true;
+    await this.#check(branch);
+  }
+
+  /** The next compute continues to fill the same base. */
+  async #killDuringFill(branch: Branch): Promise<void> {
+    await this.#suspend(branch, 'drop cache');
+    this.#world.deleteBases();
+    const delayMs = this.#random(20);
+    await this.#session(branch, async (client) => {
+      const pid = await valueOf<number>(client, 'SELECT pg_backend_pid()');
+      const scans = branch.contents.tables.map(({ name }) => `SELECT count(*) FROM ${name};`);
+      const scanning = client.query(scans.join('')).catch(() => {});
+      await Promise.all([scanning, sleep(delayMs).then(() => this.#world.killCompute(branch.primary, pid))]);
+    });
+    branch.isCold = true;
+    await this.#check(branch);
+  }
+
+  /** The compute is fetching pages when the pageserver dies. */
+  async #killPageserver(branch: Branch): Promise<void> {
+    await this.#suspend(branch, 'drop cache');
+    if (this.#random(2) === 0) this.#world.deleteBases();
+    await this.#session(branch, (client) =>
+      Promise.all([this.#checkLogged(client, branch.contents.tables), this.#world.killPageserver()]),
+    );
+  }
+
+  /** The running compute has not read its base's pages yet. */
+  async #deleteBases(branch: Branch): Promise<void> {
+    await this.#suspend(branch, 'keep cache');
+    if (this.#random(2) === 0) await this.#session(branch, async () => {});
+    this.#world.deleteBases();
+    await this.#check(branch);
+  }
+
+  /** Two computes read more than their bases may hold. */
+  async #evict(branch: Branch): Promise<void> {
+    const readers = [...new Set([branch, pick(this.#random, this.#branches)])];
+    for (const reader of readers) await this.#suspend(reader, 'drop cache');
+    this.#world.deleteBases();
+    for (const reader of readers) await this.#session(reader, async () => {});
+    for (const directory of this.#world.baseDirectories()) {
+      if (existsSync(join(directory, DESCRIPTION_FILE))) limitBase(directory, BASE_LIMIT_PAGES);
+    }
+    await Promise.all(readers.map((reader) => this.#check(reader)));
+  }
+
+  /** The running compute has not read its pages yet, and the other branches may have bases that are no longer retained. */
+  async #collectGarbage(branch: Branch): Promise<void> {
+    await this.#suspend(branch, 'drop cache');
+    await this.#session(branch, async () => {});
+    await this.#world.collectGarbage();
+    this.#points = [];
+    await this.#check(branch);
+  }
+
+  async #checkLogged(client: Client, tables: readonly Table[]): Promise<void> {
+    for (const table of tables.filter(({ kind }) => kind !== 'unlogged')) await checkRows(client, table);
+  }
+
+  async #checkReplica(branch: Branch, replica: Endpoint): Promise<void> {
+    const lsn = await this.#session(branch, (client) => this.#flush(client));
+    await this.#world.session(replica, async (client) => {
+      const hasReplayed = (): Promise<boolean> => valueOf(client, `SELECT pg_last_wal_replay_lsn() >= '${lsn}'`);
+      await waitUntil(hasReplayed, `the replica of ${branch.name} has replayed ${lsn}`, 180_000);
+      await this.#checkLogged(client, branch.contents.tables);
+    });
+  }
+
+  /** Checks the rows of all tables, and the pages of `inspected`. */
+  async #check(branch: Branch, inspected: readonly Table[] = []): Promise<void> {
+    const { tables, copy } = branch.contents;
+    await this.#session(branch, async (client) => {
+      await this.#checkLogged(client, tables);
+      for (const table of inspected) await checkPages(client, table);
+      await checkRows(
+        client,
+        tables.find(({ kind }) => kind === 'unlogged')!,
+      );
+      await this.#advanceSequence(branch, client);
+      await this.#flush(client);
+    });
+    if (copy !== undefined) {
+      const table = pick(this.#random, copy);
+      await this.#world.session(branch.primary, (client) => this.#checkLogged(client, [table]), { database: 'copy' });
+    }
+    if (branch.replica !== undefined) await this.#checkReplica(branch, branch.replica);
+  }
+}
