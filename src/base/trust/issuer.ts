@@ -21,6 +21,7 @@ export interface IssuerOptions {
 }
 
 const LIFETIME_MS = 7 * 24 * 3600_000;
+const WAL_PASSWORD_LIFETIME = { issuedAtMs: 0, expiresAtMs: Date.UTC(2200, 0) };
 const CACHED_TIMELINES_MAX = 2_000;
 /** The DER bytes before the 32-byte seed of an Ed25519 private key in PKCS #8 (RFC 8410, section 7). */
 const PKCS8_PREFIX = Buffer.from('302e020100300506032b657004220420', 'hex');
@@ -51,11 +52,20 @@ export class Issuer {
 
   token(claims: Claims, lifetimeMs = this.#options.lifetimeMs ?? LIFETIME_MS): Promise<string> {
     const nowMs = Date.now();
+    return this.#sign(claims, { issuedAtMs: nowMs, expiresAtMs: nowMs + lifetimeMs });
+  }
+
+  /** For a user's WAL reader, which cannot renew it. It is the same at every call. */
+  walPassword(timelineId: string): Promise<string> {
+    return this.#sign({ scope: 'timeline-read', timelineId }, WAL_PASSWORD_LIFETIME);
+  }
+
+  #sign(claims: Claims, { issuedAtMs, expiresAtMs }: Lifetime): Promise<string> {
     return new SignJWT({ ...claims })
       .setProtectedHeader({ alg: TOKEN_ALGORITHM, kid: this.#keyId })
       .setAudience(this.trust.installation)
-      .setIssuedAt(Math.floor(nowMs / 1000))
-      .setExpirationTime(Math.ceil((nowMs + lifetimeMs) / 1000))
+      .setIssuedAt(Math.floor(issuedAtMs / 1000))
+      .setExpirationTime(Math.ceil(expiresAtMs / 1000))
       .sign(this.#key);
   }
 

@@ -26,8 +26,6 @@ import { TEMPLATE_TENANT_ID } from './template.ts';
 
 /** One that is stopped, or hangs, still takes connections. */
 const STATUS_TIMEOUT_MS = 3_000;
-/** Ten years: a user's standby cannot renew its password. */
-const PASSWORD_LIFETIME_MS = 3653 * 24 * 3600_000;
 
 export interface BranchWalOptions {
   readonly dataDirectory: string;
@@ -79,10 +77,7 @@ export async function branchWalConnection(
 ): Promise<WalConnection> {
   const { dataDirectory, file, timelineId } = options;
   const { platformSecret } = readSecrets(dataDirectory);
-  const password = await new Issuer({ secret: platformSecret }).token(
-    { scope: 'timeline-read', timelineId },
-    PASSWORD_LIFETIME_MS,
-  );
+  const password = await new Issuer({ secret: platformSecret }).walPassword(timelineId);
   return { safekeepers: file.safekeepers, user: timelineId, password };
 }
 
