@@ -2,6 +2,7 @@
  * `npm run bench`: Strata and vanilla Postgres (the same binaries) in the same run on the same machine; medians of several rounds.
  */
 import { Command, InvalidArgumentError, Option } from 'commander';
+import { agents } from './agents.ts';
 import { append } from './append.ts';
 import { awakeEndpoints } from './awake-endpoints.ts';
 import { branchCreation } from './branch-creation.ts';
@@ -72,6 +73,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'forwarded-writes': forwardedWrites,
   'scale-up': scaleUp,
   pool,
+  agents,
 };
 
 const KNOWN = [...Object.keys(PART_QUESTIONS), ...Object.keys(QUESTIONS)];

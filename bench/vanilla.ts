@@ -17,6 +17,7 @@ export interface Vanilla {
   readonly connectionString: string;
   readonly certificate: Certificate;
   readonly socketPath: string;
+  readonly dataDir: string;
   /** At its Unix socket: to be compared with a compute's. */
   directConnectionString(): string;
   readonly pid: number;
@@ -61,6 +62,7 @@ export async function withVanilla<T>(
     let postgres: PostgresProcess | undefined;
     const vanilla = {
       certificate,
+      dataDir,
       socketPath: join(runDir, `.s.PGSQL.${port}`),
       connectionString: `postgresql://${ADMIN_ROLE}:${PASSWORD}@127.0.0.1:${port}/postgres`,
       directConnectionString: () =>

@@ -1,0 +1,78 @@
+/** Workers that grow a tree of branches: each step branches from a node, works there, and sometimes prunes the result. */
+import type { Client } from 'pg';
+import { type Lineage, type OrderEntry, ROOT } from './order-entry.ts';
+
+export interface Shape {
+  readonly name: string;
+  readonly workerCount: number;
+  readonly stepsPerWorker: number;
+  readonly depthMax: number;
+  /** Transactions of one step. */
+  readonly writeCount: number;
+  readonly prunedShare: number;
+}
+
+/** A system that can branch a database. */
+export interface Branching<Branch> {
+  readonly root: Branch;
+  create(parent: Branch): Promise<Branch>;
+  connect(branch: Branch): Promise<Client>;
+  remove(branch: Branch): Promise<void>;
+}
+
+export interface TreeRun<Branch> {
+  readonly stepCount: number;
+  readonly seconds: number;
+  readonly depth: number;
+  /** The branches that were not pruned, children before their parents. */
+  readonly left: readonly Branch[];
+}
+
+interface TreeNode<Branch> {
+  readonly branch: Branch;
+  readonly lineage: Lineage;
+}
+
+/** A worker goes on from its own last result this often, and otherwise from any node. */
+const DEEPENING_SHARE = 0.9;
+
+/** Workers begin no further step once `mustStop` returns true. */
+export async function growTree<Branch>(
+  system: Branching<Branch>,
+  data: OrderEntry,
+  shape: Shape,
+  mustStop: () => boolean = () => false,
+): Promise<TreeRun<Branch>> {
+  const parents: TreeNode<Branch>[] = [{ branch: system.root, lineage: ROOT }];
+  const left: Branch[] = [];
+  let [stepCount, depth] = [0, 0];
+  const work = async (_: unknown, worker: number): Promise<void> => {
+    const random = seededRandom(worker + 1);
+    let last: TreeNode<Branch> | undefined;
+    for (let step = 0; step < shape.stepsPerWorker && !mustStop(); step++) {
+      const any = parents[Math.floor(random() * parents.length)]!;
+      const parent = random() < DEEPENING_SHARE ? (last ?? any) : any;
+      const branch = await system.create(parent.branch);
+      const client = await system.connect(branch);
+      const lineage = await data.step(client, parent.lineage, shape.writeCount, random).finally(() => client.end());
+      depth = Math.max(depth, lineage.depth);
+      if (random() < shape.prunedShare) {
+        await system.remove(branch);
+      } else {
+        left.unshift(branch);
+        last = lineage.depth < shape.depthMax ? { branch, lineage } : undefined;
+        if (last !== undefined) parents.push(last);
+      }
+      stepCount++;
+    }
+  };
+  const startMs = performance.now();
+  await Promise.all(Array.from({ length: shape.workerCount }, work));
+  return { stepCount, seconds: (performance.now() - startMs) / 1000, depth, left };
+}
+
+/** The Lehmer generator of Park and Miller. */
+function seededRandom(seed: number): () => number {
+  let state = (seed * 1_000_003) % 2_147_483_647;
+  return () => (state = (state * 48_271) % 2_147_483_647) / 2_147_483_647;
+}
