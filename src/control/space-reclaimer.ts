@@ -11,6 +11,8 @@ const TICK_MS = 1_000;
 /** Between two passes that no change has asked for. */
 const INTERVAL_MS = 60_000;
 const FULL_DISK_INTERVAL_MS = 3_000;
+/** A pass checks every endpoint's files, so passes become rarer as endpoints become more. */
+const PAUSE_MS_PER_ENDPOINT = 20;
 
 export class SpaceReclaimer {
   readonly #context: ControlContext;
@@ -19,6 +21,7 @@ export class SpaceReclaimer {
   #stopWatching: (() => void) | undefined;
   #pass: Promise<void> | undefined;
   #lastPassMs = 0;
+  #pausedUntilMs = 0;
   #isWanted = true;
   #wasFull = false;
 
@@ -53,10 +56,16 @@ export class SpaceReclaimer {
     this.#wasFull = isFull;
     if (hasRecovered) this.#branches.resumeDeletions();
     const isDue = performance.now() - this.#lastPassMs >= (isFull ? FULL_DISK_INTERVAL_MS : INTERVAL_MS);
-    if (!this.#isWanted && !isDue && !hasRecovered) return;
+    const mayRun = this.#isWanted && (isFull || performance.now() >= this.#pausedUntilMs);
+    if (!mayRun && !isDue && !hasRecovered) return;
     this.#isWanted = false;
     this.#lastPassMs = performance.now();
-    const isComplete = await computeFiles.removeUnused((endpointId) => this.#ownerOf(endpointId));
+    const seenIds = new Set<string>();
+    const isComplete = await computeFiles.removeUnused((endpointId) => {
+      seenIds.add(endpointId);
+      return this.#ownerOf(endpointId);
+    });
+    this.#pausedUntilMs = performance.now() + seenIds.size * PAUSE_MS_PER_ENDPOINT;
     this.#isWanted ||= !isComplete;
     const projects = state.all(db.selectFrom('projects').select('id').where('deleted_at', 'is', null));
     await computeFiles.retainBases(projects.map(({ id }) => id));

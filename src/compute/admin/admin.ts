@@ -261,7 +261,7 @@ export class ActivityMonitor {
       autovacuum: number;
       sessions: string | null;
       lsn: string;
-    }>(ACTIVITY_QUERY);
+    }>({ name: 'activity', text: ACTIVITY_QUERY });
     const row = rows[0];
     if (row === undefined) throw new Error('the activity query returned no row');
     const sessions = row.sessions ?? '0';

@@ -13,27 +13,31 @@ interface Known {
   readonly nodes: readonly ComputeNode[];
   /** Of all endpoints, those in the past too: they are in no list, and have it. */
   readonly ids: readonly string[];
+  readonly readAtMs: number;
 }
 
+/** A starting compute gets a longer list as it was up to REUSE_MS ago, with only its own entry renewed. */
+const LARGE_NODE_COUNT = 100;
+const REUSE_MS = 2_000;
+
+const visibleNodes = db
+  .selectFrom('endpoints')
+  .selectAll('endpoints')
+  .select((eb) => [
+    eb
+      .selectFrom('branches')
+      .select('branches.name')
+      .whereRef('branches.id', '=', 'endpoints.branch_id')
+      .$asScalar()
+      .$notNull()
+      .as('branch_name'),
+    eb.case().when(IS_LISTED_ENDPOINT).then(lit(1)).else(lit(0)).end().as('is_listed'),
+  ])
+  .where(IS_VISIBLE_ENDPOINT);
 const nodesOfProject = prepared((projectId: Parameter<string>) =>
-  db
-    .selectFrom('endpoints')
-    .selectAll('endpoints')
-    .select((eb) => [
-      eb
-        .selectFrom('branches')
-        .select('branches.name')
-        .whereRef('branches.id', '=', 'endpoints.branch_id')
-        .$asScalar()
-        .$notNull()
-        .as('branch_name'),
-      eb.case().when(IS_LISTED_ENDPOINT).then(lit(1)).else(lit(0)).end().as('is_listed'),
-    ])
-    .where('project_id', '=', projectId)
-    .where(IS_VISIBLE_ENDPOINT)
-    .orderBy('created_at')
-    .orderBy('id'),
+  visibleNodes.where('project_id', '=', projectId).orderBy('created_at').orderBy('id'),
 );
+const nodeOfEndpoint = prepared((id: Parameter<string>) => visibleNodes.where('id', '=', id));
 
 export class ComputeNodes {
   readonly #context: ControlContext;
@@ -41,6 +45,8 @@ export class ComputeNodes {
   readonly #lsns = new Map<string, string>();
   /** By project, until something changes in the state: it may have ten thousand branches, and is shown every few seconds. */
   readonly #known = new Map<string, Known>();
+  /** By project: large lists, which may be outdated. */
+  readonly #recent = new Map<string, Known>();
 
   constructor(context: ControlContext) {
     this.#context = context;
@@ -53,17 +59,40 @@ export class ComputeNodes {
 
   /** Tells all that run of the project. */
   show(projectId: string): void {
-    const { computes } = this.#context;
-    let known = this.#known.get(projectId);
-    if (known === undefined) this.#known.set(projectId, (known = this.#read(projectId)));
-    const nodes = known.nodes.map((node) => ({ ...node, lsn: this.#lsns.get(node.endpoint) ?? null }));
-    const running = known.ids.filter((id) => computes.running(id) !== undefined);
-    computes.showNodes(running, nodes);
+    const { nodes, ids } = this.#current(projectId);
+    this.#send(
+      ids.filter((id) => this.#context.computes.running(id) !== undefined),
+      nodes,
+    );
   }
 
-  #read(projectId: string): Known {
-    const rows = this.#context.state.all(nodesOfProject(projectId));
-    return { nodes: rows.filter((row) => row.is_listed === 1).map(toNode), ids: rows.map(({ id }) => id) };
+  /** Tells a compute that has just started. The others learn of it with the next `show`. */
+  showTo(projectId: string, endpointId: string): void {
+    const { state, now } = this.#context;
+    const recent = this.#recent.get(projectId);
+    if (recent === undefined || now() - recent.readAtMs > REUSE_MS) {
+      return this.#send([endpointId], this.#current(projectId).nodes);
+    }
+    const own = state.all(nodeOfEndpoint(endpointId)).filter((row) => row.is_listed === 1);
+    this.#send([endpointId], [...recent.nodes.filter(({ endpoint }) => endpoint !== endpointId), ...own.map(toNode)]);
+  }
+
+  #send(endpointIds: readonly string[], nodes: readonly ComputeNode[]): void {
+    const withLsn = (node: ComputeNode): ComputeNode => ({ ...node, lsn: this.#lsns.get(node.endpoint) ?? null });
+    this.#context.computes.showNodes(endpointIds, nodes.map(withLsn));
+  }
+
+  #current(projectId: string): Known {
+    const cached = this.#known.get(projectId);
+    if (cached !== undefined) return cached;
+    const { state, now } = this.#context;
+    const rows = state.all(nodesOfProject(projectId));
+    const nodes = rows.filter((row) => row.is_listed === 1).map(toNode);
+    const known = { nodes, ids: rows.map(({ id }) => id), readAtMs: now() };
+    this.#known.set(projectId, known);
+    for (const [id, { readAtMs }] of this.#recent) if (now() - readAtMs > REUSE_MS) this.#recent.delete(id);
+    if (nodes.length > LARGE_NODE_COUNT) this.#recent.set(projectId, known);
+    return known;
   }
 }
 

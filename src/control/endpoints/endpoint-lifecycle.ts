@@ -456,7 +456,7 @@ export class EndpointLifecycle {
         if (adoption !== undefined) noteAdoption(this.#context, branchId, adoption);
         const started = this.#records.row(endpointId);
         if (started === undefined) return;
-        this.#nodes.show(projectId);
+        this.#nodes.showTo(projectId, endpointId);
         void this.sizes?.resize(endpointId, started.size_cu ?? undefined); // The first client does not wait for it.
       },
       onFailed: () => this.#clearPending(endpointId, 'active'),

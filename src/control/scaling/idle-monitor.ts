@@ -16,11 +16,14 @@ const RESTART_DELAY_MS = 2000;
 const RESTART_DELAY_MS_MAX = 300_000;
 /** A compute that is up for so long stays. */
 const STAYS_AFTER_MS = 60_000;
+/** Between two looks at the roles and databases of a compute that writes no WAL. */
+const CATALOG_LOOK_MS = 20_000;
 
 export class IdleMonitor {
   readonly #context: ControlContext;
   readonly #endpoints: Endpoints;
   readonly #lastActiveMs = new Map<string, number>();
+  readonly #catalogLooks = new Map<string, { readonly lsn: string | undefined; readonly atMs: number }>();
   #timer: NodeJS.Timeout | undefined;
   /** By endpoint: looks that are not over. */
   readonly #looks = new Map<string, Promise<void>>();
@@ -52,7 +55,9 @@ export class IdleMonitor {
     this.#endpoints.lifecycle.wakes.check();
     const active = this.#endpoints.records.active();
     const ids = new Set(active.map((endpoint) => endpoint.id));
-    for (const id of this.#lastActiveMs.keys()) if (!ids.has(id)) this.#lastActiveMs.delete(id);
+    for (const known of [this.#lastActiveMs, this.#catalogLooks]) {
+      for (const id of known.keys()) if (!ids.has(id)) known.delete(id);
+    }
     const free = active.filter((endpoint) => !this.#looks.has(endpoint.id));
     await Promise.all(
       free.map((endpoint) => {
@@ -84,7 +89,7 @@ export class IdleMonitor {
     if (!this.#endpoints.records.hasClients(endpoint)) return;
     if (this.#context.now() - (endpoint.started_at ?? 0) >= STAYS_AFTER_MS) this.#restarts.delete(endpoint.id);
     const decision = await this.#decide(endpoint);
-    await this.#endpoints.catalogSync.look(endpoint.branch_id);
+    await this.#lookAtCatalog(endpoint, decision.lsn);
     if (decision.kind === 'stay') return;
     // Outside the endpoint's queue, so that clients do not wait for the check.
     if (await this.#context.computes.maintain(endpoint.id, decision.lastActiveMs)) return;
@@ -95,7 +100,16 @@ export class IdleMonitor {
     if (suspended) this.#context.log.info({ endpointId: endpoint.id }, 'idle endpoint suspended');
   }
 
-  async #decide(endpoint: EndpointRow): Promise<SuspendDecision> {
+  /** Roles and databases cannot change without WAL. A look can fail unnoticed, so it is still repeated now and then. */
+  async #lookAtCatalog({ id, branch_id: branchId }: EndpointRow, lsn: string | undefined): Promise<void> {
+    const nowMs = this.#context.now();
+    const last = this.#catalogLooks.get(id);
+    if (lsn !== undefined && lsn === last?.lsn && nowMs - last.atMs < CATALOG_LOOK_MS) return;
+    this.#catalogLooks.set(id, { lsn, atMs: nowMs });
+    await this.#endpoints.catalogSync.look(branchId);
+  }
+
+  async #decide(endpoint: EndpointRow): Promise<SuspendDecision & { readonly lsn: string | undefined }> {
     const { computes, config, now, log, state } = this.#context;
     const timeoutSeconds = effectiveSuspendTimeout(endpoint.suspend_timeout_seconds, config.suspendTimeoutSeconds);
     const lastActiveMs = this.#lastActiveMs.get(endpoint.id) ?? endpoint.started_at ?? now();
@@ -108,7 +122,7 @@ export class IdleMonitor {
       const subscriptions = JSON.stringify(sample.subscriptionNames);
       if (subscriptions !== endpoint.subscriptions) state.update('endpoints', endpoint.id, { subscriptions });
     }
-    if (timeoutSeconds === NEVER_SUSPEND) return { kind: 'stay', lastActiveMs };
+    if (timeoutSeconds === NEVER_SUSPEND) return { kind: 'stay', lastActiveMs, lsn: sample?.lsn };
     const decision: SuspendDecision = this.#endpoints.lifecycle.isKeptAwake(endpoint.id)
       ? { kind: 'stay', lastActiveMs: now() }
       : decideSuspend({ nowMs: now(), lastActiveMs, timeoutSeconds, sample });
@@ -117,6 +131,6 @@ export class IdleMonitor {
     if (decision.lastActiveMs - (endpoint.last_active ?? 0) >= LAST_ACTIVE_STEP_MS) {
       state.update('endpoints', endpoint.id, { last_active: decision.lastActiveMs });
     }
-    return decision;
+    return { ...decision, lsn: sample?.lsn };
   }
 }
