@@ -89,6 +89,7 @@ export class LocalComputes implements ComputeLifecycle {
   readonly #exitListeners: ComputeExitListener[] = [];
   readonly #sealer: WalSealer;
   readonly #memory: MemoryMeter;
+  #filesChanged: (endpointId: string) => void = () => {};
   #answerer: SqlAnswerer | undefined;
 
   constructor(options: LocalComputesOptions) {
@@ -179,6 +180,7 @@ export class LocalComputes implements ComputeLifecycle {
       exited();
       if (this.#computes.get(spec.endpointId) === compute) this.#computes.delete(spec.endpointId);
       if (reason === undefined) return;
+      this.#filesChanged(spec.endpointId);
       for (const listener of this.#exitListeners) listener(spec.endpointId, reason);
     });
     if (compute instanceof Replica) return toRunning(spec.endpointId, compute);
@@ -272,9 +274,10 @@ export class LocalComputes implements ComputeLifecycle {
 
   showNodes(endpointIds: readonly string[], nodes: readonly ComputeNode[]): void {
     const list = JSON.stringify(nodes);
+    let copyPath: string | undefined;
     for (const endpointId of endpointIds) {
       try {
-        this.#computes.get(endpointId)?.showNodes(list);
+        copyPath = this.#computes.get(endpointId)?.showNodes(list, copyPath) ?? copyPath;
       } catch (error) {
         this.#options.log.warn({ endpoint: endpointId, err: error }, 'could not update the compute_nodes view');
       }
@@ -306,6 +309,7 @@ export class LocalComputes implements ComputeLifecycle {
       // Not in this thread, which brings the commits of all computes to the safekeepers: it may be gigabytes.
       await rm(join(parent, endpointId), { recursive: true, force: true, maxRetries: 20 });
     }
+    this.#filesChanged(endpointId);
   }
 
   async #end(endpointId: string, end: (compute: AnyCompute) => Promise<void>): Promise<void> {
@@ -336,6 +340,11 @@ export class LocalComputes implements ComputeLifecycle {
 
   onExit(listener: ComputeExitListener): void {
     this.#exitListeners.push(listener);
+  }
+
+  /** `listener` is called after an endpoint's compute has started or stopped, and after its directory was removed. */
+  watchFiles(listener: (endpointId: string) => void): void {
+    this.#filesChanged = listener;
   }
 
   onQuestion(answerer: SqlAnswerer): void {
@@ -418,6 +427,7 @@ export class LocalComputes implements ComputeLifecycle {
       return await change;
     } finally {
       this.#changes.delete(change);
+      this.#filesChanged(endpointId);
     }
   }
 

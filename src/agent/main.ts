@@ -10,10 +10,13 @@ import { LocalComputeFiles } from './compute-files.ts';
 import { LocalComputeMerger } from './compute-merger.ts';
 import { LocalComputeSizes } from './compute-sizes.ts';
 import { LocalComputes, type LocalComputesOptions } from './computes.ts';
+import { DiskBudget } from './resources/disk-budget.ts';
 
 export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal'> {
   /** Holds what must survive a restart. */
   readonly dataDirectory: string;
+  /** For all caches together. Undefined: the default for this host. */
+  readonly diskLimitBytes?: number | undefined;
 }
 
 export interface LocalAgent extends Agent {
@@ -40,6 +43,10 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   cleanup.add(() => groups.close());
   cleanup.add(() => ownWal.close());
   cleanup.add(() => computes.suspendAll());
+  const { computesDir } = directory;
+  const budget = new DiskBudget({ computesDir, limitBytes: config.diskLimitBytes, computes, ownWal, disk, log });
+  computes.watchFiles((endpointId) => budget.sizes.noteChange(endpointId));
+  cleanup.add(() => budget.close());
   return {
     computes,
     computeAdmin: new LocalComputeAdmin(computes, installations, environment.allowedExtensions),
@@ -47,6 +54,7 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
       directory,
       ownWal,
       bases: computes.bases,
+      budget,
       disk,
       log,
       isInUse: (id) => computes.isInUse(id),

@@ -17,7 +17,7 @@ import type {
 } from './control.ts';
 import type { PgSettings } from './settings/endpoint-settings.ts';
 import type { Extension } from './settings/extensions.ts';
-import type { HostMemory } from './settings/host-resources.ts';
+import type { HostCaches, HostMemory } from './settings/host-resources.ts';
 import type { PreloadLibrary } from './settings/preload-libraries.ts';
 import type { ComparisonReader, MergeEnd, MergeOutcome, RowComparison, RowMerge } from './row-comparison.ts';
 import type { DatabaseObjects } from './v2/diffs.ts';
@@ -71,11 +71,13 @@ export type FileOwner = { readonly kind: 'live'; readonly timelineId: string } |
 export interface ComputeFiles {
   /** The disk space of the endpoint's cache, including the WAL in it. */
   cacheBytes(endpointId: string): Promise<number>;
+  /** Of all endpoints together. */
+  cacheUse(): Promise<HostCaches>;
   /** Gives up commits that only a compute's disk has. Only for a timeline whose branch is permanently deleted. */
   discardWal(timelineId: string): Promise<void>;
   /** Removes what no start can use. Resolves to false when it had to skip a deleted endpoint that is still stopping. */
   removeUnused(ownerOf: (endpointId: string) => FileOwner): Promise<boolean>;
-  /** Removes the shared page caches of all other projects. On a full disk, it also removes all that are not in use. */
+  /** Removes the shared page caches of all other projects. */
   retainBases(projectIds: readonly string[]): Promise<void>;
 }
 

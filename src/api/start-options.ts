@@ -33,6 +33,8 @@ export interface StartOptions {
   readonly computeCacheBytes?: number;
   /** Of all computes together; undefined: the default for this host. */
   readonly computeMemoryBytes?: number;
+  /** Of all compute caches together; undefined: the default for this host. */
+  readonly computeDiskBytes?: number;
   /** What is printed when it is ready is one line of JSON. */
   readonly printsJson?: true;
 }

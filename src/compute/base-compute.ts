@@ -9,6 +9,7 @@ import type { RoleLogin, TlsClients } from '../api/wake.ts';
 import type { Certificate } from '../base/trust/certificate.ts';
 import { AdminSessions } from './admin/admin-sessions.ts';
 import type { BaseUse } from './pgdata/bases.ts';
+import { CacheLimit } from './pgdata/cache-limit.ts';
 import { writeCertificate, writeNodes } from './pgdata/data-directory.ts';
 import type { LsnLease } from './pgdata/lsn-lease.ts';
 import { type CacheUse, readCacheUse } from './pgdata/page-map.ts';
@@ -39,6 +40,7 @@ interface ComputeTraits {
 export abstract class BaseCompute {
   /** Resolves when the compute is gone: undefined when it was asked to stop, else the reason. */
   readonly exited: Promise<string | undefined>;
+  readonly cacheLimit: CacheLimit;
   protected readonly options: ComputeOptions;
   protected readonly instanceDir: string;
   protected readonly postgres: PostgresProcess;
@@ -48,6 +50,7 @@ export abstract class BaseCompute {
   readonly #base: BaseUse | undefined;
   readonly #warming: Warming | undefined;
   readonly #closing = new AbortController();
+  #nodes: string | undefined;
   #isStopping = false;
   #resolveExited: (reason: string | undefined) => void = () => {};
 
@@ -57,6 +60,12 @@ export abstract class BaseCompute {
     this.postgres = running.postgres;
     this.sessions = new AdminSessions({ socketDir: options.socketDir, password: options.environment.adminPassword });
     this.exited = new Promise((resolve) => (this.#resolveExited = resolve));
+    this.cacheLimit = new CacheLimit({
+      configuredBytes: options.environment.cacheBytes,
+      session: () => this.sessions.kept(),
+      signal: this.#closing.signal,
+      log: options.log,
+    });
     this.#kind = kind;
     this.#lease = running.lease;
     this.#base = running.base;
@@ -104,8 +113,12 @@ export abstract class BaseCompute {
     return readCacheUse(join(this.instanceDir, 'pages.map'));
   }
 
-  showNodes(list: string): void {
-    writeNodes(this.instanceDir, list, this.options.environment.user);
+  /** `copyPath`: what another compute has returned for the same list. */
+  showNodes(list: string, copyPath?: string): string | undefined {
+    if (list === this.#nodes) return copyPath;
+    const path = writeNodes(this.instanceDir, list, this.options.environment.user, copyPath);
+    this.#nodes = list;
+    return path;
   }
 
   /** Connections from now on are shown this one. False when it was there already. */
@@ -190,24 +203,23 @@ export abstract class BaseCompute {
     await this.#warming?.stop();
   }
 
-  /** If the cache has a limit, makes changed pages evictable until the compute stops. */
+  /** Once the cache has a limit, makes changed pages evictable until the compute stops. */
   protected cleanPages(changesEnd: PageCleaningOptions['changesEnd']): void {
-    const { cacheBytes, pageserver } = this.options.environment;
-    if (cacheBytes === undefined) return;
-    void keepCleaning(
-      {
-        pageMap: join(this.instanceDir, 'pages.map'),
-        cacheBytes,
-        pageserver,
-        timelineId: this.timelineId,
-        session: () => this.sessions.kept(),
-        changesEnd,
-        postgresExited: this.postgres.exited,
-        lost: (reason) => this.#onLeaseLost(reason),
-        log: this.options.log,
+    const { cacheLimit } = this;
+    const cleaning: PageCleaningOptions = {
+      pageMap: join(this.instanceDir, 'pages.map'),
+      get cacheBytes() {
+        return cacheLimit.bytes ?? Infinity;
       },
-      this.#closing.signal,
-    );
+      pageserver: this.options.environment.pageserver,
+      timelineId: this.timelineId,
+      session: () => this.sessions.kept(),
+      changesEnd,
+      postgresExited: this.postgres.exited,
+      lost: (reason) => this.#onLeaseLost(reason),
+      log: this.options.log,
+    };
+    void cacheLimit.needed.then(() => keepCleaning(cleaning, this.#closing.signal));
   }
 
   #onLeaseLost(reason: string): void {

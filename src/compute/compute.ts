@@ -39,7 +39,6 @@ import {
 import { reattachBase, writeSharedInstance } from './sharing.ts';
 import { countStart, Stopwatch } from './start-metrics.ts';
 import { EarlierWal, removeEarlierWal } from './wal/earlier-wal.ts';
-import { makeRoom } from './pgdata/kept-caches.ts';
 import { LsnLease } from './pgdata/lsn-lease.ts';
 import { grantOwnerRights } from './admin/owner-rights.ts';
 import { relationBytes } from './pgdata/page-map.ts';
@@ -348,7 +347,6 @@ export class Compute extends BaseCompute {
     // Pages follow within 50 ms, and at once while somebody waits. A start without a cache that comes first would begin too early, and again.
     environment.pageserver.waitLsn(this.timelineId, this.commitLsn, stallMs).catch(() => {});
     if (isTooLarge) await rm(this.instanceDir, { recursive: true, force: true, maxRetries: 3 }).catch(() => {});
-    void makeRoom(cacheDir).catch((error: unknown) => log.warn({ err: error }, 'could not remove old compute caches'));
   }
 
   /** Where the branch ends then, and its data directory; undefined when that is not there. Without it, nothing acknowledged is lost. */

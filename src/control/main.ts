@@ -15,6 +15,7 @@ import type { LogSource } from '../base/disk/log-directory.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import type { Logger } from '../base/log.ts';
 import type { Metric } from '../base/metrics.ts';
+import { readResources, resourceMetrics } from './admission/resource-report.ts';
 import { Control } from './control.ts';
 import { AuditLog } from './core/audit-log.ts';
 import type { ControlConfig } from './core/context.ts';
@@ -81,7 +82,11 @@ export class ControlRole {
   /** The server is not listening yet, and does not report readiness before `start`. */
   createApi({ readMetrics, ...admin }: PlatformAdmin): FastifyInstance {
     const control = this.#control;
-    const metrics = async () => [...(await readMetrics()), sizeMetric(control.endpoints.records.active())];
+    const metrics = async () => [
+      ...(await readMetrics()),
+      sizeMetric(control.endpoints.records.active()),
+      ...(await readResources(control.context, control.endpoints.lifecycle.wakes).then(resourceMetrics, () => [])),
+    ];
     const history = new MetricHistory({
       path: join(this.#dataDirectory, 'metrics.db'),
       read: metrics,

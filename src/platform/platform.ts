@@ -216,6 +216,7 @@ function agentConfig({ options, host, services, shim }: Foundation): AgentConfig
     directory,
     disk: host.disk,
     memoryLimitBytes: options.computeMemoryBytes,
+    diskLimitBytes: options.computeDiskBytes,
     installations,
     certificates,
     domains: [LOCAL_DOMAIN, ...(isIP(name) === 0 ? [name.toLowerCase()] : [])],

@@ -60,6 +60,7 @@ export const TEMPLATE_LSN = 0x1500000;
 
 const NO_FILES: ComputeFiles = {
   cacheBytes: async () => 0,
+  cacheUse: async () => ({ limitBytes: 10 * 1024 ** 3, sharedBytes: 3 * 1024 ** 3, privateBytes: 1024 ** 3 }),
   discardWal: async () => {},
   removeUnused: async () => true,
   retainBases: async () => {},

@@ -17,3 +17,12 @@ export interface ComputeMemory {
   /** What it uses, plus its untouched shared buffers and room for more sessions. */
   readonly reservedBytes: number;
 }
+
+export interface HostCaches {
+  /** The disk budget. */
+  readonly limitBytes: number;
+  /** Bases, which computes share. */
+  readonly sharedBytes: number;
+  /** The directories of running and suspended computes, including their WAL. */
+  readonly privateBytes: number;
+}

@@ -3,7 +3,7 @@ import type { Static } from 'typebox';
 import { enumOf, list, object, orNull, record } from './json-schema.ts';
 import { flagText } from './request-values.ts';
 import type { RouteTable } from './route.ts';
-import { amount, count, flag, text, time } from './values.ts';
+import { amount, bytes, count, flag, text, time } from './values.ts';
 
 /** The `status` of `GET /health`. On a full disk the API still serves reads and deletions. */
 export type Health = 'starting' | 'ready' | 'disk-full';
@@ -72,6 +72,19 @@ export type Finding = Static<typeof finding>;
 const doctorReport = record({ findings: list(finding) });
 export type DoctorReport = Static<typeof doctorReport>;
 
+const computeResources = record({
+  memory: record({
+    limit_size: bytes,
+    reserved_size: bytes,
+    used_size: bytes,
+    waiting_wake_count: count,
+    early_suspend_count: count,
+    rejected_wake_count: count,
+  }),
+  caches: record({ limit_size: bytes, shared_size: bytes, private_size: bytes }),
+});
+export type ComputeResources = Static<typeof computeResources>;
+
 export const monitoringRoutes = {
   'GET /events': {
     summary:
@@ -84,6 +97,10 @@ export const monitoringRoutes = {
     summary: 'Get an endpoint’s metrics for the last hour, day or week. There are no samples while it is suspended.',
     query: metricsQuery,
     response: endpointMetrics,
+  },
+  'GET /compute_resources': {
+    summary: 'Get the memory and the disk space that all computes use, and their limits',
+    response: computeResources,
   },
   'GET /services': {
     summary: 'List Strata’s processes, with advice for those that are not responding',

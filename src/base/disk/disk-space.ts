@@ -12,6 +12,8 @@ export type DiskLevel = 'ok' | 'low' | 'exhausted';
 
 export interface DiskSpace {
   readonly level: DiskLevel;
+  /** 0 if the file system reports no size. */
+  readonly totalBytes: number;
   readonly freeBytes: number;
   readonly requiredBytes: number;
   /** Infinity on a file system that does not count inodes. */
@@ -31,7 +33,7 @@ export function readDiskSpace(path: string): DiskSpace {
   const requiredInodes = Math.min(MAX_REQUIRED_INODES, Math.floor(files / 10));
   const share = Math.min(freeBytes / requiredBytes, freeInodes / requiredInodes);
   const level = share < 0.5 ? 'exhausted' : share < 1 ? 'low' : 'ok';
-  return { level, freeBytes, requiredBytes, freeInodes, requiredInodes };
+  return { level, totalBytes: blocks * bsize, freeBytes, requiredBytes, freeInodes, requiredInodes };
 }
 
 /** Recognises the error by its text, because it may come from SQLite, Postgres or another process. */

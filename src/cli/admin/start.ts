@@ -34,6 +34,7 @@ interface GivenOptions extends CommonOptions {
   readonly state?: string;
   readonly cacheSize?: number;
   readonly computeCacheSize?: number;
+  readonly computeDisk?: number;
   readonly computeMemory?: number;
   readonly walLimit?: number;
 }
@@ -104,8 +105,13 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
     )
     .option(
       '--compute-cache-size <size>',
-      'size limit of the page cache that each compute keeps on the local disk, such as 10GB (default: no limit)',
+      'size limit of the page cache that each compute keeps on the local disk, such as 10GB (default: only the limit of --compute-disk)',
       computeCacheSize,
+    )
+    .option(
+      '--compute-disk <size>',
+      'disk space for the caches of all computes together, such as 100GB; the least recently used are removed first (default: half of the file system)',
+      totalForComputes,
     )
     .option(
       '--compute-memory <size>',
@@ -144,6 +150,7 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
         ...(state === undefined || state === '' ? {} : { state }),
         ...(given.cacheSize === undefined ? {} : { cacheBytes: given.cacheSize }),
         ...(given.computeCacheSize === undefined ? {} : { computeCacheBytes: given.computeCacheSize }),
+        ...(given.computeDisk === undefined ? {} : { computeDiskBytes: given.computeDisk }),
         ...(given.computeMemory === undefined ? {} : { computeMemoryBytes: given.computeMemory }),
         ...(given.walLimit === undefined ? {} : { walLimitBytes: given.walLimit }),
         ...(given.output === 'json' ? { printsJson: true } : {}),

@@ -14,6 +14,7 @@ import type { ApiClient, RunningPlatform } from '../client/platform.ts';
 import { branchNames, listEndpoints, listProjects } from '../client/entities.ts';
 import { formatBytes, formatCount, formatDuration, formatFields } from '../../base/format.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
+import { describeCaches, describeMemory, readComputeResources } from './compute-resources.ts';
 import { describeVersions, postgresVersions } from './postgres-versions.ts';
 
 const PAGESERVER = 'pageserver';
@@ -52,6 +53,7 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
       const services = probed.map((service) => ({ ...service, up: service.up && !silentNames.includes(service.name) }));
       const rebuilt = readRebuiltLogs(dataDirectory).filter(({ source }) => source !== 'backup');
       const names = isStarted ? await branchNames(api) : new Map<string, string>();
+      const resources = isStarted ? await readComputeResources(api) : undefined;
       const limits = backpressureLimits(file.walLimitBytes);
       const status = {
         ready: health === 'ready',
@@ -68,6 +70,7 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
         project_count: projects.length,
         endpoint_count: endpoints.length,
         active_endpoint_count: activeCount,
+        ...(resources === undefined ? {} : { compute_memory: resources.memory, compute_caches: resources.caches }),
         wal_limit_size: limits.keep.hardBytes,
         not_in_pages_limit_size: limits.ingest.hardBytes,
         wal: lags.map((lag) => ({
@@ -112,6 +115,12 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
             : []),
           ['projects', String(projects.length)],
           ['endpoints', `${endpoints.length}, ${activeCount} active`],
+          ...(resources === undefined
+            ? []
+            : [
+                ['memory', describeMemory(resources.memory)] as const,
+                ['caches', describeCaches(resources.caches)] as const,
+              ]),
           ...(lags.length === 0
             ? []
             : [['WAL', describeWal(lags)] as const, ['', describeUploads(lags, limits)] as const]),

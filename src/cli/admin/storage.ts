@@ -1,11 +1,20 @@
 /** `strata storage`: what each branch takes on disk, what of it is its parent's, and what deleting it would free; and what deleted projects still take. */
-import type { Command } from 'commander';
+import { type Command, Option } from 'commander';
+import type { ComputeResources } from '../../api/v2/monitoring.ts';
 import type { BranchStorage, ProjectStorage } from '../../api/v2/storage.ts';
-import { type CliContext, type ProjectOptions, openProject, projectCommand, show } from '../client/context.ts';
+import {
+  type CliContext,
+  type ProjectOptions,
+  openPlatform,
+  openProject,
+  projectCommand,
+  show,
+} from '../client/context.ts';
 import { listDeletedProjects } from '../client/entities.ts';
 import { formatBytes, formatTable } from '../../base/format.ts';
 import type { ApiClient } from '../client/platform.ts';
 import type { CommandHelp } from '../client/help.ts';
+import { describeCaches, readComputeResources } from './compute-resources.ts';
 
 const HELP: CommandHelp = {
   notes: `
@@ -20,9 +29,9 @@ Columns:
   IN MEMORY           history that the pageserver has not yet written to layers
   FREED IF DELETED    the history of the branch, or 0 if it has child branches
   OLDEST POINT        oldest LSN or time that can be read
-  COMPUTE CACHE       local copies of pages and WAL that the branch's endpoints
+  COMPUTE CACHE       private copies of pages and WAL that the branch's endpoints
                       keep; freed when the branch is deleted`,
-  examples: ['strata storage'],
+  examples: ['strata storage', 'strata storage --caches --output json'],
 };
 
 export function storageCommand(context: CliContext): Command {
@@ -31,11 +40,19 @@ export function storageCommand(context: CliContext): Command {
       '--gc',
       'first run garbage collection, which frees history that is past the retention period and no longer needed',
     )
-    .action(async (options: ProjectOptions & { readonly gc?: true }) => {
+    .addOption(
+      new Option('--caches', 'show only the disk space of all compute caches, and their budget').conflicts('gc'),
+    )
+    .action(async (options: ProjectOptions & { readonly gc?: true; readonly caches?: true }) => {
+      if (options.caches) {
+        const { caches } = await openPlatform(context, options).api.get<ComputeResources>('/compute_resources');
+        return show(context, options, caches, () => cacheLine(caches));
+      }
       const { api, project } = await openProject(context, options);
       if (options.gc) await api.post(`/projects/${project.id}/storage/collect`, {});
       const branches = await storageOf(api, project.id);
       const deleted = options.output === 'json' ? [] : await storageOfDeleted(api);
+      const resources = options.output === 'json' ? undefined : await readComputeResources(api);
       show(context, options, branches, () => {
         const table = formatTable(
           [
@@ -59,9 +76,13 @@ export function storageCommand(context: CliContext): Command {
             formatBytes(branch.compute_cache_size),
           ]),
         );
-        return [table, ...deleted].join('\n');
+        return [table, ...deleted, ...(resources === undefined ? [] : [cacheLine(resources.caches)])].join('\n');
       });
     });
+}
+
+function cacheLine(caches: ComputeResources['caches']): string {
+  return `compute caches of all projects: ${describeCaches(caches)}`;
 }
 
 async function storageOf(api: ApiClient, projectId: string): Promise<readonly BranchStorage[]> {

@@ -25,9 +25,13 @@ export interface CacheMark extends CacheKey {
 
 export const CACHE_FILE = 'cache.json';
 const INSTANCE_PREFIX = 'instance-';
+/** Of an instance that is being removed. */
+export const ASIDE_SUFFIX = '.old';
+
+let knownBootId: string | undefined;
 
 function bootId(): string {
-  return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim();
+  return (knownBootId ??= readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim());
 }
 
 /** A kept instance, and the LSN at which it is exactly its branch. */
@@ -79,11 +83,34 @@ export function keepCache(cacheDir: string, instanceDir: string, key: CacheKey):
 export function newInstance(cacheDir: string): string {
   for (const name of readdirSync(cacheDir)) {
     if (!name.startsWith(INSTANCE_PREFIX)) continue;
-    const aside = join(cacheDir, name.endsWith('.old') ? name : `${name}.old`);
-    if (!name.endsWith('.old')) renameSync(join(cacheDir, name), aside);
-    void rm(aside, { recursive: true, force: true, maxRetries: 3 }).catch(() => {});
+    void rm(putAside(join(cacheDir, name)), { recursive: true, force: true, maxRetries: 3 }).catch(() => {});
   }
   const instance = join(cacheDir, `${INSTANCE_PREFIX}${process.pid}-${Date.now()}`);
   mkdirSync(instance, { mode: 0o700 });
   return instance;
+}
+
+/** No start can take the cache once this is called. Resolves to false if there is none. */
+export async function removeKeptCache(cacheDir: string): Promise<boolean> {
+  const mark = readCacheMark(cacheDir);
+  if (mark === undefined) return false;
+  rmSync(join(cacheDir, CACHE_FILE));
+  await rm(putAside(join(cacheDir, mark.instance)), { recursive: true, force: true, maxRetries: 3 });
+  return true;
+}
+
+/** Gives an instance a name that a start neither uses nor renames. */
+export function putAside(instanceDir: string): string {
+  if (instanceDir.endsWith(ASIDE_SUFFIX)) return instanceDir;
+  renameSync(instanceDir, instanceDir + ASIDE_SUFFIX);
+  return instanceDir + ASIDE_SUFFIX;
+}
+
+export function listIfExists(directory: string): string[] {
+  try {
+    return readdirSync(directory);
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code === 'ENOENT') return [];
+    throw error;
+  }
 }

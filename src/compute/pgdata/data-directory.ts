@@ -18,6 +18,7 @@ import {
   fchownSync,
   existsSync,
   ftruncateSync,
+  linkSync,
   mkdirSync,
   openSync,
   readdirSync,
@@ -213,7 +214,8 @@ export function writePageMap(target: InstanceTarget, startLsn: Lsn, { base, rela
     relations,
     baseId: base?.id,
     filesOnFirstUse: true,
-    grows: target.hasCacheLimit,
+    grows: true, // The host's disk budget can limit any cache.
+    isCompact: !target.hasCacheLimit,
     owner: target.user,
   });
 }
@@ -277,12 +279,25 @@ export function writeCertificate(instanceDir: string, { cert, key }: Certificate
   return true;
 }
 
-/** `list`: as JSON. Whoever reads meanwhile has the one before or this one. */
-export function writeNodes(instanceDir: string, list: string, user: UnixUser | undefined): void {
+/**
+ * Replaces the file atomically, and returns its path. `list` is JSON. `copyPath` names a file that has it already, which
+ * is then linked: a project can have a hundred running computes, and a list of thousands.
+ */
+export function writeNodes(instanceDir: string, list: string, user: UnixUser | undefined, copyPath?: string): string {
   const path = join(instanceDir, NODES_FILE);
-  if (holds(path, list)) return;
-  new OwnedFiles(user).file(`${path}.new`, list);
+  rmSync(`${path}.new`, { force: true });
+  if (copyPath === undefined || !tryLink(copyPath, `${path}.new`)) new OwnedFiles(user).file(`${path}.new`, list);
   renameSync(`${path}.new`, path);
+  return path;
+}
+
+function tryLink(existingPath: string, path: string): boolean {
+  try {
+    linkSync(existingPath, path);
+    return true;
+  } catch {
+    return false; // Some file systems have no hard links.
+  }
 }
 
 function certificateFileOf(instanceDir: string): string {

@@ -22,6 +22,7 @@ import { readCacheUse } from './page-map.ts';
 
 export interface PageCleaningOptions {
   readonly pageMap: string;
+  /** Read again for each check, because it can change. */
   readonly cacheBytes: number;
   readonly pageserver: PageserverClient;
   readonly timelineId: string;
@@ -45,7 +46,7 @@ const STORED_TIMEOUT_MS = 60_000;
 
 /** Until the signal; what it needs of history is kept until Postgres has ended. Never rejects. */
 export async function keepCleaning(options: PageCleaningOptions, signal: AbortSignal): Promise<void> {
-  const { pageMap, cacheBytes, log } = options;
+  const { pageMap, log } = options;
   const leases: LsnLease[] = [];
   let waitMs = LOOK_MS;
   let seenEvictions = Infinity;
@@ -56,6 +57,7 @@ export async function keepCleaning(options: PageCleaningOptions, signal: AbortSi
       waitMs = Math.min(waitMs * 2, LOOK_MS_MAX);
       try {
         await growMap(options, signal);
+        const { cacheBytes } = options;
         const use = readCacheUse(pageMap);
         const isFull = use !== undefined && (use.pages * BLOCK_SIZE > cacheBytes || use.evictions > seenEvictions);
         const cleanedPages = isFull ? await clean(options, leases, signal) : 0;

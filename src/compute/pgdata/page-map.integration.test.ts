@@ -174,6 +174,15 @@ test('a map that grows has room for whole segments of logged tables, and takes n
   for (const grows of [true, false]) assert.equal(reusePageMap(path, { timelineId: TIMELINE, grows }).kind, 'ready');
 });
 
+test('a compact map has room to grow for tables and large objects, but not for other system catalogs', () => {
+  const relations = [1259, 2613, 16_384].map((rel) => ({ ...table, rel, blocks: 10 }));
+  createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations, grows: true, isCompact: true });
+  const { entries, furtherEntries } = readPageMap(path);
+  const [first, second, third] = entries.map((entry) => entry.statesOffset);
+  assert.deepEqual([second! - first!, third! - second!, furtherEntries], [64, 131_072, 1024]);
+  assert.equal(reusePageMap(path, { timelineId: TIMELINE }).kind, 'ready');
+});
+
 test('a map that does not grow is of no use to a cache that has got a limit', () => {
   create([table]);
   assert.equal(reusePageMap(path, { timelineId: TIMELINE, grows: true }).kind, 'unusable');

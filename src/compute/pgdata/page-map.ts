@@ -18,7 +18,7 @@
  *       56     8  offset of the page states
  *       64    16  boot id of the machine: after a reboot the local files cannot be trusted, nothing was synced
  *       80    16  timeline id
- *       96     4  flags: 1 = the files are made on first use, 2 = the map grows
+ *       96     4  flags: 1 = the files are made on first use, 2 = the map grows, 4 = but not its system catalogs
  *      100     4  entries for which there is room, with flag 2; else zero
  *      104     8  offset of the use, 128 bytes; 0 in maps of earlier versions, of whose pages none leaves
  *      112    16  id of the base (base-files.ts); zero without one
@@ -89,10 +89,14 @@ const BOOT_ID_FILE = '/proc/sys/kernel/random/boot_id';
 
 const FLAG_FILES_ON_FIRST_USE = 1;
 const FLAG_GROWS = 2;
+const FLAG_FIXED_CATALOGS = 4;
 const FLAGS_OFFSET = 96;
 const ENTRY_ROOM_OFFSET = 100;
 /** Of a map that grows. */
 const FURTHER_ENTRIES = 16_384;
+const COMPACT_FURTHER_ENTRIES = 1024;
+const FIRST_USER_RELATION = 16_384;
+const LARGE_OBJECT_RELATION = 2613;
 const NAME_AT_START = 0;
 const NAME_GONE = 1;
 const NAME_BEING_MADE = 3;
@@ -144,6 +148,8 @@ export interface PageMapOptions {
   readonly filesOnFirstUse?: boolean;
   /** It has room for what is added while Postgres runs, which can then leave a cache with a limit. */
   readonly grows?: boolean;
+  /** With `grows`: it has room for fewer new files, and none for the growth of system catalogs. This keeps starts fast. */
+  readonly isCompact?: boolean;
   readonly owner?: FileOwner | undefined;
 }
 
@@ -445,7 +451,7 @@ function encodeTable(
   options: PageMapOptions,
   segments: readonly Segment[],
 ): { bytes: Buffer; length: number; statesOffsets: number[] } {
-  const furtherEntries = options.grows ? FURTHER_ENTRIES : 0;
+  const furtherEntries = options.grows ? (options.isCompact ? COMPACT_FURTHER_ENTRIES : FURTHER_ENTRIES) : 0;
   const entryRoom = segments.length + furtherEntries;
   const slotCount = slotsFor(entryRoom);
   const indexOffset = HEADER_BYTES + entryRoom * ENTRY_BYTES;
@@ -468,7 +474,8 @@ function encodeTable(
     bytes.writeUInt32LE(segment.shared?.firstPage ?? 0, at + 40);
     bytes.writeUInt32LE(segment.shared?.blocks ?? 0, at + 44);
     const isLogged = spc === DEFAULT_TABLESPACE && fork === FORK_MAIN && sourceFork === FORK_MAIN;
-    nextStates = align64(nextStates + (options.grows && isLogged ? BLOCKS_PER_SEGMENT : blocks));
+    const isFixed = options.isCompact === true && rel < FIRST_USER_RELATION && rel !== LARGE_OBJECT_RELATION;
+    nextStates = align64(nextStates + (options.grows && isLogged && !isFixed ? BLOCKS_PER_SEGMENT : blocks));
     let slot = hashKey(segment) & (slotCount - 1);
     while (bytes.readUInt32LE(indexOffset + slot * 4) !== 0) slot = (slot + 1) & (slotCount - 1);
     bytes.writeUInt32LE(number + 1, indexOffset + slot * 4);
@@ -488,7 +495,8 @@ function encodeTable(
   bytes.write(readBootId(), 64, 'hex');
   bytes.write(options.timelineId, 80, 'hex');
   bytes.write(options.baseId ?? NO_BASE, BASE_ID_OFFSET, 'hex');
-  const flags = (options.filesOnFirstUse ? FLAG_FILES_ON_FIRST_USE : 0) | (options.grows ? FLAG_GROWS : 0);
+  const growth = options.grows ? FLAG_GROWS | (options.isCompact ? FLAG_FIXED_CATALOGS : 0) : 0;
+  const flags = (options.filesOnFirstUse ? FLAG_FILES_ON_FIRST_USE : 0) | growth;
   bytes.writeUInt32LE(flags, FLAGS_OFFSET);
   if (options.grows) bytes.writeUInt32LE(entryRoom, ENTRY_ROOM_OFFSET);
   writeU64(bytes, useOffset, USE_OFFSET);

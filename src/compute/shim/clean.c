@@ -7,6 +7,7 @@
  *
  * Both are files that a superuser's function reads: `strata-pages/settle`, and `strata-pages/clean/` with the LSN in hexadecimal digits. They hold the number of pages that were marked.
  * So is `strata-pages/grow` (grow.c). `strata-pages/trim` evicts what exceeds the limits of the cache and of its base.
+ * `strata-pages/trim/BYTES` first changes the limit of the cache; 0 removes it.
  *
  * Never clean are pages whose WAL does not say all: free space maps and visibility maps, unlogged tables, and the first page of a relation, which may be all of a sequence.
  */
@@ -91,7 +92,9 @@ static void trim(void)
 
 FILE *clean_open(const char *path)
 {
-	if (strcmp(path, TRIM) == 0) {
+	if (strncmp(path, TRIM, sizeof TRIM - 1) == 0) {
+		if (path[sizeof TRIM - 1] == '/')
+			map_use->limit = strtoull(path + sizeof TRIM, NULL, 10) / PAGE_SIZE_BYTES;
 		trim();
 		return answer_with(0);
 	}

@@ -19,7 +19,7 @@
  *       56     8  offset of the page states
  *       64    16  boot id of the machine: after a reboot the local files cannot be trusted, nothing was synced
  *       80    16  timeline id
- *       96     4  flags: 1 = the files are made on first use, 2 = the map grows
+ *       96     4  flags: 1 = the files are made on first use, 2 = the map grows, 4 = but not its system catalogs
  *      100     4  entries for which there is room, with flag 2; else zero
  *      104     8  offset of the use, 128 bytes; 0 in maps of earlier versions, of whose pages none leaves
  *      112    16  id of the base (base.c); zero without one
@@ -52,6 +52,7 @@
  *
  * Blocks past an entry's count are always local. Without flag 2, nothing before the table end changes after the file is written. With it, entries are added and their
  * blocks become more (grow.c): those of logged main forks have room for the states of a whole segment, as have all further ones, in their order at the end of the file, which is sparse.
+ * With flag 4, entries whose rel is below 16384 keep their block count and have no such room, except that of pg_largeobject.
  */
 #ifndef STRATA_SHIM_FORMAT_H
 #define STRATA_SHIM_FORMAT_H
@@ -63,7 +64,7 @@
 #define MAP_MAGIC "STRPGMAP"
 #define MAP_VERSION 1u
 
-enum { MAP_FILES_ON_FIRST_USE = 1, MAP_GROWS = 2 };
+enum { MAP_FILES_ON_FIRST_USE = 1, MAP_GROWS = 2, MAP_FIXED_CATALOGS = 4 };
 enum { NAME_AT_START = 0, NAME_GONE = 1, NAME_MADE = 2, NAME_BEING_MADE = 3 };
 enum { PAGE_ABSENT = 0, PAGE_UNSHARED = 4, PAGE_CLAIMED = 1, PAGE_PRESENT = 2, PAGE_CLAIMED_AWAITED = 3, PAGE_CLEAN = 6, PAGE_SETTLING = 10, PAGE_CLEAN_UNUSED = 14, PAGE_CUT = 18 };
 

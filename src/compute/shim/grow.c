@@ -42,7 +42,7 @@ void grow_resume(void)
 void grow_count_write(const struct map_entry *entry, uint32_t first, uint32_t end)
 {
 	uint32_t known = map_within(entry, end);
-	if (known < end && map_grows() && (entry == &no_entry || map_is_logged(entry)))
+	if (known < end && map_grows() && (entry == &no_entry || map_has_room(map, entry)))
 		atomic_fetch_add_explicit(&map_use->written_beyond, end - (first > known ? first : known), memory_order_relaxed);
 }
 
@@ -78,7 +78,7 @@ static int64_t grow_file(const char *path)
 	if (!map_may_get(path, &key))
 		return 0;
 	const struct map_entry *entry = map_find(&key);
-	if (entry != NULL && (map_is_gone(entry) || !map_is_logged(entry)))
+	if (entry != NULL && (map_is_gone(entry) || !map_has_room(map, entry)))
 		return 0;
 	if (stat(path, &status) != 0)
 		return errno == ENOENT ? 0 : -1;

@@ -366,7 +366,7 @@ static const char *check_map(uint64_t length)
 	const struct map_header *header = (const struct map_header *)map_bytes;
 	if (length < sizeof *header || memcmp(header->magic, MAP_MAGIC, 8) != 0)
 		return "it is not a page map";
-	if (header->version != MAP_VERSION || (header->flags & ~(uint32_t)(MAP_FILES_ON_FIRST_USE | MAP_GROWS)) != 0)
+	if (header->version != MAP_VERSION || (header->flags & ~(uint32_t)(MAP_FILES_ON_FIRST_USE | MAP_GROWS | MAP_FIXED_CATALOGS)) != 0)
 		return "it has an unknown version";
 	if (header->length != length)
 		return "its length does not match its header";
@@ -393,7 +393,7 @@ static const char *check_map(uint64_t length)
 	for (uint32_t i = 0; i < header->entry_count; i++)
 		if (entries[i].states_offset % 64 != 0 || entries[i].states_offset < header->states_offset ||
 		    entries[i].states_offset > length ||
-		    (grows && map_is_logged(&entries[i]) ? header->blocks_per_segment : entries[i].blocks) > length - entries[i].states_offset ||
+		    (grows && map_has_room(header, &entries[i]) ? header->blocks_per_segment : entries[i].blocks) > length - entries[i].states_offset ||
 		    entries[i].blocks > header->blocks_per_segment ||
 		    (uint64_t)entries[i].segment * header->blocks_per_segment + entries[i].blocks > UINT32_MAX)
 			return "one of its entries is out of bounds";

@@ -153,6 +153,13 @@ _Atomic uint32_t *map_name(const struct map_entry *entry);
 static inline bool map_is_gone(const struct map_entry *entry) { return atomic_load(map_name(entry)) == NAME_GONE; }
 /* True when WAL says all about its pages. */
 static inline bool map_is_logged(const struct map_entry *entry) { return entry->spc == 1663 && entry->fork == 0 && entry->source_fork == 0; }
+/* Whether the entry of a map that grows can get more blocks. */
+static inline bool map_has_room(const struct map_header *header, const struct map_entry *entry)
+{
+	enum { FIRST_USER_RELATION = 16384, LARGE_OBJECT_RELATION = 2613 };
+	bool is_catalog = entry->rel < FIRST_USER_RELATION && entry->rel != LARGE_OBJECT_RELATION;
+	return map_is_logged(entry) && !(is_catalog && (header->flags & MAP_FIXED_CATALOGS) != 0);
+}
 /* `end`, or the entry's count of blocks where that is less. */
 static inline uint32_t map_within(const struct map_entry *entry, uint32_t end)
 {

@@ -12,6 +12,7 @@ import { lineOf, type Period, PERIODS, type SampleField, spanOf, useSamples } fr
 import { Command } from '../parts/command.tsx';
 import { Choice } from '../parts/field.tsx';
 import { Failure, Loading } from '../parts/notice.tsx';
+import { ResourceUse } from './compute-resources.tsx';
 import { LogView } from './log-view.tsx';
 
 const CHARTS: readonly { title: string; unit: Unit; figure: SampleField }[] = [
@@ -31,6 +32,7 @@ export function PlatformPage() {
       {services.error !== null && <Failure error={services.error} />}
       {services.data === undefined && services.error === null && <Loading />}
       {services.data !== undefined && <Services services={services.data.services} />}
+      <ResourceUse />
       <Findings />
       <ProcessCharts />
       <LogView />

@@ -20,6 +20,7 @@ test('every route is described, by Neon or by us, and answers as it says', async
 
   for (const path of ['/openapi.json', '/safekeepers', '/object_store', '/doctor', '/backups/backup-1'])
     await api.ok(200, 'GET', path);
+  await api.ok(200, 'GET', '/compute_resources');
   await api.ok(200, 'GET', '/audit_log?limit=1');
   await api.ok(200, 'POST', '/doctor');
   await api.ok(202, 'POST', '/safekeepers/change', { change: { kind: 'add', count: 2 } });

@@ -1,6 +1,7 @@
 /** What each branch takes on disk, and which branch each timeline belongs to. Neon's API has neither. */
 import type { FastifyInstance } from 'fastify';
 import type { BranchStorage } from '../../api/v2/storage.ts';
+import { readResources } from '../admission/resource-report.ts';
 import type { Control } from '../control.ts';
 import { labelOf } from '../state/branch-labels.ts';
 import { db } from '../state/query.ts';
@@ -27,6 +28,8 @@ export function registerStorage(api: FastifyInstance, control: Control): void {
     }
     return { branches };
   });
+
+  serve(api, 'GET /compute_resources', () => readResources(control.context, control.endpoints.lifecycle.wakes));
 
   serve(api, 'GET /timelines', () => {
     const rows = state.all(

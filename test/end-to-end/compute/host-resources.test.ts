@@ -1,10 +1,14 @@
-/** A host with memory for two computes. */
+/** A host with memory for two computes, and 256 MB for their caches. */
 import assert from 'node:assert/strict';
-import { readFileSync } from 'node:fs';
+import { execFileSync, spawnSync } from 'node:child_process';
+import { readdirSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
 import { Client } from 'pg';
+import type { ComputeResources } from '../../../src/api/v2/monitoring.ts';
 import { TestPlatform, waitUntil, withoutVerification } from '../../harness/platform.ts';
 
+const MB = 1024 ** 2;
 const isLongRun = process.env['STRATA_TEST_ALL'] === '1';
 
 interface Branch {
@@ -13,7 +17,7 @@ interface Branch {
   readonly uri: string;
 }
 
-suite('a host with little memory', () => {
+suite('a host with little memory and disk space', () => {
   let platform: TestPlatform;
   let project: string;
   let a: Branch, b: Branch, c: Branch;
@@ -22,8 +26,8 @@ suite('a host with little memory', () => {
     return (await platform.api('GET', path)).body as T;
   }
 
-  async function createBranch(name: string): Promise<Branch> {
-    const request = { branch: { name }, endpoints: [{ type: 'read_write' }] };
+  async function createBranch(name: string, parentId?: string): Promise<Branch> {
+    const request = { branch: { name, parent_id: parentId }, endpoints: [{ type: 'read_write' }] };
     const created = (await platform.api('POST', `${project}/branches`, request)).body as {
       branch: { id: string };
       endpoints: [{ id: string }];
@@ -39,12 +43,14 @@ suite('a host with little memory', () => {
   const isRunning = ({ endpointId }: Branch): boolean =>
     platform.postmasters().some(({ dataDir }) => dataDir.includes(endpointId));
 
-  const isWaiting = async ({ endpointId }: Branch): Promise<boolean> =>
-    (await get<{ endpoint: { pending_state?: string } }>(`${project}/endpoints/${endpointId}`)).endpoint
-      .pending_state === 'active';
+  const resources = (): Promise<ComputeResources> => get('/compute_resources');
+  const isWaiting = async (): Promise<boolean> => (await resources()).memory.waiting_wake_count === 1;
+  const diskBytes = (): number =>
+    1024 *
+    Number.parseInt(spawnSync('du', ['-sk', join(platform.dataDir, 'computes')], { encoding: 'utf8' }).stdout, 10);
 
   before(async () => {
-    platform = await TestPlatform.start({ args: ['--compute-memory', '400MB'] });
+    platform = await TestPlatform.start({ args: ['--compute-memory', '400MB', '--compute-disk', '256MB'] });
     project = `/projects/${(await get<{ projects: [{ id: string }] }>('/projects')).projects[0].id}`;
     await platform.psql('CREATE TABLE t (n int PRIMARY KEY)');
     [a, b, c] = [await createBranch('a'), await createBranch('b'), await createBranch('c')];
@@ -69,25 +75,66 @@ suite('a host with little memory', () => {
     const sessions = [await platform.connect(a.uri), await platform.connect(c.uri)];
     const impatient = new Client({ connectionString: withoutVerification(b.uri) });
     const refused = assert.rejects(impatient.connect());
-    await waitUntil(() => isWaiting(b), 'the wake waits');
+    await waitUntil(() => isWaiting(), 'the wake waits');
     impatient.connection.stream.destroy();
     await refused;
-    await waitUntil(async () => !(await isWaiting(b)), 'the wake has left the queue');
+    await waitUntil(async () => !(await isWaiting()), 'the wake has left the queue');
     assert.match(JSON.stringify(await get(`${project}/operations`)), /cancelled while it waited for memory/);
     if (isLongRun) {
       await assert.rejects(platform.connect(b.uri), { code: '53200', message: /of the limit of 400 MB is reserved/ });
     }
 
     const answer = platform.psql('TABLE t', b.uri);
-    await waitUntil(() => isWaiting(b), 'the wake waits');
+    await waitUntil(() => isWaiting(), 'the wake waits');
     await sessions[1]!.end();
     assert.equal(await answer, '2');
     await sessions[0]!.end();
+    assert.match((await platform.cli(['status'])).stdout, /^memory +\d+ MB of 400 MB reserved, .* early suspends/m);
   });
 
   test('merges, which needs three computes at once', async () => {
     await platform.cli(['branches', 'merge', 'a', '--into', 'b']);
     assert.equal(await platform.psql('TABLE t ORDER BY n', b.uri), '1\n2');
     await waitUntil(() => platform.postmasters().length <= 2, 'the computes are within the limit again');
+  });
+
+  test('counts the caches after a restart, and removes the least recently used until they fit', async () => {
+    for (const { uri, id } of [b, c]) {
+      await platform.psql('CREATE UNLOGGED TABLE scratch AS SELECT 1', uri);
+      await platform.cli(['endpoints', 'suspend', id]);
+    }
+    await platform.stop();
+    const cacheDir = join(platform.dataDir, 'computes', b.endpointId);
+    const instance = readdirSync(cacheDir).find((name) => name.startsWith('instance-'))!;
+    execFileSync('fallocate', ['-l', '260M', join(cacheDir, instance, 'ballast')]);
+    await platform.start();
+    const isCounted = async (): Promise<boolean> => {
+      const { caches } = await resources();
+      return Math.abs(caches.shared_size + caches.private_size - diskBytes()) < MB && diskBytes() <= 256 * MB;
+    };
+    await waitUntil(isCounted, 'the caches fit, and their reported size is that of the files');
+    const rows = 'SELECT count(*) FROM scratch UNION ALL SELECT count(*) FROM t';
+    assert.deepEqual([await platform.psql(rows, b.uri), await platform.psql(rows, c.uri)], ['0\n2', '1\n1']);
+    assert.match((await platform.cli(['storage'])).stdout, /^compute caches .* of 256 MB \(.* shared, .* private\)$/m);
+  });
+
+  test('evicts pages of running computes, private and shared, when they alone exceed the budget', async () => {
+    const session = await platform.connect(a.uri);
+    // One row per page: 290 MB of pages, and little WAL.
+    await session.query(`CREATE TABLE big (n int, filler text) WITH (fillfactor = 10);
+      INSERT INTO big SELECT n, repeat('x', 420) FROM generate_series(1, 37000) n; CHECKPOINT`);
+    const checkRows = async (uri: string): Promise<void> => {
+      assert.equal(await platform.psql('SELECT sum(n) FROM big', uri), String((37_000 * 37_001) / 2));
+    };
+    await waitUntil(() => diskBytes() <= 256 * MB, 'the caches are within the budget', 120_000);
+    await checkRows(a.uri);
+    if (isLongRun) {
+      const child = await createBranch('child', a.id);
+      await checkRows(child.uri);
+      await waitUntil(() => diskBytes() <= 256 * MB, 'the caches are within the budget', 120_000);
+      assert((await resources()).caches.shared_size > 32 * MB);
+      await checkRows(child.uri);
+    }
+    await session.end();
   });
 });

@@ -1,0 +1,92 @@
+/**
+ * How the caches of a host stay within their disk budget: a pure decision.
+ *
+ * 1. Caches that are not in use are removed, least recently used first.
+ * 2. Caches in use evict pages: first those that have been idle for a minute, then the largest, down to a common limit.
+ */
+
+export interface CacheState {
+  readonly bytes: number;
+  /** The part that can be evicted while the cache is in use. The rest is WAL, unlogged tables and small files. */
+  readonly pageBytes: number;
+  readonly usedAtMs: number;
+  /** `pinned`: its compute is starting or stopping, or has crashed and may have left commits that no safekeeper has. */
+  readonly state: 'in use' | 'unused' | 'pinned';
+}
+
+export interface DiskState {
+  readonly budgetBytes: number;
+  readonly totalBytes: number;
+  readonly freeBytes: number;
+  /** With less free space, writes are rejected. */
+  readonly requiredBytes: number;
+  readonly isFull: boolean;
+}
+
+export interface CacheDecision<Cache> {
+  readonly removed: readonly Cache[];
+  /** For the `pageBytes` of each cache in use. */
+  readonly limits: ReadonlyMap<Cache, number>;
+}
+
+/** In a smaller cache, sessions would evict pages that other sessions are using. */
+export const LIMIT_BYTES_MIN = 64 * 1024 ** 2;
+/** Caches in use get this much of the budget, so that a cache at its limit survives its endpoint's suspend. */
+const IN_USE_SHARE = 0.9;
+/** Of the file system. Unused caches are removed to keep this much free, even within the budget. */
+const FREE_SHARE = 0.05;
+const IDLE_MS = 60_000;
+
+export function decideCaches<Cache extends CacheState>(
+  caches: readonly Cache[],
+  disk: DiskState,
+  nowMs: number,
+): CacheDecision<Cache> {
+  const oldestFirst = caches.toSorted((a, b) => a.usedAtMs - b.usedAtMs);
+  const { unused = [], 'in use': inUse = [] } = Object.groupBy(oldestFirst, ({ state }) => state);
+  const totalBytes = sum(caches, 'bytes');
+  const reachableBytes = totalBytes + disk.freeBytes - 2 * disk.requiredBytes;
+  const fixedBytes = sum(inUse, 'bytes') - sum(inUse, 'pageBytes');
+  const roomBytes = Math.min(disk.budgetBytes * IN_USE_SHARE, reachableBytes) - fixedBytes;
+  return { removed: chooseRemovals(unused, totalBytes, disk), limits: chooseLimits(inUse, roomBytes, nowMs) };
+}
+
+function chooseRemovals<Cache extends CacheState>(unused: Cache[], totalBytes: number, disk: DiskState): Cache[] {
+  if (disk.isFull && disk.freeBytes >= disk.requiredBytes) return unused; // It lacks inodes, for example.
+  const excessBytes = totalBytes - disk.budgetBytes;
+  const shortageBytes = Math.max(disk.totalBytes * FREE_SHARE, disk.requiredBytes) - disk.freeBytes;
+  let freedBytes = 0;
+  return unused.filter((cache) => {
+    // A disk that is nearly full of other files still keeps the newest cache.
+    const isSpared = cache === unused.at(-1) && !disk.isFull;
+    if (freedBytes >= excessBytes && (freedBytes >= shortageBytes || isSpared)) return false;
+    freedBytes += cache.bytes;
+    return true;
+  });
+}
+
+function chooseLimits<Cache extends CacheState>(inUse: Cache[], roomBytes: number, nowMs: number): Map<Cache, number> {
+  const limits = new Map<Cache, number>();
+  let excessBytes = sum(inUse, 'pageBytes') - roomBytes;
+  for (const cache of inUse) {
+    if (excessBytes <= 0 || nowMs - cache.usedAtMs < IDLE_MS) break;
+    const keptBytes = Math.min(cache.pageBytes, Math.max(cache.pageBytes - excessBytes, LIMIT_BYTES_MIN));
+    limits.set(cache, Math.max(keptBytes, LIMIT_BYTES_MIN));
+    excessBytes -= cache.pageBytes - keptBytes;
+    roomBytes -= keptBytes;
+  }
+  // Small caches keep what they have, and the others share the rest equally.
+  const others = inUse.filter((cache) => !limits.has(cache)).sort((a, b) => a.pageBytes - b.pageBytes);
+  let levelBytes = 0;
+  for (const [index, { pageBytes }] of others.entries()) {
+    levelBytes = roomBytes / (others.length - index);
+    if (pageBytes >= levelBytes) break;
+    roomBytes -= pageBytes;
+  }
+  for (const cache of others) limits.set(cache, Math.max(Math.floor(levelBytes), LIMIT_BYTES_MIN));
+  return limits;
+}
+
+function sum(caches: readonly CacheState[], field: 'bytes' | 'pageBytes'): number {
+  return caches.reduce((total, cache) => total + cache[field], 0);
+}

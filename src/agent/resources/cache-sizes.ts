@@ -1,0 +1,145 @@
+/**
+ * The disk space of each endpoint's directory. A directory is measured when the platform starts and when its compute
+ * stops. For a running compute, the counters of its page map extend the last measurement, and a small share of the time
+ * goes into new measurements, which find its WAL and temporary files.
+ */
+import { lstatSync } from 'node:fs';
+import { join } from 'node:path';
+import { setImmediate as yieldToOthers } from 'node:timers/promises';
+import { ASIDE_SUFFIX, listIfExists, readCacheMark } from '../../compute/pgdata/cache.ts';
+import type { CacheUse } from '../../compute/pgdata/page-map.ts';
+import { BLOCK_SIZE } from '../../postgres/page-size.ts';
+import type { CacheState } from './cache-decision.ts';
+
+export interface SizedComputes {
+  readonly all: ReadonlyMap<string, { cacheUse(): CacheUse | undefined }>;
+  /** Whether the endpoint's compute is starting, running or stopping. */
+  isInUse(endpointId: string): boolean;
+}
+
+export interface EndpointCache extends CacheState {
+  readonly endpointId: string;
+}
+
+interface Measurement {
+  readonly bytes: number;
+  readonly atMs: number;
+  /** What the page map had counted then. Undefined if no compute was running. */
+  readonly countedBytes: number | undefined;
+  /** Undefined if it is no cache that a start can use. */
+  readonly keptAtMs: number | undefined;
+}
+
+const STAT_BLOCK_BYTES = 512;
+const MEASURE_AGAIN_MS = 5_000;
+/** Of the time, for measuring running computes. */
+const MEASURING_SHARE = 0.02;
+
+export class CacheSizes {
+  readonly #computesDir: string;
+  readonly #computes: SizedComputes;
+  readonly #measurements = new Map<string, Measurement>();
+  readonly #changed: Set<string>;
+  /** By running endpoint: its counters, and when they last moved. */
+  readonly #activity = new Map<string, { readonly count: number; readonly atMs: number }>();
+  #pausedUntilMs = 0;
+
+  constructor(computesDir: string, computes: SizedComputes) {
+    this.#computesDir = computesDir;
+    this.#computes = computes;
+    this.#changed = new Set(listIfExists(computesDir).filter((name) => name.startsWith('ep-')));
+  }
+
+  /** The endpoint's compute has started or stopped, or some of its files were removed. */
+  noteChange(endpointId: string): void {
+    this.#changed.add(endpointId);
+    this.#activity.delete(endpointId);
+  }
+
+  /** Exact. */
+  async bytesOf(endpointId: string): Promise<number> {
+    if (this.#changed.has(endpointId) || this.#computes.isInUse(endpointId)) await this.#measure(endpointId);
+    return this.#measurements.get(endpointId)?.bytes ?? 0;
+  }
+
+  /** Measures the directories that have changed, and some of the running computes. */
+  async refresh(signal: AbortSignal): Promise<void> {
+    for (const endpointId of Array.from(this.#changed)) {
+      if (signal.aborted) return;
+      if (this.#computes.all.has(endpointId)) {
+        this.#changed.delete(endpointId);
+        this.#measurements.delete(endpointId); // It may be of the previous instance.
+      } else {
+        await this.#measure(endpointId);
+      }
+    }
+    const startMs = performance.now();
+    const measuredAtMs = (endpointId: string): number => this.#measurements.get(endpointId)?.atMs ?? -Infinity;
+    const due = [...this.#computes.all.keys()].filter((id) => startMs - measuredAtMs(id) >= MEASURE_AGAIN_MS);
+    for (const endpointId of due.sort((a, b) => measuredAtMs(a) - measuredAtMs(b) || 0)) {
+      if (this.#pausedUntilMs > startMs || signal.aborted) break;
+      const busyMs = await this.#measure(endpointId);
+      this.#pausedUntilMs = Math.max(this.#pausedUntilMs, startMs - 1_000) + busyMs / MEASURING_SHARE;
+    }
+  }
+
+  list(): EndpointCache[] {
+    const ids = new Set([...this.#measurements.keys(), ...this.#computes.all.keys()]);
+    return Array.from(ids, (endpointId): EndpointCache => {
+      const { bytes = 0, countedBytes, keptAtMs } = this.#measurements.get(endpointId) ?? {};
+      const use = this.#computes.all.get(endpointId)?.cacheUse();
+      if (use === undefined) {
+        const isKept = keptAtMs !== undefined && !this.#changed.has(endpointId) && !this.#computes.isInUse(endpointId);
+        return { endpointId, bytes, pageBytes: 0, usedAtMs: keptAtMs ?? 0, state: isKept ? 'unused' : 'pinned' };
+      }
+      const pageBytes = use.pages * BLOCK_SIZE;
+      const isMeasured = countedBytes !== undefined && !this.#changed.has(endpointId);
+      const estimateBytes = isMeasured ? bytes + countedBytesOf(use) - countedBytes : 0;
+      const usedAtMs = this.#usedAtMs(endpointId, use);
+      return { endpointId, bytes: Math.max(estimateBytes, pageBytes), pageBytes, usedAtMs, state: 'in use' };
+    });
+  }
+
+  #usedAtMs(endpointId: string, { hits, misses, writtenBeyond }: CacheUse): number {
+    const count = hits + misses + writtenBeyond;
+    if (this.#activity.get(endpointId)?.count !== count) this.#activity.set(endpointId, { count, atMs: Date.now() });
+    return this.#activity.get(endpointId)!.atMs;
+  }
+
+  /** Resolves to the milliseconds of work that it took. */
+  async #measure(endpointId: string): Promise<number> {
+    this.#changed.delete(endpointId);
+    const directory = join(this.#computesDir, endpointId);
+    const use = this.#computes.all.get(endpointId)?.cacheUse();
+    const keptAtMs = readCacheMark(directory)?.keptAtMs;
+    const { bytes, busyMs } = await allocatedBytes(directory);
+    const countedBytes = use && countedBytesOf(use);
+    if (bytes === 0) this.#measurements.delete(endpointId);
+    else this.#measurements.set(endpointId, { bytes, atMs: performance.now(), countedBytes, keptAtMs });
+    return busyMs;
+  }
+}
+
+function countedBytesOf({ pages, writtenBeyond }: CacheUse): number {
+  return (pages + writtenBeyond) * BLOCK_SIZE;
+}
+
+/** Without instances that are being removed. Relation files are sparse, so their lengths say nothing. */
+async function allocatedBytes(directory: string): Promise<{ bytes: number; busyMs: number }> {
+  const pending = listIfExists(directory).flatMap((name) =>
+    name.endsWith(ASIDE_SUFFIX) ? [] : `${directory}/${name}`,
+  );
+  let [bytes, busyMs] = [0, 0];
+  while (pending.length > 0) {
+    await yieldToOthers();
+    const startMs = performance.now();
+    for (let count = 0; count < 128 && pending.length > 0; count++) {
+      const path = pending.pop()!;
+      const status = lstatSync(path, { throwIfNoEntry: false });
+      bytes += (status?.blocks ?? 0) * STAT_BLOCK_BYTES;
+      if (status?.isDirectory() === true) for (const name of listIfExists(path)) pending.push(`${path}/${name}`);
+    }
+    busyMs += performance.now() - startMs;
+  }
+  return { bytes, busyMs };
+}

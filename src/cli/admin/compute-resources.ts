@@ -1,0 +1,35 @@
+/** The memory and disk space of computes, as `strata status` and `strata storage` show them. */
+import type { ComputeResources } from '../../api/v2/monitoring.ts';
+import { CliError } from '../../base/cli-error.ts';
+import { formatBytes, formatCount } from '../../base/format.ts';
+import type { ApiClient } from '../client/platform.ts';
+
+const TIMEOUT_MS = 3_000;
+
+/** Undefined if the platform does not answer, or runs an earlier version. */
+export async function readComputeResources(api: ApiClient): Promise<ComputeResources | undefined> {
+  try {
+    return await api.get<ComputeResources>('/compute_resources', TIMEOUT_MS);
+  } catch (error) {
+    if (error instanceof CliError) return undefined;
+    throw error;
+  }
+}
+
+export function describeCaches(caches: ComputeResources['caches']): string {
+  const { limit_size: limit, shared_size: shared, private_size: own } = caches;
+  return `${formatBytes(shared + own)} of ${formatBytes(limit)} (${formatBytes(shared)} shared, ${formatBytes(own)} private)`;
+}
+
+export function describeMemory(memory: ComputeResources['memory']): string {
+  const { limit_size: limit, reserved_size: reserved, used_size: used } = memory;
+  const events = [
+    [memory.waiting_wake_count, 'wake is waiting', 'wakes are waiting'],
+    [memory.early_suspend_count, 'early suspend', 'early suspends'],
+    [memory.rejected_wake_count, 'rejected wake', 'rejected wakes'],
+  ] as const;
+  return [
+    `${formatBytes(reserved)} of ${formatBytes(limit)} reserved, ${formatBytes(used)} in use`,
+    ...events.flatMap(([count, one, several]) => (count === 0 ? [] : formatCount(count, one, several))),
+  ].join('; ');
+}

@@ -1,0 +1,70 @@
+/**
+ * The size limit of a running compute's private pages: the configured one, or less while the host's disk budget is
+ * short. A compute that is far below its limit does no work for it.
+ */
+import type { Client } from 'pg';
+import type { Logger } from '../../base/log.ts';
+
+export interface CacheLimitOptions {
+  /** The shim has this limit from the start. */
+  readonly configuredBytes: number | undefined;
+  /** One of the platform's superuser. */
+  readonly session: () => Promise<Client>;
+  /** Aborts when the compute stops. */
+  readonly signal: AbortSignal;
+  readonly log: Logger;
+}
+
+/** Smaller changes of the limit are not sent to Postgres. */
+const TOLERANCE = 0.03;
+
+export class CacheLimit {
+  readonly #options: CacheLimitOptions;
+  readonly #needed = Promise.withResolvers<void>();
+  #bytes: number | undefined;
+  #isTrimming = false;
+  #isTrimDue = false;
+
+  constructor(options: CacheLimitOptions) {
+    this.#options = options;
+    this.#bytes = options.configuredBytes;
+    if (this.#bytes !== undefined) this.#needed.resolve();
+  }
+
+  /** Resolves when the cache first has a limit. */
+  get needed(): Promise<void> {
+    return this.#needed.promise;
+  }
+
+  /** Undefined: there is none yet. */
+  get bytes(): number | undefined {
+    return this.#bytes;
+  }
+
+  /** `usedBytes`: the size of the compute's directory. */
+  set(budgetedBytes: number, usedBytes: number): void {
+    const bytes = Math.min(budgetedBytes, this.#options.configuredBytes ?? Infinity);
+    const previous = this.#bytes;
+    const isSame = previous === undefined ? usedBytes < bytes / 2 : Math.abs(bytes - previous) <= previous * TOLERANCE;
+    if (!isSame) {
+      this.#bytes = bytes;
+      this.#needed.resolve();
+    }
+    if (!isSame || this.#isTrimDue) this.trim();
+  }
+
+  /** Has the shim take the limit, and evict what exceeds it or the limit of its base (shim/clean.c). */
+  trim(): void {
+    const { session, signal, log } = this.#options;
+    this.#isTrimDue = this.#isTrimming;
+    if (this.#isTrimming || signal.aborted) return;
+    this.#isTrimming = true;
+    void session()
+      .then((client) => client.query(`SELECT pg_read_file('strata-pages/trim/${this.#bytes ?? 0}')`))
+      .catch((error: unknown) => {
+        this.#isTrimDue = true;
+        log.debug({ err: error }, 'could not apply the cache limit yet');
+      })
+      .finally(() => (this.#isTrimming = false));
+  }
+}

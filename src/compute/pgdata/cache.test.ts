@@ -1,0 +1,29 @@
+import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, test } from 'node:test';
+import { keepCache, newInstance, removeKeptCache, takeCache } from './cache.ts';
+
+const root = mkdtempSync(join(tmpdir(), 'strata-kept-caches-'));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+const key = { timelineId: '0'.repeat(32), endLsn: 8, fullVersion: '17.5' };
+
+function keep(name: string): string {
+  const folder = join(root, name);
+  mkdirSync(folder, { recursive: true });
+  keepCache(folder, newInstance(folder), key);
+  return folder;
+}
+
+test('a kept cache is removed whole, and one that a start has taken is not', async () => {
+  const [old, other, running] = [keep('old'), keep('other'), keep('running')];
+  assert.notEqual(takeCache(running, key), undefined);
+  const removal = removeKeptCache(old);
+  assert.equal(takeCache(old, key), undefined);
+  assert.deepEqual([await removal, await removeKeptCache(running)], [true, false]);
+  assert.deepEqual(readdirSync(old), []);
+  assert.equal(readdirSync(running).length, 1);
+  assert.notEqual(takeCache(other, key), undefined);
+});
