@@ -156,7 +156,7 @@ describe('retention', () => {
     for (const computes of [join(platform.dataDir, 'computes'), join(platform.runDir, 'computes')]) {
       for (const endpoint of existsSync(computes) ? readdirSync(computes) : []) {
         const caches = readdirSync(join(computes, endpoint)).map((name) => join(computes, endpoint, name));
-        for (const cache of caches) rmSync(cache, { recursive: true });
+        for (const cache of caches) rmSync(cache, { recursive: true, force: true });
       }
     }
     assert.equal(await platform.psql('SELECT count(*), sum(hashtext(pad)) FROM t'), expected, 'from nothing');
