@@ -66,7 +66,7 @@ function originalPages(range: PageRange): Buffer {
 }
 
 /** Whether the block differs between the base and the start of the computes that are checked. */
-const isChanged = (block: number): boolean => block % 41 < 2 || block % 1000 > 950;
+const isChanged = (block: number): boolean => block % 41 < 2 || block % 1000 > 500;
 
 /** At the base's LSN, changed blocks have other bytes. */
 function withBasePages(atStart: (range: PageRange) => Buffer): (range: PageRange) => Buffer {
@@ -264,7 +264,7 @@ test(`nor with a base that other computes fill until they are killed (seed ${see
 
 test(`nor when pages leave both the base and the compute's file (seed ${seed})`, async (t) => {
   const limits = { limit: 100, baseLimit: 300 };
-  t.diagnostic(await stress({ name: 'base-limit', blocks: 2000, rounds: 2, fault: () => 'none', ...limits }));
+  t.diagnostic(await stress({ name: 'base-limit', blocks: 3000, rounds: 2, fault: () => 'none', ...limits }));
 });
 
 test(`nor when the pageserver lies, stalls and hangs up (seed ${seed})`, async (t) => {
