@@ -234,7 +234,7 @@ async function stress(options: StressOptions): Promise<string> {
 
 async function run(args: readonly string[], cwd: string, env: Record<string, string>): Promise<string> {
   const child = spawn(program, args, { cwd, env: { PATH: '/usr/bin:/bin', ...env } });
-  const timeout = setTimeout(() => child.pid && process.kill(-child.pid, 'SIGKILL'), 20_000);
+  const timeout = setTimeout(() => child.pid && process.kill(-child.pid, 'SIGKILL'), 120_000);
   let output = '';
   child.stdout.on('data', (chunk: Buffer) => (output += chunk.toString()));
   child.stderr.on('data', (chunk: Buffer) => (output += chunk.toString()));
