@@ -24,6 +24,7 @@ import { ingest } from './ingest.ts';
 import { formatTable, type Row } from './measure.ts';
 import { merging } from './merging.ts';
 import { nestedBranches } from './nested-branches.ts';
+import { newBranch } from './new-branch.ts';
 import { load, requirePgbench } from './pgbench.ts';
 import { pool } from './pool.ts';
 import { redo } from './redo.ts';
@@ -64,6 +65,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   ingest,
   'get-page': getPage,
   'nested-branches': nestedBranches,
+  'new-branch': newBranch,
   changes,
   merging,
   scale: sizes,
@@ -106,7 +108,8 @@ const {
   .parse()
   .opts<Options>();
 const platformNames = names.filter((name) => name in QUESTIONS);
-if (platformNames.length > 0 || ['space', 'way-in', 'pool'].some((name) => names.includes(name))) requirePgbench();
+if (platformNames.length > 0 || ['space', 'way-in', 'pool', 'new-branch'].some((name) => names.includes(name)))
+  requirePgbench();
 const env = syncDelay === 0 ? {} : slowDisk(syncDelay);
 const scale = quick ? 5 : 20;
 const rows: Row[] = [];

@@ -2,10 +2,16 @@
  * A platform under measurement: the test suite's platform, with the ways in that a benchmark needs.
  */
 import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
 import { Client } from 'pg';
+import { PageClient } from '../src/api/pages.ts';
+import type { Branch } from '../src/api/v2/branches.ts';
+import { signToken } from '../src/base/trust/identity.test-data.ts';
+import { type Lsn, parseLsn } from '../src/postgres/lsn.ts';
 import { TestPlatform, withoutVerification } from '../test/harness/platform.ts';
 import { elapsedMs } from './measure.ts';
 
@@ -13,6 +19,17 @@ import { elapsedMs } from './measure.ts';
 const IDLE_LOOK_MS = 12_000;
 /** Of a core, by all processes of storage together. */
 const IDLE_SHARE = 0.03;
+
+export interface BenchedBranch {
+  readonly id: string;
+  readonly uri: string;
+  readonly startLsn: Lsn;
+}
+
+interface CreatedBranch {
+  readonly branch: Branch;
+  readonly connection_uris: readonly { readonly connection_uri: string }[];
+}
 
 export class BenchedPlatform {
   readonly #platform: TestPlatform;
@@ -149,10 +166,45 @@ export class BenchedPlatform {
 
   /** Milliseconds that the parts of all starts of computes have taken so far. */
   async startPartsMs(): Promise<ReadonlyMap<string, number>> {
-    const headers = { authorization: `Bearer ${this.#platform.apiKey}` };
-    const text = await (await fetch(`http://127.0.0.1:${this.httpPort}/metrics`, { headers })).text();
+    const text = await this.#metrics();
     const sums = text.matchAll(/^strata_compute_start_part_duration_seconds_sum\{.*part="(\w+)".*\} (\S+)$/gm);
     return new Map(Array.from(sums, ([, part, seconds]) => [part!, Number(seconds) * 1000]));
+  }
+
+  /** How many pages the pageserver has sent to computes so far. */
+  async pagesServed(): Promise<number> {
+    const match = /^strata_pages_read_total(?:\{.*\})? (\S+)$/m.exec(await this.#metrics());
+    assert(match !== null, 'the metrics count the pages that were served');
+    return Number(match[1]);
+  }
+
+  async #metrics(): Promise<string> {
+    const headers = { authorization: `Bearer ${this.#platform.apiKey}` };
+    return (await fetch(`http://127.0.0.1:${this.httpPort}/metrics`, { headers })).text();
+  }
+
+  /** Allocated bytes of all the platform's files, including compute caches outside the data directory. */
+  async diskBytes(): Promise<number> {
+    const { dataDir, runDir } = this.#platform;
+    // du fails when a file is removed while it runs, but still prints its totals.
+    const { stdout } = await promisify(execFile)('sh', ['-c', 'du -scB1 "$@" || true', 'du', dataDir, runDir]);
+    return Number.parseInt(stdout.trimEnd().split('\n').at(-1)!, 10);
+  }
+
+  connect(connectionString: string): Promise<Client> {
+    return this.#platform.connect(connectionString);
+  }
+
+  /** Connects to the page service for the timeline of the first branch. */
+  async connectToPages(): Promise<PageClient> {
+    const { branches } = (await this.#platform.api('GET', `/projects/${this.#projectId}/branches`)).body as {
+      branches: Branch[];
+    };
+    const timelineId = branches.find((branch) => branch.default)!.timeline_id;
+    const token = await signToken(this.#platform.platformSecret, { scope: 'control' });
+    const log = readFileSync(join(this.#platform.dataDir, 'logs', 'pageserver.log'), 'utf8');
+    const port = Number([...log.matchAll(/pagePort\D+(\d+)/g)].at(-1)?.[1]);
+    return PageClient.connect({ host: '127.0.0.1', port, token, timelineId });
   }
 
   async cli(args: readonly string[]): Promise<void> {
@@ -182,7 +234,23 @@ export class BenchedPlatform {
 
   /** Of a new branch; its connection string. */
   async createEndpoint(name: string): Promise<string> {
-    return (await this.#create(name, [{ type: 'read_write' }])).connection_uris[0]!.connection_uri;
+    return (await this.createBranchWithEndpoint(name)).uri;
+  }
+
+  async createBranchWithEndpoint(name: string): Promise<BenchedBranch> {
+    const { branch, connection_uris: uris } = await this.#create(name, [{ type: 'read_write' }]);
+    return { id: branch.id, uri: uris[0]!.connection_uri, startLsn: parseLsn(branch.parent_lsn!) };
+  }
+
+  /** Deletes the branch and all pages that computes share, so that the next branch finds none. */
+  async removeBranch({ id }: BenchedBranch): Promise<void> {
+    const { status, body } = await this.#platform.api('DELETE', `/projects/${this.#projectId}/branches/${id}`);
+    if (status !== 200) throw new Error(`deleting ${id}: ${status} ${JSON.stringify(body)}`);
+    for (const parent of [this.#platform.dataDir, this.#platform.runDir]) {
+      const bases = join(parent, 'computes', 'bases');
+      for (const name of existsSync(bases) ? readdirSync(bases) : [])
+        rmSync(join(bases, name), { recursive: true, force: true });
+    }
   }
 
   /** Of the branch that writes; its connection string. */
@@ -191,14 +259,11 @@ export class BenchedPlatform {
     return (await this.#platform.cli(['connection-string', id])).stdout.trim();
   }
 
-  async #create(
-    name: string,
-    endpoints: readonly object[],
-  ): Promise<{ connection_uris: { connection_uri: string }[] }> {
+  async #create(name: string, endpoints: readonly object[]): Promise<CreatedBranch> {
     const path = `/projects/${this.#projectId}/branches`;
     const { status, body } = await this.#platform.api('POST', path, { branch: { name }, endpoints });
     if (status !== 201) throw new Error(`creating ${name}: ${status} ${JSON.stringify(body)}`);
-    return body as { connection_uris: { connection_uri: string }[] };
+    return body as CreatedBranch;
   }
 
   /** Process ids. */
