@@ -216,6 +216,12 @@ bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, c
 
 /* --- evicting --- */
 
+bool base_has_spare_room(uint32_t count)
+{
+	uint32_t limit = atomic_load(&base->limit);
+	return limit == 0 || (atomic_load(&base->evictions) == 0 && atomic_load(&base->pages) + count <= limit);
+}
+
 /* Only the evicting process empties pages, so the pages are still filled. Returns how many were freed. */
 static uint32_t punch(uint32_t first, uint32_t count)
 {

@@ -65,6 +65,8 @@ bool evict_has_room(uint32_t count)
 	return map_use == NULL || map_use->limit == 0 || atomic_load(&map_use->pages) + count <= map_use->limit;
 }
 
+bool evict_has_spare_room(uint32_t count) { return evict_has_room(count) && (map_use == NULL || atomic_load(&map_use->evictions) == 0); }
+
 void evict_count_reads(uint32_t pages, uint32_t missed)
 {
 	reads += pages;

@@ -33,6 +33,8 @@
 #define MAX_SKIP 4096
 #define SMALL_STEP 32
 #define SMALL_FILE 16
+/* A chunk is MAX_RUN aligned blocks. Fetching one costs about as much as twice this many single pages. */
+#define DENSE_RUNS 6
 #define MAX_ASKED_PAGES (2 * MAX_RUN)
 
 struct open_file open_files[MAX_TRACKED_FD];
@@ -54,6 +56,7 @@ static uint64_t ring_generation;
 static uint32_t last_request_id;
 static int64_t no_prefetch_before_ms;
 static char refusal[256];
+bool fetches_exactly;
 
 /* Aligned for descriptors opened with O_DIRECT. */
 static uint8_t buffer[MAX_RUN * PAGE_SIZE_BYTES] __attribute__((aligned(4096)));
@@ -490,7 +493,8 @@ static uint32_t first_wanted(const struct map_entry *entry, uint32_t first, uint
 /*
  * How many pages from this miss on are worth fetching. A miss that goes on where the last fetch of this descriptor ended doubles its length;
  * so does one after blocks that are all here or coming (in shared buffers, or fetched by others). A small step forward keeps the
- * length: parallel workers share out one scan in small pieces. Anything else begins anew with what is needed.
+ * length: parallel workers share out one scan in small pieces. After a larger step, the length of the last piece predicts
+ * that of the next. Anything else begins anew with what is needed.
  */
 static uint32_t next_run(const struct open_file *file, uint32_t block, bool continues_read)
 {
@@ -499,6 +503,8 @@ static uint32_t next_run(const struct open_file *file, uint32_t block, bool cont
 		uint32_t between = file->miss_end;
 		while (between < block && !is_missing(pages_place(file->entry, between)))
 			between++;
+		if (file->streak >= SMALL_STEP)
+			return file->streak < MAX_RUN ? file->streak : MAX_RUN;
 		if (between < block)
 			return block - file->miss_end <= SMALL_STEP ? file->run : 1;
 		doubles = true;
@@ -508,6 +514,42 @@ static uint32_t next_run(const struct open_file *file, uint32_t block, bool cont
 	if (!doubles || file->run < least)
 		return least;
 	return file->run * 2 > MAX_RUN ? MAX_RUN : file->run * 2;
+}
+
+/*
+ * True when so many separate runs of the block's chunk are here that its other pages will probably be read too. A scan
+ * leaves only one or two runs. The page states record what all backends have read, and the base what other computes
+ * have. Small files, such as catalogs, have no chunks, so that a wake fetches no more. Nor does a cache that is short
+ * of room, where the pages would evict others.
+ */
+static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum page_place missing)
+{
+	bool has_room = missing == MISSING_FROM_BASE ? base_has_spare_room(MAX_RUN) : evict_has_spare_room(MAX_RUN);
+	if (fetches_exactly || entry->blocks < 2 * MAX_RUN || !has_room)
+		return false;
+	uint32_t first = block - block % MAX_RUN, end = map_within(entry, first + MAX_RUN), runs = 0, gained = 0;
+	bool was_missing = true;
+	for (uint32_t each = first; each < end; each++) {
+		enum page_place place = pages_place(entry, each);
+		runs += was_missing && !is_missing(place);
+		gained += place == missing;
+		was_missing = is_missing(place);
+	}
+	return runs >= DENSE_RUNS && gained >= MAX_RUN / 4;
+}
+
+/* One request for the whole chunk is cheaper than one per gap. It is not claimed, so nobody else waits for it. */
+static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint32_t block, enum page_place missing, int64_t deadline_ms)
+{
+	uint32_t first = block - block % MAX_RUN;
+	enum wire_result result = WIRE_OK;
+	while (result == WIRE_OK && ring_length == MAX_ASKED)
+		result = receive_prefetched(deadline_ms);
+	if (result == WIRE_OK)
+		result = ask(fd, entry, first, map_within(entry, first + MAX_RUN) - first, missing, false, deadline_ms);
+	while (result == WIRE_OK && ring_length > 0)
+		result = receive_prefetched(deadline_ms);
+	return result;
 }
 
 /* One attempt at the absent block `block` and those after it. */
@@ -529,6 +571,12 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 			limit = end - block < MAX_RUN ? end - block : MAX_RUN;
 		limit = map_within(entry, block + limit) - block;
 		enum page_place missing = pages_place(entry, block);
+		if (limit < MAX_RUN / 4 && is_missing(missing) && is_chunk_dense(entry, block, missing)) {
+			/* If the block is still missing afterwards, it is fetched below, where errors are reported. */
+			if ((result = fetch_chunk(fd, entry, block, missing, deadline_ms)) != WIRE_OK)
+				return result;
+			missing = pages_place(entry, block);
+		}
 		uint32_t count = is_missing(missing) ? claim_run(entry, block, limit, missing) : 0;
 		if (count == 0)
 			return WIRE_OK;

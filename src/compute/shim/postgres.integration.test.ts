@@ -167,7 +167,7 @@ test('pages that the platform asks for ahead are there when it reads them; other
       `select sum(aid) from accounts where ctid = any ('{${blocks.map((block) => `"(${block},1)"`).join()}}')`,
     );
   const blocks = Array.from({ length: 100 }, (_, at) => 5 + at * 9);
-  await rowsIn(blocks.map((block) => block + 4)); // with all that the statement needs of the catalogs
+  await rowsIn(blocks.map((_, at) => blocks[at % 3]! + 4)); // with all that the statement needs of the catalogs
   const asked = server.requestCount + blocks.length;
   await client.query(`LOAD 'strata: fetch ${file} ${blocks.flatMap((block) => [block, block + 1]).join(' ')}'`);
   assert.equal(server.requestCount, asked);
@@ -180,6 +180,31 @@ test('pages that the platform asks for ahead are there when it reads them; other
   await client.query('create role somebody; set session authorization somebody');
   await assert.rejects(client.query(`LOAD 'strata: fetch ${file} 0 1'`), { code: '42501' });
   await stop(running);
+});
+
+test('random reads fetch single pages, and their whole chunk once they are dense, unless the cache lacks room', async () => {
+  for (const [extra, densePages] of [
+    [{}, 128],
+    [{ STRATA_CACHE_SIZE: String(1024 ** 2) }, 1],
+  ] as const) {
+    const running = await startCold(extra);
+    const other = await connectTo(running.cluster);
+    const pagesFetchedFor = async (client: Client, block: number): Promise<number> => {
+      const before = server.pageCount;
+      const aid = await one(client, `select max(aid) from accounts where ctid in ('(${block},1)', '(${block},2)')`);
+      assert.equal(Math.floor((Number(aid) - 1) / 61), block);
+      return server.pageCount - before;
+    };
+    // Each session first reads what it needs of the catalogs. Falling block numbers never look like a scan.
+    for (const client of [running.client, other]) await pagesFetchedFor(client, 900);
+    for (const block of [380, 360, 340]) assert.equal(await pagesFetchedFor(running.client, block), 1);
+    for (const block of [320, 300, 280]) assert.equal(await pagesFetchedFor(other, block), 1);
+    assert.equal(await pagesFetchedFor(running.client, 270), densePages);
+    assert.equal(await pagesFetchedFor(other, 256), densePages === 1 ? 1 : 0);
+    assert.equal(await pagesFetchedFor(other, 250), 1, 'the chunk before it is not dense');
+    await other.end();
+    await stop(running);
+  }
 });
 
 test('pages arrive once: a second read asks for nothing, nor does a start on the kept files', async () => {

@@ -247,6 +247,7 @@ struct open_file {
 	const struct map_entry *entry; /* NULL: not one */
 	int flags;                     /* of open */
 	uint32_t read_end;             /* the block after the last read */
+	uint32_t streak;               /* blocks that were read consecutively up to read_end */
 	uint32_t miss_end;             /* the block after the last fetch that a read caused */
 	uint32_t run;                  /* pages of that fetch */
 	struct file_key key;           /* with no_entry: which file it is */
@@ -287,6 +288,9 @@ int pages_ensure(int fd, uint32_t first, uint32_t end);
 bool pages_stayed(int fd);
 /* The same as pages_ensure, but all blocks are in the file, and none leaves as long as there is a hold (evict_hold). */
 int pages_keep(int fd, uint32_t first, uint32_t end);
+
+/* Set by a process whose misses do not predict further reads. It never fetches whole chunks. */
+extern bool fetches_exactly;
 
 /* Asks for those of blocks [first, end) that are absent, without waiting and without claims. */
 void pages_prefetch(int fd, uint32_t first, uint32_t end);
@@ -331,6 +335,8 @@ uint64_t base_lsn(void);
 enum page_place base_place(const struct map_entry *entry, uint32_t block);
 /* Stores pages that were fetched at base_lsn. Signals are blocked. */
 bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, const uint8_t *pages);
+/* Like evict_has_spare_room. */
+bool base_has_spare_room(uint32_t count);
 /* Evicts about `most` pages at most, if the base exceeds its limit. Signals are blocked. */
 void base_evict(uint32_t most);
 /* True when pages from this offset on may be in the base. The next two functions require it. */
@@ -356,6 +362,8 @@ void evict_resume(void);
 void evict_surplus(void);
 /* For so many pages that nobody needs yet: those that somebody reads are not to leave for them. */
 bool evict_has_room(uint32_t count);
+/* The same, and no page has been evicted yet: each eviction leaves some room, which is not spare. */
+bool evict_has_spare_room(uint32_t count);
 
 /* --- clean.c --- */
 

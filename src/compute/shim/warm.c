@@ -109,6 +109,7 @@ void warm_load(void)
 	uint32_t first, count;
 	if (getenv("STRATA_WARM_PAGES") == NULL)
 		return;
+	fetches_exactly = true;
 	prctl(PR_SET_PDEATHSIG, SIGTERM);
 	if (chdir(config.data_dir) != 0 || nice(10) == -1)
 		_exit(1);

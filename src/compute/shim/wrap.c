@@ -274,6 +274,7 @@ static int before_read(int fd, off_t offset, size_t length)
 	uint32_t first = first_block(offset), end = end_block(offset, length);
 	if (pages_ensure(fd, first, end) != 0)
 		return -1;
+	file->streak = (first == file->read_end ? file->streak : 0) + (end - first);
 	file->read_end = end;
 	return 0;
 }
