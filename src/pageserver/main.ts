@@ -16,6 +16,7 @@ import { Indexed, lsnAtTime } from './timeline/indexed-timeline.ts';
 import { slotLsnsAt } from './ingest/decoding-files.ts';
 import { pageserverMethods } from './serve/methods.ts';
 import { PageService } from './serve/page-service.ts';
+import { PageThreads } from './serve/page-threads.ts';
 import { Repairs } from './serve/repair.ts';
 import { stateMetrics } from './serve/state-metrics.ts';
 import { replayValue } from './timeline/replay.ts';
@@ -162,6 +163,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       timelines,
       log,
       repair: timelines.repair,
+      threads: new PageThreads(log),
     });
     receiver.start();
     const looked =
@@ -184,6 +186,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
         letGo: async () => {
           await timelines.rest();
           await compactor.rest();
+          await pages.rest();
         },
         // Its caches are many small pieces.
         collected: () =>

@@ -12,7 +12,7 @@ import type { Key, KeyRange } from '../key.ts';
 import { BlockCache } from './block-cache.ts';
 import { BLOCK_TYPE, decodeBlock, LayerAbsentError, LayerDamagedError } from './block.ts';
 import type { Memory } from './block.ts';
-import type { Chain, ValueSource } from './chain.ts';
+import type { Collector, ValueSource } from './chain.ts';
 import { GenerationCache } from './generation-cache.ts';
 import type { KeyBlock } from './key-block.ts';
 import { decodeFooter, decodeIndex, LAYER_FOOTER_BYTES } from './layer-format.ts';
@@ -24,6 +24,8 @@ import type { PartialLayer } from './partial-layer.ts';
 const BLOCKS_PER_LAYER_MAX = 2 ** 24;
 /** A stored block is looked at once: all up to this size come to the same memory, one after the other. */
 const READ_MEMORY_BYTES = 256 * 1024;
+
+let layerCount = 0;
 
 export interface LayerCacheOptions {
   readonly blockBytesMax: number;
@@ -40,7 +42,6 @@ export class LayerCache {
   readonly #open = new Set<LayerFile>();
   /** Counted up from time to time (eviction.ts), so that a layer can tell cheaply when it was used. */
   tick = 0;
-  #layerCount = 0;
 
   constructor(options: LayerCacheOptions) {
     this.blocks = new BlockCache(options.blockBytesMax * 0.75);
@@ -51,10 +52,6 @@ export class LayerCache {
   clear(): void {
     this.blocks.clear();
     this.keyBlocks.clear();
-  }
-
-  nextLayerNumber(): number {
-    return ++this.#layerCount;
   }
 
   opened(layer: LayerFile): void {
@@ -101,11 +98,11 @@ export class LayerFile implements ValueSource {
     this.path = path;
     this.description = description;
     this.#cache = cache;
-    this.#number = cache.nextLayerNumber();
+    this.#number = ++layerCount;
     this.usedAtTick = cache.tick;
   }
 
-  collect(key: Key, lsn: Lsn, floor: Lsn, chain: Chain): boolean {
+  collect(key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean {
     const { history, newest } = this.#opened();
     if (!newest.isEmpty && newest.collect(key, lsn, floor, chain)) return true;
     return history.collect(key, lsn, floor, chain);

@@ -15,7 +15,7 @@ import assert from 'node:assert/strict';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { compareKeys } from '../key.ts';
 import type { Key, KeyRange } from '../key.ts';
-import type { Chain } from './chain.ts';
+import type { Collector } from './chain.ts';
 import type { LayerFile } from './layer-file.ts';
 
 interface Run {
@@ -81,7 +81,7 @@ export class LayerMap {
   }
 
   /** As ValueSource.collect, over all layers. */
-  collect(key: Key, lsn: Lsn, floor: Lsn, chain: Chain): boolean {
+  collect(key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean {
     const image = this.#imageAtOrBelow(key, lsn, floor);
     const deltaFloor = image === undefined ? floor : image.description.lsnStart;
     const deltas = this.#deltas;

@@ -7,7 +7,7 @@ import { compareKeys } from '../key.ts';
 import type { Key, KeyRange } from '../key.ts';
 import { BLOCK_TYPE, decodeBlock, LayerDamagedError } from './block.ts';
 import type { Memory } from './block.ts';
-import type { Chain } from './chain.ts';
+import type { Collector, StoredValues } from './chain.ts';
 import type { BlockCache } from './block-cache.ts';
 import type { GenerationCache } from './generation-cache.ts';
 import type { KeyBlock } from './key-block.ts';
@@ -37,7 +37,7 @@ export interface SectionSource {
   readonly read: (offset: number, length: number) => Buffer;
 }
 
-export class LayerSection {
+export class LayerSection implements StoredValues {
   readonly #index: SectionIndex;
   readonly #source: SectionSource;
   /** Block n is known to the caches as this + n. */
@@ -56,7 +56,7 @@ export class LayerSection {
   }
 
   /** As ValueSource.collect. */
-  collect(key: Key, lsn: Lsn, floor: Lsn, chain: Chain): boolean {
+  collect(key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean {
     const { firstKeys, firstLsns } = this.#index;
     let number = lastBlockAtOrBelow(firstKeys, firstLsns, key, lsn);
     for (; number >= 0; number--) {
@@ -68,11 +68,29 @@ export class LayerSection {
         const entryLsn = block.lsns[entry]!;
         if (entryLsn > lsn) continue;
         if (entryLsn <= floor) return chain.reachFloor();
-        if (chain.push(this.#value(block, entry, this.#valueBlock(block, entry)), entryLsn)) return true;
+        if (chain.pushStored(this, block, entry)) return true;
       }
       if (at > 0) return false;
     }
     return false;
+  }
+
+  valueAt(keys: KeyBlock, entry: number): Buffer {
+    return this.#value(keys, entry, this.#valueBlock(keys, entry));
+  }
+
+  blockId(number: number): number {
+    return this.#cacheKeyStart + number;
+  }
+
+  storedBlock(number: number): Buffer {
+    const { path, read } = this.#source;
+    const { valueBlockOffsets, valueBlockLengths } = this.#index;
+    const offset = valueBlockOffsets[number];
+    if (offset === undefined) {
+      throw new LayerDamagedError(path, 0, `an entry refers to value block ${number} of ${valueBlockOffsets.length}`);
+    }
+    return read(offset, valueBlockLengths[number]!);
   }
 
   /**
@@ -153,18 +171,13 @@ export class LayerSection {
   #valueBlock(block: KeyBlock, entry: number): Buffer {
     const number = block.valueBlocks[entry]!;
     const { blocks } = this.#source;
-    const cacheKey = this.#cacheKeyStart + number;
+    const cacheKey = this.blockId(number);
     return blocks.get(cacheKey) ?? blocks.load(cacheKey, (memory) => this.#readValueBlock(number, memory));
   }
 
   #readValueBlock(number: number, memory: Memory): Buffer {
-    const { path, read } = this.#source;
-    const { valueBlockOffsets, valueBlockLengths } = this.#index;
-    const offset = valueBlockOffsets[number];
-    if (offset === undefined) {
-      throw new LayerDamagedError(path, 0, `an entry refers to value block ${number} of ${valueBlockOffsets.length}`);
-    }
-    return decodeBlock(read(offset, valueBlockLengths[number]!), BLOCK_TYPE.values, path, offset, memory);
+    const block = this.storedBlock(number);
+    return decodeBlock(block, BLOCK_TYPE.values, this.#source.path, this.#index.valueBlockOffsets[number]!, memory);
   }
 }
 

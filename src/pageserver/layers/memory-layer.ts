@@ -24,7 +24,7 @@ import type { WalBlock, WalRecord } from '../../postgres/wal/record.ts';
 import { compareKeys, KEY_KIND } from '../key.ts';
 import type { Key, KeyRange } from '../key.ts';
 import { clearRecordLinks, needsNoPrior, RECORD_HEADER_BYTES, writeRecordHeader } from '../value.ts';
-import type { Chain, ValueSource } from './chain.ts';
+import type { Collector, ValueSource } from './chain.ts';
 import { ARENA_BYTES_MAX, letGo, takeArena } from './arena.ts';
 import type { Arena } from './arena.ts';
 import { copyBytes } from './copy-bytes.ts';
@@ -160,7 +160,7 @@ export class MemoryLayer implements ValueSource {
     this.#newestLsn = lsn;
   }
 
-  collect(key: Key, lsn: Lsn, floor: Lsn, chain: Chain): boolean {
+  collect(key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean {
     const row = this.#keys.find(key.kind, key.spc, key.db, key.rel, key.fork, key.blk);
     if (row === NO_ROW) return false;
     for (let entry = this.#keys.newestOf(row); entry !== NONE; entry = olderThan(this.#arenas, entry)) {

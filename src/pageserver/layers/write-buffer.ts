@@ -8,8 +8,9 @@ export class WriteBuffer {
   /** How many there are. */
   length = 0;
 
-  constructor(sizeBytes: number) {
-    this.bytes = Buffer.allocUnsafeSlow(sizeBytes);
+  /** `memory` is a buffer to reuse, or the size of a new one. */
+  constructor(memory: Buffer | number) {
+    this.bytes = typeof memory === 'number' ? Buffer.allocUnsafeSlow(memory) : memory;
     this.view = viewOf(this.bytes);
   }
 

@@ -25,7 +25,6 @@
  *                                                                        u8 flags, u8 pad}[count]
  */
 
-import { maxAlign } from '../../postgres/lsn.ts';
 import {
   BLOCK_SIZE,
   ITEM_ID_SIZE,
@@ -59,7 +58,6 @@ import {
   CID,
   COMBOCID,
   CTID,
-  HOFF,
   INFOMASK,
   INFOMASK2,
   TUPLE_HEADER_SIZE,
@@ -213,8 +211,8 @@ function addTuples(page: Buffer, record: WalRecord, block: WalBlock, count: numb
 function fillPage(page: Buffer, record: WalRecord, block: WalBlock, count: number): void {
   const { sourceView: from, xid } = record;
   const to = viewOf(page);
-  const start = record.sourceOffset + block.dataOffset;
-  const end = start + block.dataLength;
+  const start = (record.sourceOffset + block.dataOffset) | 0;
+  const end = (start + block.dataLength) | 0;
   const ctidBlock = ((block.blk & 0xffff) << 16) | (block.blk >>> 16);
   let at = start;
   let lower = PAGE_HEADER_SIZE;
@@ -225,7 +223,7 @@ function fillPage(page: Buffer, record: WalRecord, block: WalBlock, count: numbe
     const bodyLength = at + 2 <= end ? from.getUint16(at, true) : 0;
     if (body + bodyLength > end) throw new PageError(`tuple ${item} of ${count} extends past the record's data`);
     const length = TUPLE_HEADER_SIZE + bodyLength;
-    upper -= maxAlign(length);
+    upper -= (length + 7) & ~7;
     if (lower + ITEM_ID_SIZE > upper || item > MAX_HEAP_TUPLES_PER_PAGE) {
       throw new PageError(`a tuple of ${length} bytes does not fit at item ${item}`);
     }
@@ -233,10 +231,9 @@ function fillPage(page: Buffer, record: WalRecord, block: WalBlock, count: numbe
     lower += ITEM_ID_SIZE;
     to.setUint32(upper + XMIN, xid, true);
     to.setUint32(upper + CTID, ctidBlock, true);
-    to.setUint16(upper + CTID + 4, item, true);
-    to.setUint16(upper + INFOMASK2, from.getUint16(at + 2, true), true);
-    to.setUint16(upper + INFOMASK, from.getUint16(at + 4, true) & ~COMBOCID, true);
-    to.setUint8(upper + HOFF, from.getUint8(at + 6));
+    // The offset number and infomask2; then infomask, hoff and a byte that the body overwrites.
+    to.setInt32(upper + CTID + 4, item | (from.getUint16(at + 2, true) << 16), true);
+    to.setInt32(upper + INFOMASK, (from.getInt32(at + 3, true) >>> 8) & ~COMBOCID, true);
     copyBytes(from, body, to, upper + TUPLE_HEADER_SIZE, bodyLength);
     at = body + bodyLength;
   }

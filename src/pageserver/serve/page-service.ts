@@ -3,12 +3,13 @@
  *
  * A connection is for one timeline, whose token it must show. Its requests are answered in order; one whose LSN is not ingested yet holds
  * up those after it. Pages are read and answered without a promise, one write for each response; after SLICE_MS, or when the client does
- * not take what was written, others come first. A large response is made in pieces: between them others come first when it took long, and this
- * client's socket when it has not taken the response before, so that of a scan one response travels while the next is made.
+ * not take what was written, others come first. A large response is built in pieces, one piece of one connection per
+ * iteration of the event loop. A single page therefore waits for one piece at most, and a scan's last response travels meanwhile.
+ *
+ * Other threads build the responses of scans (page-threads.ts). They start on a connection's next requests before it is their turn.
  */
 
 import type { Server, Socket } from 'node:net';
-import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import {
   decodePageHello,
   decodePageRequest,
@@ -32,7 +33,9 @@ import { LayerAbsentError, LayerDamagedError } from '../layers/block.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { Timelines } from '../store/timelines.ts';
 import { setHintBits } from './hint-bits.ts';
+import type { PageThreads } from './page-threads.ts';
 import { ResponseMemory } from './response-memory.ts';
+import { Turns } from './turns.ts';
 import { RepairBound } from '../timeline/whole-reads.ts';
 import type { Repair } from '../timeline/whole-reads.ts';
 
@@ -46,6 +49,15 @@ export interface PageServiceOptions {
   readonly waitLsnTimeoutMs?: number;
   /** Without it damage is an error at once. */
   readonly repair?: Repair;
+  /** Without them, the main thread builds all pages. */
+  readonly threads?: PageThreads;
+}
+
+/** A request that was passed to a thread. */
+interface StartedRead {
+  readonly request: PageRequest;
+  /** Undefined if the thread could not build it. */
+  readonly response: Promise<Buffer | undefined>;
 }
 
 const HELLO_TIMEOUT_MS = 10_000;
@@ -54,8 +66,8 @@ const WAIT_LSN_TIMEOUT_MS = 60_000;
 const SLICE_MS = 5;
 /** About half a millisecond of work. */
 const PIECE_PAGES = 16;
-/** Who waits for one page waits no longer than this for each of those who want many. */
-const PIECES_SLICE_MS = 1;
+/** Of one connection. */
+const STARTED_READS_MAX = 4;
 /** Requests not yet answered; beyond it no more are taken from the socket. */
 const PENDING_BYTES_MAX = 64 * 1024;
 /** Responses that the client has not taken; beyond it no more are made. */
@@ -72,12 +84,13 @@ export class PageService {
   readonly #server: Server;
   readonly #connections = new Set<PageConnection>();
   readonly #memory = new ResponseMemory();
+  readonly #turns = new Turns();
 
   private constructor(options: PageServiceOptions) {
     this.#options = options;
     this.#server = createRoleServer(options.identity, (socket) => {
       if (!this.#server.listening) return void socket.destroy(); // Its handshake ended after `close`.
-      const connection = new PageConnection(socket, this.#options, this.#memory);
+      const connection = new PageConnection(socket, this.#options, this.#memory, this.#turns);
       this.#connections.add(connection);
       socket.once('close', () => this.#connections.delete(connection));
     });
@@ -95,9 +108,16 @@ export class PageService {
     return typeof address === 'object' && address !== null ? address.port : this.#options.port;
   }
 
+  /** Frees the threads and the memory that only scans need. */
+  async rest(): Promise<void> {
+    this.#memory.clear();
+    await this.#options.threads?.stop();
+  }
+
   async close(): Promise<void> {
     for (const connection of this.#connections) connection.destroy();
     await new Promise<void>((resolve) => this.#server.close(() => resolve()));
+    await this.#options.threads?.stop();
   }
 }
 
@@ -105,9 +125,12 @@ class PageConnection {
   readonly #socket: Socket;
   readonly #options: PageServiceOptions;
   readonly #memory: ResponseMemory;
+  readonly #turns: Turns;
   readonly #gone = new AbortController();
   readonly #helloTimer: NodeJS.Timeout;
   #input: Buffer = Buffer.alloc(0);
+  /** Oldest first. They come before all requests in the input. */
+  readonly #started: StartedRead[] = [];
   /** Undefined until the hello is accepted. */
   #timeline: Timeline | undefined;
   /** Something is under way that will look at the input when it is done. */
@@ -116,10 +139,11 @@ class PageConnection {
   /** When the request was taken up that is answered now. */
   #takenUpMs = 0;
 
-  constructor(socket: Socket, options: PageServiceOptions, memory: ResponseMemory) {
+  constructor(socket: Socket, options: PageServiceOptions, memory: ResponseMemory, turns: Turns) {
     this.#socket = socket;
     this.#options = options;
     this.#memory = memory;
+    this.#turns = turns;
     socket.setNoDelay(true);
     this.#helloTimer = setTimeout(() => socket.destroy(), HELLO_TIMEOUT_MS);
     socket.on('error', () => socket.destroy());
@@ -129,7 +153,7 @@ class PageConnection {
     });
     socket.on('data', (chunk: Buffer) => {
       this.#input = this.#input.length === 0 ? chunk : Buffer.concat([this.#input, chunk]);
-      if (!this.#isBusy) this.#proceed();
+      this.#proceed();
       if (this.#isBusy && this.#input.length > PENDING_BYTES_MAX) socket.pause();
     });
   }
@@ -140,7 +164,10 @@ class PageConnection {
 
   #proceed(): void {
     try {
+      if (this.#timeline !== undefined) this.#startReads(this.#timeline);
+      if (this.#isBusy) return;
       if (this.#timeline === undefined) this.#takeHello();
+      else if (this.#started.length > 0) this.#after(this.#answerStarted(this.#timeline, this.#started.shift()!));
       else this.#answerRequests(this.#timeline);
     } catch (error) {
       // Not a message of this protocol: nothing that follows can be understood.
@@ -175,6 +202,32 @@ class PageConnection {
         this.#socket.end(encodeHelloReply({ kind: 'refused', message: error.message }));
       },
     );
+  }
+
+  /** Passes the requests of a scan at the start of the input to threads. */
+  #startReads(timeline: Timeline): void {
+    const { threads } = this.#options;
+    if (threads === undefined) return;
+    while (this.#started.length < STARTED_READS_MAX && this.#socket.writableLength <= UNSENT_BYTES_MAX) {
+      const request = decodePageRequest(this.#input, 0);
+      if (request === undefined || !isScan(timeline, request) || !threads.prepare()) return;
+      this.#input = this.#input.subarray(PAGE_REQUEST_BYTES);
+      this.#started.push({ request, response: threads.read(timeline, request, this.#memory.take(request.count)) });
+    }
+  }
+
+  async #answerStarted(timeline: Timeline, { request, response }: StartedRead): Promise<void> {
+    this.#takenUpMs = performance.now();
+    const built = await response;
+    if (built === undefined) return this.#answerInPieces(timeline, request);
+    try {
+      setHintBits(timeline, request, built, PAGE_RESPONSE_HEADER_BYTES);
+    } catch (error) {
+      this.#socket.write(this.#errorOf(timeline, request, error));
+      return;
+    }
+    this.#writePages(request, built);
+    this.#countRead();
   }
 
   #answerRequests(timeline: Timeline): void {
@@ -219,12 +272,9 @@ class PageConnection {
   async #answerInPieces(timeline: Timeline, request: PageRequest): Promise<void> {
     const { lsn, blk, count } = request;
     const response = this.#memory.take(count);
-    let sliceStartMs = performance.now();
     for (let done = 0; done < count; done += PIECE_PAGES) {
-      if (done > 0 && (this.#socket.writableLength > 0 || performance.now() - sliceStartMs > PIECES_SLICE_MS)) {
-        await yieldToOthers();
-        sliceStartMs = performance.now();
-      }
+      await this.#turns.next();
+      if (this.#socket.destroyed) return;
       try {
         const pieceCount = Math.min(PIECE_PAGES, count - done);
         const offset = PAGE_RESPONSE_HEADER_BYTES + done * BLOCK_SIZE;
@@ -335,5 +385,14 @@ class PageConnection {
         if (!this.#isBusy || this.#input.length <= PENDING_BYTES_MAX) this.#socket.resume();
       })
       .catch(() => this.#socket.destroy());
+  }
+}
+
+function isScan(timeline: Timeline, request: PageRequest): boolean {
+  try {
+    const { count, lsn } = request;
+    return count > PIECE_PAGES && timeline.isVisible(lsn) && timeline.isScan(request, count, lsn);
+  } catch {
+    return false; // The read on the main thread meets the same error, and handles it.
   }
 }

@@ -7,7 +7,7 @@ import { PAGE_RESPONSE_HEADER_BYTES } from '../../api/pages.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 
 /** Of each size; what comes back beyond it is left to V8. */
-const FREE_BYTES_MAX = 4 * 1024 * 1024;
+const FREE_BYTES_MAX = 16 * 1024 * 1024;
 
 export class ResponseMemory {
   /** At n: for responses of up to 2^n pages. */
@@ -26,6 +26,10 @@ export class ResponseMemory {
     const size = sizeOf(pageCount);
     const free = (this.#free[size] ??= []);
     if ((free.length + 1) * response.buffer.byteLength <= FREE_BYTES_MAX) free.push(Buffer.from(response.buffer));
+  }
+
+  clear(): void {
+    this.#free.length = 0;
   }
 }
 

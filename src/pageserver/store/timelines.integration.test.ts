@@ -19,6 +19,8 @@ import {
   slruPageKey,
 } from '../key.ts';
 import type { Key } from '../key.ts';
+import { WriteBuffer } from '../layers/write-buffer.ts';
+import { PlanRunner, PlanWriter } from '../timeline/page-plan.ts';
 import { HOT_CHANGES_MAX } from '../layers/memory-layer.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { Timelines } from './timelines.ts';
@@ -275,6 +277,7 @@ describe('timelines', () => {
       return encodePoke(hows[what % 4]!, seed % 20, what % 250);
     };
 
+    const runner = new PlanRunner(replayPoke);
     await fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 1, maxLength: 120 }), async (steps) => {
         await timelines.close();
@@ -388,6 +391,19 @@ describe('timelines', () => {
                 `${n} ${lsn}`,
               );
             }
+          }
+          for (let lsn = LSN; lsn <= model.lastRecordLsn; lsn += 8) {
+            const size = model.read(keys[0]!, lsn)?.readUInt32LE(0) ?? 0;
+            const expected = Buffer.alloc(3 * 8192);
+            for (let blk = 0; blk < Math.min(size, 2); blk++)
+              model.read(keys[1 + blk]!, lsn)?.copy(expected, blk * 8192);
+            const fork = { spc: 1663, db: 5, rel: 100, fork: 0 };
+            const plan = new WriteBuffer(16);
+            timeline.collectPages(fork, 0, 3, lsn, new PlanWriter(plan));
+            const built = Buffer.alloc(3 * 8192, 0xee);
+            runner.run(plan.bytes.subarray(0, plan.length), 17, built);
+            assert(built.equals(expected), `pages built from a plan: ${n} ${lsn}`);
+            assert(timeline.getPages(fork, 0, 3, lsn).equals(expected), `pages: ${n} ${lsn}`);
           }
         }
       }),

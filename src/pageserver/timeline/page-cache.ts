@@ -49,13 +49,13 @@ export class PageCache {
   }
 }
 
-/** 53 bits: different keys may share them, so entries name their key. */
+/** 30 bits, because V8 looks up small integers much faster. Different keys may share them, so entries name their key. */
 function hash(timelineNumber: number, key: Key): number {
   let high = Math.imul(key.rel ^ (key.rel >>> 15), 0x9e3779b1) ^ Math.imul(timelineNumber, 0x27d4eb2f);
   let low = Math.imul(key.blk ^ (key.blk >>> 16), 0x85ebca6b) ^ Math.imul(key.db, 0xc2b2ae35) ^ key.spc;
   high = Math.imul(high ^ (high >>> 13) ^ (key.kind << 4) ^ key.fork, 0x85ebca6b) ^ low;
   low = Math.imul(low ^ (low >>> 13), 0xc2b2ae35) ^ Math.imul(high, 0x9e3779b1);
-  return ((high >>> 11) & 0x1fffff) * 2 ** 32 + ((low ^ (low >>> 16)) >>> 0);
+  return (low ^ (low >>> 16)) & 0x3fffffff;
 }
 
 function isSameKey(a: Key, b: Key): boolean {

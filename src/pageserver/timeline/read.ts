@@ -17,6 +17,7 @@ import { compareKeys, makeKey, KEY_KIND, relationSizeKey } from '../key.ts';
 import type { Key, KeyRange, RelationFork } from '../key.ts';
 import type { BlockCache } from '../layers/block-cache.ts';
 import { Chain } from '../layers/chain.ts';
+import type { Collector } from '../layers/chain.ts';
 import { firstHash, secondHash } from '../layers/key-filter.ts';
 import type { KeyFilter } from '../layers/key-filter.ts';
 import type { LayerMap } from '../layers/layer-map.ts';
@@ -59,6 +60,12 @@ export type Replay = (page: Buffer, value: Buffer, lsn: Lsn, pgVersion: PgVersio
 /** What a scan finds: a key that exists, and its value as an image. */
 export type KeyImage = [key: Key, image: Buffer];
 
+/** Receives the values of one page after another. */
+export interface PageCollector extends Collector {
+  /** The page's values are complete. They apply to `base`, if there is one. */
+  endPage(base: Buffer | undefined): void;
+}
+
 /** The size of a fork at an LSN of a timeline that is visible: it stays so. */
 interface KnownSize extends RelationFork {
   readonly number: number;
@@ -92,12 +99,12 @@ export class HistoryReader {
   /** The value at `lsn`; undefined when the key does not exist there. May be shared: not to be changed. */
   read(lineage: Lineage, key: Key, lsn: Lsn, pgVersion: PgVersion): Buffer | undefined {
     this.#blocks.recycle();
-    if (!this.#find(lineage, key, lsn)) return this.#base;
+    if (!this.#find(lineage, key, lsn, this.#chain)) return this.#base;
     let image = this.#oldestImage();
     if (image === undefined || this.#chain.values.length > 1) {
       if (this.#isGone()) return undefined;
       image = Buffer.allocUnsafeSlow(BLOCK_SIZE);
-      this.#makePage(image, pgVersion);
+      buildPage(image, this.#chain, this.#base, this.#replay, pgVersion);
       this.#keep(key, image);
     } else {
       // It was a view of a block, or of a memory layer, whose memory is used again.
@@ -107,38 +114,11 @@ export class HistoryReader {
     return image;
   }
 
-  /** Writes the page at `lsn` to `out`; zeroes when it does not exist there. */
-  #readPage(
-    lineage: Lineage,
-    key: Key,
-    lsn: Lsn,
-    pgVersion: PgVersion,
-    out: Buffer,
-    offset: number,
-    isScan: boolean,
-  ): void {
-    this.#blocks.recycle(isScan);
-    const isToBeMade = this.#find(lineage, key, lsn);
-    const { values, end } = this.#chain;
-    if (isToBeMade && values.length === 1 && values[0]![0] === VALUE_KIND.image && end !== 'floor') {
-      values[0]!.copy(out, offset, IMAGE_HEADER_BYTES);
-    } else if (isToBeMade && !this.#isGone()) {
-      const page = out.subarray(offset, offset + BLOCK_SIZE);
-      this.#makePage(page, pgVersion);
-      if (values.length >= KEPT_CHANGES_MIN) this.#keep(key, Buffer.from(page));
-    } else if (!isToBeMade && this.#base !== undefined) {
-      this.#base.copy(out, offset);
-    } else {
-      out.fill(0, offset, offset + BLOCK_SIZE);
-    }
-  }
-
   /**
-   * Looks for what makes the key's value. False when nothing has to be made: the value is #base, or there is none. True: #chain has the changes,
+   * Looks for what makes the key's value. False when nothing has to be made: the value is #base, or there is none. True: `chain` has the changes,
    * to be replayed on #base or what the chain ends with.
    */
-  #find(lineage: Lineage, key: Key, lsn: Lsn): boolean {
-    const chain = this.#chain;
+  #find(lineage: Lineage, key: Key, lsn: Lsn, chain: Collector): boolean {
     chain.clear();
     let owner: History | undefined;
     let ownerLsn: Lsn = 0;
@@ -168,7 +148,7 @@ export class HistoryReader {
         chain.end = 'floor';
       } else {
         const isOver = collect(history, key, at, cached === undefined ? -1 : cached.toLsn, chain);
-        if (owner === undefined && chain.values.length > 0) {
+        if (owner === undefined && chain.length > 0) {
           owner = history;
           ownerLsn = at;
         }
@@ -201,19 +181,6 @@ export class HistoryReader {
     return this.#chain.values[0]![0] === VALUE_KIND.tombstone;
   }
 
-  #makePage(page: Buffer, pgVersion: PgVersion): void {
-    const { values, lsns, end } = this.#chain;
-    let next = values.length - 1;
-    const oldestKind = values[next]![0];
-    const image = this.#oldestImage();
-    const base = end === 'floor' ? this.#base : image;
-    if (base !== undefined) base.copy(page);
-    // A block below its fork's end that was never written is a page of zeroes.
-    else if (oldestKind !== VALUE_KIND.initRecord) page.fill(0);
-    if (image !== undefined || oldestKind === VALUE_KIND.tombstone) next--;
-    for (; next >= 0; next--) this.#replay(page, values[next]!, lsns[next]!, pgVersion);
-  }
-
   /** Keeps the value that was found; `image` must never change. */
   #keep(key: Key, image: Buffer): void {
     const owner = this.#owner!;
@@ -236,14 +203,43 @@ export class HistoryReader {
     const { spc, db, rel, fork: forkNumber } = fork;
     const size = this.#sizeOf(lineage, fork, lsn, pgVersion);
     const end = Math.max(firstBlk, Math.min(firstBlk + count, size));
-    // As Postgres does with its buffers: a scan of what would fill a quarter of the cache keeps nothing there.
-    const isScan = count >= SCAN_COUNT_MIN && size * BLOCK_SIZE > this.#blocks.maxBytes / 4;
+    const isScan = this.isScan(lineage, fork, count, lsn, pgVersion);
+    const chain = this.#chain;
     let at = offset;
     for (let blk = firstBlk; blk < end; blk++, at += BLOCK_SIZE) {
       const key = makeKey(KEY_KIND.relationBlock, spc, db, rel, forkNumber, blk);
-      this.#readPage(lineage, key, lsn, pgVersion, out, at, isScan);
+      const page = out.subarray(at, at + BLOCK_SIZE);
+      this.#blocks.recycle(isScan);
+      this.#find(lineage, key, lsn, chain);
+      buildPage(page, chain, this.#base, this.#replay, pgVersion);
+      if (chain.length >= KEPT_CHANGES_MIN) this.#keep(key, Buffer.from(page));
     }
     out.fill(0, at, offset + count * BLOCK_SIZE);
+  }
+
+  /** Searches as `readPages` does, but passes each page's values to `collector` instead of building the page. */
+  collectPages(
+    lineage: Lineage,
+    fork: RelationFork,
+    firstBlk: number,
+    count: number,
+    lsn: Lsn,
+    pgVersion: PgVersion,
+    collector: PageCollector,
+  ): void {
+    const { spc, db, rel, fork: forkNumber } = fork;
+    const size = this.#sizeOf(lineage, fork, lsn, pgVersion);
+    for (let blk = firstBlk; blk < firstBlk + count; blk++) {
+      const key = makeKey(KEY_KIND.relationBlock, spc, db, rel, forkNumber, blk);
+      if (blk < size) this.#find(lineage, key, lsn, collector);
+      collector.endPage(blk < size ? this.#base : undefined);
+    }
+  }
+
+  /** As Postgres does with its buffers: a scan of what would fill a quarter of the cache keeps nothing there. */
+  isScan(lineage: Lineage, fork: RelationFork, count: number, lsn: Lsn, pgVersion: PgVersion): boolean {
+    if (count < SCAN_COUNT_MIN) return false;
+    return this.#sizeOf(lineage, fork, lsn, pgVersion) * BLOCK_SIZE > this.#blocks.maxBytes / 4;
   }
 
   /**
@@ -282,6 +278,29 @@ export class HistoryReader {
   }
 }
 
+/** Replays the chain on `base` or, without one, on what the chain ends with. A page that was never written is zeroes. */
+export function buildPage(
+  page: Buffer,
+  { values, lsns }: Chain,
+  base: Buffer | undefined,
+  replay: Replay,
+  pgVersion: PgVersion,
+): void {
+  let next = values.length - 1;
+  const oldestKind = next < 0 ? undefined : values[next]![0];
+  if (oldestKind === VALUE_KIND.image) {
+    values[next--]!.copy(page, 0, IMAGE_HEADER_BYTES);
+  } else if (oldestKind === VALUE_KIND.tombstone) {
+    page.fill(0);
+    next--;
+  } else if (base !== undefined) {
+    base.copy(page);
+  } else if (oldestKind !== VALUE_KIND.initRecord) {
+    page.fill(0);
+  }
+  for (; next >= 0; next--) replay(page, values[next]!, lsns[next]!, pgVersion);
+}
+
 /** The step after the largest group that does not have the key; `step` when all may have it. */
 function skipGroups(groups: LineageStep['groups'], step: number, first: number, second: number): number {
   for (let i = 0; i < groups.length; i++) {
@@ -291,7 +310,7 @@ function skipGroups(groups: LineageStep['groups'], step: number, first: number, 
   return step;
 }
 
-function collect(history: History, key: Key, lsn: Lsn, floor: Lsn, chain: Chain): boolean {
+function collect(history: History, key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean {
   for (const layer of history.memoryLayers) {
     if (layer.lsnStart <= lsn && layer.collect(key, lsn, floor, chain)) return true;
   }

@@ -38,7 +38,7 @@ import { MemoryLayer } from '../layers/memory-layer.ts';
 import { makeLineage } from './lineage.ts';
 import { LsnWaiters } from './lsn-waiters.ts';
 import { candidateKeys } from './read.ts';
-import type { History, HistoryReader, KeyImage, Lineage } from './read.ts';
+import type { History, HistoryReader, KeyImage, Lineage, PageCollector } from './read.ts';
 import { historyGone } from './retention.ts';
 import type { Horizon } from './retention.ts';
 import type { OnStep } from '../step.ts';
@@ -371,6 +371,18 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.assertReadable(lsn);
     if (fork.spc === 0) return this.#readSlruPages(fork, firstBlk, count, lsn, out, offset);
     this.#options.reader.readPages(this.lineage, fork, firstBlk, count, lsn, this.pgVersion, out, offset);
+  }
+
+  /** Whether a read of this many pages is part of a scan of a large relation. */
+  isScan(fork: RelationFork, count: number, lsn: Lsn): boolean {
+    this.assertReadable(lsn);
+    return fork.spc !== 0 && this.#options.reader.isScan(this.lineage, fork, count, lsn, this.pgVersion);
+  }
+
+  /** Passes what `readPages` would build a relation's pages from to `collector`. */
+  collectPages(fork: RelationFork, firstBlk: number, count: number, lsn: Lsn, collector: PageCollector): void {
+    this.assertReadable(lsn);
+    this.#options.reader.collectPages(this.lineage, fork, firstBlk, count, lsn, this.pgVersion, collector);
   }
 
   #readSlruPages({ db, rel }: RelationFork, first: number, count: number, lsn: Lsn, out: Buffer, offset: number): void {

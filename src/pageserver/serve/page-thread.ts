@@ -1,0 +1,19 @@
+/** A thread of PageThreads (page-threads.ts): builds the pages of one plan after another. */
+
+import { parentPort } from 'node:worker_threads';
+import { PlanRunner } from '../timeline/page-plan.ts';
+import { replayValue } from '../timeline/replay.ts';
+import type { PageJob, PageJobResult } from './page-threads.ts';
+
+const runner = new PlanRunner(replayValue);
+
+parentPort?.on('message', ({ plan, planBytes, out, outOffset, outBytes, pgVersion }: PageJob) => {
+  let isBuilt = true;
+  try {
+    runner.run(Buffer.from(plan, 0, planBytes), pgVersion, Buffer.from(out, outOffset, outBytes));
+  } catch {
+    isBuilt = false; // The main thread repeats the read, and repairs the layer or reports the error.
+  }
+  parentPort?.postMessage({ plan, out, isBuilt } satisfies PageJobResult, [plan, out]);
+});
+parentPort?.postMessage('ready');

@@ -1,0 +1,145 @@
+/**
+ * Threads that build the pages of scans from plans (timeline/page-plan.ts), so that one scan can use several cores and the main thread
+ * stays free for single pages.
+ *
+ * The threads are only an optimization. Whenever one is not ready, fails or dies, the caller reads the pages on the main thread. They start
+ * one at a time while all others have work, and end when the pageserver is idle.
+ *
+ * Memory is transferred and not shared: a thread cannot write to a response that it has returned, and V8 fills and copies shared memory slowly.
+ */
+
+import { availableParallelism } from 'node:os';
+import { Worker } from 'node:worker_threads';
+import type { PageRange } from '../../api/pages.ts';
+import type { Logger } from '../../base/log.ts';
+import { BLOCK_SIZE } from '../../postgres/page-size.ts';
+import type { PgVersion } from '../../postgres/version.ts';
+import { WriteBuffer } from '../layers/write-buffer.ts';
+import { PlanWriter } from '../timeline/page-plan.ts';
+import type { Timeline } from '../timeline/timeline.ts';
+
+export interface PageJob {
+  readonly plan: ArrayBuffer;
+  readonly planBytes: number;
+  readonly out: ArrayBuffer;
+  readonly outOffset: number;
+  readonly outBytes: number;
+  readonly pgVersion: PgVersion;
+}
+
+export interface PageJobResult {
+  readonly plan: ArrayBuffer;
+  readonly out: ArrayBuffer;
+  readonly isBuilt: boolean;
+}
+
+interface Thread {
+  readonly worker: Worker;
+  isReady: boolean;
+  /** One for each job that was sent, oldest first. */
+  readonly waiting: ((result: PageJobResult | undefined) => void)[];
+}
+
+/** The main thread cannot plan and send more than this many threads build. */
+const THREADS_MAX = 4;
+/** Threads cost a third more CPU time per page. With fewer cores, Postgres needs that time, and scans become slower. */
+const CORES_MIN = 4;
+const PLAN_BYTES = 128 * 1024;
+const FREE_PLANS_MAX = 16;
+const FREE_PLAN_BYTES_MAX = 4 * 1024 * 1024;
+/** After a thread has died, none is started for this long. */
+const RESTART_DELAY_MS = 10_000;
+
+export class PageThreads {
+  readonly #log: Logger;
+  readonly #countMax: number;
+  readonly #threads = new Set<Thread>();
+  readonly #freePlans: Buffer[] = [];
+  #noStartBeforeMs = 0;
+
+  constructor(log: Logger, countMax = threadCountFor(availableParallelism())) {
+    this.#log = log;
+    this.#countMax = countMax;
+  }
+
+  /** Whether `read` can be called now. Starts another thread if all have work. */
+  prepare(): boolean {
+    const threads = [...this.#threads];
+    const areBusy = threads.every(({ waiting }) => waiting.length > 0);
+    if (areBusy && threads.length < this.#countMax && performance.now() >= this.#noStartBeforeMs) this.#start();
+    return threads.some(({ isReady }) => isReady);
+  }
+
+  /**
+   * Takes `response` over, and resolves to the same memory with the pages at its end, or to undefined if they could not be built. Never
+   * rejects.
+   */
+  async read(timeline: Timeline, range: PageRange, response: Buffer): Promise<Buffer | undefined> {
+    const { length } = response;
+    const outBytes = range.count * BLOCK_SIZE;
+    const written = new WriteBuffer(this.#freePlans.pop() ?? PLAN_BYTES);
+    try {
+      timeline.collectPages(range, range.blk, range.count, range.lsn, new PlanWriter(written));
+    } catch {
+      return undefined; // The caller's own read meets the same error.
+    }
+    const [plan, out] = [written.bytes.buffer as ArrayBuffer, response.buffer as ArrayBuffer];
+    const { pgVersion } = timeline;
+    const job = { plan, planBytes: written.length, out, outOffset: length - outBytes, outBytes, pgVersion };
+    const result = await this.#send(job);
+    if (result === undefined) return undefined;
+    if (this.#freePlans.length < FREE_PLANS_MAX && result.plan.byteLength <= FREE_PLAN_BYTES_MAX) {
+      this.#freePlans.push(Buffer.from(result.plan));
+    }
+    return result.isBuilt ? Buffer.from(result.out, 0, length) : undefined;
+  }
+
+  /** Ends all threads; they start again when needed. Reads in progress resolve to undefined. */
+  async stop(): Promise<void> {
+    const threads = [...this.#threads];
+    for (const thread of threads) this.#remove(thread);
+    this.#freePlans.length = 0;
+    await Promise.all(threads.map(({ worker }) => worker.terminate()));
+  }
+
+  #send(job: PageJob): Promise<PageJobResult | undefined> {
+    const ready = [...this.#threads].filter(({ isReady }) => isReady);
+    const thread = ready.reduce((best, each) => (each.waiting.length < best.waiting.length ? each : best));
+    thread.worker.postMessage(job, [job.plan, job.out]);
+    return new Promise((resolve) => thread.waiting.push(resolve));
+  }
+
+  #start(): void {
+    let worker: Worker;
+    try {
+      worker = new Worker(new URL('page-thread.ts', import.meta.url));
+    } catch (error) {
+      return this.#failed(error);
+    }
+    worker.unref();
+    const thread: Thread = { worker, isReady: false, waiting: [] };
+    this.#threads.add(thread);
+    worker.on('message', (message: PageJobResult | 'ready') => {
+      if (message === 'ready') thread.isReady = true;
+      else thread.waiting.shift()?.(message);
+    });
+    const died = (error: unknown): void => {
+      if (this.#remove(thread)) this.#failed(error);
+    };
+    worker.on('error', died).once('exit', () => died(new Error('the thread exited')));
+  }
+
+  #remove(thread: Thread): boolean {
+    for (const resolve of thread.waiting.splice(0)) resolve(undefined);
+    return this.#threads.delete(thread);
+  }
+
+  #failed(error: unknown): void {
+    this.#noStartBeforeMs = performance.now() + RESTART_DELAY_MS;
+    this.#log.warn({ err: error }, 'a thread that builds pages failed; the main thread builds them instead');
+  }
+}
+
+function threadCountFor(cores: number): number {
+  return cores < CORES_MIN ? 0 : Math.min(THREADS_MAX, Math.floor(cores / 2));
+}
