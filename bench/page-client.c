@@ -24,8 +24,9 @@
 #define TIMEOUT_MS 30000
 
 struct shim_config config;
+const struct map_header *map;
 /* Here nothing stands before libc. */
-struct real_calls real = {.open = open, .close = close, .fcntl = fcntl, .read = read};
+struct real_calls real = {.open = open, .close = close, .fcntl = fcntl, .read = read, .send = send, .recv = recv};
 
 static uint8_t pages[256 * PAGE_SIZE_BYTES];
 static struct page_request request = {.op = OP_GET_PAGES};
@@ -38,6 +39,14 @@ void shim_log(const char *format, ...)
 	va_end(arguments);
 	fputc('\n', stderr);
 }
+
+bool log_is_due(int64_t *logged_ms)
+{
+	*logged_ms = now_ms();
+	return true;
+}
+
+int outgoing_connect(int fd, const struct sockaddr *address, socklen_t length) { return connect(fd, address, length); }
 
 static void fail(const char *what)
 {
