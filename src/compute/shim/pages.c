@@ -541,12 +541,14 @@ static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum p
 /* One request for the whole chunk is cheaper than one per gap. It is not claimed, so nobody else waits for it. */
 static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint32_t block, enum page_place missing, int64_t deadline_ms)
 {
-	uint32_t first = block - block % MAX_RUN;
+	uint32_t first = block - block % MAX_RUN, end = map_within(entry, first + MAX_RUN);
+	if (missing == MISSING_FROM_BASE && end > entry->base_blocks)
+		end = entry->base_blocks; /* The file has grown since the base was made. */
 	enum wire_result result = WIRE_OK;
 	while (result == WIRE_OK && ring_length == MAX_ASKED)
 		result = receive_prefetched(deadline_ms);
 	if (result == WIRE_OK)
-		result = ask(fd, entry, first, map_within(entry, first + MAX_RUN) - first, missing, false, deadline_ms);
+		result = ask(fd, entry, first, end - first, missing, false, deadline_ms);
 	while (result == WIRE_OK && ring_length > 0)
 		result = receive_prefetched(deadline_ms);
 	return result;

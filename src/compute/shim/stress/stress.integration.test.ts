@@ -9,7 +9,14 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import type { PageRange } from '../../../api/pages.ts';
 import { BLOCK_SIZE } from '../../../postgres/page-size.ts';
-import { allocatedBaseBytes, closeBase, createBaseFiles, limitBase, shareForks } from '../../pgdata/base-files.ts';
+import {
+  allocatedBaseBytes,
+  BASE_HEADER_BYTES,
+  closeBase,
+  createBaseFiles,
+  limitBase,
+  shareForks,
+} from '../../pgdata/base-files.ts';
 import {
   createPageMap,
   createRelationFolders,
@@ -106,20 +113,21 @@ function createBase(blocks: number): TestBase {
 
 let readerCount = 0;
 
-/** A compute of its own that copies the file to its standard output. */
-function startReader(base: TestBase, relations: readonly RelationFork[], port: number, extra = {}) {
+function createReader(baseDir: string, relations: readonly RelationFork[], port: number, extra = {}) {
   const dataDir = join(root, `reader-${readerCount++}`);
   const pageMap = `${dataDir}.map`;
-  const baseId = basename(base.directory);
+  const baseId = basename(baseDir);
   createPageMap(pageMap, { startLsn: 100, timelineId: TEST_TIMELINE, relations, baseId, filesOnFirstUse: true });
   createRelationFolders(dataDir, 17, relations);
-  const env = shimEnvironment({ shim, dataDir, pageMap, port, extra: { STRATA_BASE: base.directory, ...extra } });
+  const env = shimEnvironment({ shim, dataDir, pageMap, port, extra: { STRATA_BASE: baseDir, ...extra } });
+  return { dataDir, pageMap, env: { PATH: '/usr/bin:/bin', ...env } };
+}
+
+/** A compute of its own that copies the file to its standard output. */
+function startReader(base: TestBase, relations: readonly RelationFork[], port: number, extra = {}) {
+  const { dataDir, pageMap, env } = createReader(base.directory, relations, port, extra);
   // Reads begin and end in the middle of pages.
-  const child = spawn('dd', [`if=${PATH}`, 'bs=50000'], {
-    cwd: dataDir,
-    env: { PATH: '/usr/bin:/bin', ...env },
-    stdio: ['ignore', 'pipe', 'ignore'],
-  });
+  const child = spawn('dd', [`if=${PATH}`, 'bs=50000'], { cwd: dataDir, env, stdio: ['ignore', 'pipe', 'ignore'] });
   const chunks: Buffer[] = [];
   child.stdout.on('data', (chunk: Buffer) => chunks.push(chunk));
   const output = new Promise<Buffer>((resolve) => child.once('close', () => resolve(Buffer.concat(chunks))));
@@ -308,6 +316,26 @@ describe('computes that share a base', () => {
     const fetched = server.pageCount;
     assert.equal(await readAll(base), privateBlocks.length);
     assert.equal(server.pageCount - fetched, privateBlocks.length);
+  });
+
+  test('leave the pages of the next fork alone when they fetch the last chunk of a file that has grown', async () => {
+    const baseBlocks = 450;
+    const directory = join(root, randomBytes(16).toString('hex'));
+    const point = { timelineId: TEST_TIMELINE, lsn: BASE_LSN, stamp: '' };
+    const forks = [
+      { ...RELATION, blocks: baseBlocks },
+      { ...RELATION, rel: RELATION.rel + 1, blocks: 100 },
+    ];
+    const description = createBaseFiles(directory, { projectId: 'project', point }, forks);
+    const relations = shareForks(directory, description, [{ ...RELATION, blocks }], new Uint32Array());
+    const compute = createReader(directory, relations, server.port);
+    for (const block of [440, 435, 430, 425, 420, 415, 410]) {
+      const args = [`if=${PATH}`, 'of=/dev/null', `bs=${BLOCK_SIZE}`, `skip=${block}`, 'count=1'];
+      await promisify(execFile)('dd', args, { cwd: compute.dataDir, env: compute.env });
+    }
+    const states = readFileSync(join(directory, 'states')).subarray(BASE_HEADER_BYTES);
+    const filled = [...states].flatMap((state, page) => (state === 0 ? [] : page));
+    assert.deepEqual([filled[0], filled.at(-1), filled.length], [384, baseBlocks - 1, baseBlocks - 384]);
   });
 
   test('see no torn page after a kill or a full disk in the middle of a fill', async () => {
