@@ -363,7 +363,8 @@ export class LocalComputes implements ComputeLifecycle {
         return await compute.headLsn(AbortSignal.timeout(HEAD_TIMEOUT_MS));
       } catch (error) {
         const isGone = await Promise.race([compute.exited.then(() => true), sleep(DEATH_NOTICE_MS, false)]);
-        if (!isGone) throw error;
+        // A suspend ends the sessions first, and its shutdown checkpoint can take much longer.
+        if (!isGone && !this.#ending.has(compute)) throw error;
       }
     }
     for (const [compute, ended] of this.#ending) {

@@ -30,8 +30,8 @@ describe('with one safekeeper', () => {
   function write(writers: number): Promise<unknown> {
     return Promise.all(
       Array.from({ length: writers }, async () => {
-        const client = await platform.connect();
         try {
+          const client = await platform.connect();
           for (;;) {
             const n = next++;
             await client.query(`INSERT INTO marks VALUES ($1, repeat('x', $1 % 3000))`, [n]);
@@ -61,7 +61,7 @@ describe('with one safekeeper', () => {
 
   test('a branch of the head has every commit from before it was asked for', async () => {
     const writing = write(4);
-    await sleep(300);
+    await waitUntil(() => acknowledged.length > 100, 'the writers commit');
     const wanted = [...acknowledged];
     await platform.cli(['branches', 'create', '--name', 'copy']);
     const { stdout } = await platform.cli(['connection-string', 'copy']);
@@ -145,6 +145,33 @@ describe('with one safekeeper', () => {
     }
   });
 
+  test('a branch that is requested during a slow suspend waits for it', async () => {
+    const [{ id }] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
+    const [project] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
+    const admin = await platform.connectAdmin(id);
+    const { rows } = await admin.query<{ pid: number; backend_type: string }>(
+      `SELECT pid, backend_type FROM pg_stat_activity
+       WHERE backend_type = 'checkpointer' OR (backend_type = 'client backend' AND usesysid = 10 AND pid <> pg_backend_pid())`,
+    );
+    await admin.end();
+    const signal = (type: string, name: string): void => {
+      for (const row of rows) if (row.backend_type === type) process.kill(row.pid, name);
+    };
+    // The request reaches the platform's session, which the suspend then ends. The checkpointer delays the exit.
+    signal('checkpointer', 'SIGSTOP');
+    signal('client backend', 'SIGSTOP');
+    const created = platform.api('POST', `/projects/${project.id}/branches`, { branch: {} });
+    await sleep(300);
+    const suspended = platform.api('POST', `/projects/${project.id}/endpoints/${id}/suspend`);
+    await sleep(300);
+    signal('client backend', 'SIGTERM');
+    signal('client backend', 'SIGCONT');
+    await sleep(1500);
+    signal('checkpointer', 'SIGCONT');
+    assert.equal((await created).status, 201);
+    assert.equal((await suspended).status, 200);
+  });
+
   test('a suspend leaves nothing that only the compute has', async () => {
     for (const { id } of await platform.cliJson<{ id: string }[]>(['endpoints', 'list'])) {
       await platform.cli(['endpoints', 'suspend', id]);
@@ -154,8 +181,9 @@ describe('with one safekeeper', () => {
   });
 
   test('what only a folder had that is gone is missed by name, and found when it is back', async () => {
+    const before = acknowledged.length;
     const writing = write(2);
-    await sleep(300);
+    await waitUntil(() => acknowledged.length > before + 20, 'the writers commit');
     const { dataDir } = platform.postmasters()[0]!;
     await platform.killEverything();
     await writing;
