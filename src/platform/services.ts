@@ -56,14 +56,16 @@ export interface Services {
   readonly processors: SharedProcessor | undefined;
 }
 
+/** These tokens never leave the machine. They must still be valid when it resumes after a long sleep. */
+const TOKEN_SECONDS = 365 * 24 * 3600;
+
 /** Starts the safekeepers and the pageserver in parallel. Resolves when they are ready. */
 export async function startStorageServices(config: ServicesConfig, cleanup: Cleanup): Promise<Services> {
   const { options, host, settings, wakeService } = config;
   const { directory, secrets, pooledPort, log } = host;
   const few = findProcessors();
   const processors = few === undefined ? undefined : new SharedProcessor(few, log);
-  const lifetimeSeconds = process.env['STRATA_TEST_TOKEN_SECONDS'];
-  const lifetimeMs = lifetimeSeconds === undefined ? undefined : Number(lifetimeSeconds) * 1000;
+  const lifetimeMs = Number(process.env['STRATA_TEST_TOKEN_SECONDS'] ?? TOKEN_SECONDS) * 1000;
   const issuer = new Issuer({ secret: secrets.platformSecret, lifetimeMs });
   const token = await ownIdentity(issuer, 'control', log, cleanup);
   const server = await serveRpc({
