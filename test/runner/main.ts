@@ -68,7 +68,9 @@ report.printSummary();
 if (options['save-durations']) saveDurations();
 if (options['save-names'] !== undefined) writeFileSync(options['save-names'], `${report.names.sort().join('\n')}\n`);
 const failed = [...report.failedFiles];
-process.exitCode = failed.length === 0 || (await passOnRetry(failed)) ? 0 : 1;
+const exitCode = failed.length === 0 || (await passOnRetry(failed)) ? 0 : 1;
+// A process that a failed test has left behind may hold a pipe of the runner open.
+process.stdout.write('', () => process.exit(exitCode));
 
 async function passOnRetry(failedFiles: readonly string[]): Promise<boolean> {
   if (options['no-retries'] || !mayRetry(failedFiles) || !failedFiles.every((file) => files.includes(file)))

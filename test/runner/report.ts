@@ -2,6 +2,7 @@
 import { relative } from 'node:path';
 import { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
+import { inspect } from 'node:util';
 import { spec, type TestEvent } from 'node:test/reporters';
 
 const SLOWEST_COUNT = 10;
@@ -38,6 +39,11 @@ export class Report {
         this.seconds.set(data.name, data.details.duration_ms / 1000);
       }
       yield event;
+      if (type === 'test:fail' && !isSuiteFailure(data.details.error)) {
+        // The spec reporter shows errors only at the end of the run.
+        const message = inspect(data.details.error.cause ?? data.details.error);
+        yield { type: 'test:diagnostic', data: { nesting: data.nesting, message, level: 'error' } };
+      }
     }
   }
 }
@@ -45,6 +51,10 @@ export class Report {
 /** A test may be defined in a shared file, and run by a test file or by a batch (batch.ts). */
 function fileOf({ entryFile, file }: { readonly entryFile?: string; readonly file?: string }): string {
   return relative('', (entryFile?.endsWith('.test.ts') ? entryFile : file) ?? '');
+}
+
+function isSuiteFailure(error: Error): boolean {
+  return 'failureType' in error && error.failureType === 'subtestsFailed';
 }
 
 function printList(title: string, lines: readonly string[]): void {

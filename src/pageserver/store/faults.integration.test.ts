@@ -81,6 +81,10 @@ class Writer {
 
   async kill(): Promise<void> {
     assert.equal(this.#ended, undefined);
+    await this.stop();
+  }
+
+  async stop(): Promise<void> {
     this.#child.kill('SIGKILL');
     await this.#exited;
   }
@@ -89,7 +93,7 @@ class Writer {
 // They mostly wait: for flushes that are tried again.
 describe(`a store on a disk that fails (seed ${seed})`, { concurrency: 4 }, () => {
   for (const [number, fault] of (Object.keys(FAULTS) as Fault[]).entries()) {
-    test(`${fault}: for a moment, and for long`, { timeout: 180_000 }, async (context) => {
+    test(`${fault}: for a moment, and for long`, async (context) => {
       const scratch = mkdtempSync(join(tmpdir(), 'strata-faults-'));
       context.after(() => rmSync(scratch, { recursive: true, force: true }));
       const directory = join(scratch, 'store');
@@ -97,6 +101,7 @@ describe(`a store on a disk that fails (seed ${seed})`, { concurrency: 4 }, () =
       const disk = FaultyDisk.make(directory, scratch);
       if (disk === undefined) return context.skip('there is no C compiler');
       const writer = new Writer(directory, disk.environment);
+      context.after(() => writer.stop());
       await writer.confirms(1);
       for (let round = 0; round < 3; round++) {
         disk.fail(fault, (seed * 7 + number * 5 + round * 11) % 37, 1 + ((seed + round) % 3));

@@ -171,12 +171,13 @@ for (const [name, args] of Object.entries({
       });
     });
 
-    test('may be a program that streams, as Debezium does by pgjdbc', { skip: noPgjdbc }, async () => {
+    test('may be a program that streams, as Debezium does by pgjdbc', { skip: noPgjdbc }, async (context) => {
       const stream = spawn('java', ['-cp', PGJDBC, 'PgjdbcStream.java'], {
         cwd: join(import.meta.dirname, '../drivers'),
         env: { ...process.env, DATABASE_URL: debezium },
         stdio: ['ignore', 'pipe', 'pipe'],
       });
+      context.after(() => stream.kill());
       let lines = '';
       let complaints = '';
       stream.stdout.on('data', (chunk: Buffer) => (lines += chunk.toString()));
