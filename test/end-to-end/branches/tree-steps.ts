@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { DESCRIPTION_FILE, limitBase } from '../../../src/compute/pgdata/base-files.ts';
+import { parseLsn } from '../../../src/postgres/lsn.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { CHECK_FUNCTIONS, checkPages, checkRows, physicalDigest, valueOf } from './tree-checks.ts';
 import { beginTransaction, changeRows, createTable, deleteTail, endTransaction, pick, truncate } from './tree-model.ts';
@@ -128,7 +129,8 @@ export class RandomTree {
     'kill the compute during a fill': [1, 1, (branch) => this.#killDuringFill(branch)],
     'kill the pageserver': [0, 1, (branch) => this.#killPageserver(branch)],
     'delete the bases': [0, 1, (branch) => this.#deleteBases(branch)],
-    evict: [1, 1, (branch) => this.#evict(branch)],
+    'evict shared pages': [1, 1, (branch) => this.#evict(branch)],
+    'evict written pages': [1, 1, (branch) => this.#evictWritten(branch)],
     'collect garbage': [0, 1, (branch) => this.#collectGarbage(branch)],
   };
 
@@ -357,10 +359,35 @@ export class RandomTree {
     for (const reader of readers) await this.#suspend(reader, 'drop cache');
     this.#world.deleteBases();
     for (const reader of readers) await this.#session(reader, async () => {});
-    for (const directory of this.#world.baseDirectories()) {
-      if (existsSync(join(directory, DESCRIPTION_FILE))) limitBase(directory, BASE_LIMIT_PAGES);
-    }
-    await Promise.all(readers.map((reader) => this.#check(reader)));
+    const bases = this.#world.baseDirectories().filter((directory) => existsSync(join(directory, DESCRIPTION_FILE)));
+    // The disk budget resets the limits every second.
+    const limit = (): void => bases.forEach((directory) => limitBase(directory, BASE_LIMIT_PAGES));
+    const limiting = setInterval(limit, 20);
+    limit();
+    await Promise.all(readers.map((reader) => this.#check(reader))).finally(() => clearInterval(limiting));
+  }
+
+  /** Takes the steps of compute/pgdata/page-cleaning.ts. After the restart, the changed pages must come from storage. */
+  async #evictWritten(branch: Branch): Promise<void> {
+    await this.#suspend(branch, 'drop cache');
+    await this.#session(branch, async (client) => {
+      const table = branch.contents.tables[this.#random(3)]!;
+      await this.#unlock(branch, client, [table]);
+      await client.query(`${changeRows(this.#random, table)}; UPDATE ${table.name} SET v = v WHERE id % 30 = 0`);
+      const admin = await this.#world.platform.connectAdmin(branch.primary.id);
+      const command = (name: string): Promise<string> => valueOf(admin, `SELECT pg_read_file('strata-pages/${name}')`);
+      try {
+        await admin.query('CHECKPOINT');
+        await command('settle');
+        const lsn = parseLsn(await this.#flush(client));
+        assert(Number(await command(`clean/${lsn.toString(16)}`)) > 0, 'written pages can be evicted');
+        await command('trim/8192');
+      } finally {
+        await admin.end();
+      }
+    });
+    await this.#suspend(branch, 'keep cache');
+    await this.#check(branch);
   }
 
   /** The running compute has not read its pages yet, and the other branches may have bases that are no longer retained. */
