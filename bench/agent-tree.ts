@@ -7,7 +7,7 @@ export interface Shape {
   readonly workerCount: number;
   readonly stepsPerWorker: number;
   readonly depthMax: number;
-  /** Transactions of one step. */
+  /** INSERT and UPDATE statements of one step. */
   readonly writeCount: number;
   readonly prunedShare: number;
 }

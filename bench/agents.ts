@@ -18,11 +18,11 @@ import { type PeakUsage, withPeakUsage } from './peak-usage.ts';
 import { type Vanilla, withVanilla } from './vanilla.ts';
 
 const SHAPES: readonly Shape[] = [
-  { name: 'shallow', workerCount: 5, stepsPerWorker: 20, depthMax: 4, writeCount: 10, prunedShare: 0.2 },
-  { name: 'deep', workerCount: 10, stepsPerWorker: 100, depthMax: 25, writeCount: 10, prunedShare: 0.2 },
+  { name: 'shallow', workerCount: 5, stepsPerWorker: 20, depthMax: 4, writeCount: 25, prunedShare: 0.2 },
+  { name: 'deep', workerCount: 10, stepsPerWorker: 100, depthMax: 25, writeCount: 25, prunedShare: 0.2 },
   { name: 'wide', workerCount: 10, stepsPerWorker: 100, depthMax: 1, writeCount: 50, prunedShare: 0 },
 ];
-const QUICK_DIVISOR = 10;
+const QUICK_DIVISOR = 20;
 /** Of the free space. */
 const BASELINE_DISK_SHARE = 0.5;
 const CLEANUP_TIMEOUT_MS = 300_000;
@@ -167,6 +167,7 @@ async function runStrata(data: OrderEntry, shapes: readonly Shape[]): Promise<Re
     }
     return results;
   } finally {
+    await platform.killEverything(); // A clean stop would suspend a hundred computes.
     await platform.destroy();
   }
 }

@@ -3,6 +3,8 @@ import assert from 'node:assert/strict';
 import type { Client } from 'pg';
 
 const LINES_PER_ORDER = 10;
+/** Statements of the transaction that enters an order. */
+const WRITES_PER_ORDER = 5;
 const ITEMS = 10_000;
 /** Gives about 1 MB with their lines, customers and indexes. */
 const ORDERS_PER_MB = 640;
@@ -55,7 +57,7 @@ export class OrderEntry {
   }
 
   /**
-   * Changes the schema, runs `writeCount` transactions, and evaluates the result. Throws unless the branch has exactly
+   * Changes the schema, enters orders with `writeCount` statements in all, and evaluates the result. Throws unless the branch has exactly
    * the changes of its lineage.
    */
   async step(client: Client, parent: Lineage, writeCount: number, random: () => number): Promise<Lineage> {
@@ -65,7 +67,8 @@ export class OrderEntry {
       CREATE TABLE offer_${depth} (order_id int PRIMARY KEY, customer_id int NOT NULL, amount int NOT NULL);
       CREATE INDEX ON offer_${depth} (customer_id)`);
     let { orderCount, amount } = parent;
-    for (let write = 0; write < writeCount; write++) {
+    const enteredCount = writeCount / WRITES_PER_ORDER;
+    for (let entered = 0; entered < enteredCount; entered++) {
       const [id, customer, item, price] = [this.#orders + ++orderCount, pick(this.#customers), pick(ITEMS), pick(100)];
       amount += price;
       await client.query(`INSERT INTO orders VALUES (${id}, ${customer}, current_date);
@@ -86,7 +89,7 @@ export class OrderEntry {
       (SELECT sum(1000 - stock)::int FROM item) AS sold,
       (SELECT count(*)::int FROM offer_${depth}) AS offers`);
     const revenue = (evaluated * LINES_PER_ORDER * (LINES_PER_ORDER + 1)) / 2;
-    const expected = { revenue, orders: orderCount, amount, balance: amount, sold: orderCount, offers: writeCount };
+    const expected = { revenue, orders: orderCount, amount, balance: amount, sold: orderCount, offers: enteredCount };
     assert.deepEqual(rows, [expected]);
     return { depth, orderCount, amount };
   }

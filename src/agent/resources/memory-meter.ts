@@ -15,6 +15,12 @@ export interface MeteredCompute {
   readonly processId: number | undefined;
 }
 
+interface Measured {
+  readonly sinceMs: number;
+  memory: ProcessMemory;
+  dueAtMs: number;
+}
+
 const MB = 1024 ** 2;
 /** Shared buffers, WAL buffers and lock tables. */
 const SHARED_BYTES = (SHARED_BUFFERS_MB + 16) * MB;
@@ -30,6 +36,8 @@ const MARGIN_SHARE = 0.05;
 /** For this long after its start, a compute is expected to take all that it has reserved. */
 const GROWING_MS = 10_000;
 const INTERVAL_MS = 1_000;
+/** For a compute whose private memory has not changed by as much as a megabyte. */
+const STEADY_INTERVAL_MS = 3_000;
 const UNMEASURED: ProcessMemory = { privateBytes: 0, sharedBytes: 0 };
 
 export const WAKE_BYTES = SHARED_BYTES + PRIVATE_BYTES;
@@ -46,7 +54,7 @@ export class MemoryMeter {
   readonly #system = new SystemMemory();
   readonly #computes: () => readonly MeteredCompute[];
   readonly #limitBytes: number | undefined;
-  readonly #measured = new WeakMap<MeteredCompute, { readonly sinceMs: number; memory: ProcessMemory }>();
+  readonly #measured = new WeakMap<MeteredCompute, Measured>();
 
   /** `limitBytes` undefined: the default for this host. */
   constructor(computes: () => readonly MeteredCompute[], limitBytes: number | undefined, signal: AbortSignal) {
@@ -72,9 +80,9 @@ export class MemoryMeter {
     };
   }
 
-  #entryOf(compute: MeteredCompute) {
+  #entryOf(compute: MeteredCompute): Measured {
     let entry = this.#measured.get(compute);
-    if (entry === undefined) this.#measured.set(compute, (entry = { sinceMs: performance.now(), memory: UNMEASURED }));
+    if (entry === undefined) this.#measured.set(compute, (entry = { sinceMs: performance.now(), memory: UNMEASURED, dueAtMs: 0 }));
     return entry;
   }
 
@@ -82,7 +90,12 @@ export class MemoryMeter {
     while (await sleep(INTERVAL_MS, true, { signal, ref: false }).catch(() => false)) {
       for (const compute of this.#computes()) {
         const { processId } = compute;
-        this.#entryOf(compute).memory = (processId !== undefined && memoryWithChildren(processId)) || UNMEASURED;
+        const entry = this.#entryOf(compute);
+        if (processId === undefined || performance.now() < entry.dueAtMs) continue;
+        const memory = memoryWithChildren(processId) ?? UNMEASURED;
+        const isSteady = Math.abs(memory.privateBytes - entry.memory.privateBytes) < MB;
+        entry.memory = memory;
+        entry.dueAtMs = isSteady ? performance.now() + STEADY_INTERVAL_MS : 0;
         await yieldToOthers();
       }
     }

@@ -126,6 +126,7 @@ export class KeyRows {
     const forks = this.#forkList
       .filter(isWanted)
       .sort((a, b) => a.kind - b.kind || a.spc - b.spc || a.db - b.db || a.rel - b.rel || a.fork - b.fork);
+    if (forks.length === 0) return new Int32Array(0);
     const ranks = new Int32Array(this.#forkList.length).fill(NONE);
     for (const [rank, fork] of forks.entries()) ranks[fork.number] = rank;
     // Numbers sort as numbers, natively; which row one belongs to is looked up again.
