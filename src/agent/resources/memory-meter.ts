@@ -82,7 +82,8 @@ export class MemoryMeter {
 
   #entryOf(compute: MeteredCompute): Measured {
     let entry = this.#measured.get(compute);
-    if (entry === undefined) this.#measured.set(compute, (entry = { sinceMs: performance.now(), memory: UNMEASURED, dueAtMs: 0 }));
+    if (entry === undefined)
+      this.#measured.set(compute, (entry = { sinceMs: performance.now(), memory: UNMEASURED, dueAtMs: 0 }));
     return entry;
   }
 

@@ -225,7 +225,8 @@ export class WakeQueue {
         ? `${formatBytes(reservedBytes)} of the limit of ${formatBytes(limitBytes)} is reserved`
         : `the host has only ${formatBytes(Math.max(0, availableBytes))} to spare`;
     const figures = `it needs ${formatBytes(wakeBytes)}, and ${shortage}`;
-    const active = `${formatCount(computes.length, 'compute is', 'computes are')} in use or set never to suspend`;
+    const ids = new Set([...computes, ...this.#starting].map((each) => each.endpointId));
+    const active = `${formatCount(ids.size, 'compute is', 'computes are')} in use or set never to suspend`;
     const problem = `not enough memory to wake endpoint ${endpointId} after waiting ${WAIT_LIMIT_MS / 1000} s`;
     this.#reject(waiter, new StrataError('out-of-memory', `${problem} (${figures}; ${active}): ${MEMORY_ADVICE}`));
   }

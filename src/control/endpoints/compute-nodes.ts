@@ -71,6 +71,7 @@ export class ComputeNodes {
     const { state, now } = this.#context;
     const recent = this.#recent.get(projectId);
     if (recent === undefined || now() - recent.readAtMs > REUSE_MS) {
+      this.#known.delete(projectId); // The start is not committed yet, so the watcher has not seen it.
       return this.#send([endpointId], this.#current(projectId).nodes);
     }
     const own = state.all(nodeOfEndpoint(endpointId)).filter((row) => row.is_listed === 1);
