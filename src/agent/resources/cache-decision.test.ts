@@ -53,3 +53,9 @@ test('on a nearly full disk all unused caches may go but the newest; on a full d
   assert.deepEqual(decide(caches, { freeBytes: 100 * MB, isFull: true }).removed, [0, 2, 1]);
   assert.deepEqual(decide(caches, { isFull: true }).removed, [0, 2, 1], 'it has no inodes');
 });
+
+test('on a nearly full disk the newest private cache stays, although its base was released after it', () => {
+  const base = (secondsAgo: number): CacheState => ({ ...cache('unused', 100, secondsAgo), isBase: true });
+  const caches = [cache('unused', 100, 50), base(49), cache('unused', 100, 1), base(0)];
+  assert.deepEqual(decide(caches, { freeBytes: 300 * MB }).removed, [0, 1]);
+});

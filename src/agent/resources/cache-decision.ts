@@ -10,6 +10,7 @@ export interface CacheState {
   /** The part that can be evicted while the cache is in use. The rest is WAL, unlogged tables and small files. */
   readonly pageBytes: number;
   readonly usedAtMs: number;
+  readonly isBase?: true;
   /** `pinned`: its compute is starting or stopping, or has crashed and may have left commits that no safekeeper has. */
   readonly state: 'in use' | 'unused' | 'pinned';
 }
@@ -55,10 +56,11 @@ function chooseRemovals<Cache extends CacheState>(unused: Cache[], totalBytes: n
   if (disk.isFull && disk.freeBytes >= disk.requiredBytes) return unused; // It lacks inodes, for example.
   const excessBytes = totalBytes - disk.budgetBytes;
   const shortageBytes = Math.max(disk.totalBytes * FREE_SHARE, disk.requiredBytes) - disk.freeBytes;
+  // A disk that is nearly full of other files still keeps the newest private cache and the newest base.
+  const newest = [unused.findLast(({ isBase }) => !isBase), unused.findLast(({ isBase }) => isBase)];
   let freedBytes = 0;
   return unused.filter((cache) => {
-    // A disk that is nearly full of other files still keeps the newest cache.
-    const isSpared = cache === unused.at(-1) && !disk.isFull;
+    const isSpared = newest.includes(cache) && !disk.isFull;
     if (freedBytes >= excessBytes && (freedBytes >= shortageBytes || isSpared)) return false;
     freedBytes += cache.bytes;
     return true;

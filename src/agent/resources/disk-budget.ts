@@ -77,6 +77,7 @@ export class DiskBudget {
   #bases(): SharedCache[] {
     return this.#options.computes.bases.list().map(({ id, bytes, usedAtMs, isInUse }) => ({
       ...{ baseId: id, bytes, pageBytes: bytes, usedAtMs },
+      isBase: true,
       state: isInUse ? 'in use' : 'unused',
     }));
   }
