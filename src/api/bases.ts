@@ -35,3 +35,6 @@ export interface BaseChoice {
 }
 
 export const CHANGED_RANGE_WORDS = 6;
+
+/** The first word in the holder's name of a lease on a base's LSN. */
+export const BASE_LEASE_KIND = 'base';

@@ -10,7 +10,7 @@ import { existsSync, readdirSync, rmSync, statSync, utimesSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
-import type { BaseChoice, BasePoint } from '../../api/bases.ts';
+import { BASE_LEASE_KIND, type BaseChoice, type BasePoint } from '../../api/bases.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
@@ -226,7 +226,7 @@ export class Bases {
     let isReleased = false;
     const lease = (async () => {
       await yieldToOthers(); // Postgres is started first.
-      return LsnLease.take(pageserver, timelineId, base.point.lsn, { log, kind: 'base' });
+      return LsnLease.take(pageserver, timelineId, base.point.lsn, { log, kind: BASE_LEASE_KIND });
     })();
     void lease.then(
       ({ lost }) => lost.then(() => this.#retire(base)),

@@ -155,6 +155,22 @@ describe('the choice of a base', () => {
     assert.deepEqual((await choose(older, [point])).point, point);
   });
 
+  test('a branch that is older than the retention period can lease and read the base at its branch point', async () => {
+    const { point } = await choose(main);
+    const child = await branch(2, main);
+    const collectedLsn = write(child, 3, 4);
+    for (const timeline of [main, child]) {
+      const lsn = write(timeline, 5, 6);
+      await timeline.flush();
+      await timeline.setHorizon({ lsn, timeMs: 0 });
+    }
+    assert.deepEqual(await choose(child, [point]), { point, obsolete: [], changed: [...FORK, 3, 4, ...FORK, 5, 6] });
+    assert.throws(() => timelines.lease(child, 'export 1', point.lsn), { code: 'history-gone' });
+    timelines.lease(child, 'base 1', point.lsn);
+    assert.deepEqual(child.getImage(CHECKPOINT_STATE_KEY, point.lsn), main.getImage(CHECKPOINT_STATE_KEY, point.lsn));
+    assert.throws(() => timelines.lease(child, 'base 2', collectedLsn), { code: 'history-gone' });
+  });
+
   test('gives up bases of another history, and those below the retention period', async () => {
     const { point: collected } = await choose(main);
     write(main, 0, 1, FAR);

@@ -293,9 +293,7 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
 
     /** Holds an LSN for `holder`, so that garbage collection leaves all that can be read there. */
     leaseLsn({ timelineId, lsn, holder }: LsnParams & { holder: string }): RpcReply {
-      const timeline = timelines.get(timelineId);
-      timeline.assertReadable(lsn);
-      timelines.leases.take(timeline.ownerOf(lsn).timelineId, holder, lsn);
+      timelines.lease(timelines.get(timelineId), holder, lsn);
       const result: LsnLease = { durationMs: timelines.leases.durationMs };
       return { result };
     },

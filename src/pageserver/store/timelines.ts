@@ -13,6 +13,7 @@ import assert from 'node:assert/strict';
 import { mkdir, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { BASE_LEASE_KIND } from '../../api/bases.ts';
 import { allDone } from '../../base/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
@@ -240,6 +241,17 @@ export class Timelines {
 
   find(timelineId: string): Timeline | undefined {
     return this.#timelines.get(timelineId);
+  }
+
+  /**
+   * Keeps `lsn` readable through this timeline, or throws `history-gone`. The ancestor retains a branch point, so a
+   * base can be leased there even after the branch's own horizon has passed it.
+   */
+  lease(timeline: Timeline, holder: string, lsn: Lsn): void {
+    const owner = timeline.ownerOf(lsn);
+    const isBranchPoint = owner.ancestor !== undefined && lsn === owner.index.startLsn;
+    if (!isBranchPoint || !holder.startsWith(`${BASE_LEASE_KIND} `)) timeline.assertReadable(lsn);
+    this.leases.take(owner.timelineId, holder, lsn);
   }
 
   all(): IterableIterator<Timeline> {
