@@ -8,6 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { listIfExists } from '../../../src/compute/pgdata/cache.ts';
 import { FaultyDisk } from '../../pageserver/faulty-disk.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -66,12 +67,13 @@ describe('retention', () => {
     return stored;
   };
 
-  /** Bytes of layers on disk, of all timelines. */
+  /** Bytes of layers on disk, of all timelines. A timeline may be removed meanwhile. */
   function bytesOnDisk(): number {
     const root = join(platform!.dataDir, 'pageserver', 'timelines');
     const folders = readdirSync(root).map((folder) => join(root, folder));
-    const files = folders.flatMap((folder) => readdirSync(folder).map((name) => join(folder, name)));
-    return files.filter((file) => /__[0-9A-F]{16}/.test(file)).reduce((sum, file) => sum + statSync(file).size, 0);
+    const files = folders.flatMap((folder) => listIfExists(folder).map((name) => join(folder, name)));
+    const sizeOf = (file: string): number => statSync(file, { throwIfNoEntry: false })?.size ?? 0;
+    return files.filter((file) => /__[0-9A-F]{16}/.test(file)).reduce((sum, file) => sum + sizeOf(file), 0);
   }
 
   test('what a branch takes and shares adds up, and deleting one frees what was promised', async (context) => {
