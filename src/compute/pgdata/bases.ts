@@ -79,6 +79,8 @@ interface Base extends BaseDescription {
 
 /** Processes evict each other's pages before they can read them if the limit is smaller. */
 const LIMIT_PAGES_MIN = 1024;
+/** Listing the changed pages may need layers from the object store. A base is optional, so a wake does not wait long. */
+const CHOICE_TIMEOUT_MS = 10_000;
 const BASE_ID = /^[0-9a-f]{32}$/;
 
 export class Bases {
@@ -106,6 +108,7 @@ export class Bases {
     const unshared = { base: undefined, relations };
     if (areBasesDisabled()) return unshared;
     const totalBlocks = relations.reduce((sum, { blocks }) => sum + blocks, 0);
+    const choosing = AbortSignal.any([signal, AbortSignal.timeout(CHOICE_TIMEOUT_MS)]);
     try {
       for (;;) {
         const offered = this.#usableBy(user);
@@ -115,7 +118,7 @@ export class Bases {
           totalBlocks,
           candidates: offered.map(({ point }) => point),
         };
-        const choice = await user.pageserver.chooseBase(request, signal);
+        const choice = await user.pageserver.chooseBase(request, choosing);
         for (const index of choice.obsolete) this.#retire(offered[index]!);
         const shared = this.#accept(user, choice, offered, relations);
         if (shared !== undefined) return shared;

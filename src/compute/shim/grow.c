@@ -67,7 +67,7 @@ static void complain(void)
 {
 	static int64_t logged_ms;
 	if (log_is_due(&logged_ms))
-		shim_log("too many files were created since the start: new files cannot be evicted from the cache until the endpoint restarts");
+		shim_log("too many files were created since the start: new files cannot be evicted from the cache until the endpoint starts with an empty one");
 }
 
 /* By how many blocks its entry has grown; -1 and errno. */
