@@ -9,6 +9,7 @@ import type { BackupAdmin } from '../api/backups.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
 import type { SafekeeperAdmin, Storage } from '../api/control.ts';
 import type { DatabaseImportAdmin } from '../api/database-imports.ts';
+import type { ClusterNodeStatus } from '../api/v2/nodes.ts';
 import type { WakeService } from '../api/wake.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import type { LogSource } from '../base/disk/log-directory.ts';
@@ -47,6 +48,8 @@ export interface PlatformAdmin {
   readonly databaseImports: DatabaseImportAdmin;
   readonly readMetrics: () => Promise<readonly Metric[]>;
   readonly logs: LogSource;
+  /** Absent on one machine. */
+  readonly listNodes?: () => readonly ClusterNodeStatus[];
 }
 
 const FIRST_PROJECT_NAME = 'first';
@@ -109,6 +112,11 @@ export class ControlRole {
       await api.close();
     });
     return api;
+  }
+
+  /** Whether a compute that an agent reports may keep running. May be called before `recover`. */
+  adopt(endpointId: string, timelineId: string): boolean {
+    return this.#control.endpoints.lifecycle.adopt(endpointId, timelineId);
   }
 
   /** Resumes interrupted operations, and creates a project if there is none. Endpoints can be woken after that. */

@@ -10,6 +10,7 @@ import { endpointRoutes } from './endpoints.ts';
 import { importRoutes } from './imports.ts';
 import { mergeRoutes } from './merges.ts';
 import { monitoringRoutes } from './monitoring.ts';
+import { nodeRoutes } from './nodes.ts';
 import { operationRoutes } from './operations.ts';
 import { projectRoutes } from './projects.ts';
 import { roleRoutes } from './roles.ts';
@@ -31,6 +32,7 @@ export const ROUTES = {
   ...importRoutes,
   ...mergeRoutes,
   ...monitoringRoutes,
+  ...nodeRoutes,
   ...operationRoutes,
   ...projectRoutes,
   ...roleRoutes,

@@ -56,6 +56,18 @@ export class ComputeSpecs {
     };
   }
 
+  /** False if the endpoint cannot start now, has another timeline, has no clients, or a start would have work to do. */
+  matchesRunning(endpointId: string, timelineId: string): boolean {
+    try {
+      const spec = this.ofEndpoint(endpointId);
+      const obstacles = [spec.catalog, spec.disableSubscriptions, spec.sequenceSteps, spec.hasNoClients];
+      return spec.timelineId === timelineId && obstacles.every((each) => each === undefined);
+    } catch (error) {
+      if (error instanceof StrataError) return false;
+      throw error;
+    }
+  }
+
   /** The specification of a read-write compute, without the address and settings of an endpoint. */
   specOf(project: ProjectRow, branch: BranchRow, endpointId: string): ComputeSpec {
     return {

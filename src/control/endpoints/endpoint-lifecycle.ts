@@ -338,6 +338,21 @@ export class EndpointLifecycle {
     });
   }
 
+  /**
+   * Whether a compute that was out of the control plane's sight may keep running: its endpoint still wants it, and
+   * nothing has changed that only a start applies. If so, the endpoint is active again.
+   */
+  adopt(endpointId: string, timelineId: string): boolean {
+    const { state, operations, now } = this.#context;
+    const row = this.#records.find(endpointId);
+    if (row === undefined || row.suspended_by_user === 1 || this.#lanes.isBusy(endpointId)) return false;
+    if (!this.#specs.matchesRunning(endpointId, timelineId)) return false;
+    if (row.state !== 'active') state.update('endpoints', endpointId, { state: 'active', updated_at: now() });
+    const configured = this.resize(endpointId).then(() => this.configure(row.project_id, endpointId));
+    operations.inBackground(`adoption of endpoint ${endpointId}`, configured);
+    return true;
+  }
+
   /** A compute that runs no more, though nobody asked: what users see follows. */
   noteStopped(endpointId: string): void {
     const { state, computes, now } = this.#context;

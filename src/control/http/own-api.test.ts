@@ -18,7 +18,7 @@ test('every route is described, by Neon or by us, and answers as it says', async
   const now = new Date(api.world.nowMs).toISOString();
   api.world.storage.commit(timeline, api.world.nowMs * 1000);
 
-  for (const path of ['/openapi.json', '/safekeepers', '/object_store', '/doctor', '/backups/backup-1'])
+  for (const path of ['/openapi.json', '/safekeepers', '/nodes', '/object_store', '/doctor', '/backups/backup-1'])
     await api.ok(200, 'GET', path);
   await api.ok(200, 'GET', '/compute_resources');
   await api.ok(200, 'GET', '/audit_log?limit=1');

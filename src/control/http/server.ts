@@ -11,6 +11,7 @@ import type { SafekeeperAdmin } from '../../api/control.ts';
 import { StrataError, errorTable, publicCode, toStrataError } from '../../base/errors.ts';
 import { sendErrorsAsJson } from '../../base/net/http-errors.ts';
 import type { Health } from '../../api/v2/monitoring.ts';
+import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
 import type { LogSource } from '../../base/disk/log-directory.ts';
 import { chooseRequestId, inRequest } from '../../base/request-id.ts';
@@ -65,6 +66,8 @@ export interface ApiServerOptions {
   readonly history?: MetricHistory;
   /** Without it there are no routes for logs. */
   readonly logs?: LogSource;
+  /** Absent on one machine. */
+  readonly listNodes?: () => readonly ClusterNodeStatus[];
   /** Without it there is no console. */
   readonly consoleLinks?: ConsoleLinks;
   /** In a cluster: resolves when the proxies and agents know the changes so far. */
@@ -126,7 +129,10 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
   server.register(
     async (api) => {
       api.addHook('onRequest', async (request) => {
-        if (!isReady()) throw new StrataError('unavailable', 'the platform is starting: try again in a moment');
+        // The nodes show what a starting cluster waits for.
+        if (!isReady() && request.routeOptions.url !== '/api/v2/nodes') {
+          throw new StrataError('unavailable', 'the platform is starting: try again in a moment');
+        }
         admit(request, control.apiKeys);
         admitOnFullDisk(request, disk);
       });
@@ -157,6 +163,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       if (consoleLinks !== undefined) {
         serve(api, 'POST /console/links', () => ({ path: consoleLinks.create() }));
       }
+      serve(api, 'GET /nodes', () => ({ nodes: options.listNodes?.() ?? [] }));
       serve(api, 'GET /doctor', async () => ({ findings: await examine(control, false) }));
       serve(api, 'POST /doctor', async () => ({ findings: await examine(control, true) }));
     },

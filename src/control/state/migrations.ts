@@ -357,4 +357,21 @@ export const MIGRATIONS: readonly string[] = [
   `
   ALTER TABLE operations ADD COLUMN branch_label TEXT;
   `,
+  // Only a cluster has rows in these.
+  `
+  CREATE TABLE nodes (
+    id TEXT PRIMARY KEY,
+    role TEXT NOT NULL,
+    number INTEGER NOT NULL,
+    secret_hash TEXT NOT NULL UNIQUE,
+    host TEXT NOT NULL,
+    port INTEGER NOT NULL,
+    version TEXT NOT NULL,
+    created_at INTEGER NOT NULL
+  ) STRICT;
+  CREATE TABLE placements (
+    endpoint_id TEXT PRIMARY KEY,
+    node_id TEXT NOT NULL REFERENCES nodes (id)
+  ) STRICT;
+  `,
 ];

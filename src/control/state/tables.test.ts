@@ -167,6 +167,17 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     settlement: 'string',
   },
   started_merges: { into_timeline_id: 'string', xid: 'string', record: 'string' },
+  nodes: {
+    id: 'string',
+    role: 'string',
+    number: 'number',
+    secret_hash: 'string',
+    host: 'string',
+    port: 'number',
+    version: 'string',
+    created_at: 'number',
+  },
+  placements: { endpoint_id: 'string', node_id: 'string' },
   ids_moves: { timeline_id: 'string', lsn: 'number', ids_ahead: 'number' },
   merges: {
     sequence: 'generated',

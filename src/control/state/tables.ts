@@ -5,6 +5,7 @@
  * Only identity columns are `Generated`: an insert must name every other column, even one that has a default.
  */
 import type { Generated } from 'kysely';
+import type { NodeRole } from '../../api/cluster-options.ts';
 
 export interface Tables {
   readonly projects: ProjectsTable;
@@ -22,6 +23,8 @@ export interface Tables {
   readonly api_keys: ApiKeysTable;
   readonly imports: ImportsTable;
   readonly settings: SettingsTable;
+  readonly nodes: NodesTable;
+  readonly placements: PlacementsTable;
 }
 
 interface ProjectsTable {
@@ -293,6 +296,28 @@ type OperationAction =
   | 'apply_schema_from_branch';
 
 type OperationStatus = 'scheduling' | 'running' | 'finished' | 'failed';
+
+/** A process of a cluster, other than control. */
+interface NodesTable {
+  /** The role and the number, as in `agent-2`. */
+  readonly id: string;
+  readonly role: NodeRole;
+  /** From 1 for each role. Of a safekeeper, its id in the consensus protocol. */
+  readonly number: number;
+  /** SHA-256 of the secret in the node's data directory. */
+  readonly secret_hash: string;
+  readonly host: string;
+  readonly port: number;
+  /** The release that it ran when it last joined. */
+  readonly version: string;
+  readonly created_at: number;
+}
+
+/** The agent on which an endpoint was last started. The computes of a schema copy have no endpoint row. */
+interface PlacementsTable {
+  readonly endpoint_id: string;
+  readonly node_id: string;
+}
 
 interface SettingsTable {
   readonly name: string;

@@ -1,0 +1,49 @@
+/** The checked options of `strata run` and `strata cluster`. */
+import type { ServiceAddress } from './process-config.ts';
+
+/** The roles that join a cluster. Control is the role that they join. */
+export const NODE_ROLES = ['safekeeper', 'pageserver', 'agent', 'proxy'] as const;
+export type NodeRole = (typeof NODE_ROLES)[number];
+
+export const DEFAULT_PORTS = { control: 55400, safekeeper: 55410, pageserver: 55420, proxy: 55432, agent: 55440 };
+
+export interface ClusterInitOptions {
+  readonly dataDir: string;
+  /** The connection string of the metadata database. */
+  readonly state: string;
+  readonly objectStore: string;
+  readonly domain: string | undefined;
+}
+
+export interface ControlRunOptions extends ServiceAddress {
+  readonly role: 'control';
+  readonly dataDir: string;
+  readonly httpPort: number;
+  /** Undefined: the connection string that was used last. */
+  readonly state: string | undefined;
+  readonly suspendTimeoutSeconds: number;
+}
+
+export interface NodeRunOptions extends ServiceAddress {
+  readonly role: NodeRole;
+  readonly dataDir: string;
+  readonly control: ServiceAddress;
+  /** Only needed for the first start, and after the node's own token has expired. */
+  readonly joinToken: string | undefined;
+  /** For an agent. */
+  readonly pgBinDir?: string | undefined;
+  readonly computeMemoryBytes?: number | undefined;
+  readonly computeDiskBytes?: number | undefined;
+  /** For the pageserver. */
+  readonly cacheBytes?: number | undefined;
+}
+
+export type RunOptions = ControlRunOptions | NodeRunOptions;
+
+/** What the CLI needs the code of the roles for. */
+export interface ClusterTools {
+  /** Resolves when the role has been asked to stop, and has stopped. */
+  readonly run: (options: RunOptions) => Promise<void>;
+  init(options: ClusterInitOptions): Promise<{ readonly apiKeyFile: string; readonly certificateFile: string }>;
+  token(dataDir: string, role: NodeRole): Promise<string>;
+}
