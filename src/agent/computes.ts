@@ -56,6 +56,8 @@ export interface LocalComputesOptions {
   readonly domains: readonly string[];
   /** For all computes together. Undefined: the default for this host. */
   readonly memoryLimitBytes?: number | undefined;
+  /** Other agents may run computes of the same timelines, so control decides when to seal their WAL. */
+  readonly isInCluster?: boolean;
   readonly log: Logger;
   /** Is told what takes long. */
   readonly progress?: (text: string) => void;
@@ -122,11 +124,12 @@ export class LocalComputes implements ComputeLifecycle {
     await existing?.exited;
     const access = await this.#options.environment.tokens.hold(spec.timelineId, spec.tokens);
     const role = spec.readOnly ? 'replica' : 'primary';
+    const isSealedHere = !spec.isPointInTime && this.#options.isInCluster !== true;
     const leave = (): void => {
       access.release();
-      if (!spec.isPointInTime) this.#sealer.leave(spec.timelineId, role);
+      if (isSealedHere) this.#sealer.leave(spec.timelineId, role);
     };
-    if (!spec.isPointInTime) await this.#sealer.enter(spec.timelineId, role);
+    if (isSealedHere) await this.#sealer.enter(spec.timelineId, role);
     return this.#launch(spec, access, leave).catch((error: unknown) => {
       leave();
       throw error;
@@ -207,18 +210,22 @@ export class LocalComputes implements ComputeLifecycle {
   }
 
   async #startReplica(options: ComputeOptions): Promise<Replica> {
-    const writer = this.#writerOf(options.spec.timelineId);
-    if (writer !== undefined) {
-      await this.#prepareForReplica(writer, options.environment).catch((error: unknown) => {
-        if (!writer.isStopping) throw error; // Else it is as if none had run.
-      });
-    }
+    await this.prepareForReplica(options.spec.timelineId);
     return Replica.start(options);
   }
 
+  /** Does nothing unless the timeline's primary runs on this host. */
+  async prepareForReplica(timelineId: string): Promise<void> {
+    const writer = this.#writerOf(timelineId);
+    if (writer === undefined) return;
+    await this.#prepareForReplica(writer).catch((error: unknown) => {
+      if (!writer.isStopping) throw error; // Else it is as if none had run.
+    });
+  }
+
   /** Has a checkpoint in pages from which there is little to replay. */
-  async #prepareForReplica(writer: Compute, { pageserver }: ComputeEnvironment): Promise<void> {
-    const { timelineId } = writer;
+  async #prepareForReplica(writer: Compute): Promise<void> {
+    const { timelineId, pageserver } = writer;
     const ingested = async (): Promise<void> => {
       const lsn = await writer.writtenLsn(AbortSignal.timeout(HEAD_TIMEOUT_MS));
       await pageserver.waitLsn(timelineId, lsn, HEAD_TIMEOUT_MS);

@@ -21,6 +21,20 @@ export interface GenerationsClientOptions {
 const TIMEOUT_MS = 10_000;
 
 /** Each call may reject with `unavailable` or `timeout`. */
+export function generationsOver(rpc: Pick<RpcClient, 'call'>): Generations {
+  return {
+    next: async (above) => {
+      const { result } = await rpc.call('nextGeneration', { above }, { timeoutMs: TIMEOUT_MS });
+      return (result as { generation: number }).generation;
+    },
+    isLatest: async (generation) => {
+      const { result } = await rpc.call('isLatestGeneration', { generation }, { timeoutMs: TIMEOUT_MS });
+      return (result as { isLatest: boolean }).isLatest;
+    },
+  };
+}
+
+/** Over a connection of its own. */
 export class GenerationsClient implements Generations {
   readonly #rpc: RpcClient;
 
@@ -28,14 +42,12 @@ export class GenerationsClient implements Generations {
     this.#rpc = new RpcClient({ ...options, role: 'control', service: 'supervisor' });
   }
 
-  async next(above: number): Promise<number> {
-    const { result } = await this.#rpc.call('nextGeneration', { above }, { timeoutMs: TIMEOUT_MS });
-    return (result as { generation: number }).generation;
+  next(above: number): Promise<number> {
+    return generationsOver(this.#rpc).next(above);
   }
 
-  async isLatest(generation: number): Promise<boolean> {
-    const { result } = await this.#rpc.call('isLatestGeneration', { generation }, { timeoutMs: TIMEOUT_MS });
-    return (result as { isLatest: boolean }).isLatest;
+  isLatest(generation: number): Promise<boolean> {
+    return generationsOver(this.#rpc).isLatest(generation);
   }
 
   async close(): Promise<void> {

@@ -85,6 +85,11 @@ export abstract class BaseCompute {
     return this.spec.timelineId;
   }
 
+  /** With the token of the compute's timeline. */
+  get pageserver(): ComputeOptions['environment']['pageserver'] {
+    return this.options.environment.pageserver;
+  }
+
   /** It takes no clients any more; its last WAL may still be on its way. */
   get isStopping(): boolean {
     return this.#isStopping;

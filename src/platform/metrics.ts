@@ -2,7 +2,6 @@
  * All processes of a platform as numbers, for `GET /metrics`. Nothing is kept between two readings: each process has its own counters, and what else there is
  * is looked at when somebody asks.
  */
-import type { PageserverClient } from '../api/pageserver.ts';
 import { type Labels, type Metric, readCounted, type Sample } from '../base/metrics.ts';
 import type { CacheUse } from '../compute/pgdata/page-map.ts';
 import type { PostgresStatistics } from '../compute/admin/statistics.ts';
@@ -18,48 +17,60 @@ export interface PlatformMetricsOptions {
   readonly services: readonly ChildService[];
   /** By endpoint, those that run. */
   readonly computes: ReadonlyMap<string, AnyCompute>;
-  readonly pageserver: PageserverClient;
 }
 
 /** Each has some twenty numbers. Those that come after are left out. */
-const COMPUTES_MAX = 200;
+export const COMPUTES_MAX = 200;
 
 /** With the label `endpoint`, what is one endpoint's. */
 export async function readPlatformMetrics(options: PlatformMetricsOptions): Promise<Metric[]> {
   const services = options.services.filter(({ isStopping }) => !isStopping);
   const [ofServices, ofComputes] = await Promise.all([
     Promise.all(services.map((service) => service.metrics())),
-    computeMetrics([...options.computes].slice(0, COMPUTES_MAX), options.pageserver),
+    computeMetrics([...options.computes].slice(0, COMPUTES_MAX)),
   ]);
-  const named = (process: string, metrics: readonly Metric[]): Metric[] =>
-    metrics.map((metric) => ({
-      ...metric,
-      samples: metric.samples.map((sample) => ({ ...sample, labels: { process, ...sample.labels } })),
-    }));
   const perService = (value: (service: ChildService, index: number) => number): Sample[] =>
     services.map((service, index) => ({ labels: { process: service.name }, value: value(service, index) }));
   return [
-    {
-      name: 'strata_info',
-      help: 'Version of the running platform',
-      type: 'gauge',
-      samples: [{ labels: { version: options.version }, value: 1 }],
-    },
-    {
-      name: 'strata_process_up',
-      help: '1 if the process responds, otherwise 0',
-      type: 'gauge',
-      samples: perService((_, index) => (ofServices[index] === undefined ? 0 : 1)),
-    },
+    ...processMetrics(
+      options.version,
+      services.map(({ name }, index) => [name, ofServices[index]]),
+    ),
     {
       name: 'strata_process_restarts_total',
       help: 'Number of restarts of the process',
       type: 'counter',
       samples: perService((service) => service.restartCount),
     },
-    ...named('platform', readCounted()),
-    ...services.flatMap(({ name }, index) => named(name, ofServices[index] ?? [])),
     ...ofComputes,
+  ];
+}
+
+/** The metrics of this process and of the others, each of which is undefined if it has not responded. */
+export function processMetrics(
+  version: string,
+  others: readonly (readonly [name: string, metrics: readonly Metric[] | undefined])[],
+): Metric[] {
+  const named = (process: string, metrics: readonly Metric[]): Metric[] =>
+    metrics.map((metric) => ({
+      ...metric,
+      samples: metric.samples.map((sample) => ({ ...sample, labels: { process, ...sample.labels } })),
+    }));
+  return [
+    {
+      name: 'strata_info',
+      help: 'Version of the running platform',
+      type: 'gauge',
+      samples: [{ labels: { version }, value: 1 }],
+    },
+    {
+      name: 'strata_process_up',
+      help: '1 if the process responds, otherwise 0',
+      type: 'gauge',
+      samples: others.map(([process, metrics]) => ({ labels: { process }, value: metrics === undefined ? 0 : 1 })),
+    },
+    ...named('platform', readCounted()),
+    ...others.flatMap(([name, metrics]) => named(name, metrics ?? [])),
   ];
 }
 
@@ -69,11 +80,10 @@ interface ComputeReading {
   readonly lagBytes: number | undefined;
 }
 
-async function computeMetrics(
+export async function computeMetrics(
   computes: readonly (readonly [endpoint: string, compute: AnyCompute])[],
-  pageserver: PageserverClient,
 ): Promise<Metric[]> {
-  const readings = await Promise.all(computes.map(([, compute]) => read(compute, pageserver)));
+  const readings = await Promise.all(computes.map(([, compute]) => read(compute)));
   const usages = computes.map(([, { processId }]) =>
     processId === undefined ? undefined : usageWithChildren(processId),
   );
@@ -159,9 +169,9 @@ async function computeMetrics(
 }
 
 /** Postgres is asked first: what the pageserver has by then is no less than what is counted as its lag. */
-async function read(compute: AnyCompute, pageserver: PageserverClient): Promise<ComputeReading> {
+async function read(compute: AnyCompute): Promise<ComputeReading> {
   const statistics = await inTime(compute.statistics());
-  const status = await inTime(pageserver.timelineStatus(compute.timelineId));
+  const status = await inTime(compute.pageserver.timelineStatus(compute.timelineId));
   const flushLsn = statistics?.flushLsn ?? undefined;
   const lagBytes =
     flushLsn === undefined || status === undefined ? undefined : Math.max(0, flushLsn - status.lastRecordLsn);

@@ -122,13 +122,12 @@ async function bringUp(
   const backups = createBackups(foundation, storage, store);
   cleanup.add(() => backups.close());
   const databaseImports = new DatabaseImports({ dataDirectory: host.directory.path, log: host.log });
-  const { children, pageserver, safekeepers } = services;
+  const { children, safekeepers } = services;
   const api = control.createApi({
     safekeepers: walRepair.safekeeperAdmin,
     backups,
     databaseImports,
-    readMetrics: () =>
-      readPlatformMetrics({ version, services: children.started, computes: agent.computes.all, pageserver }),
+    readMetrics: () => readPlatformMetrics({ version, services: children.started, computes: agent.computes.all }),
     logs: logDirectory(host.directory.logsDir),
   });
   await serveApi(api, options, host);

@@ -53,12 +53,16 @@ export interface PlatformDirectory {
   readonly libraryDirs: readonly string[];
 }
 
+/** Marks the data directory of a role in a cluster (cluster/link/node-file.ts). */
+export const NODE_FILE_NAME = 'node.json';
+
 const SECRET_BYTES = 32;
 const SECRETS_FILE_NAME = 'secrets.json';
 /** Everything that a platform writes. Git needs this list only in a directory that also holds the user's files. */
 const OWN_ENTRIES = [
   ...['secrets.json*', 'api-key*', 'password-key*', 'tls', 'platform.json*', 'ports.json*', 'rebuilt-logs.json*'],
   ...['state.db*', 'state.json*', 'state-commits', 'audit.db*', 'consumption.db*', 'metrics.db*', 'lock', 'logs'],
+  ...['node.json*', 'safekeeper'],
   ...['pageserver', 'safekeeper-[0-9]*', 'object-store', 'own-wal', 'computes', 'imports', 'reserve', 'strata-*.so'],
 ];
 

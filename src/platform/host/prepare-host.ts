@@ -1,4 +1,5 @@
 /** The first phase of a start: checks the machine, locks the data directory, and opens what every role needs. It starts no role. */
+import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { CertificatesClient } from '../../api/certificates.ts';
 import { LOOPBACK } from '../../base/net/addresses.ts';
@@ -24,6 +25,7 @@ import { assertOwnHost } from './api-listener.ts';
 import { assertPortFree, choosePooledPort, isInUse, portRefused } from './client-ports.ts';
 import {
   loadOrMakeSecrets,
+  NODE_FILE_NAME,
   openPlatformDirectory,
   type PlatformDirectory,
   type Secrets,
@@ -69,6 +71,7 @@ export async function claimDirectory(
   const user = unprivilegedUser();
   const { pgVersion, pgBinDir, host = LOOPBACK } = options;
   await assertOwnHost(host);
+  assertNoClusterRole(options.dataDir);
   const wanted = { ...(pgVersion === undefined ? {} : { pgVersion }), ...(pgBinDir === undefined ? {} : { pgBinDir }) };
   const defaultInstallation = await provideInstallation(wanted, progress);
   new DiskReserve(options.dataDir).makeRoom(START_ROOM);
@@ -142,6 +145,14 @@ async function chooseProxyPlace(
     `could not give endpoints their own loopback addresses; local clients must connect to ${LOOPBACK}`,
   );
   return { host, libraryDirs: undefined };
+}
+
+function assertNoClusterRole(dataDir: string): void {
+  if (!existsSync(join(dataDir, NODE_FILE_NAME))) return;
+  throw new StrataError(
+    'conflict',
+    `${dataDir} belongs to a role of a cluster: start it with "strata run", or choose another directory with --data-dir`,
+  );
 }
 
 async function lockPlatform(directory: PlatformDirectory): Promise<DirectoryLock> {

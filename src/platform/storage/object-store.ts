@@ -100,6 +100,21 @@ export async function chooseObjectStore(
   return found;
 }
 
+/** For a host of a cluster: throws unless the store that this host reaches at `url` has that id. */
+export async function verifyObjectStore(url: string, id: string): Promise<void> {
+  const foundId = await openObjectStore(url, { retry: START_RETRY })
+    .then((store) => readIdentity(store, url))
+    .catch((error: unknown) => {
+      throw explained(url, error);
+    });
+  if (foundId === id) return;
+  const what = foundId === undefined ? 'is empty' : 'belongs to another platform';
+  throw new StrataError(
+    'conflict',
+    `the object store ${url} ${what}: check that this host reaches the same bucket as "strata cluster init" did`,
+  );
+}
+
 /** Has the pageserver ask the store for what is not on its disk. Throws `conflict` when neither has any branch, though there are some. */
 async function findBranches(store: ObjectStore, url: string, dataDirectory: string, settings: Settings): Promise<void> {
   const pageserver = join(dataDirectory, 'pageserver');

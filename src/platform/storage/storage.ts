@@ -69,6 +69,11 @@ export class ClusterStorage implements Storage {
     options.safekeepers.watch(() => this.#connect());
   }
 
+  /** Only needed when the safekeepers outlive this process. */
+  close(): void {
+    for (const client of this.#safekeepers.values()) client.close();
+  }
+
   ensureTemplate(pgVersion: number): Promise<BranchPoint> {
     let template = this.#templates.get(pgVersion);
     if (template === undefined) {

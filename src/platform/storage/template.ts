@@ -52,7 +52,10 @@ export function templateTimelineId(pgVersion: number): string {
 export const TEMPLATE_TENANT_ID = '0'.repeat(32);
 
 /** The pageserver must be on this host: it reads the data directory. */
-export async function importTemplate(pageserver: PageserverClient, options: TemplateOptions): Promise<void> {
+export async function importTemplate(
+  pageserver: Pick<PageserverClient, 'importTimeline'>,
+  options: TemplateOptions,
+): Promise<void> {
   const { pgVersion } = options.installation;
   const timeline = { tenantId: TEMPLATE_TENANT_ID, timelineId: templateTimelineId(pgVersion), pgVersion };
   await withFreshCluster(options, (dataDirectory) => pageserver.importTimeline({ ...timeline, dataDirectory }));

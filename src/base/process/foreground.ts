@@ -1,0 +1,33 @@
+/** How a process that runs in the foreground learns that it is to stop, and makes sure that it does. */
+
+const PARENT_POLL_MS = 250;
+const LINGER_MS = 30_000;
+
+/** Resolves at SIGINT, SIGTERM or SIGHUP. */
+export function onceAskedToStop(): Promise<void> {
+  return new Promise<void>((resolve) => {
+    process.once('SIGINT', resolve);
+    process.on('SIGTERM', resolve); // A second `strata stop` must not interrupt the shutdown.
+    process.once('SIGHUP', resolve); // the terminal was closed
+    if (['start', 'npx'].includes(process.env['npm_lifecycle_event'] ?? '')) onceParentIsGone(resolve);
+  });
+}
+
+/** A socket or timer that outlives the shutdown must not keep the process running. */
+export function exitIfLingering(): void {
+  setTimeout(() => {
+    console.error(`error during shutdown: exiting with open resources: ${process.getActiveResourcesInfo().join(', ')}`);
+    process.exit();
+  }, LINGER_MS).unref();
+}
+
+/** npm does not pass a SIGTERM on to what it runs: it just ends. Whoever stops `npm start` or `npx strata start` means us. */
+function onceParentIsGone(callback: () => void): void {
+  const parent = process.ppid;
+  const timer = setInterval(() => {
+    if (process.ppid === parent) return;
+    clearInterval(timer);
+    callback();
+  }, PARENT_POLL_MS);
+  timer.unref(); // it alone keeps no process, so that one that has stopped, or could not start, ends
+}
