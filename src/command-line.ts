@@ -16,6 +16,11 @@ export function runCommandLine(args: readonly string[], context?: CliContext): P
     version,
     context,
     start: (options) => runPlatform(options, version),
+    cluster: {
+      run: async (options) => (await import('./cluster/main.ts')).runRole(options, version),
+      init: async (options) => (await import('./cluster/setup.ts')).initCluster(options),
+      token: async (dataDir, role) => (await import('./cluster/setup.ts')).createJoinToken(dataDir, role),
+    },
     wal: {
       verify: verifyDirectory,
       dump,

@@ -23,6 +23,9 @@ const INTRODUCTION = `# CLI reference
 \`strata start\` runs the platform. Most other commands find the running platform through its data directory and call its
 API. Add \`--help\` to any command to see the text on this page. \`strata --version\` prints the version.
 
+If \`STRATA_API_URL\` and \`STRATA_API_KEY\` are set, commands without \`--data-dir\` call that API instead. This is how
+you use a [cluster](../operations/cluster.md).
+
 Results go to standard output. Errors and progress go to standard error. With \`--output json\`, an error is a JSON object
 with the fields \`code\` and \`message\`. Options can come before or after the command name.`;
 
@@ -62,6 +65,7 @@ export function inertProgram(): Promise<Command> {
     version: '',
     start: unavailable,
     wal: { verify: unavailable, dump: unavailable, connection: unavailable },
+    cluster: { run: unavailable, init: unavailable, token: unavailable },
     export: unavailable,
     scrub: unavailable,
     context: { print: unavailable, printError: unavailable, environment: {}, now: Date.now, runProgram: unavailable },

@@ -6,7 +6,7 @@ import { Argument, Command, type Option } from 'commander';
 import type { CliContext } from './client/context.ts';
 import { currentProject } from './client/current-project.ts';
 import { listBranches, listProjects } from './client/entities.ts';
-import { findDataDirectory, findPlatform } from './client/platform.ts';
+import { selectPlatform } from './client/platform.ts';
 
 const SCRIPTS = {
   bash: `_strata() {
@@ -73,7 +73,7 @@ async function candidatesFor(
 /** Those of the running platform, for an option or argument of that name. Where none runs there is nothing to offer. */
 async function namesFor(context: CliContext, kind: string): Promise<readonly string[]> {
   try {
-    const { api } = findPlatform(findDataDirectory(undefined, context));
+    const { api } = selectPlatform(undefined, context);
     if (kind === 'project') return (await listProjects(api)).map(({ name }) => name);
     if (!['branch', 'other', 'endpoint', 'parent', 'process'].includes(kind)) return [];
     const { project } = await currentProject(context, api, undefined);

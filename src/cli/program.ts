@@ -12,6 +12,7 @@ import { publicCode, StrataError } from '../base/errors.ts';
 import type { ExportTool } from './data/export.ts';
 import { moveOptions } from './option-order.ts';
 import type { ScrubTool } from './admin/scrub.ts';
+import type { ClusterTools } from '../api/cluster-options.ts';
 import type { StartOptions } from '../api/start-options.ts';
 import type { WalLagTool } from './admin/status.ts';
 import type { WalTools } from './admin/wal.ts';
@@ -20,6 +21,8 @@ export interface CliOptions {
   readonly version: string;
   /** Runs the platform until it is asked to stop. An error with a `code` of its own is shown by its message. */
   readonly start: (options: StartOptions) => Promise<void>;
+  /** Without them there are no commands `run` and `cluster`. */
+  readonly cluster?: ClusterTools;
   /** Without them there is no command `wal`. */
   readonly wal?: WalTools;
   /** Without it `status` says nothing of WAL. */
@@ -77,6 +80,10 @@ const COMMANDS: Readonly<Record<string, (given: Given) => Promise<Command | unde
     tool && (await import('./data/export.ts')).exportCommand(context, tool),
   scrub: async ({ context, options: { scrub }, exit }) =>
     scrub && (await import('./admin/scrub.ts')).scrubCommand(context, scrub, exit),
+  cluster: async ({ context, options: { cluster } }) =>
+    cluster && (await import('./admin/cluster.ts')).clusterCommand(context, cluster),
+  run: async ({ context, options: { cluster } }) =>
+    cluster && (await import('./admin/run.ts')).runCommand(context.environment, cluster.run),
 };
 
 /** Runs one command; `commandLine` is without the executable's name. Resolves to the exit code. */

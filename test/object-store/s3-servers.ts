@@ -30,19 +30,19 @@ export interface MinioServer extends S3Server {
 }
 
 const BUCKET = 'strata';
-const START_MS = 15_000;
+const START_MS = 120_000;
 
-export async function startMinio(): Promise<MinioServer> {
+export async function startMinio(host = '127.0.0.1'): Promise<MinioServer> {
   const directory = mkdtempSync(join(tmpdir(), 'strata-minio-'));
   const credentials = { accessKeyId: 'strata', secretAccessKey: 'strata-secret' };
   const [port, consolePort] = [await freePort(), await freePort()];
-  const address = ['--address', `127.0.0.1:${port}`, '--console-address', `127.0.0.1:${consolePort}`];
+  const address = ['--address', `${host}:${port}`, '--console-address', `127.0.0.1:${consolePort}`];
   const { accessKeyId, secretAccessKey } = credentials;
   const env = { HOME: directory, MINIO_ROOT_USER: accessKeyId, MINIO_ROOT_PASSWORD: secretAccessKey };
   const child = spawn(MINIO, ['server', '--quiet', ...address, directory], { stdio: 'ignore', env });
   killAtExit(child);
-  await waitForPort(port);
-  const endpoint = `http://127.0.0.1:${port}`;
+  await waitForPort(host, port);
+  const endpoint = `http://${host}:${port}`;
   const client = new S3Client({ endpoint, region: 'us-east-1', forcePathStyle: true, credentials, maxAttempts: 10 });
   await client.send(new CreateBucketCommand({ Bucket: BUCKET }));
   client.destroy();
@@ -79,9 +79,9 @@ async function stopChild(child: ChildProcess): Promise<void> {
   await exit;
 }
 
-async function waitForPort(port: number): Promise<void> {
+async function waitForPort(host: string, port: number): Promise<void> {
   for (const deadline = Date.now() + START_MS; Date.now() < deadline; await sleep(50)) {
-    const socket = connect(port, '127.0.0.1');
+    const socket = connect(port, host);
     const isOpen = await once(socket, 'connect').then(
       () => true,
       () => false,

@@ -2,10 +2,11 @@
 import { statfs } from 'node:fs/promises';
 import type { Command } from 'commander';
 import type { DoctorReport, Finding } from '../../api/v2/monitoring.ts';
+import type { NodeList } from '../../api/v2/nodes.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes } from '../../base/format.ts';
-import type { RunningPlatform } from '../client/platform.ts';
+import type { SelectedPlatform } from '../client/platform.ts';
 import { probeServices } from './status.ts';
 import { listProjects } from '../client/entities.ts';
 import { describeVersions, postgresVersions } from './postgres-versions.ts';
@@ -21,7 +22,8 @@ export function doctorCommand(context: CliContext, setExitCode: (code: number) =
       const findings = await examine(platform, options.fix === true);
       if (findings.some((finding) => !finding.is_mended)) setExitCode(1);
       // A control plane that does not answer is already among the findings.
-      const versions = postgresVersions(platform.file, await listProjects(platform.api).catch(() => []));
+      const { api, file } = platform;
+      const versions = file === undefined ? [] : postgresVersions(file, await listProjects(api).catch(() => []));
       show(context, options, { findings, postgres_versions: versions }, () =>
         [
           ...(versions.length === 0 ? [] : [describeVersions(versions)]),
@@ -32,7 +34,7 @@ export function doctorCommand(context: CliContext, setExitCode: (code: number) =
 }
 
 /** What is seen from here is told also when the control plane tells nothing. */
-async function examine(platform: RunningPlatform, fix: boolean): Promise<readonly Finding[]> {
+async function examine(platform: SelectedPlatform, fix: boolean): Promise<readonly Finding[]> {
   const own = [...(await silentServices(platform)), ...(await fullDisk(platform))];
   try {
     const { findings } = (await (fix ? platform.api.post('/doctor') : platform.api.get('/doctor'))) as DoctorReport;
@@ -48,7 +50,18 @@ function describe({ about, problem, next_step: next, is_mended: isMended }: Find
   return `${about}: ${problem}${isMended ? '; fixed' : next === undefined ? '' : `\n  ${next}`}`;
 }
 
-async function silentServices({ file }: RunningPlatform): Promise<Finding[]> {
+async function silentServices({ api, file }: SelectedPlatform): Promise<Finding[]> {
+  if (file === undefined) {
+    const { nodes } = await api.get<NodeList>('/nodes');
+    return nodes
+      .filter(({ state }) => state !== 'up')
+      .map(({ name, address, state }) => ({
+        about: name,
+        problem: `${state} at ${address}`,
+        next_step: 'check its host, and logs/platform.log in its data directory',
+        is_mended: false,
+      }));
+  }
   const services = await probeServices(file);
   return services
     .filter(({ up }) => !up)
@@ -60,7 +73,8 @@ async function silentServices({ file }: RunningPlatform): Promise<Finding[]> {
     }));
 }
 
-async function fullDisk({ dataDirectory }: RunningPlatform): Promise<Finding[]> {
+async function fullDisk({ dataDirectory }: SelectedPlatform): Promise<Finding[]> {
+  if (dataDirectory === undefined) return [];
   const { bavail, bsize } = await statfs(dataDirectory);
   if (bavail * bsize >= MIN_FREE_BYTES) return [];
   return [

@@ -11,7 +11,7 @@ import { findEndpoint } from '../client/find-endpoint.ts';
 import { quote } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { jsonLogLine } from './log-json.ts';
-import { findDataDirectory } from '../client/platform.ts';
+import { type ApiClient, findDataDirectory, remoteApi } from '../client/platform.ts';
 
 interface LogsOptions extends ProjectOptions {
   readonly follow?: boolean;
@@ -29,11 +29,28 @@ export function logsCommand(context: CliContext): Command {
     .option('-n, --lines <count>', 'number of lines to print from the end of the log', '100')
     .action(async (wanted: string, options: LogsOptions) => {
       if (!/^\d+$/.test(options.lines)) throw new CliError(`--lines must be a number, not ${quote(options.lines)}`, 2);
+      const api = options.dataDir === undefined ? remoteApi(context.environment) : undefined;
+      if (api !== undefined) return printRemoteLog(context, api, wanted, options);
       const path = await findLog(context, wanted, options);
       const forever = options.follow === true ? new AbortController().signal : undefined;
       for await (const line of lastLines(path, Number(options.lines), forever))
         context.print(options.output === 'json' ? jsonLogLine(line) : readableLogLine(line));
     });
+}
+
+/** The API formats the lines. */
+async function printRemoteLog(
+  context: CliContext,
+  api: ApiClient,
+  wanted: string,
+  options: LogsOptions,
+): Promise<void> {
+  const { logs } = await api.get<{ logs: readonly string[] }>('/logs');
+  const name = logs.includes(wanted) ? wanted : (await findEndpoint(await openProject(context, options), wanted)).id;
+  const query = `lines=${options.lines}&follow=${options.follow === true}`;
+  for await (const text of api.lines(`/logs/${encodeURIComponent(name)}?${query}`)) {
+    for (const line of text.split('\n')) context.print(options.output === 'json' ? jsonLogLine(line) : line);
+  }
 }
 
 async function findLog(context: CliContext, wanted: string, options: LogsOptions): Promise<string> {

@@ -96,7 +96,7 @@ async function rebuildWithout(
   ids: readonly number[],
   acceptsLoss: boolean,
 ): Promise<void> {
-  const { api, dataDirectory } = openPlatform(context, options);
+  const { api, dataDirectory = 'DATA_DIR' } = openPlatform(context, options);
   const body = { ids, accept_loss: acceptsLoss };
   const found = await api.post<RebuildReport>('/safekeepers/rebuild', body, REBUILD_TIMEOUT_MS);
   const names = await branchNames(api);

@@ -11,7 +11,7 @@ import { findBranch, listBranches, listProjects } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount, formatFields } from '../../base/format.ts';
 import { wholeNumber } from '../client/numbers.ts';
-import type { RunningPlatform } from '../client/platform.ts';
+import { requireLocal, type RunningPlatform } from '../client/platform.ts';
 import { occasionally } from '../client/progress.ts';
 import type { CommandHelp } from '../client/help.ts';
 
@@ -74,7 +74,7 @@ export function scrubCommand(context: CliContext, tool: ScrubTool, setExitCode: 
     .option('--delete-orphans', 'delete objects that no index refers to', false)
     .option('--repair', 'repair corrupt layers and objects now, from another copy or from WAL', false)
     .action(async (options: ScrubOptions) => {
-      const platform = openPlatform(context, options);
+      const platform = requireLocal(openPlatform(context, options), 'scrub');
       const branches = await branchesToScrub(context, platform, options);
       const isPartial = options.branch !== undefined || options.project !== undefined;
       const interrupted = new AbortController();

@@ -178,7 +178,7 @@ function oneOf(values: readonly number[]): (text: string) => number {
 }
 
 /** Everybody on the machine can read arguments. */
-function refusePassword(state: string): void {
+export function refusePassword(state: string): void {
   if (state === 'file' || readConnectionString(state)['password'] === undefined) return;
   throw new CliError(
     '--state must not contain a password, because other users of this machine could read it: put the URL in STRATA_STATE, or the password in PGPASSWORD or ~/.pgpass',
@@ -186,7 +186,7 @@ function refusePassword(state: string): void {
   );
 }
 
-function notEmpty(text: string): string {
+export function notEmpty(text: string): string {
   if (text !== '') return text;
   throw new InvalidArgumentError('It must not be empty.');
 }
@@ -195,7 +195,7 @@ const MIN_COMPUTE_CACHE_BYTES = 64 * 1024 ** 2;
 const MIN_TOTAL_FOR_COMPUTES_BYTES = 256 * 1024 ** 2;
 const UNITS = { KB: 1024, MB: 1024 ** 2, GB: 1024 ** 3, TB: 1024 ** 4 } as const;
 
-function sizeInBytes(text: string): number {
+export function sizeInBytes(text: string): number {
   const match = /^(\d+) ?([KMGT]B)$/i.exec(text);
   if (match === null) throw new InvalidArgumentError('It must be a number with a unit, for example 500MB or 20GB.');
   const bytes = Number(match[1]) * UNITS[match[2]!.toUpperCase() as keyof typeof UNITS];
@@ -211,7 +211,7 @@ function computeCacheSize(text: string): number {
   );
 }
 
-function totalForComputes(text: string): number {
+export function totalForComputes(text: string): number {
   const bytes = sizeInBytes(text);
   if (bytes >= MIN_TOTAL_FOR_COMPUTES_BYTES) return bytes;
   throw new InvalidArgumentError('It must be at least 256MB, which is enough for one compute.');
@@ -226,7 +226,7 @@ function walLimit(text: string): number {
   );
 }
 
-function suspendTimeout(text: string): number {
+export function suspendTimeout(text: string): number {
   const value = wholeNumber(-1, MAX_SUSPEND_TIMEOUT_SECONDS)(text);
   if (value !== 0) return value;
   throw new InvalidArgumentError('It must be 1 or more, or -1 for never.');

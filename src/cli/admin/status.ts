@@ -10,7 +10,7 @@ import { FREE_SPACE_ADVICE } from '../../base/disk/disk-monitor.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { type BackpressureLimits, backpressureLimits } from '../../api/settings/backpressure-limits.ts';
 import { lostLogAdvice, type WalLag, type WalLags } from '../../api/wal-status.ts';
-import type { ApiClient, RunningPlatform } from '../client/platform.ts';
+import { type ApiClient, requireLocal, type RunningPlatform } from '../client/platform.ts';
 import { branchNames, listEndpoints, listProjects } from '../client/entities.ts';
 import { formatBytes, formatCount, formatDuration, formatFields } from '../../base/format.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
@@ -36,7 +36,7 @@ export type WalLagTool = (platform: RunningPlatform) => Promise<WalLags>;
 export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Command {
   return platformCommand('status', 'show the state of the platform, its addresses and its services', 'status').action(
     async (options: CommonOptions) => {
-      const { api, dataDirectory, file } = openPlatform(context, options);
+      const { api, dataDirectory, file } = requireLocal(openPlatform(context, options), 'status');
       const health = await api.health();
       const isStarted = health !== 'starting';
       const projects = isStarted ? await listProjects(api) : [];

@@ -4,7 +4,7 @@
 import { Command, Option } from 'commander';
 import type { Project } from '../../api/v2/projects.ts';
 import { currentProject } from './current-project.ts';
-import { type RunningPlatform, findDataDirectory, findPlatform, type Surroundings } from './platform.ts';
+import { type SelectedPlatform, selectPlatform, type Surroundings } from './platform.ts';
 import { type CommandHelp, helpText } from './help.ts';
 
 export interface CliContext extends Surroundings {
@@ -30,7 +30,7 @@ export interface ProjectOptions extends CommonOptions {
   readonly project?: string;
 }
 
-export interface ProjectScope extends RunningPlatform {
+export interface ProjectScope extends SelectedPlatform {
   readonly project: Project;
 }
 
@@ -59,8 +59,8 @@ export function projectCommand(name: string, description: string, help: string |
   );
 }
 
-export function openPlatform(context: CliContext, options: CommonOptions): RunningPlatform {
-  return findPlatform(findDataDirectory(options.dataDir, context));
+export function openPlatform(context: CliContext, options: CommonOptions): SelectedPlatform {
+  return selectPlatform(options.dataDir, context);
 }
 
 export async function openProject(context: CliContext, options: ProjectOptions): Promise<ProjectScope> {

@@ -24,6 +24,7 @@ export async function sendRequest(url: string, options: HttpRequest): Promise<Ht
 /** Resolves when the answer begins. */
 export function openRequest(url: string, { method, headers, body, signal }: HttpRequest): Promise<IncomingMessage> {
   return new Promise((resolve, reject) => {
-    request(url, { method, headers, signal }, resolve).once('error', reject).end(body);
+    const send = url.startsWith('https:') ? process.getBuiltinModule('node:https').request : request;
+    send(url, { method, headers, signal }, resolve).once('error', reject).end(body);
   });
 }

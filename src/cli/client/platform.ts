@@ -9,6 +9,7 @@ import { notedPlatforms } from '../../api/files/running-platforms.ts';
 import type { ErrorResponse } from '../../api/v2/values.ts';
 import type { Health } from '../../api/v2/monitoring.ts';
 import { CliError } from '../../base/cli-error.ts';
+import { isLoopback } from '../../base/net/addresses.ts';
 import { findUpwards } from './find-upwards.ts';
 import { type HttpAnswer, openRequest, sendRequest } from './http-request.ts';
 
@@ -22,10 +23,47 @@ export interface Surroundings {
   readonly directory?: string;
 }
 
+/** A platform on this machine. */
 export interface RunningPlatform {
   readonly dataDirectory: string;
   readonly file: PlatformFile;
   readonly api: ApiClient;
+}
+
+/** A platform or cluster that was selected by URL has only `api`. */
+export type SelectedPlatform = Pick<RunningPlatform, 'api'> & Partial<RunningPlatform>;
+
+/** `--data-dir`, else STRATA_API_URL, else the data directory that `findDataDirectory` finds. */
+export function selectPlatform(dataDir: string | undefined, surroundings: Surroundings): SelectedPlatform {
+  const api = dataDir === undefined ? remoteApi(surroundings.environment) : undefined;
+  return api === undefined ? findPlatform(findDataDirectory(dataDir, surroundings)) : { api };
+}
+
+/** Undefined unless STRATA_API_URL is set. */
+export function remoteApi(environment: NodeJS.ProcessEnv): ApiClient | undefined {
+  const { STRATA_API_URL: text, STRATA_API_KEY: key } = environment;
+  if (!text) return undefined;
+  const url = URL.parse(text);
+  if (url === null || !['http:', 'https:'].includes(url.protocol) || !/^\/(api\/v2\/?)?$/.test(url.pathname)) {
+    throw new CliError('STRATA_API_URL must have the form https://HOST:PORT', 2);
+  }
+  const host = url.hostname.replace(/^\[|\]$/g, '');
+  if (url.protocol === 'http:' && host !== 'localhost' && !isLoopback(host)) {
+    throw new CliError(`STRATA_API_URL would send the API key to ${host} unencrypted: use https://`, 2);
+  }
+  if (!key?.trim()) throw new CliError('STRATA_API_URL is set, but STRATA_API_KEY is not: set it to an API key', 2);
+  return new ApiClient(url.origin, key.trim(), undefined);
+}
+
+/** For a command that reads the platform's files. */
+export function requireLocal({ api, dataDirectory, file }: SelectedPlatform, command: string): RunningPlatform {
+  if (dataDirectory !== undefined && file !== undefined) return { api, dataDirectory, file };
+  const next = command === 'status' ? 'use "strata cluster status"' : 'it is not supported in a cluster yet';
+  throw new CliError(
+    `"strata ${command}" needs the data directory of a platform on this machine, but STRATA_API_URL is set: ${next}`,
+    1,
+    { code: 'NOT_IMPLEMENTED' },
+  );
 }
 
 /** Where to start a platform: `--data-dir`, else STRATA_DATA_DIR, else `.strata`. */
@@ -86,9 +124,10 @@ export function findPlatform(directory: string): RunningPlatform {
 export class ApiClient {
   readonly origin: string;
   readonly #key: string;
-  readonly #dataDirectory: string;
+  /** Undefined: the platform was selected by URL. */
+  readonly #dataDirectory: string | undefined;
 
-  constructor(origin: string, key: string, dataDirectory: string) {
+  constructor(origin: string, key: string, dataDirectory: string | undefined) {
     this.origin = origin;
     this.#key = key;
     this.#dataDirectory = dataDirectory;
@@ -120,7 +159,7 @@ export class ApiClient {
     const signal = new AbortController().signal;
     const url = `${this.origin}/api/v2${path}`;
     const answer = await openRequest(url, { method: 'GET', headers, signal }).catch((error: unknown) => {
-      throw notRunning(this.#dataDirectory, error);
+      throw this.#unreachable(error);
     });
     const { statusCode: status = 0, headers: answered } = answer;
     answer.setEncoding('utf8');
@@ -165,6 +204,9 @@ export class ApiClient {
     const content = parsed<Partial<ErrorResponse>>(answer.text);
     if (typeof content !== 'object' || content === null || status < 300) return this.#notOurs(answer);
     const { message, code = 'FAILED' } = content;
+    if (status === 401 && this.#dataDirectory === undefined) {
+      return new CliError(`${this.origin} rejected the key in STRATA_API_KEY`, 1, { code: 'UNAUTHORIZED' });
+    }
     if (status === 401) {
       const advice = 'is another platform listening on its port?';
       return new CliError(
@@ -176,6 +218,18 @@ export class ApiClient {
     return new CliError(message ?? `${this.origin} returned HTTP ${status} without an error message`, 1, {
       code,
       answer: content,
+    });
+  }
+
+  #unreachable(cause: unknown): CliError {
+    if (this.#dataDirectory !== undefined) return notRunning(this.#dataDirectory, cause);
+    const { message, code = '' } = cause as NodeJS.ErrnoException;
+    const next = /CERT|SIGNATURE/.test(code)
+      ? "set NODE_EXTRA_CA_CERTS to a copy of tls/cert.pem from the control plane's data directory"
+      : 'check STRATA_API_URL, and that the control plane is running';
+    return new CliError(`could not reach ${this.origin} (${message || code}): ${next}`, 1, {
+      cause,
+      code: 'NOT_RUNNING',
     });
   }
 
@@ -202,7 +256,7 @@ export class ApiClient {
           code: 'TIMEOUT',
         });
       }
-      throw notRunning(this.#dataDirectory, error);
+      throw this.#unreachable(error);
     }
   }
 }

@@ -16,7 +16,7 @@ import type { ImportOptions } from './import-options.ts';
 import { report } from './import-report.ts';
 import type { ImportSource } from '../../pg-tools/import-source.ts';
 import { assertEmpty, openDatabase, openTarget, type Target } from './import-target.ts';
-import type { RunningPlatform } from '../client/platform.ts';
+import type { SelectedPlatform } from '../client/platform.ts';
 import { occasionally } from '../client/progress.ts';
 import { looksLikeConnectionString } from '../../pg-tools/source/connection-string.ts';
 import { openServerSource } from '../../pg-tools/source/server-source.ts';
@@ -104,7 +104,7 @@ function progressLine(source: ImportSource, { bytes, table, tableCount }: Progre
 
 /** What to tell of a failure, after what was made for it is removed. The source was only read. */
 async function undone(
-  platform: RunningPlatform,
+  platform: SelectedPlatform,
   options: ImportOptions,
   { project, isNew }: Target,
   error: unknown,

@@ -12,10 +12,11 @@ import {
 } from '../../pg-tools/database-properties.ts';
 import { makeLike, textDifferences } from '../../pg-tools/database-text.ts';
 import { findBranch, listBranches, quote } from '../client/entities.ts';
+import { PG_VERSIONS } from '../../postgres/version.ts';
 import { CliError } from '../../base/cli-error.ts';
 import type { ImportOptions } from './import-options.ts';
 import type { ImportSource } from '../../pg-tools/import-source.ts';
-import type { RunningPlatform } from '../client/platform.ts';
+import type { SelectedPlatform } from '../client/platform.ts';
 import type { RestoreError } from '../../pg-tools/restore-errors.ts';
 
 export interface Target {
@@ -44,7 +45,7 @@ const CONTENT_QUERY = `
 
 export async function openTarget(
   context: CliContext,
-  platform: RunningPlatform,
+  platform: SelectedPlatform,
   options: ImportOptions,
   source: ImportSource,
 ): Promise<Target> {
@@ -88,7 +89,7 @@ function targetOf(project: Project, uri: string, isNew: boolean, notes: readonly
 
 /** The source's own major when there is one, else the next above, else the newest. */
 function chooseVersion(
-  platform: RunningPlatform,
+  platform: SelectedPlatform,
   options: ImportOptions,
   source: ImportSource,
 ): { pgVersion: number | undefined; notes: string[] } {
@@ -99,7 +100,7 @@ function chooseVersion(
   }
   const { major } = source;
   if (major === undefined) return { pgVersion: undefined, notes: [] };
-  const have = platform.file.installations.map((each) => each.pgVersion).sort((a, b) => a - b);
+  const have = platform.file?.installations.map((each) => each.pgVersion).sort((a, b) => a - b) ?? PG_VERSIONS;
   const pgVersion = have.find((version) => version >= major) ?? have.at(-1) ?? major;
   if (pgVersion >= major) return { pgVersion, notes: [] };
   return { pgVersion, notes: [`the source is Postgres ${major}, but the project uses the older version ${pgVersion}`] };

@@ -51,8 +51,11 @@ export function connectionStringCommand(context: CliContext): Command {
   return withTarget(command).action(async (wanted: string | undefined, options: ConnectOptions & AtOption) => {
     const point = options.at === undefined ? undefined : parsePoint(options.at, context);
     // An address of its own leads to the endpoint as it is, before anybody reads what else a client says in TLS.
-    const host = options.host ?? (point === undefined ? undefined : LOOPBACK);
-    const present = await connectionUri(await openProject(context, options), wanted, { ...options, host });
+    const scope = await openProject(context, options);
+    const sharedHost = async (): Promise<string> =>
+      scope.file === undefined ? new URL(await connectionUri(scope, wanted, options)).hostname : LOOPBACK;
+    const host = options.host ?? (point === undefined ? undefined : await sharedHost());
+    const present = await connectionUri(scope, wanted, { ...options, host });
     const value = encodeURIComponent(point?.value.replace(' ', 'T') ?? ''); // A space would end the option.
     const uri =
       point === undefined ? present : present.replace(/\?options=[^&]*/, `$&%20neon_${point.kind}%3A${value}`);

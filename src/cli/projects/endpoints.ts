@@ -12,7 +12,6 @@ import { CliError } from '../../base/cli-error.ts';
 import { findEndpoint } from '../client/find-endpoint.ts';
 import { formatAgo, formatBytes, formatFields, formatTable } from '../../base/format.ts';
 import { waitFor } from './operations.ts';
-import { findDataDirectory } from '../client/platform.ts';
 import { startTimes } from './start-times.ts';
 
 interface CreateOptions extends ProjectOptions {
@@ -171,8 +170,8 @@ function changeCommand(context: CliContext, verb: 'start' | 'suspend', descripti
           ? `endpoint ${endpoint.id} is already ${state}`
           : `endpoint ${endpoint.id} is ${changed.current_state}`;
       });
-      if (options.timing !== true || operations.length === 0) return;
-      const times = await startTimes(findDataDirectory(options.dataDir, context), endpoint.id);
+      if (options.timing !== true || operations.length === 0 || scope.dataDirectory === undefined) return;
+      const times = await startTimes(scope.dataDirectory, endpoint.id);
       if (times !== undefined) context.printError(times);
     });
 }

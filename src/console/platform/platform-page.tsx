@@ -13,6 +13,7 @@ import { Command } from '../parts/command.tsx';
 import { Choice } from '../parts/field.tsx';
 import { Failure, Loading } from '../parts/notice.tsx';
 import { ResourceUse } from './compute-resources.tsx';
+import { ClusterNodes } from './cluster-nodes.tsx';
 import { LogView } from './log-view.tsx';
 
 const CHARTS: readonly { title: string; unit: Unit; figure: SampleField }[] = [
@@ -33,6 +34,7 @@ export function PlatformPage() {
       {services.data === undefined && services.error === null && <Loading />}
       {services.data !== undefined && <Services services={services.data.services} />}
       <ResourceUse />
+      <ClusterNodes />
       <Findings />
       <ProcessCharts />
       <LogView />

@@ -1,0 +1,95 @@
+/** `strata cluster init | token | status`. */
+import { Argument, Command, InvalidArgumentError, Option } from 'commander';
+import { type ClusterTools, NODE_ROLES, type NodeRole } from '../../api/cluster-options.ts';
+import type { NodeList } from '../../api/v2/nodes.ts';
+import { CliError } from '../../base/cli-error.ts';
+import { formatBytes, formatFields, formatTable } from '../../base/format.ts';
+import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
+import { helpText } from '../client/help.ts';
+import { remoteApi } from '../client/platform.ts';
+import { dataDirOption } from './run.ts';
+import { notEmpty, refusePassword } from './start.ts';
+
+interface InitOptions extends CommonOptions {
+  readonly dataDir: string;
+  readonly state?: string;
+  readonly objectStore: string;
+  readonly domain?: string;
+}
+
+const CONTROL_DIRECTORY = 'data directory of the control plane';
+
+export function clusterCommand(context: CliContext, tools: ClusterTools): Command {
+  const token = new Command('token')
+    .description('print a token with which nodes of one role can join during the next 24 hours')
+    .addArgument(new Argument('<role>', 'role of the nodes').choices(NODE_ROLES))
+    .addOption(dataDirOption(CONTROL_DIRECTORY))
+    .addHelpText('after', helpText('cluster token agent --data-dir /var/lib/strata-control'))
+    .action(async (role: NodeRole, { dataDir }: { dataDir: string }) =>
+      context.print(await tools.token(dataDir, role)),
+    );
+  return new Command('cluster')
+    .description('set up and inspect a cluster, whose roles run on several hosts')
+    .addCommand(initCommand(context, tools))
+    .addCommand(token)
+    .addCommand(statusCommand(context))
+    .addHelpText('after', helpText('cluster status'));
+}
+
+function initCommand(context: CliContext, tools: ClusterTools): Command {
+  return new Command('init')
+    .description('create the keys, the metadata tables and the first API key of a new cluster')
+    .addOption(dataDirOption(CONTROL_DIRECTORY))
+    .option('--state <url>', 'empty Postgres database for the metadata (default: STRATA_STATE)', notEmpty)
+    .addOption(
+      new Option('--object-store <url>', 'empty bucket or prefix, as s3://bucket/prefix?endpoint=…')
+        .env('STRATA_OBJECT_STORE')
+        .makeOptionMandatory(),
+    )
+    .addOption(
+      new Option('--domain <name>', 'DNS name whose subdomains all resolve to the proxies, for connection strings')
+        .env('STRATA_DOMAIN')
+        .argParser(domainName),
+    )
+    .addOption(outputOption())
+    .addHelpText('after', helpText('cluster init --data-dir /var/lib/strata-control --object-store s3://strata'))
+    .action(async (options: InitOptions) => {
+      const { dataDir, objectStore, domain, state = context.environment['STRATA_STATE'] } = options;
+      if (options.state !== undefined) refusePassword(options.state);
+      if (!state) throw new CliError('a cluster keeps its metadata in Postgres: set STRATA_STATE or --state', 2);
+      const { apiKeyFile, certificateFile } = await tools.init({ dataDir, state, objectStore, domain });
+      show(context, options, { api_key_file: apiKeyFile, certificate_file: certificateFile }, () =>
+        formatFields([
+          ['API key', apiKeyFile],
+          ['CA certificate', certificateFile],
+          ['next step', `strata run control --data-dir ${dataDir} --host ADDRESS`],
+        ]),
+      );
+    });
+}
+
+function statusCommand(context: CliContext): Command {
+  return new Command('status')
+    .description('list the nodes of the cluster at STRATA_API_URL')
+    .addOption(outputOption())
+    .addHelpText('after', helpText('cluster status'))
+    .action(async (options: CommonOptions) => {
+      const api = remoteApi(context.environment);
+      if (api === undefined) throw new CliError('no cluster is selected: set STRATA_API_URL and STRATA_API_KEY', 2);
+      const [state, { nodes }] = await Promise.all([api.health(), api.get<NodeList>('/nodes')]);
+      show(context, options, { state, nodes }, () => {
+        const rows = nodes.map((node) => [
+          ...[node.name, node.address, node.state, node.version],
+          node.endpoint_ids === undefined ? '' : String(node.endpoint_ids.length),
+          node.free_memory_bytes === undefined ? '' : formatBytes(node.free_memory_bytes),
+        ]);
+        const table = formatTable(['NAME', 'ADDRESS', 'STATE', 'VERSION', 'COMPUTES', 'FREE MEMORY'], rows);
+        return `control at ${api.origin}: ${state}\n${table}`;
+      });
+    });
+}
+
+function domainName(text: string): string {
+  if (/^(?=.{1,200}$)([a-z0-9-]{1,63}\.)+[a-z][a-z0-9-]*$/i.test(text)) return text.toLowerCase();
+  throw new InvalidArgumentError('It must be a DNS name such as db.example.com.');
+}

@@ -1,0 +1,177 @@
+/** `strata run ROLE`: the options of each role of a cluster, checked. Each option can also come from the environment. */
+import { readFileSync } from 'node:fs';
+import { Command, InvalidArgumentError, Option } from 'commander';
+import { type ClusterTools, DEFAULT_PORTS, NODE_ROLES, type NodeRole } from '../../api/cluster-options.ts';
+import { DEFAULT_SUSPEND_TIMEOUT_SECONDS } from '../../api/control.ts';
+import type { ServiceAddress } from '../../api/process-config.ts';
+import { CliError } from '../../base/cli-error.ts';
+import { LOOPBACK } from '../../base/net/addresses.ts';
+import { helpText } from '../client/help.ts';
+import { wholeNumber } from '../client/numbers.ts';
+import { DEFAULT_HTTP_PORT, notEmpty, sizeInBytes, suspendTimeout, totalForComputes } from './start.ts';
+
+interface RoleOptions extends ServiceAddress {
+  readonly dataDir: string;
+}
+
+interface NodeOptions extends RoleOptions {
+  readonly control: ServiceAddress;
+  readonly joinTokenFile?: string;
+  readonly pgBinDir?: string;
+  readonly computeMemory?: number;
+  readonly computeDisk?: number;
+  readonly cacheSize?: number;
+}
+
+/** A role also uses up to two ports after its own. */
+const PORT_MAX = 65_533;
+
+const ROLES: Readonly<Record<NodeRole, { readonly description: string; readonly port: string }>> = {
+  safekeeper: { description: 'run a safekeeper, which stores WAL; a cluster has three', port: 'port to listen on' },
+  pageserver: {
+    description: 'run the pageserver, which stores pages; a cluster has one',
+    port: 'first of two consecutive ports to listen on',
+  },
+  agent: { description: 'run an agent, which runs computes', port: 'first of two consecutive ports to listen on' },
+  proxy: {
+    description: 'run a proxy, which accepts client connections',
+    port: 'port for clients; the other proxies use this port plus 2',
+  },
+};
+
+export function runCommand(environment: NodeJS.ProcessEnv, run: ClusterTools['run']): Command {
+  const control = roleCommand('control', 'run the control plane, the API and the console', 'port for the other roles')
+    .addOption(
+      new Option('--http-port <port>', 'port for the HTTP API and the console')
+        .env('STRATA_HTTP_PORT')
+        .argParser(wholeNumber(1, 65_535))
+        .default(DEFAULT_HTTP_PORT),
+    )
+    .addOption(
+      new Option(
+        '--suspend-timeout <seconds>',
+        'suspend an idle endpoint after this many seconds; -1 disables suspension',
+      )
+        .env('STRATA_SUSPEND_TIMEOUT')
+        .argParser(suspendTimeout)
+        .default(DEFAULT_SUSPEND_TIMEOUT_SECONDS),
+    )
+    .addHelpText('after', helpText('run control --data-dir /var/lib/strata-control --host 10.0.0.1'))
+    .action((given: RoleOptions & { readonly httpPort: number; readonly suspendTimeout: number }) => {
+      const { dataDir, host, port, httpPort, suspendTimeout: suspendTimeoutSeconds } = given;
+      if (port === httpPort) throw new CliError(`--port and --http-port are both ${port}: choose different ports`, 2);
+      const state = environment['STRATA_STATE'] || undefined;
+      return run({ role: 'control', dataDir, host, port, httpPort, state, suspendTimeoutSeconds });
+    });
+  const command = new Command('run')
+    .description('run one role of a cluster in the foreground')
+    .addHelpText('after', helpText('run control --data-dir /var/lib/strata-control --host 10.0.0.1'))
+    .addCommand(control);
+  for (const role of NODE_ROLES) command.addCommand(nodeCommand(role, environment, run));
+  return command;
+}
+
+export function dataDirOption(description: string): Option {
+  return new Option('--data-dir <directory>', description)
+    .env('STRATA_DATA_DIR')
+    .argParser(notEmpty)
+    .makeOptionMandatory();
+}
+
+function roleCommand(role: NodeRole | 'control', description: string, portDescription: string): Command {
+  return new Command(role)
+    .description(description)
+    .addOption(dataDirOption('data directory of this role alone'))
+    .addOption(
+      new Option('--host <address>', 'address or name of this host, at which the other roles reach it')
+        .env('STRATA_NODE_HOST')
+        .argParser(notEmpty)
+        .default(LOOPBACK),
+    )
+    .addOption(
+      new Option('--port <port>', portDescription)
+        .env('STRATA_NODE_PORT')
+        .argParser(wholeNumber(1, PORT_MAX))
+        .default(DEFAULT_PORTS[role]),
+    );
+}
+
+function nodeCommand(role: NodeRole, environment: NodeJS.ProcessEnv, run: ClusterTools['run']): Command {
+  const command = roleCommand(role, ROLES[role].description, ROLES[role].port)
+    .addOption(
+      new Option('--control <host[:port]>', 'address of the control plane')
+        .env('STRATA_CONTROL_ADDRESS')
+        .argParser(controlAddress)
+        .default(controlAddress(LOOPBACK), `${LOOPBACK}:${DEFAULT_PORTS.control}`),
+    )
+    .addOption(
+      new Option(
+        '--join-token-file <file>',
+        'file with the token from "strata cluster token", for the first start; STRATA_JOIN_TOKEN can hold the token instead',
+      ).env('STRATA_JOIN_TOKEN_FILE'),
+    );
+  if (role === 'agent') {
+    const description = 'bin directory of a Postgres installation, used for its major version instead of the npm build';
+    command.addOption(new Option('--pg-bin-dir <directory>', description).env('STRATA_PG_BIN_DIR').argParser(notEmpty));
+    command.addOption(
+      new Option('--compute-memory <size>', 'memory for all computes of this agent, by default most of the host')
+        .env('STRATA_COMPUTE_MEMORY')
+        .argParser(totalForComputes),
+    );
+    command.addOption(
+      new Option('--compute-disk <size>', 'disk space for the caches of this agent, by default half of the file system')
+        .env('STRATA_COMPUTE_DISK')
+        .argParser(totalForComputes),
+    );
+  }
+  if (role === 'pageserver') {
+    const description = 'size limit of the local disk cache for object store data, 64GB by default';
+    command.addOption(new Option('--cache-size <size>', description).env('STRATA_CACHE_SIZE').argParser(sizeInBytes));
+  }
+  return command
+    .addHelpText('after', helpText(`run ${role} --data-dir /var/lib/strata-${role} --host 10.0.0.2 --control 10.0.0.1`))
+    .action(
+      ({
+        dataDir,
+        host,
+        port,
+        control,
+        joinTokenFile,
+        pgBinDir,
+        computeMemory,
+        computeDisk,
+        cacheSize,
+      }: NodeOptions) => {
+        const joinToken = joinTokenFile ? readToken(joinTokenFile) : environment['STRATA_JOIN_TOKEN'] || undefined;
+        return run({
+          role,
+          dataDir,
+          host,
+          port,
+          control,
+          joinToken,
+          pgBinDir,
+          computeMemoryBytes: computeMemory,
+          computeDiskBytes: computeDisk,
+          cacheBytes: cacheSize,
+        });
+      },
+    );
+}
+
+function controlAddress(text: string): ServiceAddress {
+  const match = /^(?:\[([\da-f:.]+)\]|([\w.-]+))(?::(\d+))?$/i.exec(text);
+  const port = Number(match?.[3] ?? DEFAULT_PORTS.control);
+  if (match !== null && port >= 1 && port <= 65_535) return { host: match[1] ?? match[2]!, port };
+  throw new InvalidArgumentError('It must be HOST or HOST:PORT, with an IPv6 address in brackets.');
+}
+
+function readToken(path: string): string {
+  try {
+    return readFileSync(path, 'utf8');
+  } catch (error) {
+    // The token itself may have been passed by mistake.
+    const shown = path.startsWith('strata-join-') ? 'the file of --join-token-file' : path;
+    throw new CliError(`could not read the join token from ${shown} (${(error as NodeJS.ErrnoException).code})`, 2);
+  }
+}

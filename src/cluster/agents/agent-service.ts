@@ -1,0 +1,121 @@
+/** An agent's side of the remote agent: the services that control invokes, and the report in each heartbeat. */
+import { readdirSync } from 'node:fs';
+import type { AnyCompute, ComputeDirectories } from '../../agent/computes.ts';
+import type { LocalAgent } from '../../agent/main.ts';
+import type { FileOwner } from '../../api/agent.ts';
+import type { ComputeSpec, StartedCompute } from '../../api/control.ts';
+import type { HostMemory } from '../../api/settings/host-resources.ts';
+import type { RunningCompute } from '../../api/wake.ts';
+import { Lanes } from '../../control/core/lanes.ts';
+import { mergerService } from './remote-merger.ts';
+
+export interface ReportedCompute extends Pick<ComputeSpec, 'projectId' | 'timelineId' | 'readOnly' | 'isPointInTime'> {
+  readonly running: RunningCompute;
+}
+
+export interface AgentReport {
+  /** Increases with each report of the process. */
+  readonly sequence: number;
+  /** Those that accept connections. */
+  readonly computes: readonly ReportedCompute[];
+  /** Why computes have stopped since the last report, by endpoint. */
+  readonly exits: Readonly<Record<string, string>>;
+  readonly memory: HostMemory;
+  readonly isDiskFull: boolean;
+  readonly sizeRefusal?: string | undefined;
+}
+
+/** Reports up to `sequence` were made before the change had finished. */
+export interface Changed<Result> {
+  readonly result: Result;
+  readonly sequence: number;
+  /** After the change. */
+  readonly memory: HostMemory;
+}
+
+export interface AgentServiceOptions {
+  readonly agent: LocalAgent;
+  readonly directory: ComputeDirectories;
+  readonly isDiskFull: () => boolean;
+  /** Sends a report now. */
+  readonly notify: () => void;
+}
+
+export class AgentService {
+  readonly #options: AgentServiceOptions;
+  /** A control plane that has restarted, or lost a call, does not know what is still in progress here. */
+  readonly #lanes = new Lanes();
+  #sequence = 0;
+  #exits: Record<string, string> = {};
+
+  constructor(options: AgentServiceOptions) {
+    this.#options = options;
+    options.agent.computes.onExit((endpointId, reason) => {
+      this.#exits[endpointId] = reason;
+      options.notify();
+    });
+  }
+
+  /** By the names that remote-agent.ts uses. */
+  get services(): Record<string, object> {
+    const { agent } = this.#options;
+    return { ...agent, merger: mergerService(agent.merger), host: this };
+  }
+
+  async report(): Promise<AgentReport> {
+    const { agent, isDiskFull } = this.#options;
+    const memory = await agent.computes.memory();
+    const exits = this.#exits;
+    this.#exits = {};
+    const reported = ({ spec }: AnyCompute): ReportedCompute[] => {
+      const running = agent.computes.running(spec.endpointId);
+      return running === undefined ? [] : [reportedCompute(spec, running)];
+    };
+    const computes = [...agent.computes.all.values()].flatMap(reported);
+    const sizeRefusal = agent.sizes.refusal;
+    return { sequence: ++this.#sequence, computes, exits, memory, isDiskFull: isDiskFull(), sizeRefusal };
+  }
+
+  /** Control starts only what it does not know to be running, so a compute that runs has an outdated specification. */
+  start(spec: ComputeSpec): Promise<Changed<StartedCompute>> {
+    const { computes } = this.#options.agent;
+    return this.#change(spec.endpointId, async () => {
+      await computes.kill(spec.endpointId, false);
+      return computes.start(spec);
+    });
+  }
+
+  suspend(endpointId: string): Promise<Changed<void>> {
+    return this.#change(endpointId, () => this.#options.agent.computes.suspend(endpointId));
+  }
+
+  kill(endpointId: string, forget: boolean): Promise<Changed<void>> {
+    return this.#change(endpointId, () => this.#options.agent.computes.kill(endpointId, forget));
+  }
+
+  async removeUnused(ownersOf: (endpointIds: string[]) => Promise<ReadonlyMap<string, FileOwner>>): Promise<boolean> {
+    const { agent, directory } = this.#options;
+    const names = [directory.computesDir, directory.runDir, directory.logsDir].flatMap((path) => readdirSync(path));
+    const owners = await ownersOf([...new Set(names.flatMap((name) => /^ep-[a-z0-9-]+/.exec(name) ?? []))]);
+    // An endpoint that is not listed has started meanwhile. At worst it loses its cache.
+    return agent.computeFiles.removeUnused((id) => owners.get(id) ?? { kind: 'live', timelineId: '' });
+  }
+
+  #change<Result>(endpointId: string, work: () => Promise<Result>): Promise<Changed<Result>> {
+    return this.#lanes.run(endpointId, async () => {
+      const result = await work();
+      return { result, memory: await this.#options.agent.computes.memory(), sequence: this.#sequence };
+    });
+  }
+}
+
+export function reportedCompute(
+  { projectId, timelineId, readOnly, isPointInTime }: ComputeSpec,
+  { endpointId, socketPath, tlsClients }: RunningCompute,
+): ReportedCompute {
+  return {
+    ...{ projectId, timelineId, running: { endpointId, socketPath, tlsClients } },
+    ...(readOnly === undefined ? {} : { readOnly }),
+    ...(isPointInTime === undefined ? {} : { isPointInTime }),
+  };
+}

@@ -1,0 +1,372 @@
+/**
+ * Control's table of which agent runs which endpoint. Control's own starts and stops change it, and the agents' reports
+ * correct it.
+ *
+ * The table is in memory. Only the agent on which each endpoint was last started is stored, in `placements`, before
+ * that start. A reported compute that the table lacks is adopted if it is on that agent and still matches its endpoint.
+ * Any other is killed. So the table never holds a primary that a later start has fenced.
+ */
+import type { LocalAgent } from '../../agent/main.ts';
+import type { ComputeRole, WalSealer } from '../../agent/wal-sealer.ts';
+import type { ComputeExitListener, ComputeSpec, StartedCompute } from '../../api/control.ts';
+import type { HostMemory } from '../../api/settings/host-resources.ts';
+import type { RunningCompute } from '../../api/wake.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { Logger } from '../../base/log.ts';
+import { Lanes } from '../../control/core/lanes.ts';
+import { db } from '../../control/state/query.ts';
+import type { State } from '../../control/state/state.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
+import type { ClusterNode, NodeSession } from '../link/cluster-node.ts';
+import type { LinkServer } from '../link/link-server.ts';
+import {
+  type AgentReport,
+  type AgentService,
+  type Changed,
+  type ReportedCompute,
+  reportedCompute,
+} from './agent-service.ts';
+import { chooseAgent, type PlacementWishes } from './placement.ts';
+
+export interface ComputeTableOptions {
+  readonly link: LinkServer;
+  readonly state: State;
+  readonly sealer: WalSealer;
+  /** Adds what an agent needs to start the compute. */
+  readonly complete: (spec: ComputeSpec) => Promise<ComputeSpec>;
+  readonly log: Logger;
+}
+
+/** Decides whether a compute may keep running, and if so records its endpoint as active. */
+export type Adopter = (endpointId: string, timelineId: string) => boolean;
+
+interface Entry extends ReportedCompute {
+  readonly node: ClusterNode;
+  /** Undefined for an adopted compute. */
+  readonly spec?: ComputeSpec;
+}
+
+/** A start or stop in progress. */
+interface Change extends Pick<ReportedCompute, 'projectId' | 'timelineId' | 'readOnly'> {
+  readonly node: ClusterNode;
+  readonly spec?: ComputeSpec | undefined;
+  readonly done: Promise<unknown>;
+}
+
+/** How long a start waits while no agent is up. */
+const AGENT_WAIT_MS = 10_000;
+
+export class ComputeTable {
+  readonly #options: ComputeTableOptions;
+  /** By endpoint. */
+  readonly #entries = new Map<string, Entry>();
+  readonly #changes = new Map<string, Change>();
+  readonly #lanes = new Lanes();
+  /** The agent's last answer to a change. A report up to its sequence number is older. */
+  readonly #lastChanges = new WeakMap<NodeSession, Changed<unknown>>();
+  readonly #exitListeners: ComputeExitListener[] = [];
+
+  constructor(options: ComputeTableOptions) {
+    this.#options = options;
+  }
+
+  /** Follows the agents' reports from now on, beginning with those that have arrived. */
+  follow(adopt: Adopter): void {
+    const { link } = this.#options;
+    const clear = (node: ClusterNode, reason: string): void => {
+      for (const endpointId of this.endpointsOf(node)) this.#exit(endpointId, `${node.name} ${reason}`);
+    };
+    const read = (node: ClusterNode): void => {
+      if (node.row.role === 'agent' && node.state === 'up') this.#readReport(node, adopt);
+      else if (node.state === 'starting') clear(node, 'is restarting');
+    };
+    link.on('report', read);
+    link.on('down', (node) => clear(node, 'is down'));
+    for (const node of link.nodes('agent')) read(node);
+  }
+
+  onExit(listener: ComputeExitListener): void {
+    this.#exitListeners.push(listener);
+  }
+
+  running(endpointId: string): RunningCompute | undefined {
+    return this.#entries.get(endpointId)?.running;
+  }
+
+  /** The agent that runs the endpoint's compute. */
+  agentOf(endpointId: string): ClusterNode | undefined {
+    return this.#entries.get(endpointId)?.node;
+  }
+
+  endpointsOf(node: ClusterNode): string[] {
+    return [...this.#entries].flatMap(([endpointId, entry]) => (entry.node === node ? [endpointId] : []));
+  }
+
+  /** The agent on which the endpoint was last started. It has the endpoint's cache and log. */
+  lastAgentOf(endpointId: string): ClusterNode | undefined {
+    const { state, link } = this.#options;
+    const name = state.get(
+      db.selectFrom('placements').select('node_id').where('endpoint_id', '=', endpointId),
+    )?.node_id;
+    return link.nodes('agent').find((node) => node.name === name);
+  }
+
+  /** What control has given to that agent, including computes that are starting or stopping. */
+  givenTo(node: ClusterNode): Pick<ComputeSpec, 'endpointId' | 'projectId' | 'timelineId'>[] {
+    return [...this.#entries, ...this.#changes].flatMap(([endpointId, { node: owner, projectId, timelineId }]) =>
+      owner === node ? [{ endpointId, projectId, timelineId }] : [],
+    );
+  }
+
+  /** Undefined unless the agent is up. */
+  memoryOf(node: ClusterNode): HostMemory | undefined {
+    const report = reportOf(node);
+    if (report === undefined) return undefined;
+    const changed = this.#lastChanges.get(node.session!);
+    return changed !== undefined && changed.sequence >= report.sequence ? changed.memory : report.memory;
+  }
+
+  /** The agents that are up. Waits for a moment while there is none. */
+  async agents(): Promise<ClusterNode[]> {
+    const { link } = this.#options;
+    const up = (): ClusterNode[] => link.nodes('agent').filter(({ state }) => state === 'up');
+    if (up().length === 0) await link.until(() => up().length > 0, AbortSignal.timeout(AGENT_WAIT_MS)).catch(() => {});
+    if (up().length > 0) return up();
+    throw noAgent();
+  }
+
+  /** `on`: the agent, if the caller has chosen one. */
+  start(spec: ComputeSpec, on?: ClusterNode): Promise<StartedCompute> {
+    return this.#lanes.run(spec.endpointId, async () => {
+      const known = this.running(spec.endpointId);
+      if (known !== undefined) return known;
+      await this.#enterSealer(spec);
+      try {
+        if (spec.readOnly && !spec.isPointInTime) await this.#prepareForReplica(spec.timelineId);
+        return await this.#launch(spec, on ?? this.#place(spec, await this.agents()));
+      } catch (error) {
+        this.#leaveSealer(spec);
+        throw error;
+      }
+    });
+  }
+
+  suspend(endpointId: string): Promise<void> {
+    return this.#lanes.run(endpointId, () => this.#stop(endpointId, (host) => host.suspend(endpointId)));
+  }
+
+  /** An agent that is unreachable kills the compute when it returns, and removes its files in a later pass. */
+  kill(endpointId: string, forget: boolean): Promise<void> {
+    const { link, state, log } = this.#options;
+    return this.#lanes.run(endpointId, async () => {
+      if (forget) state.run(db.deleteFrom('placements').where('endpoint_id', '=', endpointId));
+      const owner = this.agentOf(endpointId);
+      await this.#stop(endpointId, (host) => host.kill(endpointId, forget));
+      const others = forget ? link.nodes('agent').filter((node) => node !== owner && node.state === 'up') : [];
+      for (const node of others) {
+        hostOf(node)
+          .kill(endpointId, true)
+          .catch((error: unknown) => log.warn({ endpointId, node: node.name, err: error }, 'could not remove a cache'));
+      }
+    });
+  }
+
+  /** Moves a compute that has no clients and writes nothing, such as one side of a diff. */
+  move(endpointId: string, to: ClusterNode): Promise<void> {
+    return this.#lanes.run(endpointId, async () => {
+      const entry = this.#entries.get(endpointId);
+      if (entry === undefined) throw notRunning(endpointId);
+      if (entry.node === to) return;
+      if (entry.spec?.hasNoClients !== true) {
+        throw new StrataError('conflict', `endpoint "${endpointId}" has clients, and cannot move to ${to.name}`);
+      }
+      // The first start has done these, and they must not be repeated.
+      const { catalog: _c, adoption: _a, disableSubscriptions: _d, sequenceSteps: _s, ...spec } = entry.spec;
+      this.#options.log.info({ endpointId, from: entry.node.name, to: to.name }, 'moving a compute');
+      try {
+        await this.#change(endpointId, entry, hostOf(entry.node).suspend(endpointId));
+        if (this.#entries.get(endpointId) !== entry) throw notRunning(endpointId);
+        await this.#launch(spec, to);
+      } catch (error) {
+        if (this.#entries.has(endpointId)) this.#exit(endpointId, `could not move the compute to ${to.name}`);
+        throw error;
+      }
+    });
+  }
+
+  /** Runs a call during which the agent stops the compute by itself. */
+  stopBy<Result>(endpointId: string, call: () => Promise<Result>): Promise<Result> {
+    return this.#lanes.run(endpointId, () =>
+      call().finally(() => this.#stop(endpointId, (host) => host.suspend(endpointId))),
+    );
+  }
+
+  /** As `LocalComputes.commitLsnOf`. Undefined also when the agent does not answer: the safekeepers know it too. */
+  async commitLsnOf(timelineId: string): Promise<Lsn | undefined> {
+    const changes = [...this.#changes.values()].filter((each) => each.timelineId === timelineId && !each.readOnly);
+    await Promise.allSettled(changes.map(({ done }) => done));
+    const primary = this.#primaryOf(timelineId);
+    return primary && computesOf(primary.node).commitLsnOf(timelineId).catch(unlessUnreachable);
+  }
+
+  async #launch(spec: ComputeSpec, node: ClusterNode): Promise<StartedCompute> {
+    const { state, complete } = this.#options;
+    const { endpointId } = spec;
+    if (this.lastAgentOf(endpointId) !== node) {
+      const row = { endpoint_id: endpointId, node_id: node.name };
+      state.run(
+        db
+          .insertInto('placements')
+          .values(row)
+          .onConflict((conflict) => conflict.column('endpoint_id').doUpdateSet(row)),
+      );
+    }
+    const start = complete(spec).then((completed) => hostOf(node).start(completed));
+    return this.#change(endpointId, { ...spec, node, spec }, start, (started) => {
+      if (node.state === 'down') throw new StrataError('unavailable', `${node.name} is down`);
+      this.#entries.set(endpointId, { ...reportedCompute(spec, started), node, spec });
+    });
+  }
+
+  async #stop(endpointId: string, stop: (host: ReturnType<typeof hostOf>) => Promise<Changed<void>>): Promise<void> {
+    const entry = this.#entries.get(endpointId);
+    if (entry === undefined) return;
+    this.#entries.delete(endpointId);
+    try {
+      await this.#change(endpointId, entry, stop(hostOf(entry.node)));
+    } catch (error) {
+      if (entry.node.state === 'up') throw error; // Otherwise the endpoint has no compute that control would use.
+    } finally {
+      this.#leaveSealer(entry);
+    }
+  }
+
+  #change<Result>(
+    endpointId: string,
+    compute: Omit<Change, 'done'>,
+    call: Promise<Changed<Result>>,
+    onDone?: (result: Result) => void,
+  ): Promise<Result> {
+    const done = call
+      .then((changed) => {
+        this.#noteChange(compute.node, changed);
+        onDone?.(changed.result);
+        return changed.result;
+      })
+      .finally(() => this.#changes.delete(endpointId));
+    this.#changes.set(endpointId, { ...compute, done });
+    return done;
+  }
+
+  #place(spec: ComputeSpec, agents: readonly ClusterNode[]): ClusterNode {
+    const changes = [...this.#changes.values()];
+    const candidates = agents.flatMap((node) => {
+      const memory = this.memoryOf(node);
+      if (memory === undefined) return [];
+      const startCount = changes.filter((change) => change.node === node).length;
+      return { node, name: node.name, host: node.row.host, memory, startCount, isDiskFull: reportOf(node)!.isDiskFull };
+    });
+    const chosen = chooseAgent(candidates, this.#wishesOf(spec));
+    if (chosen === undefined) throw noAgent();
+    return chosen.node;
+  }
+
+  #wishesOf({ endpointId, projectId, timelineId, readOnly, hasNoClients }: ComputeSpec): PlacementWishes {
+    if (readOnly) return { avoidedHost: this.#primaryOf(timelineId)?.node.row.host };
+    if (!hasNoClients) return { preferred: this.lastAgentOf(endpointId)?.name };
+    // A diff or merge needs its computes on one agent, and would otherwise have to move them.
+    const ofProject = this.#all().filter((each) => each.projectId === projectId && !each.readOnly);
+    return { preferred: (ofProject.find(({ spec }) => spec?.hasNoClients) ?? ofProject[0])?.node.name };
+  }
+
+  async #prepareForReplica(timelineId: string): Promise<void> {
+    const primary = this.#primaryOf(timelineId);
+    if (primary !== undefined) await computesOf(primary.node).prepareForReplica(timelineId).catch(unlessUnreachable);
+  }
+
+  #readReport(node: ClusterNode, adopt: Adopter): void {
+    const report = reportOf(node)!;
+    if (report.sequence <= (this.#lastChanges.get(node.session!)?.sequence ?? 0)) return;
+    const reported = new Map(report.computes.map((compute) => [compute.running.endpointId, compute]));
+    for (const endpointId of this.endpointsOf(node)) {
+      if (reported.has(endpointId) || this.#lanes.isBusy(endpointId)) continue;
+      this.#exit(endpointId, report.exits[endpointId] ?? `${node.name} no longer runs it`);
+    }
+    for (const [endpointId, compute] of reported) {
+      if (this.agentOf(endpointId) === node || this.#lanes.isBusy(endpointId)) continue;
+      const isLatest = !this.#entries.has(endpointId) && this.lastAgentOf(endpointId) === node;
+      if (isLatest && adopt(endpointId, compute.timelineId)) this.#adopt(endpointId, { ...compute, node });
+      else this.#killStray(endpointId, node);
+    }
+  }
+
+  #adopt(endpointId: string, entry: Entry): void {
+    this.#entries.set(endpointId, entry);
+    void this.#enterSealer(entry);
+    this.#options.log.info({ endpointId, node: entry.node.name }, 'adopted a running compute');
+  }
+
+  /** The next report repeats a kill that has failed. */
+  #killStray(endpointId: string, node: ClusterNode): void {
+    const { log } = this.#options;
+    log.warn({ endpointId, node: node.name }, 'stopping a compute that should no longer run');
+    this.#lanes
+      .run(endpointId, async () => this.#noteChange(node, await hostOf(node).kill(endpointId, false)))
+      .catch((error: unknown) => log.warn({ endpointId, node: node.name, err: error }, 'could not stop a compute'));
+  }
+
+  #noteChange({ session }: ClusterNode, changed: Changed<unknown>): void {
+    if (session !== undefined) this.#lastChanges.set(session, changed);
+  }
+
+  #exit(endpointId: string, reason: string): void {
+    this.#leaveSealer(this.#entries.get(endpointId)!);
+    this.#entries.delete(endpointId);
+    for (const listener of this.#exitListeners) listener(endpointId, reason);
+  }
+
+  #all(): (Entry | Change)[] {
+    return [...this.#entries.values(), ...this.#changes.values()];
+  }
+
+  #primaryOf(timelineId: string): Entry | undefined {
+    return [...this.#entries.values()].find((entry) => entry.timelineId === timelineId && !entry.readOnly);
+  }
+
+  async #enterSealer(compute: Omit<ReportedCompute, 'running'>): Promise<void> {
+    if (!compute.isPointInTime) await this.#options.sealer.enter(compute.timelineId, roleOf(compute));
+  }
+
+  #leaveSealer(compute: Omit<ReportedCompute, 'running'>): void {
+    if (!compute.isPointInTime) this.#options.sealer.leave(compute.timelineId, roleOf(compute));
+  }
+}
+
+/** Undefined unless the agent is up. */
+export function reportOf(node: ClusterNode): AgentReport | undefined {
+  return node.session?.heartbeat?.report as AgentReport | undefined;
+}
+
+export function hostOf(node: ClusterNode) {
+  return node.invocations.service<AgentService>('host');
+}
+
+export function computesOf(node: ClusterNode) {
+  return node.invocations.service<LocalAgent['computes']>('computes');
+}
+
+export function notRunning(endpointId: string): StrataError {
+  return new StrataError('unavailable', `endpoint "${endpointId}" is not running`);
+}
+
+function noAgent(): StrataError {
+  return new StrataError('unavailable', 'no agent is up: "strata cluster status" lists the nodes');
+}
+
+function roleOf({ readOnly }: Pick<ReportedCompute, 'readOnly'>): ComputeRole {
+  return readOnly ? 'replica' : 'primary';
+}
+
+function unlessUnreachable(error: unknown): undefined {
+  if (!(error instanceof StrataError) || error.code !== 'unavailable') throw error;
+}

@@ -1,0 +1,40 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { HostMemory } from '../../api/settings/host-resources.ts';
+import { type Candidate, chooseAgent, combinedMemory, freeBytes, type PlacementWishes } from './placement.ts';
+
+/** A compute takes 100 bytes, and one is running. */
+function memory(free: number): HostMemory {
+  const computes = [{ endpointId: 'ep', usedBytes: 1, reservedBytes: 100 }];
+  return { limitBytes: 100 + free, availableBytes: 10_000, wakeBytes: 100, computes };
+}
+
+function agent(name: string, free: number, others: Partial<Candidate> = {}): Candidate {
+  return { name, host: name, memory: memory(free), startCount: 0, isDiskFull: false, ...others };
+}
+
+const choose = (wishes: PlacementWishes, ...agents: Candidate[]) => chooseAgent(agents, wishes)?.name;
+
+test('the agent with most free memory is chosen, counting the computes that are starting', () => {
+  assert.equal(choose({}), undefined);
+  assert.equal(choose({}, agent('a', 300), agent('b', 500)), 'b');
+  assert.equal(choose({}, agent('a', 300), agent('b', 500, { startCount: 3 })), 'a');
+  assert.equal(choose({}, agent('a', 300), agent('b', 500, { isDiskFull: true })), 'a');
+});
+
+test('the agent with the cache is preferred while it has room', () => {
+  assert.equal(choose({ preferred: 'a' }, agent('a', 100), agent('b', 500)), 'a');
+  assert.equal(choose({ preferred: 'a' }, agent('a', 99), agent('b', 500)), 'b');
+  assert.equal(choose({ preferred: 'a' }, agent('a', -50), agent('b', 50)), 'b');
+});
+
+test('a replica avoids the host of its primary, unless no other has room', () => {
+  const sameHost = [agent('a', 900), agent('b', 800, { host: 'a' })];
+  assert.equal(choose({ avoidedHost: 'a' }, ...sameHost, agent('c', 100)), 'c');
+  assert.equal(choose({ avoidedHost: 'a' }, ...sameHost, agent('c', 99)), 'a');
+});
+
+test('the cluster has room only for whole computes, and a full host takes none from another', () => {
+  const free = (...hosts: number[]): number => freeBytes(combinedMemory(hosts.map(memory)));
+  assert.deepEqual([free(), free(90, 90), free(250, 190), free(-300, 100), free(-30, 50)], [0, 0, 300, 100, -30]);
+});

@@ -1,0 +1,149 @@
+/** All agents of a cluster as one Agent (api/agent.ts). Each call goes to the agent that has the endpoint. */
+import type { Agent, ComputeAdmin, ComputeFiles, ComputeLifecycle, ComputeMerger } from '../../api/agent.ts';
+import type { SqlAnswerer, SqlQuestion } from '../../api/control.ts';
+import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
+import type { HostCaches } from '../../api/settings/host-resources.ts';
+import type { Logger } from '../../base/log.ts';
+import { allow } from '../../base/net/rpc.ts';
+import type { ClusterNode } from '../link/cluster-node.ts';
+import type { LinkServer } from '../link/link-server.ts';
+import { type ComputeTable, computesOf, hostOf, notRunning, reportOf } from './compute-table.ts';
+import { combinedMemory } from './placement.ts';
+import { type MergerService, remoteMerger } from './remote-merger.ts';
+
+export interface RemoteAgentOptions {
+  readonly link: LinkServer;
+  readonly table: ComputeTable;
+  readonly log: Logger;
+}
+
+export function remoteAgent(options: RemoteAgentOptions): Agent & { readonly sizes: ComputeSizes } {
+  return {
+    computes: remoteComputes(options),
+    computeAdmin: remoteAdmin(options),
+    computeFiles: remoteFiles(options),
+    merger: remoteMergerOf(options),
+    sizes: remoteSizes(options),
+  };
+}
+
+function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecycle {
+  const required = (endpointId: string) => computesOf(requireAgent(table, endpointId));
+  const optional = (endpointId: string) => {
+    const node = table.agentOf(endpointId);
+    return node && computesOf(node);
+  };
+  return {
+    start: (spec) => table.start(spec),
+    running: (endpointId) => table.running(endpointId),
+    suspend: (endpointId) => table.suspend(endpointId),
+    kill: (endpointId, forget) => table.kill(endpointId, forget),
+    onExit: (listener) => table.onExit(listener),
+    memory: async () => combinedMemory(link.nodes('agent').flatMap((node) => table.memoryOf(node) ?? [])),
+    computeOf: () => undefined, // Process ids repeat among hosts.
+    configure: async (id, settings) => (await optional(id)?.configure(id, settings)) ?? false,
+    maintain: async (id, idleSinceMs) => (await optional(id)?.maintain(id, idleSinceMs)) ?? false,
+    replicaLagBytes: async (id) => optional(id)?.replicaLagBytes(id),
+    sendWal: async (id) => required(id).sendWal(id),
+    activity: async (id) => required(id).activity(id),
+    showNodes: (endpointIds, nodes) => {
+      for (const [node, ids] of Map.groupBy(endpointIds, (id) => table.agentOf(id))) {
+        if (node?.state !== 'up') continue;
+        computesOf(node)
+          .showNodes(ids, nodes)
+          .catch((error: unknown) => log.debug({ node: node.name, err: error }, 'could not update compute_nodes'));
+      }
+    },
+    onQuestion: (answerer: SqlAnswerer) => {
+      type Asked = { endpointId: string; question: SqlQuestion };
+      link.serve({
+        question: allow(['agent'], async ({ endpointId, question }: Asked, context) => {
+          if (table.agentOf(endpointId) !== link.nodeOf(context)) throw notRunning(endpointId);
+          return { result: await answerer(endpointId, question, context.signal) };
+        }),
+      });
+    },
+  };
+}
+
+function remoteAdmin({ table }: RemoteAgentOptions): ComputeAdmin {
+  const adminOf = (node: ClusterNode) => node.invocations.service<ComputeAdmin>('computeAdmin');
+  const at = (endpointId: string) => adminOf(requireAgent(table, endpointId));
+  const anyAgent = async (): Promise<ClusterNode> => (await table.agents())[0]!;
+  return {
+    applyCatalog: async (id, catalog) => at(id).applyCatalog(id, catalog),
+    changeCatalog: async (id, change) => at(id).changeCatalog(id, change),
+    catalog: async (id) => at(id).catalog(id),
+    schema: async (id, database, signal) => at(id).schema(id, database, signal),
+    tables: async (id, database) => at(id).tables(id, database),
+    moveSequences: async (id, steps) => at(id).moveSequences(id, steps),
+    roleLogin: async (id, user, database) => at(id).roleLogin(id, user, database),
+    checkSettings: async (pgVersion, settings) => adminOf(await anyAgent()).checkSettings(pgVersion, settings),
+    extensions: async (pgVersion) => adminOf(await anyAgent()).extensions(pgVersion),
+    preloadLibraries: async (pgVersion) => adminOf(await anyAgent()).preloadLibraries(pgVersion),
+  };
+}
+
+function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
+  const filesOf = (node: ClusterNode) => node.invocations.service<ComputeFiles>('computeFiles');
+  const up = (): ClusterNode[] => link.nodes('agent').filter(({ state }) => state === 'up');
+  return {
+    cacheBytes: async (endpointId) => {
+      const node = table.lastAgentOf(endpointId);
+      return node?.state === 'up' ? filesOf(node).cacheBytes(endpointId) : 0;
+    },
+    cacheUse: async () => {
+      const answers = await Promise.allSettled(up().map((node) => filesOf(node).cacheUse()));
+      const sum = (field: keyof HostCaches): number =>
+        answers.reduce((total, answer) => total + (answer.status === 'fulfilled' ? answer.value[field] : 0), 0);
+      return { limitBytes: sum('limitBytes'), sharedBytes: sum('sharedBytes'), privateBytes: sum('privateBytes') };
+    },
+    // In a cluster these only remove caches, so an agent that is unreachable must not fail them.
+    discardWal: async (id) => void (await Promise.allSettled(up().map((node) => filesOf(node).discardWal(id)))),
+    retainBases: async (ids) => void (await Promise.allSettled(up().map((node) => filesOf(node).retainBases(ids)))),
+    removeUnused: async (ownerOf) => {
+      const ownersOf = async (ids: string[]) => new Map(ids.map((id) => [id, ownerOf(id)]));
+      return (await Promise.all(up().map((node) => hostOf(node).removeUnused(ownersOf)))).every(Boolean);
+    },
+  };
+}
+
+function remoteMergerOf({ table }: RemoteAgentOptions): ComputeMerger {
+  const mergerOf = (node: ClusterNode) => node.invocations.service<MergerService>('merger');
+  return remoteMerger({
+    together: async ([first, ...others]) => {
+      const node = requireAgent(table, first!);
+      await Promise.all([...new Set(others)].map((endpointId) => table.move(endpointId, node)));
+      return { merger: mergerOf(node) };
+    },
+    copySchema: async (from, to) => {
+      await table.start(from);
+      const node = requireAgent(table, from.endpointId);
+      await table.start(to, node);
+      return table.stopBy(to.endpointId, () => mergerOf(node).copySchema(from, to));
+    },
+  });
+}
+
+function remoteSizes({ link, table, log }: RemoteAgentOptions): ComputeSizes {
+  const at = (endpointId: string) => table.agentOf(endpointId)?.invocations.service<ComputeSizes>('sizes');
+  const failed =
+    (endpointId: string) =>
+    (error: unknown): undefined => {
+      log.warn({ endpointId, err: error }, 'could not reach the agent for the size of a compute');
+    };
+  return {
+    resize: async (id, sizeCu, reason) => at(id)?.resize(id, sizeCu, reason).catch(failed(id)),
+    load: async (id) => at(id)?.load(id).catch(failed(id)),
+    get refusal() {
+      const node = link.nodes('agent').find((each) => reportOf(each)?.sizeRefusal !== undefined);
+      return node && `${node.name}: ${reportOf(node)!.sizeRefusal}`;
+    },
+  };
+}
+
+function requireAgent(table: ComputeTable, endpointId: string): ClusterNode {
+  const node = table.agentOf(endpointId);
+  if (node === undefined) throw notRunning(endpointId);
+  return node;
+}

@@ -1,0 +1,99 @@
+/** A node as control sees it: its row, its connection and its last heartbeat. link-server.ts updates it. */
+import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { RpcConnection } from '../../base/net/rpc-connection.ts';
+import type { NodeRow } from '../../control/state/state.ts';
+import { Invocations } from './invocations.ts';
+import { countMisses } from './membership.ts';
+import { type Heartbeat, MISSED_HEARTBEATS_MAX } from './protocol.ts';
+
+export interface NodeSession {
+  readonly connection: RpcConnection;
+  readonly incarnation: string;
+  /** When the node last got credentials. */
+  issuedAtMs: number;
+  /** The last one on this connection. */
+  heartbeat?: Heartbeat;
+}
+
+export class ClusterNode {
+  row: NodeRow;
+  readonly invocations = new Invocations(() => this.#connected());
+  #session: NodeSession | undefined;
+  #missCount = 0;
+  #wasHeard = false;
+  #changed = Promise.withResolvers<void>();
+
+  constructor(row: NodeRow) {
+    this.row = row;
+  }
+
+  get name(): string {
+    return this.row.id;
+  }
+
+  get session(): NodeSession | undefined {
+    return this.#session;
+  }
+
+  /** `unreachable`: it has no connection, but has not missed enough heartbeats to be down. */
+  get state(): ClusterNodeStatus['state'] {
+    if (this.#missCount >= MISSED_HEARTBEATS_MAX) return 'down';
+    if (this.#session?.heartbeat === undefined) return 'unreachable';
+    return this.#session.heartbeat.isReady ? 'up' : 'starting';
+  }
+
+  /** Since the last tick. */
+  get wasHeard(): boolean {
+    return this.#wasHeard;
+  }
+
+  attach(session: NodeSession): void {
+    const { connection } = session;
+    this.#detach();
+    this.#session = session;
+    this.#missCount = 0;
+    this.#wasHeard = true;
+    void connection.closed.then(() => {
+      if (this.#session === session) this.#session = undefined;
+    });
+  }
+
+  hear(heartbeat: Heartbeat): void {
+    this.#session!.heartbeat = heartbeat;
+    this.#wasHeard = true;
+    this.#notify();
+  }
+
+  /** Returns whether the node is down from this tick on. */
+  tick(wasAnyHeard: boolean): boolean {
+    if (this.state === 'down') return false;
+    this.#missCount = countMisses(this.#missCount, this.#wasHeard, wasAnyHeard);
+    this.#wasHeard = false;
+    return this.#missCount >= MISSED_HEARTBEATS_MAX;
+  }
+
+  /** Fails the calls that are in flight or waiting. */
+  declareDown(): void {
+    this.#missCount = MISSED_HEARTBEATS_MAX;
+    this.#wasHeard = false;
+    this.#detach();
+    this.#notify();
+  }
+
+  async #connected(): Promise<RpcConnection> {
+    while (this.state === 'unreachable') await this.#changed.promise;
+    if (this.state === 'up') return this.#session!.connection;
+    throw new StrataError('unavailable', `${this.name} is ${this.state}`);
+  }
+
+  #detach(): void {
+    this.#session?.connection.close();
+    this.#session = undefined;
+  }
+
+  #notify(): void {
+    this.#changed.resolve();
+    this.#changed = Promise.withResolvers();
+  }
+}

@@ -1,0 +1,247 @@
+/** A node's end of the link (protocol.ts). It reconnects until it is closed, and never stops the node's work. */
+import { randomBytes, randomUUID } from 'node:crypto';
+import { EventEmitter, once } from 'node:events';
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { NodeRunOptions } from '../../api/cluster-options.ts';
+import { errorTable, StrataError, toStrataError } from '../../base/errors.ts';
+import type { Logger } from '../../base/log.ts';
+import { type CallOptions, RpcConnection, type RpcMethod, type RpcReply } from '../../base/net/rpc-connection.ts';
+import type { TokenHolder } from '../../base/trust/credentials.ts';
+import { Identity } from '../../base/trust/identity.ts';
+import { invocationMethods } from './invocations.ts';
+import type { JoinToken } from './join-token.ts';
+import { type MemberFile, writeNodeFile } from './node-file.ts';
+import {
+  type Enrollment,
+  type EnrollRequest,
+  formatAddress,
+  type Heartbeat,
+  HEARTBEAT_MS,
+  LINK_VERSIONS,
+  MISSED_HEARTBEATS_MAX,
+  type Welcome,
+} from './protocol.ts';
+
+export interface ControlLinkOptions extends Pick<NodeRunOptions, 'role' | 'host' | 'port' | 'control'> {
+  /** Locked by the caller. */
+  readonly directory: string;
+  /** Undefined: the directory is new. */
+  readonly file: MemberFile | undefined;
+  readonly joinToken: JoinToken | undefined;
+  readonly version: string;
+  readonly progress: (text: string) => void;
+  readonly log: Logger;
+}
+
+/** What a role offers to control once it has started. */
+export interface NodeServices {
+  /** For invocations.ts. */
+  readonly services?: Readonly<Record<string, object>>;
+  readonly methods?: Readonly<Record<string, RpcMethod>>;
+  /** Part of each heartbeat. */
+  readonly report?: () => Promise<unknown>;
+}
+
+const RETRY_MS = 500;
+const CALL_TIMEOUT_MS = 60_000;
+const LEAVE_TIMEOUT_MS = 2_000;
+/** TCP waits ever longer between its attempts. After a partition, a node must be back before it is declared down. */
+const CONNECT_TIMEOUT_MS = (MISSED_HEARTBEATS_MAX * HEARTBEAT_MS) / 2;
+const PINGS = { intervalMs: HEARTBEAT_MS, missesMax: 2 * MISSED_HEARTBEATS_MAX };
+
+export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection] }> {
+  /** Of the first join. Rejects when control has rejected the node, though the link keeps trying. */
+  readonly welcome: Promise<Welcome>;
+  readonly #options: ControlLinkOptions;
+  readonly #first = Promise.withResolvers<Welcome>();
+  readonly #incarnation = randomUUID();
+  readonly #closing = new AbortController();
+  readonly #services: Record<string, object> = {};
+  readonly #methods = invocationMethods(this.#services);
+  #file: MemberFile;
+  #identity: Identity | undefined;
+  #connection: RpcConnection | undefined;
+  #offer: NodeServices | undefined;
+  #lastFailure: string | undefined;
+
+  constructor(options: ControlLinkOptions) {
+    super();
+    this.setMaxListeners(0);
+    this.#options = options;
+    this.#file = options.file ?? { role: options.role, secret: randomBytes(32).toString('hex') };
+    // Before control learns the secret, so that a crash cannot lose a name.
+    if (options.file === undefined) writeNodeFile(options.directory, this.#file);
+    if (this.#file.member !== undefined) this.#identity = new Identity(this.#file.member.credentials);
+    this.welcome = this.#first.promise;
+    this.welcome.catch(() => {}); // A safekeeper that has joined before does not wait for it.
+    void this.#run();
+  }
+
+  get file(): MemberFile {
+    return this.#file;
+  }
+
+  /** Available after the first enrollment of this data directory. It is renewed in place. */
+  get identity(): Identity {
+    return this.#identity!;
+  }
+
+  /** Undefined while the node has not joined. */
+  get connection(): RpcConnection | undefined {
+    return this.#connection;
+  }
+
+  store(change: Partial<MemberFile>): void {
+    this.#file = { ...this.#file, ...change };
+    writeNodeFile(this.#options.directory, this.#file);
+  }
+
+  /** Tells control that the node is ready. */
+  offer(offer: NodeServices): void {
+    Object.assign(this.#services, offer.services);
+    Object.assign(this.#methods, offer.methods);
+    this.#offer = offer;
+    this.sendHeartbeat();
+  }
+
+  /** Tells control that the node is stopping. Calls to control still work. */
+  withdraw(): void {
+    this.#offer = undefined;
+    this.sendHeartbeat();
+  }
+
+  sendHeartbeat(): void {
+    const connection = this.#connection;
+    if (connection === undefined) return;
+    this.#beat(connection).catch((error: unknown) => {
+      if (connection.signal.aborted) return;
+      this.#options.log.warn({ err: error }, 'could not send a heartbeat');
+      connection.close();
+    });
+  }
+
+  /** Waits for a connection until the timeout. Rejects with `unavailable` when the connection is lost meanwhile. */
+  async call(method: string, params: unknown, options: CallOptions = {}): Promise<RpcReply> {
+    if (this.#connection === undefined) {
+      const timeout = AbortSignal.timeout(options.timeoutMs ?? CALL_TIMEOUT_MS);
+      const signal = AbortSignal.any([timeout, this.#closing.signal, ...(options.signal ? [options.signal] : [])]);
+      await once(this, 'join', { signal }).catch(() => {});
+    }
+    if (this.#connection !== undefined) return this.#connection.call(method, params, options);
+    throw new StrataError('unavailable', 'the control plane is unreachable');
+  }
+
+  async close(): Promise<void> {
+    this.#closing.abort();
+    const connection = this.#connection;
+    await connection?.call('leave', {}, { timeoutMs: LEAVE_TIMEOUT_MS }).catch(() => {}); // Control hangs up.
+    connection?.close();
+  }
+
+  async #run(): Promise<void> {
+    const { signal } = this.#closing;
+    while (!signal.aborted) {
+      try {
+        await this.#stayJoined(await this.#connect());
+      } catch (error) {
+        if (!signal.aborted) this.#fail(toStrataError(error));
+      }
+      await sleep(RETRY_MS, undefined, { signal }).catch(() => {});
+    }
+  }
+
+  async #connect(): Promise<RpcConnection> {
+    const { joinToken } = this.#options;
+    const connect = () => this.#dial(this.identity);
+    if (this.#identity !== undefined) {
+      try {
+        return await connect();
+      } catch (error) {
+        // The node's own token expires when it has been offline for a week.
+        if (toStrataError(error).code !== 'unauthorized' || joinToken === undefined) throw error;
+      }
+    }
+    const connection = await this.#dial(joinToken!);
+    try {
+      this.#accept((await connection.call('enroll', this.#request())).result as Enrollment);
+    } finally {
+      connection.close();
+    }
+    return connect();
+  }
+
+  async #dial(token: TokenHolder): Promise<RpcConnection> {
+    const { control } = this.#options;
+    const connection = RpcConnection.open({ ...control, role: 'control', token, methods: this.#methods, pings: PINGS });
+    const timer = setTimeout(() => connection.hasReachedPeer || connection.close(), CONNECT_TIMEOUT_MS);
+    await connection.greeted.finally(() => clearTimeout(timer));
+    return connection;
+  }
+
+  async #stayJoined(connection: RpcConnection): Promise<void> {
+    const { progress, log } = this.#options;
+    let timer: NodeJS.Timeout | undefined;
+    try {
+      const { result } = await connection.call('join', { ...this.#request(), incarnation: this.#incarnation });
+      const welcome = result as Welcome;
+      if (this.#closing.signal.aborted) return;
+      this.#accept(welcome);
+      this.#connection = connection;
+      this.#lastFailure = undefined;
+      progress(`joined the cluster as ${welcome.name}`);
+      log.info({ node: welcome.name }, 'joined the cluster');
+      this.#first.resolve(welcome);
+      this.emit('join', connection);
+      this.sendHeartbeat();
+      timer = setInterval(() => this.sendHeartbeat(), HEARTBEAT_MS);
+      const { message } = await connection.closed;
+      if (this.#closing.signal.aborted) return;
+      log.warn({ reason: message }, 'lost the link to control');
+      progress(`${message}; reconnecting`);
+    } finally {
+      clearInterval(timer);
+      this.#connection = undefined;
+      connection.close();
+    }
+  }
+
+  async #beat(connection: RpcConnection): Promise<void> {
+    const offer = this.#offer;
+    const report = await offer?.report?.();
+    if (offer !== this.#offer) return; // The change has sent a heartbeat of its own.
+    const heartbeat: Heartbeat = { isReady: offer !== undefined, report };
+    const { result } = await connection.call('heartbeat', heartbeat);
+    if ('credentials' in (result as object)) this.#accept(result as Enrollment);
+  }
+
+  #request(): EnrollRequest {
+    const { role, host, port, version } = this.#options;
+    return { role, host, port, version, secret: this.#file.secret, linkVersions: LINK_VERSIONS, nowMs: Date.now() };
+  }
+
+  #accept({ name, number, credentials }: Enrollment): void {
+    const { host, port, log } = this.#options;
+    if (this.#identity === undefined) this.#identity = new Identity(credentials);
+    else this.#identity.update(credentials);
+    try {
+      this.store({ member: { name, number, credentials, address: { host, port } } });
+    } catch (error) {
+      // A node with a full disk must stay in the cluster. Its secret is stored, so it can enroll again.
+      log.error({ err: error }, 'could not store the credentials of the node');
+    }
+  }
+
+  #fail(error: StrataError): void {
+    const { role, control, progress, log } = this.#options;
+    const hint = error.code === 'unauthorized' ? `; create a new join token with "strata cluster token ${role}"` : '';
+    const text = `could not join the cluster at ${formatAddress(control)}: ${error.message}${hint}`;
+    // A peer that shows a wrong certificate is unavailable to other clients, but here it means a wrong option.
+    const isRejected = !errorTable[error.code].retry || error.message.startsWith('could not verify');
+    if (isRejected) this.#first.reject(new StrataError(error.code, text, { cause: error }));
+    if (text === this.#lastFailure) return;
+    this.#lastFailure = text;
+    log.warn(text);
+    // A role that waits for the first join prints a rejection as its error.
+    if (!isRejected || this.#offer !== undefined) progress(`${text}; retrying`);
+  }
+}

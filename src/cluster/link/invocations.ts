@@ -1,0 +1,175 @@
+/**
+ * Lets control call the methods of a node's services as if they were local. Arguments and results may contain
+ * `undefined`, maps and sets. Arguments may also contain abort signals, and asynchronous functions, which the node
+ * calls back while the invocation lasts.
+ *
+ *   control → node   invoke {id, service, method, args} → result
+ *   control → node   abort {id, index}                    the signal with that index has aborted
+ *   node → control   callback {id, index, args} → result
+ *
+ * What JSON lacks is encoded as `{"$": [kind, content]}`.
+ */
+import { StrataError } from '../../base/errors.ts';
+import { allow, type RpcMethod } from '../../base/net/rpc.ts';
+import type { RpcConnection } from '../../base/net/rpc-connection.ts';
+
+/** The methods of a service, each of them asynchronous. */
+export type Remote<Service> = {
+  readonly [Name in keyof Service]: Service[Name] extends (...args: infer Args) => infer Result
+    ? (...args: Args) => Promise<Awaited<Result>>
+    : never;
+};
+
+export interface CallbackRequest {
+  readonly id: number;
+  readonly index: number;
+  readonly args: unknown;
+}
+
+type Callback = (...args: unknown[]) => unknown;
+type Handle = Callback | AbortSignal;
+type Peer = Pick<RpcConnection, 'call'>;
+
+interface Invocation {
+  readonly handles: Handle[];
+  /** The caller gets its own error back, not a copy. */
+  thrown?: { readonly error: unknown };
+}
+
+/** A merge may take hours. A node that hangs is noticed by its heartbeats. */
+const UNHURRIED = { timeoutMs: 7 * 24 * 3600 * 1000 };
+
+/** Control's side, for one node. */
+export class Invocations {
+  readonly #connect: () => Promise<Peer>;
+  readonly #open = new Map<number, Invocation>();
+  #lastId = 0;
+
+  constructor(connect: () => Promise<Peer>) {
+    this.#connect = connect;
+  }
+
+  service<Service>(service: string): Remote<Service> {
+    const get =
+      (_target: object, method: string) =>
+      (...args: unknown[]) =>
+        this.#invoke(service, method, args);
+    return new Proxy({}, { get }) as Remote<Service>;
+  }
+
+  async callback({ id, index, args }: CallbackRequest): Promise<unknown> {
+    const invocation = this.#open.get(id);
+    const callback = invocation?.handles[index];
+    if (invocation === undefined || typeof callback !== 'function') {
+      throw new StrataError('unavailable', 'control no longer waits for this call');
+    }
+    try {
+      return encodeValue(await callback(...(decodeValue(args) as unknown[])));
+    } catch (error) {
+      invocation.thrown ??= { error };
+      throw error;
+    }
+  }
+
+  async #invoke(service: string, method: string, values: unknown[]): Promise<unknown> {
+    const peer = await this.#connect();
+    const id = ++this.#lastId;
+    const invocation: Invocation = { handles: [] };
+    const args = encodeValue(values, (handle) => invocation.handles.push(handle) - 1);
+    const ended = new AbortController();
+    for (const [index, handle] of invocation.handles.entries()) {
+      if (typeof handle === 'function') continue;
+      handle.throwIfAborted();
+      const abort = (): void => {
+        invocation.thrown ??= { error: handle.reason };
+        peer.call('abort', { id, index }).catch(() => {}); // The loss of the connection aborts it too.
+      };
+      handle.addEventListener('abort', abort, { signal: ended.signal });
+    }
+    this.#open.set(id, invocation);
+    try {
+      return decodeValue((await peer.call('invoke', { id, service, method, args }, UNHURRIED)).result);
+    } catch (error) {
+      throw invocation.thrown === undefined ? error : invocation.thrown.error;
+    } finally {
+      this.#open.delete(id);
+      ended.abort();
+    }
+  }
+}
+
+/** The node's side. `services` is read at each call. */
+export function invocationMethods(services: Readonly<Record<string, object>>): Record<string, RpcMethod> {
+  /** By connection, and by id and index. */
+  const aborters = new WeakMap<object, Map<string, AbortController>>();
+  type Request = { id: number; service: string; method: string; args: unknown };
+  return {
+    invoke: allow(['control'], async ({ id, service, method, args }: Request, { connection, signal }) => {
+      const target = services[service] as Record<string, unknown> | undefined;
+      if (typeof target?.[method] !== 'function') {
+        throw new StrataError('not-implemented', `this node has no method ${service}.${method}`);
+      }
+      const open = aborters.get(connection) ?? new Map<string, AbortController>();
+      aborters.set(connection, open);
+      const keys: string[] = [];
+      const handleOf = (kind: string, index: number): Handle => {
+        if (kind === 'function') {
+          return async (...values) => {
+            const { result } = await connection.call('callback', { id, index, args: encodeValue(values) }, UNHURRIED);
+            return decodeValue(result);
+          };
+        }
+        const aborter = new AbortController();
+        keys.push(`${id}/${index}`);
+        open.set(`${id}/${index}`, aborter);
+        return AbortSignal.any([aborter.signal, signal]);
+      };
+      try {
+        const values = decodeValue(args, handleOf) as unknown[];
+        return { result: encodeValue(await (target[method] as Callback).apply(target, values)) };
+      } finally {
+        for (const key of keys) open.delete(key);
+      }
+    }),
+    abort: allow(['control'], ({ id, index }: { id: number; index: number }, { connection }) => {
+      const aborter = aborters.get(connection)?.get(`${id}/${index}`);
+      aborter?.abort(new StrataError('unavailable', 'the request was cancelled'));
+      return { result: null };
+    }),
+  };
+}
+
+export function encodeValue(value: unknown, indexOf?: (handle: Handle) => number): unknown {
+  const encode = (each: unknown): unknown => encodeValue(each, indexOf);
+  if (value === undefined) return { $: ['undefined'] };
+  if (typeof value === 'number' && !Number.isFinite(value)) return { $: ['number', String(value)] };
+  if (typeof value === 'function' || value instanceof AbortSignal) {
+    if (indexOf === undefined) throw new TypeError('only the arguments of an invocation can be functions or signals');
+    return { $: [typeof value === 'function' ? 'function' : 'signal', indexOf(value as Handle)] };
+  }
+  if (typeof value !== 'object' || value === null) return value;
+  if (Array.isArray(value)) return value.map(encode);
+  if (value instanceof Map) return { $: ['map', encode([...value])] };
+  if (value instanceof Set) return { $: ['set', encode([...value])] };
+  if (![Object.prototype, null].includes(Object.getPrototypeOf(value) as object | null)) {
+    throw new TypeError(`an instance of ${value.constructor.name} cannot be sent over the link`);
+  }
+  const entries = Object.entries(value).map(([key, each]) => [key, encode(each)] as const);
+  // A user's column may be named "$".
+  return Object.hasOwn(value, '$') ? { $: ['object', entries] } : Object.fromEntries(entries);
+}
+
+export function decodeValue(value: unknown, handleOf?: (kind: string, index: number) => Handle): unknown {
+  const decode = (each: unknown): unknown => decodeValue(each, handleOf);
+  if (typeof value !== 'object' || value === null) return value;
+  if (Array.isArray(value)) return value.map(decode);
+  if (!('$' in value)) return Object.fromEntries(Object.entries(value).map(([key, each]) => [key, decode(each)]));
+  const [kind, content] = value.$ as [string, unknown];
+  if (kind === 'undefined') return undefined;
+  if (kind === 'number') return Number(content);
+  if (kind === 'map') return new Map(decode(content) as [unknown, unknown][]);
+  if (kind === 'set') return new Set(decode(content) as unknown[]);
+  if (kind === 'object') return Object.fromEntries(decode(content) as [string, unknown][]);
+  if (handleOf !== undefined && (kind === 'function' || kind === 'signal')) return handleOf(kind, Number(content));
+  throw new StrataError('bad-request', `unexpected value of kind ${JSON.stringify(kind)} on the link`);
+}

@@ -1,0 +1,196 @@
+/** Control's end of the link (protocol.ts): admits nodes, records them in the table `nodes`, and counts heartbeats. */
+import { createHash } from 'node:crypto';
+import { EventEmitter, once } from 'node:events';
+import { NODE_ROLES, type NodeRole } from '../../api/cluster-options.ts';
+import type { ServiceAddress } from '../../api/process-config.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { Logger } from '../../base/log.ts';
+import { allow, type RpcContext, type RpcMethod, type RpcServer, serveRpc } from '../../base/net/rpc.ts';
+import type { Identity } from '../../base/trust/identity.ts';
+import type { Issuer } from '../../base/trust/issuer.ts';
+import { db } from '../../control/state/query.ts';
+import type { State } from '../../control/state/state.ts';
+import { ClusterNode } from './cluster-node.ts';
+import type { CallbackRequest } from './invocations.ts';
+import { checkCompatible, decideEnrollment } from './membership.ts';
+import {
+  type Enrollment,
+  type EnrollRequest,
+  type Heartbeat,
+  HEARTBEAT_MS,
+  type JoinRequest,
+  type Orders,
+  type Welcome,
+} from './protocol.ts';
+
+export interface LinkServerOptions extends ServiceAddress {
+  readonly state: State;
+  readonly issuer: Issuer;
+  readonly identity: Identity;
+  readonly version: string;
+  /** Throws `unavailable` while the cluster lacks nodes that the role needs. */
+  readonly ordersFor: (role: NodeRole) => Orders;
+  readonly log: Logger;
+}
+
+interface LinkEvents {
+  report: [node: ClusterNode];
+  /** After the first `report` of a connection that says that the node is ready. */
+  up: [node: ClusterNode];
+  down: [node: ClusterNode];
+  change: [];
+}
+
+const RENEWAL_MS = 24 * 3600 * 1000;
+
+export class LinkServer extends EventEmitter<LinkEvents> {
+  readonly #options: LinkServerOptions;
+  readonly #nodes = new Map<string, ClusterNode>();
+  readonly #methods: Record<string, RpcMethod>;
+  #server: RpcServer | undefined;
+  #timer: NodeJS.Timeout | undefined;
+
+  /** The recorded nodes count as unreachable, not as down: they get their five heartbeats to reconnect. */
+  constructor(options: LinkServerOptions) {
+    super();
+    this.setMaxListeners(0);
+    this.#options = options;
+    const rows = options.state.all(db.selectFrom('nodes').selectAll().orderBy('number'));
+    for (const row of rows) this.#nodes.set(row.id, new ClusterNode(row));
+    this.#methods = {
+      enroll: allow(['join'], async (request: EnrollRequest, context) => ({
+        result: await this.#enroll(request, context),
+      })),
+      join: allow(NODE_ROLES, async (request: JoinRequest, context) => ({
+        result: await this.#join(request, context),
+      })),
+      heartbeat: allow(NODE_ROLES, async (heartbeat: Heartbeat, context) => ({
+        result: await this.#hear(this.nodeOf(context), heartbeat),
+      })),
+      leave: allow(NODE_ROLES, (_request: object, context) => {
+        this.#declareDown(this.nodeOf(context), 'it has stopped');
+        return { result: null };
+      }),
+      callback: allow(NODE_ROLES, async (request: CallbackRequest, context) => ({
+        result: await this.nodeOf(context).invocations.callback(request),
+      })),
+    };
+  }
+
+  async listen(): Promise<void> {
+    const { host, port, identity } = this.#options;
+    this.#server = await serveRpc({ host, port, identity, methods: this.#methods });
+    this.#timer = setInterval(() => this.#tick(), HEARTBEAT_MS);
+  }
+
+  /** Fails the calls to nodes, but tells no listener that a node is down. The nodes keep working. */
+  async close(): Promise<void> {
+    clearInterval(this.#timer);
+    this.removeAllListeners();
+    await this.#server?.close();
+    for (const node of this.#nodes.values()) node.declareDown();
+  }
+
+  /** Adds methods for nodes that have joined. */
+  serve(methods: Readonly<Record<string, RpcMethod>>): void {
+    for (const [name, method] of Object.entries(methods)) {
+      const handle: RpcMethod['handle'] = (params, context) => {
+        this.nodeOf(context);
+        return method.handle(params, context);
+      };
+      this.#methods[name] = { ...method, handle };
+    }
+  }
+
+  /** In the order in which they enrolled. */
+  nodes(role?: NodeRole): ClusterNode[] {
+    return [...this.#nodes.values()].filter(({ row }) => role === undefined || row.role === role);
+  }
+
+  /** Other roles see a node's token too, so only a connection that has shown the node's secret speaks for it. */
+  nodeOf({ claims, connection }: RpcContext): ClusterNode {
+    const node = 'node' in claims ? this.#nodes.get(claims.node ?? '') : undefined;
+    if (node?.session?.connection === connection) return node;
+    throw new StrataError('forbidden', 'this connection has not joined the cluster');
+  }
+
+  async until(condition: () => boolean, signal: AbortSignal): Promise<void> {
+    while (!condition()) await once(this, 'change', { signal });
+  }
+
+  async #enroll(request: EnrollRequest, { claims }: RpcContext): Promise<Enrollment> {
+    if (claims.scope !== 'join' || claims.role !== request.role || !NODE_ROLES.includes(request.role)) {
+      throw new StrataError('forbidden', `the join token is not for the role ${request.role}`);
+    }
+    return this.#enrollmentOf(this.#record(request));
+  }
+
+  async #join(request: JoinRequest, { claims, connection }: RpcContext): Promise<Welcome> {
+    const node = 'node' in claims ? this.#nodes.get(claims.node ?? '') : undefined;
+    if (node?.row.secret_hash !== hashOf(request.secret) || node.row.role !== request.role) {
+      throw new StrataError(
+        'conflict',
+        `the cluster no longer knows this ${request.role}: another node has replaced it, or the metadata database was restored`,
+      );
+    }
+    if (node.session !== undefined && node.session.incarnation !== request.incarnation) {
+      throw new StrataError('unavailable', `another process is still connected as ${node.name}`);
+    }
+    this.#record(request);
+    const orders = this.#options.ordersFor(request.role);
+    node.attach({ connection, incarnation: request.incarnation, issuedAtMs: Date.now() });
+    this.#options.log.info({ node: node.name, version: request.version }, 'node has joined');
+    return { ...(await this.#enrollmentOf(node)), orders };
+  }
+
+  #record(request: EnrollRequest): ClusterNode {
+    const { state, host, version, log } = this.#options;
+    checkCompatible(request, { host, version, nowMs: Date.now() });
+    const rows = this.nodes().map(({ row }) => row);
+    const isConnected = (name: string): boolean => this.#nodes.get(name)!.session !== undefined;
+    const row = decideEnrollment(rows, { ...request, secretHash: hashOf(request.secret) }, isConnected, Date.now());
+    const known = this.#nodes.get(row.id);
+    if (known !== undefined && JSON.stringify(known.row) === JSON.stringify(row)) return known;
+    if (known === undefined) state.insert('nodes', row);
+    else state.run(db.updateTable('nodes').set(row).where('id', '=', row.id));
+    const node = known ?? new ClusterNode(row);
+    node.row = row;
+    this.#nodes.set(row.id, node);
+    log.info({ node: row.id, host: row.host, port: row.port }, 'node was recorded');
+    this.emit('change');
+    return node;
+  }
+
+  async #enrollmentOf({ row: { id, role, number } }: ClusterNode): Promise<Enrollment> {
+    return { name: id, number, credentials: await this.#options.issuer.credentials(role, id) };
+  }
+
+  async #hear(node: ClusterNode, heartbeat: Heartbeat): Promise<Partial<Enrollment>> {
+    const session = node.session!;
+    const wasUp = node.state === 'up';
+    node.hear(heartbeat);
+    this.emit('report', node);
+    if (heartbeat.isReady && !wasUp) this.emit('up', node);
+    this.emit('change');
+    if (Math.abs(Date.now() - session.issuedAtMs) < RENEWAL_MS) return {};
+    session.issuedAtMs = Date.now();
+    return this.#enrollmentOf(node);
+  }
+
+  #tick(): void {
+    const nodes = this.nodes();
+    const wasAnyHeard = nodes.some((node) => node.wasHeard);
+    for (const node of nodes) if (node.tick(wasAnyHeard)) this.#declareDown(node, 'it has missed its heartbeats');
+  }
+
+  #declareDown(node: ClusterNode, reason: string): void {
+    this.#options.log.warn({ node: node.name, reason }, 'node is down');
+    node.declareDown();
+    this.emit('down', node);
+    this.emit('change');
+  }
+}
+
+function hashOf(secret: string): string {
+  return createHash('sha256').update(secret).digest('hex');
+}

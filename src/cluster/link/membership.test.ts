@@ -1,0 +1,56 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import type { NodeRow } from '../../control/state/state.ts';
+import { type Applicant, checkCompatible, countMisses, decideEnrollment } from './membership.ts';
+import { LINK_VERSIONS } from './protocol.ts';
+
+function applicant(role: Applicant['role'], host: number, disk = `${role} ${host}`): Applicant {
+  return { role, host: `10.0.0.${host}`, port: role.length, version: '1', secretHash: disk };
+}
+
+const rows: NodeRow[] = [];
+const enroll = (each: Applicant, isConnected = false) => decideEnrollment(rows, each, () => isConnected, 0);
+for (const host of [1, 2, 3]) rows.push(enroll(applicant('safekeeper', host)));
+rows.push(enroll(applicant('agent', 1)), enroll({ ...applicant('pageserver', 4), port: 1 }));
+
+test('a disk keeps its name, and each role has its own numbers', () => {
+  const names = ['safekeeper-1', 'safekeeper-2', 'safekeeper-3', 'agent-1', 'pageserver-1'];
+  assert.deepEqual(
+    rows.map(({ id }) => id),
+    names,
+  );
+  assert.deepEqual(enroll(applicant('safekeeper', 2), true), rows[1]);
+  assert.equal(enroll(applicant('agent', 2)).id, 'agent-2');
+  assert.equal(enroll(applicant('agent', 2, 'agent 1')).id, 'agent-1');
+});
+
+test('a safekeeper gets no id with an empty disk, and its disk serves at one address', () => {
+  assert.throws(() => enroll(applicant('safekeeper', 2, 'empty')), /safekeeper-2 joined .* another data directory/);
+  assert.throws(() => enroll(applicant('safekeeper', 9)), /a fourth safekeeper is not supported yet/);
+  assert.throws(() => enroll(applicant('safekeeper', 9, 'safekeeper 2')), /cannot move to 10.0.0.9/);
+  assert.throws(() => enroll(applicant('safekeeper', 3, 'safekeeper 2')), /cannot move to 10.0.0.3/);
+});
+
+test('an empty pageserver replaces the one at its address, unless that is connected', () => {
+  const empty = { ...applicant('pageserver', 4, 'empty'), port: 1 };
+  assert.deepEqual(enroll(empty), { ...rows[4], secret_hash: 'empty' });
+  assert.throws(() => enroll(empty, true), /pageserver-1 is still connected/);
+  assert.throws(() => enroll(applicant('pageserver', 5)), /a second pageserver is not supported yet/);
+  assert.throws(() => enroll(applicant('proxy', 1)), /is the address of agent-1/);
+});
+
+test('an incompatible release, a wrong clock and an unreachable address are named', () => {
+  const control = { host: '10.0.0.1', version: '2.0.0', nowMs: 1e9 };
+  const request = { ...applicant('agent', 2), linkVersions: LINK_VERSIONS, nowMs: 1e9 + 59_000 };
+  checkCompatible(request, control);
+  const rejects = (change: object, message: RegExp) =>
+    assert.throws(() => checkCompatible({ ...request, ...change }, control), message);
+  rejects({ linkVersions: { oldest: 0, newest: 0 } }, /runs Strata 1, .* 2.0.0 on control: upgrade the agent/);
+  rejects({ linkVersions: { oldest: 99, newest: 99 } }, /upgrade control/);
+  rejects({ nowMs: 1e9 - 90_000 }, /clock of the agent is 90 s behind/);
+  rejects({ host: '127.0.0.1' }, /other hosts cannot reach/);
+});
+
+test('a control plane that hears no node counts no missed heartbeat', () => {
+  assert.deepEqual([countMisses(4, true, true), countMisses(4, false, true), countMisses(4, false, false)], [0, 5, 4]);
+});

@@ -1,0 +1,107 @@
+/** Who may be a node of the cluster, and who counts as down. Pure decisions. */
+import { isLoopback } from '../../base/net/addresses.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { NodeRow } from '../../control/state/state.ts';
+import { type EnrollRequest, formatAddress, LINK_VERSIONS, SAFEKEEPER_COUNT } from './protocol.ts';
+
+const CLOCK_SKEW_MS_MAX = 60_000;
+
+export interface Applicant extends Pick<EnrollRequest, 'role' | 'host' | 'port' | 'version'> {
+  readonly secretHash: string;
+}
+
+/** Throws `bad-request` when the node's release, clock or address cannot work with this control plane. */
+export function checkCompatible(
+  request: Omit<EnrollRequest, 'secret'>,
+  control: { readonly host: string; readonly version: string; readonly nowMs: number },
+): void {
+  const { role, host, version, linkVersions, nowMs } = request;
+  if (linkVersions.newest < LINK_VERSIONS.oldest || linkVersions.oldest > LINK_VERSIONS.newest) {
+    const older = linkVersions.newest < LINK_VERSIONS.oldest ? `the ${role}` : 'control';
+    throw new StrataError(
+      'bad-request',
+      `the ${role} runs Strata ${version}, which cannot work with Strata ${control.version} on control: upgrade ${older}`,
+    );
+  }
+  const skewMs = nowMs - control.nowMs;
+  if (!(Math.abs(skewMs) <= CLOCK_SKEW_MS_MAX)) {
+    const skew = `${Math.round(Math.abs(skewMs) / 1000)} s ${skewMs > 0 ? 'ahead of' : 'behind'}`;
+    throw new StrataError(
+      'bad-request',
+      `the clock of the ${role} is ${skew} that of control: synchronize the clocks of all hosts, for example with NTP`,
+    );
+  }
+  if (isLocal(host) && !isLocal(control.host)) {
+    throw new StrataError(
+      'bad-request',
+      `the ${role} listens on ${host}, which other hosts cannot reach: set --host to the address of its host`,
+    );
+  }
+}
+
+/**
+ * The row that the applicant has from now on. A name belongs to a disk. Only a role whose disk is a cache may take
+ * over the name of the node that had its address. A safekeeper never may: it would have forgotten its votes.
+ */
+export function decideEnrollment(
+  rows: readonly NodeRow[],
+  applicant: Applicant,
+  isConnected: (name: string) => boolean,
+  nowMs: number,
+): NodeRow {
+  const { role, host, port, version, secretHash } = applicant;
+  const address = formatAddress(applicant);
+  const known = rows.find((row) => row.secret_hash === secretHash && row.role === role);
+  const resident = rows.find((row) => row.host === host && row.port === port);
+  if (known !== undefined && known === resident) return { ...known, version };
+  if (known !== undefined && (role === 'safekeeper' || role === 'pageserver')) {
+    throw new StrataError(
+      'not-implemented',
+      `${known.id} joined at ${formatAddress(known)}, and cannot move to ${address} yet: use its original --host and --port`,
+    );
+  }
+  if (resident !== undefined && (known !== undefined || resident.role !== role)) {
+    throw new StrataError('conflict', `${address} is the address of ${resident.id}: choose another --host or --port`);
+  }
+  if (resident?.role === 'safekeeper') {
+    throw new StrataError(
+      'not-implemented',
+      `${resident.id} joined at ${address} with another data directory, and a safekeeper cannot be replaced yet: mount its disk, and check --data-dir`,
+    );
+  }
+  const predecessor = known ?? resident;
+  if (predecessor !== undefined) {
+    if (!isConnected(predecessor.id)) return { ...predecessor, host, port, version, secret_hash: secretHash };
+    throw new StrataError('unavailable', `${predecessor.id} is still connected from ${formatAddress(predecessor)}`);
+  }
+  const peers = rows.filter((row) => row.role === role);
+  assertRoom(role, peers);
+  const number = Math.max(0, ...peers.map((row) => row.number)) + 1;
+  return { id: `${role}-${number}`, role, number, secret_hash: secretHash, host, port, version, created_at: nowMs };
+}
+
+/**
+ * A node's count of missed heartbeats after one more tick of control's timer. A control plane that was stalled has
+ * had only one tick, and one that hears no node at all may be the one that is cut off. Neither declares a node down.
+ */
+export function countMisses(missCount: number, wasHeard: boolean, wasAnyHeard: boolean): number {
+  if (wasHeard) return 0;
+  return wasAnyHeard ? missCount + 1 : missCount;
+}
+
+function assertRoom(role: Applicant['role'], peers: readonly NodeRow[]): void {
+  const present = peers.map((row) => `${row.id} at ${formatAddress(row)}`).join(', ');
+  if (role === 'pageserver' && peers.length > 0) {
+    throw new StrataError(
+      'not-implemented',
+      `a second pageserver is not supported yet: the cluster has ${present}; to replace it, use the same address`,
+    );
+  }
+  if (role === 'safekeeper' && peers.length >= SAFEKEEPER_COUNT) {
+    throw new StrataError('not-implemented', `a fourth safekeeper is not supported yet: the cluster has ${present}`);
+  }
+}
+
+function isLocal(host: string): boolean {
+  return host === 'localhost' || isLoopback(host);
+}

@@ -1,0 +1,89 @@
+/**
+ * The link between control and a node (docs/internals/cluster.md): remote calls in both directions, over TLS.
+ *
+ * With a join token, on a connection of its own:
+ *   enroll     EnrollRequest → Enrollment      records the node; repeatable
+ * With the node's own token:
+ *   join       JoinRequest → Welcome           must be the first call
+ *   heartbeat  Heartbeat → {credentials?}      each second, and at once after a change
+ *   leave      {}                              the node has stopped its work
+ *
+ * The roles add their own methods, and control calls a node's services through invocations.ts.
+ */
+import type { NodeRole } from '../../api/cluster-options.ts';
+import type { ServiceAddress } from '../../api/process-config.ts';
+import type { SafekeeperSet } from '../../api/safekeeper-set.ts';
+import type { VersionRange } from '../../base/net/versions.ts';
+import type { Credentials } from '../../base/trust/credentials.ts';
+
+/** The versions of this protocol that this release speaks. */
+export const LINK_VERSIONS: VersionRange = { oldest: 1, newest: 1 };
+export const HEARTBEAT_MS = 1_000;
+/** After so many in a row, a node is down. Tests on a starved machine need more. */
+export const MISSED_HEARTBEATS_MAX = Number(process.env['STRATA_TEST_MISSED_HEARTBEATS'] || 5);
+export const SAFEKEEPER_COUNT = 3;
+
+export interface EnrollRequest extends ServiceAddress {
+  readonly role: NodeRole;
+  /** Random, and kept in the node's data directory. It ties the node's name to its disk. */
+  readonly secret: string;
+  /** Of the release. */
+  readonly version: string;
+  readonly linkVersions: VersionRange;
+  /** The node's clock. */
+  readonly nowMs: number;
+}
+
+export interface Enrollment {
+  /** The role and the number, as in `agent-2`. */
+  readonly name: string;
+  /** Of a safekeeper, its id in the consensus protocol. */
+  readonly number: number;
+  readonly credentials: Credentials;
+}
+
+export interface JoinRequest extends EnrollRequest {
+  /** Differs for each process. */
+  readonly incarnation: string;
+}
+
+export interface Welcome extends Enrollment {
+  readonly orders: Orders;
+}
+
+export interface ClusterObjectStore {
+  readonly url: string;
+  /** What its identity object must contain (platform/storage/object-store.ts). */
+  readonly id: string;
+}
+
+/** Each role gets only what it needs. */
+export interface Orders {
+  /** For safekeepers and the pageserver. */
+  readonly objectStore?: ClusterObjectStore;
+  /** For the pageserver and agents. */
+  readonly safekeepers?: SafekeeperGroup;
+  readonly agent?: { readonly pageserver: ServiceAddress; readonly adminPassword: string; readonly domain: string };
+}
+
+/** A SafekeeperSet as JSON. */
+export interface SafekeeperGroup {
+  readonly configuration: SafekeeperSet['configuration'];
+  readonly addresses: readonly (readonly [id: number, address: ServiceAddress])[];
+}
+
+export interface Heartbeat {
+  /** The node serves its role, and answers control's calls. */
+  readonly isReady: boolean;
+  /** Depends on the role. */
+  readonly report?: unknown;
+}
+
+/** The second port of a role. The port after a proxy's is left for pooled connections. */
+export function secondAddress(role: 'pageserver' | 'agent' | 'proxy', { host, port }: ServiceAddress): ServiceAddress {
+  return { host, port: port + (role === 'proxy' ? 2 : 1) };
+}
+
+export function formatAddress({ host, port }: ServiceAddress): string {
+  return host.includes(':') ? `[${host}]:${port}` : `${host}:${port}`;
+}

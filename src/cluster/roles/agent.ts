@@ -1,0 +1,112 @@
+/** `strata run agent`. Its computes keep running, committing and reading pages while control is away. */
+import { openDoor } from '../../agent/door/door.ts';
+import { type LocalAgent, startAgent } from '../../agent/main.ts';
+import type { CertificateSource } from '../../api/certificates.ts';
+import type { NodeRunOptions } from '../../api/cluster-options.ts';
+import type { SqlAnswer } from '../../api/control.ts';
+import { PageserverClient } from '../../api/pageserver.ts';
+import { DiskMonitor } from '../../base/disk/disk-monitor.ts';
+import { DiskReserve } from '../../base/disk/disk-reserve.ts';
+import type { Certificate } from '../../base/trust/certificate.ts';
+import type { TimelineTokens } from '../../base/trust/credentials.ts';
+import { Installations, provideInstallation } from '../../compute/process/installation.ts';
+import { makeSharedMemoryDir, removeSharedMemoryDir } from '../../compute/process/shared-memory.ts';
+import { startStorageRelay } from '../../compute/relay/storage-relay.ts';
+import { ShimLibrary } from '../../compute/shim/library.ts';
+import { TimelineCredentials } from '../../compute/timeline-credentials.ts';
+import { computeMetrics, COMPUTES_MAX } from '../../platform/metrics.ts';
+import { loadNativeSockets } from '../../proxy/native/native.ts';
+import { AgentService } from '../agents/agent-service.ts';
+import type { ControlLink } from '../link/control-link.ts';
+import { type Orders, secondAddress } from '../link/protocol.ts';
+import { type Node, openNode, safekeeperDirectory } from './node.ts';
+import type { RoleContext, RunningRole } from './role.ts';
+
+const QUESTION_TIMEOUT_MS = 3600_000;
+const CERTIFICATE_CHECK_MS = 12 * 3600_000;
+
+export async function startClusterAgent(options: NodeRunOptions, context: RoleContext): Promise<RunningRole> {
+  const { cleanup } = context;
+  const node = await openNode(options, context);
+  const { link, directory, log } = node;
+  const { name, orders } = await node.joined();
+  const disk = new DiskMonitor([directory.path, directory.computesDir], new DiskReserve(directory.path), log);
+  disk.start();
+  cleanup.add(() => disk.close());
+  // It closes after the computes, whose last messages must still reach their clients.
+  let closeDoor: (() => Promise<void>) | undefined;
+  cleanup.add(() => closeDoor?.());
+  const agent = await startLocalAgent(options, { ...node, disk }, orders, context);
+  agent.computes.onQuestion(async (endpointId, question, signal) => {
+    const { result } = await link.call(
+      'question',
+      { endpointId, question },
+      { signal, timeoutMs: QUESTION_TIMEOUT_MS },
+    );
+    return result as SqlAnswer;
+  });
+  const service = new AgentService({
+    agent,
+    directory,
+    isDiskFull: () => disk.level !== 'ok',
+    notify: () => link.sendHeartbeat(),
+  });
+  const door = await openDoor({
+    ...{ name, host: options.host, port: options.port, rpcPort: secondAddress('agent', options).port },
+    ...{ identity: link.identity, agent, log },
+    sockets: await loadNativeSockets([directory.path, directory.runDir]),
+  });
+  closeDoor = () => door.close();
+  node.offer({
+    methods: door.methods,
+    services: service.services,
+    report: () => service.report(),
+    metrics: () => computeMetrics([...agent.computes.all].slice(0, COMPUTES_MAX)),
+  });
+  cleanup.add(() => link.withdraw()); // Control starts nothing here while the computes are being suspended.
+  return {};
+}
+
+async function startLocalAgent(
+  { pgBinDir, computeMemoryBytes: memoryLimitBytes, computeDiskBytes: diskLimitBytes }: NodeRunOptions,
+  { link, directory, user, disk, log }: Node & { readonly disk: DiskMonitor },
+  orders: Orders,
+  { cleanup, progress, signal }: RoleContext,
+): Promise<LocalAgent> {
+  const { identity } = link;
+  const { pageserver: pageserverAddress, adminPassword, domain } = orders.agent!;
+  const chosen = await provideInstallation(pgBinDir === undefined ? {} : { pgBinDir }, progress, signal);
+  const installations = new Installations(chosen, user, directory.runDir, progress);
+  cleanup.add(() => installations.close());
+  const shim = await ShimLibrary.open(directory.libraryDirs, {
+    installation: await installations.of(chosen.pgVersion),
+    user,
+  });
+  const sharedMemoryDir = makeSharedMemoryDir(directory.path, Buffer.from(link.file.secret));
+  cleanup.add(() => removeSharedMemoryDir(sharedMemoryDir));
+  const pageserver = new PageserverClient({ ...pageserverAddress, token: identity });
+  cleanup.add(() => pageserver.close());
+  const safekeepers = safekeeperDirectory(orders.safekeepers!);
+  const pageAddress = secondAddress('pageserver', pageserverAddress);
+  const relay = await startStorageRelay({ identity, pageAddress, safekeepers, log });
+  cleanup.add(() => relay.close());
+  const fetch = async (timelineId: string) =>
+    (await link.call('timelineTokens', { timelineId })).result as TimelineTokens;
+  const environment = {
+    ...{ user, shim, sharedMemoryDir, storageDir: directory.path, adminPassword },
+    ...{ safekeepers, pageserver, pageAddress, relay, tokens: new TimelineCredentials({ fetch, identity, log }) },
+  };
+  const certificates = certificatesOver(link);
+  const config = { dataDirectory: directory.path, directory, disk, installations, certificates, environment };
+  return startAgent(
+    { ...config, domains: [domain], memoryLimitBytes, diskLimitBytes, isInCluster: true, progress, log },
+    cleanup,
+  );
+}
+
+function certificatesOver(link: ControlLink): CertificateSource {
+  return {
+    for: async (names) => (await link.call('computeCertificate', { names })).result as Certificate,
+    watch: (listener) => void setInterval(listener, CERTIFICATE_CHECK_MS).unref(),
+  };
+}

@@ -1,0 +1,121 @@
+/** What the API serves on behalf of a cluster: its nodes, their logs and metrics, and what is not supported yet. */
+import { PassThrough } from 'node:stream';
+import { once } from 'node:events';
+import { NODE_ROLES } from '../../api/cluster-options.ts';
+import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
+import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
+import { logDirectory, type LogSource } from '../../base/disk/log-directory.ts';
+import { StrataError } from '../../base/errors.ts';
+import { within } from '../../base/time-limit.ts';
+import type { Token } from '../../base/trust/credentials.ts';
+import type { PlatformAdmin } from '../../control/main.ts';
+import { processMetrics } from '../../platform/metrics.ts';
+import { listSafekeepers } from '../../platform/quorum/safekeeper-listing.ts';
+import type { ComputeTable } from '../agents/compute-table.ts';
+import { freeBytes } from '../agents/placement.ts';
+import type { ClusterNode } from '../link/cluster-node.ts';
+import type { LinkServer } from '../link/link-server.ts';
+import { formatAddress } from '../link/protocol.ts';
+import type { NodeService } from './node.ts';
+import { OWN_LOG } from './role.ts';
+
+export interface ClusterAdminOptions {
+  readonly link: LinkServer;
+  readonly table: ComputeTable;
+  readonly safekeepers: SafekeeperDirectory;
+  readonly token: Token;
+  readonly logsDir: string;
+  readonly version: string;
+}
+
+const NODE_TIMEOUT_MS = 5_000;
+
+export function clusterAdmin(options: ClusterAdminOptions): PlatformAdmin {
+  const { link, table, safekeepers, token, version } = options;
+  const noChange = unsupported('changing the safekeepers');
+  const noBackup = unsupported('"strata backup"', 'use "strata dump", or back up the bucket and the metadata database');
+  const noImport = unsupported('importing a database through the API', 'use "strata import --from"');
+  return {
+    listNodes: () => NODE_ROLES.flatMap((role) => link.nodes(role)).map((node) => statusOf(node, table)),
+    logs: clusterLogs(options),
+    readMetrics: async () => {
+      const read = async (node: ClusterNode) => [node.name, await askIfUp(node, (each) => each.metrics())] as const;
+      return processMetrics(version, await Promise.all(link.nodes().map(read)));
+    },
+    safekeepers: {
+      list: () => listSafekeepers(safekeepers.current, token),
+      ...{ change: noChange, cancel: noChange, rebuild: noChange },
+    },
+    backups: { begin: noBackup, get: noBackup, cancel: noBackup },
+    databaseImports: { list: () => [], watch: () => () => {}, begin: noImport, receive: noImport, cancel: noImport },
+  };
+}
+
+export function unsupported(what: string, next?: string): () => never {
+  return () => {
+    const hint = next === undefined ? '' : `: ${next}`;
+    throw new StrataError('not-implemented', `${what} is not supported in a cluster yet${hint}`);
+  };
+}
+
+function statusOf(node: ClusterNode, table: ComputeTable): ClusterNodeStatus {
+  const { row, name, state } = node;
+  const memory = table.memoryOf(node);
+  return {
+    ...{ name, role: row.role, address: formatAddress(row), state, version: row.version },
+    created_at: new Date(row.created_at).toISOString(),
+    ...(row.role === 'agent' ? { endpoint_ids: table.endpointsOf(node) } : {}),
+    ...(memory === undefined ? {} : { free_memory_bytes: Math.max(0, freeBytes(memory)) }),
+  };
+}
+
+/** Control's own log, one for each node under its name, and each endpoint's on the agent that ran it last. */
+function clusterLogs({ link, table, logsDir }: ClusterAdminOptions): LogSource {
+  const own = logDirectory(logsDir);
+  return {
+    names: async () => {
+      const ofAgents = await Promise.all(link.nodes('agent').map((node) => askIfUp(node, (each) => each.logNames())));
+      const ofNodes = link.nodes().map(({ name }) => name);
+      return [...new Set([OWN_LOG, ...ofNodes, ...ofAgents.flatMap((names) => names ?? [])])].sort();
+    },
+    lines: (name, count, until) => {
+      if (name === OWN_LOG) return own.lines(name, count, until);
+      const named = link.nodes().find((node) => node.name === name);
+      const node = named ?? table.lastAgentOf(name);
+      if (node === undefined) throw new StrataError('not-found', `log ${JSON.stringify(name)} does not exist`);
+      if (node.state !== 'up') {
+        throw new StrataError('unavailable', `${node.name} is ${node.state}: read the log in its data directory`);
+      }
+      return streamLog(node, named === undefined ? name : OWN_LOG, count, until);
+    },
+  };
+}
+
+async function* streamLog(node: ClusterNode, name: string, count: number, until?: AbortSignal): AsyncGenerator<string> {
+  const batches = new PassThrough({ objectMode: true, highWaterMark: 1 });
+  const ended = new AbortController();
+  const send = async (lines: string[]): Promise<void> => {
+    ended.signal.throwIfAborted();
+    if (!batches.write(lines)) await once(batches, 'drain', { signal: ended.signal });
+  };
+  serviceOf(node)
+    .readLog(name, count, send, until)
+    .then(
+      () => batches.end(),
+      (error: unknown) => (until?.aborted === true ? batches.end() : batches.destroy(error as Error)),
+    );
+  try {
+    for await (const lines of batches as AsyncIterable<string[]>) yield* lines;
+  } finally {
+    ended.abort();
+  }
+}
+
+function serviceOf(node: ClusterNode) {
+  return node.invocations.service<NodeService>('node');
+}
+
+/** Undefined when the node does not answer. */
+async function askIfUp<T>(node: ClusterNode, ask: (service: NodeService) => Promise<T>): Promise<T | undefined> {
+  return node.state === 'up' ? within(NODE_TIMEOUT_MS, ask(serviceOf(node))).catch(() => undefined) : undefined;
+}

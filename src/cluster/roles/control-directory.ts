@@ -1,0 +1,59 @@
+/** The keys in control's data directory, and the metadata database that it names. */
+import { resolve } from 'node:path';
+import { StrataError } from '../../base/errors.ts';
+import { CertificateAuthority } from '../../base/trust/certificate-authority.ts';
+import { Issuer } from '../../base/trust/issuer.ts';
+import type { State } from '../../control/state/state.ts';
+import { readSecrets, type Secrets } from '../../platform/host/platform-directory.ts';
+import { isInPostgres, openState } from '../../platform/host/state-location.ts';
+import { readNodeFile } from '../link/node-file.ts';
+import type { ClusterObjectStore } from '../link/protocol.ts';
+import type { RoleContext } from './role.ts';
+
+export interface ClusterKeys {
+  readonly secrets: Secrets;
+  readonly issuer: Issuer;
+  readonly objectStore: ClusterObjectStore;
+  readonly domain: string | undefined;
+}
+
+/** Changes nothing. Throws `bad-request` unless `strata cluster init` has finished there. */
+export async function openClusterKeys(dataDir: string): Promise<ClusterKeys> {
+  const file = readNodeFile(dataDir, 'control');
+  if (file?.objectStore === undefined) {
+    const next = 'check --data-dir, or run "strata cluster init"';
+    throw new StrataError('bad-request', `${resolve(dataDir)} holds no initialized cluster: ${next}`);
+  }
+  const secrets = readSecrets(dataDir);
+  const issuer = new Issuer({
+    secret: secrets.platformSecret,
+    authority: await CertificateAuthority.of(file.authority),
+  });
+  return { secrets, issuer, objectStore: file.objectStore, domain: file.domain };
+}
+
+/** `place`: a connection string; undefined: the one that was used last. `lost` rejects when it cannot be used. */
+export function openMetadata(
+  dataDirectory: string,
+  place: string | undefined,
+  { platformSecret }: Secrets,
+  { cleanup, progress }: Pick<RoleContext, 'cleanup' | 'progress'>,
+): { readonly state: State; readonly lost: Promise<never> } {
+  if (place === 'file' || (place === undefined && !isInPostgres(dataDirectory))) {
+    throw new StrataError('bad-request', 'a cluster keeps its metadata in Postgres: set STRATA_STATE to its URL');
+  }
+  const lost = Promise.withResolvers<never>();
+  lost.promise.catch(() => {}); // The caller may not be waiting for it yet.
+  const state = openState({
+    dataDirectory,
+    place,
+    // Control sends no WAL, so no commit waits for the metadata database.
+    postgresCheck: { assertOptions: () => {}, assertSettings: () => {} },
+    platformSecret,
+    progress,
+    onLost: (reason) =>
+      lost.reject(new StrataError('unavailable', `the metadata database can no longer be used: ${reason}`)),
+  });
+  cleanup.add(() => state.close());
+  return { state, lost: lost.promise };
+}

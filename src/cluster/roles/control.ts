@@ -1,0 +1,181 @@
+/**
+ * `strata run control`. It starts in this order: the link, the API, adoption of the computes that the agents report,
+ * recovery of interrupted operations, and then wakes. Its stop leaves every other role running.
+ */
+import { type ControlRunOptions, DEFAULT_PORTS, type NodeRole } from '../../api/cluster-options.ts';
+import { DiskMonitor } from '../../base/disk/disk-monitor.ts';
+import { DiskReserve } from '../../base/disk/disk-reserve.ts';
+import { StrataError } from '../../base/errors.ts';
+import { formatCount } from '../../base/format.ts';
+import { LOOPBACK } from '../../base/net/addresses.ts';
+import { TlsServer } from '../../base/net/tls-server.ts';
+import { notifyReady } from '../../base/process/systemd.ts';
+import { Identity } from '../../base/trust/identity.ts';
+import { keepFresh } from '../../base/trust/renewal.ts';
+import { DEFAULT_PG_VERSION } from '../../compute/process/installation.ts';
+import type { ControlConfig } from '../../control/core/context.ts';
+import type { Doors } from '../../control/doors/doors.ts';
+import { ControlRole } from '../../control/main.ts';
+import { db, lit } from '../../control/state/query.ts';
+import { generationMethods, Settings } from '../../control/state/settings.ts';
+import { listenForApi } from '../../platform/host/api-listener.ts';
+import { LOCAL_DOMAIN, openCertificates, withLocalNames } from '../../platform/host/certificates.ts';
+import { PG_VERSIONS } from '../../postgres/version.ts';
+import { remoteAgent } from '../agents/remote-agent.ts';
+import type { ClusterNode } from '../link/cluster-node.ts';
+import { LinkServer } from '../link/link-server.ts';
+import { type Orders, SAFEKEEPER_COUNT, type SafekeeperGroup, secondAddress } from '../link/protocol.ts';
+import { clusterAdmin } from './control-admin.ts';
+import { type ClusterKeys, openClusterKeys, openMetadata } from './control-directory.ts';
+import { connectStorage, type ControlParts } from './control-storage.ts';
+import { safekeeperDirectory } from './node.ts';
+import { assertCanListen, claimRoleDirectory, type RoleContext, type RunningRole, unlessAborted } from './role.ts';
+
+export async function startControl(options: ControlRunOptions, context: RoleContext): Promise<RunningRole> {
+  const { version, cleanup, progress } = context;
+  const keys = await openClusterKeys(options.dataDir);
+  const { issuer, secrets } = keys;
+  const { directory, log } = await claimRoleDirectory(options.dataDir, 'control', context);
+  await assertCanListen(options);
+  await assertCanListen({ host: LOOPBACK, port: options.httpPort }, '--http-port');
+  const { state, lost } = openMetadata(directory.path, options.state, secrets, context);
+  const settings = new Settings(state);
+  const disk = new DiskMonitor([directory.path], new DiskReserve(directory.path), log);
+  disk.start();
+  cleanup.add(() => disk.close());
+  const certificates = await openCertificates({ dataDirectory: directory.path, files: undefined, progress, log });
+  cleanup.add(() => certificates.close());
+  const identity = new Identity(await issuer.credentials('control'));
+  const renew = async (): Promise<string> => {
+    identity.update(await issuer.credentials('control'));
+    return identity.token;
+  };
+  cleanup.add(keepFresh(identity.token, renew, log));
+
+  const ordersFor = (role: NodeRole): Orders => ordersOf(role, link, settings, keys);
+  const { host, port } = options;
+  const link: LinkServer = new LinkServer({ host, port, state, issuer, identity, version, ordersFor, log });
+  link.serve(generationMethods(settings));
+  await link.listen();
+  cleanup.add(() => link.close());
+  await notifyReady(); // The other roles can be started now, and this one waits for them.
+
+  const serving = (async () => {
+    await waitFor(link, () => missingStorage(link), context);
+    const safekeepers = safekeeperDirectory(groupOf(link, settings));
+    const domain = keys.domain ?? LOCAL_DOMAIN;
+    const parts = { link, state, identity, issuer, secrets, safekeepers, certificates, domain, disk, log };
+    const config = controlConfig(options, link, keys.domain);
+    await serve(options, { ...parts, config, dataDirectory: directory.path, logsDir: directory.logsDir }, context);
+  })();
+  await Promise.race([unlessAborted(serving, context.signal), lost]);
+  return { failed: lost };
+}
+
+interface ServingParts extends ControlParts {
+  readonly config: ControlConfig;
+  readonly dataDirectory: string;
+  readonly logsDir: string;
+}
+
+async function serve(options: ControlRunOptions, parts: ServingParts, context: RoleContext): Promise<void> {
+  const { link, state, identity, safekeepers, certificates, config, dataDirectory, logsDir, disk, log } = parts;
+  const { version, cleanup, progress } = context;
+  const { storage, table } = connectStorage(parts, context);
+  const { sizes, ...agent } = remoteAgent({ link, table, log });
+  const control = new ControlRole({ state, dataDirectory, storage, agent, sizes, disk, config, log }, cleanup);
+  cleanup.add(() => link.close()); // First, because the control role waits for its calls to the agents.
+  table.follow((endpointId, timelineId) => control.adopt(endpointId, timelineId));
+  const api = control.createApi(clusterAdmin({ link, table, safekeepers, token: identity, logsDir, version }));
+  const tls = new TlsServer((names) => certificates.for(withLocalNames(names)));
+  await listenForApi(api, { host: options.host, port: options.httpPort }, tls);
+
+  // An endpoint whose agent has not reported yet would be taken for idle, and started a second time.
+  const absent = (): string[] => [
+    ...link.nodes('agent').flatMap(({ name, state: its }) => (its === 'unreachable' ? [name] : [])),
+    ...link.nodes('pageserver').flatMap(({ name, state: its }) => (its === 'up' ? [] : [name])),
+  ];
+  // Recovery creates the first project, and starts its endpoint.
+  const isNew = !state.has(db.selectFrom('projects').select('id').limit(lit(1)));
+  const lacksAgent = (): boolean => isNew && !link.nodes('agent').some(({ state: its }) => its === 'up');
+  await waitFor(link, () => [...absent(), ...(lacksAgent() ? ['an agent'] : [])], context);
+  await control.recover(progress);
+  context.signal.throwIfAborted();
+  const agentOf = (endpointId: string): string | undefined => table.agentOf(endpointId)?.name;
+  serveDoors(link, control.startDoors({ agentOf, issuer: parts.issuer, certificates, maySplice: true }));
+  control.start();
+  log.info({ version }, 'ready');
+}
+
+function serveDoors(link: LinkServer, doors: Doors): void {
+  const add = ({ name, row: { role, host, port }, session }: ClusterNode): void => {
+    if (role !== 'agent' && role !== 'proxy') return;
+    const address = { host, port, rpcPort: secondAddress(role, { host, port }).port };
+    if (role === 'agent') doors.addAgent(name, address, session!.connection);
+    else doors.addProxy(name, address, session!.connection);
+  };
+  link.serve(doors.methods);
+  link.on('up', add);
+  for (const node of [...link.nodes('agent'), ...link.nodes('proxy')]) if (node.state === 'up') add(node);
+}
+
+/** Reports what is missing each time that changes. */
+async function waitFor(link: LinkServer, missing: () => string[], { progress, signal }: RoleContext): Promise<void> {
+  let reported = '';
+  await link.until(() => {
+    const text = missing().join(', ');
+    if (text !== '' && text !== reported) progress(`waiting for ${text}`);
+    reported = text;
+    return text === '';
+  }, signal);
+}
+
+function missingStorage(link: LinkServer): string[] {
+  const count = SAFEKEEPER_COUNT - link.nodes('safekeeper').length;
+  return [
+    ...(count > 0 ? [formatCount(count, 'safekeeper', 'safekeepers')] : []),
+    ...(link.nodes('pageserver').length === 0 ? ['a pageserver'] : []),
+  ];
+}
+
+function ordersOf(role: NodeRole, link: LinkServer, settings: Settings, keys: ClusterKeys): Orders {
+  const { objectStore, secrets, domain = LOCAL_DOMAIN } = keys;
+  if (role === 'safekeeper') return { objectStore };
+  if (role === 'proxy') return {};
+  const missing = missingStorage(link);
+  if (missing.length > 0) throw new StrataError('unavailable', `the cluster is waiting for ${missing.join(', ')}`);
+  const safekeepers = groupOf(link, settings);
+  if (role === 'pageserver') return { objectStore, safekeepers };
+  const { host, port } = link.nodes('pageserver')[0]!.row;
+  return { safekeepers, agent: { pageserver: { host, port }, adminPassword: secrets.adminPassword, domain } };
+}
+
+function groupOf(link: LinkServer, settings: Settings): SafekeeperGroup {
+  const addresses = link
+    .nodes('safekeeper')
+    .map(({ row: { number, host, port } }) => [number, { host, port }] as const);
+  return { configuration: settings.safekeepers!, addresses };
+}
+
+/** Connection strings name a proxy that is up, if there is one. */
+function controlConfig(options: ControlRunOptions, link: LinkServer, domain: string | undefined): ControlConfig {
+  const proxy = () => {
+    const proxies = link.nodes('proxy');
+    return (proxies.find(({ state }) => state === 'up') ?? proxies[0])?.row;
+  };
+  return {
+    get proxyHost() {
+      return domain ?? proxy()?.host ?? LOOPBACK;
+    },
+    get proxyPort() {
+      return proxy()?.port ?? DEFAULT_PORTS.proxy;
+    },
+    hasEndpointAddresses: false,
+    hasEndpointNames: domain !== undefined,
+    pooledPort: undefined,
+    domain: domain ?? LOCAL_DOMAIN,
+    defaultPgVersion: DEFAULT_PG_VERSION,
+    availablePgVersions: PG_VERSIONS,
+    suspendTimeoutSeconds: options.suspendTimeoutSeconds,
+  };
+}

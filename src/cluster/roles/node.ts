@@ -1,0 +1,109 @@
+/** The start of every role that joins control: checks the configuration, then opens the link. */
+import { resolve } from 'node:path';
+import type { NodeRunOptions } from '../../api/cluster-options.ts';
+import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
+import { logDirectory, type LogSource } from '../../base/disk/log-directory.ts';
+import { StrataError } from '../../base/errors.ts';
+import { type Metric, readCounted } from '../../base/metrics.ts';
+import { isAnyAddress } from '../../base/net/addresses.ts';
+import { ControlLink, type NodeServices } from '../link/control-link.ts';
+import { decodeJoinToken, type JoinToken } from '../link/join-token.ts';
+import { type MemberFile, readNodeFile } from '../link/node-file.ts';
+import { formatAddress, type SafekeeperGroup, secondAddress, type Welcome } from '../link/protocol.ts';
+import { assertCanListen, claimRoleDirectory, type RoleContext, type RoleDirectory, unlessAborted } from './role.ts';
+
+export interface Node extends RoleDirectory {
+  readonly link: ControlLink;
+  /** Waits for the first join. Rejects when control rejects the node, or the node is asked to stop. */
+  joined(): Promise<Welcome>;
+  /** Tells control that the role is ready. */
+  offer(offer: NodeServices & { readonly metrics?: () => Promise<readonly Metric[]> | readonly Metric[] }): void;
+}
+
+/** The service `node`, which every role offers. */
+export interface NodeService {
+  metrics(): Promise<readonly Metric[]>;
+  logNames: LogSource['names'];
+  readLog(name: string, count: number, send: (lines: string[]) => Promise<void>, until?: AbortSignal): Promise<void>;
+}
+
+const BATCH_LINES = 200;
+
+export async function openNode(options: NodeRunOptions, context: RoleContext): Promise<Node> {
+  const { role, dataDir, host } = options;
+  const { version, cleanup, signal, progress } = context;
+  if (isAnyAddress(host)) {
+    const next = 'set --host to the address at which the other hosts reach this one';
+    throw new StrataError('bad-request', `the ${role} cannot listen on all addresses (${host}): ${next}`);
+  }
+  const joinToken = options.joinToken === undefined ? undefined : decodeJoinToken(options.joinToken, role);
+  checkMembership(options, readNodeFile(dataDir, role), joinToken);
+  const claimed = await claimRoleDirectory(dataDir, role, context);
+  await assertCanListen(options);
+  if (role !== 'safekeeper') await assertCanListen(secondAddress(role, options));
+  const { directory, log } = claimed;
+  const file = readNodeFile(dataDir, role); // Again, now that no other process can write it.
+  const link = new ControlLink({ ...options, directory: directory.path, file, joinToken, version, progress, log });
+  cleanup.add(() => link.close());
+  return {
+    ...claimed,
+    link,
+    joined: () => unlessAborted(link.welcome, signal),
+    offer: ({ metrics, services, ...rest }) => {
+      const node = nodeService(logDirectory(directory.logsDir), async () => (await metrics?.()) ?? []);
+      link.offer({ ...rest, services: { ...services, node } });
+    },
+  };
+}
+
+/** The group cannot change yet, so there is nothing to watch. */
+export function safekeeperDirectory({ configuration, addresses }: SafekeeperGroup): SafekeeperDirectory {
+  return { current: { configuration, addresses: new Map(addresses) }, watch: () => () => {}, settled: () => {} };
+}
+
+function checkMembership(
+  options: NodeRunOptions,
+  file: MemberFile | undefined,
+  joinToken: JoinToken | undefined,
+): void {
+  const { role } = options;
+  const dataDir = resolve(options.dataDir);
+  const member = file?.member;
+  if (member === undefined) {
+    if (joinToken !== undefined) return;
+    throw new StrataError(
+      'bad-request',
+      `${dataDir} has not joined a cluster: check --data-dir, or pass a token from "strata cluster token ${role}" in STRATA_JOIN_TOKEN or --join-token-file`,
+    );
+  }
+  const cluster = member.credentials.trust.installation;
+  if (joinToken !== undefined && joinToken.cluster !== cluster) {
+    throw new StrataError(
+      'conflict',
+      `${dataDir} belongs to cluster ${cluster}, but the join token is for cluster ${joinToken.cluster}: check the disk and the token`,
+    );
+  }
+  // A safekeeper starts without asking control, and a copy of its disk must not serve at another address.
+  if (role === 'safekeeper' && formatAddress(member.address) !== formatAddress(options)) {
+    throw new StrataError(
+      'not-implemented',
+      `${member.name} joined at ${formatAddress(member.address)}, and cannot move to ${formatAddress(options)} yet: use its original --host and --port`,
+    );
+  }
+}
+
+function nodeService(logs: LogSource, metrics: NodeService['metrics']): NodeService {
+  return {
+    metrics: async () => [...readCounted(), ...(await metrics())],
+    logNames: () => logs.names(),
+    readLog: async (name, count, send, until) => {
+      if (!(await logs.names()).includes(name)) throw new StrataError('not-found', `log "${name}" does not exist`);
+      const batch: string[] = [];
+      for await (const line of logs.lines(name, count, until)) {
+        batch.push(line);
+        if (until !== undefined || batch.length >= BATCH_LINES) await send(batch.splice(0));
+      }
+      await send(batch);
+    },
+  };
+}

@@ -1,0 +1,31 @@
+/** `strata run proxy`. It keeps its routes, and so serves awake endpoints, while control is away. */
+import type { NodeRunOptions } from '../../api/cluster-options.ts';
+import { allow } from '../../base/net/rpc.ts';
+import { ADMIN_ROLE } from '../../compute/process/settings.ts';
+import { startClusterProxy } from '../../proxy/remote/start.ts';
+import { secondAddress } from '../link/protocol.ts';
+import { openNode } from './node.ts';
+import { type RoleContext, type RunningRole, unlessAborted } from './role.ts';
+
+export async function startProxyRole(options: NodeRunOptions, context: RoleContext): Promise<RunningRole> {
+  const { host, port } = options;
+  const node = await openNode(options, context);
+  const { link, directory, log } = node;
+  await node.joined();
+  const proxy = await startClusterProxy({
+    ...{ host, port, rpcHost: host, rpcPort: secondAddress('proxy', options).port },
+    identity: link.identity,
+    libraryDirs: [directory.path, directory.runDir],
+    refusedRoles: [ADMIN_ROLE],
+    log,
+  });
+  context.cleanup.add(() => proxy.close());
+  // A control plane that has restarted wakes nothing before it has sent the routes.
+  const updateRoutes = allow(['control'], (update, call) => {
+    proxy.linked(call.connection);
+    return proxy.methods['updateRoutes']!.handle(update, call);
+  });
+  node.offer({ methods: { ...proxy.methods, updateRoutes }, metrics: () => proxy.metrics() });
+  await unlessAborted(proxy.ready, context.signal);
+  return {};
+}

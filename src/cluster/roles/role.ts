@@ -1,0 +1,79 @@
+/** What all roles of a cluster have in common: a locked data directory, a log, and ports that are checked early. */
+import { createServer } from 'node:net';
+import { join } from 'node:path';
+import type { ServiceAddress } from '../../api/process-config.ts';
+import { lockDirectory } from '../../base/disk/directory-lock.ts';
+import { StrataError } from '../../base/errors.ts';
+import { createLog, type Logger } from '../../base/log.ts';
+import { listen } from '../../base/net/rpc.ts';
+import type { Cleanup } from '../../base/process/cleanup.ts';
+import type { Resting } from '../../base/process/resting.ts';
+import { type UnixUser, unprivilegedUser } from '../../compute/process/installation.ts';
+import { openPlatformDirectory, type PlatformDirectory } from '../../platform/host/platform-directory.ts';
+import { formatAddress } from '../link/protocol.ts';
+
+export interface RoleContext {
+  readonly version: string;
+  readonly cleanup: Cleanup;
+  /** Aborts when the role is asked to stop. */
+  readonly signal: AbortSignal;
+  readonly progress: (text: string) => void;
+}
+
+export interface RunningRole {
+  /** Rejects when the role cannot continue. */
+  readonly failed?: Promise<never>;
+  readonly resting?: Resting;
+}
+
+export interface RoleDirectory {
+  readonly directory: PlatformDirectory;
+  /** The user that runs Postgres; undefined: the current user, or the role runs no Postgres. */
+  readonly user: UnixUser | undefined;
+  readonly log: Logger;
+}
+
+/** The log of a role's own process, in `logs/` of its data directory. */
+export const OWN_LOG = 'platform';
+
+const LOCK_WAIT_MS = 5_000;
+
+/** Call `readNodeFile` first: this creates files. */
+export async function claimRoleDirectory(
+  dataDir: string,
+  role: string,
+  { cleanup, progress }: Pick<RoleContext, 'cleanup' | 'progress'>,
+): Promise<RoleDirectory> {
+  const user = role === 'agent' || role === 'pageserver' ? unprivilegedUser() : undefined;
+  const directory = openPlatformDirectory(dataDir, user, progress);
+  const lock = await lockDirectory(directory.path, LOCK_WAIT_MS);
+  cleanup.add(() => lock.release());
+  return { directory, user, log: createLog({ name: role, file: join(directory.logsDir, `${OWN_LOG}.log`) }) };
+}
+
+/** Before a node enrolls, so that the cluster does not record an address that cannot work. */
+export async function assertCanListen(address: ServiceAddress, options = '--host and --port'): Promise<void> {
+  const server = createServer();
+  try {
+    await listen(server, address.host, address.port);
+  } catch (error) {
+    const { code } = error as NodeJS.ErrnoException;
+    const reasons: Record<string, string> = {
+      EADDRINUSE: 'the port is in use',
+      EADDRNOTAVAIL: 'it is not an address of this host',
+      ENOTFOUND: 'the name does not resolve',
+    };
+    const reason = reasons[code ?? ''] ?? String(error);
+    throw new StrataError('bad-request', `cannot listen on ${formatAddress(address)}: ${reason}; check ${options}`);
+  }
+  await new Promise((resolve) => server.close(resolve));
+}
+
+/** Ends the wait, not the work, when the signal aborts. */
+export function unlessAborted<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
+  signal.throwIfAborted();
+  return new Promise((resolve, reject) => {
+    signal.addEventListener('abort', () => reject(signal.reason as Error), { once: true });
+    work.then(resolve, reject);
+  });
+}

@@ -1,0 +1,66 @@
+/** `strata cluster init` and `strata cluster token`. Both work on control's data directory. */
+import { join, resolve } from 'node:path';
+import type { ClusterInitOptions, ClusterTools, NodeRole } from '../api/cluster-options.ts';
+import { API_KEY_FILE_NAME } from '../api/control.ts';
+import { StrataError } from '../base/errors.ts';
+import { Cleanup } from '../base/process/cleanup.ts';
+import { makeRoot } from '../base/trust/certificate-authority.ts';
+import { ApiKeys } from '../control/core/api-keys.ts';
+import { Settings } from '../control/state/settings.ts';
+import { openCertificates } from '../platform/host/certificates.ts';
+import { loadOrMakeSecrets } from '../platform/host/platform-directory.ts';
+import { chooseObjectStore } from '../platform/storage/object-store.ts';
+import { encodeJoinToken } from './link/join-token.ts';
+import { readNodeFile, writeNodeFile } from './link/node-file.ts';
+import { SAFEKEEPER_COUNT } from './link/protocol.ts';
+import { openClusterKeys, openMetadata } from './roles/control-directory.ts';
+import { claimRoleDirectory } from './roles/role.ts';
+
+const JOIN_TOKEN_LIFETIME_MS = 24 * 3600 * 1000;
+
+/** After a failure it can be run again. The last write of node.json completes it. */
+export async function initCluster(options: ClusterInitOptions): ReturnType<ClusterTools['init']> {
+  const { dataDir, objectStore, domain } = options;
+  if (!objectStore.startsWith('s3://')) {
+    const next = 'set --object-store to s3://bucket/prefix';
+    throw new StrataError(
+      'bad-request',
+      `the hosts of a cluster cannot share the object store ${objectStore}: ${next}`,
+    );
+  }
+  const earlier = readNodeFile(dataDir, 'control');
+  if (earlier?.objectStore !== undefined) {
+    const next = 'start it with "strata run control"';
+    throw new StrataError('conflict', `${resolve(dataDir)} already holds an initialized cluster: ${next}`);
+  }
+  const cleanup = new Cleanup();
+  const progress = (text: string): void => console.error(`${text} …`);
+  try {
+    const { directory, log } = await claimRoleDirectory(dataDir, 'control', { cleanup, progress });
+    const file = {
+      role: 'control',
+      authority: earlier?.authority ?? (await makeRoot('Strata cluster')),
+      domain,
+    } as const;
+    writeNodeFile(directory.path, file);
+    const secrets = loadOrMakeSecrets(directory);
+    const { state } = openMetadata(directory.path, options.state, secrets, { cleanup, progress });
+    const settings = new Settings(state);
+    const url = await chooseObjectStore(objectStore, directory.path, settings);
+    const members = Array.from({ length: SAFEKEEPER_COUNT }, (_, index) => index + 1);
+    settings.replaceSafekeepers(0, { version: 1, members });
+    const apiKeyFile = join(directory.path, API_KEY_FILE_NAME);
+    new ApiKeys(state, apiKeyFile, Date.now).ensureFileKey();
+    (await openCertificates({ dataDirectory: directory.path, files: undefined, progress, log })).close();
+    writeNodeFile(directory.path, { ...file, objectStore: { url, id: settings.get('object-store-id')! } });
+    return { apiKeyFile, certificateFile: join(directory.path, 'tls', 'cert.pem') };
+  } finally {
+    await cleanup.run();
+  }
+}
+
+export async function createJoinToken(dataDir: string, role: NodeRole): Promise<string> {
+  const { issuer } = await openClusterKeys(dataDir);
+  const token = await issuer.token({ scope: 'join', role }, JOIN_TOKEN_LIFETIME_MS);
+  return encodeJoinToken({ cluster: issuer.trust.installation, role, roots: issuer.trust.roots!, token });
+}

@@ -1,0 +1,296 @@
+/** One cluster with two agents. The tests build on each other. `npm run test:hosts` runs them on network namespaces. */
+import assert from 'node:assert/strict';
+import { readFileSync, renameSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { after, afterEach, before, describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { NodeRole } from '../../../src/api/cluster-options.ts';
+import type { EndpointResponse } from '../../../src/api/v2/endpoints.ts';
+import { noMinio } from '../../clients/programs.ts';
+import { testsAll } from '../../extent.ts';
+import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
+import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
+import { hasNamespaces } from '../../harness/cluster-hosts.ts';
+import { waitUntil } from '../../harness/platform.ts';
+import { testAgentContract } from './agent-contract.ts';
+
+const START_TIME = 'SELECT pg_postmaster_start_time()::text';
+const PATIENCE_MS = 240_000;
+const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
+const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
+
+void describe('a cluster', { skip: noMinio }, () => {
+  let cluster: TestCluster;
+  let main: string;
+  let mainId: string;
+  let replica: string;
+  let project: string;
+  const history = new History();
+  const idOf = (connectionString: string): string => /ep-[a-z0-9-]+/.exec(connectionString)![0];
+  const until = (what: string, condition: () => boolean | Promise<boolean>) => waitUntil(condition, what, PATIENCE_MS);
+  const stateOf = async (name: string) => (await cluster.nodes()).find((node) => node.name === name)?.state;
+  const shows = (uri: string, sql: string, rows: string) =>
+    until(`${sql} shows ${rows}`, async () => (await cluster.sql(uri, sql).catch(() => undefined)) === rows);
+
+  /** `committing` resolves when more commits have been acknowledged. Afterwards none of them may be missing. */
+  async function underLoad(fault: (committing: () => Promise<void>) => Promise<void>): Promise<void> {
+    const writers = startWriters(() => connectThrottled(), history, generator(history.acknowledged));
+    const committing = (): Promise<void> => {
+      const count = history.acknowledged;
+      return until('commits are acknowledged', () => history.acknowledged >= count + 12);
+    };
+    try {
+      await committing();
+      await fault(committing);
+      await committing();
+    } finally {
+      await writers.stop();
+    }
+    await despiteFailovers(async () => {
+      const client = await cluster.connect(main);
+      await history.check(client, history.snapshot(), 'after the fault').finally(() => client.end());
+    });
+  }
+
+  /** On a starved machine, control may declare a healthy agent down, which ends its sessions. */
+  async function despiteFailovers<T>(work: () => Promise<T>): Promise<T> {
+    for (const deadline = Date.now() + PATIENCE_MS; ; await sleep(200)) {
+      try {
+        return await work();
+      } catch (error) {
+        if (error instanceof assert.AssertionError || Date.now() > deadline) throw error;
+      }
+    }
+  }
+
+  const primaryAgent = () =>
+    despiteFailovers(async () => (await cluster.agentOf(mainId)) ?? Promise.reject(new Error()));
+
+  /** The faults take seconds, and writers at full speed would spend them on CPU. */
+  async function connectThrottled() {
+    const client = await cluster.connect(main);
+    if (!isShort) return client;
+    const query = client.query.bind(client) as (...args: unknown[]) => Promise<unknown>;
+    const throttled = (...args: unknown[]) => query('SELECT pg_sleep(0.05)').then(() => query(...args));
+    return Object.assign(client, { query: throttled });
+  }
+
+  before(async () => {
+    cluster = await TestCluster.start({ agents: 2 });
+    main = await cluster.connectionString();
+    mainId = idOf(main);
+    project = `/projects/${(await cluster.api<{ projects: { id: string }[] }>('GET', '/projects')).projects[0]!.id}`;
+  });
+  afterEach((context) => {
+    if ('passed' in context && context.passed === false) console.error(cluster.logs());
+  });
+  after(() => cluster.destroy());
+
+  test('serves a query, and a branch has its data', async () => {
+    await cluster.sql(main, `CREATE TABLE items (id int PRIMARY KEY, "$" text); INSERT INTO items VALUES (1, 'one')`);
+    await prepare(() => cluster.connect(main));
+    await cluster.cli(['branches', 'create', 'dev']);
+    const dev = await cluster.connectionString('dev');
+    assert.equal(await cluster.sql(dev, `INSERT INTO items VALUES (2, 'two'); SELECT count(*) FROM items`), '2');
+    assert.equal(await cluster.sql(main, 'SELECT count(*) FROM items'), '1');
+  });
+
+  test('lists its nodes, and serves their logs', async () => {
+    const { stdout } = await cluster.cli(['cluster', 'status']);
+    for (const name of cluster.processes.keys()) {
+      if (name !== 'control')
+        assert.match(stdout, new RegExp(`^${name} +${cluster.hosts.get(name).address}:\\d+ `, 'm'));
+    }
+    assert.match((await cluster.cli(['logs', 'main'])).stdout, /ready to accept connections/);
+    await assert.rejects(cluster.cli(['status']), /STRATA_API_URL is set: use "strata cluster status"/);
+    await assert.rejects(cluster.cli(['safekeepers', 'add']), /not supported in a cluster yet/);
+  });
+
+  test('answers an SQL function that compares branches', async () => {
+    const dev = await cluster.connectionString('dev');
+    assert.equal(
+      await cluster.sql(dev, `SELECT after::text FROM neon_local_pg.branch_diff_rows('dev', 'public.items')`),
+      '{"$": "two", "id": "2"}',
+    );
+  });
+
+  test('runs a replica on another agent than its primary', async () => {
+    const path = `${project}/endpoints`;
+    const { endpoint: primary } = await cluster.api<EndpointResponse>('GET', `${path}/${mainId}`);
+    const body = { endpoint: { branch_id: primary.branch_id, type: 'read_only' } };
+    const { endpoint } = await cluster.api<EndpointResponse>('POST', path, body);
+    replica = await cluster.connectionString(endpoint.id);
+    await cluster.sql(main, `INSERT INTO items VALUES (3, 'three')`);
+    await shows(replica, 'SELECT max(id) FROM items', '3');
+    const agents = [await cluster.agentOf(mainId), await cluster.agentOf(endpoint.id)];
+    assert.deepEqual(new Set(agents), new Set(['agent-1', 'agent-2']));
+  });
+
+  test('has agents that keep the contract', (context) => testAgentContract(context, cluster));
+
+  test('copies a schema, and resets a branch', { skip: isShort }, async () => {
+    await cluster.api('POST', `${project}/branches`, {
+      branch: { name: 'empty', init_source: 'schema-only' },
+      endpoints: [{ type: 'read_write' }],
+    });
+    await shows(await cluster.connectionString('empty'), 'SELECT count(*) FROM items', '0');
+    await cluster.cli(['branches', 'reset', 'dev']);
+    assert.equal(await cluster.sql(await cluster.connectionString('dev'), 'SELECT max(id) FROM items'), '3');
+  });
+
+  test('stops an agent cleanly, and merges into a branch on another agent', { skip: isShort }, async () => {
+    const name = await primaryAgent();
+    await underLoad(async () => assert.equal(await cluster.stop(name), 0));
+    await cluster.start(name);
+    await until('the agent is back', async () => (await stateOf(name)) === 'up');
+    await cluster.cli(['branches', 'create', 'target']);
+    const target = await cluster.connectionString('target');
+    await cluster.sql(target, 'SELECT 1');
+    assert.equal(await cluster.agentOf(idOf(target)), name);
+    await cluster.sql(await cluster.connectionString('dev'), `INSERT INTO items VALUES (0, 'zero')`);
+    await cluster.cli(['branches', 'merge', 'dev', '--into', 'target']);
+    assert.equal(await cluster.sql(target, 'SELECT "$" FROM items WHERE id = 0'), 'zero');
+    assert.match((await cluster.cli(['logs'])).stdout, /moving a compute/);
+  });
+
+  test('rejects a wrong configuration by its cause', { skip: isShort }, async () => {
+    const fails = async (host: string, args: readonly string[], env: NodeJS.ProcessEnv, message: RegExp) => {
+      const started = cluster.spawn(host, args, env);
+      assert.equal(await started.exited, 1, started.output);
+      assert.match(started.output, message);
+    };
+    const token = async (role: NodeRole) => ({ STRATA_JOIN_TOKEN: await cluster.joinToken(role) });
+    await fails('spare-1', ['run', 'agent'], {}, /has not joined a cluster/);
+    await fails('spare-1', ['run', 'safekeeper'], await token('safekeeper'), /a fourth safekeeper is not supported/);
+    await fails('spare-2', ['run', 'pageserver'], await token('pageserver'), /a second pageserver is not supported/);
+    await fails('control', ['start'], {}, /belongs to a role of a cluster/);
+    await fails('control', ['run', 'proxy'], await token('proxy'), /belongs to the role control, not proxy/);
+    const init = (url: string) => ['cluster', 'init', '--object-store', url];
+    await fails('control', init(cluster.objectStoreUrl()), { STRATA_STATE: cluster.metadataUrl }, /already holds/);
+    await cluster.sql(cluster.metadataUrl, 'CREATE DATABASE other');
+    const other = { STRATA_STATE: cluster.metadataUrl.replace(/postgres$/, 'other') };
+    await fails('spare-3', init(cluster.objectStoreUrl('missing')), other, /check the name of the bucket/);
+    await fails('spare-3', init(cluster.objectStoreUrl()), other, /belongs to another platform/);
+    assert.equal((await cluster.nodes()).length, cluster.processes.size - 1);
+  });
+
+  test('loses no commit when the pageserver is killed', () =>
+    underLoad(async () => {
+      await cluster.kill('pageserver-1');
+      await cluster.start('pageserver-1');
+    }));
+
+  test('replaces a pageserver whose disk is lost', { skip: isShort }, async () => {
+    await underLoad(async () => {
+      await cluster.kill('pageserver-1');
+      rmSync(cluster.hosts.get('pageserver-1').realDataDir, { recursive: true });
+      await cluster.start('pageserver-1', { STRATA_JOIN_TOKEN: await cluster.joinToken('pageserver') });
+    });
+    await cluster.cli(['branches', 'create', 'cold']);
+    const client = await cluster.connect(await cluster.connectionString('cold'));
+    await history.check(client, history.snapshot(), 'on a new branch').finally(() => client.end());
+  });
+
+  test('commits and accepts clients while control is killed, and adopts the computes afterwards', async () => {
+    const startedAt = await cluster.sql(main, START_TIME);
+    await underLoad(async (committing) => {
+      await cluster.kill('control');
+      await committing();
+      // No compute has read this catalog, so its pages come from the pageserver.
+      assert.equal(await cluster.sql(main, 'SELECT count(*) > 1000 FROM pg_description'), 'true');
+      if (!isShort) {
+        await cluster.kill('safekeeper-1');
+        await cluster.start('safekeeper-1');
+        await cluster.kill('safekeeper-2');
+        await committing(); // with the safekeeper that has restarted without control
+        await cluster.start('safekeeper-2');
+      }
+      await cluster.start('control', REAL_HEARTBEATS);
+    });
+    await primaryAgent();
+    const log = readFileSync(join(cluster.hosts.get('control').realDataDir, 'logs/platform.log'), 'utf8');
+    // On a starved machine, an agent may have missed its heartbeats, and the endpoint may have woken on the other.
+    if (!/"node":"agent-\d","reason":"it has missed/.test(log)) {
+      assert.equal(await despiteFailovers(() => cluster.sql(main, START_TIME)), startedAt);
+    }
+  });
+
+  /** The old primary has an open transaction, which must never commit once another primary has started. */
+  async function loseAgent(lose: (name: string) => unknown, restore: (name: string) => unknown): Promise<void> {
+    const { old, stale } = await despiteFailovers(async () => {
+      const client = await cluster.connect(main);
+      await client.query(`BEGIN; INSERT INTO items VALUES (4, 'stale')`);
+      return { old: await primaryAgent(), stale: client };
+    });
+    await underLoad(async (committing) => {
+      await lose(old);
+      await until('the agent is down', async () => (await stateOf(old)) === 'down');
+      await committing();
+      assert.notEqual(await cluster.agentOf(mainId), old);
+      await restore(old);
+      await until('the agent is back', async () => (await stateOf(old)) === 'up');
+    });
+    await assert.rejects(stale.query('COMMIT'));
+    await until('one primary is left', () => cluster.postmasterCount(mainId) === 1);
+    for (const uri of [main, replica]) await shows(uri, 'SELECT max(id) FROM items', '3');
+  }
+
+  test('wakes an endpoint elsewhere when its agent is silent, and stops the old primary when it returns', () =>
+    loseAgent(
+      (name) => cluster.signal(name, 'SIGSTOP'),
+      (name) => cluster.signal(name, 'SIGCONT'),
+    ));
+
+  test('wakes an endpoint elsewhere when its agent is killed', { skip: isShort }, () =>
+    loseAgent(
+      (name) => cluster.kill(name),
+      (name) => cluster.start(name),
+    ),
+  );
+
+  test('wakes an endpoint elsewhere when the host of its agent is cut off', { skip: noNamespaces }, () =>
+    loseAgent(
+      (name) => cluster.hosts.get(name).setCut(true),
+      (name) => cluster.hosts.get(name).setCut(false),
+    ),
+  );
+
+  test('releases the locks of a lost primary on a replica of another agent', { skip: isShort }, async () => {
+    await cluster.cli(['endpoints', 'suspend', idOf(replica)]); // It wakes apart from the primary.
+    const locker = await cluster.connect(main);
+    await locker.query('BEGIN; LOCK TABLE items');
+    await cluster.sql(main, 'UPDATE register SET value = value'); // Its commit sends the lock too.
+    const locks = `SELECT count(*) FROM pg_locks WHERE mode = 'AccessExclusiveLock'`;
+    await shows(replica, locks, '1');
+    const name = await primaryAgent();
+    assert.notEqual(await cluster.agentOf(idOf(replica)), name);
+    await cluster.kill(name);
+    await shows(replica, locks, '0');
+    await cluster.start(name);
+  });
+
+  for (const name of ['control', 'safekeeper-1', 'pageserver-1']) {
+    test(`keeps its computes while the host of ${name} is cut off`, { skip: noNamespaces }, () =>
+      underLoad(async (committing) => {
+        const startedAt = await cluster.sql(main, START_TIME);
+        cluster.hosts.get(name).setCut(true);
+        await sleep(15_000); // long enough for every link to be dropped
+        await committing();
+        cluster.hosts.get(name).setCut(false);
+        await until('all nodes are up', async () => (await cluster.nodes()).every(({ state }) => state === 'up'));
+        assert.equal(await cluster.sql(main, START_TIME), startedAt);
+      }),
+    );
+  }
+
+  test('never lets a safekeeper with an empty disk vote under its old id', () =>
+    underLoad(async () => {
+      const { realDataDir } = cluster.hosts.get('safekeeper-3');
+      await cluster.kill('safekeeper-3');
+      renameSync(realDataDir, `${realDataDir}.lost`);
+      const env = { STRATA_JOIN_TOKEN: await cluster.joinToken('safekeeper') };
+      const empty = cluster.spawn('safekeeper-3', ['run', 'safekeeper'], env);
+      assert.equal(await empty.exited, 1);
+      assert.match(empty.output, /safekeeper-3 joined at .* with another data directory/);
+    }));
+});

@@ -1,0 +1,83 @@
+/**
+ * The hosts of a test cluster. By default each is a loopback address. With STRATA_TEST_HOSTS, which `npm run test:hosts`
+ * sets, each is a network namespace on a bridge, and cannot see the directories of the others.
+ */
+import { execFileSync } from 'node:child_process';
+import { randomInt } from 'node:crypto';
+import { mkdirSync } from 'node:fs';
+import { join } from 'node:path';
+
+export const hasNamespaces = process.env['STRATA_TEST_HOSTS'] !== undefined;
+
+export interface TestHost {
+  readonly address: string;
+  /** As the host's processes see it. */
+  readonly dataDir: string;
+  /** As the test sees it. */
+  readonly realDataDir: string;
+  /** Before a command, runs it on the host under the same process id. */
+  readonly prefix: readonly string[];
+  /** Packets to and from the host disappear. Only with namespaces. */
+  setCut(isCut: boolean): void;
+}
+
+export class TestHosts {
+  /** Where the test's own servers listen. */
+  readonly outside: string;
+  readonly #root: string;
+  /** Endpoints of a platform on one machine have the addresses from 127.16.0.0. */
+  readonly #network = hasNamespaces ? `10.214.${randomInt(255)}` : `127.${randomInt(1, 16)}.${randomInt(256)}`;
+  readonly #bridge = `sb${randomInt(1e6)}`;
+  readonly #hosts = new Map<string, TestHost>();
+
+  constructor(root: string) {
+    this.#root = root;
+    this.outside = hasNamespaces ? `${this.#network}.254` : '127.0.0.1';
+    if (!hasNamespaces) return;
+    ip(`link add ${this.#bridge} type bridge`);
+    ip(`address add ${this.outside}/24 dev ${this.#bridge}`);
+    ip(`link set ${this.#bridge} up`);
+  }
+
+  /** Created at the first call. */
+  get(name: string): TestHost {
+    const host = this.#hosts.get(name) ?? this.#create(name, this.#hosts.size + 1);
+    this.#hosts.set(name, host);
+    return host;
+  }
+
+  close(): void {
+    if (!hasNamespaces) return;
+    for (const name of this.#hosts.keys()) ip(`netns delete ${this.#bridge}-${name}`);
+    ip(`link delete ${this.#bridge}`);
+  }
+
+  #create(name: string, number: number): TestHost {
+    const address = `${this.#network}.${number}`;
+    const dataDir = join(this.#root, name);
+    if (!hasNamespaces) {
+      const setCut = (): never => {
+        throw new Error('only a network namespace can be cut off');
+      };
+      return { address, dataDir, realDataDir: dataDir, prefix: [], setCut };
+    }
+    const [namespace, cable] = [`${this.#bridge}-${name}`, `${this.#bridge}n${number}`];
+    ip(`netns add ${namespace}`);
+    ip(`link add ${cable} type veth peer name eth0 netns ${namespace}`);
+    ip(`link set ${cable} master ${this.#bridge} up`);
+    ip(`-n ${namespace} address add ${address}/24 dev eth0`);
+    for (const device of ['eth0', 'lo']) ip(`-n ${namespace} link set ${device} up`);
+    mkdirSync(dataDir, { mode: 0o711 });
+    // `ip netns exec` has a mount namespace of its own, in which the host's directory covers all others.
+    const cover = ['sh', '-c', 'mount --bind "$0" "$1" && shift && exec "$@"', dataDir, this.#root];
+    return {
+      ...{ address, dataDir, realDataDir: join(dataDir, name) },
+      prefix: ['ip', 'netns', 'exec', namespace, ...cover],
+      setCut: (isCut) => ip(`link set ${cable} ${isCut ? 'nomaster' : `master ${this.#bridge}`}`),
+    };
+  }
+}
+
+function ip(command: string): void {
+  execFileSync('ip', command.split(' '), { stdio: ['ignore', 'ignore', 'inherit'] });
+}

@@ -1,0 +1,310 @@
+/** A real cluster for a test: each role is a `strata run` on a host of its own, with MinIO and a metadata Postgres. */
+import assert from 'node:assert/strict';
+import { type ChildProcess, spawn } from 'node:child_process';
+import { createHash } from 'node:crypto';
+import { once } from 'node:events';
+import { chmodSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import type { IncomingMessage } from 'node:http';
+import { request } from 'node:https';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { text } from 'node:stream/consumers';
+import { Client } from 'pg';
+import type { NodeRole } from '../../src/api/cluster-options.ts';
+import type { ClusterNodeStatus, NodeList } from '../../src/api/v2/nodes.ts';
+import { freePort } from '../../src/base/net/free-port.ts';
+import { createJoinToken } from '../../src/cluster/setup.ts';
+import { type MinioServer, startMinio } from '../object-store/s3-servers.ts';
+import { type CommandResult, executable, runCommand } from './cli.ts';
+import { hasNamespaces, type TestHost, TestHosts } from './cluster-hosts.ts';
+import { waitUntil, withoutVerification } from './platform.ts';
+import { VanillaPostgres } from './vanilla.ts';
+
+const START_TIMEOUT_MS = 240_000;
+
+/** A starved process is silent for seconds. */
+const PATIENT = { STRATA_TEST_MISSED_HEARTBEATS: '240' };
+/** The environment of a control plane that declares a node down as early as in production. */
+export const REAL_HEARTBEATS = { STRATA_TEST_MISSED_HEARTBEATS: '' };
+
+export interface ClusterOptions {
+  readonly agents?: number;
+  readonly proxies?: number;
+  /** For `strata cluster init`. */
+  readonly initArgs?: readonly string[];
+}
+
+/** One command on one host. */
+export class HostProcess {
+  output = '';
+  readonly child: ChildProcess;
+  /** Resolves to the exit code. */
+  readonly exited: Promise<number | null>;
+
+  constructor(host: TestHost, args: readonly string[], env: NodeJS.ProcessEnv) {
+    const [program, ...rest] = [...host.prefix, executable, ...args];
+    this.child = spawn(program!, rest, { stdio: ['ignore', 'pipe', 'pipe'], env: { ...process.env, ...env } });
+    for (const stream of [this.child.stdout!, this.child.stderr!]) stream.on('data', (chunk) => (this.output += chunk));
+    this.exited = once(this.child, 'close').then(([code]) => code as number | null);
+  }
+
+  get isRunning(): boolean {
+    return this.child.exitCode === null && this.child.signalCode === null;
+  }
+
+  async printed(pattern: RegExp): Promise<void> {
+    const isDone = (): boolean => pattern.test(this.output) || !this.isRunning;
+    await waitUntil(isDone, 'it has printed', START_TIMEOUT_MS).catch(() => {});
+    assert.match(this.output, pattern);
+  }
+}
+
+/** Nodes have the names that control gives them, such as `agent-2`. Control is `control`. */
+export class TestCluster {
+  readonly hosts: TestHosts;
+  readonly processes = new Map<string, HostProcess>();
+  readonly #root = mkdtempSync(join(tmpdir(), 'strata-cluster-'));
+  readonly #metadata = new VanillaPostgres(17);
+  #minio: MinioServer | undefined;
+  #httpPort = 0;
+  #metadataPort = 0;
+  #env: NodeJS.ProcessEnv = {};
+
+  private constructor() {
+    chmodSync(this.#root, 0o711);
+    this.hosts = new TestHosts(this.#root);
+  }
+
+  static async start(options: ClusterOptions = {}): Promise<TestCluster> {
+    const cluster = new TestCluster();
+    try {
+      await cluster.#start(options);
+      return cluster;
+    } catch (error) {
+      const logs = cluster.logs();
+      await cluster.destroy();
+      throw new Error(`the cluster did not start:\n${logs}`, { cause: error });
+    }
+  }
+
+  get apiKey(): string {
+    return this.#controlFile('api-key').trim();
+  }
+
+  /** Verifies the API, the proxies and the computes. */
+  get clientCa(): string {
+    return this.#controlFile('tls/cert.pem');
+  }
+
+  get metadataUrl(): string {
+    return `postgres://postgres@${this.hosts.outside}:${this.#metadataPort}/postgres`;
+  }
+
+  /** For `cluster init`. */
+  objectStoreUrl(bucket = this.#minio!.bucket): string {
+    return `s3://${bucket}/cluster?endpoint=${this.#minio!.endpoint}`;
+  }
+
+  joinToken(role: NodeRole): Promise<string> {
+    return createJoinToken(this.hosts.get('control').realDataDir, role);
+  }
+
+  /** Runs a command on a host, with its data directory, its address and the credentials of S3 in the environment. */
+  spawn(hostName: string, args: readonly string[], env: NodeJS.ProcessEnv = {}): HostProcess {
+    const host = this.hosts.get(hostName);
+    const own = { STRATA_DATA_DIR: host.dataDir, STRATA_NODE_HOST: host.address };
+    return new HostProcess(host, args, { ...this.#env, ...own, ...env });
+  }
+
+  /** Starts a role without waiting for it. Only its first start gets a join token. */
+  async launch(name: string, env: NodeJS.ProcessEnv = {}): Promise<HostProcess> {
+    const role = name.replace(/-\d+$/, '') as NodeRole | 'control';
+    const isNew = role !== 'control' && !this.processes.has(name);
+    const started = this.spawn(
+      name,
+      ['run', role],
+      isNew ? { ...env, STRATA_JOIN_TOKEN: await this.joinToken(role) } : env,
+    );
+    this.processes.set(name, started);
+    return started;
+  }
+
+  /** Resolves when the role is ready. */
+  async start(name: string, env: NodeJS.ProcessEnv = {}): Promise<void> {
+    await (await this.launch(name, env)).printed(/^ready$/m);
+  }
+
+  /** The computes of an agent die with it. */
+  async kill(name: string): Promise<void> {
+    this.signal(name, 'SIGKILL');
+    await this.processes.get(name)!.exited;
+  }
+
+  /** Resolves to the exit code. */
+  async stop(name: string): Promise<number | null> {
+    const running = this.processes.get(name)!;
+    running.child.kill('SIGCONT');
+    running.child.kill('SIGTERM');
+    const code = await running.exited;
+    assert.doesNotMatch(running.output, /a step did not finish|exiting with open resources/, name);
+    return code;
+  }
+
+  signal(name: string, signal: NodeJS.Signals): void {
+    this.processes.get(name)!.child.kill(signal);
+  }
+
+  /** Rejects unless the status is below 300. */
+  async api<T>(method: string, path: string, body?: unknown): Promise<T> {
+    const headers = { authorization: `Bearer ${this.apiKey}`, 'content-type': 'application/json' };
+    const sent = request(`https://${this.#apiAddress}/api/v2${path}`, {
+      method,
+      headers,
+      ca: this.clientCa,
+      agent: false,
+    });
+    sent.end(body === undefined ? undefined : JSON.stringify(body));
+    const [response] = (await once(sent, 'response')) as [IncomingMessage];
+    const content = await text(response);
+    assert(response.statusCode! < 300, `${method} ${path}: ${response.statusCode} ${content}`);
+    return JSON.parse(content) as T;
+  }
+
+  async nodes(): Promise<readonly ClusterNodeStatus[]> {
+    return (await this.api<NodeList>('GET', '/nodes')).nodes;
+  }
+
+  /** The name of the agent that runs the endpoint's compute. */
+  async agentOf(endpointId: string): Promise<string | undefined> {
+    return (await this.nodes()).find((node) => node.endpoint_ids?.includes(endpointId))?.name;
+  }
+
+  /** On all hosts. */
+  postmasterCount(endpointId: string): number {
+    const commandOf = (pid: string): string => {
+      try {
+        return readFileSync(`/proc/${pid}/cmdline`, 'utf8');
+      } catch {
+        return ''; // It is no process, or has just ended.
+      }
+    };
+    return readdirSync('/proc').filter((pid) => new RegExp(`postgres\0-D\0.*/${endpointId}/`).test(commandOf(pid)))
+      .length;
+  }
+
+  cli(args: readonly string[]): Promise<CommandResult> {
+    return runCommand(args, {
+      ...process.env,
+      STRATA_API_URL: `${hasNamespaces ? 'https' : 'http'}://${this.#apiAddress}`,
+      STRATA_API_KEY: this.apiKey,
+      NODE_EXTRA_CA_CERTS: join(this.hosts.get('control').realDataDir, 'tls/cert.pem'),
+    });
+  }
+
+  /** `target`: a branch or an endpoint. It names the first proxy that is up. */
+  async connectionString(target = 'main'): Promise<string> {
+    return (await this.cli(['connection-string', target])).stdout.trim();
+  }
+
+  async connect(connectionString: string, timeoutMs = START_TIMEOUT_MS): Promise<Client> {
+    const client = new Client({
+      connectionString: withoutVerification(connectionString),
+      connectionTimeoutMillis: timeoutMs,
+    });
+    client.on('error', () => {});
+    await client.connect();
+    return client;
+  }
+
+  /** The rows of the last statement: a line each, with `|` between columns. */
+  async sql(connectionString: string, sql: string): Promise<string> {
+    const client = await this.connect(connectionString);
+    try {
+      const results = [await client.query<unknown[]>({ text: sql, rowMode: 'array' })].flat();
+      return results
+        .at(-1)!
+        .rows.map((row) => row.join('|'))
+        .join('\n');
+    } finally {
+      await client.end();
+    }
+  }
+
+  /** For the message of a failing test. */
+  logs(): string {
+    const ofNode = ([name, { output }]: [string, HostProcess]): string[] => {
+      const directory = join(this.hosts.get(name).realDataDir, 'logs');
+      const files = existsSync(directory) ? readdirSync(directory) : [];
+      const tail = (file: string): string => readFileSync(join(directory, file), 'utf8').slice(-3000);
+      return [`--- ${name}\n${output}`, ...files.map((file) => `--- ${name}: ${file}\n${tail(file)}`)];
+    };
+    return [...this.processes].flatMap(ofNode).join('\n');
+  }
+
+  /** Agents stop first, because they need storage for that. */
+  async destroy(): Promise<void> {
+    const names = [...this.processes.keys()];
+    try {
+      for (const pattern of [/^(agent|proxy)/, /^pageserver/, /^(safekeeper|control)/]) {
+        await Promise.all(names.filter((name) => pattern.test(name)).map((name) => this.stop(name)));
+      }
+    } finally {
+      for (const name of names) this.signal(name, 'SIGKILL');
+      await Promise.all([this.#minio?.stop(), this.#metadata[Symbol.asyncDispose]()]);
+      this.hosts.close();
+      for (const name of readdirSync(this.#root)) {
+        const runDir = runDirectoryFor(join(this.#root, name));
+        rmSync(runDir, { recursive: true, force: true });
+      }
+      rmSync(this.#root, { recursive: true, force: true, maxRetries: 20 });
+    }
+  }
+
+  get #apiAddress(): string {
+    return `${hasNamespaces ? this.hosts.get('control').address : '127.0.0.1'}:${this.#httpPort}`;
+  }
+
+  #controlFile(name: string): string {
+    return readFileSync(join(this.hosts.get('control').realDataDir, name), 'utf8');
+  }
+
+  async #start({ agents = 1, proxies = 1, initArgs = [] }: ClusterOptions): Promise<void> {
+    const { outside } = this.hosts;
+    const minio = (this.#minio = await startMinio(outside));
+    this.#metadataPort = await freePort();
+    await this.#metadata.initdb();
+    this.#metadata.write('pg_hba.conf', 'local all all trust\nhost all all samenet trust\n');
+    await this.#metadata.start({ listen_addresses: outside, port: String(this.#metadataPort) });
+    this.#httpPort = await freePort();
+    this.#env = {
+      AWS_ACCESS_KEY_ID: minio.credentials.accessKeyId,
+      AWS_SECRET_ACCESS_KEY: minio.credentials.secretAccessKey,
+      STRATA_CONTROL_ADDRESS: this.hosts.get('control').address,
+      ...(hasNamespaces ? {} : PATIENT),
+      STRATA_COMPUTE_MEMORY: '2GB', // The agents share the machine's memory, so only a limit tells them apart.
+      STRATA_HTTP_PORT: String(this.#httpPort),
+    };
+    const init = this.spawn('control', ['cluster', 'init', '--object-store', this.objectStoreUrl(), ...initArgs], {
+      STRATA_STATE: this.metadataUrl,
+    });
+    assert.equal(await init.exited, 0, init.output);
+    await this.launch('control', PATIENT);
+    // Control numbers the nodes of a role in the order in which they enroll.
+    const launchInOrder = async (role: NodeRole, count: number): Promise<void> => {
+      for (let number = 1; number <= count; number++) {
+        await (await this.launch(`${role}-${number}`)).printed(/joined the cluster|the cluster is waiting/);
+      }
+    };
+    await Promise.all([
+      ...[launchInOrder('safekeeper', 3), launchInOrder('pageserver', 1)],
+      ...[launchInOrder('agent', agents), launchInOrder('proxy', proxies)],
+    ]);
+    for (const each of this.processes.values()) await each.printed(/^ready$/m);
+  }
+}
+
+/** As platform-directory.ts, for a path that may exist only on its host. */
+function runDirectoryFor(dataDir: string): string {
+  const name = createHash('sha256').update(dataDir).digest('hex').slice(0, 12);
+  return join(tmpdir(), `strata-${process.geteuid?.() ?? 0}-${name}`);
+}

@@ -1,0 +1,48 @@
+/** Both ends of a cluster's link in the test's process, over real TLS. */
+import { randomBytes } from 'node:crypto';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import type { NodeRole } from '../../src/api/cluster-options.ts';
+import { createLog } from '../../src/base/log.ts';
+import { LOOPBACK } from '../../src/base/net/addresses.ts';
+import { freePort } from '../../src/base/net/free-port.ts';
+import { Cleanup } from '../../src/base/process/cleanup.ts';
+import { CertificateAuthority, makeRoot } from '../../src/base/trust/certificate-authority.ts';
+import { Identity } from '../../src/base/trust/identity.ts';
+import { Issuer } from '../../src/base/trust/issuer.ts';
+import { ControlLink, type ControlLinkOptions } from '../../src/cluster/link/control-link.ts';
+import type { JoinToken } from '../../src/cluster/link/join-token.ts';
+import { LinkServer } from '../../src/cluster/link/link-server.ts';
+import { State } from '../../src/control/state/state.ts';
+
+export async function startLinkServer() {
+  const cleanup = new Cleanup();
+  const root = mkdtempSync(join(tmpdir(), 'strata-link-'));
+  cleanup.add(() => rmSync(root, { recursive: true }));
+  const log = createLog({ name: 'test', level: 'silent' });
+  const state = State.open(join(root, 'state.db'));
+  cleanup.add(() => state.close());
+  const issuer = new Issuer({ secret: randomBytes(32), authority: await CertificateAuthority.of(await makeRoot('t')) });
+  const control = { host: LOOPBACK, port: await freePort() };
+  const identity = new Identity(await issuer.credentials('control'));
+  const server = new LinkServer({ ...control, state, issuer, identity, version: '1', ordersFor: () => ({}), log });
+  await server.listen();
+  cleanup.add(() => server.close());
+  const joinToken = async (role: NodeRole, lifetimeMs?: number): Promise<JoinToken> => {
+    const token = await issuer.token({ scope: 'join', role }, lifetimeMs);
+    return { cluster: issuer.trust.installation, role, roots: issuer.trust.roots!, token };
+  };
+  let lastPort = 0;
+  /** The node's address is only recorded. */
+  const dial = async (role: NodeRole, options: Partial<ControlLinkOptions> = {}): Promise<ControlLink> => {
+    const link = new ControlLink({
+      ...{ role, host: LOOPBACK, port: ++lastPort, control, version: '1', progress: () => {}, log },
+      ...{ directory: mkdtempSync(join(root, 'node-')), file: undefined, joinToken: await joinToken(role) },
+      ...options,
+    });
+    cleanup.add(() => link.close());
+    return link;
+  };
+  return { server, state, issuer, control, log, joinToken, dial, [Symbol.asyncDispose]: () => cleanup.run() };
+}
