@@ -33,14 +33,14 @@ export class WalSealer {
     this.#log = log;
   }
 
-  /** Resolves when the compute may start. Call `leave` when it has exited or failed to start. */
-  async enter(timelineId: string, role: ComputeRole): Promise<void> {
+  /** Resolves when the compute may start, unless it runs already. Call `leave` when it has exited or failed to start. */
+  async enter(timelineId: string, role: ComputeRole, isRunning = false): Promise<void> {
     const timeline = this.#timelines.get(timelineId) ?? { primary: 0, replica: 0 };
     this.#timelines.set(timelineId, timeline);
     timeline[role]++;
     this.#update(timelineId, timeline);
     const { sealing } = timeline;
-    if (sealing !== undefined) await within(START_WAIT_MS, sealing.done).catch(() => {});
+    if (sealing !== undefined && !isRunning) await within(START_WAIT_MS, sealing.done).catch(() => {});
     if (role === 'replica') return;
     sealing?.stop.abort();
     await sealing?.done;

@@ -302,7 +302,7 @@ export class ComputeTable {
 
   #adopt(endpointId: string, entry: Entry): void {
     this.#entries.set(endpointId, entry);
-    void this.#enterSealer(entry);
+    void this.#enterSealer(entry, true);
     this.#options.log.info({ endpointId, node: entry.node.name }, 'adopted a running compute');
   }
 
@@ -333,8 +333,8 @@ export class ComputeTable {
     return [...this.#entries.values()].find((entry) => entry.timelineId === timelineId && !entry.readOnly);
   }
 
-  async #enterSealer(compute: Omit<ReportedCompute, 'running'>): Promise<void> {
-    if (!compute.isPointInTime) await this.#options.sealer.enter(compute.timelineId, roleOf(compute));
+  async #enterSealer(compute: Omit<ReportedCompute, 'running'>, isRunning = false): Promise<void> {
+    if (!compute.isPointInTime) await this.#options.sealer.enter(compute.timelineId, roleOf(compute), isRunning);
   }
 
   #leaveSealer(compute: Omit<ReportedCompute, 'running'>): void {
