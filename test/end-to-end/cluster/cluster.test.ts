@@ -12,7 +12,6 @@ import { generator, History, prepare, startWriters } from '../../harness/checked
 import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 import { waitUntil } from '../../harness/platform.ts';
-import { testAgentContract } from './agent-contract.ts';
 
 const START_TIME = 'SELECT pg_postmaster_start_time()::text';
 const PATIENCE_MS = 240_000;
@@ -27,7 +26,8 @@ void describe('a cluster', { skip: noMinio }, () => {
   let project: string;
   const history = new History();
   const idOf = (connectionString: string): string => /ep-[a-z0-9-]+/.exec(connectionString)![0];
-  const until = (what: string, condition: () => boolean | Promise<boolean>) => waitUntil(condition, what, PATIENCE_MS);
+  const until = (what: string, condition: () => boolean | Promise<boolean>) =>
+    waitUntil(async () => (await condition()) || sleep(100, false), what, PATIENCE_MS);
   const stateOf = async (name: string) => (await cluster.nodes()).find((node) => node.name === name)?.state;
   const shows = (uri: string, sql: string, rows: string) =>
     until(`${sql} shows ${rows}`, async () => (await cluster.sql(uri, sql).catch(() => undefined)) === rows);
@@ -106,7 +106,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     await assert.rejects(cluster.cli(['safekeepers', 'add']), /not supported in a cluster yet/);
   });
 
-  test('answers an SQL function that compares branches', async () => {
+  test('answers an SQL function that compares branches', { skip: isShort }, async () => {
     const dev = await cluster.connectionString('dev');
     assert.equal(
       await cluster.sql(dev, `SELECT after::text FROM neon_local_pg.branch_diff_rows('dev', 'public.items')`),
@@ -126,7 +126,9 @@ void describe('a cluster', { skip: noMinio }, () => {
     assert.deepEqual(new Set(agents), new Set(['agent-1', 'agent-2']));
   });
 
-  test('has agents that keep the contract', (context) => testAgentContract(context, cluster));
+  test('has agents that keep the contract', { skip: isShort }, async (context) => {
+    await (await import('./agent-contract.ts')).testAgentContract(context, cluster);
+  });
 
   test('copies a schema, and resets a branch', { skip: isShort }, async () => {
     await cluster.api('POST', `${project}/branches`, {
