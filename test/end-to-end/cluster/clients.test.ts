@@ -1,0 +1,138 @@
+/** Every kind of client through two proxies of a real cluster. connect/doors.test.ts is the short form. */
+import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { once } from 'node:events';
+import { writeFileSync } from 'node:fs';
+import type { IncomingMessage } from 'node:http';
+import { request } from 'node:https';
+import { connect } from 'node:net';
+import { join } from 'node:path';
+import { json } from 'node:stream/consumers';
+import { after, afterEach, before, describe, test } from 'node:test';
+import { promisify } from 'node:util';
+import * as neon from '@neondatabase/serverless';
+import { Client } from 'pg';
+import { WebSocket } from 'ws';
+import { DEFAULT_PORTS } from '../../../src/api/cluster-options.ts';
+import { encodeCancelRequest } from '../../../src/postgres/wire.ts';
+import { CONDA_BIN_DIR, noCondaPostgres, noMinio } from '../../clients/programs.ts';
+import { testsAll } from '../../extent.ts';
+import { TestCluster } from '../../harness/cluster.ts';
+import { hasNamespaces } from '../../harness/cluster-hosts.ts';
+
+const DOMAIN = 'db.example';
+const port = DEFAULT_PORTS.proxy;
+const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
+
+interface CreatedProject {
+  readonly project: { readonly id: string };
+  readonly branch: { readonly id: string };
+  readonly connection_uris: readonly { readonly connection_uri: string }[];
+}
+
+void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaPostgres }, () => {
+  let cluster: TestCluster;
+  let created: CreatedProject;
+  let url: URL;
+  let endpointId: string;
+  let proxies: string[];
+  let caFile: string;
+
+  before(async () => {
+    process.env['STRATA_PG_BIN_DIR'] = CONDA_BIN_DIR; // Its OpenSSL is current, so connections are spliced.
+    cluster = await TestCluster.start({ agents: 2, proxies: 2, initArgs: ['--domain', DOMAIN] });
+    created = await cluster.api<CreatedProject>('POST', '/projects', { project: { pg_version: 18 } });
+    url = new URL(created.connection_uris[0]!.connection_uri);
+    endpointId = url.hostname.split('.')[0]!;
+    proxies = ['proxy-1', 'proxy-2'].map((name) => cluster.hosts.get(name).address);
+    caFile = join(cluster.hosts.get('control').realDataDir, 'client-ca.pem');
+    writeFileSync(caFile, cluster.clientCa);
+  });
+  afterEach((context) => {
+    if ('passed' in context && context.passed === false) console.error(cluster.logs());
+  });
+  after(() => cluster.destroy());
+
+  /** Verifies the certificate, and requires channel binding. `name` replaces the endpoint in the connection string. */
+  async function psql(proxy: string, sql: string, name = endpointId, more = ''): Promise<string> {
+    const secured = `hostaddr=${proxy}&sslmode=verify-full&sslrootcert=${caFile}&channel_binding=require`;
+    const uri = `${url.href.replaceAll(endpointId, name)}&${secured}${more}`;
+    return (await promisify(execFile)(`${CONDA_BIN_DIR}/psql`, ['-XAtqc', sql, uri])).stdout.trim();
+  }
+
+  async function assertAllWaysWork(): Promise<void> {
+    const hasTls = 'SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()';
+    const tls = { ca: cluster.clientCa, servername: `api.${DOMAIN}` };
+    for (const host of proxies) {
+      assert.equal(await psql(host, hasTls), 't');
+      assert.equal(await psql(host, hasTls, endpointId, `&host=${host}`), 'f');
+      assert.equal(await psql(host, hasTls, `${endpointId}-pooler`), 'f');
+      const headers = { 'neon-connection-string': url.href };
+      const sent = request({ host, port, ...tls, path: '/sql', method: 'POST', headers, agent: false });
+      const [response] = (await once(sent.end('{"query": "SELECT 1 AS one"}'), 'response')) as [IncomingMessage];
+      assert.partialDeepStrictEqual(await json(response), { rows: [{ one: 1 }] });
+      neon.neonConfig.wsProxy = (name) => `${host}:${port}/v2?address=${name}:${port}`;
+      neon.neonConfig.webSocketConstructor = class extends WebSocket {
+        constructor(address: string) {
+          super(address, tls);
+        }
+      };
+      const client = new neon.Client(url.href);
+      await client.connect();
+      assert.deepEqual((await client.query('SELECT 1 AS one')).rows, [{ one: 1 }]);
+      await client.end();
+    }
+  }
+
+  async function assertCancelsThroughOtherProxy(): Promise<void> {
+    const login = { user: url.username, password: url.password, database: url.pathname.slice(1) };
+    for (const name of [endpointId, `${endpointId}-pooler`, 'tunnelled']) {
+      const ssl = { ca: cluster.clientCa, servername: `${name}.${DOMAIN}` };
+      const client = new Client({ host: proxies[0], port, ...login, ssl, options: `endpoint=${endpointId}` });
+      await client.connect();
+      const started = once(client, 'notice');
+      const query = client.query(`DO $$ BEGIN RAISE NOTICE 'started'; PERFORM pg_sleep(60); END $$`);
+      const cancelled = assert.rejects(query, { code: '57014' });
+      await started;
+      const { processID, secretKey } = client as unknown as { processID: number; secretKey: number };
+      const secret = Buffer.alloc(4);
+      secret.writeInt32BE(secretKey);
+      connect(port, proxies[1]).end(encodeCancelRequest(processID, secret));
+      await cancelled;
+      await client.end();
+    }
+  }
+
+  test('direct, pooled, HTTP and WebSocket clients connect through either proxy', assertAllWaysWork);
+
+  test('a cancel request works through the other proxy', assertCancelsThroughOtherProxy);
+
+  test('a spliced client can name a point in time', async () => {
+    await psql(proxies[0]!, 'CREATE TABLE items AS SELECT 1 AS id');
+    const lsn = await psql(proxies[0]!, 'SELECT pg_current_wal_lsn()');
+    await psql(proxies[0]!, 'INSERT INTO items VALUES (2)');
+    assert.equal(await psql(proxies[1]!, 'SELECT max(id) FROM items', endpointId, `&options=neon_lsn:${lsn}`), '1');
+  });
+
+  test('the next client meets a change of allowed_ips', async () => {
+    const allow = (ips: readonly string[]) =>
+      cluster.api('PATCH', `/projects/${created.project.id}`, { project: { settings: { allowed_ips: { ips } } } });
+    await allow(['203.0.113.5']);
+    await assert.rejects(psql(proxies[1]!, 'SELECT 1'), /not among the allowed_ips/);
+    await allow([]);
+    assert.equal(await psql(proxies[1]!, 'SELECT 1'), '1');
+  });
+
+  test('new clients, cancels and forwarded writes work while control is killed', async () => {
+    const settings = { pg_settings: { 'strata.forward_writes': 'on' } };
+    const body = { endpoint: { branch_id: created.branch.id, type: 'read_only', settings } };
+    const path = `/projects/${created.project.id}/endpoints`;
+    const { endpoint } = await cluster.api<{ endpoint: { id: string } }>('POST', path, body);
+    assert.equal(await psql(proxies[0]!, 'SELECT pg_is_in_recovery()', endpoint.id), 't');
+    await cluster.kill('control');
+    await assertAllWaysWork();
+    await assertCancelsThroughOtherProxy();
+    assert.equal(await psql(proxies[1]!, 'INSERT INTO items VALUES (3) RETURNING id', `${endpoint.id}-pooler`), '3');
+    await cluster.start('control');
+  });
+});
