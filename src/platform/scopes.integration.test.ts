@@ -82,10 +82,13 @@ const forEach = <T>(names: string, scopes: T): Record<string, T> =>
 
 test("the pageserver's methods, by the connection's token and by the call's", async () => {
   const expected = {
-    ...forEach('timelineIdentity waitLsn standbyStart basebackup chooseBase leaseLsn releaseLsn', READERS),
+    ...forEach(
+      'timelineIdentity timelineStatus waitLsn standbyStart basebackup chooseBase leaseLsn releaseLsn',
+      READERS,
+    ),
     ...forEach(
       `createTimeline setSafekeepers inspectImport importTimeline importProgress cancelImport deleteTimeline
-       timelineStatus listTimelines resolveLsn lsnForTimestamp timestampOfLsn lastCommitLsn getPages setRetention
+       listTimelines resolveLsn lsnForTimestamp timestampOfLsn lastCommitLsn getPages setRetention
        collectGarbage changes changedRows commonLsn openSince storageSizes objectStoreStatus repairLayer
        restoreObjects flush`,
       CONTROL,

@@ -7,6 +7,7 @@ const CONTROL = ['control'] as const;
 /** A method that takes TIMELINE_READERS must touch only `params.timelineId` and what that timeline inherits. */
 const SCOPES = {
   timelineIdentity: TIMELINE_READERS,
+  timelineStatus: TIMELINE_READERS,
   waitLsn: TIMELINE_READERS,
   standbyStart: TIMELINE_READERS,
   basebackup: TIMELINE_READERS,
@@ -20,7 +21,6 @@ const SCOPES = {
   importProgress: CONTROL,
   cancelImport: CONTROL,
   deleteTimeline: CONTROL,
-  timelineStatus: CONTROL,
   listTimelines: CONTROL,
   resolveLsn: CONTROL,
   lsnForTimestamp: CONTROL,

@@ -48,7 +48,12 @@ suite('metrics', () => {
     await waitUntil(async () => (await valueOf('strata_commits_total')) >= before + 21, 'the commits are counted');
     assert((await valueOf('strata_pages_read_total')) > 0);
     assert((await valueOf('strata_ingested_wal_bytes_total')) > 0);
-    await waitUntil(async () => (await valueOf('strata_wal_lag_bytes')) === 0, 'all WAL is in pages');
+    const isIngested = async (): Promise<boolean> => {
+      const headers = { authorization: `Bearer ${platform.apiKey}` };
+      const response = await fetch(`http://127.0.0.1:${platform.httpPort}/metrics`, { headers });
+      return /^strata_wal_lag_bytes\{.*\} 0$/m.test(await response.text()); // A missing sample must not pass for 0.
+    };
+    await waitUntil(isIngested, 'all WAL is in pages');
     assert.equal(await valueOf('strata_compute_start_duration_seconds_count'), 1);
   });
 
