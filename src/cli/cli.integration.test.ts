@@ -801,6 +801,11 @@ test('start has the documented defaults and checks what it is given', async () =
   const started: StartOptions | undefined = terminal.started;
   assert.deepEqual([started?.walLimitBytes, started?.cacheBytes], [4 * 1024 ** 3, 500 * 1024 ** 2]);
   assert.equal(started?.computeCacheBytes, 1024 ** 3);
+  await terminal.ok('start', '--compute-memory', '1.2 GB', '--compute-disk', '0.5TB');
+  const totals: StartOptions | undefined = terminal.started;
+  assert.deepEqual([totals?.computeMemoryBytes, totals?.computeDiskBytes], [1_288_490_188, 512 * 1024 ** 3]);
+  await terminal.fails(2, ["'2 GiB'", 'kB, MB, GB or TB'], 'start', '--compute-memory', '2 GiB');
+  await terminal.fails(2, ['0.1GB', 'at least 256MB'], 'start', '--compute-disk', '0.1GB');
   await terminal.fails(2, ["'4'", 'with a unit'], 'start', '--wal-limit', '4');
   await terminal.fails(2, ['63MB', 'at least 64MB'], 'start', '--compute-cache-size', '63MB');
   await terminal.fails(2, ['512MB', 'at least 1GB'], 'start', '--wal-limit', '512MB');

@@ -196,9 +196,11 @@ const MIN_TOTAL_FOR_COMPUTES_BYTES = 256 * 1024 ** 2;
 const UNITS = { KB: 1024, MB: 1024 ** 2, GB: 1024 ** 3, TB: 1024 ** 4 } as const;
 
 export function sizeInBytes(text: string): number {
-  const match = /^(\d+) ?([KMGT]B)$/i.exec(text);
-  if (match === null) throw new InvalidArgumentError('It must be a number with a unit, for example 500MB or 20GB.');
-  const bytes = Number(match[1]) * UNITS[match[2]!.toUpperCase() as keyof typeof UNITS];
+  const match = /^(\d+(?:\.\d+)?) ?([KMGT]B)$/i.exec(text);
+  if (match === null) {
+    throw new InvalidArgumentError('It must be a number with a unit (kB, MB, GB or TB), for example 500MB or 1.5GB.');
+  }
+  const bytes = Math.floor(Number(match[1]) * UNITS[match[2]!.toUpperCase() as keyof typeof UNITS]);
   if (!Number.isSafeInteger(bytes)) throw new InvalidArgumentError('The size is too large.');
   return bytes;
 }
