@@ -105,6 +105,11 @@ export interface Storage {
   canBeFollowed(timelineId: string): Promise<boolean>;
   /** An LSN at or past every commit acknowledged before the call, which the pageserver has ingested. */
   headLsn(timelineId: string): Promise<Lsn>;
+  /**
+   * For a timeline whose computes were stopped. When it resolves, the pageserver has all their commits, and a primary
+   * on an unreachable host can commit no more.
+   */
+  endWrites(timelineId: string): Promise<void>;
   /** The end of the last whole record at or below `lsn`. The caller has checked that `lsn` is in the timeline's range. */
   resolveLsn(timelineId: string, lsn: Lsn): Promise<Lsn>;
   /**

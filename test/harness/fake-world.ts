@@ -158,6 +158,10 @@ export class FakeStorage implements Storage {
     return this.#get(timelineId).head;
   }
 
+  async endWrites(timelineId: string): Promise<void> {
+    await this.headLsn(timelineId);
+  }
+
   async resolveLsn(_timelineId: string, lsn: Lsn): Promise<Lsn> {
     return lsn - (lsn % 8);
   }

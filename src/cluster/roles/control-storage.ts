@@ -57,6 +57,7 @@ export function connectStorage(
     ...{ pageserver, safekeepers, token, reserve: disk.reserve, progress, log },
     rebuiltLogs: () => [],
     commitLsnOf: (timelineId) => table.commitLsnOf(timelineId),
+    mayLosePrimaries: true,
     createTemplate: (pgVersion) =>
       node.invocations
         .service<TemplateService>('templates')

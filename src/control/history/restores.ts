@@ -129,7 +129,7 @@ export class Restores {
       await this.#endpoints.catalogSync.restoreStopped(
         [row(branchId)],
         // What only a stopped compute's disk had is in the log then; the next one takes its place there.
-        async () => void (await storage.headLsn(row(branchId).timeline_id)),
+        () => storage.endWrites(row(branchId).timeline_id),
         // Here, and not when the work is over: nobody may come in between.
         () =>
           state.transaction(() => {

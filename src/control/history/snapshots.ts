@@ -201,7 +201,7 @@ export class Snapshots {
       [replaced, restored],
       // What only a stopped compute's disk had is in the log then: another endpoint's takes its place.
       async () => {
-        for (const { timeline_id: id } of [restored, replaced]) await this.#context.storage.headLsn(id);
+        for (const { timeline_id: id } of [restored, replaced]) await this.#context.storage.endWrites(id);
       },
       () =>
         state.transaction(() => {

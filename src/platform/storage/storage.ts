@@ -49,6 +49,8 @@ export interface ClusterStorageOptions {
   readonly rebuiltLogs: () => readonly RebuiltLog[];
   /** The commit LSN of a timeline whose primary is running. */
   readonly commitLsnOf: (timelineId: string) => Promise<Lsn | undefined>;
+  /** In a cluster, a primary that counts as stopped may still run on a host that is unreachable. */
+  readonly mayLosePrimaries?: boolean;
   readonly progress: (text: string) => void;
   readonly log: Logger;
 }
@@ -137,6 +139,13 @@ export class ClusterStorage implements Storage {
     return lsn;
   }
 
+  async endWrites(timelineId: string): Promise<void> {
+    const { pageserver, commitLsnOf, mayLosePrimaries = false } = this.#options;
+    // A primary that has started since then has fenced the earlier ones.
+    const lsn = (await commitLsnOf(timelineId)) ?? (await this.#committedLsn(timelineId, mayLosePrimaries));
+    await pageserver.waitLsn(timelineId, lsn, WAIT_LSN_TIMEOUT_MS);
+  }
+
   async resolveLsn(timelineId: string, lsn: Lsn): Promise<Lsn> {
     return (await this.#options.pageserver.resolveLsn(timelineId, lsn)).lsn;
   }
@@ -213,8 +222,10 @@ export class ClusterStorage implements Storage {
   /**
    * An LSN that is committed, with everything below it that was acknowledged before the call. Reading is enough as a rule, and disturbs nobody: only when the
    * safekeepers that answer leave open what is committed, and no leader is there to settle it, one is elected for that.
+   *
+   * `fences`: always elects one, so that the safekeepers reject every earlier primary.
    */
-  async #committedLsn(timelineId: string): Promise<Lsn> {
+  async #committedLsn(timelineId: string, fences = false): Promise<Lsn> {
     const { pageserver, safekeepers, token, log } = this.#options;
     const identity = await pageserver.timelineIdentity(timelineId);
     const signal = AbortSignal.timeout(ELECTION_TIMEOUT_MS);
@@ -230,14 +241,14 @@ export class ClusterStorage implements Storage {
         members.length,
       );
       const commitLsn = Math.max(...known.map((status) => status.commitLsn));
-      if (bound !== undefined && commitLsn >= bound) return commitLsn;
-      if (known.some((status) => status.hasLeader) && !signal.aborted) {
+      if (!fences && bound !== undefined && commitLsn >= bound) return commitLsn;
+      if (!fences && known.some((status) => status.hasLeader) && !signal.aborted) {
         await sleep(LEADER_WAIT_MS); // It is about to settle it.
         continue;
       }
-      const election = { safekeepers, token, timeline: identity, mayCreate: false, yieldsToLeader: true, signal, log };
+      const election = { safekeepers, token, timeline: identity, mayCreate: false, signal, log };
       try {
-        const proposer = await electProposer(election);
+        const proposer = await electProposer({ ...election, yieldsToLeader: !fences });
         const { startLsn } = proposer;
         await proposer.close();
         return startLsn;
