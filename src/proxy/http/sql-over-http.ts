@@ -87,8 +87,7 @@ function openSession(target: ConnectionString, arrival: NamedArrival, pool: Pool
     proof: { kind: 'password', password: target.password },
   });
   const cancel = (key: Buffer): void => {
-    const message = encodeCancelRequest(key.readUInt32BE(0), key.subarray(4)).subarray(4);
-    void pool.cancel(message);
+    void pool.cancel(encodeCancelRequest(key.readUInt32BE(0), key.subarray(4)));
   };
   return { stream, cancel, endpointId: attached };
 }
