@@ -138,9 +138,9 @@ describe('many transaction ids', () => {
       const imported = await platform.cliJson<{ connection_uri: string }>(args);
       const sessions = [await restartFromNothing(imported.connection_uri)];
       while (sessions.length < 5) sessions.push(await platform.connect(imported.connection_uri));
-      const counts = await Promise.all(
-        sessions.map((client) => client.query('SELECT count(*)::int, min(n) FROM kept')),
-      );
+      // The pageserver sets hint bits, so a scan alone reads no status.
+      const query = `SELECT count(*)::int, min(n) FROM kept WHERE pg_xact_status(xmin::text::xid8) = 'committed'`;
+      const counts = await Promise.all(sessions.map((client) => client.query(query)));
       for (const { rows } of counts) assert.deepEqual(rows, [{ count: 100, min: 1 }]);
 
       const directory = join(platform.postmasters()[0]!.dataDir, 'pg_xact');

@@ -148,6 +148,8 @@ describe('with one safekeeper', () => {
   test('a branch that is requested during a slow suspend waits for it', async () => {
     const [{ id }] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const [project] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
+    await platform.psql('SELECT 1');
+    await platform.api('POST', `/projects/${project.id}/branches`, { branch: {} }); // Opens the platform's session.
     const admin = await platform.connectAdmin(id);
     const { rows } = await admin.query<{ pid: number; backend_type: string }>(
       `SELECT pid, backend_type FROM pg_stat_activity
