@@ -33,6 +33,7 @@ const PLATFORM_BYTES = 512 * MB;
 const PLATFORM_SHARE = 0.15;
 /** Of the total: wakes leave this much available. */
 const MARGIN_SHARE = 0.05;
+const MARGIN_BYTES_MAX = 1024 * MB;
 /** For this long after its start, a compute is expected to take all that it has reserved. */
 const GROWING_MS = 10_000;
 const INTERVAL_MS = 1_000;
@@ -74,7 +75,7 @@ export class MemoryMeter {
     });
     return {
       limitBytes: this.#limitBytes ?? defaultMemoryLimit(totalBytes),
-      availableBytes: availableBytes - Math.ceil(totalBytes * MARGIN_SHARE) - growthBytes,
+      availableBytes: availableBytes - Math.min(Math.ceil(totalBytes * MARGIN_SHARE), MARGIN_BYTES_MAX) - growthBytes,
       wakeBytes: WAKE_BYTES,
       computes,
     };

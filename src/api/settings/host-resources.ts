@@ -9,6 +9,8 @@ export interface HostMemory {
   readonly wakeBytes: number;
   /** The computes that are running or stopping. */
   readonly computes: readonly ComputeMemory[];
+  /** Present when the other fields combine the hosts of a cluster. */
+  readonly hosts?: readonly HostMemory[];
 }
 
 export interface ComputeMemory {

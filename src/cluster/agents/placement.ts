@@ -50,6 +50,7 @@ export function combinedMemory(hosts: readonly HostMemory[]): HostMemory {
     availableBytes: total(hosts.map(({ availableBytes }) => availableBytes)),
     wakeBytes,
     computes,
+    hosts,
   };
 }
 

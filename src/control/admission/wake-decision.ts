@@ -8,13 +8,13 @@ import type { HostMemory } from '../../api/settings/host-resources.ts';
 export interface WaitingWake {
   readonly projectId: string;
   /**
-   * Set when other computes cannot release their memory before this one has started. Such a wake may exceed the limit,
-   * but never the memory that is available.
+   * Set when the wake may exceed the limit. It never exceeds the memory that is available.
    *
    *   operation   the oldest diff, merge or schema copy needs it
    *   replica     a read replica of its branch is running; only while the limit is not yet exceeded
+   *   restart     the endpoint had its memory until a restart, a restore or a crash; it also goes first
    */
-  readonly isNeededBy?: 'operation' | 'replica' | undefined;
+  readonly isNeededBy?: 'operation' | 'replica' | 'restart' | undefined;
 }
 
 export interface WakeInput<Wake extends WaitingWake> {
@@ -46,14 +46,16 @@ export function decideWakes<Wake extends WaitingWake>(input: WakeInput<Wake>): W
   const fits = ({ isNeededBy }: Wake): boolean => {
     if (reservedBytes === 0) return true; // A host can always run one compute.
     if (availableBytes < wakeBytes) return false;
-    return isNeededBy === 'operation' || reservedBytes + (isNeededBy === 'replica' ? 0 : wakeBytes) <= limitBytes;
+    if (isNeededBy === 'operation' || isNeededBy === 'restart') return true;
+    return reservedBytes + (isNeededBy === 'replica' ? 0 : wakeBytes) <= limitBytes;
   };
 
   const admitted: Wake[] = [];
   let { waiting, turns } = input;
   for (;;) {
     const ranks = new Map(turns.map((projectId, rank) => [projectId, rank]));
-    const rankOf = ({ projectId }: Wake): number => ranks.get(projectId) ?? -1;
+    const rankOf = ({ projectId, isNeededBy }: Wake): number =>
+      isNeededBy === 'restart' ? -2 : (ranks.get(projectId) ?? -1);
     const next = waiting.filter(fits).sort((a, b) => rankOf(a) - rankOf(b))[0];
     if (next === undefined) break;
     admitted.push(next);

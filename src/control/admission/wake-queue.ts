@@ -22,6 +22,8 @@ const IDLE_AFTER_MS = 1_000;
 const SLOW_SUSPEND_MS = 3_000;
 /** Each suspend writes a checkpoint. */
 const SUSPENDS_MAX = 8;
+/** After a restore or a crash, the next client starts the compute again. */
+const RESTART_MS = 60_000;
 
 const earlySuspends = counters('strata_early_suspends_total', 'Idle endpoints suspended early to free memory').of();
 const rejections = counters('strata_wakes_rejected_total', 'Wakes that failed for lack of memory').of();
@@ -75,6 +77,8 @@ export class WakeQueue {
   /** By endpoint: when its early suspend began. */
   readonly #suspending = new Map<string, number>();
   readonly #usedAtMs = new Map<string, number>();
+  /** By endpoint: when its compute stopped although it was in use. */
+  readonly #interruptedAtMs = new Map<string, number>();
   /** The oldest is first. */
   readonly #operations = new Set<Operation>();
   readonly #currentOperation = new AsyncLocalStorage<Operation>();
@@ -143,6 +147,11 @@ export class WakeQueue {
     this.#usedAtMs.set(endpointId, Math.max(atMs, this.#usedAtMs.get(endpointId) ?? 0));
   }
 
+  /** The endpoint's compute stops for a restart, a restore or a crash. Other wakes must not lock it out. */
+  noteInterruption(endpointId: string): void {
+    this.#interruptedAtMs.set(endpointId, this.#context.now());
+  }
+
   /** Admits what fits and suspends what must go. Call it regularly, because running computes grow. */
   check(): void {
     this.#isCheckDue = true;
@@ -177,9 +186,13 @@ export class WakeQueue {
     const startingIds = Array.from(this.#starting, ({ endpointId }) => endpointId);
     const memory = await this.#context.computes.memory();
     for (const waiter of this.#waiting) if (waiter.hasWaited) this.#dropIfUnwanted(waiter);
+    for (const [id, atMs] of this.#interruptedAtMs) {
+      if (this.#context.now() - atMs > RESTART_MS) this.#interruptedAtMs.delete(id);
+    }
     const [oldest] = this.#operations;
     const waiting = Array.from(this.#waiting, (waiter): WaitingWake & { readonly waiter: Waiter } => {
       const { projectId, endpointId, hasWaited, hasRunningReplica } = waiter;
+      if (this.#interruptedAtMs.has(endpointId)) return { waiter, projectId, isNeededBy: 'restart' };
       if (oldest?.has(endpointId) === true) return { waiter, projectId, isNeededBy: 'operation' };
       return { waiter, projectId, isNeededBy: hasWaited && hasRunningReplica?.() === true ? 'replica' : undefined };
     });
@@ -187,7 +200,11 @@ export class WakeQueue {
     this.#turns = decision.turns;
     for (const { waiter } of decision.admitted) this.#admit(waiter);
     for (const waiter of this.#waiting) this.#keepWaiting(waiter, memory, decision);
-    if (decision.missingBytes > 0 && !this.#isClosed) this.#free(memory, decision.missingBytes);
+    for (const host of memory.hosts ?? []) {
+      this.#free(host, decideWakes({ memory: host, startingIds: [], waiting: [], turns: [] }).missingBytes);
+    }
+    // Without a waiting wake, a suspend on one host does not help another.
+    if (memory.hosts === undefined || this.#waiting.size > 0) this.#free(memory, decision.missingBytes);
     const runningIds = new Set([...startingIds, ...memory.computes.map(({ endpointId }) => endpointId)]);
     for (const id of this.#usedAtMs.keys()) if (!runningIds.has(id)) this.#usedAtMs.delete(id);
   }
@@ -195,6 +212,7 @@ export class WakeQueue {
   #admit(waiter: Waiter): void {
     this.#waiting.delete(waiter);
     this.#starting.add(waiter);
+    this.#interruptedAtMs.delete(waiter.endpointId);
     if (waiter.hasWaited) waits.observe((this.#context.now() - waiter.sinceMs) / 1000);
     waiter.turn.resolve();
   }
@@ -232,6 +250,7 @@ export class WakeQueue {
   }
 
   #free({ computes }: HostMemory, missingBytes: number): void {
+    if (missingBytes === 0 || this.#isClosed) return;
     const nowMs = this.#context.now();
     const comingBytes = computes
       .filter(({ endpointId }) => nowMs - (this.#suspending.get(endpointId) ?? -Infinity) < SLOW_SUSPEND_MS)

@@ -97,6 +97,10 @@ export class EndpointLifecycle {
     this.wakes.close();
   }
 
+  get isClosed(): boolean {
+    return this.#isClosed;
+  }
+
   /** The compute is not running, and no start or other work is pending. */
   isAsleep({ id, state }: EndpointRow): boolean {
     return state !== 'active' && !this.#starting.has(id) && !this.#lanes.isBusy(id) && this.#running(id) === undefined;
@@ -183,6 +187,7 @@ export class EndpointLifecycle {
   }
 
   restart(projectId: string, endpointId: string): EndpointChange {
+    if (this.#records.get(projectId, endpointId).state === 'active') this.wakes.noteInterruption(endpointId);
     const suspended = this.suspend(projectId, endpointId);
     const started = this.start(projectId, endpointId);
     return { endpoint: started.endpoint, operationIds: [...suspended.operationIds, ...started.operationIds] };
@@ -219,7 +224,7 @@ export class EndpointLifecycle {
       const endpointId = id;
       this.#starting.delete(endpointId);
       const stop = async (): Promise<void> => {
-        await this.#suspendActive(endpointId);
+        if (await this.#suspendActive(endpointId)) this.wakes.noteInterruption(endpointId);
         stopped.add(endpointId);
         await goOn();
       };
@@ -524,6 +529,7 @@ export class EndpointLifecycle {
   #onExit(endpointId: string, reason: string): void {
     if (this.#isClosed) return;
     this.#context.log.warn({ endpointId, reason }, 'compute exited unexpectedly; the next connection restarts it');
+    this.wakes.noteInterruption(endpointId);
     try {
       this.noteStopped(endpointId);
     } catch (error) {

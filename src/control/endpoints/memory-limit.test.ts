@@ -107,3 +107,35 @@ test('operations that each need more computes than fit finish one after the othe
   assert.equal(finishedCount, 2);
   assert.equal(running().length, 2);
 });
+
+test('an endpoint that restarts is not locked out by a wake that was waiting', async () => {
+  await using world = new World();
+  const { project, ids, lifecycle, pass, visit, running } = await setUp(world, 3, 2);
+  for (const id of ids) world.computes.samples.set(id, { ...quietSample, clientCount: 1 });
+  for (const index of [0, 1]) await visit(index);
+  const client = new AbortController();
+  const waiting = visit(2, client.signal).catch(() => {});
+  await pass(0);
+  lifecycle.restart(project.id, ids[0]!);
+  for (let step = 0; step < 3; step++) await pass(1000);
+  assert.deepEqual(running().slice(0, 2), [0, 1]);
+  client.abort();
+  await waiting;
+});
+
+test('an overloaded host of a cluster suspends its own idle endpoint, although another host has room', async () => {
+  await using world = new World();
+  const { pass, visit, running } = await setUp(world, 3, 10);
+  for (const index of [0, 1, 2]) {
+    await visit(index);
+    await pass(5000);
+  }
+  const read = world.computes.memory.bind(world.computes);
+  world.computes.memory = async () => {
+    const all = await read();
+    const overloaded = { ...all, limitBytes: all.wakeBytes, computes: all.computes.slice(1) };
+    return { ...all, hosts: [{ ...all, computes: all.computes.slice(0, 1) }, overloaded] };
+  };
+  await pass(5000);
+  assert.deepEqual(running(), [0, 2]);
+});

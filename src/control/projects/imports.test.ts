@@ -56,6 +56,16 @@ test('a cluster that cannot be started is removed, unless it is to be kept', asy
   }
 });
 
+test('an import that has been read waits for memory instead of being removed', async () => {
+  await using world = new World();
+  world.computes.startFailures.push(new StrataError('out-of-memory', 'not enough memory'));
+  const { row, project, endpoint } = await world.control.imports.begin(DIRECTORY);
+  await world.control.operations.idle();
+  assert.equal(world.control.imports.get(row.id).error, null);
+  assert.equal(world.control.projects.get(project.id).id, project.id);
+  assert(world.computes.running(endpoint.id) !== undefined);
+});
+
 test('a restart gives up what was being read, and starts what was read', async () => {
   await using world = new World();
   const importTimeline = world.storage.importTimeline.bind(world.storage);

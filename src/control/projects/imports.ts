@@ -137,12 +137,16 @@ export class Imports {
   async #adopt(id: string): Promise<void> {
     const { state, now } = this.#context;
     const row = this.get(id);
-    const [endpoint] = this.#endpoints.records.ofBranch(row.branch_id);
+    const { records, lifecycle } = this.#endpoints;
+    const [endpoint] = records.ofBranch(row.branch_id);
     try {
       if (endpoint === undefined) throw new StrataError('not-found', `branch ${row.branch_id} has no endpoint`);
-      await this.#endpoints.lifecycle.wake(endpoint.id);
+      await lifecycle.wakes.together(() => lifecycle.wake(endpoint.id));
     } catch (error) {
-      const { message } = toStrataError(error);
+      const { code, message } = toStrataError(error);
+      // Neither failure says anything about the imported cluster. After a shutdown, `resume` starts it.
+      if (lifecycle.isClosed) return;
+      if (code === 'out-of-memory') return this.#adopt(id);
       const reason = `the cluster was read, but could not be started: ${message}`;
       state.run(
         db.updateTable('imports').set({ state: 'failed', error: reason, updated_at: now() }).where('id', '=', id),
