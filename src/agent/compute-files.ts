@@ -47,8 +47,11 @@ export class LocalComputeFiles implements ComputeFiles {
   }
 
   discardWal(timelineId: string): Promise<void> {
-    this.#options.bases.retireWhere(({ point }) => point.timelineId === timelineId);
     return this.#options.ownWal.abandon(timelineId);
+  }
+
+  async discardBases(timelineId: string): Promise<void> {
+    this.#options.bases.retireWhere(({ point }) => point.timelineId === timelineId);
   }
 
   async retainBases(projectIds: readonly string[]): Promise<void> {

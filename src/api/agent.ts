@@ -77,6 +77,8 @@ export interface ComputeFiles {
   discardWal(timelineId: string): Promise<void>;
   /** Removes what no start can use. Resolves to false when it had to skip a deleted endpoint that is still stopping. */
   removeUnused(ownerOf: (endpointId: string) => FileOwner): Promise<boolean>;
+  /** Removes the shared page caches of a timeline that is being deleted and has no descendants. */
+  discardBases(timelineId: string): Promise<void>;
   /** Removes the shared page caches of all other projects. */
   retainBases(projectIds: readonly string[]): Promise<void>;
 }

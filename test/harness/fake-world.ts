@@ -63,6 +63,7 @@ const NO_FILES: ComputeFiles = {
   cacheUse: async () => ({ limitBytes: 10 * 1024 ** 3, sharedBytes: 3 * 1024 ** 3, privateBytes: 1024 ** 3 }),
   discardWal: async () => {},
   removeUnused: async () => true,
+  discardBases: async () => {},
   retainBases: async () => {},
 };
 

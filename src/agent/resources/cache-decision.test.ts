@@ -59,3 +59,9 @@ test('on a nearly full disk the newest private cache stays, although its base wa
   const caches = [cache('unused', 100, 50), base(49), cache('unused', 100, 1), base(0)];
   assert.deepEqual(decide(caches, { freeBytes: 300 * MB }).removed, [0, 1]);
 });
+
+test('writes that may have gone to the same pages remove no cache before they are measured', () => {
+  const [kept, writing] = [cache('unused', 500, 900), cache('in use', 100, 0, 600)];
+  assert.deepEqual(decide([kept, { ...writing, unconfirmedBytes: 300 * MB }]).removed, []);
+  assert.deepEqual(decide([kept, writing]).removed, [0]);
+});

@@ -9,6 +9,8 @@ export interface CacheState {
   readonly bytes: number;
   /** The part that can be evicted while the cache is in use. The rest is WAL, unlogged tables and small files. */
   readonly pageBytes: number;
+  /** The part that is only an upper bound. A removal empties unlogged tables, so this part causes none. */
+  readonly unconfirmedBytes?: number;
   readonly usedAtMs: number;
   readonly isBase?: true;
   /** `pinned`: its compute is starting or stopping, or has crashed and may have left commits that no safekeeper has. */
@@ -49,7 +51,8 @@ export function decideCaches<Cache extends CacheState>(
   const reachableBytes = totalBytes + disk.freeBytes - 2 * disk.requiredBytes;
   const fixedBytes = sum(inUse, 'bytes') - sum(inUse, 'pageBytes');
   const roomBytes = Math.min(disk.budgetBytes * IN_USE_SHARE, reachableBytes) - fixedBytes;
-  return { removed: chooseRemovals(unused, totalBytes, disk), limits: chooseLimits(inUse, roomBytes, nowMs) };
+  const removed = chooseRemovals(unused, totalBytes - sum(caches, 'unconfirmedBytes'), disk);
+  return { removed, limits: chooseLimits(inUse, roomBytes, nowMs) };
 }
 
 function chooseRemovals<Cache extends CacheState>(unused: Cache[], totalBytes: number, disk: DiskState): Cache[] {
@@ -89,6 +92,6 @@ function chooseLimits<Cache extends CacheState>(inUse: Cache[], roomBytes: numbe
   return limits;
 }
 
-function sum(caches: readonly CacheState[], field: 'bytes' | 'pageBytes'): number {
-  return caches.reduce((total, cache) => total + cache[field], 0);
+function sum(caches: readonly CacheState[], field: 'bytes' | 'pageBytes' | 'unconfirmedBytes'): number {
+  return caches.reduce((total, cache) => total + (cache[field] ?? 0), 0);
 }

@@ -25,7 +25,7 @@ interface Measurement {
   readonly bytes: number;
   readonly atMs: number;
   /** What the page map had counted then. Undefined if no compute was running. */
-  readonly countedBytes: number | undefined;
+  readonly counted: CacheUse | undefined;
   /** Undefined if it is no cache that a start can use. */
   readonly keptAtMs: number | undefined;
 }
@@ -86,17 +86,26 @@ export class CacheSizes {
   list(): EndpointCache[] {
     const ids = new Set([...this.#measurements.keys(), ...this.#computes.all.keys()]);
     return Array.from(ids, (endpointId): EndpointCache => {
-      const { bytes = 0, countedBytes, keptAtMs } = this.#measurements.get(endpointId) ?? {};
+      const { bytes = 0, counted, keptAtMs } = this.#measurements.get(endpointId) ?? {};
       const use = this.#computes.all.get(endpointId)?.cacheUse();
       if (use === undefined) {
         const isKept = keptAtMs !== undefined && !this.#changed.has(endpointId) && !this.#computes.isInUse(endpointId);
         return { endpointId, bytes, pageBytes: 0, usedAtMs: keptAtMs ?? 0, state: isKept ? 'unused' : 'pinned' };
       }
       const pageBytes = use.pages * BLOCK_SIZE;
-      const isMeasured = countedBytes !== undefined && !this.#changed.has(endpointId);
-      const estimateBytes = isMeasured ? bytes + countedBytesOf(use) - countedBytes : 0;
+      const isMeasured = counted !== undefined && !this.#changed.has(endpointId);
+      const knownBytes = Math.max(pageBytes, isMeasured ? bytes + (use.pages - counted.pages) * BLOCK_SIZE : 0);
+      // The shim counts writes outside the page map, and several of them may be to the same page.
+      const unconfirmedBytes = isMeasured ? Math.max(0, use.writtenBeyond - counted.writtenBeyond) * BLOCK_SIZE : 0;
       const usedAtMs = this.#usedAtMs(endpointId, use);
-      return { endpointId, bytes: Math.max(estimateBytes, pageBytes), pageBytes, usedAtMs, state: 'in use' };
+      return {
+        endpointId,
+        bytes: knownBytes + unconfirmedBytes,
+        pageBytes,
+        unconfirmedBytes,
+        usedAtMs,
+        state: 'in use',
+      };
     });
   }
 
@@ -113,15 +122,10 @@ export class CacheSizes {
     const use = this.#computes.all.get(endpointId)?.cacheUse();
     const keptAtMs = readCacheMark(directory)?.keptAtMs;
     const { bytes, busyMs } = await allocatedBytes(directory);
-    const countedBytes = use && countedBytesOf(use);
     if (bytes === 0) this.#measurements.delete(endpointId);
-    else this.#measurements.set(endpointId, { bytes, atMs: performance.now(), countedBytes, keptAtMs });
+    else this.#measurements.set(endpointId, { bytes, atMs: performance.now(), counted: use, keptAtMs });
     return busyMs;
   }
-}
-
-function countedBytesOf({ pages, writtenBeyond }: CacheUse): number {
-  return (pages + writtenBeyond) * BLOCK_SIZE;
 }
 
 /** Without instances that are being removed. Relation files are sparse, so their lengths say nothing. */

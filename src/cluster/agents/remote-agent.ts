@@ -100,6 +100,7 @@ function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
     },
     // In a cluster these only remove caches, so an agent that is unreachable must not fail them.
     discardWal: async (id) => void (await Promise.allSettled(up().map((node) => filesOf(node).discardWal(id)))),
+    discardBases: async (id) => void (await Promise.allSettled(up().map((node) => filesOf(node).discardBases(id)))),
     retainBases: async (ids) => void (await Promise.allSettled(up().map((node) => filesOf(node).retainBases(ids)))),
     removeUnused: async (ownerOf) => {
       const ownersOf = async (ids: string[]) => new Map(ids.map((id) => [id, ownerOf(id)]));

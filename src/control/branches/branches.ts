@@ -393,6 +393,7 @@ export class Branches {
       const endpoints = state.all(endpointIdsOf(branch.id));
       await Promise.all(endpoints.map((endpoint) => this.#endpoints.lifecycle.destroyCompute(endpoint.id)));
       if (this.#hasOthers(branch)) return false;
+      await this.#context.computeFiles.discardBases(branch.timeline_id);
       await storage.deleteTimeline(tenantId, branch.timeline_id);
       return true;
     };

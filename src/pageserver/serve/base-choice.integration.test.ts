@@ -155,6 +155,14 @@ describe('the choice of a base', () => {
     assert.deepEqual((await choose(older, [point])).point, point);
   });
 
+  test('a branch that has truncated a large table does not lay out the base of its siblings', async () => {
+    const child = await branch(2, main);
+    child.put(relationSizeKey(...FORK), child.lastRecordLsn + 64, encodeCountImage(10));
+    const lsn = write(child, 0, 1);
+    const { point } = await chooseBase(child, { timelineId: id(2), lsn, totalBlocks: 10, candidates: [] }, changes);
+    assert.deepEqual([point.timelineId, point.lsn], [id(2), lsn]);
+  });
+
   test('a branch that is older than the retention period can lease and read the base at its branch point', async () => {
     const { point } = await choose(main);
     const child = await branch(2, main);

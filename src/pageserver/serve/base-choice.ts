@@ -19,6 +19,7 @@ import { WalIndexError } from '../timeline/wal-index.ts';
 import { resolveLsn } from '../timeline/wal-search.ts';
 import type { ChangedRanges } from './changed-ranges.ts';
 import { ownerOf, pathOf } from './changes.ts';
+import { countAll } from './storage-sizes.ts';
 
 const CHANGED_SHARE_MAX = 0.1;
 /** 8 MB. Without this, a small database would get a new base at almost every wake. */
@@ -49,8 +50,16 @@ export async function chooseBase(
     break;
   }
   const earlier = unlessGone(() => pointAt(timeline, earliestBranchPoint(timeline, lsn)));
-  const changed = earlier === undefined ? undefined : await changes.between(timeline, earlier.lsn, lsn, blocksMax / 2);
-  if (earlier !== undefined && changed !== undefined) return { point: earlier, obsolete, changed };
+  if (earlier !== undefined && earlier.lsn < lsn) {
+    const changed = await changes.between(timeline, earlier.lsn, lsn, blocksMax / 2);
+    // A base has room only for the forks of its first compute. Other branches need those that this one has dropped.
+    if (
+      changed !== undefined &&
+      (await countAll(ownerOf(timeline, earlier.lsn), earlier.lsn)) <= totalBlocks + blocksMax
+    ) {
+      return { point: earlier, obsolete, changed };
+    }
+  }
   return { point: pointAt(timeline, lsn), obsolete, changed: new Uint32Array() };
 }
 

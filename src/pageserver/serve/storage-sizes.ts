@@ -100,7 +100,7 @@ async function growth(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Promise<num
 }
 
 /** Of a timeline of which nothing is known. */
-async function countAll(timeline: Timeline, lsn: Lsn): Promise<number> {
+export async function countAll(timeline: Timeline, lsn: Lsn): Promise<number> {
   let blocks = 0;
   let sliceStartMs = performance.now();
   for (const key of timeline.keys(SIZES, lsn)) {
