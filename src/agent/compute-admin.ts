@@ -58,6 +58,14 @@ export class LocalComputeAdmin implements ComputeAdmin {
     return this.#computes.require(endpointId).roleLogin(user, database);
   }
 
+  async hotPages(endpointId: string): Promise<string | undefined> {
+    return this.#computes.require(endpointId).hotPages();
+  }
+
+  async prefetch(endpointId: string, hotPages: string): Promise<void> {
+    this.#computes.require(endpointId).prefetch(hotPages);
+  }
+
   async checkSettings(pgVersion: number, settings: PgSettings): Promise<void> {
     await checkSettings(await this.#installations.of(pgVersion), settings);
   }

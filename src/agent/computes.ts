@@ -186,10 +186,11 @@ export class LocalComputes implements ComputeLifecycle {
       this.#filesChanged(spec.endpointId);
       for (const listener of this.#exitListeners) listener(spec.endpointId, reason);
     });
-    if (compute instanceof Replica) return toRunning(spec.endpointId, compute);
+    const started = { ...toRunning(spec.endpointId, compute), isCold: compute.isCold };
+    if (compute instanceof Replica) return started;
     const { adoption, disabledSubscriptions, startCatalog } = compute;
     return {
-      ...toRunning(spec.endpointId, compute),
+      ...started,
       ...(startCatalog === undefined ? {} : { catalog: startCatalog }),
       ...(adoption === undefined ? {} : { adoption }),
       ...(disabledSubscriptions === undefined ? {} : { disabledSubscriptions }),

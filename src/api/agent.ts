@@ -102,6 +102,10 @@ export interface ComputeAdmin {
   moveSequences(endpointId: string, steps: number): Promise<void>;
   /** Of a running compute. */
   roleLogin(endpointId: string, user: string, database: string): Promise<RoleLogin>;
+  /** An opaque list of the pages that a running compute uses most. */
+  hotPages(endpointId: string): Promise<string | undefined>;
+  /** Has a compute that started cold fetch another compute's hot pages in the background. */
+  prefetch(endpointId: string, hotPages: string): Promise<void>;
   /** Throws `bad-request` with the words of that version when it does not take one of them. */
   checkSettings(pgVersion: number, settings: PgSettings): Promise<void>;
   /** What databases of that version may have. */

@@ -237,6 +237,8 @@ export interface AdoptionReport {
 }
 
 export interface StartedCompute extends RunningCompute {
+  /** Its host has none of its pages yet. */
+  readonly isCold?: boolean;
   /** Present when the specification had a catalog. */
   readonly catalog?: ClusterCatalog;
   /** Present when it was asked for. */

@@ -17,7 +17,7 @@ import { keepCleaning, type PageCleaningOptions } from './pgdata/page-cleaning.t
 import type { PostgresProcess, PostgresProcessOptions } from './process/postgres-process.ts';
 import { reloadSettings } from './process/reloaded-settings.ts';
 import type { PostgresStatistics } from './admin/statistics.ts';
-import { Warming } from './pgdata/warm-pages.ts';
+import { Warming, warmPagesOf } from './pgdata/warm-pages.ts';
 import { type ComputeOptions, SOCKET_NAME } from './compute-options.ts';
 
 /** A Postgres that accepts connections. */
@@ -106,6 +106,21 @@ export abstract class BaseCompute {
   /** Of the base from which it reads shared pages. */
   get baseId(): string | undefined {
     return this.#base?.id;
+  }
+
+  /** Whether it serves clients, and no compute on this host has fetched pages for it. */
+  get isCold(): boolean {
+    return this.#warming !== undefined && this.#base?.isNew === true;
+  }
+
+  /** The pages in its shared buffers, for `prefetch`. */
+  async hotPages(): Promise<string | undefined> {
+    await (await this.sessions.kept()).query("LOAD 'strata: list buffers'");
+    return warmPagesOf(join(this.instanceDir, 'data'))[0]?.bytes.toString('base64');
+  }
+
+  prefetch(hotPages: string): void {
+    this.#warming?.prefer(Buffer.from(hotPages, 'base64'));
   }
 
   /** Of the postmaster. */

@@ -319,6 +319,10 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
     return { endpointId, socketPath: `/run/${endpointId}`, tlsClients: 'local' };
   }
 
+  async hotPages(): Promise<undefined> {}
+
+  async prefetch(): Promise<void> {}
+
   computeOf(): undefined {
     return undefined;
   }

@@ -78,6 +78,8 @@ function remoteAdmin({ table }: RemoteAgentOptions): ComputeAdmin {
     tables: async (id, database) => at(id).tables(id, database),
     moveSequences: async (id, steps) => at(id).moveSequences(id, steps),
     roleLogin: async (id, user, database) => at(id).roleLogin(id, user, database),
+    hotPages: async (id) => at(id).hotPages(id),
+    prefetch: async (id, hotPages) => at(id).prefetch(id, hotPages),
     checkSettings: async (pgVersion, settings) => adminOf(await anyAgent()).checkSettings(pgVersion, settings),
     extensions: async (pgVersion) => adminOf(await anyAgent()).extensions(pgVersion),
     preloadLibraries: async (pgVersion) => adminOf(await anyAgent()).preloadLibraries(pgVersion),

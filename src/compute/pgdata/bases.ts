@@ -52,6 +52,8 @@ export interface BaseStatus {
 export interface BaseUse {
   readonly id: string;
   readonly directory: string;
+  /** The base was created for this compute. */
+  readonly isNew: boolean;
   release(): void;
 }
 
@@ -190,7 +192,10 @@ export class Bases {
     if (existing !== undefined && !this.#isIntact(existing)) return undefined;
     const base = existing ?? this.#create(user, point, relations);
     try {
-      return { relations: shareForks(base.directory, base, relations, changed), base: this.#use(base, user) };
+      return {
+        relations: shareForks(base.directory, base, relations, changed),
+        base: this.#use(base, user, base !== existing),
+      };
     } catch (error) {
       this.#retire(base);
       throw error;
@@ -222,7 +227,7 @@ export class Bases {
   }
 
   /** The lease lets the compute fill the base. No start waits for it: without it, a fill fails but is never wrong. */
-  #use(base: Base, { timelineId, pageserver }: BaseUser): BaseUse {
+  #use(base: Base, { timelineId, pageserver }: BaseUser, isNew = false): BaseUse {
     const { log } = this.#options;
     if (base.userCount === 0) this.#tolerate(() => this.setLimit(base.id, this.#defaultLimitBytes));
     base.userCount++;
@@ -238,6 +243,7 @@ export class Bases {
     return {
       id: base.id,
       directory: base.directory,
+      isNew,
       release: () => {
         if (isReleased) return;
         isReleased = true;

@@ -29,7 +29,8 @@ static uint32_t reads, misses;
 void evict_load(void)
 {
 	const char *size = getenv("STRATA_CACHE_SIZE");
-	if (map_use != NULL)
+	/* The process that prefetches (warm.c) starts later than Postgres, and the agent may have changed the limit by then. */
+	if (map_use != NULL && getenv("STRATA_WARM_PAGES") == NULL)
 		map_use->limit = map_use->evict_at = size == NULL ? 0 : strtoull(size, NULL, 10) / PAGE_SIZE_BYTES;
 }
 
@@ -69,9 +70,11 @@ bool evict_has_spare_room(uint32_t count) { return evict_has_room(count) && (map
 
 void evict_count_reads(uint32_t pages, uint32_t missed)
 {
+	if (fetches_exactly)
+		return; /* No session has asked for these pages. */
 	reads += pages;
 	misses += missed;
-	if (reads >= COUNTED_READS)
+	if (missed > 0 || reads >= COUNTED_READS)
 		bring_reads();
 }
 

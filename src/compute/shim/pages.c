@@ -572,8 +572,9 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		if (limit < end - block)
 			limit = end - block < MAX_RUN ? end - block : MAX_RUN;
 		limit = map_within(entry, block + limit) - block;
-		enum page_place missing = pages_place(entry, block);
-		if (limit < MAX_RUN / 4 && is_missing(missing) && is_chunk_dense(entry, block, missing)) {
+		enum page_place missing;
+		/* The run is also short when a scan meets the scattered pages of earlier reads. */
+		if (missing_run(entry, block, limit, &missing) < MAX_RUN / 4 && is_missing(missing) && is_chunk_dense(entry, block, missing)) {
 			/* If the block is still missing afterwards, it is fetched below, where errors are reported. */
 			if ((result = fetch_chunk(fd, entry, block, missing, deadline_ms)) != WIRE_OK)
 				return result;

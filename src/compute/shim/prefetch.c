@@ -2,6 +2,7 @@
  * Pages that a session of the platform is about to need (merge/diff/prefetch.ts). Postgres asks ahead for those of sequential and bitmap scans only; for each other it waits a round trip.
  *
  *   LOAD 'strata: fetch DATABASE/FILE FIRST END FIRST END …'   blocks [FIRST, END) of a main fork, rising
+ *   LOAD 'strata: list buffers'                                lists the pages that a new branch should prefetch (warm.c)
  *
  * It is advice: what is not there or does not come is no error. It counts only as a whole statement of the platform's superuser.
  */
@@ -13,8 +14,10 @@
 
 #include "server.h"
 #include "shim.h"
+#include "warm.h"
 
 #define FETCH "LOAD 'strata: fetch "
+#define LIST_BUFFERS "LOAD 'strata: list buffers'"
 
 static utility_function *next;
 
@@ -68,6 +71,8 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 {
 	if (context == TOP_LEVEL && strncmp(query, FETCH, strlen(FETCH)) == 0 && GetSessionUserId() == BOOTSTRAP_SUPERUSER)
 		fetch(query + strlen(FETCH));
+	else if (context == TOP_LEVEL && strcmp(query, LIST_BUFFERS) == 0 && GetSessionUserId() == BOOTSTRAP_SUPERUSER)
+		warm_save();
 	else
 		next(planned, query, read_only, context, parameters, environment, receiver, completion);
 }

@@ -3,6 +3,7 @@
  *
  *   save    Postgres' last act is to give the file of its statistics its name. All sessions are gone by then, and the headers of its buffers tell what each has, and how much it was used of late.
  *           `warm-pages` in the data directory gets a line for each run of pages, the most used first: the file, the first block in it and how many.
+ *           A running server writes the list on request (prefetch.c). It locks no header, because a wrong line only fetches an unneeded page.
  *   fetch   In a process of its own (compute/pgdata/warm-pages.ts), in which this library reads such lines, has the pages come as if it read them, and ends before the program begins. A claim must not be
  *           left behind, so it is asked to end by a signal that waits while there is one.
  *
@@ -26,6 +27,7 @@
 #define MAX_GAP 3
 /* Asked for at once: who waits for another page meanwhile does not wait long. */
 #define SLICE 16
+#define QUIET_MS 20
 
 #define HEADER_BYTES 64
 #define STATE_OFFSET 24
@@ -78,9 +80,9 @@ static void write_run(FILE *list, const struct page *first, uint32_t count)
 	fprintf(list, " %u %u\n", first->block % map->blocks_per_segment, count);
 }
 
-void warm_before_rename(const char *to)
+void warm_save(void)
 {
-	if (strcmp(to, "pg_stat/pgstat.stat") != 0 || &BufferDescriptors == NULL || &NBuffers == NULL || BufferDescriptors == NULL)
+	if (&BufferDescriptors == NULL || &NBuffers == NULL || BufferDescriptors == NULL)
 		return;
 	size_t size = (size_t)NBuffers * sizeof(struct page);
 	struct page *pages = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
@@ -103,6 +105,22 @@ void warm_before_rename(const char *to)
 		munmap(pages, size);
 }
 
+void warm_before_rename(const char *to)
+{
+	if (strcmp(to, "pg_stat/pgstat.stat") == 0)
+		warm_save();
+}
+
+/* Waits while sessions are fetching pages themselves, because they would wait for the same pageserver. */
+static void yield_to_sessions(void)
+{
+	static uint64_t seen_misses;
+	while (map_use != NULL && atomic_load(&map_use->misses) != seen_misses) {
+		seen_misses = atomic_load(&map_use->misses);
+		pause_ms(QUIET_MS);
+	}
+}
+
 void warm_load(void)
 {
 	char path[64];
@@ -115,9 +133,11 @@ void warm_load(void)
 		_exit(1);
 	while (scanf("%63s %u %u", path, &first, &count) == 3) {
 		int fd = open(path, O_RDWR | O_CLOEXEC);
-		for (uint32_t done = 0; fd >= 0 && tracked(fd) != NULL && done < count; done += SLICE)
+		for (uint32_t done = 0; fd >= 0 && tracked(fd) != NULL && done < count; done += SLICE) {
+			yield_to_sessions();
 			if (!evict_has_room(SLICE) || pages_ensure(fd, first + done, first + (count - done < SLICE ? count : done + SLICE)) != 0)
 				_exit(0);
+		}
 		if (fd >= 0)
 			close(fd);
 	}

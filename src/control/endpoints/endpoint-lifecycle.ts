@@ -24,6 +24,7 @@ import { refuseDisabled } from './client-endpoint.ts';
 import type { ComputeNodes } from './compute-nodes.ts';
 import type { ComputeSpecs } from './compute-specs.ts';
 import { type EndpointChange, type EndpointOptions, type EndpointRecords, refsOf } from './endpoint-records.ts';
+import { inheritHotPages } from './hot-pages.ts';
 import { PendingStart } from './pending-start.ts';
 import { effectiveSuspendTimeout, isIdleNow, NEVER_SUSPEND } from './suspend.ts';
 import { TemporaryEndpoints } from './temporary-endpoints.ts';
@@ -456,7 +457,7 @@ export class EndpointLifecycle {
       this.#records.ofBranch(row.branch_id).some(({ id }) => computes.running(id) !== undefined);
     const work = () => this.wakes.withMemory({ endpointId, projectId, isWanted, hasRunningReplica }, start);
     return operations.run(operationId, work, {
-      onFinished: ({ catalog, adoption, disabledSubscriptions }) => {
+      onFinished: ({ catalog, adoption, disabledSubscriptions, isCold }) => {
         const at = now();
         state.update('endpoints', endpointId, { state: 'active', started_at: at, last_active: at, updated_at: at });
         this.#clearPending(endpointId, 'active');
@@ -478,6 +479,7 @@ export class EndpointLifecycle {
         if (started === undefined) return;
         this.#nodes.showTo(projectId, endpointId);
         void this.sizes?.resize(endpointId, started.size_cu ?? undefined); // The first client does not wait for it.
+        if (isCold === true) void inheritHotPages(this.#context, this.#records, started);
       },
       onFailed: () => this.#clearPending(endpointId, 'active'),
     });

@@ -34,6 +34,18 @@ suite('a wake', () => {
   const suspend = () => platform.cli(['endpoints', 'suspend', endpointId]);
   const rows = () => platform.psql('SELECT count(*), sum(n) FROM kept');
 
+  async function untilFetched(dataDir: string, path: string, pages: number): Promise<void> {
+    const instanceDir = dirname(dataDir);
+    const file = parseRelationPath(path)!;
+    const { baseId, entries } = readPageMap(join(instanceDir, 'pages.map'));
+    const { basePage } = entries.find(({ db, rel, fork }) => db === file.db && rel === file.rel && fork === 0)!;
+    const baseStates = join(dirname(cacheDir), 'bases', baseId!, 'states');
+    const isHere = (block: number): boolean =>
+      readFileSync(baseStates)[BASE_HEADER_BYTES + basePage + block]! > 0 ||
+      !new LocalPages(join(instanceDir, 'pages.map')).isAbsent(file, block);
+    await waitUntil(() => isHere(0) && isHere(pages - 1), 'the pages of the table are here');
+  }
+
   test('says where the time went', async () => {
     await suspend();
     const { stderr } = await platform.cli(['endpoints', 'start', endpointId, '--timing']);
@@ -92,17 +104,26 @@ suite('a wake', () => {
     for (const name of readdirSync(cacheDir)) rmSync(join(cacheDir, name), { recursive: true, force: true });
     rmSync(join(dirname(cacheDir), 'bases'), { recursive: true, force: true, maxRetries: 3 });
     await platform.psql('SELECT 1');
-    const instanceDir = dirname(platform.postmasters()[0]!.dataDir);
-    const file = parseRelationPath(path!)!;
-    const { baseId, entries } = readPageMap(join(instanceDir, 'pages.map'));
-    const { basePage } = entries.find(({ db, rel, fork }) => db === file.db && rel === file.rel && fork === 0)!;
-    const baseStates = join(dirname(cacheDir), 'bases', baseId!, 'states');
-    const isHere = (block: number): boolean =>
-      readFileSync(baseStates)[BASE_HEADER_BYTES + basePage + block]! > 0 ||
-      !new LocalPages(join(instanceDir, 'pages.map')).isAbsent(file, block);
-    await waitUntil(() => isHere(0) && isHere(Number(pages) - 1), 'the pages of the table are here');
+    await untilFetched(platform.postmasters()[0]!.dataDir, path!, Number(pages));
     assert.equal(await platform.psql('SELECT count(*), sum(n), min(length(pad)) FROM used'), '20000|200010000|500');
     await platform.psql('DROP TABLE used');
+  });
+
+  test('of a new branch prefetches the pages that its running parent uses', async () => {
+    await platform.psql(`CREATE TABLE hot AS SELECT n, repeat('x', 500) AS pad FROM generate_series(1, 20000) AS n`);
+    const [path, pages] = (
+      await platform.psql(`SELECT pg_relation_filepath('hot'), pg_relation_size('hot') / 8192`)
+    ).split('|');
+    await platform.cli(['branches', 'create', 'child']);
+    const child = (await platform.cli(['connection-string', 'child'])).stdout.trim();
+    await platform.psql('SELECT 1', child);
+    const { dataDir } = platform.postmasters().find((each) => !each.dataDir.startsWith(cacheDir))!;
+    await untilFetched(dataDir, path!, Number(pages));
+    assert.equal(await platform.psql('SELECT count(*), sum(n) FROM hot', child), '20000|200010000');
+    await assert.rejects(platform.psql("LOAD 'strata: list buffers'"), { code: '42501' });
+    await platform.cli(['branches', 'delete', 'child']);
+    await waitUntil(() => platform.postmasters().length === 1, 'the compute of the branch has stopped');
+    await platform.psql('DROP TABLE hot');
   });
 
   test('without a cache fills no segment of WAL ahead, and goes on into the one that is empty', async () => {

@@ -1,0 +1,25 @@
+/**
+ * Has a cold compute prefetch the pages that a running relative uses most, such as the upper levels of indexes. The list
+ * passes through the control plane because the two computes may run on different hosts.
+ */
+import type { ControlContext } from '../core/context.ts';
+import type { EndpointRow } from '../state/state.ts';
+import type { EndpointRecords } from './endpoint-records.ts';
+
+/** Wakes no endpoint, and never rejects. */
+export async function inheritHotPages(
+  { state, computes, computeAdmin, log }: Pick<ControlContext, 'state' | 'computes' | 'computeAdmin' | 'log'>,
+  records: Pick<EndpointRecords, 'writerOf'>,
+  { id, type, branch_id: branchId, suspended_at: suspendedAt }: EndpointRow,
+): Promise<void> {
+  if (type === 'read_write' && suspendedAt !== null) return; // Its suspend has left a list of its own pages.
+  try {
+    const sourceBranchId = type === 'read_only' ? branchId : state.byId('branches', branchId)?.parent_id;
+    const source = sourceBranchId ? records.writerOf(sourceBranchId) : undefined;
+    if (source === undefined || computes.running(source.id) === undefined) return;
+    const hotPages = await computeAdmin.hotPages(source.id);
+    if (hotPages !== undefined) await computeAdmin.prefetch(id, hotPages);
+  } catch (error) {
+    log.debug({ endpointId: id, err: error }, 'could not prefetch the hot pages of another compute');
+  }
+}
