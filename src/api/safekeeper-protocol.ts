@@ -223,6 +223,10 @@ export function encodeHelloReply(nodeId: number, version = PROTOCOL_VERSIONS.new
   return encodeFrame(FRAME.helloReply, payload);
 }
 
+export function nodeIdOfHelloReply(payload: Buffer): number {
+  return payload.readUInt32LE(0);
+}
+
 export function encodeJson(type: number, body: unknown): Buffer {
   return encodeFrame(type, Buffer.from(JSON.stringify(body)));
 }

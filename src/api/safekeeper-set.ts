@@ -18,6 +18,51 @@ export interface SafekeeperDirectory {
   settled(timelineId: string, version: number): void;
 }
 
+/** A directory that its owner updates. */
+export class ChangingSafekeepers implements SafekeeperDirectory {
+  readonly #watchers = new Set<() => void>();
+  readonly #settledVersions = new Map<string, number>();
+  #current: SafekeeperSet;
+
+  constructor(current: SafekeeperSet) {
+    this.#current = current;
+  }
+
+  get current(): SafekeeperSet {
+    return this.#current;
+  }
+
+  /** By timeline. Only versions that a membership change may still be waiting for. */
+  get settledVersions(): ReadonlyMap<string, number> {
+    return this.#settledVersions;
+  }
+
+  watch(callback: () => void): () => void {
+    this.#watchers.add(callback);
+    return () => this.#watchers.delete(callback);
+  }
+
+  settled(timelineId: string, version: number): void {
+    if (this.#isAwaited(version)) this.#settledVersions.set(timelineId, version);
+  }
+
+  publish(next: SafekeeperSet): void {
+    this.#current = next;
+    for (const [timelineId, version] of this.#settledVersions) {
+      if (!this.#isAwaited(version)) this.#settledVersions.delete(timelineId);
+    }
+    for (const callback of [...this.#watchers]) callback();
+  }
+
+  /** A proposer can learn a newer version from the safekeepers before this directory has it. */
+  #isAwaited(version: number): boolean {
+    const { configuration } = this.#current;
+    return (
+      version > configuration.version || (version === configuration.version && configuration.newMembers !== undefined)
+    );
+  }
+}
+
 /** Safekeepers that never change, with node ids from 1 on and no configuration. */
 export function fixedSafekeepers(addresses: readonly SafekeeperAddress[]): SafekeeperDirectory {
   const nodeIds = addresses.map((_, index) => index + 1);

@@ -31,6 +31,7 @@ import {
   FRAME,
   type GiveRequest,
   type Greeting,
+  nodeIdOfHelloReply,
   type PageserverFeedback,
   type ReadRequest,
   type TimelineProgress,
@@ -56,6 +57,8 @@ export interface SafekeeperAddress {
   readonly port: number;
   /** Of a Unix socket, for who is on the same machine: it takes half of TCP's processor time. */
   readonly socketPath?: string;
+  /** If present, no reply of another safekeeper is accepted. In a cluster, a new disk can take over an address. */
+  readonly nodeId?: number;
 }
 
 /** What must be known to start a timeline's log. */
@@ -314,11 +317,14 @@ export class SafekeeperConnection {
 
   constructor(endpoint: SafekeeperEndpoint, handlers: ConnectionHandlers) {
     const { keepsFrames = true } = handlers;
-    const { host, port, socketPath } = endpoint.address;
+    const { host, port, socketPath, nodeId } = endpoint.address;
     this.#handlers = handlers;
     this.#name = `safekeeper ${host}:${port}`;
     const reader = new FrameReader();
-    const onGreeted = (): void => {
+    const onGreeted = (actualId: number): void => {
+      if (nodeId !== undefined && actualId !== nodeId) {
+        throw new StrataError('unavailable', `${this.#name} has ID ${actualId}, not ${nodeId}`);
+      }
       clearTimeout(timer);
       keepPinging(socket, PING, endpoint.pings ?? DEFAULT_PINGS, (reason) =>
         this.#close(new StrataError('unavailable', `${this.#name} ${reason}`)),
@@ -328,7 +334,7 @@ export class SafekeeperConnection {
       try {
         reader.push(chunk);
         for (let frame = reader.next(); frame !== undefined && !this.#closed; frame = reader.next()) {
-          if (frame.type === FRAME.helloReply) onGreeted();
+          if (frame.type === FRAME.helloReply) onGreeted(nodeIdOfHelloReply(frame.payload));
           else if (frame.type === FRAME.error) this.#close(toError(decodeJson(frame.payload) as ErrorBody));
           else if (frame.type !== FRAME.pong) handlers.onFrame(frame);
         }
@@ -403,6 +409,7 @@ export class SafekeeperConnection {
   /** Sends what was written, then closes; resolves when that is done, or after the timeout. */
   async end(timeoutMs: number): Promise<void> {
     if (this.#closed) return;
+    if (this.#socket.connecting) return this.close(); // A host that is cut off would take the whole timeout.
     await new Promise<void>((resolve) => {
       const timer = setTimeout(resolve, timeoutMs);
       this.#socket.once('close', () => {

@@ -54,7 +54,8 @@ const NO_BYTES = Buffer.alloc(0);
 
 export interface ProposerPeerOptions {
   readonly index: number;
-  readonly address: SafekeeperAddress;
+  /** Undefined while only other safekeepers have reported this member, and the directory has not. */
+  readonly findAddress: () => SafekeeperAddress | undefined;
   readonly token: Token;
   readonly timeline: TimelineIdentity;
   readonly yieldsToLeader: boolean;
@@ -65,6 +66,7 @@ export interface ProposerPeerOptions {
   /** A small append may go to it now; otherwise only by `catchUp`. */
   readonly mayBegin: () => boolean;
   readonly perform: (actions: readonly ProposerAction[]) => void;
+  /** Of a peer that is connected. */
   readonly addressOf: (peer: number) => SafekeeperAddress;
   readonly onAcknowledged: () => void;
   /** How far the pageserver has got. */
@@ -77,7 +79,7 @@ export interface ProposerPeerOptions {
 export class ProposerPeer {
   readonly index: number;
   readonly #options: ProposerPeerOptions;
-  readonly #name: string;
+  #address: SafekeeperAddress | undefined;
   #connection: SafekeeperConnection | undefined;
   #reconnectTimer: NodeJS.Timeout | undefined;
   #reconnectDelayMs = RECONNECT_MIN_MS;
@@ -101,9 +103,17 @@ export class ProposerPeer {
   constructor(options: ProposerPeerOptions) {
     this.index = options.index;
     this.#options = options;
-    this.#name = `${options.address.host}:${options.address.port}`;
     // After the constructor of the proposer, whose callbacks are used.
     queueMicrotask(() => this.#connect());
+  }
+
+  /** Defined from the first connection on. */
+  get address(): SafekeeperAddress | undefined {
+    return this.#address;
+  }
+
+  get #name(): string {
+    return this.#address === undefined ? 'without an address' : `${this.#address.host}:${this.#address.port}`;
   }
 
   /** Why the last connection ended. */
@@ -263,7 +273,9 @@ export class ProposerPeer {
 
   #connect(): void {
     if (this.#closed) return;
-    const { address, token, timeline, state, perform, index } = this.#options;
+    const { findAddress, token, timeline, state, perform, index } = this.#options;
+    const address = (this.#address ??= findAddress());
+    if (address === undefined) return this.#scheduleReconnect();
     this.#heardAtMs = performance.now();
     const connection = new SafekeeperConnection(
       { address, token },

@@ -345,7 +345,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     const { token, timeline, yieldsToLeader, log } = this.#options;
     return new ProposerPeer({
       index,
-      address: this.#addressOf(index),
+      findAddress: () => this.#safekeepers.current.addresses.get(this.#state.peer(index).nodeId),
       token,
       timeline,
       yieldsToLeader: yieldsToLeader ?? false,
@@ -354,7 +354,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
       buffer: () => this.#buffer,
       mayBegin: () => this.#mayBegin(index),
       perform: (actions) => this.#perform(actions),
-      addressOf: (peer) => this.#addressOf(peer),
+      addressOf: (peer) => this.#peers[peer]!.address!,
       onAcknowledged: () => this.#acknowledged(),
       onFeedback: (told) => {
         const { ingestedLsn, remoteLsn } = this.#feedback ?? told;
@@ -367,16 +367,6 @@ export class Proposer extends EventEmitter<ProposerEvents> {
       onRefused: () => this.#checkRefusals(),
       log,
     });
-  }
-
-  #addressOf(index: number): SafekeeperAddress {
-    const { nodeId } = this.#state.peer(index);
-    const address = this.#safekeepers.current.addresses.get(nodeId);
-    assert(
-      address !== undefined,
-      `safekeeper ${nodeId} of configuration ${this.#state.configuration.version} has an address`,
-    );
-    return address;
   }
 
   #chooseEager(): EagerPeers {

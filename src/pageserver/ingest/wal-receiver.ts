@@ -108,7 +108,7 @@ export class WalReceiver {
   /** From now on WAL comes from these. */
   setSafekeepers(addresses: readonly SafekeeperAddress[]): void {
     const isSame = (one: SafekeeperAddress, other: SafekeeperAddress): boolean =>
-      one.host === other.host && one.port === other.port;
+      one.host === other.host && one.port === other.port && one.nodeId === other.nodeId;
     this.#safekeepers.forEach(({ address, gone }, safekeeper) => {
       if (gone.signal.aborted || addresses.some((each) => isSame(each, address))) return;
       gone.abort();

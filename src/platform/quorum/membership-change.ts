@@ -61,6 +61,7 @@ const CONCURRENCY = 4;
 const LOOK_MS = 20;
 const ELECTION_TIMEOUT_MS = 20_000;
 const RETRY_MS = 200;
+const LEADER_CHECK_MS = 5_000;
 
 /** Resolves when the configuration is no joint one. Rejects with `unavailable` when too few safekeepers answer: it may be tried again. */
 export async function finishChange(world: ChangeWorld, signal: AbortSignal): Promise<void> {
@@ -85,12 +86,12 @@ async function finishOnce(world: ChangeWorld, found: Configuration, signal: Abor
     const newcomers = await Promise.all(newcomerIds.map((nodeId) => askNewcomer(clients, nodeId, found)));
     const joint = renewedConfiguration(found);
     if (!world.replace(found.version, joint)) return;
-    const timelineIds = await tellMembers(clients, joint);
+    const { timelineIds, reachable } = await tellMembers(clients, joint);
     let done = 0;
     world.progress(done, timelineIds.length);
     await untilFailure(signal, clients, async (moving, fail) =>
       forEachLimited(timelineIds, CONCURRENCY, async (timelineId) => {
-        await moveTimeline(world, clients, { timelineId, joint, newcomers }, moving).catch(fail);
+        await moveTimeline(world, clients, { timelineId, joint, reachable, newcomers }, moving).catch(fail);
         world.progress(++done, timelineIds.length);
       }),
     );
@@ -108,7 +109,10 @@ async function askNewcomer(clients: Clients, nodeId: number, configuration: Conf
 }
 
 /** All timelines that a majority of the old members knows. */
-async function tellMembers(clients: Clients, joint: Configuration): Promise<string[]> {
+async function tellMembers(
+  clients: Clients,
+  joint: Configuration,
+): Promise<{ timelineIds: string[]; reachable: number[] }> {
   const lists = new Map<number, string[]>();
   let reason = '';
   await Promise.all(
@@ -128,12 +132,15 @@ async function tellMembers(clients: Clients, joint: Configuration): Promise<stri
   if (!isQuorum({ version: joint.version, members: joint.members }, (nodeId) => lists.has(nodeId))) {
     throw new StrataError('unavailable', `too few of safekeepers ${joint.members.join(', ')} respond (${reason})`);
   }
-  return [...new Set([...lists.values()].flat())];
+  const reachable = joint.members.filter((nodeId) => lists.has(nodeId));
+  return { timelineIds: [...new Set([...lists.values()].flat())], reachable };
 }
 
 interface Move {
   readonly timelineId: string;
   readonly joint: Configuration;
+  /** A majority of the old members. Asking the others would cost a timeout for each timeline. */
+  readonly reachable: readonly number[];
   readonly newcomers: readonly Newcomer[];
 }
 
@@ -142,7 +149,7 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
   const identity = await world.identityOf(timelineId);
   if (identity === undefined) return;
   const without = newcomers.filter(({ timelineIds }) => !timelineIds.has(timelineId));
-  const given = without.length === 0 ? undefined : await newLog(clients, identity, joint);
+  const given = without.length === 0 ? undefined : await newLog(clients, identity, move);
   for (const { nodeId, incarnation } of without) {
     await clients
       .of(nodeId)
@@ -158,8 +165,9 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
     if (world.directory.current.configuration.version !== joint.version)
       throw new Restart('it was changed concurrently');
     if (world.settledVersion(timelineId) >= joint.version) {
-      await caughtUp(clients, timeline, move, signal);
-      return;
+      // The leader that settled it may stop before the newcomers have caught up. Then another one is elected.
+      const deadlineMs = performance.now() + LEADER_CHECK_MS;
+      if (await caughtUp(clients, timeline, move, () => performance.now() < deadlineMs, signal)) return;
     }
     const electionSignal = AbortSignal.any([signal, AbortSignal.timeout(ELECTION_TIMEOUT_MS)]);
     const { directory: safekeepers, token, log } = world;
@@ -170,7 +178,7 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
         while (world.settledVersion(timelineId) < joint.version && !proposer.fenced) {
           await sleep(LOOK_MS, undefined, { signal: electionSignal });
         }
-        if (!proposer.fenced) await caughtUp(clients, timeline, move, signal);
+        if (!proposer.fenced) await caughtUp(clients, timeline, move, () => !proposer.fenced, signal);
       } finally {
         await proposer.close();
       }
@@ -190,13 +198,13 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
 async function newLog(
   clients: Clients,
   { tenantId, timelineId, startLsn }: TimelineIdentity,
-  joint: Configuration,
+  { joint, reachable }: Move,
 ): Promise<AcceptorState> {
   const absent = new Set<number>();
   let reason = '';
   let latest: { readonly resumeLsn: Lsn; readonly history: TermHistory } | undefined;
   await Promise.all(
-    joint.members.map(async (nodeId) => {
+    reachable.map(async (nodeId) => {
       try {
         const client = clients.of(nodeId);
         await client.status(tenantId, timelineId); // Opens it: how far the log goes is known then.
@@ -228,15 +236,16 @@ async function newLog(
   return { term: history.at(-1)!.term, history, commitLsn: resumeLsn, generation: 0, configuration: joint };
 }
 
-/** Until newcomers have all that is committed now, whoever leads. */
+/** Whether the newcomers get all that is committed now while `mayWait` holds. */
 async function caughtUp(
   clients: Clients,
   { tenantId, timelineId }: TimelineIdentity,
-  { joint, newcomers }: Move,
+  { reachable, newcomers }: Move,
+  mayWait: () => boolean,
   signal: AbortSignal,
-): Promise<void> {
+): Promise<boolean> {
   const known = await Promise.allSettled(
-    joint.members.map(async (nodeId) => clients.of(nodeId).status(tenantId, timelineId)),
+    reachable.map(async (nodeId) => clients.of(nodeId).status(tenantId, timelineId)),
   );
   const commitLsns = known.map((each): Lsn => (each.status === 'fulfilled' ? each.value.commitLsn : 0));
   for (const { nodeId } of newcomers) {
@@ -250,9 +259,11 @@ async function caughtUp(
       } else if (status.isVoter && status.flushLsn >= Math.max(...commitLsns)) {
         break;
       }
+      if (!mayWait()) return false;
       await sleep(LOOK_MS, undefined, { signal });
     }
   }
+  return true;
 }
 
 /**

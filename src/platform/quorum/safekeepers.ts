@@ -1,6 +1,5 @@
 /**
- * The safekeepers of one machine: their processes, and who of them are members. The configuration is in the control plane's state (control/state/settings.ts),
- * which assigns versions by compare-and-set; proposers, readers and the pageserver follow it here while they are at work.
+ * The safekeepers of one machine: their processes and directories. membership.ts keeps the list of members.
  *
  * A change starts new processes, sets a joint configuration, has every timeline moved (membership-change.ts), and then stops who is no member any
  * more and removes its directory. What a crash leaves behind is taken up at the next start: a joint configuration is finished, a directory that belongs to no
@@ -8,29 +7,19 @@
  */
 import { existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
-import type { SafekeeperAdmin, SafekeeperChange, SafekeeperListing } from '../../api/control.ts';
+import type { SafekeeperAdmin, SafekeeperChange } from '../../api/control.ts';
 import type { SafekeeperAddress } from '../../api/safekeeper.ts';
-import type { SafekeeperDirectory, SafekeeperSet } from '../../api/safekeeper-set.ts';
+import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
-import type { Logger } from '../../base/log.ts';
 import { freePort } from '../../base/net/free-port.ts';
-import type { Token } from '../../base/trust/credentials.ts';
-import {
-  abandonedConfiguration,
-  type Configuration,
-  jointConfiguration,
-  nodesOf,
-} from '../../consensus/configuration.ts';
+import { type Configuration, nodesOf } from '../../consensus/configuration.ts';
 import type { Settings } from '../../control/state/settings.ts';
 import type { ChildService } from '../host/child-service.ts';
 import type { PostgresCheck } from '../host/state-location.ts';
-import { type ChangeWorld, finishChange } from './membership-change.ts';
-import { listSafekeepers } from './safekeeper-listing.ts';
+import { Membership, type MembershipOptions } from './membership.ts';
 import { keepSafekeeperPort } from '../host/ports.ts';
 
-export interface SafekeepersOptions {
-  readonly settings: Settings;
+export interface SafekeepersOptions extends MembershipOptions {
   readonly hasStateInPostgres: boolean;
   /** The platform's; each safekeeper has `safekeeper-<id>` in it. */
   readonly dataDir: string;
@@ -44,49 +33,23 @@ export interface SafekeepersOptions {
     socketPath: string,
     onFailure?: (error: StrataError) => void,
   ) => Promise<ChildService>;
-  readonly identityOf: ChangeWorld['identityOf'];
-  readonly token: Token;
   /** Is told what a person should know. */
   readonly progress: (text: string) => void;
-  readonly log: Logger;
 }
 
 const DEFAULT_COUNT = 1;
 const COUNT_MAX = 7;
-const RETRY_MS = 2_000;
 const DIRECTORY_NAME = /^safekeeper-(\d+)$/;
 
-export class Safekeepers implements SafekeeperDirectory, Omit<SafekeeperAdmin, 'rebuild'> {
+export class Safekeepers extends Membership implements Omit<SafekeeperAdmin, 'rebuild'> {
   readonly #options: SafekeepersOptions;
   readonly #addresses = new Map<number, SafekeeperAddress>();
   readonly #processes = new Map<number, ChildService>();
-  readonly #watchers = new Set<() => void>();
-  readonly #settledVersions = new Map<string, number>();
-  readonly #closing = new AbortController();
-  #current: SafekeeperSet;
   #isChanging = false;
-  #run: { readonly aborter: AbortController; readonly ended: Promise<void> } | undefined;
-  #progress: { readonly done: number; readonly total: number } | undefined;
-  #lastError: string | undefined;
 
   constructor(options: SafekeepersOptions) {
+    super(options);
     this.#options = options;
-    const configuration = options.settings.safekeepers;
-    if (configuration === undefined) throw new StrataError('internal', 'the safekeeper configuration is missing');
-    this.#current = { configuration, addresses: new Map() };
-  }
-
-  get current(): SafekeeperSet {
-    return this.#current;
-  }
-
-  watch(callback: () => void): () => void {
-    this.#watchers.add(callback);
-    return () => this.#watchers.delete(callback);
-  }
-
-  settled(timelineId: string, version: number): void {
-    this.#settledVersions.set(timelineId, version);
   }
 
   /**
@@ -94,7 +57,7 @@ export class Safekeepers implements SafekeeperDirectory, Omit<SafekeeperAdmin, '
    * example, is tried again while the platform runs. Throws when none starts.
    */
   async start(ports: ReadonlyMap<number, number>): Promise<void> {
-    const nodes = nodesOf(this.#current.configuration);
+    const nodes = nodesOf(this.current.configuration);
     this.#removeStrangers();
     const failures: StrataError[] = [];
     const start = async (nodeId: number): Promise<void> =>
@@ -108,38 +71,16 @@ export class Safekeepers implements SafekeeperDirectory, Omit<SafekeeperAdmin, '
     }
   }
 
-  /** Goes on with a change that a crash has left behind, if there is one. Returns at once. */
-  resume(): void {
-    if (this.#current.configuration.newMembers !== undefined) this.#startRun();
-  }
-
-  async list(): Promise<SafekeeperListing> {
-    const { newMembers } = this.#current.configuration;
-    return {
-      ...(await listSafekeepers(this.#current, this.#options.token)),
-      ...(newMembers === undefined
-        ? {}
-        : {
-            change: {
-              members: newMembers,
-              movedTimelines: this.#progress?.done ?? 0,
-              timelineCount: this.#progress?.total ?? 0,
-              ...(this.#lastError === undefined ? {} : { lastError: this.#lastError }),
-            },
-          }),
-    };
-  }
-
   /** Begins a change; `list` tells when it is done. Throws `conflict` when another is under way, `bad-request`. */
   async change(change: SafekeeperChange): Promise<readonly number[]> {
-    const { configuration } = this.#current;
-    this.#assertStable();
+    const { configuration } = this.current;
+    this.assertStable(this.#isChanging);
     const target = this.#targetOf(configuration.members, change);
     if (this.#options.hasStateInPostgres) assertOneSafekeeper(target.length);
     this.#isChanging = true;
     try {
       const newcomers = target.filter((nodeId) => !this.#addresses.has(nodeId));
-      const { dataDir, host, log } = this.#options;
+      const { dataDir, host } = this.#options;
       for (const nodeId of newcomers) rmSync(directoryOf(dataDir, nodeId), { recursive: true, force: true });
       await Promise.all(
         newcomers.map(async (nodeId) => {
@@ -148,36 +89,19 @@ export class Safekeepers implements SafekeeperDirectory, Omit<SafekeeperAdmin, '
           await this.#startNode(nodeId, port);
         }),
       );
-      if (!this.replace(configuration.version, jointConfiguration(configuration, target))) {
-        throw new StrataError('conflict', 'the safekeeper configuration was changed concurrently');
-      }
-      log.info({ from: configuration.members, to: target }, 'safekeeper membership change started');
+      this.begin(configuration, target);
     } catch (error) {
-      await this.#stopStrangers();
+      await this.dismissStrangers();
       throw error;
     } finally {
       this.#isChanging = false;
     }
-    this.#startRun();
     return target;
-  }
-
-  /** Back to the members that there were before the change under way. Throws `conflict` when there is none. */
-  async cancel(): Promise<void> {
-    this.#run?.aborter.abort(new StrataError('conflict', 'the change was cancelled'));
-    await this.#run?.ended;
-    const { configuration } = this.#current;
-    const isCancelled =
-      configuration.newMembers !== undefined &&
-      this.replace(configuration.version, abandonedConfiguration(configuration));
-    if (!isCancelled) throw new StrataError('conflict', 'no safekeeper membership change is in progress');
-    this.#options.log.warn({ members: configuration.members }, 'safekeeper membership change cancelled');
-    await this.#stopStrangers();
   }
 
   /** What those kept is put aside, and they begin again without anything. Throws when that cannot be. */
   async giveUp(ids: readonly number[]): Promise<void> {
-    this.#assertStable();
+    this.assertStable(this.#isChanging);
     this.#isChanging = true;
     try {
       for (const nodeId of ids) {
@@ -202,45 +126,9 @@ export class Safekeepers implements SafekeeperDirectory, Omit<SafekeeperAdmin, '
     }
   }
 
-  /** Resolves when no change is under way; `onProgress` is told how far it is. Rejects when one cannot go on at the moment. */
-  async changed(): Promise<void> {
-    await this.#run?.ended;
-    if (this.#current.configuration.newMembers !== undefined)
-      throw new StrataError('unavailable', this.#lastError ?? 'could not change the safekeeper membership');
-  }
-
-  async close(): Promise<void> {
-    this.#closing.abort(new StrataError('unavailable', 'the platform is stopping'));
-    await this.#run?.ended;
-  }
-
-  /** The only way in which the configuration changes. */
-  replace(expectedVersion: number, next: Configuration): boolean {
-    if (!this.#options.settings.replaceSafekeepers(expectedVersion, next)) return false;
-    this.#current = { ...this.#current, configuration: next };
-    this.#publish();
-    return true;
-  }
-
-  #publish(): void {
-    this.#current = { ...this.#current, addresses: new Map(this.#addresses) };
-    for (const callback of [...this.#watchers]) callback();
-  }
-
-  #assertStable(): void {
-    if (!this.#isChanging && this.#run === undefined && this.#current.configuration.newMembers === undefined) return;
-    throw new StrataError(
-      'conflict',
-      'a safekeeper membership change is in progress: wait until "strata safekeepers" shows none, or cancel it with "strata safekeepers cancel"',
-    );
-  }
-
   #targetOf(members: readonly number[], change: SafekeeperChange): number[] {
     const named = change.kind === 'add' ? [] : change.ids;
-    const unknown = named.find((nodeId) => !members.includes(nodeId));
-    if (unknown !== undefined) {
-      throw new StrataError('bad-request', `there is no safekeeper ${unknown} (safekeepers: ${members.join(', ')})`);
-    }
+    this.assertMembers(named);
     const newCount = change.kind === 'add' ? change.count : change.kind === 'replace' ? named.length : 0;
     const stay = members.filter((nodeId) => !named.includes(nodeId));
     const target = [...stay, ...this.#options.settings.newSafekeeperIds(newCount)];
@@ -251,57 +139,20 @@ export class Safekeepers implements SafekeeperDirectory, Omit<SafekeeperAdmin, '
     );
   }
 
-  #startRun(): void {
-    this.#progress = undefined;
-    this.#lastError = undefined;
-    const aborter = new AbortController();
-    const signal = AbortSignal.any([aborter.signal, this.#closing.signal]);
-    const ended = this.#finish(signal).finally(() => (this.#run = undefined));
-    this.#run = { aborter, ended };
-  }
-
-  /** Never rejects. */
-  async #finish(signal: AbortSignal): Promise<void> {
-    const { log, token, identityOf } = this.#options;
-    const world: ChangeWorld = {
-      directory: this,
-      replace: (expectedVersion, next) => this.replace(expectedVersion, next),
-      settledVersion: (timelineId) => this.#settledVersions.get(timelineId) ?? 0,
-      identityOf,
-      token,
-      log,
-      progress: (done, total) => (this.#progress = { done, total }),
-    };
-    while (!signal.aborted) {
-      try {
-        await finishChange(world, signal);
-        this.#lastError = undefined;
-        await this.#stopStrangers();
-        log.info({ members: this.#current.configuration.members }, 'safekeeper membership change completed');
-        return;
-      } catch (error) {
-        if (signal.aborted) return;
-        this.#lastError = toStrataError(error).message;
-        log.warn({ err: error }, 'the safekeeper membership change cannot continue yet');
-        await sleep(RETRY_MS, undefined, { signal }).catch(() => {});
-      }
-    }
-  }
-
   async #startNode(nodeId: number, port: number, onFailure?: (error: StrataError) => void): Promise<void> {
     const { host, socketDir, startProcess } = this.#options;
     const socketPath = join(socketDir, `safekeeper-${nodeId}.sock`);
     this.#addresses.set(nodeId, { host, port, socketPath });
-    this.#publish();
+    this.publish({ ...this.current, addresses: new Map(this.#addresses) });
     this.#processes.set(nodeId, await startProcess(nodeId, port, socketPath, onFailure));
   }
 
   /** Who is no member is stopped, and what it kept removed. */
-  async #stopStrangers(): Promise<void> {
-    const nodes = nodesOf(this.#current.configuration);
+  protected override async dismissStrangers(): Promise<void> {
+    const nodes = nodesOf(this.current.configuration);
     for (const nodeId of [...this.#addresses.keys()].filter((each) => !nodes.includes(each))) {
       this.#addresses.delete(nodeId);
-      this.#publish();
+      this.publish({ ...this.current, addresses: new Map(this.#addresses) });
       await this.#processes.get(nodeId)?.stop();
       this.#processes.delete(nodeId);
     }
@@ -309,7 +160,7 @@ export class Safekeepers implements SafekeeperDirectory, Omit<SafekeeperAdmin, '
   }
 
   #removeStrangers(): void {
-    const nodes = nodesOf(this.#current.configuration);
+    const nodes = nodesOf(this.current.configuration);
     for (const nodeId of directoryIds(this.#options.dataDir)) {
       if (!nodes.includes(nodeId)) rmSync(directoryOf(this.#options.dataDir, nodeId), { recursive: true, force: true });
     }

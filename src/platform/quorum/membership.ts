@@ -1,0 +1,153 @@
+/**
+ * The members of a group of safekeepers, and the membership change in progress. The metadata database holds the
+ * configuration, and assigns its versions by compare-and-set. Subclasses provide the safekeepers: processes on one
+ * machine, or nodes of a cluster.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { SafekeeperListing } from '../../api/control.ts';
+import { ChangingSafekeepers } from '../../api/safekeeper-set.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
+import { abandonedConfiguration, type Configuration, jointConfiguration } from '../../consensus/configuration.ts';
+import type { Settings } from '../../control/state/settings.ts';
+import { type ChangeWorld, finishChange } from './membership-change.ts';
+import { listSafekeepers } from './safekeeper-listing.ts';
+
+export interface MembershipOptions extends Pick<ChangeWorld, 'identityOf' | 'token' | 'log'> {
+  readonly settings: Settings;
+}
+
+const RETRY_MS = 2_000;
+
+export abstract class Membership extends ChangingSafekeepers {
+  readonly #options: MembershipOptions;
+  readonly #closing = new AbortController();
+  #run: { readonly aborter: AbortController; readonly ended: Promise<void> } | undefined;
+  #progress: { readonly done: number; readonly total: number } | undefined;
+  #lastError: string | undefined;
+
+  constructor(options: MembershipOptions) {
+    const configuration = options.settings.safekeepers;
+    if (configuration === undefined) throw new StrataError('internal', 'the safekeeper configuration is missing');
+    super({ configuration, addresses: new Map() });
+    this.#options = options;
+  }
+
+  /** Goes on with a change that a crash has left behind, if there is one. Returns at once. */
+  resume(): void {
+    if (this.current.configuration.newMembers !== undefined) this.#startRun();
+  }
+
+  async list(): Promise<SafekeeperListing> {
+    const { newMembers } = this.current.configuration;
+    return {
+      ...(await listSafekeepers(this.current, this.#options.token)),
+      ...(newMembers === undefined
+        ? {}
+        : {
+            change: {
+              members: newMembers,
+              movedTimelines: this.#progress?.done ?? 0,
+              timelineCount: this.#progress?.total ?? 0,
+              ...(this.#lastError === undefined ? {} : { lastError: this.#lastError }),
+            },
+          }),
+    };
+  }
+
+  /** Back to the members that there were before the change under way. Throws `conflict` when there is none. */
+  async cancel(): Promise<void> {
+    this.#run?.aborter.abort(new StrataError('conflict', 'the change was cancelled'));
+    await this.#run?.ended;
+    const { configuration } = this.current;
+    const isCancelled =
+      configuration.newMembers !== undefined &&
+      this.replace(configuration.version, abandonedConfiguration(configuration));
+    if (!isCancelled) throw new StrataError('conflict', 'no safekeeper membership change is in progress');
+    this.#options.log.warn({ members: configuration.members }, 'safekeeper membership change cancelled');
+    await this.dismissStrangers();
+  }
+
+  /** Resolves when no change is under way; `onProgress` is told how far it is. Rejects when one cannot go on at the moment. */
+  async changed(): Promise<void> {
+    await this.#run?.ended;
+    if (this.current.configuration.newMembers !== undefined)
+      throw new StrataError('unavailable', this.#lastError ?? 'could not change the safekeeper membership');
+  }
+
+  async close(): Promise<void> {
+    this.#closing.abort(new StrataError('unavailable', 'the platform is stopping'));
+    await this.#run?.ended;
+  }
+
+  /** The only way in which the configuration changes. */
+  replace(expectedVersion: number, next: Configuration): boolean {
+    if (!this.#options.settings.replaceSafekeepers(expectedVersion, next)) return false;
+    this.publish({ ...this.current, configuration: next });
+    return true;
+  }
+
+  /** Called after a change has ended, for the safekeepers that it has left out. */
+  protected async dismissStrangers(): Promise<void> {}
+
+  /** Begins the change from a configuration that is not joint. */
+  protected begin(from: Configuration, target: readonly number[]): void {
+    if (!this.replace(from.version, jointConfiguration(from, target))) {
+      throw new StrataError('conflict', 'the safekeeper configuration was changed concurrently');
+    }
+    this.#options.log.info({ from: from.members, to: target }, 'safekeeper membership change started');
+    this.#startRun();
+  }
+
+  /** `isPreparing`: the subclass is about to begin a change. */
+  protected assertStable(isPreparing = false): void {
+    if (!isPreparing && this.#run === undefined && this.current.configuration.newMembers === undefined) return;
+    throw new StrataError(
+      'conflict',
+      'a safekeeper membership change is in progress: wait until "strata safekeepers" shows none, or cancel it with "strata safekeepers cancel"',
+    );
+  }
+
+  protected assertMembers(ids: readonly number[]): void {
+    const { members } = this.current.configuration;
+    const unknown = ids.find((nodeId) => !members.includes(nodeId));
+    if (unknown === undefined) return;
+    throw new StrataError('bad-request', `there is no safekeeper ${unknown} (safekeepers: ${members.join(', ')})`);
+  }
+
+  #startRun(): void {
+    this.#progress = undefined;
+    this.#lastError = undefined;
+    const aborter = new AbortController();
+    const signal = AbortSignal.any([aborter.signal, this.#closing.signal]);
+    const ended = this.#finish(signal).finally(() => (this.#run = undefined));
+    this.#run = { aborter, ended };
+  }
+
+  /** Never rejects. */
+  async #finish(signal: AbortSignal): Promise<void> {
+    const { log, token, identityOf } = this.#options;
+    const world: ChangeWorld = {
+      directory: this,
+      replace: (expectedVersion, next) => this.replace(expectedVersion, next),
+      settledVersion: (timelineId) => this.settledVersions.get(timelineId) ?? 0,
+      identityOf,
+      token,
+      log,
+      progress: (done, total) => (this.#progress = { done, total }),
+    };
+    while (!signal.aborted) {
+      try {
+        await finishChange(world, signal);
+        this.#lastError = undefined;
+        await this.dismissStrangers();
+        log.info({ members: this.current.configuration.members }, 'safekeeper membership change completed');
+        return;
+      } catch (error) {
+        if (signal.aborted) return;
+        this.#lastError = toStrataError(error).message;
+        log.warn({ err: error }, 'the safekeeper membership change cannot continue yet');
+        await sleep(RETRY_MS, undefined, { signal }).catch(() => {});
+      }
+    }
+  }
+}
