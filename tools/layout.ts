@@ -26,7 +26,7 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
     ...['compute', 'merge', 'agent', 'safekeeper', 'pageserver', 'proxy', 'control'],
   ],
   cluster: [
-    ...['base', 'postgres', 'api', 'object-store', 'compute', 'agent'],
+    ...['base', 'postgres', 'consensus', 'api', 'object-store', 'compute', 'agent'],
     ...['safekeeper', 'pageserver', 'proxy', 'control', 'platform'],
   ],
 };
@@ -40,7 +40,7 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'door', 'v2', '.', 'files', 'settings'],
   base: ['process', 'net', 'trust', 'disk', 'heap', '.'],
   cli: ['.', 'admin', 'data', 'branches', 'projects', 'shell', 'client'],
-  cluster: ['.', 'roles', 'agents', 'link'],
+  cluster: ['.', 'roles', 'agents', 'safekeepers', 'link'],
   compute: ['.', 'relay', 'wal', 'timeline-credentials.ts', 'admin', 'shim', 'pgdata', 'process', 'cgroups'],
   console: [
     ...['main.tsx', 'lazy-pages.tsx', 'platform', 'settings', 'operations', 'activity', 'monitoring'],

@@ -22,6 +22,8 @@ export interface ControlRunOptions extends ServiceAddress {
   /** Undefined: the connection string that was used last. */
   readonly state: string | undefined;
   readonly suspendTimeoutSeconds: number;
+  /** How long a safekeeper may be down before a spare replaces it. */
+  readonly replaceAfterSeconds: number;
 }
 
 export interface NodeRunOptions extends ServiceAddress {

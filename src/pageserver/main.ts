@@ -55,7 +55,7 @@ export interface RemoteConfig {
   readonly cacheBytes?: number;
 }
 
-export interface Pageserver {
+export interface Pageserver extends Pick<WalReceiver, 'setSafekeepers'> {
   readonly rpcPort: number;
   readonly pagePort: number;
   metrics(): readonly Metric[];
@@ -181,6 +181,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
     return {
       rpcPort: rpc.port,
       pagePort: pages.port,
+      setSafekeepers: (addresses) => receiver.setSafekeepers(addresses),
       metrics: () => stateMetrics({ timelines, receiver, remote }),
       resting: {
         letGo: async () => {

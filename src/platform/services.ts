@@ -9,7 +9,6 @@ import type { WakeService } from '../api/wake.ts';
 import { wakeMethods } from '../api/wake-rpc.ts';
 import { addressesOf } from '../api/safekeeper-set.ts';
 import { LOOPBACK } from '../base/net/addresses.ts';
-import { toStrataError } from '../base/errors.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import { findProcessors, SharedProcessor } from '../base/process/processors.ts';
 import { type RpcMethod, serveRpc } from '../base/net/rpc.ts';
@@ -188,7 +187,7 @@ function createSafekeepers(
         }),
         { id: nodeId, onFailure },
       ),
-    identityOf: (timelineId) => pageserver.timelineIdentity(timelineId).catch(unlessNotFound),
+    pageserver,
     token,
     progress,
     log,
@@ -211,8 +210,4 @@ function startPageserver({ options, host, objectStoreUrl }: ServicesConfig, serv
       ...(options.cacheBytes === undefined ? {} : { cacheBytes: options.cacheBytes }),
     },
   }));
-}
-
-function unlessNotFound(error: unknown): undefined {
-  if (toStrataError(error).code !== 'not-found') throw error;
 }

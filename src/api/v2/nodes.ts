@@ -2,7 +2,7 @@
 import type { Static } from 'typebox';
 import { enumOf, list, record } from './json-schema.ts';
 import type { RouteTable } from './route.ts';
-import { count, text, time } from './values.ts';
+import { count, flag, text, time } from './values.ts';
 
 const node = record(
   {
@@ -13,7 +13,7 @@ const node = record(
     version: text,
     created_at: time,
   },
-  { endpoint_ids: list(text), free_memory_bytes: count },
+  { endpoint_ids: list(text), free_memory_bytes: count, is_spare: flag },
 );
 export type ClusterNodeStatus = Static<typeof node>;
 

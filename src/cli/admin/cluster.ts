@@ -79,7 +79,7 @@ function statusCommand(context: CliContext): Command {
       const [state, { nodes }] = await Promise.all([api.health(), api.get<NodeList>('/nodes')]);
       show(context, options, { state, nodes }, () => {
         const rows = nodes.map((node) => [
-          ...[node.name, node.address, node.state, node.version],
+          ...[node.name, node.address, node.is_spare === true ? `${node.state} (spare)` : node.state, node.version],
           node.endpoint_ids === undefined ? '' : String(node.endpoint_ids.length),
           node.free_memory_bytes === undefined ? '' : formatBytes(node.free_memory_bytes),
         ]);

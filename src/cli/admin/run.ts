@@ -14,6 +14,12 @@ interface RoleOptions extends ServiceAddress {
   readonly dataDir: string;
 }
 
+interface ControlOptions extends RoleOptions {
+  readonly httpPort: number;
+  readonly suspendTimeout: number;
+  readonly replaceSafekeeperAfter: number;
+}
+
 interface NodeOptions extends RoleOptions {
   readonly control: ServiceAddress;
   readonly joinTokenFile?: string;
@@ -25,9 +31,14 @@ interface NodeOptions extends RoleOptions {
 
 /** A role also uses up to two ports after its own. */
 const PORT_MAX = 65_533;
+/** Longer than the reboot of a host. */
+const DEFAULT_REPLACE_AFTER_SECONDS = 600;
 
 const ROLES: Readonly<Record<NodeRole, { readonly description: string; readonly port: string }>> = {
-  safekeeper: { description: 'run a safekeeper, which stores WAL; a cluster has three', port: 'port to listen on' },
+  safekeeper: {
+    description: 'run a safekeeper, which stores WAL; the first three are members, and further ones are spares',
+    port: 'port to listen on',
+  },
   pageserver: {
     description: 'run the pageserver, which stores pages; a cluster has one',
     port: 'first of two consecutive ports to listen on',
@@ -56,12 +67,22 @@ export function runCommand(environment: NodeJS.ProcessEnv, run: ClusterTools['ru
         .argParser(suspendTimeout)
         .default(DEFAULT_SUSPEND_TIMEOUT_SECONDS),
     )
+    .addOption(
+      new Option(
+        '--replace-safekeeper-after <seconds>',
+        'replace a safekeeper with a spare after it has been down this long',
+      )
+        .env('STRATA_REPLACE_SAFEKEEPER_AFTER')
+        .argParser(wholeNumber(5, 31_536_000))
+        .default(DEFAULT_REPLACE_AFTER_SECONDS),
+    )
     .addHelpText('after', helpText('run control --data-dir /var/lib/strata-control --host 10.0.0.1'))
-    .action((given: RoleOptions & { readonly httpPort: number; readonly suspendTimeout: number }) => {
+    .action((given: ControlOptions) => {
       const { dataDir, host, port, httpPort, suspendTimeout: suspendTimeoutSeconds } = given;
       if (port === httpPort) throw new CliError(`--port and --http-port are both ${port}: choose different ports`, 2);
       const state = environment['STRATA_STATE'] || undefined;
-      return run({ role: 'control', dataDir, host, port, httpPort, state, suspendTimeoutSeconds });
+      const replaceAfterSeconds = given.replaceSafekeeperAfter;
+      return run({ role: 'control', dataDir, host, port, httpPort, state, suspendTimeoutSeconds, replaceAfterSeconds });
     });
   const command = new Command('run')
     .description('run one role of a cluster in the foreground')

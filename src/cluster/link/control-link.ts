@@ -3,6 +3,7 @@ import { randomBytes, randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
+import { ChangingSafekeepers, type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import { errorTable, StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { type CallOptions, RpcConnection, type RpcMethod, type RpcReply } from '../../base/net/rpc-connection.ts';
@@ -17,8 +18,11 @@ import {
   formatAddress,
   type Heartbeat,
   HEARTBEAT_MS,
+  type HeartbeatReply,
   LINK_VERSIONS,
   MISSED_HEARTBEATS_MAX,
+  type SafekeeperGroup,
+  toSafekeeperSet,
   type Welcome,
 } from './protocol.ts';
 
@@ -62,6 +66,7 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
   #identity: Identity | undefined;
   #connection: RpcConnection | undefined;
   #offer: NodeServices | undefined;
+  #safekeepers: ChangingSafekeepers | undefined;
   #lastFailure: string | undefined;
 
   constructor(options: ControlLinkOptions) {
@@ -84,6 +89,11 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
   /** Available after the first enrollment of this data directory. It is renewed in place. */
   get identity(): Identity {
     return this.#identity!;
+  }
+
+  /** Available to agents and the pageserver after the first join. It follows membership changes. */
+  get safekeepers(): SafekeeperDirectory {
+    return this.#safekeepers!;
   }
 
   /** Undefined while the node has not joined. */
@@ -186,6 +196,7 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
       const welcome = result as Welcome;
       if (this.#closing.signal.aborted) return;
       this.#accept(welcome);
+      this.#follow(welcome.orders.safekeepers);
       this.#connection = connection;
       this.#lastFailure = undefined;
       progress(`joined the cluster as ${welcome.name}`);
@@ -209,14 +220,24 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
     const offer = this.#offer;
     const report = await offer?.report?.();
     if (offer !== this.#offer) return; // The change has sent a heartbeat of its own.
-    const heartbeat: Heartbeat = { isReady: offer !== undefined, report };
-    const { result } = await connection.call('heartbeat', heartbeat);
-    if ('credentials' in (result as object)) this.#accept(result as Enrollment);
+    const settled = [...(this.#safekeepers?.settledVersions ?? [])];
+    const heartbeat: Heartbeat = { isReady: offer !== undefined, report, settled };
+    const reply = (await connection.call('heartbeat', heartbeat)).result as HeartbeatReply;
+    if (reply.credentials !== undefined) this.#accept(reply as Enrollment);
+    this.#follow(reply.safekeepers);
+  }
+
+  #follow(group: SafekeeperGroup | undefined): void {
+    if (group === undefined) return;
+    const directory = (this.#safekeepers ??= new ChangingSafekeepers(toSafekeeperSet(group)));
+    if (group.configuration.version > directory.current.configuration.version)
+      directory.publish(toSafekeeperSet(group));
   }
 
   #request(): EnrollRequest {
     const { role, host, port, version } = this.#options;
-    return { role, host, port, version, secret: this.#file.secret, linkVersions: LINK_VERSIONS, nowMs: Date.now() };
+    const { secret, member } = this.#file;
+    return { role, host, port, version, secret, name: member?.name, linkVersions: LINK_VERSIONS, nowMs: Date.now() };
   }
 
   #accept({ name, number, credentials }: Enrollment): void {

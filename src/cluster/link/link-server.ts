@@ -9,17 +9,20 @@ import { allow, type RpcContext, type RpcMethod, type RpcServer, serveRpc } from
 import type { Identity } from '../../base/trust/identity.ts';
 import type { Issuer } from '../../base/trust/issuer.ts';
 import { db } from '../../control/state/query.ts';
+import { Settings } from '../../control/state/settings.ts';
 import type { State } from '../../control/state/state.ts';
 import { ClusterNode } from './cluster-node.ts';
 import type { CallbackRequest } from './invocations.ts';
-import { checkCompatible, decideEnrollment } from './membership.ts';
+import { checkCompatible, decideEnrollment, unknownNode } from './membership.ts';
 import {
   type Enrollment,
   type EnrollRequest,
   type Heartbeat,
   HEARTBEAT_MS,
+  type HeartbeatReply,
   type JoinRequest,
   type Orders,
+  type SafekeeperGroup,
   type Welcome,
 } from './protocol.ts';
 
@@ -44,6 +47,8 @@ interface LinkEvents {
 const RENEWAL_MS = 24 * 3600 * 1000;
 
 export class LinkServer extends EventEmitter<LinkEvents> {
+  /** Agents and the pageserver get it with the reply to each heartbeat. */
+  safekeepers: SafekeeperGroup | undefined;
   readonly #options: LinkServerOptions;
   readonly #nodes = new Map<string, ClusterNode>();
   readonly #methods: Record<string, RpcMethod>;
@@ -114,6 +119,21 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     throw new StrataError('forbidden', 'this connection has not joined the cluster');
   }
 
+  /** Removes the nodes from the cluster, in one transaction with `change`, unless that returns false. */
+  remove(nodes: readonly ClusterNode[], change: () => boolean = () => true): boolean {
+    const { state } = this.#options;
+    const isChanged = state.transaction(() => {
+      if (!change()) return false;
+      for (const { name } of nodes) state.run(db.deleteFrom('nodes').where('id', '=', name));
+      return true;
+    });
+    for (const node of isChanged ? nodes : []) {
+      this.#nodes.delete(node.name);
+      this.#declareDown(node, 'it was removed from the cluster');
+    }
+    return isChanged;
+  }
+
   async until(condition: () => boolean, signal: AbortSignal): Promise<void> {
     while (!condition()) await once(this, 'change', { signal });
   }
@@ -128,10 +148,7 @@ export class LinkServer extends EventEmitter<LinkEvents> {
   async #join(request: JoinRequest, { claims, connection }: RpcContext): Promise<Welcome> {
     const node = 'node' in claims ? this.#nodes.get(claims.node ?? '') : undefined;
     if (node?.row.secret_hash !== hashOf(request.secret) || node.row.role !== request.role) {
-      throw new StrataError(
-        'conflict',
-        `the cluster no longer knows this ${request.role}: another node has replaced it, or the metadata database was restored`,
-      );
+      throw unknownNode(request.role);
     }
     if (node.session !== undefined && node.session.incarnation !== request.incarnation) {
       throw new StrataError('unavailable', `another process is still connected as ${node.name}`);
@@ -148,7 +165,13 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     checkCompatible(request, { host, version, nowMs: Date.now() });
     const rows = this.nodes().map(({ row }) => row);
     const isConnected = (name: string): boolean => this.#nodes.get(name)!.session !== undefined;
-    const row = decideEnrollment(rows, { ...request, secretHash: hashOf(request.secret) }, isConnected, Date.now());
+    const [unusedSafekeeperId] = new Settings(state).newSafekeeperIds(1);
+    const applicant = { ...request, secretHash: hashOf(request.secret) };
+    const row = decideEnrollment(rows, applicant, {
+      isConnected,
+      unusedSafekeeperId: unusedSafekeeperId!,
+      nowMs: Date.now(),
+    });
     const known = this.#nodes.get(row.id);
     if (known !== undefined && JSON.stringify(known.row) === JSON.stringify(row)) return known;
     if (known === undefined) state.insert('nodes', row);
@@ -165,16 +188,18 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     return { name: id, number, credentials: await this.#options.issuer.credentials(role, id) };
   }
 
-  async #hear(node: ClusterNode, heartbeat: Heartbeat): Promise<Partial<Enrollment>> {
+  async #hear(node: ClusterNode, heartbeat: Heartbeat): Promise<HeartbeatReply> {
     const session = node.session!;
     const wasUp = node.state === 'up';
     node.hear(heartbeat);
     this.emit('report', node);
     if (heartbeat.isReady && !wasUp) this.emit('up', node);
     this.emit('change');
-    if (Math.abs(Date.now() - session.issuedAtMs) < RENEWAL_MS) return {};
+    const { safekeepers } = this;
+    const orders = safekeepers !== undefined && ['agent', 'pageserver'].includes(node.row.role) ? { safekeepers } : {};
+    if (Math.abs(Date.now() - session.issuedAtMs) < RENEWAL_MS) return orders;
     session.issuedAtMs = Date.now();
-    return this.#enrollmentOf(node);
+    return { ...orders, ...(await this.#enrollmentOf(node)) };
   }
 
   #tick(): void {

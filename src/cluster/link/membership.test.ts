@@ -9,7 +9,8 @@ function applicant(role: Applicant['role'], host: number, disk = `${role} ${host
 }
 
 const rows: NodeRow[] = [];
-const enroll = (each: Applicant, isConnected = false) => decideEnrollment(rows, each, () => isConnected, 0);
+const enroll = (each: Applicant, isConnected = false, unusedSafekeeperId = 4) =>
+  decideEnrollment(rows, each, { isConnected: () => isConnected, unusedSafekeeperId, nowMs: 0 });
 for (const host of [1, 2, 3]) rows.push(enroll(applicant('safekeeper', host)));
 rows.push(enroll(applicant('agent', 1)), enroll({ ...applicant('pageserver', 4), port: 1 }));
 
@@ -24,9 +25,11 @@ test('a disk keeps its name, and each role has its own numbers', () => {
   assert.equal(enroll(applicant('agent', 2, 'agent 1')).id, 'agent-1');
 });
 
-test('a safekeeper gets no id with an empty disk, and its disk serves at one address', () => {
-  assert.throws(() => enroll(applicant('safekeeper', 2, 'empty')), /safekeeper-2 joined .* another data directory/);
-  assert.throws(() => enroll(applicant('safekeeper', 9)), /a fourth safekeeper is not supported yet/);
+test('a safekeeper gets a new id with an empty disk, and its disk serves at one address', () => {
+  assert.equal(enroll(applicant('safekeeper', 2, 'empty')).id, 'safekeeper-4');
+  assert.throws(() => enroll(applicant('safekeeper', 2, 'empty'), true), /safekeeper-2 is still connected/);
+  assert.equal(enroll(applicant('safekeeper', 9), false, 7).id, 'safekeeper-7');
+  assert.throws(() => enroll({ ...applicant('safekeeper', 9), name: 'safekeeper-6' }), /no longer knows/);
   assert.throws(() => enroll(applicant('safekeeper', 9, 'safekeeper 2')), /cannot move to 10.0.0.9/);
   assert.throws(() => enroll(applicant('safekeeper', 3, 'safekeeper 2')), /cannot move to 10.0.0.3/);
 });

@@ -6,8 +6,15 @@ import { type EnrollRequest, formatAddress, LINK_VERSIONS, SAFEKEEPER_COUNT } fr
 
 const CLOCK_SKEW_MS_MAX = 60_000;
 
-export interface Applicant extends Pick<EnrollRequest, 'role' | 'host' | 'port' | 'version'> {
+export interface Applicant extends Pick<EnrollRequest, 'role' | 'host' | 'port' | 'version' | 'name'> {
   readonly secretHash: string;
+}
+
+export interface EnrollmentFacts {
+  readonly isConnected: (name: string) => boolean;
+  /** Above every id that a configuration has had. */
+  readonly unusedSafekeeperId: number;
+  readonly nowMs: number;
 }
 
 /** Throws `bad-request` when the node's release, clock or address cannot work with this control plane. */
@@ -41,19 +48,19 @@ export function checkCompatible(
 
 /**
  * The row that the applicant has from now on. A name belongs to a disk. Only a role whose disk is a cache may take
- * over the name of the node that had its address. A safekeeper never may: it would have forgotten its votes.
+ * over the name of the node that had its address. A safekeeper gets a new one: it would have forgotten its votes.
  */
 export function decideEnrollment(
   rows: readonly NodeRow[],
   applicant: Applicant,
-  isConnected: (name: string) => boolean,
-  nowMs: number,
+  { isConnected, unusedSafekeeperId, nowMs }: EnrollmentFacts,
 ): NodeRow {
   const { role, host, port, version, secretHash } = applicant;
   const address = formatAddress(applicant);
   const known = rows.find((row) => row.secret_hash === secretHash && row.role === role);
-  const resident = rows.find((row) => row.host === host && row.port === port);
-  if (known !== undefined && known === resident) return { ...known, version };
+  const residents = rows.filter((row) => row.host === host && row.port === port);
+  const resident = residents.find(({ id }) => isConnected(id)) ?? residents[0];
+  if (known !== undefined && residents.includes(known)) return { ...known, version };
   if (known !== undefined && (role === 'safekeeper' || role === 'pageserver')) {
     throw new StrataError(
       'not-implemented',
@@ -63,21 +70,26 @@ export function decideEnrollment(
   if (resident !== undefined && (known !== undefined || resident.role !== role)) {
     throw new StrataError('conflict', `${address} is the address of ${resident.id}: choose another --host or --port`);
   }
-  if (resident?.role === 'safekeeper') {
-    throw new StrataError(
-      'not-implemented',
-      `${resident.id} joined at ${address} with another data directory, and a safekeeper cannot be replaced yet: mount its disk, and check --data-dir`,
-    );
-  }
+  if (role === 'safekeeper' && applicant.name !== undefined) throw unknownNode(role); // Its WAL belongs to the old id.
   const predecessor = known ?? resident;
   if (predecessor !== undefined) {
-    if (!isConnected(predecessor.id)) return { ...predecessor, host, port, version, secret_hash: secretHash };
-    throw new StrataError('unavailable', `${predecessor.id} is still connected from ${formatAddress(predecessor)}`);
+    if (isConnected(predecessor.id)) {
+      throw new StrataError('unavailable', `${predecessor.id} is still connected from ${formatAddress(predecessor)}`);
+    }
+    if (role !== 'safekeeper') return { ...predecessor, host, port, version, secret_hash: secretHash };
   }
   const peers = rows.filter((row) => row.role === role);
   assertRoom(role, peers);
-  const number = Math.max(0, ...peers.map((row) => row.number)) + 1;
+  const isSpare = role === 'safekeeper' && peers.length >= SAFEKEEPER_COUNT;
+  const number = Math.max(isSpare ? unusedSafekeeperId : 1, ...peers.map((row) => row.number + 1));
   return { id: `${role}-${number}`, role, number, secret_hash: secretHash, host, port, version, created_at: nowMs };
+}
+
+export function unknownNode(role: Applicant['role']): StrataError {
+  const cause = 'it was replaced or removed, or the metadata database was restored';
+  const next =
+    'if "strata cluster status" shows that the cluster works without it, join again with an empty data directory';
+  return new StrataError('conflict', `the cluster no longer knows this ${role} (${cause}): ${next}`);
 }
 
 /**
@@ -96,9 +108,6 @@ function assertRoom(role: Applicant['role'], peers: readonly NodeRow[]): void {
       'not-implemented',
       `a second pageserver is not supported yet: the cluster has ${present}; to replace it, use the same address`,
     );
-  }
-  if (role === 'safekeeper' && peers.length >= SAFEKEEPER_COUNT) {
-    throw new StrataError('not-implemented', `a fourth safekeeper is not supported yet: the cluster has ${present}`);
   }
 }
 

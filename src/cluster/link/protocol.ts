@@ -5,7 +5,7 @@
  *   enroll     EnrollRequest → Enrollment      records the node; repeatable
  * With the node's own token:
  *   join       JoinRequest → Welcome           must be the first call
- *   heartbeat  Heartbeat → {credentials?}      each second, and at once after a change
+ *   heartbeat  Heartbeat → HeartbeatReply      each second, and at once after a change
  *   leave      {}                              the node has stopped its work
  *
  * The roles add their own methods, and control calls a node's services through invocations.ts.
@@ -27,6 +27,8 @@ export interface EnrollRequest extends ServiceAddress {
   readonly role: NodeRole;
   /** Random, and kept in the node's data directory. It ties the node's name to its disk. */
   readonly secret: string;
+  /** Present when the data directory has enrolled before. */
+  readonly name?: string | undefined;
   /** Of the release. */
   readonly version: string;
   readonly linkVersions: VersionRange;
@@ -77,6 +79,15 @@ export interface Heartbeat {
   readonly isReady: boolean;
   /** Depends on the role. */
   readonly report?: unknown;
+  /** During a membership change: the configuration versions that the node's proposers have settled. */
+  readonly settled?: readonly (readonly [timelineId: string, version: number])[];
+}
+
+/** The enrollment is present when the credentials are due for renewal. */
+export type HeartbeatReply = Partial<Enrollment> & Pick<Orders, 'safekeepers'>;
+
+export function toSafekeeperSet({ configuration, addresses }: SafekeeperGroup): SafekeeperSet {
+  return { configuration, addresses: new Map(addresses.map(([nodeId, address]) => [nodeId, { ...address, nodeId }])) };
 }
 
 /** The second port of a role. The port after a proxy's is left for pooled connections. */

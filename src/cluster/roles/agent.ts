@@ -19,7 +19,7 @@ import { loadNativeSockets } from '../../proxy/native/native.ts';
 import { AgentService } from '../agents/agent-service.ts';
 import type { ControlLink } from '../link/control-link.ts';
 import { type Orders, secondAddress } from '../link/protocol.ts';
-import { type Node, openNode, safekeeperDirectory } from './node.ts';
+import { type Node, openNode } from './node.ts';
 import type { RoleContext, RunningRole } from './role.ts';
 
 const QUESTION_TIMEOUT_MS = 3600_000;
@@ -73,7 +73,7 @@ async function startLocalAgent(
   orders: Orders,
   { cleanup, progress, signal }: RoleContext,
 ): Promise<LocalAgent> {
-  const { identity } = link;
+  const { identity, safekeepers } = link;
   const { pageserver: pageserverAddress, adminPassword, domain } = orders.agent!;
   const chosen = await provideInstallation(pgBinDir === undefined ? {} : { pgBinDir }, progress, signal);
   const installations = new Installations(chosen, user, directory.runDir, progress);
@@ -86,7 +86,6 @@ async function startLocalAgent(
   cleanup.add(() => removeSharedMemoryDir(sharedMemoryDir));
   const pageserver = new PageserverClient({ ...pageserverAddress, token: identity });
   cleanup.add(() => pageserver.close());
-  const safekeepers = safekeeperDirectory(orders.safekeepers!);
   const pageAddress = secondAddress('pageserver', pageserverAddress);
   const relay = await startStorageRelay({ identity, pageAddress, safekeepers, log });
   cleanup.add(() => relay.close());

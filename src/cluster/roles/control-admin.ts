@@ -2,28 +2,25 @@
 import { PassThrough } from 'node:stream';
 import { once } from 'node:events';
 import { NODE_ROLES } from '../../api/cluster-options.ts';
-import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
 import { logDirectory, type LogSource } from '../../base/disk/log-directory.ts';
 import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
-import type { Token } from '../../base/trust/credentials.ts';
 import type { PlatformAdmin } from '../../control/main.ts';
 import { processMetrics } from '../../platform/metrics.ts';
-import { listSafekeepers } from '../../platform/quorum/safekeeper-listing.ts';
 import type { ComputeTable } from '../agents/compute-table.ts';
 import { freeBytes } from '../agents/placement.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
 import { formatAddress } from '../link/protocol.ts';
+import type { ClusterSafekeepers } from '../safekeepers/cluster-safekeepers.ts';
 import type { NodeService } from './node.ts';
 import { OWN_LOG } from './role.ts';
 
 export interface ClusterAdminOptions {
   readonly link: LinkServer;
   readonly table: ComputeTable;
-  readonly safekeepers: SafekeeperDirectory;
-  readonly token: Token;
+  readonly safekeepers: ClusterSafekeepers;
   readonly logsDir: string;
   readonly version: string;
 }
@@ -31,20 +28,21 @@ export interface ClusterAdminOptions {
 const NODE_TIMEOUT_MS = 5_000;
 
 export function clusterAdmin(options: ClusterAdminOptions): PlatformAdmin {
-  const { link, table, safekeepers, token, version } = options;
-  const noChange = unsupported('changing the safekeepers');
+  const { link, safekeepers, version } = options;
   const noBackup = unsupported('"strata backup"', 'use "strata dump", or back up the bucket and the metadata database');
   const noImport = unsupported('importing a database through the API', 'use "strata import --from"');
   return {
-    listNodes: () => NODE_ROLES.flatMap((role) => link.nodes(role)).map((node) => statusOf(node, table)),
+    listNodes: () => NODE_ROLES.flatMap((role) => link.nodes(role)).map((node) => statusOf(node, options)),
     logs: clusterLogs(options),
     readMetrics: async () => {
       const read = async (node: ClusterNode) => [node.name, await askIfUp(node, (each) => each.metrics())] as const;
       return processMetrics(version, await Promise.all(link.nodes().map(read)));
     },
     safekeepers: {
-      list: () => listSafekeepers(safekeepers.current, token),
-      ...{ change: noChange, cancel: noChange, rebuild: noChange },
+      list: () => safekeepers.list(),
+      change: (change) => safekeepers.change(change),
+      cancel: () => safekeepers.cancel(),
+      rebuild: unsupported('"strata safekeepers rebuild"', 'start two of the three members with their own disks'),
     },
     backups: { begin: noBackup, get: noBackup, cancel: noBackup },
     databaseImports: { list: () => [], watch: () => () => {}, begin: noImport, receive: noImport, cancel: noImport },
@@ -58,13 +56,14 @@ export function unsupported(what: string, next?: string): () => never {
   };
 }
 
-function statusOf(node: ClusterNode, table: ComputeTable): ClusterNodeStatus {
+function statusOf(node: ClusterNode, { table, safekeepers }: ClusterAdminOptions): ClusterNodeStatus {
   const { row, name, state } = node;
   const memory = table.memoryOf(node);
   return {
     ...{ name, role: row.role, address: formatAddress(row), state, version: row.version },
     created_at: new Date(row.created_at).toISOString(),
     ...(row.role === 'agent' ? { endpoint_ids: table.endpointsOf(node) } : {}),
+    ...(safekeepers.isSpare(node) ? { is_spare: true } : {}),
     ...(memory === undefined ? {} : { free_memory_bytes: Math.max(0, freeBytes(memory)) }),
   };
 }

@@ -1,20 +1,22 @@
 /** Control's view of the storage and the agents of a cluster, put together from the parts that one machine uses. */
 import { WalSealer } from '../../agent/wal-sealer.ts';
 import type { CertificateSource } from '../../api/certificates.ts';
+import type { ControlRunOptions } from '../../api/cluster-options.ts';
 import type { ComputeSpec, Storage } from '../../api/control.ts';
 import { PageserverClient } from '../../api/pageserver.ts';
-import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import type { DiskMonitor } from '../../base/disk/disk-monitor.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { allow, type RpcMethod } from '../../base/net/rpc.ts';
 import type { Identity } from '../../base/trust/identity.ts';
 import { sealWal } from '../../compute/wal/seal.ts';
+import type { Settings } from '../../control/state/settings.ts';
 import type { State } from '../../control/state/state.ts';
 import { WalHealer } from '../../platform/quorum/wal-healer.ts';
 import { ClusterStorage } from '../../platform/storage/storage.ts';
 import { ComputeTable } from '../agents/compute-table.ts';
 import type { LinkServer } from '../link/link-server.ts';
+import { ClusterSafekeepers } from '../safekeepers/cluster-safekeepers.ts';
 import { unsupported } from './control-admin.ts';
 import type { ClusterKeys } from './control-directory.ts';
 import type { TemplateService } from './pageserver.ts';
@@ -24,7 +26,7 @@ export interface ControlParts extends Pick<ClusterKeys, 'issuer' | 'secrets'> {
   readonly link: LinkServer;
   readonly state: State;
   readonly identity: Identity;
-  readonly safekeepers: SafekeeperDirectory;
+  readonly settings: Settings;
   /** For servers that clients connect to. */
   readonly certificates: CertificateSource;
   readonly domain: string;
@@ -34,13 +36,16 @@ export interface ControlParts extends Pick<ClusterKeys, 'issuer' | 'secrets'> {
 
 /** The pageserver and all safekeepers must have enrolled. None of them has to be up. */
 export function connectStorage(
+  { replaceAfterSeconds }: ControlRunOptions,
   parts: ControlParts,
   { cleanup, progress }: RoleContext,
-): { readonly storage: Storage; readonly table: ComputeTable } {
-  const { link, state, identity: token, issuer, secrets, safekeepers, disk, log } = parts;
+): { readonly storage: Storage; readonly table: ComputeTable; readonly safekeepers: ClusterSafekeepers } {
+  const { link, state, identity: token, issuer, secrets, settings, disk, log } = parts;
   const node = link.nodes('pageserver')[0]!;
   const pageserver = new PageserverClient({ host: node.row.host, port: node.row.port, token });
   cleanup.add(() => pageserver.close());
+  const safekeepers = new ClusterSafekeepers({ link, settings, pageserver, token, replaceAfterSeconds, log });
+  cleanup.add(() => safekeepers.close());
   const closing = new AbortController();
   cleanup.add(() => closing.abort());
   const seal = (timelineId: string, signal: AbortSignal) =>
@@ -51,6 +56,12 @@ export function connectStorage(
     complete: async (spec) => ({ ...withoutAddresses(spec), tokens: await issuer.timelineTokens(spec.timelineId) }),
   });
   link.serve(agentMethods(parts, table));
+  link.on('report', (agent) => {
+    const settled = new Map(agent.session?.heartbeat?.settled);
+    for (const { timelineId } of settled.size === 0 ? [] : table.givenTo(agent)) {
+      safekeepers.settled(timelineId, settled.get(timelineId) ?? 0);
+    }
+  });
   const healer = new WalHealer({ safekeepers, pageserver, token, log });
   cleanup.add(() => healer.close());
   const storage = new ClusterStorage({
@@ -66,7 +77,7 @@ export function connectStorage(
   cleanup.add(() => storage.close());
   // The path would be read on the pageserver's host.
   storage.inspectImport = unsupported('"strata import --pgdata"', 'use "strata import --from"');
-  return { storage, table };
+  return { storage, table, safekeepers };
 }
 
 /** An agent gets tokens and certificates only for the computes that control has given to it. */

@@ -24,11 +24,11 @@ import { PG_VERSIONS } from '../../postgres/version.ts';
 import { remoteAgent } from '../agents/remote-agent.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import { LinkServer } from '../link/link-server.ts';
-import { type Orders, SAFEKEEPER_COUNT, type SafekeeperGroup, secondAddress } from '../link/protocol.ts';
+import { type Orders, SAFEKEEPER_COUNT, secondAddress } from '../link/protocol.ts';
+import { groupOf } from '../safekeepers/cluster-safekeepers.ts';
 import { clusterAdmin } from './control-admin.ts';
 import { type ClusterKeys, openClusterKeys, openMetadata } from './control-directory.ts';
 import { connectStorage, type ControlParts } from './control-storage.ts';
-import { safekeeperDirectory } from './node.ts';
 import { assertCanListen, claimRoleDirectory, type RoleContext, type RunningRole, unlessAborted } from './role.ts';
 
 export async function startControl(options: ControlRunOptions, context: RoleContext): Promise<RunningRole> {
@@ -62,9 +62,8 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
 
   const serving = (async () => {
     await waitFor(link, () => missingStorage(link), context);
-    const safekeepers = safekeeperDirectory(groupOf(link, settings));
     const domain = keys.domain ?? LOCAL_DOMAIN;
-    const parts = { link, state, identity, issuer, secrets, safekeepers, certificates, domain, disk, log };
+    const parts = { link, state, identity, issuer, secrets, settings, certificates, domain, disk, log };
     const config = controlConfig(options, link, keys.domain);
     await serve(options, { ...parts, config, dataDirectory: directory.path, logsDir: directory.logsDir }, context);
   })();
@@ -79,14 +78,14 @@ interface ServingParts extends ControlParts {
 }
 
 async function serve(options: ControlRunOptions, parts: ServingParts, context: RoleContext): Promise<void> {
-  const { link, state, identity, safekeepers, certificates, config, dataDirectory, logsDir, disk, log } = parts;
+  const { link, state, certificates, config, dataDirectory, logsDir, disk, log } = parts;
   const { version, cleanup, progress } = context;
-  const { storage, table } = connectStorage(parts, context);
+  const { storage, table, safekeepers } = connectStorage(options, parts, context);
   const { sizes, ...agent } = remoteAgent({ link, table, log });
   const control = new ControlRole({ state, dataDirectory, storage, agent, sizes, disk, config, log }, cleanup);
   cleanup.add(() => link.close()); // First, because the control role waits for its calls to the agents.
   table.follow((endpointId, timelineId) => control.adopt(endpointId, timelineId));
-  const api = control.createApi(clusterAdmin({ link, table, safekeepers, token: identity, logsDir, version }));
+  const api = control.createApi(clusterAdmin({ link, table, safekeepers, logsDir, version }));
   const tls = new TlsServer((names) => certificates.for(withLocalNames(names)));
   await listenForApi(api, { host: options.host, port: options.httpPort }, tls);
 
@@ -144,17 +143,10 @@ function ordersOf(role: NodeRole, link: LinkServer, settings: Settings, keys: Cl
   if (role === 'proxy') return {};
   const missing = missingStorage(link);
   if (missing.length > 0) throw new StrataError('unavailable', `the cluster is waiting for ${missing.join(', ')}`);
-  const safekeepers = groupOf(link, settings);
+  const safekeepers = groupOf(link, settings.safekeepers!);
   if (role === 'pageserver') return { objectStore, safekeepers };
   const { host, port } = link.nodes('pageserver')[0]!.row;
   return { safekeepers, agent: { pageserver: { host, port }, adminPassword: secrets.adminPassword, domain } };
-}
-
-function groupOf(link: LinkServer, settings: Settings): SafekeeperGroup {
-  const addresses = link
-    .nodes('safekeeper')
-    .map(({ row: { number, host, port } }) => [number, { host, port }] as const);
-  return { configuration: settings.safekeepers!, addresses };
 }
 
 /** Connection strings name a proxy that is up, if there is one. */

@@ -1,7 +1,6 @@
 /** The start of every role that joins control: checks the configuration, then opens the link. */
 import { resolve } from 'node:path';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
-import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import { logDirectory, type LogSource } from '../../base/disk/log-directory.ts';
 import { StrataError } from '../../base/errors.ts';
 import { type Metric, readCounted } from '../../base/metrics.ts';
@@ -9,7 +8,7 @@ import { isAnyAddress } from '../../base/net/addresses.ts';
 import { ControlLink, type NodeServices } from '../link/control-link.ts';
 import { decodeJoinToken, type JoinToken } from '../link/join-token.ts';
 import { type MemberFile, readNodeFile } from '../link/node-file.ts';
-import { formatAddress, type SafekeeperGroup, secondAddress, type Welcome } from '../link/protocol.ts';
+import { formatAddress, secondAddress, type Welcome } from '../link/protocol.ts';
 import { assertCanListen, claimRoleDirectory, type RoleContext, type RoleDirectory, unlessAborted } from './role.ts';
 
 export interface Node extends RoleDirectory {
@@ -54,11 +53,6 @@ export async function openNode(options: NodeRunOptions, context: RoleContext): P
       link.offer({ ...rest, services: { ...services, node } });
     },
   };
-}
-
-/** The group cannot change yet, so there is nothing to watch. */
-export function safekeeperDirectory({ configuration, addresses }: SafekeeperGroup): SafekeeperDirectory {
-  return { current: { configuration, addresses: new Map(addresses) }, watch: () => () => {}, settled: () => {} };
 }
 
 function checkMembership(

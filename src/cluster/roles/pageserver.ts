@@ -10,7 +10,7 @@ import { BRIEF_RETRY } from '../../object-store/retry.ts';
 import { runPageserver } from '../../pageserver/main.ts';
 import { verifyObjectStore } from '../../platform/storage/object-store.ts';
 import { secondAddress } from '../link/protocol.ts';
-import { type Node, openNode, safekeeperDirectory } from './node.ts';
+import { type Node, openNode } from './node.ts';
 import type { RoleContext, RunningRole } from './role.ts';
 
 /** The service `templates`. initdb runs on this host, because the pageserver imports from a directory. */
@@ -32,7 +32,7 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
     host: options.host,
     rpcPort: options.port,
     pagePort: secondAddress('pageserver', options).port,
-    safekeepers: addressesOf(safekeeperDirectory(orders.safekeepers!).current),
+    safekeepers: addressesOf(link.safekeepers.current),
     identity: link.identity,
     remote: {
       store: await openObjectStore(objectStore.url, { retry: BRIEF_RETRY }),
@@ -43,6 +43,9 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
     log,
   });
   context.cleanup.add(() => pageserver.close());
+  const follow = (): void => pageserver.setSafekeepers(addressesOf(link.safekeepers.current));
+  context.cleanup.add(link.safekeepers.watch(follow));
+  follow(); // They may have changed during the start.
   node.offer({ services: { templates: templateService(node, context) }, metrics: () => pageserver.metrics() });
   return { resting: pageserver.resting };
 }

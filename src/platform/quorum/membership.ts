@@ -5,6 +5,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { SafekeeperListing } from '../../api/control.ts';
+import type { PageserverClient } from '../../api/pageserver.ts';
 import { ChangingSafekeepers } from '../../api/safekeeper-set.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { abandonedConfiguration, type Configuration, jointConfiguration } from '../../consensus/configuration.ts';
@@ -12,8 +13,9 @@ import type { Settings } from '../../control/state/settings.ts';
 import { type ChangeWorld, finishChange } from './membership-change.ts';
 import { listSafekeepers } from './safekeeper-listing.ts';
 
-export interface MembershipOptions extends Pick<ChangeWorld, 'identityOf' | 'token' | 'log'> {
+export interface MembershipOptions extends Pick<ChangeWorld, 'token' | 'log'> {
   readonly settings: Settings;
+  readonly pageserver: Pick<PageserverClient, 'timelineIdentity'>;
 }
 
 const RETRY_MS = 2_000;
@@ -125,12 +127,12 @@ export abstract class Membership extends ChangingSafekeepers {
 
   /** Never rejects. */
   async #finish(signal: AbortSignal): Promise<void> {
-    const { log, token, identityOf } = this.#options;
+    const { log, token, pageserver } = this.#options;
     const world: ChangeWorld = {
       directory: this,
       replace: (expectedVersion, next) => this.replace(expectedVersion, next),
       settledVersion: (timelineId) => this.settledVersions.get(timelineId) ?? 0,
-      identityOf,
+      identityOf: (timelineId) => pageserver.timelineIdentity(timelineId).catch(unlessNotFound),
       token,
       log,
       progress: (done, total) => (this.#progress = { done, total }),
@@ -150,4 +152,8 @@ export abstract class Membership extends ChangingSafekeepers {
       }
     }
   }
+}
+
+function unlessNotFound(error: unknown): undefined {
+  if (toStrataError(error).code !== 'not-found') throw error;
 }

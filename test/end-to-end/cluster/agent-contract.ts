@@ -11,6 +11,7 @@ import type { Agent } from '../../../src/api/agent.ts';
 import { DEFAULT_PORTS } from '../../../src/api/cluster-options.ts';
 import type { ComputeSpec } from '../../../src/api/control.ts';
 import { PageserverClient } from '../../../src/api/pageserver.ts';
+import { ChangingSafekeepers } from '../../../src/api/safekeeper-set.ts';
 import { DiskMonitor } from '../../../src/base/disk/disk-monitor.ts';
 import { DiskReserve } from '../../../src/base/disk/disk-reserve.ts';
 import { Cleanup } from '../../../src/base/process/cleanup.ts';
@@ -19,9 +20,8 @@ import { Identity } from '../../../src/base/trust/identity.ts';
 import { AgentService } from '../../../src/cluster/agents/agent-service.ts';
 import { ComputeTable } from '../../../src/cluster/agents/compute-table.ts';
 import { remoteAgent } from '../../../src/cluster/agents/remote-agent.ts';
-import { secondAddress } from '../../../src/cluster/link/protocol.ts';
+import { secondAddress, toSafekeeperSet } from '../../../src/cluster/link/protocol.ts';
 import { openClusterKeys } from '../../../src/cluster/roles/control-directory.ts';
-import { safekeeperDirectory } from '../../../src/cluster/roles/node.ts';
 import { claimRoleDirectory } from '../../../src/cluster/roles/role.ts';
 import { findInstallation, Installations } from '../../../src/compute/process/installation.ts';
 import { makeSharedMemoryDir, removeSharedMemoryDir } from '../../../src/compute/process/shared-memory.ts';
@@ -67,7 +67,9 @@ async function checkContract(agent: Agent, local: LocalAgent, spec: ComputeSpec)
   assert.equal(computes.running(id), undefined);
 
   const first = { role: { name: 'owner', scramVerifier: '' }, databaseName: 'shop' };
-  const { catalog, ...running } = await computes.start({ ...spec, catalog: { first, passwords: [] } });
+  const { catalog, isCold, ...running } = await computes.start({ ...spec, catalog: { first, passwords: [] } });
+  assert.equal(typeof isCold, 'boolean');
+  await computeAdmin.prefetch(id, (await computeAdmin.hotPages(id))!);
   assert.deepEqual(computes.running(id), running);
   assert.deepEqual(await computes.start(spec), running);
   assert.deepEqual(await computeAdmin.catalog(id), catalog);
@@ -109,13 +111,14 @@ async function startLocalAgent(cluster: TestCluster, cleanup: Cleanup) {
   const asControl = new PageserverClient({ ...address, token: new Identity(await issuer.credentials('control')) });
   cleanup.add(async () => void (await Promise.all([pageserver.close(), asControl.close()])));
   const members = [1, 2, 3];
-  const safekeepers = safekeeperDirectory({
+  const group = toSafekeeperSet({
     configuration: { version: 1, members },
     addresses: members.map((id) => [
       id,
       { host: cluster.hosts.get(`safekeeper-${id}`).address, port: DEFAULT_PORTS.safekeeper },
     ]),
   });
+  const safekeepers = new ChangingSafekeepers(group);
   const pageAddress = secondAddress('pageserver', address);
   const relay = await startStorageRelay({ identity, pageAddress, safekeepers, log });
   cleanup.add(() => relay.close());

@@ -6,6 +6,7 @@ import { after, afterEach, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeRole } from '../../../src/api/cluster-options.ts';
 import type { EndpointResponse } from '../../../src/api/v2/endpoints.ts';
+import type { SafekeeperList } from '../../../src/api/v2/safekeepers.ts';
 import { noMinio } from '../../clients/programs.ts';
 import { testsAll } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
@@ -103,7 +104,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     }
     assert.match((await cluster.cli(['logs', 'main'])).stdout, /ready to accept connections/);
     await assert.rejects(cluster.cli(['status']), /STRATA_API_URL is set: use "strata cluster status"/);
-    await assert.rejects(cluster.cli(['safekeepers', 'add']), /not supported in a cluster yet/);
+    await assert.rejects(cluster.cli(['safekeepers', 'add']), /three member safekeepers: to add a spare/);
   });
 
   test('answers an SQL function that compares branches', { skip: isShort }, async () => {
@@ -163,7 +164,6 @@ void describe('a cluster', { skip: noMinio }, () => {
     };
     const token = async (role: NodeRole) => ({ STRATA_JOIN_TOKEN: await cluster.joinToken(role) });
     await fails('spare-1', ['run', 'agent'], {}, /has not joined a cluster/);
-    await fails('spare-1', ['run', 'safekeeper'], await token('safekeeper'), /a fourth safekeeper is not supported/);
     await fails('spare-2', ['run', 'pageserver'], await token('pageserver'), /a second pageserver is not supported/);
     await fails('control', ['start'], {}, /belongs to a role of a cluster/);
     await fails('control', ['run', 'proxy'], await token('proxy'), /belongs to the role control, not proxy/);
@@ -285,14 +285,106 @@ void describe('a cluster', { skip: noMinio }, () => {
     );
   }
 
-  test('never lets a safekeeper with an empty disk vote under its old id', () =>
-    underLoad(async () => {
-      const { realDataDir } = cluster.hosts.get('safekeeper-3');
+  const safekeepers = () => cluster.api<SafekeeperList>('GET', '/safekeepers');
+  const membersAre = (ids: string) =>
+    until(
+      `the safekeepers are ${ids}`,
+      async () => (await safekeepers()).safekeepers.map(({ id }) => id).join() === ids,
+    );
+  const diskOf = (host: string): string => cluster.hosts.get(host).realDataDir;
+
+  async function startWithEmptyDisk(host: string): Promise<void> {
+    renameSync(diskOf(host), `${diskOf(host)}.lost`);
+    await cluster.start(host, { STRATA_JOIN_TOKEN: await cluster.joinToken('safekeeper') });
+  }
+
+  async function startWithLostDisk(host: string): Promise<void> {
+    await cluster.kill(host);
+    renameSync(diskOf(host), `${diskOf(host)}.new`);
+    renameSync(`${diskOf(host)}.lost`, diskOf(host));
+    await cluster.start(host);
+  }
+
+  test('never lets a safekeeper with an empty disk vote under its old id, and replaces the old one', async () => {
+    const dev = await cluster.connectionString('dev');
+    await despiteFailovers(() => cluster.sql(dev, 'CREATE TABLE IF NOT EXISTS asleep AS SELECT 7'));
+    await cluster.cli(['endpoints', 'suspend', idOf(dev)]);
+    await underLoad(async (committing) => {
       await cluster.kill('safekeeper-3');
-      renameSync(realDataDir, `${realDataDir}.lost`);
-      const env = { STRATA_JOIN_TOKEN: await cluster.joinToken('safekeeper') };
-      const empty = cluster.spawn('safekeeper-3', ['run', 'safekeeper'], env);
-      assert.equal(await empty.exited, 1);
-      assert.match(empty.output, /safekeeper-3 joined at .* with another data directory/);
-    }));
+      await startWithEmptyDisk('safekeeper-3');
+      await membersAre('1,2,4');
+      await cluster.kill('safekeeper-1'); // Every quorum now needs the new member.
+      await committing();
+      await shows(dev, 'TABLE asleep', '7');
+      await cluster.start('safekeeper-1');
+    });
+    assert.equal(await stateOf('safekeeper-3'), undefined);
+  });
+
+  test('does not count a replaced safekeeper that returns at the address of its successor', { skip: isShort }, () =>
+    underLoad(async () => {
+      await startWithLostDisk('safekeeper-3');
+      await cluster.processes.get('safekeeper-3')!.printed(/no longer knows this safekeeper/);
+      await cluster.kill('safekeeper-1');
+      await sleep(1000);
+      const { acknowledged } = history;
+      await sleep(3000);
+      assert.equal(history.acknowledged, acknowledged);
+      await cluster.kill('safekeeper-3');
+      rmSync(diskOf('safekeeper-3'), { recursive: true });
+      renameSync(`${diskOf('safekeeper-3')}.new`, diskOf('safekeeper-3'));
+      await Promise.all([cluster.start('safekeeper-1'), cluster.start('safekeeper-3')]);
+    }),
+  );
+
+  test(
+    'replaces no safekeeper when two have the wrong disk, and continues with the right ones',
+    { skip: isShort },
+    () =>
+      underLoad(async () => {
+        const hosts = ['safekeeper-1', 'safekeeper-2'];
+        const { version } = await safekeepers();
+        for (const host of hosts) await cluster.kill(host);
+        for (const host of hosts) await startWithEmptyDisk(host);
+        await sleep(3000);
+        assert.equal((await safekeepers()).version, version);
+        assert.match((await cluster.cli(['cluster', 'status'])).stdout, /^safekeeper-6 .* up \(spare\)/m);
+        await Promise.all(hosts.map(startWithLostDisk));
+        await assert.rejects(cluster.cli(['safekeepers', 'remove', '1']), /is a member, not a spare/);
+        await cluster.cli(['safekeepers', 'remove', '5', '6']);
+        await membersAre('1,2,4');
+      }),
+  );
+
+  test('finishes the replacement of a safekeeper after control is killed', { skip: isShort }, () =>
+    underLoad(async () => {
+      await assert.rejects(cluster.cli(['safekeepers', 'replace', '1']), /no spare can replace safekeeper 1/);
+      await cluster.start('safekeeper-5');
+      await until('the spare is up', async () => (await stateOf('safekeeper-5')) === 'up');
+      await cluster.api('POST', '/safekeepers/change', { change: { kind: 'replace', ids: [1] } });
+      await cluster.kill('control');
+      await cluster.start('control', { ...REAL_HEARTBEATS, STRATA_REPLACE_SAFEKEEPER_AFTER: '10' });
+      await membersAre('2,4,5');
+      await cluster.kill('safekeeper-1');
+    }),
+  );
+
+  test(
+    'replaces a silent safekeeper with a spare, and serves everything from the new members',
+    { skip: isShort },
+    async () => {
+      await cluster.start('safekeeper-6');
+      await underLoad(async () => {
+        if (hasNamespaces) cluster.hosts.get('safekeeper-2').setCut(true);
+        else cluster.signal('safekeeper-2', 'SIGSTOP');
+        await membersAre('4,5,6');
+        await cluster.kill('safekeeper-2');
+      });
+      await cluster.sql(main, `INSERT INTO items VALUES (5, 'five')`);
+      await shows(replica, 'SELECT max(id) FROM items', '5');
+      await cluster.cli(['branches', 'create', 'replaced']);
+      const client = await cluster.connect(await cluster.connectionString('replaced'));
+      await history.check(client, history.snapshot(), 'on a new branch').finally(() => client.end());
+    },
+  );
 });

@@ -1,0 +1,51 @@
+/** When a safekeeper is replaced, and by which spare. Pure decisions; the consensus protocol keeps every choice safe. */
+import type { ServiceAddress } from '../../api/process-config.ts';
+import { type Configuration, nodesOf } from '../../consensus/configuration.ts';
+
+export interface KnownSafekeeper extends ServiceAddress {
+  readonly id: number;
+  readonly isUp: boolean;
+  /** It has been down for so long that it may be replaced. */
+  readonly isOverdue: boolean;
+}
+
+export type Repair = { readonly kind: 'replace'; readonly members: readonly number[] } | { readonly kind: 'cancel' };
+
+/** `known` has all nodes of the configuration, and the spares. */
+export function decideRepair(configuration: Configuration, known: readonly KnownSafekeeper[]): Repair | undefined {
+  const { members, newMembers } = configuration;
+  // A safekeeper whose address serves another disk is not going to return by itself.
+  const isLost = (node: KnownSafekeeper): boolean =>
+    !node.isUp && (node.isOverdue || known.some((other) => other.isUp && hasSameAddress(other, node)));
+  if (newMembers !== undefined) {
+    const newcomers = known.filter(({ id }) => newMembers.includes(id) && !members.includes(id));
+    return newcomers.some(isLost) ? { kind: 'cancel' } : undefined;
+  }
+  // Without a majority, no WAL can be copied, and only the return of a member helps.
+  const [absent, ...others] = known.filter(({ id, isUp }) => members.includes(id) && !isUp);
+  if (absent === undefined || others.length > 0 || !isLost(absent)) return undefined;
+  const next = withoutMember(configuration, known, absent.id);
+  return next && { kind: 'replace', members: next };
+}
+
+/**
+ * The members after a spare has replaced `leavingId`. Undefined if there is no spare that is up and leaves the group on
+ * as many hosts as before.
+ */
+export function withoutMember(
+  configuration: Configuration,
+  known: readonly KnownSafekeeper[],
+  leavingId: number,
+): number[] | undefined {
+  const staying = configuration.members.filter((id) => id !== leavingId);
+  const hostsOf = (ids: readonly number[]) => known.flatMap(({ id, host }) => (ids.includes(id) ? host : []));
+  const spares = known.filter(({ id, isUp }) => isUp && !nodesOf(configuration).includes(id));
+  const spare =
+    spares.find(({ host }) => !hostsOf(staying).includes(host)) ??
+    spares.find(({ host }) => hostsOf([leavingId]).includes(host));
+  return spare && [...staying, spare.id];
+}
+
+function hasSameAddress(a: ServiceAddress, b: ServiceAddress): boolean {
+  return a.host === b.host && a.port === b.port;
+}
