@@ -29,7 +29,8 @@ export interface ControlRunOptions extends ServiceAddress {
 export interface NodeRunOptions extends ServiceAddress {
   readonly role: NodeRole;
   readonly dataDir: string;
-  readonly control: ServiceAddress;
+  /** The leader and its standbys, in any order. */
+  readonly control: readonly ServiceAddress[];
   /** Only needed for the first start, and after the node's own token has expired. */
   readonly joinToken: string | undefined;
   /** For an agent. */

@@ -6,6 +6,7 @@ import { StrataError } from '../base/errors.ts';
 import { Cleanup } from '../base/process/cleanup.ts';
 import { makeRoot } from '../base/trust/certificate-authority.ts';
 import { ApiKeys } from '../control/core/api-keys.ts';
+import { PASSWORD_KEY_FILE_NAME, SecretBox } from '../control/core/secrets.ts';
 import { Settings } from '../control/state/settings.ts';
 import { openCertificates } from '../platform/host/certificates.ts';
 import { loadOrMakeSecrets } from '../platform/host/platform-directory.ts';
@@ -51,6 +52,7 @@ export async function initCluster(options: ClusterInitOptions): ReturnType<Clust
     settings.replaceSafekeepers(0, { version: 1, members });
     const apiKeyFile = join(directory.path, API_KEY_FILE_NAME);
     new ApiKeys(state, apiKeyFile, Date.now).ensureFileKey();
+    SecretBox.fromFile(join(directory.path, PASSWORD_KEY_FILE_NAME));
     (await openCertificates({ dataDirectory: directory.path, files: undefined, progress, log })).close();
     writeNodeFile(directory.path, { ...file, objectStore: { url, id: settings.get('object-store-id')! } });
     return { apiKeyFile, certificateFile: join(directory.path, 'tls', 'cert.pem') };

@@ -26,7 +26,7 @@ import type { AuditLog } from './core/audit-log.ts';
 import type { ControlConfig, ControlContext } from './core/context.ts';
 import { Lanes } from './core/lanes.ts';
 import { Operations } from './core/operations.ts';
-import { SecretBox } from './core/secrets.ts';
+import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
 import { answerQuestion } from './diff/questions.ts';
 import { DueWork } from './due-work.ts';
 import { Catalog, prepareRole } from './endpoints/catalog.ts';
@@ -50,7 +50,6 @@ import { db, lit } from './state/query.ts';
 import type { EndpointRow, OperationRow, RoleRow, State } from './state/state.ts';
 import { noteOwnChange, projectRemoval } from './usage/own-changes.ts';
 
-const PASSWORD_KEY_FILE_NAME = 'password-key';
 /** The directory may have changed meanwhile, and whoever asked is gone. */
 const IMPORT_GIVEN_UP = new StrataError(
   'unavailable',
@@ -147,7 +146,7 @@ export class Control implements WakeService {
     const secrets = SecretBox.fromFile(join(dataDirectory, PASSWORD_KEY_FILE_NAME));
     const context = { ...agent, state, audit, storage, operations, secrets, disk, config, now, log };
     const control = new Control(context, join(dataDirectory, API_KEY_FILE_NAME));
-    control.apiKeys.ensureFileKey();
+    control.apiKeys.ensureFileKey(config.hasStandbys);
     control.catalog.unsettleEarlier();
     return control;
   }

@@ -19,6 +19,8 @@ export interface TestHost {
   readonly prefix: readonly string[];
   /** Packets to and from the host disappear. Only with namespaces. */
   setCut(isCut: boolean): void;
+  /** Its packets to other hosts disappear, but not those to the test's own servers. Only with namespaces. */
+  muteTowardsHosts(): void;
 }
 
 export class TestHosts {
@@ -59,7 +61,7 @@ export class TestHosts {
       const setCut = (): never => {
         throw new Error('only a network namespace can be cut off');
       };
-      return { address, dataDir, realDataDir: dataDir, prefix: [], setCut };
+      return { address, dataDir, realDataDir: dataDir, prefix: [], setCut, muteTowardsHosts: setCut };
     }
     const [namespace, cable] = [`${this.#bridge}-${name}`, `${this.#bridge}n${number}`];
     ip(`netns add ${namespace}`);
@@ -73,6 +75,7 @@ export class TestHosts {
     return {
       ...{ address, dataDir, realDataDir: join(dataDir, name) },
       prefix: ['ip', 'netns', 'exec', namespace, ...cover],
+      muteTowardsHosts: () => ip(`-n ${namespace} route add blackhole ${this.#network}.0/25`),
       setCut: (isCut) => ip(`link set ${cable} ${isCut ? 'nomaster' : `master ${this.#bridge}`}`),
     };
   }

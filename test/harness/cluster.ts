@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { type ChildProcess, spawn } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { once } from 'node:events';
-import { chmodSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { chmodSync, cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import type { IncomingMessage } from 'node:http';
 import { request } from 'node:https';
 import { tmpdir } from 'node:os';
@@ -21,6 +21,7 @@ import { waitUntil, withoutVerification } from './platform.ts';
 import { VanillaPostgres } from './vanilla.ts';
 
 const START_TIMEOUT_MS = 240_000;
+const CONTROL_PLANES = ['control', 'control-2'];
 
 /** A starved process is silent for seconds. */
 const PATIENT = { STRATA_TEST_MISSED_HEARTBEATS: '240' };
@@ -66,7 +67,10 @@ export class TestCluster {
   readonly #root = mkdtempSync(join(tmpdir(), 'strata-cluster-'));
   readonly #metadata = new VanillaPostgres(17);
   #minio: MinioServer | undefined;
-  #httpPort = 0;
+  /** The control plane that gets API requests: `control`, or `control-2` after `addStandby`. */
+  leader = 'control';
+  /** By control plane. Each also listens on 127.0.0.1. */
+  readonly #httpPorts = new Map<string, number>();
   #metadataPort = 0;
   #env: NodeJS.ProcessEnv = {};
 
@@ -112,7 +116,11 @@ export class TestCluster {
   /** Runs a command on a host, with its data directory, its address and the credentials of S3 in the environment. */
   spawn(hostName: string, args: readonly string[], env: NodeJS.ProcessEnv = {}): HostProcess {
     const host = this.hosts.get(hostName);
-    const own = { STRATA_DATA_DIR: host.dataDir, STRATA_NODE_HOST: host.address };
+    const own = {
+      STRATA_DATA_DIR: host.dataDir,
+      STRATA_NODE_HOST: host.address,
+      STRATA_HTTP_PORT: this.#httpPorts.get(hostName)?.toString(),
+    };
     return new HostProcess(host, args, { ...this.#env, ...own, ...env });
   }
 
@@ -132,6 +140,14 @@ export class TestCluster {
   /** Resolves when the role is ready. */
   async start(name: string, env: NodeJS.ProcessEnv = {}): Promise<void> {
     await (await this.launch(name, env)).printed(/^ready$/m);
+  }
+
+  /** Gives `control-2` the files that the guide lists. */
+  addStandby(): void {
+    for (const name of ['node.json', 'secrets.json', 'password-key', 'state.json', 'api-key', 'tls']) {
+      const [from, to] = CONTROL_PLANES.map((host) => join(this.hosts.get(host).realDataDir, name));
+      cpSync(from!, to!, { recursive: true });
+    }
   }
 
   /** The computes of an agent die with it. */
@@ -155,8 +171,8 @@ export class TestCluster {
   }
 
   /** Rejects unless the status is below 300. */
-  async api<T>(method: string, path: string, body?: unknown): Promise<T> {
-    const headers = { authorization: `Bearer ${this.apiKey}`, 'content-type': 'application/json' };
+  async api<T>(method: string, path: string, body?: unknown, key = this.apiKey): Promise<T> {
+    const headers = { authorization: `Bearer ${key}`, 'content-type': 'application/json' };
     const sent = request(`https://${this.#apiAddress}/api/v2${path}`, {
       method,
       headers,
@@ -261,11 +277,11 @@ export class TestCluster {
   }
 
   get #apiAddress(): string {
-    return `${hasNamespaces ? this.hosts.get('control').address : '127.0.0.1'}:${this.#httpPort}`;
+    return `${hasNamespaces ? this.hosts.get(this.leader).address : '127.0.0.1'}:${this.#httpPorts.get(this.leader)}`;
   }
 
   #controlFile(name: string): string {
-    return readFileSync(join(this.hosts.get('control').realDataDir, name), 'utf8');
+    return readFileSync(join(this.hosts.get(this.leader).realDataDir, name), 'utf8');
   }
 
   async #start({ agents = 1, proxies = 1, initArgs = [] }: ClusterOptions): Promise<void> {
@@ -275,14 +291,13 @@ export class TestCluster {
     await this.#metadata.initdb();
     this.#metadata.write('pg_hba.conf', 'local all all trust\nhost all all samenet trust\n');
     await this.#metadata.start({ listen_addresses: outside, port: String(this.#metadataPort) });
-    this.#httpPort = await freePort();
+    for (const name of CONTROL_PLANES) this.#httpPorts.set(name, await freePort());
     this.#env = {
       AWS_ACCESS_KEY_ID: minio.credentials.accessKeyId,
       AWS_SECRET_ACCESS_KEY: minio.credentials.secretAccessKey,
-      STRATA_CONTROL_ADDRESS: this.hosts.get('control').address,
+      STRATA_CONTROL_ADDRESS: CONTROL_PLANES.map((name) => this.hosts.get(name).address).join(),
       ...(hasNamespaces ? {} : PATIENT),
       STRATA_COMPUTE_MEMORY: '2GB', // The agents share the machine's memory, so only a limit tells them apart.
-      STRATA_HTTP_PORT: String(this.#httpPort),
     };
     const init = this.spawn('control', ['cluster', 'init', '--object-store', this.objectStoreUrl(), ...initArgs], {
       STRATA_STATE: this.metadataUrl,

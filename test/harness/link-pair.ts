@@ -37,7 +37,7 @@ export async function startLinkServer() {
   /** The node's address is only recorded. */
   const dial = async (role: NodeRole, options: Partial<ControlLinkOptions> = {}): Promise<ControlLink> => {
     const link = new ControlLink({
-      ...{ role, host: LOOPBACK, port: ++lastPort, control, version: '1', progress: () => {}, log },
+      ...{ role, host: LOOPBACK, port: ++lastPort, control: [control], version: '1', progress: () => {}, log },
       ...{ directory: mkdtempSync(join(root, 'node-')), file: undefined, joinToken: await joinToken(role) },
       ...options,
     });

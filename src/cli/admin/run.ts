@@ -21,7 +21,7 @@ interface ControlOptions extends RoleOptions {
 }
 
 interface NodeOptions extends RoleOptions {
-  readonly control: ServiceAddress;
+  readonly control: readonly ServiceAddress[];
   readonly joinTokenFile?: string;
   readonly pgBinDir?: string;
   readonly computeMemory?: number;
@@ -51,7 +51,11 @@ const ROLES: Readonly<Record<NodeRole, { readonly description: string; readonly 
 };
 
 export function runCommand(environment: NodeJS.ProcessEnv, run: ClusterTools['run']): Command {
-  const control = roleCommand('control', 'run the control plane, the API and the console', 'port for the other roles')
+  const control = roleCommand(
+    'control',
+    'run the control plane, the API and the console, or stand by while another one leads',
+    'port for the other roles',
+  )
     .addOption(
       new Option('--http-port <port>', 'port for the HTTP API and the console')
         .env('STRATA_HTTP_PORT')
@@ -120,10 +124,10 @@ function roleCommand(role: NodeRole | 'control', description: string, portDescri
 function nodeCommand(role: NodeRole, environment: NodeJS.ProcessEnv, run: ClusterTools['run']): Command {
   const command = roleCommand(role, ROLES[role].description, ROLES[role].port)
     .addOption(
-      new Option('--control <host[:port]>', 'address of the control plane')
+      new Option('--control <host[:port]>', 'addresses of all control planes, separated by commas')
         .env('STRATA_CONTROL_ADDRESS')
-        .argParser(controlAddress)
-        .default(controlAddress(LOOPBACK), `${LOOPBACK}:${DEFAULT_PORTS.control}`),
+        .argParser((text) => text.split(',').map((each) => controlAddress(each.trim())))
+        .default([controlAddress(LOOPBACK)], `${LOOPBACK}:${DEFAULT_PORTS.control}`),
     )
     .addOption(
       new Option(

@@ -4,11 +4,12 @@ import { EventEmitter, once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { ChangingSafekeepers, type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
-import { errorTable, StrataError, toStrataError } from '../../base/errors.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { type CallOptions, RpcConnection, type RpcMethod, type RpcReply } from '../../base/net/rpc-connection.ts';
+import type { CallOptions, RpcConnection, RpcMethod, RpcReply } from '../../base/net/rpc-connection.ts';
 import type { TokenHolder } from '../../base/trust/credentials.ts';
 import { Identity } from '../../base/trust/identity.ts';
+import { dialLeader, isRejection, type Leader } from './dial-leader.ts';
 import { invocationMethods } from './invocations.ts';
 import type { JoinToken } from './join-token.ts';
 import { type MemberFile, writeNodeFile } from './node-file.ts';
@@ -20,7 +21,6 @@ import {
   HEARTBEAT_MS,
   type HeartbeatReply,
   LINK_VERSIONS,
-  MISSED_HEARTBEATS_MAX,
   type SafekeeperGroup,
   toSafekeeperSet,
   type Welcome,
@@ -49,9 +49,8 @@ export interface NodeServices {
 const RETRY_MS = 500;
 const CALL_TIMEOUT_MS = 60_000;
 const LEAVE_TIMEOUT_MS = 2_000;
-/** TCP waits ever longer between its attempts. After a partition, a node must be back before it is declared down. */
-const CONNECT_TIMEOUT_MS = (MISSED_HEARTBEATS_MAX * HEARTBEAT_MS) / 2;
-const PINGS = { intervalMs: HEARTBEAT_MS, missesMax: 2 * MISSED_HEARTBEATS_MAX };
+/** How often a node whose heartbeat is unanswered looks for another leader. */
+const PROBE_MS = 500;
 
 export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection] }> {
   /** Of the first join. Rejects when control has rejected the node, though the link keeps trying. */
@@ -67,6 +66,7 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
   #connection: RpcConnection | undefined;
   #offer: NodeServices | undefined;
   #safekeepers: ChangingSafekeepers | undefined;
+  #answeredAtMs = 0;
   #lastFailure: string | undefined;
 
   constructor(options: ControlLinkOptions) {
@@ -152,7 +152,9 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
     const { signal } = this.#closing;
     while (!signal.aborted) {
       try {
+        const startMs = performance.now();
         await this.#stayJoined(await this.#connect());
+        if (performance.now() - startMs > RETRY_MS) continue; // A successor may be waiting.
       } catch (error) {
         if (!signal.aborted) this.#fail(toStrataError(error));
       }
@@ -160,7 +162,7 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
     }
   }
 
-  async #connect(): Promise<RpcConnection> {
+  async #connect(): Promise<Leader> {
     const { joinToken } = this.#options;
     const connect = () => this.#dial(this.identity);
     if (this.#identity !== undefined) {
@@ -171,7 +173,7 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
         if (toStrataError(error).code !== 'unauthorized' || joinToken === undefined) throw error;
       }
     }
-    const connection = await this.#dial(joinToken!);
+    const { connection } = await this.#dial(joinToken!);
     try {
       this.#accept((await connection.call('enroll', this.#request())).result as Enrollment);
     } finally {
@@ -180,15 +182,25 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
     return connect();
   }
 
-  async #dial(token: TokenHolder): Promise<RpcConnection> {
-    const { control } = this.#options;
-    const connection = RpcConnection.open({ ...control, role: 'control', token, methods: this.#methods, pings: PINGS });
-    const timer = setTimeout(() => connection.hasReachedPeer || connection.close(), CONNECT_TIMEOUT_MS);
-    await connection.greeted.finally(() => clearTimeout(timer));
-    return connection;
+  #dial(token: TokenHolder, addresses = this.#options.control): Promise<Leader> {
+    return dialLeader(addresses, token, this.#methods);
   }
 
-  async #stayJoined(connection: RpcConnection): Promise<void> {
+  /** A leader that hangs or is cut off closes no connection. A slow one keeps its calls unless it has a successor. */
+  async #leaveForSuccessor({ address, connection }: Leader): Promise<void> {
+    const others = this.#options.control.filter((each) => each !== address);
+    while (others.length > 0 && (await sleep(PROBE_MS, true, { signal: connection.signal }).catch(() => false))) {
+      if (performance.now() - this.#answeredAtMs < 2 * HEARTBEAT_MS) continue;
+      const successor = await this.#dial(this.identity, others).catch(() => undefined);
+      successor?.connection.close();
+      if (successor !== undefined) connection.close();
+    }
+  }
+
+  async #stayJoined(leader: Leader): Promise<void> {
+    const { connection } = leader;
+    this.#answeredAtMs = performance.now();
+    void this.#leaveForSuccessor(leader);
     const { progress, log } = this.#options;
     let timer: NodeJS.Timeout | undefined;
     try {
@@ -223,6 +235,7 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
     const settled = [...(this.#safekeepers?.settledVersions ?? [])];
     const heartbeat: Heartbeat = { isReady: offer !== undefined, report, settled };
     const reply = (await connection.call('heartbeat', heartbeat)).result as HeartbeatReply;
+    this.#answeredAtMs = performance.now();
     if (reply.credentials !== undefined) this.#accept(reply as Enrollment);
     this.#follow(reply.safekeepers);
   }
@@ -255,9 +268,8 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
   #fail(error: StrataError): void {
     const { role, control, progress, log } = this.#options;
     const hint = error.code === 'unauthorized' ? `; create a new join token with "strata cluster token ${role}"` : '';
-    const text = `could not join the cluster at ${formatAddress(control)}: ${error.message}${hint}`;
-    // A peer that shows a wrong certificate is unavailable to other clients, but here it means a wrong option.
-    const isRejected = !errorTable[error.code].retry || error.message.startsWith('could not verify');
+    const text = `could not join the cluster at ${control.map(formatAddress).join(' or ')}: ${error.message}${hint}`;
+    const isRejected = isRejection(error);
     if (isRejected) this.#first.reject(new StrataError(error.code, text, { cause: error }));
     if (text === this.#lastFailure) return;
     this.#lastFailure = text;

@@ -1,11 +1,14 @@
 /** The keys in control's data directory, and the metadata database that it names. */
-import { resolve } from 'node:path';
+import { existsSync } from 'node:fs';
+import { join, resolve } from 'node:path';
 import { StrataError } from '../../base/errors.ts';
 import { CertificateAuthority } from '../../base/trust/certificate-authority.ts';
 import { Issuer } from '../../base/trust/issuer.ts';
+import { PASSWORD_KEY_FILE_NAME } from '../../control/core/secrets.ts';
+import type { PostgresLocation } from '../../control/state/leadership.ts';
 import type { State } from '../../control/state/state.ts';
 import { readSecrets, type Secrets } from '../../platform/host/platform-directory.ts';
-import { isInPostgres, openState } from '../../platform/host/state-location.ts';
+import { openState, postgresLocation } from '../../platform/host/state-location.ts';
 import { readNodeFile } from '../link/node-file.ts';
 import type { ClusterObjectStore } from '../link/protocol.ts';
 import type { RoleContext } from './role.ts';
@@ -24,6 +27,12 @@ export async function openClusterKeys(dataDir: string): Promise<ClusterKeys> {
     const next = 'check --data-dir, or run "strata cluster init"';
     throw new StrataError('bad-request', `${resolve(dataDir)} holds no initialized cluster: ${next}`);
   }
+  // A control plane would create new keys, which differ from those of the other control planes.
+  const missing = [PASSWORD_KEY_FILE_NAME, 'tls/cert.pem'].find((name) => !existsSync(join(dataDir, name)));
+  if (missing !== undefined) {
+    const next = 'copy it from another control plane or from a backup';
+    throw new StrataError('bad-request', `${resolve(dataDir, missing)} is missing: ${next}`);
+  }
   const secrets = readSecrets(dataDir);
   const issuer = new Issuer({
     secret: secrets.platformSecret,
@@ -32,16 +41,25 @@ export async function openClusterKeys(dataDir: string): Promise<ClusterKeys> {
   return { secrets, issuer, objectStore: file.objectStore, domain: file.domain };
 }
 
-/** `place`: a connection string; undefined: the one that was used last. `lost` rejects when it cannot be used. */
+/** `place`: a connection string; undefined: the one that was used last. Throws `bad-request` if there is none. */
+export function locateMetadata(
+  dataDirectory: string,
+  place: string | undefined,
+  { platformSecret }: Pick<Secrets, 'platformSecret'>,
+): PostgresLocation {
+  const location = postgresLocation({ dataDirectory, place, platformSecret });
+  if (location !== undefined) return location;
+  throw new StrataError('bad-request', 'a cluster keeps its metadata in Postgres: set STRATA_STATE to its URL');
+}
+
+/** `lost` rejects when the database can no longer be used. */
 export function openMetadata(
   dataDirectory: string,
   place: string | undefined,
   { platformSecret }: Secrets,
   { cleanup, progress }: Pick<RoleContext, 'cleanup' | 'progress'>,
 ): { readonly state: State; readonly lost: Promise<never> } {
-  if (place === 'file' || (place === undefined && !isInPostgres(dataDirectory))) {
-    throw new StrataError('bad-request', 'a cluster keeps its metadata in Postgres: set STRATA_STATE to its URL');
-  }
+  locateMetadata(dataDirectory, place, { platformSecret });
   const lost = Promise.withResolvers<never>();
   lost.promise.catch(() => {}); // The caller may not be waiting for it yet.
   const state = openState({

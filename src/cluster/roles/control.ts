@@ -1,5 +1,5 @@
 /**
- * `strata run control`. It starts in this order: the link, the API, adoption of the computes that the agents report,
+ * `strata run control`. It starts in this order: leadership, the link, the API, adoption of the agents' computes,
  * recovery of interrupted operations, and then wakes. Its stop leaves every other role running.
  */
 import { type ControlRunOptions, DEFAULT_PORTS, type NodeRole } from '../../api/cluster-options.ts';
@@ -27,7 +27,8 @@ import { LinkServer } from '../link/link-server.ts';
 import { type Orders, SAFEKEEPER_COUNT, secondAddress } from '../link/protocol.ts';
 import { groupOf } from '../safekeepers/cluster-safekeepers.ts';
 import { clusterAdmin } from './control-admin.ts';
-import { type ClusterKeys, openClusterKeys, openMetadata } from './control-directory.ts';
+import { type ClusterKeys, locateMetadata, openClusterKeys, openMetadata } from './control-directory.ts';
+import { keepLeading, standBy } from './control-leadership.ts';
 import { connectStorage, type ControlParts } from './control-storage.ts';
 import { assertCanListen, claimRoleDirectory, type RoleContext, type RunningRole, unlessAborted } from './role.ts';
 
@@ -38,8 +39,6 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   const { directory, log } = await claimRoleDirectory(options.dataDir, 'control', context);
   await assertCanListen(options);
   await assertCanListen({ host: LOOPBACK, port: options.httpPort }, '--http-port');
-  const { state, lost } = openMetadata(directory.path, options.state, secrets, context);
-  const settings = new Settings(state);
   const disk = new DiskMonitor([directory.path], new DiskReserve(directory.path), log);
   disk.start();
   cleanup.add(() => disk.close());
@@ -52,12 +51,18 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   };
   cleanup.add(keepFresh(identity.token, renew, log));
 
+  const location = locateMetadata(directory.path, options.state, secrets);
+  await standBy(location, context);
+  const { state, lost } = openMetadata(directory.path, options.state, secrets, context);
+  const settings = new Settings(state);
   const ordersFor = (role: NodeRole): Orders => ordersOf(role, link, settings, keys);
   const { host, port } = options;
   const link: LinkServer = new LinkServer({ host, port, state, issuer, identity, version, ordersFor, log });
   link.serve(generationMethods(settings));
   await link.listen();
   cleanup.add(() => link.close());
+  const failed = Promise.race([lost, keepLeading(location, { state, link }, context)]);
+  failed.catch(() => {}); // It is awaited below.
   await notifyReady(); // The other roles can be started now, and this one waits for them.
 
   const serving = (async () => {
@@ -67,8 +72,8 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
     const config = controlConfig(options, link, keys.domain);
     await serve(options, { ...parts, config, dataDirectory: directory.path, logsDir: directory.logsDir }, context);
   })();
-  await Promise.race([unlessAborted(serving, context.signal), lost]);
-  return { failed: lost };
+  await Promise.race([unlessAborted(serving, context.signal), failed]);
+  return { failed };
 }
 
 interface ServingParts extends ControlParts {
@@ -164,6 +169,7 @@ function controlConfig(options: ControlRunOptions, link: LinkServer, domain: str
     },
     hasEndpointAddresses: false,
     hasEndpointNames: domain !== undefined,
+    hasStandbys: true,
     pooledPort: undefined,
     domain: domain ?? LOCAL_DOMAIN,
     defaultPgVersion: DEFAULT_PG_VERSION,

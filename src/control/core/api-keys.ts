@@ -34,11 +34,14 @@ export class ApiKeys {
   /**
    * Makes sure that the file holds a key that works. A missing file gets a new key beside those that clients have: they go on, and whoever knows that a key
    * was lost revokes it. A key in the file that the state does not know (a new state beside an old file) is taken up.
+   *
+   * `mayBeRevoked`: another control plane may have revoked that key, so it is replaced instead.
    */
-  ensureFileKey(): void {
+  ensureFileKey(mayBeRevoked = false): void {
     const kept = this.#keyInFile();
-    if (kept === undefined) this.#renewFile();
-    else if (this.#find(kept) === undefined) this.#insert(FILE_KEY_NAME, kept);
+    if (kept !== undefined && this.#find(kept) !== undefined) return;
+    if (kept === undefined || mayBeRevoked) this.#renewFile();
+    else this.#insert(FILE_KEY_NAME, kept);
   }
 
   /** The newest first. */

@@ -21,6 +21,8 @@ export interface ControlConfig {
   readonly domain: string;
   /** Those names resolve to the proxies, so connection strings use them. */
   readonly hasEndpointNames?: boolean;
+  /** Other control planes may use the metadata between two runs of this one. */
+  readonly hasStandbys?: boolean;
   readonly defaultPgVersion: number;
   /** The majors that there are binaries for. */
   readonly availablePgVersions: readonly number[];

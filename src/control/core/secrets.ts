@@ -13,6 +13,8 @@ import { StrataError } from '../../base/errors.ts';
 import { saslprep } from '../../postgres/auth/saslprep.ts';
 
 const SEAL_VERSION = 1;
+export const PASSWORD_KEY_FILE_NAME = 'password-key';
+
 const KEY_SIZE = 32;
 const NONCE_SIZE = 12;
 const TAG_SIZE = 16;

@@ -16,7 +16,7 @@ import { connectionOf } from '../../pg-tools/raw-query.ts';
 import type { ConnectionParameters } from '../../pg-tools/source/connection-parameters.ts';
 import { openSession } from '../../pg-tools/source/source-session.ts';
 import { CommitCount } from './commit-count.ts';
-import { STATEMENTS_MAX } from './state-database.ts';
+import { STATE_LOCK, STATEMENTS_MAX } from './state-database.ts';
 
 export interface ThreadData {
   readonly port: MessagePort;
@@ -66,8 +66,6 @@ const AWAY_MAX_MS = 60_000;
 const RETRY_MS = 100;
 const NOTHING: Answer = { rows: [], count: 0 };
 
-/** Several platforms may use one database, each with a schema of its own in `search_path`. */
-const LOCK = `hashtextextended('strata state in ' || current_schema(), 0)`;
 /** No table of another schema is taken for one of ours. The session lasts, whatever the server has for others; it ends soon when this machine is gone. */
 const SETTINGS = `
   SELECT set_config('search_path', quote_ident(current_schema()), false);
@@ -347,7 +345,7 @@ class StateSession {
   async #lock(client: Client): Promise<void> {
     const deadline = performance.now() + LOCK_WAIT_MS;
     for (;;) {
-      const asked = `SELECT pg_try_advisory_lock(${LOCK}) AS has_lock, current_schema() AS schema, pg_backend_pid() AS process_id`;
+      const asked = `SELECT pg_try_advisory_lock(${STATE_LOCK}) AS has_lock, current_schema() AS schema, pg_backend_pid() AS process_id`;
       const { rows } = await client.query<{ has_lock: boolean; schema: string | null; process_id: number }>(asked);
       const { has_lock: hasLock, schema, process_id: processId } = rows[0]!;
       if (schema === null) throw new Error('no schema in search_path exists');

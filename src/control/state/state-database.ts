@@ -35,3 +35,6 @@ export interface StateDatabase {
   onFullDisk?(freeSpace: () => boolean): void;
   close(): void;
 }
+
+/** The key of the advisory lock in Postgres. Several platforms may use one database, each with its own schema. */
+export const STATE_LOCK = `hashtextextended('strata state in ' || current_schema(), 0)`;

@@ -11,6 +11,7 @@ import { existsSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { fsyncDirectory, writeFileDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
+import type { PostgresLocation } from '../../control/state/leadership.ts';
 import { MIGRATIONS } from '../../control/state/migrations.ts';
 import { withDefaults } from '../../pg-tools/source/connection-defaults.ts';
 import { readConnectionString } from '../../pg-tools/source/connection-string.ts';
@@ -67,6 +68,20 @@ export function openState(options: StateOptions): State {
   return State.open(path);
 }
 
+/** Undefined if the metadata is in a file. */
+export function postgresLocation({
+  dataDirectory,
+  place = readLocation(dataDirectory),
+  platformSecret,
+}: Pick<StateOptions, 'dataDirectory' | 'place' | 'platformSecret'>): PostgresLocation | undefined {
+  if (place === undefined || place === IN_FILE) return undefined;
+  return {
+    parameters: parametersOf(place),
+    platform: createHash('sha256').update('state').update(platformSecret).digest('hex'),
+    commitCountPath: join(dataDirectory, COMMIT_COUNT_FILE_NAME),
+  };
+}
+
 function openPostgres(
   options: StateOptions,
   place: string,
@@ -77,8 +92,7 @@ function openPostgres(
   if (!isLeaving) postgresCheck.assertOptions();
   const path = join(dataDirectory, STATE_FILE_NAME);
   const isMove = before === undefined && existsSync(path);
-  const platform = createHash('sha256').update('state').update(options.platformSecret).digest('hex');
-  const commitCountPath = join(dataDirectory, COMMIT_COUNT_FILE_NAME);
+  const { parameters, platform, commitCountPath } = postgresLocation({ ...options, place })!;
   const check = (found: Holder, name: string): void => {
     const isOurs = found.platform === '' || found.platform === platform;
     const refusal = !isOurs
@@ -88,7 +102,7 @@ function openPostgres(
         : refusalToGoOn(found, place, before, commitCountPath);
     if (refusal !== undefined) throw new StrataError('conflict', `${name} ${refusal}`);
   };
-  const database = new PostgresDatabase({ parameters: parametersOf(place), onLost, check, commitCountPath });
+  const database = new PostgresDatabase({ parameters, onLost, check, commitCountPath });
   try {
     if (isMove) {
       progress(`moving the metadata database to ${database.name}`);

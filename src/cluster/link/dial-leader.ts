@@ -1,0 +1,44 @@
+/** Finds the leader among the control planes. A standby opens no port, so the first one that answers is the leader. */
+import type { ServiceAddress } from '../../api/process-config.ts';
+import { errorTable, type StrataError, toStrataError } from '../../base/errors.ts';
+import { RpcConnection, type RpcMethod } from '../../base/net/rpc-connection.ts';
+import type { TokenHolder } from '../../base/trust/credentials.ts';
+import { HEARTBEAT_MS, MISSED_HEARTBEATS_MAX } from './protocol.ts';
+
+export interface Leader {
+  readonly address: ServiceAddress;
+  readonly connection: RpcConnection;
+}
+
+/** TCP waits ever longer between its attempts. After a partition, a node must be back before it is declared down. */
+const CONNECT_TIMEOUT_MS = (MISSED_HEARTBEATS_MAX * HEARTBEAT_MS) / 2;
+const PINGS = { intervalMs: HEARTBEAT_MS, missesMax: 2 * MISSED_HEARTBEATS_MAX };
+
+export async function dialLeader(
+  addresses: readonly ServiceAddress[],
+  token: TokenHolder,
+  methods: Readonly<Record<string, RpcMethod>>,
+): Promise<Leader> {
+  const candidates = addresses.map((address) => ({
+    address,
+    connection: RpcConnection.open({ ...address, role: 'control', token, methods, pings: PINGS }),
+  }));
+  const timer = setTimeout(() => {
+    for (const { connection } of candidates) if (!connection.hasReachedPeer) connection.close();
+  }, CONNECT_TIMEOUT_MS);
+  try {
+    const leader = await Promise.any(candidates.map((each) => each.connection.greeted.then(() => each)));
+    for (const other of candidates) if (other !== leader) other.connection.close();
+    return leader;
+  } catch (failure) {
+    const errors = (failure as AggregateError).errors.map((error) => toStrataError(error));
+    throw errors.find(isRejection) ?? errors[0]!;
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+/** A peer that shows a wrong certificate is unavailable to other clients, but here it means a wrong option. */
+export function isRejection({ code, message }: StrataError): boolean {
+  return !errorTable[code].retry || message.startsWith('could not verify');
+}

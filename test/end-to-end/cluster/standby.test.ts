@@ -1,0 +1,111 @@
+/** Two control planes take turns. The tests build on each other. */
+import assert from 'node:assert/strict';
+import { after, afterEach, before, describe, test, type TestContext } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { noMinio } from '../../clients/programs.ts';
+import { testsAll } from '../../extent.ts';
+import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
+import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
+import { hasNamespaces } from '../../harness/cluster-hosts.ts';
+import { waitUntil } from '../../harness/platform.ts';
+
+const START_TIME = 'SELECT pg_postmaster_start_time()::text';
+const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
+const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
+
+void describe('a standby control plane', { skip: noMinio || isShort }, () => {
+  let cluster: TestCluster;
+  let main: string;
+  let standby = 'control-2';
+  let branchCount = 0;
+  const history = new History();
+  const startStandby = async () => (await cluster.launch(standby, REAL_HEARTBEATS)).printed(/standing by/);
+
+  before(async () => {
+    cluster = await TestCluster.start();
+    main = await cluster.connectionString();
+    await prepare(() => cluster.connect(main));
+    cluster.addStandby();
+    await startStandby();
+  });
+  afterEach((context) => {
+    if ('passed' in context && context.passed === false) console.error(cluster.logs());
+  });
+  after(() => cluster.destroy());
+
+  /** The awake endpoint must keep its Postgres and its commits, and a suspended one must wake. */
+  async function failOver(context: TestContext, lose: (name: string) => unknown, restore?: (name: string) => unknown) {
+    const name = `b${++branchCount}`;
+    await cluster.cli(['branches', 'create', name]);
+    const asleep = await cluster.connectionString(name);
+    await cluster.cli(['endpoints', 'suspend', /ep-[a-z0-9-]+/.exec(asleep)![0]]);
+    const startedAt = await cluster.sql(main, START_TIME);
+    const writers = startWriters(() => cluster.connect(main), history, generator(branchCount));
+    const { acknowledged } = history;
+    const old = cluster.leader;
+    try {
+      const startMs = performance.now();
+      await lose(old);
+      await waitUntil(() => cluster.sql(asleep, 'SELECT 1').then(Boolean, () => false), 'the endpoint wakes', 120_000);
+      context.diagnostic(`${Math.round(performance.now() - startMs)} ms to the next wake`);
+      await cluster.processes.get(standby)!.printed(/^ready$/m);
+      [cluster.leader, standby] = [standby, old];
+      await restore?.(old);
+      await cluster.processes.get(old)!.exited;
+    } finally {
+      await writers.stop();
+    }
+    assert(history.acknowledged > acknowledged);
+    assert.equal(await cluster.sql(main, START_TIME), startedAt);
+    assert.equal(await cluster.connectionString(), main);
+    const client = await cluster.connect(main);
+    await history.check(client, history.snapshot(), 'after the failover').finally(() => client.end());
+    const { output } = cluster.processes.get(old)!;
+    await startStandby();
+    return output;
+  }
+
+  test('leaves an idle leader alone, also when the metadata database drops all sessions', async () => {
+    await cluster.sql(
+      cluster.metadataUrl,
+      `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name LIKE 'strata%'`,
+    );
+    await sleep(8000);
+    assert.doesNotMatch(cluster.processes.get(standby)!.output, /^ready$/m);
+    assert((await cluster.nodes()).every(({ state }) => state === 'up'));
+  });
+
+  test('takes over when the leader is killed, and does not accept a key that the leader has revoked', async (context) => {
+    const revoked = cluster.apiKey;
+    const [key] = await cluster.api<{ id: number }[]>('GET', '/api_keys');
+    await cluster.api('DELETE', `/api_keys/${key!.id}`);
+    await failOver(context, (name) => cluster.kill(name));
+    await assert.rejects(cluster.api('GET', '/projects', undefined, revoked), /401/);
+  });
+
+  test('takes over when the leader stops', async (context) => {
+    await failOver(context, async (name) => assert.equal(await cluster.stop(name), 0));
+  });
+
+  test('takes over when the leader hangs, and the old leader exits when it continues', async (context) => {
+    const output = await failOver(
+      context,
+      (name) => cluster.signal(name, 'SIGSTOP'),
+      (name) => cluster.signal(name, 'SIGCONT'),
+    );
+    assert.match(output, /in use by the platform on/);
+  });
+
+  test('takes over when the host of the leader is cut off', { skip: noNamespaces }, async (context) => {
+    await failOver(
+      context,
+      (name) => cluster.hosts.get(name).setCut(true),
+      (name) => cluster.hosts.get(name).setCut(false),
+    );
+  });
+
+  test('takes over when the leader reaches only the metadata database', { skip: noNamespaces }, async (context) => {
+    const output = await failOver(context, (name) => cluster.hosts.get(name).muteTowardsHosts());
+    assert.match(output, /reaches only 0 of 6 hosts/);
+  });
+});
