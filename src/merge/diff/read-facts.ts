@@ -26,6 +26,8 @@ const OPTIONS = `SELECT json_build_object('id', id, 'options', ARRAY(SELECT unne
 /** pg-delta knows stored ones alone. Of a virtual column the expression ends so. */
 const VIRTUAL = ' /* virtual */';
 
+const FIRST_NORMAL_OID = 16384;
+
 /** In the queries of pg-delta: what they have, and what is asked in its place. */
 const MENDED: readonly (readonly [string, string])[] = [
   [
@@ -38,6 +40,10 @@ const MENDED: readonly (readonly [string, string])[] = [
     `THEN COALESCE((SELECT rngtypid FROM pg_range WHERE rngmultitypid = tt.typelem), tt.typelem)
       ELSE COALESCE((SELECT rngtypid FROM pg_range WHERE rngmultitypid = tt.oid), tt.oid) END`,
   ],
+  // Built-in objects are not facts. Resolving their dependencies takes longer than reading a small schema.
+  ["WHERE d.deptype IN ('n', 'a')", `WHERE d.deptype IN ('n', 'a') AND d.objid >= ${FIRST_NORMAL_OID}`],
+  ["WHERE pp.prokind IN ('f','p','a','w')", `WHERE pp.oid >= ${FIRST_NORMAL_OID}`],
+  ['cln.oid = cl.collnamespace', `cln.oid = cl.collnamespace AND cl.oid >= ${FIRST_NORMAL_OID}`],
 ];
 
 /** Of a statement that pg-delta has made of these facts. */
