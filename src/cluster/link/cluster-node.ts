@@ -21,6 +21,7 @@ export class ClusterNode {
   readonly invocations = new Invocations(() => this.#connected());
   #session: NodeSession | undefined;
   #missCount = 0;
+  #silentTicks = Infinity;
   #wasHeard = false;
   #changed = Promise.withResolvers<void>();
 
@@ -48,6 +49,11 @@ export class ClusterNode {
     return this.#wasHeard;
   }
 
+  /** Unlike missed heartbeats, these also count while control hears no node at all. */
+  get silentTicks(): number {
+    return this.#silentTicks;
+  }
+
   attach(session: NodeSession): void {
     const { connection } = session;
     this.#detach();
@@ -67,6 +73,7 @@ export class ClusterNode {
 
   /** Returns whether the node is down from this tick on. */
   tick(wasAnyHeard: boolean): boolean {
+    this.#silentTicks = this.#wasHeard ? 0 : this.#silentTicks + 1;
     if (this.state === 'down') return false;
     this.#missCount = countMisses(this.#missCount, this.#wasHeard, wasAnyHeard);
     this.#wasHeard = false;

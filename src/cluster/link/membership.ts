@@ -12,7 +12,7 @@ export interface Applicant extends Pick<EnrollRequest, 'role' | 'host' | 'port' 
 
 export interface EnrollmentFacts {
   readonly isConnected: (name: string) => boolean;
-  /** Above every id that a configuration has had. */
+  /** Above every id of a member, and of a safekeeper that was removed. */
   readonly unusedSafekeeperId: number;
   readonly nowMs: number;
 }

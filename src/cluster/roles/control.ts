@@ -52,8 +52,8 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   cleanup.add(keepFresh(identity.token, renew, log));
 
   const location = locateMetadata(directory.path, options.state, secrets);
-  await standBy(location, context);
-  const { state, lost } = openMetadata(directory.path, options.state, secrets, context);
+  const open = () => openMetadata(directory.path, options.state, secrets, context);
+  const { state, lost } = await standBy(location, open, context);
   const settings = new Settings(state);
   const ordersFor = (role: NodeRole): Orders => ordersOf(role, link, settings, keys);
   const { host, port } = options;

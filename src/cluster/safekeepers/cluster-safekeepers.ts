@@ -55,13 +55,20 @@ export class ClusterSafekeepers extends Membership {
       throw new StrataError('bad-request', `a cluster has three member safekeepers: to add a spare, ${START_SPARE}`);
     }
     if (change.kind === 'remove') {
-      this.#options.link.remove(change.ids.map((id) => this.#spare(id)));
+      const spares = change.ids.map((id) => this.#spare(id));
+      this.#options.settings.useSafekeeperIds(change.ids);
+      this.#options.link.remove(spares);
       return configuration.members;
     }
     this.assertMembers(change.ids);
     const [id, ...others] = change.ids;
     if (id === undefined || others.length > 0) {
       throw new StrataError('bad-request', 'a cluster replaces one safekeeper at a time: specify one ID');
+    }
+    const absent = this.#absentMembers().find((other) => other !== id);
+    if (absent !== undefined) {
+      const problem = `cannot replace safekeeper ${id} while safekeeper ${absent} is down, because commits would wait`;
+      throw new StrataError('conflict', `${problem}: start or replace safekeeper ${absent} first`);
     }
     const members = withoutMember(configuration, this.#known(), id);
     if (members === undefined)
@@ -101,6 +108,11 @@ export class ClusterSafekeepers extends Membership {
     );
   }
 
+  #absentMembers(): number[] {
+    const { members } = this.current.configuration;
+    return this.#known().flatMap(({ id, isUp }) => (members.includes(id) && !isUp ? id : []));
+  }
+
   #known(): KnownSafekeeper[] {
     const { link, replaceAfterSeconds } = this.#options;
     return link.nodes('safekeeper').map((node) => {
@@ -119,11 +131,13 @@ export class ClusterSafekeepers extends Membership {
   }
 
   async #repair(): Promise<void> {
-    for (const node of this.#options.link.nodes('safekeeper')) {
-      // A node that keeps joining and then failing, for example on a broken disk, is never up.
-      this.#downMs.set(node, node.state === 'up' ? 0 : (this.#downMs.get(node) ?? 0) + HEARTBEAT_MS);
-    }
     const { configuration } = this.current;
+    // After a larger outage, the members return seconds apart, and the last one must not be overdue.
+    const hasMajority = this.#absentMembers().length < configuration.members.length / 2;
+    for (const node of this.#options.link.nodes('safekeeper')) {
+      const isCounted = hasMajority && node.state !== 'up';
+      this.#downMs.set(node, isCounted ? (this.#downMs.get(node) ?? 0) + HEARTBEAT_MS : 0);
+    }
     const repair = decideRepair(configuration, this.#known());
     if (repair?.kind === 'cancel') await this.cancel();
     if (repair?.kind !== 'replace') return;

@@ -48,7 +48,9 @@ export class Autoscaler {
   }
 
   start(): void {
-    this.#timer = setInterval(() => void this.poll(), INTERVAL_MS);
+    const failed = (error: unknown): void =>
+      this.#context.log.warn({ err: error }, 'could not list the endpoints to scale');
+    this.#timer = setInterval(() => void this.poll().catch(failed), INTERVAL_MS);
     this.#timer.unref();
   }
 

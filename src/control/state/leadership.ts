@@ -49,15 +49,16 @@ const SAMPLE = `SELECT host, commits, pid, CASE WHEN wait_event_type = 'Client' 
   FROM state_holder LEFT JOIN pg_stat_activity ON pid = (${LOCK_HOLDER}) WHERE platform = $1`;
 
 /**
- * Resolves when no other control plane leads. It also resolves at once if the database cannot be used or belongs to
- * another installation, so that opening it reports the cause.
+ * Resolves to true when no other control plane leads. Resolves to false at once if the database cannot be used or
+ * belongs to another installation, so that opening it reports the cause.
  */
-export async function awaitVacancy(options: StandbyOptions): Promise<void> {
+export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
   const { parameters, platform, silenceMs, onWaiting, signal } = options;
   const settings = `SET application_name = ${escapeLiteral(standbyName(platform))}; SET lock_timeout = '2s'`;
   const remembered = new CommitCount(options.commitCountPath);
   let client: Client | undefined;
   let last: Sample | undefined;
+  let isOurs = false;
   // Counted in polls, so that a stalled standby deposes no leader.
   let silentMs = 0;
   let graceMs = 0;
@@ -68,6 +69,7 @@ export async function awaitVacancy(options: StandbyOptions): Promise<void> {
   const isVacant = async (): Promise<boolean> => {
     client ??= await openSession(parameters, parameters['dbname']!, settings);
     const [sample] = (await within(QUERY_TIMEOUT_MS, client.query<Sample>(SAMPLE, [platform]))).rows;
+    isOurs = sample !== undefined;
     if (sample === undefined) return true;
     // With this count, the next leader rejects a database that has lost commits.
     if (Number(sample.commits) > remembered.read()) remembered.write(Number(sample.commits));
@@ -86,6 +88,7 @@ export async function awaitVacancy(options: StandbyOptions): Promise<void> {
   };
   try {
     while (!(await isVacant().catch(afterFailure))) await sleep(POLL_MS, undefined, { signal });
+    return isOurs;
   } finally {
     disconnect();
   }

@@ -16,7 +16,7 @@ import { connectionOf } from '../../pg-tools/raw-query.ts';
 import type { ConnectionParameters } from '../../pg-tools/source/connection-parameters.ts';
 import { openSession } from '../../pg-tools/source/source-session.ts';
 import { CommitCount } from './commit-count.ts';
-import { STATE_LOCK, STATEMENTS_MAX } from './state-database.ts';
+import { IN_USE, STATE_LOCK, STATEMENTS_MAX } from './state-database.ts';
 
 export interface ThreadData {
   readonly port: MessagePort;
@@ -396,7 +396,7 @@ async function readHolder(client: Client): Promise<string> {
   const { rows } = await client.query<{ host: string; process_id: string; since: string }>(sql);
   const [row] = rows;
   if (row === undefined) return 'another platform is starting to use the database';
-  return `in use by the platform on ${row.host} (process ${row.process_id}) since ${row.since} UTC: stop that platform first`;
+  return `${IN_USE} on ${row.host} (process ${row.process_id}) since ${row.since} UTC: stop that platform first`;
 }
 
 /** Rows without ORDER BY may come in another order. */

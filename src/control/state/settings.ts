@@ -79,10 +79,14 @@ export class Settings implements Generations {
     return this.#state.transaction(() => {
       if ((this.safekeepers?.version ?? 0) !== expectedVersion) return false;
       this.set('safekeepers', JSON.stringify(next));
-      const lastId = Math.max(Number(this.get('last-safekeeper-id') ?? 0), ...next.members, ...(next.newMembers ?? []));
-      this.set('last-safekeeper-id', String(lastId));
+      this.useSafekeeperIds([...next.members, ...(next.newMembers ?? [])]);
       return true;
     });
+  }
+
+  /** `newSafekeeperIds` returns only higher ids from now on. */
+  useSafekeeperIds(ids: readonly number[]): void {
+    this.set('last-safekeeper-id', String(Math.max(Number(this.get('last-safekeeper-id') ?? 0), ...ids)));
   }
 
   /** Ids that no safekeeper has ever had. */

@@ -38,3 +38,5 @@ export interface StateDatabase {
 
 /** The key of the advisory lock in Postgres. Several platforms may use one database, each with its own schema. */
 export const STATE_LOCK = `hashtextextended('strata state in ' || current_schema(), 0)`;
+/** Part of the message for a lock that another session holds. */
+export const IN_USE = 'in use by the platform';

@@ -88,13 +88,23 @@ async function finishOnce(world: ChangeWorld, found: Configuration, signal: Abor
     if (!world.replace(found.version, joint)) return;
     const { timelineIds, reachable } = await tellMembers(clients, joint);
     let done = 0;
+    let unidentified: StrataError | undefined;
     world.progress(done, timelineIds.length);
     await untilFailure(signal, clients, async (moving, fail) =>
       forEachLimited(timelineIds, CONCURRENCY, async (timelineId) => {
-        await moveTimeline(world, clients, { timelineId, joint, reachable, newcomers }, moving).catch(fail);
+        const identity = await world.identityOf(timelineId).catch((error: unknown) => toStrataError(error));
+        // A timeline that is broken in the pageserver must not keep the others from getting their copies.
+        if (identity instanceof StrataError) {
+          if (identity.code !== 'internal') fail(identity);
+          unidentified = identity;
+          return;
+        }
+        if (identity !== undefined)
+          await moveTimeline(world, clients, { identity, joint, reachable, newcomers }, moving).catch(fail);
         world.progress(++done, timelineIds.length);
       }),
     );
+    if (unidentified !== undefined) throw unidentified;
     world.replace(joint.version, finalConfiguration(joint));
   } finally {
     clients.close();
@@ -137,7 +147,7 @@ async function tellMembers(
 }
 
 interface Move {
-  readonly timelineId: string;
+  readonly identity: TimelineIdentity & { readonly hasWal: boolean };
   readonly joint: Configuration;
   /** A majority of the old members. Asking the others would cost a timeout for each timeline. */
   readonly reachable: readonly number[];
@@ -145,9 +155,8 @@ interface Move {
 }
 
 async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, signal: AbortSignal): Promise<void> {
-  const { timelineId, joint, newcomers } = move;
-  const identity = await world.identityOf(timelineId);
-  if (identity === undefined) return;
+  const { identity, joint, newcomers } = move;
+  const { timelineId } = identity;
   const without = newcomers.filter(({ timelineIds }) => !timelineIds.has(timelineId));
   const given = without.length === 0 ? undefined : await newLog(clients, identity, move);
   for (const { nodeId, incarnation } of without) {

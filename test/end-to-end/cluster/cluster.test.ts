@@ -349,9 +349,11 @@ void describe('a cluster', { skip: noMinio }, () => {
         await sleep(3000);
         assert.equal((await safekeepers()).version, version);
         assert.match((await cluster.cli(['cluster', 'status'])).stdout, /^safekeeper-6 .* up \(spare\)/m);
+        await assert.rejects(cluster.cli(['safekeepers', 'replace', '1']), /while safekeeper 2 is down/);
         await Promise.all(hosts.map(startWithLostDisk));
         await assert.rejects(cluster.cli(['safekeepers', 'remove', '1']), /is a member, not a spare/);
         await cluster.cli(['safekeepers', 'remove', '5', '6']);
+        await until('all nodes are up', async () => (await cluster.nodes()).every(({ state }) => state === 'up'));
         await membersAre('1,2,4');
       }),
   );
@@ -359,12 +361,12 @@ void describe('a cluster', { skip: noMinio }, () => {
   test('finishes the replacement of a safekeeper after control is killed', { skip: isShort }, () =>
     underLoad(async () => {
       await assert.rejects(cluster.cli(['safekeepers', 'replace', '1']), /no spare can replace safekeeper 1/);
-      await cluster.start('safekeeper-5');
-      await until('the spare is up', async () => (await stateOf('safekeeper-5')) === 'up');
+      await cluster.start('safekeeper-7');
+      await until('the spare is up', async () => (await stateOf('safekeeper-7')) === 'up');
       await cluster.api('POST', '/safekeepers/change', { change: { kind: 'replace', ids: [1] } });
       await cluster.kill('control');
       await cluster.start('control', { ...REAL_HEARTBEATS, STRATA_REPLACE_SAFEKEEPER_AFTER: '10' });
-      await membersAre('2,4,5');
+      await membersAre('2,4,7');
       await cluster.kill('safekeeper-1');
     }),
   );
@@ -373,11 +375,11 @@ void describe('a cluster', { skip: noMinio }, () => {
     'replaces a silent safekeeper with a spare, and serves everything from the new members',
     { skip: isShort },
     async () => {
-      await cluster.start('safekeeper-6');
+      await cluster.start('safekeeper-8');
       await underLoad(async () => {
         if (hasNamespaces) cluster.hosts.get('safekeeper-2').setCut(true);
         else cluster.signal('safekeeper-2', 'SIGSTOP');
-        await membersAre('4,5,6');
+        await membersAre('4,7,8');
         await cluster.kill('safekeeper-2');
       });
       await cluster.sql(main, `INSERT INTO items VALUES (5, 'five')`);

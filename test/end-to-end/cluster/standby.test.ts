@@ -94,6 +94,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
       (name) => cluster.signal(name, 'SIGCONT'),
     );
     assert.match(output, /in use by the platform on/);
+    assert.doesNotMatch(output, /^ +at /m);
   });
 
   test('takes over when the host of the leader is cut off', { skip: noNamespaces }, async (context) => {
@@ -106,6 +107,6 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
 
   test('takes over when the leader reaches only the metadata database', { skip: noNamespaces }, async (context) => {
     const output = await failOver(context, (name) => cluster.hosts.get(name).muteTowardsHosts());
-    assert.match(output, /reaches only 0 of 6 hosts/);
+    assert.match(output, /reaches only [01] of 3 safekeepers/);
   });
 });
