@@ -36,7 +36,8 @@ export class TestHosts {
     this.#root = root;
     this.outside = hasNamespaces ? `${this.#network}.254` : '127.0.0.1';
     if (!hasNamespaces) return;
-    ip(`link add ${this.#bridge} type bridge`);
+    // Without its own address, a bridge takes that of a port, and a new host would invalidate the others' ARP caches.
+    ip(`link add ${this.#bridge} address 02:00:00:00:00:01 type bridge`);
     ip(`address add ${this.outside}/24 dev ${this.#bridge}`);
     ip(`link set ${this.#bridge} up`);
   }

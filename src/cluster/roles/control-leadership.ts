@@ -53,6 +53,7 @@ export async function keepLeading(
       .filter(({ row, silentTicks }) => members.includes(row.number) && silentTicks < MISSED_HEARTBEATS_MAX - 1);
     if (reached.length > members.length / 2) hadMajority = true;
     else if (hadMajority && hasStandby) {
+      state.close(); // The standby must not wait for a shutdown that cannot reach storage.
       const problem = `this control plane reaches only ${reached.length} of ${members.length} safekeepers`;
       throw new StrataError(
         'unavailable',

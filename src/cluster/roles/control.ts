@@ -107,6 +107,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   context.signal.throwIfAborted();
   const agentOf = (endpointId: string): string | undefined => table.agentOf(endpointId)?.name;
   serveDoors(link, control.startDoors({ agentOf, issuer: parts.issuer, certificates, maySplice: true }));
+  cleanup.add(() => link.close()); // The doors and the API wait for such calls too, and a standby waits for them.
   control.start();
   log.info({ version }, 'ready');
 }

@@ -7,7 +7,6 @@ import { testsAll } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
 import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
-import { waitUntil } from '../../harness/platform.ts';
 
 const START_TIME = 'SELECT pg_postmaster_start_time()::text';
 const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
@@ -46,7 +45,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     try {
       const startMs = performance.now();
       await lose(old);
-      await waitUntil(() => cluster.sql(asleep, 'SELECT 1').then(Boolean, () => false), 'the endpoint wakes', 120_000);
+      assert.equal(await cluster.sql(asleep, 'SELECT 1'), '1'); // The proxy holds the client meanwhile.
       context.diagnostic(`${Math.round(performance.now() - startMs)} ms to the next wake`);
       await cluster.processes.get(standby)!.printed(/^ready$/m);
       [cluster.leader, standby] = [standby, old];
