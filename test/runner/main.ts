@@ -11,6 +11,7 @@ import { availableParallelism, constants, setPriority } from 'node:os';
 import { join } from 'node:path';
 import { run } from 'node:test';
 import { parseArgs } from 'node:util';
+import { buildShim } from '../../src/compute/shim/build.ts';
 import { writeBatches } from './batch.ts';
 import { Report } from './report.ts';
 import { mayRetry } from './retried.ts';
@@ -50,6 +51,8 @@ process.once('exit', () => rmSync(scratch, { recursive: true, force: true }));
 process.env['STRATA_TEST_SCRATCH'] = scratch;
 process.env['STRATA_TEST_SEED'] ??= '1';
 if (files.some((file) => tierOf(file) === 'end-to-end')) {
+  // After a change to the shim, several platforms would compile it at once, and miss their deadline for starting.
+  await buildShim(scratch);
   // The package starts faster than the sources.
   execFileSync(process.execPath, ['tools/build-package.ts'], { stdio: 'inherit' });
   process.env['STRATA_MAIN'] = 'dist/main.js';
