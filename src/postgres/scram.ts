@@ -93,7 +93,7 @@ export class ScramClient {
     const withoutProof = `c=${channel.toString('base64')},r=${nonce}`;
     const transcript = `${firstBare},${serverFirst},${withoutProof}`;
     const { clientKey, serverKey } = isPassword(this.#secret)
-      ? keysOf(pbkdf2Sync(saslprep(this.#secret), Buffer.from(salt, 'base64'), iterations, KEY_BYTES, 'sha256'))
+      ? keysOf(saltedPassword(saslprep(this.#secret), salt, iterations))
       : this.#secret;
     const proof = xor(clientKey, hmac(sha256(clientKey), transcript));
     this.#serverSignature = hmac(serverKey, transcript);
@@ -207,4 +207,15 @@ function hmac(key: Buffer, text: string): Buffer {
 
 function sha256(bytes: Buffer): Buffer {
   return createHash('sha256').update(bytes).digest();
+}
+
+/** Every wake logs in with the same password and salt, and hashing would block the agent's thread each time. */
+let lastSalted: { readonly input: string; readonly salted: Buffer } | undefined;
+
+function saltedPassword(password: string | Buffer, salt: string, iterations: number): Buffer {
+  const input = `${iterations},${salt},${sha256(Buffer.from(password)).toString('hex')}`;
+  if (lastSalted?.input !== input) {
+    lastSalted = { input, salted: pbkdf2Sync(password, Buffer.from(salt, 'base64'), iterations, KEY_BYTES, 'sha256') };
+  }
+  return lastSalted.salted;
 }

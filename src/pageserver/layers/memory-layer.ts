@@ -21,7 +21,7 @@
 import assert from 'node:assert/strict';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { WalBlock, WalRecord } from '../../postgres/wal/record.ts';
-import { compareKeys, KEY_KIND } from '../key.ts';
+import { compareKeys, KEY_KIND, makeKey } from '../key.ts';
 import type { Key, KeyRange } from '../key.ts';
 import { clearRecordLinks, needsNoPrior, RECORD_HEADER_BYTES, writeRecordHeader } from '../value.ts';
 import type { Collector, ValueSource } from './chain.ts';
@@ -174,7 +174,7 @@ export class MemoryLayer implements ValueSource {
 
   forEachKey(range: KeyRange, visit: (key: Key) => void): void {
     const keys: Key[] = [];
-    for (const row of this.#keys.sorted((fork) => compareKeys({ ...fork, blk: 0 }, range.end) < 0)) {
+    for (const row of this.#keys.sorted(forksIn(range))) {
       if (this.#keys.newestOf(row) === NONE) continue;
       const key = this.#keys.keyOf(row);
       if (compareKeys(key, range.start) >= 0 && compareKeys(key, range.end) < 0) keys.push(key);
@@ -190,14 +190,12 @@ export class MemoryLayer implements ValueSource {
 
   /** Flushed meanwhile, the layer keeps its memory for whoever is on the way. */
   *#keysWithin(arenas: readonly Arena[], range: KeyRange, floor: Lsn, lsn: Lsn): Generator<Key, undefined> {
-    const isWanted = (fork: ForkKey): boolean =>
-      compareKeys({ ...fork, blk: 0xffffffff }, range.start) >= 0 && compareKeys({ ...fork, blk: 0 }, range.end) < 0;
     const isWithin = (row: number): boolean => {
       let entry = this.#keys.newestOf(row);
       while (entry !== NONE && lsnOf(arenas, entry) > lsn) entry = olderThan(arenas, entry);
       return entry !== NONE && lsnOf(arenas, entry) > floor;
     };
-    for (const row of this.#keys.sorted(isWanted, isWithin)) {
+    for (const row of this.#keys.sorted(forksIn(range), isWithin)) {
       const key = this.#keys.keyOf(row);
       if (compareKeys(key, range.start) >= 0 && compareKeys(key, range.end) < 0) yield key;
     }
@@ -324,6 +322,12 @@ export class MemoryLayer implements ValueSource {
 
 const NO_ARENA: Arena = { bytes: Buffer.alloc(0), view: new DataView(new ArrayBuffer(0)), words: new Int32Array(0) };
 const NO_KEYS: readonly Key[] = [];
+
+function forksIn({ start, end }: KeyRange): (fork: ForkKey) => boolean {
+  return ({ kind, spc, db, rel, fork }) =>
+    compareKeys(makeKey(kind, spc, db, rel, fork, 0xffffffff), start) >= 0 &&
+    compareKeys(makeKey(kind, spc, db, rel, fork, 0), end) < 0;
+}
 
 /** How many words so many bytes take. */
 function wordsOf(bytes: number): number {
