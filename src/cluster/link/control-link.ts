@@ -111,6 +111,7 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
     Object.assign(this.#services, offer.services);
     Object.assign(this.#methods, offer.methods);
     this.#offer = offer;
+    this.#lastFailure = undefined; // A safekeeper that has started without control has not printed a rejection yet.
     this.sendHeartbeat();
   }
 
