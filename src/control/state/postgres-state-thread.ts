@@ -334,6 +334,8 @@ class StateSession {
 
   async #connect(): Promise<Client> {
     const client = await openSession(this.#parameters, this.#parameters['dbname']!, SETTINGS);
+    // After a FATAL message, the driver rejects statements although the socket may still be open.
+    client.on('error', () => connectionOf(client).stream.destroy());
     client.once('end', () => {
       if (this.#client !== client) return;
       this.#client = undefined;
