@@ -198,6 +198,7 @@ test('reads the pages of many changed rows, and not their whole table', async ()
   const pages = Number(await platform.psql(`SELECT relpages FROM pg_class WHERE relname = 'large'`, uri));
   await create('larger', '--parent', 'large');
   await platform.psql('UPDATE large SET price = 0 WHERE id <= 7000 AND id % 2 = 0', await branchUri('larger'));
+  await platform.cli(['endpoints', 'suspend', 'larger']); // It would prefetch its parent's pages during the count.
   const before = await pagesRead();
   assert.deepEqual(counts(await diff('larger')), { large: [0, 3500, 0] });
   const read = (await pagesRead()) - before;
