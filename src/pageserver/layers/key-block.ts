@@ -8,6 +8,8 @@ import type { Key } from '../key.ts';
 
 const TWO_32 = 2 ** 32;
 const HEADER_BYTES = 12;
+/** Where the block number begins in a key. */
+const BLK_AT = 14;
 const MAX_ENTRY_BYTES = 1 + KEY_SIZE_BYTES + 8 + 5 + 5 + 1;
 
 /** Sorted keys as columns of numbers: quick to compare, and small. */
@@ -33,7 +35,15 @@ export class KeyColumns {
     this.#space[i] = bytes[offset]! * TWO_32 + bytes.readUInt32BE(offset + 1);
     this.#db[i] = bytes.readUInt32BE(offset + 5);
     this.#fork[i] = bytes.readUInt32BE(offset + 9) * 256 + bytes[offset + 13]!;
-    this.#blk[i] = bytes.readUInt32BE(offset + 14);
+    this.#blk[i] = bytes.readUInt32BE(offset + BLK_AT);
+  }
+
+  /** Sets key `i` to the previous key with another block number. */
+  setBlock(i: number, blk: number): void {
+    this.#space[i] = this.#space[i - 1]!;
+    this.#db[i] = this.#db[i - 1]!;
+    this.#fork[i] = this.#fork[i - 1]!;
+    this.#blk[i] = blk;
   }
 
   get(i: number): Key {
@@ -105,6 +115,7 @@ export class KeyBlock {
     this.valueLengths = new Uint32Array(count);
 
     const key = Buffer.alloc(KEY_SIZE_BYTES);
+    const keyView = new DataView(key.buffer, key.byteOffset);
     let valueBlock = bytes.readUInt32LE(4);
     let valueOffset = bytes.readUInt32LE(8);
     let keyCount = 0;
@@ -124,9 +135,10 @@ export class KeyBlock {
       if (shared > KEY_SIZE_BYTES || (i === 0 && shared !== 0))
         throw new RangeError(`entry ${i} has an invalid shared prefix of ${shared} bytes`);
       if (shared < KEY_SIZE_BYTES) {
-        bytes.copy(key, shared, at, at + KEY_SIZE_BYTES - shared);
-        at += KEY_SIZE_BYTES - shared;
-        keys.decode(keyCount, key, 0);
+        // Usually one byte, for which a call of `copy` costs more than the rest of the entry.
+        for (let byte = shared; byte < KEY_SIZE_BYTES; byte++) key[byte] = bytes[at++]!;
+        if (shared < BLK_AT) keys.decode(keyCount, key, 0);
+        else keys.setBlock(keyCount, keyView.getUint32(BLK_AT));
         entryStart[keyCount++] = i;
         lsn = layerLsnStart + varint();
       } else {
@@ -146,8 +158,8 @@ export class KeyBlock {
       valueOffset += length;
     }
     if (at !== bytes.length) throw new RangeError(`${count} entries end at byte ${at} of ${bytes.length}`);
-    this.keys = keys.truncated(keyCount);
-    this.entryStart = entryStart.slice(0, keyCount + 1);
+    this.keys = keyCount === count ? keys : keys.truncated(keyCount);
+    this.entryStart = keyCount === count ? entryStart : entryStart.slice(0, keyCount + 1);
     this.entryStart[keyCount] = count;
   }
 

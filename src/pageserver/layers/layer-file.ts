@@ -44,8 +44,9 @@ export class LayerCache {
   tick = 0;
 
   constructor(options: LayerCacheOptions) {
-    this.blocks = new BlockCache(options.blockBytesMax * 0.75);
-    this.keyBlocks = new GenerationCache(options.blockBytesMax * 0.25);
+    this.blocks = new BlockCache(options.blockBytesMax * 0.4);
+    // The keys of 1 GB of pages take 6 MB, and decoding a key block costs several times as much as reading a page.
+    this.keyBlocks = new GenerationCache(options.blockBytesMax * 0.6);
     this.#openFilesMax = options.openFilesMax;
   }
 

@@ -75,7 +75,7 @@ export const DEFAULT_LIMITS: StoreLimits = {
   flushAgeMs: 5 * 60_000,
   memoryBytesMax: 384 * 1024 * 1024,
   frozenLayersMax: 1,
-  blockCacheBytes: 96 * 1024 * 1024,
+  blockCacheBytes: 180 * 1024 * 1024,
   pageCacheBytes: 128 * 1024 * 1024,
   openFilesMax: 512,
   collectBytesMin: 16 * 1024 * 1024,
