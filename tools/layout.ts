@@ -37,22 +37,22 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
  */
 export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   agent: ['door', '.', 'resources'],
-  api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'door', 'v2', '.', 'files', 'settings'],
+  api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'cluster', 'door', 'v2', '.', 'files', 'settings'],
   base: ['process', 'net', 'trust', 'disk', 'heap', '.'],
   cli: ['.', 'admin', 'data', 'branches', 'projects', 'shell', 'client'],
-  cluster: ['.', 'roles', 'agents', 'safekeepers', 'link'],
+  cluster: ['.', 'roles', 'agents', 'pageservers', 'safekeepers', 'link'],
   compute: ['.', 'relay', 'wal', 'timeline-credentials.ts', 'admin', 'shim', 'pgdata', 'process', 'cgroups'],
   console: [
     ...['main.tsx', 'lazy-pages.tsx', 'platform', 'settings', 'operations', 'activity', 'monitoring'],
     ...['tables', 'databases', 'compare', 'sql', 'branches', 'projects', 'connect', 'parts', '.'],
   ],
   control: [
-    ...['main.ts', 'http', 'routes', '.', 'doors', 'merge', 'diff', 'history', 'projects', 'branches'],
+    ...['main.ts', 'http', 'admin-routes', 'routes', '.', 'doors', 'merge', 'diff', 'history', 'projects', 'branches'],
     ...['scaling', 'endpoints', 'admission', 'usage', 'core', 'state'],
   ],
   merge: ['.', 'rows', 'schema', 'diff', 'core', 'testing'],
   pageserver: [
-    ...['main.ts', 'scrub', 'serve', 'verify', 'import', 'ingest', 'store'],
+    ...['main.ts', 'tenants', 'scrub', 'serve', 'verify', 'import', 'ingest', 'store'],
     ...['upkeep', 'remote', 'timeline', 'redo', 'layers', '.'],
   ],
   'pg-tools': ['restore', 'source', 'pg-dump', '.'],

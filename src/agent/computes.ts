@@ -28,7 +28,7 @@ import { type Installations, makeFolderFor } from '../compute/process/installati
 import { Questions } from '../compute/admin/questions.ts';
 import { Replica } from '../compute/replica.ts';
 import { sealWal } from '../compute/wal/seal.ts';
-import type { TimelineAccess, TimelineCredentials } from '../compute/timeline-credentials.ts';
+import type { TimelineCredentials } from '../compute/timeline-credentials.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import { replicaLagBytes } from './replica-lag.ts';
 import { MemoryMeter } from './resources/memory-meter.ts';
@@ -41,6 +41,10 @@ export interface ComputeDirectories {
   /** A short path, for Unix sockets. */
   readonly runDir: string;
   readonly logsDir: string;
+}
+
+export interface ComputeStorage extends Pick<ComputeEnvironment, 'safekeepers'> {
+  release(): void;
 }
 
 export interface LocalComputesOptions {
@@ -56,8 +60,11 @@ export interface LocalComputesOptions {
   readonly domains: readonly string[];
   /** For all computes together. Undefined: the default for this host. */
   readonly memoryLimitBytes?: number | undefined;
-  /** Other agents may run computes of the same timelines, so control decides when to seal their WAL. */
-  readonly isInCluster?: boolean;
+  /**
+   * Present in a cluster, where each project has its own storage. Other agents may run computes of the same timelines
+   * there, so control decides when to seal their WAL.
+   */
+  readonly clusterStorage?: { open(spec: ComputeSpec): Promise<ComputeStorage> };
   readonly log: Logger;
   /** Is told what takes long. */
   readonly progress?: (text: string) => void;
@@ -122,22 +129,32 @@ export class LocalComputes implements ComputeLifecycle {
     const existing = this.#computes.get(spec.endpointId);
     if (existing?.isStopping === false) return toRunning(spec.endpointId, existing);
     await existing?.exited;
-    const access = await this.#options.environment.tokens.hold(spec.timelineId, spec.tokens);
+    const { environment, clusterStorage } = this.#options;
+    const access = await environment.tokens.hold(spec.timelineId, spec.tokens);
+    let storage: ComputeStorage | undefined;
     const role = spec.readOnly ? 'replica' : 'primary';
-    const isSealedHere = !spec.isPointInTime && this.#options.isInCluster !== true;
+    const isSealedHere = !spec.isPointInTime && clusterStorage === undefined;
     const leave = (): void => {
       access.release();
+      storage?.release();
       if (isSealedHere) this.#sealer.leave(spec.timelineId, role);
     };
     if (isSealedHere) await this.#sealer.enter(spec.timelineId, role);
-    return this.#launch(spec, access, leave).catch((error: unknown) => {
+    try {
+      storage = await clusterStorage?.open(spec);
+      return await this.#launch(spec, { access, safekeepers: (storage ?? environment).safekeepers }, leave);
+    } catch (error) {
       leave();
       throw error;
-    });
+    }
   }
 
   /** Calls `exited` when a compute that has started is gone. */
-  async #launch(spec: ComputeSpec, access: TimelineAccess, exited: () => void): Promise<StartedCompute> {
+  async #launch(
+    spec: ComputeSpec,
+    own: Pick<ComputeEnvironment, 'access' | 'safekeepers'>,
+    exited: () => void,
+  ): Promise<StartedCompute> {
     const { directory, environment, installations, certificates, ownWal, log } = this.#options;
     if (spec.readOnly === undefined) await ownWal.bring(spec.timelineId);
     const cacheDir = join(directory.computesDir, spec.endpointId);
@@ -154,9 +171,9 @@ export class LocalComputes implements ComputeLifecycle {
       certificate,
       environment: {
         ...environment,
-        access,
+        ...own,
         bases: this.bases,
-        pageserver: environment.pageserver.withToken(access.read),
+        pageserver: environment.pageserver.withToken(own.access.read),
         installation: await installations.of(spec.pgVersion),
       },
       signal: this.#closing.signal,

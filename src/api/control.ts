@@ -5,6 +5,7 @@
  * Ids: projectId `adj-noun-12345678`, branchId `br-…`, endpointId `ep-…`; tenantId and timelineId are 32 lower-case hex digits.
  * Every method may reject with a StrataError; `unavailable` and `timeout` are tried again where that can help.
  */
+import type { StorageRoute } from './cluster/attachments.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { PgSettings } from './settings/endpoint-settings.ts';
 import type { RebuildDamage } from './files/rebuilt-logs.ts';
@@ -200,6 +201,8 @@ export interface ComputeSpec {
   readonly timelineId: string;
   /** Saves an agent on another host a round trip. When absent, the agent asks for them. */
   readonly tokens?: TimelineTokens;
+  /** Present in a cluster. */
+  readonly route?: StorageRoute;
   readonly pgVersion: number;
   /** Names; what the build has not is left out. */
   readonly preloadLibraries?: readonly string[];
@@ -316,6 +319,8 @@ export interface SafekeeperListing {
   readonly version: number;
   readonly safekeepers: readonly {
     readonly id: number;
+    /** Only in a cluster. */
+    readonly group?: number;
     readonly address: string;
     readonly state: 'up' | 'down';
     readonly role: 'member' | 'joining' | 'leaving';

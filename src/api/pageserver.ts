@@ -158,6 +158,23 @@ export interface ObjectStoreStatus {
   readonly failingSinceMs?: number;
 }
 
+/** Of several projects or pageservers. The generations are bounds, because each project has its own. */
+export function combinedStatus([first, ...others]: readonly ObjectStoreStatus[]): ObjectStoreStatus | undefined {
+  if (first === undefined) return undefined;
+  return others.reduce(
+    (sum, each) => ({
+      ...((each.failingSinceMs ?? Infinity) < (sum.failingSinceMs ?? Infinity) ? each : sum),
+      generation: Math.min(sum.generation, each.generation),
+      since: Math.max(sum.since, each.since),
+      isStale: sum.isStale && each.isStale,
+      pendingTimelines: sum.pendingTimelines + each.pendingTimelines,
+      pendingBytes: sum.pendingBytes + each.pendingBytes,
+      pendingDeletions: sum.pendingDeletions + each.pendingDeletions,
+    }),
+    first,
+  );
+}
+
 /** A window of a timeline's history: what came after `fromLsn`, up to `toLsn`. */
 export interface ChangesRequest {
   readonly timelineId: string;

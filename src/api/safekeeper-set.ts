@@ -18,6 +18,16 @@ export interface SafekeeperDirectory {
   settled(timelineId: string, version: number): void;
 }
 
+/** The WAL of a project is on one group of safekeepers. One machine has one group. */
+export interface SafekeeperGroups {
+  all(): readonly SafekeeperDirectory[];
+  of(timelineId: string): SafekeeperDirectory;
+}
+
+export function oneGroup(directory: SafekeeperDirectory): SafekeeperGroups {
+  return { all: () => [directory], of: () => directory };
+}
+
 /** A directory that its owner updates. */
 export class ChangingSafekeepers implements SafekeeperDirectory {
   readonly #watchers = new Set<() => void>();

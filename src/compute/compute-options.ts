@@ -72,7 +72,8 @@ export const BASEBACKUP_TIMEOUT_MS = 120_000;
 
 /** Where a standby's WAL receiver connects. */
 export function walAddresses({ relay, safekeepers }: ComputeEnvironment): readonly ServiceAddress[] {
-  return relay?.safekeeperAddresses ?? addressesOf(safekeepers.current);
+  const addresses = addressesOf(safekeepers.current);
+  return relay?.safekeeperAddresses.slice(0, addresses.length) ?? addresses;
 }
 
 export function shimEnvironment(
@@ -91,10 +92,9 @@ export function shimEnvironment(
     cacheBytes,
   } = options.environment;
   const safekeeperPorts = addressesOf(safekeepers.current).map(({ port }) => port);
-  const pages = relay?.pageAddress ?? pageAddress;
   return {
     LD_PRELOAD: shimFile,
-    STRATA_PAGESERVER: `${pages.host}:${pages.port}`,
+    STRATA_PAGESERVER: `${pageAddress.host}:${pageAddress.port}`,
     STRATA_TIMELINE: options.spec.timelineId,
     STRATA_TOKEN_FILE: join(instanceDir, 'token'),
     STRATA_PAGE_MAP: join(instanceDir, 'pages.map'),

@@ -24,7 +24,7 @@ import { SchemaBranches } from './branches/schema-branches.ts';
 import { ApiKeys } from './core/api-keys.ts';
 import type { AuditLog } from './core/audit-log.ts';
 import type { ControlConfig, ControlContext } from './core/context.ts';
-import { Lanes } from './core/lanes.ts';
+import { Lanes } from '../base/lanes.ts';
 import { Operations } from './core/operations.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
 import { answerQuestion } from './diff/questions.ts';

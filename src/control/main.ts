@@ -9,7 +9,7 @@ import type { BackupAdmin } from '../api/backups.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
 import type { SafekeeperAdmin, Storage } from '../api/control.ts';
 import type { DatabaseImportAdmin } from '../api/database-imports.ts';
-import type { ClusterNodeStatus } from '../api/v2/nodes.ts';
+import type { NodeAdmin } from '../api/cluster/node-admin.ts';
 import type { WakeService } from '../api/wake.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import type { LogSource } from '../base/disk/log-directory.ts';
@@ -49,7 +49,7 @@ export interface PlatformAdmin {
   readonly readMetrics: () => Promise<readonly Metric[]>;
   readonly logs: LogSource;
   /** Absent on one machine. */
-  readonly listNodes?: () => readonly ClusterNodeStatus[];
+  readonly nodes?: NodeAdmin;
 }
 
 const FIRST_PROJECT_NAME = 'first';

@@ -1,5 +1,6 @@
 /** A pageserver: pulls WAL from safekeepers, keeps its history by page, and serves pages at any LSN. */
 
+import type { TenantService } from '../api/cluster/attachments.ts';
 import type { PageserverProcessConfig } from '../api/process-config.ts';
 import { lockDirectory } from '../base/disk/directory-lock.ts';
 import { trimHeap } from '../base/heap/trim.ts';
@@ -27,8 +28,10 @@ import { BRIEF_RETRY } from '../object-store/retry.ts';
 import { type Generations, GenerationsClient } from '../api/generations.ts';
 import { takeDamagedFromStore, takeGeneration } from './remote/first-look.ts';
 import { Remote } from './remote/remote.ts';
-import { restoreAtStart, restoreTimeline } from './remote/restore.ts';
-import { type StoreLimits, Timelines } from './store/timelines.ts';
+import { removeUnfinished, restoreAtStart, restoreTimeline } from './remote/restore.ts';
+import { type StoreLimits, Timelines, type TimelinesOptions } from './store/timelines.ts';
+import { TenantRemotes } from './tenants/tenant-remotes.ts';
+import { Tenants } from './tenants/tenants.ts';
 import { readWalOfAny, WalReceiver } from './ingest/wal-receiver.ts';
 
 export interface PageserverConfig {
@@ -43,6 +46,8 @@ export interface PageserverConfig {
   readonly limits?: Partial<StoreLimits>;
   /** Where timelines are kept for good; without it only here. */
   readonly remote?: RemoteConfig;
+  /** Present in a cluster, where the pageserver has only the projects that control attaches. It needs `remote`. */
+  readonly cluster?: { readonly safekeeperGroupSize: number };
   /** Where a native library may lie. */
   readonly libraryDirs?: readonly string[];
   readonly log: Logger;
@@ -58,6 +63,8 @@ export interface RemoteConfig {
 export interface Pageserver extends Pick<WalReceiver, 'setSafekeepers'> {
   readonly rpcPort: number;
   readonly pagePort: number;
+  /** Present in a cluster. */
+  readonly tenants: TenantService | undefined;
   metrics(): readonly Metric[];
   /** Gives up caches and large open layers. */
   readonly resting: Resting;
@@ -98,35 +105,28 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
   try {
     const limits = config.limits ?? {};
     const compactor = new ThreadCompactor();
-    const first = config.remote === undefined ? undefined : await takeGeneration({ ...config.remote, dataDir, log });
-    const remote =
-      config.remote === undefined || first === undefined ? undefined : new Remote({ ...config.remote, ...first, log });
-    const takeDamaged = async (timelineIds: readonly string[]): Promise<void> => {
-      if (config.remote === undefined || first === undefined) return;
-      await takeDamagedFromStore({ ...config.remote, dataDir, log }, first.generation, timelineIds);
-    };
-    const timelines = await Timelines.open(dataDir, {
+    const { timelines, remote } = await openTimelines(config, {
       replay: replayValue,
       log,
       limits,
       compactor,
       lsnAt: (timeline, timeMs) => lsnAtTime(new Indexed(timeline), timeMs),
       slotLsnsOf: (timeline) => slotLsnsAt(timeline, timeline.timelineId, timeline.lastRecordLsn),
-      ...(remote === undefined || first === undefined ? {} : { remote, takeDamaged, brokenInStore: first.broken }),
       repair: (damage) => repairs.repair(damage),
     });
     const receiver = new WalReceiver({
       safekeepers,
+      groupSize: config.cluster?.safekeeperGroupSize,
       token: identity,
       timelines,
       log,
       repair: (damage) => repairs.repair(damage),
     });
-    const repairs = new Repairs({
+    const repairs: Repairs = new Repairs({
       timelines,
       ...(remote === undefined ? {} : { remote }),
       walOf: ({ tenantId, timelineId }, fromLsn, signal) =>
-        readWalOfAny(receiver.safekeepers, { token: identity, tenantId, timelineId, fromLsn, signal }),
+        readWalOfAny(receiver.safekeepersOf(timelineId), { token: identity, tenantId, timelineId, fromLsn, signal }),
       log,
     });
     timelines.repair = (damage) => repairs.repair(damage);
@@ -140,14 +140,19 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
             timelines,
             remote,
             limitBytes: config.remote?.cacheBytes ?? CACHE_BYTES,
-            restore: (timeline) => restoreTimeline({ ...restoring, remote }, timeline),
+            restore: (timeline) => restoreTimeline({ ...restoring, remote: remote.of(timeline) }, timeline),
             log,
           });
+    const tenants =
+      remote instanceof TenantRemotes
+        ? new Tenants({ dataDir, store: config.remote!.store, remotes: remote, timelines, receiver, repairs, log })
+        : undefined;
+    const methods = pageserverMethods({ timelines, receiver, log, ...(remote === undefined ? {} : { remote }) });
     const rpc = await serveRpc({
       host,
       port: config.rpcPort,
       identity,
-      methods: pageserverMethods({ timelines, receiver, log, ...(remote === undefined ? {} : { remote }) }),
+      methods: tenants?.guard(methods) ?? methods,
       onError: (method, error) => {
         if (error.code === 'internal') log.error({ method, err: error }, 'call failed');
       },
@@ -164,12 +169,10 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       log,
       repair: timelines.repair,
       threads: new PageThreads(log),
+      isInCluster: tenants !== undefined,
     });
     receiver.start();
-    const looked =
-      config.remote === undefined || remote === undefined
-        ? Promise.resolve(false)
-        : restoreAtStart({ ...restoring, remote, store: config.remote.store, timelines: () => timelines.all() });
+    const looked = checkStore(config, timelines, remote);
     // What the store has lost may be here alone.
     let isClosing = false;
     void looked.then((isDone) => (isDone && !isClosing ? eviction?.start() : undefined));
@@ -181,6 +184,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
     return {
       rpcPort: rpc.port,
       pagePort: pages.port,
+      tenants,
       setSafekeepers: (addresses) => receiver.setSafekeepers(addresses),
       metrics: () => stateMetrics({ timelines, receiver, remote }),
       resting: {
@@ -197,14 +201,14 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       },
       close: async () => {
         isClosing = true;
+        tenants?.close();
         clearInterval(flushTimer);
         clearInterval(garbageTimer);
         await Promise.all([rpc.close(), pages.close()]);
         await receiver.stop();
         await eviction?.stop();
         await timelines.close();
-        if (remote?.isWorking === true) await remote.settled(CLOSE_UPLOADS_MS);
-        await remote?.close();
+        await Promise.all((remote instanceof TenantRemotes ? remote.all() : [remote]).map(closeRemote));
         await looked;
         lock.release();
       },
@@ -213,4 +217,40 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
     lock.release();
     throw error;
   }
+}
+
+async function openTimelines(
+  config: PageserverConfig,
+  options: TimelinesOptions,
+): Promise<{ readonly timelines: Timelines; readonly remote?: Remote | TenantRemotes }> {
+  const { dataDir, log } = config;
+  if (config.remote === undefined) return { timelines: await Timelines.open(dataDir, options) };
+  const storage = { ...config.remote, dataDir, log };
+  if (config.cluster !== undefined) {
+    const remote = new TenantRemotes({ ...storage, generation: await storage.generations.next(0) });
+    return { timelines: new Timelines(dataDir, { ...options, remote }), remote };
+  }
+  const first = await takeGeneration(storage);
+  const remote = new Remote({ ...storage, ...first });
+  const takeDamaged = (timelineIds: readonly string[]) => takeDamagedFromStore(storage, first.generation, timelineIds);
+  const timelines = await Timelines.open(dataDir, { ...options, remote, takeDamaged, brokenInStore: first.broken });
+  return { timelines, remote };
+}
+
+/** Resolves to whether layers may be evicted. In a cluster, each attachment checks its own project. */
+async function checkStore(
+  config: PageserverConfig,
+  timelines: Timelines,
+  remote?: Remote | TenantRemotes,
+): Promise<boolean> {
+  if (config.remote === undefined) return false;
+  const options = { store: config.remote.store, repair: timelines.repair, log: config.log };
+  if (remote instanceof Remote) return restoreAtStart({ ...options, remote, timelines: () => timelines.all() });
+  await removeUnfinished(options);
+  return true;
+}
+
+async function closeRemote(remote: Remote | undefined): Promise<void> {
+  if (remote?.isWorking === true) await remote.settled(CLOSE_UPLOADS_MS);
+  await remote?.close();
 }

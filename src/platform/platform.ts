@@ -21,6 +21,7 @@ import { changeCount, oneSafekeeperCheck } from './quorum/safekeepers.ts';
 import { ClusterStorage, type ClusterStorageOptions } from './storage/storage.ts';
 import { PG_VERSIONS } from '../postgres/version.ts';
 import { backpressureLimits } from '../api/settings/backpressure-limits.ts';
+import { oneGroup } from '../api/safekeeper-set.ts';
 import type { StartOptions } from '../api/start-options.ts';
 import type { ShimLibrary } from '../compute/shim/library.ts';
 import { TimelineCredentials } from '../compute/timeline-credentials.ts';
@@ -34,7 +35,7 @@ import { LOCAL_DOMAIN } from './host/certificates.ts';
 import { portRefused } from './host/client-ports.ts';
 import { readPlatformMetrics } from './metrics.ts';
 import { chooseObjectStore } from './storage/object-store.ts';
-import { importTemplate } from './storage/template.ts';
+import { importTemplate, provideTemplate } from './storage/template.ts';
 import { withPlace } from './host/platform-directory.ts';
 import { forwardSql } from './host/sql-forwarding.ts';
 import { openState } from './host/state-location.ts';
@@ -184,23 +185,25 @@ function createStorage(
 ): ClusterStorage {
   const { directory, installations, user, sharedMemoryDir, secrets, progress, log } = host;
   const { pageserver, safekeepers, token } = services;
+  const createTemplate = async (pgVersion: number): Promise<void> => {
+    progress(`initialising Postgres ${pgVersion} (first use only)`);
+    await importTemplate(pageserver, {
+      installation: await installations.of(pgVersion),
+      user,
+      runDir: directory.runDir,
+      env: { LD_PRELOAD: await shim.file(), STRATA_PARENT_DEATH: '1' },
+      sharedMemoryDir,
+      adminPassword: secrets.adminPassword,
+    });
+  };
   return new ClusterStorage({
     pageserver,
-    safekeepers,
+    safekeepers: oneGroup(safekeepers),
     token,
     reserve: host.disk.reserve,
-    createTemplate: async (pgVersion) =>
-      importTemplate(pageserver, {
-        installation: await installations.of(pgVersion),
-        user,
-        runDir: directory.runDir,
-        env: { LD_PRELOAD: await shim.file(), STRATA_PARENT_DEATH: '1' },
-        sharedMemoryDir,
-        adminPassword: secrets.adminPassword,
-      }),
+    provideTemplate: (pgVersion) => provideTemplate(pageserver, pgVersion, () => createTemplate(pgVersion)),
     rebuiltLogs: () => readRebuiltLogs(directory.path),
     commitLsnOf,
-    progress,
     log,
   });
 }

@@ -46,6 +46,7 @@ export class Api implements AsyncDisposable {
   /** `counts`: with the part about consumption. */
   constructor({ counts = false } = {}) {
     this.server = createApiServer({
+      nodes: { list: () => [], remove: () => {}, moveProject: async () => {}, examine: () => [] },
       control: this.world.control,
       ...(counts ? { consumption: this.consumption } : {}),
       safekeepers: fakeSafekeepers,

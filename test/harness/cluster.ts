@@ -29,6 +29,7 @@ const PATIENT = { STRATA_TEST_MISSED_HEARTBEATS: '240' };
 export const REAL_HEARTBEATS = { STRATA_TEST_MISSED_HEARTBEATS: '' };
 
 export interface ClusterOptions {
+  readonly pageservers?: number;
   readonly agents?: number;
   readonly proxies?: number;
   /** For `strata cluster init`. */
@@ -284,7 +285,7 @@ export class TestCluster {
     return readFileSync(join(this.hosts.get(this.leader).realDataDir, name), 'utf8');
   }
 
-  async #start({ agents = 1, proxies = 1, initArgs = [] }: ClusterOptions): Promise<void> {
+  async #start({ pageservers = 1, agents = 1, proxies = 1, initArgs = [] }: ClusterOptions): Promise<void> {
     const { outside } = this.hosts;
     const minio = (this.#minio = await startMinio(outside));
     this.#metadataPort = await freePort();
@@ -311,7 +312,7 @@ export class TestCluster {
       }
     };
     await Promise.all([
-      ...[launchInOrder('safekeeper', 3), launchInOrder('pageserver', 1)],
+      ...[launchInOrder('safekeeper', 3), launchInOrder('pageserver', pageservers)],
       ...[launchInOrder('agent', agents), launchInOrder('proxy', proxies)],
     ]);
     for (const each of this.processes.values()) await each.printed(/^ready$/m);

@@ -1,6 +1,6 @@
 /** The nodes of a cluster. */
 import type { Static } from 'typebox';
-import { enumOf, list, record } from './json-schema.ts';
+import { enumOf, exactObject, list, record } from './json-schema.ts';
 import type { RouteTable } from './route.ts';
 import { count, flag, text, time } from './values.ts';
 
@@ -13,16 +13,26 @@ const node = record(
     version: text,
     created_at: time,
   },
-  { endpoint_ids: list(text), free_memory_bytes: count, is_spare: flag },
+  { endpoint_ids: list(text), project_ids: list(text), free_memory_bytes: count, is_spare: flag },
 );
 export type ClusterNodeStatus = Static<typeof node>;
 
 const nodeList = record({ nodes: list(node) });
 export type NodeList = Static<typeof nodeList>;
 
+const projectMoved = record({ project_id: text, pageserver: text });
+export type ProjectMoved = Static<typeof projectMoved>;
+
 export const nodeRoutes = {
   'GET /nodes': {
     summary: 'List the nodes of the cluster. A platform on one machine has none.',
     response: nodeList,
+  },
+  'DELETE /nodes/:node': { summary: 'Remove a pageserver, agent or proxy that is down', response: nodeList },
+  'POST /projects/:project/move': {
+    summary: 'Move a project to another pageserver of the cluster. Its computes keep running.',
+    access: { reach: 'platform' },
+    body: exactObject({ pageserver: text }, ['pageserver']),
+    response: projectMoved,
   },
 } satisfies RouteTable;

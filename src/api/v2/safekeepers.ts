@@ -8,15 +8,18 @@ const safekeeperList = record(
   {
     version: count,
     safekeepers: list(
-      record({
-        id: count,
-        address: text,
-        state: enumOf('up', 'down'),
-        role: enumOf('member', 'joining', 'leaving'),
-        timeline_count: count,
-        behind_count: count,
-        behind_bytes: bytes,
-      }),
+      record(
+        {
+          id: count,
+          address: text,
+          state: enumOf('up', 'down'),
+          role: enumOf('member', 'joining', 'leaving'),
+          timeline_count: count,
+          behind_count: count,
+          behind_bytes: bytes,
+        },
+        { group: count },
+      ),
     ),
   },
   { change: record({ members: list(count), moved_timelines: count, timeline_count: count }, { last_error: text }) },

@@ -1,4 +1,4 @@
-/** `strata cluster init | token | status`. */
+/** `strata cluster init | token | status | remove`. */
 import { Argument, Command, InvalidArgumentError, Option } from 'commander';
 import { type ClusterTools, NODE_ROLES, type NodeRole } from '../../api/cluster-options.ts';
 import type { NodeList } from '../../api/v2/nodes.ts';
@@ -33,6 +33,7 @@ export function clusterCommand(context: CliContext, tools: ClusterTools): Comman
     .addCommand(initCommand(context, tools))
     .addCommand(token)
     .addCommand(statusCommand(context))
+    .addCommand(removeCommand(context))
     .addHelpText('after', helpText('cluster status'));
 }
 
@@ -74,19 +75,37 @@ function statusCommand(context: CliContext): Command {
     .addOption(outputOption())
     .addHelpText('after', helpText('cluster status'))
     .action(async (options: CommonOptions) => {
-      const api = remoteApi(context.environment);
-      if (api === undefined) throw new CliError('no cluster is selected: set STRATA_API_URL and STRATA_API_KEY', 2);
+      const api = clusterApi(context);
       const [state, { nodes }] = await Promise.all([api.health(), api.get<NodeList>('/nodes')]);
       show(context, options, { state, nodes }, () => {
         const rows = nodes.map((node) => [
           ...[node.name, node.address, node.is_spare === true ? `${node.state} (spare)` : node.state, node.version],
+          String(node.project_ids?.length ?? ''),
           node.endpoint_ids === undefined ? '' : String(node.endpoint_ids.length),
           node.free_memory_bytes === undefined ? '' : formatBytes(node.free_memory_bytes),
         ]);
-        const table = formatTable(['NAME', 'ADDRESS', 'STATE', 'VERSION', 'COMPUTES', 'FREE MEMORY'], rows);
+        const table = formatTable(['NAME', 'ADDRESS', 'STATE', 'VERSION', 'PROJECTS', 'COMPUTES', 'FREE MEMORY'], rows);
         return `control at ${api.origin}: ${state}\n${table}`;
       });
     });
+}
+
+function removeCommand(context: CliContext): Command {
+  return new Command('remove')
+    .description('remove a pageserver, agent or proxy that is down from the cluster at STRATA_API_URL')
+    .argument('<node>', 'name of the node', notEmpty)
+    .addOption(outputOption())
+    .addHelpText('after', helpText('cluster remove agent-2'))
+    .action(async (name: string, options: CommonOptions) => {
+      const left = await clusterApi(context).delete<NodeList>(`/nodes/${encodeURIComponent(name)}`);
+      show(context, options, left, () => `removed ${name}`);
+    });
+}
+
+function clusterApi({ environment }: CliContext) {
+  const api = remoteApi(environment);
+  if (api !== undefined) return api;
+  throw new CliError('no cluster is selected: set STRATA_API_URL and STRATA_API_KEY', 2);
 }
 
 function domainName(text: string): string {

@@ -31,7 +31,12 @@ export function safekeepersCommand(context: CliContext): Command {
     show(context, options, found, () => tableOf(found));
   });
   const add = platformCommand('add', 'add safekeepers and wait until they have caught up', 'safekeepers add')
-    .option('--count <number>', 'number of safekeepers to add; the total must be odd', wholeNumber(1, 99), 2)
+    .option(
+      '--count <number>',
+      'number of safekeepers to add; the total must be odd; in a cluster, 3 forms a new group of spares',
+      wholeNumber(1, 99),
+      2,
+    )
     .action(async (options: CommonOptions & { readonly count: number }) =>
       change(context, options, { kind: 'add', count: options.count }),
     );
@@ -154,10 +159,12 @@ async function ended(
 }
 
 function tableOf({ safekeepers, change: underWay }: SafekeeperList): string {
+  const hasGroups = safekeepers.some(({ group = 1 }) => group > 1);
   const table = formatTable(
-    ['ID', 'ADDRESS', 'STATE', 'ROLE', 'BRANCHES', 'LAG'],
+    ['ID', ...(hasGroups ? ['GROUP'] : []), 'ADDRESS', 'STATE', 'ROLE', 'BRANCHES', 'LAG'],
     safekeepers.map((each) => [
       String(each.id),
+      ...(hasGroups ? [String(each.group)] : []),
       each.address,
       each.state,
       each.role,

@@ -1,7 +1,8 @@
-/** `strata projects create | list | update | delete | recover`. */
+/** `strata projects create | list | update | delete | recover | move`. */
 import { Command, InvalidArgumentError } from 'commander';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import type { EndpointChanged, RequestedSizeLimits } from '../../api/v2/endpoints.ts';
+import type { ProjectMoved } from '../../api/v2/nodes.ts';
 import type {
   DeletedProject,
   ProjectChanged,
@@ -29,6 +30,7 @@ const LOGICAL_REPLICATION = 'enable logical replication, so that other servers c
 const PRELOAD = 'comma-separated libraries that Postgres loads at startup, such as pg_cron';
 const RETENTION = 'history retention period for point-in-time restore, from 6h to 30d';
 const HOUR_SECONDS = 3600;
+const MOVE_TIMEOUT_MS = 280_000;
 
 interface CreateOptions extends CommonOptions {
   readonly name?: string;
@@ -183,7 +185,24 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
     .addCommand(update)
     .addCommand(remove)
     .addCommand(recover)
+    .addCommand(moveCommand(context))
     .addHelpText('after', '\nExample:\n  $ strata projects create shop');
+}
+
+function moveCommand(context: CliContext): Command {
+  return platformCommand(
+    'move',
+    'move a project to another pageserver of a cluster',
+    'projects move shop --to pageserver-2',
+  )
+    .argument('<project>', 'name or ID of the project')
+    .requiredOption('--to <pageserver>', 'name of the pageserver, as in "strata cluster status"')
+    .action(async (wanted: string, { to, ...options }: CommonOptions & { readonly to: string }) => {
+      const { api } = openPlatform(context, options);
+      const { id, name } = await findProject(api, wanted);
+      const moved = await api.post<ProjectMoved>(`/projects/${id}/move`, { pageserver: to }, MOVE_TIMEOUT_MS);
+      show(context, options, moved, () => `project ${name} is on ${moved.pageserver}`);
+    });
 }
 
 function historySeconds(text: string): number {

@@ -6,10 +6,13 @@ import type { FileOwner } from '../../api/agent.ts';
 import type { ComputeSpec, StartedCompute } from '../../api/control.ts';
 import type { HostMemory } from '../../api/settings/host-resources.ts';
 import type { RunningCompute } from '../../api/wake.ts';
-import { Lanes } from '../../control/core/lanes.ts';
+import { Lanes } from '../../base/lanes.ts';
 import { mergerService } from './remote-merger.ts';
 
-export interface ReportedCompute extends Pick<ComputeSpec, 'projectId' | 'timelineId' | 'readOnly' | 'isPointInTime'> {
+export interface ReportedCompute extends Pick<
+  ComputeSpec,
+  'projectId' | 'tenantId' | 'timelineId' | 'readOnly' | 'isPointInTime'
+> {
   readonly running: RunningCompute;
 }
 
@@ -110,11 +113,11 @@ export class AgentService {
 }
 
 export function reportedCompute(
-  { projectId, timelineId, readOnly, isPointInTime }: ComputeSpec,
+  { projectId, tenantId, timelineId, readOnly, isPointInTime }: ComputeSpec,
   { endpointId, socketPath, tlsClients }: RunningCompute,
 ): ReportedCompute {
   return {
-    ...{ projectId, timelineId, running: { endpointId, socketPath, tlsClients } },
+    ...{ projectId, tenantId, timelineId, running: { endpointId, socketPath, tlsClients } },
     ...(readOnly === undefined ? {} : { readOnly }),
     ...(isPointInTime === undefined ? {} : { isPointInTime }),
   };

@@ -13,7 +13,7 @@ import type { HostMemory } from '../../api/settings/host-resources.ts';
 import type { RunningCompute } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { Lanes } from '../../control/core/lanes.ts';
+import { Lanes } from '../../base/lanes.ts';
 import { db } from '../../control/state/query.ts';
 import type { State } from '../../control/state/state.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -47,7 +47,7 @@ interface Entry extends ReportedCompute {
 }
 
 /** A start or stop in progress. */
-interface Change extends Pick<ReportedCompute, 'projectId' | 'timelineId' | 'readOnly'> {
+interface Change extends Pick<ReportedCompute, 'projectId' | 'tenantId' | 'timelineId' | 'readOnly'> {
   readonly node: ClusterNode;
   readonly spec?: ComputeSpec | undefined;
   readonly done: Promise<unknown>;
@@ -112,9 +112,18 @@ export class ComputeTable {
   }
 
   /** What control has given to that agent, including computes that are starting or stopping. */
-  givenTo(node: ClusterNode): Pick<ComputeSpec, 'endpointId' | 'projectId' | 'timelineId'>[] {
-    return [...this.#entries, ...this.#changes].flatMap(([endpointId, { node: owner, projectId, timelineId }]) =>
-      owner === node ? [{ endpointId, projectId, timelineId }] : [],
+  givenTo(node: ClusterNode): Pick<ComputeSpec, 'endpointId' | 'projectId' | 'tenantId' | 'timelineId'>[] {
+    return [...this.#entries, ...this.#changes].flatMap(
+      ([endpointId, { node: owner, projectId, tenantId, timelineId }]) =>
+        owner === node ? [{ endpointId, projectId, tenantId, timelineId }] : [],
+    );
+  }
+
+  /** By tenant, the agents that have one of its computes. */
+  agentsByTenant(): Map<string, Set<ClusterNode>> {
+    const byTenant = Map.groupBy(this.#all(), ({ tenantId }) => tenantId);
+    return new Map(
+      Array.from(byTenant, ([tenantId, computes]) => [tenantId, new Set(computes.map(({ node }) => node))]),
     );
   }
 

@@ -2,6 +2,7 @@
 import { randomBytes, randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
+import type { StorageRoute } from '../../api/cluster/attachments.ts';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { ChangingSafekeepers, type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
@@ -21,7 +22,7 @@ import {
   HEARTBEAT_MS,
   type HeartbeatReply,
   LINK_VERSIONS,
-  type SafekeeperGroup,
+  type GroupOrders,
   toSafekeeperSet,
   type Welcome,
 } from './protocol.ts';
@@ -52,7 +53,14 @@ const LEAVE_TIMEOUT_MS = 2_000;
 /** How often a node whose heartbeat is unanswered looks for another leader. */
 const PROBE_MS = 500;
 
-export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection] }> {
+interface LinkEvents {
+  join: [connection: RpcConnection];
+  /** A group is new or has changed. */
+  safekeepers: [];
+  route: [route: StorageRoute];
+}
+
+export class ControlLink extends EventEmitter<LinkEvents> {
   /** Of the first join. Rejects when control has rejected the node, though the link keeps trying. */
   readonly welcome: Promise<Welcome>;
   readonly #options: ControlLinkOptions;
@@ -65,7 +73,7 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
   #identity: Identity | undefined;
   #connection: RpcConnection | undefined;
   #offer: NodeServices | undefined;
-  #safekeepers: ChangingSafekeepers | undefined;
+  readonly #safekeeperGroups: ChangingSafekeepers[] = [];
   #answeredAtMs = 0;
   #lastFailure: string | undefined;
 
@@ -91,9 +99,9 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
     return this.#identity!;
   }
 
-  /** Available to agents and the pageserver after the first join. It follows membership changes. */
-  get safekeepers(): SafekeeperDirectory {
-    return this.#safekeepers!;
+  /** Available to agents and pageservers after the first join. Group 1 comes first. */
+  get safekeeperGroups(): readonly SafekeeperDirectory[] {
+    return this.#safekeeperGroups;
   }
 
   /** Undefined while the node has not joined. */
@@ -209,7 +217,7 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
       const welcome = result as Welcome;
       if (this.#closing.signal.aborted) return;
       this.#accept(welcome);
-      this.#follow(welcome.orders.safekeepers);
+      this.#follow(welcome.orders.safekeeperGroups);
       this.#connection = connection;
       this.#lastFailure = undefined;
       progress(`joined the cluster as ${welcome.name}`);
@@ -233,19 +241,23 @@ export class ControlLink extends EventEmitter<{ join: [connection: RpcConnection
     const offer = this.#offer;
     const report = await offer?.report?.();
     if (offer !== this.#offer) return; // The change has sent a heartbeat of its own.
-    const settled = [...(this.#safekeepers?.settledVersions ?? [])];
+    const settled = this.#safekeeperGroups.flatMap(({ settledVersions }) => [...settledVersions]);
     const heartbeat: Heartbeat = { isReady: offer !== undefined, report, settled };
     const reply = (await connection.call('heartbeat', heartbeat)).result as HeartbeatReply;
     this.#answeredAtMs = performance.now();
     if (reply.credentials !== undefined) this.#accept(reply as Enrollment);
-    this.#follow(reply.safekeepers);
+    this.#follow(reply.safekeeperGroups);
+    for (const route of reply.routes ?? []) this.emit('route', route);
   }
 
-  #follow(group: SafekeeperGroup | undefined): void {
-    if (group === undefined) return;
-    const directory = (this.#safekeepers ??= new ChangingSafekeepers(toSafekeeperSet(group)));
-    if (group.configuration.version > directory.current.configuration.version)
-      directory.publish(toSafekeeperSet(group));
+  #follow(groups: readonly GroupOrders[] = []): void {
+    for (const [at, group] of groups.entries()) {
+      const known = this.#safekeeperGroups[at];
+      if (group.configuration.version <= (known?.current.configuration.version ?? 0)) continue;
+      if (known === undefined) this.#safekeeperGroups[at] = new ChangingSafekeepers(toSafekeeperSet(group));
+      else known.publish(toSafekeeperSet(group));
+      this.emit('safekeepers');
+    }
   }
 
   #request(): EnrollRequest {

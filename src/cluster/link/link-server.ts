@@ -1,6 +1,7 @@
 /** Control's end of the link (protocol.ts): admits nodes, records them in the table `nodes`, and counts heartbeats. */
 import { createHash } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
+import type { StorageRoute } from '../../api/cluster/attachments.ts';
 import { NODE_ROLES, type NodeRole } from '../../api/cluster-options.ts';
 import type { ServiceAddress } from '../../api/process-config.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -8,6 +9,7 @@ import type { Logger } from '../../base/log.ts';
 import { allow, type RpcContext, type RpcMethod, type RpcServer, serveRpc } from '../../base/net/rpc.ts';
 import type { Identity } from '../../base/trust/identity.ts';
 import type { Issuer } from '../../base/trust/issuer.ts';
+import { type Configuration, nodesOf } from '../../consensus/configuration.ts';
 import { db } from '../../control/state/query.ts';
 import { Settings } from '../../control/state/settings.ts';
 import type { State } from '../../control/state/state.ts';
@@ -22,7 +24,7 @@ import {
   type HeartbeatReply,
   type JoinRequest,
   type Orders,
-  type SafekeeperGroup,
+  type GroupOrders,
   type Welcome,
 } from './protocol.ts';
 
@@ -47,8 +49,9 @@ interface LinkEvents {
 const RENEWAL_MS = 24 * 3600 * 1000;
 
 export class LinkServer extends EventEmitter<LinkEvents> {
-  /** Agents and the pageserver get it with the reply to each heartbeat. */
-  safekeepers: SafekeeperGroup | undefined;
+  /** Agents and pageservers get them with the reply to each heartbeat. */
+  readonly safekeeperGroups: GroupOrders[] = [];
+  routesOf: (agent: ClusterNode) => readonly StorageRoute[] = () => [];
   readonly #options: LinkServerOptions;
   readonly #nodes = new Map<string, ClusterNode>();
   readonly #methods: Record<string, RpcMethod>;
@@ -110,6 +113,13 @@ export class LinkServer extends EventEmitter<LinkEvents> {
   /** In the order in which they enrolled. */
   nodes(role?: NodeRole): ClusterNode[] {
     return [...this.#nodes.values()].filter(({ row }) => role === undefined || row.role === role);
+  }
+
+  /** Returns the configuration with the addresses of its nodes. */
+  announceGroup(group: number, configuration: Configuration): GroupOrders {
+    const nodes = this.nodes('safekeeper').filter(({ row }) => nodesOf(configuration).includes(row.number));
+    const addresses = nodes.map(({ row: { number, host, port } }) => [number, { host, port }] as const);
+    return (this.safekeeperGroups[group - 1] = { configuration, addresses });
   }
 
   /** Other roles see a node's token too, so only a connection that has shown the node's secret speaks for it. */
@@ -196,8 +206,11 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     this.emit('report', node);
     if (heartbeat.isReady && !wasUp) this.emit('up', node);
     this.emit('change');
-    const { safekeepers } = this;
-    const orders = safekeepers !== undefined && ['agent', 'pageserver'].includes(node.row.role) ? { safekeepers } : {};
+    const { role } = node.row;
+    const orders = {
+      ...(role === 'agent' || role === 'pageserver' ? { safekeeperGroups: this.safekeeperGroups } : {}),
+      ...(role === 'agent' ? { routes: this.routesOf(node) } : {}),
+    };
     if (Math.abs(Date.now() - session.issuedAtMs) < RENEWAL_MS) return orders;
     session.issuedAtMs = Date.now();
     return { ...orders, ...(await this.#enrollmentOf(node)) };

@@ -38,7 +38,7 @@ test('an empty pageserver replaces the one at its address, unless that is connec
   const empty = { ...applicant('pageserver', 4, 'empty'), port: 1 };
   assert.deepEqual(enroll(empty), { ...rows[4], secret_hash: 'empty' });
   assert.throws(() => enroll(empty, true), /pageserver-1 is still connected/);
-  assert.throws(() => enroll(applicant('pageserver', 5)), /a second pageserver is not supported yet/);
+  assert.equal(enroll(applicant('pageserver', 5)).id, 'pageserver-2');
   assert.throws(() => enroll(applicant('proxy', 1)), /is the address of agent-1/);
 });
 

@@ -61,7 +61,7 @@ export function decideEnrollment(
   const residents = rows.filter((row) => row.host === host && row.port === port);
   const resident = residents.find(({ id }) => isConnected(id)) ?? residents[0];
   if (known !== undefined && residents.includes(known)) return { ...known, version };
-  if (known !== undefined && (role === 'safekeeper' || role === 'pageserver')) {
+  if (known !== undefined && role === 'safekeeper') {
     throw new StrataError(
       'not-implemented',
       `${known.id} joined at ${formatAddress(known)}, and cannot move to ${address} yet: use its original --host and --port`,
@@ -79,7 +79,6 @@ export function decideEnrollment(
     if (role !== 'safekeeper') return { ...predecessor, host, port, version, secret_hash: secretHash };
   }
   const peers = rows.filter((row) => row.role === role);
-  assertRoom(role, peers);
   const isSpare = role === 'safekeeper' && peers.length >= SAFEKEEPER_COUNT;
   const number = Math.max(isSpare ? unusedSafekeeperId : 1, ...peers.map((row) => row.number + 1));
   return { id: `${role}-${number}`, role, number, secret_hash: secretHash, host, port, version, created_at: nowMs };
@@ -99,16 +98,6 @@ export function unknownNode(role: Applicant['role']): StrataError {
 export function countMisses(missCount: number, wasHeard: boolean, wasAnyHeard: boolean): number {
   if (wasHeard) return 0;
   return wasAnyHeard ? missCount + 1 : missCount;
-}
-
-function assertRoom(role: Applicant['role'], peers: readonly NodeRow[]): void {
-  const present = peers.map((row) => `${row.id} at ${formatAddress(row)}`).join(', ');
-  if (role === 'pageserver' && peers.length > 0) {
-    throw new StrataError(
-      'not-implemented',
-      `a second pageserver is not supported yet: the cluster has ${present}; to replace it, use the same address`,
-    );
-  }
 }
 
 function isLocal(host: string): boolean {

@@ -10,6 +10,7 @@
  *
  * The roles add their own methods, and control calls a node's services through invocations.ts.
  */
+import type { StorageRoute } from '../../api/cluster/attachments.ts';
 import type { NodeRole } from '../../api/cluster-options.ts';
 import type { ServiceAddress } from '../../api/process-config.ts';
 import type { SafekeeperSet } from '../../api/safekeeper-set.ts';
@@ -17,7 +18,7 @@ import type { VersionRange } from '../../base/net/versions.ts';
 import type { Credentials } from '../../base/trust/credentials.ts';
 
 /** The versions of this protocol that this release speaks. */
-export const LINK_VERSIONS: VersionRange = { oldest: 1, newest: 1 };
+export const LINK_VERSIONS: VersionRange = { oldest: 2, newest: 2 };
 export const HEARTBEAT_MS = 1_000;
 /** After so many in a row, a node is down. Tests on a starved machine need more. */
 export const MISSED_HEARTBEATS_MAX = Number(process.env['STRATA_TEST_MISSED_HEARTBEATS'] || 5);
@@ -61,15 +62,15 @@ export interface ClusterObjectStore {
 
 /** Each role gets only what it needs. */
 export interface Orders {
-  /** For safekeepers and the pageserver. */
+  /** For safekeepers and pageservers. */
   readonly objectStore?: ClusterObjectStore;
-  /** For the pageserver and agents. */
-  readonly safekeepers?: SafekeeperGroup;
-  readonly agent?: { readonly pageserver: ServiceAddress; readonly adminPassword: string; readonly domain: string };
+  /** For pageservers and agents. Group 1 comes first. */
+  readonly safekeeperGroups?: readonly GroupOrders[];
+  readonly agent?: { readonly adminPassword: string; readonly domain: string };
 }
 
 /** A SafekeeperSet as JSON. */
-export interface SafekeeperGroup {
+export interface GroupOrders {
   readonly configuration: SafekeeperSet['configuration'];
   readonly addresses: readonly (readonly [id: number, address: ServiceAddress])[];
 }
@@ -84,9 +85,12 @@ export interface Heartbeat {
 }
 
 /** The enrollment is present when the credentials are due for renewal. */
-export type HeartbeatReply = Partial<Enrollment> & Pick<Orders, 'safekeepers'>;
+export interface HeartbeatReply extends Partial<Enrollment>, Pick<Orders, 'safekeeperGroups'> {
+  /** For an agent: the routes of its computes' projects, in case it has missed a change. */
+  readonly routes?: readonly StorageRoute[];
+}
 
-export function toSafekeeperSet({ configuration, addresses }: SafekeeperGroup): SafekeeperSet {
+export function toSafekeeperSet({ configuration, addresses }: GroupOrders): SafekeeperSet {
   return { configuration, addresses: new Map(addresses.map(([nodeId, address]) => [nodeId, { ...address, nodeId }])) };
 }
 

@@ -4,19 +4,19 @@ import { type LocalAgent, startAgent } from '../../agent/main.ts';
 import type { CertificateSource } from '../../api/certificates.ts';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import type { SqlAnswer } from '../../api/control.ts';
-import { PageserverClient } from '../../api/pageserver.ts';
 import { DiskMonitor } from '../../base/disk/disk-monitor.ts';
 import { DiskReserve } from '../../base/disk/disk-reserve.ts';
 import type { Certificate } from '../../base/trust/certificate.ts';
 import type { TimelineTokens } from '../../base/trust/credentials.ts';
 import { Installations, provideInstallation } from '../../compute/process/installation.ts';
 import { makeSharedMemoryDir, removeSharedMemoryDir } from '../../compute/process/shared-memory.ts';
-import { startStorageRelay } from '../../compute/relay/storage-relay.ts';
+import { startStorageRelay, type StorageRelay } from '../../compute/relay/storage-relay.ts';
 import { ShimLibrary } from '../../compute/shim/library.ts';
 import { TimelineCredentials } from '../../compute/timeline-credentials.ts';
 import { computeMetrics, COMPUTES_MAX } from '../../platform/metrics.ts';
 import { loadNativeSockets } from '../../proxy/native/native.ts';
 import { AgentService } from '../agents/agent-service.ts';
+import { AgentStorage } from '../agents/agent-storage.ts';
 import type { ControlLink } from '../link/control-link.ts';
 import { type Orders, secondAddress } from '../link/protocol.ts';
 import { type Node, openNode } from './node.ts';
@@ -36,7 +36,11 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
   // It closes after the computes, whose last messages must still reach their clients.
   let closeDoor: (() => Promise<void>) | undefined;
   cleanup.add(() => closeDoor?.());
-  const agent = await startLocalAgent(options, { ...node, disk }, orders, context);
+  const relay = await startStorageRelay({ identity: link.identity, log });
+  cleanup.add(() => relay.close());
+  const storage = new AgentStorage(link, relay);
+  cleanup.add(() => storage.pageserver.close());
+  const agent = await startLocalAgent(options, { ...node, disk, relay, storage }, orders, context);
   agent.computes.onQuestion(async (endpointId, question, signal) => {
     const { result } = await link.call(
       'question',
@@ -59,7 +63,7 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
   closeDoor = () => door.close();
   node.offer({
     methods: door.methods,
-    services: service.services,
+    services: { ...service.services, storage },
     report: () => service.report(),
     metrics: () => computeMetrics([...agent.computes.all].slice(0, COMPUTES_MAX)),
   });
@@ -67,14 +71,20 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
   return {};
 }
 
+interface AgentParts extends Node {
+  readonly disk: DiskMonitor;
+  readonly relay: StorageRelay;
+  readonly storage: AgentStorage;
+}
+
 async function startLocalAgent(
   { pgBinDir, computeMemoryBytes: memoryLimitBytes, computeDiskBytes: diskLimitBytes }: NodeRunOptions,
-  { link, directory, user, disk, log }: Node & { readonly disk: DiskMonitor },
+  { link, directory, user, disk, relay, storage, log }: AgentParts,
   orders: Orders,
   { cleanup, progress, signal }: RoleContext,
 ): Promise<LocalAgent> {
-  const { identity, safekeepers } = link;
-  const { pageserver: pageserverAddress, adminPassword, domain } = orders.agent!;
+  const { identity, safekeeperGroups } = link;
+  const { adminPassword, domain } = orders.agent!;
   const chosen = await provideInstallation(pgBinDir === undefined ? {} : { pgBinDir }, progress, signal);
   const installations = new Installations(chosen, user, directory.runDir, progress);
   cleanup.add(() => installations.close());
@@ -84,21 +94,18 @@ async function startLocalAgent(
   });
   const sharedMemoryDir = makeSharedMemoryDir(directory.path, Buffer.from(link.file.secret));
   cleanup.add(() => removeSharedMemoryDir(sharedMemoryDir));
-  const pageserver = new PageserverClient({ ...pageserverAddress, token: identity });
-  cleanup.add(() => pageserver.close());
-  const pageAddress = secondAddress('pageserver', pageserverAddress);
-  const relay = await startStorageRelay({ identity, pageAddress, safekeepers, log });
-  cleanup.add(() => relay.close());
   const fetch = async (timelineId: string) =>
     (await link.call('timelineTokens', { timelineId })).result as TimelineTokens;
   const environment = {
     ...{ user, shim, sharedMemoryDir, storageDir: directory.path, adminPassword },
-    ...{ safekeepers, pageserver, pageAddress, relay, tokens: new TimelineCredentials({ fetch, identity, log }) },
+    ...{ pageserver: storage.pageserver, pageAddress: relay.pageAddress, relay },
+    safekeepers: safekeeperGroups[0]!, // Each compute gets the group of its project instead.
+    tokens: new TimelineCredentials({ fetch, identity, log }),
   };
   const certificates = certificatesOver(link);
   const config = { dataDirectory: directory.path, directory, disk, installations, certificates, environment };
   return startAgent(
-    { ...config, domains: [domain], memoryLimitBytes, diskLimitBytes, isInCluster: true, progress, log },
+    { ...config, domains: [domain], memoryLimitBytes, diskLimitBytes, clusterStorage: storage, progress, log },
     cleanup,
   );
 }

@@ -1,26 +1,17 @@
 /** What the API serves on behalf of a cluster: its nodes, their logs and metrics, and what is not supported yet. */
 import { PassThrough } from 'node:stream';
 import { once } from 'node:events';
-import { NODE_ROLES } from '../../api/cluster-options.ts';
-import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
 import { logDirectory, type LogSource } from '../../base/disk/log-directory.ts';
 import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import type { PlatformAdmin } from '../../control/main.ts';
 import { processMetrics } from '../../platform/metrics.ts';
-import type { ComputeTable } from '../agents/compute-table.ts';
-import { freeBytes } from '../agents/placement.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
-import type { LinkServer } from '../link/link-server.ts';
-import { formatAddress } from '../link/protocol.ts';
-import type { ClusterSafekeepers } from '../safekeepers/cluster-safekeepers.ts';
+import { nodeAdmin, type NodeAdminOptions } from './control-nodes.ts';
 import type { NodeService } from './node.ts';
 import { OWN_LOG } from './role.ts';
 
-export interface ClusterAdminOptions {
-  readonly link: LinkServer;
-  readonly table: ComputeTable;
-  readonly safekeepers: ClusterSafekeepers;
+export interface ClusterAdminOptions extends NodeAdminOptions {
   readonly logsDir: string;
   readonly version: string;
 }
@@ -32,7 +23,7 @@ export function clusterAdmin(options: ClusterAdminOptions): PlatformAdmin {
   const noBackup = unsupported('"strata backup"', 'use "strata dump", or back up the bucket and the metadata database');
   const noImport = unsupported('importing a database through the API', 'use "strata import --from"');
   return {
-    listNodes: () => NODE_ROLES.flatMap((role) => link.nodes(role)).map((node) => statusOf(node, options)),
+    nodes: nodeAdmin(options),
     logs: clusterLogs(options),
     readMetrics: async () => {
       const read = async (node: ClusterNode) => [node.name, await askIfUp(node, (each) => each.metrics())] as const;
@@ -53,18 +44,6 @@ export function unsupported(what: string, next?: string): () => never {
   return () => {
     const hint = next === undefined ? '' : `: ${next}`;
     throw new StrataError('not-implemented', `${what} is not supported in a cluster yet${hint}`);
-  };
-}
-
-function statusOf(node: ClusterNode, { table, safekeepers }: ClusterAdminOptions): ClusterNodeStatus {
-  const { row, name, state } = node;
-  const memory = table.memoryOf(node);
-  return {
-    ...{ name, role: row.role, address: formatAddress(row), state, version: row.version },
-    created_at: new Date(row.created_at).toISOString(),
-    ...(row.role === 'agent' ? { endpoint_ids: table.endpointsOf(node) } : {}),
-    ...(safekeepers.isSpare(node) ? { is_spare: true } : {}),
-    ...(memory === undefined ? {} : { free_memory_bytes: Math.max(0, freeBytes(memory)) }),
   };
 }
 

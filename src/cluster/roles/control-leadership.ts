@@ -46,7 +46,7 @@ export async function keepLeading(
   for (;;) {
     await sleep(HEARTBEAT_MS, undefined, { signal: closing.signal });
     const hasStandby = signalLife(state, location);
-    const members = link.safekeepers?.configuration.members ?? [];
+    const members = link.safekeeperGroups.flatMap(({ configuration }) => configuration.members);
     // One tick before it would declare the agents behind the same partition down.
     const reached = link
       .nodes('safekeeper')

@@ -3,23 +3,30 @@ import { WalSealer } from '../../agent/wal-sealer.ts';
 import type { CertificateSource } from '../../api/certificates.ts';
 import type { ControlRunOptions } from '../../api/cluster-options.ts';
 import type { ComputeSpec, Storage } from '../../api/control.ts';
-import { PageserverClient } from '../../api/pageserver.ts';
+import type { StorageRoute } from '../../api/cluster/attachments.ts';
+import type { SafekeeperGroups } from '../../api/safekeeper-set.ts';
 import type { DiskMonitor } from '../../base/disk/disk-monitor.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { allow, type RpcMethod } from '../../base/net/rpc.ts';
+import { within } from '../../base/time-limit.ts';
 import type { Identity } from '../../base/trust/identity.ts';
 import { sealWal } from '../../compute/wal/seal.ts';
 import type { Settings } from '../../control/state/settings.ts';
 import type { State } from '../../control/state/state.ts';
 import { WalHealer } from '../../platform/quorum/wal-healer.ts';
 import { ClusterStorage } from '../../platform/storage/storage.ts';
+import type { AgentStorage } from '../agents/agent-storage.ts';
 import { ComputeTable } from '../agents/compute-table.ts';
+import type { ClusterNode } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
+import type { AttachmentTable } from '../pageservers/attachment-table.ts';
+import { ClusterPageservers } from '../pageservers/cluster-pageservers.ts';
+import { provideClusterTemplate } from '../pageservers/templates.ts';
 import { ClusterSafekeepers } from '../safekeepers/cluster-safekeepers.ts';
+import type { SafekeeperGroup } from '../safekeepers/safekeeper-group.ts';
 import { unsupported } from './control-admin.ts';
 import type { ClusterKeys } from './control-directory.ts';
-import type { TemplateService } from './pageserver.ts';
 import type { RoleContext } from './role.ts';
 
 export interface ControlParts extends Pick<ClusterKeys, 'issuer' | 'secrets'> {
@@ -27,6 +34,7 @@ export interface ControlParts extends Pick<ClusterKeys, 'issuer' | 'secrets'> {
   readonly state: State;
   readonly identity: Identity;
   readonly settings: Settings;
+  readonly attachments: AttachmentTable;
   /** For servers that clients connect to. */
   readonly certificates: CertificateSource;
   readonly domain: string;
@@ -34,50 +42,104 @@ export interface ControlParts extends Pick<ClusterKeys, 'issuer' | 'secrets'> {
   readonly log: Logger;
 }
 
-/** The pageserver and all safekeepers must have enrolled. None of them has to be up. */
+export interface ConnectedStorage {
+  readonly storage: Storage;
+  readonly table: ComputeTable;
+  readonly pageservers: ClusterPageservers;
+  readonly safekeepers: ClusterSafekeepers;
+  /** Finds the safekeepers of a timeline. */
+  readonly groups: SafekeeperGroups;
+}
+
+/** An agent that takes longer gets the route with the reply to its next heartbeat. */
+const ANNOUNCE_TIMEOUT_MS = 2_000;
+
+/** All member safekeepers must have enrolled. None of them has to be up. */
 export function connectStorage(
   { replaceAfterSeconds }: ControlRunOptions,
   parts: ControlParts,
   { cleanup, progress }: RoleContext,
-): { readonly storage: Storage; readonly table: ComputeTable; readonly safekeepers: ClusterSafekeepers } {
-  const { link, state, identity: token, issuer, secrets, settings, disk, log } = parts;
-  const node = link.nodes('pageserver')[0]!;
-  const pageserver = new PageserverClient({ host: node.row.host, port: node.row.port, token });
-  cleanup.add(() => pageserver.close());
-  const safekeepers = new ClusterSafekeepers({ link, settings, pageserver, token, replaceAfterSeconds, log });
+): ConnectedStorage {
+  const { link, state, identity: token, secrets, settings, attachments, disk, log } = parts;
+  const pageservers: ClusterPageservers = new ClusterPageservers({
+    ...{ link, token, table: attachments, log },
+    openGroups: () => safekeepers.openGroups(),
+    awake: () => new Set(table.agentsByTenant().keys()),
+    announce: (route) => announce(table, route),
+  });
+  const pageserver = pageservers.client;
+  const onGroup = (group: SafekeeperGroup): void => {
+    const healer = new WalHealer({ safekeepers: group, pageserver, token, log });
+    cleanup.add(() => healer.close());
+  };
+  const safekeepers = new ClusterSafekeepers({ link, state, pageserver, token, replaceAfterSeconds, onGroup, log });
   cleanup.add(() => safekeepers.close());
+  cleanup.add(() => pageservers.close());
+  const groups: SafekeeperGroups = {
+    all: () => safekeepers.groups,
+    of: (timelineId) => {
+      const tenantId = attachments.findTenant(timelineId); // A template has none, and no WAL.
+      return safekeepers.group(tenantId === undefined ? 1 : pageservers.safekeeperGroupOf(tenantId));
+    },
+  };
+  const table = connectAgents(parts, { pageservers, groups }, cleanup);
+  link.serve({
+    drain: allow(['pageserver'], async (_params: object, context) => {
+      await pageservers.attachments.drain(link.nodeOf(context).name);
+      return { result: null };
+    }),
+  });
+  const storage = new ClusterStorage({
+    ...{ pageserver, safekeepers: groups, token, reserve: disk.reserve, log },
+    rebuiltLogs: () => [],
+    commitLsnOf: (timelineId) => table.commitLsnOf(timelineId),
+    mayLosePrimaries: true,
+    provideTemplate: (pgVersion) =>
+      provideClusterTemplate({ pageservers, settings, adminPassword: secrets.adminPassword, progress }, pgVersion),
+  });
+  cleanup.add(() => storage.close());
+  // The path would be read on the pageserver's host.
+  storage.inspectImport = unsupported('"strata import --pgdata"', 'use "strata import --from"');
+  return { storage, table, pageservers, safekeepers, groups };
+}
+
+function connectAgents(
+  parts: ControlParts,
+  { pageservers, groups }: Pick<ConnectedStorage, 'pageservers' | 'groups'>,
+  cleanup: RoleContext['cleanup'],
+): ComputeTable {
+  const { link, state, identity: token, issuer, log } = parts;
   const closing = new AbortController();
   cleanup.add(() => closing.abort());
   const seal = (timelineId: string, signal: AbortSignal) =>
-    sealWal({ pageserver, safekeepers, token, log }, timelineId, signal);
+    sealWal({ pageserver: pageservers.client, safekeepers: groups.of(timelineId), token, log }, timelineId, signal);
   const table = new ComputeTable({
     ...{ link, state, log },
     sealer: new WalSealer(seal, closing.signal, log),
-    complete: async (spec) => ({ ...withoutAddresses(spec), tokens: await issuer.timelineTokens(spec.timelineId) }),
+    complete: async (spec) => ({
+      ...withoutAddresses(spec),
+      tokens: await issuer.timelineTokens(spec.timelineId),
+      route: await pageservers.routeOf(spec.tenantId),
+    }),
   });
   link.serve(agentMethods(parts, table));
   link.on('report', (agent) => {
     const settled = new Map(agent.session?.heartbeat?.settled);
     for (const { timelineId } of settled.size === 0 ? [] : table.givenTo(agent)) {
-      safekeepers.settled(timelineId, settled.get(timelineId) ?? 0);
+      groups.of(timelineId).settled(timelineId, settled.get(timelineId) ?? 0);
     }
   });
-  const healer = new WalHealer({ safekeepers, pageserver, token, log });
-  cleanup.add(() => healer.close());
-  const storage = new ClusterStorage({
-    ...{ pageserver, safekeepers, token, reserve: disk.reserve, progress, log },
-    rebuiltLogs: () => [],
-    commitLsnOf: (timelineId) => table.commitLsnOf(timelineId),
-    mayLosePrimaries: true,
-    createTemplate: (pgVersion) =>
-      node.invocations
-        .service<TemplateService>('templates')
-        .create(pgVersion, secrets.adminPassword, (request) => pageserver.importTimeline(request)),
-  });
-  cleanup.add(() => storage.close());
-  // The path would be read on the pageserver's host.
-  storage.inspectImport = unsupported('"strata import --pgdata"', 'use "strata import --from"');
-  return { storage, table, safekeepers };
+  link.routesOf = (agent) => {
+    const tenantIds = [...new Set(table.givenTo(agent).map(({ tenantId }) => tenantId))];
+    return tenantIds.flatMap((id) => (pageservers.attachments.isMoving(id) ? [] : (pageservers.routes.get(id) ?? [])));
+  };
+  return table;
+}
+
+async function announce(table: ComputeTable, route: StorageRoute): Promise<void> {
+  const tell = (agent: ClusterNode) => agent.invocations.service<AgentStorage>('storage').follow(route);
+  const agents = [...(table.agentsByTenant().get(route.tenantId) ?? [])];
+  await Promise.allSettled(agents.map((agent) => within(ANNOUNCE_TIMEOUT_MS, tell(agent))));
 }
 
 /** An agent gets tokens and certificates only for the computes that control has given to it. */

@@ -25,7 +25,7 @@ import { remoteAgent } from '../agents/remote-agent.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import { LinkServer } from '../link/link-server.ts';
 import { type Orders, SAFEKEEPER_COUNT, secondAddress } from '../link/protocol.ts';
-import { groupOf } from '../safekeepers/cluster-safekeepers.ts';
+import { AttachmentTable } from '../pageservers/attachment-table.ts';
 import { clusterAdmin } from './control-admin.ts';
 import { type ClusterKeys, locateMetadata, openClusterKeys, openMetadata } from './control-directory.ts';
 import { keepLeading, standBy } from './control-leadership.ts';
@@ -55,10 +55,12 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   const open = () => openMetadata(directory.path, options.state, secrets, context);
   const { state, lost } = await standBy(location, open, context);
   const settings = new Settings(state);
-  const ordersFor = (role: NodeRole): Orders => ordersOf(role, link, settings, keys);
+  const ordersFor = (role: NodeRole): Orders => ordersOf(role, link, keys);
   const { host, port } = options;
   const link: LinkServer = new LinkServer({ host, port, state, issuer, identity, version, ordersFor, log });
-  link.serve(generationMethods(settings));
+  const attachments = new AttachmentTable(state);
+  const isLatest = async (generation: number): Promise<boolean> => attachments.isLatest(generation);
+  link.serve(generationMethods({ next: (above) => settings.next(above), isLatest }));
   await link.listen();
   cleanup.add(() => link.close());
   const failed = Promise.race([lost, keepLeading(location, { state, link }, context)]);
@@ -68,7 +70,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   const serving = (async () => {
     await waitFor(link, () => missingStorage(link), context);
     const domain = keys.domain ?? LOCAL_DOMAIN;
-    const parts = { link, state, identity, issuer, secrets, settings, certificates, domain, disk, log };
+    const parts = { link, state, identity, issuer, secrets, settings, attachments, certificates, domain, disk, log };
     const config = controlConfig(options, link, keys.domain);
     await serve(options, { ...parts, config, dataDirectory: directory.path, logsDir: directory.logsDir }, context);
   })();
@@ -83,21 +85,22 @@ interface ServingParts extends ControlParts {
 }
 
 async function serve(options: ControlRunOptions, parts: ServingParts, context: RoleContext): Promise<void> {
-  const { link, state, certificates, config, dataDirectory, logsDir, disk, log } = parts;
+  const { link, state, certificates, config, dataDirectory, disk, log } = parts;
   const { version, cleanup, progress } = context;
-  const { storage, table, safekeepers } = connectStorage(options, parts, context);
+  const connected = connectStorage(options, parts, context);
+  const { storage, table } = connected;
   const { sizes, ...agent } = remoteAgent({ link, table, log });
   const control = new ControlRole({ state, dataDirectory, storage, agent, sizes, disk, config, log }, cleanup);
   cleanup.add(() => link.close()); // First, because the control role waits for its calls to the agents.
   table.follow((endpointId, timelineId) => control.adopt(endpointId, timelineId));
-  const api = control.createApi(clusterAdmin({ link, table, safekeepers, logsDir, version }));
+  const api = control.createApi(clusterAdmin({ ...parts, ...connected, version }));
   const tls = new TlsServer((names) => certificates.for(withLocalNames(names)));
   await listenForApi(api, { host: options.host, port: options.httpPort }, tls);
 
   // An endpoint whose agent has not reported yet would be taken for idle, and started a second time.
   const absent = (): string[] => [
     ...link.nodes('agent').flatMap(({ name, state: its }) => (its === 'unreachable' ? [name] : [])),
-    ...link.nodes('pageserver').flatMap(({ name, state: its }) => (its === 'up' ? [] : [name])),
+    ...(link.nodes('pageserver').some(({ state: its }) => its === 'up') ? [] : ['a pageserver']),
   ];
   // Recovery creates the first project, and starts its endpoint.
   const isNew = !state.has(db.selectFrom('projects').select('id').limit(lit(1)));
@@ -143,16 +146,17 @@ function missingStorage(link: LinkServer): string[] {
   ];
 }
 
-function ordersOf(role: NodeRole, link: LinkServer, settings: Settings, keys: ClusterKeys): Orders {
+function ordersOf(role: NodeRole, link: LinkServer, keys: ClusterKeys): Orders {
   const { objectStore, secrets, domain = LOCAL_DOMAIN } = keys;
   if (role === 'safekeeper') return { objectStore };
   if (role === 'proxy') return {};
   const missing = missingStorage(link);
   if (missing.length > 0) throw new StrataError('unavailable', `the cluster is waiting for ${missing.join(', ')}`);
-  const safekeepers = groupOf(link, settings.safekeepers!);
-  if (role === 'pageserver') return { objectStore, safekeepers };
-  const { host, port } = link.nodes('pageserver')[0]!.row;
-  return { safekeepers, agent: { pageserver: { host, port }, adminPassword: secrets.adminPassword, domain } };
+  const { safekeeperGroups } = link;
+  if (safekeeperGroups.length === 0)
+    throw new StrataError('unavailable', 'the cluster is waiting for control to start');
+  if (role === 'pageserver') return { objectStore, safekeeperGroups };
+  return { safekeeperGroups, agent: { adminPassword: secrets.adminPassword, domain } };
 }
 
 /** Connection strings name a proxy that is up, if there is one. */

@@ -1,22 +1,20 @@
-/** `strata run pageserver`. Each start needs control, which issues its generation. */
+/** `strata run pageserver`. Each start needs control, which attaches its projects. */
 import { join } from 'node:path';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { generationsOver } from '../../api/generations.ts';
-import type { PageserverClient } from '../../api/pageserver.ts';
 import { addressesOf } from '../../api/safekeeper-set.ts';
 import { provideInstallation, reachableInstallation } from '../../compute/process/installation.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
 import { BRIEF_RETRY } from '../../object-store/retry.ts';
 import { runPageserver } from '../../pageserver/main.ts';
 import { verifyObjectStore } from '../../platform/storage/object-store.ts';
-import { secondAddress } from '../link/protocol.ts';
+import { SAFEKEEPER_COUNT, secondAddress } from '../link/protocol.ts';
+import type { TemplateService } from '../pageservers/templates.ts';
 import { type Node, openNode } from './node.ts';
 import type { RoleContext, RunningRole } from './role.ts';
 
-/** The service `templates`. initdb runs on this host, because the pageserver imports from a directory. */
-export interface TemplateService {
-  create(pgVersion: number, adminPassword: string, importTimeline: PageserverClient['importTimeline']): Promise<void>;
-}
+/** The projects that are left after this time fail over. */
+const DRAIN_TIMEOUT_MS = 60_000;
 
 export async function startPageserver(options: NodeRunOptions, context: RoleContext): Promise<RunningRole> {
   const node = await openNode(options, context);
@@ -27,12 +25,14 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
     await verifyObjectStore(objectStore.url, objectStore.id);
     link.store({ objectStore });
   }
+  const safekeepers = () => link.safekeeperGroups.flatMap(({ current }) => addressesOf(current));
   const pageserver = await runPageserver({
     dataDir: join(directory.path, 'pageserver'),
     host: options.host,
     rpcPort: options.port,
     pagePort: secondAddress('pageserver', options).port,
-    safekeepers: addressesOf(link.safekeepers.current),
+    safekeepers: safekeepers(),
+    cluster: { safekeeperGroupSize: SAFEKEEPER_COUNT },
     identity: link.identity,
     remote: {
       store: await openObjectStore(objectStore.url, { retry: BRIEF_RETRY }),
@@ -43,10 +43,17 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
     log,
   });
   context.cleanup.add(() => pageserver.close());
-  const follow = (): void => pageserver.setSafekeepers(addressesOf(link.safekeepers.current));
-  context.cleanup.add(link.safekeepers.watch(follow));
+  const follow = (): void => pageserver.setSafekeepers(safekeepers());
+  link.on('safekeepers', follow);
   follow(); // They may have changed during the start.
-  node.offer({ services: { templates: templateService(node, context) }, metrics: () => pageserver.metrics() });
+  const services = { tenants: pageserver.tenants!, templates: templateService(node, context) };
+  node.offer({ services, metrics: () => pageserver.metrics() });
+  context.cleanup.add(async () => {
+    await link.connection
+      ?.call('drain', {}, { timeoutMs: DRAIN_TIMEOUT_MS })
+      .catch((error: unknown) => log.warn({ err: error }, 'could not move all projects to other pageservers'));
+    link.withdraw();
+  });
   return { resting: pageserver.resting };
 }
 

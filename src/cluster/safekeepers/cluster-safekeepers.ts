@@ -1,147 +1,134 @@
-/**
- * Control's view of the safekeepers. Three nodes are members, and the others are spares. Once a second, control applies
- * what replacement.ts decides.
- *
- * A node that leaves the configuration is removed from the cluster in the same transaction, and cannot join again.
- */
-import { setTimeout as sleep } from 'node:timers/promises';
-import type { SafekeeperChange } from '../../api/control.ts';
+/** The groups of safekeepers of a cluster, and the spares that they share. A group is never removed. */
+import type { SafekeeperChange, SafekeeperListing } from '../../api/control.ts';
 import { StrataError } from '../../base/errors.ts';
-import { type Configuration, nodesOf } from '../../consensus/configuration.ts';
-import { Membership, type MembershipOptions } from '../../platform/quorum/membership.ts';
+import type { Configuration } from '../../consensus/configuration.ts';
+import { Settings } from '../../control/state/settings.ts';
+import type { State } from '../../control/state/state.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
-import type { LinkServer } from '../link/link-server.ts';
-import { HEARTBEAT_MS, type SafekeeperGroup, toSafekeeperSet } from '../link/protocol.ts';
-import { decideRepair, type KnownSafekeeper, withoutMember } from './replacement.ts';
+import { SAFEKEEPER_COUNT } from '../link/protocol.ts';
+import { formGroup } from './replacement.ts';
+import { SafekeeperGroup, type SafekeeperGroupOptions } from './safekeeper-group.ts';
 
-export interface ClusterSafekeepersOptions extends MembershipOptions {
-  readonly link: LinkServer;
-  /** How long a member may be down before a spare replaces it. */
-  readonly replaceAfterSeconds: number;
+export interface ClusterSafekeepersOptions extends Omit<SafekeeperGroupOptions, 'number' | 'isSpare' | 'settings'> {
+  readonly state: State;
+  /** Called for each stored group, and for each new one. */
+  readonly onGroup: (group: SafekeeperGroup) => void;
 }
 
-const START_SPARE = 'run "strata run safekeeper" with an empty data directory on a host that has no other member';
-
-/** The configuration, with the addresses of its nodes. */
-export function groupOf(link: LinkServer, configuration: Configuration): SafekeeperGroup {
-  const nodes = link.nodes('safekeeper').filter(({ row }) => nodesOf(configuration).includes(row.number));
-  return { configuration, addresses: nodes.map(({ row: { number, host, port } }) => [number, { host, port }]) };
-}
-
-export class ClusterSafekeepers extends Membership {
+export class ClusterSafekeepers {
   readonly #options: ClusterSafekeepersOptions;
-  /** Counted in ticks, like missed heartbeats, so that a stalled control plane replaces no node early. */
-  readonly #downMs = new WeakMap<ClusterNode, number>();
-  readonly #closing = new AbortController();
+  readonly #groups: SafekeeperGroup[] = [];
 
-  /** All members must have enrolled. Continues a change that an earlier control plane began. */
+  /** All members must have enrolled. */
   constructor(options: ClusterSafekeepersOptions) {
-    super(options);
     this.#options = options;
-    this.#announce(this.current.configuration);
-    this.resume();
-    void this.#keepRepairing();
+    while (this.#nextSettings().safekeepers !== undefined) this.#openNext();
+  }
+
+  get groups(): readonly SafekeeperGroup[] {
+    return this.#groups;
+  }
+
+  group(number: number): SafekeeperGroup {
+    return this.#groups[number - 1]!;
+  }
+
+  /** The groups that can take a new project: those that can commit, or else all. */
+  openGroups(): number[] {
+    const working = this.#groups.filter(({ hasMajority }) => hasMajority);
+    return (working.length > 0 ? working : this.#groups).map(({ number }) => number);
+  }
+
+  groupWith(id: number): SafekeeperGroup | undefined {
+    return this.#groups.find((group) => group.has(id));
   }
 
   isSpare({ row }: ClusterNode): boolean {
-    return row.role === 'safekeeper' && !nodesOf(this.current.configuration).includes(row.number);
+    return row.role === 'safekeeper' && this.groupWith(row.number) === undefined;
   }
 
-  /** Replaces one member, or removes spares. Returns the members after the change. */
+  /** The version is the sum of the groups' versions. If several groups are changing, the first is shown. */
+  async list(): Promise<SafekeeperListing> {
+    const lists = await Promise.all(this.#groups.map((group) => group.list()));
+    return {
+      ...lists.find(({ change }) => change !== undefined),
+      version: lists.reduce((sum, { version }) => sum + version, 0),
+      safekeepers: lists.flatMap(({ safekeepers }, at) => safekeepers.map((each) => ({ ...each, group: at + 1 }))),
+    };
+  }
+
+  /** Adds a group, replaces one member, or removes spares. Returns the members of all groups after the change. */
   async change(change: SafekeeperChange): Promise<readonly number[]> {
-    this.assertStable();
-    const { configuration } = this.current;
-    if (change.kind === 'add') {
-      throw new StrataError('bad-request', `a cluster has three member safekeepers: to add a spare, ${START_SPARE}`);
-    }
-    if (change.kind === 'remove') {
-      const spares = change.ids.map((id) => this.#spare(id));
-      this.#options.settings.useSafekeeperIds(change.ids);
-      this.#options.link.remove(spares);
-      return configuration.members;
-    }
-    this.assertMembers(change.ids);
-    const [id, ...others] = change.ids;
-    if (id === undefined || others.length > 0) {
-      throw new StrataError('bad-request', 'a cluster replaces one safekeeper at a time: specify one ID');
-    }
-    const absent = this.#absentMembers().find((other) => other !== id);
-    if (absent !== undefined) {
-      const problem = `cannot replace safekeeper ${id} while safekeeper ${absent} is down, because commits would wait`;
-      throw new StrataError('conflict', `${problem}: start or replace safekeeper ${absent} first`);
-    }
-    const members = withoutMember(configuration, this.#known(), id);
-    if (members === undefined)
-      throw new StrataError('conflict', `no spare can replace safekeeper ${id}: ${START_SPARE}`);
-    this.begin(configuration, members);
-    return members;
+    if (change.kind === 'add') this.#addGroup(change.count);
+    else if (change.kind === 'remove') this.#removeSpares(change.ids);
+    else if (change.ids.length === 1) this.#requireGroup(change.ids[0]!).replaceMember(change.ids[0]!);
+    else throw new StrataError('bad-request', 'a cluster replaces one safekeeper at a time: specify one ID');
+    return this.#configurations().flatMap(({ members, newMembers }) => newMembers ?? members);
   }
 
-  override replace(expectedVersion: number, next: Configuration): boolean {
-    const { link, settings } = this.#options;
-    const leaving = link
-      .nodes('safekeeper')
-      .filter((node) => !this.isSpare(node) && !nodesOf(next).includes(node.row.number));
-    if (!link.remove(leaving, () => settings.replaceSafekeepers(expectedVersion, next))) return false;
-    this.#announce(next);
-    return true;
+  /** Cancels the change that `list` shows. */
+  cancel(): Promise<void> {
+    const changing = this.#groups.find(({ current }) => current.configuration.newMembers !== undefined);
+    return (changing ?? this.group(1)).cancel();
   }
 
-  override close(): Promise<void> {
-    this.#closing.abort();
-    return super.close();
+  async close(): Promise<void> {
+    await Promise.all(this.#groups.map((group) => group.close()));
   }
 
-  #announce(configuration: Configuration): void {
-    const { link } = this.#options;
-    link.safekeepers = groupOf(link, configuration);
-    this.publish(toSafekeeperSet(link.safekeepers));
-  }
-
-  #spare(id: number): ClusterNode {
-    const node = this.#options.link.nodes('safekeeper').find(({ row }) => row.number === id);
-    if (node !== undefined && this.isSpare(node)) return node;
-    this.assertMembers([id]);
-    throw new StrataError(
-      'bad-request',
-      `safekeeper ${id} is a member, not a spare: use "strata safekeepers replace ${id}"`,
+  #addGroup(count: number): void {
+    const start = 'run "strata run safekeeper" with an empty data directory';
+    if (count !== SAFEKEEPER_COUNT) {
+      const next = `to add a spare, ${start}; to form a new group of spares, use --count 3`;
+      throw new StrataError('bad-request', `each group of a cluster has three member safekeepers: ${next}`);
+    }
+    const spares = this.#options.link.nodes('safekeeper').filter((node) => this.isSpare(node));
+    const members = formGroup(
+      spares.map(({ row, state }) => ({ ...row, id: row.number, isUp: state === 'up' })),
+      count,
     );
+    if (members === undefined) {
+      throw new StrataError('conflict', `a new group needs three spares on different hosts: ${start} on each`);
+    }
+    this.#nextSettings().replaceSafekeepers(0, { version: 1, members });
+    this.#openNext();
+    this.#options.log.info({ group: this.#groups.length, members }, 'added a group of safekeepers');
   }
 
-  #absentMembers(): number[] {
-    const { members } = this.current.configuration;
-    return this.#known().flatMap(({ id, isUp }) => (members.includes(id) && !isUp ? id : []));
-  }
-
-  #known(): KnownSafekeeper[] {
-    const { link, replaceAfterSeconds } = this.#options;
-    return link.nodes('safekeeper').map((node) => {
-      const { number: id, host, port } = node.row;
-      const isOverdue = (this.#downMs.get(node) ?? 0) > replaceAfterSeconds * 1000;
-      return { id, host, port, isUp: node.state === 'up', isOverdue };
-    });
-  }
-
-  async #keepRepairing(): Promise<void> {
-    while (await sleep(HEARTBEAT_MS, true, { signal: this.#closing.signal }).catch(() => false)) {
-      await this.#repair().catch((error: unknown) =>
-        this.#options.log.warn({ err: error }, 'could not replace a safekeeper'),
+  #removeSpares(ids: readonly number[]): void {
+    const { link, state } = this.#options;
+    const spares = ids.map((id) => {
+      const node = link.nodes('safekeeper').find(({ row }) => row.number === id);
+      if (node !== undefined && this.isSpare(node)) return node;
+      this.#requireGroup(id);
+      throw new StrataError(
+        'bad-request',
+        `safekeeper ${id} is a member, not a spare: use "strata safekeepers replace ${id}"`,
       );
-    }
+    });
+    new Settings(state).useSafekeeperIds(ids);
+    link.remove(spares);
   }
 
-  async #repair(): Promise<void> {
-    const { configuration } = this.current;
-    // After a larger outage, the members return seconds apart, and the last one must not be overdue.
-    const hasMajority = this.#absentMembers().length < configuration.members.length / 2;
-    for (const node of this.#options.link.nodes('safekeeper')) {
-      const isCounted = hasMajority && node.state !== 'up';
-      this.#downMs.set(node, isCounted ? (this.#downMs.get(node) ?? 0) + HEARTBEAT_MS : 0);
-    }
-    const repair = decideRepair(configuration, this.#known());
-    if (repair?.kind === 'cancel') await this.cancel();
-    if (repair?.kind !== 'replace') return;
-    this.assertStable();
-    this.begin(configuration, repair.members);
+  #requireGroup(id: number): SafekeeperGroup {
+    const group = this.groupWith(id);
+    if (group !== undefined) return group;
+    const members = this.#configurations().flatMap((each) => each.members);
+    throw new StrataError('bad-request', `there is no safekeeper ${id} (safekeepers: ${members.join(', ')})`);
+  }
+
+  #configurations(): Configuration[] {
+    return this.#groups.map(({ current }) => current.configuration);
+  }
+
+  #nextSettings(): Settings {
+    return new Settings(this.#options.state, this.#groups.length + 1);
+  }
+
+  #openNext(): void {
+    const own = { number: this.#groups.length + 1, settings: this.#nextSettings() };
+    const group = new SafekeeperGroup({ ...this.#options, ...own, isSpare: (node) => this.isSpare(node) });
+    this.#groups.push(group);
+    this.#options.onGroup(group);
   }
 }

@@ -46,6 +46,15 @@ export function withoutMember(
   return spare && [...staying, spare.id];
 }
 
+/** The members of a new group: spares that are up, each on another host. Undefined if there are too few. */
+export function formGroup(spares: readonly Omit<KnownSafekeeper, 'isOverdue'>[], size: number): number[] | undefined {
+  const byHost = Map.groupBy(
+    spares.filter(({ isUp }) => isUp),
+    ({ host }) => host,
+  );
+  return byHost.size < size ? undefined : Array.from(byHost.values(), ([first]) => first!.id).slice(0, size);
+}
+
 function hasSameAddress(a: ServiceAddress, b: ServiceAddress): boolean {
   return a.host === b.host && a.port === b.port;
 }

@@ -115,7 +115,7 @@ export function standbySettings(options: {
   const ports = safekeepers.map(({ port }) => port).join(',');
   const file = passwordFile.replace(/[\\']/g, '\\$&');
   return {
-    primary_conninfo: `host=${hosts} port=${ports} user=${timelineId} passfile='${file}' sslmode=disable`,
+    primary_conninfo: `host=${hosts} port=${ports} user=${timelineId} passfile='${file}' sslmode=disable gssencmode=disable`,
     hot_standby: 'on',
     max_standby_streaming_delay: '30s',
     wal_retrieve_retry_interval: '200ms',

@@ -1,24 +1,26 @@
-/** The thread of the storage relay (storage-relay.ts). It joins each connection to a loopback port with one to a role. */
+/** The thread of the storage relay (storage-relay.ts). It joins each connection with one to the storage of its timeline. */
 import { type AddressInfo, createServer, type Socket } from 'node:net';
 import { parentPort, workerData } from 'node:worker_threads';
+import { decodePageHello } from '../../api/pages.ts';
 import { LOOPBACK } from '../../base/net/addresses.ts';
 import { listen } from '../../base/net/rpc.ts';
 import { certificateProblem, dial, onceEstablished, type RoleAddress } from '../../base/net/transport.ts';
-import { encodeErrorResponse } from '../../postgres/wire.ts';
+import { decodeStartupPacket, encodeErrorResponse, startupPacketLength } from '../../postgres/wire.ts';
 import { flushGathered, forwardTo } from './gathered-writes.ts';
 
-export interface RelayPort {
-  readonly role: 'pageserver' | 'safekeeper';
-  /** 0: any free port. */
-  readonly port: number;
-  /** Undefined: the port is not in use. */
-  readonly target: RoleAddress | undefined;
+/** By port: the page service, and then the safekeepers. */
+export type RelayTargets = readonly RoleAddress[];
+
+/** The thread's first data. Each later message is a RelayUpdate. */
+export interface RelayPlan extends RelayUpdate {
+  /** The first one is for pages. 0: any free port. */
+  readonly ports: readonly number[];
 }
 
-/** The thread's first data, and each later message to it. The number and order of the ports never change. */
-export interface RelayPlan {
+export interface RelayUpdate {
   readonly roots: string | undefined;
-  readonly ports: readonly RelayPort[];
+  /** By timeline. An empty list removes the timeline. */
+  readonly targets: ReadonlyMap<string, RelayTargets>;
 }
 
 export type RelayEvent =
@@ -26,40 +28,63 @@ export type RelayEvent =
   | { readonly kind: 'unreachable'; readonly reason: string };
 
 const CONNECT_TIMEOUT_MS = 3_000;
+const HELLO_TIMEOUT_MS = 10_000;
 /** cannot_connect_now. libpq tries the next host after this error, but not after a connection that only closes. */
 const TRY_NEXT_HOST = '57P03';
 
+const plan = workerData as RelayPlan;
+const targets = new Map(plan.targets);
+let { roots } = plan;
+
 class Listener {
-  readonly #clients = new Set<Socket>();
-  #plan: RelayPort;
-  #roots: string | undefined;
+  readonly #index: number;
+  readonly #role: 'pageserver' | 'safekeeper';
+  readonly #clients = new Map<Socket, { readonly timelineId: string; readonly target: RoleAddress }>();
   #lastFailure: string | undefined;
 
-  constructor(plan: RelayPort, roots: string | undefined) {
-    this.#plan = plan;
-    this.#roots = roots;
+  constructor(index: number) {
+    this.#index = index;
+    this.#role = index === 0 ? 'pageserver' : 'safekeeper';
   }
 
   async listen(): Promise<number> {
-    const server = createServer({ noDelay: true }, (client) => this.#serve(client));
-    await listen(server, LOOPBACK, this.#plan.port);
+    const server = createServer({ noDelay: true }, (client) => this.#readHello(client));
+    await listen(server, LOOPBACK, plan.ports[this.#index]!);
     return (server.address() as AddressInfo).port;
   }
 
-  update(plan: RelayPort, roots: string | undefined): void {
-    const hasMoved = JSON.stringify(plan.target) !== JSON.stringify(this.#plan.target);
-    this.#plan = plan;
-    this.#roots = roots;
-    if (hasMoved) for (const client of this.#clients) client.destroy();
+  /** Postgres then reconnects, and repeats its request. */
+  cutMovedClients(): void {
+    for (const [client, { timelineId, target }] of this.#clients) {
+      const next = targets.get(timelineId)?.[this.#index];
+      if (next?.host !== target.host || next.port !== target.port) client.destroy();
+    }
   }
 
-  #serve(client: Socket): void {
-    const { role, target } = this.#plan;
-    this.#clients.add(client);
-    client.on('error', () => client.destroy());
+  #readHello(client: Socket): void {
+    let hello: Buffer = Buffer.alloc(0);
+    const read = (chunk: Buffer): void => {
+      hello = Buffer.concat([hello, chunk]);
+      try {
+        const timelineId = this.#role === 'pageserver' ? decodePageHello(hello)?.value.timelineId : userOf(hello);
+        if (timelineId === undefined) return;
+        client.setTimeout(0).off('data', read).pause().unshift(hello);
+        this.#serve(client, timelineId);
+      } catch {
+        client.destroy(); // It speaks another protocol.
+      }
+    };
+    client.on('data', read).on('error', () => client.destroy());
+    client.setTimeout(HELLO_TIMEOUT_MS, () => client.destroy());
+  }
+
+  #serve(client: Socket, timelineId: string): void {
+    const role = this.#role;
+    const target = targets.get(timelineId)?.[this.#index];
+    if (target === undefined) return this.#refuse(client, `no ${role} is assigned to this port and timeline`);
+    this.#clients.set(client, { timelineId, target });
     client.once('close', () => this.#clients.delete(client));
-    if (target === undefined) return this.#refuse(client, `no ${role} is assigned to this port`);
-    const server = dial(target, role, { roots: this.#roots }, forwardTo(client));
+    const server = dial(target, role, { roots }, forwardTo(client));
     let failure: string | undefined = `no answer in ${CONNECT_TIMEOUT_MS} ms`;
     const timer = setTimeout(() => server.destroy(), CONNECT_TIMEOUT_MS);
     client.once('close', () => server.destroy());
@@ -84,7 +109,7 @@ class Listener {
   #refuse(client: Socket, reason: string): void {
     if (reason !== this.#lastFailure) tell({ kind: 'unreachable', reason });
     this.#lastFailure = reason;
-    if (this.#plan.role === 'pageserver') return void client.destroy();
+    if (this.#role === 'pageserver') return void client.destroy();
     client.resume().end(encodeErrorResponse({ severity: 'FATAL', code: TRY_NEXT_HOST, message: reason }));
   }
 }
@@ -93,9 +118,21 @@ function tell(event: RelayEvent): void {
   parentPort?.postMessage(event);
 }
 
-const first = workerData as RelayPlan;
-const listeners = first.ports.map((port) => new Listener(port, first.roots));
-parentPort?.on('message', ({ ports, roots }: RelayPlan) => {
-  listeners.forEach((listener, index) => listener.update(ports[index]!, roots));
+/** A standby logs in with its timeline as the user. Undefined while bytes are missing. */
+function userOf(bytes: Buffer): string | undefined {
+  const length = startupPacketLength(bytes);
+  if (length === undefined || bytes.length < length) return undefined;
+  const packet = decodeStartupPacket(bytes.subarray(0, length));
+  return packet.kind === 'startup' ? (packet.parameters.get('user') ?? '') : '';
+}
+
+const listeners = plan.ports.map((_port, index) => new Listener(index));
+parentPort?.on('message', (update: RelayUpdate) => {
+  ({ roots } = update);
+  for (const [timelineId, next] of update.targets) {
+    if (next.length === 0) targets.delete(timelineId);
+    else targets.set(timelineId, next);
+  }
+  for (const listener of listeners) listener.cutMovedClients();
 });
 tell({ kind: 'listening', ports: await Promise.all(listeners.map((listener) => listener.listen())) });

@@ -8,11 +8,10 @@
 import { once } from 'node:events';
 import { Worker } from 'node:worker_threads';
 import type { ServiceAddress } from '../../api/process-config.ts';
-import { addressesOf, type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import type { Logger } from '../../base/log.ts';
 import { LOOPBACK } from '../../base/net/addresses.ts';
 import type { TokenHolder } from '../../base/trust/credentials.ts';
-import type { RelayEvent, RelayPlan } from './relay-thread.ts';
+import type { RelayEvent, RelayPlan, RelayTargets, RelayUpdate } from './relay-thread.ts';
 
 /** The largest group. A standby needs only one of them. */
 const SAFEKEEPER_PORTS = 7;
@@ -21,35 +20,26 @@ const RESTART_DELAY_MS = 500;
 export interface StorageRelayOptions {
   /** The agent's. Its roots verify the pageserver and the safekeepers. */
   readonly identity: Pick<TokenHolder, 'roots'>;
-  /** The page service. */
-  readonly pageAddress: ServiceAddress;
-  readonly safekeepers: SafekeeperDirectory;
   readonly log: Logger;
 }
 
 export interface StorageRelay {
   /** For the shim. */
   readonly pageAddress: ServiceAddress;
-  /** For a standby: one address for each current safekeeper. */
+  /** For a standby: each leads to the safekeeper at that position in the timeline's group. */
   readonly safekeeperAddresses: readonly ServiceAddress[];
   readonly ports: readonly number[];
-  /** Cuts the page connections if the address is a new one. The shim then reconnects and repeats its request. */
-  repoint(pageAddress: ServiceAddress): void;
+  /** Cuts the timeline's connections whose target has changed. An empty list removes the timeline. */
+  point(timelineId: string, targets: RelayTargets): void;
   close(): Promise<void>;
 }
 
 export async function startStorageRelay(options: StorageRelayOptions): Promise<StorageRelay> {
-  const { identity, safekeepers, log } = options;
-  let { pageAddress } = options;
+  const { identity, log } = options;
+  const targets = new Map<string, RelayTargets>();
   let ports: readonly number[] = Array.from({ length: 1 + SAFEKEEPER_PORTS }, () => 0);
   let isOpen = false;
-  const plan = (): RelayPlan => {
-    const targets = [pageAddress, ...addressesOf(safekeepers.current)].map(({ host, port }) => ({ host, port }));
-    return {
-      roots: identity.roots,
-      ports: ports.map((port, at) => ({ role: at === 0 ? 'pageserver' : 'safekeeper', port, target: targets[at] })),
-    };
-  };
+  const plan = (): RelayPlan => ({ roots: identity.roots, ports, targets });
   const startThread = (): Worker => {
     const thread = new Worker(new URL('relay-thread.ts', import.meta.url), { workerData: plan() });
     thread.on('message', (event: RelayEvent) => {
@@ -62,23 +52,18 @@ export async function startStorageRelay(options: StorageRelayOptions): Promise<S
   let worker = startThread();
   [{ ports }] = (await once(worker, 'message')) as [Extract<RelayEvent, { kind: 'listening' }>];
   isOpen = true;
-  const update = (): void => worker.postMessage(plan());
-  update(); // The safekeepers may have changed during the start.
-  const stopWatching = safekeepers.watch(update);
-  const [own, ...ofSafekeepers] = ports.map((port) => ({ host: LOOPBACK, port }));
+  const [pageAddress, ...safekeeperAddresses] = ports.map((port) => ({ host: LOOPBACK, port }));
   return {
-    pageAddress: own!,
-    get safekeeperAddresses() {
-      return ofSafekeepers.slice(0, addressesOf(safekeepers.current).length);
-    },
+    pageAddress: pageAddress!,
+    safekeeperAddresses,
     ports,
-    repoint: (address) => {
-      pageAddress = address;
-      update();
+    point: (timelineId, next) => {
+      if (next.length === 0) targets.delete(timelineId);
+      else targets.set(timelineId, next);
+      worker.postMessage({ roots: identity.roots, targets: new Map([[timelineId, next]]) } satisfies RelayUpdate);
     },
     close: async () => {
       isOpen = false;
-      stopWatching();
       await worker.terminate();
     },
   };

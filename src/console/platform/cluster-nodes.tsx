@@ -23,21 +23,33 @@ export function ClusterNodes() {
               <th>Address</th>
               <th>Status</th>
               <th>Version</th>
+              <th class="number">Projects</th>
               <th class="number">Computes</th>
               <th class="number">Free memory</th>
             </tr>
           </thead>
           <tbody>
-            {data.nodes.map(({ name, address, state, version, endpoint_ids: ids, free_memory_bytes: freeBytes }) => (
-              <tr key={name}>
-                <td>{name}</td>
-                <td>{address}</td>
-                <td class={state === 'up' ? 'good' : 'bad'}>{state}</td>
-                <td>{version}</td>
-                <td class="number">{ids?.length ?? '–'}</td>
-                <td class="number">{freeBytes === undefined ? '–' : formatBytes(freeBytes)}</td>
-              </tr>
-            ))}
+            {data.nodes.map(
+              ({
+                name,
+                address,
+                state,
+                version,
+                project_ids: projects,
+                endpoint_ids: ids,
+                free_memory_bytes: freeBytes,
+              }) => (
+                <tr key={name}>
+                  <td>{name}</td>
+                  <td>{address}</td>
+                  <td class={state === 'up' ? 'good' : 'bad'}>{state}</td>
+                  <td>{version}</td>
+                  <td class="number">{projects?.length ?? '–'}</td>
+                  <td class="number">{ids?.length ?? '–'}</td>
+                  <td class="number">{freeBytes === undefined ? '–' : formatBytes(freeBytes)}</td>
+                </tr>
+              ),
+            )}
           </tbody>
         </table>
       </div>

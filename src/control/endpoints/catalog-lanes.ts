@@ -3,7 +3,7 @@
  * of the branch: the restore waits for those that are under way, and others are refused until it is over.
  */
 import { StrataError } from '../../base/errors.ts';
-import { Lanes } from '../core/lanes.ts';
+import { Lanes } from '../../base/lanes.ts';
 import type { BranchRow } from '../state/state.ts';
 
 export class CatalogLanes {

@@ -14,7 +14,7 @@ import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import { WakeAbandoned, WakeQueue } from '../admission/wake-queue.ts';
 import type { ControlContext } from '../core/context.ts';
-import { Lanes } from '../core/lanes.ts';
+import { Lanes } from '../../base/lanes.ts';
 import { db } from '../state/query.ts';
 import type { BranchRow, EndpointRow } from '../state/state.ts';
 import { noteAdoption } from './adoption-notes.ts';

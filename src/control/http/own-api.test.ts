@@ -23,6 +23,8 @@ test('every route is described, by Neon or by us, and answers as it says', async
   await api.ok(200, 'GET', '/compute_resources');
   await api.ok(200, 'GET', '/audit_log?limit=1');
   await api.ok(200, 'POST', '/doctor');
+  await api.ok(200, 'DELETE', '/nodes/agent-1');
+  await api.ok(200, 'POST', `${project}/move`, { pageserver: 'pageserver-2' });
   await api.ok(202, 'POST', '/safekeepers/change', { change: { kind: 'add', count: 2 } });
   await api.ok(200, 'DELETE', '/safekeepers/change');
   await api.ok(200, 'POST', '/safekeepers/rebuild', { ids: [3] });

@@ -11,14 +11,14 @@ import type { SafekeeperAdmin } from '../../api/control.ts';
 import { StrataError, errorTable, publicCode, toStrataError } from '../../base/errors.ts';
 import { sendErrorsAsJson } from '../../base/net/http-errors.ts';
 import type { Health } from '../../api/v2/monitoring.ts';
-import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
+import type { NodeAdmin } from '../../api/cluster/node-admin.ts';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
 import type { LogSource } from '../../base/disk/log-directory.ts';
 import { chooseRequestId, inRequest } from '../../base/request-id.ts';
 import { admit } from '../routes/access.ts';
 import { registerApiKeys } from '../routes/api-key-routes.ts';
 import { registerAuditLog } from '../routes/audit-routes.ts';
-import { registerBackups } from '../routes/backup-routes.ts';
+import { registerBackups } from '../admin-routes/backup-routes.ts';
 import { serve } from '../routes/serve.ts';
 import type { Consumption } from '../usage/consumption.ts';
 import { registerConsumption } from '../routes/consumption-routes.ts';
@@ -41,7 +41,8 @@ import { registerRoutes } from '../routes/routes.ts';
 import { registerRowComparison } from '../routes/row-routes.ts';
 import { registerSchemas } from '../routes/schema-routes.ts';
 import { registerStorage } from '../routes/storage-routes.ts';
-import { registerSafekeepers } from '../routes/safekeeper-routes.ts';
+import { registerNodes } from '../admin-routes/node-routes.ts';
+import { registerSafekeepers } from '../admin-routes/safekeeper-routes.ts';
 
 /** It keeps one compiler for the same options. */
 const compiler = AjvCompiler();
@@ -67,7 +68,7 @@ export interface ApiServerOptions {
   /** Without it there are no routes for logs. */
   readonly logs?: LogSource;
   /** Absent on one machine. */
-  readonly listNodes?: () => readonly ClusterNodeStatus[];
+  readonly nodes?: NodeAdmin;
   /** Without it there is no console. */
   readonly consoleLinks?: ConsoleLinks;
   /** In a cluster: resolves when the proxies and agents know the changes so far. */
@@ -163,9 +164,13 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       if (consoleLinks !== undefined) {
         serve(api, 'POST /console/links', () => ({ path: consoleLinks.create() }));
       }
-      serve(api, 'GET /nodes', () => ({ nodes: options.listNodes?.() ?? [] }));
-      serve(api, 'GET /doctor', async () => ({ findings: await examine(control, false) }));
-      serve(api, 'POST /doctor', async () => ({ findings: await examine(control, true) }));
+      registerNodes(api, control, options.nodes);
+      const findings = async (mend: boolean) => [
+        ...(options.nodes?.examine() ?? []),
+        ...(await examine(control, mend)),
+      ];
+      serve(api, 'GET /doctor', async () => ({ findings: await findings(false) }));
+      serve(api, 'POST /doctor', async () => ({ findings: await findings(true) }));
     },
     { prefix: '/api/v2' },
   );

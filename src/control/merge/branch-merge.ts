@@ -18,7 +18,7 @@ import {
   UNKNOWN_LSN,
 } from '../branches/merge-records.ts';
 import type { ControlContext } from '../core/context.ts';
-import type { Lanes } from '../core/lanes.ts';
+import type { Lanes } from '../../base/lanes.ts';
 import {
   type ComparedBranches,
   type ComparedPoints,

@@ -32,6 +32,7 @@ const OTHERS: Readonly<Record<string, string>> = {
   member: newOperationId(),
   key: '1',
   log: 'platform',
+  node: 'agent-1',
 };
 
 /** A request of the route that names these wherever any route takes a name. What a route does not know it ignores. */

@@ -374,4 +374,13 @@ export const MIGRATIONS: readonly string[] = [
     node_id TEXT NOT NULL REFERENCES nodes (id)
   ) STRICT;
   `,
+  `
+  CREATE TABLE attachments (
+    tenant_id TEXT PRIMARY KEY,
+    safekeeper_group INTEGER NOT NULL,
+    node_id TEXT REFERENCES nodes (id),
+    generation INTEGER UNIQUE,
+    is_pinned INTEGER NOT NULL
+  ) STRICT;
+  `,
 ];

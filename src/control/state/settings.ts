@@ -19,14 +19,19 @@ export type SettingName =
   | 'object-store-url'
   | 'object-store-id'
   | 'safekeepers'
+  | `safekeepers-${number}`
+  | `template-${string}`
   | 'last-safekeeper-id'
   | 'rights-revision';
 
 export class Settings implements Generations {
   readonly #state: State;
+  readonly #safekeepersName: SettingName;
 
-  constructor(state: State) {
+  /** Only a cluster has more than one group of safekeepers. */
+  constructor(state: State, safekeeperGroup = 1) {
     this.#state = state;
+    this.#safekeepersName = safekeeperGroup === 1 ? 'safekeepers' : `safekeepers-${safekeeperGroup}`;
   }
 
   get(name: SettingName): string | undefined {
@@ -43,8 +48,12 @@ export class Settings implements Generations {
     );
   }
 
-  /** Durable before it is given out. */
   async next(above: number): Promise<number> {
+    return this.nextGeneration(above);
+  }
+
+  /** Durable before it is given out. */
+  nextGeneration(above: number): number {
     if (!Number.isInteger(above) || above < 0 || above >= GENERATION_MAX) {
       throw new StrataError(
         'bad-request',
@@ -70,7 +79,7 @@ export class Settings implements Generations {
 
   /** The newest configuration of the safekeepers; undefined before the first start. */
   get safekeepers(): Configuration | undefined {
-    const value = this.get('safekeepers');
+    const value = this.get(this.#safekeepersName);
     return value === undefined ? undefined : (JSON.parse(value) as Configuration);
   }
 
@@ -78,7 +87,7 @@ export class Settings implements Generations {
   replaceSafekeepers(expectedVersion: number, next: Configuration): boolean {
     return this.#state.transaction(() => {
       if ((this.safekeepers?.version ?? 0) !== expectedVersion) return false;
-      this.set('safekeepers', JSON.stringify(next));
+      this.set(this.#safekeepersName, JSON.stringify(next));
       this.useSafekeeperIds([...next.members, ...(next.newMembers ?? [])]);
       return true;
     });

@@ -49,6 +49,7 @@ export type PasswordRow = Row<'passwords'>;
 export type OperationRow = Row<'operations'>;
 export type ApiKeyRow = Row<'api_keys'>;
 export type ImportRow = Row<'imports'>;
+export type AttachmentRow = Row<'attachments'>;
 export type NodeRow = Row<'nodes'>;
 
 export type ApiKeyScope = ApiKeyRow['scope'];

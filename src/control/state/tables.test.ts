@@ -177,6 +177,13 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     version: 'string',
     created_at: 'number',
   },
+  attachments: {
+    tenant_id: 'string',
+    safekeeper_group: 'number',
+    node_id: 'string | null',
+    generation: 'number | null',
+    is_pinned: 'number',
+  },
   placements: { endpoint_id: 'string', node_id: 'string' },
   ids_moves: { timeline_id: 'string', lsn: 'number', ids_ahead: 'number' },
   merges: {

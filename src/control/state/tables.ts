@@ -25,6 +25,7 @@ export interface Tables {
   readonly settings: SettingsTable;
   readonly nodes: NodesTable;
   readonly placements: PlacementsTable;
+  readonly attachments: AttachmentsTable;
 }
 
 interface ProjectsTable {
@@ -317,6 +318,18 @@ interface NodesTable {
 interface PlacementsTable {
   readonly endpoint_id: string;
   readonly node_id: string;
+}
+
+/** Where a project is stored in a cluster. The row outlives its project until the pageserver has deleted the objects. */
+interface AttachmentsTable {
+  readonly tenant_id: string;
+  /** It never changes. */
+  readonly safekeeper_group: number;
+  /** The pageserver. This and the generation are null before the first attachment. */
+  readonly node_id: string | null;
+  readonly generation: number | null;
+  /** An operator has chosen the pageserver, so rebalancing leaves the project there. */
+  readonly is_pinned: number;
 }
 
 interface SettingsTable {

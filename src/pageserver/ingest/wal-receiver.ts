@@ -30,6 +30,8 @@ import { isTransient } from '../transient-error.ts';
 
 export interface WalReceiverOptions {
   readonly safekeepers: readonly SafekeeperAddress[];
+  /** How many of the safekeepers store each timeline. By default, all do. */
+  readonly groupSize?: number | undefined;
   readonly token: Token;
   readonly timelines: Timelines;
   readonly log: Logger;
@@ -105,6 +107,13 @@ export class WalReceiver {
     return this.#safekeepers.filter(({ gone }) => !gone.signal.aborted).map(({ address }) => address);
   }
 
+  /** Those that have reported the timeline come first. */
+  safekeepersOf(timelineId: string): readonly SafekeeperAddress[] {
+    const commitLsns = this.#receptions.get(timelineId)?.commitLsns ?? [];
+    const reporting = this.#safekeepers.flatMap(({ address }, at) => ((commitLsns[at] ?? 0) > 0 ? address : []));
+    return [...new Set([...reporting, ...this.safekeepers])];
+  }
+
   /** From now on WAL comes from these. */
   setSafekeepers(addresses: readonly SafekeeperAddress[]): void {
     const isSame = (one: SafekeeperAddress, other: SafekeeperAddress): boolean =>
@@ -149,6 +158,13 @@ export class WalReceiver {
     this.#receptions.delete(timelineId);
   }
 
+  /** Keeps only the commit LSNs: the safekeepers do not repeat them when the timeline is attached again. */
+  timelineDetached(timelineId: string): void {
+    const commitLsns = this.#receptions.get(timelineId)?.commitLsns;
+    this.timelineRemoved(timelineId);
+    if (commitLsns !== undefined) this.#receptions.set(timelineId, newReception(timelineId, commitLsns));
+  }
+
   async #watch(safekeeper: number): Promise<void> {
     const { token, log } = this.#options;
     const { address, gone } = this.#safekeepers[safekeeper]!;
@@ -182,16 +198,10 @@ export class WalReceiver {
   #committed(safekeeper: number, timelineId: string, commitLsn: Lsn): void {
     let reception = this.#receptions.get(timelineId);
     if (reception === undefined) {
-      reception = {
+      reception = newReception(
         timelineId,
-        commitLsns: this.#safekeepers.map(() => 0),
-        receivedLsn: 0,
-        ingest: undefined,
-        isRunning: false,
-        stream: undefined,
-        damagedAt: new Map(),
-        rotation: parseInt(timelineId.slice(-4), 16),
-      };
+        this.#safekeepers.map(() => 0),
+      );
       this.#receptions.set(timelineId, reception);
     }
     reception.commitLsns[safekeeper] = Math.max(reception.commitLsns[safekeeper]!, commitLsn);
@@ -199,6 +209,7 @@ export class WalReceiver {
   }
 
   #startIfBehind(reception: Reception): void {
+    if (this.#receptions.get(reception.timelineId) !== reception) return;
     const timeline = this.#options.timelines.find(reception.timelineId);
     if (timeline === undefined || reception.isRunning || !this.#isBehind(reception, timeline)) return;
     reception.isRunning = true;
@@ -299,7 +310,8 @@ export class WalReceiver {
       if (!(error instanceof WalError)) throw error;
       reception.damagedAt.set(safekeeper, error);
       log.error({ timelineId, safekeeper: address, err: error }, 'a safekeeper sent invalid WAL');
-      if (reception.damagedAt.size >= this.safekeepers.length) throw new IngestStopped(error);
+      if (reception.damagedAt.size >= (this.#options.groupSize ?? this.safekeepers.length))
+        throw new IngestStopped(error);
       throw new StrataError('internal', error.message, { cause: error });
     } finally {
       clearTimeout(idle);
@@ -448,6 +460,19 @@ async function prepared(preparing: Promise<void>, timeline: Timeline): Promise<v
   } catch (error) {
     throw isTransient(error) ? new NotPrepared(error) : error;
   }
+}
+
+function newReception(timelineId: string, commitLsns: Lsn[]): Reception {
+  return {
+    timelineId,
+    commitLsns,
+    receivedLsn: 0,
+    ingest: undefined,
+    isRunning: false,
+    stream: undefined,
+    damagedAt: new Map(),
+    rotation: parseInt(timelineId.slice(-4), 16),
+  };
 }
 
 function feedbackOf(timeline: Timeline): PageserverFeedback {

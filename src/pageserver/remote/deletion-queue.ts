@@ -20,6 +20,7 @@ export interface DeletionQueueOptions {
   readonly store: ObjectStore;
   readonly log: Logger;
   readonly retryDelayMs: number;
+  readonly mayDelete?: Promise<unknown> | undefined;
   readonly onStep?: OnStep;
 }
 
@@ -68,7 +69,8 @@ export class DeletionQueue {
   }
 
   async #run(): Promise<void> {
-    const { store, log, retryDelayMs, onStep } = this.#options;
+    const { store, log, retryDelayMs, mayDelete, onStep } = this.#options;
+    if (mayDelete !== undefined) await mayDelete;
     const signal = this.#stopped;
     let isFailing = false;
     while (this.#waiting.length > 0 && !signal.aborted) {

@@ -27,9 +27,9 @@ import type { OnStep } from '../step.ts';
 import { removeTimelineDirectory } from '../timeline/timeline-directory.ts';
 import { decodeTimelineIndex, encodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-index.ts';
 import { readGeneration, writeGeneration } from './generation.ts';
-import { compareIndexes } from './object-names.ts';
+import { compareIndexes, type IndexName } from './object-names.ts';
 import { keepRemoteIndex, KEPT_INDEX_NAME, readKeptIndex } from './kept-index.ts';
-import { encodeRemoteIndex } from './remote-index.ts';
+import { encodeRemoteIndex, objectNameOf } from './remote-index.ts';
 import type { RemoteIndex } from './remote-index.ts';
 import { listIndexes, newestIndex, readIndex } from './timeline-objects.ts';
 
@@ -37,6 +37,8 @@ export interface FirstLookOptions {
   readonly dataDir: string;
   readonly store: ObjectStore;
   readonly generations: Generations;
+  /** Skips the CRC32 of a layer that the last known index names too. Reads still verify each block. */
+  readonly trustsKnownLayers?: boolean;
   readonly log: Logger;
   readonly onStep?: OnStep;
 }
@@ -82,6 +84,24 @@ async function followStore(options: FirstLookOptions, taken: number, broken: Map
     log.warn({ taken, seen, generation }, 'the object store has later generations than the control plane recorded');
   }
   const newest = [...remote.values()].map((indexes) => newestIndex(indexes)!);
+  await adoptIndexes(options, newest, broken);
+  const tookMs = Math.round(performance.now() - startMs);
+  const localCount = readdirSync(timelinesDir).filter((id) => ID.test(id) && !remote.has(id)).length;
+  log.info(
+    { generation, remoteCount: newest.length, localCount, tookMs },
+    'loaded the timelines from the object store',
+  );
+  return generation;
+}
+
+/** Brings the local disk to the state of these indexes. Adds the timelines whose index is corrupt to `broken`. */
+export async function adoptIndexes(
+  options: Omit<FirstLookOptions, 'generations'>,
+  newest: readonly IndexName[],
+  broken: Map<string, string>,
+): Promise<void> {
+  const { dataDir, store, log } = options;
+  const timelinesDir = join(dataDir, 'timelines');
   await forEachLimited(newest, TIMELINE_CONCURRENCY, async (name) => {
     const directory = join(timelinesDir, name.timelineId);
     if (name.isDeleted) {
@@ -110,13 +130,6 @@ async function followStore(options: FirstLookOptions, taken: number, broken: Map
     await adoptIndex(directory, index, options);
   });
   await syncDirectory(timelinesDir);
-  const tookMs = Math.round(performance.now() - startMs);
-  const localCount = readdirSync(timelinesDir).filter((id) => ID.test(id) && !remote.has(id)).length;
-  log.info(
-    { generation, remoteCount: newest.length, localCount, tookMs },
-    'loaded the timelines from the object store',
-  );
-  return generation;
 }
 
 /** To be called with the timelines whose index on this disk is damaged. Those that cannot be had from the store now stay as they are; why is logged. */
@@ -150,7 +163,7 @@ export async function takeDamagedFromStore(
 async function adoptIndex(
   directory: string,
   index: RemoteIndex,
-  { log, onStep }: Pick<FirstLookOptions, 'log' | 'onStep'>,
+  { trustsKnownLayers, log, onStep }: Pick<FirstLookOptions, 'trustsKnownLayers' | 'log' | 'onStep'>,
 ): Promise<void> {
   const { timeline } = index;
   const indexPath = join(directory, TIMELINE_INDEX_NAME);
@@ -163,9 +176,11 @@ async function adoptIndex(
       'the local disk was not used by the latest pageserver; using the state in the object store',
     );
   }
+  const kept = trustsKnownLayers === true ? readKeptIndex(directory) : undefined;
+  const known = new Set(kept?.layers.map((layer) => objectNameOf(timeline, layer)));
   for (const layer of index.layers) {
     const path = join(directory, layerFileName(layer.description));
-    if (!existsSync(path)) continue;
+    if (known.has(objectNameOf(timeline, layer)) || !existsSync(path)) continue;
     const { size } = await stat(path);
     if (size !== layer.description.sizeBytes || (await crc32OfFile(path)) !== layer.crc32) await rm(path);
   }

@@ -52,12 +52,12 @@ export function writeGeneration(dataDir: string, { generation, since }: KnownGen
 
 /** Asks whether a generation is the latest. Those who ask while a question is on its way share the next one, which begins after all of them. */
 export class GenerationCheck {
-  readonly #generations: Generations;
+  readonly #generations: Pick<Generations, 'isLatest'>;
   readonly #generation: number;
   #current: Promise<boolean> | undefined;
   #next: Promise<boolean> | undefined;
 
-  constructor(generations: Generations, generation: number) {
+  constructor(generations: Pick<Generations, 'isLatest'>, generation: number) {
     this.#generations = generations;
     this.#generation = generation;
   }

@@ -37,7 +37,7 @@ import { TurnQueue } from './turn-queue.ts';
 
 export interface RemoteOptions {
   readonly store: ObjectStore;
-  readonly generations: Generations;
+  readonly generations: Pick<Generations, 'isLatest'>;
   readonly generation: number;
   /** From this generation on all pageservers had this disk (generation.ts). */
   readonly since: number;
@@ -46,7 +46,24 @@ export interface RemoteOptions {
   readonly retryDelayMs?: number;
   /** How long somebody waits for a timeline to be in a store that fails. */
   readonly storedWaitMs?: number;
+  /** Shared by all projects of a pageserver. */
+  readonly transfers?: Transfers;
+  /** No object is deleted before it resolves: the previous pageserver may still be reading. */
+  readonly mayDelete?: Promise<unknown> | undefined;
   readonly onStep?: OnStep;
+}
+
+/** On one machine, one Remote serves all projects. In a cluster, each attached project has its own. */
+export interface Remotes {
+  readonly status: ObjectStoreStatus;
+  /** Throws `unavailable` if the timeline or its project is detached. */
+  of(timeline: { readonly tenantId: string; readonly isDetached?: boolean }): Remote;
+}
+
+/** Limits the layers that are uploaded and downloaded at a time. */
+export class Transfers {
+  readonly uploads = new TurnQueue(LAYER_UPLOADS_MAX);
+  readonly fetches = new TurnQueue(FETCHES_MAX);
 }
 
 const PASSES_MAX = 4;
@@ -72,12 +89,11 @@ interface Confirmable {
   deletions: Deletion[];
 }
 
-export class Remote {
+export class Remote implements Remotes {
   readonly #options: RemoteOptions;
   readonly #check: GenerationCheck;
   readonly #stop = new AbortController();
-  readonly #layerTurns = new TurnQueue(LAYER_UPLOADS_MAX);
-  readonly #fetchTurns = new TurnQueue(FETCHES_MAX);
+  readonly #transfers: Transfers;
   readonly #deletions: DeletionQueue;
   readonly #uploads = new WeakMap<UploadedTimeline, TimelineUpload>();
   /** Have changed; in the order in which it is their turn. */
@@ -105,11 +121,16 @@ export class Remote {
   constructor(options: RemoteOptions) {
     this.#options = options;
     this.#check = new GenerationCheck(options.generations, options.generation);
-    const { store, log, retryDelayMs = RETRY_DELAY_MS, onStep } = options;
+    this.#transfers = options.transfers ?? new Transfers();
+    const { store, log, retryDelayMs = RETRY_DELAY_MS, mayDelete, onStep } = options;
     this.#deletions = new DeletionQueue(
-      { store, log, retryDelayMs, ...(onStep === undefined ? {} : { onStep }) },
+      { store, log, retryDelayMs, mayDelete, ...(onStep === undefined ? {} : { onStep }) },
       this.#stop.signal,
     );
+  }
+
+  of(): Remote {
+    return this;
   }
 
   get generation(): number {
@@ -156,6 +177,7 @@ export class Remote {
     const upload = this.#of(timeline);
     if (upload.isUpToDate) return Promise.resolve();
     if (this.#isStale) return Promise.reject(this.#staleError());
+    if (this.#stop.signal.aborted) return Promise.reject(this.#stop.signal.reason as Error);
     const { promise, resolve, reject } = Promise.withResolvers<void>();
     const waiters = this.#waiters.get(upload) ?? [];
     waiters.push({ sinceMs: performance.now(), resolve, reject });
@@ -261,7 +283,7 @@ export class Remote {
     let fetching = this.#fetches.get(path);
     if (fetching === undefined) {
       const name = objectNameOf(timeline.index, stored);
-      fetching = this.#fetchTurns
+      fetching = this.#transfers.fetches
         .inTurn(() => this.#download(name, path, layer.sizeBytes, stored.crc32))
         .finally(() => this.#fetches.delete(path));
       this.#fetches.set(path, fetching);
@@ -281,7 +303,7 @@ export class Remote {
     if (stored === undefined) return undefined;
     const name = objectNameOf(timeline.index, stored);
     const options = { signal: this.#stop.signal, timeoutMs: FETCH_TIMEOUT_MS };
-    return this.#fetchTurns.inTurn(() => this.#options.store.getRange(name, start, end, options));
+    return this.#transfers.fetches.inTurn(() => this.#options.store.getRange(name, start, end, options));
   }
 
   /** Resolves when everything is in the store and confirmed, and all is deleted that may be; or after `timeoutMs`. False when something was left. */
@@ -316,7 +338,7 @@ export class Remote {
         store,
         generation,
         since,
-        inTurn: (work) => this.#layerTurns.inTurn(work),
+        inTurn: (work) => this.#transfers.uploads.inTurn(work),
         onDamage: (damage) => this.onDamage?.(damage),
         ...(onStep === undefined ? {} : { onStep }),
       });

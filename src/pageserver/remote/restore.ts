@@ -55,7 +55,7 @@ export async function restoreTimeline(
 }
 
 /** What fails here is of no importance: it takes space. */
-async function removeUnfinished({ store, log }: StartLook): Promise<void> {
+export async function removeUnfinished({ store, log }: Pick<StartLook, 'store' | 'log'>): Promise<void> {
   try {
     const count = await store.removeUnfinished(ORPHAN_AGE_MS);
     if (count > 0) log.info({ count }, 'removed incomplete uploads from the object store');
@@ -66,6 +66,8 @@ async function removeUnfinished({ store, log }: StartLook): Promise<void> {
 
 export interface StartLook extends RestoreOptions {
   readonly store: ObjectStore;
+  /** Limits the check to one project, which has just been attached. */
+  readonly tenantId?: string;
   readonly timelines: () => Iterable<UploadedTimeline>;
 }
 
@@ -74,11 +76,11 @@ export interface StartLook extends RestoreOptions {
  * that was done before the remote was closed or stale.
  */
 export async function restoreAtStart(options: StartLook): Promise<boolean> {
-  const { remote, store, timelines, log } = options;
+  const { remote, store, tenantId, timelines, log } = options;
   let isFailing = false;
   while (!remote.isOver) {
     try {
-      const found = await listIndexes(store);
+      const found = await listIndexes(store, tenantId);
       for (const timeline of timelines()) {
         if (remote.isOver) return false;
         const name = await remote.storedIndexName(timeline);
@@ -86,7 +88,7 @@ export async function restoreAtStart(options: StartLook): Promise<boolean> {
         const isThere = found.get(timeline.timelineId)?.some((index) => index.name === name) === true;
         if (!isThere) await restoreTimeline(options, timeline);
       }
-      await removeUnfinished(options);
+      if (tenantId === undefined) await removeUnfinished(options);
       return true;
     } catch (error) {
       if (remote.isOver) return false;

@@ -48,7 +48,7 @@ import { LayerDamagedError } from '../layers/block.ts';
 import { timeGone } from '../timeline/retention.ts';
 import { StorageSizes } from './storage-sizes.ts';
 import type { SafekeeperAddress } from '../../api/safekeeper.ts';
-import type { Remote } from '../remote/remote.ts';
+import type { Remotes } from '../remote/remote.ts';
 import { restoreTimeline } from '../remote/restore.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { Timelines } from '../store/timelines.ts';
@@ -59,7 +59,7 @@ export interface MethodsOptions {
   readonly timelines: Timelines;
   readonly receiver: WalReceiver;
   /** The object store, where there is one. */
-  readonly remote?: Remote;
+  readonly remote?: Remotes;
   readonly log: Logger;
 }
 
@@ -312,14 +312,14 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
 
     async collectGarbage({ tenantId }: { tenantId: string }): Promise<RpcReply> {
       const { garbage } = timelines;
-      if (!garbage.isAllowed) {
-        const seconds = Math.ceil(garbage.allowedInMs / 1000);
+      const seconds = Math.ceil(garbage.allowedInMs(tenantId) / 1000);
+      if (seconds > 0) {
         throw new StrataError(
           'unavailable',
-          `cannot collect garbage until readers have had time to renew their leases after the restart: try again in ${seconds} seconds`,
+          `cannot collect garbage until readers have had time to renew their leases after the restart or move: try again in ${seconds} seconds`,
         );
       }
-      const own = [...timelines.all()].filter((timeline) => timeline.tenantId === tenantId);
+      const own = timelines.ofTenant(tenantId);
       // What is in memory only has no layers to collect.
       for (const timeline of own) await timeline.flush();
       await garbage.run(own, true);
@@ -408,7 +408,7 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
       const { remote } = options;
       const timeline = timelines.get(timelineId);
       if (remote === undefined) return { result: [] };
-      const restoring = { remote, repair: timelines.repair, log };
+      const restoring = { remote: remote.of(timeline), repair: timelines.repair, log };
       const result: LostObject[] = await restoreTimeline(restoring, timeline, new Set(names));
       await timelines.stored(timeline);
       return { result };

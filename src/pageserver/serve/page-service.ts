@@ -45,6 +45,11 @@ export interface PageServiceOptions {
   readonly identity: Identity;
   readonly timelines: Timelines;
   readonly log: Logger;
+  /**
+   * A timeline may be on its way to or from this pageserver. Its connections are then closed without an error, because
+   * the shim retries for a minute after that, but only for seconds after an error.
+   */
+  readonly isInCluster?: boolean;
   /** How long a request waits for its LSN. */
   readonly waitLsnTimeoutMs?: number;
   /** Without it damage is an error at once. */
@@ -193,7 +198,10 @@ class PageConnection {
     this.#after(
       this.#options.identity.verify(token).then((claims) => {
         authorize(claims, TIMELINE_READERS, 'reading pages', { timelineId });
-        this.#timeline = this.#options.timelines.get(timelineId);
+        const { timelines, isInCluster } = this.#options;
+        const isKnown = timelines.find(timelineId) !== undefined || timelines.broken.has(timelineId);
+        if (isInCluster === true && !isKnown) return this.destroy();
+        this.#timeline = timelines.get(timelineId);
         clearTimeout(this.#helloTimer);
         this.#socket.write(encodeHelloReply({ kind: 'welcome', hasHints: true }));
       }),
@@ -223,7 +231,7 @@ class PageConnection {
     try {
       setHintBits(timeline, request, built, PAGE_RESPONSE_HEADER_BYTES);
     } catch (error) {
-      this.#socket.write(this.#errorOf(timeline, request, error));
+      this.#fail(timeline, request, error);
       return;
     }
     this.#writePages(request, built);
@@ -282,7 +290,7 @@ class PageConnection {
         setHintBits(timeline, { ...request, count: pieceCount }, response, offset);
       } catch (error) {
         if (error instanceof LayerDamagedError) return this.#repairNow(timeline, request, error);
-        this.#socket.write(this.#errorOf(timeline, request, error));
+        this.#fail(timeline, request, error);
         return;
       }
     }
@@ -294,7 +302,8 @@ class PageConnection {
     const timeoutMs = this.#options.waitLsnTimeoutMs ?? WAIT_LSN_TIMEOUT_MS;
     this.#after(
       timeline.waitLsn(request.lsn, timeoutMs, this.#gone.signal).then(() => this.#answerRepaired(timeline, request)),
-      (error) => this.#socket.write(encodePageError(request.requestId, error.message)),
+      (error) =>
+        timeline.isDetached ? this.destroy() : this.#socket.write(encodePageError(request.requestId, error.message)),
     );
   }
 
@@ -308,7 +317,7 @@ class PageConnection {
       await this.#answerRepaired(timeline, request, damage);
     } catch (error) {
       if (this.#socket.destroyed) return;
-      this.#socket.write(this.#errorOf(timeline, request, damage instanceof LayerAbsentError ? error : damage));
+      this.#fail(timeline, request, damage instanceof LayerAbsentError ? error : damage);
     }
   }
 
@@ -332,7 +341,7 @@ class PageConnection {
       this.#writePages(request, response);
     } catch (error) {
       if (error instanceof LayerDamagedError) return error;
-      this.#socket.write(this.#errorOf(timeline, request, error));
+      this.#fail(timeline, request, error);
     }
     return undefined;
   }
@@ -354,7 +363,8 @@ class PageConnection {
     });
   }
 
-  #errorOf(timeline: Timeline, request: PageRequest, error: unknown): Buffer {
+  #fail(timeline: Timeline, request: PageRequest, error: unknown): void {
+    if (timeline.isDetached) return this.destroy();
     const { requestId, spc, db, rel, fork, blk, count, lsn } = request;
     const what = `pages ${spc}/${db}/${rel}.${fork} ${blk} + ${count} at ${formatLsn(lsn)}`;
     const reason = error instanceof Error ? error.message : String(error);
@@ -362,7 +372,7 @@ class PageConnection {
     if (this.#loggedErrors++ < 10) {
       this.#options.log.error({ timelineId: timeline.timelineId, err: error }, `could not serve ${what}`);
     }
-    return encodePageError(requestId, `${what}: ${reason}`);
+    this.#socket.write(encodePageError(requestId, `${what}: ${reason}`));
   }
 
   /** Calls back when the client has taken what was written, or is gone. */

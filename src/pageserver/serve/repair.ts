@@ -27,7 +27,7 @@ import { layerPath } from '../layers/layer-format.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import { isObjectError } from '../../object-store/object-store.ts';
 import { fetchWanted, fetchWhole } from '../remote/layer-fetch.ts';
-import type { Remote } from '../remote/remote.ts';
+import type { Remotes } from '../remote/remote.ts';
 import type { OnStep } from '../step.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { Timelines } from '../store/timelines.ts';
@@ -36,7 +36,7 @@ import { isTransient } from '../transient-error.ts';
 export interface RepairsOptions {
   readonly timelines: Timelines;
   /** The object store, where there is one. */
-  readonly remote?: Remote;
+  readonly remote?: Remotes;
   /** The timeline's WAL from an LSN on, from whoever has it; it may go on for ever. */
   readonly walOf: (timeline: Timeline, fromLsn: Lsn, signal: AbortSignal) => AsyncIterable<WalPiece>;
   /** From this size on, reads fetch pieces of layers. */
@@ -83,6 +83,11 @@ export class Repairs {
     return repair;
   }
 
+  /** For a timeline that is loaded again: the failures of its previous attachment say nothing about this one. */
+  forget({ directory }: Timeline): void {
+    for (const file of this.#repairs.keys()) if (dirname(file) === directory) this.#repairs.delete(file);
+  }
+
   /** As `repair`, from the object store alone, and always the whole layer. */
   async fetch(damage: LayerDamagedError): Promise<void> {
     const timeline = this.#options.timelines.get(basename(dirname(damage.file)));
@@ -93,7 +98,8 @@ export class Repairs {
   async #fetch(timeline: Timeline, damage: LayerDamagedError, how: typeof fetchWanted): Promise<boolean> {
     const layer = timeline.findLayer(damage.file);
     if (layer === undefined) return true; // It was replaced meanwhile.
-    const { remote, log } = this.#options;
+    const { log } = this.#options;
+    const remote = this.#options.remote?.of(timeline);
     const { timelineId } = timeline;
     const isAbsent = damage instanceof LayerAbsentError;
     try {
@@ -101,7 +107,7 @@ export class Repairs {
         return false;
       if (!isAbsent) await checkLayer(damage.file); // It may have been uploaded as it is.
     } catch (error) {
-      if (isAbsent && isObjectError(error, 'transient')) throw error;
+      if (timeline.isDetached || (isAbsent && isObjectError(error, 'transient'))) throw error;
       log.error({ timelineId, file: damage.file, err: error }, 'could not fetch the layer from the object store');
       return false;
     }

@@ -1,13 +1,13 @@
 /** What of the pageserver's state is told to whoever reads metrics. */
 import type { Metric } from '../../base/metrics.ts';
 import type { WalReceiver } from '../ingest/wal-receiver.ts';
-import type { Remote } from '../remote/remote.ts';
+import type { Remotes } from '../remote/remote.ts';
 import type { Timelines } from '../store/timelines.ts';
 
 export interface StateMetricsOptions {
   readonly timelines: Timelines;
   readonly receiver: WalReceiver;
-  readonly remote: Remote | undefined;
+  readonly remote: Remotes | undefined;
 }
 
 export function stateMetrics({ timelines, receiver, remote }: StateMetricsOptions): readonly Metric[] {

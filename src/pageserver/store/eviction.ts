@@ -9,13 +9,13 @@
 import { statSync, unlinkSync } from 'node:fs';
 import type { Logger } from '../../base/log.ts';
 import type { LayerFile } from '../layers/layer-file.ts';
-import type { Remote } from '../remote/remote.ts';
+import type { Remotes } from '../remote/remote.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { Timelines } from './timelines.ts';
 
 export interface EvictionOptions {
   readonly timelines: Timelines;
-  readonly remote: Remote;
+  readonly remote: Remotes;
   readonly limitBytes: number;
   /** Told of a timeline of which the store has lost something. */
   readonly restore: (timeline: Timeline) => Promise<unknown>;
@@ -89,7 +89,9 @@ export class Eviction {
 
   /** False when the layer stays and takes space. */
   async #evict(timeline: Timeline, layer: LayerFile, tick: number): Promise<boolean> {
-    const { remote, log } = this.#options;
+    const { log } = this.#options;
+    if (timeline.isDetached) return false;
+    const remote = this.#options.remote.of(timeline);
     if (!remote.isStored(timeline, layer.description)) return false;
     try {
       if (layer.partial !== undefined) {
@@ -106,7 +108,7 @@ export class Eviction {
         return false;
       }
       const isWanted = !layer.isLocal || layer.usedAtTick >= tick || timeline.findLayer(layer.path) !== layer;
-      if (isWanted) return false;
+      if (isWanted || timeline.isStopped) return false;
       layer.close();
       unlinkSync(layer.path);
       layer.isLocal = false;

@@ -3,7 +3,7 @@
  * behind is removed.
  */
 
-import { mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { fsyncDirectory } from '../../base/disk/durable-file.ts';
 import { toStrataError } from '../../base/errors.ts';
@@ -35,13 +35,14 @@ export interface FoundTimeline {
   readonly files: ReadonlySet<string>;
 }
 
-export function findTimelineFolders(parent: string): TimelineFolders {
+/** `only`: the timelines to look at. The others may be in use. */
+export function findTimelineFolders(parent: string, only?: readonly string[]): TimelineFolders {
   const indexes = new Map<string, FoundTimeline>();
   const deleted: string[] = [];
   const broken = new Map<string, string>();
   mkdirSync(parent, { recursive: true, mode: 0o700 });
   let wasRemoved = false;
-  for (const timelineId of readdirSync(parent)) {
+  for (const timelineId of only?.filter((id) => existsSync(join(parent, id))) ?? readdirSync(parent)) {
     const directory = join(parent, timelineId);
     if (timelineId.endsWith(SHADOW_SUFFIX)) rmSync(directory, { recursive: true });
     if (!isTimelineId(timelineId)) continue;

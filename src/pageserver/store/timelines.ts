@@ -11,7 +11,7 @@
 
 import assert from 'node:assert/strict';
 import { mkdir, rm } from 'node:fs/promises';
-import { dirname, join } from 'node:path';
+import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { BASE_LEASE_KIND } from '../../api/bases.ts';
 import { allDone } from '../../base/all-done.ts';
@@ -42,7 +42,7 @@ import { findTimelineFolders, isTimelineId, SHADOW_SUFFIX } from './timeline-fol
 import type { FoundTimeline, TimelineFolders } from './timeline-folders.ts';
 import { encodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-index.ts';
 import type { TimelineIndex } from '../timeline/timeline-index.ts';
-import type { Remote } from '../remote/remote.ts';
+import type { Remote, Remotes } from '../remote/remote.ts';
 import type { Repair } from '../timeline/whole-reads.ts';
 
 export interface StoreLimits {
@@ -96,7 +96,7 @@ export interface TimelinesOptions {
   readonly slotLsnsOf?: (timeline: Timeline) => readonly Lsn[];
   readonly now?: () => number;
   /** Where timelines are kept for good; without it only here. */
-  readonly remote?: Remote;
+  readonly remote?: Remotes;
   /** By timeline, why the object store's newest index of it cannot be used. */
   readonly brokenInStore?: ReadonlyMap<string, string>;
   /** Takes timelines whose index is damaged here from the object store, as far as that can be. */
@@ -139,8 +139,8 @@ export class Timelines {
   readonly #timelines = new Map<string, Timeline>();
   /** Timelines that could not be loaded, and why. */
   readonly #broken = new Map<string, string>();
-  /** Ids of timelines being created, imported or deleted. */
-  readonly #busy = new Set<string>();
+  /** Timelines being created, imported or deleted, by id. */
+  readonly #busy = new Map<string, { readonly tenantId: string; readonly done: Promise<void> }>();
   /** Deleted since the start. The object store's tombstone of one, and deletions that wait, would take a new timeline of that id with them. */
   readonly #deleted = new Set<string>();
   /** By timeline, the points where its children branch off. */
@@ -153,20 +153,19 @@ export class Timelines {
   readonly compaction: Compaction;
   readonly garbage: GarbageCollection;
   readonly retention: RetentionWindows;
-  readonly #remote: Remote | undefined;
-  readonly #brokenInStore: ReadonlyMap<string, string>;
+  readonly #remote: Remotes | undefined;
   /** Brings layers back that are damaged or not here; to be set by who can. */
   repair: Repair = (damage) => Promise.reject(damage);
   /** As `repair`, from the object store alone. */
   fetch: Repair = (damage) => Promise.reject(damage);
 
-  private constructor(directory: string, options: TimelinesOptions) {
+  /** Has no timelines until `load` is called. */
+  constructor(dataDir: string, options: TimelinesOptions) {
     const limits = { ...DEFAULT_LIMITS, ...options.limits };
-    this.#directory = directory;
+    this.#directory = join(dataDir, 'timelines');
     this.#limits = limits;
     this.#log = options.log;
     this.#remote = options.remote;
-    this.#brokenInStore = options.brokenInStore ?? new Map();
     this.#pageCache = new PageCache(limits.pageCacheBytes);
     const layerCache = new LayerCache({ blockBytesMax: limits.blockCacheBytes, openFilesMax: limits.openFilesMax });
     this.#options = {
@@ -181,8 +180,9 @@ export class Timelines {
       ],
       onFlush: (timeline, error) => this.#flushed(timeline, error),
       onIndex: (timeline) => {
+        if (timeline.isDetached) return;
         this.moved(timeline);
-        this.#remote?.changed(timeline);
+        this.#remote?.of(timeline).changed(timeline);
       },
       onRemote: (timeline) => this.moved(timeline),
       onHorizon: (timeline) => this.#horizonMoved(timeline),
@@ -213,21 +213,65 @@ export class Timelines {
       repair: (damage) => this.repair(damage),
       collectBytesMin: limits.collectBytesMin,
     });
-    this.retention = new RetentionWindows(join(dirname(directory), 'retention'), options.log);
+    this.retention = new RetentionWindows(join(dataDir, 'retention'), options.log);
   }
 
   /** Loads what is there; removes what creations, flushes and deletions have left behind. Layers are opened when they are first read. */
   static async open(dataDir: string, options: TimelinesOptions): Promise<Timelines> {
-    const timelines = new Timelines(join(dataDir, 'timelines'), options);
+    const timelines = new Timelines(dataDir, options);
     let folders = findTimelineFolders(timelines.#directory);
     const wanted = new Set([...folders.broken.keys(), ...missingAncestors(folders)]);
     if (options.takeDamaged !== undefined && wanted.size > 0) {
       await options.takeDamaged([...wanted]);
       folders = findTimelineFolders(timelines.#directory);
     }
-    for (const directory of timelines.#load(folders)) await removeTimelineDirectory(directory);
-    for (const timeline of timelines.all()) options.remote?.changed(timeline);
+    for (const directory of folders.deleted) await removeTimelineDirectory(directory);
+    timelines.load(folders, options.brokenInStore);
     return timelines;
+  }
+
+  /** Adds timelines whose ancestors are among them or are already loaded. Returns those that are intact. */
+  load({ indexes, broken }: TimelineFolders, brokenInStore: ReadonlyMap<string, string> = new Map()): Timeline[] {
+    for (const timelineId of indexes.keys()) this.#broken.delete(timelineId);
+    for (const [timelineId, reason] of [...broken, ...brokenInStore]) this.#breaks(timelineId, reason);
+    // A new one of that id (a template has always the same) would be taken for what its descendants continue.
+    for (const timelineId of missingAncestors({ indexes, broken })) {
+      if (this.#timelines.has(timelineId)) continue;
+      this.#breaks(
+        timelineId,
+        `timeline ${timelineId} is missing from both the local disk and the object store, but other timelines branch from it`,
+      );
+    }
+    for (const timelineId of indexes.keys()) {
+      if (!this.#broken.has(timelineId)) this.#loadWithAncestors(timelineId, indexes);
+    }
+    const loaded = [...indexes.keys()].flatMap((timelineId) => this.#timelines.get(timelineId) ?? []);
+    for (const timeline of loaded) this.#remote?.of(timeline).changed(timeline);
+    return loaded;
+  }
+
+  /**
+   * Stops and forgets a project's timelines, and leaves their files. `knownIds` includes those that could not be loaded.
+   * Returns the ids of all.
+   */
+  async unload(tenantId: string, knownIds: readonly string[]): Promise<string[]> {
+    const ids = new Set(knownIds);
+    for (const timelineId of ids) this.#broken.delete(timelineId);
+    // A creation that is in progress still adds its timeline.
+    for (;;) {
+      const own = this.ofTenant(tenantId);
+      const changes = [...this.#busy.values()].filter((change) => change.tenantId === tenantId);
+      if (own.length + changes.length === 0) return [...ids];
+      for (const timeline of own) {
+        const { timelineId, ancestor } = timeline;
+        ids.add(timelineId);
+        this.#timelines.delete(timelineId);
+        this.#children.delete(timelineId);
+        this.#flushFailing.delete(timeline);
+        if (ancestor !== undefined) this.#removeChild(ancestor.timelineId, timelineId);
+      }
+      await Promise.all([...own.map((timeline) => timeline.detach()), ...changes.map(({ done }) => done)]);
+    }
   }
 
   /** Throws `not-found`, or `internal` for a timeline whose files are damaged. */
@@ -256,6 +300,10 @@ export class Timelines {
 
   all(): IterableIterator<Timeline> {
     return this.#timelines.values();
+  }
+
+  ofTenant(tenantId: string): Timeline[] {
+    return [...this.all()].filter((timeline) => timeline.tenantId === tenantId);
   }
 
   /** To be called when WAL of the timeline was ingested. */
@@ -296,13 +344,14 @@ export class Timelines {
 
   /** Resolves when the object store has the timeline as it is now; `unavailable` when it does not take it. */
   async stored(timeline: Timeline): Promise<void> {
-    await this.#remote?.stored(timeline);
+    await this.#remote?.of(timeline).stored(timeline);
   }
 
   /** Resolves when the object store has the new timeline, and has its ancestor as it must stay for it. */
   async #storedWith(timeline: Timeline, ancestor: Timeline): Promise<void> {
     if (this.#remote === undefined) return;
-    await allDone([this.#remote.stored(timeline), this.#remote.owned(ancestor)]);
+    const [own, ofAncestor] = [this.#remote.of(timeline), this.#remote.of(ancestor)];
+    await allDone([own.stored(timeline), ofAncestor.owned(ancestor)]);
   }
 
   async #create(request: NewTimeline): Promise<{ timeline: Timeline; stored: Promise<void> }> {
@@ -329,7 +378,7 @@ export class Timelines {
       );
     }
     ancestor.assertReadable(ancestorLsn);
-    return this.#exclusively(timelineId, async () => {
+    return this.#exclusively(request, async (remote) => {
       // Before the first await: the ancestor cannot be deleted meanwhile, and keeps the branch point.
       this.#addChild(ancestorTimelineId, timelineId, ancestorLsn);
       const index: TimelineIndex = {
@@ -346,7 +395,7 @@ export class Timelines {
       };
       const timeline = this.#make(index, ancestor);
       // Here and in the store at the same time, as somebody waits. Who asked does so again after a crash, so it is no harm when only the store has it then.
-      this.#remote?.created(timeline);
+      remote?.created(timeline);
       const stored = this.#storedWith(timeline, ancestor);
       stored.catch(() => {}); // Looked at by who waits for it.
       try {
@@ -354,20 +403,20 @@ export class Timelines {
         return { timeline, stored };
       } catch (error) {
         this.#removeChild(ancestorTimelineId, timelineId);
-        await this.#undoCreation(timeline);
+        await this.#undoCreation(timeline, remote);
         throw error;
       }
     });
   }
 
   /** Of a timeline that could not be made here: what is left of it would hold its branch point for ever, and nobody would know of it. */
-  async #undoCreation(timeline: Timeline): Promise<void> {
+  async #undoCreation(timeline: Timeline, remote: Remote | undefined): Promise<void> {
     const { timelineId, directory } = timeline;
     const warn = (failure: unknown): void =>
       this.#log.error({ timelineId, err: failure }, 'could not clean up after a failed timeline creation');
-    if (this.#remote !== undefined) {
+    if (remote !== undefined) {
       this.#deleted.add(timelineId);
-      await this.#remote.delete(timeline).catch(warn);
+      await remote.delete(timeline).catch(warn);
     }
     await removeTimelineDirectory(directory).catch(warn);
   }
@@ -389,7 +438,7 @@ export class Timelines {
       throw new StrataError('conflict', `timeline ${timelineId} already exists`);
     }
     this.#assertIdIsUnused(timelineId);
-    return this.#exclusively(timelineId, async () => {
+    return this.#exclusively(request, async (remote) => {
       const directory = join(this.#directory, timelineId);
       await mkdir(directory, { mode: 0o700 });
       this.#options.onStep?.('import folder made');
@@ -412,8 +461,8 @@ export class Timelines {
         };
         const timeline = this.#make(index, undefined);
         await this.#install(timeline);
-        this.#remote?.created(timeline);
-        this.#remote?.changed(timeline);
+        remote?.created(timeline);
+        remote?.changed(timeline);
         return timeline;
       } catch (error) {
         await target.abort();
@@ -431,15 +480,15 @@ export class Timelines {
     const timeline = this.#existing(timelineId);
     if (timeline === undefined) {
       if (tenantId === undefined || this.#deleted.has(timelineId)) return;
-      const directory = join(this.#directory, timelineId);
-      await this.#exclusively(timelineId, async () => this.#remote?.deleteUnknown({ tenantId, timelineId, directory }));
+      const unknown = { tenantId, timelineId, directory: join(this.#directory, timelineId) };
+      await this.#exclusively(unknown, async (remote) => remote?.deleteUnknown(unknown));
       this.#deleted.add(timelineId);
       return;
     }
     const childCount = this.childCount(timelineId);
     if (childCount > 0) throw new StrataError('conflict', `timeline ${timelineId} has ${childCount} children`);
-    await this.#exclusively(timelineId, async () => {
-      await this.#remote?.delete(timeline);
+    await this.#exclusively(timeline, async (remote) => {
+      await remote?.delete(timeline);
       await timeline.delete();
       this.#timelines.delete(timelineId);
       this.#deleted.add(timelineId);
@@ -542,13 +591,18 @@ export class Timelines {
     throw new StrataError('conflict', `timeline ${timelineId} was deleted: a new timeline needs a new id`);
   }
 
-  async #exclusively<T>(timelineId: string, action: () => Promise<T>): Promise<T> {
+  async #exclusively<T>(
+    { tenantId, timelineId }: Pick<Timeline, 'tenantId' | 'timelineId'>,
+    action: (remote: Remote | undefined) => Promise<T>,
+  ): Promise<T> {
     assert(!this.#busy.has(timelineId), 'one change of a timeline at a time');
-    this.#busy.add(timelineId);
+    const { promise: done, resolve } = Promise.withResolvers<void>();
+    this.#busy.set(timelineId, { tenantId, done });
     try {
-      return await action();
+      return await action(this.#remote?.of({ tenantId }));
     } finally {
       this.#busy.delete(timelineId);
+      resolve();
     }
   }
 
@@ -603,22 +657,6 @@ export class Timelines {
     }
   }
 
-  /** The folders of deleted timelines are left to be removed. */
-  #load({ indexes, deleted, broken }: TimelineFolders): readonly string[] {
-    for (const [timelineId, reason] of [...broken, ...this.#brokenInStore]) this.#breaks(timelineId, reason);
-    // A new one of that id (a template has always the same) would be taken for what its descendants continue.
-    for (const timelineId of missingAncestors({ indexes, broken })) {
-      this.#breaks(
-        timelineId,
-        `timeline ${timelineId} is missing from both the local disk and the object store, but other timelines branch from it`,
-      );
-    }
-    for (const timelineId of indexes.keys()) {
-      if (!this.#broken.has(timelineId)) this.#loadWithAncestors(timelineId, indexes);
-    }
-    return deleted;
-  }
-
   /** Makes the timeline, after its ancestors; without recursion, as they may be thousands. */
   #loadWithAncestors(timelineId: string, indexes: ReadonlyMap<string, FoundTimeline>): void {
     const path: FoundTimeline[] = [];
@@ -650,7 +688,7 @@ export class Timelines {
   }
 }
 
-function missingAncestors({ indexes, broken }: Pick<TimelineFolders, 'indexes' | 'broken'>): Set<string> {
+export function missingAncestors({ indexes, broken }: Pick<TimelineFolders, 'indexes' | 'broken'>): Set<string> {
   const ancestors = Array.from(indexes.values(), ({ index }) => index.ancestor?.timelineId);
   return new Set(ancestors.filter((id) => id !== undefined && !indexes.has(id) && !broken.has(id)) as string[]);
 }

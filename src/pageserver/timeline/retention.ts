@@ -58,10 +58,14 @@ export class Leases {
   }
 
   lsnsOf(timelineId: string): Lsn[] {
+    return this.of(timelineId).map(({ lsn }) => lsn);
+  }
+
+  of(timelineId: string): { readonly holder: string; readonly lsn: Lsn }[] {
     const leases = this.#leases.get(timelineId);
     if (leases === undefined) return [];
     for (const [holder, { expiresAtMs }] of leases) if (expiresAtMs <= this.#now()) leases.delete(holder);
-    return [...leases.values()].map((lease) => lease.lsn);
+    return Array.from(leases, ([holder, { lsn }]) => ({ holder, lsn }));
   }
 }
 

@@ -106,7 +106,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   #indexWritten: Promise<void> = Promise.resolve();
   #ingestError: Error | undefined;
   #background: { readonly done: Promise<void>; readonly cancel: () => void } | undefined;
-  #stopped: 'closed' | 'deleted' | undefined;
+  #stopped: 'closed' | 'detached' | 'deleted' | undefined;
   /** In force at once; in the index a little later. */
   #horizon: Horizon | undefined;
   #remoteConsistentLsn: Lsn;
@@ -247,6 +247,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   /** Throws `history-gone` when the state at `lsn` may no longer be all there. */
   assertReadable(lsn: Lsn): void {
+    if (this.#stopped === 'detached') throw this.#stoppedError(); // Its memory layers are gone.
     if (lsn >= (this.#horizon?.lsn ?? this.#index.startLsn)) return;
     const timeline = this.ownerOf(lsn);
     if (lsn >= timeline.#index.startLsn) {
@@ -283,6 +284,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   /** True when the timeline is closed or deleted. */
   get isStopped(): boolean {
     return this.#stopped !== undefined;
+  }
+
+  get isDetached(): boolean {
+    return this.#stopped === 'detached';
   }
 
   /** Why ingest has stopped, if it has. */
@@ -513,6 +518,12 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     }
   }
 
+  /** Stops without a flush, because another attachment takes over. Afterwards it writes nothing to its directory. */
+  async detach(): Promise<void> {
+    if (this.#stopped === undefined) await this.#stop('detached');
+    await this.#indexWritten;
+  }
+
   /** Forgets everything: a durable tombstone first, then the files. */
   async delete(): Promise<void> {
     await this.#stop('deleted');
@@ -522,9 +533,9 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#options.onStep?.('timeline folder removed');
   }
 
-  async #stop(how: 'closed' | 'deleted'): Promise<void> {
+  async #stop(how: 'closed' | 'detached' | 'deleted'): Promise<void> {
     this.#stopped = how;
-    const flushed = this.#frozen.stop(how === 'deleted');
+    const flushed = this.#frozen.stop(how !== 'closed');
     this.waiters.fail(this.#stoppedError());
     this.#background?.cancel();
     await this.#background?.done;
@@ -669,7 +680,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   #stoppedError(): StrataError {
     const what = `timeline ${this.timelineId}`;
     if (this.#stopped === 'deleted') return new StrataError('not-found', `${what} is deleted`);
-    if (this.#stopped === 'closed') return new StrataError('unavailable', `${what} is closed`);
+    if (this.#stopped !== undefined) return new StrataError('unavailable', `${what} is ${this.#stopped}`);
     return new StrataError('unavailable', `${what} cannot be ingested: ${this.#ingestError?.message}`);
   }
 }

@@ -56,6 +56,8 @@ export class GarbageCollection {
   readonly #steadyStartMs: number;
   /** Up to where each timeline's layers were collected. */
   readonly #collectedLsns = new WeakMap<Timeline, Lsn>();
+  /** By tenant, since the start. */
+  readonly #pausedAtMs = new Map<string, number>();
 
   constructor(options: GarbageCollectionOptions) {
     this.#options = options;
@@ -63,13 +65,18 @@ export class GarbageCollection {
     this.#steadyStartMs = options.steadyNow();
   }
 
-  /** False while there may be leases that are not yet taken again. */
-  get isAllowed(): boolean {
-    return this.allowedInMs <= 0;
+  /** Collects nothing of the project for the duration of a lease, as after a start. */
+  pause(tenantId: string): void {
+    this.#pausedAtMs.set(tenantId, this.#elapsedMs);
   }
 
-  get allowedInMs(): number {
-    return this.#options.leaseMs - this.#elapsedMs;
+  /** Above 0 while there may be leases that are not yet taken again. */
+  allowedInMs(tenantId: string): number {
+    return (this.#pausedAtMs.get(tenantId) ?? 0) + this.#options.leaseMs - this.#elapsedMs;
+  }
+
+  #isAllowed({ tenantId }: Timeline): boolean {
+    return this.allowedInMs(tenantId) <= 0;
   }
 
   get #elapsedMs(): number {
@@ -80,7 +87,7 @@ export class GarbageCollection {
   retentionOf(timeline: Timeline): Retention | undefined {
     // What is durable: a merge must not leave out what a restart would offer again.
     const { horizon } = timeline.index;
-    if (horizon === undefined || !this.isAllowed) return undefined;
+    if (horizon === undefined || !this.#isAllowed(timeline)) return undefined;
     const lsns = [...new Set(timeline.retainedLsns())].filter((lsn) => lsn < horizon.lsn);
     return { horizonLsn: horizon.lsn, lsns: lsns.sort((a, b) => a - b) };
   }
@@ -92,7 +99,6 @@ export class GarbageCollection {
 
   /** Goes through all timelines once. `isForced`: what can go goes, however little it is. */
   async run(timelines: Iterable<Timeline>, isForced = false): Promise<void> {
-    if (!this.isAllowed) return;
     let sliceStartMs = performance.now();
     for (const timeline of [...timelines]) {
       if (performance.now() - sliceStartMs > SLICE_MS) {
@@ -100,7 +106,7 @@ export class GarbageCollection {
         sliceStartMs = performance.now();
       }
       try {
-        if (!timeline.isStopped) await this.#collect(timeline, isForced);
+        if (!timeline.isStopped && this.#isAllowed(timeline)) await this.#collect(timeline, isForced);
       } catch (error) {
         if (timeline.isStopped) continue;
         this.#options.log.error({ timelineId: timeline.timelineId, err: error }, 'garbage collection failed');

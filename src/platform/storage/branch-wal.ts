@@ -22,7 +22,7 @@ import type { WalChunk, WalSource } from '../../pageserver/verify/wal-directory.
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { toPgVersion } from '../../postgres/version.ts';
 import { readSecrets } from '../host/platform-directory.ts';
-import { TEMPLATE_TENANT_ID } from './template.ts';
+import { TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
 
 /** One that is stopped, or hangs, still takes connections. */
 const STATUS_TIMEOUT_MS = 3_000;

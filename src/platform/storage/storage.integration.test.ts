@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import type { PageserverClient } from '../../api/pageserver.ts';
-import { fixedSafekeepers } from '../../api/safekeeper-set.ts';
+import { fixedSafekeepers, oneGroup } from '../../api/safekeeper-set.ts';
 import { DiskReserve } from '../../base/disk/disk-reserve.ts';
 import { createLog } from '../../base/log.ts';
 import { identityOf, signToken } from '../../base/trust/identity.test-data.ts';
@@ -38,12 +38,11 @@ test('a primary that control has lost commits until endWrites, and never after i
     waitLsn: async (_timelineId: string, lsn: Lsn) => void (awaitedLsn = lsn),
   } as unknown as PageserverClient;
   const storage = new ClusterStorage({
-    ...{ pageserver, token, log, safekeepers: fixedSafekeepers(addresses), reserve: new DiskReserve(root) },
-    createTemplate: async () => {},
+    ...{ pageserver, token, log, safekeepers: oneGroup(fixedSafekeepers(addresses)), reserve: new DiskReserve(root) },
+    provideTemplate: () => assert.fail(),
     rebuiltLogs: () => [],
     commitLsnOf: async () => undefined,
     mayLosePrimaries: true,
-    progress: () => {},
   });
   context.after(async () => {
     storage.close();

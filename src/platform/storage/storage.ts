@@ -24,9 +24,9 @@ import {
 import type { RebuiltLog } from '../../api/files/rebuilt-logs.ts';
 import type { CommitPoint } from '../../api/row-comparison.ts';
 import { SafekeeperClient, type SafekeeperTimelineStatus } from '../../api/safekeeper.ts';
-import { addressesOf, type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
+import { addressesOf, type SafekeeperDirectory, type SafekeeperGroups } from '../../api/safekeeper-set.ts';
 import type { DiskReserve } from '../../base/disk/disk-reserve.ts';
-import { StrataError, toStrataError } from '../../base/errors.ts';
+import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import { electProposer } from '../../proposer/proposer.ts';
@@ -36,28 +36,27 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { toPgVersion } from '../../postgres/version.ts';
 import { readRanges } from './branch-wal.ts';
 import { storedTimelines } from './stored-timelines.ts';
-import { templateTimelineId } from './template.ts';
 
 export interface ClusterStorageOptions {
   readonly pageserver: PageserverClient;
-  readonly safekeepers: SafekeeperDirectory;
+  readonly safekeepers: SafekeeperGroups;
   readonly token: Token;
   readonly reserve: DiskReserve;
-  /** Runs `importTemplate` on the pageserver's host. */
-  readonly createTemplate: (pgVersion: number) => Promise<void>;
+  /** Finds or creates it. */
+  readonly provideTemplate: (pgVersion: number) => Promise<BranchPoint>;
   /** Those may begin after the last checkpoint. */
   readonly rebuiltLogs: () => readonly RebuiltLog[];
   /** The commit LSN of a timeline whose primary is running. */
   readonly commitLsnOf: (timelineId: string) => Promise<Lsn | undefined>;
   /** In a cluster, a primary that counts as stopped may still run on a host that is unreachable. */
   readonly mayLosePrimaries?: boolean;
-  readonly progress: (text: string) => void;
   readonly log: Logger;
 }
 
 const WAIT_LSN_TIMEOUT_MS = 60_000;
 const ELECTION_TIMEOUT_MS = 30_000;
 const LEADER_WAIT_MS = 10;
+const STRAGGLER_WAIT_MS = 1_000;
 
 export class ClusterStorage implements Storage {
   readonly #options: ClusterStorageOptions;
@@ -67,8 +66,6 @@ export class ClusterStorage implements Storage {
 
   constructor(options: ClusterStorageOptions) {
     this.#options = options;
-    this.#connect();
-    options.safekeepers.watch(() => this.#connect());
   }
 
   /** Only needed when the safekeepers outlive this process. */
@@ -79,7 +76,7 @@ export class ClusterStorage implements Storage {
   ensureTemplate(pgVersion: number): Promise<BranchPoint> {
     let template = this.#templates.get(pgVersion);
     if (template === undefined) {
-      template = this.#findOrMakeTemplate(pgVersion);
+      template = this.#options.provideTemplate(pgVersion);
       this.#templates.set(pgVersion, template);
       template.catch(() => this.#templates.delete(pgVersion));
     }
@@ -98,14 +95,18 @@ export class ClusterStorage implements Storage {
 
   async deleteTimeline(tenantId: string, timelineId: string): Promise<void> {
     const { pageserver, reserve } = this.#options;
+    const group = this.#options.safekeepers.of(timelineId);
     await reserve.withRoom(() => pageserver.deleteTimeline(tenantId, timelineId));
-    const safekeepers = [...this.#safekeepers.values()];
+    const safekeepers = [...this.#clientsOf(group).values()];
     await reserve.withRoom(() => Promise.all(safekeepers.map((each) => each.deleteTimeline(tenantId, timelineId))));
   }
 
-  listTimelines(): Promise<StoredTimelines> {
+  async listTimelines(): Promise<StoredTimelines> {
     const { pageserver, safekeepers } = this.#options;
-    return storedTimelines(pageserver, this.#safekeepers, safekeepers.current.configuration.members);
+    const groups = safekeepers.all();
+    const membersOf = (timelineId: string) => safekeepers.of(timelineId).current.configuration.members;
+    const found = await storedTimelines(pageserver, this.#clientsOf(...groups), membersOf);
+    return { ...found, safekeeperCount: groups[0]!.current.configuration.members.length };
   }
 
   inspectImport(dataDirectory: string): Promise<ImportableCluster> {
@@ -203,7 +204,7 @@ export class ClusterStorage implements Storage {
   ): Promise<ReadonlyMap<string, CommitPoint>> {
     const { pageserver, safekeepers, token } = this.#options;
     const { tenantId, pgVersion } = await pageserver.timelineIdentity(timelineId);
-    const endpoints = addressesOf(safekeepers.current).map((address) => ({ address, token }));
+    const endpoints = addressesOf(safekeepers.of(timelineId).current).map((address) => ({ address, token }));
     const chunks = readRanges(endpoints, [
       { tenantId, timelineId, fromLsn: lsn, toLsn: await this.headLsn(timelineId) },
     ]);
@@ -226,8 +227,9 @@ export class ClusterStorage implements Storage {
    * `fences`: always elects one, so that the safekeepers reject every earlier primary.
    */
   async #committedLsn(timelineId: string, fences = false): Promise<Lsn> {
-    const { pageserver, safekeepers, token, log } = this.#options;
+    const { pageserver, token, log } = this.#options;
     const identity = await pageserver.timelineIdentity(timelineId);
+    const safekeepers = this.#options.safekeepers.of(timelineId);
     const signal = AbortSignal.timeout(ELECTION_TIMEOUT_MS);
     let bound: Lsn | undefined;
     for (;;) {
@@ -258,45 +260,42 @@ export class ClusterStorage implements Storage {
     }
   }
 
-  #connect(): void {
+  /** The clients of these groups' safekeepers, by node id. Closes those of safekeepers that have left. */
+  #clientsOf(...groups: readonly SafekeeperDirectory[]): Map<number, SafekeeperClient> {
     const { token, safekeepers } = this.#options;
-    const { addresses } = safekeepers.current;
-    for (const [nodeId, address] of addresses) {
-      if (!this.#safekeepers.has(nodeId)) this.#safekeepers.set(nodeId, new SafekeeperClient({ address, token }));
-    }
     for (const [nodeId, client] of this.#safekeepers) {
-      if (addresses.has(nodeId)) continue;
+      if (safekeepers.all().some(({ current }) => current.addresses.has(nodeId))) continue;
       client.close();
       this.#safekeepers.delete(nodeId);
     }
+    const addresses = groups.flatMap(({ current }) => [...current.addresses]);
+    for (const [nodeId, address] of addresses) {
+      if (!this.#safekeepers.has(nodeId)) this.#safekeepers.set(nodeId, new SafekeeperClient({ address, token }));
+    }
+    return new Map(addresses.map(([nodeId]) => [nodeId, this.#safekeepers.get(nodeId)!]));
   }
 
+  /** Once a majority agrees on whether the timeline exists, the others get only a moment: one may be cut off. */
   async #positions(
     tenantId: string,
     timelineId: string,
   ): Promise<{ known: SafekeeperTimelineStatus[]; unknownCount: number }> {
-    const answers = await Promise.allSettled(
-      this.#options.safekeepers.current.configuration.members
-        .flatMap((nodeId) => this.#safekeepers.get(nodeId) ?? [])
-        .map(async (safekeeper) => safekeeper.status(tenantId, timelineId)),
-    );
-    const known = answers.flatMap((answer) => (answer.status === 'fulfilled' ? [answer.value] : []));
-    const unknownCount = answers.filter(
-      (answer) => answer.status === 'rejected' && toStrataError(answer.reason).code === 'not-found',
-    ).length;
-    return { known, unknownCount };
-  }
-
-  async #findOrMakeTemplate(pgVersion: number): Promise<BranchPoint> {
-    const { pageserver, createTemplate, progress } = this.#options;
-    const timelineId = templateTimelineId(pgVersion);
-    try {
-      return { timelineId, lsn: (await pageserver.timelineStatus(timelineId)).lastRecordLsn };
-    } catch (error) {
-      if (!(error instanceof StrataError) || error.code !== 'not-found') throw error;
-    }
-    progress(`initialising Postgres ${pgVersion} (first use only)`);
-    await createTemplate(pgVersion);
-    return { timelineId, lsn: (await pageserver.timelineStatus(timelineId)).lastRecordLsn };
+    const group = this.#options.safekeepers.of(timelineId);
+    const { members } = group.current.configuration;
+    const clients = this.#clientsOf(group);
+    const known: SafekeeperTimelineStatus[] = [];
+    let unknownCount = 0;
+    const majority = Promise.withResolvers<void>();
+    const ask = async (client: SafekeeperClient): Promise<void> => {
+      try {
+        known.push(await client.status(tenantId, timelineId));
+      } catch (error) {
+        if (toStrataError(error).code === 'not-found') unknownCount++;
+      }
+      if (Math.max(known.length, unknownCount) > members.length / 2) majority.resolve();
+    };
+    const all = Promise.all(members.flatMap((nodeId) => clients.get(nodeId) ?? []).map(ask));
+    await Promise.race([all, majority.promise.then(() => sleep(STRAGGLER_WAIT_MS, undefined, { ref: false }))]);
+    return { known: [...known], unknownCount };
   }
 }

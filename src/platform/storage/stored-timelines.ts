@@ -8,16 +8,16 @@ import type { ListedTimeline, PageserverClient } from '../../api/pageserver.ts';
 import type { SafekeeperClient, TimelineWalStatus } from '../../api/safekeeper.ts';
 import { toStrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
-import { TEMPLATE_TENANT_ID } from './template.ts';
+import { TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
 
 const ANSWER_TIMEOUT_MS = 5_000;
 
-/** `safekeepers`: by id. Those that are no `members` are still being given their logs. */
+/** `safekeepers`: by id. Only the members of a timeline's group must have its WAL. */
 export async function storedTimelines(
   pageserver: Pick<PageserverClient, 'listTimelines'>,
   safekeepers: ReadonlyMap<number, Pick<SafekeeperClient, 'walStatus'>>,
-  members: readonly number[],
-): Promise<StoredTimelines> {
+  membersOf: (timelineId: string) => readonly number[],
+): Promise<Omit<StoredTimelines, 'safekeeperCount'>> {
   const silent = new Map<string, string>();
   const ask = async <T extends { readonly timelineId: string }>(place: string, answer: Promise<readonly T[]>) => {
     try {
@@ -36,6 +36,7 @@ export async function storedTimelines(
   const ids = new Set([...(pages?.keys() ?? []), ...keepers.flatMap(({ logs }) => [...logs.keys()])]);
   const timelines = Array.from(ids, (timelineId): StoredTimeline => {
     const listed = pages?.get(timelineId);
+    const members = membersOf(timelineId);
     const failure = listed?.kind === 'broken' ? listed.reason : (listed?.ingestError ?? listed?.flushError);
     return {
       timelineId,
@@ -50,7 +51,7 @@ export async function storedTimelines(
       ),
     };
   });
-  return { timelines, silent, safekeeperCount: members.length };
+  return { timelines, silent };
 }
 
 function faultsOf(

@@ -6,6 +6,8 @@ import { execFile } from 'node:child_process';
 import { chownSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
+import { TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
+import type { BranchPoint } from '../../api/control.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ADMIN_DATABASE, connectAdmin, createFirstDatabase } from '../../compute/admin/admin.ts';
@@ -49,7 +51,20 @@ export function templateTimelineId(pgVersion: number): string {
   return `${TEMPLATE_REVISION}${pgVersion}`.padStart(32, '0');
 }
 
-export const TEMPLATE_TENANT_ID = '0'.repeat(32);
+/** The template of one machine. `create` runs `importTemplate`. */
+export async function provideTemplate(
+  pageserver: Pick<PageserverClient, 'timelineStatus'>,
+  pgVersion: number,
+  create: () => Promise<void>,
+): Promise<BranchPoint> {
+  const timelineId = templateTimelineId(pgVersion);
+  const status = await pageserver.timelineStatus(timelineId).catch(async (error: unknown) => {
+    if (!(error instanceof StrataError) || error.code !== 'not-found') throw error;
+    await create();
+    return pageserver.timelineStatus(timelineId);
+  });
+  return { timelineId, lsn: status.lastRecordLsn };
+}
 
 /** The pageserver must be on this host: it reads the data directory. */
 export async function importTemplate(

@@ -11,7 +11,7 @@ import type { Agent } from '../../../src/api/agent.ts';
 import { DEFAULT_PORTS } from '../../../src/api/cluster-options.ts';
 import type { ComputeSpec } from '../../../src/api/control.ts';
 import { PageserverClient } from '../../../src/api/pageserver.ts';
-import { ChangingSafekeepers } from '../../../src/api/safekeeper-set.ts';
+import { addressesOf, ChangingSafekeepers } from '../../../src/api/safekeeper-set.ts';
 import { DiskMonitor } from '../../../src/base/disk/disk-monitor.ts';
 import { DiskReserve } from '../../../src/base/disk/disk-reserve.ts';
 import { Cleanup } from '../../../src/base/process/cleanup.ts';
@@ -28,7 +28,6 @@ import { makeSharedMemoryDir, removeSharedMemoryDir } from '../../../src/compute
 import { startStorageRelay } from '../../../src/compute/relay/storage-relay.ts';
 import { ShimLibrary } from '../../../src/compute/shim/library.ts';
 import { TimelineCredentials } from '../../../src/compute/timeline-credentials.ts';
-import { templateTimelineId } from '../../../src/platform/storage/template.ts';
 import type { TestCluster } from '../../harness/cluster.ts';
 import { startLinkServer } from '../../harness/link-pair.ts';
 
@@ -119,8 +118,7 @@ async function startLocalAgent(cluster: TestCluster, cleanup: Cleanup) {
     ]),
   });
   const safekeepers = new ChangingSafekeepers(group);
-  const pageAddress = secondAddress('pageserver', address);
-  const relay = await startStorageRelay({ identity, pageAddress, safekeepers, log });
+  const relay = await startStorageRelay({ identity, log });
   cleanup.add(() => relay.close());
   const installations = new Installations(findInstallation({}), user, directory.runDir, () => {});
   const shim = await ShimLibrary.open(directory.libraryDirs, { installation: await installations.of(17), user });
@@ -135,14 +133,16 @@ async function startLocalAgent(cluster: TestCluster, cleanup: Cleanup) {
       certificates: { for: () => certificate, watch: () => {} },
       environment: {
         ...{ user, shim, sharedMemoryDir, storageDir: dataDirectory, adminPassword: secrets.adminPassword },
-        ...{ safekeepers, pageserver, pageAddress, relay, tokens },
+        ...{ safekeepers, pageserver, pageAddress: relay.pageAddress, relay, tokens },
       },
     },
     cleanup,
   );
   const newSpec = async (): Promise<ComputeSpec> => {
-    const [tenantId, timelineId] = [randomBytes(16).toString('hex'), randomBytes(16).toString('hex')];
-    const ancestorTimelineId = templateTimelineId(17);
+    const timelineId = randomBytes(16).toString('hex');
+    const tenantId = await cluster.sql(cluster.metadataUrl, 'SELECT tenant_id FROM projects');
+    const ancestorTimelineId = (await asControl.listTimelines())[0]!.timelineId; // The template is loaded first.
+    relay.point(timelineId, [secondAddress('pageserver', address), ...addressesOf(group)]);
     const ancestorLsn = (await asControl.timelineStatus(ancestorTimelineId)).lastRecordLsn;
     await asControl.createTimeline({ tenantId, timelineId, pgVersion: 17, ancestorTimelineId, ancestorLsn });
     const endpointId = `ep-${timelineId.slice(0, 8)}`;

@@ -164,7 +164,6 @@ void describe('a cluster', { skip: noMinio }, () => {
     };
     const token = async (role: NodeRole) => ({ STRATA_JOIN_TOKEN: await cluster.joinToken(role) });
     await fails('spare-1', ['run', 'agent'], {}, /has not joined a cluster/);
-    await fails('spare-2', ['run', 'pageserver'], await token('pageserver'), /a second pageserver is not supported/);
     await fails('control', ['start'], {}, /belongs to a role of a cluster/);
     await fails('control', ['run', 'proxy'], await token('proxy'), /belongs to the role control, not proxy/);
     const init = (url: string) => ['cluster', 'init', '--object-store', url];

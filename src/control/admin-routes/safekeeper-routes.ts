@@ -3,7 +3,7 @@ import type { FastifyInstance } from 'fastify';
 import type { SafekeeperAdmin, SafekeeperListing, SafekeeperRebuild } from '../../api/control.ts';
 import type { RebuildReport, SafekeeperList } from '../../api/v2/safekeepers.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
-import { serve } from './serve.ts';
+import { serve } from '../routes/serve.ts';
 
 export function registerSafekeepers(api: FastifyInstance, safekeepers: SafekeeperAdmin): void {
   serve(api, 'GET /safekeepers', async () => shown(await safekeepers.list()));

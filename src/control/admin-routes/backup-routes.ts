@@ -3,7 +3,7 @@ import type { FastifyInstance } from 'fastify';
 import type { BackupAdmin, BackupStatus } from '../../api/backups.ts';
 import type { BackupResponse } from '../../api/v2/backups.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
-import { serve } from './serve.ts';
+import { serve } from '../routes/serve.ts';
 
 export function registerBackups(api: FastifyInstance, backups: BackupAdmin): void {
   serve(api, 'POST /backups', async (request) => shown(await backups.begin(request.body.backup.directory)));

@@ -1,0 +1,59 @@
+/** How control gives projects to the pageservers of a cluster (docs/internals/cluster.md). A project is a tenant. */
+import { StrataError } from '../../base/errors.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
+import type { ServiceAddress } from '../process-config.ts';
+
+/** Every pageserver reads the timelines of this tenant. They never change. */
+export const TEMPLATE_TENANT_ID = '0'.repeat(32);
+export const TEMPLATE_ID_PREFIX = '0'.repeat(16);
+
+/** No two attachments have the same generation, and a later one has a higher generation. */
+export interface Attachment {
+  readonly tenantId: string;
+  readonly generation: number;
+}
+
+/** Where a project's pages and WAL are. */
+export interface StorageRoute extends Attachment {
+  readonly pageserver: ServiceAddress;
+  readonly safekeeperGroup: number;
+}
+
+/** What the previous pageserver passes to the next one in a planned move. */
+export interface Handover {
+  readonly leases: readonly { readonly timelineId: string; readonly holder: string; readonly lsn: Lsn }[];
+  /** The layers that were read lately, most recent first. */
+  readonly layers: readonly { readonly timelineId: string; readonly fileName: string }[];
+}
+
+export interface AttachRequest extends Attachment {
+  readonly retentionMs: number;
+  readonly handover?: Handover | undefined;
+}
+
+/** The service `tenants` of a pageserver. */
+export interface TenantService {
+  /** Generation 0 stands for files that an earlier process has left. */
+  list(): Attachment[];
+  /** If the object store has this generation or a later one, attaches nothing and returns the latest. */
+  attach(request: AttachRequest): Promise<{ readonly storedGeneration: number } | undefined>;
+  /** Uploads what is in memory, and pauses garbage collection. The project stays attached. */
+  handOver(attachment: Attachment): Promise<Handover>;
+  /** Resolves when the layers of the handover are on the disk and ingest has caught up, or after a time limit. */
+  warmUp(attachment: Attachment): Promise<void>;
+  /** Whether no upload and no deletion is waiting. */
+  isSettled(attachment: Attachment): Promise<boolean>;
+  /** Removes the project from the pageserver's memory and disk, unless it has a later generation by now. */
+  detach(attachment: Attachment): Promise<void>;
+}
+
+const NOT_ATTACHED = 'the project is not attached to this pageserver';
+
+/** The caller waits for a new route, and repeats the call there. */
+export function notAttached(): StrataError {
+  return new StrataError('unavailable', NOT_ATTACHED);
+}
+
+export function isNotAttached(error: unknown): boolean {
+  return error instanceof StrataError && error.message === NOT_ATTACHED;
+}

@@ -1,0 +1,106 @@
+/** The table `attachments`, with a copy in memory. Only the leader writes it. */
+import { RETENTION_MS } from '../../api/settings/retention.ts';
+import { StrataError } from '../../base/errors.ts';
+import { db } from '../../control/state/query.ts';
+import { Settings } from '../../control/state/settings.ts';
+import type { AttachmentRow, State } from '../../control/state/state.ts';
+
+export class AttachmentTable {
+  readonly #state: State;
+  readonly #rows: Map<string, AttachmentRow>;
+  /** By timeline. */
+  readonly #tenantIds = new Map<string, string>();
+
+  constructor(state: State) {
+    this.#state = state;
+    this.#rows = new Map(state.all(db.selectFrom('attachments').selectAll()).map((row) => [row.tenant_id, row]));
+    // Such a project comes from a backup or an earlier release, or has no WAL yet.
+    for (const tenantId of this.projectIds().keys()) if (!this.#rows.has(tenantId)) this.#insert(tenantId, 1);
+  }
+
+  get rows(): ReadonlyMap<string, AttachmentRow> {
+    return this.#rows;
+  }
+
+  /** By tenant. Deleted projects that can be recovered are included. */
+  projectIds(): Map<string, string> {
+    return new Map(
+      this.#state.all(db.selectFrom('projects').select(['id', 'tenant_id'])).map((row) => [row.tenant_id, row.id]),
+    );
+  }
+
+  /** Throws `not-found`. */
+  tenantOf(timelineId: string): string {
+    const tenantId = this.findTenant(timelineId);
+    if (tenantId !== undefined) return tenantId;
+    throw new StrataError('not-found', `timeline ${timelineId} belongs to no project`);
+  }
+
+  findTenant(timelineId: string): string | undefined {
+    const tenantId =
+      this.#tenantIds.get(timelineId) ??
+      this.#state.get(
+        db
+          .selectFrom('branches')
+          .innerJoin('projects', 'projects.id', 'branches.project_id')
+          .select('projects.tenant_id')
+          .where('timeline_id', '=', timelineId),
+      )?.tenant_id;
+    if (tenantId !== undefined) this.#tenantIds.set(timelineId, tenantId);
+    return tenantId;
+  }
+
+  forgetTimeline(timelineId: string): void {
+    this.#tenantIds.delete(timelineId);
+  }
+
+  retentionMsOf(tenantId: string): number {
+    const row = this.#state.get(
+      db.selectFrom('projects').select('history_retention_seconds').where('tenant_id', '=', tenantId),
+    );
+    return row === undefined ? RETENTION_MS.max : row.history_retention_seconds * 1000;
+  }
+
+  /** Gives a new project to the group of safekeepers that has the fewest. */
+  add(tenantId: string, groups: readonly number[]): void {
+    const byGroup = Map.groupBy(this.#rows.values(), (row) => row.safekeeper_group);
+    const countOf = (group: number): number => byGroup.get(group)?.length ?? 0;
+    this.#insert(
+      tenantId,
+      groups.reduce((best, each) => (countOf(each) < countOf(best) ? each : best)),
+    );
+  }
+
+  /** Fences the project's previous attachment. Returns a generation that is higher than all before and than `above`. */
+  assign(tenantId: string, nodeId: string, above: number): number {
+    const { node_id: previous, is_pinned: isPinned } = this.#rows.get(tenantId)!;
+    const generation = new Settings(this.#state).nextGeneration(above);
+    this.#update(tenantId, { node_id: nodeId, generation, is_pinned: previous === nodeId ? isPinned : 0 });
+    return generation;
+  }
+
+  setPinned(tenantId: string, isPinned: boolean): void {
+    this.#update(tenantId, { is_pinned: Number(isPinned) });
+  }
+
+  remove(tenantId: string): void {
+    this.#state.run(db.deleteFrom('attachments').where('tenant_id', '=', tenantId));
+    this.#rows.delete(tenantId);
+  }
+
+  /** Reads the database and not the copy, so that a deposed leader confirms nothing. */
+  isLatest(generation: number): boolean {
+    return this.#state.has(db.selectFrom('attachments').select('tenant_id').where('generation', '=', generation));
+  }
+
+  #insert(tenantId: string, group: number): void {
+    const row = { tenant_id: tenantId, safekeeper_group: group, node_id: null, generation: null, is_pinned: 0 };
+    this.#state.insert('attachments', row);
+    this.#rows.set(tenantId, row);
+  }
+
+  #update(tenantId: string, change: Partial<AttachmentRow>): void {
+    this.#state.run(db.updateTable('attachments').set(change).where('tenant_id', '=', tenantId));
+    this.#rows.set(tenantId, { ...this.#rows.get(tenantId)!, ...change });
+  }
+}

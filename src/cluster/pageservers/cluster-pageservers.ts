@@ -1,0 +1,170 @@
+/** All pageservers of a cluster behind one client, so that control uses them like the pageserver of one machine. */
+import { type StorageRoute, TEMPLATE_ID_PREFIX, type TenantService } from '../../api/cluster/attachments.ts';
+import { combinedStatus, type ListedTimeline, PageserverClient } from '../../api/pageserver.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { CallOptions, RpcReply } from '../../base/net/rpc.ts';
+import type { Token } from '../../base/trust/credentials.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
+import type { ClusterNode } from '../link/cluster-node.ts';
+import type { LinkServer } from '../link/link-server.ts';
+import { formatAddress, HEARTBEAT_MS } from '../link/protocol.ts';
+import { Attachments, type AttachmentsOptions, type PageserverNode } from './attachments.ts';
+import { PageserverRoutes } from './routes.ts';
+
+export interface ClusterPageserversOptions extends Omit<AttachmentsOptions, 'routes' | 'nodes'> {
+  readonly link: LinkServer;
+  readonly token: Token;
+  /** The groups of safekeepers that can take a new project. */
+  readonly openGroups: () => readonly number[];
+}
+
+interface Params {
+  readonly tenantId?: string;
+  readonly timelineId?: string;
+  readonly timelineIds?: readonly string[];
+  readonly lsn?: Lsn;
+}
+
+/** These answer from whatever is ingested, and a pageserver that has just attached a project is still replaying. */
+const NEEDS_INGEST = new Set([
+  'resolveLsn',
+  'lsnForTimestamp',
+  'timestampOfLsn',
+  'lastCommitLsn',
+  'standbyStart',
+  'flush',
+]);
+const REPLAY_TIMEOUT_MS = 60_000;
+
+export class ClusterPageservers {
+  readonly client = new PageserverClient({
+    call: (method, params, options) => this.#call(method, params as Params, options ?? {}),
+    close: async () => {},
+  });
+  readonly routes: PageserverRoutes;
+  readonly attachments: Attachments;
+  readonly #options: ClusterPageserversOptions;
+  /** By timeline: the highest LSN that a pageserver has confirmed, and the generation of that attachment. */
+  readonly #ingested = new Map<string, { readonly lsn: Lsn; readonly generation: number }>();
+  readonly #timer: NodeJS.Timeout;
+
+  constructor(options: ClusterPageserversOptions) {
+    const { link, token } = options;
+    this.#options = options;
+    this.routes = new PageserverRoutes(token);
+    const nodes = () => link.nodes('pageserver').map(toPageserverNode);
+    this.attachments = new Attachments({ ...options, routes: this.routes, nodes });
+    this.#timer = setInterval(() => this.attachments.tick(), HEARTBEAT_MS);
+    link.on('up', () => this.attachments.reconcile()).on('down', () => this.attachments.reconcile());
+    this.attachments.reconcile();
+  }
+
+  /** Places the project if it is new, and waits until it is attached. */
+  routeOf(tenantId: string): Promise<StorageRoute> {
+    return this.routes.route(this.#placed(tenantId));
+  }
+
+  safekeeperGroupOf(tenantId: string): number {
+    return this.#options.table.rows.get(this.#placed(tenantId))!.safekeeper_group;
+  }
+
+  move(tenantId: string, to: string): Promise<void> {
+    return this.attachments.move(this.#placed(tenantId), to);
+  }
+
+  /** The pageservers that are up. Throws `unavailable` if there is none. */
+  up(): ClusterNode[] {
+    const nodes = this.#options.link.nodes('pageserver').filter(({ state }) => state === 'up');
+    if (nodes.length > 0) return nodes;
+    throw new StrataError('unavailable', 'no pageserver is up: "strata cluster status" lists the nodes');
+  }
+
+  /** It is not fenced, so it must change no project. It need not be closed. */
+  clientOf({ row }: ClusterNode): PageserverClient {
+    return new PageserverClient(this.routes.clientOf(row));
+  }
+
+  close(): Promise<void> {
+    clearInterval(this.#timer);
+    this.attachments.close();
+    return this.routes.close();
+  }
+
+  #placed(tenantId: string): string {
+    const { table, openGroups } = this.#options;
+    if (table.rows.has(tenantId)) return tenantId;
+    table.add(tenantId, openGroups());
+    this.attachments.reconcile();
+    return tenantId;
+  }
+
+  async #call(method: string, params: Params, options: CallOptions): Promise<RpcReply> {
+    if (method === 'listTimelines') return { result: await this.#listTimelines() };
+    if (method === 'storageSizes') return { result: await this.#storageSizes(params.timelineIds!) };
+    if (method === 'objectStoreStatus') {
+      const statuses = await Promise.all(this.up().map((node) => this.clientOf(node).objectStoreStatus()));
+      return { result: combinedStatus(statuses.flatMap((status) => status ?? [])) };
+    }
+    if (params.timelineId?.startsWith(TEMPLATE_ID_PREFIX)) {
+      return this.routes.clientOf(this.up()[0]!.row).call(method, params, options);
+    }
+    return this.#callOwner(method, params, options);
+  }
+
+  #callOwner(method: string, params: Params, options: CallOptions): Promise<RpcReply> {
+    const { table } = this.#options;
+    const { timelineId = '', tenantId = table.tenantOf(timelineId) } = params;
+    return this.routes.run(this.#placed(tenantId), options, async (call, { generation }) => {
+      const known = this.#ingested.get(timelineId);
+      if (known !== undefined && known.generation !== generation && NEEDS_INGEST.has(method)) {
+        await call(
+          'waitLsn',
+          { timelineId, lsn: known.lsn, timeoutMs: REPLAY_TIMEOUT_MS },
+          { timeoutMs: REPLAY_TIMEOUT_MS },
+        );
+      }
+      const reply = await call(method, params, options);
+      if (method === 'waitLsn' && params.lsn! >= (this.#ingested.get(timelineId)?.lsn ?? 0)) {
+        this.#ingested.set(timelineId, { lsn: params.lsn!, generation });
+      } else if (method === 'deleteTimeline') {
+        this.#ingested.delete(timelineId);
+        table.forgetTimeline(timelineId);
+      }
+      return reply;
+    });
+  }
+
+  async #storageSizes(timelineIds: readonly string[]): Promise<unknown[]> {
+    const byTenant = Map.groupBy(timelineIds, (id) => this.#options.table.findTenant(id));
+    const asked = Array.from(byTenant, async ([tenantId, ids]) =>
+      tenantId === undefined ? [] : (await this.#callOwner('storageSizes', { tenantId, timelineIds: ids }, {})).result,
+    );
+    return (await Promise.all(asked)).flat();
+  }
+
+  /** Fails unless every project's pageserver answers: callers take a timeline that is not listed for lost. */
+  async #listTimelines(): Promise<ListedTimeline[]> {
+    for (;;) {
+      const routes = await Promise.all(Array.from(this.#options.table.rows.keys(), (id) => this.routes.route(id)));
+      const byPageserver = Map.groupBy(routes, ({ pageserver }) => formatAddress(pageserver));
+      const lists = await Promise.all(Array.from(byPageserver.values(), (own) => this.#listOn(own)));
+      if (routes.some((route) => this.routes.get(route.tenantId) !== route)) continue;
+      return [...new Map(lists.flat().map((each) => [each.timelineId, each])).values()];
+    }
+  }
+
+  /** The routes all lead to one pageserver. Naming one attachment proves that it has not restarted meanwhile. */
+  async #listOn(routes: readonly StorageRoute[]): Promise<ListedTimeline[]> {
+    const oldest = routes.reduce((a, b) => (a.generation < b.generation ? a : b));
+    const { result } = await this.routes.call(oldest.tenantId, 'listTimelines', {});
+    const tenantIds = new Set(routes.map(({ tenantId }) => tenantId));
+    return (result as ListedTimeline[]).filter(
+      (each) =>
+        each.kind === 'broken' || tenantIds.has(each.tenantId) || each.timelineId.startsWith(TEMPLATE_ID_PREFIX),
+    );
+  }
+}
+
+function toPageserverNode({ name, state, session, invocations, row: { host, port } }: ClusterNode): PageserverNode {
+  return { name, state, session, address: { host, port }, service: invocations.service<TenantService>('tenants') };
+}

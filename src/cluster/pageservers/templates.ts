@@ -1,0 +1,40 @@
+/**
+ * The templates of a cluster. Each attempt imports under an id of its own, and the metadata database records the one
+ * that succeeded. So a pageserver that was given up cannot replace a template from which projects have branched.
+ */
+import { randomBytes } from 'node:crypto';
+import { TEMPLATE_ID_PREFIX } from '../../api/cluster/attachments.ts';
+import type { BranchPoint } from '../../api/control.ts';
+import type { PageserverClient } from '../../api/pageserver.ts';
+import type { Settings } from '../../control/state/settings.ts';
+import { templateTimelineId } from '../../platform/storage/template.ts';
+import type { ClusterPageservers } from './cluster-pageservers.ts';
+
+/** The service `templates`. initdb runs on a pageserver's host, because the pageserver imports from a directory. */
+export interface TemplateService {
+  create(pgVersion: number, adminPassword: string, importTimeline: PageserverClient['importTimeline']): Promise<void>;
+}
+
+export interface TemplatesOptions {
+  readonly pageservers: ClusterPageservers;
+  readonly settings: Settings;
+  readonly adminPassword: string;
+  readonly progress: (text: string) => void;
+}
+
+export async function provideClusterTemplate(options: TemplatesOptions, pgVersion: number): Promise<BranchPoint> {
+  const { pageservers, settings, adminPassword, progress } = options;
+  const name = `template-${templateTimelineId(pgVersion)}` as const;
+  const known = settings.get(name);
+  if (known !== undefined) return JSON.parse(known) as BranchPoint;
+  const node = pageservers.up()[0]!;
+  progress(`initialising Postgres ${pgVersion} on ${node.name} (first use only)`);
+  const client = pageservers.clientOf(node);
+  const timelineId = `${TEMPLATE_ID_PREFIX}${randomBytes(8).toString('hex')}`;
+  await node.invocations
+    .service<TemplateService>('templates')
+    .create(pgVersion, adminPassword, (request) => client.importTimeline({ ...request, timelineId }));
+  const template = { timelineId, lsn: (await client.timelineStatus(timelineId)).lastRecordLsn };
+  settings.set(name, JSON.stringify(template));
+  return template;
+}

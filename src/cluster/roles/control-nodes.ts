@@ -1,0 +1,111 @@
+/** Lists, checks and removes the nodes of a cluster, for the API. */
+import type { NodeAdmin } from '../../api/cluster/node-admin.ts';
+import { NODE_ROLES } from '../../api/cluster-options.ts';
+import type { Finding } from '../../api/v2/monitoring.ts';
+import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
+import { StrataError } from '../../base/errors.ts';
+import { db } from '../../control/state/query.ts';
+import type { State } from '../../control/state/state.ts';
+import type { ComputeTable } from '../agents/compute-table.ts';
+import { freeBytes } from '../agents/placement.ts';
+import type { LinkServer } from '../link/link-server.ts';
+import { formatAddress } from '../link/protocol.ts';
+import type { AttachmentTable } from '../pageservers/attachment-table.ts';
+import type { ClusterPageservers } from '../pageservers/cluster-pageservers.ts';
+import type { ClusterSafekeepers } from '../safekeepers/cluster-safekeepers.ts';
+
+export interface NodeAdminOptions {
+  readonly link: LinkServer;
+  readonly state: State;
+  readonly table: ComputeTable;
+  readonly attachments: AttachmentTable;
+  readonly pageservers: ClusterPageservers;
+  readonly safekeepers: ClusterSafekeepers;
+}
+
+export function nodeAdmin(options: NodeAdminOptions): NodeAdmin {
+  return {
+    list: () => listNodes(options),
+    remove: (name) => removeNode(options, name),
+    moveProject: (tenantId, to) => options.pageservers.move(tenantId, to),
+    examine: () => [...examineNodes(options), ...examineGroups(options), ...examineProjects(options)],
+  };
+}
+
+function listNodes({ link, table, attachments, safekeepers }: NodeAdminOptions): ClusterNodeStatus[] {
+  const projects = Map.groupBy(attachments.projectIds(), ([tenantId]) => attachments.rows.get(tenantId)?.node_id);
+  return NODE_ROLES.flatMap((role) => link.nodes(role)).map((node) => {
+    const { row, name, state } = node;
+    const memory = table.memoryOf(node);
+    return {
+      ...{ name, role: row.role, address: formatAddress(row), state, version: row.version },
+      created_at: new Date(row.created_at).toISOString(),
+      ...(row.role === 'agent' ? { endpoint_ids: table.endpointsOf(node) } : {}),
+      ...(row.role === 'pageserver' ? { project_ids: (projects.get(name) ?? []).map(([, id]) => id) } : {}),
+      ...(safekeepers.isSpare(node) ? { is_spare: true } : {}),
+      ...(memory === undefined ? {} : { free_memory_bytes: Math.max(0, freeBytes(memory)) }),
+    };
+  });
+}
+
+function removeNode({ link, state, attachments }: NodeAdminOptions, name: string): void {
+  const node = link.nodes().find((each) => each.name === name);
+  if (node === undefined) {
+    throw new StrataError(
+      'not-found',
+      `there is no node ${JSON.stringify(name)}: "strata cluster status" lists the nodes`,
+    );
+  }
+  const { role, number } = node.row;
+  if (role === 'safekeeper') {
+    const next = `use "strata safekeepers replace ${number}" for a member, or "strata safekeepers remove ${number}" for a spare`;
+    throw new StrataError('bad-request', `${name} is a safekeeper: ${next}`);
+  }
+  if (node.state !== 'down') throw new StrataError('conflict', `${name} is ${node.state}, not down: stop it first`);
+  const hasProjects = [...attachments.rows.values()].some((row) => row.node_id === name);
+  if (role === 'pageserver' && (hasProjects || link.nodes(role).length === 1)) {
+    throw new StrataError('conflict', `no other pageserver has taken over from ${name} yet: start one first`);
+  }
+  state.run(db.deleteFrom('placements').where('node_id', '=', name));
+  link.remove([node]);
+}
+
+function examineNodes({ link, safekeepers }: NodeAdminOptions): Finding[] {
+  return link.nodes().flatMap((node) => {
+    const { name, row, state } = node;
+    const removal =
+      row.role === 'safekeeper'
+        ? `safekeepers ${safekeepers.isSpare(node) ? 'remove' : 'replace'} ${row.number}`
+        : `cluster remove ${name}`;
+    const next = `start it on ${row.host}; if the host is lost, run "strata ${removal}"`;
+    return state === 'down' ? { about: name, problem: 'it is down', next_step: next, is_mended: false } : [];
+  });
+}
+
+function examineGroups({ safekeepers }: NodeAdminOptions): Finding[] {
+  return safekeepers.groups.flatMap(({ number, current: { configuration, addresses } }) => {
+    const byHost = Map.groupBy(configuration.members, (id) => addresses.get(id)?.host);
+    return [...byHost]
+      .filter(([, ids]) => ids.length > 1)
+      .map(([host, ids]) => ({
+        about: `safekeeper group ${number}`,
+        problem: `safekeepers ${ids.join(', ')} share the host ${host}, so its loss can lose commits`,
+        next_step: `start a spare on another host, and run "strata safekeepers replace ${ids.at(-1)}"`,
+        is_mended: false,
+      }));
+  });
+}
+
+function examineProjects({ attachments, pageservers }: NodeAdminOptions): Finding[] {
+  return [...attachments.projectIds()].flatMap(([tenantId, projectId]) => {
+    const failure = pageservers.attachments.failureOf(tenantId);
+    if (failure === undefined || pageservers.routes.get(tenantId) !== undefined) return [];
+    const next = "check that pageserver's disk and its access to the object store; control keeps trying";
+    return {
+      about: `project ${projectId}`,
+      problem: `it could not be attached to ${failure}`,
+      next_step: next,
+      is_mended: false,
+    };
+  });
+}

@@ -1,0 +1,31 @@
+/** The nodes of a cluster, and the pageserver of a project. */
+import type { FastifyInstance } from 'fastify';
+import type { NodeAdmin } from '../../api/cluster/node-admin.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { Control } from '../control.ts';
+import { serve } from '../routes/serve.ts';
+
+/** `nodes` is undefined on one machine. */
+export function registerNodes(
+  api: FastifyInstance,
+  { projects }: Pick<Control, 'projects'>,
+  nodes: NodeAdmin | undefined,
+): void {
+  const cluster = (): NodeAdmin => {
+    if (nodes !== undefined) return nodes;
+    throw new StrataError(
+      'bad-request',
+      'this needs a cluster: a platform on one machine has one pageserver and no nodes',
+    );
+  };
+  serve(api, 'GET /nodes', () => ({ nodes: nodes?.list() ?? [] }));
+  serve(api, 'DELETE /nodes/:node', ({ params }) => {
+    cluster().remove(params.node);
+    return { nodes: cluster().list() };
+  });
+  serve(api, 'POST /projects/:project/move', async ({ params, body: { pageserver } }) => {
+    const project = projects.get(params.project);
+    await cluster().moveProject(project.tenant_id, pageserver);
+    return { project_id: project.id, pageserver };
+  });
+}

@@ -1,0 +1,56 @@
+/** A planned move: what the previous pageserver passes on, and how the next one prepares before computes use it. */
+import { once } from 'node:events';
+import { basename, join } from 'node:path';
+import type { Handover } from '../../api/cluster/attachments.ts';
+import { forEachLimited } from '../../base/all-done.ts';
+import type { WalReceiver } from '../ingest/wal-receiver.ts';
+import { LayerAbsentError } from '../layers/block.ts';
+import type { Timelines } from '../store/timelines.ts';
+
+const WARM_UP_MS = 30_000;
+const CONCURRENCY = 4;
+const HOT_BYTES_MAX = 2 * 1024 ** 3;
+/** Five minutes, in the ticks of store/eviction.ts. */
+const HOT_TICKS = 150;
+
+export async function prepareHandover(timelines: Timelines, tenantId: string): Promise<Handover> {
+  // The next pageserver accepts the leases, so their LSNs must stay readable even if they are released meanwhile.
+  timelines.garbage.pause(tenantId);
+  const own = timelines.ofTenant(tenantId);
+  await forEachLimited(own, CONCURRENCY, async (timeline) => {
+    // The next pageserver replays what is not uploaded, so a full disk must not keep a project here.
+    await timeline.flush().catch(() => {});
+    if (!timeline.isStopped) await timelines.stored(timeline);
+  });
+  const withTemplates = new Set([...own, ...own.flatMap(({ ancestor }) => ancestor ?? [])]);
+  let bytes = 0;
+  const layers = [...withTemplates]
+    .flatMap(({ timelineId, layerMap }) => Array.from(layerMap.all(), (layer) => ({ timelineId, layer })))
+    .filter(({ layer }) => layer.isLocal && layer.usedAtTick > timelines.layerCache.tick - HOT_TICKS)
+    .sort((a, b) => b.layer.usedAtTick - a.layer.usedAtTick)
+    .filter(({ layer }) => (bytes += layer.description.sizeBytes) <= HOT_BYTES_MAX)
+    .map(({ timelineId, layer }) => ({ timelineId, fileName: basename(layer.path) }));
+  const leases = own.flatMap(({ timelineId }) =>
+    timelines.leases.of(timelineId).map((each) => ({ timelineId, ...each })),
+  );
+  return { layers, leases };
+}
+
+/** Only saves time, so it ignores failures. A read that needs the same data reports them. */
+export async function warmUp(
+  { timelines, receiver }: { readonly timelines: Timelines; readonly receiver: WalReceiver },
+  tenantId: string,
+  { layers }: Handover,
+): Promise<void> {
+  const signal = AbortSignal.timeout(WARM_UP_MS);
+  const fetched = forEachLimited(layers, CONCURRENCY, async ({ timelineId, fileName }) => {
+    const timeline = timelines.find(timelineId);
+    const layer = timeline?.findLayer(join(timeline.directory, fileName));
+    if (layer?.isLocal === false && !signal.aborted)
+      await timelines.fetch(new LayerAbsentError(layer.path)).catch(() => {});
+  });
+  await Promise.race([fetched, once(signal, 'abort')]);
+  for (const timeline of timelines.ofTenant(tenantId)) {
+    await timeline.waitLsn(receiver.commitLsn(timeline.timelineId) ?? 0, WARM_UP_MS, signal).catch(() => {});
+  }
+}

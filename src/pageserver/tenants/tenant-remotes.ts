@@ -1,0 +1,52 @@
+/** The connections of a cluster's pageserver to the object store: one for each attachment, under its generation. */
+import { type Attachment, notAttached, TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
+import { combinedStatus } from '../../api/pageserver.ts';
+import { Remote, type RemoteOptions, type Remotes, Transfers } from '../remote/remote.ts';
+
+type Options = Pick<RemoteOptions, 'store' | 'generations' | 'generation' | 'log'>;
+
+export class TenantRemotes implements Remotes {
+  onDamage: Remote['onDamage'];
+  readonly #options: Options;
+  readonly #transfers = new Transfers();
+  readonly #remotes = new Map<string, Remote>();
+
+  /** `generation` belongs to this process, and is used for the templates that it imports. */
+  constructor(options: Options) {
+    this.#options = options;
+    // A template never changes, so the index of any pageserver is valid, and no writer needs to be fenced.
+    this.#add(TEMPLATE_TENANT_ID, { ...options, since: 0, generations: { isLatest: async () => true } });
+  }
+
+  get status(): Remotes['status'] {
+    return combinedStatus(this.all().map(({ status }) => status))!;
+  }
+
+  all(): Remote[] {
+    return [...this.#remotes.values()];
+  }
+
+  of({ tenantId, isDetached }: Parameters<Remotes['of']>[0]): Remote {
+    const remote = isDetached === true ? undefined : this.#remotes.get(tenantId);
+    if (remote === undefined) throw notAttached();
+    return remote;
+  }
+
+  open({ tenantId, generation }: Attachment, mayDelete: RemoteOptions['mayDelete']): Remote {
+    const log = this.#options.log.child({ tenantId });
+    return this.#add(tenantId, { ...this.#options, generation, since: generation, mayDelete, log });
+  }
+
+  async close(tenantId: string): Promise<void> {
+    const remote = this.#remotes.get(tenantId);
+    this.#remotes.delete(tenantId);
+    await remote?.close();
+  }
+
+  #add(tenantId: string, options: RemoteOptions): Remote {
+    const remote = new Remote({ ...options, transfers: this.#transfers });
+    remote.onDamage = (damage) => this.onDamage?.(damage);
+    this.#remotes.set(tenantId, remote);
+    return remote;
+  }
+}

@@ -1,0 +1,234 @@
+/**
+ * The projects of a cluster's pageserver. It starts with none, and control attaches each under a new generation.
+ *
+ * An attachment always begins with the state in the object store. The local disk only saves downloads, and the
+ * safekeepers have the WAL after that state.
+ */
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import {
+  type Attachment,
+  type AttachRequest,
+  type Handover,
+  notAttached,
+  TEMPLATE_ID_PREFIX,
+  TEMPLATE_TENANT_ID,
+  type TenantService,
+} from '../../api/cluster/attachments.ts';
+import { StrataError } from '../../base/errors.ts';
+import { Lanes } from '../../base/lanes.ts';
+import type { Logger } from '../../base/log.ts';
+import type { RpcContext, RpcMethod, RpcReply } from '../../base/net/rpc.ts';
+import type { ObjectStore } from '../../object-store/object-store.ts';
+import type { WalReceiver } from '../ingest/wal-receiver.ts';
+import { adoptIndexes } from '../remote/first-look.ts';
+import type { IndexName } from '../remote/object-names.ts';
+import { restoreAtStart } from '../remote/restore.ts';
+import { indexesInStore, listIndexes, newestIndex } from '../remote/timeline-objects.ts';
+import type { Repairs } from '../serve/repair.ts';
+import { findTimelineFolders, isTimelineId } from '../store/timeline-folders.ts';
+import { missingAncestors, type Timelines } from '../store/timelines.ts';
+import { removeTimelineDirectory } from '../timeline/timeline-directory.ts';
+import { prepareHandover, warmUp } from './handover.ts';
+import type { TenantRemotes } from './tenant-remotes.ts';
+
+export interface TenantsOptions {
+  readonly dataDir: string;
+  readonly store: ObjectStore;
+  readonly remotes: TenantRemotes;
+  readonly timelines: Timelines;
+  readonly receiver: WalReceiver;
+  readonly repairs: Repairs;
+  readonly log: Logger;
+}
+
+interface Tenant extends Attachment {
+  readonly detached: AbortController;
+  readonly warm: Promise<void>;
+}
+
+/** What the router (cluster/pageservers/) adds to the parameters of a call, and the timelines that a call can name. */
+interface RoutedParams {
+  readonly attachment?: Attachment;
+  readonly timelineId?: string;
+  readonly ancestorTimelineId?: string;
+  readonly otherTimelineId?: string;
+}
+
+/** After the warm-up, the agents need this long to leave the previous pageserver. */
+const SWITCH_MS = 3_000;
+
+export class Tenants implements TenantService {
+  readonly #options: TenantsOptions;
+  readonly #directory: string;
+  readonly #attached = new Map<string, Tenant>();
+  /** By tenant, the timelines that may have a directory. Those created during an attachment are added at its end. */
+  readonly #onDisk = new Map<string, string[]>();
+  readonly #lanes = new Lanes();
+  #isClosed = false;
+
+  constructor(options: TenantsOptions) {
+    this.#options = options;
+    this.#directory = join(options.dataDir, 'timelines');
+    const found = Array.from(findTimelineFolders(this.#directory).indexes.values(), ({ index }) => index);
+    for (const [tenantId, indexes] of Map.groupBy(found, (index) => index.tenantId)) {
+      if (tenantId !== TEMPLATE_TENANT_ID)
+        this.#onDisk.set(
+          tenantId,
+          indexes.map(({ timelineId }) => timelineId),
+        );
+    }
+  }
+
+  list(): Attachment[] {
+    return Array.from(this.#onDisk.keys(), (tenantId) => ({ tenantId, generation: this.#generationOf(tenantId) }));
+  }
+
+  attach(request: AttachRequest): ReturnType<TenantService['attach']> {
+    const { tenantId, generation } = request;
+    return this.#lanes.run(tenantId, async () => {
+      if (this.#generationOf(tenantId) >= generation) return { storedGeneration: this.#generationOf(tenantId) };
+      if (this.#attached.has(tenantId)) {
+        await this.#newestIndexes(tenantId); // While the object store is down, the old attachment keeps serving.
+        await this.#unload(tenantId);
+      }
+      const newest = await this.#newestIndexes(tenantId);
+      const storedGeneration = newest.reduce((highest, index) => Math.max(highest, index.generation), 0);
+      if (storedGeneration >= generation) return { storedGeneration };
+      await this.#load(request, newest);
+      return undefined;
+    });
+  }
+
+  async handOver(attachment: Attachment): Promise<Handover> {
+    const remote = this.#options.remotes.of(this.#tenant(attachment));
+    const handover = await prepareHandover(this.#options.timelines, attachment.tenantId);
+    await remote.settled(SWITCH_MS); // Deletions that are still waiting would leave orphans.
+    return handover;
+  }
+
+  async warmUp(attachment: Attachment): Promise<void> {
+    await this.#tenant(attachment).warm;
+  }
+
+  async isSettled(attachment: Attachment): Promise<boolean> {
+    return this.#options.remotes.of(this.#tenant(attachment)).settled(0);
+  }
+
+  detach({ tenantId, generation }: Attachment): Promise<void> {
+    return this.#lanes.run(tenantId, async () => {
+      if (this.#generationOf(tenantId) > generation) return;
+      await this.#unload(tenantId);
+      for (const timelineId of this.#onDisk.get(tenantId) ?? []) {
+        await removeTimelineDirectory(join(this.#directory, timelineId));
+      }
+      this.#onDisk.delete(tenantId);
+      this.#options.log.info({ tenantId, generation }, 'detached a project');
+    });
+  }
+
+  /** A call that names an attachment has a result only if that attachment lasts from its start to its end. */
+  guard(methods: Readonly<Record<string, RpcMethod>>): Record<string, RpcMethod> {
+    const guarded = (method: RpcMethod): RpcMethod => ({
+      ...method,
+      handle: (params: RoutedParams, context) => this.#handle(method, params, context),
+    });
+    return Object.fromEntries(Object.entries(methods).map(([name, method]) => [name, guarded(method)]));
+  }
+
+  /** Attaches nothing from now on. The caller closes the timelines and their uploads. */
+  close(): void {
+    this.#isClosed = true;
+  }
+
+  async #handle(method: RpcMethod, params: RoutedParams, context: RpcContext): Promise<RpcReply> {
+    if (context.claims.scope === 'control') {
+      await this.#loadTemplates([params.timelineId, params.ancestorTimelineId, params.otherTimelineId]);
+    }
+    if (params.attachment === undefined) return method.handle(params as never, context);
+    const { signal } = this.#tenant(params.attachment).detached;
+    try {
+      return await method.handle(params as never, { ...context, signal: AbortSignal.any([context.signal, signal]) });
+    } finally {
+      signal.throwIfAborted();
+    }
+  }
+
+  #tenant({ tenantId, generation }: Attachment): Tenant {
+    const tenant = this.#attached.get(tenantId);
+    if (tenant === undefined || tenant.generation !== generation) throw notAttached();
+    return tenant;
+  }
+
+  #generationOf(tenantId: string): number {
+    return this.#attached.get(tenantId)?.generation ?? 0;
+  }
+
+  async #newestIndexes(tenantId: string): Promise<IndexName[]> {
+    return Array.from((await listIndexes(this.#options.store, tenantId)).values(), (indexes) => indexes.at(-1)!);
+  }
+
+  async #load(request: AttachRequest, newest: readonly IndexName[]): Promise<void> {
+    const { store, remotes, timelines, receiver, repairs, log } = this.#options;
+    const { tenantId, generation, retentionMs, handover } = request;
+    const localIds = this.#onDisk.get(tenantId) ?? [];
+    const ids = [...new Set([...localIds, ...newest.map(({ timelineId }) => timelineId)])];
+    this.#onDisk.set(tenantId, ids);
+    const { folders, broken } = await this.#adopt(newest, ids);
+    await this.#loadTemplates(missingAncestors(folders));
+    if (this.#isClosed) throw new StrataError('unavailable', 'the pageserver is stopping');
+    timelines.retention.set(tenantId, retentionMs);
+    timelines.garbage.pause(tenantId);
+    const mayDelete = Promise.withResolvers<unknown>();
+    const remote = remotes.open(request, mayDelete.promise);
+    for (const { timelineId, holder, lsn } of handover?.leases ?? []) timelines.leases.take(timelineId, holder, lsn);
+    const loaded = timelines.load(folders, broken);
+    for (const timeline of loaded) {
+      repairs.forget(timeline);
+      receiver.timelineAdded(timeline.timelineId);
+    }
+    const warm = handover === undefined ? Promise.resolve() : warmUp(this.#options, tenantId, handover);
+    mayDelete.resolve(handover && warm.then(() => sleep(SWITCH_MS)));
+    const detached = new AbortController();
+    this.#attached.set(tenantId, { tenantId, generation, detached, warm });
+    if (localIds.length > 0) {
+      void restoreAtStart({ store, remote, tenantId, timelines: () => loaded, repair: timelines.repair, log });
+    }
+    log.info({ tenantId, generation, timelineCount: loaded.length }, 'attached a project');
+  }
+
+  async #adopt(newest: readonly IndexName[], timelineIds: readonly string[]) {
+    const broken = new Map<string, string>();
+    await adoptIndexes({ ...this.#options, trustsKnownLayers: true }, newest, broken);
+    return { folders: findTimelineFolders(this.#directory, timelineIds), broken };
+  }
+
+  /** Loads those of the timelines that are templates. They stay loaded. */
+  async #loadTemplates(timelineIds: Iterable<string | undefined>): Promise<void> {
+    const { store, timelines } = this.#options;
+    for (const id of timelineIds) {
+      if (!id?.startsWith(TEMPLATE_ID_PREFIX) || !isTimelineId(id) || timelines.find(id) !== undefined) continue;
+      await this.#lanes.run(id, async () => {
+        const newest = newestIndex(await indexesInStore(store, TEMPLATE_TENANT_ID, id));
+        if (timelines.find(id) !== undefined) return;
+        const { folders, broken } = await this.#adopt(newest === undefined ? [] : [newest], [id]);
+        timelines.load(folders, broken);
+      });
+    }
+  }
+
+  async #unload(tenantId: string): Promise<void> {
+    const { remotes, timelines, receiver } = this.#options;
+    this.#attached.get(tenantId)?.detached.abort(notAttached());
+    this.#attached.delete(tenantId);
+    const [ids] = await Promise.all([
+      timelines.unload(tenantId, this.#onDisk.get(tenantId) ?? []),
+      remotes.close(tenantId),
+    ]);
+    this.#onDisk.set(tenantId, ids);
+    for (const timelineId of ids) {
+      receiver.timelineDetached(timelineId);
+      timelines.leases.forget(timelineId);
+    }
+  }
+}
