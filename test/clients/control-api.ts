@@ -46,7 +46,13 @@ export class Api implements AsyncDisposable {
   /** `counts`: with the part about consumption. */
   constructor({ counts = false } = {}) {
     this.server = createApiServer({
-      nodes: { list: () => [], remove: () => {}, moveProject: async () => {}, examine: () => [] },
+      nodes: {
+        list: () => ({ nodes: [] }),
+        finalize: () => {},
+        remove: () => {},
+        moveProject: async () => {},
+        examine: () => [],
+      },
       control: this.world.control,
       ...(counts ? { consumption: this.consumption } : {}),
       safekeepers: fakeSafekeepers,

@@ -26,7 +26,7 @@ export async function startLinkServer() {
   const issuer = new Issuer({ secret: randomBytes(32), authority: await CertificateAuthority.of(await makeRoot('t')) });
   const control = { host: LOOPBACK, port: await freePort() };
   const identity = new Identity(await issuer.credentials('control'));
-  const server = new LinkServer({ ...control, state, issuer, identity, version: '1', ordersFor: () => ({}), log });
+  const server = new LinkServer({ ...control, state, issuer, identity, ordersFor: () => ({}), log });
   await server.listen();
   cleanup.add(() => server.close());
   const joinToken = async (role: NodeRole, lifetimeMs?: number): Promise<JoinToken> => {

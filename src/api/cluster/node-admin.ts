@@ -1,9 +1,11 @@
 /** What the API can ask of a cluster about its nodes. */
 import type { Finding } from '../v2/monitoring.ts';
-import type { ClusterNodeStatus } from '../v2/nodes.ts';
+import type { NodeList } from '../v2/nodes.ts';
 
 export interface NodeAdmin {
-  list(): readonly ClusterNodeStatus[];
+  list(): NodeList;
+  /** Completes a rolling upgrade. */
+  finalize(): void;
   /** Removes a node that is down from the cluster. */
   remove(name: string): void;
   /** Resolves when the project's computes use that pageserver. */

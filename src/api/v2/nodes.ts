@@ -17,7 +17,7 @@ const node = record(
 );
 export type ClusterNodeStatus = Static<typeof node>;
 
-const nodeList = record({ nodes: list(node) });
+const nodeList = record({ nodes: list(node) }, { cluster_version: record({ current: count, newest: count }) });
 export type NodeList = Static<typeof nodeList>;
 
 const projectMoved = record({ project_id: text, pageserver: text });
@@ -26,6 +26,10 @@ export type ProjectMoved = Static<typeof projectMoved>;
 export const nodeRoutes = {
   'GET /nodes': {
     summary: 'List the nodes of the cluster. A platform on one machine has none.',
+    response: nodeList,
+  },
+  'POST /nodes/finalize': {
+    summary: 'Complete a rolling upgrade. The previous release can no longer join.',
     response: nodeList,
   },
   'DELETE /nodes/:node': { summary: 'Remove a pageserver, agent or proxy that is down', response: nodeList },

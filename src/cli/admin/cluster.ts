@@ -18,6 +18,7 @@ interface InitOptions extends CommonOptions {
 }
 
 const CONTROL_DIRECTORY = 'data directory of the control plane';
+const UNFINALIZED = '\nan upgrade is in progress: when all roles have the new release, run "strata cluster finalize"';
 
 export function clusterCommand(context: CliContext, tools: ClusterTools): Command {
   const token = new Command('token')
@@ -34,6 +35,7 @@ export function clusterCommand(context: CliContext, tools: ClusterTools): Comman
     .addCommand(token)
     .addCommand(statusCommand(context))
     .addCommand(removeCommand(context))
+    .addCommand(finalizeCommand(context))
     .addHelpText('after', helpText('cluster status'));
 }
 
@@ -76,8 +78,9 @@ function statusCommand(context: CliContext): Command {
     .addHelpText('after', helpText('cluster status'))
     .action(async (options: CommonOptions) => {
       const api = clusterApi(context);
-      const [state, { nodes }] = await Promise.all([api.health(), api.get<NodeList>('/nodes')]);
-      show(context, options, { state, nodes }, () => {
+      const [state, listed] = await Promise.all([api.health(), api.get<NodeList>('/nodes')]);
+      show(context, options, { state, ...listed }, () => {
+        const { nodes, cluster_version: version } = listed;
         const rows = nodes.map((node) => [
           ...[node.name, node.address, node.is_spare === true ? `${node.state} (spare)` : node.state, node.version],
           String(node.project_ids?.length ?? ''),
@@ -85,7 +88,7 @@ function statusCommand(context: CliContext): Command {
           node.free_memory_bytes === undefined ? '' : formatBytes(node.free_memory_bytes),
         ]);
         const table = formatTable(['NAME', 'ADDRESS', 'STATE', 'VERSION', 'PROJECTS', 'COMPUTES', 'FREE MEMORY'], rows);
-        return `control at ${api.origin}: ${state}\n${table}`;
+        return `control at ${api.origin}: ${state}\n${table}${version?.current === version?.newest ? '' : UNFINALIZED}`;
       });
     });
 }
@@ -99,6 +102,17 @@ function removeCommand(context: CliContext): Command {
     .action(async (name: string, options: CommonOptions) => {
       const left = await clusterApi(context).delete<NodeList>(`/nodes/${encodeURIComponent(name)}`);
       show(context, options, left, () => `removed ${name}`);
+    });
+}
+
+function finalizeCommand(context: CliContext): Command {
+  return new Command('finalize')
+    .description('complete a rolling upgrade of the cluster at STRATA_API_URL; it cannot be rolled back afterwards')
+    .addOption(outputOption())
+    .addHelpText('after', helpText('cluster finalize'))
+    .action(async (options: CommonOptions) => {
+      const listed = await clusterApi(context).post<NodeList>('/nodes/finalize');
+      show(context, options, listed, () => `the cluster has version ${listed.cluster_version?.current}`);
     });
 }
 

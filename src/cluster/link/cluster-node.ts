@@ -2,6 +2,7 @@
 import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { RpcConnection } from '../../base/net/rpc-connection.ts';
+import type { VersionRange } from '../../base/net/versions.ts';
 import type { NodeRow } from '../../control/state/state.ts';
 import { Invocations } from './invocations.ts';
 import { countMisses } from './membership.ts';
@@ -10,6 +11,7 @@ import { type Heartbeat, MISSED_HEARTBEATS_MAX } from './protocol.ts';
 export interface NodeSession {
   readonly connection: RpcConnection;
   readonly incarnation: string;
+  readonly versions: VersionRange;
   /** When the node last got credentials. */
   issuedAtMs: number;
   /** The last one on this connection. */

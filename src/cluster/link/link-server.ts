@@ -14,6 +14,7 @@ import { db } from '../../control/state/query.ts';
 import { Settings } from '../../control/state/settings.ts';
 import type { State } from '../../control/state/state.ts';
 import { ClusterNode } from './cluster-node.ts';
+import { clusterVersion } from './cluster-version.ts';
 import type { CallbackRequest } from './invocations.ts';
 import { checkCompatible, decideEnrollment, unknownNode } from './membership.ts';
 import {
@@ -32,7 +33,6 @@ export interface LinkServerOptions extends ServiceAddress {
   readonly state: State;
   readonly issuer: Issuer;
   readonly identity: Identity;
-  readonly version: string;
   /** Throws `unavailable` while the cluster lacks nodes that the role needs. */
   readonly ordersFor: (role: NodeRole) => Orders;
   readonly log: Logger;
@@ -165,14 +165,19 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     }
     this.#record(request);
     const orders = this.#options.ordersFor(request.role);
-    node.attach({ connection, incarnation: request.incarnation, issuedAtMs: Date.now() });
+    node.attach({
+      connection,
+      incarnation: request.incarnation,
+      versions: request.linkVersions,
+      issuedAtMs: Date.now(),
+    });
     this.#options.log.info({ node: node.name, version: request.version }, 'node has joined');
     return { ...(await this.#enrollmentOf(node)), orders };
   }
 
   #record(request: EnrollRequest): ClusterNode {
-    const { state, host, version, log } = this.#options;
-    checkCompatible(request, { host, version, nowMs: Date.now() });
+    const { state, host, log } = this.#options;
+    checkCompatible(request, { host, clusterVersion: clusterVersion(state), nowMs: Date.now() });
     const rows = this.nodes().map(({ row }) => row);
     const isConnected = (name: string): boolean => this.#nodes.get(name)!.session !== undefined;
     // This read also fences a deposed leader, which must not accept a node.

@@ -43,13 +43,16 @@ test('an empty pageserver replaces the one at its address, unless that is connec
 });
 
 test('an incompatible release, a wrong clock and an unreachable address are named', () => {
-  const control = { host: '10.0.0.1', version: '2.0.0', nowMs: 1e9 };
+  const control = { host: '10.0.0.1', clusterVersion: LINK_VERSIONS.newest, nowMs: 1e9 };
   const request = { ...applicant('agent', 2), linkVersions: LINK_VERSIONS, nowMs: 1e9 + 59_000 };
   checkCompatible(request, control);
   const rejects = (change: object, message: RegExp) =>
     assert.throws(() => checkCompatible({ ...request, ...change }, control), message);
-  rejects({ linkVersions: { oldest: 0, newest: 0 } }, /runs Strata 1, .* 2.0.0 on control: upgrade the agent/);
-  rejects({ linkVersions: { oldest: 99, newest: 99 } }, /upgrade control/);
+  rejects(
+    { linkVersions: { oldest: 0, newest: 0 } },
+    /the agent \(Strata 1\) supports cluster versions up to 0, .*: upgrade it/,
+  );
+  rejects({ linkVersions: { oldest: 99, newest: 99 } }, /needs cluster version 99, .* one release at a time/);
   rejects({ nowMs: 1e9 - 90_000 }, /clock of the agent is 90 s behind/);
   rejects({ host: '127.0.0.1' }, /other hosts cannot reach/);
 });

@@ -2,7 +2,8 @@
 import { isLoopback } from '../../base/net/addresses.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { NodeRow } from '../../control/state/state.ts';
-import { type EnrollRequest, formatAddress, LINK_VERSIONS, SAFEKEEPER_COUNT } from './protocol.ts';
+import { checkVersion } from './cluster-version.ts';
+import { type EnrollRequest, formatAddress, SAFEKEEPER_COUNT } from './protocol.ts';
 
 const CLOCK_SKEW_MS_MAX = 60_000;
 
@@ -20,16 +21,10 @@ export interface EnrollmentFacts {
 /** Throws `bad-request` when the node's release, clock or address cannot work with this control plane. */
 export function checkCompatible(
   request: Omit<EnrollRequest, 'secret'>,
-  control: { readonly host: string; readonly version: string; readonly nowMs: number },
+  control: { readonly host: string; readonly clusterVersion: number; readonly nowMs: number },
 ): void {
   const { role, host, version, linkVersions, nowMs } = request;
-  if (linkVersions.newest < LINK_VERSIONS.oldest || linkVersions.oldest > LINK_VERSIONS.newest) {
-    const older = linkVersions.newest < LINK_VERSIONS.oldest ? `the ${role}` : 'control';
-    throw new StrataError(
-      'bad-request',
-      `the ${role} runs Strata ${version}, which cannot work with Strata ${control.version} on control: upgrade ${older}`,
-    );
-  }
+  checkVersion(`the ${role} (Strata ${version})`, linkVersions, control.clusterVersion);
   const skewMs = nowMs - control.nowMs;
   if (!(Math.abs(skewMs) <= CLOCK_SKEW_MS_MAX)) {
     const skew = `${Math.round(Math.abs(skewMs) / 1000)} s ${skewMs > 0 ? 'ahead of' : 'behind'}`;

@@ -17,7 +17,7 @@ import type { SafekeeperSet } from '../../api/safekeeper-set.ts';
 import type { VersionRange } from '../../base/net/versions.ts';
 import type { Credentials } from '../../base/trust/credentials.ts';
 
-/** The versions of this protocol that this release speaks. */
+/** The cluster versions that this release supports (cluster-version.ts). CONTRIBUTING.md says when to raise them. */
 export const LINK_VERSIONS: VersionRange = { oldest: 2, newest: 2 };
 export const HEARTBEAT_MS = 1_000;
 /** After so many in a row, a node is down. Tests on a starved machine need more. */

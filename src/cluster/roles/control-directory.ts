@@ -9,6 +9,7 @@ import type { PostgresLocation } from '../../control/state/leadership.ts';
 import type { State } from '../../control/state/state.ts';
 import { readSecrets, type Secrets } from '../../platform/host/platform-directory.ts';
 import { openState, postgresLocation } from '../../platform/host/state-location.ts';
+import { assertSupported } from '../link/cluster-version.ts';
 import { readNodeFile } from '../link/node-file.ts';
 import type { ClusterObjectStore } from '../link/protocol.ts';
 import type { RoleContext } from './role.ts';
@@ -67,6 +68,7 @@ export function openMetadata(
     place,
     // Control sends no WAL, so no commit waits for the metadata database.
     postgresCheck: { assertOptions: () => {}, assertSettings: () => {} },
+    checkVersion: assertSupported,
     platformSecret,
     progress,
     onLost: (reason) =>

@@ -8,8 +8,9 @@ import { db } from '../../control/state/query.ts';
 import type { State } from '../../control/state/state.ts';
 import type { ComputeTable } from '../agents/compute-table.ts';
 import { freeBytes } from '../agents/placement.ts';
+import { clusterVersion, finalize } from '../link/cluster-version.ts';
 import type { LinkServer } from '../link/link-server.ts';
-import { formatAddress } from '../link/protocol.ts';
+import { formatAddress, LINK_VERSIONS } from '../link/protocol.ts';
 import type { AttachmentTable } from '../pageservers/attachment-table.ts';
 import type { ClusterPageservers } from '../pageservers/cluster-pageservers.ts';
 import type { ClusterSafekeepers } from '../safekeepers/cluster-safekeepers.ts';
@@ -25,7 +26,11 @@ export interface NodeAdminOptions {
 
 export function nodeAdmin(options: NodeAdminOptions): NodeAdmin {
   return {
-    list: () => listNodes(options),
+    list: () => ({
+      nodes: listNodes(options),
+      cluster_version: { current: clusterVersion(options.state), newest: LINK_VERSIONS.newest },
+    }),
+    finalize: () => finalize(options.state, options.link.nodes()),
     remove: (name) => removeNode(options, name),
     moveProject: (tenantId, to) => options.pageservers.move(tenantId, to),
     examine: () => [...examineNodes(options), ...examineGroups(options), ...examineProjects(options)],

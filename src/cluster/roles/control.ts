@@ -33,7 +33,7 @@ import { connectStorage, type ControlParts } from './control-storage.ts';
 import { assertCanListen, claimRoleDirectory, type RoleContext, type RunningRole, unlessAborted } from './role.ts';
 
 export async function startControl(options: ControlRunOptions, context: RoleContext): Promise<RunningRole> {
-  const { version, cleanup, progress } = context;
+  const { cleanup, progress } = context;
   const keys = await openClusterKeys(options.dataDir);
   const { issuer, secrets } = keys;
   const { directory, log } = await claimRoleDirectory(options.dataDir, 'control', context);
@@ -57,7 +57,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   const settings = new Settings(state);
   const ordersFor = (role: NodeRole): Orders => ordersOf(role, link, keys);
   const { host, port } = options;
-  const link: LinkServer = new LinkServer({ host, port, state, issuer, identity, version, ordersFor, log });
+  const link: LinkServer = new LinkServer({ host, port, state, issuer, identity, ordersFor, log });
   const attachments = new AttachmentTable(state);
   const isLatest = async (generation: number): Promise<boolean> => attachments.isLatest(generation);
   link.serve(generationMethods({ next: (above) => settings.next(above), isLatest }));

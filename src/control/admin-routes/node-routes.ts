@@ -18,10 +18,14 @@ export function registerNodes(
       'this needs a cluster: a platform on one machine has one pageserver and no nodes',
     );
   };
-  serve(api, 'GET /nodes', () => ({ nodes: nodes?.list() ?? [] }));
+  serve(api, 'GET /nodes', () => nodes?.list() ?? { nodes: [] });
+  serve(api, 'POST /nodes/finalize', () => {
+    cluster().finalize();
+    return cluster().list();
+  });
   serve(api, 'DELETE /nodes/:node', ({ params }) => {
     cluster().remove(params.node);
-    return { nodes: cluster().list() };
+    return cluster().list();
   });
   serve(api, 'POST /projects/:project/move', async ({ params, body: { pageserver } }) => {
     const project = projects.get(params.project);

@@ -24,6 +24,7 @@ test('every route is described, by Neon or by us, and answers as it says', async
   await api.ok(200, 'GET', '/audit_log?limit=1');
   await api.ok(200, 'POST', '/doctor');
   await api.ok(200, 'DELETE', '/nodes/agent-1');
+  await api.ok(200, 'POST', '/nodes/finalize');
   await api.ok(200, 'POST', `${project}/move`, { pageserver: 'pageserver-2' });
   await api.ok(202, 'POST', '/safekeepers/change', { change: { kind: 'add', count: 2 } });
   await api.ok(200, 'DELETE', '/safekeepers/change');

@@ -115,8 +115,11 @@ export class PostgresDatabase implements StateDatabase {
       copy.exec(`PRAGMA user_version = ${migrations.length}; BEGIN`);
       for (const table of tablesOf(copy)) {
         const rows = this.all(`SELECT * FROM ${table}`, []) as Record<string, SQLInputValue>[];
-        const columns = Object.keys(rows[0] ?? {});
-        if (columns.length === 0) continue;
+        // After an upgrade of a cluster was rolled back, Postgres has columns that this release does not know.
+        const columns = copy
+          .prepare(`SELECT * FROM ${table}`)
+          .columns()
+          .map(({ name }) => name);
         const places = columns.map(() => '?').join(', ');
         const insert = copy.prepare(`INSERT INTO ${table} (${columns.join(', ')}) VALUES (${places})`);
         for (const row of rows) insert.run(...columns.map((column) => row[column]!));

@@ -16,6 +16,7 @@ const GENERATION_MAX = 2 ** 32 - 1;
 
 export type SettingName =
   | 'pageserver-generation'
+  | 'cluster-version'
   | 'object-store-url'
   | 'object-store-id'
   | 'safekeepers'

@@ -81,14 +81,15 @@ export class State {
   /** Of the transaction that is open. */
   #changes: StateChange[] = [];
 
-  /** Brings the database to this version's schema. Throws `conflict` for one of a newer version. Where an older one is copied to begins with `path`. */
-  constructor(database: StateDatabase, path: string) {
+  /**
+   * Brings the database to this version's schema, after copying an older one to a file whose name begins with `path`.
+   * Throws `conflict` for a newer schema, unless `checkVersion` is given to decide instead.
+   */
+  constructor(database: StateDatabase, path: string, checkVersion?: (unmigrated: State) => void) {
     this.#database = database;
-    const { name, version } = database;
-    if (version > MIGRATIONS.length) {
-      const message = `${name} has schema version ${version}, but this version of Strata supports up to ${MIGRATIONS.length}: run the newer version that wrote it`;
-      throw new StrataError('conflict', message);
-    }
+    const { version } = database;
+    if (checkVersion === undefined) this.#assertSchemaIsKnown();
+    else if (version > 0) checkVersion(this);
     if (version > 0 && version < MIGRATIONS.length) this.copyTo(`${path}.version-${version}`);
     database.migrate(MIGRATIONS);
   }
@@ -124,6 +125,13 @@ export class State {
   /** Writes a copy of one moment to a file of SQLite, durably, in the place of one that is there. */
   copyTo(path: string): void {
     this.#database.copyTo(path, MIGRATIONS.slice(0, this.#database.version));
+  }
+
+  #assertSchemaIsKnown(): void {
+    const { name, version } = this.#database;
+    if (version <= MIGRATIONS.length) return;
+    const message = `${name} has schema version ${version}, but this version of Strata supports up to ${MIGRATIONS.length}: run the newer version that wrote it`;
+    throw new StrataError('conflict', message);
   }
 
   /** Runs `change` atomically: all of it is durable when this returns, or none of it when it throws. Joins a transaction already open. */

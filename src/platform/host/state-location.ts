@@ -42,6 +42,8 @@ export interface StateOptions {
   /** A connection string or `file`; undefined: where it was before. */
   readonly place: string | undefined;
   readonly postgresCheck: PostgresCheck;
+  /** Replaces the rejection of a newer schema in Postgres: a cluster can roll back an upgrade. */
+  readonly checkVersion?: (unmigrated: State) => void;
   readonly platformSecret: Buffer;
   readonly progress: (text: string) => void;
   /** The state cannot be used any more: another platform has it, or the Postgres is away. */
@@ -110,7 +112,7 @@ function openPostgres(
       database.updateHolder({ platform });
       database.fill(path, MIGRATIONS);
     }
-    const state = new State(database, path);
+    const state = new State(database, path, options.checkVersion);
     if (!isLeaving) postgresCheck.assertSettings(new Settings(state));
     if (place !== before) writeLocation(dataDirectory, place);
     database.updateHolder({ platform, is_in_use: 1 });

@@ -1,0 +1,36 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { MIGRATIONS } from '../../control/state/migrations.ts';
+import { emptyDatabase } from '../../control/state/postgres-schema.ts';
+import { LINK_VERSIONS } from './protocol.ts';
+
+/** By cluster version, the schema version of its metadata. Never change a released entry. */
+const SCHEMAS: Readonly<Record<number, number>> = { 1: 31, 2: 32 };
+
+/** The columns that keep the release with the first schema from working with the second. */
+function obstacles(older: readonly string[], newer: readonly string[]): string[] {
+  const [before, after] = [older, newer].map((migrations) => {
+    using database = emptyDatabase(migrations);
+    const sql = `SELECT t.name AS "table", t.name || '.' || c.name || ' ' || c.type AS "column", "notnull" AND dflt_value IS NULL AS required
+      FROM sqlite_schema AS t, pragma_table_info(t.name) AS c WHERE t.type = 'table'`;
+    return database.prepare(sql).all() as { table: string; column: string; required: number }[];
+  });
+  const lost = before!.filter(({ column }) => !after!.some((each) => each.column === column));
+  const demanded = after!.filter(
+    ({ table, column, required }) =>
+      required &&
+      before!.some((each) => each.table === table) &&
+      !before!.some((each) => each.column === column && each.required),
+  );
+  return [...lost, ...demanded].map(({ column }) => column);
+}
+
+test('a new migration comes with a new cluster version', () => {
+  assert.equal(SCHEMAS[LINK_VERSIONS.newest], MIGRATIONS.length);
+});
+
+test('the previous release can use the metadata until the upgrade is finalized', () => {
+  assert.deepEqual(obstacles(MIGRATIONS.slice(0, SCHEMAS[LINK_VERSIONS.newest - 1]), MIGRATIONS), []);
+  const renamed = [...MIGRATIONS, 'ALTER TABLE nodes RENAME host TO address'];
+  assert.deepEqual(obstacles(MIGRATIONS, renamed), ['nodes.host TEXT', 'nodes.address TEXT']);
+});

@@ -1,0 +1,71 @@
+/**
+ * The cluster version says which messages and stored formats the roles may use. Each release supports a range of
+ * versions (LINK_VERSIONS), so two releases can run side by side. Only `strata cluster finalize` raises the version.
+ */
+import { StrataError } from '../../base/errors.ts';
+import type { VersionRange } from '../../base/net/versions.ts';
+import { Settings } from '../../control/state/settings.ts';
+import type { State } from '../../control/state/state.ts';
+import { LINK_VERSIONS } from './protocol.ts';
+
+interface VersionedNode {
+  readonly name: string;
+  readonly state: string;
+  readonly row: { readonly version: string };
+  readonly session: { readonly versions: VersionRange } | undefined;
+}
+
+/** A new cluster begins with the newest version. */
+export function clusterVersion(state: State): number {
+  const settings = new Settings(state);
+  const stored = settings.get('cluster-version');
+  if (stored === undefined) settings.set('cluster-version', String(LINK_VERSIONS.newest));
+  return Number(stored ?? LINK_VERSIONS.newest);
+}
+
+/** For control, before it migrates the metadata. */
+export function assertSupported(state: State): void {
+  const stored = new Settings(state).get('cluster-version');
+  if (stored !== undefined) checkVersion('this control plane', LINK_VERSIONS, Number(stored));
+}
+
+export function checkVersion(who: string, { oldest, newest }: VersionRange, version: number): void {
+  if (newest < version) {
+    throw new StrataError(
+      'bad-request',
+      `${who} supports cluster versions up to ${newest}, but the cluster has version ${version}: upgrade it`,
+    );
+  }
+  if (oldest > version) {
+    const next = 'upgrade the cluster one release at a time, and run "strata cluster finalize" after each';
+    throw new StrataError(
+      'bad-request',
+      `${who} needs cluster version ${oldest}, but the cluster has version ${version}: ${next}`,
+    );
+  }
+}
+
+/** Throws `conflict` unless every node is connected, and has the same newest version as control. */
+export function finalize(state: State, nodes: readonly VersionedNode[]): void {
+  const { newest } = LINK_VERSIONS;
+  const ahead = nodes.find(({ session }) => (session?.versions.newest ?? 0) > newest);
+  if (ahead !== undefined) {
+    throw new StrataError(
+      'conflict',
+      `${ahead.name} runs a newer release than the leading control plane: upgrade the control planes first`,
+    );
+  }
+  if (clusterVersion(state) === newest) return;
+  const behind = nodes
+    .filter(({ session }) => session?.versions.newest !== newest)
+    .map(
+      ({ name, row, session, state: its }) => `${name} ${session === undefined ? `is ${its}` : `runs ${row.version}`}`,
+    );
+  if (behind.length > 0) {
+    throw new StrataError(
+      'conflict',
+      `cannot finalize while ${behind.join(', ')}: upgrade and start each node, or remove it`,
+    );
+  }
+  new Settings(state).set('cluster-version', String(newest));
+}

@@ -1,0 +1,82 @@
+/** A rolling upgrade. The next release is a copy of this one, with a higher cluster version and one more migration. */
+import assert from 'node:assert/strict';
+import { chmodSync, cpSync, globSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { dirname, join, relative } from 'node:path';
+import { test } from 'node:test';
+import { LINK_VERSIONS } from '../../../src/cluster/link/protocol.ts';
+import { noMinio } from '../../clients/programs.ts';
+import { unlessAll } from '../../extent.ts';
+import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
+import { TestCluster } from '../../harness/cluster.ts';
+import { hasNamespaces } from '../../harness/cluster-hosts.ts';
+import { waitUntil } from '../../harness/platform.ts';
+
+const ROOT = join(import.meta.dirname, '../../..');
+const { newest } = LINK_VERSIONS;
+
+/** Returns the environment that runs it. */
+function buildNextRelease(directory: string): NodeJS.ProcessEnv {
+  const main = process.env['STRATA_MAIN'] ?? 'src/main.ts';
+  chmodSync(directory, 0o755);
+  cpSync(join(ROOT, dirname(main)), join(directory, dirname(main)), { recursive: true });
+  cpSync(join(ROOT, 'package.json'), join(directory, 'package.json'));
+  for (const name of ['node_modules', 'bin']) symlinkSync(join(ROOT, name), join(directory, name));
+  for (const file of globSync([join(directory, 'package.json'), join(directory, dirname(main), '**/*.{js,ts}')])) {
+    const text = readFileSync(file, 'utf8')
+      .replace(/^ {2}"version": ".*"/m, '  "version": "99.0.0"')
+      .replace(/(LINK_VERSIONS(?:: \w+)? = )\{.*\}/, `$1{ oldest: ${newest}, newest: ${newest + 1} }`);
+    const migration = `\nMIGRATIONS.push('ALTER TABLE branches ADD COLUMN color TEXT; CREATE TABLE colors (name TEXT) STRICT;');`;
+    writeFileSync(file, /(var|const) MIGRATIONS\b/.test(text) ? text + migration : text);
+  }
+  return { STRATA_MAIN: relative(ROOT, join(directory, main)) };
+}
+
+test(
+  'a cluster is upgraded one role at a time, and can roll back until it is finalized',
+  { skip: noMinio || (!hasNamespaces && unlessAll) },
+  async (context) => {
+    const directory = mkdtempSync(join(tmpdir(), 'strata-next-'));
+    const next = buildNextRelease(directory);
+    const cluster = await TestCluster.start({ pageservers: 2 });
+    context.after(() => cluster.destroy().finally(() => rmSync(directory, { recursive: true })));
+    const main = await cluster.connectionString();
+    const history = new History();
+    await prepare(() => cluster.connect(main));
+    const restart = async (name: string, release: NodeJS.ProcessEnv): Promise<void> => {
+      await cluster.stop(name);
+      await cluster.start(name, release);
+      const { acknowledged } = history;
+      await waitUntil(() => history.acknowledged > acknowledged + 12, `commits continue after ${name}`, 240_000);
+      await waitUntil(async () => (await cluster.nodes()).every(({ state }) => state === 'up'), 'all nodes are up');
+    };
+    const finalize = () => cluster.cli(['cluster', 'finalize']);
+    const writers = startWriters(() => cluster.connect(main), history, generator(1));
+    try {
+      await restart('safekeeper-1', next);
+      await assert.rejects(finalize(), /safekeeper-1 runs a newer release than the leading control plane/);
+      await restart('control', next);
+      await assert.rejects(finalize(), /safekeeper-2 runs 0\./);
+      assert.match((await cluster.cli(['cluster', 'status'])).stdout, /99\.0\.0[^]*an upgrade is in progress/);
+
+      await restart('control', {});
+      await cluster.cli(['branches', 'create', 'rolled-back']);
+      assert.equal(await cluster.sql(cluster.metadataUrl, 'SELECT count(color) FROM branches'), '0');
+
+      for (const name of [...cluster.processes.keys()]) if (name !== 'safekeeper-1') await restart(name, next);
+      assert.equal((await finalize()).stdout.trim(), `the cluster has version ${newest + 1}`);
+      for (const name of ['pageserver-2', 'control']) {
+        await cluster.stop(name);
+        const old = await cluster.launch(name);
+        assert.equal(await old.exited, 1);
+        assert.match(old.output, new RegExp(`supports cluster versions up to ${newest}, .*: upgrade it`));
+        await cluster.start(name, next);
+      }
+    } finally {
+      await writers.stop();
+    }
+    await cluster.cli(['branches', 'create', 'upgraded']);
+    const client = await cluster.connect(await cluster.connectionString('upgraded'));
+    await history.check(client, history.snapshot(), 'after the upgrade').finally(() => client.end());
+  },
+);
