@@ -21,6 +21,8 @@ export interface ControlRunOptions extends ServiceAddress {
   readonly httpPort: number;
   /** Undefined: the connection string that was used last. */
   readonly state: string | undefined;
+  /** For the API and the proxies. Undefined: the cluster issues their certificates. */
+  readonly tls?: { readonly certFile: string; readonly keyFile: string } | undefined;
   readonly suspendTimeoutSeconds: number;
   /** How long a safekeeper may be down before a spare replaces it. */
   readonly replaceAfterSeconds: number;
@@ -37,7 +39,9 @@ export interface NodeRunOptions extends ServiceAddress {
   readonly pgBinDir?: string | undefined;
   readonly computeMemoryBytes?: number | undefined;
   readonly computeDiskBytes?: number | undefined;
-  /** For the pageserver. */
+  readonly allowedExtensions?: readonly string[] | undefined;
+  readonly walLimitBytes?: number | undefined;
+  /** For a pageserver. */
   readonly cacheBytes?: number | undefined;
 }
 

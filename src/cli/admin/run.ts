@@ -8,7 +8,15 @@ import { CliError } from '../../base/cli-error.ts';
 import { LOOPBACK } from '../../base/net/addresses.ts';
 import { helpText } from '../client/help.ts';
 import { wholeNumber } from '../client/numbers.ts';
-import { DEFAULT_HTTP_PORT, notEmpty, sizeInBytes, suspendTimeout, totalForComputes } from './start.ts';
+import {
+  DEFAULT_HTTP_PORT,
+  extensionNames,
+  notEmpty,
+  sizeInBytes,
+  suspendTimeout,
+  totalForComputes,
+  walLimit,
+} from './start.ts';
 
 interface RoleOptions extends ServiceAddress {
   readonly dataDir: string;
@@ -18,6 +26,8 @@ interface ControlOptions extends RoleOptions {
   readonly httpPort: number;
   readonly suspendTimeout: number;
   readonly replaceSafekeeperAfter: number;
+  readonly tlsCert?: string;
+  readonly tlsKey?: string;
 }
 
 interface NodeOptions extends RoleOptions {
@@ -26,6 +36,8 @@ interface NodeOptions extends RoleOptions {
   readonly pgBinDir?: string;
   readonly computeMemory?: number;
   readonly computeDisk?: number;
+  readonly allowExtensions?: readonly string[];
+  readonly walLimit?: number;
   readonly cacheSize?: number;
 }
 
@@ -40,7 +52,7 @@ const ROLES: Readonly<Record<NodeRole, { readonly description: string; readonly 
     port: 'port to listen on',
   },
   pageserver: {
-    description: 'run the pageserver, which stores pages; a cluster has one',
+    description: 'run a pageserver, which serves the pages of some projects and takes over those of a lost one',
     port: 'first of two consecutive ports to listen on',
   },
   agent: { description: 'run an agent, which runs computes', port: 'first of two consecutive ports to listen on' },
@@ -80,13 +92,34 @@ export function runCommand(environment: NodeJS.ProcessEnv, run: ClusterTools['ru
         .argParser(wholeNumber(5, 31_536_000))
         .default(DEFAULT_REPLACE_AFTER_SECONDS),
     )
+    .addOption(
+      new Option('--tls-cert <file>', 'TLS certificate of the API and the proxies, in PEM format')
+        .env('STRATA_TLS_CERT')
+        .argParser(notEmpty),
+    )
+    .addOption(
+      new Option('--tls-key <file>', 'private key of the TLS certificate').env('STRATA_TLS_KEY').argParser(notEmpty),
+    )
     .addHelpText('after', helpText('run control --data-dir /var/lib/strata-control --host 10.0.0.1'))
     .action((given: ControlOptions) => {
       const { dataDir, host, port, httpPort, suspendTimeout: suspendTimeoutSeconds } = given;
       if (port === httpPort) throw new CliError(`--port and --http-port are both ${port}: choose different ports`, 2);
       const state = environment['STRATA_STATE'] || undefined;
-      const replaceAfterSeconds = given.replaceSafekeeperAfter;
-      return run({ role: 'control', dataDir, host, port, httpPort, state, suspendTimeoutSeconds, replaceAfterSeconds });
+      const { replaceSafekeeperAfter: replaceAfterSeconds, tlsCert: certFile, tlsKey: keyFile } = given;
+      const tls = certFile && keyFile ? { certFile, keyFile } : undefined;
+      if (tls === undefined && (certFile || keyFile))
+        throw new CliError('--tls-cert and --tls-key must be used together', 2);
+      return run({
+        role: 'control',
+        dataDir,
+        host,
+        port,
+        httpPort,
+        state,
+        tls,
+        suspendTimeoutSeconds,
+        replaceAfterSeconds,
+      });
     });
   const command = new Command('run')
     .description('run one role of a cluster in the foreground')
@@ -148,6 +181,16 @@ function nodeCommand(role: NodeRole, environment: NodeJS.ProcessEnv, run: Cluste
         .env('STRATA_COMPUTE_DISK')
         .argParser(totalForComputes),
     );
+    command.addOption(
+      new Option('--allow-extensions <names>', 'as for "strata start"; give all agents the same list')
+        .env('STRATA_ALLOW_EXTENSIONS')
+        .argParser(extensionNames),
+    );
+    command.addOption(
+      new Option('--wal-limit <size>', 'as for "strata start", for the branches that write on this agent')
+        .env('STRATA_WAL_LIMIT')
+        .argParser(walLimit),
+    );
   }
   if (role === 'pageserver') {
     const description = 'size limit of the local disk cache for object store data, 64GB by default';
@@ -155,33 +198,18 @@ function nodeCommand(role: NodeRole, environment: NodeJS.ProcessEnv, run: Cluste
   }
   return command
     .addHelpText('after', helpText(`run ${role} --data-dir /var/lib/strata-${role} --host 10.0.0.2 --control 10.0.0.1`))
-    .action(
-      ({
-        dataDir,
-        host,
-        port,
-        control,
-        joinTokenFile,
-        pgBinDir,
-        computeMemory,
-        computeDisk,
-        cacheSize,
-      }: NodeOptions) => {
-        const joinToken = joinTokenFile ? readToken(joinTokenFile) : environment['STRATA_JOIN_TOKEN'] || undefined;
-        return run({
-          role,
-          dataDir,
-          host,
-          port,
-          control,
-          joinToken,
-          pgBinDir,
-          computeMemoryBytes: computeMemory,
-          computeDiskBytes: computeDisk,
-          cacheBytes: cacheSize,
-        });
-      },
-    );
+    .action((given: NodeOptions) => {
+      const { dataDir, host, port, control, joinTokenFile, pgBinDir } = given;
+      return run({
+        ...{ role, dataDir, host, port, control, pgBinDir },
+        joinToken: joinTokenFile ? readToken(joinTokenFile) : environment['STRATA_JOIN_TOKEN'] || undefined,
+        computeMemoryBytes: given.computeMemory,
+        computeDiskBytes: given.computeDisk,
+        allowedExtensions: given.allowExtensions,
+        walLimitBytes: given.walLimit,
+        cacheBytes: given.cacheSize,
+      });
+    });
 }
 
 function controlAddress(text: string): ServiceAddress {

@@ -219,7 +219,7 @@ export function totalForComputes(text: string): number {
   throw new InvalidArgumentError('It must be at least 256MB, which is enough for one compute.');
 }
 
-function walLimit(text: string): number {
+export function walLimit(text: string): number {
   const bytes = sizeInBytes(text);
   if (bytes >= MIN_WAL_LIMIT_BYTES) return bytes;
   const minimum = `${MIN_WAL_LIMIT_BYTES / UNITS.GB}GB`;
@@ -234,7 +234,7 @@ export function suspendTimeout(text: string): number {
   throw new InvalidArgumentError('It must be 1 or more, or -1 for never.');
 }
 
-function extensionNames(text: string): readonly string[] {
+export function extensionNames(text: string): readonly string[] {
   const names = text.split(',').map((name) => name.trim());
   const wrong = names.find((name) => !/^[\w-]+$/.test(name));
   if (wrong === undefined) return names;

@@ -4,6 +4,7 @@ import { type LocalAgent, startAgent } from '../../agent/main.ts';
 import type { CertificateSource } from '../../api/certificates.ts';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import type { SqlAnswer } from '../../api/control.ts';
+import { backpressureLimits } from '../../api/settings/backpressure-limits.ts';
 import { DiskMonitor } from '../../base/disk/disk-monitor.ts';
 import { DiskReserve } from '../../base/disk/disk-reserve.ts';
 import type { Certificate } from '../../base/trust/certificate.ts';
@@ -78,11 +79,12 @@ interface AgentParts extends Node {
 }
 
 async function startLocalAgent(
-  { pgBinDir, computeMemoryBytes: memoryLimitBytes, computeDiskBytes: diskLimitBytes }: NodeRunOptions,
+  options: NodeRunOptions,
   { link, directory, user, disk, relay, storage, log }: AgentParts,
   orders: Orders,
   { cleanup, progress, signal }: RoleContext,
 ): Promise<LocalAgent> {
+  const { pgBinDir, computeMemoryBytes: memoryLimitBytes, computeDiskBytes: diskLimitBytes } = options;
   const { identity, safekeeperGroups } = link;
   const { adminPassword, domain } = orders.agent!;
   const chosen = await provideInstallation(pgBinDir === undefined ? {} : { pgBinDir }, progress, signal);
@@ -100,6 +102,8 @@ async function startLocalAgent(
     ...{ user, shim, sharedMemoryDir, storageDir: directory.path, adminPassword },
     ...{ pageserver: storage.pageserver, pageAddress: relay.pageAddress, relay },
     safekeepers: safekeeperGroups[0]!, // Each compute gets the group of its project instead.
+    allowedExtensions: options.allowedExtensions,
+    backpressure: backpressureLimits(options.walLimitBytes),
     tokens: new TimelineCredentials({ fetch, identity, log }),
   };
   const certificates = certificatesOver(link);

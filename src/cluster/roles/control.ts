@@ -19,7 +19,7 @@ import { ControlRole } from '../../control/main.ts';
 import { db, lit } from '../../control/state/query.ts';
 import { generationMethods, Settings } from '../../control/state/settings.ts';
 import { listenForApi } from '../../platform/host/api-listener.ts';
-import { LOCAL_DOMAIN, openCertificates, withLocalNames } from '../../platform/host/certificates.ts';
+import { type Certificates, LOCAL_DOMAIN, openCertificates, withLocalNames } from '../../platform/host/certificates.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { remoteAgent } from '../agents/remote-agent.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
@@ -44,6 +44,9 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   cleanup.add(() => disk.close());
   const certificates = await openCertificates({ dataDirectory: directory.path, files: undefined, progress, log });
   cleanup.add(() => certificates.close());
+  const provided =
+    options.tls && (await openCertificates({ dataDirectory: directory.path, files: options.tls, progress, log }));
+  cleanup.add(() => provided?.close());
   const identity = new Identity(await issuer.credentials('control'));
   const renew = async (): Promise<string> => {
     identity.update(await issuer.credentials('control'));
@@ -72,7 +75,11 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
     const domain = keys.domain ?? LOCAL_DOMAIN;
     const parts = { link, state, identity, issuer, secrets, settings, attachments, certificates, domain, disk, log };
     const config = controlConfig(options, link, keys.domain);
-    await serve(options, { ...parts, config, dataDirectory: directory.path, logsDir: directory.logsDir }, context);
+    await serve(
+      options,
+      { ...parts, config, provided, dataDirectory: directory.path, logsDir: directory.logsDir },
+      context,
+    );
   })();
   await Promise.race([unlessAborted(serving, context.signal), failed]);
   return { failed };
@@ -80,12 +87,15 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
 
 interface ServingParts extends ControlParts {
   readonly config: ControlConfig;
+  /** The operator's certificate. Its key must not reach a compute, so TLS then ends in the proxies. */
+  readonly provided: Certificates | undefined;
   readonly dataDirectory: string;
   readonly logsDir: string;
 }
 
 async function serve(options: ControlRunOptions, parts: ServingParts, context: RoleContext): Promise<void> {
-  const { link, state, certificates, config, dataDirectory, disk, log } = parts;
+  const { link, state, provided, config, dataDirectory, disk, log } = parts;
+  const certificates = provided ?? parts.certificates;
   const { version, cleanup, progress } = context;
   const connected = connectStorage(options, parts, context);
   const { storage, table } = connected;
@@ -109,7 +119,9 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   await control.recover(progress);
   context.signal.throwIfAborted();
   const agentOf = (endpointId: string): string | undefined => table.agentOf(endpointId)?.name;
-  serveDoors(link, control.startDoors({ agentOf, issuer: parts.issuer, certificates, maySplice: true }));
+  const doors = control.startDoors({ agentOf, issuer: parts.issuer, certificates, maySplice: provided === undefined });
+  provided?.watch(() => doors.renew());
+  serveDoors(link, doors);
   cleanup.add(() => link.close()); // The doors and the API wait for such calls too, and a standby waits for them.
   control.start();
   log.info({ version }, 'ready');

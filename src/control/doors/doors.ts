@@ -57,7 +57,7 @@ export class Doors implements RemoteDoors {
   /** Updates that have not been acknowledged yet. */
   readonly #pending = new Set<Promise<unknown>>();
   readonly #unwatch: () => void;
-  readonly #renewal = setInterval(() => this.#track(this.#renew()), RENEWAL_MS).unref();
+  readonly #renewal = setInterval(() => this.renew(), RENEWAL_MS).unref();
   #publishing: NodeJS.Timeout | undefined;
   #isClosed = false;
 
@@ -117,6 +117,11 @@ export class Doors implements RemoteDoors {
       });
     };
     this.#track(add());
+  }
+
+  /** Sends new tokens and certificates to the proxies. */
+  renew(): void {
+    this.#track(this.#renew());
   }
 
   /** Resolves when all proxies and agents have the changes so far, or are unreachable. */

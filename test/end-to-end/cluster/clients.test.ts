@@ -14,11 +14,13 @@ import * as neon from '@neondatabase/serverless';
 import { Client } from 'pg';
 import { WebSocket } from 'ws';
 import { DEFAULT_PORTS } from '../../../src/api/cluster-options.ts';
+import { openClientAuthority } from '../../../src/platform/host/client-authority.ts';
 import { encodeCancelRequest } from '../../../src/postgres/wire.ts';
 import { CONDA_BIN_DIR, noCondaPostgres, noMinio } from '../../clients/programs.ts';
 import { testsAll } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
+import { waitUntil } from '../../harness/platform.ts';
 
 const DOMAIN = 'db.example';
 const port = DEFAULT_PORTS.proxy;
@@ -134,5 +136,22 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
     await assertCancelsThroughOtherProxy();
     assert.equal(await psql(proxies[1]!, 'INSERT INTO items VALUES (3) RETURNING id', `${endpoint.id}-pooler`), '3');
     await cluster.start('control');
+  });
+
+  test("proxies show the operator's certificate, and end TLS themselves", async () => {
+    const { dataDir, realDataDir } = cluster.hosts.get('control');
+    const authority = await openClientAuthority(join(realDataDir, 'operator'));
+    const { cert, key } = await authority.issue([`*.${DOMAIN}`]);
+    writeFileSync(join(realDataDir, 'own.pem'), cert);
+    writeFileSync(join(realDataDir, 'own.key'), key, { mode: 0o600 });
+    await cluster.stop('control');
+    await cluster.start('control', {
+      STRATA_TLS_CERT: join(dataDir, 'own.pem'),
+      STRATA_TLS_KEY: join(dataDir, 'own.key'),
+    });
+    caFile = join(realDataDir, 'operator/cert.pem');
+    const endsInProxy = async () =>
+      (await psql(proxies[0]!, 'SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()').catch(String)) === 'f';
+    await waitUntil(endsInProxy, 'the proxy has the certificate');
   });
 });
