@@ -59,8 +59,9 @@ const AGENT_WAIT_MS = 10_000;
 export class ComputeTable {
   readonly #options: ComputeTableOptions;
   /** By endpoint. */
-  readonly #entries = new Map<string, Entry>();
-  readonly #changes = new Map<string, Change>();
+  readonly #entries = new WatchedMap<Entry>(() => (this.#agentsByTenant = undefined));
+  readonly #changes = new WatchedMap<Change>(() => (this.#agentsByTenant = undefined));
+  #agentsByTenant: Map<string, Set<ClusterNode>> | undefined;
   readonly #lanes = new Lanes();
   /** The agent's last answer to a change. A report up to its sequence number is older. */
   readonly #lastChanges = new WeakMap<NodeSession, Changed<unknown>>();
@@ -99,7 +100,9 @@ export class ComputeTable {
   }
 
   endpointsOf(node: ClusterNode): string[] {
-    return [...this.#entries].flatMap(([endpointId, entry]) => (entry.node === node ? [endpointId] : []));
+    const endpointIds: string[] = [];
+    this.#entries.forEach((entry, endpointId) => entry.node === node && endpointIds.push(endpointId));
+    return endpointIds;
   }
 
   /** The agent on which the endpoint was last started. It has the endpoint's cache and log. */
@@ -113,18 +116,24 @@ export class ComputeTable {
 
   /** What control has given to that agent, including computes that are starting or stopping. */
   givenTo(node: ClusterNode): Pick<ComputeSpec, 'endpointId' | 'projectId' | 'tenantId' | 'timelineId'>[] {
-    return [...this.#entries, ...this.#changes].flatMap(
-      ([endpointId, { node: owner, projectId, tenantId, timelineId }]) =>
-        owner === node ? [{ endpointId, projectId, tenantId, timelineId }] : [],
-    );
+    const given: ReturnType<ComputeTable['givenTo']> = [];
+    const add = (compute: Entry | Change, endpointId: string): void => {
+      if (compute.node !== node) return;
+      const { projectId, tenantId, timelineId } = compute;
+      given.push({ endpointId, projectId, tenantId, timelineId });
+    };
+    this.#entries.forEach(add);
+    this.#changes.forEach(add);
+    return given;
   }
 
-  /** By tenant, the agents that have one of its computes. */
+  /** By tenant, the agents that have one of its computes. The result is shared, and must not be changed. */
   agentsByTenant(): Map<string, Set<ClusterNode>> {
-    const byTenant = Map.groupBy(this.#all(), ({ tenantId }) => tenantId);
-    return new Map(
-      Array.from(byTenant, ([tenantId, computes]) => [tenantId, new Set(computes.map(({ node }) => node))]),
-    );
+    if (this.#agentsByTenant !== undefined) return this.#agentsByTenant;
+    const agents = new Map<string, Set<ClusterNode>>();
+    for (const { tenantId, node } of this.#all())
+      agents.set(tenantId, (agents.get(tenantId) ?? new Set<ClusterNode>()).add(node));
+    return (this.#agentsByTenant = agents);
   }
 
   /** Undefined unless the agent is up. */
@@ -366,6 +375,26 @@ export function computesOf(node: ClusterNode) {
 
 export function notRunning(endpointId: string): StrataError {
   return new StrataError('unavailable', `endpoint "${endpointId}" is not running`);
+}
+
+/** Reports each `set` and `delete`. */
+class WatchedMap<Value> extends Map<string, Value> {
+  readonly #onChange: () => void;
+
+  constructor(onChange: () => void) {
+    super();
+    this.#onChange = onChange;
+  }
+
+  override set(key: string, value: Value): this {
+    this.#onChange();
+    return super.set(key, value);
+  }
+
+  override delete(key: string): boolean {
+    this.#onChange();
+    return super.delete(key);
+  }
 }
 
 function noAgent(): StrataError {

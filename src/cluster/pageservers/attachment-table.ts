@@ -15,7 +15,8 @@ export class AttachmentTable {
     this.#state = state;
     this.#rows = new Map(state.all(db.selectFrom('attachments').selectAll()).map((row) => [row.tenant_id, row]));
     // Such a project comes from a backup or an earlier release, or has no WAL yet.
-    for (const tenantId of this.projectIds().keys()) if (!this.#rows.has(tenantId)) this.#insert(tenantId, 1);
+    const missing = [...this.projectIds().keys()].filter((tenantId) => !this.#rows.has(tenantId));
+    if (missing.length > 0) state.transaction(() => missing.forEach((tenantId) => this.#insert(tenantId, 1)));
   }
 
   get rows(): ReadonlyMap<string, AttachmentRow> {

@@ -58,6 +58,15 @@ interface Transfer {
   readonly done: Promise<void>;
 }
 
+interface Failure {
+  readonly node: string;
+  readonly reason: string;
+  readonly count: number;
+  readonly retryAtTick: number;
+  /** The project still had a pageserver. Such a failure must not delay a later failover. */
+  readonly wasServed: boolean;
+}
+
 const STABLE_TICKS = 10;
 const SWEEP_TICKS = 60;
 const RETRY_TICKS_MAX = 30;
@@ -67,7 +76,7 @@ export class Attachments {
   readonly #connections = new WeakMap<object, Connection>();
   /** By tenant. */
   readonly #transfers = new Map<string, Transfer>();
-  readonly #failures = new Map<string, { node: string; reason: string; count: number; retryAtTick: number }>();
+  readonly #failures = new Map<string, Failure>();
   #ticks = 0;
   #isScheduled = false;
   #isClosed = false;
@@ -166,12 +175,18 @@ export class Attachments {
     const { tenant_id: tenantId } = row;
     const transfer = this.#transfers.get(tenantId);
     const failure = this.#failures.get(tenantId);
-    const facts = { tenantId, isAwake: awake.has(tenantId), isPinned: row.is_pinned === 1, failedOn: failure?.node };
-    if (transfer !== undefined) return { ...facts, node: transfer.to, state: 'moving' };
     const held = this.#connectionOf(node)?.held;
-    const isDetached = node === undefined || (held !== undefined && held.get(tenantId) !== row.generation);
-    const isWaiting = this.#ticks < (failure?.retryAtTick ?? 0);
-    return { ...facts, node: node?.name, state: isWaiting ? 'waiting' : isDetached ? 'detached' : 'attached' };
+    const isServed = held?.get(tenantId) === row.generation;
+    const isDetached = node === undefined || (held !== undefined && !isServed);
+    const isWaiting = failure !== undefined && this.#ticks < failure.retryAtTick && (isServed || !failure.wasServed);
+    return {
+      tenantId,
+      node: transfer?.to ?? node?.name,
+      state: transfer !== undefined ? 'moving' : isWaiting ? 'waiting' : isDetached ? 'detached' : 'attached',
+      isAwake: awake.has(tenantId),
+      isPinned: row.is_pinned === 1,
+      failedOn: failure?.node,
+    };
   }
 
   #start(tenantId: string, to: PageserverNode): Promise<void> {
@@ -194,7 +209,8 @@ export class Attachments {
   async #transfer(tenantId: string, to: PageserverNode): Promise<void> {
     const { table, routes, announce, log } = this.#options;
     const row = table.rows.get(tenantId)!;
-    const from = this.#ownerOf(row);
+    const owner = this.#ownerOf(row);
+    const from = owner?.state === 'up' ? owner : undefined; // One that is stopping accepts no calls.
     const handover = await from?.service.handOver({ tenantId, generation: row.generation! });
     const route = await this.#attach(tenantId, to, handover);
     routes.set(route);
@@ -227,10 +243,13 @@ export class Attachments {
   }
 
   #noteFailure(tenantId: string, to: PageserverNode, error: unknown): void {
-    const count = (this.#failures.get(tenantId)?.count ?? 0) + 1;
+    const row = this.#options.table.rows.get(tenantId);
+    const wasServed = row !== undefined && this.#ownerOf(row) !== undefined;
+    const last = this.#failures.get(tenantId);
+    const count = last === undefined || (last.wasServed && !wasServed) ? 1 : last.count + 1;
     const { message: reason } = toStrataError(error);
     const retryAtTick = this.#ticks + Math.min(count - 1, RETRY_TICKS_MAX);
-    this.#failures.set(tenantId, { node: to.name, reason, count, retryAtTick });
+    this.#failures.set(tenantId, { node: to.name, reason, count, retryAtTick, wasServed });
     this.#connectionOf(to)!.stableAtTick = this.#ticks + SWEEP_TICKS;
     this.#options.log.warn({ tenantId, to: to.name, reason }, 'could not attach a project');
   }
@@ -244,7 +263,7 @@ export class Attachments {
     for (const { tenantId, generation } of attachments) {
       held.set(tenantId, Math.max(generation, held.get(tenantId) ?? 0));
       const row = this.#options.table.rows.get(tenantId);
-      if (row?.generation === generation) this.#options.routes.set(routeOf(row, node));
+      if (row?.node_id === node.name && row.generation === generation) this.#options.routes.set(routeOf(row, node));
     }
     this.reconcile();
   }

@@ -144,24 +144,34 @@ export class ClusterPageservers {
 
   /** Fails unless every project's pageserver answers: callers take a timeline that is not listed for lost. */
   async #listTimelines(): Promise<ListedTimeline[]> {
-    for (;;) {
-      const routes = await Promise.all(Array.from(this.#options.table.rows.keys(), (id) => this.routes.route(id)));
+    const { rows } = this.#options.table;
+    const listed = new Map<string, ListedTimeline>();
+    // Only the projects that have moved are asked again: during a rebalancing, some project always has.
+    for (let left = [...rows.keys()]; left.length > 0;) {
+      const routes = await Promise.all(left.map((id) => this.routes.route(id)));
       const byPageserver = Map.groupBy(routes, ({ pageserver }) => formatAddress(pageserver));
-      const lists = await Promise.all(Array.from(byPageserver.values(), (own) => this.#listOn(own)));
-      if (routes.some((route) => this.routes.get(route.tenantId) !== route)) continue;
-      return [...new Map(lists.flat().map((each) => [each.timelineId, each])).values()];
+      const done = await Promise.all(Array.from(byPageserver.values(), (own) => this.#listOn(own, listed)));
+      left = left.filter((id) => rows.has(id) && !done.some((tenantIds) => tenantIds.has(id)));
     }
+    return [...listed.values()];
   }
 
-  /** The routes all lead to one pageserver. Naming one attachment proves that it has not restarted meanwhile. */
-  async #listOn(routes: readonly StorageRoute[]): Promise<ListedTimeline[]> {
+  /**
+   * The routes all lead to one pageserver. Naming the oldest attachment proves that it has not restarted meanwhile.
+   * Returns the tenants whose timelines it has added to `listed`.
+   */
+  async #listOn(routes: readonly StorageRoute[], listed: Map<string, ListedTimeline>): Promise<Set<string>> {
     const oldest = routes.reduce((a, b) => (a.generation < b.generation ? a : b));
     const { result } = await this.routes.call(oldest.tenantId, 'listTimelines', {});
-    const tenantIds = new Set(routes.map(({ tenantId }) => tenantId));
-    return (result as ListedTimeline[]).filter(
-      (each) =>
-        each.kind === 'broken' || tenantIds.has(each.tenantId) || each.timelineId.startsWith(TEMPLATE_ID_PREFIX),
-    );
+    const unchanged = routes.filter((route) => this.routes.get(route.tenantId) === route);
+    if (!unchanged.includes(oldest)) return new Set();
+    const tenantIds = new Set(unchanged.map(({ tenantId }) => tenantId));
+    for (const each of result as ListedTimeline[]) {
+      if (each.kind === 'broken' || tenantIds.has(each.tenantId) || each.timelineId.startsWith(TEMPLATE_ID_PREFIX)) {
+        listed.set(each.timelineId, each);
+      }
+    }
+    return tenantIds;
   }
 }
 

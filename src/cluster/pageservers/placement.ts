@@ -64,7 +64,11 @@ function rebalance(
   room: number,
 ): Move[] {
   const moves: Move[] = [];
+  const fewest = loads.of(loads.least(stable));
+  if (room <= 0 || stable.every(({ name }) => loads.of(name) <= fewest + 1)) return moves;
   const movable = projects.filter(({ state, isPinned }) => state === 'attached' && !isPinned);
+  // The last one is taken first. A project that cannot move must not block the others.
+  movable.sort((a, b) => Number(a.failedOn === undefined) - Number(b.failedOn === undefined));
   const byNode = Map.groupBy(movable, ({ node }) => node);
   while (moves.length < room) {
     const to = loads.least(stable);
