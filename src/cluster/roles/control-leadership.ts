@@ -47,18 +47,30 @@ export async function keepLeading(
     await sleep(HEARTBEAT_MS, undefined, { signal: closing.signal });
     const hasStandby = signalLife(state, location);
     const members = link.safekeeperGroups.flatMap(({ configuration }) => configuration.members);
-    // One tick before it would declare the agents behind the same partition down.
-    const reached = link
-      .nodes('safekeeper')
-      .filter(({ row, silentTicks }) => members.includes(row.number) && silentTicks < MISSED_HEARTBEATS_MAX - 1);
-    if (reached.length > members.length / 2) hadMajority = true;
-    else if (hadMajority && hasStandby) {
+    const nodes = new Map(link.nodes('safekeeper').map((node) => [node.row.number, node]));
+    const silentTicks = members.map((id) => nodes.get(id)?.silentTicks ?? Infinity);
+    const decision = decideLeadership({ silentTicks, hadMajority, hasStandby });
+    ({ hadMajority } = decision);
+    if (decision.resigns) {
       state.close(); // The standby must not wait for a shutdown that cannot reach storage.
-      const problem = `this control plane reaches only ${reached.length} of ${members.length} safekeepers`;
+      const problem = `this control plane reaches only ${decision.reachedCount} of ${members.length} safekeepers`;
       throw new StrataError(
         'unavailable',
         `${problem}, so a standby takes over: check the network, and start it again`,
       );
     }
   }
+}
+
+/** `silentTicks` has an entry for each member safekeeper. */
+export function decideLeadership(facts: {
+  readonly silentTicks: readonly number[];
+  readonly hadMajority: boolean;
+  readonly hasStandby: boolean;
+}): { readonly reachedCount: number; readonly hadMajority: boolean; readonly resigns: boolean } {
+  const { silentTicks, hadMajority, hasStandby } = facts;
+  // One tick before the leader would declare the agents behind the same partition down.
+  const reachedCount = silentTicks.filter((ticks) => ticks < MISSED_HEARTBEATS_MAX - 1).length;
+  const hasMajority = reachedCount > silentTicks.length / 2;
+  return { reachedCount, hadMajority: hadMajority || hasMajority, resigns: !hasMajority && hadMajority && hasStandby };
 }

@@ -1,0 +1,97 @@
+/** Placement, failover and leader changes under seeded faults (test/placement/). */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { measureScale } from '../../../test/placement/scale.ts';
+import { simulate } from '../../../test/placement/simulate.ts';
+import { temporaryState } from '../../../test/placement/state.ts';
+import { type LeaderParts, World } from '../../../test/placement/world.ts';
+import type { PageserverNode } from './attachments.ts';
+import { planMoves } from './placement.ts';
+
+const SMALL = { pageserverCount: 3, projectCount: 7 };
+const RUNS = Number(process.env['STRATA_TEST_RUNS'] ?? 5);
+const SEED = Number(process.env['STRATA_TEST_SEED'] ?? 1);
+const PROJECTS = Number(process.env['STRATA_TEST_SIMULATED_PROJECTS'] ?? 0);
+
+type Service = PageserverNode['service'];
+
+const withService = (change: (service: Service) => Partial<Service>) => (parts: LeaderParts) => {
+  const { nodes } = parts;
+  parts.nodes = () => nodes().map((node) => ({ ...node, service: { ...node.service, ...change(node.service) } }));
+};
+
+const BUGS: Record<string, [RegExp, (parts: LeaderParts) => void]> = {
+  'a restarted pageserver keeps its generation': [
+    /used twice/,
+    ({ table }) => {
+      const assign = table.assign.bind(table);
+      table.assign = (id, node, above) =>
+        table.rows.get(id)!.node_id === node ? table.rows.get(id)!.generation! : assign(id, node, above);
+    },
+  ],
+  'every generation is confirmed': [/is confirmed/, ({ table }) => (table.isLatest = () => true)],
+  'a route outlives its generation': [/route leads/, ({ routes }) => (routes.clear = () => {})],
+  'a handover detaches': [
+    /before a successor/,
+    withService((service) => ({
+      handOver: (attachment) => service.handOver(attachment).finally(() => service.detach(attachment)),
+    })),
+  ],
+  'nothing is detached': [/stray/, withService(() => ({ detach: async () => {} }))],
+  'a leader that hears no node counts misses': [
+    /isolated leader/,
+    ({ members }) => {
+      for (const node of members.values()) node.tick = node.tick.bind(node, true);
+    },
+  ],
+  'a leader resigns one tick late': [
+    /isolated leader/,
+    (parts) => {
+      const { decide } = parts;
+      parts.decide = (facts) => decide({ ...facts, silentTicks: facts.silentTicks.map((ticks) => ticks - 1) });
+    },
+  ],
+};
+
+test('attachments stay safe under faults, and converge afterwards', async (context) => {
+  const state = temporaryState(context);
+  for (let seed = SEED; seed < SEED + RUNS; seed++) await simulate(state, { ...SMALL, seed });
+});
+
+test('the simulation finds planted bugs', async (context) => {
+  const state = temporaryState(context);
+  for (const [name, [violation, alter]] of Object.entries(BUGS)) {
+    const search = async (): Promise<void> => {
+      for (let seed = 1; seed <= 30; seed++) await simulate(state, { ...SMALL, seed, alter });
+    };
+    await context.test(name, () => assert.rejects(search, violation));
+  }
+});
+
+test('failed handovers do not delay the failover that follows them', async (context) => {
+  const world = new World(temporaryState(context), { ...SMALL, seed: 1 });
+  const host = world.pageservers[0]!;
+  await world.run(5);
+  host.failingUntil = Infinity;
+  void world.leader.attachments.drain(host.row.id);
+  await world.run(480);
+  world.kill(host, Infinity);
+  await world.run(8);
+  world.leader.attachments.close();
+  assert(world.tenantIds.every((id) => world.isServed(id)));
+});
+
+test('a project whose move has failed does not block rebalancing', () => {
+  const pageservers = ['a', 'b'].map((name) => ({ name, state: 'up', isStable: true }) as const);
+  const project = { node: 'a', state: 'attached', isAwake: false, isPinned: false } as const;
+  const projects = [
+    { ...project, tenantId: 'good' },
+    { ...project, tenantId: 'bad', failedOn: 'b' },
+  ];
+  assert.deepEqual(planMoves(pageservers, projects), [{ tenantId: 'good', to: 'b' }]);
+});
+
+const skip = PROJECTS === 0 && 'set STRATA_TEST_SIMULATED_PROJECTS';
+test('a cluster of 100 nodes survives the loss of a pageserver and of the leader', { skip }, (context) =>
+  measureScale(temporaryState(context), PROJECTS, (line) => context.diagnostic(line)),
+);

@@ -1,0 +1,66 @@
+/** Control's CPU time with 20 pageservers, 77 agents, 3 safekeepers and 5,000 computes. It includes the model's time. */
+import assert from 'node:assert/strict';
+import { EventEmitter } from 'node:events';
+import { ComputeTable, type ComputeTableOptions } from '../../src/cluster/agents/compute-table.ts';
+import type { ClusterNode } from '../../src/cluster/link/cluster-node.ts';
+import type { State } from '../../src/control/state/state.ts';
+import { type LeaderParts, World } from './world.ts';
+
+const AGENTS = 77;
+const COMPUTES_PER_AGENT = 65;
+
+export async function measureScale(state: State, projectCount: number, report: (line: string) => void): Promise<void> {
+  const { computes, agents, link } = runningComputes(projectCount);
+  // As in roles/control-storage.ts.
+  const alter = (parts: LeaderParts): void => {
+    parts.awake = () => new Set(computes.agentsByTenant().keys());
+    parts.announce = async ({ tenantId }) => void computes.agentsByTenant().get(tenantId);
+  };
+  const world = state.transaction(() => new World(state, { seed: 1, pageserverCount: 20, projectCount, alter }));
+  state.transaction(() => world.tenantIds.forEach((id, at) => world.preload(id, world.pageservers[at % 20]!)));
+  const measure = async (name: string, count: number, work: () => unknown): Promise<void> => {
+    const [start, startTick] = [process.cpuUsage(), world.now];
+    await work();
+    const { user, system } = process.cpuUsage(start);
+    report(`${name}: ${((user + system) / 1000 / count).toFixed(2)} ms of CPU (${world.now - startTick} ticks)`);
+  };
+  const served = async (tenantIds: readonly string[]): Promise<void> => {
+    while (!tenantIds.every((id) => world.isServed(id))) {
+      assert(world.now < 1000, 'a project is not served');
+      await world.tick();
+    }
+  };
+  await measure('leader change', 1, () => {
+    world.changeLeader();
+    return served(world.tenantIds);
+  });
+  await world.run(10);
+  await measure('idle tick', 10, () => world.run(10));
+  await measure('heartbeat of an agent', AGENTS * 5, () => {
+    for (const agent of Array.from({ length: 5 }, () => agents).flat()) {
+      link.emit('report', agent);
+      for (const { tenantId } of computes.givenTo(agent)) world.leader.routes.get(tenantId);
+    }
+  });
+  const lost = [...world.pageservers[0]!.held.keys()];
+  world.kill(world.pageservers[0]!, Infinity);
+  await measure(`failover of ${lost.length} projects`, 1, () => served(lost));
+  world.leader.attachments.close();
+}
+
+/** The real table, which adopts the computes from the reports of stub agents. */
+function runningComputes(projectCount: number) {
+  const agents = Array.from({ length: AGENTS }, (_agent, at) => {
+    const computes = Array.from({ length: COMPUTES_PER_AGENT }, (_compute, index) => {
+      const id = index * AGENTS + at;
+      return { running: { endpointId: String(id) }, tenantId: `tenant-${id % projectCount}`, isPointInTime: true };
+    });
+    const session = { heartbeat: { report: { sequence: 1, computes } } };
+    return { row: { role: 'agent' }, state: 'up', session } as unknown as ClusterNode;
+  });
+  const link = Object.assign(new EventEmitter(), { nodes: () => agents });
+  const computes = new ComputeTable({ link, log: { info: () => {} } } as unknown as ComputeTableOptions);
+  computes.lastAgentOf = (endpointId) => agents[Number(endpointId) % AGENTS];
+  computes.follow(() => true);
+  return { computes, agents, link };
+}

@@ -1,0 +1,16 @@
+/** A metadata database for one test. */
+import { mkdtempSync, existsSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import type { TestContext } from 'node:test';
+import { State } from '../../src/control/state/state.ts';
+
+export function temporaryState(context: TestContext): State {
+  const directory = mkdtempSync(join(existsSync('/dev/shm') ? '/dev/shm' : tmpdir(), 'strata-placement-'));
+  const state = State.open(join(directory, 'state.db'));
+  context.after(() => {
+    state.close();
+    rmSync(directory, { recursive: true });
+  });
+  return state;
+}
