@@ -8,6 +8,7 @@ import { pino } from 'pino';
 import type { Attachment, StorageRoute } from '../../src/api/cluster/attachments.ts';
 import type { RpcConnection } from '../../src/base/net/rpc-connection.ts';
 import { ClusterNode } from '../../src/cluster/link/cluster-node.ts';
+import { LINK_VERSIONS } from '../../src/cluster/link/protocol.ts';
 import { AttachmentTable } from '../../src/cluster/pageservers/attachment-table.ts';
 import {
   Attachments,
@@ -272,5 +273,10 @@ function connect(host: Host, node: ClusterNode): void {
   const calls = new Set<(error: Error) => void>();
   void closed.then(() => calls.forEach((reject) => reject(new Error('the connection is closed'))));
   host.connection = { calls, close: () => resolve() };
-  node.attach({ connection: { closed, close: resolve } as unknown as RpcConnection, incarnation: '', issuedAtMs: 0 });
+  node.attach({
+    connection: { closed, close: resolve } as unknown as RpcConnection,
+    incarnation: '',
+    versions: LINK_VERSIONS,
+    issuedAtMs: 0,
+  });
 }

@@ -49,11 +49,11 @@ export class Invocations {
     this.#connect = connect;
   }
 
-  service<Service>(service: string): Remote<Service> {
+  service<Service>(service: string, timeoutMs = UNHURRIED.timeoutMs): Remote<Service> {
     const get =
       (_target: object, method: string) =>
       (...args: unknown[]) =>
-        this.#invoke(service, method, args);
+        this.#invoke(service, method, args, timeoutMs);
     return new Proxy({}, { get }) as Remote<Service>;
   }
 
@@ -71,7 +71,7 @@ export class Invocations {
     }
   }
 
-  async #invoke(service: string, method: string, values: unknown[]): Promise<unknown> {
+  async #invoke(service: string, method: string, values: unknown[], timeoutMs: number): Promise<unknown> {
     const peer = await this.#connect();
     const id = ++this.#lastId;
     const invocation: Invocation = { handles: [] };
@@ -88,7 +88,7 @@ export class Invocations {
     }
     this.#open.set(id, invocation);
     try {
-      return decodeValue((await peer.call('invoke', { id, service, method, args }, UNHURRIED)).result);
+      return decodeValue((await peer.call('invoke', { id, service, method, args }, { timeoutMs })).result);
     } catch (error) {
       throw invocation.thrown === undefined ? error : invocation.thrown.error;
     } finally {

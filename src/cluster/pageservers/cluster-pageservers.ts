@@ -35,6 +35,8 @@ const NEEDS_INGEST = new Set([
   'flush',
 ]);
 const REPLAY_TIMEOUT_MS = 60_000;
+/** For each step of a move. A pageserver whose disk hangs may still send heartbeats. */
+const STEP_TIMEOUT_MS = 300_000;
 
 export class ClusterPageservers {
   readonly client = new PageserverClient({
@@ -176,5 +178,6 @@ export class ClusterPageservers {
 }
 
 function toPageserverNode({ name, state, session, invocations, row: { host, port } }: ClusterNode): PageserverNode {
-  return { name, state, session, address: { host, port }, service: invocations.service<TenantService>('tenants') };
+  const service = invocations.service<TenantService>('tenants', STEP_TIMEOUT_MS);
+  return { name, state, session, address: { host, port }, service };
 }
