@@ -16,6 +16,7 @@ export function runCommandLine(args: readonly string[], context?: CliContext): P
     version,
     context,
     start: (options) => runPlatform(options, version),
+    pullBackup: async (api, directory) => (await import('./cluster/backups/backup-pull.ts')).pullBackup(api, directory),
     cluster: {
       run: async (options) => (await import('./cluster/main.ts')).runRole(options, version),
       init: async (options) => (await import('./cluster/setup.ts')).initCluster(options),

@@ -13,6 +13,8 @@ export interface ClusterInitOptions {
   readonly state: string;
   readonly objectStore: string;
   readonly domain: string | undefined;
+  /** The directory of a backup that the cluster begins with. */
+  readonly backup?: string | undefined;
 }
 
 export interface ControlRunOptions extends ServiceAddress {

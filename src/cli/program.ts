@@ -12,6 +12,7 @@ import { publicCode, StrataError } from '../base/errors.ts';
 import type { ExportTool } from './data/export.ts';
 import { moveOptions } from './option-order.ts';
 import type { ScrubTool } from './admin/scrub.ts';
+import type { PullBackup } from '../api/cluster/backups.ts';
 import type { ClusterTools } from '../api/cluster-options.ts';
 import type { StartOptions } from '../api/start-options.ts';
 import type { WalLagTool } from './admin/status.ts';
@@ -23,6 +24,8 @@ export interface CliOptions {
   readonly start: (options: StartOptions) => Promise<void>;
   /** Without them there are no commands `run` and `cluster`. */
   readonly cluster?: ClusterTools;
+  /** Without it `backup` does not work with a cluster. */
+  readonly pullBackup?: PullBackup;
   /** Without them there is no command `wal`. */
   readonly wal?: WalTools;
   /** Without it `status` says nothing of WAL. */
@@ -68,7 +71,8 @@ const COMMANDS: Readonly<Record<string, (given: Given) => Promise<Command | unde
   'reset-password': async ({ context }) => (await import('./projects/connect.ts')).resetPasswordCommand(context),
   'api-keys': async ({ context }) => (await import('./admin/api-keys.ts')).apiKeysCommand(context),
   console: async ({ context }) => (await import('./admin/console.ts')).consoleCommand(context),
-  backup: async ({ context }) => (await import('./admin/backup.ts')).backupCommand(context),
+  backup: async ({ context, options }) =>
+    (await import('./admin/backup.ts')).backupCommand(context, options.pullBackup),
   doctor: async ({ context, exit }) => (await import('./admin/doctor.ts')).doctorCommand(context, exit),
   operations: async ({ context }) => (await import('./projects/operations.ts')).operationsCommand(context),
   audit: async ({ context }) => (await import('./admin/audit.ts')).auditCommand(context),

@@ -1,4 +1,4 @@
-/** `strata cluster init` and `strata cluster token`. Both work on control's data directory. */
+/** `strata cluster init`, `load` and `token`. They work on control's data directory. */
 import { join, resolve } from 'node:path';
 import type { ClusterInitOptions, ClusterTools, NodeRole } from '../api/cluster-options.ts';
 import { API_KEY_FILE_NAME } from '../api/control.ts';
@@ -11,6 +11,7 @@ import { Settings } from '../control/state/settings.ts';
 import { openCertificates } from '../platform/host/certificates.ts';
 import { loadOrMakeSecrets } from '../platform/host/platform-directory.ts';
 import { chooseObjectStore } from '../platform/storage/object-store.ts';
+import { BackupLoad } from './backups/backup-load.ts';
 import { encodeJoinToken } from './link/join-token.ts';
 import { readNodeFile, writeNodeFile } from './link/node-file.ts';
 import { SAFEKEEPER_COUNT } from './link/protocol.ts';
@@ -34,19 +35,28 @@ export async function initCluster(options: ClusterInitOptions): ReturnType<Clust
     const next = 'start it with "strata run control"';
     throw new StrataError('conflict', `${resolve(dataDir)} already holds an initialized cluster: ${next}`);
   }
-  const cleanup = new Cleanup();
   const progress = (text: string): void => console.error(`${text} …`);
+  const backup = options.backup === undefined ? undefined : await BackupLoad.open(options.backup, dataDir, progress);
+  if (earlier !== undefined && earlier.backup !== backup?.id) {
+    const what = earlier.backup === undefined ? '"strata cluster init"' : `load of the backup ${earlier.backup}`;
+    const next = 'repeat that command, or start again with an empty data directory, metadata database and bucket';
+    throw new StrataError('conflict', `${resolve(dataDir)} holds an unfinished ${what}: ${next}`);
+  }
+  const cleanup = new Cleanup();
   try {
     const { directory, log } = await claimRoleDirectory(dataDir, 'control', { cleanup, progress });
     const file = {
       role: 'control',
       authority: earlier?.authority ?? (await makeRoot('Strata cluster')),
       domain,
+      backup: backup?.id,
     } as const;
     writeNodeFile(directory.path, file);
-    const secrets = loadOrMakeSecrets(directory);
+    const secrets = loadOrMakeSecrets(directory, backup?.adminPassword);
+    backup?.copyFiles(directory.path);
     const { state } = openMetadata(directory.path, options.state, secrets, { cleanup, progress });
     const settings = new Settings(state);
+    await backup?.upload(objectStore, settings);
     const url = await chooseObjectStore(objectStore, directory.path, settings);
     const members = Array.from({ length: SAFEKEEPER_COUNT }, (_, index) => index + 1);
     settings.replaceSafekeepers(0, { version: 1, members });

@@ -177,7 +177,7 @@ export function checkLimit(limit: number): void {
 
 /** Every object whose name begins with `prefix`, page by page. The deadline is each page's. */
 export async function* listAll(
-  store: ObjectStore,
+  store: Pick<ObjectStore, 'list'>,
   prefix: string,
   options: ListOptions = {},
 ): AsyncGenerator<ListedObject> {

@@ -29,6 +29,7 @@ import { Settings } from '../control/state/settings.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
 import { listenForApi } from './host/api-listener.ts';
 import { openBackup } from './admin/backup-directory.ts';
+import { backupSource } from './admin/backup-source.ts';
 import { Backups } from './admin/backups.ts';
 import { DatabaseImports } from './admin/database-imports.ts';
 import { LOCAL_DOMAIN } from './host/certificates.ts';
@@ -273,14 +274,11 @@ function createBackups(foundation: Foundation, storage: ClusterStorage, store: O
   const { state, settings, objectStoreUrl, version } = foundation;
   const { directory, log } = foundation.host;
   const { pageserver } = foundation.services;
+  const dataDirectory = directory.path;
   return new Backups({
-    state,
-    dataDirectory: directory.path,
-    store,
-    pageserver,
-    headLsn: (timelineId) => storage.headLsn(timelineId),
+    source: backupSource({ state, dataDirectory, store, pageserver, storage }),
     platform: settings.get('object-store-id')!,
-    objectStoreUrl,
+    local: { dataDirectory, objectStoreUrl },
     strataVersion: version,
     log,
   });

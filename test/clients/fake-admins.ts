@@ -1,5 +1,6 @@
 /** Safekeepers, backups and imports for tests of the API alone: each question has an answer with everything that an answer may have. */
-import type { BackupAdmin, BackupStatus } from '../../src/api/backups.ts';
+import type { BackupStatus } from '../../src/api/backups.ts';
+import type { ServedBackups } from '../../src/api/cluster/backups.ts';
 import type { DatabaseImportAdmin, DatabaseImportStatus } from '../../src/api/database-imports.ts';
 import type { SafekeeperAdmin } from '../../src/api/control.ts';
 
@@ -15,7 +16,14 @@ const backup: BackupStatus = {
   branchCount: 3,
 };
 
-export const fakeBackups: BackupAdmin = {
+export const fakeBackups: ServedBackups = {
+  source: {
+    keys: async () => ({ platform: 'a', strata_version: '1.0.0', files: [{ name: 'api-key', base64: '' }] }),
+    metadata: async () => ({ sqlite_gzip_base64: '', branches: [] }),
+    head: async () => ({ lsn: '0/1500000' }),
+    indexes: async () => ({ objects: [] }),
+    objectPart: async () => Buffer.alloc(0),
+  },
   begin: async () => backup,
   get: () => backup,
   cancel: async () => ({ ...backup, state: 'failed', error: 'it was cancelled' }),

@@ -34,6 +34,8 @@ export interface ClusterOptions {
   readonly proxies?: number;
   /** For `strata cluster init`. */
   readonly initArgs?: readonly string[];
+  /** Runs instead of `strata cluster init`. */
+  readonly setUp?: (cluster: TestCluster) => Promise<void>;
 }
 
 /** One command on one host. */
@@ -285,7 +287,7 @@ export class TestCluster {
     return readFileSync(join(this.hosts.get(this.leader).realDataDir, name), 'utf8');
   }
 
-  async #start({ pageservers = 1, agents = 1, proxies = 1, initArgs = [] }: ClusterOptions): Promise<void> {
+  async #start({ pageservers = 1, agents = 1, proxies = 1, initArgs = [], setUp }: ClusterOptions): Promise<void> {
     const { outside } = this.hosts;
     const minio = (this.#minio = await startMinio(outside));
     this.#metadataPort = await freePort();
@@ -300,10 +302,12 @@ export class TestCluster {
       ...(hasNamespaces ? {} : PATIENT),
       STRATA_COMPUTE_MEMORY: '2GB', // The agents share the machine's memory, so only a limit tells them apart.
     };
-    const init = this.spawn('control', ['cluster', 'init', '--object-store', this.objectStoreUrl(), ...initArgs], {
-      STRATA_STATE: this.metadataUrl,
-    });
-    assert.equal(await init.exited, 0, init.output);
+    if (setUp === undefined) {
+      const init = this.spawn('control', ['cluster', 'init', '--object-store', this.objectStoreUrl(), ...initArgs], {
+        STRATA_STATE: this.metadataUrl,
+      });
+      assert.equal(await init.exited, 0, init.output);
+    } else await setUp(this);
     await this.launch('control', PATIENT);
     // Control numbers the nodes of a role in the order in which they enroll.
     const launchInOrder = async (role: NodeRole, count: number): Promise<void> => {

@@ -1,8 +1,8 @@
 /** Backups of the whole platform. */
 import type { Static } from 'typebox';
-import { enumOf, exactObject, record } from './json-schema.ts';
+import { enumOf, exactObject, list, record } from './json-schema.ts';
 import type { RouteTable } from './route.ts';
-import { bytes, count, text, time } from './values.ts';
+import { bytes, count, flag, lsn, text, time, timelineId } from './values.ts';
 
 const backup = record(
   {
@@ -26,6 +26,30 @@ const directory = {
   description: 'an absolute path on the machine that runs Strata',
 } as const;
 
+const keys = record({
+  platform: text,
+  strata_version: text,
+  files: list(record({ name: text, base64: text })),
+});
+export type BackupKeys = Static<typeof keys>;
+
+const metadata = record({
+  sqlite_gzip_base64: text,
+  branches: list(record({ timeline_id: timelineId, is_ready: flag, merged_lsn: lsn })),
+});
+export type BackupMetadata = Static<typeof metadata>;
+
+const indexes = record({ objects: list(record({ name: text, size_bytes: bytes, modified_at: time })) }, { next: text });
+export type BackupIndexes = Static<typeof indexes>;
+
+/** A shorter part is the last one of its object. */
+export const OBJECT_PART_BYTES = 8 * 1024 * 1024;
+
+const matching = (pattern: string, description: string) => ({ type: 'string', pattern, description }) as const;
+const indexPrefix = matching('^indexes/([0-9a-f]{32}/[0-9a-z-]{0,64})?$', 'the beginning of the name of an index');
+const objectName = matching('^(indexes|layers)(/\\w[\\w.-]{0,254}){2,3}$', 'the name of an index or a layer');
+const access = { scope: 'all' } as const;
+
 export const backupRoutes = {
   'POST /backups': {
     summary: 'Start a backup. The backup runs in the background.',
@@ -35,4 +59,26 @@ export const backupRoutes = {
   },
   'GET /backups/:id': { summary: 'Get the status of the latest backup', response },
   'DELETE /backups/:id': { summary: 'Cancel a backup. An earlier complete backup stays intact.', response },
+  // These two use POST, so that the audit log records them.
+  'POST /backup_source/keys': { summary: 'Read the keys of a cluster for a backup', response: keys },
+  'POST /backup_source/metadata': { summary: 'Copy the metadata of a cluster for a backup', response: metadata },
+  'GET /backup_source/head': {
+    summary: 'Wait until the object store of a cluster has every acknowledged commit of a timeline',
+    access,
+    query: exactObject({ timeline_id: timelineId }, ['timeline_id']),
+    response: record({ lsn }),
+  },
+  'GET /backup_source/indexes': {
+    summary: 'List the timeline indexes in the object store of a cluster',
+    access,
+    query: exactObject({ prefix: indexPrefix, after: objectName }, ['prefix']),
+    response: indexes,
+  },
+  'GET /backup_source/object': {
+    summary: 'Read up to 8 MiB of an index or a layer in the object store of a cluster',
+    access,
+    query: exactObject({ name: objectName, offset: matching('^\\d{1,15}$', 'a number of bytes') }, ['name', 'offset']),
+    contentType: 'application/octet-stream',
+    response: text,
+  },
 } satisfies RouteTable;

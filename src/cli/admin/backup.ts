@@ -1,11 +1,14 @@
-/** `strata backup DIR`: the platform makes it; this begins it, follows it and tells what came of it. */
+/** `strata backup DIR`. A platform on one machine writes the backup itself. That of a cluster is pulled by this process. */
 import { resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Command } from 'commander';
+import type { BackupJob, PullBackup } from '../../api/cluster/backups.ts';
+import type { NodeList } from '../../api/v2/nodes.ts';
 import type { Backup, BackupResponse } from '../../api/v2/backups.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatDuration, formatFields } from '../../base/format.ts';
+import type { SelectedPlatform } from '../client/platform.ts';
 import { byteProgressPrinter } from '../client/progress.ts';
 import type { CommandHelp } from '../client/help.ts';
 
@@ -14,7 +17,8 @@ const POLL_MS = 200;
 const HELP: CommandHelp = {
   notes: `
 To restore a backup, copy it and start a platform with the copy as its data
-directory.`,
+directory, or create a cluster from it with "strata cluster load". The backup of
+a cluster is written on the machine that runs this command.`,
   examples: [
     'strata backup /mnt/backups/strata',
     'cp -r /mnt/backups/strata restored',
@@ -22,7 +26,7 @@ directory.`,
   ],
 };
 
-export function backupCommand(context: CliContext): Command {
+export function backupCommand(context: CliContext, pull: PullBackup | undefined): Command {
   return platformCommand(
     'backup',
     'back up the running platform to a directory; a later backup to the same directory is incremental',
@@ -31,7 +35,7 @@ export function backupCommand(context: CliContext): Command {
     .argument('<directory>', 'a new or empty directory, or one that holds an earlier backup of this platform')
     .action(async (directory: string, options: CommonOptions) => {
       if (directory === '') throw new CliError('the backup directory must not be an empty string', 2);
-      const backup = await makeBackup(context, options, resolve(directory));
+      const backup = await follow(context, await begin(openPlatform(context, options), resolve(directory), pull));
       show(context, options, backup, () =>
         formatFields([
           ['backup', backup.directory],
@@ -43,25 +47,35 @@ export function backupCommand(context: CliContext): Command {
     });
 }
 
-async function makeBackup(context: CliContext, options: CommonOptions, directory: string): Promise<Backup> {
-  const { api } = openPlatform(context, options);
-  let { backup } = await api.post<BackupResponse>('/backups', { backup: { directory } });
+async function begin(
+  { api, dataDirectory }: SelectedPlatform,
+  directory: string,
+  pull?: PullBackup,
+): Promise<BackupJob> {
+  const isCluster = dataDirectory === undefined && (await api.get<NodeList>('/nodes')).nodes.length > 0;
+  if (isCluster && pull !== undefined) return pull(api, directory);
+  const { backup } = await api.post<BackupResponse>('/backups', { backup: { directory } });
   const path = `/backups/${backup.id}`;
+  return { status: () => api.get(path), cancel: () => api.delete(path) };
+}
+
+async function follow(context: CliContext, job: BackupJob): Promise<Backup> {
+  let backup: Backup;
   const print = byteProgressPrinter(context);
   const cancel = (): void => {
     context.printError('cancelling the backup');
-    api.delete(path).catch((error: unknown) => {
+    job.cancel().catch((error: unknown) => {
       context.printError(`could not cancel the backup: ${error instanceof Error ? error.message : String(error)}`);
     });
   };
   process.once('SIGINT', cancel);
   process.once('SIGTERM', cancel);
   try {
-    while (backup.state === 'running') {
+    do {
       await sleep(POLL_MS);
-      ({ backup } = await api.get<BackupResponse>(path));
+      ({ backup } = await job.status());
       if (backup.total_bytes > 0) print({ doneBytes: backup.done_bytes, totalBytes: backup.total_bytes });
-    }
+    } while (backup.state === 'running');
   } finally {
     process.off('SIGINT', cancel);
     process.off('SIGTERM', cancel);

@@ -1,4 +1,4 @@
-/** `strata cluster init | token | status | remove`. */
+/** `strata cluster init | load | token | status | remove`. */
 import { Argument, Command, InvalidArgumentError, Option } from 'commander';
 import { type ClusterTools, NODE_ROLES, type NodeRole } from '../../api/cluster-options.ts';
 import type { NodeList } from '../../api/v2/nodes.ts';
@@ -32,6 +32,7 @@ export function clusterCommand(context: CliContext, tools: ClusterTools): Comman
   return new Command('cluster')
     .description('set up and inspect a cluster, whose roles run on several hosts')
     .addCommand(initCommand(context, tools))
+    .addCommand(loadCommand(context, tools))
     .addCommand(token)
     .addCommand(statusCommand(context))
     .addCommand(removeCommand(context))
@@ -40,8 +41,22 @@ export function clusterCommand(context: CliContext, tools: ClusterTools): Comman
 }
 
 function initCommand(context: CliContext, tools: ClusterTools): Command {
-  return new Command('init')
+  const command = new Command('init')
     .description('create the keys, the metadata tables and the first API key of a new cluster')
+    .addHelpText('after', helpText('cluster init --data-dir /var/lib/strata-control --object-store s3://strata'));
+  return withSetup(command, context, tools);
+}
+
+function loadCommand(context: CliContext, tools: ClusterTools): Command {
+  const command = new Command('load')
+    .description('create a new cluster from a backup of one machine or of a cluster')
+    .argument('<backup>', 'directory that "strata backup" has written', notEmpty)
+    .addHelpText('after', helpText('cluster load /mnt/backup --data-dir control --object-store s3://strata'));
+  return withSetup(command, context, tools);
+}
+
+function withSetup(command: Command, context: CliContext, tools: ClusterTools): Command {
+  return command
     .addOption(dataDirOption(CONTROL_DIRECTORY))
     .option('--state <url>', 'empty Postgres database for the metadata (default: STRATA_STATE)', notEmpty)
     .addOption(
@@ -55,12 +70,13 @@ function initCommand(context: CliContext, tools: ClusterTools): Command {
         .argParser(domainName),
     )
     .addOption(outputOption())
-    .addHelpText('after', helpText('cluster init --data-dir /var/lib/strata-control --object-store s3://strata'))
-    .action(async (options: InitOptions) => {
+    .action(async () => {
+      const options = command.opts<InitOptions>();
+      const [backup] = command.args;
       const { dataDir, objectStore, domain, state = context.environment['STRATA_STATE'] } = options;
       if (options.state !== undefined) refusePassword(options.state);
       if (!state) throw new CliError('a cluster keeps its metadata in Postgres: set STRATA_STATE or --state', 2);
-      const { apiKeyFile, certificateFile } = await tools.init({ dataDir, state, objectStore, domain });
+      const { apiKeyFile, certificateFile } = await tools.init({ dataDir, state, objectStore, domain, backup });
       show(context, options, { api_key_file: apiKeyFile, certificate_file: certificateFile }, () =>
         formatFields([
           ['API key', apiKeyFile],

@@ -1,6 +1,6 @@
 /** A request to the API, without `fetch`, which takes long to load (base/net/http.ts). */
 import type { IncomingMessage } from 'node:http';
-import { text } from 'node:stream/consumers';
+import { buffer, text } from 'node:stream/consumers';
 import { request } from '../../base/net/http.ts';
 
 export interface HttpRequest {
@@ -14,11 +14,15 @@ export interface HttpAnswer {
   readonly status: number;
   readonly contentType: string | undefined;
   readonly text: string;
+  /** The body of a binary response, whose `text` is empty. */
+  readonly bytes?: Buffer;
 }
 
 export async function sendRequest(url: string, options: HttpRequest): Promise<HttpAnswer> {
   const answer = await openRequest(url, options);
-  return { status: answer.statusCode ?? 0, contentType: answer.headers['content-type'], text: await text(answer) };
+  const head = { status: answer.statusCode ?? 0, contentType: answer.headers['content-type'] };
+  if (head.contentType === 'application/octet-stream') return { ...head, text: '', bytes: await buffer(answer) };
+  return { ...head, text: await text(answer) };
 }
 
 /** Resolves when the answer begins. */

@@ -153,6 +153,12 @@ export class ApiClient {
     return this.#call<T>('DELETE', path);
   }
 
+  async bytes(path: string, timeoutMs?: number): Promise<Buffer> {
+    const answer = await this.#send('GET', `/api/v2${path}`, undefined, timeoutMs);
+    if (answer.status !== 200 || answer.bytes === undefined) throw this.#refusal(answer);
+    return answer.bytes;
+  }
+
   /** An answer that is a text, as it comes: whole lines, without the last one's end. However long it takes. */
   async *lines(path: string): AsyncGenerator<string> {
     const headers = { authorization: `Bearer ${this.#key}` };

@@ -17,6 +17,8 @@ export interface ControlFile {
   /** Signs the certificates of the roles. Clients have another authority. */
   readonly authority: Certificate;
   readonly domain?: string | undefined;
+  /** Identifies the backup of `strata cluster load`. */
+  readonly backup?: string | undefined;
   /** Absent until `strata cluster init` has finished. */
   readonly objectStore?: ClusterObjectStore;
 }
@@ -46,7 +48,7 @@ export function readNodeFile(directory: string, role: NodeFile['role']): NodeFil
     if (!PLATFORM_FILES.some((name) => existsSync(join(directory, name)))) return undefined;
     throw new StrataError(
       'conflict',
-      `${directory} is the data directory of a platform on one machine, which cannot become part of a cluster yet: ${next}`,
+      `${directory} is the data directory of a platform on one machine: ${next} (to move its data, use "strata backup" and "strata cluster load")`,
     );
   }
   const { version, ...file } = parse(path);

@@ -12,6 +12,7 @@ import type { NodeService } from './node.ts';
 import { OWN_LOG } from './role.ts';
 
 export interface ClusterAdminOptions extends NodeAdminOptions {
+  readonly backups: PlatformAdmin['backups'];
   readonly logsDir: string;
   readonly version: string;
 }
@@ -20,7 +21,6 @@ const NODE_TIMEOUT_MS = 5_000;
 
 export function clusterAdmin(options: ClusterAdminOptions): PlatformAdmin {
   const { link, safekeepers, version } = options;
-  const noBackup = unsupported('"strata backup"', 'use "strata dump", or back up the bucket and the metadata database');
   const noImport = unsupported('importing a database through the API', 'use "strata import --from"');
   return {
     nodes: nodeAdmin(options),
@@ -35,7 +35,7 @@ export function clusterAdmin(options: ClusterAdminOptions): PlatformAdmin {
       cancel: () => safekeepers.cancel(),
       rebuild: unsupported('"strata safekeepers rebuild"', 'start two of the three members with their own disks'),
     },
-    backups: { begin: noBackup, get: noBackup, cancel: noBackup },
+    backups: options.backups,
     databaseImports: { list: () => [], watch: () => () => {}, begin: noImport, receive: noImport, cancel: noImport },
   };
 }

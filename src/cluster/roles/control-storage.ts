@@ -3,6 +3,7 @@ import { WalSealer } from '../../agent/wal-sealer.ts';
 import type { CertificateSource } from '../../api/certificates.ts';
 import type { ControlRunOptions } from '../../api/cluster-options.ts';
 import type { ComputeSpec, Storage } from '../../api/control.ts';
+import type { ServedBackups } from '../../api/cluster/backups.ts';
 import type { StorageRoute } from '../../api/cluster/attachments.ts';
 import type { SafekeeperGroups } from '../../api/safekeeper-set.ts';
 import type { DiskMonitor } from '../../base/disk/disk-monitor.ts';
@@ -18,6 +19,8 @@ import { WalHealer } from '../../platform/quorum/wal-healer.ts';
 import { ClusterStorage } from '../../platform/storage/storage.ts';
 import type { AgentStorage } from '../agents/agent-storage.ts';
 import { ComputeTable } from '../agents/compute-table.ts';
+import { serveBackups } from '../backups/backup-service.ts';
+import { beginLoadedWal, rebuiltLogsOf } from '../backups/loaded-wal.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
 import type { AttachmentTable } from '../pageservers/attachment-table.ts';
@@ -29,7 +32,8 @@ import { unsupported } from './control-admin.ts';
 import type { ClusterKeys } from './control-directory.ts';
 import type { RoleContext } from './role.ts';
 
-export interface ControlParts extends Pick<ClusterKeys, 'issuer' | 'secrets'> {
+export interface ControlParts extends Pick<ClusterKeys, 'issuer' | 'secrets' | 'objectStore'> {
+  readonly dataDirectory: string;
   readonly link: LinkServer;
   readonly state: State;
   readonly identity: Identity;
@@ -49,6 +53,9 @@ export interface ConnectedStorage {
   readonly safekeepers: ClusterSafekeepers;
   /** Finds the safekeepers of a timeline. */
   readonly groups: SafekeeperGroups;
+  readonly backups: ServedBackups;
+  /** Must finish before any compute starts. */
+  readonly beginLoadedWal: () => Promise<void>;
 }
 
 /** An agent that takes longer gets the route with the reply to its next heartbeat. */
@@ -58,7 +65,7 @@ const ANNOUNCE_TIMEOUT_MS = 2_000;
 export function connectStorage(
   { replaceAfterSeconds }: ControlRunOptions,
   parts: ControlParts,
-  { cleanup, progress }: RoleContext,
+  { cleanup, progress, signal, version }: RoleContext,
 ): ConnectedStorage {
   const { link, state, identity: token, secrets, settings, attachments, disk, log } = parts;
   const pageservers: ClusterPageservers = new ClusterPageservers({
@@ -91,7 +98,7 @@ export function connectStorage(
   });
   const storage = new ClusterStorage({
     ...{ pageserver, safekeepers: groups, token, reserve: disk.reserve, log },
-    rebuiltLogs: () => [],
+    rebuiltLogs: () => rebuiltLogsOf(settings),
     commitLsnOf: (timelineId) => table.commitLsnOf(timelineId),
     mayLosePrimaries: true,
     provideTemplate: (pgVersion) =>
@@ -100,7 +107,12 @@ export function connectStorage(
   cleanup.add(() => storage.close());
   // The path would be read on the pageserver's host.
   storage.inspectImport = unsupported('"strata import --pgdata"', 'use "strata import --from"');
-  return { storage, table, pageservers, safekeepers, groups };
+  return {
+    ...{ storage, table, pageservers, safekeepers, groups },
+    backups: serveBackups({ ...parts, pageserver, storage, version }),
+    beginLoadedWal: () =>
+      beginLoadedWal({ ...parts, safekeepers: safekeepers.group(1), pageserver, token, progress, signal }),
+  };
 }
 
 function connectAgents(

@@ -75,9 +75,10 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
     const domain = keys.domain ?? LOCAL_DOMAIN;
     const parts = { link, state, identity, issuer, secrets, settings, attachments, certificates, domain, disk, log };
     const config = controlConfig(options, link, keys.domain);
+    const { objectStore } = keys;
     await serve(
       options,
-      { ...parts, config, provided, dataDirectory: directory.path, logsDir: directory.logsDir },
+      { ...parts, config, provided, objectStore, dataDirectory: directory.path, logsDir: directory.logsDir },
       context,
     );
   })();
@@ -89,7 +90,6 @@ interface ServingParts extends ControlParts {
   readonly config: ControlConfig;
   /** The operator's certificate. Its key must not reach a compute, so TLS then ends in the proxies. */
   readonly provided: Certificates | undefined;
-  readonly dataDirectory: string;
   readonly logsDir: string;
 }
 
@@ -116,6 +116,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const isNew = !state.has(db.selectFrom('projects').select('id').limit(lit(1)));
   const lacksAgent = (): boolean => isNew && !link.nodes('agent').some(({ state: its }) => its === 'up');
   await waitFor(link, () => [...absent(), ...(lacksAgent() ? ['an agent'] : [])], context);
+  await connected.beginLoadedWal();
   await control.recover(progress);
   context.signal.throwIfAborted();
   const agentOf = (endpointId: string): string | undefined => table.agentOf(endpointId)?.name;

@@ -1,17 +1,19 @@
 /** The API's part about backups, which Neon's has not: begin one, follow it, end it. */
 import type { FastifyInstance } from 'fastify';
-import type { BackupAdmin, BackupStatus } from '../../api/backups.ts';
+import type { BackupStatus } from '../../api/backups.ts';
+import type { ClusterBackupSource, ServedBackups } from '../../api/cluster/backups.ts';
 import type { BackupResponse } from '../../api/v2/backups.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 import { serve } from '../routes/serve.ts';
 
-export function registerBackups(api: FastifyInstance, backups: BackupAdmin): void {
-  serve(api, 'POST /backups', async (request) => shown(await backups.begin(request.body.backup.directory)));
-  serve(api, 'GET /backups/:id', (request) => shown(backups.get(request.params.id)));
-  serve(api, 'DELETE /backups/:id', async (request) => shown(await backups.cancel(request.params.id)));
+export function registerBackups(api: FastifyInstance, backups: ServedBackups): void {
+  if (backups.source !== undefined) registerSource(api, backups.source);
+  serve(api, 'POST /backups', async (request) => backupResponse(await backups.begin(request.body.backup.directory)));
+  serve(api, 'GET /backups/:id', (request) => backupResponse(backups.get(request.params.id)));
+  serve(api, 'DELETE /backups/:id', async (request) => backupResponse(await backups.cancel(request.params.id)));
 }
 
-function shown(status: BackupStatus): BackupResponse {
+export function backupResponse(status: BackupStatus): BackupResponse {
   const { id, directory, state, error, startedAtMs, finishedAtMs, sizeBytes, branchCount } = status;
   return {
     backup: {
@@ -27,4 +29,15 @@ function shown(status: BackupStatus): BackupResponse {
       ...(branchCount === undefined ? {} : { branch_count: branchCount }),
     },
   };
+}
+
+function registerSource(api: FastifyInstance, source: ClusterBackupSource): void {
+  serve(api, 'POST /backup_source/keys', () => source.keys());
+  serve(api, 'POST /backup_source/metadata', () => source.metadata());
+  serve(api, 'GET /backup_source/head', ({ query }) => source.head(query.timeline_id));
+  serve(api, 'GET /backup_source/indexes', ({ query }) => source.indexes(query.prefix, query.after));
+  serve(api, 'GET /backup_source/object', async ({ query }, reply) => {
+    const part = await source.objectPart(query.name, Number(query.offset));
+    return reply.type('application/octet-stream').send(part);
+  });
 }

@@ -6,7 +6,7 @@ import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { isNeonRoute } from '../../../test/clients/neon-openapi.ts';
 
 /** Their answers are no JSON. */
-const TEXT_ROUTES = new Set(['GET /events', 'GET /logs/:log']);
+const TEXT_ROUTES = new Set(['GET /events', 'GET /logs/:log', 'GET /backup_source/object']);
 
 /** A request of each route that is ours alone; `Api` compares the answers with our description. A route that is new here belongs here. */
 test('every route is described, by Neon or by us, and answers as it says', async () => {
@@ -31,6 +31,9 @@ test('every route is described, by Neon or by us, and answers as it says', async
   await api.ok(200, 'POST', '/safekeepers/rebuild', { ids: [3] });
   await api.ok(202, 'POST', '/backups', { backup: { directory: '/backups/strata' } });
   await api.ok(200, 'DELETE', '/backups/backup-1');
+  for (const path of ['keys', 'metadata']) await api.ok(200, 'POST', `/backup_source/${path}`);
+  await api.ok(200, 'GET', `/backup_source/head?timeline_id=${timeline}`);
+  await api.ok(200, 'GET', '/backup_source/indexes?prefix=indexes/');
 
   for (const path of ['/services', '/services/metrics']) await api.ok(200, 'GET', path);
   mkdirSync(join(api.world.dataDirectory, 'logs'));

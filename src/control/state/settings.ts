@@ -22,6 +22,8 @@ export type SettingName =
   | 'safekeepers'
   | `safekeepers-${number}`
   | `template-${string}`
+  | 'rebuilt-logs'
+  | 'loaded-backup'
   | 'last-safekeeper-id'
   | 'rights-revision';
 

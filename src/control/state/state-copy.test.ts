@@ -22,6 +22,8 @@ test('a copy of the state has everything, and goes on without the original’s s
   settings.set('object-store-url', 's3://bucket');
   settings.set('object-store-id', 'ours');
   settings.set('pageserver-generation', '7');
+  const ofCluster = ['safekeepers-2', 'template-317', 'rebuilt-logs', 'loaded-backup'] as const;
+  for (const name of ofCluster) settings.set(name, '{}');
   settings.replaceSafekeepers(0, { version: 9, members: [2, 5, 6], newMembers: [2, 5, 6, 7, 8] });
 
   const path = join(directory, STATE_FILE_NAME);
@@ -39,6 +41,7 @@ test('a copy of the state has everything, and goes on without the original’s s
   assert.deepEqual(copied.newSafekeeperIds(1), [6]);
   assert.equal(copied.get('pageserver-generation'), '7');
   assert.deepEqual([copied.get('object-store-url'), copied.get('object-store-id')], [undefined, undefined]);
+  for (const name of ofCluster) assert.equal(copied.get(name), undefined, name);
   const row = state.get(rawSql<BranchRow>('SELECT * FROM branches'))!;
   assert.deepEqual([row.copies_subscriptions, row.disabled_subscriptions], [1, '["news"]']);
   assert.equal(state.all(rawSql("SELECT * FROM endpoints WHERE subscriptions <> '[]'")).length, 0);

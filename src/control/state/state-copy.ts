@@ -2,7 +2,7 @@
  * The state for a backup: a copy of one moment, made while the platform runs, and changed to what a platform must find that goes on from it elsewhere, perhaps beside
  * this one:
  *   - it knows no object store yet, and so takes the one in its own data directory, under a new identity;
- *   - its safekeepers are as many, and new;
+ *   - it has no nodes, and one group of new safekeepers;
  *   - its new endpoints get none of the addresses that the original has given out since: what connects to those finds nobody;
  *   - subscriptions are disabled at the first start of each branch, as in any copy: the original may go on with them.
  */
@@ -32,6 +32,7 @@ export function copyState(state: State, path: string): BranchTimeline[] {
     const statements = new SqliteStatements(copy);
     copy.exec('BEGIN');
     detachFromOriginal(statements);
+    forgetCluster(statements);
     renewSafekeepers(statements);
     copy.exec('COMMIT');
     timelines = statements.all(branchesWithMergedLsn()).map((row) => ({
@@ -94,6 +95,14 @@ function detachFromOriginal(copy: SqliteStatements): void {
     })),
   );
   copy.run(db.updateTable('endpoints').set({ subscriptions: '[]' }).where('subscriptions', '<>', lit('[]')));
+}
+
+/** A backup has only the templates that projects descend from, so new projects get a new one. */
+function forgetCluster(copy: SqliteStatements): void {
+  for (const table of ['attachments', 'placements', 'nodes'] as const) copy.run(db.deleteFrom(table));
+  for (const pattern of ['safekeepers-%', 'template-%', 'rebuilt-logs', 'loaded-backup', 'cluster-version']) {
+    copy.run(db.deleteFrom('settings').where('name', 'like', pattern));
+  }
 }
 
 /** None of the old ones' disks is there: their ids, and a change that is under way, mean nothing. */

@@ -42,7 +42,10 @@ export const ORPHAN_AGE_MS = 24 * 60 * 60_000;
 export const TOMBSTONE_AGE_MS = 7 * 24 * 60 * 60_000;
 
 /** All timelines that the store has an index of, each with all its indexes, oldest first; of one tenant, or of all. */
-export async function listIndexes(store: ObjectStore, tenantId?: string): Promise<Map<string, IndexObject[]>> {
+export async function listIndexes(
+  store: Pick<ObjectStore, 'list'>,
+  tenantId?: string,
+): Promise<Map<string, IndexObject[]>> {
   const found = new Map<string, IndexObject[]>();
   const prefix = tenantId === undefined ? INDEXES_PREFIX : `${INDEXES_PREFIX}${tenantId}/`;
   for await (const object of listAll(store, prefix)) {
@@ -57,7 +60,11 @@ export async function listIndexes(store: ObjectStore, tenantId?: string): Promis
 }
 
 /** The timeline's indexes, in no order. */
-export async function indexesInStore(store: ObjectStore, tenantId: string, timelineId: string): Promise<IndexObject[]> {
+export async function indexesInStore(
+  store: Pick<ObjectStore, 'list'>,
+  tenantId: string,
+  timelineId: string,
+): Promise<IndexObject[]> {
   const indexes: IndexObject[] = [];
   for await (const object of listAll(store, indexesOf(tenantId, timelineId))) {
     const name = parseIndexName(object.name);

@@ -42,7 +42,7 @@ export interface BackupFile {
 }
 
 const BACKUP_FILE_NAME = 'backup.json';
-const OBJECT_STORE = 'object-store';
+export const OBJECT_STORE = 'object-store';
 /** Of pageserver/remote/object-names.ts. */
 const INDEXES = 'indexes';
 const INCOMING = 'incoming';
@@ -127,15 +127,27 @@ export function openBackup(dataDirectory: string): BackupFile | undefined {
   finishSwitch(dataDirectory);
   const file = readBackupFile(dataDirectory);
   if (file === undefined) return undefined;
-  if (file.finishedAtMs === undefined) {
-    throw new StrataError(
-      'conflict',
-      `${dataDirectory} contains an unfinished backup: run "strata backup ${dataDirectory}" again on the platform that it belongs to`,
-    );
-  }
+  if (file.finishedAtMs === undefined) throw unfinished(dataDirectory);
   for (const name of [INCOMING, PARTIAL]) rmSync(join(dataDirectory, name), { recursive: true, force: true });
   ownState(dataDirectory);
   return file;
+}
+
+/** Changes nothing. Throws unless the directory holds a complete backup from which no platform was started. */
+export function inspectBackup(path: string): BackupFile {
+  const file = readBackupFile(path);
+  const isStarted = existsSync(join(path, STARTED));
+  if (file === undefined || isStarted) {
+    const what = isStarted ? 'is the data directory of a platform, not a backup' : 'holds no backup';
+    throw new StrataError('bad-request', `${path} ${what}: specify a directory that "strata backup" has written`);
+  }
+  if (file.finishedAtMs === undefined || existsSync(join(path, NEXT))) throw unfinished(path);
+  return file;
+}
+
+function unfinished(path: string): StrataError {
+  const next = `run "strata backup ${path}" again on the platform that it belongs to`;
+  return new StrataError('conflict', `${path} contains an unfinished backup: ${next}`);
 }
 
 /** Of all files only the state is written in place: copies that share their files (`cp -l`, `rsync --link-dest`) would change with it. */

@@ -15,6 +15,7 @@ import { crc32OfFile } from '../../pageserver/remote/first-look.ts';
 import { INDEXES_PREFIX, LAYERS_PREFIX } from '../../pageserver/remote/object-names.ts';
 import { decodeRemoteIndex, objectNameOf, type RemoteIndex } from '../../pageserver/remote/remote-index.ts';
 import type { BackupDirectory } from './backup-directory.ts';
+import type { BackupSource } from './backup-source.ts';
 
 export interface BackupProgress {
   readonly doneBytes: number;
@@ -30,6 +31,8 @@ interface Layer {
 }
 
 const LAYERS_AT_A_TIME = 4;
+/** A layer is lost if this many successive indexes name it although it is gone. */
+const MISSES_MAX = 5;
 const LAYER_TIMEOUT_MS = 6 * 60 * 60_000;
 /** A disk that is full stays so for longer than somebody waits. */
 const RETRY: RetryPolicy = {
@@ -41,7 +44,7 @@ const RETRY: RetryPolicy = {
 };
 
 export class BackupLayers {
-  readonly #source: ObjectStore;
+  readonly #source: BackupSource['store'];
   readonly #target: BackupDirectory;
   readonly #store: ObjectStore;
   readonly #signal: AbortSignal;
@@ -51,17 +54,23 @@ export class BackupLayers {
   readonly #checksums = new Map<string, number>();
   /** Names of those that are as the index says. */
   readonly #present = new Set<string>();
+  /** How often the source did not have a layer, by name. */
+  readonly #missCounts = new Map<string, number>();
   #doneBytes = 0;
   #leftBytes = 0;
 
-  private constructor(source: ObjectStore, target: BackupDirectory, store: ObjectStore, signal: AbortSignal) {
+  private constructor(source: BackupSource['store'], target: BackupDirectory, store: ObjectStore, signal: AbortSignal) {
     this.#source = source;
     this.#target = target;
     this.#store = store;
     this.#signal = signal;
   }
 
-  static async open(source: ObjectStore, target: BackupDirectory, signal: AbortSignal): Promise<BackupLayers> {
+  static async open(
+    source: BackupSource['store'],
+    target: BackupDirectory,
+    signal: AbortSignal,
+  ): Promise<BackupLayers> {
     const store = await openObjectStore(target.objectStore, { mayCreate: true, retry: RETRY });
     const layers = new BackupLayers(source, target, store, signal);
     await layers.#look();
@@ -92,6 +101,7 @@ export class BackupLayers {
         this.#doneBytes += layer.sizeBytes;
       } catch (error) {
         if (!isObjectError(error, 'not-found')) throw error;
+        this.#noteMiss(layer.name);
         changed.add(layer.timelineId);
       }
     });
@@ -105,6 +115,14 @@ export class BackupLayers {
     for await (const { name } of listAll(this.#store, LAYERS_PREFIX)) if (!named.has(name)) useless.push(name);
     await this.#store.deleteMany(useless);
     await this.#store.removeUnfinished(0);
+  }
+
+  #noteMiss(name: string): void {
+    const count = (this.#missCounts.get(name) ?? 0) + 1;
+    this.#missCounts.set(name, count);
+    if (count < MISSES_MAX) return;
+    const next = 'run "strata scrub --repair", then run the backup again';
+    throw new StrataError('unavailable', `object ${name} is missing from the object store: ${next}`);
   }
 
   async #look(): Promise<void> {
@@ -159,7 +177,7 @@ export function sizeOf(indexes: Iterable<RemoteIndex>): number {
   return layersOf(indexes).reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
 }
 
-function layersOf(indexes: Iterable<RemoteIndex>): Layer[] {
+export function layersOf(indexes: Iterable<RemoteIndex>): Layer[] {
   return Array.from(indexes, ({ timeline, layers }) =>
     layers.map((layer) => ({
       timelineId: timeline.timelineId,

@@ -10,18 +10,14 @@
  * Nothing is held up for that. A layer that was merged away or collected before it was copied has its branch taken anew, from its next index. So a child's branch point can
  * be read in what is here of its parent: while the child is there, storage keeps that point, and who was deleted before the last look at the state is not in it.
  */
-import { existsSync } from 'node:fs';
-import { readFile } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { PageserverClient } from '../../api/pageserver.ts';
 import { forEachLimited } from '../../base/all-done.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { replaceFile, syncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
-import { copyState } from '../../control/state/state-copy.ts';
-import { type State, STATE_FILE_NAME } from '../../control/state/state.ts';
-import { isObjectError, type ObjectStore } from '../../object-store/object-store.ts';
+import { STATE_FILE_NAME } from '../../control/state/state.ts';
+import { isObjectError } from '../../object-store/object-store.ts';
 import { type IndexName, INDEXES_PREFIX, indexObjectName } from '../../pageserver/remote/object-names.ts';
 import { decodeRemoteIndex, type RemoteIndex } from '../../pageserver/remote/remote-index.ts';
 import {
@@ -33,25 +29,13 @@ import {
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import type { BackupDirectory } from './backup-directory.ts';
 import { BackupLayers, type BackupProgress, sizeOf } from './backup-layers.ts';
-
-export interface BackupSource {
-  readonly state: State;
-  readonly dataDirectory: string;
-  readonly store: ObjectStore;
-  readonly pageserver: Pick<PageserverClient, 'flush'>;
-  /** Past every commit of the timeline that was acknowledged before the call; ingested. */
-  readonly headLsn: (timelineId: string) => Promise<Lsn>;
-}
+import type { BackupSource } from './backup-source.ts';
 
 export interface BackupContent {
   readonly sizeBytes: number;
   readonly branchCount: number;
 }
 
-/** Beside the state; without these no branch wakes, and no password can be shown. */
-const SECRET_FILES = ['secrets.json', 'password-key'];
-/** A start makes new ones where they are missing. */
-const OTHER_FILES = ['api-key', 'tls/cert.pem', 'tls/key.pem'];
 const TIMELINES_AT_A_TIME = 16;
 /** How often a branch is looked for that the state has and storage has not: it is just being deleted, or lost. */
 const ABSENT_MAX = 20;
@@ -84,11 +68,10 @@ export class BackupRun {
 
   /** All but the last step, which is the directory's `commit`, and `tidy`. */
   async run(): Promise<BackupContent> {
-    const { state, store } = this.#source;
-    this.#layers = await BackupLayers.open(store, this.#target, this.#signal);
+    this.#layers = await BackupLayers.open(this.#source.store, this.#target, this.#signal);
     const mergedLsns = new Map<string, number>();
     for (;;) {
-      const branches = copyState(state, join(this.#target.partial, STATE_FILE_NAME));
+      const branches = await this.#source.copyState(join(this.#target.partial, STATE_FILE_NAME));
       for (const { timelineId, mergedLsn } of branches) {
         if (mergedLsn > (mergedLsns.get(timelineId) ?? 0)) this.#taken.delete(timelineId);
         mergedLsns.set(timelineId, mergedLsn);
@@ -136,14 +119,11 @@ export class BackupRun {
 
   /** Up to which LSN the store has each of them then; those that are gone are left out. */
   async #bringToStore(timelineIds: readonly string[]): Promise<Map<string, Lsn>> {
-    const { pageserver, headLsn } = this.#source;
     const lsns = new Map<string, Lsn>();
     await forEachLimited(timelineIds, TIMELINES_AT_A_TIME, async (timelineId) => {
       this.#signal.throwIfAborted();
       try {
-        const lsn = await headLsn(timelineId);
-        await pageserver.flush(timelineId, { isStored: true });
-        lsns.set(timelineId, lsn);
+        lsns.set(timelineId, await this.#source.storeHead(timelineId));
       } catch (error) {
         if (toStrataError(error).code !== 'not-found') throw error;
         this.#leaveOut(timelineId);
@@ -234,11 +214,7 @@ export class BackupRun {
       replaceFile(join(partial, name), bytes),
     );
     makeDirectories(join(partial, 'tls'), 0o700);
-    for (const name of [...SECRET_FILES, ...OTHER_FILES]) {
-      const path = join(this.#source.dataDirectory, name);
-      if (OTHER_FILES.includes(name) && !existsSync(path)) continue;
-      await replaceFile(join(partial, name), await readFile(path));
-    }
+    for (const [name, bytes] of await this.#source.readKeys()) await replaceFile(join(partial, name), bytes);
     for (const folder of [INDEXES_PREFIX, '.']) await syncDirectory(join(partial, folder));
   }
 }

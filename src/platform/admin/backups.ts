@@ -7,14 +7,17 @@ import type { BackupAdmin, BackupStatus } from '../../api/backups.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { BackupDirectory, type BackupFile } from './backup-directory.ts';
-import { BackupRun, type BackupSource } from './backup-run.ts';
+import { BackupRun } from './backup-run.ts';
+import type { BackupSource } from './backup-source.ts';
 
-export interface BackupsOptions extends BackupSource {
+export interface BackupsOptions {
+  readonly source: BackupSource;
   /** Id of the object store. */
   readonly platform: string;
-  readonly objectStoreUrl: string;
+  /** Absent if the platform is on other hosts. */
+  readonly local?: { readonly dataDirectory: string; readonly objectStoreUrl: string };
   readonly strataVersion: string;
-  readonly log: Logger;
+  readonly log?: Logger;
 }
 
 interface Running {
@@ -50,10 +53,10 @@ export class Backups implements BackupAdmin {
       const target = await BackupDirectory.open(path, file);
       this.#latest = { id: randomUUID(), directory: path, state: 'running', startedAtMs, doneBytes: 0, totalBytes: 0 };
       const cancelled = new AbortController();
-      const run = new BackupRun(this.#options, target, cancelled.signal);
+      const run = new BackupRun(this.#options.source, target, cancelled.signal);
       const done = this.#make(run, target, file).finally(() => (this.#running = undefined));
       this.#running = { run, cancelled, done };
-      log.info({ directory: path }, 'backup started');
+      log?.info({ directory: path }, 'backup started');
       return this.#latest;
     } finally {
       this.#isBeginning = false;
@@ -93,12 +96,12 @@ export class Backups implements BackupAdmin {
       target.commit({ ...file, finishedAtMs });
       end = { state: 'finished', finishedAtMs, ...content };
       // It is whole, whatever is left beside it.
-      await run.tidy().catch((error: unknown) => log.warn({ err: error }, 'could not clean up an older backup'));
-      log.info({ directory: target.path, ...end, ...run.progress }, 'backup completed');
+      await run.tidy().catch((error: unknown) => log?.warn({ err: error }, 'could not clean up an older backup'));
+      log?.info({ directory: target.path, ...end, ...run.progress }, 'backup completed');
     } catch (error) {
       const failure = withRoom(error, target.path);
       end = { state: 'failed', finishedAtMs: Date.now(), error: failure.message };
-      log.error({ directory: target.path, err: error }, 'backup failed');
+      log?.error({ directory: target.path, err: error }, 'backup failed');
     }
     target.close();
     this.#latest = { ...this.#latest!, ...run.progress, ...end };
@@ -106,7 +109,8 @@ export class Backups implements BackupAdmin {
 
   /** A backup inside what it is of would hold itself, and be lost with it. */
   #assertApart(path: string): void {
-    const { dataDirectory, objectStoreUrl } = this.#options;
+    if (this.#options.local === undefined) return;
+    const { dataDirectory, objectStoreUrl } = this.#options.local;
     const store = /^file:/i.test(objectStoreUrl) ? fileURLToPath(objectStoreUrl) : objectStoreUrl;
     const own = [dataDirectory, ...(store.startsWith('/') ? [store] : [])];
     const target = realPathOf(path);
@@ -122,11 +126,11 @@ export class Backups implements BackupAdmin {
 }
 
 /** Of what may not be there yet. */
-function realPathOf(path: string): string {
+export function realPathOf(path: string): string {
   return existsSync(path) ? realpathSync(path) : join(realPathOf(dirname(path)), path.slice(dirname(path).length));
 }
 
-function contains(folder: string, path: string): boolean {
+export function contains(folder: string, path: string): boolean {
   const way = relative(folder, path);
   return way === '' || (way !== '..' && !way.startsWith(`..${sep}`));
 }

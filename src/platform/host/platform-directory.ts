@@ -57,7 +57,7 @@ export interface PlatformDirectory {
 export const NODE_FILE_NAME = 'node.json';
 
 const SECRET_BYTES = 32;
-const SECRETS_FILE_NAME = 'secrets.json';
+export const SECRETS_FILE_NAME = 'secrets.json';
 /** Everything that a platform writes. Git needs this list only in a directory that also holds the user's files. */
 const OWN_ENTRIES = [
   ...['secrets.json*', 'api-key*', 'password-key*', 'tls', 'platform.json*', 'ports.json*', 'rebuilt-logs.json*'],
@@ -97,7 +97,7 @@ function assertNoCluster(path: string): void {
 }
 
 /** The secrets, made at first start. Throws `conflict` when they are lost or damaged: with others no branch would wake. */
-export function loadOrMakeSecrets(directory: PlatformDirectory): Secrets {
+export function loadOrMakeSecrets(directory: PlatformDirectory, adminPassword?: string): Secrets {
   const file = join(directory.path, SECRETS_FILE_NAME);
   if (!existsSync(file)) {
     const hasState = [STATE_FILE_NAME, STATE_LOCATION_FILE_NAME].some((name) => existsSync(join(directory.path, name)));
@@ -105,7 +105,7 @@ export function loadOrMakeSecrets(directory: PlatformDirectory): Secrets {
     const made = {
       version: 1,
       platformSecret: randomBytes(SECRET_BYTES).toString('hex'),
-      adminPassword: randomBytes(SECRET_BYTES).toString('hex'),
+      adminPassword: adminPassword ?? randomBytes(SECRET_BYTES).toString('hex'),
     };
     writeFileDurably(file, `${JSON.stringify(made, undefined, 2)}\n`, 0o600);
   }

@@ -100,6 +100,23 @@ export async function chooseObjectStore(
   return found;
 }
 
+/** Takes an empty store, so that a backup can be copied there. It also accepts one that these settings took before. */
+export async function claimEmptyObjectStore(url: string, settings: Settings): Promise<void> {
+  const id = settings.get('object-store-id') ?? randomBytes(16).toString('hex');
+  settings.set('object-store-id', id);
+  try {
+    const store = await openObjectStore(url, { retry: START_RETRY });
+    if ((await readIdentity(store, url)) === id) return;
+    if ((await store.list('', { limit: 1 })).objects.length > 0) {
+      const next = 'choose another bucket or prefix with --object-store';
+      throw new StrataError('conflict', `the object store ${url} is not empty: ${next}`);
+    }
+    await writeIdentity(store, id);
+  } catch (error) {
+    throw explained(url, error);
+  }
+}
+
 /** For a host of a cluster: throws unless the store that this host reaches at `url` has that id. */
 export async function verifyObjectStore(url: string, id: string): Promise<void> {
   const foundId = await openObjectStore(url, { retry: START_RETRY })

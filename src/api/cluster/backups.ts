@@ -1,0 +1,32 @@
+/** The backup of a cluster. Control serves the parts, and the command line writes them to a directory. */
+import type { BackupAdmin } from '../backups.ts';
+import type { BackupIndexes, BackupKeys, BackupMetadata, BackupResponse } from '../v2/backups.ts';
+
+/** The routes below `/backup_source`. */
+export interface ClusterBackupSource {
+  keys(): Promise<BackupKeys>;
+  metadata(): Promise<BackupMetadata>;
+  head(timelineId: string): Promise<{ lsn: string }>;
+  indexes(prefix: string, after: string | undefined): Promise<BackupIndexes>;
+  objectPart(name: string, offset: number): Promise<Buffer>;
+}
+
+export interface ServedBackups extends BackupAdmin {
+  /** Absent on one machine. */
+  readonly source?: ClusterBackupSource;
+}
+
+/** The command line's client of the API. */
+export interface BackupApi {
+  get<T>(path: string, timeoutMs?: number): Promise<T>;
+  post<T>(path: string, body?: unknown, timeoutMs?: number): Promise<T>;
+  bytes(path: string, timeoutMs?: number): Promise<Buffer>;
+}
+
+export interface BackupJob {
+  status(): Promise<BackupResponse>;
+  cancel(): Promise<unknown>;
+}
+
+/** Resolves when the backup has begun. */
+export type PullBackup = (api: BackupApi, directory: string) => Promise<BackupJob>;

@@ -1,0 +1,91 @@
+/** `strata backup` of a cluster. The command runs the same backup as one machine, and reads through the API. */
+import { createWriteStream } from 'node:fs';
+import { buffer } from 'node:stream/consumers';
+import { pipeline } from 'node:stream/promises';
+import { gunzipSync } from 'node:zlib';
+import type { BackupApi, BackupJob } from '../../api/cluster/backups.ts';
+import { type BackupIndexes, type BackupKeys, type BackupMetadata, OBJECT_PART_BYTES } from '../../api/v2/backups.ts';
+import { CliError } from '../../base/cli-error.ts';
+import { writeFileDurably } from '../../base/disk/durable-file.ts';
+import { publicCode, StrataError } from '../../base/errors.ts';
+import { backupResponse } from '../../control/admin-routes/backup-routes.ts';
+import { CountingStream } from '../../object-store/counting-stream.ts';
+import { ObjectStoreError } from '../../object-store/object-store.ts';
+import { type BackupSource, KEY_FILES } from '../../platform/admin/backup-source.ts';
+import { Backups } from '../../platform/admin/backups.ts';
+import { parseLsn } from '../../postgres/lsn.ts';
+
+const TIMEOUT_MS = 10 * 60_000;
+
+export async function pullBackup(api: BackupApi, directory: string): Promise<BackupJob> {
+  const { platform, strata_version: strataVersion } = await api.post<BackupKeys>('/backup_source/keys');
+  const backups = new Backups({ source: remoteSource(api), platform, strataVersion });
+  const { id } = await backups.begin(directory);
+  return { status: async () => backupResponse(backups.get(id)), cancel: () => backups.cancel(id) };
+}
+
+function remoteSource(api: BackupApi): BackupSource {
+  return {
+    store: remoteStore(api),
+    copyState: async (path) => {
+      const copy = await api.post<BackupMetadata>('/backup_source/metadata', undefined, TIMEOUT_MS).catch(rethrow);
+      writeFileDurably(path, gunzipSync(Buffer.from(copy.sqlite_gzip_base64, 'base64')), 0o600);
+      return copy.branches.map((branch) => ({
+        timelineId: branch.timeline_id,
+        isReady: branch.is_ready,
+        mergedLsn: parseLsn(branch.merged_lsn),
+      }));
+    },
+    storeHead: async (timelineId) => {
+      const path = `/backup_source/head?timeline_id=${timelineId}`;
+      return parseLsn((await api.get<{ lsn: string }>(path, TIMEOUT_MS).catch(rethrow)).lsn);
+    },
+    readKeys: async () => {
+      const { files } = await api.post<BackupKeys>('/backup_source/keys').catch(rethrow);
+      const unknown = files.find(({ name }) => !KEY_FILES.includes(name));
+      if (unknown !== undefined) {
+        const next = 'use the same release of Strata as the cluster';
+        throw new StrataError('conflict', `the cluster has an unknown key file ${unknown.name}: ${next}`);
+      }
+      return new Map(files.map(({ name, base64 }) => [name, Buffer.from(base64, 'base64')]));
+    },
+  };
+}
+
+function remoteStore(api: BackupApi): BackupSource['store'] {
+  return {
+    get: (name, options) => buffer(partsOf(api, name, options?.signal)),
+    getToFile: async (name, path, options) => {
+      const counted = new CountingStream();
+      await pipeline(partsOf(api, name, options?.signal), counted, createWriteStream(path));
+      return { sizeBytes: counted.sizeBytes, crc32: counted.crc32 };
+    },
+    list: async (prefix, { after } = {}) => {
+      const path = `/backup_source/indexes?prefix=${prefix}${after === undefined ? '' : `&after=${after}`}`;
+      const page = await api.get<BackupIndexes>(path).catch(rethrow);
+      const objects = page.objects.map((object) => ({
+        name: object.name,
+        sizeBytes: object.size_bytes,
+        modifiedMs: Date.parse(object.modified_at),
+      }));
+      return { objects, next: page.next };
+    },
+  };
+}
+
+/** The content of a name never changes, so the parts belong together. */
+async function* partsOf(api: BackupApi, name: string, signal: AbortSignal | undefined): AsyncGenerator<Buffer> {
+  for (let offset = 0; ; offset += OBJECT_PART_BYTES) {
+    signal?.throwIfAborted();
+    const part = await api.bytes(`/backup_source/object?name=${name}&offset=${offset}`, TIMEOUT_MS).catch(rethrow);
+    yield part;
+    if (part.length < OBJECT_PART_BYTES) return;
+  }
+}
+
+/** The backup continues after `not-found`, because objects and branches are deleted while it runs. */
+function rethrow(error: unknown): never {
+  if (!(error instanceof CliError)) throw error;
+  if (error.code === publicCode('not-found')) throw new ObjectStoreError('not-found', error.message);
+  throw new StrataError('unavailable', error.message, { cause: error });
+}

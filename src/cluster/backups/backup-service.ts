@@ -1,0 +1,84 @@
+/** Control's side of a backup (backup-pull.ts). It keeps no session, and holds back no deletion. */
+import { readFile, rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { gzip } from 'node:zlib';
+import type { ClusterBackupSource, ServedBackups } from '../../api/cluster/backups.ts';
+import { type BackupMetadata, OBJECT_PART_BYTES } from '../../api/v2/backups.ts';
+import { StrataError } from '../../base/errors.ts';
+import { Lanes } from '../../base/lanes.ts';
+import { formatTimestampMs } from '../../control/core/timestamps.ts';
+import { STATE_FILE_NAME } from '../../control/state/state.ts';
+import type { ObjectStore } from '../../object-store/object-store.ts';
+import { openObjectStore } from '../../object-store/open-object-store.ts';
+import { type BackupSource, backupSource, type BackupSourceOptions } from '../../platform/admin/backup-source.ts';
+import { verifyObjectStore } from '../../platform/storage/object-store.ts';
+import { formatLsn } from '../../postgres/lsn.ts';
+import type { ClusterObjectStore } from '../link/protocol.ts';
+
+export interface BackupServiceOptions extends Omit<BackupSourceOptions, 'store'> {
+  readonly objectStore: ClusterObjectStore;
+  readonly version: string;
+}
+
+export function serveBackups(options: BackupServiceOptions): ServedBackups {
+  const refuse = (): never => {
+    const next = 'run "strata backup" with STRATA_API_URL on the machine that is to keep the backup';
+    throw new StrataError('not-implemented', `a cluster does not write backups on its own hosts: ${next}`);
+  };
+  return { begin: refuse, get: refuse, cancel: refuse, source: clusterSource(options) };
+}
+
+/** Control starts without access to the bucket, so it connects only when it needs to. */
+export async function openBucket({ url, id }: ClusterObjectStore): Promise<ObjectStore> {
+  await verifyObjectStore(url, id).catch((error: StrataError) => {
+    throw new StrataError('unavailable', `on the control plane: ${error.message}`, { cause: error });
+  });
+  return openObjectStore(url);
+}
+
+function clusterSource(options: BackupServiceOptions): ClusterBackupSource {
+  const { objectStore, dataDirectory, version } = options;
+  let opened: ObjectStore | undefined;
+  const bucket = async (): Promise<ObjectStore> => (opened ??= await openBucket(objectStore));
+  const source = async (): Promise<BackupSource> => backupSource({ ...options, store: await bucket() });
+  const scratchPath = join(dataDirectory, `${STATE_FILE_NAME}.backup`);
+  const lanes = new Lanes();
+  return {
+    keys: async () => {
+      const keys = await (await source()).readKeys();
+      const files = Array.from(keys, ([name, bytes]) => ({ name, base64: bytes.toString('base64') }));
+      return { platform: objectStore.id, strata_version: version, files };
+    },
+    metadata: () => lanes.run(scratchPath, async () => readMetadata(await source(), scratchPath)),
+    head: async (timelineId) => ({ lsn: formatLsn(await (await source()).storeHead(timelineId)) }),
+    indexes: async (prefix, after) => {
+      const page = await (await bucket()).list(prefix, { after });
+      const objects = page.objects.map(({ name, sizeBytes, modifiedMs }) => ({
+        name,
+        size_bytes: sizeBytes,
+        modified_at: formatTimestampMs(modifiedMs),
+      }));
+      return { objects, next: page.next };
+    },
+    objectPart: async (name, offset) => {
+      const store = await bucket();
+      const { sizeBytes } = await store.head(name);
+      return store.getRange(name, Math.min(offset, sizeBytes), Math.min(offset + OBJECT_PART_BYTES, sizeBytes));
+    },
+  };
+}
+
+async function readMetadata(source: BackupSource, scratchPath: string): Promise<BackupMetadata> {
+  try {
+    const branches = (await source.copyState(scratchPath)).map(({ timelineId, isReady, mergedLsn }) => ({
+      timeline_id: timelineId,
+      is_ready: isReady,
+      merged_lsn: formatLsn(mergedLsn),
+    }));
+    const compressed = await promisify(gzip)(await readFile(scratchPath));
+    return { sqlite_gzip_base64: compressed.toString('base64'), branches };
+  } finally {
+    await rm(scratchPath, { force: true });
+  }
+}

@@ -1,0 +1,85 @@
+/**
+ * A backup has no WAL. At the first start after `strata cluster load`, control begins each log where its pages end.
+ *
+ * The setting `loaded-backup` permits this once, and no compute starts until that permission has ended. Later, empty
+ * safekeepers could have the wrong disks, and a rebuild would lose commits.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { RebuiltLog } from '../../api/files/rebuilt-logs.ts';
+import { SafekeeperClient } from '../../api/safekeeper.ts';
+import { forEachLimited } from '../../base/all-done.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
+import type { Settings } from '../../control/state/settings.ts';
+import { LogRebuild, type LogRebuildOptions } from '../../platform/quorum/log-rebuild.ts';
+import { OffloadedWal } from '../../safekeeper/offloaded-wal.ts';
+import type { ClusterObjectStore } from '../link/protocol.ts';
+import { openBucket } from './backup-service.ts';
+
+export interface LoadedWalOptions extends Omit<LogRebuildOptions, 'wal'> {
+  readonly settings: Settings;
+  readonly objectStore: ClusterObjectStore;
+  readonly progress: (text: string) => void;
+  readonly signal: AbortSignal;
+}
+
+const LOGS_AT_A_TIME = 16;
+const RETRY_MS = 1_000;
+
+export function expectLoadedWal(settings: Settings): void {
+  settings.set('loaded-backup', 'needs-wal');
+}
+
+export function rebuiltLogsOf(settings: Settings): readonly RebuiltLog[] {
+  return JSON.parse(settings.get('rebuilt-logs') ?? '[]') as RebuiltLog[];
+}
+
+/** Retries until it succeeds. Another leader can continue it. */
+export async function beginLoadedWal(options: LoadedWalOptions): Promise<void> {
+  const { settings, progress, signal } = options;
+  let reported = '';
+  while (settings.get('loaded-backup') === 'needs-wal') {
+    try {
+      settings.set('rebuilt-logs', JSON.stringify(await beginLogs(options)));
+      settings.set('loaded-backup', 'done');
+    } catch (error) {
+      signal.throwIfAborted();
+      const { message } = toStrataError(error);
+      if (message !== reported) progress(`waiting to begin the WAL of the loaded branches (${message})`);
+      reported = message;
+      await sleep(RETRY_MS, undefined, { signal });
+    }
+  }
+}
+
+/** The result includes the logs that an earlier attempt began. */
+async function beginLogs(options: LoadedWalOptions): Promise<RebuiltLog[]> {
+  const written = (await options.pageserver.listTimelines()).flatMap((timeline) => {
+    if (timeline.kind === 'loaded') return timeline.lastRecordLsn > timeline.startLsn ? [timeline] : [];
+    throw new StrataError('unavailable', `timeline ${timeline.timelineId} cannot be read: ${timeline.reason}`);
+  });
+  const rebuild = new LogRebuild({ ...options, wal: new OffloadedWal(await openBucket(options.objectStore)) });
+  await forEachLimited(written, LOGS_AT_A_TIME, async ({ timelineId }) => {
+    options.signal.throwIfAborted();
+    await rebuild.rebuild(timelineId);
+  }).finally(() => rebuild.close());
+  // A rebuild does nothing when no safekeeper answers, so its result proves too little.
+  const members = await listMembers(options);
+  return written.map(({ timelineId, lastRecordLsn: keptLsn }) => {
+    const safekeepers = members.flatMap(({ id, timelineIds }) => (timelineIds.has(timelineId) ? id : []));
+    if (safekeepers.length <= members.length / 2) {
+      throw new StrataError('unavailable', `no majority of the safekeepers has timeline ${timelineId} yet`);
+    }
+    return { timelineId, keptLsn, safekeepers, source: 'backup', atMs: Date.now(), lastCommitMs: undefined };
+  });
+}
+
+function listMembers({ safekeepers, token }: LoadedWalOptions) {
+  const { configuration, addresses } = safekeepers.current;
+  return Promise.all(
+    configuration.members.map(async (id) => {
+      const client = new SafekeeperClient({ address: addresses.get(id)!, token });
+      const logs = await client.list().finally(() => client.close());
+      return { id, timelineIds: new Set(logs.map(({ timelineId }) => timelineId)) };
+    }),
+  );
+}

@@ -1,0 +1,55 @@
+/** What a backup reads from a running platform or cluster. */
+import { existsSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import type { Storage } from '../../api/control.ts';
+import type { PageserverClient } from '../../api/pageserver.ts';
+import { StrataError } from '../../base/errors.ts';
+import { type BranchTimeline, copyState } from '../../control/state/state-copy.ts';
+import type { State } from '../../control/state/state.ts';
+import type { ObjectStore } from '../../object-store/object-store.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
+
+export interface BackupSource {
+  readonly store: Pick<ObjectStore, 'get' | 'getToFile' | 'list'>;
+  /** Writes the metadata to `path`, durably. */
+  copyState(path: string): Promise<readonly BranchTimeline[]>;
+  /** Uploads every commit that was acknowledged before the call, and returns an LSN after them. Throws `not-found`. */
+  storeHead(timelineId: string): Promise<Lsn>;
+  /** By their names in `KEY_FILES`. */
+  readKeys(): Promise<ReadonlyMap<string, Buffer>>;
+}
+
+export interface BackupSourceOptions {
+  readonly state: State;
+  readonly dataDirectory: string;
+  readonly store: ObjectStore;
+  readonly pageserver: Pick<PageserverClient, 'flush'>;
+  readonly storage: Pick<Storage, 'headLsn'>;
+}
+
+/** Without these, no branch wakes and no password can be shown. A start creates the other files if they are missing. */
+const REQUIRED_FILES = ['secrets.json', 'password-key'];
+export const KEY_FILES = [...REQUIRED_FILES, 'api-key', 'tls/cert.pem', 'tls/key.pem'];
+
+/** For the process of the control plane. */
+export function backupSource({ state, dataDirectory, store, pageserver, storage }: BackupSourceOptions): BackupSource {
+  return {
+    store,
+    copyState: async (path) => copyState(state, path),
+    storeHead: async (timelineId) => {
+      const lsn = await storage.headLsn(timelineId);
+      await pageserver.flush(timelineId, { isStored: true });
+      return lsn;
+    },
+    readKeys: async () => readKeyFiles(dataDirectory),
+  };
+}
+
+export function readKeyFiles(directory: string): Map<string, Buffer> {
+  const names = KEY_FILES.filter((name) => existsSync(join(directory, name)));
+  const missing = REQUIRED_FILES.find((name) => !names.includes(name));
+  if (missing !== undefined) {
+    throw new StrataError('conflict', `${join(directory, missing)} is missing: restore it from another copy`);
+  }
+  return new Map(names.map((name) => [name, readFileSync(join(directory, name))]));
+}
