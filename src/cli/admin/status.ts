@@ -10,12 +10,13 @@ import { FREE_SPACE_ADVICE } from '../../base/disk/disk-monitor.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { type BackpressureLimits, backpressureLimits } from '../../api/settings/backpressure-limits.ts';
 import { lostLogAdvice, type WalLag, type WalLags } from '../../api/wal-status.ts';
-import { type ApiClient, requireLocal, type RunningPlatform } from '../client/platform.ts';
+import { type ApiClient, isLocal, type RunningPlatform } from '../client/platform.ts';
 import { branchNames, listEndpoints, listProjects } from '../client/entities.ts';
 import { formatBytes, formatCount, formatDuration, formatFields } from '../../base/format.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { describeCaches, describeMemory, readComputeResources } from './compute-resources.ts';
 import { describeVersions, postgresVersions } from './postgres-versions.ts';
+import type { NodeList } from '../../api/v2/nodes.ts';
 
 const PAGESERVER = 'pageserver';
 const PROBE_TIMEOUT_MS = 1_000;
@@ -36,7 +37,9 @@ export type WalLagTool = (platform: RunningPlatform) => Promise<WalLags>;
 export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Command {
   return platformCommand('status', 'show the state of the platform, its addresses and its services', 'status').action(
     async (options: CommonOptions) => {
-      const { api, dataDirectory, file } = requireLocal(openPlatform(context, options), 'status');
+      const platform = openPlatform(context, options);
+      if (!isLocal(platform)) return showRemoteStatus(context, options, platform.api);
+      const { api, dataDirectory, file } = platform;
       const health = await api.health();
       const isStarted = health !== 'starting';
       const projects = isStarted ? await listProjects(api) : [];
@@ -140,6 +143,35 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
         ]),
       );
     },
+  );
+}
+
+/** The part of the status that the API knows. */
+async function showRemoteStatus(context: CliContext, options: CommonOptions, api: ApiClient): Promise<void> {
+  const [health, { nodes }] = await Promise.all([api.health(), api.get<NodeList>('/nodes')]);
+  const [projects, store] = health === 'starting' ? [[]] : await Promise.all([listProjects(api), readObjectStore(api)]);
+  const endpoints = (await Promise.all(projects.map((project) => listEndpoints(api, project)))).flat();
+  const status = {
+    ready: health === 'ready',
+    state: health,
+    api_url: `${api.origin}/api/v2`,
+    services: nodes.map(({ name, address, state }) => ({ name, address, up: state === 'up' })),
+    ...(typeof store === 'object' ? { object_store: store } : {}),
+    project_count: projects.length,
+    endpoint_count: endpoints.length,
+    active_endpoint_count: endpoints.filter((endpoint) => endpoint.current_state === 'active').length,
+  };
+  const absent = nodes.flatMap(({ name, state }) => (state === 'up' ? [] : `${name} is ${state}`));
+  const nodeSummary = [`${nodes.length - absent.length} of ${nodes.length} up`, ...absent].join('; ');
+  show(context, options, status, () =>
+    formatFields([
+      ['state', HEALTH_LABELS[health]],
+      ['API', status.api_url],
+      ...(nodes.length === 0 ? [] : [['nodes', nodeSummary] as const]),
+      ['object store', typeof store === 'object' ? describeObjectStore(store, undefined) : 'unknown'],
+      ['projects', String(projects.length)],
+      ['endpoints', `${endpoints.length}, ${status.active_endpoint_count} active`],
+    ]),
   );
 }
 

@@ -55,6 +55,10 @@ export function remoteApi(environment: NodeJS.ProcessEnv): ApiClient | undefined
   return new ApiClient(url.origin, key.trim(), undefined);
 }
 
+export function isLocal(platform: SelectedPlatform): platform is RunningPlatform {
+  return platform.dataDirectory !== undefined && platform.file !== undefined;
+}
+
 /** For a command that reads the platform's files. */
 export function requireLocal({ api, dataDirectory, file }: SelectedPlatform, command: string): RunningPlatform {
   if (dataDirectory !== undefined && file !== undefined) return { api, dataDirectory, file };

@@ -103,7 +103,7 @@ void describe('a cluster', { skip: noMinio }, () => {
         assert.match(stdout, new RegExp(`^${name} +${cluster.hosts.get(name).address}:\\d+ `, 'm'));
     }
     assert.match((await cluster.cli(['logs', 'main'])).stdout, /ready to accept connections/);
-    await assert.rejects(cluster.cli(['status']), /STRATA_API_URL is set: use "strata cluster status"/);
+    assert.match((await cluster.cli(['status'])).stdout, /^nodes +(\d+) of \1 up$/m);
     await assert.rejects(cluster.cli(['safekeepers', 'add']), /three member safekeepers: to add a spare/);
   });
 
