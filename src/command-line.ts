@@ -5,9 +5,12 @@ import { StrataError } from './base/errors.ts';
 import type { ExportTool } from './cli/data/export.ts';
 import type { WalTools, WalVerification } from './cli/admin/wal.ts';
 import type { CliContext } from './cli/client/context.ts';
+import { isLocal } from './cli/client/platform.ts';
 import { runCli } from './cli/program.ts';
 import { runPlatform } from './platform/main.ts';
 import { WalError } from './postgres/wal/error.ts';
+
+const remoteStorage = () => import('./cli/client/remote-storage.ts');
 
 /** Resolves to the exit code. Without a `context` the command uses the terminal. */
 export function runCommandLine(args: readonly string[], context?: CliContext): Promise<number> {
@@ -26,6 +29,10 @@ export function runCommandLine(args: readonly string[], context?: CliContext): P
       verify: verifyDirectory,
       dump,
       connection: async ({ platform, timelineId }) => {
+        if (!isLocal(platform)) {
+          const next = 'use --data-dir on one machine, and a read replica or logical replication in a cluster';
+          throw new StrataError('not-implemented', `WAL cannot be streamed through STRATA_API_URL: ${next}`);
+        }
         const { branchWalConnection } = await import('./platform/storage/branch-wal.ts');
         return branchWalConnection({ ...platform, timelineId });
       },
@@ -36,6 +43,7 @@ export function runCommandLine(args: readonly string[], context?: CliContext): P
     },
     export: exportDirectory,
     scrub: async ({ platform, ...rest }) => {
+      if (!isLocal(platform)) return (await remoteStorage()).scrubRemotely(platform.api, rest);
       const { scrubPlatform } = await import('./platform/admin/scrub.ts');
       return scrubPlatform({ ...platform, ...rest });
     },
@@ -66,7 +74,9 @@ async function dump(...[place, filter, onRecords]: Parameters<WalTools['dump']>)
     const source =
       place.kind === 'directory'
         ? await openWalDirectory(place.path, startLsn)
-        : await openBranchWal({ ...place.platform, timelineId: place.timelineId, startLsn });
+        : isLocal(place.platform)
+          ? await openBranchWal({ ...place.platform, timelineId: place.timelineId, startLsn })
+          : await (await remoteStorage()).openRemoteWal(place.platform.api, place.timelineId, startLsn);
     return dumpWal(source, filter, onRecords);
   });
 }
@@ -80,7 +90,11 @@ async function exportDirectory(...[request]: Parameters<ExportTool>): ReturnType
   process.once('SIGINT', onSignal);
   process.once('SIGTERM', onSignal);
   const { exportBranch } = await import('./platform/admin/branch-export.ts');
-  return exportBranch({ ...platform, ...rest, signal: interrupted.signal });
+  const { localSource, remoteSource } = await import('./platform/admin/export-sources.ts');
+  await using source = isLocal(platform)
+    ? await localSource(platform.dataDirectory, platform.file)
+    : remoteSource((await remoteStorage()).remotePageserver(platform.api));
+  return await exportBranch({ ...source, ...rest, signal: interrupted.signal });
 }
 
 /** WAL that is not what it should be is the world's fault, to be told without a stack. */

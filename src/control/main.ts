@@ -9,6 +9,7 @@ import type { BackupAdmin } from '../api/backups.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
 import type { SafekeeperAdmin, Storage } from '../api/control.ts';
 import type { DatabaseImportAdmin } from '../api/database-imports.ts';
+import type { StorageTools } from '../api/cluster/storage-tools.ts';
 import type { NodeAdmin } from '../api/cluster/node-admin.ts';
 import type { WakeService } from '../api/wake.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
@@ -50,6 +51,8 @@ export interface PlatformAdmin {
   readonly logs: LogSource;
   /** Absent on one machine. */
   readonly nodes?: NodeAdmin;
+  /** Absent on one machine. */
+  readonly tools?: StorageTools;
 }
 
 const FIRST_PROJECT_NAME = 'first';

@@ -53,6 +53,16 @@ export class Api implements AsyncDisposable {
         moveProject: async () => {},
         examine: () => [],
       },
+      tools: {
+        scrub: () => assert.fail('no storage'),
+        openWal: () => assert.fail('no storage'),
+        callPageserver: async () => ({ result: {} }),
+        uploads: {
+          begin: async () => ({ id: '1', data_directory: '/uploads/1' }),
+          write: async () => {},
+          discard: async () => {},
+        },
+      },
       control: this.world.control,
       ...(counts ? { consumption: this.consumption } : {}),
       safekeepers: fakeSafekeepers,

@@ -107,6 +107,11 @@ export class TestCluster {
     return `postgres://postgres@${this.hosts.outside}:${this.#metadataPort}/postgres`;
   }
 
+  get objectStoreCredentials(): NodeJS.ProcessEnv {
+    const { accessKeyId, secretAccessKey } = this.#minio!.credentials;
+    return { AWS_ACCESS_KEY_ID: accessKeyId, AWS_SECRET_ACCESS_KEY: secretAccessKey };
+  }
+
   /** For `cluster init`. */
   objectStoreUrl(bucket = this.#minio!.bucket): string {
     return `s3://${bucket}/cluster?endpoint=${this.#minio!.endpoint}`;
@@ -175,8 +180,12 @@ export class TestCluster {
 
   /** Rejects unless the status is below 300. */
   async api<T>(method: string, path: string, body?: unknown, key = this.apiKey): Promise<T> {
+    return JSON.parse(await this.http(method, `/api/v2${path}`, body, key)) as T;
+  }
+
+  async http(method: string, path: string, body?: unknown, key = this.apiKey): Promise<string> {
     const headers = { authorization: `Bearer ${key}`, 'content-type': 'application/json' };
-    const sent = request(`https://${this.#apiAddress}/api/v2${path}`, {
+    const sent = request(`https://${this.#apiAddress}${path}`, {
       method,
       headers,
       ca: this.clientCa,
@@ -186,7 +195,7 @@ export class TestCluster {
     const [response] = (await once(sent, 'response')) as [IncomingMessage];
     const content = await text(response);
     assert(response.statusCode! < 300, `${method} ${path}: ${response.statusCode} ${content}`);
-    return JSON.parse(content) as T;
+    return content;
   }
 
   async nodes(): Promise<readonly ClusterNodeStatus[]> {
@@ -289,15 +298,14 @@ export class TestCluster {
 
   async #start({ pageservers = 1, agents = 1, proxies = 1, initArgs = [], setUp }: ClusterOptions): Promise<void> {
     const { outside } = this.hosts;
-    const minio = (this.#minio = await startMinio(outside));
+    this.#minio = await startMinio(outside);
     this.#metadataPort = await freePort();
     await this.#metadata.initdb();
     this.#metadata.write('pg_hba.conf', 'local all all trust\nhost all all samenet trust\n');
     await this.#metadata.start({ listen_addresses: outside, port: String(this.#metadataPort) });
     for (const name of CONTROL_PLANES) this.#httpPorts.set(name, await freePort());
     this.#env = {
-      AWS_ACCESS_KEY_ID: minio.credentials.accessKeyId,
-      AWS_SECRET_ACCESS_KEY: minio.credentials.secretAccessKey,
+      ...this.objectStoreCredentials,
       STRATA_CONTROL_ADDRESS: CONTROL_PLANES.map((name) => this.hosts.get(name).address).join(),
       ...(hasNamespaces ? {} : PATIENT),
       STRATA_COMPUTE_MEMORY: '2GB', // The agents share the machine's memory, so only a limit tells them apart.

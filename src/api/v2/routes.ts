@@ -18,6 +18,7 @@ import type { Route, RouteTable } from './route.ts';
 import { safekeeperRoutes } from './safekeepers.ts';
 import { snapshotRoutes } from './snapshots.ts';
 import { storageRoutes } from './storage.ts';
+import { toolRoutes } from './tools.ts';
 import { anyObject } from './values.ts';
 
 export const ROUTES = {
@@ -39,6 +40,7 @@ export const ROUTES = {
   ...safekeeperRoutes,
   ...snapshotRoutes,
   ...storageRoutes,
+  ...toolRoutes,
 } satisfies RouteTable;
 
 type Routes = typeof ROUTES;

@@ -2,6 +2,7 @@
  * `strata scrub`: whether everything that is stored is whole. The work is the caller's of the program; here are the command's options and output.
  */
 import { randomInt } from 'node:crypto';
+import { isDeepStrictEqual } from 'node:util';
 import type { Command } from 'commander';
 import type { Finding, ScrubReport, ScrubRequest } from '../../api/scrub.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
@@ -11,11 +12,11 @@ import { findBranch, listBranches, listProjects } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount, formatFields } from '../../base/format.ts';
 import { wholeNumber } from '../client/numbers.ts';
-import { requireLocal, type RunningPlatform } from '../client/platform.ts';
+import type { SelectedPlatform } from '../client/platform.ts';
 import { occasionally } from '../client/progress.ts';
 import type { CommandHelp } from '../client/help.ts';
 
-export type ScrubTool = (request: ScrubRequest & { readonly platform: RunningPlatform }) => Promise<ScrubReport>;
+export type ScrubTool = (request: ScrubRequest & { readonly platform: SelectedPlatform }) => Promise<ScrubReport>;
 
 interface ScrubOptions extends ProjectOptions {
   readonly branch?: string;
@@ -74,7 +75,7 @@ export function scrubCommand(context: CliContext, tool: ScrubTool, setExitCode: 
     .option('--delete-orphans', 'delete objects that no index refers to', false)
     .option('--repair', 'repair corrupt layers and objects now, from another copy or from WAL', false)
     .action(async (options: ScrubOptions) => {
-      const platform = requireLocal(openPlatform(context, options), 'scrub');
+      const platform = openPlatform(context, options);
       const branches = await branchesToScrub(context, platform, options);
       const isPartial = options.branch !== undefined || options.project !== undefined;
       const interrupted = new AbortController();
@@ -99,7 +100,7 @@ export function scrubCommand(context: CliContext, tool: ScrubTool, setExitCode: 
 
 async function branchesToScrub(
   context: CliContext,
-  { api }: RunningPlatform,
+  { api }: SelectedPlatform,
   options: ScrubOptions,
 ): Promise<{ name: string; timelineId: string }[]> {
   const projects =
@@ -123,7 +124,7 @@ function adviceFor(
   options: ScrubOptions,
 ): string[] {
   const advice: string[] = [];
-  const left = findings.filter((finding) => !repaired.includes(finding));
+  const left = findings.filter((finding) => !repaired.some((each) => isDeepStrictEqual(each, finding)));
   if (left.some(({ where }) => where === 'local')) {
     advice.push(
       options.repair

@@ -25,7 +25,7 @@ import { findUpwards } from '../client/find-upwards.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount, formatFields, formatTable } from '../../base/format.ts';
 import { wholeNumber } from '../client/numbers.ts';
-import { requireLocal, type RunningPlatform } from '../client/platform.ts';
+import type { SelectedPlatform } from '../client/platform.ts';
 import { type CommandHelp, helpText } from '../client/help.ts';
 
 export interface WalProgress {
@@ -107,7 +107,7 @@ export interface DumpedRecord {
 
 export type DumpPlace =
   | { readonly kind: 'directory'; readonly path: string }
-  | { readonly kind: 'branch'; readonly platform: RunningPlatform; readonly timelineId: string };
+  | { readonly kind: 'branch'; readonly platform: SelectedPlatform; readonly timelineId: string };
 
 /** What the commands are made of. */
 export interface WalTools {
@@ -264,8 +264,7 @@ function assertOrder({ start, end }: { readonly start?: Lsn; readonly end?: Lsn 
 }
 
 async function findBranchPlace(context: CliContext, place: string | undefined, options: ProjectOptions) {
-  const { project, ...selected } = await openProject(context, options);
-  const platform = requireLocal(selected, 'wal');
+  const { project, ...platform } = await openProject(context, options);
   const branch = findBranch(await listBranches(platform.api, project), place);
   const branchPath = `/projects/${project.id}/branches/${branch.id}`;
   return { kind: 'branch', platform, timelineId: branch.timeline_id, branchPath } as const;

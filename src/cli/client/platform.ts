@@ -59,17 +59,6 @@ export function isLocal(platform: SelectedPlatform): platform is RunningPlatform
   return platform.dataDirectory !== undefined && platform.file !== undefined;
 }
 
-/** For a command that reads the platform's files. */
-export function requireLocal({ api, dataDirectory, file }: SelectedPlatform, command: string): RunningPlatform {
-  if (dataDirectory !== undefined && file !== undefined) return { api, dataDirectory, file };
-  const next = command === 'status' ? 'use "strata cluster status"' : 'it is not supported in a cluster yet';
-  throw new CliError(
-    `"strata ${command}" needs the data directory of a platform on this machine, but STRATA_API_URL is set: ${next}`,
-    1,
-    { code: 'NOT_IMPLEMENTED' },
-  );
-}
-
 /** Where to start a platform: `--data-dir`, else STRATA_DATA_DIR, else `.strata`. */
 export function chooseDataDirectory(option: string | undefined, environment: NodeJS.ProcessEnv): string {
   if (option === '') throw new CliError('--data-dir must not be an empty string', 2);
@@ -163,12 +152,13 @@ export class ApiClient {
     return answer.bytes;
   }
 
-  /** An answer that is a text, as it comes: whole lines, without the last one's end. However long it takes. */
-  async *lines(path: string): AsyncGenerator<string> {
-    const headers = { authorization: `Bearer ${this.#key}` };
+  /** An answer that is a text, as it comes: whole lines, without the last one's end. However long it takes. A body makes it a POST. */
+  async *lines(path: string, body?: object): AsyncGenerator<string> {
+    const headers = { authorization: `Bearer ${this.#key}`, 'content-type': 'application/json' };
+    const request = body === undefined ? { method: 'GET' } : { method: 'POST', body: JSON.stringify(body) };
     const signal = new AbortController().signal;
     const url = `${this.origin}/api/v2${path}`;
-    const answer = await openRequest(url, { method: 'GET', headers, signal }).catch((error: unknown) => {
+    const answer = await openRequest(url, { ...request, headers, signal }).catch((error: unknown) => {
       throw this.#unreachable(error);
     });
     const { statusCode: status = 0, headers: answered } = answer;

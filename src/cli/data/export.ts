@@ -10,12 +10,12 @@ import { type CliContext, openProject, projectCommand, type ProjectOptions, show
 import { findBranch, listBranches } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatFields, subscriptionFields } from '../../base/format.ts';
-import { requireLocal, type RunningPlatform } from '../client/platform.ts';
+import type { SelectedPlatform } from '../client/platform.ts';
 import { byteProgressPrinter } from '../client/progress.ts';
 import type { CommandHelp } from '../client/help.ts';
 
 export type ExportTool = (request: {
-  readonly platform: RunningPlatform;
+  readonly platform: SelectedPlatform;
   readonly timelineId: string;
   readonly lsn: Lsn;
   readonly target: string;
@@ -60,8 +60,7 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
       const query = new URLSearchParams(asked === undefined ? {} : { [asked.kind]: asked.value });
       assertRoleName(options.superuser);
       if (options.pgdata === '') throw new CliError('--pgdata must not be an empty string', 2);
-      const { project, ...selected } = await openProject(context, options);
-      const platform = requireLocal(selected, 'export');
+      const { project, ...platform } = await openProject(context, options);
       const branch = findBranch(await listBranches(platform.api, project), wanted);
       const point = await platform.api.get<HistoryPoint>(
         `/projects/${project.id}/branches/${branch.id}/point?${query.toString()}`,

@@ -8,6 +8,8 @@ import { CliError } from '../../base/cli-error.ts';
 import { formatFields } from '../../base/format.ts';
 import type { ImportOptions } from './import-options.ts';
 import { byteProgressPrinter } from '../client/progress.ts';
+import type { NodeList } from '../../api/v2/nodes.ts';
+import { withUpload } from './upload-pgdata.ts';
 
 const POLL_MS = 200;
 
@@ -15,16 +17,15 @@ export async function importDataDirectory(
   context: CliContext,
   options: ImportOptions & { readonly pgdata: string },
 ): Promise<void> {
-  const { api } = openPlatform(context, options);
+  const { api, file } = openPlatform(context, options);
   const startedMs = context.now();
-  const begun = await api.post<DataImportStarted>('/projects/import', {
-    import: {
-      data_directory: resolve(options.pgdata),
-      name: options.name,
-      role_name: options.role,
-      keep: options.keep,
-    },
-  });
+  const begin = (dataDirectory: string) =>
+    api.post<DataImportStarted>('/projects/import', {
+      import: { data_directory: dataDirectory, name: options.name, role_name: options.role, keep: options.keep },
+    });
+  const directory = resolve(options.pgdata);
+  const isCluster = file === undefined && (await api.get<NodeList>('/nodes')).nodes.length > 0;
+  const begun = await (isCluster ? withUpload(api, directory, byteProgressPrinter(context), begin) : begin(directory));
   const { project } = begun;
   const print = byteProgressPrinter(context);
   let isInterrupted = false;

@@ -1,4 +1,4 @@
-/** What the API serves on behalf of a cluster: its nodes, their logs and metrics, and what is not supported yet. */
+/** What the API serves on behalf of a cluster: its nodes, their logs and metrics, its safekeepers and its backups. */
 import { PassThrough } from 'node:stream';
 import { once } from 'node:events';
 import { logDirectory, type LogSource } from '../../base/disk/log-directory.ts';
@@ -19,9 +19,8 @@ export interface ClusterAdminOptions extends NodeAdminOptions {
 
 const NODE_TIMEOUT_MS = 5_000;
 
-export function clusterAdmin(options: ClusterAdminOptions): PlatformAdmin {
+export function clusterAdmin(options: ClusterAdminOptions): Omit<PlatformAdmin, 'databaseImports'> {
   const { link, safekeepers, version } = options;
-  const noImport = unsupported('importing a database through the API', 'use "strata import --from"');
   return {
     nodes: nodeAdmin(options),
     logs: clusterLogs(options),
@@ -33,18 +32,16 @@ export function clusterAdmin(options: ClusterAdminOptions): PlatformAdmin {
       list: () => safekeepers.list(),
       change: (change) => safekeepers.change(change),
       cancel: () => safekeepers.cancel(),
-      rebuild: unsupported('"strata safekeepers rebuild"', 'start two of the three members with their own disks'),
+      rebuild: noRebuild,
     },
     backups: options.backups,
-    databaseImports: { list: () => [], watch: () => () => {}, begin: noImport, receive: noImport, cancel: noImport },
   };
 }
 
-export function unsupported(what: string, next?: string): () => never {
-  return () => {
-    const hint = next === undefined ? '' : `: ${next}`;
-    throw new StrataError('not-implemented', `${what} is not supported in a cluster yet${hint}`);
-  };
+/** Abandoned members that are only cut off could still form a quorum with an old primary. */
+function noRebuild(): never {
+  const next = 'start two of the three members with their own disks, or create a new cluster from a backup';
+  throw new StrataError('not-implemented', `"strata safekeepers rebuild" is not supported in a cluster: ${next}`);
 }
 
 /** Control's own log, one for each node under its name, and each endpoint's on the agent that ran it last. */

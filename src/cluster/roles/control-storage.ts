@@ -28,7 +28,6 @@ import { ClusterPageservers } from '../pageservers/cluster-pageservers.ts';
 import { provideClusterTemplate } from '../pageservers/templates.ts';
 import { ClusterSafekeepers } from '../safekeepers/cluster-safekeepers.ts';
 import type { SafekeeperGroup } from '../safekeepers/safekeeper-group.ts';
-import { unsupported } from './control-admin.ts';
 import type { ClusterKeys } from './control-directory.ts';
 import type { RoleContext } from './role.ts';
 
@@ -105,8 +104,6 @@ export function connectStorage(
       provideClusterTemplate({ pageservers, settings, adminPassword: secrets.adminPassword, progress }, pgVersion),
   });
   cleanup.add(() => storage.close());
-  // The path would be read on the pageserver's host.
-  storage.inspectImport = unsupported('"strata import --pgdata"', 'use "strata import --from"');
   return {
     ...{ storage, table, pageservers, safekeepers, groups },
     backups: serveBackups({ ...parts, pageserver, storage, version }),

@@ -26,6 +26,7 @@ import type { ClusterNode } from '../link/cluster-node.ts';
 import { LinkServer } from '../link/link-server.ts';
 import { type Orders, SAFEKEEPER_COUNT, secondAddress } from '../link/protocol.ts';
 import { AttachmentTable } from '../pageservers/attachment-table.ts';
+import { clusterTools } from '../tools/cluster-tools.ts';
 import { clusterAdmin } from './control-admin.ts';
 import { type ClusterKeys, locateMetadata, openClusterKeys, openMetadata } from './control-directory.ts';
 import { keepLeading, standBy } from './control-leadership.ts';
@@ -75,12 +76,8 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
     const domain = keys.domain ?? LOCAL_DOMAIN;
     const parts = { link, state, identity, issuer, secrets, settings, attachments, certificates, domain, disk, log };
     const config = controlConfig(options, link, keys.domain);
-    const { objectStore } = keys;
-    await serve(
-      options,
-      { ...parts, config, provided, objectStore, dataDirectory: directory.path, logsDir: directory.logsDir },
-      context,
-    );
+    const places = { dataDirectory: directory.path, logsDir: directory.logsDir, objectStore: keys.objectStore };
+    await serve(options, { ...parts, ...places, config, provided }, context);
   })();
   await Promise.race([unlessAborted(serving, context.signal), failed]);
   return { failed };
@@ -103,7 +100,8 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const control = new ControlRole({ state, dataDirectory, storage, agent, sizes, disk, config, log }, cleanup);
   cleanup.add(() => link.close()); // First, because the control role waits for its calls to the agents.
   table.follow((endpointId, timelineId) => control.adopt(endpointId, timelineId));
-  const api = control.createApi(clusterAdmin({ ...parts, ...connected, version }));
+  const tools = clusterTools({ ...parts, ...connected, httpPort: options.httpPort });
+  const api = control.createApi({ ...clusterAdmin({ ...parts, ...connected, version }), ...tools });
   const tls = new TlsServer((names) => certificates.for(withLocalNames(names)));
   await listenForApi(api, { host: options.host, port: options.httpPort }, tls);
 
@@ -124,6 +122,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   provided?.watch(() => doors.renew());
   serveDoors(link, doors);
   cleanup.add(() => link.close()); // The doors and the API wait for such calls too, and a standby waits for them.
+  cleanup.add(() => tools.databaseImports.close()); // A cancelled import needs the link to remove its project.
   control.start();
   log.info({ version }, 'ready');
 }

@@ -10,6 +10,8 @@ import { runPageserver } from '../../pageserver/main.ts';
 import { verifyObjectStore } from '../../platform/storage/object-store.ts';
 import { SAFEKEEPER_COUNT, secondAddress } from '../link/protocol.ts';
 import type { TemplateService } from '../pageservers/templates.ts';
+import { scrubService } from '../tools/scrub-service.ts';
+import { uploadService } from '../tools/upload-service.ts';
 import { type Node, openNode } from './node.ts';
 import type { RoleContext, RunningRole } from './role.ts';
 
@@ -26,6 +28,7 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
     link.store({ objectStore });
   }
   const safekeepers = () => link.safekeeperGroups.flatMap(({ current }) => addressesOf(current));
+  const store = await openObjectStore(objectStore.url, { retry: BRIEF_RETRY });
   const pageserver = await runPageserver({
     dataDir: join(directory.path, 'pageserver'),
     host: options.host,
@@ -35,7 +38,7 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
     cluster: { safekeeperGroupSize: SAFEKEEPER_COUNT },
     identity: link.identity,
     remote: {
-      store: await openObjectStore(objectStore.url, { retry: BRIEF_RETRY }),
+      store,
       generations: generationsOver(link),
       ...(options.cacheBytes === undefined ? {} : { cacheBytes: options.cacheBytes }),
     },
@@ -46,7 +49,12 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
   const follow = (): void => pageserver.setSafekeepers(safekeepers());
   link.on('safekeepers', follow);
   follow(); // They may have changed during the start.
-  const services = { tenants: pageserver.tenants!, templates: templateService(node, context) };
+  const services = {
+    tenants: pageserver.tenants!,
+    templates: templateService(node, context),
+    scrub: scrubService(directory.path, store, link.identity),
+    uploads: uploadService(join(directory.path, 'uploads')),
+  };
   node.offer({ services, metrics: () => pageserver.metrics() });
   context.cleanup.add(async () => {
     await link.connection

@@ -6,7 +6,13 @@ import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { isNeonRoute } from '../../../test/clients/neon-openapi.ts';
 
 /** Their answers are no JSON. */
-const TEXT_ROUTES = new Set(['GET /events', 'GET /logs/:log', 'GET /backup_source/object']);
+const TEXT_ROUTES = new Set([
+  'GET /events',
+  'GET /logs/:log',
+  'GET /backup_source/object',
+  'POST /scrub',
+  'GET /timelines/:timeline/wal',
+]);
 
 /** A request of each route that is ours alone; `Api` compares the answers with our description. A route that is new here belongs here. */
 test('every route is described, by Neon or by us, and answers as it says', async () => {
@@ -73,6 +79,12 @@ test('every route is described, by Neon or by us, and answers as it says', async
   await api.ok(200, 'GET', path);
   await api.ok(200, 'DELETE', path);
   await api.world.control.operations.idle();
+
+  await api.ok(200, 'GET', `/timelines/${timeline}/data?method=getPages&params={}`);
+  await api.ok(200, 'POST', `/timelines/${timeline}/lease`, { holder: 'export', lsn: 1 });
+  await api.ok(201, 'POST', '/uploads');
+  await api.ok(200, 'PATCH', '/uploads/1', { entries: [{ path: 'PG_VERSION', data: 'A'.repeat(6_000_000) }] });
+  await api.ok(200, 'DELETE', '/uploads/1');
 
   const own = await api.describe();
   const split = (route: string) => route.split(' ') as [string, string];

@@ -11,6 +11,7 @@ import type { SafekeeperAdmin } from '../../api/control.ts';
 import { StrataError, errorTable, publicCode, toStrataError } from '../../base/errors.ts';
 import { sendErrorsAsJson } from '../../base/net/http-errors.ts';
 import type { Health } from '../../api/v2/monitoring.ts';
+import type { StorageTools } from '../../api/cluster/storage-tools.ts';
 import type { NodeAdmin } from '../../api/cluster/node-admin.ts';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
 import type { LogSource } from '../../base/disk/log-directory.ts';
@@ -43,6 +44,7 @@ import { registerSchemas } from '../routes/schema-routes.ts';
 import { registerStorage } from '../routes/storage-routes.ts';
 import { registerNodes } from '../admin-routes/node-routes.ts';
 import { registerSafekeepers } from '../admin-routes/safekeeper-routes.ts';
+import { registerTools } from '../admin-routes/tool-routes.ts';
 
 /** It keeps one compiler for the same options. */
 const compiler = AjvCompiler();
@@ -69,6 +71,8 @@ export interface ApiServerOptions {
   readonly logs?: LogSource;
   /** Absent on one machine. */
   readonly nodes?: NodeAdmin;
+  /** Absent on one machine. */
+  readonly tools?: StorageTools;
   /** Without it there is no console. */
   readonly consoleLinks?: ConsoleLinks;
   /** In a cluster: resolves when the proxies and agents know the changes so far. */
@@ -164,6 +168,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       if (consoleLinks !== undefined) {
         serve(api, 'POST /console/links', () => ({ path: consoleLinks.create() }));
       }
+      registerTools(api, options.tools);
       registerNodes(api, control, options.nodes);
       const findings = async (mend: boolean) => [
         ...(options.nodes?.examine() ?? []),

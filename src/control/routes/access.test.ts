@@ -33,6 +33,7 @@ const OTHERS: Readonly<Record<string, string>> = {
   key: '1',
   log: 'platform',
   node: 'agent-1',
+  timeline: 'a'.repeat(32),
 };
 
 /** A request of the route that names these wherever any route takes a name. What a route does not know it ignores. */

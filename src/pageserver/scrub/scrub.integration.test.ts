@@ -107,7 +107,13 @@ for (const [kind, open] of Object.entries(PLACES))
       layerObjectName({ tenantId: TENANT, timelineId: ID, fileName: name, generation });
 
     function scrub(
-      options: { withStore?: boolean; deleteOrphans?: boolean; now?: number; known?: readonly string[] } = {},
+      options: {
+        withStore?: boolean;
+        deleteOrphans?: boolean;
+        now?: number;
+        known?: readonly string[];
+        isFenced?: boolean;
+      } = {},
     ): Promise<StoreScrub> {
       return scrubStore({
         directory: join(directory, 'timelines'),
@@ -116,6 +122,7 @@ for (const [kind, open] of Object.entries(PLACES))
         isWanted: () => true,
         known: new Set(options.known),
         deleteOrphans: options.deleteOrphans ?? false,
+        confirmDeletion: async () => assert(options.isFenced !== true, 'fenced'),
         now: () => options.now ?? Date.now(),
         onProgress: () => {},
       });
@@ -282,6 +289,7 @@ for (const [kind, open] of Object.entries(PLACES))
       assert.deepEqual(found.orphans.map(({ name }) => name).sort(), expected);
       assert.equal(found.orphansDeleted, 0);
       assert.deepEqual(found.findings, []);
+      await assert.rejects(scrub({ withStore: true, deleteOrphans: true, isFenced: true }), /fenced/);
       const deleted = await scrub({ withStore: true, deleteOrphans: true });
       assert.equal(deleted.orphansDeleted, 3);
       const after = await scrub({ withStore: true });

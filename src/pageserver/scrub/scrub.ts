@@ -1,6 +1,6 @@
 /**
  * Scrub: whether everything that the indexes name is there and whole, in a pageserver's folders and in the object store, and what lies in the store that
- * nobody names. Runs beside a working pageserver, in a process of its own: it opens files, and shares no lock and no cache with it.
+ * nobody names. Runs beside a working pageserver: it opens files, and shares no lock and no cache with it.
  *
  * Layers come and go meanwhile. So what seems wrong is looked at again under the newest index before it is said: a layer that the index no longer names is
  * nobody's concern. A layer that is not in the folder is missing only when the store does not have it either.
@@ -50,7 +50,11 @@ export interface ScrubOptions {
   readonly isWanted: (timelineId: string) => boolean;
   /** Timelines that are to be there, whatever the store says: where one has lost its index, its layers are no orphans. */
   readonly known?: ReadonlySet<string>;
+  /** Restricts the scrub to this project's objects, and to the local directories of `known`. */
+  readonly tenantId?: string;
   readonly deleteOrphans: boolean;
+  /** Called between reading an index and deleting its orphans. Rejects if `generation` is no longer the latest. */
+  readonly confirmDeletion?: () => Promise<void>;
   /** Milliseconds since 1970. */
   readonly now: () => number;
   readonly onProgress: (progress: ScrubProgress) => void;
@@ -113,8 +117,8 @@ class Scrub {
   }
 
   async local(): Promise<void> {
-    const { directory, isWanted } = this.#options;
-    for (const timelineId of await namesIn(directory)) {
+    const { directory, isWanted, tenantId, known = [] } = this.#options;
+    for (const timelineId of tenantId === undefined ? await namesIn(directory) : known) {
       if (/^[0-9a-f]{32}$/.test(timelineId) && isWanted(timelineId)) await this.#localTimeline(timelineId);
     }
   }
@@ -122,12 +126,13 @@ class Scrub {
   async remote(store: ObjectStore): Promise<void> {
     const { isWanted, generation } = this.#options;
     const timelines = new Map<string, string>();
+    const folder = this.#options.tenantId === undefined ? '' : `${this.#options.tenantId}/`;
     let highest = 0;
     for (const [prefix, parse] of [
       [INDEXES_PREFIX, parseIndexName],
       [LAYERS_PREFIX, parseLayerName],
     ] as const) {
-      for await (const { name } of listAll(store, prefix)) {
+      for await (const { name } of listAll(store, prefix + folder)) {
         const parsed = parse(name);
         if (parsed === undefined) continue;
         highest = Math.max(highest, parsed.generation);
@@ -340,6 +345,7 @@ class Scrub {
     const isIndex = ({ name }: ListedObject): boolean => name.startsWith(INDEXES_PREFIX);
     for (const some of [orphans.filter((each) => !isIndex(each)), orphans.filter(isIndex)]) {
       if (some.length === 0) continue;
+      await this.#options.confirmDeletion?.();
       await store.deleteMany(some.map(({ name }) => name));
       this.result.orphansDeleted += some.length;
     }

@@ -32,15 +32,12 @@ import { dirname, join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import type { Basebackup, BasebackupRelation } from '../../api/basebackup.ts';
-import type { PlatformFile } from '../../api/control.ts';
-import { PageserverClient } from '../../api/pageserver.ts';
 import { forEachLimited } from '../../base/all-done.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { fsyncDirectory } from '../../base/disk/durable-file.ts';
 import { EVERYTHING, GIT_IGNORE_FILE_NAME } from '../../base/disk/git-ignore.ts';
 import { errorTable, StrataError, toStrataError } from '../../base/errors.ts';
 import { createLog } from '../../base/log.ts';
-import { Issuer } from '../../base/trust/issuer.ts';
 import { countOrigins, DATA_DIRECTORY_FOLDERS } from '../../compute/pgdata/data-directory.ts';
 import {
   isReachableBy,
@@ -59,13 +56,10 @@ import { stampPageChecksum } from '../../postgres/page-checksum.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { BLOCKS_PER_SEGMENT, relationSegmentPath } from '../../postgres/relation.ts';
 import { type PgVersion, toPgVersion } from '../../postgres/version.ts';
-import { readSecrets, runDirectoryOf } from '../host/platform-directory.ts';
+import type { ExportSource } from './export-sources.ts';
 import { releaseSuperuser, vanillaConfiguration } from './vanilla-directory.ts';
 
-export interface BranchExportOptions {
-  /** The platform's. */
-  readonly dataDirectory: string;
-  readonly file: PlatformFile;
+export interface BranchExportOptions extends ExportSource {
   readonly timelineId: string;
   readonly lsn: Lsn;
   /** Empty or not there. */
@@ -105,11 +99,8 @@ export async function exportBranch(options: BranchExportOptions): Promise<Export
   const { path: target, isNew } = openTarget(options.target, user);
   const staging = join(target, UNFINISHED_EXPORT);
   mkdirSync(staging, { mode: 0o700 });
-  const { platformSecret } = readSecrets(options.dataDirectory);
-  const token = await new Issuer({ secret: platformSecret }).token({ scope: 'control' });
-  const pageserver = new PageserverClient({ ...options.file.pageserver, token });
   try {
-    const exported = await exportInto({ ...options, target, staging, user, pageserver });
+    const exported = await exportInto({ ...options, target, staging, user });
     publish(staging, target);
     return { path: target, ...exported };
   } catch (error) {
@@ -117,15 +108,12 @@ export async function exportBranch(options: BranchExportOptions): Promise<Export
     rmSync(staging, { recursive: true, force: true });
     if (isNew && readdirSync(target).length === 0) rmdirSync(target);
     throw error;
-  } finally {
-    await pageserver.close();
   }
 }
 
 interface ExportJob extends BranchExportOptions {
   readonly staging: string;
   readonly user: UnixUser | undefined;
-  readonly pageserver: PageserverClient;
 }
 
 async function exportInto(job: ExportJob): Promise<Omit<ExportedDirectory, 'path'>> {
@@ -164,8 +152,8 @@ async function exportInto(job: ExportJob): Promise<Omit<ExportedDirectory, 'path
       max_prepared_transactions: String(Math.max(PREPARED_TRANSACTIONS_MIN, prepared)),
       unix_socket_directories: '',
     };
-    const { shim, sharedMemoryDir } = job.file;
-    const env = { LD_PRELOAD: shim };
+    const { shim, sharedMemoryDir } = job.file ?? {};
+    const env: Record<string, string> = shim === undefined ? {} : { LD_PRELOAD: shim };
     const session = { installation, dataDir: staging, user, settings, env, sharedMemoryDir, signal };
     const disabledSubscriptions = await releaseSuperuser(session, superuser);
     fsyncFolders(staging);
@@ -336,13 +324,9 @@ function assertSpace(directory: string, bytes: number): void {
 
 /** The very binaries that the branch's computes run on; this machine's user may not have fetched them yet. */
 async function installationFor(job: ExportJob, pgVersion: PgVersion): Promise<PostgresInstallation> {
-  const known = job.file.installations.find((each) => each.pgVersion === pgVersion && existsSync(each.binDir));
+  const known = job.file?.installations.find((each) => each.pgVersion === pgVersion && existsSync(each.binDir));
   const found = known ?? (await provideInstallation({ pgVersion }, () => {}, job.signal));
-  return reachableInstallation(
-    { ...found, pgVersion, tlsClients: 'none' },
-    job.user,
-    runDirectoryOf(job.dataDirectory),
-  );
+  return reachableInstallation({ ...found, pgVersion, tlsClients: 'none' }, job.user, job.runDir);
 }
 
 /** Who runs the exported Postgres; root may become that user anyway. */

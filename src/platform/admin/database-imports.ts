@@ -25,6 +25,8 @@ import { withoutPgVariables } from '../../postgres/pg-variables.ts';
 export interface DatabaseImportsOptions {
   /** The platform's. */
   readonly dataDirectory: string;
+  /** In a cluster: the variables by which the command reaches the API. */
+  readonly apiEnvironment?: () => NodeJS.ProcessEnv;
   readonly log: Logger;
 }
 
@@ -159,16 +161,16 @@ export class DatabaseImports implements DatabaseImportAdmin {
   }
 
   #start(started: Import, from: string, input: string): void {
-    const { dataDirectory, log } = this.#options;
+    const { dataDirectory, apiEnvironment, log } = this.#options;
+    const platform = apiEnvironment === undefined ? ['--data-dir', dataDirectory] : [];
     const { name } = started.status;
     const [, script = ''] = process.argv;
     const command = ['import', '--from', from, ...whereTo(name, started.target)];
     // What the platform's own user may open elsewhere is not for who asks here: neither PGPASSWORD nor ~/.pgpass is taken.
-    const child = spawn(
-      process.execPath,
-      [...process.execArgv, script, ...command, '--data-dir', dataDirectory, '--output', 'json'],
-      { cwd: started.folder, env: { ...withoutPgVariables(process.env), HOME: started.folder } },
-    );
+    const child = spawn(process.execPath, [...process.execArgv, script, ...command, ...platform, '--output', 'json'], {
+      cwd: started.folder,
+      env: { ...withoutPgVariables(process.env), ...apiEnvironment?.(), HOME: started.folder },
+    });
     child.stdin.on('error', () => {}); // It has ended, and says why.
     child.stdin.end(input);
     started.child = child;

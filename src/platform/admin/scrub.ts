@@ -11,6 +11,7 @@ import { join } from 'node:path';
 import type { PlatformFile } from '../../api/control.ts';
 import { PageserverClient } from '../../api/pageserver.ts';
 import { readRebuiltLogs } from '../../api/files/rebuilt-logs.ts';
+import type { SafekeeperEndpoint } from '../../api/safekeeper.ts';
 import type {
   BranchReplay,
   FileDifference,
@@ -24,79 +25,98 @@ import { formatBytes, formatCount } from '../../base/format.ts';
 import { createLog } from '../../base/log.ts';
 import { Issuer } from '../../base/trust/issuer.ts';
 import { LsnLease } from '../../compute/pgdata/lsn-lease.ts';
-import type { ObjectStore } from '../../object-store/object-store.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
 import { LayerDamagedError } from '../../pageserver/layers/block.ts';
-import { scrubStore } from '../../pageserver/scrub/scrub.ts';
+import { type ScrubOptions, scrubStore } from '../../pageserver/scrub/scrub.ts';
 import { FilesReplay } from '../../pageserver/scrub/scrub-files.ts';
 import { StoredPages } from '../../pageserver/scrub/scrub-pages.ts';
 import { randomFrom, type ReplayedPage, replayPages } from '../../pageserver/scrub/scrub-replay.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { RelationForkKey } from '../../postgres/relation.ts';
-import { openBranchWal } from '../storage/branch-wal.ts';
+import { openTimelineWal } from '../storage/branch-wal.ts';
 import { readSecrets } from '../host/platform-directory.ts';
-import { restoreWal, scrubWal, type WalScrub, type WalScrubOptions } from './scrub-wal.ts';
+import { restoreWal, scrubWal, type WalScrubOptions } from './scrub-wal.ts';
+import { joinReports } from './scrub-reports.ts';
 
 export interface PlatformScrubOptions extends ScrubRequest {
   readonly dataDirectory: string;
   readonly file: PlatformFile;
 }
 
+export interface PageserverScrub extends ScrubRequest, Omit<ScrubOptions, keyof ScrubRequest | 'isWanted' | 'now'> {
+  readonly pageserver: PageserverClient;
+  readonly safekeepersOf: (timelineId: string) => Promise<readonly SafekeeperEndpoint[]>;
+}
+
 export async function scrubPlatform(options: PlatformScrubOptions): Promise<ScrubReport> {
-  const { dataDirectory, file, timelineIds, branches, sample, seed, deleteOrphans, onProgress, signal } = options;
+  const { dataDirectory, file, branches } = options;
   beGentle();
   const { platformSecret } = readSecrets(dataDirectory);
   const token = await new Issuer({ secret: platformSecret }).token({ scope: 'control' });
   const pageserver = new PageserverClient({ ...file.pageserver, token });
   const scratchDirectory = mkdtempSync(join(tmpdir(), 'strata-scrub-'));
   try {
-    // What is only in memory yet cannot be looked at.
-    if (sample > 0) for (const { timelineId } of branches) await flush(pageserver, timelineId);
     const status = await pageserver.objectStoreStatus();
     const store = file.objectStore === undefined ? undefined : await openObjectStore(file.objectStore);
-    const wanted = timelineIds === undefined ? undefined : new Set(timelineIds);
-    const directory = join(dataDirectory, 'pageserver', 'timelines');
-    const known = new Set([...branches, ...(await pageserver.listTimelines())].map(({ timelineId }) => timelineId));
-    const stored = await scrubStore({
-      directory,
+    const safekeepers = file.safekeepers.map((address) => ({ address, token }));
+    const rebuilt = new Set(readRebuiltLogs(dataDirectory).map(({ timelineId }) => timelineId));
+    const wal =
+      store === undefined ? {} : await scrubOffloadedWal(options, pageserver, { store, safekeepers, rebuilt });
+    const layers = await scrubPageserver({
+      ...options,
+      pageserver,
+      safekeepersOf: async () => safekeepers,
+      directory: join(dataDirectory, 'pageserver', 'timelines'),
       ...(store === undefined ? {} : { store }),
       ...(status === undefined ? {} : { generation: { generation: status.generation, since: status.since } }),
       scratchDirectory,
-      isWanted: (timelineId) => wanted === undefined || wanted.has(timelineId),
-      known,
-      deleteOrphans,
-      now: Date.now,
-      onProgress: ({ where, layers, bytes }) =>
-        onProgress(`${where === 'local' ? 'layers' : 'objects'}: ${layers} checked, ${formatBytes(bytes)}`),
-      signal,
+      known: new Set([...branches, ...(await pageserver.listTimelines())].map(({ timelineId }) => timelineId)),
     });
-    const wal =
-      store === undefined ? undefined : await scrubWalOf(options, store, token, await startLsnsOf(pageserver));
-    const findings: Finding[] = [...stored.findings, ...(wal?.scrub.findings ?? [])];
-    const repaired: Finding[] = [];
-    if (options.repair) {
-      repaired.push(...(await repair(pageserver, stored.findings)));
-      if (wal !== undefined) repaired.push(...(await restoreWal(wal.options, wal.scrub.findings)));
-    }
-    const replays: BranchReplay[] = [];
-    const differences: PageDifference[] = [];
-    const fileDifferences: FileDifference[] = [];
-    if (sample > 0) {
-      for (const [number, branch] of branches.entries()) {
-        signal.throwIfAborted();
-        const replay = await compareBranch({ ...options, pageserver, directory, branch, seed: seed + number });
-        replays.push(replay.replay);
-        differences.push(...replay.differences);
-        fileDifferences.push(...replay.fileDifferences);
-      }
-    }
-    const { objects, bytes } = wal?.scrub ?? { objects: 0, bytes: 0 };
-    const looked = { ...stored, findings, wal: { objects, bytes } };
-    return { ...looked, seed, objectStore: store?.description, replays, differences, fileDifferences, repaired };
+    return joinReports(layers, [layers, wal]);
   } finally {
     rmSync(scratchDirectory, { recursive: true, force: true });
     await pageserver.close();
   }
+}
+
+/** Checks layers and pages. It must run on the pageserver's host. */
+export async function scrubPageserver(job: PageserverScrub): Promise<ScrubReport> {
+  const { pageserver, seed, onProgress, signal } = job;
+  const sampled = job.sample > 0 ? job.branches : [];
+  // Scrub cannot read what is only in memory.
+  for (const { timelineId } of sampled) await flush(pageserver, timelineId);
+  const stored = await scrubStore({
+    ...job,
+    isWanted: filterOf(job),
+    now: Date.now,
+    onProgress: ({ where, layers, bytes }) =>
+      onProgress(`${where === 'local' ? 'layers' : 'objects'}: ${layers} checked, ${formatBytes(bytes)}`),
+  });
+  const parts: Partial<ScrubReport>[] = [stored];
+  if (job.repair) parts.push({ repaired: await repair(pageserver, stored.findings) });
+  for (const [number, branch] of sampled.entries()) {
+    signal.throwIfAborted();
+    const { replay, ...differences } = await compareBranch({ ...job, branch, seed: seed + number });
+    parts.push({ replays: [replay], ...differences });
+  }
+  return joinReports({ seed, objectStore: job.store?.description }, parts);
+}
+
+export async function scrubOffloadedWal(
+  request: ScrubRequest,
+  pageserver: PageserverClient,
+  storage: Pick<WalScrubOptions, 'store' | 'safekeepers' | 'rebuilt'>,
+): Promise<Partial<ScrubReport>> {
+  const { onProgress, signal } = request;
+  const options: WalScrubOptions = {
+    ...storage,
+    isWanted: filterOf(request),
+    startLsns: await startLsnsOf(pageserver),
+    onProgress: (objects, bytes) => onProgress(`WAL: ${formatCount(objects, 'object')} checked, ${formatBytes(bytes)}`),
+    signal,
+  };
+  const { findings, ...wal } = await scrubWal(options);
+  return { wal, findings, repaired: request.repair ? await restoreWal(options, findings) : [] };
 }
 
 /** Where the logs of all timelines begin. */
@@ -105,23 +125,9 @@ async function startLsnsOf(pageserver: PageserverClient): Promise<Map<string, Ls
   return new Map(timelines.flatMap((each) => (each.kind === 'loaded' ? [[each.timelineId, each.startLsn]] : [])));
 }
 
-async function scrubWalOf(
-  { dataDirectory, file, timelineIds, onProgress, signal }: PlatformScrubOptions,
-  store: ObjectStore,
-  token: string,
-  startLsns: ReadonlyMap<string, Lsn>,
-): Promise<{ readonly options: WalScrubOptions; readonly scrub: WalScrub }> {
-  const wanted = timelineIds === undefined ? undefined : new Set(timelineIds);
-  const options: WalScrubOptions = {
-    store,
-    safekeepers: file.safekeepers.map((address) => ({ address, token })),
-    isWanted: (timelineId) => wanted === undefined || wanted.has(timelineId),
-    startLsns,
-    rebuilt: new Set(readRebuiltLogs(dataDirectory).map(({ timelineId }) => timelineId)),
-    onProgress: (objects, bytes) => onProgress(`WAL: ${formatCount(objects, 'object')} checked, ${formatBytes(bytes)}`),
-    signal,
-  };
-  return { options, scrub: await scrubWal(options) };
+function filterOf({ timelineIds }: ScrubRequest): (timelineId: string) => boolean {
+  const wanted = new Set(timelineIds);
+  return (timelineId) => timelineIds === undefined || wanted.has(timelineId);
 }
 
 async function flush(pageserver: PageserverClient, timelineId: string): Promise<void> {
@@ -175,9 +181,7 @@ async function repairFiles(pageserver: PageserverClient, findings: readonly Find
   return repaired;
 }
 
-interface ComparisonJob extends PlatformScrubOptions {
-  readonly pageserver: PageserverClient;
-  readonly directory: string;
+interface ComparisonJob extends PageserverScrub {
   readonly branch: { readonly name: string; readonly timelineId: string };
 }
 
@@ -253,9 +257,13 @@ async function compareWindow(
   fromLsn: Lsn,
   diskLsn: Lsn,
 ): Promise<Omit<Comparison, 'replay'> & { readonly replay: Omit<BranchReplay, 'branch' | 'timelineId' | 'walBytes'> }> {
-  const { pageserver, branch, dataDirectory, file, sample, seed, walBytes, onProgress, signal } = job;
+  const { pageserver, branch, sample, seed, walBytes, onProgress, signal } = job;
   const { timelineId } = branch;
-  const source = await openBranchWal({ dataDirectory, file, timelineId, startLsn: fromLsn });
+  const source = await openTimelineWal(
+    { pageserver, safekeepers: await job.safekeepersOf(timelineId) },
+    timelineId,
+    fromLsn,
+  );
   const toLsn = Math.min(diskLsn, fromLsn + walBytes, source.endLsn);
   const read = async (fork: RelationForkKey, blk: number, lsn: Lsn): Promise<Buffer> =>
     (await pages.read(fork, blk, lsn)) ?? (await pageserver.getPages(timelineId, fork, blk, 1, lsn));

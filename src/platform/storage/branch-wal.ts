@@ -35,6 +35,11 @@ export interface BranchWalOptions {
   readonly startLsn?: Lsn | undefined;
 }
 
+export interface WalReaders {
+  readonly pageserver: PageserverClient;
+  readonly safekeepers: readonly SafekeeperEndpoint[];
+}
+
 /** WAL of one timeline, `[fromLsn, toLsn)`. */
 interface Range {
   readonly tenantId: string;
@@ -51,24 +56,31 @@ export async function openBranchWal(options: BranchWalOptions): Promise<WalSourc
   const endpoints = file.safekeepers.map((address) => ({ address, token }));
   const pageserver = new PageserverClient({ ...file.pageserver, token });
   try {
-    const status = await pageserver.timelineStatus(timelineId);
-    const newest = await newestCommit(endpoints, status.tenantId, timelineId);
-    const endLsn = newest?.commitLsn ?? status.startLsn;
-    if (options.startLsn !== undefined) await rangesOf(pageserver, status, options.startLsn, endLsn); // says where WAL begins
-    const startLsn =
-      options.startLsn === undefined
-        ? status.startLsn
-        : await recordBoundary(pageserver, timelineId, options.startLsn, status);
-    const ranges = await rangesOf(pageserver, status, startLsn, endLsn);
-    return {
-      version: toPgVersion(status.pgVersion),
-      startLsn,
-      endLsn,
-      chunks: readRanges(endpoints, ranges),
-    };
+    return await openTimelineWal({ pageserver, safekeepers: endpoints }, timelineId, options.startLsn);
   } finally {
     await pageserver.close();
   }
+}
+
+/** As `openBranchWal`, with the caller's connections. */
+export async function openTimelineWal(
+  { pageserver, safekeepers: endpoints }: WalReaders,
+  timelineId: string,
+  fromLsn: Lsn | undefined,
+): Promise<WalSource> {
+  const status = await pageserver.timelineStatus(timelineId);
+  const newest = await newestCommit(endpoints, status.tenantId, timelineId);
+  const endLsn = newest?.commitLsn ?? status.startLsn;
+  if (fromLsn !== undefined) await rangesOf(pageserver, status, fromLsn, endLsn); // says where WAL begins
+  const startLsn =
+    fromLsn === undefined ? status.startLsn : await recordBoundary(pageserver, timelineId, fromLsn, status);
+  const ranges = await rangesOf(pageserver, status, startLsn, endLsn);
+  return {
+    version: toPgVersion(status.pgVersion),
+    startLsn,
+    endLsn,
+    chunks: readRanges(endpoints, ranges),
+  };
 }
 
 /** How readers that are not ours get the WAL of a branch: with a token for it alone. */

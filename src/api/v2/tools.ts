@@ -1,0 +1,72 @@
+/**
+ * What the CLI's tools use instead of a data directory, in a cluster. These routes are not a stable interface.
+ *
+ * All need a full key for the whole platform. Pages and WAL contain the password hash of Strata's own role, which is
+ * the same in every project.
+ */
+import type { Static } from 'typebox';
+import { enumOf, exactObject, list, object, record } from './json-schema.ts';
+import type { RouteTable } from './route.ts';
+import { anyObject, count, flag, lsn, text, timelineId } from './values.ts';
+
+/** The pageserver's result, and its attachment in base64. */
+const storageReply = record({ result: anyObject }, { attachment: text });
+export type StorageReply = Static<typeof storageReply>;
+
+/** A directory, or with `data` (base64) a part of a file. */
+const uploadEntry = exactObject({ path: text, offset: count, data: text }, ['path']);
+export type UploadEntry = Static<typeof uploadEntry>;
+
+/** `data_directory` is for `POST /projects/import`. */
+const upload = record({ id: text, data_directory: text });
+export type Upload = Static<typeof upload>;
+
+/** Each line is a JSON object. A failure after the first line is a last line with the field `error`. */
+const jsonLines = { contentType: 'application/x-ndjson', response: text };
+
+export const toolRoutes = {
+  'POST /scrub': {
+    summary: 'Check the storage of a cluster, for "strata scrub"',
+    body: exactObject(
+      {
+        timeline_ids: list(timelineId),
+        branches: list(exactObject({ name: text, timeline_id: timelineId }, ['name', 'timeline_id'])),
+        sample: count,
+        seed: count,
+        wal_bytes: count,
+        delete_orphans: flag,
+        repair: flag,
+      },
+      ['branches', 'sample', 'seed', 'wal_bytes', 'delete_orphans', 'repair'],
+    ),
+    ...jsonLines,
+  },
+  'GET /timelines/:timeline/wal': {
+    summary: 'Read the WAL of a timeline in a cluster, for "strata wal dump"',
+    access: { scope: 'all' },
+    query: object({ start_lsn: lsn }),
+    ...jsonLines,
+  },
+  'GET /timelines/:timeline/data': {
+    summary: 'Read files or pages of a timeline in a cluster, for "strata export"',
+    access: { scope: 'all' },
+    query: object({ method: enumOf('basebackup', 'getPages'), params: text }, ['method', 'params']),
+    response: storageReply,
+  },
+  'POST /timelines/:timeline/lease': {
+    summary: 'Take or release a lease on an LSN in a cluster, for "strata export"',
+    body: exactObject({ holder: text, lsn: count }, ['holder']),
+    response: storageReply,
+  },
+  'POST /uploads': {
+    summary: 'Begin to upload a data directory to a cluster, for "strata import --pgdata"',
+    status: 201,
+    response: upload,
+  },
+  'PATCH /uploads/:id': {
+    summary: 'Add files to an upload',
+    body: exactObject({ entries: list(uploadEntry) }, ['entries']),
+    response: anyObject,
+  },
+  'DELETE /uploads/:id': { summary: 'Discard an upload that is not being imported', response: anyObject },
+} satisfies RouteTable;

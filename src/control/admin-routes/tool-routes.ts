@@ -1,0 +1,112 @@
+/** The routes through which the CLI's tools reach the storage of a cluster. */
+import { once } from 'node:events';
+import { PassThrough } from 'node:stream';
+import type { FastifyInstance, FastifyReply } from 'fastify';
+import type { StorageTools } from '../../api/cluster/storage-tools.ts';
+import { publicCode, StrataError, toStrataError } from '../../base/errors.ts';
+import { parseLsn } from '../../postgres/lsn.ts';
+import { serve } from '../routes/serve.ts';
+
+const BODY_LIMIT_BYTES = 16 * 1024 * 1024;
+/** Progress is repeated even if it has not changed, so that no load balancer closes the connection. */
+const PROGRESS_MS = 1_000;
+
+/** `tools` is undefined on one machine. */
+export function registerTools(api: FastifyInstance, tools: StorageTools | undefined): void {
+  const cluster = (): StorageTools => {
+    if (tools !== undefined) return tools;
+    throw new StrataError(
+      'bad-request',
+      'this platform is not a cluster: run the command on its machine, with --data-dir',
+    );
+  };
+  api.register(async (scope) => {
+    scope.addHook('onRoute', (route) => void (route.bodyLimit = BODY_LIMIT_BYTES));
+    registerScrub(scope, cluster);
+    registerReads(scope, cluster);
+    serve(scope, 'POST /uploads', () => cluster().uploads.begin());
+    serve(scope, 'PATCH /uploads/:id', ({ params, body }) =>
+      cluster()
+        .uploads.write(params.id, body.entries)
+        .then(() => ({})),
+    );
+    serve(scope, 'DELETE /uploads/:id', ({ params }) =>
+      cluster()
+        .uploads.discard(params.id)
+        .then(() => ({})),
+    );
+  });
+}
+
+function registerScrub(api: FastifyInstance, cluster: () => StorageTools): void {
+  serve(api, 'POST /scrub', ({ body }, reply) => {
+    const tools = cluster();
+    return sendLines(reply, async (send, signal) => {
+      let progress = 'waiting for the pageservers';
+      const timer = setInterval(() => void send({ progress }).catch(() => {}), PROGRESS_MS);
+      const scrubbed = tools.scrub({
+        timelineIds: body.timeline_ids,
+        branches: body.branches.map(({ name, timeline_id: timelineId }) => ({ name, timelineId })),
+        sample: body.sample,
+        seed: body.seed,
+        walBytes: body.wal_bytes,
+        deleteOrphans: body.delete_orphans,
+        repair: body.repair,
+        onProgress: (text) => void (progress = text),
+        signal,
+      });
+      await send({ report: await scrubbed.finally(() => clearInterval(timer)) });
+    });
+  });
+}
+
+function registerReads(api: FastifyInstance, cluster: () => StorageTools): void {
+  serve(api, 'GET /timelines/:timeline/wal', async ({ params, query: { start_lsn: start } }, reply) => {
+    const { chunks, ...range } = await cluster().openWal(
+      params.timeline,
+      start === undefined ? start : parseLsn(start),
+    );
+    return sendLines(reply, async (send) => {
+      await send(range);
+      for await (const { lsn, bytes } of chunks) await send({ lsn, data: bytes.toString('base64') });
+    });
+  });
+  serve(api, 'GET /timelines/:timeline/data', ({ params, query }, reply) => {
+    reply.header('cache-control', 'no-store');
+    return cluster().callPageserver(params.timeline, query.method, parseParams(query.params));
+  });
+  serve(api, 'POST /timelines/:timeline/lease', ({ params, body }) =>
+    cluster().callPageserver(params.timeline, body.lsn === undefined ? 'releaseLsn' : 'leaseLsn', body),
+  );
+}
+
+function parseParams(text: string): object {
+  try {
+    return JSON.parse(text) as object;
+  } catch {
+    throw new StrataError('bad-request', 'params is not valid JSON: send a JSON object');
+  }
+}
+
+/** The signal aborts when the client disconnects. */
+function sendLines(
+  reply: FastifyReply,
+  work: (send: (value: object) => Promise<void>, signal: AbortSignal) => Promise<void>,
+): FastifyReply {
+  const lines = new PassThrough();
+  const closed = new AbortController();
+  const { signal } = closed;
+  lines.once('close', () => closed.abort());
+  const send = async (value: object): Promise<void> => {
+    signal.throwIfAborted();
+    if (!lines.write(`${JSON.stringify(value)}\n`)) await once(lines, 'drain', { signal });
+  };
+  work(send, signal).then(
+    () => lines.end(),
+    (error: unknown) => {
+      const { code, message } = toStrataError(error);
+      lines.end(`${JSON.stringify({ error: { code: publicCode(code), message } })}\n`);
+    },
+  );
+  return reply.type('application/x-ndjson').header('cache-control', 'no-store').send(lines);
+}
