@@ -154,7 +154,11 @@ async function runStrata(data: OrderEntry, shapes: readonly Shape[]): Promise<Re
       },
       remove: ({ id }) => call('DELETE', `${project}/branches/${id}?hard_delete=true`),
     };
-    await system.remove(await system.create(system.root)); // Waits until storage has the data.
+    const isIngested = async (): Promise<boolean> => {
+      const { wal } = await platform.cliJson<{ wal: { not_in_pages_size: number }[] }>(['status']);
+      return wal.every((lag) => lag.not_in_pages_size === 0);
+    };
+    await waitUntil(isIngested, 'the pageserver has the data', CLEANUP_TIMEOUT_MS);
     const results: Result[] = [];
     for (const shape of shapes) {
       const server = { pid: platform.pid, directory: platform.dataDir };
