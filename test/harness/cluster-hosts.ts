@@ -20,7 +20,7 @@ export interface TestHost {
   /** Packets to and from the host disappear. Only with namespaces. */
   setCut(isCut: boolean): void;
   /** Its packets to other hosts disappear, but not those to the test's own servers. Only with namespaces. */
-  muteTowardsHosts(): void;
+  muteTowardsHosts(isMuted?: boolean): void;
 }
 
 export class TestHosts {
@@ -76,7 +76,8 @@ export class TestHosts {
     return {
       ...{ address, dataDir, realDataDir: join(dataDir, name) },
       prefix: ['ip', 'netns', 'exec', namespace, ...cover],
-      muteTowardsHosts: () => ip(`-n ${namespace} route add blackhole ${this.#network}.0/25`),
+      muteTowardsHosts: (isMuted = true) =>
+        ip(`-n ${namespace} route ${isMuted ? 'add' : 'delete'} blackhole ${this.#network}.0/25`),
       setCut: (isCut) => ip(`link set ${cable} ${isCut ? 'nomaster' : `master ${this.#bridge}`}`),
     };
   }

@@ -178,6 +178,18 @@ export class TestCluster {
     this.processes.get(name)!.child.kill(signal);
   }
 
+  signalObjectStore(signal: NodeJS.Signals): void {
+    this.#minio!.signal(signal);
+  }
+
+  crashMetadata(): Promise<void> {
+    return this.#metadata.stop('immediate');
+  }
+
+  startMetadata(): Promise<void> {
+    return this.#metadata.start({ listen_addresses: this.hosts.outside, port: String(this.#metadataPort) });
+  }
+
   /** Rejects unless the status is below 300. */
   async api<T>(method: string, path: string, body?: unknown, key = this.apiKey): Promise<T> {
     return JSON.parse(await this.http(method, `/api/v2${path}`, body, key)) as T;
@@ -209,6 +221,10 @@ export class TestCluster {
 
   /** On all hosts. */
   postmasterCount(endpointId: string): number {
+    return this.postmasters(endpointId).length;
+  }
+
+  postmasters(endpointId: string): number[] {
     const commandOf = (pid: string): string => {
       try {
         return readFileSync(`/proc/${pid}/cmdline`, 'utf8');
@@ -216,8 +232,9 @@ export class TestCluster {
         return ''; // It is no process, or has just ended.
       }
     };
-    return readdirSync('/proc').filter((pid) => new RegExp(`postgres\0-D\0.*/${endpointId}/`).test(commandOf(pid)))
-      .length;
+    return readdirSync('/proc')
+      .filter((pid) => new RegExp(`postgres\0-D\0.*/${endpointId}/`).test(commandOf(pid)))
+      .map(Number);
   }
 
   cli(args: readonly string[]): Promise<CommandResult> {
@@ -302,7 +319,7 @@ export class TestCluster {
     this.#metadataPort = await freePort();
     await this.#metadata.initdb();
     this.#metadata.write('pg_hba.conf', 'local all all trust\nhost all all samenet trust\n');
-    await this.#metadata.start({ listen_addresses: outside, port: String(this.#metadataPort) });
+    await this.startMetadata();
     for (const name of CONTROL_PLANES) this.#httpPorts.set(name, await freePort());
     this.#env = {
       ...this.objectStoreCredentials,

@@ -27,6 +27,7 @@ export interface S3Server {
 
 export interface MinioServer extends S3Server {
   readonly credentials: S3Credentials;
+  signal(signal: NodeJS.Signals): void;
 }
 
 const BUCKET = 'strata';
@@ -52,6 +53,7 @@ export async function startMinio(host = '127.0.0.1'): Promise<MinioServer> {
     bucket: BUCKET,
     credentials,
     abilities: { checksums: 'crc32', supportsIfAbsent: true },
+    signal: (signal) => void child.kill(signal),
     stop: async () => {
       await stopChild(child);
       rmSync(directory, { recursive: true, force: true });

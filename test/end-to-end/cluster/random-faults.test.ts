@@ -1,0 +1,202 @@
+/**
+ * Random faults under the checker of acknowledged commits. Two writers would give one version of its register twice.
+ * STRATA_TEST_RUNS is the number of rounds. STRATA_TEST_SEED repeats the choice of faults, but not their timing.
+ */
+import assert from 'node:assert/strict';
+import { randomInt } from 'node:crypto';
+import { test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { Client } from 'pg';
+import type { BranchCreated } from '../../../src/api/v2/branches.ts';
+import { within } from '../../../src/base/time-limit.ts';
+import { noMinio } from '../../clients/programs.ts';
+import { rounds } from '../../extent.ts';
+import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
+import { TestCluster } from '../../harness/cluster.ts';
+import { hasNamespaces } from '../../harness/cluster-hosts.ts';
+import { type Fault, randomFault, SAFEKEEPERS } from './faults.ts';
+
+const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
+const PATIENCE_MS = 90_000;
+const PROXIES = ['proxy-1', 'proxy-2'];
+/** The other faults end within a second or two, before the cluster has reacted. */
+const LASTING_SHARE = 0.4;
+/** Longer than it takes to declare a node down. */
+const OUTAGE_MS = 7000;
+const AMCHECK = `SELECT count(bt_index_check(indexrelid, true)), count(damage.msg)
+  FROM pg_index LEFT JOIN LATERAL verify_heapam(indrelid, check_toast => true) AS damage ON true
+  WHERE indrelid IN ('lists'::regclass, 'bank'::regclass)`;
+
+/** Repeats `work` until it returns something. */
+async function eventually<T>(what: string, work: () => Promise<T | false | undefined>): Promise<T> {
+  let cause: unknown;
+  for (const deadline = Date.now() + PATIENCE_MS; Date.now() < deadline; await sleep(100)) {
+    const result = await work().catch((error: unknown) => void (cause = error));
+    if (result !== undefined && result !== false) return result;
+  }
+  throw new Error(`timed out waiting until ${what}`, { cause });
+}
+
+class Run {
+  readonly history = new History();
+  readonly #cluster: TestCluster;
+  readonly #random = generator(SEED);
+  readonly #main: string;
+  readonly #project: string;
+  readonly #endpointId: string;
+  /** The proxy that the current fault leaves alone. */
+  #proxy = 'proxy-1';
+
+  constructor(cluster: TestCluster, main: string, projectId: string) {
+    this.#cluster = cluster;
+    this.#main = main;
+    this.#project = `/projects/${projectId}`;
+    this.#endpointId = /ep-[a-z0-9-]+/.exec(main)![0];
+  }
+
+  connect(uri = this.#main, proxy = this.#proxy): Promise<Client> {
+    const hostname = this.#cluster.hosts.get(proxy).address;
+    return this.#cluster.connect(Object.assign(new URL(uri), { hostname }).href, 15_000);
+  }
+
+  /** Writers at full speed would starve the eleven hosts of one machine. */
+  async connectWriter(): Promise<Client> {
+    const client = await this.connect(this.#main, PROXIES[randomInt(2)]);
+    const query = client.query.bind(client) as (...args: unknown[]) => Promise<unknown>;
+    return Object.assign(client, { query: (...args: unknown[]) => sleep(randomInt(80)).then(() => query(...args)) });
+  }
+
+  async round(number: number): Promise<string> {
+    const fault = await this.#choose();
+    const isLasting = this.#random() < LASTING_SHARE && fault.leaves !== 'nothing';
+    const when = `round ${number} of seed ${SEED} (${fault.name})`;
+    const startMs = performance.now();
+    let outcome = 'briefly';
+    try {
+      await fault.begin();
+      await sleep(this.#random() * (isLasting ? 0 : 1500));
+      if (isLasting && fault.leaves === 'commits') await sleep(OUTAGE_MS);
+      if (isLasting) await this.#commit(when);
+      if (isLasting) outcome = `next commit after ${Math.round(performance.now() - startMs)} ms`;
+      if (isLasting && fault.leaves === 'all') await this.checkNewBranch(when);
+    } finally {
+      await fault.end?.();
+    }
+    await this.heal(when);
+    await this.#check(this.#main, this.history.snapshot(), when);
+    return `${when}: ${outcome}; ${Math.round(performance.now() - startMs)} ms in all`;
+  }
+
+  /** Restarts what has exited, as systemd would, until the cluster is whole. */
+  async heal(when: string): Promise<void> {
+    const cluster = this.#cluster;
+    await eventually(`the cluster is whole after ${when}`, async () => {
+      for (const [name, { isRunning }] of cluster.processes) if (!isRunning) await cluster.launch(name);
+      if (![...cluster.processes.values()].every(({ output }) => /^ready$|standing by/m.test(output))) return false;
+      const nodes = await this.#askLeader(() => cluster.nodes());
+      const isWhole = nodes.length === 9 && nodes.every((node) => node.state === 'up' && node.is_spare !== true);
+      return isWhole && cluster.postmasterCount(this.#endpointId) === 1;
+    });
+    await this.#commit(when);
+  }
+
+  /** Its pages come from the pageserver, and not from the cache of the primary. */
+  async checkNewBranch(when: string): Promise<void> {
+    const seen = this.history.snapshot();
+    const path = `${this.#project}/branches`;
+    const body = { branch: {}, endpoints: [{ type: 'read_write' }] };
+    const { branch, connection_uris: uris } = await eventually(`a branch is created in ${when}`, () =>
+      this.#askLeader(() => this.#cluster.api<BranchCreated>('POST', path, body), 20_000),
+    );
+    await this.#check(uris![0]!.connection_uri, seen, `${when}, on a new branch`);
+    this.#cluster.api('DELETE', `${path}/${branch.id}`).catch(() => {}); // It may wait for the end of the fault.
+  }
+
+  async #choose(): Promise<Fault> {
+    const cluster = this.#cluster;
+    const pick = <T>(items: readonly T[]): T => items[Math.floor(this.#random() * items.length)]!;
+    const nodes = await eventually('control answers', () => this.#askLeader(() => cluster.nodes()));
+    const pageserver = nodes.find((node) => node.project_ids?.length === 1)!.name;
+    const agent = nodes.find((node) => node.endpoint_ids?.includes(this.#endpointId))?.name ?? 'agent-1';
+    this.#proxy = pick(PROXIES);
+    const active = [
+      cluster.leader,
+      pageserver,
+      agent,
+      pick(SAFEKEEPERS),
+      PROXIES.find((each) => each !== this.#proxy)!,
+    ];
+    const to = pageserver === 'pageserver-1' ? 'pageserver-2' : 'pageserver-1';
+    const moveProject = () => cluster.api('POST', `${this.#project}/move`, { pageserver: to });
+    return randomFault({ cluster, pick, active, endpointId: this.#endpointId, moveProject });
+  }
+
+  /** After a failure, the next request goes to the other control plane. */
+  async #askLeader<T>(ask: () => Promise<T>, timeoutMs = 2000): Promise<T> {
+    const cluster = this.#cluster;
+    try {
+      if (timeoutMs > 2000) await within(2000, cluster.nodes());
+      return await within(timeoutMs, ask());
+    } catch (error) {
+      cluster.leader = cluster.leader === 'control' ? 'control-2' : 'control';
+      throw error;
+    }
+  }
+
+  async #commit(when: string): Promise<void> {
+    await eventually(`a commit succeeds in ${when}`, async () => {
+      const client = await this.connect();
+      return within(15_000, client.query('INSERT INTO probes DEFAULT VALUES')).finally(() => void client.end());
+    });
+  }
+
+  async #check(uri: string, seen: ReturnType<History['snapshot']>, when: string): Promise<void> {
+    const outcome = await eventually(`the data is checked in ${when}`, async () => {
+      const client = await this.connect(uri);
+      try {
+        await this.history.check(client, seen, when);
+        assert.deepEqual((await client.query({ text: AMCHECK, rowMode: 'array' })).rows, [['2', '0']], when);
+        return true;
+      } catch (error) {
+        const isCorruption = /^XX00[12]/.test((error as { code?: string }).code ?? '');
+        if (isCorruption || error instanceof assert.AssertionError) return error as Error;
+        throw error;
+      } finally {
+        void client.end();
+      }
+    });
+    if (outcome !== true) throw outcome;
+  }
+}
+
+test(
+  'no acknowledged commit is lost under random faults',
+  { skip: noMinio || (!hasNamespaces && 'only in "npm run test:hosts"') },
+  async () => {
+    const cluster = await TestCluster.start({ pageservers: 2, agents: 2, proxies: 2 });
+    let writers: ReturnType<typeof startWriters> | undefined;
+    try {
+      const main = await cluster.connectionString();
+      const { projects } = await cluster.api<{ projects: { id: string }[] }>('GET', '/projects');
+      const run = new Run(cluster, main, projects[0]!.id);
+      await prepare(() => run.connect());
+      await cluster.sql(main, `CREATE EXTENSION amcheck; CREATE TABLE probes (); ${AMCHECK}`);
+      cluster.addStandby();
+      await cluster.kill('control'); // The first one waits long for heartbeats.
+      await cluster.launch('control-2');
+      writers = startWriters(() => run.connectWriter(), run.history, generator(SEED));
+      await run.heal('the start');
+      for (let round = 1; round <= rounds(12, 200); round++) console.log(await run.round(round));
+      await writers.stop();
+      await run.checkNewBranch('the end');
+      console.log(`${run.history.acknowledged} commits were acknowledged`);
+      console.log((await cluster.cli(['scrub'])).stdout);
+    } catch (error) {
+      console.error(error, cluster.logs());
+      throw error;
+    } finally {
+      void writers?.stop();
+      await cluster.destroy();
+    }
+  },
+);
