@@ -8,6 +8,7 @@ import { awakeEndpoints } from './awake-endpoints.ts';
 import { branchCreation } from './branch-creation.ts';
 import { bulkInsert } from './bulk-insert.ts';
 import { changes } from './changes.ts';
+import { cluster } from './cluster/cluster.ts';
 import { commitLatency } from './commit-latency.ts';
 import { computeCache } from './compute-cache.ts';
 import { coldScan } from './cold-scan.ts';
@@ -76,6 +77,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'scale-up': scaleUp,
   pool,
   agents,
+  cluster,
 };
 
 const KNOWN = [...Object.keys(PART_QUESTIONS), ...Object.keys(QUESTIONS)];
@@ -108,7 +110,10 @@ const {
   .parse()
   .opts<Options>();
 const platformNames = names.filter((name) => name in QUESTIONS);
-if (platformNames.length > 0 || ['space', 'way-in', 'pool', 'new-branch'].some((name) => names.includes(name)))
+if (
+  platformNames.length > 0 ||
+  ['space', 'way-in', 'pool', 'new-branch', 'cluster'].some((name) => names.includes(name))
+)
   requirePgbench();
 const env = syncDelay === 0 ? {} : slowDisk(syncDelay);
 const scale = quick ? 5 : 20;

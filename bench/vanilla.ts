@@ -31,9 +31,9 @@ const STOP_TIMEOUT_MS = 120_000;
 export async function withVanilla<T>(
   use: (vanilla: Vanilla) => Promise<T>,
   env: Readonly<Record<string, string>> = {},
+  installation = findInstallation({}),
 ): Promise<T> {
   const user = unprivilegedUser();
-  const installation = findInstallation({});
   const runDir = mkdtempSync(join(tmpdir(), 'strata-bench-'));
   makeFolderFor(user, runDir);
   const port = await freePort();
