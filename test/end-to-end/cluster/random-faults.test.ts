@@ -93,6 +93,8 @@ class Run {
     await eventually(`the cluster is whole after ${when}`, async () => {
       for (const [name, { isRunning }] of cluster.processes) if (!isRunning) await cluster.launch(name);
       if (![...cluster.processes.values()].every(({ output }) => /^ready$|standing by/m.test(output))) return false;
+      // A deposed leader has to exit and return as the standby.
+      if (['control', 'control-2'].every((name) => /^ready$/m.test(cluster.processes.get(name)!.output))) return false;
       const nodes = await this.#askLeader(() => cluster.nodes());
       const isWhole = nodes.length === 9 && nodes.every((node) => node.state === 'up' && node.is_spare !== true);
       return isWhole && cluster.postmasterCount(this.#endpointId) === 1;
