@@ -47,7 +47,7 @@ export async function examine(parts: DoctorParts, mend: boolean): Promise<readon
   return [
     ...examineDisk(parts.context),
     ...examineMemory(parts),
-    ...Array.from(silent, ([place, reason]) => silentFinding(place, reason)),
+    ...Array.from(silent, ([place, reason]) => silentFinding(place, reason, parts.context)),
     ...branches.flatMap((row) => {
       if (row.deleted_at !== null || !liveBefore.has(row.timeline_id)) return [];
       const timeline = stored.get(row.timeline_id);
@@ -80,11 +80,14 @@ function examineMemory({ context, endpoints }: DoctorParts): readonly Finding[] 
   return [{ about: 'compute memory', problem, next_step: MEMORY_ADVICE, is_mended: false }];
 }
 
-function silentFinding(place: string, reason: string): Finding {
+function silentFinding(place: string, reason: string, { config }: ControlContext): Finding {
   return {
     about: place,
     problem: `not responding, so its timelines were not checked: ${reason}`,
-    next_step: `the platform restarts the process; "strata logs ${place.replace(' ', '-')}" shows why it exited`,
+    next_step:
+      config.hasStandbys === true
+        ? '"strata cluster status" shows which node is down; start it, or wait for the failover'
+        : `the platform restarts the process; "strata logs ${place.replace(' ', '-')}" shows why it exited`,
     is_mended: false,
   };
 }
