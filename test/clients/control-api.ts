@@ -6,6 +6,7 @@ import type { FastifyInstance } from 'fastify';
 import type { Route } from '../../src/api/v2/route.ts';
 import { ROUTES } from '../../src/api/v2/routes.ts';
 import { logDirectory } from '../../src/base/disk/log-directory.ts';
+import { StrataError } from '../../src/base/errors.ts';
 import { createLog } from '../../src/base/log.ts';
 import type { Metric } from '../../src/base/metrics.ts';
 import { Consumption } from '../../src/control/usage/consumption.ts';
@@ -55,7 +56,7 @@ export class Api implements AsyncDisposable {
       },
       tools: {
         scrub: () => assert.fail('no storage'),
-        openWal: () => assert.fail('no storage'),
+        openWal: (id) => Promise.reject(new StrataError('not-found', `timeline ${id} belongs to no project`)),
         callPageserver: async () => ({ result: {} }),
         uploads: {
           begin: async () => ({ id: '1', data_directory: '/uploads/1' }),
