@@ -3,8 +3,11 @@ import { once } from 'node:events';
 import { basename, join } from 'node:path';
 import type { Handover } from '../../api/cluster/attachments.ts';
 import { forEachLimited } from '../../base/all-done.ts';
+import type { ObjectStore } from '../../object-store/object-store.ts';
 import type { WalReceiver } from '../ingest/wal-receiver.ts';
 import { LayerAbsentError } from '../layers/block.ts';
+import type { Remote } from '../remote/remote.ts';
+import { listIndexes } from '../remote/timeline-objects.ts';
 import type { Timelines } from '../store/timelines.ts';
 
 const WARM_UP_MS = 30_000;
@@ -13,13 +16,21 @@ const HOT_BYTES_MAX = 2 * 1024 ** 3;
 /** Five minutes, in the ticks of store/eviction.ts. */
 const HOT_TICKS = 150;
 
-export async function prepareHandover(timelines: Timelines, tenantId: string): Promise<Handover> {
+export async function prepareHandover(
+  { timelines, store }: { readonly timelines: Timelines; readonly store: ObjectStore },
+  remote: Remote,
+  tenantId: string,
+): Promise<Handover> {
   // The next pageserver accepts the leases, so their LSNs must stay readable even if they are released meanwhile.
   timelines.garbage.pause(tenantId);
   const own = timelines.ofTenant(tenantId);
+  const indexes = await listIndexes(store, tenantId);
   await forEachLimited(own, CONCURRENCY, async (timeline) => {
     // The next pageserver replays what is not uploaded, so a full disk must not keep a project here.
     await timeline.flush().catch(() => {});
+    // The move removes the local files, which are the last copy of whatever the object store has lost.
+    const mayBeLost = timeline.index.layers.length > 0 || !indexes.has(timeline.timelineId);
+    if (mayBeLost && !timeline.isStopped) await remote.findLoss(timeline, new Set());
     if (!timeline.isStopped) await timelines.stored(timeline);
   });
   const withTemplates = new Set([...own, ...own.flatMap(({ ancestor }) => ancestor ?? [])]);

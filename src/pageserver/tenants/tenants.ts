@@ -22,7 +22,8 @@ import type { RpcContext, RpcMethod, RpcReply } from '../../base/net/rpc.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import type { WalReceiver } from '../ingest/wal-receiver.ts';
 import { adoptIndexes } from '../remote/first-look.ts';
-import type { IndexName } from '../remote/object-names.ts';
+import { readKeptIndex } from '../remote/kept-index.ts';
+import { compareIndexes, type IndexName } from '../remote/object-names.ts';
 import { restoreAtStart } from '../remote/restore.ts';
 import { indexesInStore, listIndexes, newestIndex } from '../remote/timeline-objects.ts';
 import type { Repairs } from '../serve/repair.ts';
@@ -102,7 +103,7 @@ export class Tenants implements TenantService {
 
   async handOver(attachment: Attachment): Promise<Handover> {
     const remote = this.#options.remotes.of(this.#tenant(attachment));
-    const handover = await prepareHandover(this.#options.timelines, attachment.tenantId);
+    const handover = await prepareHandover(this.#options, remote, attachment.tenantId);
     await remote.settled(SWITCH_MS); // Deletions that are still waiting would leave orphans.
     return handover;
   }
@@ -119,6 +120,12 @@ export class Tenants implements TenantService {
     return this.#lanes.run(tenantId, async () => {
       if (this.#generationOf(tenantId) > generation) return;
       await this.#unload(tenantId);
+      const timelineIds = await this.#lostByStore(tenantId);
+      if (timelineIds.length > 0) {
+        const next = 'to upload them again, move the project to this pageserver with "strata projects move"';
+        this.#options.log.error({ tenantId, timelineIds }, `the object store lacks timelines of this disk: ${next}`);
+        return;
+      }
       for (const timelineId of this.#onDisk.get(tenantId) ?? []) {
         await removeTimelineDirectory(join(this.#directory, timelineId));
       }
@@ -166,6 +173,16 @@ export class Tenants implements TenantService {
 
   async #newestIndexes(tenantId: string): Promise<IndexName[]> {
     return Array.from((await listIndexes(this.#options.store, tenantId)).values(), (indexes) => indexes.at(-1)!);
+  }
+
+  /** The timelines on the disk whose last uploaded index has neither survived nor been replaced by a newer one. */
+  async #lostByStore(tenantId: string): Promise<string[]> {
+    const stored = await listIndexes(this.#options.store, tenantId);
+    return (this.#onDisk.get(tenantId) ?? []).filter((timelineId) => {
+      const kept = readKeptIndex(join(this.#directory, timelineId));
+      const newest = stored.get(timelineId)?.at(-1);
+      return kept !== undefined && (newest === undefined || compareIndexes(kept, newest) > 0);
+    });
   }
 
   async #load(request: AttachRequest, newest: readonly IndexName[]): Promise<void> {

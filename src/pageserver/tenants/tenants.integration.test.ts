@@ -1,0 +1,112 @@
+import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterEach, beforeEach, describe, test } from 'node:test';
+import { IMPORTED, RECORD_BYTES, ROOT, START_LSN } from '../../../test/pageserver/crash-writer.ts';
+import { replayPoke } from '../../../test/pageserver/history-model.ts';
+import { farStore, silent } from '../../../test/pageserver/node.ts';
+import type { Attachment } from '../../api/cluster/attachments.ts';
+import { RETENTION_MS } from '../../api/settings/retention.ts';
+import { FileSystemStore } from '../../object-store/file-system-store.ts';
+import type { ObjectStore } from '../../object-store/object-store.ts';
+import { WalReceiver } from '../ingest/wal-receiver.ts';
+import { INDEXES_PREFIX, LAYERS_PREFIX } from '../remote/object-names.ts';
+import { Repairs } from '../serve/repair.ts';
+import { Timelines } from '../store/timelines.ts';
+import { readWhole } from '../timeline/whole-reads.ts';
+import { TenantRemotes } from './tenant-remotes.ts';
+import { Tenants } from './tenants.ts';
+
+const TENANT = 'a'.repeat(32);
+const TIMELINE = `b${ROOT.slice(1)}`;
+
+describe('a project that moves between pageservers', () => {
+  let root: string;
+  let store: ObjectStore;
+  let latest: number;
+  let first: ReturnType<typeof start>;
+  let second: ReturnType<typeof start>;
+  let attachment: Attachment;
+
+  function start(disk: string) {
+    const [dataDir, log] = [join(root, disk), silent];
+    const generations = { isLatest: async (generation: number) => generation === latest };
+    const remotes = new TenantRemotes({ store, generations, generation: ++latest, log });
+    const timelines = new Timelines(dataDir, { replay: replayPoke, log, remote: remotes });
+    const repairs = new Repairs({ timelines, remote: remotes, walOf: () => assert.fail('there is no WAL'), log });
+    timelines.repair = (damage) => repairs.repair(damage);
+    const receiver = new WalReceiver({ safekeepers: [], token: '', timelines, log, repair: timelines.repair });
+    const tenants = new Tenants({ dataDir, store, remotes, timelines, receiver, repairs, log });
+    return { tenants, timelines, remotes };
+  }
+
+  async function attach({ tenants }: typeof first): Promise<Attachment> {
+    const next = { tenantId: TENANT, generation: ++latest };
+    assert.equal(await tenants.attach({ ...next, retentionMs: RETENTION_MS.max }), undefined);
+    return next;
+  }
+
+  async function lose(prefix: string): Promise<void> {
+    await store.deleteMany((await store.list(prefix)).objects.map(({ name }) => name));
+  }
+
+  async function assertWhole({ timelines }: typeof first): Promise<void> {
+    for (const [key, image] of IMPORTED) {
+      const read = () => timelines.get(TIMELINE).getImage(key, START_LSN);
+      assert.deepEqual(await readWhole(read, timelines.repair), image);
+    }
+  }
+
+  beforeEach(async () => {
+    root = mkdtempSync(join(tmpdir(), 'strata-tenants-'));
+    store = farStore(await FileSystemStore.open(join(root, 'store')));
+    latest = 0;
+    [first, second] = [start('first'), start('second')];
+    attachment = await attach(first);
+    await first.timelines.import(
+      { tenantId: TENANT, timelineId: TIMELINE, pgVersion: 17, lsn: START_LSN, recordLsn: START_LSN - RECORD_BYTES },
+      async (target) => {
+        for (const [key, image] of IMPORTED) target.put(key, image);
+        await target.drain();
+      },
+    );
+    assert(await first.remotes.of(attachment).settled());
+  });
+
+  afterEach(async () => {
+    for (const { timelines, remotes } of [first, second]) {
+      await timelines.close();
+      await Promise.all(remotes.all().map((remote) => remote.close()));
+    }
+    rmSync(root, { recursive: true, force: true, maxRetries: 5 });
+  });
+
+  test('leaves the disk of the previous pageserver', async () => {
+    await attach(second);
+    await first.tenants.detach(attachment);
+    assert.deepEqual(first.tenants.list(), []);
+    await assertWhole(second);
+  });
+
+  for (const prefix of [LAYERS_PREFIX, INDEXES_PREFIX]) {
+    test(`is uploaded again by the handover if the object store has lost ${prefix}`, async () => {
+      await lose(prefix);
+      await first.tenants.handOver(attachment);
+      await attach(second);
+      await first.tenants.detach(attachment);
+      await assertWhole(second);
+    });
+  }
+
+  test('stays on a disk that has its last copy after a failover, and can move back', async () => {
+    await lose('');
+    await attach(second);
+    await first.tenants.detach(attachment);
+    assert.deepEqual(first.tenants.list(), [{ tenantId: TENANT, generation: 0 }]);
+
+    await first.tenants.handOver(await attach(first));
+    await attach(second);
+    await assertWhole(second);
+  });
+});
