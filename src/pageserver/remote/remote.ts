@@ -176,6 +176,8 @@ export class Remote implements Remotes {
   stored(timeline: UploadedTimeline): Promise<void> {
     const upload = this.#of(timeline);
     if (upload.isUpToDate) return Promise.resolve();
+    // Another index would be newer than the tombstone.
+    if (this.#deleting.has(upload)) return Promise.reject(beingDeleted(timeline));
     if (this.#isStale) return Promise.reject(this.#staleError());
     if (this.#stop.signal.aborted) return Promise.reject(this.#stop.signal.reason as Error);
     const { promise, resolve, reject } = Promise.withResolvers<void>();
@@ -202,7 +204,7 @@ export class Remote implements Remotes {
     this.#deleting.add(upload);
     this.#waiting.delete(upload);
     this.#urgent.delete(upload);
-    this.#settleWaiters(upload, new StrataError('not-found', `timeline ${timeline.timelineId} is being deleted`));
+    this.#settleWaiters(upload, beingDeleted(timeline));
     await this.#running.get(upload)?.done;
     const name = await upload.putTombstone(this.#stop.signal).catch((error: unknown) => {
       throw this.#unavailable(error);
@@ -545,6 +547,10 @@ export class Remote implements Remotes {
   #pause(ms: number): Promise<void> {
     return sleep(ms, undefined, { signal: this.#stop.signal }).catch(() => {});
   }
+}
+
+function beingDeleted({ timelineId }: UploadedTimeline): StrataError {
+  return new StrataError('not-found', `timeline ${timelineId} is being deleted`);
 }
 
 function confirmable({ lsn, deleted }: Pass): Confirmable {

@@ -3,6 +3,7 @@ import { once } from 'node:events';
 import { basename, join } from 'node:path';
 import type { Handover } from '../../api/cluster/attachments.ts';
 import { forEachLimited } from '../../base/all-done.ts';
+import { toStrataError } from '../../base/errors.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import type { WalReceiver } from '../ingest/wal-receiver.ts';
 import { LayerAbsentError } from '../layers/block.ts';
@@ -31,7 +32,7 @@ export async function prepareHandover(
     // The move removes the local files, which are the last copy of whatever the object store has lost.
     const mayBeLost = timeline.index.layers.length > 0 || !indexes.has(timeline.timelineId);
     if (mayBeLost && !timeline.isStopped) await remote.findLoss(timeline, new Set());
-    if (!timeline.isStopped) await timelines.stored(timeline);
+    if (!timeline.isStopped) await timelines.stored(timeline).catch(unlessDeleted);
   });
   const withTemplates = new Set([...own, ...own.flatMap(({ ancestor }) => ancestor ?? [])]);
   let bytes = 0;
@@ -64,4 +65,8 @@ export async function warmUp(
   for (const timeline of timelines.ofTenant(tenantId)) {
     await timeline.waitLsn(receiver.commitLsn(timeline.timelineId) ?? 0, WARM_UP_MS, signal).catch(() => {});
   }
+}
+
+function unlessDeleted(error: unknown): void {
+  if (toStrataError(error).code !== 'not-found') throw error;
 }

@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
-import { IMPORTED, RECORD_BYTES, ROOT, START_LSN } from '../../../test/pageserver/crash-writer.ts';
+import { IMPORTED, putsOf, RECORD_BYTES, ROOT, START_LSN } from '../../../test/pageserver/crash-writer.ts';
 import { replayPoke } from '../../../test/pageserver/history-model.ts';
 import { farStore, silent } from '../../../test/pageserver/node.ts';
 import type { Attachment } from '../../api/cluster/attachments.ts';
@@ -98,6 +98,25 @@ describe('a project that moves between pageservers', () => {
       await assertWhole(second);
     });
   }
+
+  test('does not bring back a timeline that is deleted during the handover', async (context) => {
+    const timeline = first.timelines.get(TIMELINE);
+    const lsn = START_LSN + RECORD_BYTES;
+    for (const [key, value] of putsOf(1, lsn)) timeline.put(key, lsn, value);
+    timeline.advance(lsn, START_LSN);
+    const handedOver = Promise.withResolvers<void>();
+    const put = store.put.bind(store);
+    context.mock.method(store, 'put', async (...args: Parameters<typeof put>) => {
+      await put(...args);
+      if (args[0].endsWith('-deleted')) await handedOver.promise;
+    });
+
+    const deleted = first.timelines.delete(TIMELINE);
+    await first.tenants.handOver(attachment).finally(handedOver.resolve);
+    await attach(second);
+    await deleted;
+    assert.equal(second.timelines.find(TIMELINE)?.timelineId, undefined);
+  });
 
   test('stays on a disk that has its last copy after a failover, and can move back', async () => {
     await lose('');
