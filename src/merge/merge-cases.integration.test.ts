@@ -772,8 +772,11 @@ describe('what is merged', () => {
 });
 
 test('what does not come is named', async () => {
-  const { notes } = await merge('named', [{ base: 'CREATE UNLOGGED TABLE t (a text)' }]);
-  assert.deepEqual(notes, ['case_0.t: rows of an unlogged table are not merged']);
+  const { notes } = await merge('named', [{ base: 'CREATE UNLOGGED TABLE t (a text); CREATE TABLE u ()' }]);
+  assert.deepEqual(notes, [
+    'case_0.t: rows of an unlogged table are not merged',
+    'case_0.u: rows of a table without columns are not merged',
+  ]);
 });
 
 for (const [group, refused] of Object.entries({

@@ -23,8 +23,9 @@ import { findLargeObjects, type Oids } from './diff/large-objects.ts';
 import { ChangeMerge } from './rows/merge-changes.ts';
 import { mergeLargeObjects } from './rows/merge-large-objects.ts';
 import { propertyStatements } from './schema/merge-properties.ts';
-import { isRetyping, mergeSchema, NO_STEP, ownedIn } from './schema/merge-schema.ts';
+import { mergeSchema, NO_STEP, ownedIn } from './schema/merge-schema.ts';
 import type { SchemaStep } from './schema/schema-step.ts';
+import { isTypeChange } from './schema/type-changes.ts';
 import { mergeSequences, placeSequences, readNumbered, withRestarts } from './rows/merge-sequences.ts';
 import { VIOLATIONS } from './rows/merge-table.ts';
 import { withColumnsBack } from './core/old-cells.ts';
@@ -292,7 +293,7 @@ class Merger {
       if (error === undefined) continue;
       const about = ownedIn(statement);
       const { code = '', message, detail, schema = about?.schema ?? '', table = about?.name ?? '' } = error;
-      const kind = VIOLATIONS[code] ?? (NO_CAST.test(code) && isRetyping(statement) ? 'cast' : 'schema');
+      const kind = VIOLATIONS[code] ?? (NO_CAST.test(code) && isTypeChange(statement) ? 'cast' : 'schema');
       const cause = detail === undefined ? message : `${message}: ${detail}`;
       const why =
         kind === 'cast' ? conflictMessage('castFailed', cause, statement) : { message: `${cause}: ${statement}` };

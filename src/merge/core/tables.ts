@@ -35,7 +35,18 @@ export interface Part {
   readonly relfilenode: number;
 }
 
-export interface Table {
+/** A unique index that tells all rows apart. */
+interface Key {
+  /** Columns by which a row is the same row; null: there are none. */
+  readonly key: readonly string[] | null;
+  /** Its name. */
+  readonly keyIndex: string | null;
+  /** By which the key's index finds each of them equal; null: it is no B-tree. */
+  readonly keyOperators: readonly (string | null)[];
+}
+
+/** Its key is the first of `keys`. */
+export interface Table extends Key {
   readonly oid: number;
   readonly schema: string;
   readonly name: string;
@@ -46,12 +57,8 @@ export interface Table {
   readonly generated: readonly string[];
   /** The highest number that a column has, or had. */
   readonly lastNumber: number;
-  /** Columns by which a row is the same row; null: there are none. */
-  readonly key: readonly string[] | null;
-  /** Its name. */
-  readonly keyIndex: string | null;
-  /** By which the key's index finds each of them equal; null: it is no B-tree. */
-  readonly keyOperators: readonly (string | null)[];
+  /** The primary key comes first, and then the oldest index. */
+  readonly keys: readonly Key[];
   readonly parts: readonly Part[];
   /** Columns that unique and exclusion constraints look at, and those that no UPDATE may set: a row in which one has changed is made anew. */
   readonly constrained: readonly string[];
@@ -86,17 +93,13 @@ const COLUMNS = `SELECT json_agg(json_build_object('name', attname, 'number', at
     'isNotNull', attnotnull, 'isAlwaysGenerated', attidentity = 'a') ORDER BY attnum)
   FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''`;
 
-/** The primary key, or the first other index that tells all rows apart. */
-const KEY = `SELECT min(i.relname::text) AS index, json_agg(a.attname ORDER BY place) AS names, json_agg(${operatorNamed(equalityOf('i.indclass[place::int - 1]'))} ORDER BY place) AS operators
-  FROM (
-    SELECT i.indkey, i.indclass, i.indnkeyatts, (SELECT relname FROM pg_class WHERE oid = i.indexrelid) FROM pg_index i
-    WHERE i.indrelid = c.oid AND i.indisunique AND i.indimmediate AND i.indisvalid AND i.indpred IS NULL AND i.indexprs IS NULL
-      AND NOT EXISTS (
-        SELECT FROM unnest(i.indkey) WITH ORDINALITY AS k (number, place) JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = k.number
-        WHERE k.place <= i.indnkeyatts AND (NOT a.attnotnull OR a.attgenerated <> ''))
-    ORDER BY i.indisprimary DESC, i.indexrelid LIMIT 1
-  ) AS i, unnest(i.indkey) WITH ORDINALITY AS k (number, place), pg_attribute a
-  WHERE a.attrelid = c.oid AND a.attnum = k.number AND k.place <= i.indnkeyatts`;
+const KEYS = `SELECT json_agg(key ORDER BY indisprimary DESC, indexrelid) FROM pg_index i, LATERAL (
+    SELECT json_build_object('keyIndex', (SELECT relname FROM pg_class WHERE oid = i.indexrelid), 'key', json_agg(a.attname ORDER BY place),
+      'keyOperators', json_agg(${operatorNamed(equalityOf('i.indclass[place::int - 1]'))} ORDER BY place)) AS key
+    FROM unnest(i.indkey) WITH ORDINALITY AS k (number, place) JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = k.number
+    WHERE k.place <= i.indnkeyatts HAVING bool_and(a.attnotnull AND a.attgenerated = '')) AS found
+  WHERE i.indrelid = c.oid AND i.indisunique AND i.indimmediate AND i.indisvalid AND i.indpred IS NULL AND i.indexprs IS NULL`;
+const NO_KEY: Key = { key: null, keyIndex: null, keyOperators: [] };
 
 const PARTS = `SELECT json_agg(json_build_object('schema', pn.nspname, 'name', p.relname, 'relfilenode', pg_relation_filenode(p.oid)::int8) ORDER BY p.oid)
   FROM pg_class p JOIN pg_namespace pn ON pn.oid = p.relnamespace
@@ -118,11 +121,11 @@ const tablesWhere = (
   condition: string,
 ): string => `SELECT json_build_object('oid', c.oid::int8, 'schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p', 'lastNumber', c.relnatts,
     'generated', ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped AND attgenerated <> ''),
-    'constrained', COALESCE((${CONSTRAINED}), '[]'), 'references', COALESCE((${REFERENCES}), '[]'), 'columns', COALESCE((${COLUMNS}), '[]'), 'key', key.names, 'keyIndex', key.index, 'keyOperators', COALESCE(key.operators, '[]'),
+    'constrained', COALESCE((${CONSTRAINED}), '[]'), 'references', COALESCE((${REFERENCES}), '[]'), 'columns', COALESCE((${COLUMNS}), '[]'), 'keys', COALESCE((${KEYS}), '[]'),
     'parts', COALESCE((${PARTS}), '[]'),
     'isReferenced', ${IS_REFERENCED}, 'has_foreign_parts', c.relkind = 'p' AND EXISTS (
       SELECT FROM pg_partition_tree(c.oid) t JOIN pg_class f ON f.oid = t.relid WHERE f.relkind = 'f'))::text
-  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL (${KEY}) AS key
+  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relkind IN ('r', 'p') AND ${condition}
   ORDER BY n.nspname, c.relname`;
 const TABLES = tablesWhere(`NOT c.relispartition AND c.relpersistence = 'p' AND ${IS_USERS}`);
@@ -141,7 +144,7 @@ const LEFT_OUT = `SELECT format('%I.%I: %s', n.nspname, c.relname, CASE WHEN c.r
 
 /** Those that others refer to come first, as far as there is such an order. */
 export async function readTables(client: Client): Promise<Table[]> {
-  const tables = new Map((await readJson<Table>(client, TABLES)).map((table) => [table.oid, table]));
+  const tables = new Map((await readWithKeys(client, TABLES)).map((table) => [table.oid, table]));
   const ordered = new Set<Table>();
   const visited = new Set<Table>();
   const visit = (table: Table | undefined): void => {
@@ -157,7 +160,20 @@ export async function readTables(client: Client): Promise<Table[]> {
 /** By name, in the order of names. A partition, an unlogged table or a catalog too. */
 export function readNamed(client: Client, tables: readonly Pick<Table, 'schema' | 'name'>[]): Promise<Table[]> {
   const oids = tables.map(({ schema, name }) => `to_regclass(${literal(quoteName(schema, name))})`);
-  return readJson<Table>(client, tablesWhere(`c.oid IN (${oids.join(', ')})`));
+  return readWithKeys(client, tablesWhere(`c.oid IN (${oids.join(', ')})`));
+}
+
+async function readWithKeys(client: Client, query: string): Promise<Table[]> {
+  const tables = await readJson<Omit<Table, keyof Key>>(client, query);
+  return tables.map((table) => ({ ...table, ...(table.keys[0] ?? NO_KEY) }));
+}
+
+/** The table with these columns as its key. Undefined if it has no such unique index. */
+export function withKey(table: Table, columns: readonly string[]): Table | undefined {
+  const found = table.keys.find(
+    ({ key }) => key!.length === columns.length && key!.every((name) => columns.includes(name)),
+  );
+  return found && { ...table, ...found };
 }
 
 export function readSequences(client: Client): Promise<Part[]> {

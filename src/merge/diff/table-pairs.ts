@@ -75,6 +75,18 @@ export function pairTables(before: readonly Table[], after: readonly Table[], op
   return { pairs, gone: before.filter((table) => !taken.has(table)) };
 }
 
+/** Its rows are then compared by all their cells. */
+export function withoutKey(pair: TablePair): TablePair {
+  const { table, before, after } = pair;
+  return {
+    ...pair,
+    table: { ...table, key: [] },
+    before: { ...before, key: [] },
+    after: { ...after, key: [] },
+    isKeyInteger: false,
+  };
+}
+
 function nameOf({ schema, name }: Table): string {
   return quoteName(schema, name);
 }

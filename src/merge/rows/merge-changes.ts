@@ -34,8 +34,8 @@ import { asOfNow, namesOf } from './remembered.ts';
 import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
 import type { RetypedColumns } from './retyped-columns.ts';
 import { idleRules, ruleOf } from './rules.ts';
-import { pairTables, type ReadPart, type TablePair } from '../diff/table-pairs.ts';
-import { type Column, readTables, type Table } from '../core/tables.ts';
+import { pairTables, type ReadPart, type TablePair, withoutKey } from '../diff/table-pairs.ts';
+import { type Column, readTables, type Table, withKey } from '../core/tables.ts';
 import type { MergeRole } from '../core/users-rights.ts';
 
 const READ_AHEAD_CHARACTERS = 32 * 1024 * 1024;
@@ -97,7 +97,7 @@ export class ChangeMerge {
   /** `OpenMerge.idleRules` */
   idleRules: readonly string[] | undefined;
   readonly #context: ChangesToMerge;
-  #targets: ReadonlyMap<string, Table> = new Map();
+  #targets = new Map<string, Table>();
   #earlier: readonly EarlierTable[] = [];
   /** That is being read or written. */
   #pair: TablePair | undefined;
@@ -127,12 +127,13 @@ export class ChangeMerge {
       this.#context.retyped.withoutCast.has(columnKey(table.schema, table.name, column))
         ? undefined
         : this.#targetOf(table)?.columns.find(({ name }) => name === column);
-    const { pairs } = pairTables(before, after, {
+    const { pairs: paired } = pairTables(before, after, {
       ...merge.comparison,
       databaseOids,
       columnIn,
       own: this.#context.own,
     });
+    const pairs = paired.map((pair) => this.#withCommonKey(pair));
     this.idleRules = idleRules(merge.rules, [...before, ...after, ...this.#targets.values()]);
     const missing = merge.pick?.find(({ table }) => !pairs.some((pair) => isNamed(pair.table, table)));
     if (missing !== undefined)
@@ -165,6 +166,19 @@ export class ChangeMerge {
       'bad-request',
       `more than ${this.#changesMax} rows have changed: merge fewer tables at a time`,
     );
+  }
+
+  /**
+   * Rows are matched by key only if the target enforces that key. Otherwise they are matched by all their cells, and a
+   * changed row is deleted and inserted. That would lose cells that only the target has, so such a table is refused.
+   */
+  #withCommonKey(pair: TablePair): TablePair {
+    const target = this.#targetOf(pair.afterTable);
+    if (target === undefined || pair.table.key.length === 0) return pair;
+    const keyed = withKey(target, pair.table.key);
+    if (keyed !== undefined) this.#targets.set(quoteName(target.schema, target.name), keyed);
+    const isAllCompared = target.columns.every(({ name }) => pair.table.columns.includes(name));
+    return keyed === undefined && (isAllCompared || pair.beforeTable === undefined) ? withoutKey(pair) : pair;
   }
 
   async #mergeTables(pairs: readonly TablePair[]): Promise<void> {
@@ -253,7 +267,8 @@ export class ChangeMerge {
       const wanted = keys === undefined ? all : all.filter((change) => keys.has(keyOfChange(pair, change)));
       await fetched;
       if (wanted.length === 0) continue;
-      if (target === undefined || !isKeyThere(pair, target)) return this.#refuseTable(pair, target);
+      if (target === undefined || (hasKey && withKey(target, table.key) === undefined))
+        return this.#refuseTable(pair, target);
       if (come !== undefined) await role?.actAsOwnerOf(target);
       merging ??= new TableMerge(sides, pair, target, conflicts, {
         ...{ newColumns, converted: retyped.converted, rules: table.columns.map((name) => this.#ruleOf(pair, name)) },
@@ -425,9 +440,4 @@ function charactersIn(changes: readonly RowChange[]): number {
     if ('after' in change) for (const cell of change.after) count += cell?.length ?? 0;
   }
   return count;
-}
-
-/** By which rows are found. */
-function isKeyThere({ table: { key } }: TablePair, target: Table): boolean {
-  return key.length === 0 || (key.length === target.key?.length && key.every((name) => target.key!.includes(name)));
 }

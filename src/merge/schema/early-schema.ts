@@ -11,17 +11,11 @@ const JUDGES: ReadonlySet<string> = new Set(['constraint', 'index', 'materialize
 /** `merged` while rows come: without what judges them or sums them up, and with that in new columns' old rows which theirs has there. */
 export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, sides: SchemaSides): FactBase {
   const { encodeId } = core;
-  const late = new Set<string>();
-  const delay = ({ id }: Fact): void => {
-    if (late.has(encodeId(id))) return;
-    late.add(encodeId(id));
-    for (const child of merged.childrenOf(id)) delay(child);
-    for (const { from } of merged.incomingEdges(id)) delay(merged.get(from)!);
-  };
-  for (const fact of merged.facts()) {
+  const judges = merged.facts().filter((fact) => {
     const isKeyOfNewTable = fact.payload['type'] === 'p' && !ours.has(fact.parent!);
-    if (JUDGES.has(fact.id.kind) && !ours.has(fact.id) && !isKeyOfNewTable && !isOldKey(sides, fact)) delay(fact);
-  }
+    return JUDGES.has(fact.id.kind) && !ours.has(fact.id) && !isKeyOfNewTable && !isOldKey(sides, fact);
+  });
+  const late = withDependents(core, merged, judges);
   const facts = merged.facts().flatMap((fact): Fact[] => {
     const { id, payload } = fact;
     const was = ours.get(id);
@@ -45,6 +39,19 @@ export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, side
     ...ours.edges.filter(({ from }) => late.has(encodeId(from))),
   ];
   return core.buildFactBase(facts, edges);
+}
+
+/** The encoded ids of `facts`, of their parts, and of everything that depends on one of them. */
+export function withDependents({ encodeId }: Core, all: FactBase, facts: readonly Fact[]): Set<string> {
+  const found = new Set<string>();
+  const add = ({ id }: Fact): void => {
+    if (found.has(encodeId(id))) return;
+    found.add(encodeId(id));
+    for (const child of all.childrenOf(id)) add(child);
+    for (const { from } of all.incomingEdges(id)) add(all.get(from)!);
+  };
+  for (const fact of facts) add(fact);
+  return found;
 }
 
 /** Under a new name, as of a table that was copied: rows are found by it. */

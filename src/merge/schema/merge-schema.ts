@@ -19,6 +19,7 @@ import type { Owned } from '../core/owners-path.ts';
 import { readFacts } from '../diff/read-facts.ts';
 import { readViews } from './refreshed-views.ts';
 import { type Action, statementsOf } from './schema-statements.ts';
+import { statesOfTypeChanges } from './type-changes.ts';
 import { NOT_LOGGED, redacted, Secrets } from '../diff/secrets.ts';
 import { readTables } from '../core/tables.ts';
 import { asPlatformWith } from '../core/users-rights.ts';
@@ -41,10 +42,6 @@ export function ownedIn(statement: string): Owned | undefined {
 
 const OWNED =
   /^(ALTER DOMAIN|ALTER (?:FOREIGN )?TABLE(?: ONLY)?|CREATE (?:UNLOGGED )?TABLE "(?:[^"]|"")+"\."(?:[^"]|"")+" PARTITION OF) "((?:[^"]|"")+)"\."((?:[^"]|"")+)" /;
-
-export function isRetyping(statement: string): boolean {
-  return /^ALTER TABLE .+ ALTER COLUMN .+ TYPE .+ USING /s.test(statement);
-}
 
 export function columnKey(schema: string, table: string, column: string): string {
   return quoteName(schema, table, column);
@@ -78,8 +75,10 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   const early = withoutJudges(core, facts.ours, merged, sides);
   const assumedRoles = [...rolesIn(facts.ours), ...newRoles(facts)];
   const actions: (readonly Action[])[] = [];
-  const between = (from: FactBase, to: FactBase) =>
-    plan(withCollatedTypes(core, from), withCollatedTypes(core, to), { scope: 'database', assumedRoles }).actions;
+  const between = (from: FactBase, to: FactBase): readonly Action[] => {
+    const states = statesOfTypeChanges(core, withCollatedTypes(core, from), withCollatedTypes(core, to));
+    return states.slice(1).flatMap((next, at) => plan(states[at]!, next, { scope: 'database', assumedRoles }).actions);
+  };
   const inOrder = (): readonly Action[] => {
     try {
       return between(facts.ours, withColumnOrder(core, facts.ours, early));
@@ -108,7 +107,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     if (lost === undefined) continue;
     conflicts.add({ ...subjectOf(lost), ...conflictMessage('recreationLosesData', lost.kind, sql) });
   }
-  const { before, after, alone } = await statementsOf(sides.theirs, merged, actions[0]!, actions[1]!);
+  const { before, after, alone } = await statementsOf(sides, merged, actions[0]!, actions[1]!);
   const withSecrets = new Map(
     actions.flat().flatMap(({ sql }) => (redacted(sql) === sql ? [] : [[redacted(sql), secrets.reveal(sql)] as const])),
   );

@@ -2,28 +2,24 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { FactBase, StableId } from '@supabase/pg-delta/core';
 import type { plan } from '@supabase/pg-delta/plan';
-import type { Client } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
-import type { SchemaStep } from './schema-step.ts';
+import type { SchemaSides, SchemaStep } from './schema-step.ts';
 import { withVirtualColumns } from '../diff/read-facts.ts';
 import { redacted } from '../diff/secrets.ts';
-import { bareTypeOf } from '../core/tables.ts';
+import { typeChangeStatements } from './type-changes.ts';
 
 export type Action = ReturnType<typeof plan>['actions'][number];
 
 /** `early`: for before the rows; `late`: for after them. */
 export async function statementsOf(
-  theirs: Client,
+  sides: Pick<SchemaSides, 'theirs' | 'ours'>,
   merged: FactBase,
   early: readonly Action[],
   late: readonly Action[],
 ): Promise<Pick<SchemaStep, 'before' | 'after' | 'alone'>> {
   const all = [...early, ...late];
   const made = all.flatMap(({ produces }) => produces);
-  const bareTypes = await bareTypesOf(
-    theirs,
-    all.flatMap(({ sql }) => RETYPING.exec(sql)?.[2] ?? []),
-  );
+  const typeChanges = await typeChangeStatements(sides, all);
   const texts = (actions: readonly Action[], isAlone: boolean): string[] =>
     actions
       .filter(({ transactionality }) => (transactionality !== 'transactional') === isAlone)
@@ -34,7 +30,7 @@ export async function statementsOf(
       ])
       // As Postgres writes the index of a partitioned table. Its partitions would have none, and it would not hold.
       .map((sql) => sql.replace(ON_ONLY, '$1 ON '))
-      .map((sql) => sql.replace(RETYPING, (_, head: string, type: string) => `${head}${bareTypes.get(type) ?? type}`))
+      .map((sql) => typeChanges.get(sql) ?? sql)
       .map(withVirtualColumns)
       // Its owner fills it, and may read less than who makes it.
       .map((sql) => sql.replace(/^(CREATE MATERIALIZED VIEW .*?);?$/s, '$1 WITH NO DATA'))
@@ -98,11 +94,3 @@ function judgedByOwner(merged: FactBase, sql: string): string[] {
 }
 
 const FOREIGN_KEY = /^(ALTER TABLE "((?:[^"]|"")+)"\."((?:[^"]|"")+)") ADD CONSTRAINT ("(?:[^"]|"")+") FOREIGN KEY /;
-
-/** To a column's new type, by a cast that cuts off what is too long. The assignment after one to the bare type refuses it. */
-const RETYPING = /^(ALTER TABLE .+ TYPE (.+?)( COLLATE .+)? USING .+::)\2\3$/s;
-
-async function bareTypesOf(client: Client, types: readonly string[]): Promise<ReadonlyMap<string, string | null>> {
-  const text = `SELECT type, ${bareTypeOf('to_regtype(type)')} FROM unnest($1::text[]) AS type`;
-  return new Map((await client.query<[string, string | null]>({ text, values: [types], rowMode: 'array' })).rows);
-}

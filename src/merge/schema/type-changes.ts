@@ -1,0 +1,89 @@
+/** ALTER COLUMN … TYPE: what must be absent while it runs, and which cast it uses. */
+import type { Fact, FactBase } from '@supabase/pg-delta/core';
+import type { Client } from 'pg';
+import { bareTypeOf } from '../core/tables.ts';
+import { withDependents } from './early-schema.ts';
+import type { Core } from './merge-facts.ts';
+import type { SchemaSides } from './schema-step.ts';
+
+const NAME = '"(?:[^"]|"")+"';
+const HEAD = `ALTER TABLE (?<table>${NAME}\\.${NAME}) ALTER COLUMN (?<column>${NAME}) TYPE `;
+/** As pg-delta plans it. */
+const PLANNED = new RegExp(
+  `^(?<change>${HEAD}(?<type>.+?)(?<collation> COLLATE .+)?) USING \\k<column>::\\k<type>\\k<collation>$`,
+  's',
+);
+
+/** Postgres rejects a type change, or cannot cast the default, while one of these depends on the column. */
+const IN_THE_WAY: ReadonlySet<string> = new Set(['default', 'trigger']);
+/** A new definition of one of these may be valid only for the new type. */
+const REDEFINED: ReadonlySet<string> = new Set(['constraint', 'index', 'policy', 'rule', 'view']);
+
+/**
+ * The schemas to plan between, from `from` to `to`. pg-delta does not order the dependents of a column after its type
+ * change, so they are absent in an intermediate schema.
+ */
+export function statesOfTypeChanges(core: Core, from: FactBase, to: FactBase): FactBase[] {
+  const isRetyped = ({ id, payload }: Fact): boolean =>
+    id.kind === 'column' && from.has(id) && from.get(id)!.payload['type'] !== payload['type'];
+  const mustWait = ({ id, payload }: Fact): boolean => {
+    const before = from.get(id);
+    const isUnchanged = before !== undefined && core.contentHash(before.payload) === core.contentHash(payload);
+    return IN_THE_WAY.has(id.kind) || (REDEFINED.has(id.kind) && !isUnchanged);
+  };
+  const dependents = to
+    .facts()
+    .filter(isRetyped)
+    .flatMap(({ id }) => [...to.childrenOf(id), ...to.incomingEdges(id).map((edge) => to.get(edge.from)!)]);
+  const absent = withDependents(core, to, dependents.filter(mustWait));
+  if (absent.size === 0) return [from, to];
+  const facts = to.facts().filter(({ id }) => !absent.has(core.encodeId(id)));
+  const edges = to.edges.filter((edge) => !absent.has(core.encodeId(edge.from)));
+  return [from, core.buildFactBase(facts, edges), to];
+}
+
+export function isTypeChange(statement: string): boolean {
+  return new RegExp(`^${HEAD}`).test(statement);
+}
+
+/**
+ * Maps each planned type change to the statement to run instead. The planned cast would truncate long values, and
+ * rewrite a table whose column only gets longer.
+ */
+export async function typeChangeStatements(
+  { theirs, ours }: Pick<SchemaSides, 'theirs' | 'ours'>,
+  planned: readonly { readonly sql: string }[],
+): Promise<Map<string, string>> {
+  const statements = new Map<string, string>();
+  for (const { sql } of planned) {
+    const { change, table, column, type } = PLANNED.exec(sql)?.groups ?? {};
+    if (change === undefined) continue;
+    const [before, after] = await Promise.all([
+      describeType(ours, TYPE_OF_COLUMN, [table!, column!]),
+      describeType(theirs, 'to_regtype($1)', [type!]),
+    ]);
+    // An assignment rejects a value that is too long. Postgres has no cast between two enums.
+    const through = before.isEnum === true && after.isEnum === true ? '::text' : '';
+    const needsCast = after.bareType === null || before.bareType !== after.bareType;
+    statements.set(sql, needsCast ? `${change} USING ${column}${through}::${after.bareType ?? type}` : change);
+  }
+  return statements;
+}
+
+const TYPE_OF_COLUMN = `(SELECT atttypid FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = (parse_ident($2))[1])`;
+
+/** Both are null if the type does not exist. */
+interface TypeDescription {
+  readonly bareType: string | null;
+  /** An enum, or an array of one. */
+  readonly isEnum: boolean | null;
+}
+
+async function describeType(client: Client, oid: string, values: readonly string[]): Promise<TypeDescription> {
+  const { rows } = await client.query<TypeDescription>(
+    `SELECT ${bareTypeOf(oid)} AS "bareType",
+       (SELECT bool_or(e.typtype = 'e') FROM pg_type t JOIN pg_type e ON e.oid IN (t.oid, t.typelem) WHERE t.oid = ${oid}) AS "isEnum"`,
+    [...values],
+  );
+  return rows[0]!;
+}

@@ -1,0 +1,245 @@
+/** Migrations as Django, Rails, Prisma, Knex, Drizzle and Alembic write them. Each runs in a schema of its own. */
+export interface ToolMigration {
+  /** Runs after TABLES. */
+  readonly base?: string;
+  readonly theirs: string;
+  /** Default: OURS. The oracle runs it before `theirs`. */
+  readonly ours?: string;
+}
+
+export const TABLES = `
+  CREATE TABLE users (id serial PRIMARY KEY, email varchar(50) NOT NULL UNIQUE, name varchar(10),
+    state varchar(10) NOT NULL DEFAULT 'new', price numeric(6, 2), seen timestamp(3), flags varbit(4));
+  CREATE TABLE posts (id serial PRIMARY KEY, author int NOT NULL REFERENCES users, title text);
+  INSERT INTO users (email, name, state, price, seen) VALUES ('a@x', 'a', 'new', 1.5, '2026-01-01'), ('b@x', 'b', 'done', 2, NULL);
+  INSERT INTO posts (author, title) VALUES (1, 'first'), (2, 'second')`;
+export const OURS = `UPDATE posts SET title = 'ours' WHERE id = 1; INSERT INTO users (id, email) VALUES (100, 'c@x')`;
+
+const ENUM = `CREATE TYPE status AS ENUM ('new', 'done')`;
+const TO_ENUM = `ALTER TABLE users ALTER state DROP DEFAULT, ALTER state TYPE status USING state::status, ALTER state SET DEFAULT 'new'`;
+const AS_ENUM = `${ENUM}; ${TO_ENUM}`;
+const LINK = 'CREATE TABLE link (a int NOT NULL, b int NOT NULL, note text';
+const LINK_ROWS = 'INSERT INTO link (a, b) VALUES (1, 1), (1, 2), (2, 1)';
+const BY_CONSTRAINT = `${LINK}, CONSTRAINT link_key UNIQUE (a, b)); ${LINK_ROWS}`;
+const BY_INDEX = `${LINK}); CREATE UNIQUE INDEX link_key ON link (a, b); ${LINK_ROWS}`;
+const LINK_WRITES = `INSERT INTO link (a, b) VALUES (2, 2); DELETE FROM link WHERE (a, b) = (1, 2); UPDATE link SET note = 'x' WHERE (a, b) = (2, 1)`;
+const OTHER_LINK = 'INSERT INTO link (a, b) VALUES (9, 9)';
+
+const TYPES: Readonly<Record<string, ToolMigration>> = {
+  'a longer varchar': { theirs: 'ALTER TABLE users ALTER name TYPE varchar(20)' },
+  'a longer varchar with a default': { theirs: 'ALTER TABLE users ALTER state TYPE varchar(20)' },
+  'a longer varchar with an index': { theirs: 'ALTER TABLE users ALTER email TYPE varchar(254)' },
+  'a longer varchar with a collation': { theirs: 'ALTER TABLE users ALTER name TYPE varchar(20) COLLATE "C"' },
+  'varchar to text': { theirs: 'ALTER TABLE users ALTER name TYPE text' },
+  'a more precise numeric, timestamp and varbit': {
+    theirs:
+      'ALTER TABLE users ALTER price TYPE numeric(10, 2), ALTER seen TYPE timestamp(5), ALTER flags TYPE varbit(8)',
+  },
+  'varchar to a domain over a longer one': {
+    theirs: 'CREATE DOMAIN label AS varchar(20); ALTER TABLE users ALTER name TYPE label',
+  },
+  'a new column whose default is dropped, beside a longer varchar': {
+    theirs: `ALTER TABLE users ADD stock int DEFAULT 5 NOT NULL; ALTER TABLE users ALTER stock DROP DEFAULT;
+      ALTER TABLE users ALTER name TYPE varchar(20)`,
+  },
+  'a shorter varchar': { theirs: 'ALTER TABLE users ALTER name TYPE varchar(5)' },
+  'a shorter varchar with a default': { theirs: 'ALTER TABLE users ALTER state TYPE varchar(5)' },
+  'int keys to bigint': {
+    theirs: `ALTER TABLE users ALTER id TYPE bigint; ALTER SEQUENCE users_id_seq AS bigint; ALTER TABLE posts ALTER author TYPE bigint`,
+  },
+  'text with a default to a new enum': { theirs: AS_ENUM },
+  'text to a new enum in a new default': { theirs: `${AS_ENUM}; ALTER TABLE users ALTER state SET DEFAULT 'done'` },
+  'text to a new enum, with a default from a new function': {
+    theirs: `${AS_ENUM}; CREATE FUNCTION first() RETURNS status LANGUAGE sql RETURN 'new'::status;
+      ALTER TABLE users ALTER state SET DEFAULT first()`,
+  },
+  'text with a check to a new enum': {
+    base: `ALTER TABLE users ADD CONSTRAINT known CHECK (state IN ('new', 'done'))`,
+    theirs: `ALTER TABLE users DROP CONSTRAINT known; ${AS_ENUM}`,
+  },
+  'text to a new enum, with its check rewritten': {
+    base: `ALTER TABLE users ADD CONSTRAINT named CHECK (state = 'new' OR name IS NOT NULL)`,
+    theirs: `ALTER TABLE users DROP CONSTRAINT named; ${AS_ENUM}; ALTER TABLE users ADD CONSTRAINT named CHECK (state = 'new' OR name IS NOT NULL)`,
+  },
+  'text to a new enum, with its partial index rewritten': {
+    base: `CREATE INDEX open ON users (id) WHERE state = 'new'`,
+    theirs: `DROP INDEX open; ${AS_ENUM}; CREATE INDEX open ON users (id) WHERE state = 'new'`,
+  },
+  'text to a new enum, under a view and a policy': {
+    base: `CREATE VIEW open AS SELECT id FROM users WHERE state = 'new'; CREATE POLICY open ON users USING (state = 'new')`,
+    theirs: `DROP VIEW open; DROP POLICY open ON users; ${AS_ENUM};
+      CREATE VIEW open AS SELECT id FROM users WHERE state = 'new'; CREATE POLICY open ON users USING (state = 'new')`,
+  },
+  'text to a new enum, with a new view and trigger': {
+    theirs: `${AS_ENUM}; CREATE VIEW open AS SELECT id FROM users WHERE state = 'new'::status;
+      CREATE TRIGGER quiet BEFORE UPDATE ON users FOR EACH ROW WHEN (old.state = 'new') EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
+  },
+  'a new type for a column of a trigger': {
+    base: `CREATE TRIGGER quiet BEFORE UPDATE OF name ON users FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
+    theirs: `DROP TRIGGER quiet ON users; ALTER TABLE users ALTER name TYPE text;
+      CREATE TRIGGER quiet BEFORE UPDATE OF name ON users FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
+  },
+  'text to a new domain': {
+    theirs: `CREATE DOMAIN word AS text CHECK (VALUE <> ''); ALTER TABLE users ALTER state TYPE word`,
+  },
+  'an array of text to an array of a new enum': {
+    base: `ALTER TABLE users ADD states text[] DEFAULT '{new}'`,
+    theirs: `${ENUM}; ALTER TABLE users ALTER states DROP DEFAULT, ALTER states TYPE status[] USING states::status[], ALTER states SET DEFAULT '{new}'`,
+  },
+  'an enum to text': {
+    base: AS_ENUM,
+    theirs: `ALTER TABLE users ALTER state DROP DEFAULT, ALTER state TYPE text, ALTER state SET DEFAULT 'new'; DROP TYPE status`,
+  },
+  'an enum to another enum': {
+    base: AS_ENUM,
+    theirs: `CREATE TYPE phase AS ENUM ('new', 'done', 'gone');
+      ALTER TABLE users ALTER state DROP DEFAULT, ALTER state TYPE phase USING state::text::phase, ALTER state SET DEFAULT 'new'; DROP TYPE status`,
+  },
+  'an enum is replaced to remove an unused label': {
+    base: `CREATE TYPE status AS ENUM ('new', 'unused', 'done'); ${TO_ENUM}`,
+    theirs: `CREATE TYPE status_new AS ENUM ('new', 'done'); ALTER TABLE users ALTER state DROP DEFAULT;
+      ALTER TABLE users ALTER state TYPE status_new USING state::text::status_new; ALTER TYPE status RENAME TO status_old;
+      ALTER TYPE status_new RENAME TO status; DROP TYPE status_old; ALTER TABLE users ALTER state SET DEFAULT 'new'`,
+  },
+  'a new column of a new enum': { theirs: `${ENUM}; ALTER TABLE users ADD phase status NOT NULL DEFAULT 'new'` },
+  'text to jsonb': {
+    base: `ALTER TABLE users ADD data text DEFAULT '{}'`,
+    theirs: `ALTER TABLE users ALTER data DROP DEFAULT, ALTER data TYPE jsonb USING data::jsonb, ALTER data SET DEFAULT '{}'`,
+  },
+  'text to int, with its pattern index dropped': {
+    base: `ALTER TABLE users ADD code varchar(5) DEFAULT '1'; CREATE INDEX code_like ON users (code varchar_pattern_ops)`,
+    theirs: `DROP INDEX code_like; ALTER TABLE users ALTER code DROP DEFAULT, ALTER code TYPE int USING code::int, ALTER code SET DEFAULT 1`,
+  },
+  'varchar to text, with its pattern index replaced': {
+    base: 'CREATE INDEX name_like ON users (name varchar_pattern_ops)',
+    theirs:
+      'DROP INDEX name_like; ALTER TABLE users ALTER name TYPE text; CREATE INDEX name_like ON users (name text_pattern_ops)',
+  },
+};
+
+const KEYS: Readonly<Record<string, ToolMigration>> = {
+  'a new join table with a unique constraint': { theirs: BY_CONSTRAINT },
+  'a new join table with a unique index and foreign keys': {
+    theirs: `${BY_INDEX}; CREATE INDEX ON link (b); ALTER TABLE link ADD FOREIGN KEY (a) REFERENCES users, ADD FOREIGN KEY (b) REFERENCES posts`,
+  },
+  'a new table with two unique constraints': {
+    theirs: `${LINK}, CONSTRAINT z UNIQUE (a), CONSTRAINT y UNIQUE (b)); INSERT INTO link VALUES (1, 2), (2, 1)`,
+  },
+  'a new partitioned table with a unique constraint': {
+    theirs: `${LINK}, UNIQUE (a, b)) PARTITION BY HASH (a);
+      CREATE TABLE link_0 PARTITION OF link FOR VALUES WITH (MODULUS 1, REMAINDER 0); ${LINK_ROWS}`,
+  },
+  'a unique index becomes the primary key': {
+    base: BY_INDEX,
+    theirs: `ALTER TABLE link ADD CONSTRAINT link_pkey PRIMARY KEY (a, b); DROP INDEX link_key; ${LINK_WRITES}`,
+    ours: OTHER_LINK,
+  },
+  'a unique index becomes a constraint': {
+    base: BY_INDEX,
+    theirs: `ALTER TABLE link ADD CONSTRAINT link_key UNIQUE USING INDEX link_key; ${LINK_WRITES}`,
+    ours: OTHER_LINK,
+  },
+  'a unique constraint is replaced under another name and order': {
+    base: BY_CONSTRAINT,
+    theirs: `ALTER TABLE link DROP CONSTRAINT link_key, ADD CONSTRAINT link_uniq UNIQUE (b, a); ${LINK_WRITES}`,
+    ours: OTHER_LINK,
+  },
+  'a unique constraint is dropped': {
+    base: BY_CONSTRAINT,
+    theirs: `ALTER TABLE link DROP CONSTRAINT link_key; ${LINK_WRITES}; INSERT INTO link VALUES (1, 1)`,
+    ours: OTHER_LINK,
+  },
+  'a unique constraint gains a column': {
+    base: BY_CONSTRAINT,
+    theirs: `ALTER TABLE link ADD c int NOT NULL DEFAULT 0, DROP CONSTRAINT link_key, ADD CONSTRAINT link_key UNIQUE (a, b, c);
+      ${LINK_WRITES}; INSERT INTO link VALUES (1, 1, NULL, 1)`,
+    ours: OTHER_LINK,
+  },
+  'a column of a unique constraint becomes nullable': {
+    base: BY_CONSTRAINT,
+    theirs: `ALTER TABLE link ALTER b DROP NOT NULL; ${LINK_WRITES}; INSERT INTO link VALUES (1, NULL)`,
+    ours: OTHER_LINK,
+  },
+  'a table without a key gains a unique constraint': {
+    base: `${LINK}); ${LINK_ROWS}, (1, 2)`,
+    theirs: `${LINK_WRITES}; ALTER TABLE link ADD UNIQUE (a, b)`,
+    ours: OTHER_LINK,
+  },
+  'a join table gains an id': {
+    base: BY_CONSTRAINT,
+    theirs: `ALTER TABLE link ADD id bigserial PRIMARY KEY; ${LINK_WRITES}`,
+  },
+  'a join table gains a second unique constraint, and loses the first': {
+    base: `${BY_CONSTRAINT}; ALTER TABLE link ADD token int; UPDATE link SET token = 10 * a + b; ALTER TABLE link ALTER token SET NOT NULL`,
+    theirs: `ALTER TABLE link ADD UNIQUE (token), DROP CONSTRAINT link_key; UPDATE link SET note = 'x' WHERE token = 11`,
+    ours: 'INSERT INTO link VALUES (9, 9, NULL, 99)',
+  },
+  'the target makes a unique index the primary key': {
+    base: BY_INDEX,
+    theirs: LINK_WRITES,
+    ours: 'ALTER TABLE link ADD PRIMARY KEY (a, b); DROP INDEX link_key',
+  },
+  'the target drops a unique constraint': {
+    base: BY_CONSTRAINT,
+    theirs: LINK_WRITES,
+    ours: `ALTER TABLE link DROP CONSTRAINT link_key; ${OTHER_LINK}; ${OTHER_LINK}`,
+  },
+  'the target adds a primary key beside a unique constraint': {
+    base: BY_CONSTRAINT,
+    theirs: LINK_WRITES,
+    ours: 'ALTER TABLE link ADD c int NOT NULL DEFAULT 0, ADD PRIMARY KEY (a, b, c)',
+  },
+  'the target adds a unique constraint to a table without a key': {
+    base: `${LINK}); ${LINK_ROWS}`,
+    theirs: LINK_WRITES,
+    ours: 'ALTER TABLE link ADD UNIQUE (a, b)',
+  },
+};
+
+const NEW_TABLES: Readonly<Record<string, ToolMigration>> = {
+  'CREATE TABLE AS': { theirs: 'CREATE TABLE copy AS SELECT id, email FROM users WHERE id < 100' },
+  'SELECT INTO, and then a key': {
+    theirs: 'SELECT id, email INTO copy FROM users WHERE id < 100; ALTER TABLE copy ADD PRIMARY KEY (id)',
+  },
+  'LIKE INCLUDING ALL': {
+    theirs: 'CREATE TABLE copy (LIKE users INCLUDING ALL); INSERT INTO copy SELECT * FROM users WHERE id < 100',
+  },
+  'a table of a new type': {
+    theirs: `CREATE TYPE pair AS (a int, b text); CREATE TABLE pairs OF pair (PRIMARY KEY (a)); INSERT INTO pairs VALUES (1, 'x')`,
+  },
+  'a table that inherits': {
+    theirs: `CREATE TABLE drafts (due date) INHERITS (posts); INSERT INTO drafts VALUES (50, 1, 'draft', '2026-01-01')`,
+  },
+  'a table with an identity and a generated column': {
+    theirs: `CREATE TABLE sums (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, twice int GENERATED ALWAYS AS (n * 2) STORED, n int);
+      INSERT INTO sums (n) VALUES (1), (2)`,
+  },
+  'a table with a deferrable key': {
+    theirs:
+      'CREATE TABLE places (n int PRIMARY KEY DEFERRABLE, m int NOT NULL UNIQUE); INSERT INTO places VALUES (1, 1)',
+  },
+  'tables that refer to each other': {
+    theirs: `CREATE TABLE a (id int PRIMARY KEY, b int); CREATE TABLE b (code int NOT NULL UNIQUE, a int REFERENCES a);
+      INSERT INTO a VALUES (1, 2); INSERT INTO b VALUES (2, 1); ALTER TABLE a ADD FOREIGN KEY (b) REFERENCES b (code)`,
+  },
+  'a table with two levels of partitions': {
+    theirs: `CREATE TABLE events (id int, day int, PRIMARY KEY (id, day)) PARTITION BY RANGE (day);
+      CREATE TABLE early PARTITION OF events FOR VALUES FROM (0) TO (10) PARTITION BY HASH (id);
+      CREATE TABLE early_0 PARTITION OF early FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+      CREATE TABLE late PARTITION OF events DEFAULT; CREATE INDEX ON events (day); INSERT INTO events VALUES (1, 1), (2, 20)`,
+  },
+  'a table that is filled, and then attached': {
+    theirs: `CREATE TABLE events (id int NOT NULL, day int NOT NULL, UNIQUE (id, day)) PARTITION BY RANGE (day);
+      CREATE TABLE early (day int NOT NULL, id int NOT NULL); INSERT INTO early VALUES (1, 2);
+      ALTER TABLE events ATTACH PARTITION early FOR VALUES FROM (0) TO (10)`,
+  },
+  'a table with an exclusion constraint and options': {
+    theirs: `CREATE TABLE slots (during int4range, EXCLUDE USING gist (during WITH &&)) WITH (fillfactor = 70); INSERT INTO slots VALUES ('[1,2)')`,
+  },
+  'an unlogged table that is set logged': {
+    theirs:
+      'CREATE UNLOGGED TABLE loaded (n int NOT NULL UNIQUE); INSERT INTO loaded VALUES (1); ALTER TABLE loaded SET LOGGED',
+  },
+};
+
+export const TOOL_MIGRATIONS = { ...TYPES, ...KEYS, ...NEW_TABLES };
