@@ -6,7 +6,8 @@
  */
 import { type Client, escapeIdentifier, escapeLiteral } from 'pg';
 import { StrataError } from '../base/errors.ts';
-import { differentStatements, execute, propertiesOf, settingStatement } from '../pg-tools/database-properties.ts';
+import { differentStatements, execute, propertiesOf } from '../pg-tools/database-properties.ts';
+import { settingStatement } from '../postgres/sql-text.ts';
 import { createDatabaseSql } from '../pg-tools/database-text.ts';
 import { runRaw } from '../pg-tools/raw-query.ts';
 import type { DumpEntry } from '../pg-tools/restore-item.ts';

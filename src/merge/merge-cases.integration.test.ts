@@ -59,6 +59,13 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     ours: "UPDATE t SET a = 'x' WHERE id = 1",
     then: '1|x|b\n2|a|b',
   },
+  'both raised a counter by the same amount: one change, and a warning': {
+    base: COUNTER,
+    theirs: 'UPDATE t SET n = n + 1',
+    ours: 'UPDATE t SET n = n + 1 WHERE id = 2',
+    then: '1|11\n2|11',
+    note: /^case_\d+\.t\.n: both branches changed the number to the same value in the row with \(id\) = \(2\): .* sum rule/,
+  },
   'both inserted equal rows with the same key: one row': {
     theirs: "INSERT INTO t VALUES (3, 'c')",
     ours: "INSERT INTO t VALUES (3, 'c')",
@@ -1004,5 +1011,90 @@ test('by the rule json, changes of different keys come together, and numbers sta
   await assert.rejects(
     merge('no_json', [{ theirs: "UPDATE t SET a = 'x'" }], { 't.a': 'json' }),
     /column a has type text/,
+  );
+});
+
+describe('both sides ran a migration that inserts rows', () => {
+  const base = `CREATE TABLE kind (id serial PRIMARY KEY, name text UNIQUE, created timestamptz DEFAULT clock_timestamp());
+    CREATE TABLE perm (id serial PRIMARY KEY, kind int NOT NULL REFERENCES kind, code text, UNIQUE (kind, code));
+    CREATE TABLE given (perm int REFERENCES perm, who text)`;
+  const add = (name: string): string =>
+    `INSERT INTO kind (name) VALUES ('${name}'); INSERT INTO perm (kind, code) VALUES (currval('kind_id_seq'), 'add')`;
+  const give = (who: string): string => `INSERT INTO given VALUES (lastval(), '${who}')`;
+  const sees = `SELECT name, code, string_agg(who, ',' ORDER BY who)
+    FROM kind JOIN perm ON perm.kind = kind.id LEFT JOIN given ON perm = perm.id GROUP BY kind.id, perm.id ORDER BY 1`;
+  const ours = `${add('coupon')}; ${give('ann')}`;
+  const apart = `SELECT setval('kind_id_seq', 1000), setval('perm_id_seq', 1000)`;
+  const cases = [
+    { base, ours, theirs: `${apart}; ${add('coupon')}; ${give('bob')}; ${add('other')}; ${give('cy')}` },
+    {
+      base,
+      ours: `${add('other')}; ${ours}`,
+      theirs: `${add('coupon')}; ${give('bob')}; ${add('other')}; ${give('cy')}`,
+    },
+  ];
+
+  for (const prefer of ['ours', 'theirs'] as const) {
+    test(`with --${prefer}, equal rows become one, and references follow`, async () => {
+      assert.notDeepEqual((await merge(`twice_${prefer}`, cases)).conflicts, []);
+      const { conflicts, notes } = await mergeAgain(`twice_${prefer}`, { prefer });
+      assert.deepEqual(conflicts, []);
+      assert(notes.includes('case_0.kind: source row 1001 is merged into target row 1, which has the same values'));
+      for (const at of cases.keys()) {
+        const rows = await run(`twice_${prefer}_ours`, `SET search_path = ${schemaOf(at)}; ${sees}`);
+        assert.equal(rows, 'coupon|add|ann,bob\nother|add|cy');
+      }
+    });
+  }
+
+  test('a row that differs in another cell, or that the base has too, is not the same', async () => {
+    const table = 'CREATE TABLE t (id serial PRIMARY KEY, email text UNIQUE, name text)';
+    await merge('apart', [
+      { base: table, ours: `INSERT INTO t VALUES (1, 'a', 'Ann')`, theirs: `INSERT INTO t VALUES (2, 'a', 'Al')` },
+      { base: `${table}; INSERT INTO t VALUES (1, 'a')`, theirs: 'UPDATE t SET id = 2' },
+    ]);
+    const { conflicts, notes } = await mergeAgain('apart', { prefer: 'theirs' });
+    assert.deepEqual([conflicts.map(({ schema, kind }) => `${schema} ${kind}`), notes], [['case_0 unique'], []]);
+  });
+});
+
+test('a conflict shows the renumbered parent of a row, and keeps its id', async () => {
+  const add = `INSERT INTO t (a) VALUES (current_database()); INSERT INTO child (parent) VALUES (currval('t_id_seq'))`;
+  const base = `${SERIAL}; CREATE TABLE child (id serial PRIMARY KEY, parent int REFERENCES t)`;
+  const [conflict] = (await merge('shown', [{ base, theirs: add, ours: add }], { 't.id': 'renumber' })).conflicts;
+  assert.deepEqual([conflict!.ours, conflict!.theirs], ['{"id":"1","parent":"2"}', '{"id":"1","parent":"3"}']);
+  assert.equal(conflict!.message, 'after renumbering, parent 2 of the source branch is 3 in the target branch');
+  const again = await mergeAgain('shown', { rules: new Map([['t.id', 'renumber']]) });
+  assert.equal(again.conflicts[0]!.id, conflict!.id);
+});
+
+test('settings, privileges and the comment of the database are merged, and the rest is reported', async () => {
+  await merge('own', [{}]);
+  const alter = (side: string, sql: string) => run('template1', sql.replaceAll('DATABASE', `DATABASE own_${side}`));
+  for (const side of ['base', 'theirs', 'ours'])
+    await alter(side, `ALTER DATABASE SET work_mem = '1MB'; GRANT CREATE ON DATABASE TO reader WITH GRANT OPTION`);
+  await alter('ours', `ALTER DATABASE SET lock_timeout = '1s'; ALTER DATABASE SET jit = off`);
+  await alter(
+    'theirs',
+    `ALTER DATABASE SET search_path = "A b", public; ALTER DATABASE RESET work_mem; ALTER DATABASE SET lock_timeout = '2s';
+     ALTER DATABASE SET "DateStyle" = 'ISO, DMY'; ALTER DATABASE SET app.secret = 'hidden'; ALTER DATABASE CONNECTION LIMIT 5;
+     REVOKE CONNECT ON DATABASE FROM PUBLIC; REVOKE GRANT OPTION FOR CREATE ON DATABASE FROM reader; COMMENT ON DATABASE IS 'it''s'`,
+  );
+  const { conflicts } = await mergeAgain('own', {});
+  assert.deepEqual(
+    conflicts.map(({ message, ours, theirs }) => [message, ours, theirs]),
+    [['database: changed in both branches (setting lock_timeout)', '1s', '2s']],
+  );
+  const outcome = await mergeAgain('own', { prefer: 'theirs' });
+  assert.deepEqual(
+    outcome.notes.map((note) => note.replace(/ changed in the source branch and is not merged.*/, '')),
+    ['the connection limit', 'the setting app.secret'],
+  );
+  assert.doesNotMatch(JSON.stringify(outcome), /hidden/);
+  const sees = `SELECT array_to_string(ARRAY(SELECT unnest(setconfig) COLLATE "C" ORDER BY 1), '; '), datacl::text, shobj_description(oid, 'pg_database')
+    FROM pg_database JOIN pg_db_role_setting ON setdatabase = oid WHERE datname = 'own_ours'`;
+  assert.equal(
+    await run('template1', sees),
+    `DateStyle=ISO, DMY; jit=off; lock_timeout=2s; search_path="A b", public|{=T/postgres,postgres=CTc/postgres,reader=C/postgres}|it's`,
   );
 });

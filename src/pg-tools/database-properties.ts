@@ -3,6 +3,7 @@
  * it only for a pg_restore that makes the database, of the same name and on a server that has all of it. So it is read from the source here, and made or named.
  */
 import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
+import { settingStatement } from '../postgres/sql-text.ts';
 import type { RestoreError } from './restore-errors.ts';
 
 /** How a database is made. */
@@ -178,21 +179,4 @@ function propertyStatements(properties: DatabaseProperties, databaseName: string
     ...(connectionLimit < 0 ? [] : [of('CONNECTION LIMIT', `ALTER ${database} CONNECTION LIMIT ${connectionLimit}`)]),
     ...(isTemplate ? [of('IS_TEMPLATE', `ALTER ${database} IS_TEMPLATE true`)] : []),
   ];
-}
-
-/** `whose`: `ROLE ann`, for example. `config` as pg_db_role_setting has it. */
-export function settingStatement(whose: string, config: string): { readonly name: string; readonly sql: string } {
-  const [, name = '', value = ''] = /^([^=]*)=(.*)$/s.exec(config) ?? [];
-  const setting = name.split('.').map(escapeIdentifier).join('.');
-  return { name, sql: `ALTER ${whose} SET ${setting} TO ${settingValue(name, value)}` };
-}
-
-/** Those that hold a list of names have it in quotes already, each name by itself (variable_is_guc_list_quote in src/bin/pg_dump/dumputils.c). */
-const LISTS_OF_NAMES =
-  /^(?:local_preload_libraries|search_path|session_preload_libraries|shared_preload_libraries|temp_tablespaces|unix_socket_directories)$/i;
-
-function settingValue(name: string, value: string): string {
-  if (!LISTS_OF_NAMES.test(name)) return escapeLiteral(value);
-  const names = value.match(/"(?:[^"]|"")*"|[^\s,"]+/g) ?? [''];
-  return names.map((each) => escapeLiteral(each.replace(/^"(.*)"$/s, '$1').replaceAll('""', '"'))).join(', ');
 }

@@ -50,3 +50,20 @@ export function deleteOneRow(
   const one = `SELECT tableoid, ctid FROM ${table} WHERE ${isSame.join(' AND ')} LIMIT 1`;
   return `DELETE FROM ${table} WHERE (tableoid, ctid) IN (${one})`;
 }
+
+/** `whose`: `ROLE ann`, for example. `config` as pg_db_role_setting has it. */
+export function settingStatement(whose: string, config: string): { readonly name: string; readonly sql: string } {
+  const [, name = '', value = ''] = /^([^=]*)=(.*)$/s.exec(config) ?? [];
+  const setting = name.split('.').map(escapeIdentifier).join('.');
+  return { name, sql: `ALTER ${whose} SET ${setting} TO ${settingValue(name, value)}` };
+}
+
+/** Those that hold a list of names have it in quotes already, each name by itself (variable_is_guc_list_quote in src/bin/pg_dump/dumputils.c). */
+const LISTS_OF_NAMES =
+  /^(?:local_preload_libraries|search_path|session_preload_libraries|shared_preload_libraries|temp_tablespaces|unix_socket_directories)$/i;
+
+function settingValue(name: string, value: string): string {
+  if (!LISTS_OF_NAMES.test(name)) return escapeLiteral(value);
+  const names = value.match(/"(?:[^"]|"")*"|[^\s,"]+/g) ?? [''];
+  return names.map((each) => escapeLiteral(each.replace(/^"(.*)"$/s, '$1').replaceAll('""', '"'))).join(', ');
+}

@@ -5,7 +5,7 @@ import type { ConflictMessage } from './conflict-messages.ts';
 
 export type FoundConflict = Omit<MergeConflict, 'id' | 'sides'> & Partial<ConflictMessage>;
 /** Says more exactly what a conflict is. Its id stays. */
-export type Explanation = Pick<MergeConflict, 'kind' | 'message'>;
+export type Explanation = Pick<MergeConflict, 'kind' | 'message' | 'theirs'>;
 export const BOTH_SIDES: readonly MergeSide[] = ['ours', 'theirs'];
 
 export class Conflicts {

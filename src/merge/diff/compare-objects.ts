@@ -11,6 +11,7 @@ import { StrataError } from '../../base/errors.ts';
 import { readNamed } from './align-names.ts';
 import { AS_REPLICA, type ComparedCluster, readDatabase } from './compare-databases.ts';
 import { extensionVersions } from './extension-versions.ts';
+import { differingDatabaseProperties } from './read-database.ts';
 import { readFacts } from './read-facts.ts';
 import { grantOf, type Holder, readProperties } from './read-properties.ts';
 import { isSameSchema } from './same-schema.ts';
@@ -74,9 +75,13 @@ async function compareDatabase(name: string, { before, after, origin }: Compared
       ({ message }) => ![was, is].every((side) => side.unknown.some((each) => each.message === message)),
     );
     const kinds = new Set(unknown.map(({ context }) => String(context?.['kind'])));
+    const properties = await differingDatabaseProperties([first, second]);
     return {
       name,
-      notes: kinds.size === 0 ? [] : [`not compared, and may differ: ${[...kinds].join(', ')}`],
+      notes: [
+        ...(kinds.size === 0 ? [] : [`not compared, and may differ: ${[...kinds].join(', ')}`]),
+        ...(properties.length === 0 ? [] : [`these properties of the database differ: ${properties.join(', ')}`]),
+      ],
       objects: taken.restore(found).toSorted(byPlace),
     };
   } finally {

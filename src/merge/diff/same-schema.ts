@@ -1,6 +1,7 @@
 /** Whether nothing has changed a schema, without reading it: whatever does writes rows of catalogs. VACUUM and ANALYZE change them in place, and leave who wrote them. */
 import type { Client } from 'pg';
 import { asPlatformWith, type UsersRights } from '../core/users-rights.ts';
+import { differingDatabaseProperties } from './read-database.ts';
 
 /** All of the database's own, but for those of rows and statistics. */
 const CATALOGS = `SELECT relname::text FROM pg_class
@@ -13,6 +14,7 @@ export async function isSameSchema(
   written: readonly string[] | undefined,
   rights: UsersRights | undefined,
 ): Promise<boolean> {
+  if ((await differingDatabaseProperties(clients)).length > 0) return false;
   const ofBoth = async (text: string): Promise<string[]> => {
     const found = await Promise.all(clients.map((client) => client.query<[string]>({ text, rowMode: 'array' })));
     return found.flatMap(({ rows }) => rows.flat());

@@ -34,6 +34,7 @@ import { asOfNow, namesOf } from './remembered.ts';
 import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
 import type { RetypedColumns } from './retyped-columns.ts';
 import { idleRules, ruleOf } from './rules.ts';
+import { findSameRows, surrogateKeyOf } from './same-rows.ts';
 import { pairTables, type ReadPart, type TablePair, withoutKey } from '../diff/table-pairs.ts';
 import { type Column, readTables, type Table, withKey } from '../core/tables.ts';
 import type { MergeRole } from '../core/users-rights.ts';
@@ -86,7 +87,11 @@ interface NewRows {
   readonly isRuled: boolean;
   /** Nobody knows which of them have come. */
   readonly isUnsure: boolean;
+  /** Rows that ours has inserted too get ours' keys (same-rows.ts). */
+  readonly pairsRows: boolean;
 }
+
+type RenumberedTable = readonly [Table, Column, Ids];
 
 export class ChangeMerge {
   readonly tables: MergedTable[] = [];
@@ -316,7 +321,9 @@ export class ChangeMerge {
       const target = this.#targetOf(pair.afterTable);
       if (target === undefined) continue;
       const ruled = target.columns.find(({ name }) => this.#ruleOf(pair, name) === 'renumber');
-      const [, column = ruled, ids = new Map<string, string>()] = renumberedBefore(this.#earlier, 'ours', target) ?? [];
+      const surrogate = this.#mayPairRows(pair, ruled) ? await surrogateKeyOf(sides.ours, pair, target) : undefined;
+      const [, column = ruled ?? surrogate, ids = new Map<string, string>()] =
+        renumberedBefore(this.#earlier, 'ours', target) ?? [];
       if (column === undefined || !pair.table.columns.includes(column.name)) continue;
       if (ruled !== undefined) await new RenumberedKey(sides.ours, role, target, ruled).sequence();
       const picked = new PickedBefore(pair, target, this.#earlier, timeZone);
@@ -331,31 +338,71 @@ export class ChangeMerge {
         throw new StrataError('bad-request', message);
       }
       const isUnsure = merge.isBaseUnsure === true || picked.isUnsure;
-      found.push({ pair, target, column, ids, inserted, isRuled: ruled !== undefined, isUnsure });
+      const pairsRows = surrogate === column && !isUnsure && inserted.length > 0;
+      found.push({ pair, target, column, ids, inserted, isRuled: ruled !== undefined, isUnsure, pairsRows });
     }
     return found;
+  }
+
+  /** Only on request, because a later merge in the other direction changes the keys of these rows there. */
+  #mayPairRows({ after }: TablePair, ruled: Column | undefined): boolean {
+    const { prefer, pick, isUndo } = this.#context.merge;
+    return (
+      (prefer !== undefined || ruled !== undefined) && pick === undefined && isUndo !== true && after.parts.length > 0
+    );
+  }
+
+  /** `keys`: the new ids of the tables before this one, among them those that it references. */
+  async #sameRows({ pair, target, ids }: NewRows, keys: readonly RenumberedTable[]): Promise<Ids> {
+    const { sides, role } = this.#context;
+    const translate = (await Numbering.of(keys, [sides.theirs, sides.ours])).translatorOf(pair);
+    const given = new Set(ids.values());
+    const same = new Map<string, string>();
+    await role?.actAsOwnerOf(target);
+    for await (const changes of await this.#compare(pair)) {
+      const rows = changes.map(translate).flatMap((change) => (change.kind === 'insert' ? [change.after] : []));
+      for (const [from, to] of rows.length === 0 ? [] : await findSameRows(sides, pair, target, rows)) {
+        if (ids.has(from) || same.has(from) || given.has(to)) continue;
+        same.set(from, to);
+        given.add(to);
+      }
+    }
+    return same;
   }
 
   /** Of all tables before any is written, as those that refer to one may come before it. */
   async #renumber(pairs: readonly TablePair[]): Promise<Numbering> {
     const { sides, conflicts, role } = this.#context;
-    const keys: (readonly [Table, Column, Ids])[] = [];
-    for (const { pair, target, column, ids, inserted, isRuled, isUnsure } of await this.#newRows(pairs)) {
+    const keys: RenumberedTable[] = [];
+    for (const rows of await this.#newRows(pairs)) {
+      const { pair, target, column, ids, inserted, isRuled, isUnsure } = rows;
       this.#pair = pair;
       const key = new RenumberedKey(sides.ours, role, target, column);
       const name = `${target.schema}.${target.name}`;
       if (isRuled && isUnsure) conflicts.notes.push(`${name}: ${NOT_RENUMBERED}`);
+      const same = rows.pairsRows ? await this.#sameRows(rows, keys) : new Map<string, string>();
       // A number that another row of theirs was given is taken with the rule or without.
-      const taken = !isRuled || isUnsure ? new Set(ids.values()) : await key.taken(inserted);
-      for (const id of ids.values()) taken.add(id);
-      const moved = inserted.filter((id) => !ids.has(id) && taken.has(id));
-      if (moved.length > 0) {
+      const taken = !isRuled || isUnsure ? new Set<string>() : await key.taken(inserted);
+      for (const id of [...ids.values(), ...same.values()]) taken.add(id);
+      const moved = inserted.filter((id) => !ids.has(id) && !same.has(id) && taken.has(id));
+      const drawn = moved.length === 0 ? [] : await key.draw(moved, new Set(inserted));
+      const paired = [...same].filter(([from, to]) => from !== to);
+      if (paired.length + drawn.length > 0) {
         const { number } = pair.afterTable.columns.find((each) => each.name === column.name)!;
         const source = { oid: pair.afterTable.oid, column: number };
-        const renumbered = { column: column.number, source, ids: await key.draw(moved, new Set(inserted)) };
+        const renumbered = { column: column.number, source, ids: [...paired, ...drawn] };
         for (const [from, to] of renumbered.ids) ids.set(from, to);
         this.remembered.push({ oid: target.oid, names: namesOf(target), renumbered });
-        const [from, to] = renumbered.ids[0]!;
+      }
+      if (paired.length > 0) {
+        const [from, to] = paired[0]!;
+        const others = paired.length === 1 ? '' : `, and ${paired.length - 1} more rows were paired`;
+        conflicts.notes.push(
+          `${name}: source row ${from} is merged into target row ${to}, which has the same values${others}`,
+        );
+      }
+      if (drawn.length > 0) {
+        const [from, to] = drawn[0]!;
         const others = moved.length === 1 ? '' : `, and ${moved.length - 1} more rows were renumbered`;
         conflicts.notes.push(`${name}: source row ${from} has id ${to} in the target branch${others}`);
       }

@@ -178,7 +178,9 @@ export class TableMerge {
     );
     await this.#expect(await this.#place());
     await this.#told.explainNotUnique();
-    if (!this.#isBaseUnsure) await this.#told.noteTwins();
+    if (this.#isBaseUnsure) return;
+    await this.#told.noteTwins();
+    this.#told.noteEqualNumbers();
   }
 
   /** By the second diff. Gives how many rows differ; that is a conflict, unless it is settled for what is here. */
@@ -254,11 +256,14 @@ export class TableMerge {
       const { action, conflicts } = this.#decide(change, ours);
       for (const conflict of conflicts) {
         const index = this.#conflicts.add(conflict, BOTH_SIDES);
+        this.#told.explainRenumbered(index, change);
         const isGone = change.kind === 'delete' || (change.kind === 'update' && ours === undefined);
         if (isGone) this.#told.isGone(index, change);
       }
       const isAlike = (cell: string | null, at: number): boolean => cell === row[at] || this.#onlyIn[at] !== undefined;
-      if (change.kind === 'insert' && ours?.every(isAlike) === true) this.#told.isTwin(this.#keyOf(row));
+      const hasOwnKey = isDeepStrictEqual(this.#keyOf(row), this.#keyOfChange(change.source ?? change));
+      if (change.kind === 'insert' && ours?.every(isAlike) === true && hasOwnKey) this.#told.isTwin(this.#keyOf(row));
+      if (change.kind === 'update' && ours !== undefined) this.#findEqualNumbers(change, ours);
       if (conflicts.length > 0) this.#holdBack(change);
       if (conflicts.length > 0 || action.kind === 'none') continue;
       const does = this.#rowSqlFor(action, found, row);
@@ -273,6 +278,16 @@ export class TableMerge {
     if (!isSame) throw new StrataError('unavailable', MOVED_ON);
     const refused = new Set(await this.#executeHalves(statements, error));
     await this.#expect(statements.filter((each) => !refused.has(each)));
+  }
+
+  /** Two increments by the same amount look like one change. */
+  #findEqualNumbers({ before, after }: Extract<RowChange, { kind: 'update' }>, ours: Cells): void {
+    after.forEach((cell, at) => {
+      if (cell !== ours[at] || cell === before[at] || cell === null || before[at] === null || this.#rules.has(at))
+        return;
+      const column = this.#columnAt(at);
+      if (column !== undefined && SUMMED_AS.has(column.bareType)) this.#told.isEqualNumber(column, this.#keyOf(before));
+    });
   }
 
   /** An undo has nothing for a row that was deleted since but cells of columns that come back. */

@@ -1,7 +1,7 @@
 /** Postgres names the first unique index that refuses a row, and no row. This finds all such indexes, and who has the place in each. */
 import type { Client } from 'pg';
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
-import { literal, ownRows, quoteName } from '../../postgres/sql-text.ts';
+import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import type { Explanation } from '../core/conflicts.ts';
 import { type KeyedTable, type PlacedCells, sqlOf } from '../core/row-statements.ts';
 import { readJson } from '../core/tables.ts';
@@ -34,17 +34,17 @@ export async function findRowsInTheWay(
   keyed: KeyedTable,
   rows: readonly RefusedRow[],
 ): Promise<(Explanation | undefined)[]> {
+  const names = (keyed.key.length === 0 ? keyed.table.columns : keyed.key).map(({ name }) => name);
+  const label = keyed.key.length === 0 ? '' : `(${names.join(', ')})=`;
+  const shown = `ROW(${names.map((name) => quoteName(name)).join(', ')})`;
   const found = rows.map((): string[] => []);
-  for (const index of await readJson<UniqueIndex>(client, uniqueIndexes(keyed.table.oid))) {
-    await client.query('SAVEPOINT looking');
-    try {
-      const others = await client.query<[number, string]>({ text: inTheWay(keyed, index, rows), rowMode: 'array' });
-      for (const [at, other] of others.rows) found[at]!.push(`${other} in ${index.name}`);
-    } catch {
-      // It is over a generated column, which no row has before it is written.
-    }
-    await client.query('ROLLBACK TO looking; RELEASE looking');
-  }
+  for (const { at, other, index } of await findCollisions(
+    client,
+    keyed,
+    rows.map(({ cells }) => cells),
+    shown,
+  ))
+    found[at]!.push(`${label}${other} in ${index}`);
   return found.map((others, at) => {
     if (others.length === 0) return undefined;
     const message = `${rows[at]!.message} Conflicts with: ${others.join(', ')}`;
@@ -52,21 +52,46 @@ export async function findRowsInTheWay(
   });
 }
 
-function inTheWay({ table, key }: KeyedTable, index: UniqueIndex, rows: readonly RefusedRow[]): string {
+/** For a table whose key is one column: the index of a row, and the key of a row that is in its way. */
+export async function findKeysInTheWay(
+  client: Client,
+  keyed: KeyedTable,
+  rows: readonly PlacedCells[],
+): Promise<(readonly [at: number, key: string])[]> {
+  const found = await findCollisions(client, keyed, rows, quoteName(keyed.key[0]!.name));
+  return found.map(({ at, other }) => [at, other]);
+}
+
+/** `shown` is the SQL that identifies the other row. */
+async function findCollisions(client: Client, keyed: KeyedTable, rows: readonly PlacedCells[], shown: string) {
+  const found: { at: number; other: string; index: string }[] = [];
+  for (const index of await readJson<UniqueIndex>(client, uniqueIndexes(keyed.table.oid))) {
+    await client.query('SAVEPOINT looking');
+    try {
+      const text = inTheWay(keyed, index, rows, shown);
+      const others = await client.query<[number, string]>({ text, rowMode: 'array' });
+      for (const [at, other] of others.rows) found.push({ at, other, index: index.name });
+    } catch {
+      // It is over a generated column, which no row has before it is written.
+    }
+    await client.query('ROLLBACK TO looking; RELEASE looking');
+  }
+  return found;
+}
+
+function inTheWay({ table, key }: KeyedTable, index: UniqueIndex, rows: readonly PlacedCells[], shown: string): string {
   const names = table.columns.map(({ name }) => quoteName(name));
-  const given = rows.map(({ cells }, at) => {
+  const given = rows.map((cells, at) => {
     const typed = table.columns.map(({ type }, place) => `(${sqlOf(cells.get(place) ?? null)})::${type}`);
     return `(${at}, ${typed.join(', ')})`;
   });
-  const shown = key.length === 0 ? names : key.map(({ name }) => quoteName(name));
-  const columns = `ROW(${shown.join(', ')})::text AS row, ${index.values.map((value, at) => `${value} AS v${at}`).join(', ')}`;
+  const columns = `${shown}::text AS row, ${index.values.map((value, at) => `${value} AS v${at}`).join(', ')}`;
   const isSame = index.operators.map((operator, at) => {
     const isEqual = `new.v${at} ${operator} old.v${at}`;
     return index.areNullsEqual ? `(${isEqual} OR new.v${at} IS NULL AND old.v${at} IS NULL)` : isEqual;
   });
-  const label = key.length === 0 ? '' : `(${key.map(({ name }) => name).join(', ')})=`;
-  return `SELECT " number", ${literal(label)} || old.row
+  return `SELECT " number", old.row
     FROM (SELECT " number", ${columns} FROM (VALUES ${given.join(', ')}) AS given (" number", ${names.join(', ')}) WHERE ${index.predicate}) AS new
     JOIN (SELECT ${columns} FROM ${ownRows(table)} WHERE ${index.predicate}) AS old
-      ON ${isSame.join(' AND ')} ${key.length === 0 ? '' : 'AND new.row <> old.row'}`;
+      ON ${isSame.join(' AND ')} ${key.length === 0 ? '' : 'AND new.row IS DISTINCT FROM old.row'}`;
 }

@@ -25,6 +25,8 @@ export class TableConflicts {
   readonly #gone = new Map<number, Exclude<RowChange, { kind: 'insert' }>>();
   readonly #notUnique = new Map<number, RefusedRow>();
   readonly #twins: Cells[] = [];
+  /** By column name: the keys of the rows. */
+  readonly #equalNumbers = new Map<string, Cells[]>();
   readonly #settled: { readonly id: string; readonly column: Column; readonly value: string | null }[] = [];
 
   constructor(
@@ -100,6 +102,44 @@ export class TableConflicts {
   /** Both have made the row with this key, alike. */
   isTwin(key: Cells): void {
     this.#twins.push(key);
+  }
+
+  /** Both have changed this cell to the same number. */
+  isEqualNumber({ name }: Column, key: Cells): void {
+    if (!this.#equalNumbers.has(name)) this.#equalNumbers.set(name, []);
+    this.#equalNumbers.get(name)!.push(key);
+  }
+
+  noteEqualNumbers(): void {
+    const { table, key } = this.#keyed;
+    for (const [column, keys] of this.#equalNumbers) {
+      const others = keys.length === 1 ? '' : `, and ${keys.length - 1} more`;
+      const rows = `(${key.map(({ name }) => name).join(', ')}) = (${keys[0]!.join(', ')})${others}`;
+      const advice = 'that counts as one change, so use the sum rule if the column is a counter';
+      this.#conflicts.notes.push(
+        `${table.schema}.${table.name}.${column}: both branches changed the number to the same value in the row with ${rows}: ${advice}`,
+      );
+    }
+  }
+
+  /** A conflict's id has theirs' own numbers, with which the two sides can look equal. This shows the new ones. */
+  explainRenumbered(index: number, change: RowChange & { readonly source?: RowChange }): void {
+    const { source = change } = change;
+    if (change.kind === 'delete' || source.kind === 'delete') return;
+    const { columns, key } = this.#pair.table;
+    const { kind, column } = this.#conflicts.all[index]!;
+    const followed = columns.flatMap((name, at) =>
+      change.after[at] === source.after[at] || key.includes(name) || name !== (column ?? name)
+        ? []
+        : [`${name} ${source.after[at]} of the source branch is ${change.after[at]} in the target branch`],
+    );
+    if (followed.length === 0) return;
+    const shown = this.describe(kind, change, undefined, column === undefined ? undefined : columns.indexOf(column));
+    this.#conflicts.explain(index, {
+      kind,
+      theirs: shown.theirs!,
+      message: `after renumbering, ${followed.join(', and ')}`,
+    });
   }
 
   /** Before theirs' new rows are written. */

@@ -12,6 +12,7 @@ import type { Conflicts } from '../core/conflicts.ts';
 import { droppedWithNewValues } from './dropped-data.ts';
 import { tableOf, withCollatedTypes, withColumnOrder, withoutJudges } from './early-schema.ts';
 import { extensionUpdates } from '../diff/extension-versions.ts';
+import { mergeDatabaseProperties } from './merge-database.ts';
 import { mergeFacts, subjectOf } from './merge-facts.ts';
 import { mergeProperties, untypingFor } from './merge-properties.ts';
 import { creationOf, newRoles, noteOnRole, rolesIn } from './new-roles.ts';
@@ -60,7 +61,8 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   const [known, notes] = [base!, theirs!].map(({ diagnostics }) =>
     diagnostics.filter(({ code }) => code === 'unmodeled_kind').map(({ message }) => message),
   ) as [string[], string[]];
-  const newNotes = notes.filter((note) => !known.includes(note));
+  const database = await mergeDatabaseProperties(sides, conflicts);
+  const newNotes = [...notes.filter((note) => !known.includes(note)), ...database.notes];
   for (const id of await inheritedInOurs(sides.ours, newColumns(facts.ours, merged))) {
     conflicts.add({ ...id, kind: 'schema', ...conflictMessage('inheritedInTarget') });
   }
@@ -113,14 +115,15 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   );
   if (withSecrets.size > 0) await asPlatformWith(sides.rights, [sides.ours], () => sides.ours.query(NOT_LOGGED));
   const needed = new Set(actions.flat().flatMap(({ consumes }) => consumes.map(core.encodeId)));
+  const grantees = new Set([...properties.grantees, ...database.grantees]);
   const roles = newRoles(facts).filter(
-    (name) => needed.has(core.encodeId({ kind: 'role', name })) || properties.grantees.has(name),
+    (name) => needed.has(core.encodeId({ kind: 'role', name })) || grantees.has(name),
   );
   const creations: string[] = [];
   for (const role of roles) creations.push(await creationOf(sides.theirs, role, rolesIn(facts.ours)));
   return {
     ...{
-      before: [...updates, ...untypingFor(properties, before), ...before],
+      before: [...database.statements, ...updates, ...untypingFor(properties, before), ...before],
       after,
       properties,
       alone: [...creations, ...alone],

@@ -1,0 +1,62 @@
+/**
+ * Rows that both sides inserted under different surrogate keys, usually by running the same migration. Two rows are the
+ * same if a unique index cannot hold both, and all their other cells except timestamps are equal.
+ */
+import type { Client } from 'pg';
+import type { Cells } from '../../api/row-comparison.ts';
+import { ownRows, quoteName } from '../../postgres/sql-text.ts';
+import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
+import { sequenceOf } from '../core/key-sequence.ts';
+import { type Column, readCells, type Table } from '../core/tables.ts';
+import type { TablePair } from '../diff/table-pairs.ts';
+import { findKeysInTheWay } from './rows-in-the-way.ts';
+
+/** The key of the table, if it is a sequence value or a UUID and the table has another unique index. */
+export async function surrogateKeyOf(ours: Client, pair: TablePair, target: Table): Promise<Column | undefined> {
+  const [name, ...others] = pair.table.key;
+  const column = target.columns.find((each) => each.name === name);
+  if (column === undefined || others.length > 0 || target.constrained.every((each) => each === name)) return undefined;
+  return column.bareType === 'uuid' || (await sequenceOf(ours, target, column)) !== undefined ? column : undefined;
+}
+
+/** Pairs the key of each of theirs' `inserted` rows with that of the same new row in ours. */
+export async function findSameRows(
+  sides: { readonly base: Client; readonly ours: Client },
+  pair: TablePair,
+  target: Table,
+  inserted: readonly Cells[],
+): Promise<[theirs: string, ours: string][]> {
+  const { columns, key } = pair.table;
+  const keyAt = columns.indexOf(key[0]!);
+  const shared = target.columns.flatMap((column, place) => {
+    const at = columns.indexOf(column.name);
+    return at < 0 || at === keyAt ? [] : [{ ...column, place, at }];
+  });
+  const keyed = { table: target, key: keyColumns(target, key) };
+  const rows = inserted.map((row) => new Map(shared.map(({ place, at }) => [place, row[at]!])));
+  const candidates = await findKeysInTheWay(sides.ours, keyed, rows);
+  if (candidates.length === 0) return [];
+  const read = async (client: Client, table: Table, names: readonly string[]): Promise<Map<string, Cells>> => {
+    const isCandidate = hasKeyIn(
+      keyColumns(table, key),
+      candidates.map(([, id]) => [id]),
+    );
+    const selected = [...key, ...names].map((name) => quoteName(name)).join(', ');
+    const found = await readCells(client, `SELECT ${selected} FROM ${ownRows(table)} WHERE ${isCandidate}`);
+    return new Map(found.map(([id, ...cells]) => [id!, cells]));
+  };
+  const compared = shared.filter(
+    ({ name, bareType }) => !bareType.startsWith('timestamp') && !pair.ownColumns.includes(name),
+  );
+  const present = await read(
+    sides.ours,
+    target,
+    compared.map(({ name }) => name),
+  );
+  const old = pair.beforeTable && (await read(sides.base, pair.beforeTable, []));
+  return candidates.flatMap(([index, id]) => {
+    const row = inserted[index]!;
+    const isSame = compared.every(({ at }, place) => row[at] === present.get(id)?.[place]);
+    return isSame && old?.has(id) !== true ? [[row[keyAt]!, id]] : [];
+  });
+}
