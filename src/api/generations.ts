@@ -8,8 +8,8 @@ import type { Token } from '../base/trust/credentials.ts';
 export interface Generations {
   /** A new generation, higher than all that were given out and than `above`. */
   next(above: number): Promise<number>;
-  /** Whether none was given out after this one. Asked for to know it *now*: an answer is not to be kept. */
-  isLatest(generation: number): Promise<boolean>;
+  /** Whether none was given out after this one. Asked for to know it *now*: an answer is not to be kept. A cluster also checks that it is the project's. */
+  isLatest(generation: number, tenantId?: string): Promise<boolean>;
 }
 
 export interface GenerationsClientOptions {
@@ -27,8 +27,8 @@ export function generationsOver(rpc: Pick<RpcClient, 'call'>): Generations {
       const { result } = await rpc.call('nextGeneration', { above }, { timeoutMs: TIMEOUT_MS });
       return (result as { generation: number }).generation;
     },
-    isLatest: async (generation) => {
-      const { result } = await rpc.call('isLatestGeneration', { generation }, { timeoutMs: TIMEOUT_MS });
+    isLatest: async (generation, tenantId) => {
+      const { result } = await rpc.call('isLatestGeneration', { generation, tenantId }, { timeoutMs: TIMEOUT_MS });
       return (result as { isLatest: boolean }).isLatest;
     },
   };

@@ -55,5 +55,6 @@ function assertConverged(world: World): void {
   for (const { held, is_pinned: isPinned, generation } of rows) {
     assert(isPinned === 1 || held.size <= least + 1, 'the pageservers are not balanced');
     assert(table.isLatest(generation!), 'a current attachment is not confirmed');
+    assert(!table.isLatest(generation!, 'another project'), 'an attachment is confirmed for another project');
   }
 }

@@ -89,9 +89,13 @@ export class AttachmentTable {
     this.#rows.delete(tenantId);
   }
 
-  /** Reads the database and not the copy, so that a deposed leader confirms nothing. */
-  isLatest(generation: number): boolean {
-    return this.#state.has(db.selectFrom('attachments').select('tenant_id').where('generation', '=', generation));
+  /**
+   * Reads the database and not the copy, so that a deposed leader confirms nothing. After a restore of older metadata,
+   * another project can have the same generation.
+   */
+  isLatest(generation: number, tenantId?: string): boolean {
+    const row = this.#state.get(db.selectFrom('attachments').select('tenant_id').where('generation', '=', generation));
+    return row !== undefined && row.tenant_id === (tenantId ?? row.tenant_id);
   }
 
   #insert(tenantId: string, group: number): void {

@@ -63,7 +63,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   const { host, port } = options;
   const link: LinkServer = new LinkServer({ host, port, state, issuer, identity, ordersFor, log });
   const attachments = new AttachmentTable(state);
-  const isLatest = async (generation: number): Promise<boolean> => attachments.isLatest(generation);
+  const isLatest = async (generation: number, tenantId?: string) => attachments.isLatest(generation, tenantId);
   link.serve(generationMethods({ next: (above) => settings.next(above), isLatest }));
   await link.listen();
   cleanup.add(() => link.close());

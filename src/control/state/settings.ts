@@ -118,8 +118,8 @@ export function generationMethods(generations: Generations): Record<string, RpcM
     nextGeneration: allow(['pageserver'], async ({ above }: { above: number }) => ({
       result: { generation: await generations.next(above) },
     })),
-    isLatestGeneration: allow(['pageserver'], async ({ generation }: { generation: number }) => ({
-      result: { isLatest: await generations.isLatest(generation) },
+    isLatestGeneration: allow(['pageserver'], async (asked: { generation: number; tenantId?: string }) => ({
+      result: { isLatest: await generations.isLatest(asked.generation, asked.tenantId) },
     })),
   };
 }

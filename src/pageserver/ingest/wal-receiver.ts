@@ -475,13 +475,13 @@ function newReception(timelineId: string, commitLsns: Lsn[]): Reception {
   };
 }
 
-function feedbackOf(timeline: Timeline): PageserverFeedback {
+export function feedbackOf(timeline: Timeline): PageserverFeedback {
   return {
     timelineId: timeline.timelineId,
     ingestedLsn: timeline.lastRecordLsn,
     flushedLsn: timeline.diskConsistentLsn,
     remoteLsn: timeline.remoteConsistentLsn,
-    oldestLsn: timeline.horizon?.slotLsn ?? timeline.oldestLsn,
+    oldestLsn: timeline.remoteOldestLsn,
   };
 }
 

@@ -86,6 +86,7 @@ interface Waiter {
 
 interface Confirmable {
   lsn: number;
+  oldestLsn: number;
   deletions: Deletion[];
 }
 
@@ -212,6 +213,7 @@ export class Remote implements Remotes {
     const { tenantId, timelineId } = timeline;
     this.#confirmLater(upload, {
       lsn: 0,
+      oldestLsn: 0,
       deletions: [
         { kind: 'prefix', prefix: layersOf(tenantId, timelineId), except: undefined },
         { kind: 'prefix', prefix: indexesOf(tenantId, timelineId), except: indexObjectName(name) },
@@ -229,7 +231,7 @@ export class Remote implements Remotes {
     const newest = newestIndex(indexes, generation);
     if (newest === undefined || newest.isDeleted) return;
     const { timeline: index } = await readIndex(store, newest);
-    await this.delete({ ...timeline, index, setRemoteConsistentLsn: () => {} });
+    await this.delete({ ...timeline, index, setRemoteLsns: () => {} });
   }
 
   /** What the store has lost (timeline-upload.ts); it is brought there again, soon, as far as it is here. Throws what the store throws. */
@@ -448,6 +450,7 @@ export class Remote implements Remotes {
     if (known === undefined) this.#unconfirmed.set(upload, more);
     else {
       known.lsn = Math.max(known.lsn, more.lsn);
+      known.oldestLsn = Math.max(known.oldestLsn, more.oldestLsn);
       // Beyond it they stay as orphans, which scrub finds.
       known.deletions.push(...more.deletions.slice(0, Math.max(0, UNCONFIRMED_DELETIONS_MAX - known.deletions.length)));
     }
@@ -470,10 +473,11 @@ export class Remote implements Remotes {
       } catch (error) {
         if (!isFailing) log.warn({ err: error }, 'could not confirm that this is the latest pageserver; retrying');
         isFailing = true;
-        for (const [upload, { lsn, deletions }] of asked) {
+        for (const [upload, { lsn, oldestLsn, deletions }] of asked) {
           const newer = this.#unconfirmed.get(upload);
           this.#unconfirmed.set(upload, {
             lsn: Math.max(lsn, newer?.lsn ?? 0),
+            oldestLsn: Math.max(oldestLsn, newer?.oldestLsn ?? 0),
             deletions: [...deletions, ...(newer?.deletions ?? [])],
           });
         }
@@ -487,8 +491,8 @@ export class Remote implements Remotes {
       if (isFailing) log.info('confirmed that this is the latest pageserver');
       isFailing = false;
       this.#options.onStep?.('generation confirmed');
-      for (const [upload, { lsn, deletions }] of asked) {
-        if (lsn > 0) upload.timeline.setRemoteConsistentLsn(lsn);
+      for (const [upload, { lsn, oldestLsn, deletions }] of asked) {
+        if (lsn > 0) upload.timeline.setRemoteLsns(lsn, oldestLsn);
         if (deletions.length === 0) continue;
         // What was not needed when it was put here may be again.
         const needed = upload.neededObjects();
@@ -553,6 +557,6 @@ function beingDeleted({ timelineId }: UploadedTimeline): StrataError {
   return new StrataError('not-found', `timeline ${timelineId} is being deleted`);
 }
 
-function confirmable({ lsn, deleted }: Pass): Confirmable {
-  return { lsn, deletions: deleted.map((name) => ({ kind: 'object', name })) };
+function confirmable({ lsn, oldestLsn, deleted }: Pass): Confirmable {
+  return { lsn, oldestLsn, deletions: deleted.map((name) => ({ kind: 'object', name })) };
 }

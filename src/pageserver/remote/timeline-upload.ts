@@ -24,7 +24,7 @@ import { checkLayer } from '../layers/check-layer.ts';
 import { layerFileName, layerPath } from '../layers/layer-format.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import type { OnStep } from '../step.ts';
-import { encodeTimelineIndex } from '../timeline/timeline-index.ts';
+import { encodeTimelineIndex, oldestWalLsnOf } from '../timeline/timeline-index.ts';
 import type { TimelineIndex } from '../timeline/timeline-index.ts';
 import { crc32OfFile } from './first-look.ts';
 import { indexObjectName, layerObjectName } from './object-names.ts';
@@ -41,8 +41,8 @@ export interface UploadedTimeline {
   readonly directory: string;
   /** What is durable here; another object after each change. */
   readonly index: TimelineIndex;
-  /** Told how far the object store has the timeline for good. */
-  setRemoteConsistentLsn(lsn: Lsn): void;
+  /** Told how far the object store has the timeline for good, and the oldest WAL that this state needs. */
+  setRemoteLsns(consistentLsn: Lsn, oldestLsn: Lsn): void;
 }
 
 export interface UploadOptions {
@@ -61,6 +61,8 @@ export interface UploadOptions {
 export interface Pass {
   /** Up to here the store has the timeline; it counts when the generation was confirmed. */
   readonly lsn: Lsn;
+  /** The oldest WAL that the index needs; it counts when the generation was confirmed. */
+  readonly oldestLsn: Lsn;
   /** What is not needed any more when the generation was confirmed. */
   readonly deleted: readonly string[];
 }
@@ -245,7 +247,7 @@ export class TimelineUpload {
 
   /** That this was confirmed is what the last known state says already: for a timeline that needed no pass after a start. */
   get storedPass(): Pass | undefined {
-    return this.#stored === undefined ? undefined : { lsn: this.#stored.timeline.diskConsistentLsn, deleted: [] };
+    return this.#stored === undefined ? undefined : passOf(this.#stored, []);
   }
 
   /** Puts a tombstone. */
@@ -335,8 +337,12 @@ export class TimelineUpload {
     onStored();
     await keepRemoteIndex(directory, bytes);
     onStep?.('remote index kept');
-    return { lsn: index.timeline.diskConsistentLsn, deleted };
+    return passOf(index, deleted);
   }
+}
+
+function passOf({ timeline }: RemoteIndex, deleted: readonly string[]): Pass {
+  return { lsn: timeline.diskConsistentLsn, oldestLsn: oldestWalLsnOf(timeline), deleted };
 }
 
 /** Whether the layer's file is here, with the bytes that were uploaded. */

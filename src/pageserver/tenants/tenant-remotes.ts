@@ -34,7 +34,8 @@ export class TenantRemotes implements Remotes {
 
   open({ tenantId, generation }: Attachment, mayDelete: RemoteOptions['mayDelete']): Remote {
     const log = this.#options.log.child({ tenantId });
-    return this.#add(tenantId, { ...this.#options, generation, since: generation, mayDelete, log });
+    const generations = { isLatest: (asked: number) => this.#options.generations.isLatest(asked, tenantId) };
+    return this.#add(tenantId, { ...this.#options, generations, generation, since: generation, mayDelete, log });
   }
 
   async close(tenantId: string): Promise<void> {

@@ -10,7 +10,7 @@ import type { Attachment } from '../../api/cluster/attachments.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
-import { WalReceiver } from '../ingest/wal-receiver.ts';
+import { feedbackOf, WalReceiver } from '../ingest/wal-receiver.ts';
 import { INDEXES_PREFIX, LAYERS_PREFIX } from '../remote/object-names.ts';
 import { Repairs } from '../serve/repair.ts';
 import { Timelines } from '../store/timelines.ts';
@@ -116,6 +116,32 @@ describe('a project that moves between pageservers', () => {
     await attach(second);
     await deleted;
     assert.equal(second.timelines.find(TIMELINE)?.timelineId, undefined);
+  });
+
+  test('releases WAL up to a confirmed horizon only, also while it is idle and after a move', async () => {
+    const [kept, end] = [START_LSN + RECORD_BYTES, START_LSN + 2 * RECORD_BYTES];
+    const timeline = first.timelines.get(TIMELINE);
+    for (const lsn of [kept, end]) {
+      for (const [key, value] of putsOf(1, lsn)) timeline.put(key, lsn, value);
+      timeline.advance(lsn, lsn - RECORD_BYTES);
+    }
+    await timeline.flush();
+    const released = async ({ timelines, remotes }: typeof first): Promise<number> => {
+      assert(await remotes.of(attachment).settled());
+      const { oldestLsn, remoteLsn } = feedbackOf(timelines.get(TIMELINE));
+      return Math.min(oldestLsn, remoteLsn);
+    };
+    assert.equal(await released(first), START_LSN);
+
+    await timeline.setHorizon({ lsn: end, timeMs: 0, slotLsn: kept });
+    first.timelines.takeMoved();
+    assert.equal(await released(first), kept);
+    assert.deepEqual([...first.timelines.takeMoved()], [timeline], 'the safekeepers are told');
+
+    await attach(second);
+    assert.equal(await released(second), kept);
+    await timeline.setHorizon({ lsn: end, timeMs: 0 });
+    assert.equal(await released(first), kept, 'it is fenced');
   });
 
   test('stays on a disk that has its last copy after a failover, and can move back', async () => {

@@ -45,6 +45,11 @@ export interface TimelineIndex {
   readonly layers: readonly LayerDescription[];
 }
 
+/** Neither the history that the index keeps nor a replication slot needs the timeline's WAL before this LSN. */
+export function oldestWalLsnOf({ horizon, startLsn }: TimelineIndex): Lsn {
+  return horizon?.slotLsn ?? horizon?.lsn ?? startLsn;
+}
+
 interface HorizonJson {
   lsn: string;
   timeMs: number;

@@ -44,7 +44,7 @@ import type { Horizon } from './retention.ts';
 import type { OnStep } from '../step.ts';
 import type { KeyValue, TimelineReader, TimelineWriter } from './timeline-access.ts';
 import { removeTimelineDirectory } from './timeline-directory.ts';
-import { decodeTimelineIndex, encodeTimelineIndex, TIMELINE_INDEX_NAME } from './timeline-index.ts';
+import { decodeTimelineIndex, encodeTimelineIndex, oldestWalLsnOf, TIMELINE_INDEX_NAME } from './timeline-index.ts';
 import type { TimelineIndex } from './timeline-index.ts';
 import { encodeImage } from '../value.ts';
 
@@ -110,6 +110,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   /** In force at once; in the index a little later. */
   #horizon: Horizon | undefined;
   #remoteConsistentLsn: Lsn;
+  #remoteOldestLsn: Lsn;
 
   /** `localFiles`: names of files in the directory; absent, all layers are taken to be there. */
   constructor(
@@ -126,6 +127,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#horizon = index.horizon;
     this.waiters = new LsnWaiters(`timeline ${index.timelineId}`);
     this.#remoteConsistentLsn = index.startLsn;
+    this.#remoteOldestLsn = oldestWalLsnOf(index);
     this.#lastRecordLsn = index.diskConsistentLsn;
     this.#lastRecordStartLsn = index.diskConsistentRecordLsn;
     this.#open = new MemoryLayer(this.#lastRecordLsn + 1, options.now());
@@ -176,9 +178,18 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return this.#remoteConsistentLsn;
   }
 
-  setRemoteConsistentLsn(lsn: Lsn): void {
-    if (lsn <= this.#remoteConsistentLsn) return;
-    this.#remoteConsistentLsn = lsn;
+  /**
+   * The oldest WAL that the last confirmed index needs. Until the first confirmation, it is that of the loaded index,
+   * which releases nothing: `remoteConsistentLsn` is still the timeline's start.
+   */
+  get remoteOldestLsn(): Lsn {
+    return this.#remoteOldestLsn;
+  }
+
+  setRemoteLsns(consistentLsn: Lsn, oldestLsn: Lsn): void {
+    if (consistentLsn <= this.#remoteConsistentLsn && oldestLsn === this.#remoteOldestLsn) return;
+    this.#remoteConsistentLsn = Math.max(this.#remoteConsistentLsn, consistentLsn);
+    this.#remoteOldestLsn = oldestLsn;
     this.#options.onRemote?.(this);
   }
 
