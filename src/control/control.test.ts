@@ -45,6 +45,27 @@ test('a new project is a branch of the template, with a role, a database and a c
   assert.deepEqual(world.computes.calls, [`start ${created.endpoint.id}`]);
 });
 
+test('recovery waits for no retention period, and a late call leaves no older period in storage', async (context) => {
+  await using world = new World();
+  const { project: stuck } = await world.control.projects.create({ history_retention_seconds: 86_400 });
+  const { project: other } = await world.control.projects.create({ history_retention_seconds: 86_400 });
+  await world.control.operations.idle();
+  const { retentions } = world.storage;
+  retentions.clear();
+  const attached = Promise.withResolvers<void>();
+  context.mock.method(world.storage, 'setRetention', async (tenantId: string, seconds: number) => {
+    if (tenantId === stuck.tenant_id) await attached.promise;
+    retentions.set(tenantId, seconds);
+  });
+  await world.restart();
+  assert.deepEqual([...retentions], [[other.tenant_id, 86_400]]);
+
+  world.state.update('projects', stuck.id, { history_retention_seconds: 172_800 });
+  attached.resolve();
+  await world.control.operations.idle();
+  assert.equal(retentions.get(stuck.tenant_id), 172_800);
+});
+
 test('a version without binaries is refused by name', async () => {
   await using world = new World();
   await assert.rejects(world.control.projects.create({ pg_version: 16 }), fails('bad-request', '16', 'available: 17'));

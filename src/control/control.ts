@@ -15,6 +15,7 @@ import {
   type RunningCompute,
   type WakeService,
 } from '../api/wake.ts';
+import { forEachLimited } from '../base/all-done.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
@@ -76,6 +77,8 @@ interface ConnectionUriOptions {
   readonly isPooled?: boolean;
   readonly passwordOf?: (role: RoleRow) => string | undefined;
 }
+
+const RETENTION_CONCURRENCY = 16;
 
 export class Control implements WakeService {
   readonly projects: Projects;
@@ -169,17 +172,14 @@ export class Control implements WakeService {
       );
     }
     // A crash may have come between a change of a project's history window and storage's knowing of it.
-    const kept = db
-      .selectFrom('projects')
-      .selectAll()
-      .where((eb) => eb('deleted_at', 'is', null).or('recoverable_until', 'is not', null));
-    for (const row of state.all(kept)) {
-      await this.context.storage
-        .setRetention(row.tenant_id, row.history_retention_seconds)
-        .catch((error: unknown) =>
-          log.error({ err: error, projectId: row.id }, 'could not send the retention period to storage'),
-        );
-    }
+    // Nothing waits for this, because the call for a project without a pageserver takes until its timeout.
+    const projectIds = state.all(db.selectFrom('projects').select('id')).map(({ id }) => id);
+    const sent = forEachLimited(projectIds, RETENTION_CONCURRENCY, (projectId) =>
+      this.sendRetention(projectId).catch((error: unknown) =>
+        log.error({ err: error, projectId }, 'could not send the retention period to storage'),
+      ),
+    );
+    operations.inBackground('sending of retention periods', sent);
     this.imports.resume();
     this.#resumeDeletions();
     this.endpoints.lifecycle.temporary.removeUnused();
@@ -187,6 +187,18 @@ export class Control implements WakeService {
     this.#pastEndpoints.removeAll();
     for (const row of state.all(db.selectFrom('projects').select('id').where('deleted_at', 'is not', null)))
       purgeProject(state, row.id);
+  }
+
+  /** Repeats the call if the period has changed meanwhile, because the older call may have arrived last. */
+  async sendRetention(projectId: string): Promise<void> {
+    const { state, storage } = this.context;
+    for (let sentSeconds: number | undefined; !this.#isClosed;) {
+      const row = state.byId('projects', projectId);
+      if (row === undefined || (row.deleted_at !== null && row.recoverable_until === null)) return;
+      if (row.history_retention_seconds === sentSeconds) return;
+      sentSeconds = row.history_retention_seconds;
+      await storage.setRetention(row.tenant_id, sentSeconds);
+    }
   }
 
   /** What is done without being asked: idle endpoints are suspended, and what has had its time is removed. */

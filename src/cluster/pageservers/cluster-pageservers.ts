@@ -101,7 +101,7 @@ export class ClusterPageservers {
   }
 
   async #call(method: string, params: Params, options: CallOptions): Promise<RpcReply> {
-    if (method === 'listTimelines') return { result: await this.#listTimelines() };
+    if (method === 'listTimelines') return { result: await this.listTimelines(this.#options.table.rows.keys()) };
     if (method === 'storageSizes') return { result: await this.#storageSizes(params.timelineIds!) };
     if (method === 'objectStoreStatus') {
       const statuses = await Promise.all(this.up().map((node) => this.clientOf(node).objectStoreStatus()));
@@ -144,16 +144,16 @@ export class ClusterPageservers {
     return (await Promise.all(asked)).flat();
   }
 
-  /** Fails unless every project's pageserver answers: callers take a timeline that is not listed for lost. */
-  async #listTimelines(): Promise<ListedTimeline[]> {
+  /** Fails unless each of these projects' pageservers answers: callers take a timeline that is not listed for lost. */
+  async listTimelines(tenantIds: Iterable<string>): Promise<ListedTimeline[]> {
     const { rows } = this.#options.table;
     const listed = new Map<string, ListedTimeline>();
     // Only the projects that have moved are asked again: during a rebalancing, some project always has.
-    for (let left = [...rows.keys()]; left.length > 0;) {
+    for (let left = [...tenantIds].filter((id) => rows.has(id)); left.length > 0;) {
       const routes = await Promise.all(left.map((id) => this.routes.route(id)));
       const byPageserver = Map.groupBy(routes, ({ pageserver }) => formatAddress(pageserver));
       const done = await Promise.all(Array.from(byPageserver.values(), (own) => this.#listOn(own, listed)));
-      left = left.filter((id) => rows.has(id) && !done.some((tenantIds) => tenantIds.has(id)));
+      left = left.filter((id) => rows.has(id) && !done.some((answered) => answered.has(id)));
     }
     return [...listed.values()];
   }

@@ -15,6 +15,7 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import type { Issuer } from '../../base/trust/issuer.ts';
 import type { Settings } from '../../control/state/settings.ts';
+import { ORPHAN_AGE_MS } from '../../pageserver/remote/timeline-objects.ts';
 import { scrubOffloadedWal } from '../../platform/admin/scrub.ts';
 import { joinReports } from '../../platform/admin/scrub-reports.ts';
 import { openBucket } from '../backups/backup-service.ts';
@@ -44,20 +45,23 @@ export async function scrubCluster(options: ClusterScrubOptions, request: ScrubR
   const { attachments, pageservers, groups, identity: token } = options;
   const { timelineIds, seed } = request;
   const store = await openBucket(options.objectStore);
-  const wal = await scrubOffloadedWal(request, pageservers.client, {
+  const tenantIds = () => new Set(timelineIds?.map((id) => attachments.tenantOf(id)) ?? attachments.rows.keys());
+  const listing = { listTimelines: () => pageservers.listTimelines(tenantIds()) };
+  const wal = await scrubOffloadedWal(request, listing, {
     store,
     safekeepers: groups.all().flatMap(({ current }) => addressesOf(current).map((address) => ({ address, token }))),
     rebuilt: new Set(rebuiltLogsOf(options.settings).map(({ timelineId }) => timelineId)),
   });
   const reports = timelineIds === undefined ? await scrubTemplates(options, request) : [];
-  for (const tenantId of new Set(timelineIds?.map((id) => attachments.tenantOf(id)) ?? attachments.rows.keys())) {
+  for (const tenantId of tenantIds()) {
     try {
       if (attachments.rows.has(tenantId)) reports.push(await scrubProject(options, request, tenantId));
     } catch (error) {
       if (attachments.rows.has(tenantId)) throw error; // Otherwise the project was deleted meanwhile.
     }
   }
-  return joinReports({ seed, objectStore: store.description }, [...reports, wal]);
+  const unfinishedRemoved = request.deleteOrphans ? await store.removeUnfinished(ORPHAN_AGE_MS) : 0;
+  return joinReports({ seed, objectStore: store.description }, [...reports, wal, { unfinishedRemoved }]);
 }
 
 /** Each pageserver checks its copies. Templates have no owner, so none of their objects is an orphan. */
@@ -119,7 +123,7 @@ async function scrubOn(
       // During a move, the previous pageserver still reads its layers.
       while (pageservers.attachments.isMoving(tenantId))
         await sleep(MOVE_POLL_MS, undefined, { signal: request.signal });
-      if (!attachments.isLatest(generation)) throw notAttached();
+      if (!attachments.isLatest(generation, tenantId)) throw notAttached();
     },
     onProgress: async (text) => request.onProgress(`${node.name}: ${text}`),
   });

@@ -11,6 +11,16 @@ export interface UploadService {
   write(id: string, entries: readonly UploadEntry[]): Promise<void>;
 }
 
+/** By the code of a file system error that an entry can cause. */
+const REASONS: Readonly<Record<string, string>> = {
+  EEXIST: 'it already exists',
+  EISDIR: 'it is a directory',
+  ENOENT: 'upload its parent directory first',
+  ENOTDIR: 'its parent is a file',
+  ENAMETOOLONG: 'the name is too long',
+  ERR_INVALID_ARG_VALUE: 'the name contains a null byte',
+};
+
 export function uploadService(root: string): UploadService {
   rmSync(root, { recursive: true, force: true }); // An earlier process may have been killed.
   return {
@@ -23,16 +33,25 @@ export function uploadService(root: string): UploadService {
       for (const { path, offset = 0, data } of entries) {
         const target = below(below(root, id), path);
         if (data === undefined) {
-          await mkdir(target);
+          await mkdir(target).catch(refuse(path));
           continue;
         }
-        await using file = await open(target, constants.O_CREAT | constants.O_WRONLY | constants.O_APPEND, 0o600);
+        const flags = constants.O_CREAT | constants.O_WRONLY | constants.O_APPEND;
+        await using file = await open(target, flags, 0o600).catch(refuse(path));
         const { size } = await file.stat();
         if (size !== offset)
           throw new StrataError('conflict', `the next part of ${path} begins at ${size}, not ${offset}`);
         await file.appendFile(data, 'base64');
       }
     },
+  };
+}
+
+function refuse(path: string): (error: NodeJS.ErrnoException) => never {
+  return (error) => {
+    const reason = REASONS[error.code ?? ''];
+    if (reason === undefined) throw error;
+    throw new StrataError('bad-request', `cannot upload ${JSON.stringify(path)}: ${reason}`, { cause: error });
   };
 }
 

@@ -133,7 +133,9 @@ function registerProjects(api: FastifyInstance, control: Control): void {
 
   // Not Neon's: frees now what is below the history window and retained by nobody.
   serve(api, 'POST /projects/:project/storage/collect', async (request) => {
-    await context.storage.collectGarbage(projects.get(request.params.project).tenant_id);
+    const project = projects.get(request.params.project);
+    await control.sendRetention(project.id); // Recovery may not have reached this project yet.
+    await context.storage.collectGarbage(project.tenant_id);
     return {};
   });
 

@@ -144,7 +144,8 @@ class Scrub {
       if (isWanted(timelineId) && !timelines.has(timelineId)) this.#findLost(timelineId);
     }
     for (const [timelineId, tenantId] of timelines) await this.#remoteTimeline(store, tenantId, timelineId, latest);
-    if (this.#options.deleteOrphans) this.result.unfinishedRemoved = await store.removeUnfinished(ORPHAN_AGE_MS);
+    if (this.#options.deleteOrphans && this.#options.tenantId === undefined)
+      this.result.unfinishedRemoved = await store.removeUnfinished(ORPHAN_AGE_MS);
     this.reportAbsent();
   }
 

@@ -104,7 +104,7 @@ export async function scrubPageserver(job: PageserverScrub): Promise<ScrubReport
 
 export async function scrubOffloadedWal(
   request: ScrubRequest,
-  pageserver: PageserverClient,
+  pageserver: Pick<PageserverClient, 'listTimelines'>,
   storage: Pick<WalScrubOptions, 'store' | 'safekeepers' | 'rebuilt'>,
 ): Promise<Partial<ScrubReport>> {
   const { onProgress, signal } = request;
@@ -120,7 +120,7 @@ export async function scrubOffloadedWal(
 }
 
 /** Where the logs of all timelines begin. */
-async function startLsnsOf(pageserver: PageserverClient): Promise<Map<string, Lsn>> {
+async function startLsnsOf(pageserver: Pick<PageserverClient, 'listTimelines'>): Promise<Map<string, Lsn>> {
   const timelines = await pageserver.listTimelines();
   return new Map(timelines.flatMap((each) => (each.kind === 'loaded' ? [[each.timelineId, each.startLsn]] : [])));
 }

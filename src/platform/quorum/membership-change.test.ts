@@ -47,6 +47,63 @@ async function pretend(
   return (server.address() as { port: number }).port;
 }
 
+/** Safekeeper 1 is being replaced by the one at `port`. */
+function replacing(
+  served: Awaited<ReturnType<typeof serve>>,
+  port: number,
+  identityOf: ChangeWorld['identityOf'],
+): ChangeWorld {
+  const addresses = new Map([
+    [1, served.endpoint.address],
+    [2, { host: '127.0.0.1', port }],
+  ]);
+  let configuration: SafekeeperDirectory['current']['configuration'] = { version: 2, members: [1], newMembers: [2] };
+  const directory: SafekeeperDirectory = {
+    get current() {
+      return { configuration, addresses };
+    },
+    watch: () => () => {},
+    settled: () => {},
+  };
+  return {
+    directory,
+    replace: (_expectedVersion, next) => {
+      configuration = next;
+      return true;
+    },
+    settledVersion: () => Infinity,
+    identityOf,
+    token: served.endpoint.token,
+    log,
+    progress: () => {},
+  };
+}
+
+test('a timeline whose project has no pageserver keeps the change open, but the others get their copies', async (context) => {
+  const served = await serve(context);
+  const timelines = Array.from({ length: 6 }, () => newTimeline());
+  const client = new SafekeeperClient(served.endpoint);
+  for (const timeline of timelines) await client.createTimeline(timeline);
+  client.close();
+
+  let givenCount = 0;
+  const port = await pretend(context, async (method) => {
+    if (method === 'configure') return { incarnation: 'aa' };
+    if (method === 'list') return [];
+    if (method === 'status') return { flushLsn: MID_SEGMENT_LSN, commitLsn: MID_SEGMENT_LSN, isVoter: true };
+    givenCount++;
+    return null;
+  });
+  let askedCount = 0;
+  const world = replacing(served, port, async (timelineId) => {
+    if (++askedCount === 1) throw new StrataError('unavailable', 'no pageserver has the project');
+    return { ...timelines.find((each) => each.timelineId === timelineId)!, hasWal: false };
+  });
+  await assert.rejects(finishChange(world, AbortSignal.timeout(60_000)), /no pageserver has the project/);
+  assert.equal(givenCount, timelines.length - 1);
+  assert.notEqual(world.directory.current.configuration.newMembers, undefined);
+});
+
 test('a change that begins anew leaves no move of a timeline running, and waits for no newcomer that is silent', async (context) => {
   const served = await serve(context);
   const [failing, waiting] = [newTimeline(), newTimeline()];
@@ -81,33 +138,10 @@ test('a change that begins anew leaves no move of a timeline running, and waits 
     }
   });
 
-  const addresses = new Map([
-    [1, served.endpoint.address],
-    [2, { host: '127.0.0.1', port }],
-  ]);
-  let configuration: SafekeeperDirectory['current']['configuration'] = { version: 2, members: [1], newMembers: [2] };
-  const directory: SafekeeperDirectory = {
-    get current() {
-      return { configuration, addresses };
-    },
-    watch: () => () => {},
-    settled: () => {},
-  };
-  const world: ChangeWorld = {
-    directory,
-    replace: (_expectedVersion, next) => {
-      configuration = next;
-      return true;
-    },
-    settledVersion: () => Infinity,
-    identityOf: async (timelineId) => ({
-      ...[failing, waiting].find((each) => each.timelineId === timelineId)!,
-      hasWal: false,
-    }),
-    token: served.endpoint.token,
-    log,
-    progress: () => {},
-  };
+  const world = replacing(served, port, async (timelineId) => ({
+    ...[failing, waiting].find((each) => each.timelineId === timelineId)!,
+    hasWal: false,
+  }));
   const beganAtMs = performance.now();
   await assert.rejects(finishChange(world, AbortSignal.timeout(60_000)), /it has been seen/);
   assert(performance.now() - beganAtMs < 25_000, 'the call to the silent one has not run into its timeout');
@@ -115,5 +149,5 @@ test('a change that begins anew leaves no move of a timeline running, and waits 
   assert.equal(pollCount, 3);
   await sleep(300);
   assert.equal(pollCount, 3, 'nobody waits for the newcomer any more');
-  assert.notEqual(configuration.newMembers, undefined);
+  assert.notEqual(world.directory.current.configuration.newMembers, undefined);
 });

@@ -92,10 +92,10 @@ async function finishOnce(world: ChangeWorld, found: Configuration, signal: Abor
     world.progress(done, timelineIds.length);
     await untilFailure(signal, clients, async (moving, fail) =>
       forEachLimited(timelineIds, CONCURRENCY, async (timelineId) => {
+        moving.throwIfAborted();
         const identity = await world.identityOf(timelineId).catch((error: unknown) => toStrataError(error));
-        // A timeline that is broken in the pageserver must not keep the others from getting their copies.
+        // A timeline that is broken, or has no pageserver, must not keep the others from getting their copies.
         if (identity instanceof StrataError) {
-          if (identity.code !== 'internal') fail(identity);
           unidentified = identity;
           return;
         }
