@@ -5,7 +5,8 @@ RUN install -d -o node -g node /opt/strata /data
 USER node
 WORKDIR /opt/strata
 COPY --chown=node:node . .
-RUN npm ci --omit=dev && npm cache clean --force
+# Building the console needs the development dependencies.
+RUN npm ci && npm prune --omit=dev && npm cache clean --force
 ENV STRATA_DATA_DIR=/data XDG_CACHE_HOME=/data/cache
 VOLUME /data
 EXPOSE 55432 55433 55480

@@ -6,9 +6,12 @@ import { buildNativeLibrary } from '../src/base/native-library.ts';
 import { findInstallation } from '../src/compute/process/installation.ts';
 import { SHIM_SOURCES } from '../src/compute/shim/build.ts';
 import { SOCKETS_SOURCES } from '../src/proxy/native/native.ts';
-import { buildConsole } from './build-console.ts';
 
-await buildConsole();
+const builder = await import('./build-console.ts').catch((error: NodeJS.ErrnoException) => {
+  if (error.code !== 'ERR_MODULE_NOT_FOUND') throw error;
+  console.error('strata: the console is not built without the development dependencies: run "npm ci" to build it');
+});
+await builder?.buildConsole();
 findInstallation({});
 const directory = process.env['NODE_COMPILE_CACHE'];
 if (directory !== undefined) {
