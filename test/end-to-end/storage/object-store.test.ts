@@ -123,6 +123,9 @@ describe('with the object store in a directory', () => {
       const isBack = async (): Promise<boolean> =>
         isDeepStrictEqual(timelines(), before) && (await isUploaded(platform));
       await waitUntil(isBack, 'all is uploaded again', 60_000);
+      // Only a repair restores the WAL that was offloaded before the loss. How much that is depends on timing.
+      const repair = await platform.cli(['scrub', '--repair', '--sample', '0']);
+      assert.doesNotMatch(repair.stdout, /^object (?!wal\/|store)/m);
       const { stdout } = await platform.cli(['scrub', '--sample', '50']);
       assert.match(stdout, /corrupt or missing +0/);
       await platform.stop();
