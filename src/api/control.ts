@@ -413,3 +413,5 @@ export const DEFAULT_SUSPEND_TIMEOUT_SECONDS = 300;
 
 export const PLATFORM_FILE_NAME = 'platform.json';
 export const API_KEY_FILE_NAME = 'api-key';
+/** Marks the data directory of a role in a cluster (cluster/link/node-file.ts). */
+export const NODE_FILE_NAME = 'node.json';

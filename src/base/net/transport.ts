@@ -87,5 +87,5 @@ export function certificateProblem(socket: Socket, error: Error): string | undef
   if (code === 'CERT_HAS_EXPIRED' || code === 'CERT_NOT_YET_VALID') {
     return `the peer's certificate is not valid now (${error.message}): check the clocks`;
   }
-  return `the peer's certificate is not from this installation (${error.message}): check the address`;
+  return `the peer's certificate is not from this installation (${code}): check the address and the join token`;
 }

@@ -46,7 +46,7 @@ async function printRemoteLog(
   options: LogsOptions,
 ): Promise<void> {
   const { logs } = await api.get<{ logs: readonly string[] }>('/logs');
-  const name = logs.includes(wanted) ? wanted : (await findEndpoint(await openProject(context, options), wanted)).id;
+  const name = logs.includes(wanted) ? wanted : await endpointIdOf(context, wanted, options, logs);
   const query = `lines=${options.lines}&follow=${options.follow === true}`;
   for await (const text of api.lines(`/logs/${encodeURIComponent(name)}?${query}`)) {
     for (const line of text.split('\n')) context.print(options.output === 'json' ? jsonLogLine(line) : line);
@@ -57,14 +57,29 @@ async function findLog(context: CliContext, wanted: string, options: LogsOptions
   const directory = join(findDataDirectory(options.dataDir, context), 'logs');
   const pathOf = (name: string): string => join(directory, `${name}.log`);
   if (wanted === basename(wanted) && existsSync(pathOf(wanted))) return pathOf(wanted);
+  const files = existsSync(directory) ? readdirSync(directory).filter((name) => name.endsWith('.log')) : [];
+  const id = await endpointIdOf(
+    context,
+    wanted,
+    options,
+    files.map((name) => basename(name, '.log')),
+  );
+  if (existsSync(pathOf(id))) return pathOf(id);
+  throw new CliError(`endpoint ${id} has no log yet: it has never been started`);
+}
+
+/** `names`: the logs that exist, for the error. */
+async function endpointIdOf(
+  context: CliContext,
+  wanted: string,
+  options: LogsOptions,
+  names: readonly string[],
+): Promise<string> {
   const { id } = await findEndpoint(await openProject(context, options), wanted).catch((error: unknown) => {
-    const files = existsSync(directory) ? readdirSync(directory).filter((name) => name.endsWith('.log')) : [];
-    const names = files.map((name) => basename(name, '.log'));
     if (!(error instanceof CliError) || names.length === 0) throw error;
     throw new CliError(`there is no log ${quote(wanted)} (logs: ${names.join(', ')}): ${error.message}`, 1, {
       code: 'NOT_FOUND',
     });
   });
-  if (existsSync(pathOf(id))) return pathOf(id);
-  throw new CliError(`endpoint ${id} has no log yet: it has never been started`);
+  return id;
 }

@@ -14,7 +14,7 @@ import { LOCK_FILE_NAME, lockDirectory } from '../../base/disk/directory-lock.ts
 import { StrataError } from '../../base/errors.ts';
 import { type CliContext, type CommonOptions, platformCommand, show } from '../client/context.ts';
 import { wholeNumber } from '../client/numbers.ts';
-import { findDataDirectory, readPlatformFile } from '../client/platform.ts';
+import { findDataDirectory, readPlatformFile, refuseClusterRole } from '../client/platform.ts';
 
 const DEFAULT_TIMEOUT_SECONDS = 300;
 const MAX_TIMEOUT_SECONDS = 86_400;
@@ -29,7 +29,12 @@ export function stopCommand(context: CliContext): Command {
       DEFAULT_TIMEOUT_SECONDS,
     )
     .action(async (options: CommonOptions & { readonly timeout: number }) => {
+      if (options.dataDir === undefined && context.environment['STRATA_API_URL']) {
+        const next = 'specify --data-dir for a platform on this machine, or stop each role of a cluster on its host';
+        throw new CliError(`cannot stop the platform in STRATA_API_URL: ${next}`, 2);
+      }
       const directory = resolve(findDataDirectory(options.dataDir, context));
+      refuseClusterRole(directory, 'stop it with systemctl or SIGTERM');
       const wasRunning = await stopPlatform(directory, options.timeout);
       show(context, options, { state: 'stopped', was_running: wasRunning, data_directory: directory }, () =>
         wasRunning ? `stopped the platform in ${directory}` : `no platform is running in ${directory}`,

@@ -4,7 +4,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { text } from 'node:stream/consumers';
-import { API_KEY_FILE_NAME, PLATFORM_FILE_NAME, type PlatformFile } from '../../api/control.ts';
+import { API_KEY_FILE_NAME, NODE_FILE_NAME, PLATFORM_FILE_NAME, type PlatformFile } from '../../api/control.ts';
 import { notedPlatforms } from '../../api/files/running-platforms.ts';
 import type { ErrorResponse } from '../../api/v2/values.ts';
 import type { Health } from '../../api/v2/monitoring.ts';
@@ -100,6 +100,7 @@ export function findPlatform(directory: string): RunningPlatform {
       { code: 'NOT_RUNNING' },
     );
   }
+  refuseClusterRole(dataDirectory, 'set STRATA_API_URL and STRATA_API_KEY instead of a data directory');
   const key = readText(join(dataDirectory, API_KEY_FILE_NAME))?.trim();
   if (key === undefined || key === '') {
     throw new CliError(
@@ -112,6 +113,11 @@ export function findPlatform(directory: string): RunningPlatform {
   if (file === undefined || !isAlive(file.pid)) throw notRunning(dataDirectory);
   const origin = `http://${file.host.includes(':') ? `[${file.host}]` : file.host}:${file.httpPort}`;
   return { dataDirectory, file, api: new ApiClient(origin, key, dataDirectory) };
+}
+
+export function refuseClusterRole(dataDirectory: string, nextStep: string): void {
+  if (!existsSync(join(dataDirectory, NODE_FILE_NAME))) return;
+  throw new CliError(`${dataDirectory} belongs to a role of a cluster: ${nextStep}`, 2);
 }
 
 export class ApiClient {

@@ -5,11 +5,11 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { NodeRole } from '../../api/cluster-options.ts';
+import { NODE_FILE_NAME } from '../../api/control.ts';
 import type { ServiceAddress } from '../../api/process-config.ts';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Certificate } from '../../base/trust/certificate.ts';
-import { NODE_FILE_NAME } from '../../platform/host/platform-directory.ts';
 import type { ClusterObjectStore, Enrollment } from './protocol.ts';
 
 export interface ControlFile {

@@ -28,7 +28,8 @@ export function registerMonitoring(
     const { period, fromMs } = windowOf(query);
     return { ...shownPeriod(period), samples: history.ofEndpoint(id, period, fromMs).map(ofEndpoint) };
   });
-  serve(api, 'GET /services', async () => ({ services: servicesOf(await history.latest()) }));
+  const isCluster = control.context.config.hasStandbys === true;
+  serve(api, 'GET /services', async () => ({ services: servicesOf(await history.latest(), isCluster) }));
   serve(api, 'GET /services/metrics', ({ query }) => {
     const { period, fromMs } = windowOf(query);
     const rows = Map.groupBy(history.ofProcesses(period, fromMs), (row) => row.subject);
@@ -87,7 +88,7 @@ function perSecond(value: number | null, { ms }: HistoryRow): number | null {
   return value === null || ms === 0 ? null : (value * 1000) / ms;
 }
 
-function servicesOf(metrics: readonly Metric[]): Service[] {
+function servicesOf(metrics: readonly Metric[], isCluster: boolean): Service[] {
   const valueOf = (name: string, service: string): number | undefined =>
     metrics
       .filter((metric) => metric.name === name)
@@ -104,9 +105,27 @@ function servicesOf(metrics: readonly Metric[]): Service[] {
       state: isUp ? 'up' : 'silent',
       restart_count: valueOf('strata_process_restarts_total', name) ?? 0,
       ...(startedAt === undefined ? {} : { started_at: formatTimestampMs(startedAt * 1000) }),
-      ...(isUp ? {} : { problem: consequenceOf(name, states), next_step: nextStepFor(name) }),
+      ...(isUp
+        ? {}
+        : isCluster
+          ? adviceForNode(name)
+          : { problem: consequenceOf(name, states), next_step: nextStepFor(name) }),
     };
   });
+}
+
+const WITHOUT_NODE: Readonly<Record<string, string>> = {
+  agent: 'its endpoints wake on another agent, if there is one',
+  pageserver: 'its projects move to another pageserver, if there is one',
+  proxy: 'its clients must connect to another proxy',
+  safekeeper: 'commits continue while two safekeepers of its group respond',
+};
+
+function adviceForNode(name: string): Pick<Service, 'problem' | 'next_step'> {
+  return {
+    problem: `Not responding: ${WITHOUT_NODE[name.replace(/-\d+$/, '')]}.`,
+    next_step: 'Check that the role runs on its host and reaches the control plane. Its log is in its data directory.',
+  };
 }
 
 function consequenceOf(name: string, states: ReadonlyMap<string, boolean>): string {

@@ -53,9 +53,6 @@ export interface PlatformDirectory {
   readonly libraryDirs: readonly string[];
 }
 
-/** Marks the data directory of a role in a cluster (cluster/link/node-file.ts). */
-export const NODE_FILE_NAME = 'node.json';
-
 const SECRET_BYTES = 32;
 export const SECRETS_FILE_NAME = 'secrets.json';
 /** Everything that a platform writes. Git needs this list only in a directory that also holds the user's files. */

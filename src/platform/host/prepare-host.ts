@@ -18,6 +18,7 @@ import {
 } from '../../compute/process/installation.ts';
 import { makeSharedMemoryDir, removeSharedMemoryDir } from '../../compute/process/shared-memory.ts';
 import { type Certificates, openCertificates, withLocalNames } from './certificates.ts';
+import { NODE_FILE_NAME } from '../../api/control.ts';
 import type { StartOptions } from '../../api/start-options.ts';
 import { ShimLibrary } from '../../compute/shim/library.ts';
 import { type ListenOptions, loopbackRefusal } from '../../proxy/listener.ts';
@@ -25,7 +26,6 @@ import { assertOwnHost } from './api-listener.ts';
 import { assertPortFree, choosePooledPort, isInUse, portRefused } from './client-ports.ts';
 import {
   loadOrMakeSecrets,
-  NODE_FILE_NAME,
   openPlatformDirectory,
   type PlatformDirectory,
   type Secrets,

@@ -186,6 +186,14 @@ void describe('the tools on a cluster', { skip: noMinio || isShort }, () => {
     for (const { name } of await cluster.nodes()) assert(metrics.includes(`"${name}"`), name);
   });
 
+  test('commands that cannot work on a cluster say what to do', async () => {
+    await assert.rejects(cluster.cli(['stop']), /cannot stop the platform in STRATA_API_URL/);
+    await assert.rejects(cluster.cli(['logs', 'pageserver']), /there is no log "pageserver" \(logs: .*pageserver-1/);
+    const dataDir = ['--data-dir', cluster.hosts.get('control').realDataDir];
+    await assert.rejects(cluster.cli(['projects', 'list', ...dataDir]), /role of a cluster: set STRATA_API_URL/);
+    await assert.rejects(cluster.cli(['stop', ...dataDir]), /role of a cluster: stop it with systemctl/);
+  });
+
   test('an upload stays in its directory, and is removed when control stops', async () => {
     const { id, data_directory: empty } = await cluster.api<Upload>('POST', '/uploads');
     const entries = [{ path: '../outside', data: '' }];
