@@ -8,8 +8,9 @@ const LEFT_OUT = `SELECT format('%I.%I: %s', nspname, relname, CASE
       THEN 'rows and column options of a foreign table are not merged: set the options in the target branch'
     ELSE 'rows of a foreign table are not merged' END) AS note
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-  WHERE relkind = 'f' OR relkind = 'r' AND (relpersistence = 'u' OR relpersistence = 'p' AND c.oid >= 16384 AND NOT EXISTS (
-    SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''))
+  WHERE relkind = 'f' OR relkind = 'r' AND (relpersistence = 'u' OR relpersistence = 'p' AND c.oid >= 16384 AND CASE
+    WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
+    THEN false ELSE pg_relation_size(c.oid) > 0 END)
   ORDER BY 1`;
 
 export async function notesOnLeftOut(theirs: Client): Promise<string[]> {

@@ -779,7 +779,9 @@ describe('what is merged', () => {
 });
 
 test('what does not come is named', async () => {
-  const { notes } = await merge('named', [{ base: 'CREATE UNLOGGED TABLE t (a text); CREATE TABLE u ()' }]);
+  const base =
+    'CREATE UNLOGGED TABLE t (a text); CREATE TABLE u (); INSERT INTO u DEFAULT VALUES; CREATE TABLE empty ()';
+  const { notes } = await merge('named', [{ base }]);
   assert.deepEqual(notes, [
     'case_0.t: rows of an unlogged table are not merged',
     'case_0.u: rows of a table without columns are not merged',
