@@ -9,7 +9,6 @@ import { assertScopes, TARGET } from '../../test/harness/scope-table.ts';
 import { PageClient } from '../api/pages.ts';
 import { SafekeeperConnection } from '../api/safekeeper.ts';
 import { decodeJson, encodeFeedback, encodeJson, type ErrorBody, FRAME } from '../api/safekeeper-protocol.ts';
-import { fixedSafekeepers } from '../api/safekeeper-set.ts';
 import { type ErrorCode, StrataError } from '../base/errors.ts';
 import { createLog } from '../base/log.ts';
 import { RpcClient, serveRpc } from '../base/net/rpc.ts';
@@ -40,10 +39,8 @@ const pageserver = await runPageserver({
   ...(await as('pageserver')),
   ...{ dataDir: join(root, 'pageserver'), rpcPort: 0, pagePort: 0, safekeepers: [] },
 });
-const relay = await startStorageRelay({
-  ...(await as('agent')),
-  ...{ pageAddress: { host, port: pageserver.pagePort }, safekeepers: fixedSafekeepers([address]) },
-});
+const relay = await startStorageRelay(await as('agent'));
+relay.point(TARGET.timelineId, [{ host, port: pageserver.pagePort }, address]);
 const clients = new Map<string, RpcClient>();
 
 after(async () => {
