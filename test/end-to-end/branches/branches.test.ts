@@ -71,11 +71,12 @@ describe('branches', () => {
     assert.equal(await platform.psql(sums, first.uri), first.found);
 
     await platform.cli(['endpoints', 'suspend', 'second-reader']); // Every process has added its counts.
-    const { hits, misses } = readCacheUse(second.pageMap)!;
-    assert(hits > 2000 && misses < 100, `${hits} hits, ${misses} misses`);
-    assert(relationBytes(second.dataDir) < 1024 ** 2, `${relationBytes(second.dataDir)} bytes`);
     const { baseId } = readPageMap(second.pageMap);
-    assert.equal(baseId, readPageMap(first.pageMap).baseId);
+    assert.equal(baseId, readPageMap(first.pageMap).baseId, platform.logs());
+    const { hits, misses } = readCacheUse(second.pageMap)!;
+    const unshared = relationBytes(first.dataDir);
+    assert(hits > 2000 && misses < 100, `${hits} hits, ${misses} misses; the first branch has ${unshared} bytes`);
+    assert(relationBytes(second.dataDir) < 1024 ** 2, `${relationBytes(second.dataDir)} bytes`);
 
     rmSync(join(second.dataDir, '../../../bases', baseId!), { recursive: true });
     assert.equal(await platform.psql(sums, second.uri), '30000|449994993');

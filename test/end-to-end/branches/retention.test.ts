@@ -110,6 +110,10 @@ describe('retention', () => {
       await platform.psql('DROP TABLE scrap');
     }
     const expected = await platform.psql('SELECT count(*), sum(hashtext(pad)) FROM t');
+    const [{ id: project }] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
+    const [{ id: branch }] = await platform.cliJson<[{ id: string }]>(['branches', 'list']);
+    // Sizes count ingested WAL, and this request waits for ingest.
+    assert.equal((await platform.api('GET', `/projects/${project}/branches/${branch}/point`)).status, 200);
     const before = of(await collect(), 'main').history_size;
 
     disk.setClockAhead(8 * DAY_SECONDS);
