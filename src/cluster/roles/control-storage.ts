@@ -55,6 +55,8 @@ export interface ConnectedStorage {
   readonly backups: ServedBackups;
   /** Must finish before any compute starts. */
   readonly beginLoadedWal: () => Promise<void>;
+  /** Copies the WAL that a safekeeper has missed: now, and each time that one returns. */
+  readonly startHealing: () => void;
 }
 
 /** An agent that takes longer gets the route with the reply to its next heartbeat. */
@@ -74,8 +76,10 @@ export function connectStorage(
     announce: (route) => announce(table, route),
   });
   const pageserver = pageservers.client;
+  const healers = new Map<SafekeeperGroup, WalHealer>();
   const onGroup = (group: SafekeeperGroup): void => {
     const healer = new WalHealer({ safekeepers: group, pageserver, token, log });
+    healers.set(group, healer);
     cleanup.add(() => healer.close());
   };
   const safekeepers = new ClusterSafekeepers({ link, state, pageserver, token, replaceAfterSeconds, onGroup, log });
@@ -109,6 +113,13 @@ export function connectStorage(
     backups: serveBackups({ ...parts, pageserver, storage, version }),
     beginLoadedWal: () =>
       beginLoadedWal({ ...parts, safekeepers: safekeepers.group(1), pageserver, token, progress, signal }),
+    startHealing: () => {
+      for (const healer of healers.values()) void healer.healSoon();
+      link.on('up', ({ row }) => {
+        const group = row.role === 'safekeeper' ? safekeepers.groupWith(row.number) : undefined;
+        if (group !== undefined) void healers.get(group)!.healSoon();
+      });
+    },
   };
 }
 

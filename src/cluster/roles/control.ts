@@ -124,6 +124,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   cleanup.add(() => link.close()); // The doors and the API wait for such calls too, and a standby waits for them.
   cleanup.add(() => tools.databaseImports.close()); // A cancelled import needs the link to remove its project.
   control.start();
+  connected.startHealing();
   log.info({ version }, 'ready');
 }
 

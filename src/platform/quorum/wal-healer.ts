@@ -7,6 +7,7 @@
  *
  * Safekeepers tell the LSNs of all their timelines in one message, so a look at thousands of equal ones costs little.
  */
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import type { RebuiltLog } from '../../api/files/rebuilt-logs.ts';
 import { SafekeeperClient, type TimelineProgress } from '../../api/safekeeper.ts';
@@ -32,6 +33,7 @@ export interface WalHealerOptions {
 }
 
 const INTERVAL_MS = 30_000;
+const SECOND_LOOK_MS = 1_000;
 /** Each waits for the object store, and there may be thousands. */
 const REBUILT_AT_A_TIME = 16;
 const HEALING_TIMEOUT_MS = 120_000;
@@ -74,6 +76,14 @@ export class WalHealer {
   heal(): Promise<void> {
     this.#healing ??= this.#heal().finally(() => (this.#healing = undefined));
     return this.#healing;
+  }
+
+  /** Does not wait for two intervals, during which the loss of one more disk would leave a single copy. Never rejects. */
+  async healSoon(): Promise<void> {
+    const { signal } = this.#closing;
+    await this.#healing; // It may have looked too early.
+    if (!signal.aborted) await this.heal();
+    if (await sleep(SECOND_LOOK_MS, true, { signal }).catch(() => false)) await this.heal();
   }
 
   #connect(): void {

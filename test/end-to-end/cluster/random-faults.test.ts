@@ -8,6 +8,7 @@ import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import type { BranchCreated } from '../../../src/api/v2/branches.ts';
+import type { SafekeeperList } from '../../../src/api/v2/safekeepers.ts';
 import { within } from '../../../src/base/time-limit.ts';
 import { noMinio } from '../../clients/programs.ts';
 import { rounds } from '../../extent.ts';
@@ -97,7 +98,10 @@ class Run {
       if (['control', 'control-2'].every((name) => /^ready$/m.test(cluster.processes.get(name)!.output))) return false;
       const nodes = await this.#askLeader(() => cluster.nodes());
       const isWhole = nodes.length === 9 && nodes.every((node) => node.state === 'up' && node.is_spare !== true);
-      return isWhole && cluster.postmasterCount(this.#endpointId) === 1;
+      // A branch that was created during the fault has two copies at first. The next fault must not leave only one.
+      const { safekeepers } = await this.#askLeader(() => cluster.api<SafekeeperList>('GET', '/safekeepers'));
+      const hasAllCopies = new Set(safekeepers.map((each) => each.timeline_count)).size === 1;
+      return isWhole && hasAllCopies && cluster.postmasterCount(this.#endpointId) === 1;
     });
     await this.#commit(when);
   }
