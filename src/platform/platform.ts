@@ -19,7 +19,6 @@ import type { ObjectStore } from '../object-store/object-store.ts';
 import { claimDirectory, type Host, prepareHost } from './host/prepare-host.ts';
 import { changeCount, oneSafekeeperCheck } from './quorum/safekeepers.ts';
 import { ClusterStorage, type ClusterStorageOptions } from './storage/storage.ts';
-import { PG_VERSIONS } from '../postgres/version.ts';
 import { backpressureLimits } from '../api/settings/backpressure-limits.ts';
 import { oneGroup } from '../api/safekeeper-set.ts';
 import type { StartOptions } from '../api/start-options.ts';
@@ -264,7 +263,7 @@ function controlConfig(
       pooledPort: host.pooledPort,
       domain: LOCAL_DOMAIN,
       defaultPgVersion: host.defaultPgVersion,
-      availablePgVersions: PG_VERSIONS,
+      availablePgVersions: host.installations.pgVersions(),
       suspendTimeoutSeconds: options.suspendTimeoutSeconds,
     },
   };
