@@ -1,0 +1,78 @@
+/** `strata doctor` explains what Kubernetes cannot do for a release, and reports nothing after the repair. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { CheckedLoad } from './checked-load.ts';
+import { cluster, eventually, NODES, whileCordoned } from './commands.ts';
+import { sql, useProductionRelease } from './release.ts';
+
+const release = useProductionRelease();
+
+/** Waits until the command fails with this finding, and gives a next step for it. */
+async function assertDoctorReports(about: string, problem: RegExp): Promise<void> {
+  const finding = await eventually(`doctor reports ${about}`, async () => {
+    const findings = await release.findings();
+    const found = findings.find((each) => each.about === about && problem.test(each.problem));
+    assert(found !== undefined, JSON.stringify(findings));
+    return found;
+  });
+  assert(finding.next_step !== undefined);
+  await assert.rejects(release.cli('doctor'), ({ message }: Error) => {
+    console.log(message);
+    return message.includes(`${about}: `);
+  });
+}
+
+async function assertDoctorIsSatisfied(): Promise<void> {
+  await release.settle();
+  await eventually('doctor reports nothing', () => release.cli('doctor'), 30_000);
+}
+
+test('doctor explains a pending pod', async () => {
+  await assertDoctorIsSatisfied();
+  await whileCordoned(NODES, async () => {
+    await release.kubectl('delete', 'pod', (await release.spares())[0]!.metadata.name);
+    const pending = await eventually('a pod is pending', async () => {
+      return (await release.spares()).find((pod) => pod.status.phase === 'Pending');
+    });
+    await assertDoctorReports(`pod ${pending.metadata.name}`, /unschedulable/);
+  });
+  await assertDoctorIsSatisfied();
+});
+
+test('doctor explains a resize that the node rejects, and the compute keeps running', async () => {
+  const database = await release.createProject('large');
+  const startTime = await sql(database.uri, 'SELECT pg_postmaster_start_time()::text');
+  await release.cli('endpoints', 'set', '--project', database.projectId, '--cu', '64');
+  await assertDoctorReports(`endpoint ${database.endpointId}`, /resize/);
+  assert.equal(await sql(database.uri, 'SELECT pg_postmaster_start_time()::text'), startTime);
+  await release.cli('endpoints', 'set', '--project', database.projectId, '--cu', '0.25');
+  await assertDoctorIsSatisfied();
+  await release.suspend(database);
+});
+
+test('doctor explains a lost volume, and an empty volume replaces the safekeeper', async (context) => {
+  const load = await CheckedLoad.start(release, 'volume');
+  context.after(() => load.stop());
+  const members = async () => (await release.safekeepers()).map(({ id }) => id);
+  const before = await members();
+  const { metadata, spec } = (await release.pods('safekeeper'))[0]!;
+  const claim = spec.volumes.find((each) => each.persistentVolumeClaim)!.persistentVolumeClaim!.claimName;
+  const volume = await release.kubectl('get', 'pvc', claim, '--output', 'jsonpath={.spec.volumeName}');
+  await release.kubectl('delete', 'pv', volume, '--wait=false');
+  await release.kubectl('patch', 'pv', volume, '--patch', '{"metadata": {"finalizers": null}}');
+  await release.kubectl('delete', 'pod', metadata.name);
+  await assertDoctorReports(`volume ${claim}`, /lost/i);
+  await load.check('without the volume');
+
+  await release.kubectl('delete', `pvc/${claim}`, `pod/${metadata.name}`);
+  await cluster('volumes');
+  await assertDoctorIsSatisfied();
+  assert.equal((await members()).filter((id) => !before.includes(id)).length, 1);
+  // The new member is now needed for a quorum.
+  const other = (await release.pods('safekeeper'))[1]!;
+  await whileCordoned([other.spec.nodeName], async () => {
+    await release.kubectl('delete', 'pod', other.metadata.name);
+    await load.check('with the new member');
+  });
+  await assertDoctorIsSatisfied();
+});
