@@ -42,6 +42,12 @@ export const MINIO = '/opt/minio/bin/minio';
 export const noMinio =
   !existsSync(MINIO) && `there is no ${MINIO}: micromamba create -p /opt/minio -c conda-forge minio-server`;
 
+/** Helm, as conda-forge has it. STRATA_TEST_HELM selects another, such as Helm 3. */
+export const HELM = process.env['STRATA_TEST_HELM'] ?? '/opt/helm/bin/helm';
+
+export const noHelm =
+  !existsSync(HELM) && `there is no ${HELM}: micromamba create -p /opt/helm -c conda-forge kubernetes-helm`;
+
 /** The headers, libraries and dynamic linker of the oldest supported glibc, from conda-forge. */
 export const OLDEST_SYSROOT = '/opt/glibc-2.28/x86_64-conda-linux-gnu/sysroot';
 

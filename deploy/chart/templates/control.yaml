@@ -1,0 +1,59 @@
+{{- define "strata.control.env" -}}
+{{- $name := include "strata.fullname" . -}}
+{{- $trialUrl := printf "s3://strata/data?endpoint=http://%s-trial-object-store.%s.svc.%s:8333" $name .Release.Namespace .Values.clusterDomain -}}
+- { name: STRATA_KUBERNETES_NAME, value: {{ $name }} }
+- { name: STRATA_POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+- name: STRATA_STATE
+  valueFrom:
+    secretKeyRef: { name: {{ .Values.metadata.existingSecret | default (print $name "-trial-metadata") | quote }}, key: url }
+- { name: STRATA_OBJECT_STORE, value: {{ .Values.objectStore.url | default $trialUrl | quote }} }
+- { name: STRATA_PROXY_ADDRESS, value: "{{ include "strata.proxyHost" . }}:{{ int .Values.proxy.service.port }}" }
+- { name: STRATA_SUSPEND_TIMEOUT, value: "{{ int .Values.suspendTimeoutSeconds }}" }
+- { name: STRATA_POD_LINGER, value: "{{ int .Values.compute.lingerSeconds }}" }
+- { name: STRATA_REPLACE_SAFEKEEPER_AFTER, value: "{{ int .Values.safekeeper.replaceAfterSeconds }}" }
+{{- with .Values.domain }}
+- { name: STRATA_DOMAIN, value: {{ quote . }} }
+{{- end }}
+{{- if .Values.tls.existingSecret }}
+- { name: STRATA_TLS_CERT, value: /etc/strata/tls/tls.crt }
+- { name: STRATA_TLS_KEY, value: /etc/strata/tls/tls.key }
+{{- end }}
+{{- end }}
+
+{{- with merge (dict "component" "control" "replicas" .Values.control.replicas "ports" (list 55400 55480) "graceSeconds" 30) . }}
+{{ include "strata.deployment" . }}
+---
+{{ include "strata.disruptionBudget" . }}
+---
+# The addresses of all control pods, among which a node looks for the leader.
+apiVersion: v1
+kind: Service
+{{ include "strata.metadata" . }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "strata.selector" . | nindent 4 }}
+  ports: [{ name: link, port: 55400 }]
+---
+apiVersion: v1
+kind: Service
+{{ include "strata.metadata" (merge (dict "suffix" "leader") .) }}
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "strata.selector" . | nindent 4 }}
+    strata/leader: "true"
+  ports: [{ name: link, port: 55400 }]
+---
+apiVersion: v1
+kind: Service
+{{ include "strata.metadata" (merge (dict "suffix" "api" "annotations" .Values.api.service.annotations) .) }}
+    strata/service: api
+spec:
+  {{- include "strata.exposure" .Values.api.service | nindent 2 }}
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "strata.selector" . | nindent 4 }}
+    strata/leader: "true"
+  ports: [{ name: https, port: {{ int .Values.api.service.port }}, targetPort: 55480 }]
+{{- end }}

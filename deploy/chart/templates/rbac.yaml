@@ -1,0 +1,27 @@
+{{- $name := include "strata.fullname" . }}
+{{- /* The name of a pod's service account tells control the pod's role. */}}
+{{- range $role := list "control" "proxy" "agent" "pageserver" "safekeeper" }}
+{{- $annotations := has $role (list "proxy" "agent") | ternary dict $.Values.objectStore.serviceAccountAnnotations }}
+apiVersion: v1
+kind: ServiceAccount
+{{ include "strata.metadata" (merge (dict "suffix" $role "annotations" $annotations) $) }}
+automountServiceAccountToken: false
+---
+{{- end }}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+{{ include "strata.metadata" (merge (dict "component" "control") .) }}
+rules:
+  - { apiGroups: [""], resources: [pods], verbs: [get, list, patch, delete] }
+  - { apiGroups: [""], resources: [pods/resize], verbs: [patch] }
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list] }
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-keys], verbs: [get, patch] }
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-trust, {{ $name }}-computes], verbs: [get, patch] }
+  - { apiGroups: [apps], resources: [deployments], resourceNames: [{{ $name }}-compute], verbs: [get] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+{{ include "strata.metadata" (merge (dict "component" "control") .) }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-control }
+subjects:
+  - { kind: ServiceAccount, name: {{ $name }}-control, namespace: {{ quote .Release.Namespace }} }
