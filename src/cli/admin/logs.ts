@@ -75,7 +75,8 @@ async function endpointIdOf(
   options: LogsOptions,
   names: readonly string[],
 ): Promise<string> {
-  const { id } = await findEndpoint(await openProject(context, options), wanted).catch((error: unknown) => {
+  const found = openProject(context, options).then((project) => findEndpoint(project, wanted));
+  const { id } = await found.catch((error: unknown) => {
     if (!(error instanceof CliError) || names.length === 0) throw error;
     throw new CliError(`there is no log ${quote(wanted)} (logs: ${names.join(', ')}): ${error.message}`, 1, {
       code: 'NOT_FOUND',

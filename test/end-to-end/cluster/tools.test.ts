@@ -188,10 +188,7 @@ void describe('the tools on a cluster', { skip: noMinio || isShort }, () => {
 
   test('commands that cannot work on a cluster say what to do', async () => {
     await assert.rejects(cluster.cli(['stop']), /cannot stop the platform in STRATA_API_URL/);
-    await assert.rejects(
-      cluster.cli(['logs', 'pageserver', '--project', 'shop']),
-      /there is no log "pageserver" \(logs: .*pageserver-1/,
-    );
+    await assert.rejects(cluster.cli(['logs', 'pageserver']), /there is no log "pageserver" \(logs: .*pageserver-1/);
     const dataDir = ['--data-dir', cluster.hosts.get('control').realDataDir];
     await assert.rejects(cluster.cli(['projects', 'list', ...dataDir]), /role of a cluster: set STRATA_API_URL/);
     await assert.rejects(cluster.cli(['stop', ...dataDir]), /role of a cluster: stop it with systemctl/);
