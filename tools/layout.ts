@@ -40,7 +40,7 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'cluster', 'door', 'v2', '.', 'files', 'settings'],
   base: ['process', 'net', 'trust', 'disk', 'heap', '.'],
   cli: ['.', 'admin', 'data', 'branches', 'projects', 'shell', 'client'],
-  cluster: ['.', 'roles', 'tools', 'backups', 'agents', 'pageservers', 'safekeepers', 'link'],
+  cluster: ['.', 'roles', 'kubernetes', 'tools', 'backups', 'agents', 'pageservers', 'safekeepers', 'link'],
   compute: ['.', 'relay', 'wal', 'timeline-credentials.ts', 'admin', 'shim', 'pgdata', 'process', 'cgroups'],
   console: [
     ...['main.tsx', 'lazy-pages.tsx', 'platform', 'settings', 'operations', 'activity', 'monitoring'],

@@ -17,6 +17,7 @@ export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal'> {
   readonly dataDirectory: string;
   /** For all caches together. Undefined: the default for this host. */
   readonly diskLimitBytes?: number | undefined;
+  readonly isInPod?: boolean;
 }
 
 export interface LocalAgent extends Agent {
@@ -39,7 +40,7 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   // Safekeepers without space cannot take it. Whoever needs a branch's head then sends that branch's WAL first.
   if (disk.level !== 'exhausted') await ownWal.bringAll();
   const computes = new LocalComputes({ ...config, ownWal });
-  const groups = new ControlGroups(basename(directory.runDir).replace('strata-', ''), log);
+  const groups = new ControlGroups(basename(directory.runDir).replace('strata-', ''), log, config.isInPod);
   cleanup.add(() => groups.close());
   cleanup.add(() => ownWal.close());
   cleanup.add(() => computes.suspendAll());

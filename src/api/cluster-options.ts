@@ -17,9 +17,27 @@ export interface ClusterInitOptions {
   readonly backup?: string | undefined;
 }
 
-export interface ControlRunOptions extends ServiceAddress {
-  readonly role: 'control';
+/** `host` is the address at which the other roles reach this one. */
+export interface RoleRunOptions extends ServiceAddress {
   readonly dataDir: string;
+  readonly listenHost: string;
+  /** For probes over HTTP. Undefined: there are none. */
+  readonly healthPort?: number | undefined;
+}
+
+/** For a control plane that runs in a pod of the Helm chart. */
+export interface KubernetesOptions {
+  /** The prefix of the names of the chart's objects. */
+  readonly name: string;
+  readonly podName: string;
+  /** For the first start, which initializes the cluster. */
+  readonly objectStore: string;
+  /** How long an idle compute pod keeps its cache before it is deleted. */
+  readonly lingerSeconds: number;
+}
+
+export interface ControlRunOptions extends RoleRunOptions {
+  readonly role: 'control';
   readonly httpPort: number;
   /** Undefined: the connection string that was used last. */
   readonly state: string | undefined;
@@ -28,15 +46,25 @@ export interface ControlRunOptions extends ServiceAddress {
   readonly suspendTimeoutSeconds: number;
   /** How long a safekeeper may be down before a spare replaces it. */
   readonly replaceAfterSeconds: number;
+  /** Replaces the domain of `strata cluster init`. */
+  readonly domain?: string | undefined;
+  /** For connection strings. Undefined: the address of one proxy. */
+  readonly proxyAddress?: ServiceAddress | undefined;
+  readonly kubernetes?: KubernetesOptions | undefined;
 }
 
-export interface NodeRunOptions extends ServiceAddress {
+export interface NodeRunOptions extends RoleRunOptions {
   readonly role: NodeRole;
-  readonly dataDir: string;
   /** The leader and its standbys, in any order. */
   readonly control: readonly ServiceAddress[];
   /** Only needed for the first start, and after the node's own token has expired. */
   readonly joinToken: string | undefined;
+  /** Present in a pod: the directory with its service account token, which replaces the join token. */
+  readonly podIdentityDir?: string | undefined;
+  /** For a safekeeper: the only group that it may be a member of. */
+  readonly group?: number | undefined;
+  /** For a proxy. */
+  readonly drainSeconds?: number | undefined;
   /** For an agent. */
   readonly pgBinDir?: string | undefined;
   readonly computeMemoryBytes?: number | undefined;

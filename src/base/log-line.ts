@@ -24,3 +24,11 @@ export function parseLogLine(line: string): Record<string, unknown> | undefined 
     return undefined;
   }
 }
+
+/** `PASSWORD 'secret'`, `password=secret` and `postgres://user:secret@host`. */
+export function withoutPassword(line: string): string {
+  return line
+    .replace(/(\bpassword\s+)(?:[eu]&?)?(?:'(?:[^'\\]|''|\\.)*'?|\$(\w*)\$.*?(?:\$\2\$|$))/gi, "$1'…'")
+    .replace(/(\bpassword\s*=\s*)(?:'[^']*'?|[^\s'"&]+)/gi, '$1…')
+    .replace(/(\b\w+:\/\/[^\s:/@]*:)[^\s@/]+@/g, '$1…@');
+}

@@ -13,6 +13,7 @@ export interface LogOptions {
   readonly name: string;
   /** Absent: standard error. */
   readonly file?: string;
+  readonly copiesToStderr?: boolean;
   readonly level?: string;
 }
 
@@ -31,10 +32,14 @@ export function createLog(options: LogOptions): Logger {
     '*.secret',
     'req.headers.authorization',
   ];
-  const target = new LogWriter(options.file === undefined ? STDERR : openLogFile(options.file), (lineCount) => {
+  const describeLoss = (lineCount: number): string => {
     const msg = `${lineCount} log lines could not be written`;
     return `${JSON.stringify({ level: WARN, time: Date.now(), pid: process.pid, name: options.name, msg })}\n`;
-  });
+  };
+  const files = options.file === undefined ? [] : [openLogFile(options.file)];
+  if (files.length === 0 || options.copiesToStderr === true) files.push(STDERR);
+  const writers = files.map((file) => new LogWriter(file, describeLoss));
+  const target = { write: (line: string) => writers.forEach((writer) => writer.write(line)) };
   const mixin = (): object => {
     const requestId = currentRequestId();
     return requestId === undefined ? {} : { requestId };

@@ -7,6 +7,7 @@ import { Cleanup } from '../base/process/cleanup.ts';
 import { exitIfLingering, onceAskedToStop } from '../base/process/foreground.ts';
 import { restWhenIdle } from '../base/process/resting.ts';
 import { notifyReady } from '../base/process/systemd.ts';
+import { serveHealth } from './health.ts';
 import type { RoleContext, RunningRole } from './roles/role.ts';
 
 export async function runRole(options: RunOptions, version: string): Promise<void> {
@@ -18,13 +19,20 @@ export async function runRole(options: RunOptions, version: string): Promise<voi
   });
   const cleanup = new Cleanup();
   const { signal } = stopping;
+  let isReady = (): boolean => false;
+  const progress = (text: string): void => console.error(`${text} …`);
+  const standsBy = (): void => void (isReady = () => true);
   try {
-    const role = await startRole(options, { version, cleanup, signal, progress: (text) => console.error(`${text} …`) });
+    const { listenHost: host, healthPort: port } = options;
+    if (port !== undefined) cleanup.add(await serveHealth({ host, port }, () => !signal.aborted && isReady()));
+    const role = await startRole(options, { version, cleanup, signal, progress, standsBy });
+    isReady = role.isReady ?? (() => true);
     console.log('ready');
     await notifyReady();
     flushCompileCache();
     restWhenIdle(role.resting);
     await Promise.race([stopped, role.failed ?? stopped]);
+    await role.drain?.();
   } catch (error) {
     if (!signal.aborted) throw error;
   } finally {
@@ -37,6 +45,8 @@ export async function runRole(options: RunOptions, version: string): Promise<voi
 async function startRole(options: RunOptions, context: RoleContext): Promise<RunningRole> {
   switch (options.role) {
     case 'control':
+      if (options.kubernetes)
+        await (await import('./kubernetes-setup.ts')).provideKeys(options, options.kubernetes, context);
       return (await import('./roles/control.ts')).startControl(options, context);
     case 'safekeeper':
       return (await import('./roles/safekeeper.ts')).startSafekeeper(options, context);

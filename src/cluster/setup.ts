@@ -1,22 +1,24 @@
 /** `strata cluster init`, `load` and `token`. They work on control's data directory. */
+import { existsSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import type { ClusterInitOptions, ClusterTools, NodeRole } from '../api/cluster-options.ts';
 import { API_KEY_FILE_NAME } from '../api/control.ts';
+import { writeFileDurably } from '../base/disk/durable-file.ts';
 import { StrataError } from '../base/errors.ts';
 import { Cleanup } from '../base/process/cleanup.ts';
 import { makeRoot } from '../base/trust/certificate-authority.ts';
 import { ApiKeys } from '../control/core/api-keys.ts';
-import { PASSWORD_KEY_FILE_NAME, SecretBox } from '../control/core/secrets.ts';
+import { newApiKey, PASSWORD_KEY_FILE_NAME, SecretBox } from '../control/core/secrets.ts';
 import { Settings } from '../control/state/settings.ts';
 import { openCertificates } from '../platform/host/certificates.ts';
-import { loadOrMakeSecrets } from '../platform/host/platform-directory.ts';
+import { loadOrMakeSecrets, type Secrets } from '../platform/host/platform-directory.ts';
 import { chooseObjectStore } from '../platform/storage/object-store.ts';
 import { BackupLoad } from './backups/backup-load.ts';
 import { encodeJoinToken } from './link/join-token.ts';
-import { readNodeFile, writeNodeFile } from './link/node-file.ts';
+import { type ControlFile, readNodeFile, writeNodeFile } from './link/node-file.ts';
 import { SAFEKEEPER_COUNT } from './link/protocol.ts';
 import { openClusterKeys, openMetadata } from './roles/control-directory.ts';
-import { claimRoleDirectory } from './roles/role.ts';
+import { claimRoleDirectory, type RoleDirectory } from './roles/role.ts';
 
 const JOIN_TOKEN_LIFETIME_MS = 24 * 3600 * 1000;
 
@@ -35,7 +37,6 @@ export async function initCluster(options: ClusterInitOptions): ReturnType<Clust
     const next = 'start it with "strata run control"';
     throw new StrataError('conflict', `${resolve(dataDir)} already holds an initialized cluster: ${next}`);
   }
-  const progress = (text: string): void => console.error(`${text} …`);
   const backup = options.backup === undefined ? undefined : await BackupLoad.open(options.backup, dataDir, progress);
   if (earlier !== undefined && earlier.backup !== backup?.id) {
     const what = earlier.backup === undefined ? '"strata cluster init"' : `load of the backup ${earlier.backup}`;
@@ -44,16 +45,9 @@ export async function initCluster(options: ClusterInitOptions): ReturnType<Clust
   }
   const cleanup = new Cleanup();
   try {
-    const { directory, log } = await claimRoleDirectory(dataDir, 'control', { cleanup, progress });
-    const file = {
-      role: 'control',
-      authority: earlier?.authority ?? (await makeRoot('Strata cluster')),
-      domain,
-      backup: backup?.id,
-    } as const;
-    writeNodeFile(directory.path, file);
-    const secrets = loadOrMakeSecrets(directory, backup?.adminPassword);
-    backup?.copyFiles(directory.path);
+    const claimed = await claimRoleDirectory(dataDir, 'control', { cleanup, progress });
+    const { directory } = claimed;
+    const { file, secrets } = await createKeys(claimed, domain, backup);
     const { state } = openMetadata(directory.path, options.state, secrets, { cleanup, progress });
     const settings = new Settings(state);
     await backup?.upload(objectStore, settings);
@@ -62,13 +56,44 @@ export async function initCluster(options: ClusterInitOptions): ReturnType<Clust
     settings.replaceSafekeepers(0, { version: 1, members });
     const apiKeyFile = join(directory.path, API_KEY_FILE_NAME);
     new ApiKeys(state, apiKeyFile, Date.now).ensureFileKey();
-    SecretBox.fromFile(join(directory.path, PASSWORD_KEY_FILE_NAME));
-    (await openCertificates({ dataDirectory: directory.path, files: undefined, progress, log })).close();
     writeNodeFile(directory.path, { ...file, objectStore: { url, id: settings.get('object-store-id')! } });
     return { apiKeyFile, certificateFile: join(directory.path, 'tls', 'cert.pem') };
   } finally {
     await cleanup.run();
   }
+}
+
+/** The part of `initCluster` that needs neither the metadata database nor the bucket. It keeps the keys that exist. */
+export async function createClusterKeys(dataDir: string): Promise<void> {
+  const cleanup = new Cleanup();
+  try {
+    await createKeys(await claimRoleDirectory(dataDir, 'control', { cleanup, progress }));
+  } finally {
+    await cleanup.run();
+  }
+}
+
+async function createKeys(
+  { directory, log }: RoleDirectory,
+  domain?: string,
+  backup?: BackupLoad,
+): Promise<{ readonly file: ControlFile; readonly secrets: Secrets }> {
+  const { path } = directory;
+  const earlier = readNodeFile(path, 'control');
+  const authority = earlier?.authority ?? (await makeRoot('Strata cluster'));
+  const file = { ...earlier, role: 'control', authority, domain, backup: backup?.id } as const;
+  writeNodeFile(path, file);
+  const secrets = loadOrMakeSecrets(directory, backup?.adminPassword);
+  backup?.copyFiles(path);
+  const apiKeyFile = join(path, API_KEY_FILE_NAME);
+  if (!existsSync(apiKeyFile)) writeFileDurably(apiKeyFile, `${newApiKey()}\n`, 0o600);
+  SecretBox.fromFile(join(path, PASSWORD_KEY_FILE_NAME));
+  (await openCertificates({ dataDirectory: path, files: undefined, progress, log })).close();
+  return { file, secrets };
+}
+
+function progress(text: string): void {
+  console.error(`${text} …`);
 }
 
 export async function createJoinToken(dataDir: string, role: NodeRole): Promise<string> {

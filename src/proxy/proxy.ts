@@ -23,6 +23,8 @@ export interface ProxyOptions extends ListenOptions, PoolOptions {
 export interface Proxy {
   readonly port: number;
   metrics(): readonly Metric[];
+  /** Clients whose sockets were handed over do not count. */
+  hasClients(): boolean;
   /** Delivers a cancel request to a pooled client. False if none has its key. */
   cancelPooled(request: Buffer): false | Promise<void>;
   close(): Promise<void>;
@@ -91,6 +93,10 @@ class RunningProxy implements Proxy {
 
   metrics(): readonly Metric[] {
     return this.#clients.pool.metrics();
+  }
+
+  hasClients(): boolean {
+    return this.#sockets.size > 0 || this.#clients.pool.hasClients;
   }
 
   cancelPooled(request: Buffer): false | Promise<void> {

@@ -262,7 +262,8 @@ export class World {
 
   #addHost(role: NodeRow['role'], number: number): Host {
     const id = `${role}-${number}`;
-    const row = { id, role, number, secret_hash: id, host: id, port: number, version: '', created_at: 0 };
+    const noPod = { pod_name: null, pod_uid: null, project_id: null };
+    const row = { id, role, number, secret_hash: id, host: id, port: number, version: '', created_at: 0, ...noPod };
     this.#state.insert('nodes', row);
     return { row, held: new Map(), silentUntil: 0, failingUntil: 0 };
   }

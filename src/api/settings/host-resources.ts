@@ -11,6 +11,8 @@ export interface HostMemory {
   readonly computes: readonly ComputeMemory[];
   /** Present when the other fields combine the hosts of a cluster. */
   readonly hosts?: readonly HostMemory[];
+  /** Each compute gets a pod with memory of its own, so no wake waits for memory. */
+  readonly isElastic?: boolean;
 }
 
 export interface ComputeMemory {

@@ -13,7 +13,7 @@ const node = record(
     version: text,
     created_at: time,
   },
-  { endpoint_ids: list(text), project_ids: list(text), free_memory_bytes: count, is_spare: flag },
+  { endpoint_ids: list(text), project_ids: list(text), free_memory_bytes: count, is_spare: flag, pod: text },
 );
 export type ClusterNodeStatus = Static<typeof node>;
 

@@ -11,6 +11,7 @@ import type { Certificate } from '../trust/certificate.ts';
 import { certifiedName, type Token } from '../trust/credentials.ts';
 import type { Identity } from '../trust/identity.ts';
 import { type Role, ROLES } from '../trust/scopes.ts';
+import { lookUpHost } from './resolver.ts';
 
 const MIN_VERSION = 'TLSv1.3';
 const HANDSHAKE_TIMEOUT_MS = 10_000;
@@ -67,7 +68,7 @@ export function dial(
   }
   const options = { host, port, onread, servername: certifiedName(role, node), secureContext: clientContext.context };
   // Explicit, because NODE_TLS_REJECT_UNAUTHORIZED changes the default.
-  const socket = connectTls({ ...options, rejectUnauthorized: true });
+  const socket = connectTls({ ...options, lookup: lookUpHost, rejectUnauthorized: true });
   return socket.setNoDelay(true).setKeepAlive(true, KEEPALIVE_MS);
 }
 

@@ -7,8 +7,8 @@ export type Role = (typeof ROLES)[number];
 export type Claims =
   /** A process of that role. `node` tells it from the others. */
   | { readonly scope: Role; readonly node?: string }
-  /** May ask the control plane for the credentials of that role. */
-  | { readonly scope: 'join'; readonly role: Role }
+  /** May ask the control plane for the credentials of that role. Only Kubernetes' tokens name a pod. */
+  | { readonly scope: 'join'; readonly role: Role; readonly pod?: { readonly name: string; readonly uid: string } }
   /** What a proxy shows to one agent. Its own token would let that agent pose as a proxy. The agent checks `node`. */
   | { readonly scope: 'door'; readonly node: string }
   | { readonly scope: 'timeline-read' | 'timeline-write'; readonly timelineId: string }

@@ -1,5 +1,5 @@
 /** `strata cluster init | load | token | status | remove`. */
-import { Argument, Command, InvalidArgumentError, Option } from 'commander';
+import { Argument, Command, Option } from 'commander';
 import { type ClusterTools, NODE_ROLES, type NodeRole } from '../../api/cluster-options.ts';
 import type { NodeList } from '../../api/v2/nodes.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -7,7 +7,7 @@ import { formatBytes, formatFields, formatTable } from '../../base/format.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
 import { helpText } from '../client/help.ts';
 import { remoteApi } from '../client/platform.ts';
-import { dataDirOption } from './run.ts';
+import { dataDirOption, domainOption } from './run.ts';
 import { notEmpty, refusePassword } from './start.ts';
 
 interface InitOptions extends CommonOptions {
@@ -64,11 +64,7 @@ function withSetup(command: Command, context: CliContext, tools: ClusterTools): 
         .env('STRATA_OBJECT_STORE')
         .makeOptionMandatory(),
     )
-    .addOption(
-      new Option('--domain <name>', 'DNS name whose subdomains all resolve to the proxies, for connection strings')
-        .env('STRATA_DOMAIN')
-        .argParser(domainName),
-    )
+    .addOption(domainOption())
     .addOption(outputOption())
     .action(async () => {
       const options = command.opts<InitOptions>();
@@ -136,9 +132,4 @@ function clusterApi({ environment }: CliContext) {
   const api = remoteApi(environment);
   if (api !== undefined) return api;
   throw new CliError('no cluster is selected: set STRATA_API_URL and STRATA_API_KEY', 2);
-}
-
-function domainName(text: string): string {
-  if (/^(?=.{1,200}$)([a-z0-9-]{1,63}\.)+[a-z][a-z0-9-]*$/i.test(text)) return text.toLowerCase();
-  throw new InvalidArgumentError('It must be a DNS name such as db.example.com.');
 }

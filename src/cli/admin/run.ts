@@ -1,7 +1,14 @@
 /** `strata run ROLE`: the options of each role of a cluster, checked. Each option can also come from the environment. */
 import { readFileSync } from 'node:fs';
 import { Command, InvalidArgumentError, Option } from 'commander';
-import { type ClusterTools, DEFAULT_PORTS, NODE_ROLES, type NodeRole } from '../../api/cluster-options.ts';
+import {
+  type ClusterTools,
+  DEFAULT_PORTS,
+  type KubernetesOptions,
+  NODE_ROLES,
+  type NodeRole,
+  type RoleRunOptions,
+} from '../../api/cluster-options.ts';
 import { DEFAULT_SUSPEND_TIMEOUT_SECONDS } from '../../api/control.ts';
 import type { ServiceAddress } from '../../api/process-config.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -20,6 +27,8 @@ import {
 
 interface RoleOptions extends ServiceAddress {
   readonly dataDir: string;
+  readonly listenHost?: string;
+  readonly healthPort?: number;
 }
 
 interface ControlOptions extends RoleOptions {
@@ -28,11 +37,18 @@ interface ControlOptions extends RoleOptions {
   readonly replaceSafekeeperAfter: number;
   readonly tlsCert?: string;
   readonly tlsKey?: string;
+  readonly domain?: string;
+  readonly proxyAddress?: ServiceAddress;
+  readonly kubernetesName?: string;
+  readonly podLinger: number;
 }
 
 interface NodeOptions extends RoleOptions {
   readonly control: readonly ServiceAddress[];
   readonly joinTokenFile?: string;
+  readonly podIdentity?: string;
+  readonly group?: number;
+  readonly drainTimeout?: number;
   readonly pgBinDir?: string;
   readonly computeMemory?: number;
   readonly computeDisk?: number;
@@ -45,6 +61,8 @@ interface NodeOptions extends RoleOptions {
 const PORT_MAX = 65_533;
 /** Longer than the reboot of a host. */
 const DEFAULT_REPLACE_AFTER_SECONDS = 600;
+const DEFAULT_POD_LINGER_SECONDS = 120;
+const DAY_SECONDS = 86_400;
 
 const ROLES: Readonly<Record<NodeRole, { readonly description: string; readonly port: string }>> = {
   safekeeper: {
@@ -100,9 +118,26 @@ export function runCommand(environment: NodeJS.ProcessEnv, run: ClusterTools['ru
     .addOption(
       new Option('--tls-key <file>', 'private key of the TLS certificate').env('STRATA_TLS_KEY').argParser(notEmpty),
     )
+    .addOption(domainOption())
+    .addOption(
+      new Option('--proxy-address <host[:port]>', 'address of the load balancer of the proxies, for connection strings')
+        .env('STRATA_PROXY_ADDRESS')
+        .argParser((text) => serviceAddress(text, DEFAULT_PORTS.proxy)),
+    )
+    .addOption(
+      new Option('--kubernetes-name <name>', 'set by the Helm chart: the prefix of the names of its objects')
+        .env('STRATA_KUBERNETES_NAME')
+        .argParser(notEmpty),
+    )
+    .addOption(
+      new Option('--pod-linger <seconds>', 'on Kubernetes, delete a compute pod after it has been unused this long')
+        .env('STRATA_POD_LINGER')
+        .argParser(wholeNumber(0, DAY_SECONDS))
+        .default(DEFAULT_POD_LINGER_SECONDS),
+    )
     .addHelpText('after', helpText('run control --data-dir /var/lib/strata-control --host 10.0.0.1'))
     .action((given: ControlOptions) => {
-      const { dataDir, host, port, httpPort, suspendTimeout: suspendTimeoutSeconds } = given;
+      const { port, httpPort, domain, proxyAddress, suspendTimeout: suspendTimeoutSeconds } = given;
       if (port === httpPort) throw new CliError(`--port and --http-port are both ${port}: choose different ports`, 2);
       const state = environment['STRATA_STATE'] || undefined;
       const { replaceSafekeeperAfter: replaceAfterSeconds, tlsCert: certFile, tlsKey: keyFile } = given;
@@ -111,14 +146,9 @@ export function runCommand(environment: NodeJS.ProcessEnv, run: ClusterTools['ru
         throw new CliError('--tls-cert and --tls-key must be used together', 2);
       return run({
         role: 'control',
-        dataDir,
-        host,
-        port,
-        httpPort,
-        state,
-        tls,
-        suspendTimeoutSeconds,
-        replaceAfterSeconds,
+        ...commonOptions(given),
+        ...{ httpPort, state, tls, suspendTimeoutSeconds, replaceAfterSeconds, domain, proxyAddress },
+        kubernetes: kubernetesOptions(given, environment),
       });
     });
   const command = new Command('run')
@@ -136,6 +166,27 @@ export function dataDirOption(description: string): Option {
     .makeOptionMandatory();
 }
 
+export function domainOption(): Option {
+  return new Option('--domain <name>', 'DNS name whose subdomains all resolve to the proxies, for connection strings')
+    .env('STRATA_DOMAIN')
+    .argParser((text) => {
+      if (/^(?=.{1,200}$)([a-z0-9-]{1,63}\.)+[a-z][a-z0-9-]*$/i.test(text)) return text.toLowerCase();
+      throw new InvalidArgumentError('It must be a DNS name such as db.example.com.');
+    });
+}
+
+function commonOptions({ dataDir, host, port, listenHost = host, healthPort }: RoleOptions): RoleRunOptions {
+  return { dataDir, host, port, listenHost, healthPort };
+}
+
+function kubernetesOptions(given: ControlOptions, environment: NodeJS.ProcessEnv): KubernetesOptions | undefined {
+  const { kubernetesName: name, podLinger: lingerSeconds } = given;
+  if (name === undefined) return undefined;
+  const { STRATA_POD_NAME: podName, STRATA_OBJECT_STORE: objectStore, STRATA_STATE: state } = environment;
+  if (podName && objectStore && state) return { name, podName, objectStore, lingerSeconds };
+  throw new CliError('--kubernetes-name needs STRATA_POD_NAME, STRATA_OBJECT_STORE and STRATA_STATE', 2);
+}
+
 function roleCommand(role: NodeRole | 'control', description: string, portDescription: string): Command {
   return new Command(role)
     .description(description)
@@ -151,6 +202,16 @@ function roleCommand(role: NodeRole | 'control', description: string, portDescri
         .env('STRATA_NODE_PORT')
         .argParser(wholeNumber(1, PORT_MAX))
         .default(DEFAULT_PORTS[role]),
+    )
+    .addOption(
+      new Option('--listen-host <address>', 'address to listen on, such as 0.0.0.0, if it differs from --host')
+        .env('STRATA_LISTEN_HOST')
+        .argParser(notEmpty),
+    )
+    .addOption(
+      new Option('--health-port <port>', 'port that answers GET /livez and GET /readyz, without TLS')
+        .env('STRATA_HEALTH_PORT')
+        .argParser(wholeNumber(1, 65_535)),
     );
 }
 
@@ -159,15 +220,33 @@ function nodeCommand(role: NodeRole, environment: NodeJS.ProcessEnv, run: Cluste
     .addOption(
       new Option('--control <host[:port]>', 'addresses of all control planes, separated by commas')
         .env('STRATA_CONTROL_ADDRESS')
-        .argParser((text) => text.split(',').map((each) => controlAddress(each.trim())))
-        .default([controlAddress(LOOPBACK)], `${LOOPBACK}:${DEFAULT_PORTS.control}`),
+        .argParser((text) => text.split(',').map((each) => serviceAddress(each.trim(), DEFAULT_PORTS.control)))
+        .default([{ host: LOOPBACK, port: DEFAULT_PORTS.control }], `${LOOPBACK}:${DEFAULT_PORTS.control}`),
     )
     .addOption(
       new Option(
         '--join-token-file <file>',
         'file with the token from "strata cluster token", for the first start; STRATA_JOIN_TOKEN can hold the token instead',
       ).env('STRATA_JOIN_TOKEN_FILE'),
+    )
+    .addOption(
+      new Option('--pod-identity <directory>', "set by the Helm chart: the pod's token, which replaces a join token")
+        .env('STRATA_POD_IDENTITY')
+        .argParser(notEmpty),
     );
+  if (role === 'safekeeper') {
+    const description = 'join only this group of safekeepers, which control forms when three of them are up';
+    command.addOption(
+      new Option('--group <number>', description).env('STRATA_SAFEKEEPER_GROUP').argParser(wholeNumber(1, 1000)),
+    );
+  }
+  if (role === 'proxy') {
+    command.addOption(
+      new Option('--drain-timeout <seconds>', 'when stopped, wait this long for clients to disconnect')
+        .env('STRATA_DRAIN_TIMEOUT')
+        .argParser(wholeNumber(0, DAY_SECONDS)),
+    );
+  }
   if (role === 'agent') {
     const description = 'bin directory of a Postgres installation, used for its major version instead of the npm build';
     command.addOption(new Option('--pg-bin-dir <directory>', description).env('STRATA_PG_BIN_DIR').argParser(notEmpty));
@@ -199,9 +278,12 @@ function nodeCommand(role: NodeRole, environment: NodeJS.ProcessEnv, run: Cluste
   return command
     .addHelpText('after', helpText(`run ${role} --data-dir /var/lib/strata-${role} --host 10.0.0.2 --control 10.0.0.1`))
     .action((given: NodeOptions) => {
-      const { dataDir, host, port, control, joinTokenFile, pgBinDir } = given;
+      const { control, joinTokenFile, pgBinDir, group } = given;
       return run({
-        ...{ role, dataDir, host, port, control, pgBinDir },
+        ...commonOptions(given),
+        ...{ role, control, pgBinDir, group },
+        podIdentityDir: given.podIdentity,
+        drainSeconds: given.drainTimeout,
         joinToken: joinTokenFile ? readToken(joinTokenFile) : environment['STRATA_JOIN_TOKEN'] || undefined,
         computeMemoryBytes: given.computeMemory,
         computeDiskBytes: given.computeDisk,
@@ -212,9 +294,9 @@ function nodeCommand(role: NodeRole, environment: NodeJS.ProcessEnv, run: Cluste
     });
 }
 
-function controlAddress(text: string): ServiceAddress {
+function serviceAddress(text: string, defaultPort: number): ServiceAddress {
   const match = /^(?:\[([\da-f:.]+)\]|([\w.-]+))(?::(\d+))?$/i.exec(text);
-  const port = Number(match?.[3] ?? DEFAULT_PORTS.control);
+  const port = Number(match?.[3] ?? defaultPort);
   if (match !== null && port >= 1 && port <= 65_535) return { host: match[1] ?? match[2]!, port };
   throw new InvalidArgumentError('It must be HOST or HOST:PORT, with an IPv6 address in brackets.');
 }

@@ -42,6 +42,8 @@ export interface AgentServiceOptions {
   readonly isDiskFull: () => boolean;
   /** Sends a report now. */
   readonly notify: () => void;
+  /** Called after each start, whether it has succeeded or not. */
+  readonly onStart?: ((endpointId: string) => void) | undefined;
 }
 
 export class AgentService {
@@ -84,7 +86,7 @@ export class AgentService {
     const { computes } = this.#options.agent;
     return this.#change(spec.endpointId, async () => {
       await computes.kill(spec.endpointId, false);
-      return computes.start(spec);
+      return computes.start(spec).finally(() => this.#options.onStart?.(spec.endpointId));
     });
   }
 

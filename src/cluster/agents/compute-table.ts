@@ -6,6 +6,7 @@
  * that start. A reported compute that the table lacks is adopted if it is on that agent and still matches its endpoint.
  * Any other is killed. So the table never holds a primary that a later start has fenced.
  */
+import assert from 'node:assert/strict';
 import type { LocalAgent } from '../../agent/main.ts';
 import type { ComputeRole, WalSealer } from '../../agent/wal-sealer.ts';
 import type { ComputeExitListener, ComputeSpec, StartedCompute } from '../../api/control.ts';
@@ -37,6 +38,22 @@ export interface ComputeTableOptions {
   readonly log: Logger;
 }
 
+/** Agents that each serve one project, and that come and go: the pods of Kubernetes. */
+export interface AgentPool {
+  /** Calls `start` with an agent of the project, in the same turn as it chose it. `primary` runs a replica's primary. */
+  place<T>(spec: ComputeSpec, primary: ClusterNode | undefined, start: (node: ClusterNode) => Promise<T>): Promise<T>;
+  /** An agent that no project has used. */
+  spare(): Promise<ClusterNode>;
+  /** The size of an endpoint has changed in the metadata. */
+  resized(): void;
+}
+
+/** A compute that control has given to an agent, including one that is starting or stopping. */
+export interface Given extends Pick<ComputeSpec, 'endpointId' | 'projectId' | 'tenantId' | 'timelineId'> {
+  /** It has no clients, and serves a diff or merge. */
+  readonly isHidden: boolean;
+}
+
 /** Decides whether a compute may keep running, and if so records its endpoint as active. */
 export type Adopter = (endpointId: string, timelineId: string) => boolean;
 
@@ -57,11 +74,14 @@ interface Change extends Pick<ReportedCompute, 'projectId' | 'tenantId' | 'timel
 const AGENT_WAIT_MS = 10_000;
 
 export class ComputeTable {
+  /** Undefined: agents are shared between projects. */
+  pool: AgentPool | undefined;
   readonly #options: ComputeTableOptions;
   /** By endpoint. */
-  readonly #entries = new WatchedMap<Entry>(() => (this.#agentsByTenant = undefined));
-  readonly #changes = new WatchedMap<Change>(() => (this.#agentsByTenant = undefined));
+  readonly #entries = new WatchedMap<Entry>(() => this.#forgetViews());
+  readonly #changes = new WatchedMap<Change>(() => this.#forgetViews());
   #agentsByTenant: Map<string, Set<ClusterNode>> | undefined;
+  #givenByAgent: Map<ClusterNode, Given[]> | undefined;
   readonly #lanes = new Lanes();
   /** The agent's last answer to a change. A report up to its sequence number is older. */
   readonly #lastChanges = new WeakMap<NodeSession, Changed<unknown>>();
@@ -114,17 +134,20 @@ export class ComputeTable {
     return link.nodes('agent').find((node) => node.name === name);
   }
 
-  /** What control has given to that agent, including computes that are starting or stopping. */
-  givenTo(node: ClusterNode): Pick<ComputeSpec, 'endpointId' | 'projectId' | 'tenantId' | 'timelineId'>[] {
-    const given: ReturnType<ComputeTable['givenTo']> = [];
-    const add = (compute: Entry | Change, endpointId: string): void => {
-      if (compute.node !== node) return;
-      const { projectId, tenantId, timelineId } = compute;
-      given.push({ endpointId, projectId, tenantId, timelineId });
+  givenTo(node: ClusterNode): readonly Given[] {
+    return this.givenByAgent().get(node) ?? [];
+  }
+
+  givenByAgent(): ReadonlyMap<ClusterNode, readonly Given[]> {
+    if (this.#givenByAgent !== undefined) return this.#givenByAgent;
+    const given = new Map<ClusterNode, Given[]>();
+    const add = ({ node, projectId, tenantId, timelineId, spec }: Entry | Change, endpointId: string): void => {
+      if (!given.has(node)) given.set(node, []);
+      given.get(node)!.push({ endpointId, projectId, tenantId, timelineId, isHidden: spec?.hasNoClients === true });
     };
     this.#entries.forEach(add);
     this.#changes.forEach(add);
-    return given;
+    return (this.#givenByAgent = given);
   }
 
   /** By tenant, the agents that have one of its computes. The result is shared, and must not be changed. */
@@ -161,7 +184,10 @@ export class ComputeTable {
       await this.#enterSealer(spec);
       try {
         if (spec.readOnly && !spec.isPointInTime) await this.#prepareForReplica(spec.timelineId);
-        return await this.#launch(spec, on ?? this.#place(spec, await this.agents()));
+        const launch = (node: ClusterNode) => this.#launch(spec, node);
+        if (on !== undefined || this.pool === undefined)
+          return await launch(on ?? this.#place(spec, await this.agents()));
+        return await this.pool.place(spec, spec.readOnly && this.#primaryOf(spec.timelineId)?.node, launch);
       } catch (error) {
         this.#leaveSealer(spec);
         throw error;
@@ -180,7 +206,9 @@ export class ComputeTable {
       if (forget) state.run(db.deleteFrom('placements').where('endpoint_id', '=', endpointId));
       const owner = this.agentOf(endpointId);
       await this.#stop(endpointId, (host) => host.kill(endpointId, forget));
-      const others = forget ? link.nodes('agent').filter((node) => node !== owner && node.state === 'up') : [];
+      const isAsked = (node: ClusterNode): boolean =>
+        node !== owner && node.state === 'up' && node.row.pod_uid === null;
+      const others = forget ? link.nodes('agent').filter(isAsked) : []; // The files of a pod end with it.
       for (const node of others) {
         hostOf(node)
           .kill(endpointId, true)
@@ -230,6 +258,7 @@ export class ComputeTable {
   async #launch(spec: ComputeSpec, node: ClusterNode): Promise<StartedCompute> {
     const { state, complete } = this.#options;
     const { endpointId } = spec;
+    assert(node.row.pod_uid === null || node.row.project_id === spec.projectId, 'a pod serves only its own project');
     if (this.lastAgentOf(endpointId) !== node) {
       const row = { endpoint_id: endpointId, node_id: node.name };
       state.run(
@@ -341,6 +370,10 @@ export class ComputeTable {
     this.#leaveSealer(this.#entries.get(endpointId)!);
     this.#entries.delete(endpointId);
     for (const listener of this.#exitListeners) listener(endpointId, reason);
+  }
+
+  #forgetViews(): void {
+    [this.#agentsByTenant, this.#givenByAgent] = [undefined, undefined];
   }
 
   #all(): (Entry | Change)[] {

@@ -39,7 +39,10 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
     suspend: (endpointId) => table.suspend(endpointId),
     kill: (endpointId, forget) => table.kill(endpointId, forget),
     onExit: (listener) => table.onExit(listener),
-    memory: async () => combinedMemory(link.nodes('agent').flatMap((node) => table.memoryOf(node) ?? [])),
+    memory: async () => ({
+      ...combinedMemory(link.nodes('agent').flatMap((node) => table.memoryOf(node) ?? [])),
+      isElastic: table.pool !== undefined,
+    }),
     computeOf: () => undefined, // Process ids repeat among hosts.
     configure: async (id, settings) => (await optional(id)?.configure(id, settings)) ?? false,
     maintain: async (id, idleSinceMs) => (await optional(id)?.maintain(id, idleSinceMs)) ?? false,
@@ -69,7 +72,7 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
 function remoteAdmin({ table }: RemoteAgentOptions): ComputeAdmin {
   const adminOf = (node: ClusterNode) => node.invocations.service<ComputeAdmin>('computeAdmin');
   const at = (endpointId: string) => adminOf(requireAgent(table, endpointId));
-  const anyAgent = async (): Promise<ClusterNode> => (await table.agents())[0]!;
+  const anyAgent = async (): Promise<ClusterNode> => table.pool?.spare() ?? (await table.agents())[0]!;
   return {
     applyCatalog: async (id, catalog) => at(id).applyCatalog(id, catalog),
     changeCatalog: async (id, change) => at(id).changeCatalog(id, change),
@@ -89,6 +92,8 @@ function remoteAdmin({ table }: RemoteAgentOptions): ComputeAdmin {
 function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
   const filesOf = (node: ClusterNode) => node.invocations.service<ComputeFiles>('computeFiles');
   const up = (): ClusterNode[] => link.nodes('agent').filter(({ state }) => state === 'up');
+  /** The files of a pod end with it, and it must not learn the IDs of other projects. */
+  const shared = (): ClusterNode[] => up().filter(({ row }) => row.pod_uid === null);
   return {
     cacheBytes: async (endpointId) => {
       const node = table.lastAgentOf(endpointId);
@@ -101,12 +106,12 @@ function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
       return { limitBytes: sum('limitBytes'), sharedBytes: sum('sharedBytes'), privateBytes: sum('privateBytes') };
     },
     // In a cluster these only remove caches, so an agent that is unreachable must not fail them.
-    discardWal: async (id) => void (await Promise.allSettled(up().map((node) => filesOf(node).discardWal(id)))),
-    discardBases: async (id) => void (await Promise.allSettled(up().map((node) => filesOf(node).discardBases(id)))),
-    retainBases: async (ids) => void (await Promise.allSettled(up().map((node) => filesOf(node).retainBases(ids)))),
+    discardWal: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardWal(id)))),
+    discardBases: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardBases(id)))),
+    retainBases: async (ids) => void (await Promise.allSettled(shared().map((node) => filesOf(node).retainBases(ids)))),
     removeUnused: async (ownerOf) => {
       const ownersOf = async (ids: string[]) => new Map(ids.map((id) => [id, ownerOf(id)]));
-      return (await Promise.all(up().map((node) => hostOf(node).removeUnused(ownersOf)))).every(Boolean);
+      return (await Promise.all(shared().map((node) => hostOf(node).removeUnused(ownersOf)))).every(Boolean);
     },
   };
 }
@@ -136,7 +141,10 @@ function remoteSizes({ link, table, log }: RemoteAgentOptions): ComputeSizes {
       log.warn({ endpointId, err: error }, 'could not reach the agent for the size of a compute');
     };
   return {
-    resize: async (id, sizeCu, reason) => at(id)?.resize(id, sizeCu, reason).catch(failed(id)),
+    resize: async (id, sizeCu, reason) => {
+      table.pool?.resized();
+      await at(id)?.resize(id, sizeCu, reason).catch(failed(id));
+    },
     load: async (id) => at(id)?.load(id).catch(failed(id)),
     get refusal() {
       const node = link.nodes('agent').find((each) => reportOf(each)?.sizeRefusal !== undefined);

@@ -12,6 +12,9 @@ export interface NodeSession {
   readonly connection: RpcConnection;
   readonly incarnation: string;
   readonly versions: VersionRange;
+  /** Of a safekeeper: the only group that it may be a member of. */
+  readonly group?: number | undefined;
+  isCaughtUp?: boolean;
   /** When the node last got credentials. */
   issuedAtMs: number;
   /** The last one on this connection. */

@@ -4,15 +4,15 @@ import { EventEmitter, once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { StorageRoute } from '../../api/cluster/attachments.ts';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
+import type { ServiceAddress } from '../../api/process-config.ts';
 import { ChangingSafekeepers, type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import type { CallOptions, RpcConnection, RpcMethod, RpcReply } from '../../base/net/rpc-connection.ts';
 import type { TokenHolder } from '../../base/trust/credentials.ts';
 import { Identity } from '../../base/trust/identity.ts';
-import { dialLeader, isRejection, type Leader } from './dial-leader.ts';
+import { dialLeader, isRejection, type Leader, resolveAll } from './dial-leader.ts';
 import { invocationMethods } from './invocations.ts';
-import type { JoinToken } from './join-token.ts';
 import { type MemberFile, writeNodeFile } from './node-file.ts';
 import {
   type Enrollment,
@@ -27,12 +27,15 @@ import {
   type Welcome,
 } from './protocol.ts';
 
-export interface ControlLinkOptions extends Pick<NodeRunOptions, 'role' | 'host' | 'port' | 'control'> {
+export interface ControlLinkOptions extends Pick<
+  NodeRunOptions,
+  'role' | 'host' | 'port' | 'control' | 'group' | 'podIdentityDir'
+> {
   /** Locked by the caller. */
   readonly directory: string;
   /** Undefined: the directory is new. */
   readonly file: MemberFile | undefined;
-  readonly joinToken: JoinToken | undefined;
+  readonly joinToken: TokenHolder | undefined;
   readonly version: string;
   readonly progress: (text: string) => void;
   readonly log: Logger;
@@ -54,7 +57,7 @@ const LEAVE_TIMEOUT_MS = 2_000;
 const PROBE_MS = 500;
 
 interface LinkEvents {
-  join: [connection: RpcConnection];
+  join: [welcome: Welcome];
   /** A group is new or has changed. */
   safekeepers: [];
   route: [route: StorageRoute];
@@ -76,6 +79,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   readonly #safekeeperGroups: ChangingSafekeepers[] = [];
   #answeredAtMs = 0;
   #lastFailure: string | undefined;
+  #isCaughtUp = false;
 
   constructor(options: ControlLinkOptions) {
     super();
@@ -107,6 +111,11 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   /** Undefined while the node has not joined. */
   get connection(): RpcConnection | undefined {
     return this.#connection;
+  }
+
+  /** Of a safekeeper: since its start, it has had all WAL of its group at some time. */
+  get isCaughtUp(): boolean {
+    return this.#isCaughtUp;
   }
 
   store(change: Partial<MemberFile>): void {
@@ -191,18 +200,20 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     return connect();
   }
 
-  #dial(token: TokenHolder, addresses = this.#options.control): Promise<Leader> {
-    return dialLeader(addresses, token, this.#methods);
+  async #dial(token: TokenHolder, addresses?: readonly ServiceAddress[]): Promise<Leader> {
+    return dialLeader(addresses ?? (await resolveAll(this.#options.control)), token, this.#methods);
   }
 
   /** A leader that hangs or is cut off closes no connection. A slow one keeps its calls unless it has a successor. */
   async #leaveForSuccessor({ address, connection }: Leader): Promise<void> {
-    const others = this.#options.control.filter((each) => each !== address);
-    while (others.length > 0 && (await sleep(PROBE_MS, true, { signal: connection.signal }).catch(() => false))) {
-      if (performance.now() - this.#answeredAtMs < 2 * HEARTBEAT_MS) continue;
+    const isSilent = (): boolean => performance.now() - this.#answeredAtMs >= 2 * HEARTBEAT_MS;
+    while (await sleep(PROBE_MS, true, { signal: connection.signal }).catch(() => false)) {
+      if (!isSilent()) continue;
+      const all = await resolveAll(this.#options.control);
+      const others = all.filter((each) => formatAddress(each) !== formatAddress(address));
       const successor = await this.#dial(this.identity, others).catch(() => undefined);
       successor?.connection.close();
-      if (successor !== undefined) connection.close();
+      if (successor !== undefined && isSilent()) connection.close(); // Two addresses can lead to one control plane.
     }
   }
 
@@ -223,7 +234,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
       progress(`joined the cluster as ${welcome.name}`);
       log.info({ node: welcome.name }, 'joined the cluster');
       this.#first.resolve(welcome);
-      this.emit('join', connection);
+      this.emit('join', welcome);
       this.sendHeartbeat();
       timer = setInterval(() => this.sendHeartbeat(), HEARTBEAT_MS);
       const { message } = await connection.closed;
@@ -246,6 +257,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     const reply = (await connection.call('heartbeat', heartbeat)).result as HeartbeatReply;
     this.#answeredAtMs = performance.now();
     if (reply.credentials !== undefined) this.#accept(reply as Enrollment);
+    this.#isCaughtUp ||= reply.isCaughtUp === true;
     this.#follow(reply.safekeeperGroups);
     for (const route of reply.routes ?? []) this.emit('route', route);
   }
@@ -261,9 +273,10 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   }
 
   #request(): EnrollRequest {
-    const { role, host, port, version } = this.#options;
+    const { role, host, port, version, group } = this.#options;
     const { secret, member } = this.#file;
-    return { role, host, port, version, secret, name: member?.name, linkVersions: LINK_VERSIONS, nowMs: Date.now() };
+    const nowMs = Date.now();
+    return { role, host, port, version, group, secret, name: member?.name, linkVersions: LINK_VERSIONS, nowMs };
   }
 
   #accept({ name, number, credentials }: Enrollment): void {
@@ -279,8 +292,11 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   }
 
   #fail(error: StrataError): void {
-    const { role, control, progress, log } = this.#options;
-    const hint = error.code === 'unauthorized' ? `; create a new join token with "strata cluster token ${role}"` : '';
+    const { role, control, podIdentityDir, progress, log } = this.#options;
+    const hint =
+      error.code === 'unauthorized' && podIdentityDir === undefined
+        ? `; create a new join token with "strata cluster token ${role}"`
+        : '';
     const text = `could not join the cluster at ${control.map(formatAddress).join(' or ')}: ${error.message}${hint}`;
     const isRejected = isRejection(error);
     if (isRejected) this.#first.reject(new StrataError(error.code, text, { cause: error }));

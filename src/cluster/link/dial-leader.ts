@@ -1,6 +1,7 @@
 /** Finds the leader among the control planes. A standby opens no port, so the first one that answers is the leader. */
 import type { ServiceAddress } from '../../api/process-config.ts';
 import { errorTable, type StrataError, toStrataError } from '../../base/errors.ts';
+import { resolveHost } from '../../base/net/resolver.ts';
 import { RpcConnection, type RpcMethod } from '../../base/net/rpc-connection.ts';
 import type { TokenHolder } from '../../base/trust/credentials.ts';
 import { HEARTBEAT_MS, MISSED_HEARTBEATS_MAX } from './protocol.ts';
@@ -13,6 +14,15 @@ export interface Leader {
 /** TCP waits ever longer between its attempts. After a partition, a node must be back before it is declared down. */
 const CONNECT_TIMEOUT_MS = (MISSED_HEARTBEATS_MAX * HEARTBEAT_MS) / 2;
 const PINGS = { intervalMs: HEARTBEAT_MS, missesMax: 2 * MISSED_HEARTBEATS_MAX };
+
+/** A name can stand for several control planes. One that does not resolve is kept, so that dialing reports it. */
+export async function resolveAll(addresses: readonly ServiceAddress[]): Promise<ServiceAddress[]> {
+  const resolve = async ({ host, port }: ServiceAddress): Promise<ServiceAddress[]> => {
+    const found = await resolveHost(host).catch(() => [{ address: host }]);
+    return found.map(({ address }) => ({ host: address, port }));
+  };
+  return (await Promise.all(addresses.map(resolve))).flat();
+}
 
 export async function dialLeader(
   addresses: readonly ServiceAddress[],

@@ -16,7 +16,7 @@ import type { State } from '../../control/state/state.ts';
 import { ClusterNode } from './cluster-node.ts';
 import { clusterVersion } from './cluster-version.ts';
 import type { CallbackRequest } from './invocations.ts';
-import { checkCompatible, decideEnrollment, unknownNode } from './membership.ts';
+import { type Applicant, checkCompatible, decideEnrollment, unknownNode } from './membership.ts';
 import {
   type Enrollment,
   type EnrollRequest,
@@ -134,7 +134,10 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     const { state } = this.#options;
     const isChanged = state.transaction(() => {
       if (!change()) return false;
-      for (const { name } of nodes) state.run(db.deleteFrom('nodes').where('id', '=', name));
+      for (const { name } of nodes) {
+        state.run(db.deleteFrom('placements').where('node_id', '=', name));
+        state.run(db.deleteFrom('nodes').where('id', '=', name));
+      }
       return true;
     });
     for (const node of isChanged ? nodes : []) {
@@ -152,7 +155,7 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     if (claims.scope !== 'join' || claims.role !== request.role || !NODE_ROLES.includes(request.role)) {
       throw new StrataError('forbidden', `the join token is not for the role ${request.role}`);
     }
-    return this.#enrollmentOf(this.#record(request));
+    return this.#enrollmentOf(this.#record(request, claims.pod));
   }
 
   async #join(request: JoinRequest, { claims, connection }: RpcContext): Promise<Welcome> {
@@ -169,20 +172,21 @@ export class LinkServer extends EventEmitter<LinkEvents> {
       connection,
       incarnation: request.incarnation,
       versions: request.linkVersions,
+      group: request.group,
       issuedAtMs: Date.now(),
     });
     this.#options.log.info({ node: node.name, version: request.version }, 'node has joined');
     return { ...(await this.#enrollmentOf(node)), orders };
   }
 
-  #record(request: EnrollRequest): ClusterNode {
+  #record(request: EnrollRequest, pod?: Applicant['pod']): ClusterNode {
     const { state, host, log } = this.#options;
     checkCompatible(request, { host, clusterVersion: clusterVersion(state), nowMs: Date.now() });
     const rows = this.nodes().map(({ row }) => row);
     const isConnected = (name: string): boolean => this.#nodes.get(name)!.session !== undefined;
     // This read also fences a deposed leader, which must not accept a node.
     const [unusedSafekeeperId] = new Settings(state).newSafekeeperIds(1);
-    const applicant = { ...request, secretHash: hashOf(request.secret) };
+    const applicant = { ...request, pod, secretHash: hashOf(request.secret) };
     const row = decideEnrollment(rows, applicant, {
       isConnected,
       unusedSafekeeperId: unusedSafekeeperId!,
@@ -215,6 +219,7 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     const orders = {
       ...(role === 'agent' || role === 'pageserver' ? { safekeeperGroups: this.safekeeperGroups } : {}),
       ...(role === 'agent' ? { routes: this.routesOf(node) } : {}),
+      ...(session.isCaughtUp === true ? { isCaughtUp: true } : {}),
     };
     if (Math.abs(Date.now() - session.issuedAtMs) < RENEWAL_MS) return orders;
     session.issuedAtMs = Date.now();

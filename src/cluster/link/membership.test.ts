@@ -42,6 +42,27 @@ test('an empty pageserver replaces the one at its address, unless that is connec
   assert.throws(() => enroll(applicant('proxy', 1)), /is the address of agent-1/);
 });
 
+test('a safekeeper of a later group waits until the first group is complete', () => {
+  const later = { ...applicant('safekeeper', 9), group: 2 };
+  const facts = { isConnected: () => false, unusedSafekeeperId: 4, nowMs: 0 };
+  assert.throws(() => decideEnrollment(rows.slice(0, 2), later, facts), { code: 'unavailable' });
+  assert.equal(enroll(later).id, 'safekeeper-4');
+});
+
+test('a pod is one node for life, and keeps its project with an empty disk or another address', () => {
+  const facts = { isConnected: () => false, unusedSafekeeperId: 4, nowMs: 0 };
+  const first = { ...applicant('agent', 7), pod: { name: 'compute-a', uid: '1' } };
+  const claimed = { ...decideEnrollment([], first, facts), project_id: 'shop' };
+  const again = (change: Partial<Applicant>) => decideEnrollment([claimed], { ...first, ...change }, facts);
+  assert.deepEqual(again({ secretHash: 'empty' }), { ...claimed, secret_hash: 'empty' });
+  assert.deepEqual(again({ pod: undefined, host: '10.0.0.8' }), { ...claimed, host: '10.0.0.8' });
+  const other = { name: 'compute-b', uid: '2' };
+  const { id, project_id: projectId } = again({ pod: other, secretHash: 'other' });
+  assert.deepEqual([id, projectId], ['compute-b', null]);
+  assert.throws(() => again({ pod: other }), /belongs to compute-a/);
+  assert.throws(() => again({ pod: { name: 'compute-a', uid: '2' }, secretHash: 'other' }), { code: 'unavailable' });
+});
+
 test('an incompatible release, a wrong clock and an unreachable address are named', () => {
   const control = { host: '10.0.0.1', clusterVersion: LINK_VERSIONS.newest, nowMs: 1e9 };
   const request = { ...applicant('agent', 2), linkVersions: LINK_VERSIONS, nowMs: 1e9 + 59_000 };

@@ -7,8 +7,10 @@ import { type EnrollRequest, formatAddress, SAFEKEEPER_COUNT } from './protocol.
 
 const CLOCK_SKEW_MS_MAX = 60_000;
 
-export interface Applicant extends Pick<EnrollRequest, 'role' | 'host' | 'port' | 'version' | 'name'> {
+export interface Applicant extends Pick<EnrollRequest, 'role' | 'host' | 'port' | 'version' | 'name' | 'group'> {
   readonly secretHash: string;
+  /** From a token that Kubernetes has signed. */
+  readonly pod?: { readonly name: string; readonly uid: string } | undefined;
 }
 
 export interface EnrollmentFacts {
@@ -50,10 +52,11 @@ export function decideEnrollment(
   applicant: Applicant,
   { isConnected, unusedSafekeeperId, nowMs }: EnrollmentFacts,
 ): NodeRow {
-  const { role, host, port, version, secretHash } = applicant;
+  const { role, host, port, version, secretHash, pod, group = 1 } = applicant;
   const address = formatAddress(applicant);
   const known = rows.find((row) => row.secret_hash === secretHash && row.role === role);
-  const residents = rows.filter((row) => row.host === host && row.port === port);
+  if (role !== 'safekeeper' && (pod !== undefined || known?.pod_uid)) return rowOfPod(rows, applicant, known, nowMs);
+  const residents = rows.filter((row) => row.host === host && row.port === port && row.pod_uid === null);
   const resident = residents.find(({ id }) => isConnected(id)) ?? residents[0];
   if (known !== undefined && residents.includes(known)) return { ...known, version };
   if (known !== undefined && role === 'safekeeper') {
@@ -75,8 +78,30 @@ export function decideEnrollment(
   }
   const peers = rows.filter((row) => row.role === role);
   const isSpare = role === 'safekeeper' && peers.length >= SAFEKEEPER_COUNT;
+  if (group > 1 && !isSpare) throw new StrataError('unavailable', 'the first group of safekeepers is not complete yet');
   const number = Math.max(isSpare ? unusedSafekeeperId : 1, ...peers.map((row) => row.number + 1));
-  return { id: `${role}-${number}`, role, number, secret_hash: secretHash, host, port, version, created_at: nowMs };
+  return newRow(applicant, number, nowMs);
+}
+
+/** A pod is one node for life, whatever its disk and address. So it cannot shed its project by enrolling again. */
+function rowOfPod(rows: readonly NodeRow[], applicant: Applicant, known: NodeRow | undefined, nowMs: number): NodeRow {
+  const { role, host, port, version, secretHash, pod } = applicant;
+  const own = pod === undefined ? known : rows.find((row) => row.pod_uid === pod.uid);
+  if (known !== undefined && known !== own)
+    throw new StrataError('conflict', `the data directory belongs to ${known.id}`);
+  if (own !== undefined) return { ...own, host, port, version, secret_hash: secretHash };
+  const { name, uid } = pod!;
+  if (rows.some(({ id }) => id === name))
+    throw new StrataError('unavailable', `an earlier pod ${name} is still recorded`);
+  const number = rows.reduce((highest, row) => (row.role === role ? Math.max(highest, row.number) : highest), 0) + 1;
+  return { ...newRow(applicant, number, nowMs), id: name, pod_uid: uid };
+}
+
+function newRow({ role, host, port, version, secretHash, pod }: Applicant, number: number, nowMs: number): NodeRow {
+  return {
+    ...{ id: `${role}-${number}`, role, number, secret_hash: secretHash, host, port, version, created_at: nowMs },
+    ...{ pod_name: pod?.name ?? null, pod_uid: null, project_id: null },
+  };
 }
 
 export function unknownNode(role: Applicant['role']): StrataError {

@@ -18,7 +18,7 @@ import type { VersionRange } from '../../base/net/versions.ts';
 import type { Credentials } from '../../base/trust/credentials.ts';
 
 /** The cluster versions that this release supports (cluster-version.ts). CONTRIBUTING.md says when to raise them. */
-export const LINK_VERSIONS: VersionRange = { oldest: 2, newest: 2 };
+export const LINK_VERSIONS: VersionRange = { oldest: 2, newest: 3 };
 export const HEARTBEAT_MS = 1_000;
 /** After so many in a row, a node is down. Tests on a starved machine need more. */
 export const MISSED_HEARTBEATS_MAX = Number(process.env['STRATA_TEST_MISSED_HEARTBEATS'] || 5);
@@ -33,6 +33,8 @@ export interface EnrollRequest extends ServiceAddress {
   /** Of the release. */
   readonly version: string;
   readonly linkVersions: VersionRange;
+  /** Of a safekeeper: the only group that it may be a member of. */
+  readonly group?: number | undefined;
   /** The node's clock. */
   readonly nowMs: number;
 }
@@ -88,6 +90,8 @@ export interface Heartbeat {
 export interface HeartbeatReply extends Partial<Enrollment>, Pick<Orders, 'safekeeperGroups'> {
   /** For an agent: the routes of its computes' projects, in case it has missed a change. */
   readonly routes?: readonly StorageRoute[];
+  /** For a safekeeper: it has all WAL that its group had when it joined. */
+  readonly isCaughtUp?: boolean;
 }
 
 export function toSafekeeperSet({ configuration, addresses }: GroupOrders): SafekeeperSet {

@@ -7,6 +7,7 @@ import type { SqlAnswer } from '../../api/control.ts';
 import { backpressureLimits } from '../../api/settings/backpressure-limits.ts';
 import { DiskMonitor } from '../../base/disk/disk-monitor.ts';
 import { DiskReserve } from '../../base/disk/disk-reserve.ts';
+import { resolveHost } from '../../base/net/resolver.ts';
 import type { Certificate } from '../../base/trust/certificate.ts';
 import type { TimelineTokens } from '../../base/trust/credentials.ts';
 import { Installations, provideInstallation } from '../../compute/process/installation.ts';
@@ -18,10 +19,11 @@ import { computeMetrics, COMPUTES_MAX } from '../../platform/metrics.ts';
 import { loadNativeSockets } from '../../proxy/native/native.ts';
 import { AgentService } from '../agents/agent-service.ts';
 import { AgentStorage } from '../agents/agent-storage.ts';
+import { logCopier } from '../agents/log-copier.ts';
 import type { ControlLink } from '../link/control-link.ts';
 import { type Orders, secondAddress } from '../link/protocol.ts';
 import { type Node, openNode } from './node.ts';
-import type { RoleContext, RunningRole } from './role.ts';
+import { LOGS_TO_STDERR, type RoleContext, type RunningRole } from './role.ts';
 
 const QUESTION_TIMEOUT_MS = 3600_000;
 const CERTIFICATE_CHECK_MS = 12 * 3600_000;
@@ -41,6 +43,11 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
   cleanup.add(() => relay.close());
   const storage = new AgentStorage(link, relay);
   cleanup.add(() => storage.pageserver.close());
+  // The first wake then finds their addresses in memory.
+  for (const [, { host }] of orders.safekeeperGroups!.flatMap(({ addresses }) => addresses))
+    resolveHost(host).catch(() => {});
+  const stopped = new AbortController();
+  cleanup.add(() => stopped.abort());
   const agent = await startLocalAgent(options, { ...node, disk, relay, storage }, orders, context);
   agent.computes.onQuestion(async (endpointId, question, signal) => {
     const { result } = await link.call(
@@ -55,9 +62,10 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
     directory,
     isDiskFull: () => disk.level !== 'ok',
     notify: () => link.sendHeartbeat(),
+    onStart: LOGS_TO_STDERR ? logCopier(directory.logsDir, stopped.signal) : undefined,
   });
   const door = await openDoor({
-    ...{ name, host: options.host, port: options.port, rpcPort: secondAddress('agent', options).port },
+    ...{ name, host: options.listenHost, port: options.port, rpcPort: secondAddress('agent', options).port },
     ...{ identity: link.identity, agent, log },
     sockets: await loadNativeSockets([directory.path, directory.runDir]),
   });
@@ -86,7 +94,10 @@ async function startLocalAgent(
 ): Promise<LocalAgent> {
   const { pgBinDir, computeMemoryBytes: memoryLimitBytes, computeDiskBytes: diskLimitBytes } = options;
   const { identity, safekeeperGroups } = link;
+  const isInPod = options.podIdentityDir !== undefined;
   const { adminPassword, domain } = orders.agent!;
+  const domains = [domain];
+  link.on('join', (welcome) => (domains[0] = welcome.orders.agent!.domain)); // The next leader may have another.
   const chosen = await provideInstallation(pgBinDir === undefined ? {} : { pgBinDir }, progress, signal);
   const installations = new Installations(chosen, user, directory.runDir, progress);
   cleanup.add(() => installations.close());
@@ -109,7 +120,7 @@ async function startLocalAgent(
   const certificates = certificatesOver(link);
   const config = { dataDirectory: directory.path, directory, disk, installations, certificates, environment };
   return startAgent(
-    { ...config, domains: [domain], memoryLimitBytes, diskLimitBytes, clusterStorage: storage, progress, log },
+    { ...config, domains, isInPod, memoryLimitBytes, diskLimitBytes, clusterStorage: storage, progress, log },
     cleanup,
   );
 }

@@ -26,7 +26,10 @@ export function clusterAdmin(options: ClusterAdminOptions): Omit<PlatformAdmin, 
     logs: clusterLogs(options),
     readMetrics: async () => {
       const read = async (node: ClusterNode) => [node.name, await askIfUp(node, (each) => each.metrics())] as const;
-      return processMetrics(version, await Promise.all(link.nodes().map(read)));
+      return [
+        ...processMetrics(version, await Promise.all(link.nodes().map(read))),
+        ...(options.pods?.metrics() ?? []),
+      ];
     },
     safekeepers: {
       list: () => safekeepers.list(),

@@ -15,10 +15,11 @@ const SILENCE_MS = (MISSED_HEARTBEATS_MAX - 2) * HEARTBEAT_MS;
 export async function standBy<T>(
   location: PostgresLocation,
   open: () => T,
-  { progress, signal }: RoleContext,
+  { progress, signal, standsBy }: RoleContext,
 ): Promise<T> {
   const onWaiting = (leaderHost: string): void => {
     progress(`standing by: the control plane on ${leaderHost} is the leader`);
+    standsBy();
     void notifyReady();
   };
   for (;;) {

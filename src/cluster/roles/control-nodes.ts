@@ -4,10 +4,11 @@ import { NODE_ROLES } from '../../api/cluster-options.ts';
 import type { Finding } from '../../api/v2/monitoring.ts';
 import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
 import { StrataError } from '../../base/errors.ts';
-import { db } from '../../control/state/query.ts';
+import type { Metric } from '../../base/metrics.ts';
 import type { State } from '../../control/state/state.ts';
 import type { ComputeTable } from '../agents/compute-table.ts';
 import { freeBytes } from '../agents/placement.ts';
+import type { ClusterNode } from '../link/cluster-node.ts';
 import { clusterVersion, finalize } from '../link/cluster-version.ts';
 import type { LinkServer } from '../link/link-server.ts';
 import { formatAddress, LINK_VERSIONS } from '../link/protocol.ts';
@@ -22,6 +23,8 @@ export interface NodeAdminOptions {
   readonly attachments: AttachmentTable;
   readonly pageservers: ClusterPageservers;
   readonly safekeepers: ClusterSafekeepers;
+  /** On Kubernetes. */
+  readonly pods?: { examine(): readonly Finding[]; metrics(): readonly Metric[] } | undefined;
 }
 
 export function nodeAdmin(options: NodeAdminOptions): NodeAdmin {
@@ -33,7 +36,12 @@ export function nodeAdmin(options: NodeAdminOptions): NodeAdmin {
     finalize: () => finalize(options.state, options.link.nodes()),
     remove: (name) => removeNode(options, name),
     moveProject: (tenantId, to) => options.pageservers.move(tenantId, to),
-    examine: () => [...examineNodes(options), ...examineGroups(options), ...examineProjects(options)],
+    examine: () => [
+      ...(options.pods?.examine() ?? []),
+      ...examineNodes(options),
+      ...examineGroups(options),
+      ...examineProjects(options),
+    ],
   };
 }
 
@@ -48,12 +56,24 @@ function listNodes({ link, table, attachments, safekeepers }: NodeAdminOptions):
       ...(row.role === 'agent' ? { endpoint_ids: table.endpointsOf(node) } : {}),
       ...(row.role === 'pageserver' ? { project_ids: (projects.get(name) ?? []).map(([, id]) => id) } : {}),
       ...(safekeepers.isSpare(node) ? { is_spare: true } : {}),
+      ...(row.role === 'agent' && row.pod_uid !== null && row.project_id === null ? { is_spare: true } : {}),
+      ...(row.pod_name === null ? {} : { pod: row.pod_name }),
       ...(memory === undefined ? {} : { free_memory_bytes: Math.max(0, freeBytes(memory)) }),
     };
   });
 }
 
-function removeNode({ link, state, attachments }: NodeAdminOptions, name: string): void {
+/** No other pageserver has taken over from it yet. */
+export function isNeededPageserver(
+  { name, row }: ClusterNode,
+  { link, attachments }: Pick<NodeAdminOptions, 'link' | 'attachments'>,
+): boolean {
+  if (row.role !== 'pageserver') return false;
+  const hasPeer = link.nodes('pageserver').some((other) => other.name !== name && other.state === 'up');
+  return !hasPeer || [...attachments.rows.values()].some(({ node_id: owner }) => owner === name);
+}
+
+function removeNode({ link, attachments }: NodeAdminOptions, name: string): void {
   const node = link.nodes().find((each) => each.name === name);
   if (node === undefined) {
     throw new StrataError(
@@ -66,12 +86,11 @@ function removeNode({ link, state, attachments }: NodeAdminOptions, name: string
     const next = `use "strata safekeepers replace ${number}" for a member, or "strata safekeepers remove ${number}" for a spare`;
     throw new StrataError('bad-request', `${name} is a safekeeper: ${next}`);
   }
+  if (node.row.pod_uid !== null) throw new StrataError('bad-request', `${name} is a pod: delete it with kubectl`);
   if (node.state !== 'down') throw new StrataError('conflict', `${name} is ${node.state}, not down: stop it first`);
-  const hasProjects = [...attachments.rows.values()].some((row) => row.node_id === name);
-  if (role === 'pageserver' && (hasProjects || link.nodes(role).length === 1)) {
+  if (isNeededPageserver(node, { link, attachments })) {
     throw new StrataError('conflict', `no other pageserver has taken over from ${name} yet: start one first`);
   }
-  state.run(db.deleteFrom('placements').where('node_id', '=', name));
   link.remove([node]);
 }
 
@@ -82,7 +101,10 @@ function examineNodes({ link, safekeepers }: NodeAdminOptions): Finding[] {
       row.role === 'safekeeper'
         ? `safekeepers ${safekeepers.isSpare(node) ? 'remove' : 'replace'} ${row.number}`
         : `cluster remove ${name}`;
-    const next = `start it on ${row.host}; if the host is lost, run "strata ${removal}"`;
+    const next =
+      row.pod_name === null
+        ? `start it on ${row.host}; if the host is lost, run "strata ${removal}"`
+        : `"kubectl describe pod ${row.pod_name}" shows the state of its pod`;
     return state === 'down' ? { about: name, problem: 'it is down', next_step: next, is_mended: false } : [];
   });
 }

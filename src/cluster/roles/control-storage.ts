@@ -13,6 +13,7 @@ import { allow, type RpcMethod } from '../../base/net/rpc.ts';
 import { within } from '../../base/time-limit.ts';
 import type { Identity } from '../../base/trust/identity.ts';
 import { sealWal } from '../../compute/wal/seal.ts';
+import { db } from '../../control/state/query.ts';
 import type { Settings } from '../../control/state/settings.ts';
 import type { State } from '../../control/state/state.ts';
 import { WalHealer } from '../../platform/quorum/wal-healer.ts';
@@ -26,6 +27,7 @@ import type { LinkServer } from '../link/link-server.ts';
 import type { AttachmentTable } from '../pageservers/attachment-table.ts';
 import { ClusterPageservers } from '../pageservers/cluster-pageservers.ts';
 import { provideClusterTemplate } from '../pageservers/templates.ts';
+import { watchCatchUp } from '../safekeepers/catch-up.ts';
 import { ClusterSafekeepers } from '../safekeepers/cluster-safekeepers.ts';
 import type { SafekeeperGroup } from '../safekeepers/safekeeper-group.ts';
 import type { ClusterKeys } from './control-directory.ts';
@@ -115,12 +117,24 @@ export function connectStorage(
       beginLoadedWal({ ...parts, safekeepers: safekeepers.group(1), pageserver, token, progress, signal }),
     startHealing: () => {
       for (const healer of healers.values()) void healer.healSoon();
-      link.on('up', ({ row }) => {
-        const group = row.role === 'safekeeper' ? safekeepers.groupWith(row.number) : undefined;
+      const isInUse = (timelineId: string): boolean => state.has(liveBranchOf(timelineId));
+      const watch = (node: ClusterNode): void => void watchCatchUp(node, { safekeepers, token, isInUse });
+      link
+        .nodes('safekeeper')
+        .filter((node) => node.state === 'up')
+        .forEach(watch);
+      link.on('up', (node) => {
+        if (node.row.role !== 'safekeeper') return;
+        watch(node);
+        const group = safekeepers.groupWith(node.row.number);
         if (group !== undefined) void healers.get(group)!.healSoon();
       });
     },
   };
+}
+
+function liveBranchOf(timelineId: string) {
+  return db.selectFrom('branches').select('id').where('timeline_id', '=', timelineId).where('deleted_at', 'is', null);
 }
 
 function connectAgents(

@@ -12,7 +12,7 @@ import { TlsServer } from '../../base/net/tls-server.ts';
 import { notifyReady } from '../../base/process/systemd.ts';
 import { Identity } from '../../base/trust/identity.ts';
 import { keepFresh } from '../../base/trust/renewal.ts';
-import { DEFAULT_PG_VERSION } from '../../compute/process/installation.ts';
+import { availablePgVersions, defaultPgVersion } from '../../compute/process/installation.ts';
 import type { ControlConfig } from '../../control/core/context.ts';
 import type { Doors } from '../../control/doors/doors.ts';
 import { ControlRole } from '../../control/main.ts';
@@ -20,8 +20,9 @@ import { db, lit } from '../../control/state/query.ts';
 import { generationMethods, Settings } from '../../control/state/settings.ts';
 import { listenForApi } from '../../platform/host/api-listener.ts';
 import { type Certificates, LOCAL_DOMAIN, openCertificates, withLocalNames } from '../../platform/host/certificates.ts';
-import { PG_VERSIONS } from '../../postgres/version.ts';
 import { remoteAgent } from '../agents/remote-agent.ts';
+import { KubernetesApi } from '../kubernetes/kubernetes-api.ts';
+import { IdentityForPods } from '../kubernetes/pod-tokens.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import { LinkServer } from '../link/link-server.ts';
 import { type Orders, SAFEKEEPER_COUNT, secondAddress } from '../link/protocol.ts';
@@ -30,15 +31,18 @@ import { clusterTools } from '../tools/cluster-tools.ts';
 import { clusterAdmin } from './control-admin.ts';
 import { type ClusterKeys, locateMetadata, openClusterKeys, openMetadata } from './control-directory.ts';
 import { keepLeading, standBy } from './control-leadership.ts';
+import { ControlPods } from './control-pods.ts';
 import { connectStorage, type ControlParts } from './control-storage.ts';
 import { assertCanListen, claimRoleDirectory, type RoleContext, type RunningRole, unlessAborted } from './role.ts';
 
 export async function startControl(options: ControlRunOptions, context: RoleContext): Promise<RunningRole> {
   const { cleanup, progress } = context;
-  const keys = await openClusterKeys(options.dataDir);
+  const stored = await openClusterKeys(options.dataDir);
+  const keys = { ...stored, domain: options.domain ?? stored.domain };
+  const { listenHost: host, port } = options;
   const { issuer, secrets } = keys;
   const { directory, log } = await claimRoleDirectory(options.dataDir, 'control', context);
-  await assertCanListen(options);
+  await assertCanListen({ host, port });
   await assertCanListen({ host: LOOPBACK, port: options.httpPort }, '--http-port');
   const disk = new DiskMonitor([directory.path], new DiskReserve(directory.path), log);
   disk.start();
@@ -48,7 +52,12 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   const provided =
     options.tls && (await openCertificates({ dataDirectory: directory.path, files: options.tls, progress, log }));
   cleanup.add(() => provided?.close());
-  const identity = new Identity(await issuer.credentials('control'));
+  const kubernetes = options.kubernetes && { ...options.kubernetes, api: new KubernetesApi() };
+  cleanup.add(() => kubernetes?.api.close());
+  const credentials = await issuer.credentials('control');
+  const identity = kubernetes
+    ? new IdentityForPods(credentials, kubernetes.api, kubernetes.name)
+    : new Identity(credentials);
   const renew = async (): Promise<string> => {
     identity.update(await issuer.credentials('control'));
     return identity.token;
@@ -60,13 +69,15 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   const { state, lost } = await standBy(location, open, context);
   const settings = new Settings(state);
   const ordersFor = (role: NodeRole): Orders => ordersOf(role, link, keys);
-  const { host, port } = options;
   const link: LinkServer = new LinkServer({ host, port, state, issuer, identity, ordersFor, log });
   const attachments = new AttachmentTable(state);
   const isLatest = async (generation: number, tenantId?: string) => attachments.isLatest(generation, tenantId);
   link.serve(generationMethods({ next: (above) => settings.next(above), isLatest }));
   await link.listen();
   cleanup.add(() => link.close());
+  const pods =
+    kubernetes && new ControlPods({ ...kubernetes, link, state, attachments, dataDirectory: directory.path, log });
+  cleanup.add(() => pods?.close());
   const failed = Promise.race([lost, keepLeading(location, { state, link }, context)]);
   failed.catch(() => {}); // It is awaited below.
   await notifyReady(); // The other roles can be started now, and this one waits for them.
@@ -77,7 +88,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
     const parts = { link, state, identity, issuer, secrets, settings, attachments, certificates, domain, disk, log };
     const config = controlConfig(options, link, keys.domain);
     const places = { dataDirectory: directory.path, logsDir: directory.logsDir, objectStore: keys.objectStore };
-    await serve(options, { ...parts, ...places, config, provided }, context);
+    await serve(options, { ...parts, ...places, config, provided, pods }, context);
   })();
   await Promise.race([unlessAborted(serving, context.signal), failed]);
   return { failed };
@@ -88,14 +99,16 @@ interface ServingParts extends ControlParts {
   /** The operator's certificate. Its key must not reach a compute, so TLS then ends in the proxies. */
   readonly provided: Certificates | undefined;
   readonly logsDir: string;
+  readonly pods: ControlPods | undefined;
 }
 
 async function serve(options: ControlRunOptions, parts: ServingParts, context: RoleContext): Promise<void> {
-  const { link, state, provided, config, dataDirectory, disk, log } = parts;
+  const { link, state, provided, pods, config, dataDirectory, disk, log } = parts;
   const certificates = provided ?? parts.certificates;
   const { version, cleanup, progress } = context;
   const connected = connectStorage(options, parts, context);
   const { storage, table } = connected;
+  pods?.serve(table);
   const { sizes, ...agent } = remoteAgent({ link, table, log });
   const control = new ControlRole({ state, dataDirectory, storage, agent, sizes, disk, config, log }, cleanup);
   cleanup.add(() => link.close()); // First, because the control role waits for its calls to the agents.
@@ -103,7 +116,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const tools = clusterTools({ ...parts, ...connected, httpPort: options.httpPort });
   const api = control.createApi({ ...clusterAdmin({ ...parts, ...connected, version }), ...tools });
   const tls = new TlsServer((names) => certificates.for(withLocalNames(names)));
-  await listenForApi(api, { host: options.host, port: options.httpPort }, tls);
+  await listenForApi(api, { host: options.listenHost, port: options.httpPort }, tls);
 
   // An endpoint whose agent has not reported yet would be taken for idle, and started a second time.
   const absent = (): string[] => [
@@ -114,6 +127,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const isNew = !state.has(db.selectFrom('projects').select('id').limit(lit(1)));
   const lacksAgent = (): boolean => isNew && !link.nodes('agent').some(({ state: its }) => its === 'up');
   await waitFor(link, () => [...absent(), ...(lacksAgent() ? ['an agent'] : [])], context);
+  pods?.manage();
   await connected.beginLoadedWal();
   await control.recover(progress);
   context.signal.throwIfAborted();
@@ -123,6 +137,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   serveDoors(link, doors);
   cleanup.add(() => link.close()); // The doors and the API wait for such calls too, and a standby waits for them.
   cleanup.add(() => tools.databaseImports.close()); // A cancelled import needs the link to remove its project.
+  cleanup.add(() => pods?.close()); // First: once the link is closed, all nodes look down.
   control.start();
   connected.startHealing();
   log.info({ version }, 'ready');
@@ -175,6 +190,7 @@ function ordersOf(role: NodeRole, link: LinkServer, keys: ClusterKeys): Orders {
 /** Connection strings name a proxy that is up, if there is one. */
 function controlConfig(options: ControlRunOptions, link: LinkServer, domain: string | undefined): ControlConfig {
   const proxy = () => {
+    if (options.proxyAddress !== undefined) return options.proxyAddress;
     const proxies = link.nodes('proxy');
     return (proxies.find(({ state }) => state === 'up') ?? proxies[0])?.row;
   };
@@ -190,8 +206,8 @@ function controlConfig(options: ControlRunOptions, link: LinkServer, domain: str
     hasStandbys: true,
     pooledPort: undefined,
     domain: domain ?? LOCAL_DOMAIN,
-    defaultPgVersion: DEFAULT_PG_VERSION,
-    availablePgVersions: PG_VERSIONS,
+    defaultPgVersion: defaultPgVersion(),
+    availablePgVersions: availablePgVersions(),
     suspendTimeoutSeconds: options.suspendTimeoutSeconds,
   };
 }

@@ -5,6 +5,7 @@ import { logDirectory, type LogSource } from '../../base/disk/log-directory.ts';
 import { StrataError } from '../../base/errors.ts';
 import { type Metric, readCounted } from '../../base/metrics.ts';
 import { isAnyAddress } from '../../base/net/addresses.ts';
+import { podIdentity } from '../kubernetes/pod-identity.ts';
 import { ControlLink, type NodeServices } from '../link/control-link.ts';
 import { decodeJoinToken, type JoinToken } from '../link/join-token.ts';
 import { type MemberFile, readNodeFile } from '../link/node-file.ts';
@@ -29,17 +30,19 @@ export interface NodeService {
 const BATCH_LINES = 200;
 
 export async function openNode(options: NodeRunOptions, context: RoleContext): Promise<Node> {
-  const { role, dataDir, host } = options;
+  const { role, dataDir, host, podIdentityDir } = options;
   const { version, cleanup, signal, progress } = context;
   if (isAnyAddress(host)) {
     const next = 'set --host to the address at which the other hosts reach this one';
     throw new StrataError('bad-request', `the ${role} cannot listen on all addresses (${host}): ${next}`);
   }
-  const joinToken = options.joinToken === undefined ? undefined : decodeJoinToken(options.joinToken, role);
+  const given = options.joinToken === undefined ? undefined : decodeJoinToken(options.joinToken, role);
+  const joinToken = podIdentityDir === undefined ? given : podIdentity(podIdentityDir);
   checkMembership(options, readNodeFile(dataDir, role), joinToken);
   const claimed = await claimRoleDirectory(dataDir, role, context);
-  await assertCanListen(options);
-  if (role !== 'safekeeper') await assertCanListen(secondAddress(role, options));
+  const listening = { host: options.listenHost, port: options.port };
+  await assertCanListen(listening);
+  if (role !== 'safekeeper') await assertCanListen(secondAddress(role, listening));
   const { directory, log } = claimed;
   const file = readNodeFile(dataDir, role); // Again, now that no other process can write it.
   const link = new ControlLink({ ...options, directory: directory.path, file, joinToken, version, progress, log });
@@ -58,7 +61,7 @@ export async function openNode(options: NodeRunOptions, context: RoleContext): P
 function checkMembership(
   options: NodeRunOptions,
   file: MemberFile | undefined,
-  joinToken: JoinToken | undefined,
+  joinToken: (Pick<JoinToken, 'roots'> & Partial<JoinToken>) | undefined,
 ): void {
   const { role } = options;
   const dataDir = resolve(options.dataDir);
@@ -70,11 +73,12 @@ function checkMembership(
       `${dataDir} has not joined a cluster: check --data-dir, or pass a token from "strata cluster token ${role}" in STRATA_JOIN_TOKEN or --join-token-file`,
     );
   }
-  const cluster = member.credentials.trust.installation;
-  if (joinToken !== undefined && joinToken.cluster !== cluster) {
+  const { installation: cluster, roots } = member.credentials.trust;
+  if (joinToken !== undefined && joinToken.roots.trim() !== roots?.trim()) {
+    const other = joinToken.cluster === undefined ? 'another cluster' : `cluster ${joinToken.cluster}`;
     throw new StrataError(
       'conflict',
-      `${dataDir} belongs to cluster ${cluster}, but the join token is for cluster ${joinToken.cluster}: check the disk and the token`,
+      `${dataDir} belongs to cluster ${cluster}, but the join token is for ${other}: check the disk and the token`,
     );
   }
   // A safekeeper starts without asking control, and a copy of its disk must not serve at another address.

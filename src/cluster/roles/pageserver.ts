@@ -31,7 +31,7 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
   const store = await openObjectStore(objectStore.url, { retry: BRIEF_RETRY });
   const pageserver = await runPageserver({
     dataDir: join(directory.path, 'pageserver'),
-    host: options.host,
+    host: options.listenHost,
     rpcPort: options.port,
     pagePort: secondAddress('pageserver', options).port,
     safekeepers: safekeepers(),

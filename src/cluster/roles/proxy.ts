@@ -1,14 +1,19 @@
 /** `strata run proxy`. It keeps its routes, and so serves awake endpoints, while control is away. */
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { allow } from '../../base/net/rpc.ts';
 import { ADMIN_ROLE } from '../../compute/process/settings.ts';
-import { startClusterProxy } from '../../proxy/remote/start.ts';
+import { type ClusterProxy, startClusterProxy } from '../../proxy/remote/start.ts';
 import { secondAddress } from '../link/protocol.ts';
 import { openNode } from './node.ts';
 import { type RoleContext, type RunningRole, unlessAborted } from './role.ts';
 
+/** A load balancer keeps sending clients for a moment. */
+const DRAIN_MS_MIN = 5_000;
+const DRAIN_POLL_MS = 250;
+
 export async function startProxyRole(options: NodeRunOptions, context: RoleContext): Promise<RunningRole> {
-  const { host, port } = options;
+  const { listenHost: host, port, drainSeconds = 0 } = options;
   const node = await openNode(options, context);
   const { link, directory, log } = node;
   await node.joined();
@@ -27,5 +32,11 @@ export async function startProxyRole(options: NodeRunOptions, context: RoleConte
   });
   node.offer({ methods: { ...proxy.methods, updateRoutes }, metrics: () => proxy.metrics() });
   await unlessAborted(proxy.ready, context.signal);
-  return {};
+  return { drain: () => drain(proxy, drainSeconds * 1000) };
+}
+
+async function drain(proxy: ClusterProxy, timeoutMs: number): Promise<void> {
+  const deadlineMs = performance.now() + timeoutMs;
+  await sleep(Math.min(timeoutMs, DRAIN_MS_MIN));
+  while (proxy.hasClients() && performance.now() < deadlineMs) await sleep(DRAIN_POLL_MS);
 }

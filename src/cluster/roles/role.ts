@@ -18,12 +18,18 @@ export interface RoleContext {
   /** Aborts when the role is asked to stop. */
   readonly signal: AbortSignal;
   readonly progress: (text: string) => void;
+  /** A standby counts as ready, although its start has not finished. */
+  readonly standsBy: () => void;
 }
 
 export interface RunningRole {
   /** Rejects when the role cannot continue. */
   readonly failed?: Promise<never>;
   readonly resting?: Resting;
+  /** Absent: the role is ready from its start on. */
+  readonly isReady?: () => boolean;
+  /** Runs when the role is asked to stop, before its cleanup. */
+  readonly drain?: () => Promise<void>;
 }
 
 export interface RoleDirectory {
@@ -35,6 +41,9 @@ export interface RoleDirectory {
 
 /** The log of a role's own process, in `logs/` of its data directory. */
 export const OWN_LOG = 'platform';
+
+/** In a container, whose log is its standard error. */
+export const LOGS_TO_STDERR = process.env['STRATA_LOG_STDERR'] === '1';
 
 const LOCK_WAIT_MS = 5_000;
 
@@ -48,7 +57,8 @@ export async function claimRoleDirectory(
   const directory = openPlatformDirectory(dataDir, user, progress);
   const lock = await lockDirectory(directory.path, LOCK_WAIT_MS);
   cleanup.add(() => lock.release());
-  return { directory, user, log: createLog({ name: role, file: join(directory.logsDir, `${OWN_LOG}.log`) }) };
+  const file = join(directory.logsDir, `${OWN_LOG}.log`);
+  return { directory, user, log: createLog({ name: role, file, copiesToStderr: LOGS_TO_STDERR }) };
 }
 
 /** Before a node enrolls, so that the cluster does not record an address that cannot work. */

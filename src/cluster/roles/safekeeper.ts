@@ -28,7 +28,7 @@ export async function startSafekeeper(options: NodeRunOptions, context: RoleCont
   const safekeeper = await runSafekeeper({
     nodeId: number,
     dataDir,
-    host: options.host,
+    host: options.listenHost,
     port: options.port,
     identity: link.identity,
     objectStore: link.file.objectStore!.url,
@@ -42,5 +42,5 @@ export async function startSafekeeper(options: NodeRunOptions, context: RoleCont
   });
   context.cleanup.add(() => safekeeper.close());
   node.offer({});
-  return {};
+  return { isReady: () => link.isCaughtUp };
 }

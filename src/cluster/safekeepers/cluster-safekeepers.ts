@@ -23,6 +23,8 @@ export class ClusterSafekeepers {
   constructor(options: ClusterSafekeepersOptions) {
     this.#options = options;
     while (this.#nextSettings().safekeepers !== undefined) this.#openNext();
+    this.#formRequestedGroups();
+    options.link.on('up', ({ row }) => row.role === 'safekeeper' && this.#formRequestedGroups());
   }
 
   get groups(): readonly SafekeeperGroup[] {
@@ -82,17 +84,31 @@ export class ClusterSafekeepers {
       const next = `to add a spare, ${start}; to form a new group of spares, use --count 3`;
       throw new StrataError('bad-request', `each group of a cluster has three member safekeepers: ${next}`);
     }
-    const spares = this.#options.link.nodes('safekeeper').filter((node) => this.isSpare(node));
-    const members = formGroup(
-      spares.map(({ row, state }) => ({ ...row, id: row.number, isUp: state === 'up' })),
-      count,
-    );
-    if (members === undefined) {
+    if (!this.#formGroup((node) => this.#isSpareFor(node, this.#groups.length + 1))) {
       throw new StrataError('conflict', `a new group needs three spares on different hosts: ${start} on each`);
     }
+  }
+
+  /** For safekeepers that were started with the number of the next group. */
+  #formRequestedGroups(): void {
+    while (this.#formGroup((node) => this.isSpare(node) && node.session?.group === this.#groups.length + 1));
+  }
+
+  #formGroup(isCandidate: (node: ClusterNode) => boolean): boolean {
+    const spares = this.#options.link.nodes('safekeeper').filter(isCandidate);
+    const members = formGroup(
+      spares.map(({ row, state }) => ({ ...row, id: row.number, isUp: state === 'up' })),
+      SAFEKEEPER_COUNT,
+    );
+    if (members === undefined) return false;
     this.#nextSettings().replaceSafekeepers(0, { version: 1, members });
     this.#openNext();
     this.#options.log.info({ group: this.#groups.length, members }, 'added a group of safekeepers');
+    return true;
+  }
+
+  #isSpareFor(node: ClusterNode, group: number): boolean {
+    return this.isSpare(node) && (node.session?.group ?? group) === group;
   }
 
   #removeSpares(ids: readonly number[]): void {
@@ -127,7 +143,11 @@ export class ClusterSafekeepers {
 
   #openNext(): void {
     const own = { number: this.#groups.length + 1, settings: this.#nextSettings() };
-    const group = new SafekeeperGroup({ ...this.#options, ...own, isSpare: (node) => this.isSpare(node) });
+    const group = new SafekeeperGroup({
+      ...this.#options,
+      ...own,
+      isSpare: (node) => this.#isSpareFor(node, own.number),
+    });
     this.#groups.push(group);
     this.#options.onGroup(group);
   }

@@ -15,7 +15,7 @@ import { decideRepair, type KnownSafekeeper, withoutMember } from './replacement
 export interface SafekeeperGroupOptions extends MembershipOptions {
   /** From 1. */
   readonly number: number;
-  /** Whether the safekeeper is in no group. */
+  /** Whether the safekeeper is in no group, and may join this one. */
   readonly isSpare: (node: ClusterNode) => boolean;
   readonly link: LinkServer;
   /** How long a member may be down before a spare replaces it. */

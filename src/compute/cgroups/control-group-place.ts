@@ -23,6 +23,14 @@ export const UNLIMITED_WEIGHT_CU = 10;
 const REMOVE_TRIES = 50;
 const REMOVE_PAUSE_MS = 20;
 
+/** The cgroup of a container. Kubernetes sets its limits, and all computes share it. */
+export function readOnlyPlace(
+  usage: () => Promise<GroupUsage>,
+  noteSize?: (sizeCu: number | undefined) => void,
+): Place {
+  return { directories: () => [], limit: async (_group, sizeCu) => noteSize?.(sizeCu), usage, leave: async () => {} };
+}
+
 /** In a file of lines such as `anon 4096`; 0 when it has no such line. */
 export function statistic(text: string | undefined, name: string): number {
   return Number(new RegExp(`^${name} (\\d+)`, 'm').exec(text ?? '')?.[1] ?? 0);

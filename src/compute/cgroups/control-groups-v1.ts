@@ -14,6 +14,7 @@ import {
   isRefused,
   type Place,
   read,
+  readOnlyPlace,
   removeAll,
   statistic,
   UNLIMITED_WEIGHT_CU,
@@ -40,6 +41,19 @@ export async function findPlaceV1(name: string): Promise<Place | undefined> {
   const place = new PlaceV1(own, `strata-${name}-`);
   await place.leave(); // What a platform that was killed has left.
   return place;
+}
+
+/** The groups of this process, which are only read. Undefined as for `findPlaceV1`. */
+export async function findContainerV1(): Promise<Place | undefined> {
+  const own = groupsIn(await readFile('/proc/self/cgroup', 'utf8'), await readFile('/proc/self/mountinfo', 'utf8'));
+  const place = own && new PlaceV1(own, '');
+  return (
+    place &&
+    readOnlyPlace(
+      () => place.usage(''),
+      (sizeCu) => place.noteSize('', sizeCu),
+    )
+  );
 }
 
 /** From /proc/PID/cgroup and mountinfo; undefined when one of them is not to be seen. A container has its own group as the root of the mount. */
@@ -74,7 +88,7 @@ class PlaceV1 implements Place {
 
   async limit(group: string, sizeCu: number | undefined): Promise<void> {
     const write = (name: string, value: number) => writeFile(this.#file(group, name), String(value));
-    this.#sizes.set(group, { bytes: (sizeCu ?? Infinity) * BYTES_PER_CU });
+    this.noteSize(group, sizeCu);
     await write('cpu.cfs_period_us', CPU_PERIOD_US);
     const quotaUs = sizeCu === undefined ? NO_LIMIT : Math.round(sizeCu * CPU_PERIOD_US);
     await write('cpu.cfs_quota_us', quotaUs).catch((error: NodeJS.ErrnoException) => {
@@ -82,6 +96,10 @@ class PlaceV1 implements Place {
       return write('cpu.cfs_quota_us', NO_LIMIT); // More than a group above has is refused: then that one holds it.
     });
     await write('cpu.shares', Math.round((sizeCu ?? UNLIMITED_WEIGHT_CU) * SHARES_PER_CU));
+  }
+
+  noteSize(group: string, sizeCu: number | undefined): void {
+    this.#sizes.set(group, { bytes: (sizeCu ?? Infinity) * BYTES_PER_CU });
   }
 
   async usage(group: string): Promise<GroupUsage> {

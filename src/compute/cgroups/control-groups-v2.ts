@@ -18,6 +18,7 @@ import {
   type Place,
   processesIn,
   read,
+  readOnlyPlace,
   remove,
   removeAll,
   statistic,
@@ -37,7 +38,7 @@ const PLATFORM_GROUP = 'platform';
 /** `name`: no other platform of this machine has it. Throws why there is none. */
 export async function findPlaceV2(name: string): Promise<Place> {
   const top = await mountPoint();
-  const path = /^0::(\/.*)$/m.exec(await readFile('/proc/self/cgroup', 'utf8'))?.[1] ?? '/';
+  const path = await ownPath();
   const own = join(top, path);
   const other = await otherIn(own);
   if (other === undefined) return ownGroup(own).catch(notDelegated);
@@ -46,6 +47,16 @@ export async function findPlaceV2(name: string): Promise<Place> {
   if (isRoot && limit === undefined) return topGroup(top, `strata-${name}`);
   const why = limit === undefined ? '' : `, and computes in another cgroup would escape its limits (${limit})`;
   throw new Error(`Strata has no cgroup of its own: ${other} is also in ${own}${why}${NEXT_STEP}`);
+}
+
+/** The group of this process, which is only read. */
+export async function findContainerV2(): Promise<Place> {
+  const place = placeIn(join(await mountPoint(), await ownPath()), '', async () => {});
+  return readOnlyPlace(() => place.usage(''));
+}
+
+async function ownPath(): Promise<string> {
+  return /^0::(\/.*)$/m.exec(await readFile('/proc/self/cgroup', 'utf8'))?.[1] ?? '/';
 }
 
 /** `prefix`: of groups there that are the platform's. */

@@ -8,11 +8,11 @@
 import { mkdir } from 'node:fs/promises';
 import type { Logger } from '../../base/log.ts';
 import { type GroupUsage, moveWithChildren, type Place, remove } from './control-group-place.ts';
-import { findPlaceV1 } from './control-groups-v1.ts';
-import { findPlaceV2 } from './control-groups-v2.ts';
+import { findContainerV1, findPlaceV1 } from './control-groups-v1.ts';
+import { findContainerV2, findPlaceV2 } from './control-groups-v2.ts';
 
 export class ControlGroups {
-  readonly #name: string;
+  readonly #findPlace: () => Promise<Place>;
   readonly #log: Logger;
   #place: Place | undefined;
   readonly #held = new Set<string>();
@@ -20,9 +20,10 @@ export class ControlGroups {
   /** Changes come one after the other. */
   #last: Promise<void> = Promise.resolve();
 
-  /** `name`: no other platform of this machine has it. */
-  constructor(name: string, log: Logger) {
-    this.#name = name;
+  /** `name`: no other platform of this machine has it. `isInPod`: Kubernetes enforces the sizes, and this class only measures. */
+  constructor(name: string, log: Logger, isInPod = false) {
+    this.#findPlace = async () =>
+      isInPod ? ((await findContainerV1()) ?? findContainerV2()) : ((await findPlaceV1(name)) ?? findPlaceV2(name));
     this.#log = log;
   }
 
@@ -35,7 +36,7 @@ export class ControlGroups {
   async hold(group: string, postmasterPid: number, sizeCu: number | undefined): Promise<boolean> {
     const hold = async (): Promise<void> => {
       if (!this.#held.has(group) && sizeCu === undefined) return;
-      this.#place ??= (await findPlaceV1(this.#name)) ?? (await findPlaceV2(this.#name));
+      this.#place ??= await this.#findPlace();
       const directories = this.#place.directories(group);
       for (const directory of directories) await mkdir(directory, { recursive: true });
       this.#held.add(group);

@@ -196,6 +196,9 @@ export class WakeQueue {
       if (oldest?.has(endpointId) === true) return { waiter, projectId, isNeededBy: 'operation' };
       return { waiter, projectId, isNeededBy: hasWaited && hasRunningReplica?.() === true ? 'replica' : undefined };
     });
+    const runningIds = new Set([...startingIds, ...memory.computes.map(({ endpointId }) => endpointId)]);
+    for (const id of this.#usedAtMs.keys()) if (!runningIds.has(id)) this.#usedAtMs.delete(id);
+    if (memory.isElastic === true) return this.#waiting.forEach((waiter) => this.#admit(waiter));
     const decision = decideWakes({ memory, startingIds, waiting, turns: this.#turns });
     this.#turns = decision.turns;
     for (const { waiter } of decision.admitted) this.#admit(waiter);
@@ -205,8 +208,6 @@ export class WakeQueue {
     }
     // Without a waiting wake, a suspend on one host does not help another.
     if (memory.hosts === undefined || this.#waiting.size > 0) this.#free(memory, decision.missingBytes);
-    const runningIds = new Set([...startingIds, ...memory.computes.map(({ endpointId }) => endpointId)]);
-    for (const id of this.#usedAtMs.keys()) if (!runningIds.has(id)) this.#usedAtMs.delete(id);
   }
 
   #admit(waiter: Waiter): void {

@@ -274,7 +274,7 @@ export class Projects {
     const have = `available: ${available.join(', ')}`;
     throw new StrataError(
       'bad-request',
-      `pg_version ${version} is not available: this platform has no binaries for Postgres ${version} (${have})`,
+      `pg_version ${version} is not available: this platform has no binaries for Postgres ${version} (${have}); choose an available version, or add it to POSTGRES_MAJORS of the image`,
     );
   }
 }

@@ -8,7 +8,7 @@ import { Readable } from 'node:stream';
 import type { FastifyInstance } from 'fastify';
 import { StrataError } from '../../base/errors.ts';
 import type { LogSource } from '../../base/disk/log-directory.ts';
-import { readableLogLine } from '../../base/log-line.ts';
+import { readableLogLine, withoutPassword } from '../../base/log-line.ts';
 import { serve } from './serve.ts';
 
 const LINES_DEFAULT = 200;
@@ -34,12 +34,4 @@ export function registerLogs(api: FastifyInstance, logs: LogSource): void {
 
 async function* withoutPasswords(lines: AsyncIterable<string>): AsyncGenerator<string> {
   for await (const line of lines) yield `${withoutPassword(readableLogLine(line))}\n`;
-}
-
-/** `PASSWORD 'secret'`, `password=secret` and `postgres://user:secret@host`. */
-export function withoutPassword(line: string): string {
-  return line
-    .replace(/(\bpassword\s+)(?:[eu]&?)?(?:'(?:[^'\\]|''|\\.)*'?|\$(\w*)\$.*?(?:\$\2\$|$))/gi, "$1'…'")
-    .replace(/(\bpassword\s*=\s*)(?:'[^']*'?|[^\s'"&]+)/gi, '$1…')
-    .replace(/(\b\w+:\/\/[^\s:/@]*:)[^\s@/]+@/g, '$1…@');
 }

@@ -383,4 +383,9 @@ export const MIGRATIONS: readonly string[] = [
     is_pinned INTEGER NOT NULL
   ) STRICT;
   `,
+  `
+  ALTER TABLE nodes ADD COLUMN pod_name TEXT;
+  ALTER TABLE nodes ADD COLUMN pod_uid TEXT;
+  ALTER TABLE nodes ADD COLUMN project_id TEXT;
+  `,
 ];

@@ -176,6 +176,9 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     port: 'number',
     version: 'string',
     created_at: 'number',
+    pod_name: 'string | null',
+    pod_uid: 'string | null',
+    project_id: 'string | null',
   },
   attachments: {
     tenant_id: 'string',

@@ -300,7 +300,7 @@ type OperationStatus = 'scheduling' | 'running' | 'finished' | 'failed';
 
 /** A process of a cluster, other than control. */
 interface NodesTable {
-  /** The role and the number, as in `agent-2`. */
+  /** The role and the number, as in `agent-2`, or the name of the pod if `pod_uid` is set. */
   readonly id: string;
   readonly role: NodeRole;
   /** From 1 for each role. Of a safekeeper, its id in the consensus protocol. */
@@ -312,6 +312,12 @@ interface NodesTable {
   /** The release that it ran when it last joined. */
   readonly version: string;
   readonly created_at: number;
+  /** On Kubernetes. */
+  readonly pod_name: string | null;
+  /** Of a node that ends with its pod, which a safekeeper does not. */
+  readonly pod_uid: string | null;
+  /** The only project that an agent in a pod may ever serve. Null while the pod is a spare. */
+  readonly project_id: string | null;
 }
 
 /** The agent on which an endpoint was last started. The computes of a schema copy have no endpoint row. */

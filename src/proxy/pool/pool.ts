@@ -102,6 +102,10 @@ export class Pool {
     return client === undefined ? false : client.cancel();
   }
 
+  get hasClients(): boolean {
+    return this.#clients.size > 0;
+  }
+
   metrics(): readonly Metric[] {
     return poolMetrics(this.#endpoints);
   }

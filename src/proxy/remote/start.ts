@@ -36,6 +36,8 @@ export interface ClusterProxy {
   /** Call it for each new link to the control plane. */
   linked(control: Peer): void;
   metrics(): readonly Metric[];
+  /** The pool's idle connections to computes count too, until they time out. */
+  hasClients(): boolean;
   close(): Promise<void>;
 }
 
@@ -77,6 +79,7 @@ export async function startClusterProxy(options: ClusterProxyOptions): Promise<C
     ready: ready.promise,
     linked: (control) => void (access.control = control),
     metrics: () => proxy.metrics(),
+    hasClients: () => proxy.hasClients() || access.sessions.all().next().done !== true,
     close: async () => {
       await Promise.all([proxy.close(), access.close(), rpc.close()]);
       joiner.close();

@@ -125,6 +125,29 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
     assert.equal(await psql(proxies[1]!, 'SELECT 1'), '1');
   });
 
+  test('a stopping proxy is not ready and waits for its clients; a safekeeper is ready when it has caught up', async () => {
+    const env = { STRATA_HEALTH_PORT: '55490', STRATA_DRAIN_TIMEOUT: '600' };
+    const status = async (name: string, path = '/readyz') =>
+      (await fetch(`http://${cluster.hosts.get(name).address}:55490${path}`)).status;
+    await cluster.start('proxy-3', env);
+    assert.equal(await status('proxy-3'), 200);
+    const host = cluster.hosts.get('proxy-3').address;
+    const client = await cluster.connect(`${url.href.replace(url.hostname, host)}&options=endpoint%3D${endpointId}`);
+    const stopped = cluster.stop('proxy-3');
+    await client.query('SELECT pg_sleep(6)');
+    assert.deepEqual([await status('proxy-3'), await status('proxy-3', '/livez')], [503, 200]);
+    await client.end();
+    assert.equal(await stopped, 0);
+
+    await cluster.stop('safekeeper-3');
+    await psql(proxies[0]!, 'CREATE TABLE missed ()');
+    await cluster.stop('safekeeper-2');
+    await cluster.start('safekeeper-3', env);
+    assert.equal(await status('safekeeper-3'), 503);
+    await cluster.start('safekeeper-2');
+    await waitUntil(async () => (await status('safekeeper-3')) === 200, 'the safekeeper is ready');
+  });
+
   test('new clients, cancels and forwarded writes work while control is killed', async () => {
     const settings = { pg_settings: { 'strata.forward_writes': 'on' } };
     const body = { endpoint: { branch_id: created.branch.id, type: 'read_only', settings } };

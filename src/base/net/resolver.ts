@@ -1,0 +1,39 @@
+/**
+ * Resolves the host names of other roles. A known name is answered from memory and refreshed in the background, so a slow
+ * or lost DNS server delays no wake and no failover. After a change, the first connection may use the old address.
+ */
+import type { LookupAddress } from 'node:dns';
+import { lookup } from 'node:dns/promises';
+import type { LookupFunction } from 'node:net';
+import { callbackify } from 'node:util';
+
+interface Entry {
+  addresses: Promise<LookupAddress[]>;
+  /** Infinite during a lookup. */
+  dueAtMs: number;
+}
+
+const FRESH_MS = 500;
+
+const entries = new Map<string, Entry>();
+
+export function resolveHost(host: string): Promise<LookupAddress[]> {
+  const known = entries.get(host);
+  if (known !== undefined && performance.now() < known.dueAtMs) return known.addresses;
+  const answer = lookup(host, { all: true });
+  const entry = { addresses: known?.addresses ?? answer, dueAtMs: Infinity };
+  entries.set(host, entry);
+  answer.then(
+    () => Object.assign(entry, { addresses: answer, dueAtMs: performance.now() + FRESH_MS }),
+    () => (known === undefined ? entries.delete(host) : (entry.dueAtMs = performance.now() + FRESH_MS)),
+  );
+  return entry.addresses;
+}
+
+/** For the option `lookup` of a socket. */
+export const lookUpHost: LookupFunction = (host, { all }, done) =>
+  callbackify(resolveHost)(host, (error, found) => {
+    if (error !== null) done(error, []);
+    else if (all === true) done(null, found);
+    else done(null, found[0]!.address, found[0]!.family);
+  });

@@ -1,0 +1,90 @@
+/**
+ * Fills the empty data directory of a control plane's pod from the Secret of the cluster's keys. The first control plane
+ * creates the keys, and initializes the cluster.
+ *
+ * The Secret gets the keys before the metadata database does, so a crash leaves no database whose keys are lost. Each
+ * write names the version that was read, so two control planes that start together end up with the same keys.
+ */
+import { existsSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { ControlRunOptions, KubernetesOptions } from '../api/cluster-options.ts';
+import { NODE_FILE_NAME } from '../api/control.ts';
+import { StrataError, toStrataError } from '../base/errors.ts';
+import { readKeys, writeKeys } from './kubernetes/keys-secret.ts';
+import { KubernetesApi } from './kubernetes/kubernetes-api.ts';
+import type { DataObject } from './kubernetes/objects.ts';
+import { CLUSTER_CA_NAME } from './kubernetes/pod-identity.ts';
+import { readNodeFile } from './link/node-file.ts';
+import type { RoleContext } from './roles/role.ts';
+import { createClusterKeys, initCluster } from './setup.ts';
+
+const RETRY_STEP_MS = 250;
+const RETRY_MS_MAX = 10_000;
+
+/** Waits for the Kubernetes API, the metadata database and the bucket, and reports what is missing. */
+export async function provideKeys(
+  options: ControlRunOptions,
+  kubernetes: KubernetesOptions,
+  context: RoleContext,
+): Promise<void> {
+  const api = new KubernetesApi();
+  let reported: string | undefined;
+  try {
+    for (let attempt = 1; ; attempt++) {
+      const failure = await loadOrInitialize(options, kubernetes, api).catch(toStrataError);
+      // A container that has restarted has its files, and needs no Kubernetes API.
+      if (failure === undefined || (failure.code === 'unavailable' && isInitialized(options.dataDir))) break;
+      if (failure.message !== reported)
+        context.progress(`could not set up the cluster yet: ${failure.message}; retrying`);
+      reported = failure.message;
+      await sleep(Math.min(attempt * RETRY_STEP_MS, RETRY_MS_MAX), undefined, { signal: context.signal });
+    }
+  } finally {
+    api.close();
+  }
+  assertSameStore(readNodeFile(options.dataDir, 'control')!.objectStore!.url, kubernetes.objectStore);
+}
+
+async function loadOrInitialize(
+  options: ControlRunOptions,
+  { name, objectStore }: KubernetesOptions,
+  api: KubernetesApi,
+): Promise<undefined> {
+  const { dataDir, state } = options;
+  const path = `secrets/${name}-keys`;
+  let secret = await api.get<DataObject>(path);
+  const store = async (): Promise<void> => {
+    secret = await api.patch(path, {
+      metadata: { resourceVersion: secret.metadata.resourceVersion },
+      data: readKeys(dataDir),
+    });
+  };
+  if (secret.data?.[NODE_FILE_NAME] === undefined) {
+    await createClusterKeys(dataDir);
+    await store();
+  }
+  writeKeys(dataDir, secret);
+  const { authority, objectStore: known } = readNodeFile(dataDir, 'control')!;
+  const data = { [CLUSTER_CA_NAME]: authority.cert, 'ca.crt': readFileSync(join(dataDir, 'tls/cert.pem'), 'utf8') };
+  await api.patch(`configmaps/${name}-trust`, { data });
+  if (known !== undefined) return;
+  await initCluster({ dataDir, state: state!, objectStore, domain: undefined });
+  await store();
+}
+
+function isInitialized(dataDir: string): boolean {
+  return existsSync(join(dataDir, 'tls/cert.pem')) && readNodeFile(dataDir, 'control')?.objectStore !== undefined;
+}
+
+/** The recorded URL also says what the server supports. */
+function assertSameStore(recorded: string, given: string): void {
+  const [before, now] = [new URL(recorded), URL.parse(given)];
+  const placeOf = (url: URL): string =>
+    `${url.host}${url.pathname.replace(/\/$/, '')} ${url.searchParams.get('endpoint')}`;
+  if (now !== null && placeOf(now) === placeOf(before)) return;
+  throw new StrataError(
+    'conflict',
+    `the cluster's object store is ${recorded}, and cannot change to ${given}: restore the previous URL`,
+  );
+}

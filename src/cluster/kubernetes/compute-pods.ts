@@ -1,0 +1,296 @@
+/**
+ * The pool of compute pods. A Deployment keeps spares, which have joined the cluster and have no project.
+ *
+ * A wake claims a spare by writing its project into the table `nodes`, and makes no request to Kubernetes. Afterwards,
+ * the reconciler takes the pod out of the Deployment, which creates another spare. It also resizes claimed pods, and
+ * deletes them when they are no longer used.
+ */
+import type { ComputeSpec } from '../../api/control.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
+import type { Logger } from '../../base/log.ts';
+import { counters, type Metric } from '../../base/metrics.ts';
+import { db } from '../../control/state/query.ts';
+import type { State } from '../../control/state/state.ts';
+import type { AgentPool, ComputeTable, Given } from '../agents/compute-table.ts';
+import { freeBytes } from '../agents/placement.ts';
+import type { ClusterNode } from '../link/cluster-node.ts';
+import type { LinkServer } from '../link/link-server.ts';
+import type { KubernetesApi } from './kubernetes-api.ts';
+import {
+  conditionOf,
+  CONTAINER,
+  type DataObject,
+  LABELS,
+  type Pod,
+  type Resources,
+  resourcesOf,
+  REVISION,
+} from './objects.ts';
+import { choosePod, type ComputePod, describeResources, isInUse, podsToDelete, resourcesFor } from './pod-decisions.ts';
+import type { PodListing, PodMonitor } from './pod-monitor.ts';
+
+export interface ComputePodsOptions {
+  readonly api: KubernetesApi;
+  readonly monitor: PodMonitor;
+  /** The prefix of the names of the chart's objects. */
+  readonly name: string;
+  readonly lingerSeconds: number;
+  readonly link: LinkServer;
+  readonly state: State;
+  readonly table: ComputeTable;
+  readonly log: Logger;
+}
+
+export interface PoolStatus {
+  readonly spareCount: number;
+  readonly waitingCount: number;
+  readonly lastRejectedAtMs: number | undefined;
+  readonly rejectedResizes: readonly { readonly endpointId: string; readonly pod: string; readonly reason: string }[];
+}
+
+interface Memo {
+  usedAtMs: number;
+  isRetired?: boolean;
+  isStarting?: boolean;
+  /** The API server's answer to the last resize, for example because of a quota. */
+  refusal?: { readonly of: string; readonly reason: string; readonly atMs: number } | undefined;
+}
+
+interface KnownPod extends ComputePod {
+  readonly node: ClusterNode;
+  readonly pod: Pod | undefined;
+  readonly endpointId: string | undefined;
+}
+
+export const POOL_WAIT_MS = 30_000;
+const RESIZE_RETRY_MS = 30_000;
+
+const rejections = counters('strata_pod_wakes_rejected_total', 'Wakes that failed for lack of a spare pod').of();
+
+export class ComputePods implements AgentPool {
+  readonly #options: ComputePodsOptions;
+  readonly #memos = new WeakMap<ClusterNode, Memo>();
+  #waitingCount = 0;
+  #lastRejectedAtMs: number | undefined;
+  #restartedAtMs = -Infinity;
+
+  constructor(options: ComputePodsOptions) {
+    this.#options = options;
+  }
+
+  /** Call it when the table knows all running computes: a pod without one is deleted. */
+  manage(): void {
+    this.#options.monitor.add((listing) => this.#reconcile(listing));
+  }
+
+  get status(): PoolStatus {
+    const pods = this.#pods();
+    const rejectedResizes = pods.flatMap(({ node, name, pod, endpointId }) => {
+      const pending = pod && conditionOf(pod, 'PodResizePending');
+      const reason = this.#memoOf(node).refusal?.reason ?? (pending && `${pending.reason}: ${pending.message}`);
+      return endpointId === undefined || reason === undefined ? [] : { endpointId, pod: name, reason };
+    });
+    const spareCount = pods.filter(isSpare).length;
+    return { spareCount, waitingCount: this.#waitingCount, lastRejectedAtMs: this.#lastRejectedAtMs, rejectedResizes };
+  }
+
+  metrics(): Metric[] {
+    const { spareCount, waitingCount } = this.status;
+    const gauge = (name: string, help: string, value: number): Metric => ({
+      name,
+      help,
+      type: 'gauge',
+      samples: [{ labels: {}, value }],
+    });
+    return [
+      gauge('strata_spare_pods', 'Compute pods that a wake can claim', spareCount),
+      gauge('strata_pod_wakes_waiting', 'Wakes that are waiting for a spare pod', waitingCount),
+    ];
+  }
+
+  async place<T>(
+    spec: ComputeSpec,
+    primary: ClusterNode | undefined,
+    start: (node: ClusterNode) => Promise<T>,
+  ): Promise<T> {
+    const { table, monitor } = this.#options;
+    const { endpointId, projectId, hasNoClients = false } = spec;
+    const avoidedHost = primary && monitor.listing?.pods.get(primary.name)?.spec.nodeName;
+    const wishes = { projectId, isHidden: hasNoClients, preferred: table.lastAgentOf(endpointId)?.name, avoidedHost };
+    const choose = (): KnownPod | undefined => choosePod(this.#pods(), wishes);
+    const deadlineMs = performance.now() + POOL_WAIT_MS;
+    for (;;) {
+      // No await may come between the choice and the start, which marks the pod as used.
+      const node = choose()?.node;
+      if (node === undefined) {
+        await this.#wait(() => choose() !== undefined, deadlineMs, `wake endpoint ${endpointId}`);
+        continue;
+      }
+      const { session } = node;
+      const memo = this.#memoOf(node);
+      this.#claim(node, projectId);
+      memo.isStarting = true;
+      try {
+        return await start(node);
+      } catch (error) {
+        const isPodLost = node.state !== 'up' || node.session !== session;
+        if (!isPodLost || performance.now() > deadlineMs) throw error;
+      } finally {
+        Object.assign(memo, { usedAtMs: performance.now(), isStarting: false });
+        monitor.refresh();
+      }
+    }
+  }
+
+  async spare(): Promise<ClusterNode> {
+    const find = (): KnownPod | undefined => this.#pods().find(isSpare);
+    const deadlineMs = performance.now() + POOL_WAIT_MS;
+    for (;;) {
+      const node = find()?.node;
+      if (node !== undefined) return node;
+      await this.#wait(() => find() !== undefined, deadlineMs, 'ask Postgres');
+    }
+  }
+
+  resized(): void {
+    this.#options.monitor.refresh();
+  }
+
+  async #wait(isOver: () => boolean, deadlineMs: number, purpose: string): Promise<void> {
+    const { link, monitor, log } = this.#options;
+    log.info({ purpose }, 'waiting for a spare compute pod');
+    this.#waitingCount++;
+    monitor.refresh();
+    try {
+      await link.until(isOver, AbortSignal.timeout(Math.max(0, Math.ceil(deadlineMs - performance.now()))));
+    } catch {
+      rejections.value++;
+      this.#lastRejectedAtMs = Date.now();
+      const problem = `no spare compute pod to ${purpose} after waiting ${POOL_WAIT_MS / 1000} s`;
+      throw new StrataError('unavailable', `${problem}: try again; "strata doctor" shows why no pod has started`);
+    } finally {
+      this.#waitingCount--;
+    }
+  }
+
+  /** Durable before the pod gets anything of the project. */
+  #claim(node: ClusterNode, projectId: string): void {
+    if (node.row.project_id !== null) return;
+    const { state, log } = this.#options;
+    // First in memory: after an error, the update may still have been committed.
+    node.row = { ...node.row, project_id: projectId };
+    try {
+      state.run(db.updateTable('nodes').set({ project_id: projectId }).where('id', '=', node.name));
+    } catch (error) {
+      this.#memoOf(node).isRetired = true;
+      throw error;
+    }
+    log.info({ node: node.name, projectId }, 'claimed a spare compute pod');
+  }
+
+  #pods(): KnownPod[] {
+    const { link, table, monitor } = this.#options;
+    const { listing } = monitor;
+    const revision = listing?.deployment.spec.template.metadata.annotations?.[REVISION];
+    const given = table.givenByAgent();
+    const nowMs = performance.now();
+    return link.nodes('agent').flatMap((node) => {
+      const { name, row, state } = node;
+      if (row.pod_uid === null) return [];
+      const pod = listing?.pods.get(name);
+      const computes = given.get(node) ?? [];
+      const memo = this.#memoOf(node);
+      if (row.project_id === null ? state !== 'down' : computes.length > 0) memo.usedAtMs = nowMs;
+      const endpoints = computes.filter(({ isHidden }: Given) => !isHidden);
+      const memory = table.memoryOf(node);
+      return {
+        ...{ node, pod, name, state, host: pod?.spec.nodeName, projectId: row.project_id },
+        isLate: node.silentTicks > 1 && !node.wasHeard,
+        isRetired: memo.isRetired === true || pod?.metadata.deletionTimestamp !== undefined,
+        isOutdated: pod !== undefined && pod.metadata.annotations?.[REVISION] !== revision,
+        endpointId: endpoints[0]?.endpointId,
+        endpointCount: endpoints.length,
+        hiddenCount: computes.length - endpoints.length,
+        hasRoom: memory !== undefined && freeBytes(memory) >= memory.wakeBytes,
+        unusedMs: nowMs - memo.usedAtMs,
+      };
+    });
+  }
+
+  #reconcile({ pods: listed, deployment }: PodListing): Promise<unknown>[] {
+    const { api, link, lingerSeconds, name, log } = this.#options;
+    const pods = this.#pods();
+    const nowMs = performance.now();
+    const isStarved = this.#waitingCount > 0 && !pods.some(isSpare);
+    const facts = { lingerMs: lingerSeconds * 1000, isStarved, sinceRestartMs: nowMs - this.#restartedAtMs };
+    for (const each of podsToDelete(pods, facts)) {
+      log.info({ node: each.name, isInUse: isInUse(each), isOutdated: each.isOutdated }, 'deleting a compute pod');
+      this.#memoOf(each.node).isRetired = true;
+      if (isInUse(each)) this.#restartedAtMs = nowMs;
+    }
+    const remove = ({ metadata }: Pod) => api.delete(`pods/${metadata.name}`, metadata.uid);
+    let owner: Promise<DataObject> | undefined;
+    const requests = pods.flatMap(({ node, pod, projectId, endpointId }) => {
+      const memo = this.#memoOf(node);
+      if (pod === undefined || pod.metadata.deletionTimestamp !== undefined) return [];
+      if (memo.isRetired === true) return remove(pod);
+      // The start of the next spare would compete with the wake.
+      if (projectId === null || memo.isStarting === true) return [];
+      const wanted = this.#resourcesOf(endpointId) ?? resourcesOf(deployment.spec.template);
+      if (isClaimed(pod)) return this.#resize(memo, pod, wanted);
+      owner ??= api.get(`configmaps/${name}-computes`);
+      return owner.then((found) => this.#takeOver(pod, projectId, found)).then(() => this.#resize(memo, pod, wanted));
+    });
+    // Kubernetes has evicted them, or the metadata database was restored.
+    const names = new Set(link.nodes('agent').map((node) => node.name));
+    const strays = [...listed.values()].filter((pod) => isClaimed(pod) && !names.has(pod.metadata.name));
+    return [...requests, ...strays.filter(({ metadata }) => metadata.deletionTimestamp === undefined).map(remove)];
+  }
+
+  /** With a controller as its owner, `kubectl drain` evicts the pod, and `helm uninstall` deletes it. */
+  #takeOver(pod: Pod, projectId: string, { metadata: { name, uid } }: DataObject): Promise<unknown> {
+    const labels = { [LABELS.state]: 'claimed', [LABELS.project]: projectId };
+    const ownerReferences = [{ apiVersion: 'v1', kind: 'ConfigMap', name, uid, controller: true }];
+    return this.#options.api.patch(`pods/${pod.metadata.name}`, { metadata: { labels, ownerReferences } });
+  }
+
+  #resourcesOf(endpointId: string | undefined): Resources | undefined {
+    const row = endpointId === undefined ? undefined : this.#options.state.byId('endpoints', endpointId);
+    return row?.size_cu ? resourcesFor(row.size_cu, row.autoscaling_limit_max_cu) : undefined;
+  }
+
+  async #resize(memo: Memo, pod: Pod, { requests, limits }: Resources): Promise<void> {
+    const { api, log } = this.#options;
+    const resources = {
+      requests: { cpu: requests?.cpu, memory: requests?.memory },
+      limits: { cpu: limits?.cpu, memory: limits?.memory },
+    };
+    const wanted = describeResources({ ...(requests && { requests }), ...(limits && { limits }) });
+    if (memo.refusal?.of === wanted && performance.now() - memo.refusal.atMs < RESIZE_RETRY_MS) return;
+    try {
+      const change = { spec: { containers: [{ name: CONTAINER, resources }] } };
+      if (describeResources(resourcesOf(pod)) !== wanted)
+        await api.patch(`pods/${pod.metadata.name}/resize`, change, 'strategic-merge');
+      memo.refusal = undefined;
+    } catch (error) {
+      const { code, message } = toStrataError(error);
+      if (code !== 'forbidden' && code !== 'bad-request') throw error;
+      log.warn({ node: pod.metadata.name, reason: message }, 'could not resize a compute pod');
+      memo.refusal = { of: wanted, reason: message, atMs: performance.now() };
+    }
+  }
+
+  #memoOf(node: ClusterNode): Memo {
+    let memo = this.#memos.get(node);
+    if (memo === undefined) this.#memos.set(node, (memo = { usedAtMs: performance.now() }));
+    return memo;
+  }
+}
+
+function isSpare({ projectId, state, isRetired }: ComputePod): boolean {
+  return projectId === null && state === 'up' && !isRetired;
+}
+
+function isClaimed({ metadata }: Pod): boolean {
+  return metadata.labels?.[LABELS.state] === 'claimed';
+}

@@ -1,0 +1,93 @@
+/** Requests to the API server, as the service account of control's pod. Control polls, so no watch can stall silently. */
+import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
+import { readFile } from 'node:fs/promises';
+import type { IncomingMessage } from 'node:http';
+import { Agent, request } from 'node:https';
+import { join } from 'node:path';
+import { text } from 'node:stream/consumers';
+import { type ErrorCode, StrataError } from '../../base/errors.ts';
+
+const ACCOUNT_DIR = '/var/run/secrets/kubernetes.io/serviceaccount';
+const TIMEOUT_MS = 5_000;
+const SOCKETS_MAX = 16;
+/** Any other status counts as `unavailable`. */
+const CODES: Readonly<Record<number, ErrorCode>> = {
+  403: 'forbidden',
+  404: 'not-found',
+  409: 'conflict',
+  422: 'bad-request',
+};
+
+/** A path without a leading slash is in the namespace, such as `pods/NAME`. */
+export class KubernetesApi {
+  readonly namespace: string;
+  readonly #agent: Agent;
+
+  /** Throws `bad-request` outside a pod. */
+  constructor() {
+    const { KUBERNETES_SERVICE_HOST: host, KUBERNETES_SERVICE_PORT: port } = process.env;
+    if (!host) throw new StrataError('bad-request', '--kubernetes-name works only in a pod: install the Helm chart');
+    this.namespace = readFileSync(join(ACCOUNT_DIR, 'namespace'), 'utf8').trim();
+    const ca = readFileSync(join(ACCOUNT_DIR, 'ca.crt'));
+    this.#agent = new Agent({ host, port: Number(port), ca, keepAlive: true, maxSockets: SOCKETS_MAX });
+  }
+
+  get<T>(path: string): Promise<T> {
+    return this.#send('GET', path);
+  }
+
+  /** A `merge` patch replaces lists. A `strategic-merge` patch finds the containers of a pod by name. */
+  patch<T>(path: string, change: object, kind: 'merge' | 'strategic-merge' = 'merge'): Promise<T> {
+    return this.#send('PATCH', path, change, `application/${kind}-patch+json`);
+  }
+
+  /** Leaves a later object with the same name alone. */
+  async delete(path: string, uid: string): Promise<void> {
+    await this.#send('DELETE', path, { preconditions: { uid } });
+  }
+
+  close(): void {
+    this.#agent.destroy();
+  }
+
+  async #send<T>(method: string, path: string, body?: object, type = 'application/json'): Promise<T> {
+    const group = path.startsWith('deployments/') ? '/apis/apps/v1' : '/api/v1';
+    const content = body === undefined ? '' : JSON.stringify(body);
+    const { host, port } = this.#agent.options;
+    let status: number;
+    let answer: string;
+    try {
+      const token = await readFile(join(ACCOUNT_DIR, 'token'), 'utf8'); // The kubelet renews it.
+      const sent = request({
+        ...{ host, port, method, agent: this.#agent, signal: AbortSignal.timeout(TIMEOUT_MS) },
+        path: path.startsWith('/') ? path : `${group}/namespaces/${this.namespace}/${path}`,
+        headers: {
+          authorization: `Bearer ${token}`,
+          'content-type': type,
+          'content-length': Buffer.byteLength(content),
+        },
+      });
+      sent.on('error', () => {}); // After the response has begun, reading it fails too.
+      const [response] = (await once(sent.end(content), 'response')) as [IncomingMessage];
+      [status, answer] = [response.statusCode!, await text(response)];
+    } catch (error) {
+      const { name, message } = error as Error;
+      const reason = name === 'AbortError' ? `no answer in ${TIMEOUT_MS / 1000} s` : message;
+      throw new StrataError('unavailable', `could not reach the Kubernetes API: ${reason}`, { cause: error });
+    }
+    if (status < 300) return JSON.parse(answer) as T;
+    throw new StrataError(
+      CODES[status] ?? 'unavailable',
+      `Kubernetes rejected ${method} ${path}: ${messageIn(answer) ?? status}`,
+    );
+  }
+}
+
+function messageIn(answer: string): string | undefined {
+  try {
+    return (JSON.parse(answer) as { message?: string }).message;
+  } catch {
+    return undefined;
+  }
+}

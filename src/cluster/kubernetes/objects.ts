@@ -1,0 +1,89 @@
+/** The fields of Kubernetes objects that control uses, and the names that it shares with the chart (deploy/chart/). */
+
+export const LABELS = {
+  cluster: 'strata/cluster',
+  component: 'app.kubernetes.io/component',
+  /** The Services of the API and of the link select the leader by it. */
+  leader: 'strata/leader',
+  /** The Service of the proxies selects `true`. */
+  serving: 'strata/serving',
+  /** The Deployment of compute pods selects `spare`. */
+  state: 'strata/state',
+  project: 'strata/project',
+} as const;
+/** An annotation of compute pods. It changes when an upgrade needs new ones. */
+export const REVISION = 'strata/revision';
+export const CONTAINER = 'strata';
+
+export interface Metadata {
+  readonly name: string;
+  readonly uid: string;
+  readonly resourceVersion: string;
+  readonly creationTimestamp: string;
+  readonly deletionTimestamp?: string;
+  readonly labels?: Readonly<Record<string, string>>;
+  readonly annotations?: Readonly<Record<string, string>>;
+}
+
+export interface Condition {
+  readonly type: string;
+  readonly status: string;
+  readonly reason?: string;
+  readonly message?: string;
+}
+
+/** The API server returns each quantity in one canonical form. */
+export interface Resources {
+  readonly requests?: { readonly cpu?: string; readonly memory?: string };
+  readonly limits?: { readonly cpu?: string; readonly memory?: string };
+}
+
+export interface PodTemplate {
+  readonly metadata: Pick<Metadata, 'annotations'>;
+  readonly spec: {
+    readonly containers: readonly { readonly name: string; readonly resources?: Resources }[];
+  };
+}
+
+export interface Pod {
+  readonly metadata: Metadata;
+  readonly spec: PodTemplate['spec'] & {
+    readonly nodeName?: string;
+    readonly volumes?: readonly { readonly persistentVolumeClaim?: { readonly claimName: string } }[];
+  };
+  readonly status: {
+    readonly phase: string;
+    readonly conditions?: readonly Condition[];
+    readonly containerStatuses?: readonly {
+      readonly state?: { readonly waiting?: Pick<Condition, 'reason' | 'message'> };
+    }[];
+  };
+}
+
+export interface Deployment {
+  readonly spec: { readonly replicas: number; readonly template: PodTemplate };
+  readonly status: { readonly conditions?: readonly Condition[] };
+}
+
+export interface VolumeClaim {
+  readonly metadata: Metadata;
+  readonly status: { readonly phase: string };
+}
+
+/** A Secret has its data in base64. */
+export interface DataObject {
+  readonly metadata: Metadata;
+  readonly data?: Readonly<Record<string, string>>;
+}
+
+export function conditionOf(object: Pod | Deployment, type: string): Condition | undefined {
+  return object.status.conditions?.find((condition) => condition.type === type);
+}
+
+export function componentOf(pod: Pod): string | undefined {
+  return pod.metadata.labels?.[LABELS.component];
+}
+
+export function resourcesOf({ spec }: PodTemplate): Resources {
+  return spec.containers.find(({ name }) => name === CONTAINER)?.resources ?? {};
+}

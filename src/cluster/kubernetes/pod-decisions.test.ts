@@ -1,0 +1,81 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { choosePod, type ComputePod, type PodWishes, podsToDelete, resourcesFor } from './pod-decisions.ts';
+
+function pod(name: string, fields: Partial<ComputePod> = {}): ComputePod {
+  return {
+    ...{ name, host: 'a', projectId: null, state: 'up', isLate: false, isRetired: false, isOutdated: false },
+    ...{ endpointCount: 0, hiddenCount: 0, hasRoom: true, unusedMs: 0 },
+    ...fields,
+  };
+}
+
+const choose = (pods: ComputePod[], wishes: Partial<PodWishes> = {}) =>
+  choosePod(pods, { projectId: 'shop', isHidden: false, ...wishes })?.name;
+const own = (name: string, fields: Partial<ComputePod> = {}) => pod(name, { projectId: 'shop', ...fields });
+
+test('a wake waits rather than use a pod of another project, a busy one or one that is going', () => {
+  const pods = [
+    pod('other', { projectId: 'blog' }),
+    own('busy', { endpointCount: 1 }),
+    own('comparing', { hiddenCount: 1 }),
+    own('retired', { isRetired: true }),
+    pod('starting', { state: 'starting' }),
+  ];
+  assert.equal(choose(pods, { preferred: 'other' }), undefined);
+  assert.equal(choose([...pods, pod('spare')], { preferred: 'other' }), 'spare');
+});
+
+test('a wake prefers its cache, then that of its project, but not on a silent host or an old image', () => {
+  const pods = [pod('spare'), own('sibling'), own('last')];
+  assert.equal(choose(pods, { preferred: 'last' }), 'last');
+  assert.equal(choose(pods), 'sibling');
+  assert.equal(choose([pod('spare'), own('last', { isLate: true })], { preferred: 'last' }), 'spare');
+  assert.equal(choose([pod('spare'), own('last', { isOutdated: true })], { preferred: 'last' }), 'spare');
+});
+
+test("spares on the least busy host go first, and a replica avoids its primary's host", () => {
+  const pods = [own('primary', { endpointCount: 1 }), pod('near'), pod('far', { host: 'b' })];
+  assert.equal(choose(pods), 'far');
+  assert.equal(choose(pods, { avoidedHost: 'b' }), 'near');
+});
+
+test('the hidden computes of a diff share a pod while it has room', () => {
+  assert.equal(choose([own('idle'), own('diff', { hiddenCount: 1 })], { isHidden: true }), 'diff');
+  assert.equal(choose([pod('spare'), own('diff', { hiddenCount: 1, hasRoom: false })], { isHidden: true }), 'spare');
+});
+
+const deleted = (pods: ComputePod[], facts = {}) =>
+  podsToDelete(pods, { lingerMs: 120_000, isStarved: false, sinceRestartMs: Infinity, ...facts }).map(
+    ({ name }) => name,
+  );
+
+test('an unused pod is deleted after its time, or at once when wakes need its room', () => {
+  const pods = [
+    own('recent', { unusedMs: 119_000 }),
+    own('old', { unusedMs: 120_000 }),
+    own('busy', { endpointCount: 1 }),
+    pod('spare'),
+    pod('restarting', { state: 'down', unusedMs: 2_000 }),
+    pod('lost', { state: 'down', unusedMs: 10_000 }),
+  ];
+  assert.deepEqual(deleted(pods), ['old', 'lost']);
+  assert.deepEqual(deleted(pods, { isStarved: true }), ['recent', 'old', 'lost']);
+  assert.deepEqual(deleted(pods, { lingerMs: 0 }), ['recent', 'old', 'lost']);
+});
+
+test('an upgrade stops one busy pod at a time, and only while a new spare is up', () => {
+  const old = { isOutdated: true, endpointCount: 1 };
+  const pods = [own('merging', { ...old, hiddenCount: 2 }), own('first', old), own('second', old)];
+  assert.deepEqual(deleted([...pods, pod('spare', { isOutdated: true })]), []);
+  assert.deepEqual(deleted([...pods, pod('spare')]), ['first']);
+  assert.deepEqual(deleted([...pods, pod('spare')], { sinceRestartMs: 5_000 }), []);
+});
+
+test('resources follow the size, but the memory limit is that of the greatest size', () => {
+  assert.deepEqual(resourcesFor(0.25, 2), {
+    requests: { cpu: '250m', memory: '1Gi' },
+    limits: { cpu: '250m', memory: '8Gi' },
+  });
+  assert.deepEqual(resourcesFor(2, 2), { requests: { cpu: '2', memory: '8Gi' }, limits: { cpu: '2', memory: '8Gi' } });
+});

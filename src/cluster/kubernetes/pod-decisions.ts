@@ -1,0 +1,98 @@
+/** Which pod runs a compute, which pods are deleted, and how large a pod is. Pure decisions. */
+import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
+import type { Resources } from './objects.ts';
+
+/** An agent in a pod. */
+export interface ComputePod {
+  readonly name: string;
+  /** The node of Kubernetes, if control has seen the pod in a list. */
+  readonly host: string | undefined;
+  /** Null for a spare. */
+  readonly projectId: string | null;
+  readonly state: 'up' | 'starting' | 'unreachable' | 'down';
+  /** It has missed a heartbeat, so its host may be lost. */
+  readonly isLate: boolean;
+  /** It is being deleted. */
+  readonly isRetired: boolean;
+  /** An upgrade has changed the template since. */
+  readonly isOutdated: boolean;
+  /** Computes that are starting, running or stopping: for clients, and for diffs and merges. */
+  readonly endpointCount: number;
+  readonly hiddenCount: number;
+  /** It has the memory for one more compute. */
+  readonly hasRoom: boolean;
+  /** Since it last had a compute or, for a spare, was last up. */
+  readonly unusedMs: number;
+}
+
+export interface PodWishes {
+  readonly projectId: string;
+  readonly isHidden: boolean;
+  /** The pod that ran the endpoint last. */
+  readonly preferred?: string | undefined;
+  /** The host of a replica's primary. */
+  readonly avoidedHost?: string | undefined;
+}
+
+export interface DeletionFacts {
+  readonly lingerMs: number;
+  /** Wakes are waiting for a spare, which may need the room of the unused pods. */
+  readonly isStarved: boolean;
+  /** Since the last deletion of a pod that was in use. */
+  readonly sinceRestartMs: number;
+}
+
+/** Time for the endpoint of one outdated pod to wake again, before the next one is stopped. */
+const RESTART_PAUSE_MS = 10_000;
+/** A spare is deleted after it has been down so long. Its Deployment would wait minutes for a lost host. */
+const SPARE_PATIENCE_MS = 10_000;
+
+/** Undefined if the compute must wait for a spare. A pod of another project is never chosen. */
+export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodWishes): T | undefined {
+  const { projectId, isHidden, preferred, avoidedHost } = wishes;
+  const narrow = (some: readonly T[], isBetter: (pod: T) => boolean) =>
+    some.some(isBetter) ? some.filter(isBetter) : some;
+  const isFree = (pod: T): boolean => pod.endpointCount === 0 && (pod.hiddenCount === 0 || (isHidden && pod.hasRoom));
+  let chosen: readonly T[] = pods.filter(
+    (pod) => pod.state === 'up' && !pod.isRetired && isFree(pod) && (pod.projectId ?? projectId) === projectId,
+  );
+  chosen = narrow(chosen, (pod) => !pod.isLate);
+  chosen = narrow(chosen, (pod) => !pod.isOutdated);
+  chosen = narrow(chosen, (pod) => avoidedHost === undefined || pod.host !== avoidedHost);
+  chosen = narrow(chosen, (pod) => pod.hiddenCount > 0); // A diff needs its computes in one pod.
+  chosen = narrow(chosen, (pod) => pod.name === preferred);
+  chosen = narrow(chosen, (pod) => pod.projectId !== null); // It has cached pages of the project.
+  const busy = Map.groupBy(pods.filter(isInUse), ({ host }) => host);
+  const loadOf = ({ host }: T): number => busy.get(host)?.length ?? 0;
+  return chosen.toSorted((a, b) => loadOf(a) - loadOf(b) || b.unusedMs - a.unusedMs)[0];
+}
+
+/** At most one of the pods is in use. */
+export function podsToDelete<T extends ComputePod>(pods: readonly T[], facts: DeletionFacts): T[] {
+  const live = pods.filter(({ isRetired }) => !isRetired);
+  const unused = live.filter((pod) => {
+    if (pod.projectId === null) return pod.state === 'down' && pod.unusedMs >= SPARE_PATIENCE_MS;
+    return !isInUse(pod) && (pod.isOutdated || facts.isStarved || pod.unusedMs >= facts.lingerMs);
+  });
+  const hasNewSpare = live.some((pod) => pod.projectId === null && pod.state === 'up' && !pod.isOutdated);
+  if (!hasNewSpare || facts.sinceRestartMs < RESTART_PAUSE_MS) return unused;
+  // A pod with hidden computes is in the middle of a diff or merge.
+  const outdated = live.find((pod) => pod.isOutdated && pod.endpointCount > 0 && pod.hiddenCount === 0);
+  return outdated === undefined ? unused : [...unused, outdated];
+}
+
+export function isInUse({ endpointCount, hiddenCount }: ComputePod): boolean {
+  return endpointCount + hiddenCount > 0;
+}
+
+/** In canonical form. The memory limit kills, so it is that of the greatest size. */
+export function resourcesFor(sizeCu: number, greatestCu: number): Resources {
+  const cpu = Number.isInteger(sizeCu) ? String(sizeCu) : `${sizeCu * 1000}m`;
+  const memory = (cu: number): string => `${(cu * BYTES_PER_CU) / 2 ** 30}Gi`;
+  return { requests: { cpu, memory: memory(sizeCu) }, limits: { cpu, memory: memory(Math.max(sizeCu, greatestCu)) } };
+}
+
+/** Only what a resize can change. */
+export function describeResources({ requests, limits }: Resources): string {
+  return `requests ${requests?.cpu} CPU and ${requests?.memory}, limits ${limits?.cpu} CPU and ${limits?.memory}`;
+}

@@ -1,0 +1,112 @@
+/** What `strata doctor` says about the pods and volumes of a cluster. Pure decisions. */
+import type { Finding } from '../../api/v2/monitoring.ts';
+import { formatCount } from '../../base/format.ts';
+import type { PoolStatus } from './compute-pods.ts';
+import { componentOf, conditionOf, type Pod } from './objects.ts';
+import type { PodListing } from './pod-monitor.ts';
+
+export interface PodFacts {
+  readonly namespace: string;
+  readonly listing: Omit<PodListing, 'startedAtMs'> | undefined;
+  /** Of control's last requests. */
+  readonly failure: string | undefined;
+  readonly pool: PoolStatus;
+  readonly nowMs: number;
+}
+
+/** Scheduling a pod and binding its volume take less. */
+const PENDING_MS = 10_000;
+const CREATING_MS = 60_000;
+const RECENT_MS = 5 * 60_000;
+
+export function examinePods(facts: PodFacts): Finding[] {
+  const { listing, failure } = facts;
+  const effect = 'awake endpoints keep working, but control creates no spares and resizes no pods';
+  return [
+    ...(failure === undefined
+      ? []
+      : [finding('Kubernetes API', failure, `check the API server and the chart's Role; ${effect}`)]),
+    ...examinePool(facts),
+    ...[...(listing?.pods.values() ?? [])].flatMap((pod) => examineVolume(pod, facts) ?? examinePod(pod, facts) ?? []),
+    ...facts.pool.rejectedResizes.map(({ endpointId, pod, reason }) =>
+      finding(
+        `endpoint ${endpointId}`,
+        `the resize of its pod ${pod} was rejected, so it keeps its previous size (${reason})`,
+        'choose a smaller size, or make room on the node or in the quota; a restart keeps the pod',
+      ),
+    ),
+  ];
+}
+
+function examinePool({ listing, pool, nowMs }: PodFacts): Finding[] {
+  const { spareCount, waitingCount, lastRejectedAtMs = -Infinity } = pool;
+  const refusal = listing && conditionOf(listing.deployment, 'ReplicaFailure')?.message;
+  const problems = [
+    ...(listing?.deployment.spec.replicas === 0 ? ['the Deployment of the spares has no replicas'] : []),
+    ...(refusal === undefined ? [] : [`Kubernetes creates no spare (${refusal})`]),
+    ...(spareCount === 0 && waitingCount > 0
+      ? [`${formatCount(waitingCount, 'wake is', 'wakes are')} waiting for a spare`]
+      : []),
+    ...(nowMs - lastRejectedAtMs < RECENT_MS
+      ? [`a wake failed for lack of a spare at ${new Date(lastRejectedAtMs).toISOString()}`]
+      : []),
+  ];
+  const next = 'add nodes or quota if pods are pending; otherwise raise compute.spares';
+  return problems.length === 0 ? [] : [finding('compute pods', problems.join('; '), next)];
+}
+
+function examineVolume(pod: Pod, { namespace, listing, nowMs }: PodFacts): Finding | undefined {
+  const { name, deletionTimestamp } = pod.metadata;
+  const claim = pod.spec.volumes?.find((volume) => volume.persistentVolumeClaim)?.persistentVolumeClaim?.claimName;
+  if (componentOf(pod) !== 'safekeeper' || claim === undefined) return undefined;
+  const phase = listing?.claims.find(({ metadata }) => metadata.name === claim)?.status.phase;
+  const unscheduled = whyUnscheduled(pod, nowMs);
+  let problem: string;
+  if (phase === 'Lost') problem = `it has lost its persistent volume, so ${name} has no disk`;
+  else if (phase === 'Bound' && unscheduled !== undefined)
+    problem = `no node that has this volume can run ${name} (${unscheduled})`;
+  // The timestamp is the end of the grace period.
+  else if (deletionTimestamp !== undefined && nowMs > Date.parse(deletionTimestamp))
+    problem = `${name} does not stop, because the node ${pod.spec.nodeName} does not respond`;
+  else return undefined;
+  const replace = `kubectl -n ${namespace} delete --wait=false pvc/${claim} && kubectl -n ${namespace} delete --force pod/${name}`;
+  const next = `bring the volume back, or, if the other two safekeepers of its group are up, replace it with an empty one: ${replace}`;
+  return finding(`volume ${claim}`, problem, next);
+}
+
+function examinePod(pod: Pod, { namespace, nowMs }: PodFacts): Finding | undefined {
+  const { name, creationTimestamp, deletionTimestamp } = pod.metadata;
+  if (deletionTimestamp !== undefined) return undefined;
+  const unscheduled = whyUnscheduled(pod, nowMs);
+  if (unscheduled !== undefined) {
+    return finding(
+      `pod ${name}`,
+      `it is pending: ${unscheduled}`,
+      'add a node or a volume that fits it, or lower its requests',
+    );
+  }
+  const waiting = pod.status.containerStatuses?.find(({ state }) => state?.waiting)?.state?.waiting;
+  if (waiting === undefined) return undefined;
+  if (waiting.reason === 'ContainerCreating' && nowMs - Date.parse(creationTimestamp) < CREATING_MS) return undefined;
+  const command = waiting.reason === 'CrashLoopBackOff' ? 'logs --previous' : 'describe pod';
+  const reason = [waiting.reason, waiting.message].filter(Boolean).join(': ');
+  return finding(
+    `pod ${name}`,
+    `it does not start (${reason})`,
+    `"kubectl -n ${namespace} ${command} ${name}" shows why`,
+  );
+}
+
+function whyUnscheduled(pod: Pod, nowMs: number): string | undefined {
+  const scheduled = conditionOf(pod, 'PodScheduled');
+  if (scheduled?.status !== 'False' || nowMs - Date.parse(pod.metadata.creationTimestamp) < PENDING_MS)
+    return undefined;
+  return (scheduled.message ?? scheduled.reason ?? 'no node fits').replace(
+    /\.? (no new claims to deallocate, )?preemption: .*/s,
+    '',
+  );
+}
+
+function finding(about: string, problem: string, next: string): Finding {
+  return { about, problem, next_step: next, is_mended: false };
+}

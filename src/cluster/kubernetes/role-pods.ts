@@ -1,0 +1,52 @@
+/** Reconcilers (pod-monitor.ts) that point the Services at working pods, and forget the nodes of pods that are gone. */
+import type { ClusterNode } from '../link/cluster-node.ts';
+import type { LinkServer } from '../link/link-server.ts';
+import type { KubernetesApi } from './kubernetes-api.ts';
+import { componentOf, LABELS, type Pod } from './objects.ts';
+import type { Reconciler } from './pod-monitor.ts';
+
+export function labelLeader(api: KubernetesApi, podName: string): Reconciler {
+  return ({ pods }) =>
+    [...pods.values()]
+      .filter((pod) => componentOf(pod) === 'control')
+      .flatMap((pod) => setLabel(api, pod, LABELS.leader, pod.metadata.name === podName ? 'true' : undefined));
+}
+
+/** Kubernetes would send clients to the proxy of a lost host for about a minute. The last proxies always stay. */
+export function labelProxies(api: KubernetesApi, link: LinkServer): Reconciler {
+  return ({ pods }) => {
+    const proxies = link.nodes('proxy');
+    const isAnyUp = proxies.some(
+      ({ name, state }) => state === 'up' && pods.has(name) && !pods.get(name)!.metadata.deletionTimestamp,
+    );
+    return proxies.flatMap(({ name, state }) => {
+      const pod = pods.get(name);
+      if (pod === undefined || state === 'unreachable') return [];
+      return setLabel(api, pod, LABELS.serving, String(state !== 'down' || !isAnyUp));
+    });
+  };
+}
+
+/** `isNeeded`: the node has work that no other one has taken over yet. */
+export function forgetDeletedPods(link: LinkServer, isNeeded: (node: ClusterNode) => boolean): Reconciler {
+  return ({ pods, startedAtMs }) => {
+    const isGone = ({ name, row, state }: ClusterNode): boolean => {
+      if (row.pod_uid === null || state !== 'down' || row.created_at >= startedAtMs) return false;
+      const pod = pods.get(name);
+      // A pod on a lost host stays in the list, but cannot enroll again once its deletion has begun.
+      return (
+        pod?.metadata.uid !== row.pod_uid ||
+        pod.metadata.deletionTimestamp !== undefined ||
+        pod.status.phase === 'Failed'
+      );
+    };
+    const gone = link.nodes().filter((node) => isGone(node) && !isNeeded(node));
+    if (gone.length > 0) link.remove(gone);
+    return [];
+  };
+}
+
+function setLabel(api: KubernetesApi, { metadata }: Pod, label: string, value: string | undefined): Promise<unknown>[] {
+  if (metadata.labels?.[label] === value) return [];
+  return [api.patch(`pods/${metadata.name}`, { metadata: { labels: { [label]: value ?? null } } })];
+}

@@ -1,0 +1,69 @@
+/** The part of a leader that runs on Kubernetes (docs/internals/kubernetes.md). */
+import type { KubernetesOptions } from '../../api/cluster-options.ts';
+import type { Finding } from '../../api/v2/monitoring.ts';
+import type { Logger } from '../../base/log.ts';
+import type { Metric } from '../../base/metrics.ts';
+import type { State } from '../../control/state/state.ts';
+import type { ComputeTable } from '../agents/compute-table.ts';
+import { ComputePods } from '../kubernetes/compute-pods.ts';
+import { storeApiKey } from '../kubernetes/keys-secret.ts';
+import type { KubernetesApi } from '../kubernetes/kubernetes-api.ts';
+import { examinePods } from '../kubernetes/pod-findings.ts';
+import { PodMonitor } from '../kubernetes/pod-monitor.ts';
+import { forgetDeletedPods, labelLeader, labelProxies } from '../kubernetes/role-pods.ts';
+import type { LinkServer } from '../link/link-server.ts';
+import type { AttachmentTable } from '../pageservers/attachment-table.ts';
+import { isNeededPageserver } from './control-nodes.ts';
+
+export interface ControlPodsOptions extends KubernetesOptions {
+  readonly api: KubernetesApi;
+  readonly link: LinkServer;
+  readonly state: State;
+  readonly attachments: AttachmentTable;
+  readonly dataDirectory: string;
+  readonly log: Logger;
+}
+
+export class ControlPods {
+  readonly #options: ControlPodsOptions;
+  readonly #monitor: PodMonitor;
+  #pool: ComputePods | undefined;
+
+  /** Points the Services at this control plane, so that nodes and users find it. */
+  constructor(options: ControlPodsOptions) {
+    const { api, name, podName, link, log } = options;
+    this.#options = options;
+    this.#monitor = new PodMonitor(api, name, log);
+    this.#monitor.add(labelLeader(api, podName));
+    this.#monitor.add(labelProxies(api, link));
+    link.on('down', () => this.#monitor.refresh());
+    link.on('up', ({ row }) => row.role === 'proxy' && this.#monitor.refresh());
+  }
+
+  /** From now on, the table starts computes in pods. */
+  serve(table: ComputeTable): void {
+    table.pool = this.#pool = new ComputePods({ ...this.#options, monitor: this.#monitor, table });
+  }
+
+  /** Call it when each agent has reported its computes, or is down. */
+  manage(): void {
+    const { api, name, link, attachments, dataDirectory } = this.#options;
+    this.#pool!.manage();
+    this.#monitor.add(forgetDeletedPods(link, (node) => isNeededPageserver(node, { link, attachments })));
+    this.#monitor.add(storeApiKey(api, name, dataDirectory));
+  }
+
+  examine(): Finding[] {
+    const { listing, failure } = this.#monitor;
+    const { namespace } = this.#options.api;
+    return examinePods({ namespace, listing, failure: failure?.message, pool: this.#pool!.status, nowMs: Date.now() });
+  }
+
+  metrics(): Metric[] {
+    return this.#pool!.metrics();
+  }
+
+  close(): void {
+    this.#monitor.close();
+  }
+}
