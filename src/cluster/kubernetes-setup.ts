@@ -5,16 +5,15 @@
  * The Secret gets the keys before the metadata database does, so a crash leaves no database whose keys are lost. Each
  * write names the version that was read, so two control planes that start together end up with the same keys.
  */
-import { existsSync, readFileSync } from 'node:fs';
+import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { ControlRunOptions, KubernetesOptions } from '../api/cluster-options.ts';
 import { NODE_FILE_NAME } from '../api/control.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
-import { readKeys, writeKeys } from './kubernetes/keys-secret.ts';
+import { publishTrust, readKeys, writeKeys } from './kubernetes/keys-secret.ts';
 import { KubernetesApi } from './kubernetes/kubernetes-api.ts';
 import type { DataObject } from './kubernetes/objects.ts';
-import { CLUSTER_CA_NAME } from './kubernetes/pod-identity.ts';
 import { readNodeFile } from './link/node-file.ts';
 import type { RoleContext } from './roles/role.ts';
 import { createClusterKeys, initCluster } from './setup.ts';
@@ -65,10 +64,8 @@ async function loadOrInitialize(
     await store();
   }
   writeKeys(dataDir, secret);
-  const { authority, objectStore: known } = readNodeFile(dataDir, 'control')!;
-  const data = { [CLUSTER_CA_NAME]: authority.cert, 'ca.crt': readFileSync(join(dataDir, 'tls/cert.pem'), 'utf8') };
-  await api.patch(`configmaps/${name}-trust`, { data });
-  if (known !== undefined) return;
+  await publishTrust(api, name, dataDir);
+  if (isInitialized(dataDir)) return;
   await initCluster({ dataDir, state: state!, objectStore, domain: undefined });
   await store();
 }

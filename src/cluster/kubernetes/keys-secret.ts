@@ -7,8 +7,10 @@ import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { PASSWORD_KEY_FILE_NAME } from '../../control/core/secrets.ts';
 import { SECRETS_FILE_NAME } from '../../platform/host/platform-directory.ts';
 import { STATE_LOCATION_FILE_NAME } from '../../platform/host/state-location.ts';
+import { readNodeFile } from '../link/node-file.ts';
 import type { KubernetesApi } from './kubernetes-api.ts';
 import type { DataObject } from './objects.ts';
+import { CLUSTER_CA_NAME } from './pod-identity.ts';
 import type { Reconciler } from './pod-monitor.ts';
 
 /** `node.json` is first: a directory that has the others without it looks like that of one machine. */
@@ -23,8 +25,8 @@ const FILES = [
 ];
 
 /** As the data of a Secret. */
-export function readKeys(dataDir: string, files: readonly string[] = FILES): Record<string, string> {
-  const present = files.filter((file) => existsSync(join(dataDir, file)));
+export function readKeys(dataDir: string): Record<string, string> {
+  const present = FILES.filter((file) => existsSync(join(dataDir, file)));
   return Object.fromEntries(present.map((file) => [keyOf(file), readFileSync(join(dataDir, file), 'base64')]));
 }
 
@@ -37,14 +39,25 @@ export function writeKeys(dataDir: string, { data = {} }: DataObject): void {
   }
 }
 
-/** Control replaces the API key in its file when that key is revoked. */
-export function storeApiKey(api: KubernetesApi, name: string, dataDir: string): Reconciler {
-  let stored: string | undefined;
-  return () => {
-    const data = readKeys(dataDir, [API_KEY_FILE_NAME]);
-    const key = data[API_KEY_FILE_NAME];
-    return key === stored ? [] : [api.patch(`secrets/${name}-keys`, { data }).then(() => (stored = key))];
+/** The root certificates, for the other pods and for clients. */
+export async function publishTrust(api: KubernetesApi, name: string, dataDir: string): Promise<void> {
+  const data = {
+    [CLUSTER_CA_NAME]: readNodeFile(dataDir, 'control')!.authority.cert,
+    'ca.crt': readFileSync(join(dataDir, 'tls/cert.pem'), 'utf8'),
   };
+  await api.patch(`configmaps/${name}-trust`, { data });
+}
+
+/** The leader's keys are the right ones. It replaces a revoked API key, and `helm upgrade --force` empties the Secret. */
+export function keepKeysStored(api: KubernetesApi, name: string, dataDir: string): Reconciler {
+  const store = async (): Promise<void> => {
+    const { data: stored = {} } = await api.get<DataObject>(`secrets/${name}-keys`);
+    const data = readKeys(dataDir);
+    if (Object.entries(data).every(([key, content]) => stored[key] === content)) return;
+    await publishTrust(api, name, dataDir);
+    await api.patch(`secrets/${name}-keys`, { data });
+  };
+  return () => [store()];
 }
 
 function keyOf(file: string): string {

@@ -75,7 +75,10 @@ test('an upgrade stops one busy pod at a time, and only while a new spare is up'
 test('resources follow the size, but the memory limit is that of the greatest size', () => {
   assert.deepEqual(resourcesFor(0.25, 2), {
     requests: { cpu: '250m', memory: '1Gi' },
-    limits: { cpu: '250m', memory: '8Gi' },
+    limits: { cpu: '250m', memory: '8320Mi' },
   });
-  assert.deepEqual(resourcesFor(2, 2), { requests: { cpu: '2', memory: '8Gi' }, limits: { cpu: '2', memory: '8Gi' } });
+  assert.deepEqual(resourcesFor(2, 2), {
+    requests: { cpu: '2', memory: '8Gi' },
+    limits: { cpu: '2', memory: '8320Mi' },
+  });
 });

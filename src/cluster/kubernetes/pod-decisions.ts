@@ -47,6 +47,9 @@ const RESTART_PAUSE_MS = 10_000;
 /** A spare is deleted after it has been down so long. Its Deployment would wait minutes for a lost host. */
 const SPARE_PATIENCE_MS = 10_000;
 
+/** For the agent. It also keeps the limits above the requests: Kubernetes rejects a resize that changes the QoS class. */
+const AGENT_MEMORY_MB = 128;
+
 /** Undefined if the compute must wait for a spare. A pod of another project is never chosen. */
 export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodWishes): T | undefined {
   const { projectId, isHidden, preferred, avoidedHost } = wishes;
@@ -88,8 +91,11 @@ export function isInUse({ endpointCount, hiddenCount }: ComputePod): boolean {
 /** In canonical form. The memory limit kills, so it is that of the greatest size. */
 export function resourcesFor(sizeCu: number, greatestCu: number): Resources {
   const cpu = Number.isInteger(sizeCu) ? String(sizeCu) : `${sizeCu * 1000}m`;
-  const memory = (cu: number): string => `${(cu * BYTES_PER_CU) / 2 ** 30}Gi`;
-  return { requests: { cpu, memory: memory(sizeCu) }, limits: { cpu, memory: memory(Math.max(sizeCu, greatestCu)) } };
+  const limitMb = (Math.max(sizeCu, greatestCu) * BYTES_PER_CU) / 2 ** 20 + AGENT_MEMORY_MB;
+  return {
+    requests: { cpu, memory: `${(sizeCu * BYTES_PER_CU) / 2 ** 30}Gi` },
+    limits: { cpu, memory: `${limitMb}Mi` },
+  };
 }
 
 /** Only what a resize can change. */

@@ -6,7 +6,7 @@ import type { Metric } from '../../base/metrics.ts';
 import type { State } from '../../control/state/state.ts';
 import type { ComputeTable } from '../agents/compute-table.ts';
 import { ComputePods } from '../kubernetes/compute-pods.ts';
-import { storeApiKey } from '../kubernetes/keys-secret.ts';
+import { keepKeysStored } from '../kubernetes/keys-secret.ts';
 import type { KubernetesApi } from '../kubernetes/kubernetes-api.ts';
 import { examinePods } from '../kubernetes/pod-findings.ts';
 import { PodMonitor } from '../kubernetes/pod-monitor.ts';
@@ -50,7 +50,7 @@ export class ControlPods {
     const { api, name, link, attachments, dataDirectory } = this.#options;
     this.#pool!.manage();
     this.#monitor.add(forgetDeletedPods(link, (node) => isNeededPageserver(node, { link, attachments })));
-    this.#monitor.add(storeApiKey(api, name, dataDirectory));
+    this.#monitor.add(keepKeysStored(api, name, dataDirectory));
   }
 
   examine(): Finding[] {
