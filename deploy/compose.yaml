@@ -4,7 +4,6 @@ services:
     build:
       context: ..
       dockerfile: deploy/Dockerfile
-    init: true
     restart: unless-stopped
     stop_grace_period: 2m
     # Parallel queries need more shared memory than the 64 MB that a container has.

@@ -4,8 +4,7 @@
  */
 import { buildNativeLibrary } from '../src/base/native-library.ts';
 import { findInstallation } from '../src/compute/process/installation.ts';
-import { SHIM_SOURCES } from '../src/compute/shim/build.ts';
-import { SOCKETS_SOURCES } from '../src/proxy/native/native.ts';
+import { NATIVE_LIBRARIES } from './native-libraries.ts';
 
 const builder = await import('./build-console.ts').catch((error: NodeJS.ErrnoException) => {
   if (error.code !== 'ERR_MODULE_NOT_FOUND') throw error;
@@ -15,7 +14,7 @@ await builder?.buildConsole();
 findInstallation({});
 const directory = process.env['NODE_COMPILE_CACHE'];
 if (directory !== undefined) {
-  await Promise.allSettled([SHIM_SOURCES, SOCKETS_SOURCES].map((sources) => buildNativeLibrary(sources, directory)));
+  await Promise.allSettled(NATIVE_LIBRARIES.map((sources) => buildNativeLibrary(sources, directory)));
 }
 // Node keeps what it has compiled of them when this process ends.
 await Promise.all([

@@ -1,0 +1,11 @@
+/**
+ * Loads every module of the built package, so that Node stores them in its compile cache. Node keeps one cache for each user and set of V8 flags, so
+ * deploy/Dockerfile runs this file through bin/strata, once for each role.
+ */
+import { globSync } from 'node:fs';
+import { resolve } from 'node:path';
+
+for (const file of globSync(resolve(import.meta.dirname, '../dist/*.js'))) {
+  if (!file.endsWith('/main.js')) await import(file); // main.js would run the command
+}
+for (const part of ['core', 'extract', 'plan']) await import(`@supabase/pg-delta/${part}`);
