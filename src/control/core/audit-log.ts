@@ -53,18 +53,21 @@ const db = queryBuilder<{ entries: AuditEntry & { readonly id: Generated<number>
 
 export class AuditLog {
   readonly #file: SideFile;
+  readonly #log: Logger;
   readonly #entriesMax: number;
 
-  private constructor(file: SideFile, entriesMax: number) {
+  private constructor(file: SideFile, log: Logger, entriesMax: number) {
+    this.#log = log;
     this.#file = file;
     this.#entriesMax = entriesMax;
   }
 
   static open(path: string, log: Logger, entriesMax = ENTRIES_MAX): AuditLog {
-    return new AuditLog(new SideFile(path, FILE, log), entriesMax);
+    return new AuditLog(new SideFile(path, FILE, log), log, entriesMax);
   }
 
   add(entry: AuditEntry): void {
+    this.#log.info({ audit: entry }, 'audit'); // For a log collector: on Kubernetes, the file ends with its pod.
     const [added] = this.#file.all(db.insertInto('entries').values(entry).returning('id'));
     this.#file.run(db.deleteFrom('entries').where('id', '<=', added!.id - this.#entriesMax));
   }
