@@ -11,7 +11,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { ControlRunOptions, KubernetesOptions } from '../api/cluster-options.ts';
 import { NODE_FILE_NAME } from '../api/control.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
-import { publishTrust, readKeys, writeKeys } from './kubernetes/keys-secret.ts';
+import { hasCluster, publishTrust, readKeys, writeKeys } from './kubernetes/keys-secret.ts';
 import { KubernetesApi } from './kubernetes/kubernetes-api.ts';
 import type { DataObject } from './kubernetes/objects.ts';
 import { readNodeFile } from './link/node-file.ts';
@@ -59,7 +59,8 @@ async function loadOrInitialize(
       data: readKeys(dataDir),
     });
   };
-  if (secret.data?.[NODE_FILE_NAME] === undefined) {
+  // After the Secret was emptied, a new pod may have stored new keys, which the metadata database rejects.
+  if (secret.data?.[NODE_FILE_NAME] === undefined || (isInitialized(dataDir) && !hasCluster(secret))) {
     await createClusterKeys(dataDir);
     await store();
   }

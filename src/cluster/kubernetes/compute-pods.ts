@@ -6,12 +6,12 @@
  * deletes them when they are no longer used.
  */
 import type { ComputeSpec } from '../../api/control.ts';
-import { StrataError, toStrataError } from '../../base/errors.ts';
+import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { counters, type Metric } from '../../base/metrics.ts';
+import type { Metric } from '../../base/metrics.ts';
 import { db } from '../../control/state/query.ts';
 import type { State } from '../../control/state/state.ts';
-import type { AgentPool, ComputeTable, Given } from '../agents/compute-table.ts';
+import { type AgentPool, type ComputeTable, reportOf } from '../agents/compute-table.ts';
 import { freeBytes } from '../agents/placement.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
@@ -20,6 +20,7 @@ import {
   conditionOf,
   CONTAINER,
   type DataObject,
+  isClaimed,
   LABELS,
   type Pod,
   type Resources,
@@ -28,6 +29,7 @@ import {
 } from './objects.ts';
 import { choosePod, type ComputePod, describeResources, isInUse, podsToDelete, resourcesFor } from './pod-decisions.ts';
 import type { PodListing, PodMonitor } from './pod-monitor.ts';
+import { SPARE_WAIT_MS, SpareQueue } from './spare-queue.ts';
 
 export interface ComputePodsOptions {
   readonly api: KubernetesApi;
@@ -62,16 +64,12 @@ interface KnownPod extends ComputePod {
   readonly endpointId: string | undefined;
 }
 
-export const POOL_WAIT_MS = 30_000;
 const RESIZE_RETRY_MS = 30_000;
-
-const rejections = counters('strata_pod_wakes_rejected_total', 'Wakes that failed for lack of a spare pod').of();
 
 export class ComputePods implements AgentPool {
   readonly #options: ComputePodsOptions;
   readonly #memos = new WeakMap<ClusterNode, Memo>();
-  #waitingCount = 0;
-  #lastRejectedAtMs: number | undefined;
+  readonly #queue = new SpareQueue();
   #restartedAtMs = -Infinity;
 
   constructor(options: ComputePodsOptions) {
@@ -90,8 +88,8 @@ export class ComputePods implements AgentPool {
       const reason = this.#memoOf(node).refusal?.reason ?? (pending && `${pending.reason}: ${pending.message}`);
       return endpointId === undefined || reason === undefined ? [] : { endpointId, pod: name, reason };
     });
-    const spareCount = pods.filter(isSpare).length;
-    return { spareCount, waitingCount: this.#waitingCount, lastRejectedAtMs: this.#lastRejectedAtMs, rejectedResizes };
+    const { waitingCount, lastRejectedAtMs } = this.#queue;
+    return { spareCount: pods.filter(isSpare).length, waitingCount, lastRejectedAtMs, rejectedResizes };
   }
 
   metrics(): Metric[] {
@@ -117,13 +115,16 @@ export class ComputePods implements AgentPool {
     const { endpointId, projectId, hasNoClients = false } = spec;
     const avoidedHost = primary && monitor.listing?.pods.get(primary.name)?.spec.nodeName;
     const wishes = { projectId, isHidden: hasNoClients, preferred: table.lastAgentOf(endpointId)?.name, avoidedHost };
-    const choose = (): KnownPod | undefined => choosePod(this.#pods(), wishes);
-    const deadlineMs = performance.now() + POOL_WAIT_MS;
+    const choose = (): KnownPod | undefined => {
+      const chosen = choosePod(this.#pods(), wishes);
+      return chosen?.projectId === null && !this.#queue.mayClaim(projectId) ? undefined : chosen;
+    };
+    const deadlineMs = performance.now() + SPARE_WAIT_MS;
     for (;;) {
       // No await may come between the choice and the start, which marks the pod as used.
       const node = choose()?.node;
       if (node === undefined) {
-        await this.#wait(() => choose() !== undefined, deadlineMs, `wake endpoint ${endpointId}`);
+        await this.#wait(projectId, `wake endpoint ${endpointId}`, () => choose() !== undefined, deadlineMs);
         continue;
       }
       const { session } = node;
@@ -144,11 +145,11 @@ export class ComputePods implements AgentPool {
 
   async spare(): Promise<ClusterNode> {
     const find = (): KnownPod | undefined => this.#pods().find(isSpare);
-    const deadlineMs = performance.now() + POOL_WAIT_MS;
+    const deadlineMs = performance.now() + SPARE_WAIT_MS;
     for (;;) {
       const node = find()?.node;
       if (node !== undefined) return node;
-      await this.#wait(() => find() !== undefined, deadlineMs, 'ask Postgres');
+      await this.#wait(undefined, 'ask Postgres', () => find() !== undefined, deadlineMs);
     }
   }
 
@@ -156,27 +157,19 @@ export class ComputePods implements AgentPool {
     this.#options.monitor.refresh();
   }
 
-  async #wait(isOver: () => boolean, deadlineMs: number, purpose: string): Promise<void> {
+  #wait(projectId: string | undefined, purpose: string, isOver: () => boolean, deadlineMs: number): Promise<void> {
     const { link, monitor, log } = this.#options;
     log.info({ purpose }, 'waiting for a spare compute pod');
-    this.#waitingCount++;
     monitor.refresh();
-    try {
-      await link.until(isOver, AbortSignal.timeout(Math.max(0, Math.ceil(deadlineMs - performance.now()))));
-    } catch {
-      rejections.value++;
-      this.#lastRejectedAtMs = Date.now();
-      const problem = `no spare compute pod to ${purpose} after waiting ${POOL_WAIT_MS / 1000} s`;
-      throw new StrataError('unavailable', `${problem}: try again; "strata doctor" shows why no pod has started`);
-    } finally {
-      this.#waitingCount--;
-    }
+    const timeout = AbortSignal.timeout(Math.max(0, Math.ceil(deadlineMs - performance.now())));
+    return this.#queue.wait(projectId, purpose, () => link.until(isOver, timeout));
   }
 
   /** Durable before the pod gets anything of the project. */
   #claim(node: ClusterNode, projectId: string): void {
     if (node.row.project_id !== null) return;
     const { state, log } = this.#options;
+    this.#queue.noteClaim(projectId);
     // First in memory: after an error, the update may still have been committed.
     node.row = { ...node.row, project_id: projectId };
     try {
@@ -201,11 +194,13 @@ export class ComputePods implements AgentPool {
       const computes = given.get(node) ?? [];
       const memo = this.#memoOf(node);
       if (row.project_id === null ? state !== 'down' : computes.length > 0) memo.usedAtMs = nowMs;
-      const endpoints = computes.filter(({ isHidden }: Given) => !isHidden);
+      // The metadata database was restored to a time before the claim.
+      if (pod && isClaimed(pod) && pod.metadata.labels![LABELS.project] !== row.project_id) memo.isRetired = true;
+      const endpoints = computes.filter(({ isHidden }) => !isHidden);
       const memory = table.memoryOf(node);
       return {
         ...{ node, pod, name, state, host: pod?.spec.nodeName, projectId: row.project_id },
-        isLate: node.silentTicks > 1 && !node.wasHeard,
+        isUnsound: (node.silentTicks > 1 && !node.wasHeard) || reportOf(node)?.isDiskFull === true,
         isRetired: memo.isRetired === true || pod?.metadata.deletionTimestamp !== undefined,
         isOutdated: pod !== undefined && pod.metadata.annotations?.[REVISION] !== revision,
         endpointId: endpoints[0]?.endpointId,
@@ -217,34 +212,29 @@ export class ComputePods implements AgentPool {
     });
   }
 
-  #reconcile({ pods: listed, deployment }: PodListing): Promise<unknown>[] {
-    const { api, link, lingerSeconds, name, log } = this.#options;
+  #reconcile({ deployment }: PodListing): Promise<unknown>[] {
+    const { api, lingerSeconds, name, log } = this.#options;
     const pods = this.#pods();
     const nowMs = performance.now();
-    const isStarved = this.#waitingCount > 0 && !pods.some(isSpare);
+    const isStarved = this.#queue.waitingCount > 0 && !pods.some(isSpare);
     const facts = { lingerMs: lingerSeconds * 1000, isStarved, sinceRestartMs: nowMs - this.#restartedAtMs };
     for (const each of podsToDelete(pods, facts)) {
       log.info({ node: each.name, isInUse: isInUse(each), isOutdated: each.isOutdated }, 'deleting a compute pod');
       this.#memoOf(each.node).isRetired = true;
       if (isInUse(each)) this.#restartedAtMs = nowMs;
     }
-    const remove = ({ metadata }: Pod) => api.delete(`pods/${metadata.name}`, metadata.uid);
     let owner: Promise<DataObject> | undefined;
-    const requests = pods.flatMap(({ node, pod, projectId, endpointId }) => {
+    return pods.flatMap(({ node, pod, projectId, endpointId, isOutdated }) => {
       const memo = this.#memoOf(node);
       if (pod === undefined || pod.metadata.deletionTimestamp !== undefined) return [];
-      if (memo.isRetired === true) return remove(pod);
-      // The start of the next spare would compete with the wake.
-      if (projectId === null || memo.isStarting === true) return [];
+      if (memo.isRetired === true) return api.delete(`pods/${pod.metadata.name}`, pod.metadata.uid);
+      // The start of the next spare would compete with the wake. But a rollout deletes the old spares that it owns.
+      if (projectId === null || (memo.isStarting === true && !isOutdated)) return [];
       const wanted = this.#resourcesOf(endpointId) ?? resourcesOf(deployment.spec.template);
       if (isClaimed(pod)) return this.#resize(memo, pod, wanted);
       owner ??= api.get(`configmaps/${name}-computes`);
       return owner.then((found) => this.#takeOver(pod, projectId, found)).then(() => this.#resize(memo, pod, wanted));
     });
-    // Kubernetes has evicted them, or the metadata database was restored.
-    const names = new Set(link.nodes('agent').map((node) => node.name));
-    const strays = [...listed.values()].filter((pod) => isClaimed(pod) && !names.has(pod.metadata.name));
-    return [...requests, ...strays.filter(({ metadata }) => metadata.deletionTimestamp === undefined).map(remove)];
   }
 
   /** With a controller as its owner, `kubectl drain` evicts the pod, and `helm uninstall` deletes it. */
@@ -289,8 +279,4 @@ export class ComputePods implements AgentPool {
 
 function isSpare({ projectId, state, isRetired }: ComputePod): boolean {
   return projectId === null && state === 'up' && !isRetired;
-}
-
-function isClaimed({ metadata }: Pod): boolean {
-  return metadata.labels?.[LABELS.state] === 'claimed';
 }

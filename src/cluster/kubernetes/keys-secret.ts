@@ -5,8 +5,9 @@ import { API_KEY_FILE_NAME, NODE_FILE_NAME } from '../../api/control.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { PASSWORD_KEY_FILE_NAME } from '../../control/core/secrets.ts';
+import { CommitCount } from '../../control/state/commit-count.ts';
 import { SECRETS_FILE_NAME } from '../../platform/host/platform-directory.ts';
-import { STATE_LOCATION_FILE_NAME } from '../../platform/host/state-location.ts';
+import { COMMIT_COUNT_FILE_NAME, STATE_LOCATION_FILE_NAME } from '../../platform/host/state-location.ts';
 import { readNodeFile } from '../link/node-file.ts';
 import type { KubernetesApi } from './kubernetes-api.ts';
 import type { DataObject } from './objects.ts';
@@ -22,7 +23,10 @@ const FILES = [
   API_KEY_FILE_NAME,
   'tls/key.pem',
   'tls/cert.pem',
+  COMMIT_COUNT_FILE_NAME,
 ];
+/** With the count, a new pod rejects a metadata database that has lost commits. */
+const COMMIT_COUNT_INTERVAL_MS = 10_000;
 
 /** As the data of a Secret. */
 export function readKeys(dataDir: string): Record<string, string> {
@@ -32,11 +36,18 @@ export function readKeys(dataDir: string): Record<string, string> {
 
 export function writeKeys(dataDir: string, { data = {} }: DataObject): void {
   for (const file of FILES) {
-    const content = data[keyOf(file)];
-    if (content === undefined) continue;
-    makeDirectories(dirname(join(dataDir, file)), 0o700);
-    writeFileDurably(join(dataDir, file), Buffer.from(content, 'base64'), 0o600);
+    const encoded = data[keyOf(file)];
+    if (encoded === undefined) continue;
+    const [path, content] = [join(dataDir, file), Buffer.from(encoded, 'base64')];
+    if (file === COMMIT_COUNT_FILE_NAME && new CommitCount(path).read() > Number(String(content))) continue;
+    makeDirectories(dirname(path), 0o700);
+    writeFileDurably(path, content, 0o600);
   }
+}
+
+/** Whether `strata cluster init` has finished with the keys in the Secret. */
+export function hasCluster({ data }: DataObject): boolean {
+  return data?.[STATE_LOCATION_FILE_NAME] !== undefined;
 }
 
 /** The root certificates, for the other pods and for clients. */
@@ -50,12 +61,15 @@ export async function publishTrust(api: KubernetesApi, name: string, dataDir: st
 
 /** The leader's keys are the right ones. It replaces a revoked API key, and `helm upgrade --force` empties the Secret. */
 export function keepKeysStored(api: KubernetesApi, name: string, dataDir: string): Reconciler {
+  let storedAtMs = -Infinity;
   const store = async (): Promise<void> => {
     const { data: stored = {} } = await api.get<DataObject>(`secrets/${name}-keys`);
     const data = readKeys(dataDir);
-    if (Object.entries(data).every(([key, content]) => stored[key] === content)) return;
-    await publishTrust(api, name, dataDir);
+    const changed = Object.keys(data).filter((key) => stored[key] !== data[key]);
+    if (changed.some((key) => key !== COMMIT_COUNT_FILE_NAME)) await publishTrust(api, name, dataDir);
+    else if (changed.length === 0 || performance.now() - storedAtMs < COMMIT_COUNT_INTERVAL_MS) return;
     await api.patch(`secrets/${name}-keys`, { data });
+    storedAtMs = performance.now();
   };
   return () => [store()];
 }

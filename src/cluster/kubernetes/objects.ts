@@ -87,3 +87,7 @@ export function componentOf(pod: Pod): string | undefined {
 export function resourcesOf({ spec }: PodTemplate): Resources {
   return spec.containers.find(({ name }) => name === CONTAINER)?.resources ?? {};
 }
+
+export function isClaimed({ metadata }: Pod): boolean {
+  return metadata.labels?.[LABELS.state] === 'claimed';
+}

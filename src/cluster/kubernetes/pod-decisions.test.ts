@@ -4,7 +4,7 @@ import { choosePod, type ComputePod, type PodWishes, podsToDelete, resourcesFor 
 
 function pod(name: string, fields: Partial<ComputePod> = {}): ComputePod {
   return {
-    ...{ name, host: 'a', projectId: null, state: 'up', isLate: false, isRetired: false, isOutdated: false },
+    ...{ name, host: 'a', projectId: null, state: 'up', isUnsound: false, isRetired: false, isOutdated: false },
     ...{ endpointCount: 0, hiddenCount: 0, hasRoom: true, unusedMs: 0 },
     ...fields,
   };
@@ -30,7 +30,7 @@ test('a wake prefers its cache, then that of its project, but not on a silent ho
   const pods = [pod('spare'), own('sibling'), own('last')];
   assert.equal(choose(pods, { preferred: 'last' }), 'last');
   assert.equal(choose(pods), 'sibling');
-  assert.equal(choose([pod('spare'), own('last', { isLate: true })], { preferred: 'last' }), 'spare');
+  assert.equal(choose([pod('spare'), own('last', { isUnsound: true })], { preferred: 'last' }), 'spare');
   assert.equal(choose([pod('spare'), own('last', { isOutdated: true })], { preferred: 'last' }), 'spare');
 });
 

@@ -10,8 +10,8 @@ export interface ComputePod {
   /** Null for a spare. */
   readonly projectId: string | null;
   readonly state: 'up' | 'starting' | 'unreachable' | 'down';
-  /** It has missed a heartbeat, so its host may be lost. */
-  readonly isLate: boolean;
+  /** Its disk is full, or it has missed a heartbeat. */
+  readonly isUnsound: boolean;
   /** It is being deleted. */
   readonly isRetired: boolean;
   /** An upgrade has changed the template since. */
@@ -59,7 +59,7 @@ export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodW
   let chosen: readonly T[] = pods.filter(
     (pod) => pod.state === 'up' && !pod.isRetired && isFree(pod) && (pod.projectId ?? projectId) === projectId,
   );
-  chosen = narrow(chosen, (pod) => !pod.isLate);
+  chosen = narrow(chosen, (pod) => !pod.isUnsound);
   chosen = narrow(chosen, (pod) => !pod.isOutdated);
   chosen = narrow(chosen, (pod) => avoidedHost === undefined || pod.host !== avoidedHost);
   chosen = narrow(chosen, (pod) => pod.hiddenCount > 0); // A diff needs its computes in one pod.

@@ -2,7 +2,7 @@
 import type { ClusterNode } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
 import type { KubernetesApi } from './kubernetes-api.ts';
-import { componentOf, LABELS, type Pod } from './objects.ts';
+import { componentOf, conditionOf, isClaimed, LABELS, type Pod } from './objects.ts';
 import type { Reconciler } from './pod-monitor.ts';
 
 export function labelLeader(api: KubernetesApi, podName: string): Reconciler {
@@ -43,6 +43,18 @@ export function forgetDeletedPods(link: LinkServer, isNeeded: (node: ClusterNode
     const gone = link.nodes().filter((node) => isGone(node) && !isNeeded(node));
     if (gone.length > 0) link.remove(gone);
     return [];
+  };
+}
+
+/** Such a pod can never join again: it was evicted, or the metadata database was restored to before its start. */
+export function deleteUnknownPods(api: KubernetesApi, link: LinkServer): Reconciler {
+  return ({ pods }) => {
+    const names = new Set(link.nodes().map(({ name }) => name));
+    const hasJoined = (pod: Pod): boolean => isClaimed(pod) || conditionOf(pod, 'Ready')?.status === 'True';
+    return [...pods.values()]
+      .filter((pod) => ['compute', 'pageserver', 'proxy'].includes(componentOf(pod) ?? '') && hasJoined(pod))
+      .filter(({ metadata }) => !names.has(metadata.name) && metadata.deletionTimestamp === undefined)
+      .map(({ metadata }) => api.delete(`pods/${metadata.name}`, metadata.uid));
   };
 }
 

@@ -3,6 +3,7 @@ import type { ServiceAddress } from '../../api/process-config.ts';
 import { errorTable, type StrataError, toStrataError } from '../../base/errors.ts';
 import { resolveHost } from '../../base/net/resolver.ts';
 import { RpcConnection, type RpcMethod } from '../../base/net/rpc-connection.ts';
+import { within } from '../../base/time-limit.ts';
 import type { TokenHolder } from '../../base/trust/credentials.ts';
 import { HEARTBEAT_MS, MISSED_HEARTBEATS_MAX } from './protocol.ts';
 
@@ -13,12 +14,14 @@ export interface Leader {
 
 /** TCP waits ever longer between its attempts. After a partition, a node must be back before it is declared down. */
 const CONNECT_TIMEOUT_MS = (MISSED_HEARTBEATS_MAX * HEARTBEAT_MS) / 2;
+/** One slow name must not delay the others. */
+const RESOLVE_TIMEOUT_MS = 500;
 const PINGS = { intervalMs: HEARTBEAT_MS, missesMax: 2 * MISSED_HEARTBEATS_MAX };
 
 /** A name can stand for several control planes. One that does not resolve is kept, so that dialing reports it. */
 export async function resolveAll(addresses: readonly ServiceAddress[]): Promise<ServiceAddress[]> {
   const resolve = async ({ host, port }: ServiceAddress): Promise<ServiceAddress[]> => {
-    const found = await resolveHost(host).catch(() => [{ address: host }]);
+    const found = await within(RESOLVE_TIMEOUT_MS, resolveHost(host)).catch(() => [{ address: host }]);
     return found.map(({ address }) => ({ host: address, port }));
   };
   return (await Promise.all(addresses.map(resolve))).flat();

@@ -10,7 +10,7 @@ import { keepKeysStored } from '../kubernetes/keys-secret.ts';
 import type { KubernetesApi } from '../kubernetes/kubernetes-api.ts';
 import { examinePods } from '../kubernetes/pod-findings.ts';
 import { PodMonitor } from '../kubernetes/pod-monitor.ts';
-import { forgetDeletedPods, labelLeader, labelProxies } from '../kubernetes/role-pods.ts';
+import { deleteUnknownPods, forgetDeletedPods, labelLeader, labelProxies } from '../kubernetes/role-pods.ts';
 import type { LinkServer } from '../link/link-server.ts';
 import type { AttachmentTable } from '../pageservers/attachment-table.ts';
 import { isNeededPageserver } from './control-nodes.ts';
@@ -31,11 +31,13 @@ export class ControlPods {
 
   /** Points the Services at this control plane, so that nodes and users find it. */
   constructor(options: ControlPodsOptions) {
-    const { api, name, podName, link, log } = options;
+    const { api, name, podName, link, dataDirectory, log } = options;
     this.#options = options;
     this.#monitor = new PodMonitor(api, name, log);
     this.#monitor.add(labelLeader(api, podName));
     this.#monitor.add(labelProxies(api, link));
+    this.#monitor.add(deleteUnknownPods(api, link));
+    this.#monitor.add(keepKeysStored(api, name, dataDirectory));
     link.on('down', () => this.#monitor.refresh());
     link.on('up', ({ row }) => row.role === 'proxy' && this.#monitor.refresh());
   }
@@ -47,10 +49,9 @@ export class ControlPods {
 
   /** Call it when each agent has reported its computes, or is down. */
   manage(): void {
-    const { api, name, link, attachments, dataDirectory } = this.#options;
+    const { link, attachments } = this.#options;
     this.#pool!.manage();
     this.#monitor.add(forgetDeletedPods(link, (node) => isNeededPageserver(node, { link, attachments })));
-    this.#monitor.add(keepKeysStored(api, name, dataDirectory));
   }
 
   examine(): Finding[] {

@@ -80,6 +80,8 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   cleanup.add(() => pods?.close());
   const failed = Promise.race([lost, keepLeading(location, { state, link }, context)]);
   failed.catch(() => {}); // It is awaited below.
+  // At once: a control plane that is stopping, or was deposed, has an outdated view of the pods.
+  unlessAborted(failed, context.signal).catch(() => pods?.close());
   await notifyReady(); // The other roles can be started now, and this one waits for them.
 
   const serving = (async () => {
@@ -137,7 +139,6 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   serveDoors(link, doors);
   cleanup.add(() => link.close()); // The doors and the API wait for such calls too, and a standby waits for them.
   cleanup.add(() => tools.databaseImports.close()); // A cancelled import needs the link to remove its project.
-  cleanup.add(() => pods?.close()); // First: once the link is closed, all nodes look down.
   control.start();
   connected.startHealing();
   log.info({ version }, 'ready');

@@ -23,7 +23,7 @@ import { PostgresDatabase } from '../../control/state/postgres-database.ts';
 import type { Holder } from '../../control/state/postgres-state-thread.ts';
 
 export const STATE_LOCATION_FILE_NAME = 'state.json';
-const COMMIT_COUNT_FILE_NAME = 'state-commits';
+export const COMMIT_COUNT_FILE_NAME = 'state-commits';
 /** In place of a connection string. */
 const IN_FILE = 'file';
 
