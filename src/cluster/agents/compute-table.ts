@@ -44,8 +44,6 @@ export interface AgentPool {
   place<T>(spec: ComputeSpec, primary: ClusterNode | undefined, start: (node: ClusterNode) => Promise<T>): Promise<T>;
   /** An agent that no project has used. */
   spare(): Promise<ClusterNode>;
-  /** The size of an endpoint has changed in the metadata. */
-  resized(): void;
 }
 
 /** A compute that control has given to an agent, including one that is starting or stopping. */

@@ -53,7 +53,8 @@ export interface PoolStatus {
 interface Memo {
   usedAtMs: number;
   isRetired?: boolean;
-  isStarting?: boolean;
+  /** Until then, its first client is connecting. Infinity during the start. */
+  busyUntilMs?: number;
   /** The API server's answer to the last resize, for example because of a quota. */
   refusal?: { readonly of: string; readonly reason: string; readonly atMs: number } | undefined;
 }
@@ -64,6 +65,7 @@ interface KnownPod extends ComputePod {
   readonly endpointId: string | undefined;
 }
 
+const FIRST_CLIENT_MS = 1_000;
 const RESIZE_RETRY_MS = 30_000;
 
 export class ComputePods implements AgentPool {
@@ -130,15 +132,16 @@ export class ComputePods implements AgentPool {
       const { session } = node;
       const memo = this.#memoOf(node);
       this.#claim(node, projectId);
-      memo.isStarting = true;
+      if (this.#isLow(this.#pods())) monitor.refresh();
+      memo.busyUntilMs = Infinity;
       try {
         return await start(node);
       } catch (error) {
         const isPodLost = node.state !== 'up' || node.session !== session;
         if (!isPodLost || performance.now() > deadlineMs) throw error;
       } finally {
-        Object.assign(memo, { usedAtMs: performance.now(), isStarting: false });
-        monitor.refresh();
+        memo.usedAtMs = performance.now();
+        memo.busyUntilMs = memo.usedAtMs + FIRST_CLIENT_MS;
       }
     }
   }
@@ -153,16 +156,17 @@ export class ComputePods implements AgentPool {
     }
   }
 
-  resized(): void {
-    this.#options.monitor.refresh();
-  }
-
   #wait(projectId: string | undefined, purpose: string, isOver: () => boolean, deadlineMs: number): Promise<void> {
     const { link, monitor, log } = this.#options;
     log.info({ purpose }, 'waiting for a spare compute pod');
     monitor.refresh();
     const timeout = AbortSignal.timeout(Math.max(0, Math.ceil(deadlineMs - performance.now())));
     return this.#queue.wait(projectId, purpose, () => link.until(isOver, timeout));
+  }
+
+  /** Fewer than half of the spares are left. */
+  #isLow(pods: readonly ComputePod[]): boolean {
+    return pods.filter(isSpare).length < (this.#options.monitor.listing?.deployment.spec.replicas ?? 0) / 2;
   }
 
   /** Durable before the pod gets anything of the project. */
@@ -223,13 +227,15 @@ export class ComputePods implements AgentPool {
       this.#memoOf(each.node).isRetired = true;
       if (isInUse(each)) this.#restartedAtMs = nowMs;
     }
+    const isLow = this.#isLow(pods);
     let owner: Promise<DataObject> | undefined;
     return pods.flatMap(({ node, pod, projectId, endpointId, isOutdated }) => {
       const memo = this.#memoOf(node);
       if (pod === undefined || pod.metadata.deletionTimestamp !== undefined) return [];
       if (memo.isRetired === true) return api.delete(`pods/${pod.metadata.name}`, pod.metadata.uid);
+      if (projectId === null) return [];
       // The start of the next spare would compete with the wake. But a rollout deletes the old spares that it owns.
-      if (projectId === null || (memo.isStarting === true && !isOutdated)) return [];
+      if (nowMs < (memo.busyUntilMs ?? 0) && !isLow && !isOutdated) return [];
       const wanted = this.#resourcesOf(endpointId) ?? resourcesOf(deployment.spec.template);
       if (isClaimed(pod)) return this.#resize(memo, pod, wanted);
       owner ??= api.get(`configmaps/${name}-computes`);
