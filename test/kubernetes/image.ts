@@ -116,7 +116,7 @@ async function assemble(name: string, from: string, change: (container: string) 
   }
 }
 
-/** Replaces the archive atomically, because another process may be reading it. */
+/** Writes a new file, because another process may be reading the previous archive. */
 async function save(name: string): Promise<Image> {
   const id = (await idOf(name))!;
   const archive = join(CACHE, `${name.replaceAll(/\W/g, '-')}.tar`);
@@ -125,6 +125,7 @@ async function save(name: string): Promise<Image> {
     const partial = `${archive}.partial`;
     for (const path of [stamp, partial]) rmSync(path, { force: true });
     await buildah('push', '--quiet', id, `docker-archive:${partial}:${name}`);
+    rmSync(archive, { force: true }); // A rename over a file would make ext4 write the new one to disk first.
     renameSync(partial, archive);
     writeFileSync(stamp, id);
   }
