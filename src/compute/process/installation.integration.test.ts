@@ -1,8 +1,8 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
-import { chmodSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { chmodSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { dirname, join } from 'node:path';
+import { dirname, join, relative, resolve } from 'node:path';
 import { after, test } from 'node:test';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { findInstallation, installationEnvironment, Installations, provideInstallation } from './installation.ts';
@@ -42,6 +42,26 @@ test('a build by path has the major that it says, and no shared libraries that i
   const installation = findInstallation({ pgBinDir: binDir });
   assert.deepEqual(installation, { binDir, pgVersion: 15, fullVersion: '15.9', tlsClients: 'none' });
   assert.equal(installationEnvironment(installation)['LD_LIBRARY_PATH'], undefined);
+});
+
+test('a container keeps the builds that the earlier image has downloaded to its volume', (context) => {
+  const [volume, image] = [join(directory, 'volume'), join(directory, 'image')];
+  const downloaded = join(volume, 'cache/strata/postgres/17.10.0-beta.17-x64');
+  for (const folder of [image, downloaded]) mkdirSync(folder, { recursive: true });
+  for (const major of ['16', '17'])
+    symlinkSync(dirname(fakeInstallation(`image-${major}`, `${major}.1`)), join(image, major));
+  symlinkSync(dirname(findInstallation({}).binDir), join(downloaded, 'native'));
+  const { fullVersion } = findInstallation({});
+  const main = join(directory, 'print.js');
+  writeFileSync(main, 'process.stdout.write(process.env.STRATA_PG_ROOT)');
+  const root = resolve(import.meta.dirname, '../../..');
+  const env = { ...process.env, STRATA_DATA_DIR: volume, STRATA_PG_ROOT: image, STRATA_MAIN: relative(root, main) };
+  const start = () => execFileSync(join(root, 'deploy/entrypoint'), { env, encoding: 'utf8' });
+  assert.equal(start(), start());
+  process.env['STRATA_PG_ROOT'] = start();
+  context.after(() => delete process.env['STRATA_PG_ROOT']);
+  assert.partialDeepStrictEqual(findInstallation({ pgVersion: 17 }), { fullVersion, tlsClients: 'local' });
+  assert.equal(findInstallation({ pgVersion: 16 }).fullVersion, '16.1');
 });
 
 test('a platform offers what it was started with for that major, and npm’s of the others', async () => {

@@ -174,8 +174,11 @@ function installationIn(binDir: string, pgVersion: number | undefined): Postgres
       `Postgres ${pgVersion} was requested, but ${binDir} contains ${fullVersion}: omit --pg-bin-dir to use the build from npm, or specify the bin directory of Postgres ${pgVersion}`,
     );
   }
-  const hasTls = readFileSync(join(binDir, 'postgres')).includes('libssl');
-  return { binDir, pgVersion: major, fullVersion, tlsClients: hasTls ? 'all' : 'none' };
+  const program = readFileSync(join(binDir, 'postgres'));
+  // The same rule as for npm's builds, which this may be a copy of.
+  const bringsOldTls = existsSync(join(dirname(binDir), 'lib/libssl.so.1.1'));
+  const tlsClients = program.includes('libssl') ? (bringsOldTls ? 'local' : 'all') : 'none';
+  return { binDir, pgVersion: major, fullVersion, tlsClients };
 }
 
 function missingProgram(binDir: string): string | undefined {
