@@ -230,9 +230,12 @@ export class ApiClient {
   #unreachable(cause: unknown): CliError {
     if (this.#dataDirectory !== undefined) return notRunning(this.#dataDirectory, cause);
     const { message, code = '' } = cause as NodeJS.ErrnoException;
-    const next = /CERT|SIGNATURE/.test(code)
-      ? "set NODE_EXTRA_CA_CERTS to a copy of tls/cert.pem from the control plane's data directory"
-      : 'check STRATA_API_URL, and that the control plane is running';
+    let next = 'check STRATA_API_URL, and that the control plane is running';
+    if (code === 'ERR_TLS_CERT_ALTNAME_INVALID') next = 'set STRATA_API_URL to a name that the certificate covers';
+    else if (/CERT|SIGNATURE/.test(code)) {
+      next =
+        "set NODE_EXTRA_CA_CERTS to a copy of tls/cert.pem from the control plane's data directory, or to the authority of your own certificate";
+    }
     return new CliError(`could not reach ${this.origin} (${message || code}): ${next}`, 1, {
       cause,
       code: 'NOT_RUNNING',
