@@ -2,13 +2,13 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { CheckedLoad } from './checked-load.ts';
-import { cluster, eventually, NODES, whileCordoned } from './commands.ts';
+import { cluster, eventually, NODES, run, whileCordoned } from './commands.ts';
 import { sql, useProductionRelease } from './release.ts';
 
 const release = useProductionRelease();
 
-/** Waits until the command fails with this finding, and gives a next step for it. */
-async function assertDoctorReports(about: string, problem: RegExp): Promise<void> {
+/** Waits until the command fails with this finding, and resolves to the next step that it gives. */
+async function assertDoctorReports(about: string, problem: RegExp): Promise<string> {
   const finding = await eventually(`doctor reports ${about}`, async () => {
     const findings = await release.findings();
     const found = findings.find((each) => each.about === about && problem.test(each.problem));
@@ -20,11 +20,17 @@ async function assertDoctorReports(about: string, problem: RegExp): Promise<void
     console.log(message);
     return message.includes(`${about}: `);
   });
+  return finding.next_step;
 }
 
 async function assertDoctorIsSatisfied(): Promise<void> {
   await release.settle();
-  await eventually('doctor reports nothing', () => release.cli('doctor'), 30_000);
+  await eventually('doctor reports nothing', async () => {
+    // Doctor remembers the wake that pods.test.ts lets fail.
+    const findings = (await release.findings()).filter(({ problem }) => !/^a wake failed[^;]*$/.test(problem));
+    assert.deepEqual(findings, []);
+    return true;
+  });
 }
 
 test('doctor explains a pending pod', async () => {
@@ -61,10 +67,10 @@ test('doctor explains a lost volume, and an empty volume replaces the safekeeper
   await release.kubectl('delete', 'pv', volume, '--wait=false');
   await release.kubectl('patch', 'pv', volume, '--patch', '{"metadata": {"finalizers": null}}');
   await release.kubectl('delete', 'pod', metadata.name);
-  await assertDoctorReports(`volume ${claim}`, /lost/i);
+  const nextStep = await assertDoctorReports(`volume ${claim}`, /lost/i);
   await load.check('without the volume');
 
-  await release.kubectl('delete', `pvc/${claim}`, `pod/${metadata.name}`);
+  await run('sh', ['-c', /kubectl .*/.exec(nextStep)![0]]);
   await cluster('volumes');
   await assertDoctorIsSatisfied();
   assert.equal((await members()).filter((id) => !before.includes(id)).length, 1);

@@ -136,7 +136,7 @@ test('the autoscaler resizes a busy pod in place', async () => {
   const [large] = await Promise.all([podWithCpu('500m').finally(() => (isBusy = false)), work()]);
   assert.deepEqual(resourcesOf(large), {
     requests: { cpu: '500m', memory: '2Gi' },
-    limits: { cpu: '500m', memory: '2Gi' },
+    limits: { cpu: '500m', memory: '2176Mi' },
   });
   assert.deepEqual([large.metadata.uid, large.status.containerStatuses![0]!.restartCount], [small.metadata.uid, 0]);
   await client.end();

@@ -1,4 +1,4 @@
-/** Runs last: checks all data that the other files have left, and that it survives `helm uninstall`. */
+/** Checks all data that the earlier files have left, and that it survives `helm uninstall`. */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -63,11 +63,18 @@ export interface Database {
   readonly uri: string;
 }
 
+export interface Storage {
+  /** For `strata cluster load`. */
+  readonly environment: NodeJS.ProcessEnv;
+  readonly helmArgs: readonly string[];
+}
+
 /** Registers the hooks of a test file that uses the release in production mode. Installs the release if needed. */
 export function useProductionRelease(): Release {
   const release = new Release('strata');
   before(async () => {
-    if ((await release.helm('list', '--short')) === '') await installProduction(release);
+    if ((await release.helm('list', '--short')) === '')
+      await release.install(...(await createStorage(release)).helmArgs);
     await release.signIn();
     await release.settle();
   });
@@ -259,7 +266,14 @@ export class Release {
   async logs(): Promise<string> {
     const sections = [
       await this.kubectl('get', 'pods', '--output', 'wide', '--label-columns', 'strata/leader,strata/project'),
-      await this.kubectl('get', 'events', '--field-selector', 'type=Warning', '--sort-by', 'lastTimestamp'),
+      await this.kubectl(
+        'get',
+        'events',
+        '--field-selector',
+        'type=Warning,reason!=Unhealthy',
+        '--sort-by',
+        'lastTimestamp',
+      ),
     ].map((table) => table.split('\n').slice(-LOG_LINES).join('\n'));
     for (const { metadata } of await this.pods()) {
       const lines = metadata.labels['strata/leader'] === 'true' ? 4 * LOG_LINES : LOG_LINES;
@@ -307,8 +321,8 @@ function databaseOf({ branch, endpoints, connection_uris: uris }: BranchCreated 
   };
 }
 
-/** With a new bucket and a new metadata database, both outside the nodes. */
-async function installProduction(release: Release): Promise<void> {
+/** Creates an empty bucket and metadata database outside the nodes, and their Secrets in the release's namespace. */
+export async function createStorage(release: Release): Promise<Storage> {
   const name = `strata${randomBytes(4).toString('hex')}`;
   const endpoint = `http://${HUB_ADDRESS}:9000`;
   const credentials = { accessKeyId: 'strata', secretAccessKey: 'strata-secret' };
@@ -316,16 +330,17 @@ async function installProduction(release: Release): Promise<void> {
   await s3.send(new CreateBucketCommand({ Bucket: name }));
   s3.destroy();
   await sql(`postgres://postgres@${HUB_ADDRESS}/postgres`, `CREATE DATABASE ${name}`);
-  const createSecret = (secret: string, ...entries: string[]) =>
-    release.kubectl('create', 'secret', 'generic', secret, ...entries.map((entry) => `--from-literal=${entry}`));
-  await createSecret('metadata', `url=postgres://postgres@${HUB_ADDRESS}/${name}`);
-  await createSecret(
-    'object-store',
-    `AWS_ACCESS_KEY_ID=${credentials.accessKeyId}`,
-    `AWS_SECRET_ACCESS_KEY=${credentials.secretAccessKey}`,
-  );
-  await release.install(
-    `--set=objectStore.url=s3://${name}/cluster?endpoint=${endpoint}`,
-    '--set=objectStore.existingSecret=object-store,metadata.existingSecret=metadata,domain=db.test',
-  );
+  const aws = { AWS_ACCESS_KEY_ID: credentials.accessKeyId, AWS_SECRET_ACCESS_KEY: credentials.secretAccessKey };
+  const [state, store] = [`postgres://postgres@${HUB_ADDRESS}/${name}`, `s3://${name}/cluster?endpoint=${endpoint}`];
+  for (const [secret, data] of Object.entries({ metadata: { url: state }, 'object-store': aws })) {
+    const entries = Object.entries(data).map(([key, value]) => `--from-literal=${key}=${value}`);
+    await release.kubectl('create', 'secret', 'generic', secret, ...entries);
+  }
+  return {
+    environment: { ...aws, STRATA_STATE: state, STRATA_OBJECT_STORE: store },
+    helmArgs: [
+      `--set=objectStore.url=${store}`,
+      '--set=objectStore.existingSecret=object-store,metadata.existingSecret=metadata,domain=db.test',
+    ],
+  };
 }

@@ -2,24 +2,18 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { ConnectionUri } from '../../src/api/v2/endpoints.ts';
+import { CONDA_BIN_DIR } from '../clients/programs.ts';
 import { testClients } from './client-tests.ts';
-import { cluster, durationMs, eventually, report } from './commands.ts';
+import { cluster, durationMs, eventually, report, run } from './commands.ts';
 import { printLogsOfFailures, Release, sql } from './release.ts';
 
 const release = new Release('trial');
 
-async function removeNamespace(): Promise<void> {
-  await release.helm('uninstall', 'strata', '--ignore-not-found');
-  await release.kubectl('delete', 'namespace', release.namespace, '--ignore-not-found');
-  await cluster('volumes');
-}
+const emptyNamespace = () => cluster('namespace', release.namespace);
 
-before(async () => {
-  await removeNamespace();
-  await cluster('namespace', release.namespace);
-});
+before(emptyNamespace);
 printLogsOfFailures(release);
-after(removeNamespace);
+after(emptyNamespace);
 
 test('one helm install gives a working database', async () => {
   const elapsedMs = await durationMs(async () => {
@@ -43,6 +37,18 @@ test('one helm install gives a working database', async () => {
 
 test('helm test passes', async () => {
   await release.helm('test', 'strata', '--logs');
+});
+
+test("the commands of the chart's notes give a connection and a link to the console", async () => {
+  const notes = (await release.helm('get', 'notes', 'strata')).split('\n');
+  const commands = notes.filter((line) => line.startsWith('  ') && !/helm | > /.test(line));
+  const script = commands
+    .join('\n')
+    .replaceAll(/ &$/gm, ' >/dev/null & sleep 2')
+    .replace(/^ *psql .*/m, `$& -XAtc "SELECT 'connected'"`);
+  const env = { ...process.env, PATH: `${CONDA_BIN_DIR}:${process.env['PATH']}` };
+  const output = await run('bash', ['-ec', `trap 'kill $(jobs -p)' EXIT\n${script}`], { env });
+  assert.match(output, /^postgresql:.*strata-proxy[^]*^connected$[^]*:\/\/(127\.0\.0\.1|localhost):55480\//m);
 });
 
 testClients(release);

@@ -1,0 +1,58 @@
+/** A backup is restored into a new release, with new storage and the operator's own certificate. */
+import assert from 'node:assert/strict';
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, test } from 'node:test';
+import { setDefaultCACertificates } from 'node:tls';
+import { openClientAuthority } from '../../src/platform/host/client-authority.ts';
+import { executable } from '../harness/cli.ts';
+import { AMCHECK } from './checked-load.ts';
+import { cluster, run } from './commands.ts';
+import { createStorage, sql, useProductionRelease } from './release.ts';
+
+const KEY_FILES = ['node.json', 'secrets.json', 'password-key', 'state.json', 'api-key', 'tls/key.pem', 'tls/cert.pem'];
+
+const release = useProductionRelease();
+const directory = mkdtempSync(join(tmpdir(), 'strata-restore-'));
+after(async () => {
+  rmSync(directory, { recursive: true });
+  await cluster('namespace', release.namespace);
+});
+
+/** Creates the Secret `certificate`. Resolves to the root certificate. */
+async function createCertificate(): Promise<string> {
+  const authority = await openClientAuthority(join(directory, 'operator'));
+  const { cert, key } = await authority.issue(['db.test', '*.db.test', 'strata-api.strata.svc']);
+  const ca = readFileSync(join(directory, 'operator/cert.pem'), 'utf8');
+  const files = Object.entries({ 'tls.crt': cert, 'tls.key': key, 'ca.crt': ca }).map(([name, content]) => {
+    writeFileSync(join(directory, name), content, { mode: 0o600 });
+    return `--from-file=${join(directory, name)}`;
+  });
+  await release.kubectl('create', 'secret', 'generic', 'certificate', '--type=kubernetes.io/tls', ...files);
+  return ca;
+}
+
+test('a release starts from a backup, and shows the certificate of tls.existingSecret', async () => {
+  const [backup, control] = [join(directory, 'backup'), join(directory, 'control')];
+  const { uri } = await release.createProject('backup');
+  await sql(uri, 'CREATE TABLE items (id int PRIMARY KEY); INSERT INTO items SELECT generate_series(1, 10000)');
+  const projectIds = (await release.projectIds()).sort();
+  await release.cli('backup', backup);
+
+  await cluster('namespace', release.namespace);
+  const { environment, helmArgs } = await createStorage(release);
+  await run(executable, ['cluster', 'load', backup, '--data-dir', control], {
+    env: { ...process.env, ...environment },
+  });
+  const keys = KEY_FILES.map((file) => `--from-file=${file.replace('/', '.')}=${join(control, file)}`);
+  await release.kubectl('create', 'secret', 'generic', 'strata-keys', ...keys);
+  setDefaultCACertificates([await createCertificate()]);
+  await release.install(...helmArgs, '--take-ownership', '--set=tls.existingSecret=certificate');
+  await release.settle();
+
+  assert.deepEqual((await release.projectIds()).sort(), projectIds);
+  assert.equal(await sql(uri, 'INSERT INTO items VALUES (0); SELECT count(*) FROM items'), '10001');
+  assert.equal(await sql(uri, AMCHECK), '0');
+  await release.helm('test', 'strata', '--logs');
+});
