@@ -2,8 +2,8 @@
  * Pulls committed WAL from the safekeepers and has it ingested.
  *
  * Every safekeeper is watched for commit LSNs. A timeline whose commit LSN is beyond what it has ingested gets a stream from one of the
- * safekeepers, which is closed when nothing has come for a while. A stream that breaks, or falls behind what another safekeeper has
- * committed, is replaced by one from another safekeeper.
+ * safekeepers, which is closed when nothing has come for a while. A stream that breaks, or is silent although another safekeeper has
+ * the missing WAL, is replaced by one from another safekeeper.
  *
  * A record that cannot be taken stops its timeline and no other: the error is logged once, the timeline's status shows it, and who waits
  * for an LSN of it is told. WAL that is damaged is asked of the other safekeepers first.
@@ -66,11 +66,23 @@ interface Reception {
   ingest: Ingest | undefined;
   isRunning: boolean;
   /** The stream that is open now. */
-  stream: { readonly safekeeper: number; readonly aborter: AbortController; lastChunkMs: number } | undefined;
+  stream: Stream | undefined;
+  /** Since the timeline last fell behind. Each doubles the next wait: a safekeeper may be fetching offloaded WAL. */
+  stallCount: number;
+  /** The safekeeper whose stream was last replaced because it was silent. */
+  silentAt: number | undefined;
   /** Safekeepers whose WAL did not add up since the last good record. */
   readonly damagedAt: Map<number, WalError>;
   /** Added to the choice of a safekeeper, so that a failure leads to another. */
   rotation: number;
+}
+
+interface Stream {
+  readonly safekeeper: number;
+  readonly aborter: AbortController;
+  lastChunkMs: number;
+  /** Undefined while a chunk is being ingested. */
+  waitingSinceMs: number | undefined;
 }
 
 /** A safekeeper that is told how far timelines have got. */
@@ -254,6 +266,7 @@ export class WalReceiver {
         isLogged = true;
         log[level]({ timelineId, reason: toStrataError(error).message }, 'WAL stream was lost');
         reception.rotation++;
+        reception.silentAt = undefined; // The others may be down, and it may be back.
         if (timeline.lastRecordLsn > before) delayMs = RETRY_DELAY_MIN_MS;
         await pause(delayMs, signal);
         delayMs = Math.min(delayMs * 2, RETRY_DELAY_MAX_MS);
@@ -276,7 +289,7 @@ export class WalReceiver {
     const { tenantId, timelineId } = timeline;
     const fromLsn = timeline.lastRecordLsn;
     const aborter = new AbortController();
-    const stream = { safekeeper, aborter, lastChunkMs: performance.now() };
+    const stream: Stream = { safekeeper, aborter, lastChunkMs: performance.now(), waitingSinceMs: performance.now() };
     reception.stream = stream;
     reception.receivedLsn = fromLsn;
     const onStop = (): void => aborter.abort();
@@ -296,6 +309,7 @@ export class WalReceiver {
         stream.lastChunkMs = performance.now();
         if (chunk.bytes.length === 0) continue;
         idle.refresh();
+        stream.waitingSinceMs = undefined;
         reader.push(chunk.lsn, chunk.bytes);
         const ingested = this.#ingestAll(reader, reception, timeline, signal);
         if (!(await ingested.finally(() => timelines.moved(timeline)))) return;
@@ -305,6 +319,8 @@ export class WalReceiver {
         timelines.relieveMemory();
         await timeline.writable();
         await timelines.memoryRoom(signal);
+        stream.waitingSinceMs = performance.now();
+        if (reception.receivedLsn >= highestCommit(reception)) reception.stallCount = 0;
       }
     } catch (error) {
       if (!(error instanceof WalError)) throw error;
@@ -372,17 +388,22 @@ export class WalReceiver {
     }
   }
 
-  /** Breaks off streams that bring nothing although another safekeeper has committed more. */
+  /** Replaces streams that bring nothing although another safekeeper has more. A lost host closes no connection. */
   async #watchLag(): Promise<void> {
     const { signal } = this.#stopped;
     while (!signal.aborted) {
       await pause(LAG_CHECK_MS, signal);
       const now = performance.now();
-      for (const { stream, receivedLsn, ...reception } of this.#receptions.values()) {
-        if (stream === undefined || now - stream.lastChunkMs < LAG_MAX_MS) continue;
-        const ahead =
-          Math.max(...reception.commitLsns) > Math.max(receivedLsn, reception.commitLsns[stream.safekeeper]!);
-        if (ahead) stream.aborter.abort();
+      for (const reception of this.#receptions.values()) {
+        const { stream, receivedLsn, commitLsns, stallCount } = reception;
+        if (stream === undefined || stream.aborter.signal.aborted || now - stream.lastChunkMs < LAG_MAX_MS) continue;
+        const othersLsn = Math.max(...commitLsns.toSpliced(stream.safekeeper, 1));
+        const isBehind = othersLsn > commitLsns[stream.safekeeper]!;
+        const isStalled = now - (stream.waitingSinceMs ?? now) >= LAG_MAX_MS * 2 ** stallCount;
+        if (othersLsn <= receivedLsn || !(isBehind || isStalled)) continue;
+        if (!isBehind) reception.stallCount++;
+        reception.silentAt = stream.safekeeper;
+        stream.aborter.abort();
       }
     }
   }
@@ -470,6 +491,8 @@ function newReception(timelineId: string, commitLsns: Lsn[]): Reception {
     ingest: undefined,
     isRunning: false,
     stream: undefined,
+    stallCount: 0,
+    silentAt: undefined,
     damagedAt: new Map(),
     rotation: parseInt(timelineId.slice(-4), 16),
   };
@@ -506,7 +529,10 @@ function choose(reception: Reception): number {
   const behindEnd = commitLsns
     .map((commitLsn, safekeeper) => ({ commitLsn, safekeeper }))
     .filter(({ commitLsn, safekeeper }) => commitLsn > reception.receivedLsn && !damagedAt.has(safekeeper));
-  const candidates = behindEnd.length > 0 ? behindEnd : [{ safekeeper: rotation % commitLsns.length }];
+  const others = behindEnd.filter(({ safekeeper }) => safekeeper !== reception.silentAt);
+  const candidates = [others, behindEnd].find(({ length }) => length > 0) ?? [
+    { safekeeper: rotation % commitLsns.length },
+  ];
   return candidates[rotation % candidates.length]!.safekeeper;
 }
 

@@ -8,6 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import type { TestContext } from 'node:test';
+import { waitUntil } from '../../../test/harness/platform.ts';
 import { silent } from '../../../test/pageserver/node.ts';
 import { openRepairable, START_LSN, walFrom } from '../../../test/pageserver/repair-writer.ts';
 import { decodeJson, encodeHelloReply, encodeProgress, encodeWalHead, FRAME } from '../../api/safekeeper-protocol.ts';
@@ -69,6 +70,30 @@ test('a repair reads from the next safekeeper when one sends no WAL, and fails w
   await chunks.return();
 });
 
+for (const [name, aheadBytes] of [
+  ['as much as', 0],
+  ['more than', 1_000],
+] as const) {
+  test(`ingest leaves a silent safekeeper for one that has committed ${name} it has`, async (context) => {
+    const { timelines, timeline } = await openSpoiled(context, () => {});
+    // Whichever safekeeper is asked first never answers.
+    let lost: number | undefined;
+    const serve = (at: number) =>
+      serveWal(context, timeline, () => ((lost ??= at) === at ? 'stall' : 'serve'), at === 0 ? 0 : aheadBytes);
+    const [first, second] = await Promise.all([serve(0), serve(1)]);
+    const receiver = new WalReceiver({ safekeepers: [first], token: '', timelines, log: silent });
+    receiver.start();
+    try {
+      await waitUntil(() => lost !== undefined, 'the stream has started');
+      receiver.setSafekeepers([first, second]);
+      await timeline.waitLsn(timeline.lastRecordLsn + 1, RESUME_TIMEOUT_MS);
+    } finally {
+      await receiver.stop();
+      await timelines.close();
+    }
+  });
+}
+
 /** A restarted store whose one delta layer was passed to `spoil`. */
 async function openSpoiled(context: TestContext, spoil: (path: string) => void) {
   const directory = mkdtempSync(join(tmpdir(), 'strata-repair-outage-'));
@@ -88,9 +113,10 @@ async function serveWal(
   context: TestContext,
   timeline: Timeline,
   onRead: (fromLsn: Lsn) => ReadOutcome,
+  extraBytes = 0,
 ): Promise<SafekeeperAddress> {
   const { tenantId, timelineId } = timeline;
-  const commitLsn = timeline.lastRecordLsn + 1_000;
+  const commitLsn = timeline.lastRecordLsn + 1_000 + extraBytes;
   const read = async (socket: Socket, { fromLsn }: ReadRequest): Promise<void> => {
     const outcome = onRead(fromLsn);
     if (outcome === 'disconnect') socket.destroy();
