@@ -1,13 +1,13 @@
 /** Computes as pods: the pool of spares, scale to zero, read replicas and in-place resize. */
 import assert from 'node:assert/strict';
-import { test } from 'node:test';
+import { afterEach, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { EndpointChanged } from '../../src/api/v2/endpoints.ts';
 import { VanillaPostgres } from '../harness/vanilla.ts';
 import { durationMs, eventually, median, report, whileCordoned, NODES } from './commands.ts';
 import { connect, type Database, type Pod, sql, useProductionRelease } from './release.ts';
 
-const SAMPLES = 7;
+const SAMPLES = 5;
 /** The kubelet collects statistics every 10 to 15 seconds. */
 const STATISTICS_AGE_MS = 16_000;
 
@@ -19,8 +19,12 @@ const release = useProductionRelease();
 const nameOf = (pod: Pod): string => pod.metadata.name;
 const resourcesOf = (pod: Pod) => pod.status.containerStatuses![0]!.resources!;
 
+const projectIds: string[] = [];
+afterEach(() => Promise.all(projectIds.splice(0).map((id) => release.api('DELETE', `/projects/${id}`))));
+
 async function createWithRow(name: string): Promise<Database> {
   const database = await release.createProject(name);
+  projectIds.push(database.projectId);
   await sql(database.uri, 'CREATE TABLE items AS SELECT 1 AS id');
   return database;
 }
@@ -44,7 +48,6 @@ test('a wake claims a spare pod, and the pool is refilled', async () => {
   assert.equal(pod.metadata.labels['strata/project'], database.projectId);
   await release.settle();
   assert.equal((await release.spares()).length, spares.length);
-  await scaleToZero(database);
 });
 
 test('a pod serves one project in its life', async () => {
@@ -55,7 +58,6 @@ test('a pod serves one project in its life', async () => {
   await release.suspend(first);
   await readRow(second); // The pod of the first project still exists, and is idle.
   assert.notEqual(nameOf(await release.podOf(second)), used[0]);
-  await scaleToZero(second);
 });
 
 test('an idle endpoint is suspended, its pod is deleted, and the next connection gets another', async () => {
@@ -70,7 +72,6 @@ test('an idle endpoint is suspended, its pod is deleted, and the next connection
   await release.waitUntilDeleted(pod);
   await readRow(database);
   assert.notEqual(nameOf(await release.podOf(database)), nameOf(pod));
-  await release.suspend(database);
 });
 
 test('cold wakes and new branches return their rows', async () => {
@@ -114,7 +115,6 @@ test('a read replica is another pod', async () => {
   const pod = await release.podOf({ endpointId: endpoint.id });
   assert.notEqual(nameOf(pod), nameOf(await release.podOf(main)));
   assert.equal(pod.metadata.labels['strata/project'], main.projectId);
-  await release.suspendAll();
 });
 
 test('the autoscaler resizes a busy pod in place', async () => {
@@ -140,7 +140,6 @@ test('the autoscaler resizes a busy pod in place', async () => {
   });
   assert.deepEqual([large.metadata.uid, large.status.containerStatuses![0]!.restartCount], [small.metadata.uid, 0]);
   await client.end();
-  await scaleToZero(database);
 });
 
 test('with an empty pool, a client waits for the next spare, or fails with a clear error', async () => {

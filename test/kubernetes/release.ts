@@ -177,7 +177,7 @@ export class Release {
     });
   }
 
-  async nodes(): Promise<readonly (ClusterNodeStatus & { readonly pod?: string })[]> {
+  async nodes(): Promise<readonly ClusterNodeStatus[]> {
     return (await this.api<NodeList>('GET', '/nodes')).nodes;
   }
 
@@ -211,9 +211,15 @@ export class Release {
         assert(isCurrent && counts.every((count) => (count ?? 0) === spec.replicas), `${metadata.name} is not ready`);
       }
       const pods = (await this.pods()).filter((pod) => componentOf(pod) !== 'control');
+      const nodes = await this.nodes();
       assert.deepEqual(
-        (await this.nodes()).map((node) => `${node.pod} ${node.state}`).sort(),
+        nodes.map((node) => `${node.pod} ${node.state}`).sort(),
         pods.map(({ metadata }) => `${metadata.name} ${metadata.deletionTimestamp ?? 'up'}`).sort(),
+      );
+      // A claimed pod keeps the label of a spare for a few seconds.
+      assert.equal(
+        nodes.filter((node) => node.is_spare).length,
+        pods.filter(({ metadata }) => metadata.labels['strata/state'] === 'spare').length,
       );
       const { safekeepers, change } = await this.api<SafekeeperList>('GET', '/safekeepers');
       assert.equal(change, undefined);
