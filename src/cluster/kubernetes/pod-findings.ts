@@ -32,7 +32,7 @@ export function examinePods(facts: PodFacts): Finding[] {
       finding(
         `endpoint ${endpointId}`,
         `the resize of its pod ${pod} was rejected, so it keeps its previous size (${reason})`,
-        'choose a smaller size, or make room on the node or in the quota; a restart keeps the pod',
+        'choose a smaller size, or make room on the node or in the quota',
       ),
     ),
   ];
