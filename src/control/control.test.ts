@@ -622,6 +622,11 @@ test('an endpoint suspends when nobody was connected for its timeout', async () 
   world.computes.samples.set(endpoint.id, quietSample);
   assert.equal(await stateAfter(299), 'active');
   assert.equal(await stateAfter(1), 'idle');
+
+  // A wake before the next poll gets the whole timeout again.
+  await world.control.endpoints.lifecycle.wake(endpoint.id);
+  assert.equal(await stateAfter(299), 'active');
+  assert.equal(await stateAfter(1), 'idle');
 });
 
 test('an endpoint with enabled subscriptions is not suspended, and started again when its compute died or the platform did', async () => {

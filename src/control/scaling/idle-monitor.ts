@@ -112,7 +112,9 @@ export class IdleMonitor {
   async #decide(endpoint: EndpointRow): Promise<SuspendDecision & { readonly lsn: string | undefined }> {
     const { computes, config, now, log, state } = this.#context;
     const timeoutSeconds = effectiveSuspendTimeout(endpoint.suspend_timeout_seconds, config.suspendTimeoutSeconds);
-    const lastActiveMs = this.#lastActiveMs.get(endpoint.id) ?? endpoint.started_at ?? now();
+    // The remembered time can be that of an earlier compute, if the endpoint woke again between two polls.
+    const { started_at: startedAtMs } = endpoint;
+    const lastActiveMs = Math.max(this.#lastActiveMs.get(endpoint.id) ?? startedAtMs ?? now(), startedAtMs ?? 0);
     const sample = await computes.activity(endpoint.id).catch((error: unknown) => {
       log.debug({ endpointId: endpoint.id, err: error }, 'could not read the activity of a compute');
       return undefined;
