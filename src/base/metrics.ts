@@ -20,6 +20,11 @@ export interface Metric {
   readonly samples: readonly Sample[];
 }
 
+/** A number is one sample without labels. */
+export function gauge(name: string, help: string, value: number | readonly Sample[]): Metric {
+  return { name, help, type: 'gauge', samples: typeof value === 'number' ? [{ labels: {}, value }] : value };
+}
+
 /** From a tenth of a millisecond to half a minute, in seconds. */
 export const DURATION_BOUNDS: readonly number[] = [
   0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.05, 0.1, 0.2, 0.3, 0.5, 1, 3, 10, 30,

@@ -23,14 +23,17 @@ export function chooseAgent<Agent extends Candidate>(
   { preferred, avoidedHost }: PlacementWishes,
 ): Agent | undefined {
   const freeOf = ({ memory, startCount }: Agent): number => freeBytes(memory) - startCount * memory.wakeBytes;
-  const narrow = (some: readonly Agent[], isBetter: (agent: Agent) => boolean): readonly Agent[] =>
-    some.some(isBetter) ? some.filter(isBetter) : some;
   const hasRoom = (agent: Agent): boolean => freeOf(agent) >= agent.memory.wakeBytes;
   let chosen = narrow(agents, ({ isDiskFull }) => !isDiskFull);
   chosen = narrow(chosen, hasRoom);
   chosen = narrow(chosen, ({ host }) => host !== avoidedHost);
   chosen = narrow(chosen, (agent) => agent.name === preferred && hasRoom(agent));
   return chosen.toSorted((a, b) => freeOf(b) - freeOf(a))[0];
+}
+
+/** The better candidates, or all of them if none is better. */
+export function narrow<T>(candidates: readonly T[], isBetter: (candidate: T) => boolean): readonly T[] {
+  return candidates.some(isBetter) ? candidates.filter(isBetter) : candidates;
 }
 
 /** Can be negative. */

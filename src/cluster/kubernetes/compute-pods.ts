@@ -8,7 +8,7 @@
 import type { ComputeSpec } from '../../api/control.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import type { Metric } from '../../base/metrics.ts';
+import { gauge, type Metric } from '../../base/metrics.ts';
 import { db } from '../../control/state/query.ts';
 import type { State } from '../../control/state/state.ts';
 import { type AgentPool, type ComputeTable, reportOf } from '../agents/compute-table.ts';
@@ -96,12 +96,6 @@ export class ComputePods implements AgentPool {
 
   metrics(): Metric[] {
     const { spareCount, waitingCount } = this.status;
-    const gauge = (name: string, help: string, value: number): Metric => ({
-      name,
-      help,
-      type: 'gauge',
-      samples: [{ labels: {}, value }],
-    });
     return [
       gauge('strata_spare_pods', 'Compute pods that a wake can claim', spareCount),
       gauge('strata_pod_wakes_waiting', 'Wakes that are waiting for a spare pod', waitingCount),

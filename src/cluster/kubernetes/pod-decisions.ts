@@ -1,5 +1,6 @@
 /** Which pod runs a compute, which pods are deleted, and how large a pod is. Pure decisions. */
 import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
+import { narrow } from '../agents/placement.ts';
 import type { Resources } from './objects.ts';
 
 /** An agent in a pod. */
@@ -53,8 +54,6 @@ const AGENT_MEMORY_MB = 128;
 /** Undefined if the compute must wait for a spare. A pod of another project is never chosen. */
 export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodWishes): T | undefined {
   const { projectId, isHidden, preferred, avoidedHost } = wishes;
-  const narrow = (some: readonly T[], isBetter: (pod: T) => boolean) =>
-    some.some(isBetter) ? some.filter(isBetter) : some;
   const isFree = (pod: T): boolean => pod.endpointCount === 0 && (pod.hiddenCount === 0 || (isHidden && pod.hasRoom));
   let chosen: readonly T[] = pods.filter(
     (pod) => pod.state === 'up' && !pod.isRetired && isFree(pod) && (pod.projectId ?? projectId) === projectId,

@@ -29,7 +29,7 @@ export type OwnGroups = Readonly<Record<'cpu' | 'cpuacct' | 'memory', string>>;
 
 /** `name`: no other platform of this machine has it. Undefined: the machine does not divide processors and memory by version 1. */
 export async function findPlaceV1(name: string): Promise<Place | undefined> {
-  const own = groupsIn(await readFile('/proc/self/cgroup', 'utf8'), await readFile('/proc/self/mountinfo', 'utf8'));
+  const own = await readOwnGroups();
   if (own === undefined) return undefined;
   for (const directory of Object.values(own)) {
     await access(directory, constants.W_OK).catch((error: unknown) => {
@@ -45,7 +45,7 @@ export async function findPlaceV1(name: string): Promise<Place | undefined> {
 
 /** The groups of this process, which are only read. Undefined as for `findPlaceV1`. */
 export async function findContainerV1(): Promise<Place | undefined> {
-  const own = groupsIn(await readFile('/proc/self/cgroup', 'utf8'), await readFile('/proc/self/mountinfo', 'utf8'));
+  const own = await readOwnGroups();
   const place = own && new PlaceV1(own, '');
   return (
     place &&
@@ -54,6 +54,10 @@ export async function findContainerV1(): Promise<Place | undefined> {
       (sizeCu) => place.noteSize('', sizeCu),
     )
   );
+}
+
+async function readOwnGroups(): Promise<OwnGroups | undefined> {
+  return groupsIn(await readFile('/proc/self/cgroup', 'utf8'), await readFile('/proc/self/mountinfo', 'utf8'));
 }
 
 /** From /proc/PID/cgroup and mountinfo; undefined when one of them is not to be seen. A container has its own group as the root of the mount. */

@@ -1,6 +1,6 @@
 /** The memory and disk space of computes, for the API and as metrics. */
 import type { ComputeResources } from '../../api/v2/monitoring.ts';
-import type { Metric } from '../../base/metrics.ts';
+import { gauge, type Metric } from '../../base/metrics.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { WakeQueue } from './wake-queue.ts';
 
@@ -21,10 +21,6 @@ export async function readResources(context: ControlContext, wakes: WakeQueue): 
 }
 
 export function resourceMetrics({ memory, caches }: ComputeResources): Metric[] {
-  const gauge = (name: string, help: string, value: number): Metric => ({
-    ...{ name, help, type: 'gauge' },
-    samples: [{ labels: {}, value }],
-  });
   return [
     gauge('strata_memory_limit_bytes', 'Memory that all computes together may reserve', memory.limit_size),
     gauge('strata_memory_reserved_bytes', 'Memory that the running computes have reserved', memory.reserved_size),

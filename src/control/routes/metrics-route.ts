@@ -5,7 +5,7 @@
  * What is one endpoint's has the labels `project`, `branch` and `endpoint`, which are ids; `strata_endpoint_info` has the names.
  */
 import type { FastifyInstance, FastifyRequest } from 'fastify';
-import type { Metric, Sample } from '../../base/metrics.ts';
+import { gauge, type Metric, type Sample } from '../../base/metrics.ts';
 import { formatMetrics, METRICS_CONTENT_TYPE } from '../../base/metrics-text.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
 import { admit } from './access.ts';
@@ -41,12 +41,6 @@ function partOf(metric: Metric, projectId: string): Metric[] {
 }
 
 function counts(state: State): Metric[] {
-  const gauge = (name: string, help: string, samples: readonly Sample[]): Metric => ({
-    name,
-    help,
-    type: 'gauge',
-    samples,
-  });
   const count = (table: 'projects' | 'branches'): readonly Sample[] => {
     const query = db
       .selectFrom(table)

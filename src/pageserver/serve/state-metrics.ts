@@ -1,5 +1,5 @@
 /** What of the pageserver's state is told to whoever reads metrics. */
-import type { Metric } from '../../base/metrics.ts';
+import { gauge, type Metric } from '../../base/metrics.ts';
 import type { WalReceiver } from '../ingest/wal-receiver.ts';
 import type { Remotes } from '../remote/remote.ts';
 import type { Timelines } from '../store/timelines.ts';
@@ -11,10 +11,6 @@ export interface StateMetricsOptions {
 }
 
 export function stateMetrics({ timelines, receiver, remote }: StateMetricsOptions): readonly Metric[] {
-  const gauge = (name: string, help: string, value: number): Metric => ({
-    ...{ name, help, type: 'gauge' },
-    samples: [{ labels: {}, value }],
-  });
   let count = 0;
   let stoppedCount = timelines.broken.size;
   let lagMaxBytes = 0;
