@@ -234,6 +234,16 @@ export interface MergedTable {
   ruledCells?: number;
 }
 
+export type MergeWarningKind = 'drop' | 'delete' | 'rewrite' | 'lock';
+
+/** A step of a merge that destroys data or blocks clients. */
+export interface MergeWarning {
+  readonly kind: MergeWarningKind;
+  /** Absent if the step concerns no relation. */
+  readonly table?: { readonly schema: string; readonly name: string };
+  readonly message: string;
+}
+
 /** The states of a cluster just before and just after one transaction. */
 export interface CommitPoint {
   readonly beforeLsn: Lsn;
@@ -259,5 +269,7 @@ export interface MergeOutcome {
   readonly settledIds?: readonly string[];
   /** With any, nothing was changed. */
   readonly conflicts: readonly MergeConflict[];
+  /** Absent if there are none. */
+  readonly warnings?: readonly MergeWarning[];
   readonly notes: readonly string[];
 }

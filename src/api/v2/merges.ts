@@ -5,6 +5,7 @@ import {
   MERGE_WAIT_MS_MIN,
   type MergeConflictKind,
   type MergeSide,
+  type MergeWarningKind,
   type Settlement,
 } from '../row-comparison.ts';
 import { namedCells, rowCountFields } from './diffs.ts';
@@ -37,6 +38,16 @@ const conflict = record(
 );
 export type ConflictAnswer = Static<typeof conflict>;
 
+const warning = record(
+  {
+    kind: typed<MergeWarningKind>(described(text, 'drop, delete, rewrite or lock. Later releases may add kinds.')),
+    db_name: text,
+    message: text,
+  },
+  { schema_name: text, table_name: text },
+);
+export type WarningAnswer = Static<typeof warning>;
+
 const mergeResponse = record(
   {
     /** The merge base. With several databases, that of the first. */
@@ -58,6 +69,8 @@ const mergeResponse = record(
     operations: list(neonObject(operation, 'An operation')),
     conflicts: list(conflict),
     conflict_count: described(count, 'The total number of conflicts. Only the first 1000 are listed.'),
+    /** Steps that destroy data or block clients. */
+    warnings: list(warning),
     notes: list(text),
   },
   {

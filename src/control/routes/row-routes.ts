@@ -83,6 +83,12 @@ function registerMerge(api: FastifyInstance, control: Control): void {
       ),
       ...{ conflicts, conflict_count: count },
       ...(count > 0 ? {} : { remaining: databases.reduce((sum, { remaining = 0 }) => sum + remaining, 0) }),
+      warnings: databases.flatMap(({ database, warnings = [] }) =>
+        warnings.map(({ kind, table, message }) => ({
+          ...{ kind, db_name: database, message },
+          ...(table && { schema_name: table.schema, table_name: table.name }),
+        })),
+      ),
       notes: [
         ...databases.flatMap(({ database, notes }) => notes.map((note) => (isOne ? note : `${database}: ${note}`))),
         ...(count > conflicts.length ? [unlisted] : []),
