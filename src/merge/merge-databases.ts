@@ -10,8 +10,9 @@ import { givingWay, type Watch } from './giving-way.ts';
 import { notesOnLeftOut } from './left-out.ts';
 import { type DoneAlone, mergeRows, WAITED_IN_VAIN } from './merge-rows.ts';
 import type { OpenMerge } from './core/open-merge.ts';
-import { refreshViews } from './schema/refreshed-views.ts';
+import { refreshViews, viewsToRefresh } from './schema/refreshed-views.ts';
 import { refuseIdleRules } from './rows/rules.ts';
+import { readWarnings } from './warnings.ts';
 
 const IS_NEW =
   'the database is new in the source branch and is not merged: create a database with that name in the target branch, then merge again';
@@ -81,14 +82,23 @@ async function tryMerge(
         await execute(base, `CREATE DATABASE ${quoteName(database)} TEMPLATE template0`);
         made.push(() => execute(base, `DROP DATABASE ${quoteName(database)}`));
       }
+      // It opens in the background, so that no client waits for that.
+      const observer = open(ours, database);
+      observer.catch(() => {}); // Awaited below.
       const opened = await Promise.all([open(base, database), open(theirs, database), session, watched]);
       const sides = { base: opened[0], theirs: opened[1], ours: opened[2] };
       const merging = await mergeRows(sides, { ...merge, isPreview }, ours.rights, alone);
       const isAll = merge.pick === undefined;
       const notes = [...merging.outcome.notes, ...(isAll ? await notesOnLeftOut(sides.theirs) : [])];
+      const { tables, conflicts } = merging.outcome;
+      const refreshed = isAll && conflicts.length === 0 ? await viewsToRefresh(sides, merge.comparison, merging) : [];
+      const committed = await observer;
+      const warnings = await readWarnings({ merging: sides.ours, committed, tables, refreshed });
+      await committed.end();
+      const shown = { ...merging.outcome, notes, ...(warnings.length > 0 && { warnings }) };
       merged.push({
-        ...{ ...merging, client: sides.ours, outcome: { ...merging.outcome, notes } },
-        refresh: isAll ? () => refreshViews(sides, merge.comparison, merging) : undefined,
+        ...{ ...merging, client: sides.ours, outcome: shown },
+        refresh: isAll ? () => refreshViews(sides.ours, refreshed, merging) : undefined,
       });
     }
     // Of a single database, a rule may be for another.

@@ -28,16 +28,23 @@ const READERS = `WITH RECURSIVE readers (reader) AS (
   SELECT nspname AS schema, relname AS name FROM readers JOIN pg_class c ON c.oid = reader JOIN pg_namespace n ON n.oid = relnamespace
   WHERE relkind = 'm' AND relispopulated ORDER BY c.oid`;
 
-/** Resolves to what is to be said of those that were not. */
-export async function refreshViews(
+/** In the order of their refresh, as `quoteName()` writes them. */
+export async function viewsToRefresh(
   sides: MergedSides,
   { changed }: RowComparison,
-  { emptyViews, outcome }: OpenMerge,
+  { emptyViews }: OpenMerge,
 ): Promise<readonly string[]> {
-  const { ours } = sides;
   const refreshed = await refreshedInTheirs(sides, changed);
   // What was there already reads none that is new.
-  const views = [...refreshed.filter((name) => !emptyViews.includes(name)), ...emptyViews];
+  return [...refreshed.filter((name) => !emptyViews.includes(name)), ...emptyViews];
+}
+
+/** Resolves to what is to be said of those that were not. */
+export async function refreshViews(
+  ours: Client,
+  views: readonly string[],
+  { outcome }: OpenMerge,
+): Promise<readonly string[]> {
   const notes: string[] = [];
   for (const view of views) {
     const {
