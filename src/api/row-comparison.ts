@@ -130,6 +130,15 @@ export interface MergeConflict {
   readonly message?: string;
 }
 
+/** A result lists at most this many open conflicts, and this many resolved conflicts. */
+export const LISTED_CONFLICTS_MAX = 1000;
+
+export interface ResolvedConflict extends Omit<MergeConflict, 'sides'> {
+  readonly resolution: Settlement;
+  /** The preferred side resolved the conflict, which has no resolution of its own. */
+  readonly isPreferred: boolean;
+}
+
 export interface PickedRows {
   /** `name` or `schema.name`. */
   readonly table: string;
@@ -267,6 +276,8 @@ export interface MergeOutcome {
   readonly remembered?: readonly RememberedTable[];
   /** Of the conflicts that were met, and had been settled one by one. */
   readonly settledIds?: readonly string[];
+  /** The first conflicts that a resolution or the preferred side resolved. */
+  readonly resolved?: readonly ResolvedConflict[];
   /** With any, nothing was changed. */
   readonly conflicts: readonly MergeConflict[];
   /** Absent if there are none. */

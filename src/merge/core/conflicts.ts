@@ -1,6 +1,12 @@
 /** What a merge cannot decide by itself, and what was decided for it. */
 import { createHash } from 'node:crypto';
-import type { MergeConflict, MergeSide, Settlement } from '../../api/row-comparison.ts';
+import {
+  LISTED_CONFLICTS_MAX,
+  type MergeConflict,
+  type MergeSide,
+  type ResolvedConflict,
+  type Settlement,
+} from '../../api/row-comparison.ts';
 import type { ConflictMessage } from './conflict-messages.ts';
 
 export type FoundConflict = Omit<MergeConflict, 'id' | 'sides'> & Partial<ConflictMessage>;
@@ -14,6 +20,7 @@ export class Conflicts {
   readonly notes: string[] = [];
   /** `MergeOutcome.settledIds` */
   readonly settledIds = new Set<string>();
+  readonly #resolved = new Map<string, ResolvedConflict>();
   readonly #settled: ReadonlyMap<string, Settlement>;
   readonly #prefer: 'ours' | 'theirs' | undefined;
 
@@ -49,7 +56,18 @@ export class Conflicts {
   settlementOf(conflict: FoundConflict): Settlement | undefined {
     const id = this.idOf(conflict);
     if (this.#settled.has(id)) this.settledIds.add(id);
-    return this.#settled.get(id) ?? (this.#prefer && { take: this.#prefer });
+    const resolution = this.#settled.get(id) ?? (this.#prefer && { take: this.#prefer });
+    if (resolution !== undefined && this.#resolved.size < LISTED_CONFLICTS_MAX) {
+      const { idText: _, ...shown } = conflict;
+      this.#resolved.set(id, { id, ...shown, resolution, isPreferred: !this.#settled.has(id) });
+    }
+    return resolution;
+  }
+
+  /** `MergeOutcome.resolved`. A conflict stays open if its resolution is a side that cannot be taken. */
+  resolved(): ResolvedConflict[] {
+    const open = new Set(this.all.map(({ id }) => id));
+    return [...this.#resolved.values()].filter(({ id }) => !open.has(id));
   }
 
   /** Where there is nothing but the two sides. */
