@@ -46,6 +46,8 @@ jobs:
             (.tables[] | "| \(name) | \(.inserted_rows) | \(.updated_rows) | \(.deleted_rows) |"),
             (if .conflicts == [] then empty else "", "**Conflicts**", "" end),
             (.conflicts | group_by([.kind, name])[] | "- \(.[0].kind) \(.[0] | name): \(length)"),
+            (if .warnings == [] then empty else "", "**Warnings**", "" end),
+            (.warnings[] | "- \(.message)"),
             (.notes[] | "", .)
           ' merge.json > comment.md
 

@@ -13,7 +13,7 @@ import { described, enumOf, exactObject, list, map, nullable, object, orNull, re
 import { operation } from './operations.ts';
 import { displayName, id, shortText } from './request-values.ts';
 import type { RouteTable } from './route.ts';
-import { count, flag, lsn, neonObject, text } from './values.ts';
+import { count, flag, lsn, neonObject, text, time } from './values.ts';
 
 const conflict = record(
   {
@@ -79,6 +79,15 @@ const mergeResponse = record(
       count,
       'The number of rows that the verification pass found to differ from what the merge wrote. Absent if there are conflicts.',
     ),
+    can_fast_forward: described(
+      flag,
+      'Whether the request would succeed with fast_forward. Present if there are conflicts.',
+    ),
+    fast_forward: described(
+      flag,
+      'True for a fast-forward and for its undo. The result then lists no statements and no tables.',
+    ),
+    backup_branch_id: described(text, 'The branch that keeps the state from before a fast-forward or its undo'),
   },
 );
 export type MergeAnswer = Static<typeof mergeResponse>;
@@ -123,6 +132,10 @@ const mergeRequest = exactObject(
     pick: list(pickedRows, { minItems: 1 }),
     /** Revert the last merge of the source into this branch, and keep later writes. */
     undo: flag,
+    fast_forward: described(
+      flag,
+      'Replace the contents of this branch with those of the source, which restarts its computes. Fails with 409 if this branch has changes of its own.',
+    ),
     source_lsn: described(
       shortText,
       'The source_lsn of a preview. The merge fails with 409 if rows or schemas of the source branch have changed since.',
@@ -142,7 +155,30 @@ const mergeRequest = exactObject(
 );
 export type MergeOptions = Static<typeof mergeRequest>;
 
+const pastMerge = record(
+  {
+    id: text,
+    kind: enumOf('merge', 'cherry_pick', 'fast_forward'),
+    branch_id: described(text, 'The target branch'),
+    source_lsn: lsn,
+    lsn: described(lsn, 'The position of the merge in the target branch'),
+    db_names: list(text),
+    merged_at: time,
+    can_undo: described(flag, 'Whether a request with undo applies to this merge. Later writes can still prevent it.'),
+  },
+  { source_branch_id: described(text, 'Absent if the source branch was deleted'), undone_at: time },
+);
+export type PastMerge = Static<typeof pastMerge>;
+
+const mergeList = record({ merges: list(pastMerge) });
+export type MergeList = Static<typeof mergeList>;
+
 export const mergeRoutes = {
+  'GET /projects/:project/merges': {
+    summary: 'List past merges, newest first. With branch_id, list only the merges into or from that branch.',
+    query: object({ branch_id: id }),
+    response: mergeList,
+  },
   'POST /projects/:project/branches/:branch/merge': {
     summary:
       'Merge the changes of another branch into this branch, or preview the merge. If there are conflicts, the merge fails with 409 and changes nothing.',

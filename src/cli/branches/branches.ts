@@ -11,6 +11,7 @@ import { formatAgo, formatFields, formatTable, subscriptionFields } from '../../
 import { withNewName } from '../client/new-name.ts';
 import { parsePoint, POINT_FORMS, timeFields } from '../client/point.ts';
 import { mergeCommand, pickCommand } from './merge.ts';
+import { mergesCommand } from './past-merges.ts';
 import { rowDiffCommand } from './row-diff.ts';
 import { schemaDiffCommand } from './schema-diff.ts';
 import { resetCommand, restoreCommand } from './restore-branch.ts';
@@ -168,6 +169,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
     .addCommand(changesCommand(context))
     .addCommand(rowDiffCommand(context))
     .addCommand(mergeCommand(context))
+    .addCommand(mergesCommand(context))
     .addCommand(pickCommand(context))
     .addCommand(schemaDiffCommand(context))
     .addHelpText('after', '\nExample:\n  $ strata branches create dev');

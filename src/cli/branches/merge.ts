@@ -298,6 +298,7 @@ function textOf(answer: MergeAnswer, { from, into, verb, preview, project, datab
       .filter((table) => table.cells_by_rule > 0)
       .map((table) => `values merged by rules in ${table.schema_name}.${table.name}: ${table.cells_by_rule}`),
     ...(conflicts.length === 0 ? [] : [CONFLICTS_HEADING, conflictsText(answer)]),
+    ...answer.warnings.map(({ db_name: name, message }) => `warning: ${isOne ? '' : `${name}: `}${message}`),
     ...notes,
     ...(remaining === 0 ? [] : [`rows that differ from what the merge wrote: ${remaining}`]),
     ...(preview && (isChange || conflicts.length > 0)

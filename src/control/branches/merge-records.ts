@@ -24,6 +24,14 @@ export const HAS_RENUMBERED: Condition = expressionBuilder<Tables, 'merges'>()(
   lit('%"renumbered":%'),
 );
 
+/**
+ * A fast-forward has one row without a database. Its `after_lsn` is where the target's new timeline was complete. Rows
+ * with the same `merged_at` record a merge of the target's previous timeline into the new one.
+ */
+export function isFastForward(row: Pick<MergeRow, 'db_name' | 'after_lsn'>): boolean {
+  return row.db_name === null && row.after_lsn !== null;
+}
+
 /** Of so many merges of one branch into another, the last ones, it stays known which object is which. */
 const COUNTERPARTS_KEPT = 20;
 

@@ -71,6 +71,7 @@ test('every route is described, by Neon or by us, and answers as it says', async
     id: string;
   };
   await api.ok(200, 'POST', `${branch}/merge`, { merge: { source_branch_id: other.id, rules: { 'a.b': 'sum' } } });
+  assert.equal(((await api.ok(200, 'GET', `${project}/merges?branch_id=${other.id}`))['merges'] as Json[]).length, 1);
   const part = { source_branch_id: other.id, undo: true, pick: [{ table: 'a' }] };
   await api.refused(400, ['cannot undo part of a merge'], 'POST', `${branch}/merge`, { merge: part });
 

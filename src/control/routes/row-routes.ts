@@ -7,6 +7,7 @@ import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { countConflicts, mergeBranch, notesOnUnknown, refusalOf } from '../merge/branch-merge.ts';
+import { pastMerges } from '../merge/past-merges.ts';
 import { pointsOf, withComparedBranches } from '../diff/branch-rows.ts';
 import type { Control } from '../control.ts';
 import { readRowDifference, SHOWN_ROWS_MAX } from '../diff/row-difference.ts';
@@ -18,6 +19,12 @@ const LISTED_CONFLICTS_MAX = 1000;
 
 export function registerRowComparison(api: FastifyInstance, control: Control): void {
   registerMerge(api, control);
+  serve(api, 'GET /projects/:project/merges', ({ params, query }) => {
+    const project = control.projects.get(params.project);
+    const branchId = query.branch_id && control.branches.get(project.id, query.branch_id).id;
+    const merges = pastMerges(control.context, project);
+    return { merges: merges.filter((each) => !branchId || [each.branch_id, each.source_branch_id].includes(branchId)) };
+  });
   serve(
     api,
     'GET /projects/:project/branches/:branch/compare_rows',
