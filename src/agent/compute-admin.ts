@@ -1,5 +1,5 @@
 /** SQL administration of the computes of this host. */
-import type { ComputeAdmin } from '../api/agent.ts';
+import type { ClusterInventory, ComputeAdmin } from '../api/agent.ts';
 import type { CatalogChange, CatalogSpec, ClusterCatalog, DescribedTable } from '../api/control.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import type { Extension } from '../api/settings/extensions.ts';
@@ -9,6 +9,7 @@ import { checkSettings } from '../compute/process/checked-settings.ts';
 import { extensionsOf } from '../compute/admin/extensions.ts';
 import type { Installations } from '../compute/process/installation.ts';
 import { preloadLibrariesOf } from '../compute/admin/preload-libraries.ts';
+import { readInventory } from './cluster-inventory.ts';
 import type { LocalComputes } from './computes.ts';
 import { readSchema } from './database-schema.ts';
 import { readTables } from './database-tables.ts';
@@ -40,6 +41,10 @@ export class LocalComputeAdmin implements ComputeAdmin {
 
   async catalog(endpointId: string): Promise<ClusterCatalog> {
     return this.#computes.require(endpointId).catalog();
+  }
+
+  inventory(endpointId: string): Promise<ClusterInventory> {
+    return readInventory((database) => this.#computes.requireWriter(endpointId).openSession(database));
   }
 
   schema(endpointId: string, database: string, signal?: AbortSignal): Promise<string> {

@@ -94,6 +94,8 @@ export interface ComputeAdmin {
   changeCatalog(endpointId: string, change: CatalogChange): Promise<ClusterCatalog>;
   /** What a running compute's cluster has. */
   catalog(endpointId: string): Promise<ClusterCatalog>;
+  /** Of a running read-write compute. */
+  inventory(endpointId: string): Promise<ClusterInventory>;
   /** What makes a database of a running compute anew, without its rows: SQL as pg_dump writes it, the same for the same. */
   schema(endpointId: string, database: string, signal?: AbortSignal): Promise<string>;
   /** The tables of a running compute's database. */
@@ -150,4 +152,31 @@ export interface SchemaComparison {
 export interface EndpointMerge extends RowMerge {
   readonly baseEndpointId: string;
   readonly theirEndpointId: string;
+}
+
+/** The parts of a Postgres cluster that a diff of rows and schemas does not show. A fast-forward must not lose them. */
+export interface ClusterInventory {
+  /**
+   * Roles, memberships, databases, settings and the objects that are not merged. Each key is a description for users,
+   * and each value is a hash. Passwords and the LOGIN attribute are omitted.
+   */
+  readonly definitions: Readonly<Record<string, string>>;
+  /** The databases that can be compared. */
+  readonly databases: readonly {
+    readonly name: string;
+    readonly unloggedTables: readonly { readonly schema: string; readonly name: string }[];
+  }[];
+  readonly uncomparedRows: readonly UncomparedRows[];
+  readonly logicalSlots: readonly string[];
+  readonly enabledSubscriptions: readonly string[];
+  readonly preparedTransactions: readonly string[];
+  /** The process IDs of the clients whose open transaction has written. */
+  readonly writerPids: readonly number[];
+}
+
+export interface UncomparedRows {
+  readonly description: string;
+  readonly databaseOid: number;
+  /** Absent for a whole database. */
+  readonly relfilenode?: number;
 }

@@ -217,6 +217,8 @@ export interface RowMerge {
   readonly settled: ReadonlyMap<string, Settlement>;
   /** By `table.column` or `schema.table.column`; `once` without the column. */
   readonly rules: ReadonlyMap<string, MergeRule>;
+  /** The keys of the rules that may match nothing. */
+  readonly optionalRules?: readonly string[];
   /** Undefined: all of the rows, and the schema. */
   readonly pick?: readonly PickedRows[] | undefined;
 }
@@ -280,6 +282,8 @@ export interface MergeOutcome {
   readonly resolved?: readonly ResolvedConflict[];
   /** With any, nothing was changed. */
   readonly conflicts: readonly MergeConflict[];
+  /** The optional rules that match nothing in any database. Only the first outcome of a merge has them. */
+  readonly unusedRules?: readonly string[];
   /** Absent if there are none. */
   readonly warnings?: readonly MergeWarning[];
   readonly notes: readonly string[];

@@ -101,14 +101,14 @@ async function tryMerge(
         refresh: isAll ? () => refreshViews(sides.ours, refreshed, merging) : undefined,
       });
     }
+    const idle = merged.filter(({ client }) => client !== undefined).map(({ idleRules }) => idleRules);
+    const { rules = new Map<string, never>(), optionalRules = [], isOneOfSeveral } = merges[0] ?? {};
     // Of a single database, a rule may be for another.
-    if (merges.length > 1 || merges[0]?.isOneOfSeveral !== true) {
-      const looked = merged.filter(({ client }) => client !== undefined);
-      refuseIdleRules(
-        merges[0]?.rules ?? new Map(),
-        looked.map(({ idleRules }) => idleRules),
-      );
+    if (merges.length > 1 || isOneOfSeveral !== true) {
+      refuseIdleRules(new Map([...rules].filter(([name]) => !optionalRules.includes(name))), idle);
     }
+    const unused = optionalRules.filter((name) => idle.length > 0 && idle.every((names) => names?.includes(name)));
+    if (unused.length > 0) merged[0] = { ...merged[0]!, outcome: { ...merged[0]!.outcome, unusedRules: unused } };
     const outcomes = merged.map(({ outcome }) => outcome);
     if (isPreview || outcomes.some(({ conflicts }) => conflicts.length > 0)) {
       await Promise.all(merged.map(async ({ client }) => client?.query('ROLLBACK')));

@@ -395,6 +395,10 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
     return merges.map(() => ({ statements: [], tables, conflicts: [], notes: [] }));
   }
 
+  async inventory(): Promise<never> {
+    throw new StrataError('not-implemented', 'only real computes have an inventory');
+  }
+
   async moveSequences(): Promise<void> {}
 
   async isCommitted(): Promise<boolean> {

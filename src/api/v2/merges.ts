@@ -126,6 +126,10 @@ const mergeRequest = exactObject(
     prefer: side,
     /** Keyed by `table.column` or `schema.table.column`. The rule `once` takes no column. */
     rules: map(enumOf(...MERGE_RULES)),
+    default_rules: described(
+      map(enumOf(...MERGE_RULES)),
+      'Like rules, which override them. A default rule that matches nothing is reported in notes instead of rejected.',
+    ),
     /** Keyed by conflict ID. Resolutions, including those of a preview, are stored until the merge completes. */
     settle: map(settlement),
     /** Merge only these rows, and no schema changes. */

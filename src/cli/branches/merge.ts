@@ -1,13 +1,14 @@
 /** `strata branches merge` and `branches cherry-pick`: apply the changes of one branch to another, and undo a merge. */
 import { type Command, InvalidArgumentError } from 'commander';
-import { COLUMN_RULES, MERGE_RULES, MERGE_WAIT_MS_MIN, type Settlement } from '../../api/row-comparison.ts';
+import { MERGE_WAIT_MS_MIN, type Settlement } from '../../api/row-comparison.ts';
 import type { MergeAnswer } from '../../api/v2/merges.ts';
-import { countRows } from '../../api/v2/row-counts.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findBranch, listBranches } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
-import { formatCount, formatTable } from '../../base/format.ts';
+import { formatCount } from '../../base/format.ts';
 import type { CommandHelp } from '../client/help.ts';
+import { parseRule, readRulesFile, RULES_FILE } from './merge-rules.ts';
+import { CONFLICTS_HEADING, conflictsText, fastForwardHint, resolutionHint, textOf } from './merge-text.ts';
 
 interface SharedOptions extends ProjectOptions {
   readonly into?: string;
@@ -20,11 +21,14 @@ interface SharedOptions extends ProjectOptions {
   readonly targetLsn?: string;
   readonly maxWait?: number;
   readonly preserveUnderName?: string;
+  /** False with --no-rules-file. */
+  readonly rulesFile?: string | false;
 }
 
 interface MergeOptions extends SharedOptions {
   readonly rule: readonly string[];
   readonly undo: boolean;
+  readonly fastForward: boolean;
 }
 
 interface PickOptions extends SharedOptions {
@@ -60,13 +64,22 @@ Rules for a value that both branches changed (TABLE.COLUMN=RULE):
 Rules for rows that both branches inserted:
 
   TABLE.KEY=renumber  give the new rows of the source branch new keys
-  TABLE=once          keep one of two identical rows in a table without a key`,
+  TABLE=once          keep one of two identical rows in a table without a key
+
+Rules are also read from the file ${RULES_FILE} in the current directory
+or a parent, one per line. --rule overrides the file.
+
+If the target branch has no changes of its own, --fast-forward can merge any
+change, in a time that does not depend on its size. It restarts the compute of
+the target branch, and keeps the previous state as a backup branch. The target
+keeps its connection strings and passwords.`,
   examples: [
     'strata branches merge dev --preview',
     'strata branches merge dev --resolve 5d0c1f29ab=theirs --resolve \'93b2e07c44="Ann"\'',
     'strata branches merge dev --into main --rule orders.updated_at=greatest --rule posts.likes=sum',
     'strata branches merge dev --rule orders.id=renumber --source-lsn 0/1A2B3C8',
     'strata branches merge dev --max-wait 100ms --preserve-under-name before-dev',
+    'strata branches merge dev --fast-forward',
     'strata branches merge dev --undo',
   ],
 };
@@ -96,10 +109,14 @@ export function mergeCommand(context: CliContext): Command {
       collect,
       [],
     )
+    .option('--fast-forward', 'replace the contents of a target branch that has no changes of its own', false)
     .option('--undo', 'undo the last merge, keeping the changes made since', false)
     .action(async (wanted: string, options: MergeOptions) => {
       const rules = Object.fromEntries(options.rule.map(parseRule));
-      await merge(context, wanted, options, { rules, ...(options.undo ? { undo: true } : {}) });
+      await merge(context, wanted, options, {
+        rules,
+        ...(options.undo ? { undo: true } : options.fastForward ? { fast_forward: true } : {}),
+      });
     });
 }
 
@@ -155,6 +172,11 @@ function withSharedOptions(command: Command, defaultDatabase: string): Command {
       collect,
       [],
     )
+    .option(
+      '--rules-file <file>',
+      `read merge rules from this file (default: ${RULES_FILE} in the current directory or a parent)`,
+    )
+    .option('--no-rules-file', 'do not read merge rules from a file')
     .option('--ours', 'resolve conflicts in favour of the target branch', false)
     .option('--theirs', 'resolve conflicts in favour of the source branch', false)
     .option('--source-lsn <lsn>', 'fail if the source branch has changed since this LSN, which --preview prints')
@@ -174,6 +196,10 @@ function collect(value: string, before: readonly string[]): string[] {
 async function merge(context: CliContext, wanted: string, options: SharedOptions, more: object): Promise<void> {
   if (options.ours && options.theirs) throw new CliError('--ours and --theirs cannot be used together', 2);
   const settle = Object.fromEntries(options.resolve.map(parseSettlement));
+  // In an undo, a rule such as `theirs` would discard later writes, so the file must be named.
+  const { rulesFile: named = 'undo' in more ? false : undefined } = options;
+  const file =
+    named === false || 'fast_forward' in more ? undefined : readRulesFile(context.directory ?? process.cwd(), named);
   const { api, project } = await openProject(context, options);
   const branches = await listBranches(api, project);
   const branch = findBranch(branches, wanted);
@@ -186,26 +212,37 @@ async function merge(context: CliContext, wanted: string, options: SharedOptions
     ...(options.database === undefined ? {} : { db_name: options.database }),
     ...{ source_lsn: options.sourceLsn, lsn: options.targetLsn },
     ...{ max_wait_ms: options.maxWait, preserve_under_name: options.preserveUnderName },
+    ...(file && { default_rules: file.rules }),
     ...(options.resolve.length === 0 ? {} : { settle }),
     ...(options.ours ? { prefer: 'ours' } : options.theirs ? { prefer: 'theirs' } : {}),
   };
   const path = `/projects/${project.id}/branches/${target.id}/merge`;
   const verb = 'undo' in more ? 'undo' : 'pick' in more ? 'pick' : 'merge';
-  const answer = await api.post<MergeAnswer>(path, { merge: body }, TIMEOUT_MS).catch((error: unknown) => {
+  const told = { from: branch.name, into: target.name, verb, ...options } as const;
+  const fileNotes =
+    file === undefined ? [] : [`read ${formatCount(Object.keys(file.rules).length, 'rule')} from ${file.path}`];
+  const merged = await api.post<MergeAnswer>(path, { merge: body }, TIMEOUT_MS).catch((error: unknown) => {
+    if (!(error instanceof CliError)) throw error;
     // The answer to a merge that did not happen has its conflicts.
-    const refused = error instanceof CliError ? (error.answer as Partial<MergeAnswer> | undefined) : undefined;
-    if (refused?.conflicts === undefined) throw error;
-    const lines = [conflictsText({ ...refused, conflicts: refused.conflicts }), ...(refused.notes ?? [])];
+    const refused = error.answer as Partial<MergeAnswer> | undefined;
+    if (refused?.conflicts === undefined) {
+      for (const note of fileNotes) context.printError(note);
+      if (refused?.can_fast_forward) error.message += `: ${fastForwardHint(target.name)}`;
+      throw error;
+    }
+    const notes = [...fileNotes, ...(refused.notes ?? [])];
+    const lines = [conflictsText({ ...refused, conflicts: refused.conflicts }), ...notes];
     if (options.output === 'json') {
-      show(context, options, refused, () => '');
+      show(context, options, { ...refused, notes }, () => '');
       context.printError(lines.join('\n'));
       throw error;
     }
     context.printError([CONFLICTS_HEADING, ...lines].join('\n'));
     const count = formatCount(refused.conflict_count ?? refused.conflicts.length, 'conflict');
-    throw new CliError(`${count}: nothing was merged; ${resolutionHint(verb)}`, 1, { cause: error });
+    throw new CliError(`${count}: nothing was merged; ${resolutionHint(refused, told)}`, 1, { cause: error });
   });
-  show(context, options, answer, () => textOf(answer, { from: branch.name, into: target.name, verb, ...options }));
+  const answer = { ...merged, notes: [...fileNotes, ...merged.notes] };
+  show(context, options, answer, () => textOf(answer, told));
 }
 
 /** Without a unit it is milliseconds, as Postgres' own timeouts are. */
@@ -214,16 +251,6 @@ function parseWait(text: string): number {
   const ms = Math.round(Number(count) * { ms: 1, s: 1000, min: 60_000 }[unit.toLowerCase() as 'ms']);
   if (ms >= MERGE_WAIT_MS_MIN) return ms;
   throw new InvalidArgumentError(`It must be a duration of ${MERGE_WAIT_MS_MIN}ms or more, in ms, s or min.`);
-}
-
-function parseRule(text: string): [string, string] {
-  const [, column, rule] = /^(.+)=(.+)$/.exec(text) ?? [];
-  const isNamed = column !== undefined && (rule === 'once' || /.\../.test(column));
-  if (isNamed && MERGE_RULES.some((each) => each === rule)) return [column, rule!];
-  throw new CliError(
-    `invalid --rule ${JSON.stringify(text)}: use TABLE=once, or TABLE.COLUMN=RULE where RULE is one of ${[...COLUMN_RULES, 'renumber'].join(', ')}`,
-    2,
-  );
 }
 
 function parseSettlement(text: string): [string, Settlement] {
@@ -241,94 +268,4 @@ function parseSettlement(text: string): [string, Settlement] {
     const hint = `use ${id}=ours, ${id}=theirs or a JSON value ('${id}="text"', ${id}=12, ${id}=null)`;
     throw new CliError(`${invalid}: ${hint}`, 2);
   }
-}
-
-interface Told extends Pick<SharedOptions, 'project' | 'database'> {
-  readonly from: string;
-  readonly into: string;
-  readonly verb: keyof typeof NOTHING_LEFT;
-  readonly preview: boolean;
-}
-
-const NOTHING_LEFT = {
-  merge: (from: string, into: string) => `nothing to merge: ${into} already has all changes from ${from}`,
-  pick: (from: string, into: string) => `nothing to cherry-pick: ${into} already has the selected changes from ${from}`,
-  undo: (_from: string, into: string) => `nothing to undo: no changes from the merge remain in ${into}`,
-} as const;
-
-const DONE = {
-  merge: (from: string, into: string) => `merged ${from} into ${into}`,
-  pick: (from: string, into: string) => `cherry-picked the selected changes from ${from} into ${into}`,
-  undo: (from: string, into: string) => `undid the merge of ${from} into ${into}`,
-} as const;
-
-const CONFLICTS_HEADING = 'conflicts (each line starts with the ID of the conflict):';
-
-/** `cherry-pick` has no --rule. */
-function resolutionHint(verb: Told['verb']): string {
-  const byRule = verb === 'pick' ? '' : 'a column with --rule, ';
-  return `resolve one with --resolve ID=theirs (or =ours), ${byRule}or all with --ours or --theirs`;
-}
-
-function textOf(answer: MergeAnswer, { from, into, verb, preview, project, database }: Told): string {
-  const { schema_statements: statements, tables, conflicts, notes, remaining = 0 } = answer;
-  const count = (value: number): string => (value === 0 ? '-' : String(value));
-  const isOne = answer.db_name !== undefined;
-  const rows = tables
-    .filter((table) => countRows(table) > 0)
-    .map((table) => [
-      ...(isOne ? [] : [table.db_name]),
-      `${table.schema_name}.${table.name}`,
-      ...[table.inserted_rows, table.updated_rows, table.deleted_rows].map(count),
-    ]);
-  const isChange = rows.length + statements.length > 0;
-  const scope = Object.entries({ project, database }).flatMap(([name, value]) =>
-    value === undefined ? [] : [`--${name} ${value}`],
-  );
-  return [
-    ...(isChange ? [preview ? `changes that would be applied to ${into}:` : DONE[verb](from, into)] : []),
-    ...(isChange || conflicts.length > 0 ? [] : [NOTHING_LEFT[verb](from, into)]),
-    ...statements.map((statement) =>
-      statement.startsWith('\\') ? statement : `${statement.trim().replace(/;$/, '')};`,
-    ),
-    ...(rows.length === 0
-      ? []
-      : [formatTable([...(isOne ? [] : ['DATABASE']), 'TABLE', 'INSERTED', 'UPDATED', 'DELETED'], rows)]),
-    ...tables
-      .filter((table) => table.cells_by_rule > 0)
-      .map((table) => `values merged by rules in ${table.schema_name}.${table.name}: ${table.cells_by_rule}`),
-    ...(conflicts.length === 0 ? [] : [CONFLICTS_HEADING, conflictsText(answer)]),
-    ...answer.warnings.map(({ db_name: name, message }) => `warning: ${isOne ? '' : `${name}: `}${message}`),
-    ...notes,
-    ...(remaining === 0 ? [] : [`rows that differ from what the merge wrote: ${remaining}`]),
-    ...(preview && (isChange || conflicts.length > 0)
-      ? [
-          `to apply only the previewed changes: --source-lsn ${answer.source_lsn}; to fail if ${into} has changed: --target-lsn ${answer.lsn}`,
-        ]
-      : []),
-    ...(conflicts.length === 0
-      ? []
-      : [`${formatCount(answer.conflict_count, 'conflict')} must be resolved first: ${resolutionHint(verb)}`]),
-    ...(preview || !isChange || verb === 'undo'
-      ? []
-      : [['to undo: strata branches merge', from, '--into', into, ...scope, '--undo'].join(' ')]),
-  ].join('\n');
-}
-
-/** Each with what settles it. */
-function conflictsText({ conflicts, db_name: database }: Pick<MergeAnswer, 'conflicts' | 'db_name'>): string {
-  return conflicts
-    .map((conflict) => {
-      const { id, kind, schema_name: schema, table_name: table, key = {}, column, message } = conflict;
-      const name = [...(database === undefined ? [conflict.db_name] : []), schema, table, column]
-        .filter((part) => part !== undefined && part !== '')
-        .join('.');
-      const row = Object.entries(key).map(([each, value]) => `${each}=${value}`);
-      const cells = (['base', 'ours', 'theirs'] as const)
-        .filter((side) => conflict[side] !== undefined)
-        .map((side) => `${side}: ${conflict[side] ?? 'NULL'}`);
-      const details = [...cells, ...(message === undefined ? [] : [message])].join(', ');
-      return `${id} ${[kind, name, ...row].filter((part) => part !== '').join(' ')}  ${details}`;
-    })
-    .join('\n');
 }

@@ -3,6 +3,7 @@ import type { Agent, ComputeAdmin, ComputeFiles, ComputeLifecycle, ComputeMerger
 import type { SqlAnswerer, SqlQuestion } from '../../api/control.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
 import type { HostCaches } from '../../api/settings/host-resources.ts';
+import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { allow } from '../../base/net/rpc.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
@@ -10,6 +11,9 @@ import type { LinkServer } from '../link/link-server.ts';
 import { type ComputeTable, computesOf, hostOf, notRunning, reportOf } from './compute-table.ts';
 import { combinedMemory } from './placement.ts';
 import { type MergerService, remoteMerger } from './remote-merger.ts';
+
+/** The first cluster version whose agents can read an inventory. */
+const INVENTORY_VERSION = 4;
 
 export interface RemoteAgentOptions {
   readonly link: LinkServer;
@@ -77,6 +81,11 @@ function remoteAdmin({ table }: RemoteAgentOptions): ComputeAdmin {
     applyCatalog: async (id, catalog) => at(id).applyCatalog(id, catalog),
     changeCatalog: async (id, change) => at(id).changeCatalog(id, change),
     catalog: async (id) => at(id).catalog(id),
+    inventory: async (id) => {
+      const { name, session } = requireAgent(table, id);
+      if (session === undefined || session.versions.newest >= INVENTORY_VERSION) return at(id).inventory(id);
+      throw new StrataError('conflict', `${name} runs a release without fast-forwards: finish the upgrade first`);
+    },
     schema: async (id, database, signal) => at(id).schema(id, database, signal),
     tables: async (id, database) => at(id).tables(id, database),
     moveSequences: async (id, steps) => at(id).moveSequences(id, steps),

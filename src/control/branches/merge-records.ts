@@ -1,5 +1,6 @@
 /** What is remembered of merges: where the next one of the same two branches begins, how one is undone, and what was decided for conflicts. */
 import { expressionBuilder, type NotNull } from 'kysely';
+import type { BranchPoint } from '../../api/control.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import type { CommitPoint, Counterparts, RememberedTable, Settlement } from '../../api/row-comparison.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -73,6 +74,72 @@ export function undoableMerges(
       .orderBy('sequence')
       .$narrowType<{ db_name: NotNull; before_lsn: NotNull; after_lsn: NotNull }>(),
   );
+}
+
+export interface FastForward {
+  readonly sequence: number;
+  /** The target's state before. Undefined if its timeline was removed. */
+  readonly previous: BranchPoint | undefined;
+  /** The target's state after. */
+  readonly end: BranchPoint;
+}
+
+/** The fast-forward that gave the target its timeline, unless a later merge of the source must be undone first. */
+export function undoableFastForward(state: State, pair: MergedPair): FastForward | undefined {
+  const { timeline_id: timelineId } = pair.branch;
+  const merges = db.selectFrom('merges').select(['sequence', 'from_timeline_id', 'from_lsn', 'after_lsn', 'merged_at']);
+  const row = state.get(
+    merges
+      .where(isBetween(pair.source.timeline_id, timelineId))
+      .where('db_name', 'is', null)
+      .where('after_lsn', 'is not', null),
+  );
+  if (row === undefined || undoableMerges(state, pair, undefined).length > 0) return undefined;
+  const previous = state.get(
+    merges
+      .where('into_timeline_id', '=', timelineId)
+      .where('merged_at', '=', row.merged_at)
+      .where('db_name', 'is not', null),
+  );
+  return {
+    sequence: row.sequence,
+    previous: previous && { timelineId: previous.from_timeline_id, lsn: previous.from_lsn },
+    end: { timelineId, lsn: row.after_lsn! },
+  };
+}
+
+export interface FastForwardRecord {
+  readonly source: BranchPoint;
+  readonly previous: BranchPoint;
+  readonly end: BranchPoint;
+  readonly counterparts: NonNullable<MergeRecord['counterparts']>;
+  readonly mergedAt: number;
+}
+
+export function recordFastForward(state: State, record: FastForwardRecord): void {
+  const { source, previous, end, counterparts } = record;
+  const common = { into_timeline_id: end.timelineId, merged_at: record.mergedAt };
+  const from = { from_timeline_id: previous.timelineId, from_lsn: previous.lsn, into_lsn: source.lsn };
+  const databases = counterparts.map(([database]) => database);
+  recordMerge(state, { ...common, ...from, databases, counterparts, isPartial: false }, new Map());
+  state.insert('merges', {
+    ...common,
+    from_timeline_id: source.timelineId,
+    from_lsn: source.lsn,
+    db_name: null,
+    before_lsn: source.lsn,
+    after_lsn: end.lsn,
+    is_partial: 0,
+    undone_at: null,
+    undone_lsn: null,
+    remembered: null,
+    counterparts: null,
+  });
+}
+
+/** For a fast-forward. Its timeline belongs to a backup branch from then on, and still has the source's changes. */
+export function markUndone(state: State, sequence: number, atMs: number): void {
+  state.run(db.updateTable('merges').set({ undone_at: atMs }).where('sequence', '=', sequence));
 }
 
 /** What is to be remembered of a merge that is committed. */

@@ -31,6 +31,14 @@ export interface RestoredBranch {
   readonly operationIds: readonly string[];
 }
 
+export interface ReplacementSteps {
+  readonly backupName: string | undefined;
+  /** Runs while the branch is stopped and storage has all of its commits. It rejects to leave the branch as it is. */
+  readonly check: () => Promise<void>;
+  /** Runs in the transaction of the exchange. */
+  readonly onReplaced: () => void;
+}
+
 export class Restores {
   readonly #context: ControlContext;
   readonly #catalog: Catalog;
@@ -46,7 +54,7 @@ export class Restores {
 
   /** Resolves when the branch is restored. */
   async restore(project: ProjectRow, branchId: string, options: RestoreOptions): Promise<RestoredBranch> {
-    const { state, operations, now } = this.#context;
+    const { state, operations } = this.#context;
     const { source_lsn: lsn, source_timestamp: timestamp, preserve_under_name: name } = options;
     const branch = this.#branches.ready(project.id, branchId);
     const source = this.#branches.ready(project.id, options.source_branch_id);
@@ -64,31 +72,17 @@ export class Restores {
       this.#branches.refuseReplaced(source);
       this.#endpoints.catalogSync.lanes.refuseRestored(current); // from a snapshot
       this.#branches.refuseNameInUse(project.id, name);
-      const at = now();
       state.insert('branches', {
-        ...current,
+        ...this.#backupRow(current, name),
         id,
-        name: name ?? backupName(this.#context, current),
         state: 'init',
         timeline_id: newTimelineId(),
         ancestor_timeline_id: point.branch.timeline_id,
         ancestor_lsn: point.lsn,
         ...parentPoint(current, source, point),
-        is_default: 0,
-        protected: 0,
         init_source: source.id === current.id ? current.init_source : 'parent-data',
-        restored_from: null,
-        restored_as: null,
-        restore_status: null,
-        backup_schedule: '[]',
-        backed_up_at: null,
         disabled_subscriptions: this.#endpoints.records.subscriptionsOf(source.id),
         ids_ahead: idsAheadAt(state, point.branch, point.lsn),
-        annotation: '{}',
-        last_reset_at: null,
-        state_changed_at: at,
-        created_at: at,
-        updated_at: at,
       });
       state.insert('restores', {
         backup_id: id,
@@ -104,6 +98,49 @@ export class Restores {
       backup: this.#branches.get(project.id, id),
       operationIds: [operationId],
     };
+  }
+
+  /**
+   * Steps 4 and 5 for a hidden branch that the caller has prepared, and whose computes are stopped. The hidden branch
+   * becomes the backup, which is returned. Nothing is written before step 5, so a restart resumes nothing.
+   */
+  async replace(branch: BranchRow, staged: BranchRow, steps: ReplacementSteps): Promise<BranchRow> {
+    const { state, storage } = this.#context;
+    const point = { branch: staged, keeper: staged, lsn: staged.ancestor_lsn, isHead: false };
+    const sharedUntilUs = await this.#sharedUntilUs(branch, point);
+    const exchange = (): void => {
+      const current = this.#branches.refuseReplaced(branch);
+      const hidden = state.byId('branches', staged.id);
+      if (current.timeline_id !== branch.timeline_id || hidden?.deleted_at !== null) {
+        throw new StrataError(
+          'conflict',
+          `branch ${branch.name} was restored meanwhile, so nothing was changed: try again`,
+        );
+      }
+      this.#branches.refuseNameInUse(branch.project_id, steps.backupName);
+      state.update('branches', staged.id, {
+        ...this.#backupRow(current, steps.backupName),
+        id: staged.id,
+        timeline_id: staged.timeline_id,
+        ancestor_timeline_id: staged.ancestor_timeline_id,
+        ancestor_lsn: staged.ancestor_lsn,
+        ...parentPoint(current, { id: staged.parent_id! }, point),
+        disabled_subscriptions: hidden.disabled_subscriptions,
+      });
+      for (const table of ['roles', 'databases'] as const) {
+        state.run(db.deleteFrom(table).where('branch_id', '=', staged.id));
+      }
+      const restore = { backup_id: staged.id, branch_id: branch.id, shared_until_us: sharedUntilUs };
+      state.insert('restores', { ...restore, restored_at: null });
+      this.#exchange(current, state.byId('branches', staged.id)!);
+      steps.onReplaced();
+    };
+    await this.#endpoints.catalogSync.restoreStopped(
+      [this.#branches.refuseReplaced(branch)],
+      () => storage.endWrites(branch.timeline_id).then(steps.check),
+      () => state.transaction(exchange),
+    );
+    return state.byId('branches', staged.id)!;
   }
 
   /** The restore that a branch is being created for. */
@@ -143,6 +180,27 @@ export class Restores {
       this.#branches.remove(backup, ', the backup of a failed restore,');
     };
     await operations.run(operationId, work, { onFailed });
+  }
+
+  /** The caller sets the ID and the history. */
+  #backupRow(branch: BranchRow, name: string | undefined): BranchRow {
+    const at = this.#context.now();
+    return {
+      ...branch,
+      name: name ?? backupName(this.#context, branch),
+      is_default: 0,
+      protected: 0,
+      restored_from: null,
+      restored_as: null,
+      restore_status: null,
+      backup_schedule: '[]',
+      backed_up_at: null,
+      annotation: '{}',
+      last_reset_at: null,
+      state_changed_at: at,
+      created_at: at,
+      updated_at: at,
+    };
   }
 
   #exchange(branch: BranchRow, backup: BranchRow): void {
@@ -206,7 +264,7 @@ export function backupName({ state, now }: ControlContext, { project_id: project
 /** Where in its parent the branch's new state begins; in its own history, that is where it began. */
 function parentPoint(
   branch: BranchRow,
-  source: BranchRow,
+  source: Pick<BranchRow, 'id'>,
   point: PointInHistory,
 ): Pick<BranchRow, 'parent_lsn' | 'parent_timestamp_us'> {
   if (source.id === branch.id) {

@@ -1,9 +1,9 @@
 /** Brings what one branch changed since it and another were one into that other, or takes that back; or shows what it would be. */
-import type { CommitPoint, MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
+import type { CommitPoint, MergeConflictKind, MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
 import { holdAll, type Holder } from '../../base/hold-all.ts';
-import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import { formatLsn } from '../../postgres/lsn.ts';
 import {
   forgetStarted,
   type MergedPair,
@@ -13,48 +13,38 @@ import {
   settleConflicts,
   settledConflicts,
   startedMerges,
+  undoableFastForward,
   undoableMerges,
   type UndoableMerge,
   UNKNOWN_LSN,
 } from '../branches/merge-records.ts';
 import type { ControlContext } from '../core/context.ts';
-import type { Lanes } from '../../base/lanes.ts';
-import {
-  type ComparedBranches,
-  type ComparedPoints,
-  type DiffParts,
-  withComparedBranches,
-} from '../diff/branch-rows.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
-import type { Projects } from '../projects/projects.ts';
+import { type ComparedBranches, type ComparedPoints, withComparedBranches } from '../diff/branch-rows.ts';
 import type { BranchRow } from '../state/state.ts';
+import { rulesOf } from './default-rules.ts';
 import { renumberedAgain } from './earlier-merges.ts';
+import { canFastForward, fastForward, undoFastForward } from './fast-forward.ts';
 import { findBase, type History } from './merge-base.ts';
 import { MergeGraph } from './merge-graph.ts';
-import { refuseMovedOn } from './moved-on.ts';
+import type { BranchMerge, MergeParts } from './merge-parts.ts';
+import { MovedOn, refuseUnseen } from './moved-on.ts';
 import { sequenceStepsOf } from './sequence-steps.ts';
 
-/** The parts of the control plane that a merge uses. */
-export interface MergeParts extends DiffParts {
-  readonly projects: Projects;
-  readonly catalog: Catalog;
-  /** One queue per project. */
-  readonly merges: Lanes;
-}
+/** These conflicts prove that the target has changes of its own. */
+const TARGET_CHANGED: ReadonlySet<MergeConflictKind> = new Set([
+  'insert_exists',
+  'update_update',
+  'update_missing',
+  'delete_update',
+]);
 
-export interface BranchMerge {
-  readonly databases: readonly MergedDatabase[];
-  readonly sourceLsn: Lsn;
-  /** The branch's head when the merge began. */
-  readonly lsn: Lsn;
-  /** A preview is none. */
-  readonly operationId?: string;
-}
-
-export interface MergedDatabase extends MergeOutcome {
-  readonly database: string;
-  /** Where the two were one. */
-  readonly baseLsn: Lsn;
+/** A merge failed, and a fast-forward is possible. */
+export class FastForwardPossible extends StrataError {
+  constructor(cause: StrataError, { branch }: MergedPair) {
+    super(cause.code, `${cause.message}; ${branch.name} has no changes of its own, so a fast-forward is possible`, {
+      cause,
+    });
+  }
 }
 
 export async function mergeBranch(
@@ -78,11 +68,11 @@ export async function mergeBranch(
     throw new StrataError('bad-request', 'cannot undo part of a merge: omit pick');
   }
   if (options.settle !== undefined) settleConflicts(parts.context.state, pair, options.settle);
-  if (options.preview === true) return merge(parts, pair, options);
+  if (options.preview === true) return mergeAsAsked(parts, pair, options);
   const { operations } = parts.context;
   const operationId = operations.begin('apply_schema_from_branch', { projectId, branchId: pair.branch.id });
   // One that is begun while another ends would bring the same once more, in the other direction too.
-  const work = () => parts.merges.run(projectId, () => mergePreserving(parts, readPair(), options));
+  const work = () => parts.merges.run(projectId, () => mergeAsAsked(parts, readPair(), options));
   const onFinished = (merged: BranchMerge): void => {
     if (countConflicts(merged) > 0) operations.fail(operationId, refusalOf(merged));
   };
@@ -96,7 +86,7 @@ export function countConflicts({ databases }: BranchMerge): number {
 /** Of one with conflicts. */
 export function refusalOf(merged: BranchMerge): string {
   const count = countConflicts(merged);
-  return `${count} ${count === 1 ? 'conflict' : 'conflicts'}: nothing was merged; resolve conflicts individually, with rules, by preferring a side, or by changing one of the branches`;
+  return `${count} ${count === 1 ? 'conflict' : 'conflicts'}: nothing was merged; resolve conflicts individually, with rules, by preferring a side, or by changing one of the branches${merged.canFastForward ? '; a fast-forward is possible' : ''}`;
 }
 
 /** Of what was settled in this request. */
@@ -116,6 +106,31 @@ function refuseRestored({ branches }: MergeParts, pair: MergedPair): void {
       `branch ${branch.name} was restored during the merge, so nothing was merged: merge again`,
     );
   }
+}
+
+async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeOptions): Promise<BranchMerge> {
+  const { preview: isPreview = false, undo: isUndo = false } = options;
+  if (!isPreview || !parts.merges.isBusy(pair.branch.project_id)) {
+    for (const each of [pair.source, pair.branch]) await recordStarted(parts, each);
+  }
+  const { wakes } = parts.endpoints.lifecycle;
+  const undone = isUndo ? undoableFastForward(parts.context.state, pair) : undefined;
+  if (undone !== undefined) return wakes.together(() => undoFastForward(parts, pair, undone, options));
+  if (options.fast_forward === true && !isUndo) return wakes.together(() => fastForward(parts, pair, options));
+  const isWhole = !isUndo && options.pick === undefined;
+  const isPossible = async () => isWhole && wakes.together(() => canFastForward(parts, pair));
+  const merged = await (isPreview ? merge : mergePreserving)(parts, pair, options).catch(async (error: unknown) => {
+    throw isRejection(error, options) && (await isPossible()) ? new FastForwardPossible(error, pair) : error;
+  });
+  const conflicts = merged.databases.flatMap((each) => each.conflicts);
+  if (conflicts.length === 0) return merged;
+  return { ...merged, canFastForward: !conflicts.some(({ kind }) => TARGET_CHANGED.has(kind)) && (await isPossible()) };
+}
+
+/** Whether the changes could not be merged. A fast-forward is no answer to an outage, or to a branch that has moved on. */
+function isRejection(error: unknown, { max_wait_ms: maxWaitMs }: MergeOptions): error is StrataError {
+  if (!(error instanceof StrataError) || error instanceof MovedOn || maxWaitMs !== undefined) return false;
+  return error.code === 'bad-request' || error.code === 'conflict';
 }
 
 async function mergePreserving(parts: MergeParts, pair: MergedPair, options: MergeOptions): Promise<BranchMerge> {
@@ -143,9 +158,6 @@ async function merge(
   const { source, branch } = pair;
   const { pick, undo, prefer, preview: isPreview = false } = options;
   const { names, isOneOfSeveral } = await mergedDatabases(parts, pair, options);
-  if (!isPreview || !parts.merges.isBusy(branch.project_id)) {
-    for (const each of [source, branch]) await recordStarted(parts, each);
-  }
   const lsn = await storage.headLsn(branch.timeline_id);
   const undone = undo === true ? findUndoable(parts, pair, options.db_name) : undefined;
   const databasePoints =
@@ -155,7 +167,7 @@ async function merge(
   const groups = [...Map.groupBy(databasePoints, ({ points }) => JSON.stringify(points)).values()];
   const common = {
     ...{ prefer, pick, isOneOfSeveral, settled: settledConflicts(state, pair) },
-    rules: new Map(Object.entries(options.rules ?? {})),
+    ...rulesOf(options),
   };
   const target: Holder<string, BranchMerge> = (hold) => {
     const into = (written: BranchRow) => parts.endpoints.lifecycle.withCompute(written, ({ id }) => hold(id));
@@ -214,21 +226,6 @@ async function merge(
     }));
     return { databases, sourceLsn, lsn };
   });
-}
-
-async function refuseUnseen(
-  parts: MergeParts,
-  { source, branch }: MergedPair,
-  { source_lsn: seenSource, lsn: seen, db_name: database, undo }: MergeOptions,
-  { sourceLsn, lsn }: Pick<BranchMerge, 'sourceLsn' | 'lsn'>,
-): Promise<void> {
-  if (seenSource !== undefined && undo !== true) {
-    await refuseMovedOn(parts, source, { seen: seenSource, lsn: sourceLsn }, database);
-  } else if (seenSource !== undefined && seenSource.toUpperCase() !== formatLsn(sourceLsn)) {
-    const message = `the last merge is at ${formatLsn(sourceLsn)}, not at ${seenSource}, so nothing was undone`;
-    throw new StrataError('conflict', `${message}: run the preview again`);
-  }
-  if (seen !== undefined) await refuseMovedOn(parts, branch, { seen, lsn }, database);
 }
 
 /** After a preview: changes of a schema are not, where Postgres wants one of them committed before the others. */

@@ -80,7 +80,7 @@ async function newestKept(
 }
 
 /** That point or, when history has passed it, the last before it at which a branch begins. */
-async function lastKept(
+export async function lastKept(
   { state, storage }: ControlContext,
   { timelineId, lsn }: BranchPoint,
 ): Promise<Candidate | undefined> {

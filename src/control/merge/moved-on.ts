@@ -1,13 +1,35 @@
 /** Whether a branch is still what somebody has seen. Its LSN alone does not tell: a suspend, a vacuum and a checkpoint move it too. */
-import type { ComparisonReader } from '../../api/row-comparison.ts';
+import type { UncomparedRows } from '../../api/agent.ts';
+import { type ComparisonReader, fileKey, type RowComparison } from '../../api/row-comparison.ts';
+import type { MergeOptions } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
+import type { MergedPair } from '../branches/merge-records.ts';
 import { compareObjects } from '../diff/branch-objects.ts';
-import { type DiffParts, withComparedBranches } from '../diff/branch-rows.ts';
+import { type ComparedPoints, type DiffParts, withComparedBranches } from '../diff/branch-rows.ts';
 import type { BranchRow } from '../state/state.ts';
 
+export class MovedOn extends StrataError {}
+
+/** Checks the LSNs of a preview that the request names. */
+export async function refuseUnseen(
+  parts: DiffParts,
+  { source, branch }: MergedPair,
+  { source_lsn: seenSource, lsn: seen, db_name: database, undo }: MergeOptions,
+  { sourceLsn, lsn }: { readonly sourceLsn: Lsn; readonly lsn: Lsn },
+): Promise<void> {
+  if (seenSource !== undefined && undo !== true) {
+    await refuseMovedOn(parts, source, { seen: seenSource, lsn: sourceLsn }, database);
+  } else if (seenSource !== undefined && seenSource.toUpperCase() !== formatLsn(sourceLsn)) {
+    const message = `the last merge is at ${formatLsn(sourceLsn)}, not at ${seenSource}, so nothing was undone`;
+    throw new MovedOn('conflict', `${message}: run the preview again`);
+  }
+  if (seen !== undefined) await refuseMovedOn(parts, branch, { seen, lsn }, database);
+}
+
 /** `conflict` where rows or schemas are not at `lsn` as they were at `seen`. `database`: undefined is all. */
-export async function refuseMovedOn(
+async function refuseMovedOn(
   parts: DiffParts,
   branch: BranchRow,
   { seen, lsn }: { readonly seen: string; readonly lsn: Lsn },
@@ -17,6 +39,22 @@ export async function refuseMovedOn(
   const seenLsn = (await parts.branches.point(projectId, branchId, { lsn: seen })).lsn;
   if (seenLsn === lsn) return;
   const points = { base: { branchId, lsn: seen }, changed: { branchId, lsn: formatLsn(lsn) } };
+  const change = await findChange(parts, projectId, points, database);
+  if (change === undefined) return;
+  throw new MovedOn(
+    'conflict',
+    `branch ${branch.name} has changed between ${seen} and ${formatLsn(lsn)} (${change}), so nothing was merged: run the preview again`,
+  );
+}
+
+/** Describes one difference in rows or schemas between two points. Any write to the files of `uncompared` counts as one. */
+export async function findChange(
+  parts: DiffParts,
+  projectId: string,
+  points: ComparedPoints,
+  database: string | undefined,
+  uncompared: readonly UncomparedRows[] = [],
+): Promise<string | undefined> {
   let change: string | undefined;
   let table = '';
   const found = new AbortController();
@@ -30,19 +68,24 @@ export async function refuseMovedOn(
     },
   };
   const databases = database === undefined ? undefined : [database];
-  await withComparedBranches(parts, projectId, points, (compared) =>
-    compared.read({ databases }, reader).catch((error: unknown) => {
+  await withComparedBranches(parts, projectId, points, async (compared) => {
+    change = uncompared.find((each) => isWritten(each, compared.sides.comparison.changed))?.description;
+    if (change !== undefined) return;
+    await compared.read({ databases }, reader).catch((error: unknown) => {
       if (change === undefined) throw error;
-    }),
-  );
-  if (change === undefined) {
-    const { databases: compared } = await compareObjects(parts, projectId, points, database);
-    const other = compared.find(({ objects, notes }) => objects.length + notes.length > 0);
-    if (other === undefined) return;
-    change = `the schema of ${other.name}`;
-  }
-  throw new StrataError(
-    'conflict',
-    `branch ${branch.name} has changed between ${seen} and ${formatLsn(lsn)} (${change}), so nothing was merged: run the preview again`,
+    });
+  });
+  if (change !== undefined) return change;
+  const { databases: compared } = await compareObjects(parts, projectId, points, database);
+  const other = compared.find(({ objects, notes }) => objects.length + notes.length > 0);
+  return other && `the schema of ${other.name}`;
+}
+
+function isWritten({ databaseOid, relfilenode }: UncomparedRows, changed: RowComparison['changed']): boolean {
+  if (typeof changed === 'string') return true;
+  if (relfilenode !== undefined) return changed.files.has(fileKey(databaseOid, relfilenode));
+  const prefix = fileKey(databaseOid, '');
+  return [...changed.files].some(
+    (file) => file.startsWith(prefix) && Number(file.slice(prefix.length)) >= FIRST_NORMAL_OID,
   );
 }

@@ -3,10 +3,11 @@ import { PassThrough } from 'node:stream';
 import { once } from 'node:events';
 import type { FastifyInstance } from 'fastify';
 import type { MergeAnswer } from '../../api/v2/merges.ts';
-import { StrataError } from '../../base/errors.ts';
+import { errorTable, publicCode, StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
-import { countConflicts, mergeBranch, notesOnUnknown, refusalOf } from '../merge/branch-merge.ts';
+import { countConflicts, FastForwardPossible, mergeBranch, notesOnUnknown, refusalOf } from '../merge/branch-merge.ts';
+import { notesOnDefaultRules } from '../merge/default-rules.ts';
 import { pastMerges } from '../merge/past-merges.ts';
 import { pointsOf, withComparedBranches } from '../diff/branch-rows.ts';
 import type { Control } from '../control.ts';
@@ -62,8 +63,16 @@ export function registerRowComparison(api: FastifyInstance, control: Control): v
 /** 409, with the conflicts, when nothing was merged because of them. */
 function registerMerge(api: FastifyInstance, control: Control): void {
   serve(api, 'POST /projects/:project/branches/:branch/merge', async ({ params, body, id }, reply) => {
-    const merge = await mergeBranch(control, params.project, params.branch, body.merge);
-    const { databases } = merge;
+    const merge = await mergeBranch(control, params.project, params.branch, body.merge).catch((error: unknown) => {
+      if (error instanceof FastForwardPossible) return error;
+      throw error;
+    });
+    if (merge instanceof FastForwardPossible) {
+      const { code, message } = merge;
+      const failure = { request_id: id, code: publicCode(code), message, can_fast_forward: true };
+      return reply.code(errorTable[code].httpStatus).send(failure);
+    }
+    const { databases, fastForward, canFastForward } = merge;
     const [first, ...others] = databases;
     const isOne = others.length === 0;
     const conflicts = databases
@@ -90,6 +99,9 @@ function registerMerge(api: FastifyInstance, control: Control): void {
       ),
       ...{ conflicts, conflict_count: count },
       ...(count > 0 ? {} : { remaining: databases.reduce((sum, { remaining = 0 }) => sum + remaining, 0) }),
+      ...(canFastForward !== undefined && { can_fast_forward: canFastForward }),
+      ...(fastForward && { fast_forward: true }),
+      ...(fastForward?.backupId && { backup_branch_id: fastForward.backupId }),
       warnings: databases.flatMap(({ database, warnings = [] }) =>
         warnings.map(({ kind, table, message }) => ({
           ...{ kind, db_name: database, message },
@@ -98,8 +110,9 @@ function registerMerge(api: FastifyInstance, control: Control): void {
       ),
       notes: [
         ...databases.flatMap(({ database, notes }) => notes.map((note) => (isOne ? note : `${database}: ${note}`))),
+        ...notesOnDefaultRules(body.merge, first!.unusedRules),
         ...(count > conflicts.length ? [unlisted] : []),
-        ...notesOnUnknown(merge, body.merge.settle),
+        ...(fastForward?.notes ?? notesOnUnknown(merge, body.merge.settle)),
       ],
     };
     const ids = merge.operationId === undefined ? [] : [merge.operationId];

@@ -1,6 +1,8 @@
 /** `strata branches merge`: both sides' changes come together, and nothing of ours is lost unseen. */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import fc from 'fast-check';
 import type { RowDifference } from '../../../src/api/v2/diffs.ts';
@@ -143,6 +145,25 @@ test('conflicts are all told, nothing is merged then, and rules settle them', as
     '3002|ours|0|',
   ]);
   assert((await written()).includes('customers'), 'a merge does');
+});
+
+test('the rules of a file apply unless --rule overrides them, and those that match nothing are mentioned', async () => {
+  await platform.psql(
+    'CREATE TABLE tallies (id int PRIMARY KEY, a int, b int); INSERT INTO tallies VALUES (1, 10, 10)',
+  );
+  await platform.psql('UPDATE tallies SET a = 11, b = 11', await create('ruled'));
+  await platform.psql('UPDATE tallies SET a = 12, b = 12');
+  const file = join(platform.dataDir, 'rules');
+  writeFileSync(file, 'tallies.a=sum\npublic.tallies.b=sum\ngone.a=sum\norders.id=renumber\n');
+  const expected = [`read 4 rules from ${file}`, 'rule gone.a=sum was not used: it matches no writable column'];
+  const pick = ['branches', 'cherry-pick', 'ruled', '--table', 'tallies', '--preview', '--rules-file', file];
+  const { conflicts, notes } = await platform.cliJson<MergeAnswer>(pick);
+  assert.deepEqual(
+    [conflicts, notes],
+    [[], [...expected, 'rule orders.id=renumber is for a table that is not cherry-picked']],
+  );
+  assert.deepEqual((await merge('ruled', '--rules-file', file, '--rule', 'tallies.b=least')).notes, expected);
+  assert.equal(await platform.psql('SELECT a, b FROM tallies; DROP TABLE tallies'), '13|11');
 });
 
 test('conflicts are a 409 with both LSNs, and where there are too many to list, it says how many', async () => {

@@ -1,0 +1,83 @@
+/**
+ * Merge rules from `--rule` and from the rules file. The file has one rule per line, written as for `--rule`. A `#`
+ * outside double quotes starts a comment.
+ */
+import { readFileSync } from 'node:fs';
+import { relative, resolve } from 'node:path';
+import { COLUMN_RULES, MERGE_RULES, type MergeRule } from '../../api/row-comparison.ts';
+import { CliError } from '../../base/cli-error.ts';
+import { unquoted } from '../../postgres/sql-text.ts';
+import { findUpwards } from '../client/find-upwards.ts';
+
+export const RULES_FILE = '.strata-merge-rules';
+
+export interface RulesFile {
+  /** For messages. */
+  readonly path: string;
+  readonly rules: Readonly<Record<string, MergeRule>>;
+}
+
+const USAGE = `use TABLE=once, or TABLE.COLUMN=RULE where RULE is one of ${[...COLUMN_RULES, 'renumber'].join(', ')}`;
+
+const NAME_PART = String.raw`(?:"(?:[^"]|"")+"|[^\s"'“”‘’#=.,;]+)`;
+const LINE = new RegExp(String.raw`^(${NAME_PART}(?:\.${NAME_PART}){0,2})\s*=\s*(\w+)\s*(?:#.*)?$`);
+
+export function parseRule(text: string): [string, MergeRule] {
+  const [, name, rule] = /^(.+)=(.+)$/.exec(text) ?? [];
+  const parsed = ruleOf(name, rule);
+  if (parsed !== undefined) return parsed;
+  throw new CliError(`invalid --rule ${JSON.stringify(text)}: ${USAGE}`, 2);
+}
+
+/** The named file, or else the nearest rules file in `directory` or above it. */
+export function readRulesFile(directory: string, named: string | undefined): RulesFile | undefined {
+  const found = named === undefined ? findUpwards(directory, RULES_FILE) : resolve(directory, named);
+  if (found === undefined) return undefined;
+  const path = named ?? relative(directory, found);
+  let bytes: Buffer;
+  try {
+    bytes = readFileSync(found);
+  } catch (error) {
+    const { code, message } = error as NodeJS.ErrnoException;
+    const reason = code === 'ENOENT' ? 'it does not exist' : code === 'EISDIR' ? 'it is a directory' : message;
+    throw new CliError(`cannot read the rules file ${path}: ${reason}; specify another with --rules-file`, 2);
+  }
+  return { path, rules: parseRules(path, decode(bytes)) };
+}
+
+function parseRules(path: string, text: string): Record<string, MergeRule> {
+  const rules = new Map<string, { readonly entry: [string, MergeRule]; readonly lineNumber: number }>();
+  for (const [index, untrimmed] of text.split(/\r\n?|\n/).entries()) {
+    const [line, lineNumber] = [untrimmed.trim(), index + 1];
+    if (line === '' || line.startsWith('#')) continue;
+    const invalid = (message: string) => new CliError(`${path}:${lineNumber}: ${message}`, 2);
+    const [, name, rule] = LINE.exec(line) ?? [];
+    if (/[\0\uFFFD]/.test(name ?? line)) throw invalid('the line is not valid UTF-8: save the file as UTF-8');
+    const entry = ruleOf(name, rule?.toLowerCase());
+    if (entry === undefined) {
+      const hint = `${USAGE}; write one rule per line, and put names with spaces in double quotes`;
+      throw invalid(`invalid rule ${JSON.stringify(line.slice(0, 200))}: ${hint}`);
+    }
+    const earlier = rules.get(unquoted(entry[0]));
+    if (earlier !== undefined && earlier.entry[1] !== entry[1]) {
+      throw invalid(
+        `${name} already has the rule ${earlier.entry[1]} on line ${earlier.lineNumber}: remove one of them`,
+      );
+    }
+    rules.set(unquoted(entry[0]), { entry, lineNumber });
+  }
+  return Object.fromEntries(Array.from(rules.values(), ({ entry }) => entry));
+}
+
+function ruleOf(name: string | undefined, text: string | undefined): [string, MergeRule] | undefined {
+  const rule = MERGE_RULES.find((each) => each === text);
+  return name !== undefined && rule !== undefined && (rule === 'once' || /.\../.test(name)) ? [name, rule] : undefined;
+}
+
+/** Windows PowerShell writes UTF-16. Without a byte order mark, the zero byte of an ASCII character shows the order. */
+function decode(bytes: Buffer): string {
+  const [first, second] = bytes;
+  if ((first === 0xff && second === 0xfe) || second === 0) return new TextDecoder('utf-16le').decode(bytes);
+  if ((first === 0xfe && second === 0xff) || first === 0) return new TextDecoder('utf-16be').decode(bytes);
+  return new TextDecoder().decode(bytes);
+}

@@ -1,0 +1,117 @@
+/** The text output of `strata branches merge` and `branches cherry-pick`. */
+import type { MergeAnswer } from '../../api/v2/merges.ts';
+import { countRows } from '../../api/v2/row-counts.ts';
+import { formatCount, formatTable } from '../../base/format.ts';
+
+export interface Told {
+  readonly project?: string;
+  readonly database?: string;
+  readonly from: string;
+  readonly into: string;
+  readonly verb: keyof typeof NOTHING_LEFT;
+  readonly preview: boolean;
+}
+
+const NOTHING_LEFT = {
+  merge: (from: string, into: string) => `nothing to merge: ${into} already has all changes from ${from}`,
+  pick: (from: string, into: string) => `nothing to cherry-pick: ${into} already has the selected changes from ${from}`,
+  undo: (_from: string, into: string) => `nothing to undo: no changes from the merge remain in ${into}`,
+} as const;
+
+const DONE = {
+  merge: (from: string, into: string) => `merged ${from} into ${into}`,
+  pick: (from: string, into: string) => `cherry-picked the selected changes from ${from} into ${into}`,
+  undo: (from: string, into: string) => `undid the merge of ${from} into ${into}`,
+} as const;
+
+export const CONFLICTS_HEADING = 'conflicts (each line starts with the ID of the conflict):';
+
+export function fastForwardHint(into: string): string {
+  return `use --fast-forward, which restarts the compute of ${into}`;
+}
+
+/** `cherry-pick` has no --rule. */
+export function resolutionHint(answer: Partial<MergeAnswer>, { verb, into }: Told): string {
+  const sides = new Set(answer.conflicts?.flatMap((conflict) => conflict.sides));
+  const byRule = verb === 'pick' ? '' : 'a column with --rule, ';
+  const hint = sides.has('theirs')
+    ? `resolve one with --resolve ID=theirs (or =ours), ${byRule}or all with --ours or --theirs`
+    : sides.has('ours')
+      ? 'resolve one with --resolve ID=ours, or all with --ours'
+      : 'change one of the branches, and try again';
+  return answer.can_fast_forward
+    ? `${hint}\n${into} has no changes of its own: you can ${fastForwardHint(into)}`
+    : hint;
+}
+
+export function textOf(answer: MergeAnswer, told: Told): string {
+  const { from, into, verb, preview, project, database } = told;
+  const { schema_statements: statements, tables, conflicts, notes, remaining = 0 } = answer;
+  const count = (value: number): string => (value === 0 ? '-' : String(value));
+  const isOne = answer.db_name !== undefined;
+  const rows = tables
+    .filter((table) => countRows(table) > 0)
+    .map((table) => [
+      ...(isOne ? [] : [table.db_name]),
+      `${table.schema_name}.${table.name}`,
+      ...[table.inserted_rows, table.updated_rows, table.deleted_rows].map(count),
+    ]);
+  const isChange = rows.length + statements.length > 0 || answer.fast_forward === true;
+  const scope = Object.entries({ project, database }).flatMap(([name, value]) =>
+    value === undefined ? [] : [`--${name} ${value}`],
+  );
+  return [
+    ...(isChange ? [headingOf(answer, told)] : []),
+    ...(isChange || conflicts.length > 0 ? [] : [NOTHING_LEFT[verb](from, into)]),
+    ...statements.map((statement) =>
+      statement.startsWith('\\') ? statement : `${statement.trim().replace(/;$/, '')};`,
+    ),
+    ...(rows.length === 0
+      ? []
+      : [formatTable([...(isOne ? [] : ['DATABASE']), 'TABLE', 'INSERTED', 'UPDATED', 'DELETED'], rows)]),
+    ...tables
+      .filter((table) => table.cells_by_rule > 0)
+      .map((table) => `values merged by rules in ${table.schema_name}.${table.name}: ${table.cells_by_rule}`),
+    ...(conflicts.length === 0 ? [] : [CONFLICTS_HEADING, conflictsText(answer)]),
+    ...answer.warnings.map(({ db_name: name, message }) => `warning: ${isOne ? '' : `${name}: `}${message}`),
+    ...notes,
+    ...(remaining === 0 ? [] : [`rows that differ from what the merge wrote: ${remaining}`]),
+    ...(preview && (isChange || conflicts.length > 0)
+      ? [
+          `to apply only the previewed changes: --source-lsn ${answer.source_lsn}; to fail if ${into} has changed: --target-lsn ${answer.lsn}`,
+        ]
+      : []),
+    ...(conflicts.length === 0
+      ? []
+      : [`${formatCount(answer.conflict_count, 'conflict')} must be resolved first: ${resolutionHint(answer, told)}`]),
+    ...(preview || !isChange || verb === 'undo'
+      ? []
+      : [['to undo: strata branches merge', from, '--into', into, ...scope, '--undo'].join(' ')]),
+  ].join('\n');
+}
+
+function headingOf(answer: MergeAnswer, { from, into, verb, preview }: Told): string {
+  if (answer.fast_forward !== true)
+    return preview ? `changes that would be applied to ${into}:` : DONE[verb](from, into);
+  if (verb === 'undo') return `${preview ? 'would undo' : 'undid'} the fast-forward of ${into} to ${from}`;
+  return `${preview ? 'would fast-forward' : 'fast-forwarded'} ${into} to ${from}`;
+}
+
+/** Each with what settles it. */
+export function conflictsText({ conflicts, db_name: database }: Pick<MergeAnswer, 'conflicts' | 'db_name'>): string {
+  return conflicts
+    .map((conflict) => {
+      const { id, kind, schema_name: schema, table_name: table, key = {}, column, message, sides } = conflict;
+      const name = [...(database === undefined ? [conflict.db_name] : []), schema, table, column]
+        .filter((part) => part !== undefined && part !== '')
+        .join('.');
+      const row = Object.entries(key).map(([each, value]) => `${each}=${value}`);
+      const cells = (['base', 'ours', 'theirs'] as const)
+        .filter((side) => conflict[side] !== undefined)
+        .map((side) => `${side}: ${conflict[side] ?? 'NULL'}`);
+      const details = [...cells, ...(message === undefined ? [] : [message])].join(', ');
+      const limit = sides.length === 0 ? '  [change a branch]' : sides.length === 1 ? `  [only ${sides[0]}]` : '';
+      return `${id} ${[kind, name, ...row].filter((part) => part !== '').join(' ')}  ${details}${limit}`;
+    })
+    .join('\n');
+}

@@ -1,0 +1,33 @@
+/** Combines the rules of a request with its default rules, which the CLI reads from the rules file. */
+import type { RowMerge } from '../../api/row-comparison.ts';
+import type { MergeOptions } from '../../api/v2/merges.ts';
+import { unquoted } from '../../postgres/sql-text.ts';
+
+/** A rule overrides a default rule for the same name, even if only the default rule names the schema. */
+export function rulesOf(options: MergeOptions): Pick<RowMerge, 'rules' | 'optionalRules'> {
+  const given = Object.entries(options.rules ?? {});
+  const defaults = Object.entries(options.default_rules ?? {}).filter(
+    ([name, rule]) => !given.some(([other, its]) => (rule === 'once') === (its === 'once') && endsWith(name, other)),
+  );
+  return { rules: new Map([...defaults, ...given]), optionalRules: defaults.map(([name]) => name) };
+}
+
+/** `unused`: the default rules that match nothing in the merged databases. */
+export function notesOnDefaultRules(
+  { default_rules: rules = {}, pick }: MergeOptions,
+  unused: readonly string[] = [],
+): string[] {
+  return Object.entries(rules).flatMap(([name, rule]) => {
+    if (unused.includes(name)) {
+      return `rule ${name}=${rule} was not used: it matches no ${rule === 'once' ? 'table' : 'writable column'}`;
+    }
+    const table = rule === 'once' ? name : name.replace(/\.(?:"(?:[^"]|"")+"|[^."]+)$/, '');
+    const isPicked = pick?.some((each) => endsWith(table, each.table) || endsWith(each.table, table)) ?? true;
+    return isPicked ? [] : `rule ${name}=${rule} is for a table that is not cherry-picked`;
+  });
+}
+
+/** Whether both are the same name, apart from a schema that only the first has. */
+function endsWith(name: string, end: string): boolean {
+  return `.${unquoted(name)}`.endsWith(`.${unquoted(end)}`);
+}

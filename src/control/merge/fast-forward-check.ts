@@ -1,0 +1,100 @@
+/** Decides whether a branch's contents can be replaced without losing anything of its own. */
+import type { ClusterInventory } from '../../api/agent.ts';
+import type { BranchPoint, Storage } from '../../api/control.ts';
+import type { BlockPosition } from '../../api/pageserver.ts';
+import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import type { PointOfBranch } from '../history/past-branches.ts';
+import type { BranchRow } from '../state/state.ts';
+import type { History } from './merge-base.ts';
+import type { MergeParts } from './merge-parts.ts';
+import { findChange } from './moved-on.ts';
+
+/** A fast-forward, or its undo. */
+export interface Replacement {
+  readonly branch: BranchRow;
+  /** The state that the branch gets. */
+  readonly contents: BranchPoint;
+  /** The state since which the branch's changes to roles, databases and settings are its own. Merges do not copy them. */
+  readonly origin: BranchPoint;
+  /** The state that a database of the branch must still equal, as the base of a merge from the branch into `contents`. */
+  baseOf(database: string): Promise<{ readonly base: PointOfBranch; readonly history: History }>;
+}
+
+export interface Inspection {
+  /** The branch's state that was checked. */
+  readonly head: BranchPoint;
+  readonly own: ClusterInventory;
+  readonly incoming: ClusterInventory;
+}
+
+export interface Obstacle {
+  readonly reason: string;
+  /** Absent if the branch has changes, because the next step then depends on the command. */
+  readonly nextStep?: string;
+}
+
+export async function inspect(parts: MergeParts, replacement: Replacement): Promise<Inspection | Obstacle> {
+  const { storage, computeAdmin } = parts.context;
+  const { branch, contents, origin } = replacement;
+  const { timeline_id: timelineId } = branch;
+  // Only the branch's own compute has its slots and transactions. The head is read first: a later commit is found at the end.
+  const [head, own] = await parts.endpoints.lifecycle.withCompute(branch, async ({ id }) => [
+    { timelineId, lsn: await storage.headLsn(timelineId) },
+    await computeAdmin.inventory(id),
+  ]);
+  for (const { name } of own.databases) {
+    const points = { base: (await replacement.baseOf(name)).base, changed: pointOf(branch, head) };
+    const change = await findChange(parts, branch.project_id, points, name, own.uncomparedRows);
+    if (change !== undefined) return { reason: `${branch.name} has changes of its own (${change})` };
+  }
+  const inventoryAt = (point: BranchPoint) =>
+    parts.pastBranches.use(branch.project_id, pointOf(branch, point), (copy) =>
+      parts.endpoints.lifecycle.withCompute(copy, ({ id }) => computeAdmin.inventory(id)),
+    );
+  const [before, incoming] = [await inventoryAt(origin), await inventoryAt(contents)];
+  return findObstacle(branch.name, before, own, incoming) ?? { head, own, incoming };
+}
+
+function findObstacle(
+  name: string,
+  before: ClusterInventory,
+  own: ClusterInventory,
+  incoming: ClusterInventory,
+): Obstacle | undefined {
+  const lost = Object.keys({ ...before.definitions, ...own.definitions }).filter((key) =>
+    [before, incoming].every(({ definitions }) => definitions[key] !== own.definitions[key]),
+  );
+  const candidates: [found: readonly (string | number)[], reason: string, nextStep: string][] = [
+    [lost, `${name} has changes that merges do not copy`, 'make the same changes in both branches, or revert them'],
+    [own.writerPids, `${name} has open transactions that have written, in processes`, 'try again when they have ended'],
+    [own.preparedTransactions, `${name} has prepared transactions`, 'commit them or roll them back'],
+    [incoming.preparedTransactions, 'the source has prepared transactions', 'commit them or roll them back'],
+    [
+      own.logicalSlots,
+      `${name} would lose its replication slots`,
+      'drop the slots, and resynchronise their subscribers afterwards',
+    ],
+    [own.enabledSubscriptions, `${name} has enabled subscriptions`, 'disable them, and enable them again afterwards'],
+  ];
+  const [found, reason, nextStep] = candidates.find(([each]) => each.length > 0) ?? [];
+  return found && { reason: `${reason} (${found.slice(0, 10).join(', ')})`, nextStep: nextStep! };
+}
+
+/** Whether a transaction that wrote has committed or aborted in a timeline after `point`, up to `toLsn`. */
+export async function hasTransactionEnded(storage: Storage, point: BranchPoint, toLsn: Lsn): Promise<boolean> {
+  const { timelineId, lsn: fromLsn } = point;
+  if (fromLsn === toLsn) return false;
+  // A later commit time answers at once. Equal times prove nothing, because commit times can be out of order.
+  const [first, last] = await Promise.all([fromLsn, toLsn].map((lsn) => storage.timestampOfLsn(timelineId, lsn)));
+  if (first !== last) return true;
+  for (let after: BlockPosition | undefined; ;) {
+    const page = await storage.changes({ timelineId, fromLsn, toLsn, withRanges: false, ...(after && { after }) });
+    if (page.next === undefined) return page.slruPageCount !== 0;
+    after = page.next;
+  }
+}
+
+/** A point in any timeline of the branch's project. */
+export function pointOf({ id }: BranchRow, { timelineId, lsn }: BranchPoint): PointOfBranch {
+  return { branchId: id, timelineId, lsn: formatLsn(lsn) };
+}

@@ -1,0 +1,178 @@
+/**
+ * Replaces a branch's contents, unless the branch has been written since it was inspected.
+ *
+ *   1 create a hidden branch at the new contents
+ *   2 give it the branch's passwords, sequence values and sequence range
+ *   3 stop the branch's computes, and check that no transaction has ended or was prepared since the inspection
+ *   4 transaction: the two exchange timelines, the hidden branch becomes the backup, and the merge is recorded
+ *
+ * A failure or a crash before 4 leaves only the hidden branch, which is removed. Unlike a restore, nothing is resumed.
+ */
+import type { BranchPoint, CatalogSpec, ClusterRole } from '../../api/control.ts';
+import type { Counterparts } from '../../api/row-comparison.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
+import { idsAheadAt, takeIdsAhead } from '../branches/ids-apart.ts';
+import { withComparedBranches } from '../diff/branch-rows.ts';
+import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
+import { type BranchRow, PAST_BRANCH, type RoleRow } from '../state/state.ts';
+import { hasTransactionEnded, type Inspection, pointOf, type Replacement } from './fast-forward-check.ts';
+import type { MergeParts } from './merge-parts.ts';
+
+export interface Switch {
+  readonly backupName: string | undefined;
+  /** True for an undo: the contents were the branch's own, and so are their passwords. */
+  readonly trustsPasswords: boolean;
+  /** Runs in the transaction of the exchange. */
+  record(prepared: PreparedTimeline): void;
+}
+
+export interface PreparedTimeline {
+  readonly end: BranchPoint;
+  /** For each database of the branch, which objects of the new contents are its objects. */
+  readonly counterparts: readonly (readonly [string, Counterparts | null])[];
+}
+
+export class WrittenMeanwhile extends StrataError {
+  constructor({ name }: BranchRow) {
+    super('conflict', `branch ${name} was written meanwhile, so nothing was changed: stop its writers and try again`);
+  }
+}
+
+/** Resolves to the backup branch. */
+export async function switchContents(
+  parts: MergeParts,
+  replacement: Replacement,
+  inspection: Inspection,
+  options: Switch,
+): Promise<BranchRow> {
+  const { branches, restores, endpoints, context } = parts;
+  const { state, storage } = context;
+  const { branch, contents } = replacement;
+  const endpoint = { type: 'read_write', suspend_timeout_seconds: NEVER_SUSPEND } as const;
+  const staged = await branches.createAt(contents, { kept_for: PAST_BRANCH }, endpoint);
+  try {
+    const { counterparts, idsAhead } = await prepare(parts, replacement, inspection, staged, options);
+    const writer = endpoints.records.writerOf(staged.id)!;
+    await endpoints.lifecycle.suspendIf(writer.id, () => Promise.resolve(true));
+    await storage.endWrites(staged.timeline_id);
+    endpoints.lifecycle.remove(writer);
+    const end = { timelineId: staged.timeline_id, lsn: await storage.headLsn(staged.timeline_id) };
+    // This first check spares the branch's clients a restart if the second one would fail.
+    await refuseWritten(parts, branch, inspection.head);
+    return await restores.replace(branch, staged, {
+      backupName: options.backupName,
+      check: async () => refusePrepared(parts, branch, await refuseWritten(parts, branch, inspection.head)),
+      onReplaced: () => {
+        state.update('branches', branch.id, { ids_ahead: idsAhead, ids_apart: branch.ids_apart && idsAhead });
+        options.record({ end, counterparts });
+      },
+    });
+  } catch (error) {
+    const row = state.byId('branches', staged.id);
+    if (row?.kept_for === PAST_BRANCH) branches.remove(row);
+    throw error;
+  }
+}
+
+async function prepare(
+  parts: MergeParts,
+  replacement: Replacement,
+  { head, own, incoming }: Inspection,
+  staged: BranchRow,
+  { trustsPasswords }: Switch,
+): Promise<Pick<PreparedTimeline, 'counterparts'> & { readonly idsAhead: number }> {
+  const { catalog, context } = parts;
+  const { state, computeAdmin, merger } = context;
+  const { branch, contents } = replacement;
+  const owner = state.byId('branches', staged.parent_id)!;
+  // The first start of a hidden branch takes LOGIN from roles without a password.
+  const logins = new Set(catalog.roles(staged.id).flatMap((role) => (role.can_log_in === 1 ? role.name : [])));
+  return parts.endpoints.lifecycle.withCompute(staged, async ({ id: endpointId }) => {
+    const { roles } = await computeAdmin.catalog(endpointId);
+    await parts.endpoints.catalogSync.look(branch.id);
+    await computeAdmin.applyCatalog(endpointId, ownPasswords(catalog.roles(branch.id), roles, logins, trustsPasswords));
+
+    const copiedAhead = idsAheadAt(state, owner, contents.lsn);
+    const isDisjoint = copiedAhead !== branch.ids_ahead || branch.ids_apart !== 0;
+    const idsAhead = isDisjoint ? takeIdsAhead(state, branch.project_id) : copiedAhead;
+    if (isDisjoint) {
+      await computeAdmin.moveSequences(endpointId, idsAhead - copiedAhead);
+      state.insert('ids_moves', { timeline_id: staged.timeline_id, lsn: contents.lsn, ids_ahead: copiedAhead });
+    }
+
+    // The branch has no changes, so a merge from it copies only the sequence values that it used.
+    const counterparts: [string, Counterparts | null][] = [];
+    for (const { name: database } of catalog.databases(branch.id)) {
+      if (![own, incoming].every(({ databases }) => databases.some(({ name }) => name === database))) {
+        counterparts.push([database, null]);
+        continue;
+      }
+      const { base, history } = await replacement.baseOf(database);
+      const merge = {
+        database,
+        isTargetOfBase: history.isTargetOfBase,
+        counterparts: history.counterparts,
+        sequenceSteps: isDisjoint ? idsAhead - branch.ids_ahead : undefined,
+        prefer: 'ours',
+        settled: new Map(),
+        rules: new Map(),
+      } as const;
+      const points = { base, changed: pointOf(branch, head) };
+      const [outcome] = await withComparedBranches(parts, branch.project_id, points, ({ sides }) =>
+        merger.mergeRows(endpointId, [{ ...merge, ...sides }], { isPreview: false, willCommit: () => {} }),
+      );
+      const [conflict] = outcome!.conflicts;
+      if (conflict !== undefined) {
+        const reason = `${conflict.kind} conflict in ${conflict.schema}.${conflict.table}: ${conflict.message ?? ''}`;
+        throw new StrataError('conflict', `could not keep the sequence values of ${branch.name}: ${reason}`);
+      }
+      counterparts.push([database, outcome!.counterparts ?? null]);
+    }
+    return { counterparts, idsAhead };
+  });
+}
+
+/** The branch's roles keep their passwords and LOGIN. Other roles lose their passwords, except for a renamed role. */
+function ownPasswords(
+  own: readonly RoleRow[],
+  incoming: readonly ClusterRole[],
+  incomingLogins: ReadonlySet<string>,
+  trustsPasswords: boolean,
+): CatalogSpec {
+  const wanted = incoming.map((role) => {
+    const kept = own.find(({ name }) => name === role.name);
+    const isTrusted = trustsPasswords || own.some((each) => each.scram_verifier === role.scramVerifier);
+    return {
+      role,
+      scramVerifier: kept?.scram_verifier ?? (isTrusted ? role.scramVerifier : ''),
+      canLogIn: kept === undefined ? incomingLogins.has(role.name) : kept.can_log_in === 1,
+    };
+  });
+  return {
+    passwords: wanted
+      .filter(
+        ({ role, scramVerifier, canLogIn }) => scramVerifier !== role.scramVerifier || (canLogIn && role.cannotLogIn),
+      )
+      .map(({ role, scramVerifier }) => ({ name: role.name, scramVerifier })),
+    logins: wanted.flatMap(({ role, canLogIn }) => (canLogIn ? role.name : [])),
+  };
+}
+
+/** Resolves to the branch's head. */
+async function refuseWritten({ context }: MergeParts, branch: BranchRow, inspected: BranchPoint): Promise<Lsn> {
+  const lsn = await context.storage.headLsn(branch.timeline_id);
+  if (await hasTransactionEnded(context.storage, inspected, lsn)) throw new WrittenMeanwhile(branch);
+  return lsn;
+}
+
+/** In a branch that begins at `lsn`, only the prepared transactions are still open. */
+async function refusePrepared({ branches, context }: MergeParts, branch: BranchRow, lsn: Lsn): Promise<void> {
+  const copy = await branches.createAt({ timelineId: branch.timeline_id, lsn }, { kept_for: PAST_BRANCH });
+  try {
+    const openLsn = await context.storage.openSince({ timelineId: copy.timeline_id, lsn });
+    if (openLsn < lsn) throw new WrittenMeanwhile(branch);
+  } finally {
+    branches.remove(copy);
+  }
+}

@@ -1,0 +1,221 @@
+/**
+ * A fast-forward gives a branch without changes of its own the contents of the source, by the mechanism of a restore.
+ * Its undo is the same operation with the branch's previous contents.
+ */
+import type { BranchPoint } from '../../api/control.ts';
+import type { MergeWarning } from '../../api/row-comparison.ts';
+import type { MergeOptions } from '../../api/v2/merges.ts';
+import { StrataError } from '../../base/errors.ts';
+import { parseLsn } from '../../postgres/lsn.ts';
+import { type FastForward, markUndone, type MergedPair, recordFastForward } from '../branches/merge-records.ts';
+import { compareObjects } from '../diff/branch-objects.ts';
+import { hasTransactionEnded, inspect, type Inspection, pointOf, type Replacement } from './fast-forward-check.ts';
+import { type PreparedTimeline, switchContents, WrittenMeanwhile } from './fast-forward-switch.ts';
+import { findBase, lastKept } from './merge-base.ts';
+import { headOf, isIn, MergeGraph } from './merge-graph.ts';
+import type { BranchMerge, MergedDatabase, MergeParts } from './merge-parts.ts';
+import { refuseUnseen } from './moved-on.ts';
+
+/** Autovacuum also commits transactions. The next inspection tells those from the writes of clients. */
+const ATTEMPTS = 3;
+
+/** The removed objects that a warning names. The others hold no data. */
+const DATA_KINDS: ReadonlySet<string> = new Set(['table', 'column', 'materialized_view', 'sequence']);
+
+interface Plan extends Replacement {
+  readonly isUndo: boolean;
+  /** The start of an error message, and the next step if the branch has changes. */
+  readonly refusal: readonly [what: string, nextStep: string];
+  record(inspection: Inspection, prepared: PreparedTimeline): void;
+}
+
+export async function fastForward(parts: MergeParts, pair: MergedPair, options: MergeOptions): Promise<BranchMerge> {
+  refuseOptions(options, 'a fast-forward');
+  const plan = await planOf(parts, pair);
+  return (await nothingToMerge(parts, pair, plan)) ?? replace(parts, pair, plan, options);
+}
+
+export async function canFastForward(parts: MergeParts, pair: MergedPair): Promise<boolean> {
+  try {
+    return 'head' in (await inspect(parts, await planOf(parts, pair)));
+  } catch (error) {
+    parts.context.log.debug({ err: error, branchId: pair.branch.id }, 'a fast-forward is not possible');
+    return false;
+  }
+}
+
+export async function undoFastForward(
+  parts: MergeParts,
+  pair: MergedPair,
+  { sequence, previous, end }: FastForward,
+  options: MergeOptions,
+): Promise<BranchMerge> {
+  refuseOptions(options, 'the undo of a fast-forward');
+  const { context } = parts;
+  const { branch } = pair;
+  const what = `cannot undo the fast-forward of ${branch.name}`;
+  const [kept, keptEnd] = await Promise.all([previous, end].map(async (point) => point && lastKept(context, point)));
+  const backup = kept?.owner.deleted_at === null ? kept.owner.name : undefined;
+  const nextStep =
+    backup === undefined
+      ? `restore ${branch.name} to an earlier time, or revert the changes with SQL`
+      : `to discard all later writes too, run "strata branches restore ${branch.name} ${backup}"`;
+  if (previous === undefined || kept?.point.lsn !== previous.lsn || keptEnd?.point.lsn !== end.lsn) {
+    throw new StrataError('history-gone', `${what}, because its history is no longer kept: ${nextStep}`);
+  }
+  const plan: Plan = {
+    branch,
+    contents: previous,
+    origin: end,
+    baseOf: () => Promise.resolve({ base: pointOf(branch, end), history: { isTargetOfBase: false } }),
+    isUndo: true,
+    refusal: [what, nextStep],
+    record: () => markUndone(context.state, sequence, context.now()),
+  };
+  return replace(parts, pair, plan, options);
+}
+
+function refuseOptions({ db_name: database, pick, max_wait_ms: maxWaitMs }: MergeOptions, what: string): void {
+  if (database !== undefined || pick !== undefined) {
+    throw new StrataError(
+      'bad-request',
+      `${what} replaces all databases of the branch: do not select a database or tables`,
+    );
+  }
+  if (maxWaitMs !== undefined) {
+    throw new StrataError('bad-request', `${what} restarts the branch's compute: do not specify a maximum wait`);
+  }
+}
+
+async function planOf({ context, branches, endpoints }: MergeParts, { source, branch }: MergedPair): Promise<Plan> {
+  const { state, storage, now } = context;
+  const what = `cannot fast-forward ${branch.name} to ${source.name}`;
+  if (!branches.points.areRelated(source, branch)) {
+    throw new StrataError('conflict', `${what}: a schema-only branch shares no history with the other branch`);
+  }
+  await Promise.all([source, branch].map((each) => endpoints.catalogSync.lookOrWake(each)));
+  const contents = { timelineId: source.timeline_id, lsn: await storage.headLsn(source.timeline_id) };
+  const graph = new MergeGraph(state, { source, branch }, '');
+  const sourcePast = graph.pastOf(contents);
+  const [timelineId, lsn] = [...graph.pastOf(headOf(branch))].find(([id]) => sourcePast.has(id))!;
+  return {
+    branch,
+    contents,
+    origin: { timelineId, lsn: Math.min(lsn, sourcePast.get(timelineId)!) },
+    baseOf: (database) => findBase(context, { source: branch, branch: source }, database),
+    isUndo: false,
+    refusal: [what, `merge ${branch.name} into ${source.name} first, or merge without a fast-forward`],
+    record: ({ head }, { end, counterparts }) =>
+      recordFastForward(state, { source: contents, previous: head, end, counterparts, mergedAt: now() }),
+  };
+}
+
+/** The result if the source has committed nothing since the merge base. The branch's compute is then not restarted. */
+async function nothingToMerge(parts: MergeParts, pair: MergedPair, plan: Plan): Promise<BranchMerge | undefined> {
+  const { state, storage } = parts.context;
+  const { contents } = plan;
+  const databases: MergedDatabase[] = [];
+  for (const { name: database } of parts.catalog.databases(pair.source.id)) {
+    const { base } = await plan.baseOf(database);
+    const point: BranchPoint = { timelineId: base.timelineId ?? contents.timelineId, lsn: parseLsn(base.lsn!) };
+    if (!isIn(new MergeGraph(state, pair, database).pastOf(contents), point)) return undefined;
+    if (await hasTransactionEnded(storage, { ...contents, lsn: point.lsn }, contents.lsn)) return undefined;
+    databases.push({ database, baseLsn: point.lsn, statements: [], tables: [], conflicts: [], notes: [] });
+  }
+  return { databases, sourceLsn: contents.lsn, lsn: await storage.headLsn(pair.branch.timeline_id) };
+}
+
+async function replace(parts: MergeParts, pair: MergedPair, plan: Plan, options: MergeOptions): Promise<BranchMerge> {
+  const { branch, contents, refusal } = plan;
+  const { preserve_under_name: backupName } = options;
+  parts.branches.refuseNameInUse(branch.project_id, backupName);
+  for (let attempt = 1; ; attempt++) {
+    const inspection = await inspect(parts, plan);
+    if (!('head' in inspection)) {
+      throw new StrataError('conflict', `${refusal[0]}: ${inspection.reason}; ${inspection.nextStep ?? refusal[1]}`);
+    }
+    const lsns = { sourceLsn: contents.lsn, lsn: inspection.head.lsn };
+    await refuseUnseen(parts, pair, options, lsns);
+    const databases = await describeDatabases(parts, plan, inspection);
+    const notes = plan.isUndo ? [] : notesOnSource(parts, pair);
+    if (options.preview === true) return { ...lsns, databases, fastForward: { notes } };
+    try {
+      const backup = await switchContents(parts, plan, inspection, {
+        backupName,
+        trustsPasswords: plan.isUndo,
+        record: (prepared) => plan.record(inspection, prepared),
+      });
+      notes.push(`the previous state of ${branch.name} is kept as branch ${backup.name}`);
+      return { ...lsns, databases, fastForward: { notes, backupId: backup.id } };
+    } catch (error) {
+      if (!(error instanceof WrittenMeanwhile) || attempt === ATTEMPTS) throw error;
+    }
+  }
+}
+
+/** Rows are not counted, so that the time does not depend on the size of the source's changes. */
+async function describeDatabases(parts: MergeParts, plan: Plan, inspection: Inspection): Promise<MergedDatabase[]> {
+  const { branch, contents } = plan;
+  const { head, own, incoming } = inspection;
+  const points = { base: pointOf(branch, head), changed: pointOf(branch, contents) };
+  const { databases: compared } = await compareObjects(parts, branch.project_id, points, undefined);
+  const isGone = (description: string): boolean =>
+    description in own.definitions && !(description in incoming.definitions);
+  const ofCluster: MergeWarning[] = [
+    { kind: 'lock', message: `restarts the computes of ${branch.name}, which closes all of its connections` },
+    ...Object.keys(own.definitions)
+      .filter((description) => /^(role|database) /.test(description) && isGone(description))
+      .map((description) => ({ kind: 'drop', message: `drops ${description}` }) as const),
+  ];
+  const databases: MergedDatabase[] = [];
+  for (const { name: database } of parts.catalog.databases(branch.id)) {
+    const removed = (compared.find(({ name }) => name === database)?.objects ?? []).filter(
+      ({ change, kind }) => change === 'removed' && DATA_KINDS.has(kind),
+    );
+    const tables = new Set(
+      removed.flatMap((each) => (each.kind === 'table' ? `${each.schema_name}.${each.name}` : [])),
+    );
+    const drops = removed.flatMap(({ kind, schema_name: schema = '', on, name }): MergeWarning[] => {
+      const table = { schema, name: kind === 'column' ? on!.name : name };
+      if (kind === 'column' && tables.has(`${schema}.${table.name}`)) return [];
+      const what = `${kind.replace('_', ' ')} ${schema}.${table.name}${kind === 'column' ? `.${name}` : ''}`;
+      return [{ kind: 'drop', table, message: `drops ${what}` }];
+    });
+    const unlogged = (incoming.databases.find(({ name }) => name === database)?.unloggedTables ?? []).map(
+      (table): MergeWarning => ({
+        kind: 'delete',
+        table,
+        message: `empties unlogged table ${table.schema}.${table.name}`,
+      }),
+    );
+    databases.push({
+      database,
+      baseLsn: parseLsn((await plan.baseOf(database)).base.lsn!),
+      statements: [],
+      tables: [],
+      conflicts: [],
+      warnings: [...(databases.length === 0 ? ofCluster : []), ...drops, ...unlogged],
+      notes: [],
+    });
+  }
+  return databases;
+}
+
+/** What the branch does not get from the source. */
+function notesOnSource({ catalog, endpoints }: MergeParts, { source, branch }: MergedPair): string[] {
+  const own = catalog.roles(branch.id);
+  const roles = catalog.roles(source.id).flatMap(({ name, can_log_in: canLogIn, scram_verifier: verifier }) => {
+    const kept = own.find((role) => role.name === name);
+    if (kept !== undefined) {
+      return kept.can_log_in === canLogIn
+        ? []
+        : `role ${name} keeps ${canLogIn ? 'NOLOGIN' : 'LOGIN'} in ${branch.name}`;
+    }
+    if (verifier === '' || own.some((role) => role.scram_verifier === verifier)) return [];
+    return `role ${name} is created without its password: run "strata reset-password ${branch.name} --role ${name}"`;
+  });
+  const subscriptions = (JSON.parse(endpoints.records.subscriptionsOf(source.id)) as string[]).map(
+    (name) => `subscription ${name} is disabled in ${branch.name}, because ${source.name} still uses its slot`,
+  );
+  return [...roles, ...subscriptions];
+}
