@@ -66,6 +66,43 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '1|11\n2|11',
     note: /^case_\d+\.t\.n: both branches changed the number to the same value in the row with \(id\) = \(2\): .* sum rule/,
   },
+  'both raised money, an interval and a null by the same amount: a note for each': {
+    base: "CREATE TABLE t (id int PRIMARY KEY, m money, i interval, n int); INSERT INTO t VALUES (1, 1, '1 day')",
+    theirs: "UPDATE t SET m = m + 1::money, i = i + '1 day', n = COALESCE(n, 0) + 1",
+    ours: "UPDATE t SET m = m + 1::money, i = i + '1 day', n = COALESCE(n, 0) + 1",
+    sees: 'SELECT m::numeric, i::text, n FROM t',
+    then: '2.00|2 days|1',
+    note: /t\.m: .* sum rule.*\n.*t\.i: .* sum rule.*\n.*t\.n: .* sum rule/,
+  },
+  'both raised a number inside JSON or an array by the same amount: a note, also with the json rule': {
+    base: `CREATE TABLE t (id int PRIMARY KEY, a jsonb, b jsonb, c int[], d json); INSERT INTO t VALUES (1, '{"n": [1]}', '{"n": 1}', '{1}', '{"n": 1}')`,
+    theirs: `UPDATE t SET a = '{"n": [2]}', b = '{"n": 2, "x": true}', c[1] = 2, d = '{"n": 1, "x": "text"}'`,
+    ours: `UPDATE t SET a = '{"n": [2]}', b = '{"n": 2, "y": true}', c[1] = 2, d = '{"n": 1, "x": "text"}'`,
+    rules: { 't.b': 'json' },
+    sees: 'SELECT b::text FROM t',
+    then: '{"n": 2, "x": true, "y": true}',
+    note: /^.*t\.a: .* inside the value .*\n.*t\.b: .*\n.*t\.c: .*$/,
+  },
+  'both started a counter with the same insert: a note': {
+    base: COUNTER,
+    theirs: 'INSERT INTO t VALUES (3, 1)',
+    ours: 'INSERT INTO t VALUES (3, 1)',
+    then: '1|10\n2|10\n3|1',
+    note: /t\.n: both branches inserted an identical row with \(id\) = \(3\): .* sum rule/,
+  },
+  'both gave a row different keys: it has both, with a note': {
+    base: "CREATE TABLE t (id int PRIMARY KEY, a text); INSERT INTO t VALUES (1, 'a')",
+    theirs: 'UPDATE t SET id = 2',
+    ours: 'UPDATE t SET id = 3',
+    then: '2|a\n3|a',
+    note: /t: the source branch changed the key of the row with \(id\) = \(1\)/,
+  },
+  'both filled a new column, and one side reset a cell: a note': {
+    theirs: 'ALTER TABLE t ADD c int; UPDATE t SET c = 5',
+    ours: 'ALTER TABLE t ADD c int; UPDATE t SET c = 5; UPDATE t SET c = NULL WHERE id = 1',
+    then: '1|a|b|5\n2|a|b|5',
+    note: /^case_\d+\.t\.c: both branches added this column: .* reset a cell .*$/,
+  },
   'both inserted equal rows with the same key: one row': {
     theirs: "INSERT INTO t VALUES (3, 'c')",
     ours: "INSERT INTO t VALUES (3, 'c')",
@@ -215,7 +252,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
         SELECT up, a FROM t UNION ALL SELECT * FROM loose UNION ALL SELECT of, a FROM child UNION ALL SELECT * FROM fresh) AS others (of, referring) ON of = id
       GROUP BY 1, 2 ORDER BY 2`,
     then: 'old|1|theirs\nours|2|child\nbelow|3|\ntheirs|4|below, child, fresh, loose, old child\nnext|6|',
-    note: /t: source row 2 has id 4 in the target branch/,
+    note: /t: source row 2 has id 4 in the target branch: IDs that are stored without a foreign key are not updated/,
   },
   'both changed different cells: both changes': {
     theirs: "UPDATE t SET a = 'x' WHERE id = 1",
@@ -253,12 +290,14 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     theirs: 'DELETE FROM t WHERE ctid = (SELECT min(ctid) FROM t)',
     ours: 'DELETE FROM t WHERE ctid = (SELECT min(ctid) FROM t)',
     then: 'x',
+    note: /t: the table has no key, .* applied twice: use the once rule/,
   },
   'without any key, both inserted the same row: both stay': {
     base: 'CREATE TABLE t (a text)',
     theirs: "INSERT INTO t VALUES ('x')",
     ours: "INSERT INTO t VALUES ('x')",
     then: 'x\nx',
+    note: /t: the table has no key, .* applied twice: use the once rule/,
   },
   'a temporal key: the whole of it is the key': {
     base: "CREATE TABLE t (id int4range, valid daterange, a text, PRIMARY KEY (id, valid WITHOUT OVERLAPS)); INSERT INTO t VALUES ('[1,2)', '[2026-01-01,2026-02-01)', 'a'), ('[1,2)', '[2026-02-01,2026-03-01)', 'a')",
@@ -299,6 +338,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     theirs: 'ALTER TABLE t ADD c int; UPDATE t SET c = 1 WHERE id = 1',
     ours: 'ALTER TABLE t ADD c int; UPDATE t SET c = 2 WHERE id = 2',
     then: '1|a|b|1\n2|a|b|2',
+    note: /t\.c: both branches added this column/,
   },
   'a type was changed on one side: cells that are the same are no changes': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a int, b int); INSERT INTO t VALUES (1, 1, 1), (2, 2, 2)',
@@ -479,6 +519,7 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
     theirs: "INSERT INTO t VALUES (3, 'x')",
     ours: "INSERT INTO t VALUES (3, 'y')",
     conflicts: ['insert_exists'],
+    message: /^the rows differ in a$/,
   },
   'both changes together break a check': {
     base: `${ROWS}; ALTER TABLE t ADD CHECK (a <> b)`,
@@ -495,11 +536,13 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
     theirs: "UPDATE t SET a = 'x' WHERE id = 1",
     ours: 'DELETE FROM t WHERE id = 1',
     conflicts: ['update_missing'],
+    message: /the source branch changed a$/,
   },
   'theirs deleted a row that ours changed': {
     theirs: 'DELETE FROM t WHERE id = 1',
     ours: "UPDATE t SET a = 'x' WHERE id = 1",
     conflicts: ['delete_update'],
+    message: /the target branch changed a$/,
   },
   'theirs changed the key of a row that ours changed': {
     theirs: 'UPDATE t SET id = 3 WHERE id = 1',
@@ -518,6 +561,7 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
     theirs: 'DELETE FROM t',
     ours: 'DELETE FROM t',
     conflicts: ['count'],
+    message: /resolve with ours to skip the deletion/,
   },
   'without any key, both deleted a row, and one that inherits is equal': {
     base: "CREATE TABLE t (a text); CREATE TABLE heir () INHERITS (t); INSERT INTO t VALUES ('x'); INSERT INTO heir VALUES ('x')",
@@ -585,6 +629,7 @@ const REFUSED_AFTERWARDS: Readonly<Record<string, RefusedCase>> = {
     theirs: 'INSERT INTO child VALUES (1, 1)',
     ours: 'DELETE FROM t WHERE id = 1',
     conflicts: ['foreign_key'],
+    message: /first insert or cherry-pick that row in the target branch/,
   },
   'theirs has a child whose parent ours deleted, by a key of two columns and an extension’s type': {
     base: `CREATE EXTENSION ltree; CREATE TABLE t (a ltree, b int, PRIMARY KEY (a, b)); INSERT INTO t VALUES ('x.y', 1), ('x.y', 2);
@@ -599,6 +644,7 @@ const REFUSED_AFTERWARDS: Readonly<Record<string, RefusedCase>> = {
     theirs: 'DELETE FROM t WHERE id = 1',
     ours: 'INSERT INTO child VALUES (1, 1)',
     conflicts: ['foreign_key'],
+    message: /update or delete the referencing row in the target branch/,
   },
   'a deferrable unique constraint': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a text UNIQUE DEFERRABLE INITIALLY DEFERRED)',
@@ -695,6 +741,9 @@ const REFUSED_VALUES: Readonly<Record<string, RefusedCase>> = {
     conflicts: ['cast'],
   },
 };
+
+/** In the message of a conflict that no side resolves. */
+const NEXT_STEP = /\bfirst\b|merge again|change those values|update or delete/;
 
 const RULES: Readonly<Record<Exclude<ColumnRule, 'json'>, string>> = {
   greatest: '15',
@@ -812,6 +861,7 @@ for (const [group, refused] of Object.entries({
           JSON.stringify(found),
         );
         assert.match(found[0]!.message ?? '', message);
+        for (const each of found.filter(({ sides }) => sides.length === 0)) assert.match(each.message!, NEXT_STEP);
       });
     }
   });
@@ -1058,6 +1108,68 @@ describe('both sides ran a migration that inserts rows', () => {
     const { conflicts, notes } = await mergeAgain('apart', { prefer: 'theirs' });
     assert.deepEqual([conflicts.map(({ schema, kind }) => `${schema} ${kind}`), notes], [['case_0 unique'], []]);
   });
+});
+
+test('each conflict about rows is resolved by one of its sides, or by the step that it names', async () => {
+  const keyless = {
+    base: "CREATE TABLE t (a text UNIQUE, b text); INSERT INTO t VALUES ('old')",
+    theirs: "UPDATE t SET a = 'x', b = 'theirs'",
+    ours: "INSERT INTO t VALUES ('x', 'ours')",
+  };
+  const { conflicts } = await merge('ways', [
+    keyless,
+    ...Object.values(REFUSED_AFTERWARDS).slice(0, 1),
+    ...Object.values(REFUSED),
+  ]);
+  assert.match(conflicts[0]!.message!, /update or delete this row in the source branch/);
+  await run('ways_theirs', "UPDATE case_0.t SET a = 'y'");
+  const left = (await mergeAgain('ways', { prefer: 'ours' })).conflicts;
+  assert.deepEqual(new Set(left.map(({ kind }) => kind)), new Set(['foreign_key']));
+  for (const schema of new Set(left.map((each) => each.schema)))
+    await run('ways_theirs', `DELETE FROM ${schema}.child`);
+  assert.deepEqual((await mergeAgain('ways', { prefer: 'ours' })).conflicts, []);
+});
+
+test('a side that resolves colliding IDs, and an uncertain base, leave a note that names the table', async () => {
+  const insert = "INSERT INTO t (a) VALUES ('x')";
+  const sides = [
+    { base: SERIAL, theirs: insert, ours: insert.replace("'x'", "'y'") },
+    { base: COUNTER, theirs: 'UPDATE t SET n = 11', ours: 'UPDATE t SET n = 11' },
+    { base: 'CREATE TABLE t (a text)', theirs: insert, ours: insert },
+  ];
+  assert.match((await merge('doubts', sides)).notes.join('\n'), /^case_0.t: .* use the renumber rule to keep both/m);
+  const { notes } = await mergeAgain('doubts', { prefer: 'ours', isBaseUnsure: true, hasPartlyCome: true });
+  assert.deepEqual(
+    notes.filter((note) => note.endsWith('may have copied them')).map((note) => note.split(':')[0]),
+    ['case_1.t', 'case_2.t'],
+  );
+});
+
+test('a merge names a table without a key whose rows were cherry-picked', async () => {
+  await merge('picked', [{ base: 'CREATE TABLE t (a text)' }]);
+  await run('picked_theirs', "INSERT INTO case_0.t VALUES ('x')");
+  const { remembered = [] } = await mergeAgain('picked', { pick: [{ table: 't' }] });
+  await run('picked_theirs', 'DELETE FROM case_0.t');
+  const earlier = remembered.map((table) => ({ ...table, side: 'ours' as const }));
+  const { notes } = await mergeAgain('picked', { earlier, hasPartlyCome: true });
+  assert.match(notes.join(), /^case_0.t: it is unknown which rows an earlier cherry-pick copied/);
+});
+
+test('a merge names the columns that reference a large object that either side unlinked', async () => {
+  const { notes } = await merge('unlinked', [
+    {
+      base: 'CREATE DOMAIN lo AS oid; CREATE TABLE t (id int PRIMARY KEY, a lo, b oid); SELECT lo_create(1), lo_create(2), lo_create(3)',
+      theirs: 'SELECT lo_unlink(1); INSERT INTO t VALUES (1, 3, 2)',
+      ours: 'SELECT lo_unlink(2); INSERT INTO t VALUES (2, 1, 3)',
+    },
+  ]);
+  assert.deepEqual(
+    notes.map((note) => note.replace(/ unlinked: .*/, '')),
+    [
+      'case_0.t.a: a row references large object 1, which the source branch',
+      'case_0.t.b: a row references large object 2, which the target branch',
+    ],
+  );
 });
 
 test('a conflict shows the renumbered parent of a row, and keeps its id', async () => {

@@ -21,6 +21,7 @@ import { findBroken } from './rows/constraints.ts';
 import { counterpartsOf } from './diff/counterparts.ts';
 import { findLargeObjects, type Oids } from './diff/large-objects.ts';
 import { ChangeMerge } from './rows/merge-changes.ts';
+import { notesOnLostObjects } from './rows/lost-objects.ts';
 import { mergeLargeObjects } from './rows/merge-large-objects.ts';
 import { propertyStatements } from './schema/merge-properties.ts';
 import { mergeSchema, NO_STEP, ownedIn } from './schema/merge-schema.ts';
@@ -333,6 +334,7 @@ class Merger {
 
   async #mergeLargeObjects(rows: ChangeMerge, oids: Oids): Promise<void> {
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
+    this.#conflicts.notes.push(...(await notesOnLostObjects(sides, oids, rows.written, this.#role)));
     const merge = () => mergeLargeObjects(sides, oids, this.#conflicts, (changes) => rows.count(changes));
     const counts = await asPlatformWith(this.#rights, Object.values(sides), merge);
     if (counts.inserted + counts.updated + counts.deleted > 0) rows.tables.push(counts);

@@ -64,6 +64,11 @@ export const DEBIAN_PYTHON = '/usr/bin/python3';
 export const noPsycopg =
   !existsSync('/usr/lib/python3/dist-packages/psycopg') && 'there is no psycopg 3: apt install python3-psycopg';
 
+/** Debian 12 has Django 3.2, which needs psycopg 2. */
+export const noDjango =
+  ['django', 'psycopg2'].some((name) => !existsSync(`/usr/lib/python3/dist-packages/${name}`)) &&
+  'there is no Django: apt install python3-django python3-psycopg2';
+
 export const PGJDBC = '/usr/share/java/postgresql.jar';
 
 export const noPgjdbc =

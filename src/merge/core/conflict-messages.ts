@@ -79,10 +79,16 @@ const MESSAGES = {
   attributesDiffer: (inSource: string, inTarget: string) =>
     `the type has attributes (${inSource}) in the source branch but (${inTarget}) in the target branch: use the same attributes in the same order in both first`,
   valuesDoNotFit: (error: string) =>
-    `values from the source branch do not fit the column types in the target branch: ${error}`,
+    `values from the source branch do not fit the column types in the target branch: ${error}: change those values in the source branch, or widen the column in the target branch`,
   tableDroppedInTarget: () => 'the table was dropped in the target branch, but its rows changed in the source branch',
   tableNewInSource: () =>
     'the table is new in the source branch, and a cherry-pick does not copy the schema: merge the branch, or create the table in the target branch',
+  referencedRowRemoved: (violation: string) =>
+    `${violation}: the merge removes that row, so first update or delete the referencing row in the target branch`,
+  referencedRowMissing: (violation: string) =>
+    `${violation}: first insert or cherry-pick that row in the target branch, or update or delete the referencing row in the source branch`,
+  versionsDiverge: () =>
+    'both branches changed the version, and one of them migrated down or failed: resolve with the side whose version describes the merged schema, or correct it afterwards with migrate force',
   keyDiffers: () => 'the table has a different key in the target branch: use the same key in both branches first',
   columnDroppedInTarget: () =>
     'the column was dropped in the target branch, but its values changed in the source branch',
@@ -95,14 +101,15 @@ const MESSAGES = {
   sumOfConvertedValues: () =>
     'cannot apply the sum rule because both branches changed the type and converted the values (for example with USING): resolve with a side or an explicit value',
   noKey: () =>
-    'the table has no key, so the merge cannot tell which row in the target branch this row replaces: change the row in the source branch, or add a key to the table',
-  writeSuppressed: () => 'an ENABLE ALWAYS trigger or rule on the table prevented the change to this row',
+    'the table has no key, so the merge cannot tell which row in the target branch this row replaces: update or delete this row in the source branch, or the row that it conflicts with in the target branch',
+  writeSuppressed: () =>
+    'an ENABLE ALWAYS trigger or rule on the table prevented the change to this row: disable it in the target branch, or resolve with ours to skip the change',
   verificationFailed: (count: string) =>
     `${count} of the merged rows failed the verification pass: check for an ENABLE ALWAYS trigger that changes them`,
   verificationFailedAt: (count: string, row: string) =>
     `${count} of the merged rows failed the verification pass, for example ${row}: check for an ENABLE ALWAYS trigger that changes them`,
   largeObjectCreatedInBoth: (oid: string) =>
-    `both branches created a large object with this OID, so rows from one branch would refer to the wrong object: to keep both, give one a new OID in its branch with lo_from_bytea(0, lo_get(${oid})) and lo_unlink(${oid}), or resolve this conflict individually`,
+    `both branches created a large object with this OID, so rows from one branch would refer to the wrong object: to keep both, give one a new OID in its branch with UPDATE table SET column = lo_from_bytea(0, lo_get(${oid})) WHERE column = ${oid} and SELECT lo_unlink(${oid}); to keep one, resolve this conflict individually`,
   largeObjectRoleMissing: (role: string) =>
     `role ${role} has privileges on merged large objects but does not exist in the target branch: create it first`,
 } satisfies Record<keyof typeof ID_TEXTS, (...values: string[]) => string>;

@@ -11,8 +11,13 @@ import type { ConflictMessage } from './conflict-messages.ts';
 
 export type FoundConflict = Omit<MergeConflict, 'id' | 'sides'> & Partial<ConflictMessage>;
 /** Says more exactly what a conflict is. Its id stays. */
-export type Explanation = Pick<MergeConflict, 'kind' | 'message' | 'theirs'>;
+export type Explanation = Pick<MergeConflict, 'kind' | 'message' | 'base' | 'theirs'>;
 export const BOTH_SIDES: readonly MergeSide[] = ['ours', 'theirs'];
+
+/** For a conflict that no side resolves, and whose message comes from Postgres. */
+const CHANGE_ROWS = 'update or delete the rows that cause this in their branch, then merge again';
+const CHANGE_SCHEMA =
+  'make this change manually in the target branch, or revert it in the source branch, then merge again';
 
 export class Conflicts {
   readonly all: MergeConflict[] = [];
@@ -39,7 +44,9 @@ export class Conflicts {
 
   /** `sides`: that settle it, as sideOf() says. Gives its index. */
   add(conflict: FoundConflict, sides: readonly MergeSide[] = []): number {
-    const { idText: _, ...shown } = conflict;
+    const { idText, ...shown } = conflict;
+    if (sides.length === 0 && idText === undefined && shown.message !== undefined)
+      shown.message += `; ${shown.kind === 'schema' ? CHANGE_SCHEMA : CHANGE_ROWS}`;
     return this.all.push({ id: this.idOf(conflict), sides, ...shown }) - 1;
   }
 

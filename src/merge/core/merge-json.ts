@@ -25,6 +25,19 @@ export function mergeJson(
   return merged === undefined || merged === 'conflict' ? undefined : JSON.stringify(merged.value);
 }
 
+/** Whether both sides gave a number at the same path the same new value. */
+export function hasEqualNumberChange(base: string | null, ours: string, theirs: string): boolean {
+  const [was, here, there] = [base, ours, theirs].map((text): unknown => JSON.parse(text ?? 'null'));
+  return isEqualNumberChange(was, here, there);
+}
+
+function isEqualNumberChange(base: unknown, ours: unknown, theirs: unknown): boolean {
+  if (typeof theirs === 'number') return theirs === ours && theirs !== base;
+  if (typeof theirs !== 'object' || theirs === null) return false;
+  const at = (value: unknown, key: string): unknown => (Object(value) as Record<string, unknown>)[key];
+  return Object.entries(theirs).some(([key, value]) => isEqualNumberChange(at(base, key), at(ours, key), value));
+}
+
 function read(text: string): Json {
   return parse(text, (_key, value, { source }) => (typeof value === 'number' ? rawJSON(source!) : value));
 }

@@ -9,6 +9,14 @@ import { lineOf } from '../core/row-statements.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import type { Table } from '../core/tables.ts';
 
+/** Counting equal rows scans the table, so a merge does it for a note only up to this size. */
+const NOTED_BYTES_MAX = 2 * 1024 * 1024;
+const SIZE = `SELECT COALESCE(sum(pg_relation_size(relid)), pg_relation_size($1::oid)) <= ${NOTED_BYTES_MAX} AS "isSmall" FROM pg_partition_tree($1::oid)`;
+
+export async function isSmall(client: Client, table: Table): Promise<boolean> {
+  return (await client.query<{ isSmall: boolean }>(SIZE, [table.oid])).rows[0]!.isSmall;
+}
+
 export class AlreadyCome {
   readonly #base: Client;
   readonly #ours: Client;

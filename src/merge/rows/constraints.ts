@@ -4,6 +4,7 @@ import type { Cells } from '../../api/row-comparison.ts';
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKeyIn, isTrueOfAny, keyColumns, OWN_EQUALS } from '../core/by-keys.ts';
+import { conflictMessage } from '../core/conflict-messages.ts';
 import type { Conflicts, FoundConflict } from '../core/conflicts.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import { bareTypeOf, readCells, readJson, type Column, type Table } from '../core/tables.ts';
@@ -133,7 +134,8 @@ export async function findBroken(
     const missing = (await withoutParents(client, key, values)).filter((row) => !heldBack.has(JSON.stringify(row)));
     if (missing.length === 0) continue;
     await role?.actAsOwnerOf(key.child);
-    tell(key.name, await orphans(client, key, rows, missing));
+    const gone = referencedValues(key, byOid.get(key.parent.root), 'gone');
+    tell(key.name, await orphans(client, key, rows, missing, new Set(gone.map((row) => JSON.stringify(row)))));
   }
   if (exclusions.length > 0) {
     // Postgres lets two sessions write what excludes the other, and looks when each commits. Whoever writes from here on waits, and then sees what was merged.
@@ -148,7 +150,7 @@ export async function findBroken(
 }
 
 /** New and changed rows, of a table that is called `c`. */
-function writtenRows(table: WrittenTable): string[] {
+export function writtenRows(table: WrittenTable): string[] {
   if (table.key.length === 0) return [WRITTEN_SINCE];
   const key = keyColumns(table.table, table.key);
   return inBatches(table.written).map((keys) => hasKeyIn(key, keys));
@@ -231,29 +233,35 @@ async function withoutParents(client: Client, key: ForeignKey, values: readonly 
   return missing.rows.map(([at]) => values[at]!);
 }
 
+/** `gone`: the referenced values that the merge has deleted or changed, as JSON. */
 async function orphans(
   client: Client,
   key: ForeignKey,
   conditions: readonly string[],
   missing: readonly Cells[],
+  gone: ReadonlySet<string>,
 ): Promise<FoundConflict[]> {
   const own = key.columns.map((name) => `c.${quoteName(name)}`).join(', ');
   const isMissing = hasKeyIn(referringColumns(key), missing.slice(0, SHOWN + 1));
-  const found = new Map<string, string>();
+  const found = new Map<string, Cells>();
   for (const condition of conditions) {
     if (found.size > SHOWN) break;
-    const { rows } = await client.query<{ row: string; values: string }>(
-      `SELECT to_json(c)::text AS row, ROW(${own})::text AS values FROM ${ownRows(key.child)} AS c
+    const rows = await readCells(
+      client,
+      `SELECT to_json(c), ROW(${own}), ${own} FROM ${ownRows(key.child)} AS c
        WHERE (${condition}) AND ${isMissing} LIMIT ${SHOWN + 1}`,
     );
-    for (const { row, values } of rows) found.set(row, values);
+    for (const [row, ...cells] of rows) found.set(row!, cells);
   }
-  return Array.from(found, ([row, values]) => ({
+  return Array.from(found, ([row, [values, ...cells]]) => ({
     kind: 'foreign_key',
     schema: key.child.schema,
     table: key.child.name,
     ours: row,
-    message: `${key.name}: ${key.parent.schema}.${key.parent.name} has no row with (${key.references.join(', ')}) = ${values}`,
+    ...conflictMessage(
+      gone.has(JSON.stringify(cells)) ? 'referencedRowRemoved' : 'referencedRowMissing',
+      `${key.name}: ${key.parent.schema}.${key.parent.name} has no row with (${key.references.join(', ')}) = ${values}`,
+    ),
   }));
 }
 

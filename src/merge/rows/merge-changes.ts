@@ -13,7 +13,7 @@ import type {
 } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
-import { AlreadyCome } from './already-come.ts';
+import { AlreadyCome, isSmall } from './already-come.ts';
 import { isNamed } from '../diff/compare-databases.ts';
 import { compareRows } from '../diff/compare-rows.ts';
 import { Composites } from './composites.ts';
@@ -25,16 +25,27 @@ import { lockTables } from '../core/lock-tables.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { columnKey } from '../schema/merge-schema.ts';
 import { type MergedChange, TableMerge } from './merge-table.ts';
+import { toolTableOf } from './migration-tools.ts';
 import { NO_VALUE, oldCellOf } from '../core/old-cells.ts';
 import { OWN_PATH } from '../core/owners-path.ts';
 import { CHANGES_MAX, IS_UNFIT, pickedKeys } from './picked-keys.ts';
 import { keyOfChange, PickedBefore, PickedNow } from './picked-before.ts';
 import { PREFETCH_MIN, prefetchAhead, prefetchAsChanged } from '../diff/prefetch.ts';
 import { asOfNow, namesOf } from './remembered.ts';
-import { type Ids, Numbering, renumberedBefore, RenumberedKey, sumOfRenumbered } from './renumber.ts';
+import {
+  type Ids,
+  NOT_FOLLOWED,
+  Numbering,
+  renumberedBefore,
+  RenumberedKey,
+  type RenumberedTable,
+  renumberingNote,
+  sumOfRenumbered,
+} from './renumber.ts';
 import type { RetypedColumns } from './retyped-columns.ts';
 import { idleRules, ruleOf } from './rules.ts';
 import { findSameRows, surrogateKeyOf } from './same-rows.ts';
+import { ToolTables } from './tool-tables.ts';
 import { pairTables, type ReadPart, type TablePair, withoutKey } from '../diff/table-pairs.ts';
 import { type Column, readTables, type Table, withKey } from '../core/tables.ts';
 import type { MergeRole } from '../core/users-rights.ts';
@@ -48,6 +59,10 @@ const OF_USERS = /^(?:P0|42|2F|38|39|0A)/;
 const NOT_RENUMBERED = 'no rows are renumbered because it is unknown which rows came from another merge';
 const PICKED_UNSURE =
   'it is unknown which rows an earlier cherry-pick copied: if a branch has since reverted such a row, the merge does not detect it';
+const APPLIED_ONCE =
+  'the table has no key, and changes that both branches made identically are applied once because an earlier merge or cherry-pick may have copied them';
+const APPLIED_TWICE =
+  'the table has no key, and changes that both branches made identically are applied twice: use the once rule if they are the same change';
 const NO_OBJECTS =
   'large objects are not cherry-picked, so a copied OID may refer to a different object in the target branch, or to none';
 
@@ -91,8 +106,6 @@ interface NewRows {
   readonly pairsRows: boolean;
 }
 
-type RenumberedTable = readonly [Table, Column, Ids];
-
 export class ChangeMerge {
   readonly tables: MergedTable[] = [];
   readonly written: WrittenTable[] = [];
@@ -102,6 +115,7 @@ export class ChangeMerge {
   /** `OpenMerge.idleRules` */
   idleRules: readonly string[] | undefined;
   readonly #context: ChangesToMerge;
+  readonly #tools: ToolTables;
   #targets = new Map<string, Table>();
   #earlier: readonly EarlierTable[] = [];
   /** That is being read or written. */
@@ -111,6 +125,7 @@ export class ChangeMerge {
 
   constructor(context: ChangesToMerge) {
     this.#context = context;
+    this.#tools = new ToolTables(context);
     this.#changesMax = context.merge.changesMax ?? CHANGES_MAX;
   }
 
@@ -146,7 +161,8 @@ export class ChangeMerge {
     const all = [sides.base, sides.theirs, sides.ours];
     await Promise.all(all.map((client) => client.query('SAVEPOINT tables')));
     try {
-      if (!(await this.#hasOldNumbers(pairs))) await this.#mergeTables(pairs);
+      const translated = await this.#tools.translate(pairs, (table) => this.#targetOf(table));
+      if (!(await this.#hasOldNumbers(translated))) await this.#mergeTables(translated);
     } catch (error) {
       if (!(error instanceof DatabaseError) || this.#pair === undefined) throw error;
       const { schema, name } = this.#pair.table;
@@ -253,13 +269,17 @@ export class ChangeMerge {
     const keys = await pickedKeys(sides, pair, picks);
     const target = this.#targetOf(pair.afterTable);
     const hasKey = table.key.length > 0;
-    const picked = target && hasKey ? new PickedBefore(pair, target, this.#earlier, timeZone) : undefined;
+    const picked = target && this.#pickedBefore(pair, target);
     const withPicked = picked?.isEmpty === false;
     if (picked?.isUnsure === true) conflicts.notes.push(`${table.schema}.${table.name}: ${PICKED_UNSURE}`);
     if (!withPicked && pair.before.parts.length + pair.after.parts.length === 0) return;
     const translate = numbering.translatorOf(pair);
-    const isCounted = (merge.hasPartlyCome === true || this.#isOnce(pair)) && !hasKey && target !== undefined;
+    const isOnce = this.#isOnce(pair);
+    const skipsEqual = isOnce || merge.hasPartlyCome === true;
+    const isCounted =
+      !hasKey && target !== undefined && (skipsEqual || (merge.isUndo !== true && (await isSmall(sides.ours, target))));
     const come = isCounted ? new AlreadyCome(sides, pair, target, translate) : undefined;
+    let hasEqual = false;
     let merging: TableMerge | undefined;
     let pickedNow: PickedNow | undefined;
     const found = await this.#compare(pair);
@@ -278,10 +298,13 @@ export class ChangeMerge {
       merging ??= new TableMerge(sides, pair, target, conflicts, {
         ...{ newColumns, converted: retyped.converted, rules: table.columns.map((name) => this.#ruleOf(pair, name)) },
         isBaseUnsure: merge.isBaseUnsure === true || picked?.isUnsure === true,
+        conflictAdvice: this.#tools.toolOf(pair)?.conflictAdvice,
       });
       this.count(wanted.length);
-      if (picks !== undefined && hasKey) (pickedNow ??= new PickedNow(pair, target)).add(wanted);
-      const changes = (come === undefined ? wanted : await come.without(wanted)).map((source): MergedChange => {
+      if (picks !== undefined) (pickedNow ??= new PickedNow(pair, target)).add(wanted);
+      const unequal = (await come?.without(wanted)) ?? wanted;
+      hasEqual ||= unequal.length < wanted.length;
+      const changes = (skipsEqual ? unequal : wanted).map((source): MergedChange => {
         const [change, isPicked] = [translate(source), picked?.has(source) === true];
         return change === source && !isPicked ? source : { ...change, source, isPicked };
       });
@@ -289,6 +312,8 @@ export class ChangeMerge {
     }
     await fetched;
     if (merging === undefined) return;
+    if (hasEqual && !isOnce && picked?.isUnsure !== true)
+      conflicts.notes.push(`${table.schema}.${table.name}: ${skipsEqual ? APPLIED_ONCE : APPLIED_TWICE}`);
     if (pickedNow !== undefined)
       this.remembered.push({ oid: target!.oid, names: namesOf(target!), picked: pickedNow.remembered(timeZone) });
     for (const { name, bareType } of picks === undefined ? [] : target!.columns) {
@@ -300,8 +325,13 @@ export class ChangeMerge {
   async #compare(pair: TablePair): Promise<AsyncIterable<readonly RowChange[]>> {
     const { sides, role } = this.#context;
     this.#pair = pair;
+    if (this.#tools.toolOf(pair) !== undefined) return inOneBatch(await this.#tools.changesOf(pair));
     if (role !== undefined) await Promise.all([sides.base, sides.theirs].map((client) => client.query(OWN_PATH)));
     return compareRows(sides.base, sides.theirs, pair);
+  }
+
+  #pickedBefore(pair: TablePair, target: Table): PickedBefore {
+    return new PickedBefore(pair, target, this.#earlier, this.#context.timeZone, this.#tools.translatesKeyOf(pair));
   }
 
   #refuseTable({ table, beforeTable }: TablePair, target: Table | undefined): void {
@@ -314,19 +344,19 @@ export class ChangeMerge {
 
   /** Of the tables with a key that is renumbered, now or by an earlier merge. All are read before a number is drawn, which no rollback gives back. */
   async #newRows(pairs: readonly TablePair[]): Promise<NewRows[]> {
-    const { sides, merge, role, timeZone } = this.#context;
+    const { sides, merge, role } = this.#context;
     const found: NewRows[] = [];
     let changeCount = 0;
     for (const pair of pairs) {
       const target = this.#targetOf(pair.afterTable);
-      if (target === undefined) continue;
+      if (target === undefined || toolTableOf(target) !== undefined) continue;
       const ruled = target.columns.find(({ name }) => this.#ruleOf(pair, name) === 'renumber');
       const surrogate = this.#mayPairRows(pair, ruled) ? await surrogateKeyOf(sides.ours, pair, target) : undefined;
       const [, column = ruled ?? surrogate, ids = new Map<string, string>()] =
         renumberedBefore(this.#earlier, 'ours', target) ?? [];
       if (column === undefined || !pair.table.columns.includes(column.name)) continue;
       if (ruled !== undefined) await new RenumberedKey(sides.ours, role, target, ruled).sequence();
-      const picked = new PickedBefore(pair, target, this.#earlier, timeZone);
+      const picked = this.#pickedBefore(pair, target);
       const at = pair.table.columns.indexOf(column.name);
       const inserted: string[] = [];
       for await (const changes of picked.since(await this.#compare(pair), sides.theirs)) {
@@ -401,11 +431,8 @@ export class ChangeMerge {
           `${name}: source row ${from} is merged into target row ${to}, which has the same values${others}`,
         );
       }
-      if (drawn.length > 0) {
-        const [from, to] = drawn[0]!;
-        const others = moved.length === 1 ? '' : `, and ${moved.length - 1} more rows were renumbered`;
-        conflicts.notes.push(`${name}: source row ${from} has id ${to} in the target branch${others}`);
-      }
+      if (drawn.length > 0) conflicts.notes.push(`${name}: ${renumberingNote(drawn)}`);
+      else if (paired.length > 0) conflicts.notes.push(`${name}: ${NOT_FOLLOWED}`);
       if (ids.size > 0) keys.push([target, column, ids]);
     }
     return Numbering.of(keys, [sides.theirs, sides.ours]);
@@ -414,7 +441,8 @@ export class ChangeMerge {
   /** Whether ours has written under numbers that this merge gives to other rows (renumber.ts). That is a conflict. */
   async #hasOldNumbers(pairs: readonly TablePair[]): Promise<boolean> {
     const { sides, merge, conflicts, role } = this.#context;
-    const keys = Array.from(this.#targets.values(), (table) => renumberedBefore(this.#earlier, 'theirs', table));
+    const tables = [...this.#targets.values()].filter((table) => toolTableOf(table) === undefined);
+    const keys = tables.map((table) => renumberedBefore(this.#earlier, 'theirs', table));
     const numbering = await Numbering.of(
       keys.filter((key) => key !== undefined),
       [sides.theirs, sides.ours],
@@ -465,6 +493,10 @@ function ownAndOldCells(before: Table | undefined, own: Table | undefined, targe
         return [name, isIn(before, column) === true ? name : (oldCellOf(before, own!, column) ?? NO_VALUE)];
       }),
   );
+}
+
+async function* inOneBatch(changes: readonly RowChange[]): AsyncGenerator<readonly RowChange[]> {
+  yield changes;
 }
 
 async function* inLargeBatches(batches: AsyncIterable<readonly RowChange[]>): AsyncGenerator<readonly RowChange[]> {

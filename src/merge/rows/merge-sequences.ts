@@ -173,7 +173,7 @@ function whereUnused(sequence: string, { lastValue, isCalled }: SequenceState): 
 }
 
 /** Never back. It goes `steps` beyond the state, where there is room for that. */
-function toFurther(sequence: string, { lastValue, isCalled }: SequenceState, steps = 0): string {
+export function toFurther(sequence: string, { lastValue, isCalled }: SequenceState, steps = 0): string {
   const further = `${lastValue} + ${Math.max(steps, 0)} * ${STEP}`;
   return `SELECT setval(seqrelid, goal::bigint, ${isCalled})
     FROM ${sequence} AS s, pg_sequence, LATERAL (SELECT CASE WHEN ${hasRoomFor(further)} THEN ${further} ELSE ${lastValue} END AS goal) AS g

@@ -16,6 +16,7 @@ import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import { type ConflictMessage, conflictMessage, verbatimMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflicts.ts';
+import { AmbiguousChanges } from './ambiguous-changes.ts';
 import type { WrittenTable } from './constraints.ts';
 import { KeylessDeletes } from './keyless-deletes.ts';
 import { lockTables } from '../core/lock-tables.ts';
@@ -54,6 +55,9 @@ export const VIOLATIONS: Readonly<Record<string, MergeConflictKind>> = {
 };
 
 const NO_KEY = conflictMessage('noKey');
+const ALREADY_GONE =
+  'the source branch deleted or updated this row, and the target branch no longer has it: resolve with ours to skip the deletion';
+const BOTH_VERSIONS = 'the table has no key: if both branches updated the same row, the merge keeps both versions';
 
 const CHECK_VIOLATION = '23514';
 const KEPT_BACK = conflictMessage('writeSuppressed');
@@ -79,6 +83,8 @@ export interface TableMergeOptions {
   readonly newColumns: ReadonlySet<string>;
   /** `RetypedColumns.converted` */
   readonly converted: ReadonlySet<string>;
+  /** `ToolTable.conflictAdvice` */
+  readonly conflictAdvice: string | undefined;
 }
 
 export class TableMerge {
@@ -108,6 +114,8 @@ export class TableMerge {
   readonly #missing = new Set<number>();
   readonly #secondDiff: SecondDiff;
   readonly #told: TableConflicts;
+  /** Undefined if the table has advice of its own. */
+  readonly #ambiguous: AmbiguousChanges | undefined;
   /** For statements that run what users have put into the table. */
   readonly #withPath: WithPath;
 
@@ -139,7 +147,7 @@ export class TableMerge {
     this.#columns = target.columns.map(({ name }) => quoteName(name)).join(', ');
     this.#keyed = { table: target, key: keyColumns(target, key) };
     this.#secondDiff = new SecondDiff(sides.ours, this.#keyed);
-    this.#told = new TableConflicts(sides, pair, this.#keyed, conflicts);
+    this.#told = new TableConflicts(sides, pair, this.#keyed, conflicts, options.conflictAdvice);
     this.#onlyIn = columns.map((name, at) =>
       this.#isNew[at]! ? 'theirs' : pair.ownColumns.includes(name) ? 'ours' : undefined,
     );
@@ -153,6 +161,9 @@ export class TableMerge {
       return [[at, found.rule === 'sum' ? { ...found, whyUnsure } : found] as const];
     });
     this.#rules = new Map(rules);
+    const compared = { inTarget: columns.map((_, at) => this.#columnAt(at)), onlyIn: this.#onlyIn, rules: this.#rules };
+    if (options.conflictAdvice === undefined)
+      this.#ambiguous = new AmbiguousChanges(sides, pair, this.#keyed, compared);
     this.#isBaseUnsure = options.isBaseUnsure;
     this.counts = { schema: target.schema, name: target.name, inserted: 0, updated: 0, deleted: 0 };
     this.written = { table: target, key, written: [], updated: new Map(), gone: [], heldBack: [] };
@@ -166,6 +177,7 @@ export class TableMerge {
 
   async apply(changes: readonly MergedChange[]): Promise<void> {
     if (this.#keyAt.length === 0) return this.#applyWhole(changes);
+    this.#ambiguous?.seeChanges(changes);
     const left = await this.#updateUntouched(changes);
     for (let at = 0; at < left.length; at += BATCH_ROWS) await this.#applyBatch(left.slice(at, at + BATCH_ROWS));
   }
@@ -173,14 +185,11 @@ export class TableMerge {
   /** When all changes are applied. */
   async finish(): Promise<void> {
     await this.#deleteWhole();
-    await this.#told.explainGone(() =>
-      this.#placed.flatMap(({ change }) => (change.kind === 'insert' ? [change.after] : [])),
-    );
+    const inserted = () => this.#placed.flatMap(({ change }) => (change.kind === 'insert' ? [change.after] : []));
+    await this.#told.explainGone(inserted);
     await this.#expect(await this.#place());
     await this.#told.explainNotUnique();
-    if (this.#isBaseUnsure) return;
-    await this.#told.noteTwins();
-    this.#told.noteEqualNumbers();
+    this.#conflicts.notes.push(...((await this.#ambiguous?.notes(inserted, this.#isBaseUnsure)) ?? []));
   }
 
   /** By the second diff. Gives how many rows differ; that is a conflict, unless it is settled for what is here. */
@@ -256,14 +265,11 @@ export class TableMerge {
       const { action, conflicts } = this.#decide(change, ours);
       for (const conflict of conflicts) {
         const index = this.#conflicts.add(conflict, BOTH_SIDES);
-        this.#told.explainRenumbered(index, change);
+        this.#told.explainRow(index, change, ours);
         const isGone = change.kind === 'delete' || (change.kind === 'update' && ours === undefined);
         if (isGone) this.#told.isGone(index, change);
       }
-      const isAlike = (cell: string | null, at: number): boolean => cell === row[at] || this.#onlyIn[at] !== undefined;
-      const hasOwnKey = isDeepStrictEqual(this.#keyOf(row), this.#keyOfChange(change.source ?? change));
-      if (change.kind === 'insert' && ours?.every(isAlike) === true && hasOwnKey) this.#told.isTwin(this.#keyOf(row));
-      if (change.kind === 'update' && ours !== undefined) this.#findEqualNumbers(change, ours);
+      this.#ambiguous?.seeRow(change, ours);
       if (conflicts.length > 0) this.#holdBack(change);
       if (conflicts.length > 0 || action.kind === 'none') continue;
       const does = this.#rowSqlFor(action, found, row);
@@ -278,16 +284,6 @@ export class TableMerge {
     if (!isSame) throw new StrataError('unavailable', MOVED_ON);
     const refused = new Set(await this.#executeHalves(statements, error));
     await this.#expect(statements.filter((each) => !refused.has(each)));
-  }
-
-  /** Two increments by the same amount look like one change. */
-  #findEqualNumbers({ before, after }: Extract<RowChange, { kind: 'update' }>, ours: Cells): void {
-    after.forEach((cell, at) => {
-      if (cell !== ours[at] || cell === before[at] || cell === null || before[at] === null || this.#rules.has(at))
-        return;
-      const column = this.#columnAt(at);
-      if (column !== undefined && SUMMED_AS.has(column.bareType)) this.#told.isEqualNumber(column, this.#keyOf(before));
-    });
   }
 
   /** An undo has nothing for a row that was deleted since but cells of columns that come back. */
@@ -483,7 +479,12 @@ export class TableMerge {
 
   async #deleteWhole(): Promise<void> {
     const { deleted, missing } = await this.#keylessDeletes.run(this.#client, this.#withPath);
-    for (const change of missing) this.#refuse('count', change, undefined);
+    for (const change of missing) {
+      const index = this.#refuse('count', change, undefined);
+      if (index !== undefined) this.#conflicts.explain(index, { kind: 'count', message: ALREADY_GONE });
+    }
+    if (missing.length > 0 && this.#placed.length > 0)
+      this.#conflicts.notes.push(`${this.#target.schema}.${this.#target.name}: ${BOTH_VERSIONS}`);
     this.counts.deleted += deleted.length;
     for (const { before } of deleted) this.written.gone.push(this.#asInTarget(before));
   }

@@ -37,7 +37,7 @@ export function withKnownCells<T extends RowChange>(change: T, ours: Cells | und
   return { ...change, before: change.before.map(known) };
 }
 
-/** What earlier picks, in either direction, have brought of a table with a key. */
+/** What earlier picks, in either direction, have brought of a table. Without a key, that is unknown. */
 export class PickedBefore {
   /** Nobody knows. */
   readonly isUnsure: boolean = false;
@@ -46,7 +46,14 @@ export class PickedBefore {
   /** By keyOfChange(). */
   readonly #rows = new Map<string, PickedRow>();
 
-  constructor(pair: TablePair, target: Table, earlier: readonly EarlierTable[], timeZone: string) {
+  /** `isKeyTranslated`: the stored keys may be those of the other branch (tool-tables.ts). */
+  constructor(
+    pair: TablePair,
+    target: Table,
+    earlier: readonly EarlierTable[],
+    timeZone: string,
+    isKeyTranslated: boolean,
+  ) {
     this.#pair = pair;
     this.#target = target;
     const { key, columns } = pair.table;
@@ -65,6 +72,7 @@ export class PickedBefore {
       );
       if (
         rows === null ||
+        isKeyTranslated ||
         isWrittenOtherwise ||
         isRetyped === true ||
         order.includes(-1) ||
@@ -141,6 +149,7 @@ export class PickedNow {
   #rows: NonNullable<PickedCells['cells']>[number][] | null = [];
 
   constructor({ table: { key, columns } }: TablePair, target: Table) {
+    if (key.length === 0) this.#rows = null;
     this.#keyAt = key.map((name) => columns.indexOf(name));
     this.#key = key.map((name) => target.columns.find((column) => column.name === name)!);
     this.#columns = target.columns

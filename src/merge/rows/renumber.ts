@@ -18,6 +18,9 @@ import type { MergeRole } from '../core/users-rights.ts';
 /** From the number that a row has in one branch to the one that it was given in the other. */
 export type Ids = ReadonlyMap<string, string>;
 
+/** A table of the target, its key column, and the IDs that change. */
+export type RenumberedTable = readonly [Table, Column, Ids];
+
 interface ColumnName {
   readonly schema: string;
   readonly table: string;
@@ -45,7 +48,7 @@ export class Numbering {
   readonly #columns = new Map<string, Ids>();
 
   /** `clients`: whose foreign keys are followed. */
-  static async of(keys: readonly (readonly [Table, Column, Ids])[], clients: readonly Client[]): Promise<Numbering> {
+  static async of(keys: readonly RenumberedTable[], clients: readonly Client[]): Promise<Numbering> {
     const numbering = new Numbering();
     if (keys.length === 0) return numbering;
     const references = (await Promise.all(clients.map((client) => readJson<Reference>(client, REFERENCES)))).flat();
@@ -92,6 +95,14 @@ export class Numbering {
       ...('after' in change ? { after: translate(change.after) } : {}),
     });
   }
+}
+
+export const NOT_FOLLOWED = 'IDs that are stored without a foreign key are not updated';
+
+export function renumberingNote(ids: Renumbered['ids']): string {
+  const [from, to] = ids[0]!;
+  const others = ids.length === 1 ? '' : `, and ${ids.length - 1} more rows were renumbered`;
+  return `source row ${from} has id ${to} in the target branch${others}: ${NOT_FOLLOWED}`;
 }
 
 /** What earlier merges into that side have renumbered, of a table of ours. */

@@ -1,11 +1,10 @@
-/** What is told of the rows of one table: conflicts, what is behind them, and rows that look like one and may be two. */
+/** What is told of the rows of one table: conflicts, and what is behind them. */
 import type { Client, DatabaseError } from 'pg';
 import type { Cells, MergeConflictKind, RowChange } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { literal } from '../../postgres/sql-text.ts';
 import type { ConflictMessage } from '../core/conflict-messages.ts';
 import type { Conflicts, FoundConflict } from '../core/conflicts.ts';
-import { sequenceOf } from '../core/key-sequence.ts';
 import { findMoves } from './moved-rows.ts';
 import { IS_UNFIT } from './picked-keys.ts';
 import type { KeyedTable, PlacedCells } from '../core/row-statements.ts';
@@ -16,6 +15,13 @@ import type { Column } from '../core/tables.ts';
 /** Of each kind. */
 const EXPLAINED_MAX = 1000;
 
+/** For conflicts that show whole rows. The names of the columns follow. */
+const DIFFERENCES: Partial<Record<MergeConflictKind, string>> = {
+  insert_exists: 'the rows differ in',
+  update_missing: 'the target branch deleted the row, and the source branch changed',
+  delete_update: 'the source branch deleted the row, and the target branch changed',
+};
+
 export class TableConflicts {
   readonly #sides: { readonly base: Client; readonly ours: Client };
   readonly #pair: TablePair;
@@ -24,9 +30,7 @@ export class TableConflicts {
   /** By the index of the conflict. */
   readonly #gone = new Map<number, Exclude<RowChange, { kind: 'insert' }>>();
   readonly #notUnique = new Map<number, RefusedRow>();
-  readonly #twins: Cells[] = [];
-  /** By column name: the keys of the rows. */
-  readonly #equalNumbers = new Map<string, Cells[]>();
+  readonly #advice: string | undefined;
   readonly #settled: { readonly id: string; readonly column: Column; readonly value: string | null }[] = [];
 
   constructor(
@@ -34,11 +38,13 @@ export class TableConflicts {
     pair: TablePair,
     keyed: KeyedTable,
     conflicts: Conflicts,
+    advice: string | undefined,
   ) {
     this.#sides = sides;
     this.#pair = pair;
     this.#keyed = keyed;
     this.#conflicts = conflicts;
+    this.#advice = advice;
   }
 
   /** `change`: with theirs' own numbers. New ones are others at each attempt, and the conflict is to stay the same. */
@@ -99,46 +105,35 @@ export class TableConflicts {
     }
   }
 
-  /** Both have made the row with this key, alike. */
-  isTwin(key: Cells): void {
-    this.#twins.push(key);
-  }
-
-  /** Both have changed this cell to the same number. */
-  isEqualNumber({ name }: Column, key: Cells): void {
-    if (!this.#equalNumbers.has(name)) this.#equalNumbers.set(name, []);
-    this.#equalNumbers.get(name)!.push(key);
-  }
-
-  noteEqualNumbers(): void {
-    const { table, key } = this.#keyed;
-    for (const [column, keys] of this.#equalNumbers) {
-      const others = keys.length === 1 ? '' : `, and ${keys.length - 1} more`;
-      const rows = `(${key.map(({ name }) => name).join(', ')}) = (${keys[0]!.join(', ')})${others}`;
-      const advice = 'that counts as one change, so use the sum rule if the column is a counter';
-      this.#conflicts.notes.push(
-        `${table.schema}.${table.name}.${column}: both branches changed the number to the same value in the row with ${rows}: ${advice}`,
-      );
-    }
-  }
-
-  /** A conflict's id has theirs' own numbers, with which the two sides can look equal. This shows the new ones. */
-  explainRenumbered(index: number, change: RowChange & { readonly source?: RowChange }): void {
-    const { source = change } = change;
-    if (change.kind === 'delete' || source.kind === 'delete') return;
+  /** Says what differs. A conflict's ID has the source's own IDs, with which the two sides can look equal. */
+  explainRow(index: number, change: RowChange & { readonly source?: RowChange }, ours: Cells | undefined): void {
     const { columns, key } = this.#pair.table;
-    const { kind, column } = this.#conflicts.all[index]!;
+    const { kind, column, message } = this.#conflicts.all[index]!;
+    const rowOf = (each: RowChange): Cells => (each.kind === 'delete' ? each.before : each.after);
+    const [row, own] = [rowOf(change), rowOf(change.source ?? change)];
     const followed = columns.flatMap((name, at) =>
-      change.after[at] === source.after[at] || key.includes(name) || name !== (column ?? name)
+      row[at] === own[at] || key.includes(name) || name !== (column ?? name)
         ? []
-        : [`${name} ${source.after[at]} of the source branch is ${change.after[at]} in the target branch`],
+        : [`${name} ${own[at]} of the source branch is ${row[at]} in the target branch`],
     );
-    if (followed.length === 0) return;
-    const shown = this.describe(kind, change, undefined, column === undefined ? undefined : columns.indexOf(column));
+    const other = ours ?? ('before' in change ? change.before : row);
+    const differing = columns.filter((_, at) => row[at] !== other[at]).join(', ');
+    const parts = [
+      ...(followed.length > 0 ? [`after renumbering, ${followed.join(', and ')}`] : []),
+      ...(followed.length === 0 && kind in DIFFERENCES ? [`${DIFFERENCES[kind]} ${differing}`] : []),
+      ...[message, this.#advice].filter((part) => part !== undefined),
+    ];
+    const { base, theirs } = this.describe(
+      kind,
+      change,
+      ours,
+      column === undefined ? undefined : columns.indexOf(column),
+    );
     this.#conflicts.explain(index, {
       kind,
-      theirs: shown.theirs!,
-      message: `after renumbering, ${followed.join(', and ')}`,
+      ...(base === undefined ? {} : { base }),
+      ...(theirs === undefined ? {} : { theirs }),
+      ...(parts.length === 0 ? {} : { message: parts.join('; ') }),
     });
   }
 
@@ -155,22 +150,5 @@ export class TableConflicts {
     if (this.#notUnique.size === 0) return;
     const others = await findRowsInTheWay(this.#sides.ours, this.#keyed, [...this.#notUnique.values()]);
     [...this.#notUnique.keys()].forEach((index, at) => this.#conflicts.explain(index, others[at]));
-  }
-
-  async noteTwins(): Promise<void> {
-    const [twin] = this.#twins;
-    if (twin === undefined) return;
-    const { table, key } = this.#keyed;
-    for (const column of key) {
-      if ((await sequenceOf(this.#sides.ours, table, column)) === undefined) continue;
-      const others = this.#twins.length === 1 ? '' : `, and ${this.#twins.length - 1} more`;
-      const rows = `(${key.map(({ name }) => name).join(', ')}) = (${twin.join(', ')})${others}`;
-      const why =
-        'each pair is merged into one row; the key comes from a sequence, so use the renumber rule if they are different rows';
-      this.#conflicts.notes.push(
-        `${table.schema}.${table.name}: both branches inserted an identical row with ${rows}: ${why}`,
-      );
-      return;
-    }
   }
 }

@@ -220,7 +220,12 @@ test('a row of ours is never lost with its parent, and Postgres’ own rules hol
   const { conflicts } = await merge('third', '--preview');
   assert.deepEqual(
     conflicts.map(({ kind, message }) => [kind, message]),
-    [['foreign_key', 'orders_customer_fkey: public.customers has no row with (id) = (500)']],
+    [
+      [
+        'foreign_key',
+        'orders_customer_fkey: public.customers has no row with (id) = (500): the merge removes that row, so first update or delete the referencing row in the target branch',
+      ],
+    ],
   );
   assert.equal(await platform.psql('SELECT count(*) FROM orders WHERE customer = 500', main), '1');
 });
@@ -339,7 +344,12 @@ test('single rows are picked, and the rest comes with the next merge', async () 
       kind,
       message,
     ]),
-    [['foreign_key', 'orders_customer_fkey: public.customers has no row with (id) = (7000)']],
+    [
+      [
+        'foreign_key',
+        'orders_customer_fkey: public.customers has no row with (id) = (7000): first insert or cherry-pick that row in the target branch, or update or delete the referencing row in the source branch',
+      ],
+    ],
   );
   await pick('--table', 'log');
   await merge('seventh');

@@ -1,0 +1,174 @@
+/**
+ * The tables that migration tools maintain, and how each tool identifies a row. tool-tables.ts merges them.
+ *
+ * Most tools let users choose the name and the schema of the table, so the columns identify it.
+ */
+import type { Cells } from '../../api/row-comparison.ts';
+import { literal } from '../../postgres/sql-text.ts';
+import type { Table } from '../core/tables.ts';
+
+/** The cells of a row, by column name. */
+export type NamedCells = Readonly<Record<string, string | null>>;
+
+/** The rows that only one branch has added since the merge base. */
+export interface AddedRows {
+  readonly theirs: readonly NamedCells[];
+  readonly ours: readonly NamedCells[];
+}
+
+export interface ToolTable {
+  /** Matches `schema.table`, which may then have more columns. If absent, the table has exactly `columns`. */
+  readonly name?: RegExp;
+  /** The first column is the primary key. */
+  readonly columns: readonly [string, ...string[]];
+  /** The values by which the tool finds a row. */
+  readonly identity: (row: NamedCells) => Cells;
+  /** The column that names a migration. Absent if the rows are not migrations. */
+  readonly migration?: string;
+  /** Columns that differ between two runs of one migration. The target keeps its values. */
+  readonly incidental?: readonly string[];
+  /** The column that numbers the runs of the tool. The source's runs follow the target's. */
+  readonly batch?: string;
+  /** The table has one row, with the columns `version` and `dirty`. */
+  readonly isCurrentVersion?: true;
+  /** The next step if both branches recorded a migration, but differently. */
+  readonly conflictAdvice?: string;
+  /** What users must do after the merge. `table` is the quoted name. */
+  readonly notes?: (added: AddedRows, table: string) => string[];
+}
+
+export function toolTableOf({ schema, name, columns, key }: Table): ToolTable | undefined {
+  return TOOL_TABLES.find(
+    (tool) =>
+      key?.length === 1 &&
+      key[0] === tool.columns[0] &&
+      (tool.name?.test(`${schema}.${name}`) ?? columns.length === tool.columns.length) &&
+      tool.columns.every((wanted) => columns.some((column) => column.name === wanted)),
+  );
+}
+
+function by(...columns: readonly string[]): ToolTable['identity'] {
+  return (row) => columns.map((name) => row[name]!);
+}
+
+function differentFiles(rename: string): string {
+  return `both branches recorded this migration differently: if it is one migration, resolve with the side that matches its file; if there are two, ${rename} in the source branch's row and in its file, then merge again`;
+}
+
+const TOOL_TABLES: readonly ToolTable[] = [
+  // Django. After each migration, it adds the content types and permissions of new models.
+  {
+    name: /\.django_migrations$/,
+    columns: ['id', 'app', 'name', 'applied'],
+    identity: by('app', 'name'),
+    migration: 'name',
+    incidental: ['applied'],
+  },
+  { name: /\.django_content_type$/, columns: ['id', 'app_label', 'model'], identity: by('app_label', 'model') },
+  {
+    name: /\.auth_permission$/,
+    columns: ['id', 'name', 'content_type_id', 'codename'],
+    identity: by('content_type_id', 'codename'),
+  },
+  // golang-migrate. It reads one row, and runs the migrations with a higher version.
+  {
+    columns: ['version', 'dirty'],
+    identity: by('version'),
+    isCurrentVersion: true,
+    notes: ({ theirs, ours }) =>
+      theirs.flatMap(({ version, dirty }) => {
+        if (dirty === 't')
+          return [`migration ${version} failed in the source branch: repair it, then run migrate force`];
+        if (ours.length === 0) return [];
+        const advice = 'golang-migrate skips versions below the recorded one, so give new migrations higher versions';
+        return [
+          `the source branch is at version ${version} and the target branch at ${ours[0]!['version']}: ${advice}`,
+        ];
+      }),
+  },
+  // Rails. The recorded environment protects a production database from db:drop, so a merge must not replace it.
+  { name: /schema_migrations[^.]*$/, columns: ['version'], identity: by('version'), migration: 'version' },
+  {
+    name: /ar_internal_metadata[^.]*$/,
+    columns: ['key', 'value', 'created_at', 'updated_at'],
+    identity: by('key'),
+    incidental: ['value', 'created_at', 'updated_at'],
+  },
+  // Prisma. It keeps the attempts that were rolled back, and refuses to deploy while a failed attempt is not.
+  {
+    name: /\._prisma_migrations$/,
+    columns: ['id', 'checksum', 'migration_name', 'finished_at', 'rolled_back_at'],
+    identity: by('migration_name', 'rolled_back_at'),
+    migration: 'migration_name',
+    incidental: ['started_at', 'finished_at', 'rolled_back_at', 'applied_steps_count', 'logs'],
+    conflictAdvice: differentFiles('change migration_name'),
+    notes: ({ theirs }) =>
+      theirs
+        .filter((row) => row['finished_at'] === null && row['rolled_back_at'] === null)
+        .map(
+          (row) =>
+            `migration ${row['migration_name']} failed in the source branch: run prisma migrate resolve on the target branch`,
+        ),
+  },
+  // Drizzle. It runs the migrations whose time in the journal is later than the greatest created_at.
+  {
+    name: /drizzle|migrations$/,
+    columns: ['id', 'hash', 'created_at'],
+    identity: by('created_at'),
+    migration: 'created_at',
+    incidental: ['applied_at'],
+    conflictAdvice: differentFiles('change the time of one (created_at, and "when" in the journal)'),
+    notes: ({ theirs, ours }) =>
+      theirs.length === 0 || ours.length === 0
+        ? []
+        : [
+            'both branches ran migrations: keep their "when" values when you merge meta/_journal.json, because Drizzle runs a regenerated migration again',
+          ],
+  },
+  // Knex. A rollback reverts the highest batch. The lock table must have exactly one row.
+  {
+    columns: ['id', 'name', 'batch', 'migration_time'],
+    identity: by('name'),
+    migration: 'name',
+    incidental: ['batch', 'migration_time'],
+    batch: 'batch',
+  },
+  {
+    columns: ['index', 'is_locked'],
+    identity: by(),
+    incidental: ['is_locked'],
+    notes: ({ theirs }) =>
+      theirs.some((row) => row['is_locked'] === '1')
+        ? ['the source branch holds the migration lock: run knex migrate:unlock on the target branch']
+        : [],
+  },
+  // Flyway. A repeatable migration has no version, and gets a row for each checksum that ran.
+  {
+    columns: [
+      'installed_rank',
+      ...['version', 'description', 'type', 'script', 'checksum'],
+      ...['installed_by', 'installed_on', 'execution_time', 'success'],
+    ],
+    identity: (row) => by('type', ...(row['version'] === null ? ['description', 'checksum'] : ['version']))(row),
+    migration: 'script',
+    incidental: ['installed_by', 'installed_on', 'execution_time'],
+    conflictAdvice: differentFiles('change the version and the script name'),
+    notes: ({ theirs }) =>
+      theirs
+        .filter((row) => row['success'] === 'f')
+        .map((row) => `migration ${row['script']} failed in the source branch: run flyway repair on the target branch`),
+  },
+  // Alembic. It has a row for each head. Only the migration files say whether one revision precedes another.
+  {
+    columns: ['version_num'],
+    identity: by('version_num'),
+    migration: 'version_num',
+    notes: ({ theirs, ours }, table) => {
+      if (theirs.length === 0 || ours.length === 0) return [];
+      const heads = [...ours, ...theirs].map((row) => literal(row['version_num']!)).join(', ');
+      return [
+        `the target branch now has the revisions ${heads}: if they are separate heads, run alembic merge heads and alembic upgrade head; if one precedes another, run DELETE FROM ${table} WHERE version_num = 'the earlier revision'`,
+      ];
+    },
+  },
+];
