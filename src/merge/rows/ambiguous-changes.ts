@@ -105,7 +105,8 @@ export class AmbiguousChanges {
     theirs.forEach((cell, at) => {
       const [was, is, type] = [before[at]!, ours[at]!, inTarget[at]?.bareType ?? ''];
       if (cell === null || is === null || cell === was || is === was) return;
-      const rule = rules.get(at)?.rule;
+      // No rule merges a cell whose base is unknown.
+      const rule = was === AS_PICKED ? undefined : rules.get(at)?.rule;
       if (rule !== 'json' && (rule !== undefined || cell !== is)) return;
       // A migration that fills its new column is not a counter.
       if (was === null && this.#addedByBoth.includes(at)) return;
