@@ -39,7 +39,8 @@ const CLUSTER = `WITH roles AS (SELECT * FROM pg_authid WHERE rolpassword IS DIS
     ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' ORDER BY 1) AS "logicalSlots",
     ARRAY(SELECT subname::text FROM pg_subscription WHERE subenabled ORDER BY 1) AS "enabledSubscriptions",
     ARRAY(SELECT gid FROM pg_prepared_xacts ORDER BY 1) AS "preparedTransactions",
-    ARRAY(SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND backend_xid IS NOT NULL) AS "writerPids"`;
+    ARRAY(SELECT pid FROM pg_stat_activity
+      WHERE backend_type = 'client backend' AND backend_xid IS NOT NULL AND usesysid <> 10) AS "writerPids"`;
 
 const UNMERGED_CATALOGS = ['pg_cast', 'pg_operator', 'pg_opclass', 'pg_opfamily', 'pg_ts_config', 'pg_ts_dict'];
 

@@ -86,6 +86,16 @@ export function withOldNames(
   };
 }
 
+/** Makes a connection string read the branch's state at an LSN, whose catalogs name the files that are gone since. */
+export function uriAtLsn(uri: string, lsn: string | undefined): string {
+  if (lsn === undefined) return uri;
+  const option = encodeURIComponent(`neon_lsn:${lsn}`);
+  const options = /[?&]options=[^&]*/;
+  return options.test(uri)
+    ? uri.replace(options, `$&%20${option}`)
+    : `${uri}${uri.includes('?') ? '&' : '?'}options=${option}`;
+}
+
 /** Those with the most changed pages first. */
 export function tablesOf(files: readonly FileChange[], names: CatalogNames<FileChange> | undefined): TableChange[] {
   const tables = new Map<string, TableChange>();
@@ -120,7 +130,8 @@ export function tablesOf(files: readonly FileChange[], names: CatalogNames<FileC
 
 /** What belongs to a table comes and goes with it. */
 export function notesOf({ notes, partNotes }: TableChange): string[] {
-  return notes.size > 0 ? [...notes] : [...partNotes];
+  // A rewrite drops the table's previous file.
+  return [...(notes.size > 0 ? notes : partNotes)].filter((note) => note !== 'dropped' || !notes.has('rewritten'));
 }
 
 export function sizeNote({ before, after }: TableChange): string[] {

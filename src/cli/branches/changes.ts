@@ -12,6 +12,7 @@ import {
   sizeNote,
   type TableChange,
   tablesOf,
+  uriAtLsn,
   withOldNames,
 } from '../../api/changed-tables.ts';
 import type { Branch } from '../../api/v2/branches.ts';
@@ -63,9 +64,10 @@ later restored. Writes before the start of the range do not count, even if their
 transaction committed within the range. Free space maps are not WAL-logged, so
 most of their changes are not counted.
 
-Tables are shown under their current names. To read the names, the command wakes
-the endpoint of the branch, unless you specify --no-wake. Files without a name
-are shown by number.`,
+Tables are shown under their current names, and dropped tables under their names
+at the start of the range. To read the names, the command wakes the endpoint of
+the branch, unless you specify --no-wake. Files without a name are shown by
+number.`,
   examples: [
     'strata branches changes dev',
     'strata branches changes dev main',
@@ -98,7 +100,7 @@ export function changesCommand(context: CliContext): Command {
         const compareTo: Record<string, string> = other === undefined ? {} : { compare_to: opposite!.id };
         const changes = await readChanges(context, scope, side!, { ...query, ...compareTo });
         const known = options.from === undefined ? opposite : undefined;
-        const names = await namesFor(context, scope, side!, known, changes.files, options.wake);
+        const names = await namesFor(context, scope, side!, known, changes, options.wake);
         sides.push({ changes, names, tables: tablesOf(changes.files, names) });
       }
       const value = sides.map(({ changes, tables }) => sideJson(changes, tables));
@@ -143,14 +145,16 @@ async function namesFor(
   scope: ProjectScope,
   branch: Branch,
   opposite: Branch | undefined,
-  files: readonly FileChange[],
+  { files, fromLsn }: ChangedFiles,
   mayWake: boolean,
 ): Promise<CatalogNames<FileChange> | undefined> {
   const own = await namesOf(context, scope, branch, files, mayWake);
   const gone = goneFiles(files, own);
-  if (opposite === undefined || gone.length === 0) return own;
-  // That one is not woken for it.
-  const others = await namesOf(context, scope, opposite, gone, false);
+  // Without a point-in-time compute, only an active opposite branch can name the files that are gone.
+  const others =
+    own !== undefined && mayWake
+      ? await namesOf(context, scope, branch, gone, true, fromLsn)
+      : opposite && (await namesOf(context, scope, opposite, gone, false));
   return others === undefined ? own : withOldNames(own, others, gone);
 }
 
@@ -163,6 +167,7 @@ async function namesOf(
   branch: Branch,
   files: readonly FileChange[],
   mayWake: boolean,
+  lsn?: string,
 ): Promise<CatalogNames<FileChange> | undefined> {
   if (files.length === 0) return undefined;
   const endpoint = (await listEndpoints(api, project)).find((each) => each.branch_id === branch.id);
@@ -182,7 +187,7 @@ async function namesOf(
   try {
     return await readCatalogNames(
       async (database, statements) =>
-        withClient(await uriOf(database), async (client) => {
+        withClient(uriAtLsn(await uriOf(database), lsn), async (client) => {
           const results: TextRow[][] = [];
           for (const { query: text, params } of statements) {
             const { rows } = await client.query<(string | null)[]>({

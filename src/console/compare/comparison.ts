@@ -5,6 +5,7 @@ import {
   readChangedFiles,
   type TableChange,
   tablesOf,
+  uriAtLsn,
   withOldNames,
 } from '../../api/changed-tables.ts';
 import type { Branch } from '../../api/v2/branches.ts';
@@ -56,19 +57,17 @@ export async function compareTables(
   base: Base,
   signal: AbortSignal,
 ): Promise<readonly ChangedSide[]> {
-  const changesOf = async (
-    each: Branch,
-    query: Readonly<Record<string, string>>,
-    other?: Branch,
-  ): Promise<ChangedSide> => {
+  const changesOf = async (each: Branch, query: Readonly<Record<string, string>>): Promise<ChangedSide> => {
     const path = `/projects/${projectId}/branches/${each.id}`;
-    const { files } = await readChangedFiles((asked) => callApi('GET', asked, undefined, signal), path, query);
+    const { files, fromLsn } = await readChangedFiles((asked) => callApi('GET', asked, undefined, signal), path, query);
     if (files.length === 0) return { branch: each, tables: [] };
     try {
       const names = await namesOf(projectId, each, files, signal);
-      const gone = other === undefined ? [] : goneFiles(files, names);
-      const known =
-        gone.length === 0 ? names : withOldNames(names, await namesOf(projectId, other!, gone, signal), gone);
+      const gone = goneFiles(files, names);
+      // If the past cannot be read, only the dropped files keep their numbers.
+      const past =
+        gone.length === 0 ? undefined : await namesOf(projectId, each, gone, signal, fromLsn).catch(() => undefined);
+      const known = past === undefined ? names : withOldNames(names, past, gone);
       return { branch: each, tables: tablesOf(files, known) };
     } catch (namesError) {
       signal.throwIfAborted();
@@ -78,10 +77,7 @@ export async function compareTables(
   if (base.kind === 'moment')
     return [await changesOf(branch, { from_timestamp: new Date(base.momentMs).toISOString() })];
   const { branch: other } = base;
-  return Promise.all([
-    changesOf(branch, { compare_to: other.id }, other),
-    changesOf(other, { compare_to: branch.id }, branch),
-  ]);
+  return Promise.all([changesOf(branch, { compare_to: other.id }), changesOf(other, { compare_to: branch.id })]);
 }
 
 async function namesOf(
@@ -89,6 +85,7 @@ async function namesOf(
   branch: Branch,
   files: readonly FileChange[],
   signal: AbortSignal,
+  lsn?: string,
 ): Promise<CatalogNames<FileChange>> {
   const get = <T>(path: string) => callApi<T>('GET', `/projects/${projectId}/${path}`, undefined, signal);
   const { databases } = await get<DatabaseList>(`branches/${branch.id}/databases`);
@@ -101,6 +98,6 @@ async function namesOf(
       role_name: first.login_role ?? first.owner_name,
     });
     const { uri } = await get<ConnectionUri>(`connection_uri?${query.toString()}`);
-    return (await runSql(uri, statements, { signal, isReadOnly: true })).map(({ rows }) => rows);
+    return (await runSql(uriAtLsn(uri, lsn), statements, { signal, isReadOnly: true })).map(({ rows }) => rows);
   }, files);
 }

@@ -217,7 +217,8 @@ export class Branches {
       });
       state.insert('branches', branch);
       assertMayExpire(state, branch);
-      this.#catalog.copy(parent.id, id, point.isHead);
+      // A past state accepts the passwords of the branch that was asked for, in whichever timeline the point lies.
+      this.#catalog.copy(keptFor === PAST_BRANCH ? asked.id : parent.id, id, point.isHead);
       const endpoints = endpointOptions.map((each) => this.#endpoints.records.insert(project, id, each));
       const operationId = operations.begin('create_branch', { projectId: project.id, branchId: id });
       return { endpoints, operationId };

@@ -86,7 +86,9 @@ test('a rejected merge suggests a fast-forward, which keeps what belongs to the 
       ['fast_forward', false, true],
     ],
   );
+  await branches.run('late', 'DROP TABLE scrap');
   const changes = await platform.cli(['branches', 'changes', 'late', 'main']);
+  assert.equal(changes.stdout.match(/public\.scrap .* dropped/g)?.length, 2, changes.stdout + changes.stderr);
   assert.doesNotMatch(changes.stdout + changes.stderr, /file \d|cannot be read/);
   await branches.remove('dev');
   await branches.suspend('main');
