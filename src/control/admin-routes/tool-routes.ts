@@ -4,7 +4,7 @@ import { PassThrough } from 'node:stream';
 import type { FastifyInstance, FastifyReply } from 'fastify';
 import type { StorageTools } from '../../api/cluster/storage-tools.ts';
 import { publicCode, StrataError, toStrataError } from '../../base/errors.ts';
-import { parseLsn } from '../../postgres/lsn.ts';
+import { parsedLsn } from '../branches/branch-points.ts';
 import { serve } from '../routes/serve.ts';
 
 const BODY_LIMIT_BYTES = 16 * 1024 * 1024;
@@ -64,7 +64,7 @@ function registerReads(api: FastifyInstance, cluster: () => StorageTools): void 
   serve(api, 'GET /timelines/:timeline/wal', async ({ params, query: { start_lsn: start } }, reply) => {
     const { chunks, ...range } = await cluster().openWal(
       params.timeline,
-      start === undefined ? start : parseLsn(start),
+      start === undefined ? start : parsedLsn(start),
     );
     return sendLines(reply, async (send) => {
       await send(range);

@@ -216,7 +216,7 @@ function keptText({ oldestLsn, oldestTimeMs, newestLsn }: TimelineStatus): strin
   return `oldest ${formatLsn(oldestLsn)}${time}, newest ${formatLsn(newestLsn)}`;
 }
 
-function parsedLsn(text: string): Lsn {
+export function parsedLsn(text: string): Lsn {
   try {
     return parseLsn(text);
   } catch (error) {
