@@ -1140,7 +1140,10 @@ test('a side that resolves colliding IDs, and an uncertain base, leave a note th
   assert.match((await merge('doubts', sides)).notes.join('\n'), /^case_0.t: .* use the renumber rule to keep both/m);
   const { notes } = await mergeAgain('doubts', { prefer: 'ours', isBaseUnsure: true, hasPartlyCome: true });
   assert.deepEqual(
-    notes.filter((note) => note.endsWith('may have copied them')).map((note) => note.split(':')[0]),
+    notes
+      .filter((note) => note.endsWith('may have copied them'))
+      .map((note) => note.split(':')[0])
+      .toSorted(),
     ['case_1.t', 'case_2.t'],
   );
 });
