@@ -1143,7 +1143,7 @@ test('a side that resolves colliding IDs, and an uncertain base, leave a note th
     notes
       .filter((note) => note.endsWith('may have copied them'))
       .map((note) => note.split(':')[0])
-      .toSorted(),
+      .toSorted((a, b) => a!.localeCompare(b!)),
     ['case_1.t', 'case_2.t'],
   );
 });
