@@ -127,10 +127,11 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeO
   return { ...merged, canFastForward: !conflicts.some(({ kind }) => TARGET_CHANGED.has(kind)) && (await isPossible()) };
 }
 
-/** Whether the changes could not be merged. A fast-forward is no answer to an outage, or to a branch that has moved on. */
-function isRejection(error: unknown, { max_wait_ms: maxWaitMs }: MergeOptions): error is StrataError {
+/** Whether the changes could not be merged. A fast-forward is no answer to an outage, a newer write or a wrong option. */
+function isRejection(error: unknown, { max_wait_ms: maxWaitMs, rules, settle }: MergeOptions): error is StrataError {
   if (!(error instanceof StrataError) || error instanceof MovedOn || maxWaitMs !== undefined) return false;
-  return error.code === 'bad-request' || error.code === 'conflict';
+  const hasResolutions = Object.keys({ ...rules, ...settle }).length > 0;
+  return error.code === 'conflict' || (error.code === 'bad-request' && !hasResolutions);
 }
 
 async function mergePreserving(parts: MergeParts, pair: MergedPair, options: MergeOptions): Promise<BranchMerge> {

@@ -10,6 +10,8 @@ let platform: TestPlatform;
 let branches: MergedBranches;
 before(async () => {
   platform = await TestPlatform.start();
+  const [project] = await platform.cliJson<{ id: string }[]>(['projects', 'list']);
+  await platform.cli(['projects', 'update', project!.id, '--enable-logical-replication']);
   branches = await MergedBranches.of(platform);
   await branches.run(
     'main',
@@ -117,6 +119,12 @@ test('changes of the target that a diff does not show prevent a fast-forward', a
   await branches.create('blocked');
   await branches.run('blocked', 'CREATE TABLE blocked ()');
   const options = { fast_forward: true };
+  const mistyped = await branches.ask('blocked', { rules: { 'log.typo': 'sum' } });
+  assert.equal(mistyped.status, 400);
+  assert.doesNotMatch(JSON.stringify(mistyped.body), /fast-forward/);
+  await branches.run('main', `SELECT pg_create_logical_replication_slot('reader', 'pgoutput')`);
+  await refused('blocked', options, /main would lose its replication slots \(reader\)/);
+  await branches.run('main', `SELECT pg_drop_replication_slot('reader')`);
   await branches.run('main', 'ALTER ROLE reader CREATEDB');
   await refused('blocked', options, /changes that merges do not copy \(the attributes of role reader\)/);
   await branches.run('blocked', 'ALTER ROLE reader CREATEDB');
