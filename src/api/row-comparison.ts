@@ -221,6 +221,8 @@ export interface RowMerge {
   readonly optionalRules?: readonly string[];
   /** Undefined: all of the rows, and the schema. */
   readonly pick?: readonly PickedRows[] | undefined;
+  /** The outcome lists this many of the written rows of each table. */
+  readonly listedRows?: number | undefined;
 }
 
 /** No shorter wait can be promised. */
@@ -235,6 +237,13 @@ export interface MergeEnd {
   readonly willCommit: (xid: string, outcomes: readonly MergeOutcome[], startLsn: Lsn) => void | Promise<void>;
 }
 
+/** A row of the target before and after the merge. An update has only the key and the written columns. */
+export interface MergedRow {
+  readonly change: RowChange['kind'];
+  readonly before?: Readonly<Record<string, string | null>>;
+  readonly after?: Readonly<Record<string, string | null>>;
+}
+
 export interface MergedTable {
   readonly schema: string;
   readonly name: string;
@@ -243,6 +252,8 @@ export interface MergedTable {
   deleted: number;
   /** That both had changed, and a rule of their column has merged. Absent: none. */
   ruledCells?: number;
+  /** Present with `RowMerge.listedRows`. */
+  listed?: { readonly key: readonly string[]; readonly rows: readonly MergedRow[] };
 }
 
 export type MergeWarningKind = 'drop' | 'delete' | 'rewrite' | 'lock';

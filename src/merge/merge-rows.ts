@@ -177,6 +177,7 @@ class Merger {
       ...{ tables: rows.tables, remaining: rows.remaining, remembered: rows.remembered },
       counterparts: this.#isClean ? (known ?? (await this.#readCounterparts())) : undefined,
       ...{ conflicts: this.#conflicts.all, settledIds: [...this.#conflicts.settledIds] },
+      resolved: this.#conflicts.resolved(),
       notes: [
         ...new Set([...this.#alone.notes, ...this.#step.notes]),
         ...(this.#merge.isBaseUnsure === true ? [BASE_UNSURE] : []),

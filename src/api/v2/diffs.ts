@@ -11,6 +11,11 @@ export const namedCells = typed<NamedCells>(anyObject);
 
 export const rowCountFields = { inserted_rows: count, updated_rows: count, deleted_rows: count };
 
+export const changedRow = record(
+  { change: enumOf('insert', 'update', 'delete') },
+  { before: namedCells, after: namedCells },
+);
+
 const tableDifference = record(
   {
     schema_name: text,
@@ -19,7 +24,7 @@ const tableDifference = record(
     ...rowCountFields,
     notes: list(text),
     /** At most as many as the request asked for. */
-    rows: list(record({ change: enumOf('insert', 'update', 'delete') }, { before: namedCells, after: namedCells })),
+    rows: list(changedRow),
   },
   { read_whole: described(text, 'Why the whole table was read instead of only its changed pages') },
 );

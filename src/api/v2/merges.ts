@@ -8,35 +8,65 @@ import {
   type MergeWarningKind,
   type Settlement,
 } from '../row-comparison.ts';
-import { namedCells, rowCountFields } from './diffs.ts';
+import { changedRow, namedCells, rowCountFields } from './diffs.ts';
 import { described, enumOf, exactObject, list, map, nullable, object, orNull, record, typed } from './json-schema.ts';
 import { operation } from './operations.ts';
 import { displayName, id, shortText } from './request-values.ts';
 import type { RouteTable } from './route.ts';
 import { count, flag, lsn, neonObject, text, time } from './values.ts';
 
+const side = enumOf('ours', 'theirs');
+
+/** Exactly one of the two fields. */
+const settlement = typed<Settlement | null>(
+  nullable(
+    object({ take: side, value: nullable(text) }, undefined, {
+      description:
+        'Resolves a conflict: take chooses a side, and value sets a cell. Null marks the conflict as unresolved again.',
+      minProperties: 1,
+      maxProperties: 1,
+      additionalProperties: false,
+    }),
+  ),
+);
+
+const conflictFields = {
+  /** The key under which a request resolves the conflict. */
+  id: text,
+  kind: typed<MergeConflictKind>(text),
+  db_name: text,
+  schema_name: text,
+  table_name: text,
+};
+const conflictDetails = {
+  key: namedCells,
+  /** Absent if the conflict concerns the whole row. The three values are then rows as JSON. */
+  column: text,
+  base: orNull(text),
+  ours: orNull(text),
+  theirs: orNull(text),
+  message: text,
+};
+
 const conflict = record(
   {
-    /** The key under which a request resolves the conflict. */
-    id: text,
-    kind: typed<MergeConflictKind>(text),
+    ...conflictFields,
     /** The sides that can be chosen. If there are none, one of the branches must change first. */
     sides: list(typed<MergeSide>(text)),
-    db_name: text,
-    schema_name: text,
-    table_name: text,
   },
-  {
-    key: namedCells,
-    /** Absent if the conflict concerns the whole row. The three values are then rows as JSON. */
-    column: text,
-    base: orNull(text),
-    ours: orNull(text),
-    theirs: orNull(text),
-    message: text,
-  },
+  conflictDetails,
 );
 export type ConflictAnswer = Static<typeof conflict>;
+
+const resolvedConflict = record(
+  {
+    ...conflictFields,
+    resolution: typed<Settlement>(record({}, { take: side, value: orNull(text) })),
+    by_prefer: described(flag, 'Whether prefer resolved the conflict, which has no stored resolution'),
+  },
+  conflictDetails,
+);
+export type ResolvedConflictAnswer = Static<typeof resolvedConflict>;
 
 const warning = record(
   {
@@ -58,13 +88,25 @@ const mergeResponse = record(
     /** With several databases, the statements of each start with psql's `\connect`. */
     schema_statements: list(text),
     tables: list(
-      record({
-        db_name: text,
-        schema_name: text,
-        name: text,
-        ...rowCountFields,
-        cells_by_rule: described(count, 'The number of cells that both branches changed and that a column rule merged'),
-      }),
+      record(
+        {
+          db_name: text,
+          schema_name: text,
+          name: text,
+          ...rowCountFields,
+          cells_by_rule: described(
+            count,
+            'The number of cells that both branches changed and that a column rule merged',
+          ),
+        },
+        {
+          key: described(list(text), 'The columns that identify a row. Present with rows.'),
+          rows: described(
+            list(changedRow),
+            'The first rows that the merge writes, if the request has rows. An update has only the key and the written columns, and lacks new values that a rule computes. Values are cut off after 1000 characters.',
+          ),
+        },
+      ),
     ),
     operations: list(neonObject(operation, 'An operation')),
     conflicts: list(conflict),
@@ -79,6 +121,10 @@ const mergeResponse = record(
       count,
       'The number of rows that the verification pass found to differ from what the merge wrote. Absent if there are conflicts.',
     ),
+    resolved_conflicts: described(
+      list(resolvedConflict),
+      'The first 1000 conflicts that a stored resolution or prefer resolved. Absent if there are none.',
+    ),
     can_fast_forward: described(
       flag,
       'Whether the request would succeed with fast_forward. Present if there are conflicts.',
@@ -91,21 +137,6 @@ const mergeResponse = record(
   },
 );
 export type MergeAnswer = Static<typeof mergeResponse>;
-
-const side = enumOf('ours', 'theirs');
-
-/** Exactly one of the two fields. */
-const settlement = typed<Settlement | null>(
-  nullable(
-    object({ take: side, value: nullable(text) }, undefined, {
-      description:
-        'Resolves a conflict: take chooses a side, and value sets a cell. Null marks the conflict as unresolved again.',
-      minProperties: 1,
-      maxProperties: 1,
-      additionalProperties: false,
-    }),
-  ),
-);
 
 const pickedRows = exactObject(
   {
@@ -122,6 +153,10 @@ const mergeRequest = exactObject(
     /** Without it, all databases are merged together. */
     db_name: shortText,
     preview: flag,
+    rows: described(
+      { type: 'integer', minimum: 1, maximum: 1000 } as const,
+      'The number of written rows to list per table',
+    ),
     /** The side that wins where both changed a value. */
     prefer: side,
     /** Keyed by `table.column` or `schema.table.column`. The rule `once` takes no column. */

@@ -167,7 +167,7 @@ async function merge(
       : undone.map((each) => undoingPoints(parts, pair, each));
   const groups = [...Map.groupBy(databasePoints, ({ points }) => JSON.stringify(points)).values()];
   const common = {
-    ...{ prefer, pick, isOneOfSeveral, settled: settledConflicts(state, pair) },
+    ...{ prefer, pick, isOneOfSeveral, settled: settledConflicts(state, pair), listedRows: options.rows },
     ...rulesOf(options),
   };
   const target: Holder<string, BranchMerge> = (hold) => {

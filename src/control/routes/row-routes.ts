@@ -82,6 +82,13 @@ function registerMerge(api: FastifyInstance, control: Control): void {
         })),
       )
       .slice(0, LISTED_CONFLICTS_MAX);
+    const resolved = databases
+      .flatMap(({ database, resolved: its = [] }) =>
+        its.map(({ schema, table, isPreferred, ...rest }) => ({
+          ...{ db_name: database, schema_name: schema, table_name: table, by_prefer: isPreferred, ...rest },
+        })),
+      )
+      .slice(0, LISTED_CONFLICTS_MAX);
     const count = countConflicts(merge);
     const unlisted = `${conflicts.length} of ${count} conflicts are listed: resolve them to see the others`;
     const isRefused = count > 0 && body.merge.preview !== true;
@@ -95,9 +102,11 @@ function registerMerge(api: FastifyInstance, control: Control): void {
         tables.map((table) => ({
           ...{ db_name: database, schema_name: table.schema, name: table.name, inserted_rows: table.inserted },
           ...{ updated_rows: table.updated, deleted_rows: table.deleted, cells_by_rule: table.ruledCells ?? 0 },
+          ...table.listed,
         })),
       ),
       ...{ conflicts, conflict_count: count },
+      ...(resolved.length > 0 && { resolved_conflicts: resolved }),
       ...(count > 0 ? {} : { remaining: databases.reduce((sum, { remaining = 0 }) => sum + remaining, 0) }),
       ...(canFastForward !== undefined && { can_fast_forward: canFastForward }),
       ...(fastForward && { fast_forward: true }),

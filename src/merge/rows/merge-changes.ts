@@ -299,6 +299,7 @@ export class ChangeMerge {
         ...{ newColumns, converted: retyped.converted, rules: table.columns.map((name) => this.#ruleOf(pair, name)) },
         isBaseUnsure: merge.isBaseUnsure === true || picked?.isUnsure === true,
         conflictAdvice: this.#tools.toolOf(pair)?.conflictAdvice,
+        listedRows: merge.listedRows,
       });
       this.count(wanted.length);
       if (picks !== undefined) (pickedNow ??= new PickedNow(pair, target)).add(wanted);

@@ -19,6 +19,7 @@ import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflict
 import { AmbiguousChanges } from './ambiguous-changes.ts';
 import type { WrittenTable } from './constraints.ts';
 import { KeylessDeletes } from './keyless-deletes.ts';
+import { ListedRows } from '../core/listed-rows.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import { columnKey } from '../schema/merge-schema.ts';
 import { withOwnersPath, type WithPath } from '../core/owners-path.ts';
@@ -85,6 +86,8 @@ export interface TableMergeOptions {
   readonly converted: ReadonlySet<string>;
   /** `ToolTable.conflictAdvice` */
   readonly conflictAdvice: string | undefined;
+  /** `RowMerge.listedRows` */
+  readonly listedRows: number | undefined;
 }
 
 export class TableMerge {
@@ -113,6 +116,7 @@ export class TableMerge {
   readonly #keylessDeletes: KeylessDeletes<Exclude<RowChange, { kind: 'insert' }>>;
   readonly #missing = new Set<number>();
   readonly #secondDiff: SecondDiff;
+  readonly #listed: ListedRows;
   readonly #told: TableConflicts;
   /** Undefined if the table has advice of its own. */
   readonly #ambiguous: AmbiguousChanges | undefined;
@@ -166,6 +170,8 @@ export class TableMerge {
       this.#ambiguous = new AmbiguousChanges(sides, pair, this.#keyed, compared);
     this.#isBaseUnsure = options.isBaseUnsure;
     this.counts = { schema: target.schema, name: target.name, inserted: 0, updated: 0, deleted: 0 };
+    this.#listed = new ListedRows(columns, this.#keyAt, options.listedRows ?? 0);
+    if (options.listedRows !== undefined) this.counts.listed = { key, rows: this.#listed.rows };
     this.written = { table: target, key, written: [], updated: new Map(), gone: [], heldBack: [] };
   }
 
@@ -208,6 +214,7 @@ export class TableMerge {
   }
 
   async #expect(written: readonly Statement[]): Promise<void> {
+    for (const { ours, cells } of written) this.#listed.add(ours, cells && ((at) => cells.get(this.#places[at] ?? -1)));
     await this.#secondDiff.expect(written.map(({ change, cells }) => expectedRow(this.#keyOfChange(change), cells)));
   }
 
@@ -236,6 +243,8 @@ export class TableMerge {
       });
       for (const at of found) {
         written.add(updates[at]!);
+        const { before, after } = updates[at]!;
+        this.#listed.add(before, (column) => (changed.includes(column) ? after[column] : undefined));
         this.written.written.push(rows[at]!.key);
         this.written.updated.set(rows[at]!.key, columns);
         this.counts.updated++;
@@ -486,6 +495,7 @@ export class TableMerge {
     if (missing.length > 0 && this.#placed.length > 0)
       this.#conflicts.notes.push(`${this.#target.schema}.${this.#target.name}: ${BOTH_VERSIONS}`);
     this.counts.deleted += deleted.length;
+    for (const { before } of deleted) this.#listed.add(before, undefined);
     for (const { before } of deleted) this.written.gone.push(this.#asInTarget(before));
   }
 

@@ -316,3 +316,41 @@ test('rows that were made or deleted since do not keep a merge of columns from b
   assert.deepEqual((await branches.merge('defaults', { undo: true })).conflicts, []);
   assert.equal(await branches.run('main', `SELECT id, n, at < '2021-01-01' FROM defaults ORDER BY id`), '1|1|t\n3|5|f');
 });
+
+test('a preview lists the rows that it writes and the conflicts that are already resolved', async () => {
+  await sides(
+    'listed',
+    `CREATE TABLE stock (id int PRIMARY KEY, name text, count int); CREATE TABLE moves (n int); INSERT INTO moves VALUES (1);
+     INSERT INTO stock SELECT i, 'old', 0 FROM generate_series(1, 5) AS i`,
+    `UPDATE stock SET name = 'theirs' WHERE id <= 3; UPDATE stock SET count = 1 WHERE id = 4; DELETE FROM stock WHERE id = 5;
+     INSERT INTO stock VALUES (6, repeat('x', 2000), NULL); UPDATE moves SET n = 2`,
+    `UPDATE stock SET name = 'ours' WHERE id <= 2; UPDATE stock SET count = 1 WHERE id = 4`,
+  );
+  const options = { preview: true, rules: { 'stock.count': 'sum' } } as const;
+  const [first] = (await branches.merge('listed', options)).conflicts;
+  await branches.merge('listed', { ...options, settle: { [first!.id]: { value: 'agreed' } } });
+  const preview = await branches.merge('listed', { ...options, prefer: 'ours', rows: 10 });
+  assert.deepEqual(
+    preview.resolved_conflicts?.map((each) => [each.key, each.resolution, each.by_prefer]),
+    [
+      [{ id: '1' }, { value: 'agreed' }, false],
+      [{ id: '2' }, { take: 'ours' }, true],
+    ],
+  );
+  const rowsOf = ({ tables }: MergeAnswer, table: string) => tables.find(({ name }) => name === table)!.rows!;
+  assert.deepEqual(
+    new Set(rowsOf(preview, 'stock')),
+    new Set([
+      { change: 'update', before: { id: '1', name: 'ours' }, after: { id: '1', name: 'agreed' } },
+      { change: 'update', before: { id: '3', name: 'old' }, after: { id: '3', name: 'theirs' } },
+      { change: 'update', before: { id: '4', count: '1' }, after: { id: '4' } },
+      { change: 'delete', before: { id: '5', name: 'old', count: '0' } },
+      { change: 'insert', after: { id: '6', name: `${'x'.repeat(1000)}…`, count: null } },
+    ]),
+  );
+  assert.deepEqual(rowsOf(preview, 'moves'), [
+    { change: 'delete', before: { n: '1' } },
+    { change: 'insert', after: { n: '2' } },
+  ]);
+  assert.equal(rowsOf(await branches.merge('listed', { ...options, rows: 2 }), 'stock').length, 2);
+});

@@ -1,0 +1,46 @@
+/** Collects the first rows that a merge writes to a table, so that a preview can show them. */
+import type { Cells, MergedRow } from '../../api/row-comparison.ts';
+import type { MergedCell } from './three-way.ts';
+
+const VALUE_CHARACTERS_MAX = 1000;
+
+export class ListedRows {
+  readonly rows: MergedRow[] = [];
+  readonly #columns: readonly string[];
+  readonly #keyAt: readonly number[];
+  readonly #max: number;
+
+  /** All rows have their cells in the order of `columns`. */
+  constructor(columns: readonly string[], keyAt: readonly number[], max: number) {
+    this.#columns = columns;
+    this.#keyAt = keyAt;
+    this.#max = max;
+  }
+
+  /** `before` is undefined for an insert. `written` is undefined for a delete, and returns undefined for a cell that stays. */
+  add(before: Cells | undefined, written: ((at: number) => MergedCell | undefined) | undefined): void {
+    if (this.rows.length >= this.#max) return;
+    if (before === undefined) {
+      this.rows.push({ change: 'insert', after: this.#named(written!) });
+    } else if (written === undefined) {
+      this.rows.push({ change: 'delete', before: this.#named((at) => before[at]) });
+    } else {
+      const isKey = (at: number) => this.#keyAt.includes(at);
+      this.rows.push({
+        change: 'update',
+        before: this.#named((at) => (isKey(at) || written(at) !== undefined ? before[at] : undefined)),
+        after: this.#named((at) => (isKey(at) ? before[at] : written(at))),
+      });
+    }
+  }
+
+  /** Leaves out the values that a rule computes in Postgres. */
+  #named(cellAt: (at: number) => MergedCell | undefined): Record<string, string | null> {
+    const cells = this.#columns.flatMap((name, at): [string, string | null][] => {
+      const cell = cellAt(at);
+      if (typeof cell !== 'string') return cell === null ? [[name, null]] : [];
+      return [[name, cell.length > VALUE_CHARACTERS_MAX ? `${cell.slice(0, VALUE_CHARACTERS_MAX)}…` : cell]];
+    });
+    return Object.fromEntries(cells);
+  }
+}
