@@ -3,25 +3,27 @@ import type { ComputeMerger, EndpointMerge, SchemaComparison } from '../api/agen
 import type { ClusterCatalog, ComputeSpec } from '../api/control.ts';
 import type { ComparisonReader, MergeEnd, MergeOutcome, RowComparison } from '../api/row-comparison.ts';
 import type { DatabaseObjects } from '../api/v2/diffs.ts';
+import { StrataError } from '../base/errors.ts';
+import { WorkerLost } from '../base/process/worker-pool.ts';
 import { NO_PASSWORD, OWNER_GROUP } from '../compute/admin/admin.ts';
-import { type ComparedCluster, compareDatabases } from '../merge/diff/compare-databases.ts';
-import { compareObjects } from '../merge/diff/compare-objects.ts';
-import { mergeDatabases } from '../merge/merge-databases.ts';
 import { usersRights } from '../merge/core/users-rights.ts';
 import { isCommitted } from '../postgres/joint-commit.ts';
 import type { LocalComputes } from './computes.ts';
+import { endLostMerge, type MergeProgress } from './merging/lost-merge.ts';
+import type { SentCluster } from './merging/merge-service.ts';
+import type { MergeWorkers } from './merging/merge-workers.ts';
+import { readFindings, sent } from './merging/sent-comparison.ts';
 import { copySchema } from './schema-copy.ts';
 
 type MergedComputes = Pick<LocalComputes, 'start' | 'suspend' | 'require' | 'requireWriter'>;
 
-/** The privileges with which branches are read and merged. */
-const RIGHTS = usersRights(OWNER_GROUP, NO_PASSWORD);
-
 export class LocalComputeMerger implements ComputeMerger {
   readonly #computes: MergedComputes;
+  readonly #workers: MergeWorkers;
 
-  constructor(computes: MergedComputes) {
+  constructor(computes: MergedComputes, workers: MergeWorkers) {
     this.#computes = computes;
+    this.#workers = workers;
   }
 
   async compareRows(
@@ -31,7 +33,9 @@ export class LocalComputeMerger implements ComputeMerger {
     reader: ComparisonReader,
   ): Promise<void> {
     const [before, after] = await Promise.all([baseEndpointId, endpointId].map((id) => this.#compared(id)));
-    await compareDatabases(before!, after!, comparison, reader);
+    await this.#workers.use((worker) =>
+      worker.compareRows([before!, after!], sent(comparison), readFindings(reader), reader.signal),
+    );
   }
 
   async compareObjects(
@@ -44,7 +48,7 @@ export class LocalComputeMerger implements ComputeMerger {
       this.#compared(endpointId),
       typeof origin === 'object' ? this.#compared(origin.endpointId) : origin,
     ]);
-    return compareObjects({ before, after, origin: common }, database);
+    return this.#workers.use((worker) => worker.compareObjects([before, after], common, database));
   }
 
   async mergeRows(
@@ -54,9 +58,25 @@ export class LocalComputeMerger implements ComputeMerger {
   ): Promise<readonly MergeOutcome[]> {
     const databases = merges.map(async ({ baseEndpointId, theirEndpointId, ...merge }) => {
       const [base, theirs] = await Promise.all([baseEndpointId, theirEndpointId].map((id) => this.#compared(id)));
-      return { ...merge, base: base!, theirs: theirs! };
+      return { ...merge, comparison: sent(merge.comparison), base: base!, theirs: theirs! };
     });
-    return mergeDatabases(await this.#compared(endpointId), await Promise.all(databases), end);
+    const [ours, all] = await Promise.all([this.#compared(endpointId), Promise.all(databases)]);
+    const progress: MergeProgress = { pids: [] };
+    const willCommit: MergeEnd['willCommit'] = async (...commit) => {
+      await end.willCommit(...commit);
+      progress.commit = commit;
+    };
+    const onSession = (pid: number): void => void progress.pids.push(pid);
+    try {
+      return await this.#workers.use((worker) => worker.mergeRows(ours, all, { ...end, willCommit }, onSession));
+    } catch (error) {
+      if (!(error instanceof WorkerLost)) throw error;
+      const target = this.#computes.requireWriter(endpointId);
+      const outcomes = await endLostMerge((database) => target.openSession(database), progress);
+      if (outcomes !== undefined) return outcomes;
+      const hint = 'try again, and if memory ran out, cherry-pick fewer tables at a time';
+      throw new StrataError('unavailable', `${error.message}, so nothing was merged: ${hint}`, { cause: error });
+    }
   }
 
   async isCommitted(endpointId: string, xid: string): Promise<boolean> {
@@ -73,21 +93,16 @@ export class LocalComputeMerger implements ComputeMerger {
     await copySchema(
       this.#computes.requireWriter(from.endpointId),
       this.#computes.requireWriter(to.endpointId),
-      RIGHTS,
+      usersRights(OWNER_GROUP, NO_PASSWORD),
     );
     const catalog = await this.#computes.require(to.endpointId).catalog();
     await this.#computes.suspend(to.endpointId);
     return catalog;
   }
 
-  async #compared(endpointId: string): Promise<ComparedCluster> {
+  async #compared(endpointId: string): Promise<SentCluster> {
     const compute = this.#computes.requireWriter(endpointId);
     const { databases } = await compute.catalog();
-    return {
-      databases: databases.map(({ name }) => name),
-      oids: new Map(databases.map(({ name, oid }) => [name, oid])),
-      open: (database) => compute.openSession(database, true),
-      rights: RIGHTS,
-    };
+    return { address: compute.adminAddress, oids: new Map(databases.map(({ name, oid }) => [name, oid])) };
   }
 }

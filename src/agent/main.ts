@@ -10,6 +10,7 @@ import { LocalComputeFiles } from './compute-files.ts';
 import { LocalComputeMerger } from './compute-merger.ts';
 import { LocalComputeSizes } from './compute-sizes.ts';
 import { LocalComputes, type LocalComputesOptions } from './computes.ts';
+import { mergeWorkers } from './merging/merge-workers.ts';
 import { DiskBudget } from './resources/disk-budget.ts';
 
 export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal'> {
@@ -48,6 +49,8 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   const budget = new DiskBudget({ computesDir, limitBytes: config.diskLimitBytes, computes, ownWal, disk, log });
   computes.watchFiles((endpointId) => budget.sizes.noteChange(endpointId));
   cleanup.add(() => budget.close());
+  const workers = mergeWorkers(environment.processors, log);
+  cleanup.add(() => workers.close());
   return {
     computes,
     computeAdmin: new LocalComputeAdmin(computes, installations, environment.allowedExtensions),
@@ -60,7 +63,7 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
       log,
       isInUse: (id) => computes.isInUse(id),
     }),
-    merger: new LocalComputeMerger(computes),
+    merger: new LocalComputeMerger(computes, workers),
     sizes: new LocalComputeSizes(computes.all, groups, directory.logsDir),
   };
 }

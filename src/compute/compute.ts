@@ -22,7 +22,7 @@ import { toStrataError } from '../base/errors.ts';
 import { endJointCommits } from '../postgres/joint-commit.ts';
 import { formatLsn, type Lsn, parseLsn } from '../postgres/lsn.ts';
 import { moveSequences } from '../postgres/sequence-steps.ts';
-import { applyCatalog } from './admin/admin.ts';
+import { type AdminAddress, applyCatalog } from './admin/admin.ts';
 import { adoptCluster, prepareAdoption } from './admin/adoption.ts';
 import { changeCatalog } from './admin/catalog-changes.ts';
 import { Maintenance } from './admin/maintenance.ts';
@@ -307,8 +307,13 @@ export class Compute extends BaseCompute {
   }
 
   /** A session of the platform's superuser in a users' database, in which nobody's functions come before Postgres' own. */
-  openSession(database: string, isUnhurried = false): Promise<Client> {
-    return this.sessions.open(database, { isUnhurried });
+  openSession(database: string): Promise<Client> {
+    return this.sessions.open(database);
+  }
+
+  /** For another process that opens such sessions. It contains a password. */
+  get adminAddress(): AdminAddress {
+    return this.sessions.address;
   }
 
   /**

@@ -4,7 +4,7 @@ import { StrataError } from '../../base/errors.ts';
 import type { RpcConnection } from '../../base/net/rpc-connection.ts';
 import type { VersionRange } from '../../base/net/versions.ts';
 import type { NodeRow } from '../../control/state/state.ts';
-import { Invocations } from './invocations.ts';
+import { Invocations } from '../../base/net/invocations.ts';
 import { countMisses } from './membership.ts';
 import { type Heartbeat, MISSED_HEARTBEATS_MAX } from './protocol.ts';
 

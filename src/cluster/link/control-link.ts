@@ -8,11 +8,12 @@ import type { ServiceAddress } from '../../api/process-config.ts';
 import { ChangingSafekeepers, type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
+import { invocationHandlers } from '../../base/net/invocations.ts';
+import { allow } from '../../base/net/rpc.ts';
 import type { CallOptions, RpcConnection, RpcMethod, RpcReply } from '../../base/net/rpc-connection.ts';
 import type { TokenHolder } from '../../base/trust/credentials.ts';
 import { Identity } from '../../base/trust/identity.ts';
 import { dialLeader, isRejection, type Leader, resolveAll } from './dial-leader.ts';
-import { invocationMethods } from './invocations.ts';
 import { type MemberFile, writeNodeFile } from './node-file.ts';
 import {
   type Enrollment,
@@ -71,7 +72,9 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   readonly #incarnation = randomUUID();
   readonly #closing = new AbortController();
   readonly #services: Record<string, object> = {};
-  readonly #methods = invocationMethods(this.#services);
+  readonly #methods = Object.fromEntries(
+    Object.entries(invocationHandlers(this.#services)).map(([name, handle]) => [name, allow(['control'], handle)]),
+  );
   #file: MemberFile;
   #identity: Identity | undefined;
   #connection: RpcConnection | undefined;

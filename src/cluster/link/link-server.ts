@@ -15,7 +15,7 @@ import { Settings } from '../../control/state/settings.ts';
 import type { State } from '../../control/state/state.ts';
 import { ClusterNode } from './cluster-node.ts';
 import { clusterVersion } from './cluster-version.ts';
-import type { CallbackRequest } from './invocations.ts';
+import type { CallbackRequest } from '../../base/net/invocations.ts';
 import { type Applicant, checkCompatible, decideEnrollment, unknownNode } from './membership.ts';
 import {
   type Enrollment,

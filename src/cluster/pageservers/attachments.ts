@@ -17,7 +17,7 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import type { AttachmentRow } from '../../control/state/state.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
-import type { Remote } from '../link/invocations.ts';
+import type { Remote } from '../../base/net/invocations.ts';
 import { MISSED_HEARTBEATS_MAX } from '../link/protocol.ts';
 import type { AttachmentTable } from './attachment-table.ts';
 import { type KnownPageserver, type PlacedProject, planMoves } from './placement.ts';

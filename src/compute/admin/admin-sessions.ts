@@ -30,19 +30,28 @@ interface Monitor {
   readonly activity: ActivityMonitor;
 }
 
+/** The caller ends the session. */
+export function openAdminSession(
+  address: AdminAddress,
+  database?: string,
+  options: Omit<AdminSessionOptions, 'options'> = {},
+): Promise<Client> {
+  return connectAdmin(address, database, { ...options, options: OWN_SETTINGS });
+}
+
 export class AdminSessions {
-  readonly #address: AdminAddress;
+  readonly address: AdminAddress;
   #monitor: Promise<Monitor> | undefined;
   /** Settles when the last sample or visit has ended. */
   #turn: Promise<unknown> = Promise.resolve();
 
   constructor(address: AdminAddress) {
-    this.#address = address;
+    this.address = address;
   }
 
   /** A session of its own, which the caller ends. */
-  open(database?: string, options: Omit<AdminSessionOptions, 'options'> = {}): Promise<Client> {
-    return connectAdmin(this.#address, database, { ...options, options: OWN_SETTINGS });
+  open(database?: string): Promise<Client> {
+    return openAdminSession(this.address, database);
   }
 
   /** The one that stays. */

@@ -358,3 +358,50 @@ test('killed at any step, a merge is there as a whole or not at all, leaves noth
   const { stdout } = await platform.cli(['doctor']);
   assert.match(stdout, /no problems found/);
 });
+
+test('if its worker is killed, a merge reports whether it was committed, and all databases agree', async () => {
+  for (const database of DATABASES) {
+    await branches.run('main', 'CREATE TABLE steps (line text)', database);
+  }
+  await branches.create('lost');
+  const [endpoint] = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
+  const [admin, billing] = (await Promise.all(DATABASES.map((name) => platform.connectAdmin(endpoint!.id, name)))) as [
+    Client,
+    Client,
+  ];
+  // Each commit, and each PREPARE TRANSACTION, takes long enough to be interrupted.
+  for (const database of DATABASES) {
+    await admin.query(
+      `ALTER DATABASE ${database} SET commit_delay = 100000; ALTER DATABASE ${database} SET commit_siblings = 0`,
+    );
+  }
+  const exists = (sql: string) => until(async () => (await count(admin, sql)) > 0);
+  const steps: Record<string, () => Promise<void>> = {
+    waiting: async () => {
+      await billing.query('BEGIN; LOCK steps');
+      await exists("SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock'");
+    },
+    prepared: () => exists('SELECT FROM pg_prepared_xacts'),
+    committed: () => exists("SELECT FROM steps WHERE line = 'committed'"),
+  };
+  await branches.merge('lost'); // A worker is running from here on.
+  for (const [step, reach] of Object.entries(steps)) {
+    for (const database of DATABASES) await branches.run('lost', `INSERT INTO steps VALUES ('${step}')`, database);
+    const workers = platform.descendants().filter(({ command }) => /merge-worker\.[jt]s$/.test(command));
+    const merging = branches.ask('lost');
+    await Promise.race([reach(), merging]);
+    for (const { pid } of workers) process.kill(pid, 'SIGKILL');
+    const { status, body } = await merging;
+    await billing.query('ROLLBACK');
+    const found = () =>
+      Promise.all([admin, billing].map((each) => count(each, `SELECT FROM steps WHERE line = '${step}'`)));
+    if (step !== 'prepared') assert.equal(status, step === 'committed' ? 200 : 503, step);
+    if (status !== 200)
+      assert.match(JSON.stringify(body), /merge worker ended unexpectedly \(signal SIGKILL\), so nothing was merged/);
+    assert.deepEqual(await found(), status === 200 ? [1, 1] : [0, 0], step);
+    assert.equal(await count(admin, 'SELECT FROM pg_prepared_xacts'), 0, step);
+    await branches.merge('lost');
+    assert.deepEqual(await found(), [1, 1], step);
+  }
+  await Promise.all([admin.end(), billing.end()]);
+});

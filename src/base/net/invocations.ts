@@ -1,7 +1,7 @@
 /**
  * Lets control call the methods of a node's services as if they were local. Arguments and results may contain
  * `undefined`, maps and sets. Arguments may also contain abort signals, and asynchronous functions, which the node
- * calls back while the invocation lasts.
+ * calls back while the invocation lasts. A process calls its workers in the same way (process/worker-pool.ts).
  *
  *   control → node   invoke {id, service, method, args} → result
  *   control → node   abort {id, index}                    the signal with that index has aborted
@@ -9,9 +9,8 @@
  *
  * What JSON lacks is encoded as `{"$": [kind, content]}`.
  */
-import { StrataError } from '../../base/errors.ts';
-import { allow, type RpcMethod } from '../../base/net/rpc.ts';
-import type { RpcConnection } from '../../base/net/rpc-connection.ts';
+import { StrataError } from '../errors.ts';
+import type { RpcConnection, RpcReply } from './rpc-connection.ts';
 
 /** The methods of a service, each of them asynchronous. */
 export type Remote<Service> = {
@@ -28,7 +27,12 @@ export interface CallbackRequest {
 
 type Callback = (...args: unknown[]) => unknown;
 type Handle = Callback | AbortSignal;
-type Peer = Pick<RpcConnection, 'call'>;
+export type Peer = Pick<RpcConnection, 'call'>;
+
+type InvocationHandler = (
+  params: never,
+  context: { readonly connection: Peer; readonly signal: AbortSignal },
+) => Promise<RpcReply> | RpcReply;
 
 interface Invocation {
   readonly handles: Handle[];
@@ -99,12 +103,14 @@ export class Invocations {
 }
 
 /** The node's side. `services` is read at each call. */
-export function invocationMethods(services: Readonly<Record<string, object>>): Record<string, RpcMethod> {
+export function invocationHandlers(
+  services: Readonly<Record<string, object>>,
+): Record<'invoke' | 'abort', InvocationHandler> {
   /** By connection, and by id and index. */
   const aborters = new WeakMap<object, Map<string, AbortController>>();
   type Request = { id: number; service: string; method: string; args: unknown };
   return {
-    invoke: allow(['control'], async ({ id, service, method, args }: Request, { connection, signal }) => {
+    invoke: async ({ id, service, method, args }: Request, { connection, signal }) => {
       const target = services[service] as Record<string, unknown> | undefined;
       if (typeof target?.[method] !== 'function') {
         throw new StrataError('not-implemented', `this node has no method ${service}.${method}`);
@@ -130,12 +136,12 @@ export function invocationMethods(services: Readonly<Record<string, object>>): R
       } finally {
         for (const key of keys) open.delete(key);
       }
-    }),
-    abort: allow(['control'], ({ id, index }: { id: number; index: number }, { connection }) => {
+    },
+    abort: ({ id, index }: { id: number; index: number }, { connection }) => {
       const aborter = aborters.get(connection)?.get(`${id}/${index}`);
       aborter?.abort(new StrataError('unavailable', 'the request was cancelled'));
       return { result: null };
-    }),
+    },
   };
 }
 

@@ -1,0 +1,45 @@
+/** Completes or rolls back a merge whose worker has ended, so that no database keeps a part of it, or its locks. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { Client } from 'pg';
+import type { MergeEnd, MergeOutcome } from '../../api/row-comparison.ts';
+import { findCommits } from '../../merge/commit-point.ts';
+import { endJointCommits, isCommitted } from '../../postgres/joint-commit.ts';
+
+/** What the worker has reported. */
+export interface MergeProgress {
+  /** Of its sessions in the target. */
+  readonly pids: number[];
+  /** Present if the worker was allowed to commit. */
+  commit?: Parameters<MergeEnd['willCommit']>;
+}
+
+/** Process IDs are reused, so the sessions of users and newer sessions are left out. */
+const SESSIONS = `FROM pg_stat_get_activity(NULL) WHERE pid = ANY ($1) AND usesysid = 10
+  AND backend_start < (SELECT backend_start FROM pg_stat_get_activity(pg_backend_pid()))`;
+const POLL_MS = 20;
+const POLLS_MAX = 1000;
+
+/** Returns the outcomes if the merge was committed. `open` connects to the target as its superuser. */
+export async function endLostMerge(
+  open: (database: string) => Promise<Client>,
+  { pids, commit }: MergeProgress,
+): Promise<readonly MergeOutcome[] | undefined> {
+  const admin = await open('template1');
+  try {
+    // A commit that waits to become durable must not be interrupted. Its session ends by itself afterwards.
+    const text = `SELECT ${commit === undefined ? 'pg_terminate_backend(pid)' : 'pid'} ${SESSIONS}`;
+    for (let count = 0; count < POLLS_MAX && (await admin.query(text, [pids])).rowCount !== 0; count++)
+      await sleep(POLL_MS);
+    await endJointCommits(admin, open, false);
+    if (commit === undefined || !(await isCommitted(admin, commit[0]))) return undefined;
+    const [, outcomes, startLsn] = commit;
+    const points = await findCommits(
+      admin,
+      outcomes.flatMap(({ xid }) => xid ?? []),
+      startLsn,
+    );
+    return outcomes.map((outcome) => ({ ...outcome, commit: points.get(outcome.xid ?? '') }));
+  } finally {
+    await admin.end();
+  }
+}

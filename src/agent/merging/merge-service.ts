@@ -1,0 +1,75 @@
+/** What a merge worker does: comparisons and merges, in sessions that it opens itself. */
+import type { Client } from 'pg';
+import type { MergeEnd, RowMerge } from '../../api/row-comparison.ts';
+import { type AdminAddress, NO_PASSWORD, OWNER_GROUP } from '../../compute/admin/admin.ts';
+import { openAdminSession } from '../../compute/admin/admin-sessions.ts';
+import { usersRights } from '../../merge/core/users-rights.ts';
+import { type ComparedCluster, compareDatabases } from '../../merge/diff/compare-databases.ts';
+import { compareObjects } from '../../merge/diff/compare-objects.ts';
+import { mergeDatabases } from '../../merge/merge-databases.ts';
+import { type Finding, inBatches, received, type SentComparison } from './sent-comparison.ts';
+
+/** A running compute. */
+export interface SentCluster {
+  readonly address: AdminAddress;
+  /** The OIDs of its databases, by name. */
+  readonly oids: ReadonlyMap<string, number | undefined>;
+}
+
+export interface SentMerge extends Omit<RowMerge, 'comparison'> {
+  readonly comparison: SentComparison;
+  readonly base: SentCluster;
+  readonly theirs: SentCluster;
+}
+
+/** Is called with the process ID of each session, before the session is used. */
+type OnSession = (pid: number) => Promise<void> | void;
+
+export type MergeService = typeof mergeService;
+
+export const mergeService = {
+  compareRows: (
+    [before, after]: readonly [SentCluster, SentCluster],
+    comparison: SentComparison,
+    send: (findings: Finding[]) => Promise<void>,
+    signal: AbortSignal | undefined,
+  ) =>
+    inBatches(send, signal, (reader) =>
+      compareDatabases(clusterOf(before), clusterOf(after), received(comparison), reader),
+    ),
+
+  compareObjects: (
+    [before, after]: readonly [SentCluster, SentCluster],
+    origin: SentCluster | 'either' | undefined,
+    database: string | undefined,
+  ) =>
+    compareObjects(
+      {
+        before: clusterOf(before),
+        after: clusterOf(after),
+        origin: typeof origin === 'object' ? clusterOf(origin) : origin,
+      },
+      database,
+    ),
+
+  mergeRows: (ours: SentCluster, merges: readonly SentMerge[], end: MergeEnd, onSession: OnSession) =>
+    mergeDatabases(
+      clusterOf(ours, onSession),
+      merges.map(({ comparison, base, theirs, ...merge }) => ({
+        ...merge,
+        comparison: received(comparison),
+        base: clusterOf(base),
+        theirs: clusterOf(theirs),
+      })),
+      end,
+    ),
+};
+
+function clusterOf({ address, oids }: SentCluster, onSession?: OnSession): ComparedCluster {
+  const open = async (database: string): Promise<Client> => {
+    const client = await openAdminSession(address, database, { isUnhurried: true });
+    await onSession?.((client as Client & { readonly processID: number }).processID);
+    return client;
+  };
+  return { databases: [...oids.keys()], oids, open, rights: usersRights(OWNER_GROUP, NO_PASSWORD) };
+}

@@ -1,0 +1,63 @@
+/**
+ * A comparison of rows as another process gets it. That process receives the changed blocks in advance, asks for the
+ * changed rows of each table, and sends its findings in batches.
+ */
+import type { ChangedPages, ComparisonReader, RowComparison } from '../../api/row-comparison.ts';
+import type { Range } from '../../base/ranges.ts';
+
+export interface SentComparison extends Omit<RowComparison, 'changed'> {
+  readonly changed: string | { readonly blocks: ReadonlyMap<string, readonly Range[]>; rows: ChangedPages['rows'] };
+}
+
+type ReaderMethod = Exclude<keyof ComparisonReader, 'signal'>;
+export type Finding = readonly [method: ReaderMethod, args: unknown[]];
+
+const BATCH_FINDINGS = 500;
+const BATCH_CHARACTERS = 1024 * 1024;
+
+export function sent({ changed, ...rest }: RowComparison): SentComparison {
+  if (typeof changed === 'string') return { ...rest, changed };
+  const blocks = new Map([...changed.files].map((file) => [file, changed.blocks(file)]));
+  return { ...rest, changed: { blocks, rows: (file) => changed.rows(file) } };
+}
+
+export function received({ changed, ...rest }: SentComparison): RowComparison {
+  if (typeof changed === 'string') return { ...rest, changed };
+  const { blocks, rows } = changed;
+  return { ...rest, changed: { files: new Set(blocks.keys()), blocks: (file) => blocks.get(file) ?? [], rows } };
+}
+
+/** Runs `compare` with a reader that sends the findings. */
+export async function inBatches(
+  send: (findings: Finding[]) => Promise<void>,
+  signal: AbortSignal | undefined,
+  compare: (reader: ComparisonReader) => Promise<void>,
+): Promise<void> {
+  let batch: Finding[] = [];
+  let characterCount = 0;
+  const add =
+    (method: ReaderMethod) =>
+    async (...args: unknown[]): Promise<void> => {
+      batch.push([method, args]);
+      characterCount += JSON.stringify(args).length;
+      if (batch.length < BATCH_FINDINGS && characterCount < BATCH_CHARACTERS) return;
+      const full = batch;
+      [batch, characterCount] = [[], 0];
+      await send(full);
+    };
+  await compare({
+    database: add('database'),
+    table: add('table'),
+    change: add('change'),
+    sequence: add('sequence'),
+    signal,
+  });
+  await send(batch);
+}
+
+/** The receiving end of `inBatches`. */
+export function readFindings(reader: ComparisonReader): (findings: Finding[]) => Promise<void> {
+  return async (findings) => {
+    for (const [method, args] of findings) await (reader[method] as (...args: unknown[]) => unknown)(...args);
+  };
+}
