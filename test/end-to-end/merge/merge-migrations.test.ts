@@ -1,11 +1,13 @@
 /**
- * Random migrations are merged as they are, or refused: never otherwise. Many schemas lie beside each other in one database; each has its seed in its name, and comes alone
- * with STRATA_TEST_ALL and STRATA_TEST_RUNS=1.
+ * Random migrations are merged exactly, or rejected. Each test reports how many rounds were rejected, and why. One
+ * database holds many rounds, each in a schema that is named after its seed. To repeat one round, set STRATA_TEST_ALL,
+ * STRATA_TEST_RUNS=1 and STRATA_TEST_SEED.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import { type Migrations, randomMigrations } from '../../../src/merge/testing/random-migrations.test-data.ts';
+import { Tally, type Verdict } from '../../../src/merge/testing/tally.ts';
 import { rounds, testsAll, unlessAll } from '../../extent.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -14,6 +16,13 @@ import { contentsOf, differenceOf } from '../../harness/schema-contents.ts';
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const SCHEMAS = rounds(0, 200);
 const AT_ONCE = 50;
+const DROPS_DATA = /^DROP TABLE |^ALTER TABLE \w+ DROP \w\b/;
+const WRITTEN_AND_DROPPED = /dropped in the \w+ branch, but its (?:data|rows|values) changed/;
+
+interface Executed {
+  readonly done: readonly string[];
+  readonly errors: readonly string[];
+}
 
 let platform: TestPlatform;
 let branches: MergedBranches;
@@ -24,34 +33,40 @@ before(async () => {
 });
 after(() => (testsAll ? platform.destroy() : undefined));
 
-/** Schemas of which none was refused so far. */
+/** The rounds that have not failed so far. */
 class Batch {
   schemas: readonly Migrations[];
+  readonly #tally: Tally;
   /** Statements that Postgres took, by schema. */
   readonly #done = new Map<string, string[]>();
 
-  constructor(schemas: readonly Migrations[]) {
+  constructor(schemas: readonly Migrations[], tally: Tally) {
     this.schemas = schemas;
+    this.#tally = tally;
   }
 
-  /** Gives of each schema what did not fail. */
-  async run(branch: string, statementsOf: (schema: Migrations) => readonly string[]): Promise<Map<string, string>> {
+  /** Skips the statements that fail. */
+  async run(branch: string, statementsOf: (schema: Migrations) => readonly string[]): Promise<Map<string, Executed>> {
     const client = await platform.connect(await branches.uri(branch));
-    const taken = new Map<string, string>();
+    const executed = new Map<string, Executed>();
     for (const schema of this.schemas) {
-      const done: string[] = [];
+      const [done, errors]: [string[], string[]] = [[], []];
       await client.query(`SET search_path = ${schema.name}; SET synchronous_commit = off`);
       for (const text of statementsOf(schema))
         await client.query(text).then(
           () => done.push(text),
-          () => {},
+          (error: Error) => errors.push(`${error.message}: ${text}`),
         );
-      taken.set(schema.name, done.join(';\n'));
+      executed.set(schema.name, { done, errors });
       this.#done.set(schema.name, [...(this.#done.get(schema.name) ?? []), `-- on ${branch}`, done.join(';\n')]);
     }
     await client.query('SET synchronous_commit = on; CREATE TEMPORARY TABLE flushed ()');
     await client.end();
-    return taken;
+    return executed;
+  }
+
+  fail(verdict: Verdict, name: string, why: string): void {
+    this.#tally.add({ verdict, name, why, script: this.#done.get(name)!.join('\n') });
   }
 
   async drop(names: readonly string[], on: readonly string[]): Promise<void> {
@@ -60,13 +75,22 @@ class Batch {
     this.schemas = this.schemas.filter(({ name }) => !names.includes(name));
   }
 
-  /** Schemas with a conflict are dropped on both sides. */
-  async merge(source: string, into: string, options: MergedInto = {}): Promise<void> {
+  /** Schemas with a conflict are dropped on both sides. `dropping`: those in which one side drops and the other writes. */
+  async merge(source: string, into: string, options: MergedInto = {}, dropping: readonly string[] = []): Promise<void> {
     for (;;) {
       const { conflicts } = await branches.merge(source, { into, ...options });
       if (conflicts.length === 0) return;
       const names = conflicts.map((each) => /\bs\d+\b/.exec(`${each.schema_name} ${each.message}`)?.[0]);
       assert(!names.includes(undefined), JSON.stringify(conflicts));
+      for (const [at, { kind, message }] of conflicts.entries()) {
+        const step = `${options.undo === true ? 'undo of ' : ''}${source} into ${into}`;
+        const isGenuine = dropping.includes(names[at]!) && WRITTEN_AND_DROPPED.test(message ?? '');
+        this.fail(
+          isGenuine ? 'conflicting' : 'rejected',
+          names[at]!,
+          `${message ?? kind}\n${step}: ${JSON.stringify(conflicts[at])}`,
+        );
+      }
       await this.drop([...new Set(names as string[])], options.undo === true ? [into] : [source, into]);
       options = options.undo === true ? { ...options, prefer: 'ours' } : options;
     }
@@ -76,7 +100,7 @@ class Batch {
     const actual = await read(branch);
     for (const { name } of this.schemas) {
       const difference = differenceOf(actual.get(name), expected.get(name));
-      assert(difference === undefined, [`${what}: ${name} ${difference}`, ...this.#done.get(name)!].join('\n'));
+      if (difference !== undefined) this.fail('wrong', name, `${what}\n${difference}`);
     }
   }
 }
@@ -93,26 +117,24 @@ async function read(branch: string): Promise<Map<string, string[]>> {
 async function inBatches(
   kind: string,
   check: (batch: Batch, first: string, index: number) => Promise<void>,
-): Promise<string> {
-  let merged = 0;
+): Promise<Tally> {
+  const tally = new Tally(SCHEMAS);
   for (let start = 0; start < SCHEMAS; start += AT_ONCE) {
     const seeds = Array.from({ length: Math.min(AT_ONCE, SCHEMAS - start) }, (_, at) => SEED + start + at);
-    const [batch, first] = [new Batch(seeds.map(randomMigrations)), `${kind}-${start}`];
+    const [batch, first] = [new Batch(seeds.map(randomMigrations), tally), `${kind}-${start}`];
     await branches.create(first);
     await batch.run(first, ({ base }) => base);
     await branches.run(first, 'ANALYZE'); // Catalogs are read faster.
     await check(batch, first, start / AT_ONCE);
-    merged += batch.schemas.length;
   }
-  assert(merged >= Math.floor(SCHEMAS / 2), 'most are not refused');
-  return `${merged} of ${SCHEMAS} were not refused`;
+  return tally;
 }
 
 test(
   `what one side has migrated the other gets as it is: twice, the other way, and back (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
-    const told = await inBatches('rounds', async (batch, target) => {
+    const tally = await inBatches('rounds', async (batch, target) => {
       const source = `${target}-source`;
       await branches.create(source, target);
       for (const round of [0, 1]) {
@@ -128,7 +150,7 @@ test(
       await batch.assertHas(source, was, 'undone');
       for (const each of [source, target]) await branches.delete(each);
     });
-    t.diagnostic(told);
+    tally.report((line) => t.diagnostic(line));
   },
 );
 
@@ -136,7 +158,7 @@ test(
   `rows of one side and a migration of the other are as if the rows had come first (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
-    const told = await inBatches('beside', async (batch, first, index) => {
+    const tally = await inBatches('beside', async (batch, first, index) => {
       const [rows, schema, both] = ['rows', 'schema', 'both'].map((name) => `${first}-${name}`) as [
         string,
         string,
@@ -144,19 +166,25 @@ test(
       ];
       for (const each of [rows, schema, both]) await branches.create(each, first);
       for (const each of [rows, both]) await batch.run(each, ({ rowsOnly }) => rowsOnly);
-      const [alone, afterRows] = [
-        await batch.run(schema, ({ schemaOnly }) => schemaOnly),
-        await batch.run(both, ({ schemaOnly }) => schemaOnly),
-      ];
+      const alone = await batch.run(schema, ({ schemaOnly }) => schemaOnly);
+      const afterRows = await batch.run(both, ({ name }) => alone.get(name)!.done);
+      const incompatible = [...afterRows].filter(([, { errors }]) => errors.length > 0);
+      for (const [name, { errors }] of incompatible) batch.fail('incompatible', name, errors[0]!);
       await batch.drop(
-        [...alone.keys()].filter((name) => alone.get(name) !== afterRows.get(name)),
+        incompatible.map(([name]) => name),
         [rows, schema],
       );
       const [source, into] = index % 2 === 0 ? [schema, rows] : [rows, schema];
-      await batch.merge(source, into);
+      const dropping = [...alone].filter(([, { done }]) => done.some((text) => DROPS_DATA.test(text)));
+      await batch.merge(
+        source,
+        into,
+        {},
+        dropping.map(([name]) => name),
+      );
       await batch.assertHas(into, await read(both), `${source} into ${into}`);
       for (const each of [rows, schema, both, first]) await branches.delete(each);
     });
-    t.diagnostic(told);
+    tally.report((line) => t.diagnostic(line));
   },
 );

@@ -1,0 +1,77 @@
+/** Counts how the rounds of a random merge test ended. A round is one database schema, named `s` and its seed. */
+import assert from 'node:assert/strict';
+
+/**
+ * - `wrong`: the merge succeeded, and its result differs from the oracle's.
+ * - `rejected`: the merge reported a conflict, although Postgres can run both sides' statements.
+ * - `conflicting`: one side dropped a table or column that the other side wrote to, which is a conflict by design.
+ * - `incompatible`: Postgres cannot run one side's statements after the other's, so there is no oracle.
+ */
+export type Verdict = 'wrong' | 'rejected' | 'conflicting' | 'incompatible';
+
+export interface FailedRound {
+  readonly verdict: Verdict;
+  readonly name: string;
+  /** Its first line is the reason that is counted. */
+  readonly why: string;
+  /** The statements that reproduce it. */
+  readonly script: string;
+}
+
+const VERDICTS: readonly Verdict[] = ['wrong', 'rejected', 'conflicting', 'incompatible'];
+/** The bound is a rate, so it is checked only in long runs. */
+const BOUNDED_FROM_ROUNDS = 200;
+const REJECTED_SHARE_MAX = 0.1;
+
+export class Tally {
+  readonly #rounds: number;
+  readonly #failed = new Map<string, FailedRound>();
+
+  constructor(rounds: number) {
+    this.#rounds = rounds;
+  }
+
+  /** A round counts once. A wrong result replaces an earlier rejection. */
+  add(round: FailedRound): void {
+    const earlier = this.#failed.get(round.name)?.verdict;
+    if (earlier === undefined || (earlier === 'rejected' && round.verdict === 'wrong'))
+      this.#failed.set(round.name, round);
+  }
+
+  /** Prints the counts, with the scripts if STRATA_TEST_SCRIPTS is set, and fails on any wrong result. */
+  report(print: (line: string) => void): void {
+    const counts = VERDICTS.map((verdict) => `${this.#of(verdict).length} ${verdict} (${this.#percent(verdict)} %)`);
+    print(`${this.#rounds} rounds: ${counts.join(', ')}`);
+    for (const verdict of VERDICTS) {
+      const byReason = [...Map.groupBy(this.#of(verdict), ({ why }) => reasonOf(why))];
+      for (const [reason, all] of byReason.toSorted(([, a], [, b]) => b.length - a.length)) {
+        print(`${all.length} ${verdict}: ${reason} [${all.map(({ name }) => name).join(' ')}]`);
+      }
+    }
+    if (process.env['STRATA_TEST_SCRIPTS']) for (const round of this.#failed.values()) print(describe(round));
+    assert.equal(this.#of('wrong').map(describe).join('\n\n'), '');
+    const share = this.#rounds < BOUNDED_FROM_ROUNDS ? 0.5 : REJECTED_SHARE_MAX;
+    assert(this.#of('rejected').length <= Math.ceil(share * this.#rounds), 'too many rounds were rejected');
+  }
+
+  #of(verdict: Verdict): FailedRound[] {
+    return [...this.#failed.values()].filter((round) => round.verdict === verdict);
+  }
+
+  #percent(verdict: Verdict): string {
+    return ((100 * this.#of(verdict).length) / Math.max(this.#rounds, 1)).toFixed(1);
+  }
+}
+
+function describe({ verdict, name, why, script }: FailedRound): string {
+  return `${name} is ${verdict}: ${why}\n${script}`;
+}
+
+/** Without names, values and the statement, so that equal causes are counted together. */
+function reasonOf(why: string): string {
+  return why
+    .split('\n')[0]!
+    .replace(/: (?:ALTER|CREATE|DROP|Key) .*/, '')
+    .replaceAll(/"[^"]*"|\bs\d+\.\w+/g, '…')
+    .slice(0, 120);
+}
