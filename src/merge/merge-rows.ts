@@ -17,6 +17,7 @@ import { type AlignedPartitions, alignPartitions } from './schema/align-partitio
 import { AS_REPLICA, COMPARING, isNamed, readDatabase } from './diff/compare-databases.ts';
 import { conflictMessage } from './core/conflict-messages.ts';
 import { Conflicts } from './core/conflicts.ts';
+import { Conversions } from './rows/conversions.ts';
 import { findBroken } from './rows/constraints.ts';
 import { counterpartsOf } from './diff/counterparts.ts';
 import { findLargeObjects, type Oids } from './diff/large-objects.ts';
@@ -81,7 +82,8 @@ class Merger {
   #renames: Pick<AlignedNames, 'statements' | 'reverse'> = { statements: [], reverse: [] };
   #partitions: AlignedPartitions = { detached: [], attaching: [], isAnyMoved: false };
   #step: SchemaStep = NO_STEP;
-  #retyped: RetypedColumns = { withoutCast: new Set(), converted: new Set() };
+  #retyped: RetypedColumns = { withoutCast: new Set(), converted: new Set(), unwritten: new Map() };
+  readonly #conversions = new Conversions();
   /** `PairOptions.own` */
   #own: ReadonlyMap<string, Table> = new Map();
 
@@ -138,12 +140,15 @@ class Merger {
     if (numbered !== undefined)
       this.#step = { ...this.#step, before: await withRestarts(sides, numbered, this.#step.before) };
     if (this.#isClean) await this.#execute(this.#step.before, true);
+    this.#step = { ...this.#step, before: this.#conversions.executed(this.#step.before) };
+    after.unshift(...this.#conversions.restoring);
     if (numbered !== undefined && this.#isClean && [...this.#merge.rules.values()].includes('renumber')) {
       await placeSequences(sides, numbered, this.#merge.sequenceSteps, this.#role);
     }
     const rows = new ChangeMerge({
       ...{ sides, merge: this.#merge, conflicts: this.#conflicts, timeZone },
       ...{ role: this.#role, newColumns: this.#step.newColumns, retyped: this.#retyped, own: this.#own },
+      conversions: this.#conversions,
     });
     if (this.#isClean) {
       await this.#ours.query(BY_INDEX);
@@ -285,14 +290,10 @@ class Merger {
   async #execute(statements: readonly string[], isFirstLast: boolean): Promise<void> {
     await this.#role?.actForAllAlone();
     for (const statement of statements) {
-      let error = await this.#refusalOf(statement);
-      const owned = error?.code === FUNCTION_REFUSED ? ownedIn(statement) : undefined;
-      if (owned !== undefined) {
-        await this.#role?.actAsOwnerOf(owned);
-        error = await this.#refusalOf(statement, withOwnersPath(this.#ours, owned));
-        await this.#role?.actForAllAlone();
-      }
+      const error = await this.#attempt(statement);
       if (error === undefined) continue;
+      const target = { client: this.#ours, retyped: this.#retyped, attempt: (sql: string) => this.#attempt(sql) };
+      if (isFirstLast && (await this.#conversions.retry({ statement, error }, target))) continue;
       const about = ownedIn(statement);
       const { code = '', message, detail, schema = about?.schema ?? '', table = about?.name ?? '' } = error;
       const kind = VIOLATIONS[code] ?? (NO_CAST.test(code) && isTypeChange(statement) ? 'cast' : 'schema');
@@ -306,6 +307,17 @@ class Merger {
       if (isFirstLast) break;
     }
     await this.#role?.actForAll();
+  }
+
+  /** As the owner of its table or domain, if it runs a user's function. */
+  async #attempt(statement: string): Promise<DatabaseError | undefined> {
+    const error = await this.#refusalOf(statement);
+    const owned = error?.code === FUNCTION_REFUSED ? ownedIn(statement) : undefined;
+    if (owned === undefined) return error;
+    await this.#role?.actAsOwnerOf(owned);
+    const ownersError = await this.#refusalOf(statement, withOwnersPath(this.#ours, owned));
+    await this.#role?.actForAllAlone();
+    return ownersError;
   }
 
   /** Undefined: it is done. */

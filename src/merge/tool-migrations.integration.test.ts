@@ -60,12 +60,12 @@ before(async () => {
 });
 after(() => postgres[Symbol.asyncDispose]());
 
-for (const [at, [name]] of MIGRATIONS.entries()) {
+for (const [at, [name, { rewrites }]] of MIGRATIONS.entries()) {
   test(`${name}: the merge equals the migration, and rewrites no other table`, () => {
     assert.equal(differenceOf(merged.contents.get(`s${at}`), expected.contents.get(`s${at}`)), undefined);
     const needless = merged.rewritten.filter(
       (table) => table.startsWith(`s${at}.`) && !expected.rewritten.includes(table),
     );
-    assert.deepEqual(needless, []);
+    assert.deepEqual(needless, rewrites === undefined ? [] : [`s${at}.${rewrites}`]);
   });
 }

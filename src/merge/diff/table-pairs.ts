@@ -125,7 +125,7 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
   );
   const extra = options.columnIn === undefined ? [] : added;
   // Before a merge that is undone, a column had values that is dropped since.
-  const isAnyBack = extra.some(({ number }) => number <= before.lastNumber);
+  const isAnyBack = extra.some(({ name, number }) => number <= before.lastNumber || before.generated.includes(name));
   const isUntold = (isAnyOther || isAnyBack) && hasOldFile(before, after);
   const own = ownCells(before, after, options.own?.get(nameOf(after)));
   const nameAfter = new Map(columns.map((each) => [each.before, each.after]));
@@ -156,6 +156,8 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
     };
     for (const column of extra) {
       if (which === 'after') names.push(quoteName(column.name));
+      // Its expression was dropped.
+      else if (before.generated.includes(column.name)) addLacking(column.name, quoteName(column.name));
       // Where each row has its own, something that none has.
       else addLacking(column.name, oldCellOf(before, after, column) ?? `${literal(column.default)}::text`);
     }

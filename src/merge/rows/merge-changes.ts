@@ -20,6 +20,9 @@ import { Composites } from './composites.ts';
 import { conflictMessage } from '../core/conflict-messages.ts';
 import type { Conflicts } from '../core/conflicts.ts';
 import type { WrittenTable } from './constraints.ts';
+import type { Conversions } from './conversions.ts';
+import { FormerKeys } from './former-keys.ts';
+import { readNewNumbers, separateNewNumbers } from './new-numbers.ts';
 import { inKeyOrder } from './key-order.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import type { MergedSides } from '../core/open-merge.ts';
@@ -77,6 +80,7 @@ export interface ChangesToMerge {
   /** `SchemaStep.newColumns` */
   readonly newColumns: ReadonlySet<string>;
   readonly retyped: RetypedColumns;
+  readonly conversions: Conversions;
   /** `PairOptions.own` */
   readonly own: ReadonlyMap<string, Table>;
 }
@@ -147,13 +151,17 @@ export class ChangeMerge {
       this.#context.retyped.withoutCast.has(columnKey(table.schema, table.name, column))
         ? undefined
         : this.#targetOf(table)?.columns.find(({ name }) => name === column);
-    const { pairs: paired } = pairTables(before, after, {
-      ...merge.comparison,
-      databaseOids,
-      columnIn,
-      own: this.#context.own,
-    });
-    const pairs = paired.map((pair) => this.#withCommonKey(pair));
+    const options = { ...merge.comparison, databaseOids, columnIn, own: this.#context.own };
+    const formerKeys = new FormerKeys(sides, role);
+    const pairs: TablePair[] = [];
+    for (const paired of pairTables(before, after, options).pairs) {
+      const target = this.#targetOf(paired.afterTable);
+      const keyed = target && merge.pick === undefined ? await formerKeys.restore(paired, target) : undefined;
+      if (keyed !== undefined) this.#targets.set(quoteName(target!.schema, target!.name), keyed.ours);
+      const pair = keyed === undefined ? paired : pairTables([paired.beforeTable!], [keyed.theirs], options).pairs[0]!;
+      pairs.push(this.#withCommonKey(this.#context.conversions.applyTo(pair)));
+    }
+    const newNumbers = await readNewNumbers(sides, this.#context.newColumns, role);
     this.idleRules = idleRules(merge.rules, [...before, ...after, ...this.#targets.values()]);
     const missing = merge.pick?.find(({ table }) => !pairs.some((pair) => isNamed(pair.table, table)));
     if (missing !== undefined)
@@ -177,6 +185,8 @@ export class ChangeMerge {
       return;
     }
     await Promise.all(all.map((client) => client.query('RELEASE tables')));
+    if (conflicts.all.length === 0) await separateNewNumbers(sides, newNumbers, role);
+    await formerKeys.dropIndexes();
     await role?.actForAll();
   }
 

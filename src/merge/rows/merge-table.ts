@@ -22,6 +22,7 @@ import { KeylessDeletes } from './keyless-deletes.ts';
 import { ListedRows } from '../core/listed-rows.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import { columnKey } from '../schema/merge-schema.ts';
+import { oldCellOf } from '../core/old-cells.ts';
 import { withOwnersPath, type WithPath } from '../core/owners-path.ts';
 import { withKnownCells } from './picked-before.ts';
 import { prefetchRows } from '../diff/prefetch.ts';
@@ -266,7 +267,7 @@ export class TableMerge {
       const found = present.get(JSON.stringify(this.#keyOfChange(given)));
       const change = given.isPicked === true ? this.#withKnownCells(given, found) : given;
       const row = change.kind === 'insert' ? change.after : change.before;
-      if (found === undefined && this.#isOnlyBack(change)) continue;
+      if (found === undefined && this.#isOnlyFilled(change)) continue;
       const isOther = (place: number | undefined, at: number): place is undefined =>
         place === undefined || (this.#isNew[at]! && change.kind !== 'insert');
       // A column that was not there has not been changed there.
@@ -295,11 +296,15 @@ export class TableMerge {
     await this.#expect(statements.filter((each) => !refused.has(each)));
   }
 
-  /** An undo has nothing for a row that was deleted since but cells of columns that come back. */
-  #isOnlyBack(change: RowChange): boolean {
-    const { table, afterTable } = this.#pair;
-    const isBack = (at: number) => afterTable.columns.some(({ name, isBack }) => isBack && name === table.columns[at]);
-    return change.kind === 'update' && change.after.every((cell, at) => cell === change.before[at] || isBack(at));
+  /** The update only fills columns that an undo brings back, or new columns whose default gave each row its own value. */
+  #isOnlyFilled(change: RowChange): boolean {
+    const { table, beforeTable, afterTable } = this.#pair;
+    const isFilled = (at: number): boolean => {
+      const column = afterTable.columns.find(({ name }) => name === table.columns[at]);
+      if (column === undefined) return false;
+      return column.isBack === true || (this.#isNew[at]! && oldCellOf(beforeTable, afterTable, column) === undefined);
+    };
+    return change.kind === 'update' && change.after.every((cell, at) => cell === change.before[at] || isFilled(at));
   }
 
   #withKnownCells(change: MergedChange, found: Cells | undefined): MergedChange {

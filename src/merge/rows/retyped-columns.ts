@@ -11,6 +11,7 @@ import { type ConflictMessage, conflictMessage } from '../core/conflict-messages
 import { BOTH_SIDES, type Conflicts } from '../core/conflicts.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import { columnKey } from '../schema/merge-schema.ts';
+import { hasOldFile } from '../core/old-cells.ts';
 import { OWN_PATH } from '../core/owners-path.ts';
 import { type PairOptions, pairTables, type TablePair, WHOLE } from '../diff/table-pairs.ts';
 import type { Column, Table } from '../core/tables.ts';
@@ -30,6 +31,8 @@ export interface RetypedColumns {
   readonly withoutCast: ReadonlySet<string>;
   /** Both have converted their values, so the base does not tell what a side has added. */
   readonly converted: ReadonlySet<string>;
+  /** Only the source has converted the values, and the target has not written the column, or any row if the column identifies rows. */
+  readonly unwritten: ReadonlyMap<string, 'column' | 'table'>;
 }
 
 type Place = 'base' | MergeSide;
@@ -108,6 +111,7 @@ function isOfBase({ comparison, isTargetOfBase }: RetypedSides, side: MergeSide)
 class RetypedCheck implements RetypedColumns {
   readonly withoutCast = new Set<string>();
   readonly converted = new Set<string>();
+  readonly unwritten = new Map<string, 'column' | 'table'>();
   readonly #sides: RetypedSides;
   readonly #conflicts: Conflicts;
 
@@ -127,6 +131,10 @@ class RetypedCheck implements RetypedColumns {
     const [theirs, ours] = [await this.#conversions('theirs', retyped), await this.#conversions('ours', retyped)];
     if (theirs === undefined || ours === undefined) this.withoutCast.add(columnKey(schema, table, name));
     if (theirs?.size !== 0 && ours?.size !== 0) this.converted.add(columnKey(schema, table, name));
+    // Whether values fit a user's type is not known until the target has that type.
+    const mayNotCast = theirs?.size !== 0 || columns.theirs.bareType.includes('.');
+    if (mayNotCast && (await this.#isUnwritten(retyped)))
+      this.unwritten.set(columnKey(schema, table, name), retyped.isIdentity ? 'table' : 'column');
     // Both have run the same migration.
     if (theirs === undefined ? ours === undefined : ours !== undefined && [...theirs].some((each) => ours.has(each)))
       return;
@@ -148,6 +156,17 @@ class RetypedCheck implements RetypedColumns {
       const conflict = { kind: 'cast', schema, table, column: name, ...types, ...why } as const;
       if (this.#conflicts.sideOf(conflict) !== other) this.#conflicts.add(conflict, [other]);
     }
+  }
+
+  /** `RetypedColumns.unwritten`. The table stays locked, so that this remains true. */
+  async #isUnwritten(retyped: Retyped): Promise<boolean> {
+    const { tables, columns, remadeIn } = retyped;
+    const isOnlyTheirs = columns.ours.type === columns.base.type && columns.theirs.type !== columns.base.type;
+    // Otherwise the source's rows are not all read.
+    const isReadWhole = remadeIn.includes('theirs') || !hasOldFile(tables.base, tables.theirs);
+    if (!isOnlyTheirs || !isReadWhole) return false;
+    await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
+    return (await this.#hasWritten('ours', retyped, columns.ours, true)) === false;
   }
 
   /** Both have given it the same type, and most of the side's values are as they were. */
@@ -212,6 +231,7 @@ class RetypedCheck implements RetypedColumns {
     side: MergeSide,
     { tables, name, isIdentity, remadeIn }: Retyped,
     as: Column,
+    countsNull = false,
   ): Promise<boolean | undefined> {
     const [was, is] = [tables.base, tables[side]].map((table) => (isIdentity ? table : withoutOthers(table, name)!));
     const pair = this.#pair(was!, is!, side === 'theirs' ? this.#sides.comparison : WHOLE, as);
@@ -219,7 +239,10 @@ class RetypedCheck implements RetypedColumns {
     return this.#some(
       side,
       pair,
-      (change) => isIdentity || isNewValue(change, at) || (remadeIn.length > 0 && change.kind === 'insert'),
+      (change) =>
+        isIdentity ||
+        isNewValue(change, at) ||
+        (change.kind === 'insert' ? remadeIn.length > 0 : countsNull && change.kind === 'update'),
     );
   }
 

@@ -9,6 +9,8 @@ import { quoteName } from '../../postgres/sql-text.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { readJson } from '../core/tables.ts';
 import type { MergeRole } from '../core/users-rights.ts';
+import { freeName } from '../diff/making-way.ts';
+import { hasChangedTable } from './dropped-data.ts';
 
 export interface AlignedPartitions {
   /** What was done in ours. */
@@ -23,13 +25,17 @@ interface Partition {
   readonly schema: string;
   readonly name: string;
   readonly isForeign: boolean;
+  /** Null: it is not partitioned. */
+  readonly key: string | null;
   /** Null: it is no partition. */
   readonly of: { readonly schema: string; readonly name: string; readonly bound: string } | null;
 }
 
+/** By quoted name. */
+type Partitions = ReadonlyMap<string, Partition>;
 type Step = readonly [Client, string];
 
-const TABLES = `SELECT json_build_object('schema', n.nspname, 'name', c.relname, 'isForeign', c.relkind = 'f', 'of', (
+const TABLES = `SELECT json_build_object('schema', n.nspname, 'name', c.relname, 'isForeign', c.relkind = 'f', 'key', pg_get_partkeydef(c.oid), 'of', (
     SELECT json_build_object('schema', pn.nspname, 'name', p.relname, 'bound', pg_get_expr(c.relpartbound, c.oid))
     FROM pg_inherits JOIN pg_class p ON p.oid = inhparent JOIN pg_namespace pn ON pn.oid = p.relnamespace WHERE c.relispartition AND inhrelid = c.oid))::text
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -42,14 +48,16 @@ export async function alignPartitions(
   { base, theirs, ours }: MergedSides,
   roles: readonly (MergeRole | undefined)[],
 ): Promise<AlignedPartitions> {
-  const [was, their, our] = await Promise.all([base, theirs, ours].map(readPartitions));
-  const detached: string[] = [];
+  const readAll = () => Promise.all([readPartitions(base), readPartitions(theirs), readPartitions(ours)]);
+  const first = await readAll();
+  const detached = await setRepartitionedAside({ base, ours, role: roles[2] }, first);
+  const [was, their, our] = detached.length === 0 ? first : await readAll();
   const attaching: string[] = [];
   let isAnyMoved = false;
-  for (const [name, is] of their!) {
+  for (const [name, is] of their) {
     // As a fact a new foreign table is no partition.
-    const [before, here] = [was!, our!].map((all) => all.get(name) ?? (is.isForeign ? { ...is, of: null } : undefined));
-    if (before === undefined || here === undefined || was!.has(name) !== our!.has(name)) continue;
+    const [before, here] = [was, our].map((all) => all.get(name) ?? (is.isForeign ? { ...is, of: null } : undefined));
+    if (before === undefined || here === undefined || was.has(name) !== our.has(name)) continue;
     const detach = (client: Client, { of }: Partition): Step[] =>
       of === null ? [] : [[client, `ALTER TABLE ${quoteName(of.schema, of.name)} DETACH PARTITION ${name}`]];
     const attach = (client: Client, { of }: Partition): Step[] =>
@@ -70,7 +78,29 @@ export async function alignPartitions(
   return { detached, attaching, isAnyMoved };
 }
 
-async function readPartitions(client: Client): Promise<ReadonlyMap<string, Partition>> {
+/**
+ * Only a new table can be partitioned differently. If the target has not changed the old one, that is renamed, so the
+ * merge drops it and creates the new one with the source's rows. Returns the statements that ran in the target.
+ */
+async function setRepartitionedAside(
+  sides: Parameters<typeof hasChangedTable>[0],
+  [was, their, our]: readonly [Partitions, Partitions, Partitions],
+): Promise<string[]> {
+  const statements: string[] = [];
+  for (const [name, is] of their) {
+    const [before, here] = [was.get(name), our.get(name)];
+    if (before === undefined || here === undefined || is.key === before.key || here.key !== before.key) continue;
+    if ([before, is, here].some(({ of, isForeign }) => of !== null || isForeign)) continue;
+    if (await hasChangedTable(sides, here)) continue;
+    const taken = new Set([was, their, our].flatMap((all) => Array.from(all.values(), (table) => table.name)));
+    const statement = `ALTER TABLE ${name} RENAME TO ${quoteName(freeName(is.name, 'dropped', taken))}`;
+    await Promise.all([sides.base.query(statement), sides.ours.query(statement)]);
+    statements.push(statement);
+  }
+  return statements;
+}
+
+async function readPartitions(client: Client): Promise<Partitions> {
   const tables = await readJson<Partition>(client, TABLES);
   return new Map(tables.map((table) => [quoteName(table.schema, table.name), table]));
 }

@@ -7,6 +7,7 @@ import { isNewValue, withoutOthers } from '../core/column-changes.ts';
 import { compareRows } from '../diff/compare-rows.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import type { Core, Sides } from './merge-facts.ts';
+import { isGenerated } from './generated-columns.ts';
 import { pairTables, WHOLE } from '../diff/table-pairs.ts';
 import { readNamed, type Table } from '../core/tables.ts';
 import type { MergeRole } from '../core/users-rights.ts';
@@ -38,7 +39,9 @@ export async function droppedWithNewValues(
     );
   const found = new Set<string>();
   for (const { id, parent } of base.facts()) {
-    if (theirs.has(id) || !ours.has(id)) continue;
+    // A column that becomes generated loses its values too.
+    const becomesGenerated = isGenerated(theirs.get(id)) && !isGenerated(base.get(id));
+    if ((theirs.has(id) && !becomesGenerated) || !ours.has(id)) continue;
     let isNew = false;
     if (id.kind === 'table') {
       // Rows of a partitioned table are its partitions'.
@@ -54,6 +57,19 @@ export async function droppedWithNewValues(
   }
   await clients.role?.actForAll();
   return found;
+}
+
+/** Whether the target has changed the table's rows or columns. The table stays locked against writes. */
+export async function hasChangedTable({ base, ours, role }: Compared, of: Name): Promise<boolean> {
+  await role?.actAsOwnerOf(of);
+  const [before, now] = await Promise.all([readNamed(base, [of]), readNamed(ours, [of])]);
+  await lockTables(ours, [ownRows(now[0]!)], 'SHARE');
+  const pair = pairTables(before, now, WHOLE).pairs[0]!;
+  const changes = compareRows(base, ours, pair);
+  const hasChanged = pair.table.notes.length > 0 || (await changes.next()).done !== true;
+  await changes.return(undefined);
+  await role?.actForAll();
+  return hasChanged;
 }
 
 async function heirsOf(client: Client, { schema, name }: Name): Promise<Name[]> {

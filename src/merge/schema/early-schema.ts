@@ -16,10 +16,13 @@ export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, side
     return JUDGES.has(fact.id.kind) && !ours.has(fact.id) && !isKeyOfNewTable && !isOldKey(sides, fact);
   });
   const late = withDependents(core, merged, judges);
+  const absent = withDependents(core, merged, foreignKeysInTheWay(ours, merged));
   const facts = merged.facts().flatMap((fact): Fact[] => {
     const { id, payload } = fact;
     const was = ours.get(id);
+    if (absent.has(encodeId(id))) return [];
     if (late.has(encodeId(id))) return was === undefined ? [] : [was];
+    if (id.kind === 'type' && was !== undefined) return [withLostLabels(fact, was)];
     if ((id.kind !== 'column' && id.kind !== 'default') || !ours.has(tableOf(id))) return [fact];
     const columnId = { ...id, kind: 'column' } as const;
     const early = ours.has(columnId) ? undefined : earlyDefault(sides, columnId);
@@ -38,7 +41,33 @@ export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, side
     ...merged.edges.filter(({ from }) => !late.has(encodeId(from))),
     ...ours.edges.filter(({ from }) => late.has(encodeId(from))),
   ];
-  return core.buildFactBase(facts, edges);
+  return core.buildFactBase(
+    facts,
+    edges.filter(({ from }) => !absent.has(encodeId(from))),
+  );
+}
+
+/** The target's rows use an enum's removed labels until the source's rows replace them. */
+function withLostLabels(type: Fact, was: Fact): Fact {
+  const [labels, before] = [type, was].map(({ payload }) => payload['values'] as string[] | undefined);
+  if (!Array.isArray(labels) || !Array.isArray(before) || before.every((label) => labels.includes(label))) return type;
+  const lost = before.filter((label) => !labels.includes(label));
+  const hasNew = labels.some((label) => !before.includes(label));
+  return { ...type, payload: { ...type.payload, values: hasNew ? [...labels, ...lost] : before } };
+}
+
+/** Their columns change type one at a time, and Postgres cannot compare the old type with the new one. */
+function foreignKeysInTheWay(ours: FactBase, merged: FactBase): Fact[] {
+  const familyOf = ({ payload }: Fact): string =>
+    (payload['type'] as string)
+      .replace(/\(.*\)/, '')
+      .replace(/^(?:smallint|bigint)$/, 'integer')
+      .replace(/^character varying$/, 'text');
+  return merged
+    .facts()
+    .filter((fact) => fact.id.kind === 'column' && ours.has(fact.id) && familyOf(fact) !== familyOf(ours.get(fact.id)!))
+    .flatMap(({ id }) => merged.incomingEdges(id).map(({ from }) => merged.get(from)!))
+    .filter(({ id, payload }) => id.kind === 'constraint' && payload['type'] === 'f');
 }
 
 /** The encoded ids of `facts`, of their parts, and of everything that depends on one of them. */

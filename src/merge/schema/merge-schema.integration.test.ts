@@ -351,11 +351,6 @@ test('a type that was changed with USING comes where the other wrote nothing the
     `UPDATE written SET name = 'x'; UPDATE added SET price = 6.9 WHERE id = 1; INSERT INTO rekeyed VALUES (3)`,
     PRICES,
   );
-  // No cast leads there.
-  const refused = await merge('cast');
-  assert.deepEqual(kinds(refused), ['cast nulled.']);
-  assert.match(refused.conflicts[0]!.message!, /change the type in the target branch first/);
-  await run('cast_ours', 'ALTER TABLE nulled ALTER name TYPE int USING ascii(name)');
   assert.deepEqual(kinds(await merge('cast')), []);
   assert.deepEqual(await Promise.all(['written', 'added', 'nulled'].map((table) => rowsOf('cast_ours', table))), [
     '(1,150,x) (2,0,x)',

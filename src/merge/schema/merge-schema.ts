@@ -3,7 +3,7 @@
  *
  * What judges rows, as constraints do, comes after them: theirs' rows fit theirs' rules, and of rows of ours that do not, Postgres tells.
  */
-import type { FactBase } from '@supabase/pg-delta/core';
+import type { FactBase, StableId } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
 import type { SchemaSides, SchemaStep } from './schema-step.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
@@ -12,6 +12,7 @@ import type { Conflicts } from '../core/conflicts.ts';
 import { droppedWithNewValues } from './dropped-data.ts';
 import { tableOf, withCollatedTypes, withColumnOrder, withoutJudges } from './early-schema.ts';
 import { extensionUpdates } from '../diff/extension-versions.ts';
+import { dropExpressions, isGenerated } from './generated-columns.ts';
 import { mergeDatabaseProperties } from './merge-database.ts';
 import { mergeFacts, subjectOf } from './merge-facts.ts';
 import { mergeProperties, untypingFor } from './merge-properties.ts';
@@ -74,7 +75,8 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   const properties = await mergeProperties(sides, conflicts);
   const updates = await extensionUpdates(sides, conflicts);
   if (conflicts.all.length > 0) return { ...NO_STEP, notes: newNotes };
-  const early = withoutJudges(core, facts.ours, merged, sides);
+  const plain = dropExpressions(core, facts, merged);
+  const early = withoutJudges(core, plain.ours, merged, sides);
   const assumedRoles = [...rolesIn(facts.ours), ...newRoles(facts)];
   const actions: (readonly Action[])[] = [];
   const between = (from: FactBase, to: FactBase): readonly Action[] => {
@@ -83,10 +85,10 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   };
   const inOrder = (): readonly Action[] => {
     try {
-      return between(facts.ours, withColumnOrder(core, facts.ours, early));
+      return between(plain.ours, withColumnOrder(core, plain.ours, early));
     } catch {
       // By way of a function, one needs a later one.
-      return between(facts.ours, early);
+      return between(plain.ours, early);
     }
   };
   try {
@@ -104,8 +106,13 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   const turnOf = (action: Action): number =>
     isGivenAway(action) ? Number(action.sql.startsWith('ALTER SEQUENCE')) : 2;
   actions[0] = actions[0]!.toSorted((a, b) => turnOf(a) - turnOf(b));
+  const isComputed = (id: StableId): boolean =>
+    isGenerated(merged.get(id)) &&
+    (isGenerated(facts.ours.get(id)) ||
+      (facts.base.has(id) && !isGenerated(facts.base.get(id)) && !written.has(core.encodeId(id))));
+  const keepsData = (id: StableId): boolean => HAS_DATA.has(id.kind) && merged.has(id) && !isComputed(id);
   for (const { sql, dataLoss, destroys } of actions.flat()) {
-    const lost = dataLoss === 'none' ? undefined : destroys.find((id) => HAS_DATA.has(id.kind) && merged.has(id));
+    const lost = dataLoss === 'none' ? undefined : destroys.find(keepsData);
     if (lost === undefined) continue;
     conflicts.add({ ...subjectOf(lost), ...conflictMessage('recreationLosesData', lost.kind, sql) });
   }
@@ -123,7 +130,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   for (const role of roles) creations.push(await creationOf(sides.theirs, role, rolesIn(facts.ours)));
   return {
     ...{
-      before: [...database.statements, ...updates, ...untypingFor(properties, before), ...before],
+      before: [...database.statements, ...updates, ...untypingFor(properties, before), ...plain.statements, ...before],
       after,
       properties,
       alone: [...creations, ...alone],

@@ -2,6 +2,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { FactBase, StableId } from '@supabase/pg-delta/core';
 import type { plan } from '@supabase/pg-delta/plan';
+import type { Client } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
 import type { SchemaSides, SchemaStep } from './schema-step.ts';
 import { withVirtualColumns } from '../diff/read-facts.ts';
@@ -20,6 +21,7 @@ export async function statementsOf(
   const all = [...early, ...late];
   const made = all.flatMap(({ produces }) => produces);
   const typeChanges = await typeChangeStatements(sides, all);
+  const creations = await withAllParents(sides.theirs, all);
   const texts = (actions: readonly Action[], isAlone: boolean): string[] =>
     actions
       .filter(({ transactionality }) => (transactionality !== 'transactional') === isAlone)
@@ -30,7 +32,7 @@ export async function statementsOf(
       ])
       // As Postgres writes the index of a partitioned table. Its partitions would have none, and it would not hold.
       .map((sql) => sql.replace(ON_ONLY, '$1 ON '))
-      .map((sql) => typeChanges.get(sql) ?? sql)
+      .map((sql) => typeChanges.get(sql) ?? creations.get(sql) ?? sql)
       .map(withVirtualColumns)
       // Its owner fills it, and may read less than who makes it.
       .map((sql) => sql.replace(/^(CREATE MATERIALIZED VIEW .*?);?$/s, '$1 WITH NO DATA'))
@@ -38,6 +40,21 @@ export async function statementsOf(
       .map(redacted);
   const after = [...texts(late, false), ...columnGrantsAgain(merged, all)];
   return { before: texts(early, false), after, alone: texts(all, true) };
+}
+
+const PARENTS = `SELECT format('%I.%I', nspname, relname) AS name FROM pg_inherits JOIN pg_class c ON c.oid = inhparent
+  JOIN pg_namespace n ON n.oid = relnamespace WHERE inhrelid = to_regclass($1) ORDER BY inhseqno`;
+
+/** Maps each CREATE TABLE … INHERITS to one that names all parents. pg-delta knows only the first. */
+async function withAllParents(theirs: Client, actions: readonly Action[]): Promise<Map<string, string>> {
+  const statements = new Map<string, string>();
+  for (const { sql } of actions) {
+    const [, head, table] = /^(CREATE (?:UNLOGGED )?TABLE (.+) \(\) INHERITS) /s.exec(sql) ?? [];
+    if (head === undefined) continue;
+    const { rows } = await theirs.query<{ name: string }>(PARENTS, [table]);
+    if (rows.length > 1) statements.set(sql, `${head} (${rows.map(({ name }) => name).join(', ')})`);
+  }
+  return statements;
 }
 
 const ON_ONLY = /^(CREATE (?:UNIQUE )?INDEX (?:"(?:[^"]|"")+"|\S+)) ON ONLY /;

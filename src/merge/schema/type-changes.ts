@@ -3,6 +3,7 @@ import type { Fact, FactBase } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
 import { bareTypeOf } from '../core/tables.ts';
 import { withDependents } from './early-schema.ts';
+import { isGenerated } from './generated-columns.ts';
 import type { Core } from './merge-facts.ts';
 import type { SchemaSides } from './schema-step.ts';
 
@@ -14,7 +15,7 @@ const PLANNED = new RegExp(
   's',
 );
 
-/** Postgres rejects a type change, or cannot cast the default, while one of these depends on the column. */
+/** Postgres rejects a type change, or cannot cast the default, while one of these, or a generated column, depends on the column. */
 const IN_THE_WAY: ReadonlySet<string> = new Set(['default', 'trigger']);
 /** A new definition of one of these may be valid only for the new type. */
 const REDEFINED: ReadonlySet<string> = new Set(['constraint', 'index', 'policy', 'rule', 'view']);
@@ -26,10 +27,11 @@ const REDEFINED: ReadonlySet<string> = new Set(['constraint', 'index', 'policy',
 export function statesOfTypeChanges(core: Core, from: FactBase, to: FactBase): FactBase[] {
   const isRetyped = ({ id, payload }: Fact): boolean =>
     id.kind === 'column' && from.has(id) && from.get(id)!.payload['type'] !== payload['type'];
-  const mustWait = ({ id, payload }: Fact): boolean => {
+  const mustWait = (fact: Fact): boolean => {
+    const { id, payload } = fact;
     const before = from.get(id);
     const isUnchanged = before !== undefined && core.contentHash(before.payload) === core.contentHash(payload);
-    return IN_THE_WAY.has(id.kind) || (REDEFINED.has(id.kind) && !isUnchanged);
+    return isGenerated(fact) || IN_THE_WAY.has(id.kind) || (REDEFINED.has(id.kind) && !isUnchanged);
   };
   const dependents = to
     .facts()
@@ -40,6 +42,21 @@ export function statesOfTypeChanges(core: Core, from: FactBase, to: FactBase): F
   const facts = to.facts().filter(({ id }) => !absent.has(core.encodeId(id)));
   const edges = to.edges.filter((edge) => !absent.has(core.encodeId(edge.from)));
   return [from, core.buildFactBase(facts, edges), to];
+}
+
+/** Names are quoted. */
+export interface TypeChange {
+  readonly table: string;
+  readonly column: string;
+  readonly withoutUsing: string;
+  /** The type that USING casts to. */
+  readonly castType: string;
+}
+
+/** Of a statement from typeChangeStatements(). Undefined if it casts nothing. */
+export function parseTypeChange(statement: string): TypeChange | undefined {
+  const pattern = new RegExp(`^(?<withoutUsing>${HEAD}.+) USING \\k<column>(?:::text)?::(?<castType>.+)$`, 's');
+  return pattern.exec(statement)?.groups as TypeChange | undefined;
 }
 
 export function isTypeChange(statement: string): boolean {

@@ -5,6 +5,8 @@ export interface ToolMigration {
   readonly theirs: string;
   /** Default: OURS. The oracle runs it before `theirs`. */
   readonly ours?: string;
+  /** The merge rewrites a table that the migration does not. */
+  readonly rewrites?: string;
 }
 
 export const TABLES = `
@@ -242,4 +244,99 @@ const NEW_TABLES: Readonly<Record<string, ToolMigration>> = {
   },
 };
 
-export const TOOL_MIGRATIONS = { ...TYPES, ...KEYS, ...NEW_TABLES };
+/** Changes no column that the conversions below change. */
+const OTHER_CELLS = `UPDATE users SET name = 'ours' WHERE id = 1; UPDATE posts SET title = 'ours' WHERE id = 1`;
+const TOTAL = 'ALTER TABLE users ADD total numeric GENERATED ALWAYS AS (price * 2) STORED';
+const replacedEnum = (labels: string, using: string): string => `ALTER TYPE status RENAME TO status_old;
+  CREATE TYPE status AS ENUM (${labels}); ALTER TABLE users ALTER state DROP DEFAULT;
+  ALTER TABLE users ALTER state TYPE status USING (${using})::status, ALTER state SET DEFAULT 'new'; DROP TYPE status_old`;
+
+const CONVERSIONS: Readonly<Record<string, ToolMigration>> = {
+  'an enum loses a label that rows used': {
+    base: `${AS_ENUM}; CREATE VIEW states AS SELECT id FROM users`,
+    theirs: `UPDATE users SET state = 'new'; ${replacedEnum(`'new'`, 'state::text')}`,
+  },
+  'an enum is replaced, and rows move to a new label': {
+    base: AS_ENUM,
+    theirs: replacedEnum(`'closed', 'new'`, `replace(state::text, 'done', 'closed')`),
+  },
+  'an enum is replaced by one with a new label in place of the last': {
+    base: AS_ENUM,
+    theirs: replacedEnum(`'new', 'closed'`, `replace(state::text, 'done', 'closed')`),
+  },
+  'numbers become a new enum': {
+    base: 'ALTER TABLE users ADD level int NOT NULL DEFAULT 0; UPDATE users SET level = id - 1',
+    theirs: `${ENUM}; ALTER TABLE users ALTER level DROP DEFAULT, ALTER level TYPE status USING (enum_range(NULL::status))[level + 1]`,
+    ours: OTHER_CELLS,
+  },
+  'text becomes a new enum with other labels': {
+    theirs: `CREATE TYPE status AS ENUM ('NEW', 'DONE');
+      ALTER TABLE users ALTER state DROP DEFAULT, ALTER state TYPE status USING upper(state)::status`,
+    ours: OTHER_CELLS,
+  },
+  'a number becomes jsonb': {
+    theirs: 'ALTER TABLE users ALTER price TYPE jsonb USING to_jsonb(price)',
+    ours: OTHER_CELLS,
+  },
+  'a column is dropped and added with another type': {
+    theirs: `ALTER TABLE users DROP seen, ADD seen boolean NOT NULL DEFAULT false`,
+    rewrites: 'users',
+    ours: OTHER_CELLS,
+  },
+  'a column of a table without a key is converted': {
+    base: `CREATE TABLE log (line text, n int); INSERT INTO log VALUES ('a', 1), ('a', 1), ('b', 2)`,
+    theirs: 'ALTER TABLE log ALTER line TYPE int USING ascii(line)',
+  },
+  'int keys become text': {
+    theirs: `ALTER TABLE posts DROP CONSTRAINT posts_author_fkey, ALTER author TYPE text;
+      ALTER TABLE users ALTER id DROP DEFAULT, ALTER id TYPE text; DROP SEQUENCE users_id_seq;
+      ALTER TABLE posts ADD FOREIGN KEY (author) REFERENCES users`,
+  },
+  'int keys become uuid': {
+    theirs: `ALTER TABLE posts DROP CONSTRAINT posts_author_fkey, ALTER author TYPE uuid USING md5(author::text)::uuid;
+      ALTER TABLE users ALTER id DROP DEFAULT, ALTER id TYPE uuid USING md5(id::text)::uuid;
+      ALTER TABLE posts ADD FOREIGN KEY (author) REFERENCES users`,
+    ours: `UPDATE posts SET title = 'ours' WHERE id = 1`,
+  },
+  'a generated column gets another expression': {
+    base: `${TOTAL}; CREATE INDEX ON users (total); CREATE VIEW totals AS SELECT total FROM users`,
+    theirs: `DROP VIEW totals; ALTER TABLE users DROP total; ${TOTAL.replace('* 2', '* 3')};
+      CREATE INDEX ON users (total); CREATE VIEW totals AS SELECT total FROM users`,
+  },
+  'a generated column loses its expression': {
+    base: TOTAL,
+    theirs:
+      'UPDATE users SET price = 7 WHERE id = 1; ALTER TABLE users ALTER total DROP EXPRESSION; UPDATE users SET total = 0 WHERE id = 2',
+    ours: `INSERT INTO users (id, email, price) VALUES (100, 'c@x', 5)`,
+  },
+  'a column becomes generated': {
+    base: 'ALTER TABLE users ADD total numeric; UPDATE users SET total = 1',
+    theirs: `ALTER TABLE users DROP total; ${TOTAL}`,
+  },
+  'a column that a generated column reads gets another type': {
+    base: TOTAL,
+    theirs: `ALTER TABLE users DROP total; ALTER TABLE users ALTER price TYPE numeric(9, 3); ${TOTAL}`,
+  },
+  'a table becomes partitioned': {
+    theirs: `CREATE TABLE posts_new (LIKE posts INCLUDING DEFAULTS) PARTITION BY RANGE (id);
+      CREATE TABLE posts_all PARTITION OF posts_new DEFAULT; INSERT INTO posts_new TABLE posts;
+      ALTER SEQUENCE posts_id_seq OWNED BY posts_new.id; DROP TABLE posts; ALTER TABLE posts_new RENAME TO posts;
+      ALTER TABLE posts ADD PRIMARY KEY (id), ADD FOREIGN KEY (author) REFERENCES users`,
+    ours: `INSERT INTO users (id, email) VALUES (100, 'c@x')`,
+  },
+  'a table with two parents': {
+    theirs: `CREATE TABLE z (day date); CREATE TABLE a (n int) INHERITS (posts, z); INSERT INTO a VALUES (50, 1, 'x', '2026-01-01', 1)`,
+  },
+  'a unique constraint is dropped while the target adds a column': {
+    base: BY_CONSTRAINT,
+    theirs: `ALTER TABLE link DROP CONSTRAINT link_key; ${LINK_WRITES}`,
+    ours: 'ALTER TABLE link ADD weight int; UPDATE link SET weight = 1 WHERE (a, b) = (2, 1)',
+  },
+  'the target replaces a unique constraint with an id': {
+    base: BY_CONSTRAINT,
+    theirs: LINK_WRITES,
+    ours: 'ALTER TABLE link DROP CONSTRAINT link_key, ADD id serial PRIMARY KEY',
+  },
+};
+
+export const TOOL_MIGRATIONS = { ...TYPES, ...KEYS, ...NEW_TABLES, ...CONVERSIONS };

@@ -1,0 +1,95 @@
+/**
+ * Type changes for which the plain cast fails. Postgres does not record the USING clause that the source used, so the
+ * merge tries these instead, in order:
+ *
+ * - `text`: a cast through text.
+ * - `null`: the column is set to NULL, and the source's rows supply all values.
+ * - `empty`: the same for a column that identifies rows. All rows are deleted, and the source's rows are inserted.
+ *
+ * The last two lose nothing only if the target has not written the values (`RetypedColumns.unwritten`).
+ */
+import type { Client, DatabaseError } from 'pg';
+import { quoteName } from '../../postgres/sql-text.ts';
+import { NO_VALUE } from '../core/old-cells.ts';
+import type { TablePair } from '../diff/table-pairs.ts';
+import { parseTypeChange, type TypeChange } from '../schema/type-changes.ts';
+import { NO_CAST, type RetypedColumns } from './retyped-columns.ts';
+
+type Conversion = 'text' | 'null' | 'empty';
+
+/** Returns the error, after it has rolled the statement back. */
+type Attempt = (statement: string) => Promise<DatabaseError | undefined>;
+
+interface ColumnState {
+  readonly isNotNull: boolean;
+  readonly isPartitioned: boolean;
+  /** The type change would reach their rows too. */
+  readonly hasChildren: boolean;
+  readonly isReferenced: boolean;
+}
+
+const STATE = `SELECT attnotnull AS "isNotNull", relkind = 'p' AS "isPartitioned",
+    relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid) AS "hasChildren",
+    EXISTS (SELECT FROM pg_constraint WHERE confrelid = c.oid OR confrelid IN (SELECT relid FROM pg_partition_tree(c.oid))) AS "isReferenced"
+  FROM pg_class c JOIN pg_attribute ON attrelid = c.oid WHERE c.oid = to_regclass($1) AND attname = (parse_ident($2))[1]`;
+
+export class Conversions {
+  /** To run after the rows are merged. */
+  readonly restoring: string[] = [];
+  /** By `columnKey()`. */
+  readonly #used = new Map<string, Conversion>();
+  readonly #replaced = new Map<string, readonly string[]>();
+
+  /** Returns whether another conversion succeeded in place of the statement. */
+  async retry(
+    { statement, error }: { readonly statement: string; readonly error: DatabaseError },
+    target: { readonly client: Client; readonly attempt: Attempt; readonly retyped: RetypedColumns },
+  ): Promise<boolean> {
+    const change = NO_CAST.test(error.code ?? '') ? parseTypeChange(statement) : undefined;
+    if (change === undefined) return false;
+    const key = `${change.table}.${change.column}`;
+    const state = (await target.client.query<ColumnState>(STATE, [change.table, change.column])).rows[0]!;
+    const unwritten = state.hasChildren ? undefined : target.retyped.unwritten.get(key);
+    const conversions: Conversion[] = ['text'];
+    if (unwritten === 'column') conversions.push('null');
+    if (unwritten === 'table' && !state.isReferenced) conversions.push('empty');
+    for (const conversion of conversions) {
+      const statements = statementsFor(conversion, change, state);
+      if ((await target.attempt(statements.join('; '))) !== undefined) continue;
+      this.#used.set(key, conversion);
+      this.#replaced.set(statement, statements);
+      if (conversion === 'null' && state.isNotNull)
+        this.restoring.push(`ALTER TABLE ${change.table} ALTER COLUMN ${change.column} SET NOT NULL`);
+      return true;
+    }
+    return false;
+  }
+
+  /** The statements that ran for the planned ones. */
+  executed(planned: readonly string[]): string[] {
+    return planned.flatMap((statement) => this.#replaced.get(statement) ?? statement);
+  }
+
+  /** Reads the base's rows as the target has them after the conversions. The source has rewritten every row. */
+  applyTo(pair: TablePair): TablePair {
+    const { schema, name: table, columns } = pair.afterTable;
+    let { before } = pair;
+    for (const { name, type } of columns) {
+      const conversion = this.#used.get(quoteName(schema, table, name));
+      // A type with a schema is a user's, which the base may not have.
+      if (conversion === undefined || (conversion === 'text' && type.includes('.'))) continue;
+      const cell = conversion === 'text' ? `${quoteName(name)}::text::${type}` : NO_VALUE;
+      const read = new Map([...(before.read ?? []), [quoteName(name), cell]]);
+      before = { ...before, read, parts: conversion === 'empty' ? [] : before.parts };
+    }
+    return before === pair.before ? pair : { ...pair, before };
+  }
+}
+
+function statementsFor(conversion: Conversion, change: TypeChange, state: ColumnState): string[] {
+  const { table, column, withoutUsing, castType } = change;
+  if (conversion === 'text') return [`${withoutUsing} USING ${column}::text::${castType}`];
+  const withoutValues = `${withoutUsing} USING NULL`;
+  if (conversion === 'empty') return [`DELETE FROM ${state.isPartitioned ? '' : 'ONLY '}${table}`, withoutValues];
+  return [...(state.isNotNull ? [`ALTER TABLE ${table} ALTER COLUMN ${column} DROP NOT NULL`] : []), withoutValues];
+}

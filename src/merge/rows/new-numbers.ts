@@ -1,0 +1,65 @@
+/**
+ * New serial and identity columns of existing tables. Adding one numbers the target's rows, and the source's rows then
+ * bring their own numbers. A row that only the target has gets another number if one of those is the same.
+ */
+import { ownRows, quoteName } from '../../postgres/sql-text.ts';
+import { type NumberedColumn, readNumberedColumns } from '../core/key-sequence.ts';
+import type { MergedSides } from '../core/open-merge.ts';
+import { withOwnersPath } from '../core/owners-path.ts';
+import { readCells } from '../core/tables.ts';
+import type { MergeRole } from '../core/users-rights.ts';
+import { readStates } from '../diff/compare-sequences.ts';
+import { toFurther } from './merge-sequences.ts';
+
+export interface NewNumbers {
+  readonly key: string;
+  readonly column: NumberedColumn;
+  /** The subtransaction that rewrote the table. Rows that the merge writes afterwards have another xmin. */
+  readonly xmin: string;
+}
+
+/** Before any row is merged. `newColumns`: `SchemaStep.newColumns` */
+export async function readNewNumbers(
+  { ours }: MergedSides,
+  newColumns: ReadonlySet<string>,
+  role: MergeRole | undefined,
+): Promise<NewNumbers[]> {
+  const found: NewNumbers[] = [];
+  for (const [key, column] of newColumns.size === 0 ? [] : await readNumberedColumns(ours)) {
+    if (!newColumns.has(key)) continue;
+    await role?.actAsOwnerOf(column.table);
+    const text = `SELECT xmin, ${quoteName(column.name)} FROM ${ownRows(column.table)} LIMIT 1`;
+    const [xmin, number = null] = (await readCells(ours, text))[0] ?? [];
+    await role?.actForAll();
+    if (number !== null) found.push({ key, column, xmin: xmin! });
+  }
+  return found;
+}
+
+/** After all rows are merged. */
+export async function separateNewNumbers(
+  { theirs, ours }: MergedSides,
+  all: readonly NewNumbers[],
+  role: MergeRole | undefined,
+): Promise<void> {
+  if (all.length === 0) return;
+  const inSource = await readNumberedColumns(theirs);
+  for (const { key, column, xmin } of all) {
+    const [table, name] = [ownRows(column.table), quoteName(column.name)];
+    const isTaken = `xmin = '${xmin}' AND ${name} IN (SELECT ${name} FROM ${table} WHERE NOT xmin = '${xmin}')`;
+    const sequence = inSource.get(key)?.sequence;
+    if (sequence === undefined) continue;
+    await role?.actAsOwnerOf(column.table);
+    // A batch of keys is found by index, but this join needs a hash.
+    await ours.query('SET LOCAL enable_hashjoin TO DEFAULT');
+    if ((await ours.query(`SELECT FROM ${table} WHERE ${isTaken} LIMIT 1`)).rowCount === 0) continue;
+    const [state] = (await readStates(theirs, [sequence])).values();
+    await role?.actForAll();
+    await ours.query(toFurther(quoteName(column.sequence.schema, column.sequence.name), state!));
+    await role?.actAsOwnerOf(column.table);
+    await withOwnersPath(
+      ours,
+      column.table,
+    )(() => ours.query(`UPDATE ${table} SET ${name} = DEFAULT WHERE ${isTaken}`));
+  }
+}
