@@ -16,8 +16,6 @@ import { contentsOf, differenceOf } from '../../harness/schema-contents.ts';
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const SCHEMAS = rounds(0, 200);
 const AT_ONCE = 50;
-const DROPS_DATA = /^DROP TABLE |^ALTER TABLE \w+ DROP \w\b/;
-const WRITTEN_AND_DROPPED = /dropped in the \w+ branch, but its (?:data|rows|values) changed/;
 
 interface Executed {
   readonly done: readonly string[];
@@ -75,8 +73,8 @@ class Batch {
     this.schemas = this.schemas.filter(({ name }) => !names.includes(name));
   }
 
-  /** Schemas with a conflict are dropped on both sides. `dropping`: those in which one side drops and the other writes. */
-  async merge(source: string, into: string, options: MergedInto = {}, dropping: readonly string[] = []): Promise<void> {
+  /** Schemas with a conflict are dropped on both sides. */
+  async merge(source: string, into: string, options: MergedInto = {}): Promise<void> {
     for (;;) {
       const { conflicts } = await branches.merge(source, { into, ...options });
       if (conflicts.length === 0) return;
@@ -84,12 +82,7 @@ class Batch {
       assert(!names.includes(undefined), JSON.stringify(conflicts));
       for (const [at, { kind, message }] of conflicts.entries()) {
         const step = `${options.undo === true ? 'undo of ' : ''}${source} into ${into}`;
-        const isGenuine = dropping.includes(names[at]!) && WRITTEN_AND_DROPPED.test(message ?? '');
-        this.fail(
-          isGenuine ? 'conflicting' : 'rejected',
-          names[at]!,
-          `${message ?? kind}\n${step}: ${JSON.stringify(conflicts[at])}`,
-        );
+        this.fail('rejected', names[at]!, `${message ?? kind}\n${step}: ${JSON.stringify(conflicts[at])}`);
       }
       await this.drop([...new Set(names as string[])], options.undo === true ? [into] : [source, into]);
       options = options.undo === true ? { ...options, prefer: 'ours' } : options;
@@ -175,13 +168,7 @@ test(
         [rows, schema],
       );
       const [source, into] = index % 2 === 0 ? [schema, rows] : [rows, schema];
-      const dropping = [...alone].filter(([, { done }]) => done.some((text) => DROPS_DATA.test(text)));
-      await batch.merge(
-        source,
-        into,
-        {},
-        dropping.map(([name]) => name),
-      );
+      await batch.merge(source, into);
       await batch.assertHas(into, await read(both), `${source} into ${into}`);
       for (const each of [rows, schema, both, first]) await branches.delete(each);
     });
