@@ -17,7 +17,7 @@ import { type AlignedPartitions, alignPartitions } from './schema/align-partitio
 import { AS_REPLICA, COMPARING, isNamed, readDatabase } from './diff/compare-databases.ts';
 import { conflictMessage } from './core/conflict-messages.ts';
 import { Conflicts } from './core/conflicts.ts';
-import { Conversions } from './rows/conversions.ts';
+import { Conversions } from './rows/altered/conversions.ts';
 import { findBroken } from './rows/constraints.ts';
 import { counterpartsOf } from './diff/counterparts.ts';
 import { findLargeObjects, type Oids } from './diff/large-objects.ts';

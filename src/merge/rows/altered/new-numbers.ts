@@ -2,14 +2,14 @@
  * New serial and identity columns of existing tables. Adding one numbers the target's rows, and the source's rows then
  * bring their own numbers. A row that only the target has gets another number if one of those is the same.
  */
-import { ownRows, quoteName } from '../../postgres/sql-text.ts';
-import { type NumberedColumn, readNumberedColumns } from '../core/key-sequence.ts';
-import type { MergedSides } from '../core/open-merge.ts';
-import { withOwnersPath } from '../core/owners-path.ts';
-import { readCells } from '../core/tables.ts';
-import type { MergeRole } from '../core/users-rights.ts';
-import { readStates } from '../diff/compare-sequences.ts';
-import { toFurther } from './merge-sequences.ts';
+import { ownRows, quoteName } from '../../../postgres/sql-text.ts';
+import { type NumberedColumn, readNumberedColumns } from '../../core/key-sequence.ts';
+import type { MergedSides } from '../../core/open-merge.ts';
+import { withOwnersPath } from '../../core/owners-path.ts';
+import { readCells } from '../../core/tables.ts';
+import type { MergeRole } from '../../core/users-rights.ts';
+import { readStates } from '../../diff/compare-sequences.ts';
+import { toFurther } from '../merge-sequences.ts';
 
 export interface NewNumbers {
   readonly key: string;

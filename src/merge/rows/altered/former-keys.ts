@@ -5,11 +5,11 @@
  * The target needs an index on that key while rows are merged. If it has none, the merge builds one and drops it again.
  */
 import { DatabaseError } from 'pg';
-import { ownRows, quoteName } from '../../postgres/sql-text.ts';
-import type { MergedSides } from '../core/open-merge.ts';
-import { readNamed, type Table, withKey } from '../core/tables.ts';
-import { FUNCTION_REFUSED, type MergeRole } from '../core/users-rights.ts';
-import type { TablePair } from '../diff/table-pairs.ts';
+import { ownRows, quoteName } from '../../../postgres/sql-text.ts';
+import type { MergedSides } from '../../core/open-merge.ts';
+import { readNamed, type Table, withKey } from '../../core/tables.ts';
+import { FUNCTION_REFUSED, type MergeRole } from '../../core/users-rights.ts';
+import type { TablePair } from '../../diff/table-pairs.ts';
 
 /** Duplicates, a type without equality, a partition key that is not part of the key, missing privileges. */
 const NO_UNIQUE_INDEX: ReadonlySet<string> = new Set(['23505', '42704', '0A000', '42501', FUNCTION_REFUSED]);

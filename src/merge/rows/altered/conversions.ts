@@ -9,11 +9,11 @@
  * The last two lose nothing only if the target has not written the values (`RetypedColumns.unwritten`).
  */
 import type { Client, DatabaseError } from 'pg';
-import { quoteName } from '../../postgres/sql-text.ts';
-import { NO_VALUE } from '../core/old-cells.ts';
-import type { TablePair } from '../diff/table-pairs.ts';
-import { parseTypeChange, type TypeChange } from '../schema/type-changes.ts';
-import { NO_CAST, type RetypedColumns } from './retyped-columns.ts';
+import { quoteName } from '../../../postgres/sql-text.ts';
+import { NO_VALUE } from '../../core/old-cells.ts';
+import type { TablePair } from '../../diff/table-pairs.ts';
+import { parseTypeChange, type TypeChange } from '../../schema/type-changes.ts';
+import { NO_CAST, type RetypedColumns } from '../retyped-columns.ts';
 
 type Conversion = 'text' | 'null' | 'empty';
 
