@@ -26,7 +26,9 @@ export async function buildConsole(): Promise<Metafile> {
     metafile: true,
     logLevel: 'warning',
   });
-  const [script, output] = Object.entries(metafile.outputs).find(([, { entryPoint }]) => entryPoint !== undefined)!;
+  const [script, output] = Object.entries(metafile.outputs).find(([, { entryPoint }]) =>
+    entryPoint?.endsWith('main.tsx'),
+  )!;
   const page = readFileSync(join(SOURCE, 'index.html'), 'utf8')
     .replace('main.tsx', `console/${basename(script)}`)
     .replace('main.css', `console/${basename(output.cssBundle!)}`);

@@ -44,7 +44,7 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   compute: ['.', 'relay', 'wal', 'timeline-credentials.ts', 'admin', 'shim', 'pgdata', 'process', 'cgroups'],
   console: [
     ...['main.tsx', 'lazy-pages.tsx', 'platform', 'settings', 'operations', 'activity', 'monitoring'],
-    ...['tables', 'databases', 'compare', 'sql', 'branches', 'projects', 'connect', 'parts', '.'],
+    ...['tables', 'databases', 'merge', 'compare', 'sql', 'branches', 'projects', 'connect', 'parts', '.'],
   ],
   control: [
     ...['main.ts', 'http', 'admin-routes', 'routes', '.', 'doors', 'merge', 'diff', 'history', 'projects', 'branches'],

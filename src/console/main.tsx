@@ -8,7 +8,15 @@ import { useHashLocation } from 'wouter-preact/use-hash-location';
 import type { Project, ProjectList } from '../api/v2/projects.ts';
 import { followChanges, queries, useApi } from './api.ts';
 import { BranchesPage } from './branches/branches-page.tsx';
-import { ActivityPage, ComparePage, DatabasesPage, MonitoringPage, PlatformPage } from './lazy-pages.tsx';
+import {
+  ActivityPage,
+  ComparePage,
+  DatabasesPage,
+  MergePage,
+  MergesPage,
+  MonitoringPage,
+  PlatformPage,
+} from './lazy-pages.tsx';
 import { OperationsPage } from './operations/operations-page.tsx';
 import { Choice } from './parts/field.tsx';
 import { Command, ProjectOfCommands } from './parts/command.tsx';
@@ -22,6 +30,7 @@ import { TablesPage } from './tables/tables-page.tsx';
 
 const PAGES = {
   branches: 'Branches',
+  merges: 'Merges',
   sql: 'SQL',
   tables: 'Tables',
   databases: 'Databases',
@@ -38,6 +47,8 @@ function Console() {
   const { data, error } = useApi<ProjectList>('/projects?limit=400');
   const [location, navigate] = useLocation();
   const [, projectId, page, branchId, moment] = location.split('/');
+  const isReview = page === 'merge' || page === 'undo';
+  const section = isReview ? 'merges' : page;
   const projects = data?.projects ?? [];
   const project = projects.find(({ id }) => id === projectId);
   const shown = () => {
@@ -53,6 +64,14 @@ function Console() {
     }
     if (project !== undefined && page === 'compare') {
       return <ComparePage key={project.id} project={project} branchId={branchId} baseText={moment} />;
+    }
+    if (project !== undefined && isReview) {
+      return (
+        <MergePage key={project.id} project={project} sourceId={branchId} targetId={moment} isUndo={page === 'undo'} />
+      );
+    }
+    if (project !== undefined && page === 'merges') {
+      return <MergesPage key={project.id} project={project} branchId={branchId} />;
     }
     if (project !== undefined && page === 'tables') {
       return <TablesPage key={project.id} project={project} branchId={branchId} />;
@@ -87,11 +106,11 @@ function Console() {
               label="Project"
               value={project.id}
               options={projects.map(({ id, name }) => [id, name] as const)}
-              onChange={(id) => navigate(`/${id}/${page ?? 'branches'}`)}
+              onChange={(id) => navigate(`/${id}/${section ?? 'branches'}`)}
             />
             <nav aria-label="Pages">
               {Object.entries(PAGES).map(([name, title]) => (
-                <Link key={name} href={`/${project.id}/${name}`} aria-current={page === name ? 'page' : undefined}>
+                <Link key={name} href={`/${project.id}/${name}`} aria-current={section === name ? 'page' : undefined}>
                   {title}
                 </Link>
               ))}

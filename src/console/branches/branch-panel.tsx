@@ -105,6 +105,11 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
         >
           {momentMs === undefined ? 'Compare' : 'Compare with current'}
         </Link>
+        {momentMs === undefined && branches.length > 1 && (
+          <Link href={`/${project.id}/merge/${branch.id}`} class="button">
+            Merge…
+          </Link>
+        )}
         <button type="button" onClick={() => setAction('restore')}>
           Restore…
         </button>

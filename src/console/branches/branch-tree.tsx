@@ -1,15 +1,22 @@
 /** All branches of a project over a time axis: a click on a branch's line is a moment in its life. */
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks';
+import { Link } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
+import type { PastMerge } from '../../api/v2/merges.ts';
 import { formatMoment, zoneName } from '../format.ts';
 import { Command } from '../parts/command.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 import { Empty } from '../parts/notice.tsx';
 import { useVisibleRows } from '../parts/visible-rows.ts';
+import { describeMerge, layOutMerges, type MergeArrow } from './merge-layout.ts';
 import { ancestorsOf, foldable, layOutTree, type TreeRow } from './tree-layout.ts';
 
 const ROW_PX = 36;
+/** An arrow ends at the edge of its target's line. */
+const HALF_LINE_PX = 3;
+/** The length of an arrow whose source has no row. */
+const STUB_PX = 15;
 const HOUR_MS = 3_600_000;
 const LIFE = 'life';
 const SPANS = [
@@ -26,21 +33,23 @@ const SHOWN_AT_FIRST = 50;
 interface BranchTreeProps {
   readonly branches: readonly Branch[];
   readonly endpoints: readonly Endpoint[];
+  /** Newest first. */
+  readonly merges: readonly PastMerge[];
   readonly selectedId: string | undefined;
   readonly momentMs: number | undefined;
   readonly onSelect: (branch: Branch, momentMs: number | undefined) => void;
 }
 
-export function BranchTree({ branches, endpoints, selectedId, momentMs, onSelect }: BranchTreeProps) {
+export function BranchTree({ branches, endpoints, merges, selectedId, momentMs, onSelect }: BranchTreeProps) {
   const [search, setSearch] = useState('');
   const [span, setSpan] = useState('');
   const [pointedMs, setPointedMs] = useState<number>();
   const foldAll = () => foldable(branches);
   const [folded, setFolded] = useState<ReadonlySet<string>>(branches.length > SHOWN_AT_FIRST ? foldAll : new Set());
-  const nowMs = useMemo(Date.now, [branches, endpoints, momentMs]);
+  const nowMs = useMemo(Date.now, [branches, endpoints, merges, momentMs]);
   const rows = useMemo(
-    () => layOutTree(branches, endpoints, { folded, search, nowMs }),
-    [branches, endpoints, folded, search, nowMs],
+    () => layOutTree(branches, endpoints, { folded, search, nowMs }, merges),
+    [branches, endpoints, merges, folded, search, nowMs],
   );
   const { ref, first, end, heightPx } = useVisibleRows(rows.length, ROW_PX);
 
@@ -64,6 +73,8 @@ export function BranchTree({ branches, endpoints, selectedId, momentMs, onSelect
   const oldestMs = rows.reduce((oldest, { beginMs }) => Math.min(oldest, beginMs), nowMs - 60_000);
   const fromMs = span === '' ? oldestMs : span === LIFE ? (selected?.beginMs ?? oldestMs) : nowMs - Number(span);
   const axis = { fromMs, toMs: nowMs };
+  const arrows = useMemo(() => layOutMerges(merges, rows, { first, end, fromMs }), [merges, rows, first, end, fromMs]);
+  const byId = useMemo(() => new Map(branches.map((branch) => [branch.id, branch])), [branches]);
   const toggle = (id: string) => {
     const next = new Set(folded);
     if (!next.delete(id)) next.add(id);
@@ -119,6 +130,13 @@ export function BranchTree({ branches, endpoints, selectedId, momentMs, onSelect
             />
           ))}
         </ul>
+        <div class="arrows">
+          <div>
+            {arrows.map((arrow) => (
+              <Arrow key={arrow.merge.id} arrow={arrow} axis={axis} branches={byId} />
+            ))}
+          </div>
+        </div>
       </div>
       <Command words={['branches', 'list']} />
     </section>
@@ -198,6 +216,38 @@ function TreeLine({ row, topPx, axis, momentMs, isSelected, onSelect, onToggle, 
         )}
       </div>
     </li>
+  );
+}
+
+interface ArrowProps {
+  readonly arrow: MergeArrow;
+  readonly axis: Axis;
+  readonly branches: ReadonlyMap<string, Branch>;
+}
+
+function Arrow({ arrow: { merge, timeMs, sourceRow, targetRow }, axis, branches }: ArrowProps) {
+  const isDown = sourceRow !== undefined && sourceRow < targetRow;
+  const tipPx = (targetRow + 0.5) * ROW_PX + (isDown ? -HALF_LINE_PX : HALF_LINE_PX);
+  const tailPx = sourceRow === undefined ? tipPx + STUB_PX : (sourceRow + 0.5) * ROW_PX;
+  const isUndone = merge.undone_at !== undefined;
+  const label = `${describeMerge(merge, branches)}, ${formatMoment(timeMs)}${isUndone ? ', undone' : ''}`;
+  const classes = ['arrow', isDown && 'down', isUndone && 'undone', sourceRow === undefined && 'sourceless'];
+  return (
+    <span
+      class={classes.filter(Boolean).join(' ')}
+      style={{
+        left: `${percentOf(timeMs, axis)}%`,
+        top: `${Math.min(tipPx, tailPx)}px`,
+        height: `${Math.abs(tipPx - tailPx)}px`,
+      }}
+    >
+      {/* The Merges page has the same list for the keyboard. */}
+      <Link
+        href={`/${branches.get(merge.branch_id)!.project_id}/merges/${merge.branch_id}`}
+        title={label}
+        tabIndex={-1}
+      />
+    </span>
   );
 }
 

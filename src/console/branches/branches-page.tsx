@@ -1,7 +1,8 @@
 import { useState } from 'preact/hooks';
 import { useLocation } from 'wouter-preact';
 import type { BranchList } from '../../api/v2/branches.ts';
-import type { Endpoint, EndpointList } from '../../api/v2/endpoints.ts';
+import type { EndpointList } from '../../api/v2/endpoints.ts';
+import type { MergeList } from '../../api/v2/merges.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useApi } from '../api.ts';
 import { Failure, Loading } from '../parts/notice.tsx';
@@ -9,7 +10,7 @@ import { useImporting } from '../projects/import-database.tsx';
 import { BranchPanel } from './branch-panel.tsx';
 import { BranchTree } from './branch-tree.tsx';
 
-const NONE_YET: readonly Endpoint[] = [];
+const NONE_YET: readonly never[] = [];
 
 interface BranchesPageProps {
   readonly project: Project;
@@ -21,10 +22,11 @@ export function BranchesPage({ project, branchId }: BranchesPageProps) {
   const [momentMs, setMomentMs] = useState<number>();
   const branches = useApi<BranchList>(`/projects/${project.id}/branches?limit=10000`);
   const endpoints = useApi<EndpointList>(`/projects/${project.id}/endpoints`);
+  const merges = useApi<MergeList>(`/projects/${project.id}/merges`);
   const all = branches.data?.branches ?? [];
   const selected = all.find(({ id }) => id === branchId) ?? all.find((branch) => branch.default) ?? all[0];
   const importing = useImporting(selected && { project, branch: selected });
-  const error = branches.error ?? endpoints.error;
+  const error = branches.error ?? endpoints.error ?? merges.error;
   if (error !== null) return <Failure error={error} />;
   if (branches.data === undefined) return <Loading />;
   return (
@@ -33,6 +35,7 @@ export function BranchesPage({ project, branchId }: BranchesPageProps) {
       <BranchTree
         branches={all}
         endpoints={endpoints.data?.endpoints ?? NONE_YET}
+        merges={merges.data?.merges ?? NONE_YET}
         selectedId={selected?.id}
         momentMs={momentMs}
         onSelect={(branch, chosenMs) => {

@@ -2,6 +2,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
+import type { PastMerge } from '../../api/v2/merges.ts';
+import { layOutMerges } from './merge-layout.ts';
 import { ancestorsOf, descendantsOf, foldable, layOutTree } from './tree-layout.ts';
 
 const NOW = Date.parse('2026-12-18T12:00:00Z');
@@ -73,4 +75,28 @@ test('what has children can be folded, and what a branch comes from is found', (
     [['bb', 'x'], ['ccc']],
   );
   assert.deepEqual(descendantsOf(branches, 'ccc'), []);
+});
+
+test('a merge is drawn while it crosses the visible rows and times, and the lines of its branches reach it', () => {
+  const merge = (source: string, target: string, day: number) =>
+    ({
+      id: `${source}>${target}`,
+      source_branch_id: source,
+      branch_id: target,
+      merged_at: `2026-12-${day}T00:00:00Z`,
+    }) as PastMerge;
+  const merges = [merge('ccc', 'm', 17), merge('m', 'x', 16), merge('gone', 'bb', 15)];
+  const drawn = (view: Partial<typeof VIEW>, window: object = {}) =>
+    layOutMerges(merges, layOutTree(branches, [], { ...VIEW, ...view }), {
+      first: 0,
+      end: 5,
+      fromMs: 0,
+      ...window,
+    }).map(({ sourceRow, targetRow }) => `${sourceRow ?? ''}>${targetRow}`);
+  assert.deepEqual(drawn({}), ['3>0', '0>1', '>2']);
+  assert.deepEqual(drawn({}, { first: 2, end: 3 }), ['3>0', '>2']);
+  assert.deepEqual(drawn({}, { fromMs: Date.parse('2026-12-16T12:00:00Z') }), ['3>0']);
+  assert.deepEqual(drawn({ folded: new Set(['m']) }), ['>0']);
+  const ends = layOutTree(branches, [], VIEW, merges).map(({ endMs }) => new Date(endMs).getUTCDate());
+  assert.deepEqual(ends, [17, 16, 15, 17, 14]);
 });

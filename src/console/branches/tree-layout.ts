@@ -1,6 +1,7 @@
 /** Which branches are shown, in which order and how deep, and their lives on the time axis. */
 import type { Branch } from '../../api/v2/branches.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
+import type { PastMerge } from '../../api/v2/merges.ts';
 
 export interface TreeRow {
   readonly branch: Branch;
@@ -28,12 +29,21 @@ export function layOutTree(
   branches: readonly Branch[],
   endpoints: readonly Endpoint[],
   { folded, search, nowMs }: TreeView,
+  merges: readonly PastMerge[] = [],
 ): TreeRow[] {
   const byId = new Map(branches.map((branch) => [branch.id, branch]));
   // Of several the one that is awake, or was last.
   const byUse = endpoints.toSorted((a, b) => compare(a.last_active ?? '', b.last_active ?? ''));
   const endpointOf = new Map(
     [...byUse, ...endpoints.filter(isActive)].map((endpoint) => [endpoint.branch_id, endpoint]),
+  );
+  // A line reaches the branch's last merge, although a merge does not wake its source.
+  const mergedMs = new Map(
+    merges
+      .toReversed()
+      .flatMap((merge) =>
+        [merge.source_branch_id, merge.branch_id].map((id) => [id, Date.parse(merge.merged_at)] as const),
+      ),
   );
   const shown = search === '' ? undefined : withAncestors(branches, byId, search.toLowerCase());
   const children = new Map<string | undefined, Branch[]>();
@@ -63,7 +73,9 @@ export function layOutTree(
       isFolded,
       isAwake,
       beginMs,
-      endMs: isAwake ? nowMs : Math.max(beginMs, Date.parse(endpoint?.last_active ?? branch.created_at)),
+      endMs: isAwake
+        ? nowMs
+        : Math.max(beginMs, Date.parse(endpoint?.last_active ?? branch.created_at), mergedMs.get(branch.id) ?? 0),
       rowsToParent: parentRow === -1 ? 0 : row - parentRow,
     });
     if (!isFolded) waiting.push(...own.map((child) => ({ branch: child, depth: depth + 1, parentRow: row })));

@@ -13,7 +13,6 @@ import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { ChangedRows } from './changed-rows.tsx';
 import { ChangedTables } from './changed-tables.tsx';
 import { type Base, compareSchemas, compareTables, keyOf } from './comparison.ts';
-import { MergeBranch } from './merge-branch.tsx';
 import { SchemaDiff } from './schema-diff.tsx';
 
 const ITSELF = 'itself';
@@ -93,7 +92,6 @@ interface ComparisonProps {
 
 function Comparison({ project, branch, branches, base, database, connectionString }: ComparisonProps) {
   const [isRestoring, setIsRestoring] = useState(false);
-  const [merging, setMerging] = useState<'merge' | 'undo'>();
   // Both are of the moment at which they were asked for, so they are not kept.
   const schema = useQuery({
     queryKey: ['compare schemas', branch.id, keyOf(base), database],
@@ -126,14 +124,9 @@ function Comparison({ project, branch, branches, base, database, connectionStrin
           </Link>
         )}
         {base.kind === 'branch' && (
-          <>
-            <button type="button" onClick={() => setMerging('merge')}>
-              Merge into {base.branch.name}…
-            </button>
-            <button type="button" onClick={() => setMerging('undo')}>
-              Undo last merge…
-            </button>
-          </>
+          <Link href={`/${project.id}/merge/${branch.id}/${base.branch.id}`} class="button">
+            Merge into {base.branch.name}…
+          </Link>
         )}
         <button type="button" onClick={() => setIsRestoring(true)}>
           Restore {branch.name} {base.kind === 'branch' ? `from ${base.branch.name}` : 'to this point'}…
@@ -174,15 +167,6 @@ function Comparison({ project, branch, branches, base, database, connectionStrin
           </p>
           <SchemaDiff diff={schema.data} />
         </>
-      )}
-      {merging !== undefined && base.kind === 'branch' && (
-        <MergeBranch
-          {...{ project, branch, database }}
-          into={base.branch}
-          isUndo={merging === 'undo'}
-          onMerged={() => void Promise.all([schema.refetch(), tables.refetch()])}
-          onClose={() => setMerging(undefined)}
-        />
       )}
       {isRestoring && (
         <Restore

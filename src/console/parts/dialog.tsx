@@ -9,14 +9,13 @@ export interface DialogProps {
   /** On the button. */
   readonly verb: string;
   readonly isDangerous?: boolean;
-  readonly isWide?: boolean;
   readonly command?: readonly string[];
   readonly children?: ComponentChildren;
   readonly onConfirm: () => Promise<unknown>;
   readonly onClose: () => void;
 }
 
-export function Dialog({ title, verb, isDangerous, isWide, command, children, onConfirm, onClose }: DialogProps) {
+export function Dialog({ title, verb, isDangerous, command, children, onConfirm, onClose }: DialogProps) {
   const ref = useRef<HTMLDialogElement>(null);
   const [isBusy, setIsBusy] = useState(false);
   const [error, setError] = useState<unknown>();
@@ -33,7 +32,7 @@ export function Dialog({ title, verb, isDangerous, isWide, command, children, on
     }
   };
   return (
-    <dialog ref={ref} class={isWide ? 'wide' : ''} onClose={onClose} aria-labelledby="dialog-title">
+    <dialog ref={ref} onClose={onClose} aria-labelledby="dialog-title">
       <form onSubmit={(event) => void confirm(event)} onInput={() => setError(undefined)}>
         <h2 id="dialog-title">{title}</h2>
         {children}

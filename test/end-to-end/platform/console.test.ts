@@ -1,13 +1,10 @@
 /** The console as its users meet it: by the link that a start prints, in a real browser. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
-import axe from 'axe-core';
-import { type Browser, chromium, type Page } from 'playwright-core';
+import type { Browser, Page } from 'playwright-core';
 import { noChromium } from '../../clients/programs.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
-
-/** None goes anywhere but to the platform. */
-const BROWSER_ARGS = ['--disable-background-networking', '--disable-component-update', '--disable-sync'];
+import { assertReadable, launchBrowser, openPage } from './console-browser.ts';
 
 describe('the console', { skip: noChromium }, () => {
   let platform: TestPlatform;
@@ -17,21 +14,13 @@ describe('the console', { skip: noChromium }, () => {
 
   before(async () => {
     platform = await TestPlatform.start();
-    browser = await chromium.launch({ executablePath: '/usr/bin/chromium', args: BROWSER_ARGS });
-    page = await newPage();
+    browser = await launchBrowser();
+    page = await openPage(browser, problems);
   });
   after(async () => {
     await browser?.close();
     await platform?.destroy();
   });
-
-  async function newPage(): Promise<Page> {
-    const context = await browser.newContext({ viewport: { width: 1280, height: 800 } });
-    const opened = await context.newPage();
-    opened.setDefaultTimeout(60_000);
-    opened.on('pageerror', (error) => problems.push(error.message));
-    return opened;
-  }
 
   async function link(): Promise<string> {
     return (await platform.cli(['console'])).stdout.trim();
@@ -54,39 +43,13 @@ describe('the console', { skip: noChromium }, () => {
     await page.getByRole('button', { name: /^Run/ }).waitFor();
   }
 
-  /** By everybody, light and dark, and in a narrow window. */
-  async function assertReadable(name: string): Promise<void> {
-    await page.getByRole('heading', { level: 1 }).waitFor();
-    if (await page.evaluate('globalThis.axe === undefined')) {
-      const session = await page.context().newCDPSession(page); // No script of the page's own could do this.
-      await session.send('Runtime.evaluate', { expression: axe.source });
-    }
-    for (const colorScheme of ['light', 'dark'] as const) {
-      await page.emulateMedia({ colorScheme });
-      const rules = colorScheme === 'light' ? {} : { runOnly: ['color-contrast'] };
-      const found = await page.evaluate(
-        (asked) => (globalThis as unknown as { axe: typeof axe }).axe.run(asked),
-        rules,
-      );
-      const serious = found.violations.filter(({ impact }) => impact === 'serious' || impact === 'critical');
-      assert.deepEqual(
-        serious.map(({ id, nodes }) => `${name}, ${colorScheme}: ${id} ${nodes[0]!.html}`),
-        [],
-      );
-    }
-    await page.setViewportSize({ width: 390, height: 800 });
-    const overhangPx = await page.evaluate<number>('document.documentElement.scrollWidth - innerWidth');
-    assert(overhangPx <= 0, `${name} is ${overhangPx} px too wide`);
-    await page.setViewportSize({ width: 1280, height: 800 });
-  }
-
   test('a link signs in once', async () => {
     const url = await link();
     await page.goto(url);
     await page.getByRole('heading', { name: 'Branches of first' }).waitFor();
     await page.reload();
     await page.getByRole('heading', { name: 'Branches of first' }).waitFor();
-    const stranger = await newPage();
+    const stranger = await openPage(browser, problems);
     await stranger.goto(url);
     await stranger.getByText('this sign-in link was already used').waitFor();
     await stranger.getByText('strata console').first().waitFor();
@@ -150,7 +113,7 @@ describe('the console', { skip: noChromium }, () => {
     await page.getByRole('button', { name: 'Compare rows' }).click();
     await page.getByRole('button', { name: 'View rows of orders', exact: true }).click();
     await page.getByText('Showing 100 of 1,000 rows that differ.').waitFor();
-    await assertReadable('Compare');
+    await assertReadable(page, 'Compare');
     const dialog = page.getByRole('dialog');
     await page.getByRole('button', { name: 'Restore rows… of orders' }).click();
     await dialog.getByLabel('Insert missing rows: 1,000').waitFor();
@@ -214,74 +177,6 @@ describe('the console', { skip: noChromium }, () => {
     await button('Delete 61 branches').click();
     await page.getByText('No branches match “checked”.').waitFor();
     await page.getByLabel('Search branches').fill('');
-  });
-
-  test('a branch is merged into its parent, after what both have changed is settled cell by cell', async () => {
-    await platform.psql(
-      "CREATE TABLE prices (id int PRIMARY KEY, price text); INSERT INTO prices SELECT i, 'old' FROM generate_series(1, 4) AS i",
-    );
-    await platform.cli(['branches', 'create', '--name', 'feature']);
-    const { stdout } = await platform.cli(['connection-string', 'feature']);
-    await platform.psql("UPDATE prices SET price = 'feature'; INSERT INTO prices VALUES (5, 'new')", stdout.trim());
-    await platform.psql("UPDATE prices SET price = 'main' WHERE id < 4");
-    await goTo('Branches');
-    await page.getByRole('button', { name: 'feature', exact: true }).click();
-    await page.getByRole('link', { name: 'Compare' }).click();
-    await page.getByRole('button', { name: 'Merge into main…' }).click();
-    const dialog = page.getByRole('dialog');
-    const cell = (id: number) => dialog.getByRole('group', { name: `price of prices, id = ${id}` });
-    await cell(1).getByLabel('feature: feature').check();
-    await cell(2).getByLabel('Custom value for price').fill('agreed');
-    await dialog.getByText('3 conflicts, 1 unresolved').waitFor();
-    await assertReadable('Merge');
-    await dialog.getByRole('button', { name: 'Merge' }).click();
-    await dialog.getByText(/1 conflict: nothing was merged/).waitFor();
-    await dialog.getByRole('combobox').selectOption('ours');
-    await dialog.getByText('public.prices: 1 inserted, 3 updated, 0 deleted').waitFor();
-    await platform.psql("INSERT INTO prices VALUES (6, 'late')", stdout.trim());
-    await dialog.getByRole('button', { name: 'Merge' }).click();
-    await dialog.getByText(/branch feature has changed between/).waitFor();
-    await dialog.getByText('public.prices: 2 inserted, 3 updated, 0 deleted').waitFor();
-    await dialog.getByRole('button', { name: 'Merge' }).click();
-    await dialog.waitFor({ state: 'detached' });
-    const merged = await platform.psql('SELECT price FROM prices ORDER BY id');
-    assert.equal(merged, ['feature', 'agreed', 'main', 'feature', 'new', 'late'].join('\n'));
-
-    await page.getByRole('button', { name: 'Undo last merge…' }).click();
-    await dialog.getByText('public.prices: 0 inserted, 3 updated, 2 deleted').waitFor();
-    await dialog.getByRole('button', { name: 'Undo merge' }).click();
-    await dialog.waitFor({ state: 'detached' });
-    assert.equal(
-      await platform.psql('SELECT price FROM prices ORDER BY id'),
-      ['main', 'main', 'main', 'old'].join('\n'),
-    );
-  });
-
-  test('a conflict of schemas has the choices that settle it', async () => {
-    await platform.psql("CREATE TABLE goods (id serial PRIMARY KEY, old text); INSERT INTO goods (old) VALUES ('old')");
-    await goTo('Branches');
-    await page.getByRole('button', { name: 'main', exact: true }).click();
-    await page.getByRole('button', { name: 'New branch', exact: true }).click();
-    await page.getByLabel('Name').fill('fewer');
-    await page.getByRole('button', { name: 'Create branch' }).click();
-    await page.getByRole('region', { name: 'Branch fewer' }).waitFor();
-    const { stdout } = await platform.cli(['connection-string', 'fewer']);
-    assert.equal(
-      await platform.psql("SELECT nextval('goods_id_seq') > 100000", stdout.trim()),
-      't',
-      'its ids are apart',
-    );
-    await platform.psql('ALTER TABLE goods DROP old', stdout.trim());
-    await platform.psql("UPDATE goods SET old = 'changed'");
-    await goTo('Branches');
-    await page.getByRole('button', { name: 'fewer', exact: true }).click();
-    await page.getByRole('link', { name: 'Compare' }).click();
-    await page.getByRole('button', { name: 'Merge into main…' }).click();
-    const dialog = page.getByRole('dialog');
-    await dialog.getByRole('group', { name: 'old of goods' }).getByLabel('fewer: use this version').check();
-    await dialog.getByRole('button', { name: 'Merge' }).click();
-    await dialog.waitFor({ state: 'detached' });
-    assert.equal(await platform.psql('SELECT * FROM goods'), '1');
   });
 
   test('rows are found and changed by their key, but not over what somebody else has changed', async () => {
@@ -473,7 +368,7 @@ describe('the console', { skip: noChromium }, () => {
     await dialog.getByText('strata import --from notes.sql --name notes').waitFor();
     await dialog.getByRole('button', { name: 'Import', exact: true }).click();
     await imports.getByRole('link', { name: 'notes' }).waitFor();
-    await assertReadable('Projects');
+    await assertReadable(page, 'Projects');
     await imports.getByRole('link', { name: 'notes' }).click();
     await goTo('Tables');
     await page.getByRole('button', { name: 'brought' }).waitFor();
@@ -512,7 +407,7 @@ describe('the console', { skip: noChromium }, () => {
     assert(names.length > 8, names.join(', '));
     for (const name of names) {
       await goTo(name);
-      await assertReadable(name);
+      await assertReadable(page, name);
     }
     assert.deepEqual(problems, []);
   });

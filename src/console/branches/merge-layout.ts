@@ -1,0 +1,48 @@
+/** Where past merges are drawn among the rows of the branch tree, and what they are called. */
+import type { Branch } from '../../api/v2/branches.ts';
+import type { PastMerge } from '../../api/v2/merges.ts';
+import type { TreeRow } from './tree-layout.ts';
+
+/** More arrows than this cannot be told apart. */
+const DRAWN_MAX = 200;
+
+export interface MergeArrow {
+  readonly merge: PastMerge;
+  readonly timeMs: number;
+  /** Undefined if the source is deleted or hidden. */
+  readonly sourceRow: number | undefined;
+  readonly targetRow: number;
+}
+
+/** The visible part of the timeline. `end` is the row after the last one. */
+export interface TimelineWindow {
+  readonly first: number;
+  readonly end: number;
+  readonly fromMs: number;
+}
+
+/** The newest merges that touch or cross the window. `merges` has the newest first. */
+export function layOutMerges(
+  merges: readonly PastMerge[],
+  rows: readonly TreeRow[],
+  { first, end, fromMs }: TimelineWindow,
+): MergeArrow[] {
+  if (merges.length === 0) return [];
+  const rowOf = new Map(rows.map(({ branch }, row) => [branch.id, row]));
+  const arrows = merges.flatMap((merge): MergeArrow[] => {
+    const timeMs = Date.parse(merge.merged_at);
+    const [sourceRow, targetRow] = [rowOf.get(merge.source_branch_id ?? ''), rowOf.get(merge.branch_id)];
+    if (targetRow === undefined || timeMs < fromMs) return [];
+    const ends = [sourceRow ?? targetRow, targetRow];
+    return Math.max(...ends) < first || Math.min(...ends) >= end ? [] : [{ merge, timeMs, sourceRow, targetRow }];
+  });
+  return arrows.slice(0, DRAWN_MAX);
+}
+
+export function describeMerge(merge: PastMerge, branches: ReadonlyMap<string, Branch>): string {
+  const [source, target] = [merge.source_branch_id, merge.branch_id].map(
+    (id) => branches.get(id ?? '')?.name ?? 'a deleted branch',
+  );
+  if (merge.kind === 'fast_forward') return `Fast-forward of ${target} to ${source}`;
+  return `${merge.kind === 'cherry_pick' ? 'Cherry-pick from' : 'Merge of'} ${source} into ${target}`;
+}

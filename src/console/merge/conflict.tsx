@@ -1,0 +1,160 @@
+/** One conflict: its three versions side by side, and the ways to resolve it. */
+import { useId, useState } from 'preact/hooks';
+import type { MergeConflictKind, MergeSide, Settlement } from '../../api/row-comparison.ts';
+import type { ConflictAnswer } from '../../api/v2/merges.ts';
+import { differingColumns, parseRow } from './differences.ts';
+import type { Review } from './merge-request.ts';
+import { Value } from './value.tsx';
+
+/** The other kinds always have a message. */
+const EXPLANATIONS: Partial<Record<MergeConflictKind, string>> = {
+  update_update: 'Both sides changed this value.',
+  insert_exists: 'Both sides inserted a row with this key.',
+  update_missing: 'Ours deleted this row, and theirs updated it.',
+  delete_update: 'Ours updated this row, and theirs deleted it.',
+};
+const ABOUT_SCHEMA: ReadonlySet<MergeConflictKind> = new Set(['schema', 'column_missing', 'cast']);
+
+export function isAboutSchema({ kind }: Pick<ConflictAnswer, 'kind'>): boolean {
+  return ABOUT_SCHEMA.has(kind);
+}
+
+/** An undo merges the state before the merge into the current state. Their base is the state after the merge. */
+export function versionNames({ source, target, isUndo }: Review): Record<'base' | MergeSide, string> {
+  return isUndo
+    ? { base: 'After the merge', ours: `${target.name} now (ours)`, theirs: 'Before the merge (theirs)' }
+    : { base: 'Merge base', ours: `${target.name} (ours)`, theirs: `${source.name} (theirs)` };
+}
+
+interface ConflictProps {
+  readonly review: Review;
+  readonly conflict: ConflictAnswer;
+  readonly tableName: string;
+  readonly resolution: Settlement | undefined;
+  /** The resolution comes from the side chosen for all remaining conflicts. */
+  readonly isPreferred: boolean;
+  readonly onResolve: (resolution: Settlement | null) => void;
+}
+
+export function Conflict({ review, conflict, tableName, resolution, isPreferred, onResolve }: ConflictProps) {
+  const group = useId();
+  const { kind, sides, key = {}, column, message = EXPLANATIONS[kind] } = conflict;
+  const names = versionNames(review);
+  const row = Object.entries(key).map(([name, value]) => `${name} = ${value ?? 'NULL'}`);
+  const taken = resolution !== undefined && 'take' in resolution ? resolution.take : undefined;
+  const value = resolution !== undefined && 'value' in resolution ? resolution.value : undefined;
+  const hasVersions = [conflict.base, conflict.ours, conflict.theirs].some((each) => each !== undefined);
+  const version = (side: 'base' | MergeSide) => {
+    const content = hasVersions && <Version conflict={conflict} side={side} />;
+    if (side !== 'base' && sides.includes(side)) {
+      return (
+        <label class="version">
+          <span>
+            <input type="radio" name={group} checked={taken === side} onClick={() => onResolve({ take: side })} />{' '}
+            {names[side]}
+          </span>
+          {content}
+        </label>
+      );
+    }
+    return (
+      hasVersions && (
+        <div class="version fixed">
+          <span class="quiet">{names[side]}</span>
+          {content}
+        </div>
+      )
+    );
+  };
+  return (
+    <fieldset class={resolution === undefined ? 'conflict' : 'conflict resolved'}>
+      <legend>
+        {column !== undefined && `${column} of `}
+        {[tableName, ...row].join(', ')}
+      </legend>
+      {message !== undefined && <p class="sentence">{message}</p>}
+      <div class="versions">
+        {version('base')}
+        {version('ours')}
+        {version('theirs')}
+      </div>
+      <div class="buttons">
+        {kind === 'update_update' && column !== undefined && <CustomValue {...{ column, value, onResolve }} />}
+        <span class="verdict">
+          {resolution === undefined && (sides.length === 0 ? 'Choosing a side cannot resolve this' : 'Unresolved')}
+          {taken !== undefined && `Resolved with ${taken}${isPreferred ? ', like all remaining conflicts' : ''}`}
+          {value !== undefined && (
+            <>
+              Resolved with <Value value={value} />
+            </>
+          )}
+        </span>
+        {sides.length > 0 && (
+          <button
+            type="button"
+            class="small"
+            disabled={resolution === undefined || isPreferred}
+            onClick={() => onResolve(null)}
+          >
+            Clear
+          </button>
+        )}
+      </div>
+    </fieldset>
+  );
+}
+
+/** Of a whole row, only the columns that differ are shown, if any do. */
+function Version({ conflict, side }: { readonly conflict: ConflictAnswer; readonly side: 'base' | MergeSide }) {
+  const text = conflict[side];
+  if (text === undefined) return <i class="quiet">{isAboutSchema(conflict) ? 'not present' : 'no row'}</i>;
+  const other = side === 'base' ? undefined : (conflict[side === 'ours' ? 'theirs' : 'ours'] ?? conflict.base);
+  const row = conflict.column === undefined && !isAboutSchema(conflict) ? parseRow(text) : undefined;
+  if (row === undefined) return <Value value={text} other={other} />;
+  const versions = [conflict.base, conflict.ours, conflict.theirs].map(parseRow).filter((each) => each !== undefined);
+  const differing = differingColumns(versions);
+  const otherRow = parseRow(other);
+  return (
+    <span class="cells">
+      {Object.entries(row)
+        .filter(([name]) => differing.length === 0 || differing.includes(name))
+        .map(([name, value]) => (
+          <span key={name}>
+            <span class="quiet">{name}:</span> <Value value={value} other={otherRow?.[name]} />
+          </span>
+        ))}
+    </span>
+  );
+}
+
+interface CustomValueProps extends Pick<ConflictProps, 'onResolve'> {
+  readonly column: string;
+  readonly value: string | null | undefined;
+}
+
+function CustomValue({ column, value, onResolve }: CustomValueProps) {
+  const [draft, setDraft] = useState(value ?? '');
+  return (
+    <form
+      onSubmit={(event) => {
+        event.preventDefault();
+        onResolve({ value: draft });
+      }}
+    >
+      <input
+        aria-label={`Custom value for ${column}`}
+        placeholder="Custom value"
+        autocomplete="off"
+        spellcheck={false}
+        value={draft}
+        onInput={(event) => setDraft(event.currentTarget.value)}
+      />
+      <button type="submit" class="small">
+        Use value
+      </button>
+      <button type="button" class="small" onClick={() => onResolve({ value: null })}>
+        Use NULL
+      </button>
+    </form>
+  );
+}

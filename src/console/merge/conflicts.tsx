@@ -1,0 +1,134 @@
+/** The open and the resolved conflicts of a preview, and the ways to resolve many at once. */
+import { useRef, useState } from 'preact/hooks';
+import { COLUMN_RULES, type MergeRule, type MergeSide } from '../../api/row-comparison.ts';
+import type { ConflictAnswer, MergeAnswer } from '../../api/v2/merges.ts';
+import { Choice } from '../parts/field.tsx';
+import { Conflict, versionNames } from './conflict.tsx';
+import { nameIn, type Review } from './merge-request.ts';
+import type { Preview } from './preview.ts';
+
+const SHOWN_AT_ONCE = 50;
+const RULE_TEXTS: Partial<Record<MergeRule, string>> = {
+  greatest: 'Keep the greater value',
+  least: 'Keep the smaller value',
+  sum: 'Add both changes',
+  coalesce: 'Ours, or theirs if NULL',
+  json: 'Merge JSON by key',
+  ours: 'Keep ours',
+  theirs: 'Keep theirs',
+  renumber: 'Keep both rows (new IDs)',
+};
+
+interface ConflictsProps {
+  readonly review: Review;
+  readonly preview: Preview;
+  readonly answer: MergeAnswer;
+}
+
+export function Conflicts({ review, preview, answer }: ConflictsProps) {
+  const [shown, setShown] = useState(SHOWN_AT_ONCE);
+  const seen = useSeenConflicts(answer);
+  const { prefer, rules = {} } = preview.choices;
+  const resolved = new Map(answer.resolved_conflicts?.map((each) => [each.id, each]));
+  const open = new Set(answer.conflicts.map(({ id }) => id));
+  const conflicts = seen.filter(({ id }) => open.has(id) || resolved.has(id));
+  if (conflicts.length === 0 && prefer === undefined && Object.keys(rules).length === 0) return null;
+  const names = versionNames(review);
+  const openCount = answer.conflict_count;
+  return (
+    <section aria-labelledby="conflicts">
+      <h2 id="conflicts">
+        Conflicts{' '}
+        <span class="quiet">
+          {openCount === 0
+            ? 'all resolved'
+            : `${openCount.toLocaleString()} of ${(openCount + resolved.size).toLocaleString()} unresolved`}
+        </span>
+      </h2>
+      <div class="toolbar">
+        <Choice
+          label="Remaining conflicts"
+          value={prefer ?? ''}
+          options={[
+            ['', 'Resolve individually'],
+            ['ours', names.ours],
+            ['theirs', names.theirs],
+          ]}
+          onChange={(side) => preview.choose({ prefer: side === '' ? undefined : (side as MergeSide) })}
+        />
+      </div>
+      <ColumnRules conflicts={seen} preview={preview} />
+      {conflicts.slice(0, shown).map((conflict) => {
+        const { id } = conflict;
+        const isPending = id in preview.pending;
+        return (
+          <Conflict
+            key={id}
+            {...{ review, conflict }}
+            tableName={nameIn(answer, conflict.db_name, conflict.schema_name, conflict.table_name)}
+            resolution={isPending ? (preview.pending[id] ?? undefined) : resolved.get(id)?.resolution}
+            isPreferred={!isPending && resolved.get(id)?.by_prefer === true}
+            onResolve={(resolution) => preview.resolve(id, resolution)}
+          />
+        );
+      })}
+      {conflicts.length > shown && (
+        <button type="button" onClick={() => setShown(shown + SHOWN_AT_ONCE)}>
+          Show more conflicts ({(conflicts.length - shown).toLocaleString()} left)
+        </button>
+      )}
+    </section>
+  );
+}
+
+/**
+ * All conflicts of this review in the order in which they appeared, so that none moves when it is resolved. A conflict
+ * that was never seen open offers both sides. If a side cannot be taken, the next preview reports it as open.
+ */
+function useSeenConflicts({ conflicts, resolved_conflicts: resolved = [] }: MergeAnswer): ConflictAnswer[] {
+  const { current: seen } = useRef(new Map<string, ConflictAnswer>());
+  for (const conflict of conflicts) seen.set(conflict.id, conflict);
+  for (const conflict of resolved) {
+    if (!seen.has(conflict.id)) seen.set(conflict.id, { ...conflict, sides: ['ours', 'theirs'] });
+  }
+  return [...seen.values()];
+}
+
+interface ColumnRulesProps {
+  readonly conflicts: readonly ConflictAnswer[];
+  readonly preview: Preview;
+}
+
+function ColumnRules({ conflicts, preview }: ColumnRulesProps) {
+  const { rules = {} } = preview.choices;
+  const columns = new Map(conflicts.flatMap(rulesFor));
+  if (columns.size === 0) return null;
+  const choose = (column: string, rule: string) => {
+    const { [column]: _, ...others } = rules;
+    preview.choose({ rules: rule === '' ? others : { ...others, [column]: rule as MergeRule } });
+  };
+  return (
+    <details class="rules">
+      <summary>Resolve by column</summary>
+      <div class="toolbar">
+        {Array.from(columns, ([column, offered]) => (
+          <Choice
+            key={column}
+            label={column.replace(/^public\./, '')}
+            value={rules[column] ?? ''}
+            options={[['', 'No rule'], ...offered.map((rule) => [rule, RULE_TEXTS[rule] ?? rule] as const)]}
+            onChange={(rule) => choose(column, rule)}
+          />
+        ))}
+      </div>
+    </details>
+  );
+}
+
+/** The column whose rule would resolve the conflict, and the rules that it can have. */
+function rulesFor(conflict: ConflictAnswer): [column: string, rules: readonly MergeRule[]][] {
+  const { kind, schema_name: schema, table_name: table, column } = conflict;
+  const key = Object.keys(conflict.key ?? {});
+  if (kind === 'update_update' && column !== undefined) return [[`${schema}.${table}.${column}`, COLUMN_RULES]];
+  return kind === 'insert_exists' && key.length === 1 ? [[`${schema}.${table}.${key[0]}`, ['renumber']]] : [];
+}

@@ -1,0 +1,25 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { differingColumns, parseRow, splitAtDifference } from './differences.ts';
+
+test('a value is split around the whole words that differ', () => {
+  assert.deepEqual(splitAtDifference('price > 100 AND ok', 'price > 150 AND ok'), ['price > ', '100', ' AND ok']);
+  assert.deepEqual(splitAtDifference('a a a', 'a a'), ['a a', ' a', '']);
+  assert.deepEqual(splitAtDifference('a a', 'a a a'), ['a a', '', '']);
+  assert.deepEqual(splitAtDifference('x\n😀', 'x\n😁'), ['x\n', '😀', '']);
+  assert.deepEqual(splitAtDifference('', 'other'), ['', '', '']);
+});
+
+test('only a JSON object of texts and nulls is a row', () => {
+  assert.deepEqual(parseRow('{"id":"1","name":null}'), { id: '1', name: null });
+  for (const text of ['{1,2}', '{"a":1}', 'text', '', null, undefined]) assert.equal(parseRow(text), undefined);
+});
+
+test('a column differs if any version has another value or lacks it', () => {
+  const rows: Record<string, string | null>[] = [
+    { id: '1', name: 'a', note: null },
+    { id: '1', name: 'a', note: '' },
+    { id: '1', name: 'a', note: null, added: null },
+  ];
+  assert.deepEqual(differingColumns(rows), ['note', 'added']);
+});

@@ -1,0 +1,76 @@
+/** The page that reviews a merge or its undo. Its address names the two branches. */
+import { Link, useLocation } from 'wouter-preact';
+import type { Branch, BranchList } from '../../api/v2/branches.ts';
+import type { Project } from '../../api/v2/projects.ts';
+import { useApi } from '../api.ts';
+import { branchOptions } from '../parts/branch-database.tsx';
+import { Choice } from '../parts/field.tsx';
+import { Empty, Failure, Loading } from '../parts/notice.tsx';
+import { MergeReview } from './merge-review.tsx';
+
+interface MergePageProps {
+  readonly project: Project;
+  readonly sourceId: string | undefined;
+  readonly targetId: string | undefined;
+  readonly isUndo: boolean;
+}
+
+export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProps) {
+  const [, navigate] = useLocation();
+  const { data, error } = useApi<BranchList>(`/projects/${project.id}/branches?limit=10000`);
+  if (data === undefined) return error === null ? <Loading /> : <Failure error={error} />;
+  const { branches } = data;
+  const source = branches.find(({ id }) => id === sourceId);
+  const others = branches.filter((branch) => branch !== source);
+  const target = targetId === undefined ? defaultTarget(others, source) : others.find(({ id }) => id === targetId);
+  if (source === undefined || (target === undefined && isUndo)) {
+    return (
+      <Empty>
+        Branch not found. <Link href={`/${project.id}/branches`}>All branches</Link>
+      </Empty>
+    );
+  }
+  const goTo = (from: string, into: string | undefined) =>
+    navigate(`/${project.id}/merge/${from}${into === undefined || into === from ? '' : `/${into}`}`, { replace: true });
+  return (
+    <div class="page review">
+      <h1>
+        {isUndo ? 'Undo the last merge of' : 'Merge'} {source.name} into {target?.name ?? 'another branch'}
+      </h1>
+      {!isUndo && (
+        <div class="toolbar">
+          <Choice
+            label="Source"
+            value={source.id}
+            options={branchOptions(branches)}
+            onChange={(id) => goTo(id, target?.id)}
+          />
+          <Choice
+            label="Target"
+            value={target?.id ?? ''}
+            options={[...(target === undefined ? [['', 'Select a branch'] as const] : []), ...branchOptions(others)]}
+            onChange={(id) => goTo(source.id, id)}
+          />
+        </div>
+      )}
+      {target === undefined ? (
+        <Empty>
+          {others.length === 0
+            ? 'This project has no other branch to merge into.'
+            : `Select the branch that receives the changes of ${source.name}.`}
+        </Empty>
+      ) : (
+        <MergeReview
+          key={`${source.id}/${target.id}/${isUndo}`}
+          review={{ projectId: project.id, source, target, isUndo }}
+        />
+      )}
+    </div>
+  );
+}
+
+/** The default branch has none: after a restore, its parent is its own backup. */
+function defaultTarget(others: readonly Branch[], source: Branch | undefined): Branch | undefined {
+  if (source === undefined || source.default) return undefined;
+  return others.find(({ id }) => id === source.parent_id) ?? others.find((branch) => branch.default);
+}

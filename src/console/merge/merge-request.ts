@@ -1,0 +1,61 @@
+/** What a review asks of the API, and the command that does the same. */
+import type { MergeRule, MergeSide } from '../../api/row-comparison.ts';
+import type { Branch } from '../../api/v2/branches.ts';
+import type { MergeAnswer, MergeOptions } from '../../api/v2/merges.ts';
+import { callApi } from '../api.ts';
+
+/** Per table. */
+const LISTED_ROWS = 50;
+
+export interface Review {
+  readonly projectId: string;
+  readonly source: Branch;
+  readonly target: Branch;
+  /** The review is about undoing the last merge of the source into the target. */
+  readonly isUndo: boolean;
+}
+
+/** The options of a review. Unlike the resolutions of single conflicts, the platform does not store them. */
+export interface Choices {
+  /** Undefined selects all databases. */
+  readonly database?: string | undefined;
+  readonly prefer?: MergeSide | undefined;
+  /** Keyed by `schema.table.column`. */
+  readonly rules?: Readonly<Record<string, MergeRule>>;
+  readonly isFastForward?: boolean;
+}
+
+export function requestMerge(
+  { projectId, source, target, isUndo }: Review,
+  { database, prefer, rules, isFastForward }: Choices,
+  options: Pick<MergeOptions, 'preview' | 'settle' | 'source_lsn'>,
+): Promise<MergeAnswer> {
+  const chosen = isFastForward ? { fast_forward: true } : { db_name: database, prefer, rules };
+  const merge = { source_branch_id: source.id, undo: isUndo, rows: LISTED_ROWS, ...chosen, ...options };
+  return callApi<MergeAnswer>('POST', `/projects/${projectId}/branches/${target.id}/merge`, { merge });
+}
+
+export function commandOf(
+  { source, target, isUndo }: Review,
+  { database, prefer, rules = {}, isFastForward }: Choices,
+  sourceLsn: string,
+): string[] {
+  const chosen = [
+    ...(database === undefined ? [] : ['--database', database]),
+    ...(prefer === undefined ? [] : [`--${prefer}`]),
+    ...Object.entries(rules).flatMap(([column, rule]) => ['--rule', `${column}=${rule}`]),
+  ];
+  return [
+    ...['branches', 'merge', source.name, '--into', target.name],
+    ...(isUndo ? ['--undo'] : []),
+    ...(isFastForward ? ['--fast-forward'] : chosen),
+    ...['--source-lsn', sourceLsn],
+  ];
+}
+
+/** The schema `public` is omitted, and so is the database if the merge has only one. */
+export function nameIn(answer: MergeAnswer, database: string, schema: string, table: string): string {
+  const name = [schema === 'public' && table !== '' ? '' : schema, table].filter((part) => part !== '').join('.');
+  if (name === '') return `database ${database}`;
+  return answer.db_name === undefined ? `${name} (${database})` : name;
+}

@@ -1,0 +1,212 @@
+/** Shows the preview of a merge, and merges exactly the source state of that preview. */
+import { useEffect, useRef, useState } from 'preact/hooks';
+import { Link } from 'wouter-preact';
+import type { DatabaseList } from '../../api/v2/databases.ts';
+import type { MergeAnswer } from '../../api/v2/merges.ts';
+import { formatCount } from '../../base/format.ts';
+import { ApiError, useApi } from '../api.ts';
+import { Command } from '../parts/command.tsx';
+import { Dialog } from '../parts/dialog.tsx';
+import { Choice } from '../parts/field.tsx';
+import { Empty, Failure } from '../parts/notice.tsx';
+import { Changes, isDestructive, isEmpty, Notes, Summary, WarningList, Warnings } from './changes.tsx';
+import { Conflicts } from './conflicts.tsx';
+import { FastForwardNotice, FastForwardOffer } from './fast-forward.tsx';
+import { commandOf, requestMerge, type Review } from './merge-request.ts';
+import { type Preview, usePreview } from './preview.ts';
+
+/** The error of a preview whose stored resolution does not fit the column's type. */
+const INVALID_RESOLUTION = /^conflict (\w+) was resolved with /;
+
+interface ReviewProps {
+  readonly review: Review;
+}
+
+export function MergeReview({ review }: ReviewProps) {
+  const preview = usePreview(review);
+  const [isMerging, setIsMerging] = useState(false);
+  const [failure, setFailure] = useState<unknown>();
+  const [result, setResult] = useState<MergeAnswer>();
+  if (result !== undefined) return <Completed review={review} answer={result} />;
+  const { answer, choices, error } = preview;
+  const { source, target, isUndo } = review;
+  const merge = async (shown: MergeAnswer) => {
+    setIsMerging(true);
+    setFailure(undefined);
+    try {
+      setResult(await requestMerge(review, choices, { source_lsn: shown.source_lsn }));
+    } catch (thrown) {
+      setFailure(thrown);
+      preview.refresh();
+    }
+    setIsMerging(false);
+  };
+  const isFastForward = choices.isFastForward === true || answer?.fast_forward === true;
+  const isOffered = [answer, ...[error, failure].map((each) => each instanceof ApiError && each.answer)].some(
+    (each) => (each as Partial<MergeAnswer> | undefined)?.can_fast_forward === true,
+  );
+  return (
+    <>
+      <fieldset class="findings" disabled={isMerging}>
+        {isFastForward ? (
+          <FastForwardNotice review={review} onCancel={() => preview.choose({ isFastForward: false })} />
+        ) : (
+          <>
+            <p class="quiet">
+              {isUndo
+                ? `Reverts what that merge changed in ${target.name}. Later changes in ${target.name} are kept.`
+                : `Applies the changes of ${source.name} to ${target.name} atomically. Changes made only in ${target.name} are kept.`}
+            </p>
+            <DatabaseChoice {...{ review, preview }} />
+            {isOffered && <FastForwardOffer review={review} onAccept={() => preview.choose({ isFastForward: true })} />}
+          </>
+        )}
+        {answer === undefined && preview.isLoading && (
+          <Empty>
+            Running the {isUndo ? 'undo' : 'merge'} on a copy of {target.name}. No clients are blocked.
+          </Empty>
+        )}
+        {answer !== undefined && (
+          <>
+            {isEmpty(answer) && (
+              <Empty>
+                {isUndo
+                  ? `No changes from the merge remain in ${target.name}.`
+                  : `${target.name} already has all changes from ${source.name}.`}
+              </Empty>
+            )}
+            {hasDetails(answer) && <Summary answer={answer} />}
+            <Warnings answer={answer} />
+            <Conflicts {...{ review, preview, answer }} />
+            {hasDetails(answer) && <Changes answer={answer} />}
+            <Notes answer={answer} />
+            <Command words={commandOf(review, choices, answer.source_lsn)} />
+          </>
+        )}
+      </fieldset>
+      <Actions {...{ review, preview, isMerging, failure }} onMerge={merge} />
+    </>
+  );
+}
+
+/** A fast-forward lists no statements and no rows. */
+function hasDetails(answer: MergeAnswer): boolean {
+  return answer.fast_forward !== true && !isEmpty(answer);
+}
+
+function DatabaseChoice({ review, preview }: ReviewProps & { readonly preview: Preview }) {
+  const { data } = useApi<DatabaseList>(`/projects/${review.projectId}/branches/${review.target.id}/databases`);
+  if (data === undefined || data.databases.length < 2) return null;
+  return (
+    <Choice
+      label="Database"
+      value={preview.choices.database ?? ''}
+      options={[['', 'All databases'], ...data.databases.map(({ name }) => [name, name] as const)]}
+      onChange={(name) => preview.choose({ database: name === '' ? undefined : name, rules: {}, prefer: undefined })}
+    />
+  );
+}
+
+interface ActionsProps extends ReviewProps {
+  readonly preview: Preview;
+  readonly isMerging: boolean;
+  /** Of the last attempt to merge. */
+  readonly failure: unknown;
+  /** Never rejects. After a failure the dialog must close, because it shows the warnings of an outdated preview. */
+  readonly onMerge: (shown: MergeAnswer) => Promise<void>;
+}
+
+/** Stays in view at the bottom of the window. */
+function Actions({ review, preview, isMerging, failure, onMerge }: ActionsProps) {
+  const [confirmed, setConfirmed] = useState<MergeAnswer>();
+  const { answer, error, isLoading } = preview;
+  const { source, target, isUndo } = review;
+  const isFastForward = answer?.fast_forward === true;
+  const verb = isUndo ? 'Undo merge' : preview.choices.isFastForward ? 'Fast-forward' : 'Merge';
+  const isReady = !isLoading && !isMerging && error === undefined && answer?.conflict_count === 0;
+  const toConfirm = answer?.warnings.filter((warning) => isFastForward || isDestructive(warning)) ?? [];
+  const invalidId = error instanceof ApiError ? INVALID_RESOLUTION.exec(error.message)?.[1] : undefined;
+  const status = (): string => {
+    if (isMerging) return isUndo ? 'Undoing the merge…' : 'Merging…';
+    if (isLoading) return answer === undefined ? 'Loading the preview…' : 'Updating the preview…';
+    if (answer === undefined || error !== undefined) return 'The preview failed.';
+    if (answer.conflict_count > 0) return `Resolve ${formatCount(answer.conflict_count, 'conflict')} first.`;
+    if (isUndo) return 'Ready to undo.';
+    if (isEmpty(answer)) return 'A merge would only advance sequences and the merge base.';
+    return `Ready to merge ${source.name} as of ${answer.source_lsn}.`;
+  };
+  return (
+    <div class="actions">
+      {failure !== undefined && <Failure error={failure} />}
+      {error !== undefined && <Failure error={error} />}
+      <div class="buttons">
+        <span role="status">{status()}</span>
+        {invalidId !== undefined && (
+          <button type="button" onClick={() => preview.resolve(invalidId, null)}>
+            Clear this resolution
+          </button>
+        )}
+        <button type="button" disabled={isLoading || isMerging} onClick={preview.refresh}>
+          Refresh
+        </button>
+        <button
+          type="button"
+          class={answer !== undefined && isEmpty(answer) ? '' : 'primary'}
+          disabled={!isReady}
+          onClick={() => (toConfirm.length > 0 ? setConfirmed(answer) : void onMerge(answer!))}
+        >
+          {toConfirm.length > 0 ? `${verb}…` : verb}
+        </button>
+      </div>
+      {confirmed !== undefined && (
+        <Dialog
+          title={
+            isFastForward ? `Replace the contents of ${target.name}?` : `Remove data or objects from ${target.name}?`
+          }
+          verb={verb}
+          isDangerous
+          onConfirm={() => onMerge(confirmed)}
+          onClose={() => setConfirmed(undefined)}
+        >
+          <WarningList answer={confirmed} warnings={toConfirm} />
+        </Dialog>
+      )}
+    </div>
+  );
+}
+
+function Completed({ review, answer }: ReviewProps & { readonly answer: MergeAnswer }) {
+  const { projectId, source, target, isUndo } = review;
+  const heading = useRef<HTMLHeadingElement>(null);
+  // The button that had the focus is gone.
+  useEffect(() => heading.current?.focus(), []);
+  const merged =
+    answer.fast_forward === true
+      ? `Fast-forwarded ${target.name} to ${source.name}`
+      : `Merged ${source.name} into ${target.name}`;
+  return (
+    <>
+      <div class="callout success">
+        <h2 ref={heading} tabIndex={-1}>
+          {isUndo ? `Undid the merge of ${source.name} into ${target.name}` : merged}
+        </h2>
+        <div class="buttons">
+          <Link href={`/${projectId}/branches/${target.id}`} class="button">
+            Show on the timeline
+          </Link>
+          <Link href={`/${projectId}/merges/${target.id}`} class="button">
+            Past merges
+          </Link>
+          {!isUndo && !isEmpty(answer) && (
+            <Link href={`/${projectId}/undo/${source.id}/${target.id}`} class="button">
+              Undo…
+            </Link>
+          )}
+        </div>
+      </div>
+      <Warnings answer={answer} />
+      {hasDetails(answer) && <Changes answer={answer} />}
+      <Notes answer={answer} />
+    </>
+  );
+}

@@ -1,0 +1,100 @@
+/** The rows that a merge writes: counts per table, and the first rows of each. */
+import { useState } from 'preact/hooks';
+import type { MergeAnswer } from '../../api/v2/merges.ts';
+import { countRows } from '../../api/v2/row-counts.ts';
+import { nameIn } from './merge-request.ts';
+import { Value } from './value.tsx';
+
+type MergedTable = MergeAnswer['tables'][number];
+type MergedRow = NonNullable<MergedTable['rows']>[number];
+
+const CHANGES = { insert: 'Inserted', update: 'Updated', delete: 'Deleted' } as const;
+
+export function RowChanges({ answer }: { readonly answer: MergeAnswer }) {
+  return answer.tables
+    .filter((table) => countRows(table) > 0)
+    .map((table) => {
+      const name = nameIn(answer, table.db_name, table.schema_name, table.name);
+      return <TableChanges key={name} {...{ table, name }} />;
+    });
+}
+
+interface TableProps {
+  readonly table: MergedTable;
+  readonly name: string;
+}
+
+function TableChanges({ table, name }: TableProps) {
+  const [isOpen, setIsOpen] = useState(false);
+  const count = (rows: number, verb: string, style: string) => (
+    <span class={rows === 0 ? 'quiet' : style}>
+      {rows.toLocaleString()} {verb}
+    </span>
+  );
+  return (
+    <details class="table-changes" onToggle={(event) => setIsOpen(event.currentTarget.open)}>
+      <summary>
+        <b>{name}</b>{' '}
+        <span class="counts">
+          {count(table.inserted_rows, 'inserted', 'added')}, {count(table.updated_rows, 'updated', 'changed')},{' '}
+          {count(table.deleted_rows, 'deleted', 'removed')}
+        </span>
+      </summary>
+      {isOpen && <Rows {...{ table, name }} />}
+    </details>
+  );
+}
+
+function Rows({ table, name }: TableProps) {
+  const { rows = [], key = [] } = table;
+  if (rows.length === 0) return <p class="quiet">The rows of this table cannot be displayed.</p>;
+  const columns = [...new Set([...key, ...rows.flatMap(({ before, after }) => Object.keys({ ...before, ...after }))])];
+  return (
+    <>
+      <div class="scroll" tabIndex={0} role="region" aria-label={`Rows of ${name}`}>
+        <table>
+          <thead>
+            <tr>
+              <th>Change</th>
+              {columns.map((column) => (
+                <th key={column}>{column}</th>
+              ))}
+            </tr>
+          </thead>
+          <tbody>
+            {rows.map((row, index) => (
+              <tr key={index} class={row.change}>
+                <th scope="row">{CHANGES[row.change]}</th>
+                {columns.map((column) => (
+                  <td key={column}>
+                    <Cell {...{ row, column }} />
+                  </td>
+                ))}
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      </div>
+      {countRows(table) > rows.length && (
+        <p class="quiet">
+          Showing {rows.length} of {countRows(table).toLocaleString()} rows.
+        </p>
+      )}
+    </>
+  );
+}
+
+function Cell({ row, column }: { readonly row: MergedRow; readonly column: string }) {
+  const [before, after] = [row.before?.[column], row.after?.[column]];
+  if (before === undefined)
+    return after === undefined ? <span class="unseen">unchanged</span> : <Value value={after} />;
+  if (row.change === 'delete' || before === after) return <Value value={before} />;
+  return (
+    <>
+      <del>
+        <Value value={before} />
+      </del>{' '}
+      → <ins>{after === undefined ? <i>result of the rule</i> : <Value value={after} />}</ins>
+    </>
+  );
+}

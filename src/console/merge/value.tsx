@@ -1,0 +1,23 @@
+/** A value from a database. NULL and the empty string look different from any text. */
+import { splitAtDifference } from './differences.ts';
+
+/** Longer values scroll. */
+const SHORT_CHARACTERS = 200;
+
+interface ValueProps {
+  readonly value: string | null;
+  /** Highlights what differs from this value. */
+  readonly other?: string | null | undefined;
+}
+
+export function Value({ value, other }: ValueProps) {
+  if (value === null || value === '') return <i class="quiet">{value === null ? 'NULL' : 'empty string'}</i>;
+  const [start, differing, end] = other === undefined ? [value, '', ''] : splitAtDifference(value, other ?? '');
+  return (
+    <code {...(value.length > SHORT_CHARACTERS && { class: 'long', tabIndex: 0 })}>
+      {start}
+      {differing !== '' && <mark>{differing}</mark>}
+      {end}
+    </code>
+  );
+}

@@ -1,0 +1,64 @@
+/** Chromium for the tests of the console, and the checks that every page must pass. */
+import assert from 'node:assert/strict';
+import { join } from 'node:path';
+import axe from 'axe-core';
+import { type Browser, chromium, type Page } from 'playwright-core';
+
+/** Chromium connects only to the platform. */
+const BROWSER_ARGS = ['--disable-background-networking', '--disable-component-update', '--disable-sync'];
+const WIDE = { width: 1280, height: 800 };
+const NARROW = { width: 390, height: 800 };
+const SCREENSHOT_DIRECTORY = process.env['STRATA_TEST_SCREENSHOTS'];
+
+export function launchBrowser(): Promise<Browser> {
+  return chromium.launch({ executablePath: '/usr/bin/chromium', args: BROWSER_ARGS });
+}
+
+/** `problems` collects the page's uncaught errors. */
+export async function openPage(browser: Browser, problems: string[]): Promise<Page> {
+  const context = await browser.newContext({ viewport: WIDE });
+  const page = await context.newPage();
+  page.setDefaultTimeout(60_000);
+  page.on('pageerror', (error) => problems.push(error.message));
+  return page;
+}
+
+/** Checks accessibility in the light and the dark scheme, and that the page fits a narrow window. */
+export async function assertReadable(page: Page, name: string): Promise<void> {
+  await page.getByRole('heading', { level: 1 }).waitFor();
+  if (await page.evaluate('globalThis.axe === undefined')) {
+    const session = await page.context().newCDPSession(page); // No script of the page's own could do this.
+    await session.send('Runtime.evaluate', { expression: axe.source });
+  }
+  for (const colorScheme of ['light', 'dark'] as const) {
+    await page.emulateMedia({ colorScheme });
+    await saveScreenshot(page, `${name} ${colorScheme}`);
+    const rules = colorScheme === 'light' ? {} : { runOnly: ['color-contrast'] };
+    const found = await page.evaluate((asked) => (globalThis as unknown as { axe: typeof axe }).axe.run(asked), rules);
+    const serious = found.violations.filter(({ impact }) => impact === 'serious' || impact === 'critical');
+    assert.deepEqual(
+      serious.map(({ id, nodes }) => `${name}, ${colorScheme}: ${id} ${nodes[0]!.html}`),
+      [],
+    );
+  }
+  await page.emulateMedia({ colorScheme: 'light' });
+  await page.setViewportSize(NARROW);
+  await saveScreenshot(page, `${name} narrow`);
+  const overhangPx = await page.evaluate<number>(
+    `Math.max(document.documentElement.scrollWidth, document.querySelector('main').scrollWidth) - innerWidth`,
+  );
+  assert(overhangPx <= 0, `${name} is ${overhangPx} px too wide`);
+  await page.setViewportSize(WIDE);
+}
+
+/** Only `main` scrolls, so the window grows to show all of it. */
+export async function saveScreenshot(page: Page, name: string): Promise<void> {
+  if (SCREENSHOT_DIRECTORY === undefined) return;
+  const size = page.viewportSize()!;
+  const hiddenPx = await page.evaluate<number>(
+    `document.querySelector('main').scrollHeight - document.querySelector('main').clientHeight`,
+  );
+  await page.setViewportSize({ ...size, height: size.height + hiddenPx });
+  await page.screenshot({ path: join(SCREENSHOT_DIRECTORY, `${name.toLowerCase().replaceAll(' ', '-')}.png`) });
+  await page.setViewportSize(size);
+}
