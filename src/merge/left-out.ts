@@ -4,8 +4,6 @@ import type { Client } from 'pg';
 const LEFT_OUT = `SELECT format('%I.%I: %s', nspname, relname, CASE
     WHEN relpersistence = 'u' THEN 'rows of an unlogged table are not merged'
     WHEN relkind = 'r' THEN 'rows of a table without columns are not merged'
-    WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attfdwoptions IS NOT NULL)
-      THEN 'rows and column options of a foreign table are not merged: set the options in the target branch'
     ELSE 'rows of a foreign table are not merged' END) AS note
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
   WHERE relkind = 'f' OR relkind = 'r' AND (relpersistence = 'u' OR relpersistence = 'p' AND c.oid >= 16384 AND CASE

@@ -37,6 +37,7 @@ import { isSameSchema } from './diff/same-schema.ts';
 import { pairTables } from './diff/table-pairs.ts';
 import { readCells, readTables, type Table } from './core/tables.ts';
 import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UsersRights } from './core/users-rights.ts';
+import { readUnmergedChanges, type UnmergedChanges } from './verify/unmerged-changes.ts';
 
 const WAITING = `SET LOCAL lock_timeout = '10s'`;
 /** Of two that wait for each other it is the merge that gives way: it looks first. */
@@ -84,6 +85,7 @@ class Merger {
   #step: SchemaStep = NO_STEP;
   #retyped: RetypedColumns = { withoutCast: new Set(), converted: new Set(), unwritten: new Map() };
   readonly #conversions = new Conversions();
+  #unmerged: UnmergedChanges | undefined;
   /** `PairOptions.own` */
   #own: ReadonlyMap<string, Table> = new Map();
 
@@ -171,20 +173,23 @@ class Merger {
       numbered !== undefined && this.#isClean
         ? await mergeSequences(sides, written, numbered, this.#merge.sequenceSteps, this.#role)
         : undefined;
+    const statements = [
+      ...this.#renames.statements,
+      ...this.#alone.statements,
+      ...this.#partitions.detached,
+      ...this.#step.before,
+      ...after,
+    ];
+    const unmerged = this.#isClean ? await this.#unmerged?.notesAfter(statements) : this.#unmerged?.notesAfterConflict;
     const outcome = {
-      statements: [
-        ...this.#renames.statements,
-        ...this.#alone.statements,
-        ...this.#partitions.detached,
-        ...this.#step.before,
-        ...after,
-      ],
+      statements,
       ...{ tables: rows.tables, remaining: rows.remaining, remembered: rows.remembered },
       counterparts: this.#isClean ? (known ?? (await this.#readCounterparts())) : undefined,
       ...{ conflicts: this.#conflicts.all, settledIds: [...this.#conflicts.settledIds] },
       resolved: this.#conflicts.resolved(),
       notes: [
         ...new Set([...this.#alone.notes, ...this.#step.notes]),
+        ...(unmerged ?? []),
         ...(this.#merge.isBaseUnsure === true ? [BASE_UNSURE] : []),
         ...this.#conflicts.notes,
         ...(sequences?.notes ?? []),
@@ -265,6 +270,7 @@ class Merger {
       readTables(this.#ours),
     ]);
     const tables = [before, this.#merge.isUndo === true ? withColumnsBack(before, after) : after] as const;
+    if (this.#isClean && !isPicked) this.#unmerged = await readUnmergedChanges(sides, this.#rights, isSame);
     if (this.#isClean && !isSame) {
       this.#step = await mergeSchema(
         { ...sides, rights: this.#rights, role: this.#role, baseTables: tables[0], tables: tables[1] },

@@ -40,6 +40,9 @@ export async function readProperties(client: Client, condition = 'true'): Promis
   return new Map(all.map(({ key, ...holder }) => [JSON.stringify(key), holder]));
 }
 
+/** Begins the name of a foreign column's option. To change one, drop it and add it again. */
+export const FOREIGN_OPTION = 'option ';
+
 export function grantOf({ value }: Property): Grant | undefined {
   return typeof value === 'object' ? value : undefined;
 }
@@ -86,6 +89,8 @@ const OF_COLUMN = properties(
       FROM CAST(CASE attcompression WHEN 'l' THEN 'lz4' ELSE 'pglz' END AS text) AS method WHERE attcompression <> ''`,
     `SELECT option_name, to_jsonb(option_value), format('SET (%I = %L)', option_name, option_value), format('RESET (%I)', option_name) FROM pg_options_to_table(attoptions)
       WHERE option_name <> 'pg_attver'`,
+    `SELECT '${FOREIGN_OPTION}' || option_name, to_jsonb(option_value), format('OPTIONS (ADD %I %L)', option_name, option_value), format('OPTIONS (DROP %I)', option_name)
+      FROM pg_options_to_table(attfdwoptions)`,
     `SELECT 'default', to_jsonb(expression), 'SET DEFAULT ' || expression, 'DROP DEFAULT'
       FROM pg_attrdef, pg_get_expr(adbin, adrelid) AS expression WHERE c.relkind = 'v' AND adrelid = attrelid AND adnum = attnum`,
     `SELECT 'default', to_jsonb(COALESCE(substring(own FROM '^SET DEFAULT (.*)'), 'NULL')), own, inherited
@@ -116,6 +121,13 @@ const OF_RELATION = properties(
   altering(
     `format('ALTER SEQUENCE %s ', sql_name)`,
     `SELECT 'unlogged', to_jsonb(true), 'SET UNLOGGED', 'SET LOGGED' WHERE c.relkind = 'S' AND c.relpersistence = 'u'`,
+  ),
+  altering(
+    `format('ALTER INDEX %s ', sql_name)`,
+    `SELECT 'statistics of column ' || attnum, to_jsonb(attstattarget), format('ALTER %s SET STATISTICS %s', attnum, attstattarget), format('ALTER %s SET STATISTICS -1', attnum)
+      FROM pg_attribute WHERE c.relkind IN ('i', 'I') AND attrelid = c.oid AND attstattarget >= 0`,
+    `SELECT option_name, to_jsonb(option_value), format('SET (%I = %L)', option_name, option_value), format('RESET (%I)', option_name)
+      FROM pg_options_to_table(c.reloptions) WHERE c.relkind = 'i' AND c.reloptions IS NOT NULL AND (${IS_NO_FACT})`,
   ),
   comment(`obj_description(c.oid, 'pg_class')`, `${WORD} || sql_name`, IS_NO_FACT),
   grants('c.relacl', `'ON SEQUENCE ' || sql_name`, 'identity IS NOT NULL AND grantee <> c.relowner'),

@@ -6,7 +6,7 @@ import { quoteName } from '../../postgres/sql-text.ts';
 import { conflictMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts } from '../core/conflicts.ts';
 import { subjectOf } from './merge-facts.ts';
-import { grantOf, type Holder, type Property, readProperties } from '../diff/read-properties.ts';
+import { FOREIGN_OPTION, grantOf, type Holder, type Property, readProperties } from '../diff/read-properties.ts';
 
 export interface MergedProperties {
   /** What each is to have, with theirs' statements or ours'. */
@@ -106,6 +106,7 @@ function statementsFor({ properties, sqlName, isInherited }: Holder, wanted: Wan
     const other = wanted.properties.get(name);
     // A grant leaves the grant option that there is.
     if (grantOf(property) !== undefined) return !isAttached && !isSame(property, other);
+    if (name.startsWith(FOREIGN_OPTION)) return !isSame(property, other);
     return other === undefined && !(isAttached && OF_OWN_COLUMNS.has(name));
   });
   const missing = [...wanted.properties].filter(([name, property]) => !isSame(property, properties[name]));

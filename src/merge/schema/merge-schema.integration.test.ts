@@ -440,7 +440,7 @@ test('foreign tables come without rows and are named, a partition too', async ()
   assert.deepEqual(told(outcome), []);
   assert.deepEqual(outcome.notes, [
     'public.archive: rows of a foreign table are not merged',
-    'public.mapped: rows and column options of a foreign table are not merged: set the options in the target branch',
+    'public.mapped: rows of a foreign table are not merged',
     'public.remote: rows of a foreign table are not merged',
   ]);
   assert.equal(await rowsOf('foreign_ours', '(SELECT inhrelid::regclass FROM pg_inherits)'), '(archive)');

@@ -59,11 +59,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   const facts = { base: base!.factBase, theirs: theirs!.factBase, ours: ours!.factBase };
   const written = await droppedWithNewValues(core, sides, facts, sides.tables);
   const merged = mergeFacts(core, facts, conflicts, (id) => written.has(core.encodeId(id)));
-  const [known, notes] = [base!, theirs!].map(({ diagnostics }) =>
-    diagnostics.filter(({ code }) => code === 'unmodeled_kind').map(({ message }) => message),
-  ) as [string[], string[]];
   const database = await mergeDatabaseProperties(sides, conflicts);
-  const newNotes = [...notes.filter((note) => !known.includes(note)), ...database.notes];
   for (const id of await inheritedInOurs(sides.ours, newColumns(facts.ours, merged))) {
     conflicts.add({ ...id, kind: 'schema', ...conflictMessage('inheritedInTarget') });
   }
@@ -74,7 +70,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   }
   const properties = await mergeProperties(sides, conflicts);
   const updates = await extensionUpdates(sides, conflicts);
-  if (conflicts.all.length > 0) return { ...NO_STEP, notes: newNotes };
+  if (conflicts.all.length > 0) return { ...NO_STEP, notes: database.notes };
   const plain = dropExpressions(core, facts, merged);
   const early = withoutJudges(core, plain.ours, merged, sides);
   const assumedRoles = [...rolesIn(facts.ours), ...newRoles(facts)];
@@ -96,7 +92,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   } catch (error) {
     // It names who needs what.
     conflicts.add({ kind: 'schema', schema: '', table: '', message: redacted((error as Error).message) });
-    return { ...NO_STEP, notes: newNotes };
+    return { ...NO_STEP, notes: database.notes };
   }
   // What is done with a table or domain afterwards may run what its new owner has put there.
   const made = new Set(actions.flat().flatMap(({ produces }) => produces.map(core.encodeId)));
@@ -140,7 +136,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
       newColumns(facts.ours, merged).map(({ schema, table, column }) => columnKey(schema, table, column)),
     ),
     emptyViews: await emptyViewsOf(sides, actions.flat()),
-    notes: [...newNotes, ...roles.map(noteOnRole)],
+    notes: [...database.notes, ...roles.map(noteOnRole)],
   };
 }
 

@@ -1,0 +1,209 @@
+/** The classification of the system catalogs is complete and true, on each major. The oracle is the source itself: the target has no changes. */
+import assert from 'node:assert/strict';
+import { after, before, describe, test } from 'node:test';
+import type { Client } from 'pg';
+import { testsVersion, VanillaPostgres } from '../../../test/harness/vanilla.ts';
+import type { MergeOutcome } from '../../api/row-comparison.ts';
+import { PG_VERSIONS } from '../../postgres/version.ts';
+import { OWN_PATH } from '../core/owners-path.ts';
+import { mergeDatabases } from '../merge-databases.ts';
+import { type CatalogCase, MERGED, REPORTED, TABLE } from './catalog-cases.test-data.ts';
+import { CATALOGS, columnsIn } from './catalogs.ts';
+import { readCatalogColumns, readCatalogs } from './read-catalogs.ts';
+
+const servers = new Map(PG_VERSIONS.map((version) => [version, new VanillaPostgres(version)]));
+const qualified = (catalog: string, list?: string): string[] => columnsIn(list).map((name) => `${catalog}.${name}`);
+const without = (all: ReadonlySet<string>, others: ReadonlySet<string>): string[] =>
+  [...all].filter((each) => !others.has(each));
+const entries = Object.entries(CATALOGS);
+const merged = entries.flatMap(([name, catalog]) => qualified(name, catalog.merged));
+const reported = entries.flatMap(([name, catalog]) => [
+  ...(catalog.reported ?? []).flatMap(({ columns }) => qualified(name, columns)),
+  ...qualified(name, catalog.reportedWithDatabase),
+]);
+const irrelevant = entries.flatMap(([name, catalog]) =>
+  Object.values(catalog.irrelevant ?? {}).flatMap((columns) => qualified(name, columns)),
+);
+
+before(async () => {
+  for (const postgres of servers.values()) await start(postgres);
+});
+after(() => Promise.all(Array.from(servers.values(), (postgres) => postgres[Symbol.asyncDispose]())));
+
+async function start(postgres: VanillaPostgres): Promise<void> {
+  await postgres.initdb();
+  await postgres.start({ fsync: 'off', autovacuum: 'off', jit: 'off', allow_in_place_tablespaces: 'on' });
+  await run(postgres, 'postgres', ['CREATE ROLE reader', `CREATE TABLESPACE other LOCATION ''`]);
+}
+
+async function open(postgres: VanillaPostgres, database: string): Promise<Client> {
+  const client = await postgres.connect(database);
+  await client.query(OWN_PATH);
+  return client;
+}
+
+async function run(postgres: VanillaPostgres, database: string, statements: readonly string[]): Promise<void> {
+  const client = await postgres.connect(database);
+  for (const sql of statements)
+    await client.query(sql).catch((error: Error) => assert.fail(`${error.message}: ${sql}`));
+  await client.end();
+}
+
+async function merge(openSide: (side: string) => Promise<Client>): Promise<MergeOutcome> {
+  const side = (name: string) => ({ databases: ['all'], open: () => openSide(name) });
+  const all = {
+    ...{ database: 'all', comparison: { changed: 'nobody knows', isBase: true }, isTargetOfBase: true },
+    ...{ settled: new Map(), rules: new Map(), base: side('base'), theirs: side('theirs') },
+  };
+  const [outcome] = await mergeDatabases(side('ours'), [all], { isPreview: false, willCommit: () => {} });
+  assert.deepEqual(outcome!.conflicts, []);
+  return outcome!;
+}
+
+const inSchema = (text: string, name: string): string =>
+  text.replaceAll('$s', name.toLowerCase().replaceAll(/\W+/g, '_') + '_');
+
+/** Creates the databases `NAME_base`, `NAME_theirs` and `NAME_ours`. */
+async function createSides(
+  postgres: VanillaPostgres,
+  name: string,
+  cases: readonly [string, CatalogCase][],
+): Promise<void> {
+  const inEach = (sql: (each: CatalogCase) => string) =>
+    cases.map(([title, each]) => inSchema(`CREATE SCHEMA IF NOT EXISTS $s; SET search_path = $s; ${sql(each)}`, title));
+  await run(postgres, 'postgres', [`CREATE DATABASE ${name}_base`]);
+  await run(
+    postgres,
+    `${name}_base`,
+    inEach(({ base = '' }) => `${TABLE}; ${base}`),
+  );
+  await run(
+    postgres,
+    'postgres',
+    ['theirs', 'ours'].map((side) => `CREATE DATABASE ${name}_${side} TEMPLATE ${name}_base`),
+  );
+  await run(
+    postgres,
+    `${name}_theirs`,
+    inEach(({ change }) => change),
+  );
+}
+
+/** A line for each of the columns and each object that users created. */
+async function readLines(
+  postgres: VanillaPostgres,
+  database: string,
+  columns: readonly string[],
+): Promise<Set<string>> {
+  const client = await open(postgres, database);
+  await client.query('BEGIN');
+  const selections = [...Map.groupBy(columns, (each) => each.split('.')[0]!)].map(([catalog, names]) => ({
+    catalog,
+    columns: names.map((each) => each.split('.')[1]).join(' '),
+    where: `(o.id >= 16384 OR o.class = 'pg_largeobject'::regclass OR t.tableoid = 'pg_seclabel'::regclass) AND o.name !~ 'pg_toast|_ConstraintTrigger_'`,
+  }));
+  const found = await readCatalogs(client, await readCatalogColumns(client, selections), selections);
+  await client.end();
+  return new Set(
+    selections.flatMap(({ catalog }, at) =>
+      [...found[at]!].flatMap(([object, rows]) =>
+        (JSON.parse(rows) as object[]).flatMap((row) =>
+          Object.entries(row).map(([column, value]) => `${catalog}.${column} of ${object}: ${JSON.stringify(value)}`),
+        ),
+      ),
+    ),
+  );
+}
+
+test('each column of each system catalog is classified, and each classified column exists in some major', async () => {
+  const existing = new Set<string>();
+  for (const postgres of servers.values()) {
+    const { rows } = await (
+      await postgres.connect()
+    ).query<{ name: string }>(
+      `SELECT relname || '.' || attname AS name FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
+       WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND attnum > 0 AND attname <> 'oid'`,
+    );
+    for (const { name } of rows) existing.add(name);
+  }
+  const relevant = new Set([...merged, ...reported]);
+  const classified = new Set([...relevant, ...irrelevant]);
+  assert.deepEqual(without(existing, classified), [], 'not classified');
+  assert.deepEqual(without(classified, existing), [], 'in no major');
+  assert.deepEqual(
+    irrelevant.filter((column) => relevant.has(column)),
+    [],
+    'both relevant and irrelevant',
+  );
+});
+
+/** The three databases of these tests share one cluster. merge-cases.integration.test.ts covers the database's properties. */
+const isLocal = (column: string): boolean => CATALOGS[column.split('.')[0]!]!.isShared !== true;
+
+for (const [version, postgres] of servers) {
+  const supported = <T extends CatalogCase>(cases: Readonly<Record<string, T>>) =>
+    Object.entries(cases).filter(([, { since = 0 }]) => since <= version);
+
+  describe(`Postgres ${version}`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
+    test('a change to a merged column arrives, without a note', async () => {
+      await createSides(postgres, 'merged', supported(MERGED));
+      const { notes } = await merge((side) => open(postgres, `merged_${side}`));
+      const columns = [...new Set([...merged, ...reported])].filter(isLocal);
+      const [base, theirs, ours] = await Promise.all(
+        ['base', 'theirs', 'ours'].map((side) => readLines(postgres, `merged_${side}`, columns)),
+      );
+      assert.deepEqual(
+        {
+          missing: without(theirs!, ours!),
+          unexpected: without(ours!, theirs!),
+          notes: notes.filter((note) => !/: rows of /.test(note)),
+        },
+        { missing: [], unexpected: [], notes: [] },
+      );
+      if (version < PG_VERSIONS.at(-1)!) return;
+      const set = without(theirs!, base!).filter((line) => !/: (null|false|\[\]|"(0|false|-|)")$/.test(line));
+      const covered = new Set(set.map((line) => line.split(' ')[0]!));
+      assert.deepEqual(
+        merged.filter((column) => isLocal(column) && !covered.has(column)),
+        // The first has another name in this major. The second needs a transform, which is not merged.
+        ['pg_collation.colliculocale', 'pg_proc.protrftypes'],
+        'no case sets them',
+      );
+    });
+
+    test('a change to a reported column has a note that names the object', async () => {
+      const cases = supported(REPORTED);
+      await createSides(postgres, 'reported', cases);
+      const { notes } = await merge((side) => open(postgres, `reported_${side}`));
+      const silent = cases.filter(([title, { note }]) => !notes.some((each) => each.includes(inSchema(note, title))));
+      assert.deepEqual(
+        silent.map(([title]) => title),
+        [],
+        notes.join('\n'),
+      );
+    });
+  });
+}
+
+test('changes to roles, tablespaces and subscriptions have notes without values', async () => {
+  await using source = new VanillaPostgres(17);
+  await start(source);
+  await run(source, 'postgres', [
+    `ALTER ROLE reader CONNECTION LIMIT 3; CREATE ROLE writer; GRANT SET ON PARAMETER work_mem TO reader; ALTER TABLESPACE other SET (seq_page_cost = 2)`,
+    `CREATE SUBSCRIPTION feed CONNECTION 'password=hidden' PUBLICATION p WITH (connect = false)`,
+    `GRANT pg_monitor TO postgres; COMMENT ON ROLE postgres IS 'hidden'`,
+  ]);
+  const { notes } = await merge((side) => open(side === 'theirs' ? source : servers.get(17)!, 'postgres'));
+  assert.deepEqual(
+    notes.map((note) => note.replace(/ in the source branch and is not merged: .*/, '')),
+    [
+      'the membership of role postgres changed',
+      'role reader changed',
+      'role writer was created',
+      'parameter ACL work_mem was created',
+      'the comment of role postgres changed',
+      'subscription feed was created',
+      'tablespace other changed',
+    ],
+  );
+});

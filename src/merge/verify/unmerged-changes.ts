@@ -1,0 +1,104 @@
+/**
+ * Notes on the catalog columns that a merge only reports (catalogs.ts). They are compared three ways, and then with the
+ * target after the merge's statements. So a change that did arrive has no note, and one that the statements lost has.
+ */
+import type { Client } from 'pg';
+import type { MergedSides } from '../core/open-merge.ts';
+import { asPlatformWith, type UsersRights } from '../core/users-rights.ts';
+import { CATALOGS, type Reported } from './catalogs.ts';
+import { type CatalogValues, readCatalogColumns, readCatalogs, type Selection } from './read-catalogs.ts';
+
+export interface UnmergedChanges {
+  /** For a merge that stopped at a conflict, which a missing object may have caused. */
+  readonly notesAfterConflict: readonly string[];
+  /** Call it when all `statements` have run in the target. */
+  notesAfter(statements: readonly string[]): Promise<string[]>;
+}
+
+interface Compared {
+  readonly rule: Reported & Selection;
+  readonly base: CatalogValues;
+  readonly theirs: CatalogValues;
+  readonly ours: CatalogValues;
+}
+
+const LISTED_MAX = 100;
+
+const RULES = Object.entries(CATALOGS).flatMap(([catalog, { reported = [] }]) =>
+  reported.map((rule) => ({ ...rule, catalog })),
+);
+
+/** Call it when names are aligned, and before the first statement. `isSameSchema`: in the base and the source. */
+export async function readUnmergedChanges(
+  sides: MergedSides,
+  rights: UsersRights | undefined,
+  isSameSchema: boolean,
+): Promise<UnmergedChanges> {
+  const rules = RULES.filter((rule) => !isSameSchema || isShared(rule));
+  const known = await readCatalogColumns(sides.base, rules);
+  const read = (clients: readonly Client[], rules: readonly Selection[]): Promise<CatalogValues[][]> =>
+    asPlatformWith(rights, clients, () => Promise.all(clients.map((client) => readCatalogs(client, known, rules))));
+  const [base, theirs, ours] = await read([sides.base, sides.theirs, sides.ours], rules);
+  const all = rules.map((rule, at): Compared => ({ rule, base: base![at]!, theirs: theirs![at]!, ours: ours![at]! }));
+  const neverMerged = all.filter(({ rule }) => CATALOGS[rule.catalog]!.merged === undefined);
+  return {
+    notesAfterConflict: listed(neverMerged.flatMap((each) => notesOn(each, each.ours))),
+    notesAfter: async (statements) => {
+      const mayChange = (each: Compared): boolean =>
+        statements.length > 0 && !isShared(each.rule) && each.ours.size + each.theirs.size > 0;
+      const again = all.filter(mayChange);
+      const rulesAgain = again.map(({ rule }) => rule);
+      const [results] = again.length === 0 ? [] : await read([sides.ours], rulesAgain);
+      return listed(all.flatMap((each) => notesOn(each, results?.[again.indexOf(each)] ?? each.ours, statements)));
+    },
+  };
+}
+
+function isShared({ catalog }: Selection): boolean {
+  return CATALOGS[catalog]!.isShared === true;
+}
+
+interface Note {
+  readonly object: string;
+  readonly isWhole: boolean;
+  readonly text: string;
+}
+
+function notesOn({ rule, base, theirs, ours }: Compared, result: CatalogValues, done: readonly string[] = []): Note[] {
+  const isWhole = rule.aspect === undefined;
+  return [...new Set([...base.keys(), ...theirs.keys(), ...ours.keys()])].sort().flatMap((object) => {
+    const [was, there, here, now] = [base, theirs, ours, result].map((values) => values.get(object));
+    const subject = isWhole ? object : `the ${rule.aspect} of ${object}`;
+    if (there === was) {
+      if (here === undefined || now === here || rule.isResetMerged) return [];
+      const what = isWhole && now === undefined ? 'dropped' : 'changed';
+      const text = `${subject} is ${what} in the target branch as a side effect of the merge: restore it if needed`;
+      return [{ object, isWhole, text }];
+    }
+    if (now === there || (there === undefined && rule.isResetMerged) || isCreatedRole(object, done)) return [];
+    const [did, action] =
+      isWhole && there === undefined
+        ? ['was dropped', 'drop']
+        : isWhole && was === undefined && now === undefined
+          ? ['was created', 'create']
+          : ['changed', 'change'];
+    const text = `${subject} ${did} in the source branch and is not merged: ${action} it in the target branch if needed`;
+    return [{ object, isWhole, text }];
+  });
+}
+
+/** Such a role has a note already (new-roles.ts). */
+function isCreatedRole(object: string, statements: readonly string[]): boolean {
+  if (!object.startsWith('role ')) return false;
+  const name = object.slice('role '.length);
+  const creation = `CREATE ROLE ${name.startsWith('"') ? name : `"${name}"`}`;
+  return statements.some((each) => each === creation || each.startsWith(`${creation};`));
+}
+
+/** A note on a whole object replaces those on its aspects. */
+function listed(notes: readonly Note[]): string[] {
+  const wholes = new Set(notes.filter(({ isWhole }) => isWhole).map(({ object }) => object));
+  const texts = [...new Set(notes.filter((each) => each.isWhole || !wholes.has(each.object)).map(({ text }) => text))];
+  if (texts.length <= LISTED_MAX) return texts;
+  return [...texts.slice(0, LISTED_MAX), `${texts.length - LISTED_MAX} more changes are not merged`];
+}
