@@ -50,7 +50,7 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
     ...['main.ts', 'http', 'admin-routes', 'routes', '.', 'doors', 'merge', 'diff', 'history', 'projects', 'branches'],
     ...['scaling', 'endpoints', 'admission', 'usage', 'core', 'state'],
   ],
-  merge: ['.', 'verify', 'rows', 'schema', 'diff', 'core', 'testing'],
+  merge: ['.', 'verify', 'rows', 'schema', 'scope', 'diff', 'core', 'testing'],
   pageserver: [
     ...['main.ts', 'tenants', 'scrub', 'serve', 'verify', 'import', 'ingest', 'store'],
     ...['upkeep', 'remote', 'timeline', 'redo', 'layers', '.'],

@@ -37,6 +37,7 @@ import { isSameSchema } from './diff/same-schema.ts';
 import { pairTables } from './diff/table-pairs.ts';
 import { readCells, readTables, type Table } from './core/tables.ts';
 import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UsersRights } from './core/users-rights.ts';
+import { findMergeScope, type MergeScope } from './scope/merge-scope.ts';
 import { readUnmergedChanges, type UnmergedChanges } from './verify/unmerged-changes.ts';
 
 const WAITING = `SET LOCAL lock_timeout = '10s'`;
@@ -82,6 +83,7 @@ class Merger {
   readonly #conflicts: Conflicts;
   #renames: Pick<AlignedNames, 'statements' | 'reverse'> = { statements: [], reverse: [] };
   #partitions: AlignedPartitions = { detached: [], attaching: [], isAnyMoved: false };
+  #scope: MergeScope | undefined;
   #step: SchemaStep = NO_STEP;
   #retyped: RetypedColumns = { withoutCast: new Set(), converted: new Set(), unwritten: new Map() };
   readonly #conversions = new Conversions();
@@ -123,9 +125,11 @@ class Merger {
     await Promise.all(
       clients.map((client) => client.query(`${AS_REPLICA}; SET LOCAL TimeZone = ${literal(timeZone)}`)),
     );
+    const databaseOids = [base.oid, theirs.oid] as const;
+    const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
+    this.#scope = await findMergeScope(sides, this.#merge, databaseOids);
     const roles = await Promise.all(clients.map(async (client) => this.#rights?.forAll(client)));
     this.#role = roles[2];
-    const databaseOids = [base.oid, theirs.oid] as const;
     const [tablesBefore, tablesAfter] = await this.#mergeSchema(databaseOids, roles);
     const after = [...this.#step.after, ...this.#partitions.attaching];
     if (this.#step.alone.length > 0 && this.#isClean) {
@@ -136,7 +140,6 @@ class Merger {
     // What can be read now is: from the first write on, others may be waiting.
     const objects = isAll && this.#isClean ? await this.#findLargeObjects(databaseOids) : undefined;
     const known = this.#step.before.length + after.length === 0 ? await this.#readCounterparts() : undefined;
-    const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     const numbered =
       isAll && this.#isClean ? await readNumbered(sides, tablesBefore, [...this.#step.before, ...after]) : undefined;
     if (numbered !== undefined)
@@ -242,9 +245,9 @@ class Merger {
     const { comparison, isTargetOfBase, counterparts } = this.#merge;
     const isPicked = this.#merge.pick !== undefined;
     // Before names are aligned, which changes both.
-    const written = writtenFiles(comparison, databaseOids);
-    const isSame =
-      isPicked || (comparison.isBase && (await isSameSchema([this.#base, this.#theirs], written, this.#rights)));
+    const written = this.#scope === undefined ? writtenFiles(comparison, databaseOids) : [];
+    const mayBeSame = comparison.isBase && this.#scope?.hasCatalogChanges !== true;
+    const isSame = isPicked || (mayBeSame && (await isSameSchema([this.#base, this.#theirs], written, this.#rights)));
     const lineage = {
       isBaseOfTheirs: comparison.isBase,
       isBaseOfOurs: isTargetOfBase,
@@ -313,6 +316,7 @@ class Merger {
       if (isFirstLast) break;
     }
     await this.#role?.actForAll();
+    if (statements.length > 0) await this.#scope?.refresh();
   }
 
   /** As the owner of its table or domain, if it runs a user's function. */
@@ -343,7 +347,8 @@ class Merger {
   /** Of a merge that is to be recorded as the base of the next. */
   async #readCounterparts(): Promise<Counterparts | undefined> {
     if (this.#merge.pick !== undefined || this.#merge.isPreview || !this.#isClean) return undefined;
-    return counterpartsOf(...(await Promise.all([readNamed(this.#theirs), readNamed(this.#ours)])));
+    const found = counterpartsOf(...(await Promise.all([readNamed(this.#theirs), readNamed(this.#ours)])));
+    return this.#scope?.complete(found) ?? found;
   }
 
   async #findLargeObjects(databaseOids: readonly [number, number]): Promise<Oids> {

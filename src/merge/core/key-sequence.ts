@@ -2,6 +2,7 @@
 import type { Client } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { bareTypeOf, type Column, IS_USERS, readJson, type Table } from './tables.ts';
+import { inScope } from './scope.ts';
 
 export interface NumberedColumn {
   readonly table: Pick<Table, 'schema' | 'name' | 'isPartitioned'>;
@@ -44,6 +45,6 @@ export async function sequenceOf(client: Client, table: Table, column: Column): 
 
 /** All that have one, by `"schema"."table"."column"`. */
 export async function readNumberedColumns(client: Client): Promise<Map<string, NumberedColumn>> {
-  const columns = await readJson<NumberedColumn>(client, NUMBERED);
+  const columns = await readJson<NumberedColumn>(client, inScope(client, NUMBERED));
   return new Map(columns.map((column) => [quoteName(column.table.schema, column.table.name, column.name), column]));
 }

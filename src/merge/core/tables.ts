@@ -3,6 +3,7 @@ import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
+import { inScope } from './scope.ts';
 
 /** The types of a query whose values are wanted as Postgres writes them. */
 export const AS_TEXT = { getTypeParser: () => String };
@@ -144,7 +145,7 @@ const LEFT_OUT = `SELECT format('%I.%I: %s', n.nspname, c.relname, CASE WHEN c.r
 
 /** Those that others refer to come first, as far as there is such an order. */
 export async function readTables(client: Client): Promise<Table[]> {
-  const tables = new Map((await readWithKeys(client, TABLES)).map((table) => [table.oid, table]));
+  const tables = new Map((await readWithKeys(client, inScope(client, TABLES))).map((table) => [table.oid, table]));
   const ordered = new Set<Table>();
   const visited = new Set<Table>();
   const visit = (table: Table | undefined): void => {
@@ -177,7 +178,7 @@ export function withKey(table: Table, columns: readonly string[]): Table | undef
 }
 
 export function readSequences(client: Client): Promise<Part[]> {
-  return readJson<Part>(client, SEQUENCES);
+  return readJson<Part>(client, inScope(client, SEQUENCES));
 }
 
 export async function readLeftOut(client: Client): Promise<string[]> {

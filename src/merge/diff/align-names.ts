@@ -13,6 +13,7 @@ import type { FoundConflict } from '../core/conflicts.ts';
 import { pairNamed } from './counterparts.ts';
 import { freeName, INDEXED, makeWay, type Place } from './making-way.ts';
 import { readJson } from '../core/tables.ts';
+import { inScope } from '../core/scope.ts';
 
 export interface Lineage {
   /** Theirs comes from the base. */
@@ -87,7 +88,7 @@ export interface AlignedNames {
 
 /** Whatever is a part of something comes after it. */
 export function readNamed(client: Client): Promise<Named[]> {
-  return readJson<Named>(client, NAMED);
+  return readJson<Named>(client, inScope(client, NAMED));
 }
 
 /** What both have renamed or moved, each in another way, is a conflict. */

@@ -5,6 +5,7 @@ import type { Client, Pool } from 'pg';
 import { isOpenInMapping, type Secrets } from './secrets.ts';
 import { readJson } from '../core/tables.ts';
 import { asPlatformWith, type UsersRights } from '../core/users-rights.ts';
+import { inScope } from '../core/scope.ts';
 
 export type SchemaFacts = Pick<ExtractResult, 'factBase' | 'diagnostics'>;
 
@@ -92,7 +93,10 @@ function poolOf(client: Client): Pool {
     if (text.startsWith('BEGIN')) return client.query('SAVEPOINT extracted');
     if (text === 'COMMIT' || text === 'ROLLBACK') return client.query('ROLLBACK TO extracted; RELEASE extracted');
     return client.query(
-      MENDED.reduce((sql, [was, is]) => sql.replace(was, is), text),
+      inScope(
+        client,
+        MENDED.reduce((sql, [was, is]) => sql.replace(was, is), text),
+      ),
       values,
     );
   };

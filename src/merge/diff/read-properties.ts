@@ -5,6 +5,7 @@
 import type { StableId } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
 import { IS_USERS, readJson } from '../core/tables.ts';
+import { inScope } from '../core/scope.ts';
 
 /** A relation, a part of one, or a routine. */
 export interface Holder {
@@ -36,7 +37,7 @@ export interface Grant {
 export async function readProperties(client: Client, condition = 'true'): Promise<ReadonlyMap<string, Holder>> {
   // Compiling takes longer than reading.
   await client.query('SET LOCAL jit = off');
-  const all = await readJson<Holder & { key: unknown }>(client, holdersWhere(condition));
+  const all = await readJson<Holder & { key: unknown }>(client, inScope(client, holdersWhere(condition)));
   return new Map(all.map(({ key, ...holder }) => [JSON.stringify(key), holder]));
 }
 

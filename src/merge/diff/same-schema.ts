@@ -3,10 +3,19 @@ import type { Client } from 'pg';
 import { asPlatformWith, type UsersRights } from '../core/users-rights.ts';
 import { differingDatabaseProperties } from './read-database.ts';
 
+/** These catalogs hold data or statistics. */
+export const DATA_CATALOGS: readonly string[] = [
+  'pg_largeobject',
+  'pg_largeobject_metadata',
+  'pg_statistic',
+  'pg_statistic_ext_data',
+  'pg_subscription_rel',
+];
+
 /** All of the database's own, but for those of rows and statistics. */
 const CATALOGS = `SELECT relname::text FROM pg_class
   WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND (NOT relisshared OR relname = 'pg_subscription')
-    AND relname NOT IN ('pg_largeobject', 'pg_largeobject_metadata', 'pg_statistic', 'pg_statistic_ext_data', 'pg_subscription_rel')`;
+    AND relname <> ALL ('{${DATA_CATALOGS.join()}}')`;
 
 /** Of two databases, one of which is the other's past. `written`: the files that were written in between; undefined: nobody knows. */
 export async function isSameSchema(
@@ -15,6 +24,7 @@ export async function isSameSchema(
   rights: UsersRights | undefined,
 ): Promise<boolean> {
   if ((await differingDatabaseProperties(clients)).length > 0) return false;
+  if (written?.length === 0) return true;
   const ofBoth = async (text: string): Promise<string[]> => {
     const found = await Promise.all(clients.map((client) => client.query<[string]>({ text, rowMode: 'array' })));
     return found.flatMap(({ rows }) => rows.flat());

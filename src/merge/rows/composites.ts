@@ -8,6 +8,7 @@ import type { Conflicts } from '../core/conflicts.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import { readJson } from '../core/tables.ts';
+import { inScope } from '../core/scope.ts';
 
 /** Of any of the types that are in a column. */
 interface Attribute {
@@ -49,7 +50,7 @@ export class Composites {
   ): Promise<Composites> {
     const mayHaveSome = pairs.some(({ afterTable }) => afterTable.columns.some(({ type }) => type.includes('.')));
     const read = async (client: Client): Promise<Attributes> => {
-      const found = mayHaveSome ? await readJson<[string[], Attribute[]]>(client, ATTRIBUTES) : [];
+      const found = mayHaveSome ? await readJson<[string[], Attribute[]]>(client, inScope(client, ATTRIBUTES)) : [];
       return new Map(found.map(([names, attributes]) => [quoteName(...names), attributes]));
     };
     return new Composites(await Promise.all([base, theirs, ours].map(read)), conflicts);

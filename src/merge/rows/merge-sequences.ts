@@ -11,6 +11,7 @@ import { type NumberedColumn, readNumberedColumns } from '../core/key-sequence.t
 import type { MergedSides } from '../core/open-merge.ts';
 import { readCells, readSequences, type Table } from '../core/tables.ts';
 import type { MergeRole } from '../core/users-rights.ts';
+import { inScope } from '../core/scope.ts';
 
 export interface SequenceMerge {
   /** For ours, last of all: no rollback takes a sequence back. */
@@ -99,7 +100,7 @@ export async function mergeSequences(
   const changed = await changedSequences(base, theirs, written);
   if (changed.length === 0) return { statements, notes };
   const here = new Set((await readSequences(ours)).map(nameOf));
-  const cyclic = new Set((await ours.query<{ schema: string; name: string }>(CYCLIC)).rows.map(nameOf));
+  const cyclic = new Set((await ours.query<{ schema: string; name: string }>(inScope(ours, CYCLIC))).rows.map(nameOf));
   for (const { schema, name, before, after } of changed) {
     const sequence = quoteName(schema, name);
     if (!here.has(sequence)) continue;

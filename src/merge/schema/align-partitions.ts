@@ -11,6 +11,7 @@ import { readJson } from '../core/tables.ts';
 import type { MergeRole } from '../core/users-rights.ts';
 import { freeName } from '../diff/making-way.ts';
 import { hasChangedTable } from './dropped-data.ts';
+import { inScope } from '../core/scope.ts';
 
 export interface AlignedPartitions {
   /** What was done in ours. */
@@ -101,7 +102,7 @@ async function setRepartitionedAside(
 }
 
 async function readPartitions(client: Client): Promise<Partitions> {
-  const tables = await readJson<Partition>(client, TABLES);
+  const tables = await readJson<Partition>(client, inScope(client, TABLES));
   return new Map(tables.map((table) => [quoteName(table.schema, table.name), table]));
 }
 

@@ -9,6 +9,7 @@ import { literal, quoteName } from '../../postgres/sql-text.ts';
 import type { MergedSides, OpenMerge } from '../core/open-merge.ts';
 import { type Owned, withOwnersPath } from '../core/owners-path.ts';
 import { writersOf } from '../diff/same-schema.ts';
+import { inScope } from '../core/scope.ts';
 
 interface View {
   /** As `quoteName()` has it. */
@@ -18,6 +19,11 @@ interface View {
   readonly file: number;
   readonly isReadable: boolean;
 }
+
+const VIEWS = `SELECT nspname AS schema, relname AS name, d.oid AS "databaseOid", pg_relation_filenode(c.oid) AS file,
+    has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') AS "isReadable"
+  FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_database d ON datname = current_database()
+  WHERE relkind = 'm' AND relispopulated ORDER BY c.oid`;
 
 /** That read one of the tables (`$1`: schemas, `$2`: names) or a partition of it, by way of other views too. */
 const READERS = `WITH RECURSIVE readers (reader) AS (
@@ -97,11 +103,6 @@ async function refreshedInTheirs({ base, theirs }: MergedSides, changed: RowComp
 
 /** Those that have been filled, in the order in which they were made: one may read another. */
 export async function readViews(client: Client): Promise<View[]> {
-  const { rows } = await client.query<View & { schema: string }>(
-    `SELECT nspname AS schema, relname AS name, d.oid AS "databaseOid", pg_relation_filenode(c.oid) AS file,
-       has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') AS "isReadable"
-     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_database d ON datname = current_database()
-     WHERE relkind = 'm' AND relispopulated ORDER BY c.oid`,
-  );
+  const { rows } = await client.query<View & { schema: string }>(inScope(client, VIEWS));
   return rows.map(({ schema, name, ...view }) => ({ ...view, name: quoteName(schema, name) }));
 }

@@ -3,6 +3,7 @@
  * names, and expression trees become SQL. Sessions have `pg_catalog` as their search path.
  */
 import type { Client } from 'pg';
+import { inScope } from '../core/scope.ts';
 import { readJson } from '../core/tables.ts';
 import { CATALOGS, columnsIn, type Reported } from './catalogs.ts';
 
@@ -88,7 +89,7 @@ export async function readCatalogs(
     FROM (${queries.join(' UNION ALL ')} OFFSET 0) AS found (at, name, value) WHERE name IS NOT NULL GROUP BY at, name`;
   // Compiling takes longer than reading.
   await client.query('SET LOCAL jit = off');
-  const { rows } = await client.query<[number, string, string]>({ text, rowMode: 'array' });
+  const { rows } = await client.query<[number, string, string]>({ text: inScope(client, text), rowMode: 'array' });
   for (const [at, name, value] of rows) found[at]!.set(name, value);
   return found;
 }

@@ -1,0 +1,72 @@
+/**
+ * Narrows catalog queries to the objects that a merge or a comparison concerns. scope/find-scope.ts selects them.
+ *
+ * A common table expression hides a table of the same name. Each large catalog is hidden by one that has only the rows
+ * in scope, which an index finds. So one mechanism narrows every query, those of pg-delta included.
+ */
+import type { Client } from 'pg';
+
+/** The OIDs of the catalogs whose objects can be outside a scope. */
+export const SCOPED_CATALOGS = {
+  pg_type: 1247,
+  pg_proc: 1255,
+  pg_class: 1259,
+  pg_attrdef: 2604,
+  pg_constraint: 2606,
+  pg_rewrite: 2618,
+  pg_trigger: 2620,
+  pg_policy: 3256,
+} as const;
+
+/** An object, as pg_depend identifies it. */
+export interface ObjectAddress {
+  readonly catalog: number;
+  readonly oid: number;
+}
+
+/** By catalog, the condition for its rows. */
+const scopes = new WeakMap<Client, Readonly<Record<string, string>>>();
+
+/** `sql` is one query, which names catalogs without their schema. Without a scope, it is returned unchanged. */
+export function inScope(client: Client, sql: string): string {
+  const hidden = Object.entries(scopes.get(client) ?? {})
+    .filter(([catalog]) => new RegExp(`(?<!')\\b${catalog}\\b`).test(sql))
+    .map(
+      ([catalog, rows]) =>
+        `${catalog} AS NOT MATERIALIZED (SELECT tableoid, * FROM pg_catalog.${catalog} WHERE ${rows})`,
+    );
+  return hidden.length === 0 ? sql : `WITH ${hidden.join(', ')} SELECT * FROM (${sql}\n) AS scoped`;
+}
+
+/** `catalogs`: the OIDs of all catalogs. */
+export function setScope(client: Client, objects: readonly ObjectAddress[], catalogs: readonly number[]): void {
+  const any = (oids: readonly number[]): string => `= ANY ('{${oids.join()}}'::oid[])`;
+  const inCatalog = (catalog: number): string =>
+    any(objects.flatMap((each) => (each.catalog === catalog ? each.oid : [])));
+  const scoped: readonly number[] = Object.values(SCOPED_CATALOGS);
+  const [relations, types] = [inCatalog(SCOPED_CATALOGS.pg_class), inCatalog(SCOPED_CATALOGS.pg_type)];
+  scopes.set(client, {
+    pg_class: `oid ${relations}`,
+    pg_attribute: `attrelid ${relations}`,
+    pg_attrdef: `adrelid ${relations}`,
+    pg_constraint: `conrelid ${relations} OR contypid ${types}`,
+    pg_enum: `enumtypid ${types}`,
+    pg_index: `indrelid ${relations}`,
+    pg_inherits: `inhrelid ${relations}`,
+    pg_policy: `polrelid ${relations}`,
+    pg_rewrite: `ev_class ${relations}`,
+    pg_sequence: `seqrelid ${relations}`,
+    pg_trigger: `tgrelid ${relations}`,
+    // Postgres records no dependencies on built-in objects.
+    pg_type: `oid < 16384 OR oid ${types}`,
+    pg_proc: `oid < 16384 OR oid ${inCatalog(SCOPED_CATALOGS.pg_proc)}`,
+    pg_depend: [
+      ...scoped.map((catalog) => `classid = ${catalog} AND objid ${inCatalog(catalog)}`),
+      `classid ${any(catalogs.filter((catalog) => !scoped.includes(catalog)))}`,
+    ].join(' OR '),
+  });
+}
+
+export function clearScope(client: Client): void {
+  scopes.delete(client);
+}

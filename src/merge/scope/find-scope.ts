@@ -1,0 +1,173 @@
+/**
+ * Selects the objects that a merge or a comparison reads, so that its cost follows the change and not the schema.
+ *
+ * A three-way merge leaves the target's object as it is if the base and the source agree. So the scope starts with the
+ * objects that differ between those two (changed-objects.ts), and grows by their related objects in each database
+ * (related-objects.ts), until two conditions hold:
+ *
+ * - An object is in scope in all databases or in none, whether it is matched by OID, by an earlier merge or by name.
+ *   Otherwise it would appear to be created or dropped.
+ * - All that depends on an affected object is in scope, so that the merge can rebuild it.
+ *
+ * If the scope is uncertain or very large, there is none, and the whole schema is read.
+ */
+import type { Client } from 'pg';
+import type { RowComparison } from '../../api/row-comparison.ts';
+import { unquoted } from '../../postgres/sql-text.ts';
+import { clearScope, type ObjectAddress, SCOPED_CATALOGS, setScope } from '../core/scope.ts';
+import { type Correspondence, idInBase, idInSide } from '../diff/counterparts.ts';
+import { findChangedObjects } from './changed-objects.ts';
+import { readRelated, type RelatedObject, type Root, type Roots } from './related-objects.ts';
+
+export interface ScopeRequest {
+  /** The sessions are a superuser's, in transactions that have changed no catalog. */
+  readonly base: Client;
+  /** The first is the source, which `changed` compares with the base. */
+  readonly sides: readonly { readonly client: Client; readonly known: Correspondence }[];
+  readonly changed: RowComparison['changed'];
+  readonly databaseOids: readonly [number, number];
+  /** These tables are in scope even if they are unchanged. A name may be qualified, and followed by a column. */
+  readonly tables: readonly string[];
+}
+
+export interface Scope {
+  /** Whether the source may have changed the schema. */
+  readonly hasCatalogChanges: boolean;
+  /** Adds the objects that the session has created since. They have the names that another database has. */
+  refresh(client: Client): Promise<void>;
+}
+
+/** About 500 tables. With longer lists, narrowing a query costs more than it saves. */
+const OBJECTS_MAX = 20_000;
+
+const PG_NAMESPACE = 2615;
+const PG_STATISTIC_EXT = 3381;
+/** Other objects, such as publications, may be rebuilt from parts that are not in scope. */
+const MAY_BE_AFFECTED: ReadonlySet<number> = new Set([
+  ...Object.values(SCOPED_CATALOGS),
+  PG_NAMESPACE,
+  PG_STATISTIC_EXT,
+]);
+/** The catalogs by their letters in `Named.id`. */
+const LETTERS = new Map([
+  [SCOPED_CATALOGS.pg_class, 'c'],
+  [SCOPED_CATALOGS.pg_type, 't'],
+  [SCOPED_CATALOGS.pg_proc, 'p'],
+  [PG_NAMESPACE, 'n'],
+]);
+
+const TABLES = `SELECT tableoid AS catalog, oid FROM pg_class WHERE relname = ANY ($1::name[]) AND relkind IN ('r', 'p')`;
+
+/** Sets the scope of all sessions (core/scope.ts). Returns undefined if they have none. */
+export async function findScope({
+  base,
+  sides,
+  changed,
+  databaseOids,
+  tables,
+}: ScopeRequest): Promise<Scope | undefined> {
+  const clients = [base, ...sides.map(({ client }) => client)];
+  clients.forEach(clearScope);
+  if (typeof changed === 'string' || databaseOids[0] !== databaseOids[1]) return undefined;
+  // The planner overestimates the recursion, and would compile it.
+  await Promise.all(clients.map((client) => client.query('SET LOCAL jit = off')));
+  const written = await findChangedObjects([base, sides[0]!.client], changed, databaseOids[0]);
+  if (written === undefined) return undefined;
+
+  const roots = new GrowingRoots(clients.length);
+  for (const [at, client] of clients.entries()) {
+    for (const object of written.objects[at] ?? []) roots.addObject(at, { ...object, isAffected: true });
+    if (tables.length === 0) continue;
+    const { rows } = await client.query<ObjectAddress>(TABLES, [tables.flatMap(tableNamesIn)]);
+    for (const object of rows) roots.addObject(at, { ...object, isAffected: false });
+  }
+  const toSides = sides.map(
+    ({ known }) =>
+      (id: string) =>
+        idInSide(known, id),
+  );
+  const toBase = sides.map(({ known }) => idInBase(known));
+  let related: RelatedObject[][];
+  do {
+    related = await Promise.all(clients.map((client, at) => readRelated(client, roots.of(at), OBJECTS_MAX)));
+    if (related.some((objects) => objects.length === OBJECTS_MAX)) return undefined;
+    if (related.flat().some(({ catalog, isAffected }) => isAffected && !MAY_BE_AFFECTED.has(catalog))) return undefined;
+    for (const [at, objects] of related.entries()) {
+      for (const object of objects.filter(({ name }) => name !== null)) {
+        roots.addName(object);
+        if (at > 0) roots.addObject(0, translated(object, toBase[at - 1]!));
+        else for (const [side, toSide] of toSides.entries()) roots.addObject(side + 1, translated(object, toSide));
+      }
+    }
+  } while (roots.takeGrowth());
+
+  for (const [at, client] of clients.entries()) setScope(client, related[at]!, written.catalogs);
+  const names = new Map(Array.from(roots.of(0).names.keys(), (name) => [name, false]));
+  return {
+    hasCatalogChanges: written.hasCatalogChanges,
+    refresh: async (client) => {
+      const at = clients.indexOf(client);
+      const objects = related[at]!.map((object) => ({ ...object, isAffected: false }));
+      related[at] = await readRelated(client, { ...roots.of(at), objects, names });
+      setScope(client, related[at], written.catalogs);
+    },
+  };
+}
+
+/** Each part of a qualified name may be the table's name, and may contain dots. */
+function tableNamesIn(given: string): string[] {
+  return [given, unquoted(given)].flatMap((text) => {
+    const parts = text.split('.');
+    return parts.flatMap((_, start) =>
+      parts.slice(start).map((_, count) => parts.slice(start, start + count + 1).join('.')),
+    );
+  });
+}
+
+function translated({ catalog, oid, isAffected }: Root, translate: (id: string) => string | null): Root | undefined {
+  const id = translate(`${LETTERS.get(catalog)}/${oid}`);
+  return id === null ? undefined : { catalog, oid: Number(id.split('/')[1]), isAffected };
+}
+
+/** The roots of each database. Names are common to all. */
+class GrowingRoots {
+  readonly #objects: readonly Map<string, Root>[];
+  readonly #names = new Map<string, boolean>();
+  readonly #schemas = new Set<string>();
+  #hasGrown = false;
+
+  constructor(databaseCount: number) {
+    this.#objects = Array.from({ length: databaseCount }, () => new Map());
+  }
+
+  of(database: number): Roots {
+    return { objects: [...this.#objects[database]!.values()], names: this.#names, schemas: this.#schemas };
+  }
+
+  addObject(database: number, root: Root | undefined): void {
+    if (root === undefined) return;
+    const [objects, key] = [this.#objects[database]!, `${root.catalog}/${root.oid}`];
+    if (this.#grows(objects.get(key)?.isAffected, root.isAffected)) objects.set(key, root);
+  }
+
+  addName({ name, schema, isAffected }: RelatedObject): void {
+    // These names contain OIDs, which the branches assign independently.
+    if (schema === 'pg_toast') return;
+    if (this.#grows(this.#names.get(name!), isAffected)) this.#names.set(name!, isAffected);
+    this.#hasGrown ||= !this.#schemas.has(schema!);
+    this.#schemas.add(schema!);
+  }
+
+  /** Whether anything was added since the last call. */
+  takeGrowth(): boolean {
+    const hasGrown = this.#hasGrown;
+    this.#hasGrown = false;
+    return hasGrown;
+  }
+
+  #grows(wasAffected: boolean | undefined, isAffected: boolean): boolean {
+    const grows = wasAffected === undefined || (isAffected && !wasAffected);
+    this.#hasGrown ||= grows;
+    return grows;
+  }
+}

@@ -1,0 +1,58 @@
+/** The scope of a merge (find-scope.ts), and what a merge records of the objects outside it. */
+import type { Counterparts, RowMerge } from '../../api/row-comparison.ts';
+import type { MergedSides } from '../core/open-merge.ts';
+import { readCells } from '../core/tables.ts';
+import { readNamed } from '../diff/align-names.ts';
+import { withUnchanged } from '../diff/counterparts.ts';
+import { findScope, type Scope } from './find-scope.ts';
+
+export interface MergeScope extends Pick<Scope, 'hasCatalogChanges'> {
+  /** Adds the objects that the merge has created in the target. */
+  refresh(): Promise<void>;
+  /** Adds the objects outside the scope to the counterparts of those inside. */
+  complete(counterparts: Counterparts): Promise<Counterparts>;
+}
+
+const NAMED_CATALOGS = [
+  'pg_namespace',
+  'pg_class',
+  'pg_type',
+  'pg_proc',
+  'pg_constraint',
+  'pg_trigger',
+  'pg_policy',
+  'pg_rewrite',
+  'pg_enum',
+];
+const OID_MAX = `SELECT GREATEST(${NAMED_CATALOGS.map((catalog) => `(SELECT max(oid) FROM ${catalog})`).join(', ')})`;
+
+/** Returns undefined if the merge reads the whole schema. */
+export async function findMergeScope(
+  { base, theirs, ours }: MergedSides,
+  merge: RowMerge,
+  databaseOids: readonly [number, number],
+): Promise<MergeScope | undefined> {
+  const { comparison, counterparts, earlier = [], pick = [] } = merge;
+  const inOurs = merge.isTargetOfBase ? 'past' : counterparts?.ours;
+  // Without counterparts, this merge must record them all. Earlier cherry-picks and renumbered IDs concern unchanged tables.
+  if (inOurs === undefined || earlier.length > 0) return undefined;
+  const scope = await findScope({
+    base,
+    sides: [
+      { client: theirs, known: comparison.isBase ? 'past' : counterparts?.theirs },
+      { client: ours, known: inOurs },
+    ],
+    changed: comparison.changed,
+    databaseOids,
+    tables: [...merge.rules.keys(), ...pick.map(({ table }) => table)],
+  });
+  if (scope === undefined) return undefined;
+  return {
+    hasCatalogChanges: scope.hasCatalogChanges,
+    refresh: () => scope.refresh(ours),
+    complete: async (inScope) => {
+      const [objects, rows] = await Promise.all([readNamed(base), readCells(base, OID_MAX)]);
+      return withUnchanged(inScope, { objects, oidMax: Number(rows[0]![0]) }, inOurs);
+    },
+  };
+}

@@ -1,0 +1,89 @@
+/**
+ * Follows pg_depend from some objects of one database to all that a merge must know with them.
+ *
+ * An object is either affected or context. The merge may alter or rebuild an affected object, so its owner, its parts
+ * and its dependents are affected too. Context is only read: the objects that an object in scope depends on, with their
+ * owners and parts.
+ *
+ * Foreign keys would connect the whole schema. The table at the other end of an affected table's foreign key is context.
+ * A foreign key of a context table is followed only if it passes on IDs that rows/tool-tables.ts may have to translate.
+ */
+import type { Client } from 'pg';
+import type { ObjectAddress } from '../core/scope.ts';
+
+export interface Root extends ObjectAddress {
+  readonly isAffected: boolean;
+}
+
+export interface RelatedObject extends Root {
+  /** Of a schema, a relation, a type or a routine. Null for other objects, and for one that does not exist. */
+  readonly name: string | null;
+  /** For a schema, its own name. */
+  readonly schema: string | null;
+}
+
+export interface Roots {
+  readonly objects: readonly Root[];
+  /** Each selects the schema of that name, and the objects of that name in `schemas`. The value is `isAffected`. */
+  readonly names: ReadonlyMap<string, boolean>;
+  readonly schemas: ReadonlySet<string>;
+}
+
+const NAMED = [
+  ['pg_class', 'relname', 'relnamespace'],
+  ['pg_type', 'typname', 'typnamespace'],
+  ['pg_proc', 'proname', 'pronamespace'],
+  ['pg_namespace', 'nspname', 'oid'],
+] as const;
+
+const BY_NAME = NAMED.map(
+  ([
+    catalog,
+    name,
+    schema,
+  ]) => `SELECT found.*, is_affected FROM unnest($4::name[], $5::bool[]) AS wanted (name, is_affected), LATERAL (
+    SELECT tableoid, oid FROM ${catalog} WHERE ${name} = name AND ${schema} = ANY (ARRAY(TABLE schemas)) OFFSET 0) AS found`,
+);
+const NAME_OF = NAMED.map(
+  ([catalog, name, schema]) =>
+    `SELECT ${name}, ${schema} FROM ${catalog} WHERE catalog = '${catalog}'::regclass AND oid = object`,
+);
+
+const isForeignKey = (catalog: string, oid: string, condition = 'true'): string =>
+  `(${catalog} = 'pg_constraint'::regclass AND (SELECT contype = 'f' AND ${condition} FROM pg_constraint WHERE oid = ${oid}))`;
+/** A column of a unique index may be referenced in turn. Django identifies a permission by its content type. */
+const PASSES_ON_IDS = `(EXISTS (SELECT FROM pg_index WHERE indrelid = conrelid AND indisunique AND indkey::int2[] && conkey)
+  OR (SELECT relname FROM pg_class WHERE oid = confrelid) = 'django_content_type')`;
+
+/** A dependency of type `n` is a reference. `e` and `x` concern extensions, and the others make an object a part of another. */
+const RELATED = `WITH RECURSIVE schemas AS (SELECT oid FROM pg_namespace WHERE nspname = ANY ($6::name[])),
+  related (catalog, object, is_affected) AS (
+    (SELECT * FROM unnest($1::oid[], $2::oid[], $3::bool[]) UNION ${BY_NAME.join(' UNION ')})
+    UNION SELECT next.* FROM related, LATERAL (
+      SELECT refclassid, refobjid, is_affected AND deptype <> 'n' FROM pg_depend
+        WHERE classid = catalog AND objid = object AND deptype NOT IN ('e', 'x')
+          AND (is_affected OR deptype <> 'n' OR ${isForeignKey('catalog', 'object', `NOT ${PASSES_ON_IDS}`)} IS NOT TRUE)
+      UNION ALL SELECT classid, objid, is_affected AND (deptype <> 'n' OR ${isForeignKey('classid', 'objid')} IS NOT TRUE) FROM pg_depend
+        WHERE refclassid = catalog AND refobjid = object AND deptype NOT IN ('e', 'x')
+          AND (is_affected OR deptype <> 'n') AND (is_affected OR catalog <> 'pg_namespace'::regclass)
+      OFFSET 0) AS next)
+  SELECT catalog, object AS oid, is_affected AS "isAffected", name, (SELECT nspname FROM pg_namespace WHERE oid = namespace) AS schema
+  FROM (TABLE related LIMIT $7) AS found LEFT JOIN LATERAL (${NAME_OF.join(' UNION ALL ')} LIMIT 1) AS named (name, namespace) ON true`;
+
+/** Includes the roots. An object can appear twice, as affected and as context. */
+export async function readRelated(
+  client: Client,
+  { objects, names, schemas }: Roots,
+  limit?: number,
+): Promise<RelatedObject[]> {
+  const values = [
+    objects.map(({ catalog }) => catalog),
+    objects.map(({ oid }) => oid),
+    objects.map(({ isAffected }) => isAffected),
+    [...names.keys()],
+    [...names.values()],
+    [...schemas],
+    limit ?? null,
+  ];
+  return (await client.query<RelatedObject>(RELATED, values)).rows;
+}
