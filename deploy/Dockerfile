@@ -35,10 +35,10 @@ RUN --mount=type=cache,target=/var/cache/mamba micromamba create -y -q --always-
 WORKDIR /build
 COPY package.json package-lock.json ./
 ARG NPM_CONFIG_REGISTRY
-# The package bundles all libraries except pg-delta (tools/build-package.ts).
+# The package bundles all libraries except pg-delta and libpg-query (tools/build-package.ts).
 RUN --mount=type=cache,target=/root/.npm export PATH=/opt/npm/bin:$PATH \
  && npm ci --ignore-scripts --no-audit --no-fund && mkdir /runtime \
- && npm query '#@supabase/pg-delta, #@supabase/pg-delta *' > /tmp/packages.json \
+ && npm query '#@supabase/pg-delta, #@supabase/pg-delta *, #libpg-query, #libpg-query *' > /tmp/packages.json \
  && cp -r --parents $(node -p 'require("/tmp/packages.json").map((each) => each.location).join(" ")') \
       node_modules/node-linux-*/bin/node node_modules/node-linux-*/LICENSE /runtime \
  && find /runtime \( -name '*.ts' -o -name '*.map' \) -type f -delete \

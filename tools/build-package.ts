@@ -55,7 +55,7 @@ async function bundle(script: string): Promise<Metafile> {
     sourcemap: 'linked',
     sourcesContent: false,
     plugins: [places],
-    external: ['@supabase/pg-delta'], // It reads files of its own.
+    external: ['@supabase/pg-delta', 'libpg-query'], // They read files of their own.
     metafile: true,
     logLevel: 'warning',
   });

@@ -14,12 +14,13 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
   proposer: ['base', 'postgres', 'consensus', 'api'],
   compute: ['base', 'postgres', 'consensus', 'api', 'proposer'],
   merge: ['base', 'postgres', 'api'],
+  sharding: ['base'],
   agent: ['base', 'postgres', 'api', 'pg-tools', 'compute', 'merge'],
   safekeeper: ['base', 'postgres', 'consensus', 'api', 'object-store'],
   pageserver: ['base', 'postgres', 'api', 'object-store'],
   proxy: ['base', 'postgres', 'api'],
   control: ['base', 'postgres', 'api', 'pg-tools'],
-  cli: ['base', 'postgres', 'api', 'pg-tools'],
+  cli: ['base', 'postgres', 'api', 'pg-tools', 'sharding'],
   console: ['base', 'postgres', 'api'],
   platform: [
     ...['base', 'postgres', 'consensus', 'api', 'object-store', 'pg-tools', 'proposer'],
@@ -39,7 +40,7 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   agent: ['door', '.', 'merging', 'resources'],
   api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'cluster', 'door', 'v2', '.', 'files', 'settings'],
   base: ['process', 'net', 'trust', 'disk', 'heap', '.'],
-  cli: ['.', 'admin', 'data', 'branches', 'projects', 'shell', 'client'],
+  cli: ['.', 'admin', 'data', 'shards', 'branches', 'projects', 'shell', 'client'],
   cluster: ['.', 'roles', 'kubernetes', 'tools', 'backups', 'agents', 'pageservers', 'safekeepers', 'link'],
   compute: ['.', 'relay', 'wal', 'timeline-credentials.ts', 'admin', 'shim', 'pgdata', 'process', 'cgroups'],
   console: [
@@ -59,4 +60,5 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   platform: ['.', 'admin', 'storage', 'quorum', 'host'],
   postgres: ['forge-checkpoint.ts', 'xact-record.ts', 'replication-origin.ts', 'wal', '.', 'auth'],
   proxy: ['remote', '.', 'http', 'pool', 'session', 'native'],
+  sharding: ['check.ts', 'plan', 'schema', '.'],
 };

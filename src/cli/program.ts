@@ -57,6 +57,7 @@ const COMMANDS: Readonly<Record<string, (given: Given) => Promise<Command | unde
   use: async ({ context }) => (await import('./projects/use.ts')).useCommand(context),
   branches: async ({ context }) => (await import('./branches/branches.ts')).branchesCommand(context),
   snapshots: async ({ context }) => (await import('./branches/snapshots.ts')).snapshotsCommand(context),
+  shards: async ({ context }) => (await import('./shards/shards.ts')).shardsCommand(context),
   databases: async ({ context }) => (await import('./projects/databases.ts')).databasesCommand(context),
   roles: async ({ context }) => (await import('./projects/roles.ts')).rolesCommand(context),
   extensions: async ({ context }) => (await import('./projects/extensions.ts')).extensionsCommand(context),

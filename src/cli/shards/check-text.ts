@@ -1,0 +1,55 @@
+/** The report of `strata shards check` for a terminal. */
+import { formatCount, formatTable } from '../../base/format.ts';
+import type { CheckedStatement, ShardCheck } from '../../sharding/check.ts';
+
+const ROUTES: Readonly<Record<CheckedStatement['route'], string>> = {
+  shard: 'the shard of its key',
+  any: 'any shard',
+  home: 'the home shard',
+  reference: 'every copy of a reference table',
+  copy: 'the shard of each row (COPY)',
+  all: 'all shards (schema and maintenance)',
+  session: 'transaction control and settings (not counted)',
+  shard_if_equal: 'one shard, only if its key values are equal',
+  rejected: 'rejected',
+};
+const LISTED_MAX = 20;
+const QUERY_LENGTH_MAX = 200;
+
+export function checkText({ tables, problems, statements, calls, routable_calls: routable }: ShardCheck): string {
+  const classes = [...Map.groupBy(tables, (table) => table.class)].map(([name, { length }]) => `${length} ${name}`);
+  const sections = [`Tables: ${classes.join(', ')}`];
+  if (problems.length > 0) {
+    const lines = problems.map(({ object, message }) => `  ${oneLine(`${object}: ${message}`)}`);
+    sections.push([`${formatCount(problems.length, 'problem')} in the schema:`, ...lines].join('\n'));
+  }
+  if (statements.length === 0) {
+    return [...sections, 'No statements are recorded. Run your application, and check again.'].join('\n\n');
+  }
+  const rows = Object.entries(ROUTES).flatMap(([route, description]) => {
+    const some = statements.filter((statement) => statement.route === route);
+    const sum = some.reduce((total, statement) => total + statement.calls, 0);
+    return some.length === 0 ? [] : [[description, String(some.length), String(sum)]];
+  });
+  sections.push(formatTable(['ROUTE', 'STATEMENTS', 'CALLS'], rows));
+  // Rounded down, so that 100% means all.
+  if (calls > 0)
+    sections.push(`Routable: ${routable} of ${calls} calls (${Math.floor((1000 * routable) / calls) / 10}%)`);
+  const others = statements.filter(({ route }) => route === 'rejected' || route === 'shard_if_equal');
+  sections.push(...others.slice(0, LISTED_MAX).map(statementText));
+  if (others.length > LISTED_MAX) sections.push(`${others.length - LISTED_MAX} more: --output json lists all.`);
+  return sections.join('\n\n');
+}
+
+function statementText({ query, calls, rejection }: CheckedStatement): string {
+  const text = oneLine(query);
+  const heading = `${formatCount(calls, 'call')}: ${text.length > QUERY_LENGTH_MAX ? `${text.slice(0, QUERY_LENGTH_MAX)}…` : text}`;
+  if (rejection === undefined)
+    return `${heading}\n  It has several key values, and is accepted only if they are equal.`;
+  return `${heading}\n  ${rejection.code}: ${oneLine(rejection.message)}\n  ${rejection.hint}`;
+}
+
+/** Also removes control characters, which a terminal would interpret. */
+function oneLine(text: string): string {
+  return text.replaceAll(/[\s\p{Cc}]+/gu, ' ').trim();
+}

@@ -1,0 +1,118 @@
+/** Reports which statements of an application could run on shards, and why the others could not. */
+import type { Client } from 'pg';
+import { StrataError } from '../base/errors.ts';
+import { resolveKey } from './keys.ts';
+import { loadParser, parseStatements } from './parse.ts';
+import { type Plan, planStatement } from './plan/plan.ts';
+import { Rejection, type RejectionCode } from './rejection.ts';
+import { OWN_QUERY, readCatalog } from './schema/catalog.ts';
+import { type Declaration, isUserTable, qualifiedName, ShardedSchema, type TableClass } from './schema/declaration.ts';
+import { type SchemaProblem, schemaProblems } from './schema/problems.ts';
+
+/** The fields are those of `strata shards check --output json`. */
+export interface ShardCheck {
+  readonly tables: readonly { readonly name: string; readonly class: TableClass['kind']; readonly key?: string }[];
+  readonly problems: readonly SchemaProblem[];
+  /** The most frequent first. */
+  readonly statements: readonly CheckedStatement[];
+  /** The totals leave out transaction control and settings. */
+  readonly calls: number;
+  readonly routable_calls: number;
+}
+
+interface CountedStatement {
+  readonly query: string;
+  readonly calls: number;
+}
+
+export type CheckedStatement = CountedStatement & Verdict;
+
+interface Verdict {
+  /** `shard_if_equal`: the statement has several key values, and is accepted only when they are equal. */
+  readonly route: Plan['route'] | 'shard_if_equal' | 'rejected';
+  readonly rejection?: {
+    readonly code: RejectionCode;
+    readonly message: string;
+    readonly hint: string;
+    /** In characters, from 1. */
+    readonly position?: number;
+  };
+}
+
+/** Without `queries`, it checks the statements in pg_stat_statements. */
+export async function checkShards(
+  client: Client,
+  declaration: Declaration,
+  queries: readonly string[],
+): Promise<ShardCheck> {
+  const schema = new ShardedSchema(await readCatalog(client), declaration);
+  const counted = queries.length > 0 ? queries.map((query) => ({ query, calls: 1 })) : await liveStatements(client);
+  await loadParser();
+  const statements = counted.map((each) => ({ ...each, ...verdictOf(each.query, schema) }));
+  const callsExcept = (...routes: Verdict['route'][]): number =>
+    statements.reduce((sum, { route, calls }) => (routes.includes(route) ? sum : sum + calls), 0);
+  return {
+    tables: schema.catalog.relations
+      .filter((table) => isUserTable(table) && table.parents.length === 0)
+      .map((table) => {
+        const { kind, ...key } = schema.classOf(table);
+        return { name: qualifiedName(table), class: kind, ...key };
+      }),
+    problems: schemaProblems(schema),
+    statements,
+    calls: callsExcept('session'),
+    routable_calls: callsExcept('session', 'rejected', 'shard_if_equal'),
+  };
+}
+
+function verdictOf(query: string, schema: ShardedSchema): Verdict {
+  try {
+    // From Postgres 18, pg_stat_statements replaces all constants of a list but the first with this comment.
+    const statements = parseStatements(query.replaceAll('/*, ... */', ', NULL    '));
+    if (statements.length !== 1) throw new Rejection('ST-S013', `expected one statement, found ${statements.length}`);
+    const plan = planStatement(statements[0]!, schema);
+    if (plan.route !== 'shard') return plan;
+    const constant = resolveKey(schema.keyType, plan.key, []);
+    const values = plan.key.filter((source) => 'parameter' in source).length + (constant === undefined ? 0 : 1);
+    return { route: values > 1 ? 'shard_if_equal' : 'shard' };
+  } catch (error) {
+    if (!(error instanceof Rejection)) throw error;
+    const { code, message, hint, location } = error;
+    const before = location === undefined || location < 0 ? undefined : Buffer.from(query).subarray(0, location);
+    const position = before && { position: Array.from(before.toString()).length + 1 };
+    return { route: 'rejected', rejection: { code, message, hint, ...position } };
+  }
+}
+
+/** Leaves out Strata's own statements, which run as a superuser or have a mark. */
+async function liveStatements(client: Client): Promise<CountedStatement[]> {
+  const { rows: installed } = await client.query<{ schema: string }>(
+    `SELECT ${OWN_QUERY} extnamespace::regnamespace::text AS schema FROM pg_extension WHERE extname = 'pg_stat_statements'`,
+  );
+  if (installed.length === 0) throw noStatistics();
+  try {
+    const { rows } = await client.query<CountedStatement>(
+      `SELECT ${OWN_QUERY} query, sum(calls)::float8 AS calls
+       FROM ${installed[0]!.schema}.pg_stat_statements JOIN pg_database d ON d.oid = dbid
+       WHERE datname = current_database() AND toplevel AND calls > 0 AND strpos(query, '${OWN_QUERY}') = 0
+         AND userid NOT IN (SELECT oid FROM pg_roles WHERE rolsuper)
+       GROUP BY query ORDER BY 2 DESC, 1`,
+    );
+    if (!rows.some(({ query }) => query === '<insufficient privilege>')) return rows;
+    throw new StrataError(
+      'forbidden',
+      'this role cannot read the statements of other roles: use the owner with --role',
+    );
+  } catch (error) {
+    // object_not_in_prerequisite_state: the extension exists, but its library is not loaded.
+    throw (error as { code?: string }).code === '55000' ? noStatistics() : error;
+  }
+}
+
+function noStatistics(): StrataError {
+  return new StrataError(
+    'bad-request',
+    'the project does not record statements: run "strata projects update PROJECT --preload pg_stat_statements" ' +
+      'and then your application, or give statements with --statement',
+  );
+}

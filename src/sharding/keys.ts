@@ -1,0 +1,54 @@
+/**
+ * Shard keys. Two values that Postgres considers equal have the same canonical text, so that text decides the shard.
+ * Types whose equality is not that simple, such as numeric, float and citext, cannot be keys.
+ */
+import { Rejection } from './rejection.ts';
+
+export type KeyType = 'integer' | 'text' | 'uuid';
+
+/** By the names in pg_catalog. A cast within one key type preserves the value, or fails. */
+export const KEY_TYPES: ReadonlyMap<string, KeyType> = new Map([
+  ['int2', 'integer'],
+  ['int4', 'integer'],
+  ['int8', 'integer'],
+  ['text', 'text'],
+  ['varchar', 'text'],
+  ['uuid', 'uuid'],
+]);
+
+/** Where a statement has its key. */
+export type KeySource = { readonly parameter: number } | { readonly constant: string };
+
+/**
+ * The canonical text of the one key that all sources have. `parameters` are in text format. The result is undefined if
+ * no source has a value: NULL matches no row, so any shard gives the right answer.
+ */
+export function resolveKey(
+  type: KeyType,
+  sources: readonly KeySource[],
+  parameters: readonly (string | null)[],
+): string | undefined {
+  let key: string | undefined;
+  for (const source of sources) {
+    const text = 'constant' in source ? source.constant : parameters[source.parameter - 1];
+    if (text === undefined || text === null) continue;
+    const next = canonicalKey(type, text);
+    if (key !== undefined && next !== key) throw new Rejection('ST-S002', 'the statement uses more than one shard key');
+    key = next;
+  }
+  return key;
+}
+
+function canonicalKey(type: KeyType, text: string): string {
+  // An insert into varchar(n) can drop trailing spaces, so they must not decide the shard.
+  if (type === 'text') return text.slice(0, lengthWithoutSpaces(text));
+  if (type === 'integer' && /^ {0,9}[+-]?\d{1,40} {0,9}$/.test(text)) return BigInt(text).toString();
+  if (type === 'uuid' && /^\{?(?:[\da-f]{4}-?){8}\}?$/i.test(text)) return text.replaceAll(/[{}-]/g, '').toLowerCase();
+  throw new Rejection('ST-S010', `${JSON.stringify(text.slice(0, 80))} is not a shard key of type ${type}`);
+}
+
+function lengthWithoutSpaces(text: string): number {
+  let length = text.length;
+  while (text[length - 1] === ' ') length--;
+  return length;
+}

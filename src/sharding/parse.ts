@@ -1,0 +1,50 @@
+/** Parses SQL with Postgres' own grammar (libpg-query), within limits that bound the time and the stack. */
+import { loadModule, type Node, parseSync, SqlError } from 'libpg-query';
+import { Rejection } from './rejection.ts';
+
+export const STATEMENT_BYTES_MAX = 1024 * 1024;
+/** Levels of objects in the parse tree. The planner recurses through them. */
+const DEPTH_MAX = 1000;
+
+/** Must finish before the first call of `parseStatements`. */
+export async function loadParser(): Promise<void> {
+  await loadModule();
+}
+
+export function parseStatements(sql: string): Node[] {
+  const sizeBytes = Buffer.byteLength(sql);
+  if (sizeBytes > STATEMENT_BYTES_MAX) {
+    throw new Rejection('ST-S012', `the statement has ${sizeBytes} bytes, and the limit is ${STATEMENT_BYTES_MAX}`);
+  }
+  if (sql.includes('\0')) throw new Rejection('ST-S013', 'the statement contains a NUL character');
+  if (sql.trim() === '') return [];
+  try {
+    const statements = (parseSync(sql).stmts ?? []).map(({ stmt }) => stmt!);
+    if (isDeeperThan(statements, DEPTH_MAX)) throw tooDeep();
+    return statements;
+  } catch (error) {
+    if (!(error instanceof SqlError)) throw error;
+    if (/^(stack depth limit exceeded|memory exhausted)/.test(error.message)) throw tooDeep();
+    throw new Rejection('ST-S013', error.message);
+  }
+}
+
+/** The texts of a list of String nodes, such as a qualified name. */
+export function names(nodes: readonly Node[] | undefined): string[] {
+  return (nodes ?? []).map((node) => ('String' in node ? (node.String.sval ?? '') : '*'));
+}
+
+/** Whether a property with this name occurs anywhere in a part of a parse tree. */
+export function contains(tree: unknown, property: string): boolean {
+  if (typeof tree !== 'object' || tree === null) return false;
+  return property in tree || Object.values(tree).some((child) => contains(child, property));
+}
+
+function tooDeep(): Rejection {
+  return new Rejection('ST-S012', 'the statement is nested too deeply');
+}
+
+function isDeeperThan(tree: unknown, depth: number): boolean {
+  if (typeof tree !== 'object' || tree === null) return false;
+  return depth === 0 || Object.values(tree).some((child) => isDeeperThan(child, depth - 1));
+}

@@ -1,0 +1,71 @@
+/** Finds the equalities in a condition, and the slots of their operands. */
+import type { Node } from 'libpg-query';
+import { KEY_TYPES } from '../keys.ts';
+import { names } from '../parse.ts';
+import { Slot } from './bindings.ts';
+import { findColumn, type Scope } from './scope.ts';
+
+/** `filtered` are the columns whose rows the condition removes. Only those can be bound by it. */
+export function applyCondition(condition: Node | undefined, scope: Scope, filtered: readonly Slot[]): void {
+  if (condition === undefined) return;
+  const slots = new Set(filtered);
+  for (const [left, right] of equalities(condition)) applyEquality(slotOf(left, scope), slotOf(right, scope), slots);
+}
+
+export function applyEquality(left: Slot | undefined, right: Slot | undefined, filtered: ReadonlySet<Slot>): void {
+  if (left !== undefined && filtered.has(left)) left.bindTo([right]);
+  if (right !== undefined && filtered.has(right)) right.bindTo([left]);
+}
+
+/** The slot of a column, a constant or a parameter, or of a cast that preserves one. */
+export function slotOf(expression: Node | undefined, scope: Scope): Slot | undefined {
+  if (expression === undefined) return undefined;
+  if ('ColumnRef' in expression) return findColumn(scope, names(expression.ColumnRef.fields))?.slot;
+  if ('ParamRef' in expression) return new Slot(undefined, { parameter: expression.ParamRef.number ?? 0 });
+  if ('A_Const' in expression) {
+    const { ival, fval, sval } = expression.A_Const;
+    if (sval !== undefined) return new Slot(undefined, { constant: sval.sval ?? '' });
+    const digits = ival === undefined ? (fval?.fval ?? '') : String(ival.ival ?? 0);
+    return /^-?\d+$/.test(digits) ? new Slot('integer', { constant: digits }) : undefined;
+  }
+  if (!('TypeCast' in expression)) return undefined;
+  const { arg, typeName = {} } = expression.TypeCast;
+  const [name = '', schema = 'pg_catalog'] = names(typeName.names).toReversed();
+  const isPlain = schema === 'pg_catalog' && typeName.typmods === undefined && typeName.arrayBounds === undefined;
+  const type = isPlain ? KEY_TYPES.get(name) : undefined;
+  const operand = slotOf(arg, scope);
+  if (type === undefined || operand === undefined) return undefined;
+  if (operand.type === type) return operand;
+  const slot = new Slot(type);
+  slot.bindTo([operand]);
+  return slot;
+}
+
+/** The pairs of expressions that are equal in every row for which the condition is true. */
+function* equalities(condition: Node): Generator<[Node, Node]> {
+  if ('BoolExpr' in condition && condition.BoolExpr.boolop === 'AND_EXPR') {
+    for (const part of condition.BoolExpr.args ?? []) yield* equalities(part);
+  }
+  if (!('A_Expr' in condition)) return;
+  const { kind, name, lexpr: left, rexpr } = condition.A_Expr;
+  if (left === undefined || rexpr === undefined || !['=', 'pg_catalog.='].includes(names(name).join('.'))) return;
+  const isOneOfOne = kind === 'AEXPR_IN' && 'List' in rexpr && rexpr.List.items?.length === 1;
+  if (kind !== 'AEXPR_OP' && !isOneOfOne) return;
+  const right = isOneOfOne ? rexpr.List.items![0]! : rexpr;
+  if (!('RowExpr' in left && 'RowExpr' in right)) return yield [left, right];
+  const [lefts, rights] = [left.RowExpr.args ?? [], right.RowExpr.args ?? []];
+  // `t.*` in a row shifts the positions.
+  if (lefts.length !== rights.length || [...lefts, ...rights].some(isStar)) return;
+  for (const [index, each] of lefts.entries()) yield [each, rights[index]!];
+}
+
+/** `*`, `t.*` or `(expression).*`. */
+export function isStar(expression: Node): boolean {
+  const fields =
+    'ColumnRef' in expression
+      ? expression.ColumnRef.fields
+      : 'A_Indirection' in expression
+        ? expression.A_Indirection.indirection
+        : undefined;
+  return fields !== undefined && 'A_Star' in fields.at(-1)!;
+}

@@ -1,0 +1,301 @@
+/**
+ * Walks a query, records what it uses, and adds the rules that bind its columns.
+ *
+ * A condition binds a column only where it removes that column's rows: WHERE and the ON of an inner join apply to both
+ * sides, the ON of an outer join only to the side that can be NULL. A condition on the output of a subquery, view or
+ * CTE also binds the column inside, unless the removed rows could change the remaining ones, as under a LIMIT.
+ */
+import type { CommonTableExpr, JoinExpr, Node, RangeVar, SelectStmt, WithClause } from 'libpg-query';
+import { KEY_TYPES } from '../keys.ts';
+import { contains, names, parseStatements } from '../parse.ts';
+import { Rejection } from '../rejection.ts';
+import type { Relation } from '../schema/catalog.ts';
+import { qualifiedName } from '../schema/declaration.ts';
+import { Slot } from './bindings.ts';
+import { applyCondition, applyEquality, isStar, slotOf } from './conditions.ts';
+import {
+  type Column,
+  combine,
+  copies,
+  type Cte,
+  findColumn,
+  findCte,
+  findTable,
+  type From,
+  fromRows,
+  knownPrefix,
+  type NamedRows,
+  NO_FROM,
+  rename,
+  type Scope,
+  UNKNOWN_COLUMNS,
+  withAlias,
+} from './scope.ts';
+import type { Usage } from './usage.ts';
+
+/** Analyzes an INSERT, UPDATE or DELETE in a WITH clause, and returns the columns of its RETURNING clause. */
+type AnalyzeWrite = (statement: Node, scope: Scope) => readonly Column[];
+
+/** Views, policies and CTEs within each other. Each level has its own parse tree, so this bounds the stack. */
+const NESTING_MAX = 100;
+
+export class Queries {
+  readonly #usage: Usage;
+  readonly #analyzeWrite: AnalyzeWrite;
+  #nesting = 0;
+  /** The view or table whose definition is being analyzed. Locations in that text mean nothing to the client. */
+  #within: { readonly location: number | undefined } | undefined;
+
+  constructor(usage: Usage, analyzeWrite: AnalyzeWrite) {
+    this.#usage = usage;
+    this.#analyzeWrite = analyzeWrite;
+  }
+
+  /** Returns new slots for the output columns. */
+  select(select: SelectStmt, outer: Scope | undefined): readonly Column[] {
+    if (select.intoClause !== undefined) throw new Rejection('ST-S011', 'SELECT INTO is not supported');
+    if (++this.#nesting > NESTING_MAX) throw new Rejection('ST-S012', 'the statement is nested too deeply');
+    const { withClause, fromClause, larg, rarg, ...expressions } = select;
+    const parent = this.with(withClause, outer);
+    const scope = { from: this.from(fromClause, parent), parent };
+    applyCondition(select.whereClause, scope, scope.from.slots);
+    // The ORDER BY of VALUES sees the columns of the rows.
+    const seesRows = select.valuesLists !== undefined && select.sortClause !== undefined;
+    this.expressions(expressions, seesRows ? { from: { ...NO_FROM, columns: [UNKNOWN_COLUMNS] }, parent } : scope);
+    const isSetOperation = larg !== undefined && rarg !== undefined;
+    const inputs = isSetOperation
+      ? [this.select(larg, parent), this.select(rarg, parent)]
+      : (select.valuesLists?.map((row) => valuesRow(row, scope)) ?? [this.targets(select.targetList, scope)]);
+    const own = new Set(isSetOperation ? inputs.flat().map(({ slot }) => slot) : scope.from.slots);
+    this.#nesting--;
+    return output(inputs, isTransparent(select) ? own : new Set());
+  }
+
+  with(clause: WithClause | undefined, parent: Scope | undefined): Scope {
+    const all = new Map<string, Cte>();
+    let scope: Scope = { from: NO_FROM, ctes: clause?.recursive ? all : new Map(), parent };
+    const writes: Cte[] = [];
+    for (const node of clause?.ctes ?? []) {
+      const definition = (node as { CommonTableExpr: CommonTableExpr }).CommonTableExpr;
+      const cte = this.#cte(definition, scope, clause!.recursive === true);
+      if (!('SelectStmt' in definition.ctequery!)) writes.push(cte);
+      all.set(definition.ctename!, cte);
+      // Without RECURSIVE, a CTE sees only those before it.
+      if (!clause!.recursive) scope = { from: NO_FROM, ctes: new Map(all), parent };
+      this.#usage.expand();
+    }
+    for (const write of writes) write.expand();
+    return scope;
+  }
+
+  /** `before` are the earlier items of the same query level, such as the target of an UPDATE. */
+  from(items: readonly Node[] | undefined, parent: Scope, before: From = NO_FROM): From {
+    return (items ?? []).reduce((from, item) => combine(from, this.#item(item, parent, from)), before);
+  }
+
+  targets(targets: readonly Node[] | undefined, scope: Scope): readonly Column[] {
+    return (targets ?? []).flatMap((node) => {
+      const { name, val: value } = 'ResTarget' in node ? node.ResTarget : {};
+      const fields = value !== undefined && 'ColumnRef' in value ? names(value.ColumnRef.fields) : undefined;
+      if (value === undefined || !isStar(value)) return [{ name: name ?? fields?.at(-1), slot: slotOf(value, scope) }];
+      if (fields === undefined) return [UNKNOWN_COLUMNS];
+      return fields.length === 1 ? scope.from.columns : findTable(scope, fields.slice(0, -1));
+    });
+  }
+
+  /** Finds the subqueries and function calls in any part of a parse tree. */
+  expressions(tree: unknown, scope: Scope): void {
+    if (typeof tree !== 'object' || tree === null) return;
+    this.#usage.visit();
+    const node = tree as Node;
+    if ('SelectStmt' in node) return void this.select(node.SelectStmt, scope);
+    if ('FuncCall' in node) this.#usage.call(names(node.FuncCall.funcname), this.#place(node.FuncCall.location));
+    if ('ColumnRef' in node) {
+      const fields = names(node.ColumnRef.fields);
+      const isField = fields.length > 1 && findColumn(scope, fields) === undefined;
+      if (isField) this.#usage.callAsField(fields.at(-1)!, this.#place(node.ColumnRef.location));
+      return;
+    }
+    if ('A_Indirection' in node) {
+      for (const name of names(node.A_Indirection.indirection)) this.#usage.callAsField(name, this.#place(undefined));
+    }
+    for (const child of Object.values(node)) this.expressions(child, scope);
+  }
+
+  findRelation({ schemaname, relname, location }: RangeVar): Relation {
+    const relation = this.#usage.schema.findRelation(schemaname, relname!);
+    if (relation !== undefined) return relation;
+    const name = schemaname === undefined ? relname : `${schemaname}.${relname}`;
+    throw new Rejection('ST-S013', `relation "${name}" does not exist`, this.#place(location));
+  }
+
+  /** New slots for one occurrence of a table, with its row security policies analyzed. */
+  tableRows(table: Relation, location: number | undefined): NamedRows {
+    const rows = { name: table.name, schema: table.schema, columns: tableColumns(table) };
+    for (const policy of table.policies) {
+      this.#definition(`SELECT ${policy}`, location, (select) => this.select(select, { from: fromRows(rows) }));
+    }
+    return rows;
+  }
+
+  #cte(definition: CommonTableExpr, scope: Scope, mayRecurse: boolean): Cte {
+    const query = definition.ctequery!;
+    const named = (columns: readonly Column[]) => rename(columns, names(definition.aliascolnames));
+    const isShared = !('SelectStmt' in query) || (mayRecurse && refersTo(query, definition.ctename!));
+    if (!isShared) return { definition, expand: () => named(this.select(query.SelectStmt, scope)) };
+    // All references see the same rows, so a condition on one of them binds nothing inside.
+    let columns: readonly Column[] | undefined;
+    const expand = (): readonly Column[] => {
+      if (columns === undefined) {
+        columns = [UNKNOWN_COLUMNS];
+        columns = named(
+          'SelectStmt' in query ? this.select(query.SelectStmt, scope) : this.#analyzeWrite(query, scope),
+        );
+        // SEARCH and CYCLE add columns.
+        if (definition.search_clause ?? definition.cycle_clause) columns = [...columns, UNKNOWN_COLUMNS];
+      }
+      return copies(columns);
+    };
+    return { definition, expand };
+  }
+
+  #item(item: Node, parent: Scope, before: From): From {
+    this.#usage.expand();
+    const lateral = { from: before, parent };
+    if ('JoinExpr' in item) return this.#join(item.JoinExpr, parent, before);
+    if ('RangeVar' in item) return fromRows(withAlias(this.#relation(item.RangeVar, parent), item.RangeVar.alias));
+    if ('RangeTableSample' in item) {
+      const { relation, ...expressions } = item.RangeTableSample;
+      this.expressions(expressions, lateral);
+      return this.#item(relation!, parent, before);
+    }
+    if ('RangeSubselect' in item) {
+      const { subquery, alias, lateral: isLateral } = item.RangeSubselect;
+      const columns = this.select((subquery as { SelectStmt: SelectStmt }).SelectStmt, isLateral ? lateral : parent);
+      return fromRows(withAlias({ name: undefined, columns }, alias));
+    }
+    // A function, XMLTABLE or JSON_TABLE.
+    this.expressions(item, lateral);
+    const { alias } = Object.values(item)[0] as Pick<RangeVar, 'alias'>;
+    return fromRows({ name: alias?.aliasname, columns: [UNKNOWN_COLUMNS] });
+  }
+
+  #relation(reference: RangeVar, scope: Scope): NamedRows {
+    const cte = reference.schemaname === undefined ? findCte(scope, reference.relname!) : undefined;
+    if (cte !== undefined) return { name: reference.relname, columns: cte.expand() };
+    const relation = this.findRelation(reference);
+    const location = this.#place(reference.location);
+    if (relation.query !== null) {
+      const columns = this.#definition(relation.query, location, (select) => this.select(select, undefined));
+      const viewNames = relation.columns.map(({ name }) => name);
+      return { name: relation.name, schema: relation.schema, columns: rename(columns, viewNames) };
+    }
+    const tableClass = this.#usage.read(relation, location);
+    const rows = this.tableRows(relation, location);
+    if (tableClass.kind === 'sharded') {
+      const slot = rows.columns.find(({ name }) => name === tableClass.key)!.slot!;
+      this.#usage.keys.push({ slot, rejection: () => unbound(relation, tableClass.key, location) });
+    }
+    return rows;
+  }
+
+  #join(join: JoinExpr, parent: Scope, before: From): From {
+    const left = this.#item(join.larg!, parent, before);
+    const right = this.#item(join.rarg!, parent, combine(before, left));
+    const both = combine(left, right);
+    const filtered = { JOIN_INNER: both, JOIN_LEFT: right, JOIN_RIGHT: left }[join.jointype as string]?.slots ?? [];
+    const scope = { from: both, parent };
+    applyCondition(join.quals, scope, filtered);
+    this.expressions(join.quals, scope);
+
+    const common = join.isNatural ? commonNames(left, right) : names(join.usingClause);
+    const merged = (common ?? []).map((name): Column => {
+      const [a, b] = [left, right].map(({ columns }) => columns.find((column) => column.name === name)?.slot);
+      applyEquality(a, b, new Set(filtered));
+      const isOneOfThem = a?.type !== undefined && a.type === b?.type && join.jointype !== 'JOIN_FULL';
+      return { name, slot: isOneOfThem ? (join.jointype === 'JOIN_RIGHT' ? b : a) : undefined };
+    });
+    const others = both.columns.filter(({ name }) => !merged.some((column) => column.name === name));
+    // A merged column whose name was unknown is still among the others, so their positions are uncertain.
+    const isCertain = common !== undefined && others.length === both.columns.length - 2 * merged.length;
+    const columns = [...merged, ...(isCertain ? [] : [UNKNOWN_COLUMNS]), ...(common === undefined ? [] : others)];
+    if (join.alias !== undefined) {
+      return { ...fromRows(withAlias({ name: undefined, columns }, join.alias)), slots: both.slots };
+    }
+    const usingAlias = join.join_using_alias && { name: join.join_using_alias.aliasname, columns: merged };
+    return { tables: usingAlias ? [...both.tables, usingAlias] : both.tables, columns, slots: both.slots };
+  }
+
+  #definition<T>(sql: string, location: number | undefined, analyze: (select: SelectStmt) => T): T {
+    const before = this.#within;
+    this.#within = { location };
+    const result = analyze((parseStatements(sql)[0] as { SelectStmt: SelectStmt }).SelectStmt);
+    this.#within = before;
+    return result;
+  }
+
+  #place(location: number | undefined): number | undefined {
+    return this.#within === undefined ? location : this.#within.location;
+  }
+}
+
+export function unbound(table: Relation, key: string, location: number | undefined): Rejection {
+  return new Rejection('ST-S001', `table ${qualifiedName(table)} is not restricted to one value of ${key}`, location);
+}
+
+export function tableColumns(table: Relation): Column[] {
+  return table.columns.map(({ name, builtInType }) => {
+    const type = KEY_TYPES.get(builtInType ?? '');
+    return { name, slot: type && new Slot(type) };
+  });
+}
+
+/**
+ * The columns of a query whose rows come from `inputs`: its target list, its rows of VALUES, or the sides of a set
+ * operation. A condition on an output column also binds those of its inputs that are in `pushable`.
+ */
+function output(inputs: readonly (readonly Column[])[], pushable: ReadonlySet<Slot | undefined>): Column[] {
+  const prefixes = inputs.length === 1 ? inputs : inputs.map(knownPrefix);
+  return inputs[0]!.map((column, index) => {
+    const slots = prefixes.map((columns) => columns[index]?.slot);
+    if (!slots.every((slot) => slot !== undefined))
+      return column.slot ? { name: column.name, slot: undefined } : column;
+    const slot = new Slot(slots.find(({ type }) => type !== undefined)?.type);
+    slot.bindTo(slots);
+    for (const input of slots) if (pushable.has(input)) input.bindTo([slot]);
+    return { name: column.name, slot };
+  });
+}
+
+function valuesRow(row: Node, scope: Scope): Column[] {
+  const items = 'List' in row ? (row.List.items ?? []) : [];
+  if (items.some(isStar)) return [UNKNOWN_COLUMNS];
+  return items.map((item, index) => ({ name: `column${index + 1}`, slot: slotOf(item, scope) }));
+}
+
+/**
+ * Whether removing the input rows with one value of an output column removes exactly the output rows with that value.
+ * Aggregates need no test: a plain column in their target list is constant within each group.
+ */
+function isTransparent(select: SelectStmt): boolean {
+  const { limitCount, limitOffset, lockingClause, distinctClause, groupClause, targetList, sortClause } = select;
+  return (
+    (limitCount ?? limitOffset ?? lockingClause) === undefined &&
+    // DISTINCT without ON is a list of one empty node.
+    (distinctClause ?? []).every((node) => Object.keys(node).length === 0) &&
+    !contains(groupClause, 'GroupingSet') &&
+    !contains([targetList, sortClause], 'over')
+  );
+}
+
+/** Undefined if a side has columns with unknown names. */
+function commonNames(left: From, right: From): string[] | undefined {
+  const [lefts, rights] = [left, right].map(({ columns }) => columns.map(({ name }) => name));
+  if (!lefts!.every((name) => name !== undefined) || rights!.includes(undefined)) return undefined;
+  return lefts!.filter((name) => rights!.includes(name));
+}
+
+function refersTo(tree: unknown, name: string): boolean {
+  if (typeof tree !== 'object' || tree === null) return false;
+  return (tree as RangeVar).relname === name || Object.values(tree).some((child) => refersTo(child, name));
+}

@@ -1,0 +1,111 @@
+/**
+ * Resolves column names as Postgres does. The columns of a function in FROM and the names of most expressions are not
+ * known here. A name that could mean one of them resolves to nothing, so it never binds the wrong column.
+ */
+import type { Alias, CommonTableExpr } from 'libpg-query';
+import { names } from '../parse.ts';
+import { Slot } from './bindings.ts';
+
+export interface Column {
+  /** Undefined if only Postgres knows it. */
+  readonly name: string | undefined;
+  readonly slot: Slot | undefined;
+}
+
+/** Stands for any number of columns with any names. */
+export const UNKNOWN_COLUMNS: Column = { name: undefined, slot: undefined };
+
+export interface NamedRows {
+  /** Undefined if only Postgres knows it. */
+  readonly name: string | undefined;
+  /** Set for a table without an alias. */
+  readonly schema?: string;
+  readonly columns: readonly Column[];
+}
+
+/** What the items of a FROM clause provide. */
+export interface From {
+  /** For qualified names. */
+  readonly tables: readonly NamedRows[];
+  /** For unqualified names and `*`. */
+  readonly columns: readonly Column[];
+  /** The columns whose rows a condition on these items removes. */
+  readonly slots: readonly Slot[];
+}
+
+export const NO_FROM: From = { tables: [], columns: [], slots: [] };
+
+export interface Cte {
+  readonly definition: CommonTableExpr;
+  /** Analyzes one reference. */
+  readonly expand: () => readonly Column[];
+}
+
+/** One query level. */
+export interface Scope {
+  readonly from: From;
+  readonly ctes?: ReadonlyMap<string, Cte>;
+  readonly parent?: Scope | undefined;
+}
+
+export function fromRows(rows: NamedRows): From {
+  return { tables: [rows], columns: rows.columns, slots: rows.columns.flatMap(({ slot }) => slot ?? []) };
+}
+
+export function combine(left: From, right: From): From {
+  return {
+    tables: [...left.tables, ...right.tables],
+    columns: [...left.columns, ...right.columns],
+    slots: [...left.slots, ...right.slots],
+  };
+}
+
+export function withAlias(rows: NamedRows, alias: Alias | undefined): NamedRows {
+  return alias === undefined ? rows : { name: alias.aliasname, columns: rename(rows.columns, names(alias.colnames)) };
+}
+
+export function rename(columns: readonly Column[], newNames: readonly string[]): readonly Column[] {
+  const known = knownPrefix(columns);
+  if (newNames.length > known.length) return [...rename(known, newNames.slice(0, known.length)), UNKNOWN_COLUMNS];
+  return columns.map((column, index) => (index < newNames.length ? { ...column, name: newNames[index] } : column));
+}
+
+/** The leading columns, whose positions are certain. */
+export function knownPrefix(columns: readonly Column[]): readonly Column[] {
+  const index = columns.indexOf(UNKNOWN_COLUMNS);
+  return index < 0 ? columns : columns.slice(0, index);
+}
+
+/** Copies that are bound if the originals are. A condition on a copy does not bind its original. */
+export function copies(columns: readonly Column[]): Column[] {
+  return columns.map((column) => {
+    if (column.slot === undefined) return column;
+    const slot = new Slot(column.slot.type);
+    slot.bindTo([column.slot]);
+    return { name: column.name, slot };
+  });
+}
+
+export function findCte(scope: Scope | undefined, name: string): Cte | undefined {
+  return scope && (scope.ctes?.get(name) ?? findCte(scope.parent, name));
+}
+
+/** The columns of `table.*` or `schema.table.*`. */
+export function findTable(scope: Scope | undefined, qualifiers: readonly string[]): readonly Column[] {
+  if (scope === undefined) return [UNKNOWN_COLUMNS];
+  const [name, schema] = qualifiers.toReversed();
+  const { tables } = scope.from;
+  const table = tables.find((each) => each.name === name && (schema === undefined || each.schema === schema));
+  if (table !== undefined) return table.columns;
+  return tables.some((each) => each.name === undefined) ? [UNKNOWN_COLUMNS] : findTable(scope.parent, qualifiers);
+}
+
+/** The system column `tableoid` is not among a table's columns here, but it can be compared with an integer. */
+export function findColumn(scope: Scope | undefined, fields: readonly string[]): Column | undefined {
+  if (scope === undefined || fields.at(-1) === 'tableoid') return undefined;
+  const isQualified = fields.length > 1;
+  const columns = isQualified ? findTable(scope, fields.slice(0, -1)) : scope.from.columns;
+  const column = columns.find(({ name }) => name === fields.at(-1));
+  if (column !== undefined || isQualified || columns.some(({ name }) => name === undefined)) return column;
+  return findColumn(scope.parent, fields);
+}

@@ -1,0 +1,124 @@
+/** Analyzes SELECT, INSERT, UPDATE and DELETE. A written row must have the key of the statement, before and after. */
+import type { DeleteStmt, InsertStmt, Node, OnConflictClause, RangeVar, ResTarget, UpdateStmt } from 'libpg-query';
+import { Rejection } from '../rejection.ts';
+import type { Relation } from '../schema/catalog.ts';
+import { qualifiedName } from '../schema/declaration.ts';
+import { Slot } from './bindings.ts';
+import { applyCondition, slotOf } from './conditions.ts';
+import { Queries, tableColumns, unbound } from './queries.ts';
+import { type Column, combine, type From, fromRows, knownPrefix, type Scope, withAlias } from './scope.ts';
+import type { Usage } from './usage.ts';
+
+interface Target {
+  readonly table: Relation;
+  readonly from: From;
+  readonly location: number | undefined;
+  /** Undefined unless the table is sharded. */
+  readonly key: { readonly name: string; readonly slot: Slot } | undefined;
+}
+
+export class Statements {
+  readonly queries: Queries;
+  readonly #usage: Usage;
+
+  constructor(usage: Usage) {
+    this.#usage = usage;
+    this.queries = new Queries(usage, (statement, scope) => this.analyze(statement, scope));
+  }
+
+  /** Returns the columns of the result. */
+  analyze(statement: Node, outer?: Scope): readonly Column[] {
+    if ('SelectStmt' in statement) return this.queries.select(statement.SelectStmt, outer);
+    if ('InsertStmt' in statement) return this.#insert(statement.InsertStmt, outer);
+    if ('UpdateStmt' in statement) return this.#change(statement.UpdateStmt, outer);
+    if ('DeleteStmt' in statement) return this.#change(statement.DeleteStmt, outer);
+    throw unsupported(statement);
+  }
+
+  #insert(insert: InsertStmt, outer: Scope | undefined): readonly Column[] {
+    const parent = this.queries.with(insert.withClause, outer);
+    const target = this.#target(insert.relation!, insert.onConflictClause?.action !== 'ONCONFLICT_UPDATE');
+    const { table, key, location } = target;
+    const values = insert.selectStmt === undefined ? [] : this.analyze(insert.selectStmt, parent);
+    this.queries.expressions(insert.cols, parent);
+    if (key !== undefined) {
+      const columns = insert.cols?.map(resTarget) ?? table.columns;
+      const value = knownPrefix(values)[columns.findIndex(({ name }) => name === key.name)];
+      // OVERRIDING USER VALUE ignores the value of an identity column.
+      if (insert.override !== 'OVERRIDING_USER_VALUE') key.slot.bindTo([value?.slot]);
+      const message = `the INSERT into ${qualifiedName(table)} has no constant or parameter for ${key.name}`;
+      this.#usage.keys.push({ slot: key.slot, rejection: () => new Rejection('ST-S003', message, location) });
+    }
+    if (insert.onConflictClause !== undefined) this.#onConflict(insert.onConflictClause, target, parent);
+    const scope = { from: target.from, parent };
+    this.queries.expressions(insert.returningClause, scope);
+    return this.queries.targets(insert.returningClause?.exprs, scope);
+  }
+
+  #onConflict(clause: OnConflictClause, target: Target, parent: Scope): void {
+    const { table, key } = target;
+    const excluded = { name: 'excluded', columns: tableColumns(table) };
+    const scope = { from: combine(target.from, { tables: [excluded], columns: [], slots: [] }), parent };
+    this.queries.expressions(clause, scope);
+    if (key === undefined) return;
+    excluded.columns.find(({ name }) => name === key.name)!.slot!.bindTo([key.slot]);
+    this.#assignments(clause.targetList, target, scope);
+
+    const { conname, indexElems } = clause.infer ?? {};
+    const arbiters = indexElems
+      ? [{ columns: indexElems.map((node) => ('IndexElem' in node ? node.IndexElem.name : undefined)) }]
+      : this.#usage.schema
+          .withDescendants(table)
+          .flatMap(({ uniqueIndexes }) => uniqueIndexes)
+          .filter(({ name }) => conname === undefined || name === conname);
+    if (arbiters.some(({ columns }) => !columns.includes(key.name))) {
+      const message = `ON CONFLICT could match a row of ${qualifiedName(table)} with another ${key.name}`;
+      throw new Rejection('ST-S005', message, clause.location);
+    }
+  }
+
+  #change(change: UpdateStmt & DeleteStmt, outer: Scope | undefined): readonly Column[] {
+    const { withClause, relation, fromClause, usingClause, ...expressions } = change;
+    const parent = this.queries.with(withClause, outer);
+    const target = this.#target(relation!, false);
+    const scope = { from: this.queries.from(fromClause ?? usingClause, parent, target.from), parent };
+    applyCondition(change.whereClause, scope, scope.from.slots);
+    this.queries.expressions(expressions, scope);
+    const { table, key, location } = target;
+    if (key !== undefined)
+      this.#usage.keys.push({ slot: key.slot, rejection: () => unbound(table, key.name, location) });
+    this.#assignments(change.targetList, target, scope);
+    return this.queries.targets(change.returningClause?.exprs, scope);
+  }
+
+  /** ORMs assign every column, so the key may be set to the value that it has. */
+  #assignments(assignments: readonly Node[] | undefined, { table, key }: Target, scope: Scope): void {
+    for (const { name, val: value, location } of (assignments ?? []).map(resTarget)) {
+      if (key === undefined || name !== key.name) continue;
+      const slot = new Slot(key.slot.type);
+      slot.bindTo([slotOf(value, scope)]);
+      const message = `the statement could change shard key ${key.name} of ${qualifiedName(table)}`;
+      this.#usage.keys.push({ slot, rejection: () => new Rejection('ST-S004', message, location) });
+    }
+  }
+
+  #target(reference: RangeVar, onlyInserts: boolean): Target {
+    const { location } = reference;
+    const table = this.queries.findRelation(reference);
+    const tableClass = this.#usage.write(table, location, onlyInserts);
+    const rows = this.queries.tableRows(table, location);
+    const from = fromRows(withAlias(rows, reference.alias));
+    if (tableClass.kind !== 'sharded') return { table, from, location, key: undefined };
+    const slot = rows.columns.find(({ name }) => name === tableClass.key)!.slot!;
+    return { table, from, location, key: { name: tableClass.key, slot } };
+  }
+}
+
+export function unsupported(statement: Node): Rejection {
+  const words = Object.keys(statement)[0]!.replace(/Stmt$/, '');
+  return new Rejection('ST-S011', `${words.replaceAll(/(?<=.)(?=[A-Z])/g, ' ').toUpperCase()} is not supported`);
+}
+
+function resTarget(node: Node): ResTarget {
+  return (node as { ResTarget: ResTarget }).ResTarget;
+}

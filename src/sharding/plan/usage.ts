@@ -1,0 +1,103 @@
+/** Collects the tables and functions that a statement uses, and the keys that must be bound. */
+import type { Relation, Routine } from '../schema/catalog.ts';
+import { isOpaque, qualifiedName, type ShardedSchema, type TableClass } from '../schema/declaration.ts';
+import { Rejection } from '../rejection.ts';
+import type { Slot } from './bindings.ts';
+
+/** Functions of Postgres and its contrib modules that run SQL from their arguments. */
+const RUNS_SQL = /^(?:\w+_to_xml\w*|ts_stat|ts_rewrite|dblink\w*|crosstab\d?|connectby|xpath_table)$/;
+/** Each shard has its own sequences, so these would answer for the wrong one. */
+const SEQUENCE_STATE = /^(?:currval|lastval|setval)$/;
+/** Functions about the state of one server, besides the volatile ones. */
+const SERVER_STATE = /^(?:pg_|txid_|lo_|mxid_)/;
+/** Those among them that are as right on one shard as on another. */
+const ANY_SERVER =
+  /^(?:random\w*|gen_\w+|uuid\w+|pgp_\w+|nextval|clock_timestamp|timeofday|array_s(?:huffle|ample)|pg_(?:sleep\w*|typeof|size_pretty|column_size|input_\w+|has_role))$/;
+/** These bound the time of an analysis, in which each reference to a view or a CTE analyzes it again. */
+const EXPANSIONS_MAX = 2000;
+const NODES_MAX = 2_000_000;
+
+export interface Use {
+  /** Such as `table public.orders`. */
+  readonly what: string;
+  readonly location: number | undefined;
+}
+
+export class Usage {
+  /** Each of these must be bound, and all to the same value. */
+  readonly keys: { readonly slot: Slot; readonly rejection: () => Rejection }[] = [];
+  sharded: Use | undefined;
+  /** An unsharded table, or a function about one server. */
+  home: Use | undefined;
+  writtenReference: Use | undefined;
+  /** A confirmed function, which is right only on the shard of the statement's key. */
+  confirmed: Use | undefined;
+  readonly schema: ShardedSchema;
+  #expansions = 0;
+  #nodes = 0;
+
+  constructor(schema: ShardedSchema) {
+    this.schema = schema;
+    if (schema.implicitRoutine !== undefined) throw unconfirmed(schema.implicitRoutine, undefined);
+  }
+
+  /** Counts one item of a FROM clause. */
+  expand(): void {
+    if (++this.#expansions > EXPANSIONS_MAX) {
+      throw new Rejection('ST-S012', `the statement has more than ${EXPANSIONS_MAX} table references`);
+    }
+  }
+
+  /** Counts one node of an expression. */
+  visit(): void {
+    if (++this.#nodes > NODES_MAX) throw new Rejection('ST-S012', 'the statement is too complex');
+  }
+
+  read(table: Relation, location: number | undefined): TableClass {
+    const tableClass = this.schema.classOf(table);
+    const use = { what: `table ${qualifiedName(table)}`, location };
+    if (tableClass.kind === 'undeclared') throw new Rejection('ST-S008', `${use.what} is not declared`, location);
+    if (tableClass.kind === 'sharded') this.sharded ??= use;
+    if (tableClass.kind === 'unsharded') this.home ??= use;
+    return tableClass;
+  }
+
+  /** `onlyInserts`: new rows cannot cascade to other tables. */
+  write(table: Relation, location: number | undefined, onlyInserts: boolean): TableClass {
+    const what = `table ${qualifiedName(table)}`;
+    if (table.query !== null) {
+      throw new Rejection('ST-S011', `writing through view ${qualifiedName(table)} is not supported`, location);
+    }
+    for (const changed of onlyInserts ? this.schema.withDescendants(table) : this.schema.changedWith(table)) {
+      if (changed.hasRules) throw new Rejection('ST-S011', `table ${qualifiedName(changed)} has rules`, location);
+      for (const routine of changed.writeRoutines.map((oid) => this.schema.routine(oid))) {
+        if (this.schema.needsConfirmation(routine)) throw unconfirmed(routine, location);
+      }
+    }
+    const tableClass = this.read(table, location);
+    if (tableClass.kind === 'reference') this.writtenReference ??= { what, location };
+    return tableClass;
+  }
+
+  call(name: readonly string[], location: number | undefined): void {
+    for (const routine of this.schema.findRoutines(name.at(-2), name.at(-1)!)) {
+      const use = { what: `function ${qualifiedName(routine)}`, location };
+      if (this.schema.needsConfirmation(routine)) throw unconfirmed(routine, location);
+      if (isOpaque(routine)) this.confirmed ??= use;
+      if (!routine.isSystem || routine.volatility === 'i') continue;
+      if (RUNS_SQL.test(routine.name)) throw new Rejection('ST-S011', `${use.what} runs SQL from a string`, location);
+      if (SEQUENCE_STATE.test(routine.name)) throw new Rejection('ST-S014', `${use.what} is not supported`, location);
+      const usesServer = routine.volatility === 'v' || SERVER_STATE.test(routine.name);
+      if (usesServer && !ANY_SERVER.test(routine.name)) this.home ??= use;
+    }
+  }
+
+  /** `row.name` calls the function `name(row)` if the row has no such column. */
+  callAsField(name: string, location: number | undefined): void {
+    if (this.schema.findRoutines(undefined, name).some(isOpaque)) this.call([name], location);
+  }
+}
+
+function unconfirmed(routine: Routine, location: number | undefined): Rejection {
+  return new Rejection('ST-S009', `function ${qualifiedName(routine)} may use rows of any key`, location);
+}

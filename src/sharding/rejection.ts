@@ -1,0 +1,40 @@
+/**
+ * The reasons for which a statement cannot run on a sharded branch. A code never changes its meaning, and is never
+ * reused. docs/reference/sharding.md lists them.
+ */
+
+export const REJECTIONS = {
+  'ST-S001': 'Add an equality condition on the shard key of each sharded table, or join the tables on their keys.',
+  'ST-S002': 'Send one statement for each key.',
+  'ST-S003': 'Give the shard key as a constant or a parameter in every inserted row.',
+  'ST-S004': 'Delete the row, and insert it with the new key.',
+  'ST-S005': 'Name a conflict target that includes the shard key.',
+  'ST-S006': 'Use separate statements, or declare the unsharded table as a reference table.',
+  'ST-S007': 'Read the sharded table and write the reference table in separate statements.',
+  'ST-S008': 'Declare the table as sharded, reference or unsharded.',
+  'ST-S009': 'Confirm the function if it uses no rows of other keys, and call it only in statements that have a key.',
+  'ST-S010': 'Write the key as a decimal integer, a UUID or a string, according to the type of the key.',
+  'ST-S011': 'Use SELECT, INSERT, UPDATE or DELETE on the tables themselves.',
+  'ST-S012': 'Split the statement, or pass its data as parameters.',
+  'ST-S013': 'Correct the statement.',
+  'ST-S014': 'Get generated values with INSERT ... RETURNING.',
+} as const;
+
+export type RejectionCode = keyof typeof REJECTIONS;
+
+export class Rejection extends Error {
+  readonly code: RejectionCode;
+  /** The offset in the statement's UTF-8 bytes, if one place is at fault. */
+  readonly location: number | undefined;
+
+  constructor(code: RejectionCode, message: string, location?: number) {
+    super(message);
+    this.name = 'Rejection';
+    this.code = code;
+    this.location = location;
+  }
+
+  get hint(): string {
+    return REJECTIONS[this.code];
+  }
+}

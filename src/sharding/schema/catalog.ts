@@ -1,0 +1,156 @@
+/** Reads what the planner must know about a database from its system catalogs. */
+import type { Client } from 'pg';
+
+export interface Catalog {
+  /** Includes pg_catalog. */
+  readonly searchPath: readonly string[];
+  readonly relations: readonly Relation[];
+  readonly routines: readonly Routine[];
+  /** OIDs of the routines behind operators, casts, aggregates and domains, which run without being named. */
+  readonly implicitRoutines: readonly number[];
+}
+
+export interface Relation {
+  readonly oid: number;
+  readonly schema: string;
+  readonly name: string;
+  /** `pg_class.relkind`. */
+  readonly kind: string;
+  /** A system catalog, or a member of an extension. */
+  readonly isSystem: boolean;
+  readonly columns: readonly Column[];
+  /** OIDs of the tables that it inherits from, or is a partition of. */
+  readonly parents: readonly number[];
+  /** The query of a view. */
+  readonly query: string | null;
+  /** The expressions of its row security policies. */
+  readonly policies: readonly string[];
+  readonly hasRules: boolean;
+  /** OIDs of the routines in its triggers, defaults and check constraints. */
+  readonly writeRoutines: readonly number[];
+  readonly uniqueIndexes: readonly UniqueIndex[];
+  readonly foreignKeys: readonly ForeignKey[];
+}
+
+export interface Column {
+  readonly name: string;
+  /** As a user writes it. */
+  readonly type: string;
+  /** The type's name in pg_catalog. Null for other types, and under a nondeterministic collation. */
+  readonly builtInType: string | null;
+  readonly isNullable: boolean;
+  readonly isGenerated: boolean;
+  readonly hasSequence: boolean;
+}
+
+/** Or the index of an exclusion constraint. */
+export interface UniqueIndex {
+  readonly name: string;
+  /** The plain columns that it compares for equality. */
+  readonly columns: readonly string[];
+}
+
+export interface ForeignKey {
+  readonly name: string;
+  readonly columns: readonly string[];
+  readonly target: number;
+  readonly targetColumns: readonly string[];
+  /** Whether a write to the target can change this table. */
+  readonly cascades: boolean;
+}
+
+export interface Routine {
+  readonly oid: number;
+  readonly schema: string;
+  readonly name: string;
+  /** `pg_proc.provolatile`. */
+  readonly volatility: 'i' | 's' | 'v';
+  /** Part of Postgres, or written in C. */
+  readonly isSystem: boolean;
+}
+
+export async function readCatalog(client: Client): Promise<Catalog> {
+  const results = (await client.query(CATALOG)) as unknown as { readonly rows: { value: unknown }[] }[];
+  const [searchPath, , relations, routines, implicitRoutines] = results.map(({ rows }) => rows[0]?.value ?? []);
+  return { searchPath, relations, routines, implicitRoutines } as Catalog;
+}
+
+/** Marks Strata's own queries in pg_stat_statements. */
+export const OWN_QUERY = '/* strata shards */';
+
+const FIRST_USER_OID = 16384;
+
+const columnNames = (relation: string, numbers: string): string => `ARRAY(
+  SELECT attname FROM unnest(${numbers}) WITH ORDINALITY AS n(attnum, place)
+  JOIN pg_attribute USING (attnum) WHERE attrelid = ${relation} ORDER BY place)`;
+
+const routinesOf = (catalog: string, oids: string): string => `
+  SELECT refobjid::int8 FROM pg_depend
+  WHERE classid = '${catalog}'::regclass AND objid IN (${oids}) AND refclassid = 'pg_proc'::regclass`;
+
+const RELATIONS = `
+  SELECT c.oid::int8, n.nspname AS schema, c.relname AS name, c.relkind AS kind,
+    c.oid < ${FIRST_USER_OID} OR c.relkind <> 'v' AND EXISTS (
+      SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e') AS "isSystem",
+    ARRAY(
+      SELECT json_build_object(
+        'name', attname, 'type', format_type(atttypid, atttypmod),
+        'builtInType', (
+          SELECT typname FROM pg_type WHERE oid = atttypid AND typnamespace = 'pg_catalog'::regnamespace
+            AND NOT EXISTS (SELECT FROM pg_collation WHERE oid = attcollation AND NOT collisdeterministic)),
+        'isNullable', NOT attnotnull, 'isGenerated', attgenerated <> '',
+        'hasSequence', attidentity <> '' OR EXISTS (
+          SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum
+            AND pg_get_expr(adbin, adrelid) LIKE 'nextval(%'))
+      FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum) AS columns,
+    ARRAY(SELECT inhparent::int8 FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno) AS parents,
+    CASE WHEN c.relkind = 'v' AND c.oid >= ${FIRST_USER_OID} THEN pg_get_viewdef(c.oid) END AS query,
+    ARRAY(
+      SELECT e FROM pg_policy, unnest(ARRAY[pg_get_expr(polqual, c.oid), pg_get_expr(polwithcheck, c.oid)]) AS e
+      WHERE polrelid = c.oid AND c.relrowsecurity AND e IS NOT NULL) AS policies,
+    EXISTS (SELECT FROM pg_rewrite WHERE ev_class = c.oid AND ev_type <> '1') AS "hasRules",
+    ARRAY(
+      SELECT tgfoid::int8 FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal
+      UNION ${routinesOf('pg_trigger', 'SELECT oid FROM pg_trigger WHERE tgrelid = c.oid')}
+      UNION ${routinesOf('pg_attrdef', 'SELECT oid FROM pg_attrdef WHERE adrelid = c.oid')}
+      UNION ${routinesOf('pg_constraint', 'SELECT oid FROM pg_constraint WHERE conrelid = c.oid')}) AS "writeRoutines",
+    ARRAY(
+      SELECT json_build_object('name', x.relname, 'columns', ARRAY(
+        SELECT attname FROM generate_series(0, indnkeyatts - 1) AS k
+        JOIN pg_attribute ON attrelid = c.oid AND attnum = indkey[k]
+        WHERE NOT EXISTS (SELECT FROM pg_collation WHERE oid = indcollation[k] AND NOT collisdeterministic)
+          AND (indisunique OR EXISTS (
+            SELECT FROM pg_constraint JOIN pg_operator o ON o.oid = conexclop[k + 1]
+            WHERE conrelid = c.oid AND conindid = indexrelid AND oprname = '='))
+        ORDER BY k))
+      FROM pg_index JOIN pg_class x ON x.oid = indexrelid
+      WHERE indrelid = c.oid AND (indisunique OR indisexclusion) ORDER BY x.relname) AS "uniqueIndexes",
+    ARRAY(
+      SELECT json_build_object(
+        'name', conname, 'target', confrelid::int8, 'columns', ${columnNames('conrelid', 'conkey')},
+        'targetColumns', ${columnNames('confrelid', 'confkey')},
+        'cascades', confupdtype NOT IN ('a', 'r') OR confdeltype NOT IN ('a', 'r'))
+      FROM pg_constraint WHERE conrelid = c.oid AND contype = 'f' AND conparentid = 0 ORDER BY conname) AS "foreignKeys"
+  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+  WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND c.relpersistence <> 't' ORDER BY n.nspname, c.relname`;
+
+const ROUTINES = `
+  SELECT p.oid::int8, nspname AS schema, proname AS name, provolatile AS volatility,
+    p.oid < ${FIRST_USER_OID} OR lanname IN ('c', 'internal') AS "isSystem"
+  FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang`;
+
+const IMPLICIT_ROUTINES = [
+  routinesOf('pg_operator', 'SELECT oid FROM pg_operator'),
+  routinesOf('pg_cast', 'SELECT oid FROM pg_cast'),
+  routinesOf('pg_proc', 'SELECT aggfnoid::oid FROM pg_aggregate'),
+  routinesOf('pg_constraint', 'SELECT oid FROM pg_constraint WHERE contypid <> 0'),
+  routinesOf('pg_type', "SELECT oid FROM pg_type WHERE typtype = 'd'"),
+].join(' UNION ');
+
+/** One implicit transaction. With its empty search path, Postgres qualifies all names in views and policies. */
+const CATALOG = `
+  SELECT ${OWN_QUERY} pg_catalog.to_json(pg_catalog.current_schemas(true)) AS value;
+  SELECT ${OWN_QUERY} pg_catalog.set_config('search_path', '', true), pg_catalog.set_config('jit', 'off', true);
+  SELECT ${OWN_QUERY} json_agg(r) AS value FROM (${RELATIONS}) r;
+  SELECT ${OWN_QUERY} json_agg(r) AS value FROM (${ROUTINES}) r;
+  SELECT ${OWN_QUERY} to_json(ARRAY(${IMPLICIT_ROUTINES})) AS value`;

@@ -1,0 +1,182 @@
+/** Applies a user's declaration of shard keys and table classes to a catalog. */
+import { StrataError } from '../../base/errors.ts';
+import { KEY_TYPES, type KeyType } from '../keys.ts';
+import type { Catalog, Relation, Routine } from './catalog.ts';
+
+/** Names are `name` or `schema.name`, as stored and without quotes. */
+export interface Declaration {
+  /** Every table with this column is sharded by it, unless it is listed below. */
+  readonly key: string;
+  /** Sharded tables whose key has another name. */
+  readonly sharded: readonly { readonly table: string; readonly key: string }[];
+  readonly reference: readonly string[];
+  readonly unsharded: readonly string[];
+  /** Functions for which the user promises that they use no rows of other keys. */
+  readonly functions: readonly string[];
+}
+
+export type TableClass =
+  | { readonly kind: 'sharded'; readonly key: string }
+  | { readonly kind: 'reference' | 'unsharded' | 'undeclared' };
+
+export function qualifiedName({ schema, name }: Relation | Routine): string {
+  return `${schema}.${name}`;
+}
+
+/** A table with rows of a user, which needs a class. */
+export function isUserTable({ kind, isSystem }: Relation): boolean {
+  return !isSystem && (kind === 'r' || kind === 'p');
+}
+
+export class ShardedSchema {
+  readonly catalog: Catalog;
+  readonly keyType: KeyType;
+  /** The first function that any statement may run without naming it, and that needs a confirmation. */
+  readonly implicitRoutine: Routine | undefined;
+  readonly #relations: ReadonlyMap<number, Relation>;
+  readonly #routines: ReadonlyMap<number, Routine>;
+  readonly #relationsByName: ReadonlyMap<string, Relation[]>;
+  readonly #routinesByName: ReadonlyMap<string, Routine[]>;
+  readonly #children = new Map<number, Relation[]>();
+  /** The tables that a write to a table changes through foreign keys. */
+  readonly #cascades = new Map<number, Relation[]>();
+  readonly #declared = new Map<number, TableClass>();
+  readonly #confirmed = new Set<number>();
+  readonly #key: string;
+
+  constructor(catalog: Catalog, declaration: Declaration) {
+    this.catalog = catalog;
+    this.#key = declaration.key;
+    this.#relations = new Map(catalog.relations.map((relation) => [relation.oid, relation]));
+    this.#routines = new Map(catalog.routines.map((routine) => [routine.oid, routine]));
+    this.#relationsByName = Map.groupBy(catalog.relations, ({ name }) => name);
+    this.#routinesByName = Map.groupBy(catalog.routines, ({ name }) => name);
+    for (const relation of catalog.relations) {
+      for (const parent of relation.parents) append(this.#children, parent, relation);
+      for (const { target, cascades } of relation.foreignKeys) if (cascades) append(this.#cascades, target, relation);
+    }
+    for (const { table, key } of declaration.sharded) this.#declare(table, { kind: 'sharded', key });
+    for (const table of declaration.reference) this.#declare(table, { kind: 'reference' });
+    for (const table of declaration.unsharded) this.#declare(table, { kind: 'unsharded' });
+    for (const name of declaration.functions) {
+      for (const { oid } of this.#named(catalog.routines, name, 'function')) this.#confirmed.add(oid);
+    }
+    this.keyType = this.#checkKeys();
+    this.implicitRoutine = catalog.implicitRoutines
+      .map((oid) => this.routine(oid))
+      .find((routine) => this.needsConfirmation(routine));
+  }
+
+  relation(oid: number): Relation {
+    return this.#relations.get(oid)!;
+  }
+
+  routine(oid: number): Routine {
+    return this.#routines.get(oid)!;
+  }
+
+  findRelation(schema: string | undefined, name: string): Relation | undefined {
+    return this.#visible(this.#relationsByName.get(name), schema)[0];
+  }
+
+  /** All overloads, because only Postgres knows the types of the arguments. */
+  findRoutines(schema: string | undefined, name: string): Routine[] {
+    return this.#visible(this.#routinesByName.get(name), schema);
+  }
+
+  /** A partition or child table has the class of its parent. Relations other than tables are unsharded. */
+  classOf(relation: Relation): TableClass {
+    const [parent] = relation.parents;
+    if (parent !== undefined) return this.classOf(this.relation(parent));
+    if (!isUserTable(relation)) return { kind: 'unsharded' };
+    const hasKey = relation.columns.some(({ name }) => name === this.#key);
+    return this.#declared.get(relation.oid) ?? (hasKey ? { kind: 'sharded', key: this.#key } : { kind: 'undeclared' });
+  }
+
+  /** The table with its partitions and child tables. */
+  withDescendants(table: Relation): Relation[] {
+    return reachable(table, [this.#children]);
+  }
+
+  /** The tables that a write to this table can change. */
+  changedWith(table: Relation): Relation[] {
+    return reachable(table, [this.#children, this.#cascades]);
+  }
+
+  needsConfirmation(routine: Routine): boolean {
+    return isOpaque(routine) && !this.#confirmed.has(routine.oid);
+  }
+
+  #visible<T extends Relation | Routine>(candidates: readonly T[] = [], schema: string | undefined): T[] {
+    const path = schema === undefined ? this.catalog.searchPath : [schema];
+    return path.flatMap((each) => candidates.filter((candidate) => candidate.schema === each));
+  }
+
+  #named<T extends Relation | Routine>(objects: readonly T[], name: string, what: string): T[] {
+    const qualified = objects.filter((object) => qualifiedName(object) === name);
+    const found = qualified.length > 0 ? qualified : objects.filter((object) => object.name === name);
+    if (found.length === 0) throw invalid(`${what} "${name}" does not exist; names are case-sensitive`);
+    const candidates = [...new Set(found.map(qualifiedName))];
+    if (candidates.length > 1) throw invalid(`${what} "${name}" is ambiguous: use ${candidates.join(' or ')}`);
+    return found;
+  }
+
+  #declare(name: string, tableClass: TableClass): void {
+    const table = this.#named(this.catalog.relations.filter(isUserTable), name, 'table')[0]!;
+    if (table.parents.length > 0) {
+      throw invalid(
+        `table "${name}" is part of ${qualifiedName(this.relation(table.parents[0]!))}: declare that table`,
+      );
+    }
+    if (this.#declared.has(table.oid)) throw invalid(`table "${name}" is declared twice: give it one class`);
+    this.#declared.set(table.oid, tableClass);
+  }
+
+  #checkKeys(): KeyType {
+    let first: { readonly name: string; readonly type: KeyType } | undefined;
+    for (const table of this.catalog.relations) {
+      const tableClass = this.classOf(table);
+      const classes = table.parents.map((parent) => JSON.stringify(this.classOf(this.relation(parent))));
+      if (new Set(classes).size > 1) {
+        throw invalid(`the parents of table ${qualifiedName(table)} have different classes: give them the same class`);
+      }
+      if (tableClass.kind !== 'sharded') continue;
+      const name = `${qualifiedName(table)}.${tableClass.key}`;
+      const column = table.columns.find((each) => each.name === tableClass.key);
+      if (column === undefined) throw invalid(`column ${name} does not exist; names are case-sensitive`);
+      const type = KEY_TYPES.get(column.builtInType ?? '');
+      if (type === undefined || column.isGenerated) {
+        throw invalid(
+          `column ${name} (${column.type}) cannot be a shard key: use a plain column of an integer type, of uuid, or ` +
+            'of text or varchar with a deterministic collation',
+        );
+      }
+      first ??= { name, type };
+      if (type !== first.type) {
+        throw invalid(`shard key ${name} is ${type}, but ${first.name} is ${first.type}: give all keys the same type`);
+      }
+    }
+    if (first === undefined) throw invalid(`no table has a column "${this.#key}"; names are case-sensitive`);
+    return first.type;
+  }
+}
+
+/** A function of a user that may use tables. An immutable function promises Postgres that it uses none. */
+export function isOpaque({ isSystem, volatility }: Routine): boolean {
+  return !isSystem && volatility !== 'i';
+}
+
+function reachable(start: Relation, graphs: readonly ReadonlyMap<number, Relation[]>[]): Relation[] {
+  const found = new Set([start]);
+  for (const { oid } of found) for (const next of graphs.flatMap((graph) => graph.get(oid) ?? [])) found.add(next);
+  return [...found];
+}
+
+function append(graph: Map<number, Relation[]>, oid: number, relation: Relation): void {
+  if (!graph.has(oid)) graph.set(oid, []);
+  graph.get(oid)!.push(relation);
+}
+
+function invalid(message: string): StrataError {
+  return new StrataError('bad-request', message);
+}

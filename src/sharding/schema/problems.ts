@@ -1,0 +1,71 @@
+/** The parts of a schema that would lose their meaning on shards, because each shard enforces only its own rows. */
+import type { ForeignKey, Relation } from './catalog.ts';
+import { isUserTable, qualifiedName, type ShardedSchema } from './declaration.ts';
+
+export interface SchemaProblem {
+  readonly kind: 'undeclared_table' | 'nullable_key' | 'unique_index' | 'foreign_key' | 'small_sequence' | 'function';
+  /** The table or function. */
+  readonly object: string;
+  readonly message: string;
+}
+
+export function schemaProblems(schema: ShardedSchema): SchemaProblem[] {
+  const tables = schema.catalog.relations.filter(isUserTable);
+  const routines = new Set([...tables.flatMap((table) => table.writeRoutines), ...schema.catalog.implicitRoutines]);
+  return [
+    ...tables.filter(({ parents }) => parents.length === 0).flatMap((table) => [...tableProblems(schema, table)]),
+    ...[...routines]
+      .map((oid) => schema.routine(oid))
+      .filter((routine) => schema.needsConfirmation(routine))
+      .map((routine) => ({
+        kind: 'function' as const,
+        object: qualifiedName(routine),
+        message: 'runs without being called by name: confirm it if it uses no rows of other keys',
+      })),
+  ];
+}
+
+function* tableProblems(schema: ShardedSchema, table: Relation): Generator<SchemaProblem> {
+  const object = qualifiedName(table);
+  const tableClass = schema.classOf(table);
+  if (tableClass.kind === 'undeclared') {
+    const message = 'has no shard key: add one, or declare the table as reference or unsharded';
+    yield { kind: 'undeclared_table', object, message };
+    return;
+  }
+  for (const foreignKey of table.foreignKeys) {
+    const reason = foreignKeyProblem(schema, table, foreignKey);
+    if (reason !== undefined)
+      yield { kind: 'foreign_key', object, message: `foreign key ${foreignKey.name} ${reason}` };
+  }
+  if (tableClass.kind !== 'sharded') return;
+  const { key } = tableClass;
+  for (const { name, builtInType, isNullable, hasSequence } of table.columns) {
+    if (name === key && isNullable) {
+      yield { kind: 'nullable_key', object, message: `shard key ${key} can be NULL: add a NOT NULL constraint` };
+    }
+    if (hasSequence && (builtInType === 'int2' || builtInType === 'int4')) {
+      const message = `column ${name} is too small for a separate range of values on each shard: change it to bigint`;
+      yield { kind: 'small_sequence', object, message };
+    }
+  }
+  for (const { name, columns } of table.uniqueIndexes) {
+    if (columns.includes(key)) continue;
+    yield { kind: 'unique_index', object, message: `index ${name} would be enforced only within a shard: add ${key}` };
+  }
+}
+
+function foreignKeyProblem(schema: ShardedSchema, table: Relation, foreignKey: ForeignKey): string | undefined {
+  const target = schema.relation(foreignKey.target);
+  const [from, to] = [schema.classOf(table), schema.classOf(target)];
+  if (to.kind === 'reference' || to.kind === 'undeclared') return undefined;
+  if (to.kind !== 'sharded') {
+    return from.kind === 'unsharded'
+      ? undefined
+      : `refers to unsharded table ${qualifiedName(target)}: declare that table as a reference table`;
+  }
+  if (from.kind !== 'sharded') return `refers to sharded table ${qualifiedName(target)}: shard this table too`;
+  return foreignKey.targetColumns[foreignKey.columns.indexOf(from.key)] === to.key
+    ? undefined
+    : `can refer to a row on another shard: add ${from.key} to it`;
+}
