@@ -6,6 +6,7 @@ import type { DependencyEdge, Fact, FactBase, StableId } from '@supabase/pg-delt
 import { type ConflictMessage, conflictMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflicts.ts';
 import { areAmong, mergeLabels } from './merge-labels.ts';
+import { PRINTED_ATTRIBUTES, stableDefinition } from '../diff/same-definition.ts';
 import { redacted } from '../diff/secrets.ts';
 
 export type Core = typeof import('@supabase/pg-delta/core');
@@ -113,6 +114,7 @@ class FactMerge {
   }
 
   #set(id: StableId, attribute: string, from: unknown, to: unknown): void {
+    if (isSameValue(attribute, from, to)) return;
     const key = this.#core.encodeId(id);
     const ours = this.#facts.get(key);
     if (ours === undefined) {
@@ -124,8 +126,8 @@ class FactMerge {
     const take = (value = to): void => {
       this.#facts.set(key, { ...ours, payload: { ...ours.payload, [attribute]: value as never } });
     };
-    if (textOf(is) === textOf(to)) return;
-    if (textOf(is) === textOf(from)) return take();
+    if (isSameValue(attribute, is, to)) return;
+    if (isSameValue(attribute, is, from)) return take();
     if (id.kind === 'type' && attribute === 'values' && [from, to, is].every((each) => Array.isArray(each))) {
       const [was, there, here] = [from, to, is] as [string[], string[], string[]];
       // One that has put them into another order has made another type.
@@ -192,7 +194,11 @@ class FactMerge {
   }
 
   #isSame(a: Fact, b: Fact): boolean {
-    return this.#core.contentHash(a.payload) === this.#core.contentHash(b.payload);
+    const hashOf = ({ payload }: Fact): string => {
+      const entries = Object.entries(payload).map(([name, value]) => [name, stableValue(name, value)] as const);
+      return this.#core.contentHash(Object.fromEntries(entries));
+    };
+    return hashOf(a) === hashOf(b);
   }
 
   #show({ payload }: Fact): string {
@@ -217,6 +223,14 @@ export function subjectOf(id: StableId): Pick<FoundConflict, 'kind' | 'schema' |
   if (id.kind === 'userMapping') return { kind: 'schema', schema, table: id.server, column: id.role };
   if ('table' in id) return { kind: 'schema', schema, table: id.table, ...(name === '' ? {} : { column: name }) };
   return { kind: 'schema', schema, table: name };
+}
+
+function isSameValue(attribute: string, a: unknown, b: unknown): boolean {
+  return textOf(stableValue(attribute, a)) === textOf(stableValue(attribute, b));
+}
+
+function stableValue<T>(attribute: string, value: T): T | string {
+  return typeof value === 'string' && PRINTED_ATTRIBUTES.has(attribute) ? stableDefinition(value) : value;
 }
 
 function textOf(value: unknown): string | null {

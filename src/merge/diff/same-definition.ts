@@ -1,0 +1,67 @@
+/**
+ * Compares definitions that Postgres printed. An object that is created from a printed definition does not always print
+ * the same way again. So the target's copy of a merged object can differ in its text from the source's.
+ */
+
+/** Attributes of facts whose values Postgres prints from an expression tree. */
+export const PRINTED_ATTRIBUTES: ReadonlySet<string> = new Set([
+  ...['def', 'expr', 'default', 'generatedExpr', 'usingExpr', 'checkExpr', 'where', 'partitionKey', 'argSignature'],
+]);
+
+/** A token, or the contents of a pair of parentheses or brackets, including the pair. */
+type Part = string | readonly Part[];
+
+const NAME = '(?:"(?:[^"]|"")+"|[\\w$\\u0080-\\uffff]+)';
+const TYPE = `${NAME}(?:\\.${NAME})?(?: varying| precision)?(?:\\([^()]*\\))?(?: with(?:out)? time zone)?(?:\\[\\])*`;
+const TOKEN = new RegExp(`'(?:[^']|'')*'|(\\$\\w*\\$).*?\\1|::${TYPE}|${NAME}|, |.`, 'gs');
+
+/**
+ * The text as Postgres prints it after parsing it again. Equal results have the same meaning. The parser changes two forms:
+ *
+ * - `(ARRAY[a, b])::text[]`, as from `varchar IN (a, b)`, becomes `ARRAY[(a)::text, (b)::text]`.
+ * - `((a AND b) AND c)`, as from `BETWEEN`, becomes `(a AND b AND c)`. The same applies to OR.
+ */
+export function stableDefinition(text: string): string {
+  const open: Part[][] = [[]];
+  for (const token of text.match(TOKEN) ?? []) {
+    if (token === '(' || token === '[') open.push([]);
+    const parts = open.at(-1)!;
+    const array = /^::.*\[\]$/.test(token) ? elementsOf(parts.at(-1)) : undefined;
+    if (array === undefined) parts.push(token);
+    else parts.splice(-1, 1, `ARRAY[${array.map((each) => `(${each})${token.slice(0, -2)}`).join(', ')}]`);
+    if ((token === ')' || token === ']') && open.length > 1) open.at(-2)!.push(flattened(open.pop()!));
+  }
+  return textOf(open);
+}
+
+/**
+ * Whether two definitions differ only in casts, parentheses, spaces and the quotes of constants. Postgres changes those
+ * when it rebuilds a constraint or an index for a new column type. Such definitions can differ in their meaning.
+ */
+export function isSimilarDefinition(first: string, second: string): boolean {
+  return first === second || outlineOf(first) === outlineOf(second);
+}
+
+/** Of `(ARRAY[…])`. */
+function elementsOf(part: Part | undefined): string[] | undefined {
+  const [opening, word, list, closing] = typeof part === 'object' ? part : [];
+  if (opening !== '(' || word !== 'ARRAY' || closing !== ')' || typeof list !== 'object' || list[0] !== '[') return;
+  const elements = [''];
+  for (const each of list.slice(1, -1)) elements.push(each === ', ' ? '' : elements.pop() + textOf(each));
+  return elements;
+}
+
+function flattened(group: readonly Part[]): Part {
+  const [opening, first, , operator] = group;
+  const isNested = opening === '(' && (operator === 'AND' || operator === 'OR') && typeof first === 'object';
+  return isNested && first.includes(operator) ? [...first.slice(0, -1), ...group.slice(2)] : group;
+}
+
+function textOf(part: Part): string {
+  return typeof part === 'string' ? part : part.map(textOf).join('');
+}
+
+function outlineOf(text: string): string {
+  const tokens = (text.match(TOKEN) ?? []).filter((token) => !/^(?:::|[\s()])/.test(token));
+  return tokens.map((token) => (token.startsWith("'") ? token.slice(1, -1) : token)).join('');
+}
