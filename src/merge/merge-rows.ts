@@ -39,6 +39,7 @@ import { readCells, readTables, type Table } from './core/tables.ts';
 import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UsersRights } from './core/users-rights.ts';
 import { findMergeScope, type MergeScope } from './scope/merge-scope.ts';
 import { readUnmergedChanges, type UnmergedChanges } from './verify/unmerged-changes.ts';
+import { verifySchema } from './verify/verify-schema.ts';
 
 const WAITING = `SET LOCAL lock_timeout = '10s'`;
 /** Of two that wait for each other it is the merge that gives way: it looks first. */
@@ -170,6 +171,7 @@ class Merger {
         await findBroken(this.#ours, rows.written, this.#role, this.#conflicts);
       }
       if (this.#isClean) await this.#role?.actForAll();
+      if (this.#isClean) await verifySchema(this.#ours, this.#step, this.#partitions.attaching, this.#conflicts);
     }
     const written = { ...this.#merge.comparison, databaseOids };
     const sequences =

@@ -132,6 +132,11 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
       alone: [...creations, ...alone],
       withSecrets,
     },
+    verification: {
+      before: facts.ours,
+      expected: merged,
+      readAgain: async () => (await readFacts(sides.ours, secrets, sides.rights)).factBase,
+    },
     newColumns: new Set(
       newColumns(facts.ours, merged).map(({ schema, table, column }) => columnKey(schema, table, column)),
     ),

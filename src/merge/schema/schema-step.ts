@@ -1,4 +1,5 @@
 /** The input and the result of a schema merge (merge-schema.ts). */
+import type { FactBase } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
 import type { MergedProperties } from './merge-properties.ts';
 import type { Table } from '../core/tables.ts';
@@ -24,6 +25,8 @@ export interface SchemaStep {
   readonly after: readonly string[];
   /** To be given last. */
   readonly properties?: MergedProperties;
+  /** The target's facts before and after all statements (verify-schema.ts). */
+  readonly verification?: { readonly before: FactBase; readonly expected: FactBase; readAgain(): Promise<FactBase> };
   /** Before both, and committed: Postgres wants that of labels of enums, and the other databases need the same roles. */
   readonly alone: readonly string[];
   /** What is run in place of those that are shown without their passwords. */

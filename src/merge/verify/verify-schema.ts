@@ -1,0 +1,157 @@
+/**
+ * Compares the target's schema after the merge's statements with the merged facts (merge-schema.ts).
+ *
+ * Other sessions may change other objects meanwhile. So only the objects that the merge was to change, and the relations
+ * that its transaction locked for a change, are compared.
+ */
+import type { Fact, FactBase, StableId } from '@supabase/pg-delta/core';
+import type { Client } from 'pg';
+import { quoteName } from '../../postgres/sql-text.ts';
+import type { Conflicts } from '../core/conflicts.ts';
+import { isSimilarDefinition, PRINTED_ATTRIBUTES } from '../diff/same-definition.ts';
+import { redacted } from '../diff/secrets.ts';
+import { type Core, subjectOf } from '../schema/merge-facts.ts';
+import type { SchemaStep } from '../schema/schema-step.ts';
+
+interface Mismatch {
+  readonly id: StableId;
+  readonly problem: string;
+  readonly expected: string | null;
+  readonly found: string | null;
+}
+
+/** Of the cluster, which a merge does not change with these statements. */
+const NOT_VERIFIED: ReadonlySet<string> = new Set(['membership', 'role', 'subscription']);
+
+/** A dropped relation has no name, but the properties that were read before the merge know its oid. */
+const LOCKED = `SELECT relation AS oid, nspname AS schema, relname AS name
+  FROM pg_locks LEFT JOIN pg_class c ON c.oid = relation LEFT JOIN pg_namespace n ON n.oid = relnamespace
+  WHERE pid = pg_backend_pid() AND relation >= 16384 AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')`;
+
+/** Adds a conflict for each mismatch. `attaching`: statements that attached tables which the facts have as standalone. */
+export async function verifySchema(
+  ours: Client,
+  { verification, properties }: SchemaStep,
+  attaching: readonly string[],
+  conflicts: Conflicts,
+): Promise<void> {
+  if (verification === undefined) return;
+  const core = await import('@supabase/pg-delta/core');
+  const { before, expected } = verification;
+  const found = await verification.readAgain();
+  const all = [expected, found, before];
+  const mismatches = mismatchesOf(core, before, expected, found);
+  if (mismatches.length === 0) return;
+
+  const { rows } = await ours.query<{ oid: number; schema: string | null; name: string | null }>(LOCKED);
+  const oids = new Set(rows.map(({ oid }) => oid));
+  const locked = new Set([
+    ...rows.flatMap(({ schema, name }) => (name === null ? [] : [quoteName(schema!, name)])),
+    ...[...(properties?.ours.values() ?? [])].flatMap(({ id, oid }) => (oids.has(oid) ? [nameOf(id)] : [])),
+  ]);
+  const changed = new Set(
+    mismatchesOf(core, before, expected, before).map(({ id }) => core.encodeId(wholeOf(all, id))),
+  );
+  for (const { id, problem, ...sides } of mismatches) {
+    const whole = wholeOf(all, id);
+    if (!changed.has(core.encodeId(whole)) && !locked.has(nameOf(whole))) continue;
+    if (attaching.some((statement) => statement.includes(` ATTACH PARTITION ${nameOf(whole)} `))) continue;
+    const what = `schema verification failed: ${describe(id)} ${problem}`;
+    const conflict = {
+      ...subjectOf(id),
+      ours: sides.found && redacted(sides.found),
+      theirs: sides.expected && redacted(sides.expected),
+      message: `${what}: check for an event trigger or a concurrent schema change, and merge again; otherwise make the change in the target branch first, or resolve this conflict individually with ours to accept the result`,
+      idText: `schema verification ${core.encodeId(id)}`,
+    };
+    // --ours says nothing about a result that neither branch has.
+    if (conflicts.isSettledAlone(conflict) && conflicts.sideOf(conflict) === 'ours') conflicts.notes.push(what);
+    else conflicts.add(conflict, ['ours']);
+  }
+}
+
+/** Without the parts of an object that is itself missing or unexpected. */
+function mismatchesOf(core: Core, before: FactBase, expected: FactBase, found: FactBase): Mismatch[] {
+  const show = ({ payload }: Fact): string =>
+    typeof payload['def'] === 'string' ? payload['def'] : core.canonicalize(payload);
+  const lacking = (has: FactBase, lacks: FactBase): Fact[] =>
+    has
+      .facts()
+      .filter((fact) => !lacks.has(fact.id) && (fact.parent === undefined || lacks.has(fact.parent)))
+      .filter((fact) => isVerified(has, fact));
+  const differing = expected.facts().flatMap((fact): Mismatch[] => {
+    const { id, payload } = fact;
+    const other = found.get(id);
+    if (other === undefined) return [];
+    const [owners, actualOwners] = [expected, found].map((facts) => ownersOf(facts, id)) as [string[], string[]];
+    if (expected.hashOf(id) === found.hashOf(id) && owners.join() === actualOwners.join()) return [];
+    if (!isVerified(expected, fact)) return [];
+    const attributes = Object.keys({ ...payload, ...other.payload }).filter(
+      (name) => !name.startsWith('_') && !isAsExpected(core, name, before.get(id), fact, other),
+    );
+    if (attributes.length > 0)
+      return [{ id, problem: `differs (${attributes.join(', ')})`, expected: show(fact), found: show(other) }];
+    // A predefined role is no owner in the facts. Such an owner is reported (catalogs.ts).
+    if (owners.length === 0 || owners.join() === actualOwners.join()) return [];
+    return [{ id, problem: 'differs (owner)', expected: owners.join(), found: actualOwners.join() }];
+  });
+  return [
+    ...lacking(expected, found).map((fact) => ({
+      id: fact.id,
+      problem: 'is missing',
+      expected: show(fact),
+      found: null,
+    })),
+    ...lacking(found, expected).map((fact) => ({
+      id: fact.id,
+      problem: 'is unexpected',
+      expected: null,
+      found: show(fact),
+    })),
+    ...differing,
+  ];
+}
+
+function isAsExpected(core: Core, name: string, before: Fact | undefined, expected: Fact, found: Fact): boolean {
+  const [was, wanted, is] = [before, expected, found].map((fact) => fact?.payload[name] ?? null);
+  if (!PRINTED_ATTRIBUTES.has(name) || typeof wanted !== 'string' || typeof is !== 'string')
+    return core.canonicalize({ value: wanted }) === core.canonicalize({ value: is });
+  // The aliases in a query depend on the tables that it reads. So it only has to have changed if it was to.
+  return isSimilarDefinition(wanted, is) || (/\bSELECT\b/.test(wanted) && is !== was);
+}
+
+function isVerified(facts: FactBase, { id, payload }: Fact): boolean {
+  if (NOT_VERIFIED.has(id.kind)) return false;
+  // An extension's script decides what its objects are.
+  const object = 'target' in id ? id.target : id;
+  if (facts.outgoingEdges(object).some(({ kind }) => kind === 'memberOfExtension')) return false;
+  if (id.kind !== 'acl') return true;
+  // The owner's own privileges follow the owner.
+  const owners = ownersOf(facts, object);
+  return (payload['privileges'] as readonly string[]).length > 0 && owners.length > 0 && !owners.includes(id.grantee);
+}
+
+function ownersOf(facts: FactBase, id: StableId): string[] {
+  return facts.outgoingEdges(id).flatMap(({ kind, to }) => (kind === 'owner' && to.kind === 'role' ? [to.name] : []));
+}
+
+/** The table, type or other object of which `id` is a part, or `id` itself. */
+function wholeOf(all: readonly FactBase[], id: StableId): StableId {
+  const parent = all.find((facts) => facts.has(id))?.get(id)!.parent;
+  const isPart = parent !== undefined && id.kind !== 'foreignTable' && (parent.kind !== 'schema' || 'target' in id);
+  return isPart ? wholeOf(all, parent) : id;
+}
+
+function nameOf(id: StableId): string {
+  const { schema, table } = subjectOf(id);
+  return quoteName(schema, table);
+}
+
+function describe(id: StableId): string {
+  if (id.kind === 'acl') return `the grant to ${quoteName(id.grantee)} on ${describe(id.target)}`;
+  const kind = id.kind.replaceAll(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
+  if ('target' in id) return `the ${kind} on ${describe(id.target)}`;
+  const { kind: _, ...parts } = id;
+  const names = Object.values(parts).filter((part) => typeof part === 'string');
+  return `${kind} ${quoteName(...names)}${'args' in id ? `(${id.args.join(', ')})` : ''}`;
+}
