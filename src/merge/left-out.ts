@@ -2,6 +2,7 @@
 import type { Client } from 'pg';
 
 const LEFT_OUT = `SELECT format('%I.%I: %s', nspname, relname, CASE
+    WHEN relkind = 'S' THEN 'the value of an unlogged sequence is not merged'
     WHEN relpersistence = 'u' THEN 'rows of an unlogged table are not merged'
     WHEN relkind = 'r' THEN 'rows of a table without columns are not merged'
     ELSE 'rows of a foreign table are not merged' END) AS note
@@ -9,6 +10,8 @@ const LEFT_OUT = `SELECT format('%I.%I: %s', nspname, relname, CASE
   WHERE relkind = 'f' OR relkind = 'r' AND (relpersistence = 'u' OR relpersistence = 'p' AND c.oid >= 16384 AND CASE
     WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
     THEN false ELSE pg_relation_size(c.oid) > 0 END)
+    OR relkind = 'S' AND relpersistence = 'u' AND NOT EXISTS (SELECT FROM pg_depend JOIN pg_class t ON t.oid = refobjid
+      WHERE classid = 'pg_class'::regclass AND objid = c.oid AND refclassid = classid AND t.relpersistence = 'u')
   ORDER BY 1`;
 
 export async function notesOnLeftOut(theirs: Client): Promise<string[]> {

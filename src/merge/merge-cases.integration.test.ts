@@ -83,6 +83,42 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '{"n": 2, "x": true, "y": true}',
     note: /^.*t\.a: .* inside the value .*\n.*t\.b: .*\n.*t\.c: .*$/,
   },
+  'both raised a number inside an hstore or a composite value by the same amount: a note': {
+    base: `CREATE EXTENSION hstore; CREATE TYPE c AS (a text, n int); CREATE TABLE t (id int PRIMARY KEY, h hstore, c c, cs c[], other c);
+      INSERT INTO t VALUES (1, 'n=>1', '(a,1)', '{"(a,1)"}', '(a1,1)')`,
+    theirs: `UPDATE t SET h = 'n=>2', c.n = 2, cs[1].n = 2, other.a = 'a2'`,
+    ours: `UPDATE t SET h = 'n=>2', c.n = 2, cs[1].n = 2, other.a = 'a2'`,
+    sees: 'SELECT h, c FROM t',
+    then: '"n"=>"2"|(a,2)',
+    note: /^.*t\.h: .* inside the value .*\n.*t\.c: .*\n.*t\.cs: .*$/,
+  },
+  'theirs replaced a table with a copy: ours’ rows stay in the original, with a note': {
+    theirs: 'ALTER TABLE t RENAME TO t_old; CREATE TABLE t AS TABLE t_old',
+    ours: 'INSERT INTO t VALUES (3)',
+    sees: 'SELECT (SELECT count(*) FROM t), count(*) FROM t_old',
+    then: '2|3',
+    note: /^case_\d+\.t_old: the source branch renamed this table and created a new t: .*$/,
+  },
+  'ours replaced a column with a copy: theirs’ values go to the original, with a note': {
+    theirs: "UPDATE t SET a = 'x' WHERE id = 1",
+    ours: 'ALTER TABLE t RENAME a TO a_old; ALTER TABLE t ADD a text; UPDATE t SET a = a_old',
+    then: '1|x|b|a\n2|a|b|a',
+    note: /^case_\d+\.t\.a_old: the target branch renamed this column and created a new a: .*$/,
+  },
+  'ours replaced a table that theirs has not written: no note': {
+    ours: 'ALTER TABLE t RENAME TO t_old; CREATE TABLE t AS TABLE t_old',
+    then: '1|a|b\n2|a|b',
+  },
+  'a trigger that is always enabled fires again, with a note': {
+    base: `CREATE TABLE t (a text); CREATE TABLE log (id int PRIMARY KEY GENERATED ALWAYS AS IDENTITY);
+      CREATE TRIGGER idle BEFORE UPDATE ON log FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+      ALTER TABLE log ENABLE ALWAYS TRIGGER idle;
+      CREATE FUNCTION tell() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NOTIFY written; RETURN NULL; END';
+      CREATE TRIGGER tell AFTER INSERT ON t EXECUTE FUNCTION tell(); ALTER TABLE t ENABLE ALWAYS TRIGGER tell`,
+    theirs: "INSERT INTO t VALUES ('x')",
+    then: 'x',
+    note: /^case_\d+\.t: trigger tell is enabled for replicas, .* duplicate effects$/,
+  },
   'both started a counter with the same insert: a note': {
     base: COUNTER,
     theirs: 'INSERT INTO t VALUES (3, 1)',
@@ -207,6 +243,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     sees: `SELECT relpersistence FROM pg_class WHERE oid IN ('old'::regclass, 'new'::regclass) UNION ALL SELECT deptype FROM pg_depend WHERE objid = 'f'::regproc AND deptype <> 'n'
       UNION ALL SELECT attgenerated FROM pg_attribute WHERE attrelid = 't'::regclass AND attnum > 3 ORDER BY 1`,
     then: 's\nu\nu\nv\nx',
+    note: /new: the value of an unlogged sequence is not merged/,
   },
   'tables become of a type, change with it, and leave it': {
     base: 'CREATE TYPE c AS (x int); CREATE TYPE gone AS (x int); CREATE TABLE t OF c; CREATE TABLE plain (x int); CREATE TABLE free OF gone; CREATE TYPE d AS (x int); CREATE TABLE renamed OF d',
@@ -829,9 +866,10 @@ describe('what is merged', () => {
 
 test('what does not come is named', async () => {
   const base =
-    'CREATE UNLOGGED TABLE t (a text); CREATE TABLE u (); INSERT INTO u DEFAULT VALUES; CREATE TABLE empty ()';
+    'CREATE UNLOGGED TABLE t (id serial); CREATE UNLOGGED SEQUENCE s; CREATE TABLE u (); INSERT INTO u DEFAULT VALUES; CREATE TABLE empty ()';
   const { notes } = await merge('named', [{ base }]);
   assert.deepEqual(notes, [
+    'case_0.s: the value of an unlogged sequence is not merged',
     'case_0.t: rows of an unlogged table are not merged',
     'case_0.u: rows of a table without columns are not merged',
   ]);
@@ -1145,6 +1183,20 @@ test('a side that resolves colliding IDs, and an uncertain base, leave a note th
       .map((note) => note.split(':')[0])
       .toSorted((a, b) => a!.localeCompare(b!)),
     ['case_1.t', 'case_2.t'],
+  );
+});
+
+test('a migration that ran on both sides, and new enum labels, have a note', async () => {
+  const migration = 'CREATE TABLE u (id int); ALTER TABLE t ADD c int, ADD d int';
+  const { notes } = await merge('twice', [
+    { theirs: migration, ours: `${migration}; ALTER TABLE t DROP d` },
+    { base: "CREATE TYPE e AS ENUM ('a')", theirs: "ALTER TYPE e ADD VALUE 'b'" },
+  ]);
+  assert.equal(notes.length, 2);
+  assert.match(notes[0]!, /^new enum labels .* remain if the merge fails or is undone$/);
+  assert.match(
+    notes[1]!,
+    /^both branches ran a migration that created column case_0.t.c and 1 more: .* bring that object back$/,
   );
 });
 

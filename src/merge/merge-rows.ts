@@ -38,6 +38,8 @@ import { pairTables } from './diff/table-pairs.ts';
 import { readCells, readTables, type Table } from './core/tables.ts';
 import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UsersRights } from './core/users-rights.ts';
 import { findMergeScope, type MergeScope } from './scope/merge-scope.ts';
+import { notesOnReplaced } from './diff/replaced-objects.ts';
+import { notesOnFiredTriggers, notesOnSharedMigration } from './verify/repeated-effects.ts';
 import { readUnmergedChanges, type UnmergedChanges } from './verify/unmerged-changes.ts';
 import { verifySchema } from './verify/verify-schema.ts';
 
@@ -82,7 +84,7 @@ class Merger {
   /** Of ours. */
   #role: MergeRole | undefined;
   readonly #conflicts: Conflicts;
-  #renames: Pick<AlignedNames, 'statements' | 'reverse'> = { statements: [], reverse: [] };
+  #renames: Omit<AlignedNames, 'conflicts'> = { statements: [], reverse: [], replaced: [] };
   #partitions: AlignedPartitions = { detached: [], attaching: [], isAnyMoved: false };
   #scope: MergeScope | undefined;
   #step: SchemaStep = NO_STEP;
@@ -197,6 +199,9 @@ class Merger {
         ...(unmerged ?? []),
         ...(this.#merge.isBaseUnsure === true ? [BASE_UNSURE] : []),
         ...this.#conflicts.notes,
+        ...notesOnReplaced(this.#renames.replaced, rows.tables),
+        ...(isAll ? notesOnSharedMigration(tablesBefore, tablesAfter, this.#own, this.#conflicts.notes) : []),
+        ...(this.#isClean ? await notesOnFiredTriggers(this.#ours, rows) : []),
         ...(sequences?.notes ?? []),
       ],
     };

@@ -12,6 +12,7 @@ import { conflictMessage } from '../core/conflict-messages.ts';
 import type { FoundConflict } from '../core/conflicts.ts';
 import { pairNamed } from './counterparts.ts';
 import { freeName, INDEXED, makeWay, type Place } from './making-way.ts';
+import { findReplaced, type Replaced } from './replaced-objects.ts';
 import { readJson } from '../core/tables.ts';
 import { inScope } from '../core/scope.ts';
 
@@ -84,6 +85,7 @@ export interface AlignedNames {
   /** Gives ours its own names back. */
   readonly reverse: readonly string[];
   readonly conflicts: readonly FoundConflict[];
+  readonly replaced: readonly Replaced[];
 }
 
 /** Whatever is a part of something comes after it. */
@@ -150,7 +152,7 @@ export async function alignNames(
       }
     }
   }
-  if (conflicts.length > 0) return { statements: [], reverse: [], conflicts };
+  if (conflicts.length > 0) return { statements: [], reverse: [], conflicts, replaced: [] };
   const renamed = await Promise.all(
     clients.map((client, at) => renameAll(client, [...renames[at]!, ...moves[at]!], taken)),
   );
@@ -169,6 +171,10 @@ export async function alignNames(
     statements: done.map(({ statement }) => statement),
     reverse: done.map(({ reverse }) => reverse).toReversed(),
     conflicts,
+    replaced: [
+      ...(keepsOurs ? [] : findReplaced('theirs', their, inTheirs, placed)),
+      ...findReplaced('ours', our, inOurs, placed),
+    ],
   };
 }
 

@@ -32,6 +32,8 @@ type Subject = keyof typeof NOTES;
 type Deletion = Extract<RowChange, { kind: 'delete' }>;
 
 const DELETIONS_MAX = 1000;
+/** A number that is a whole field of a composite value, or a whole value of an hstore. */
+const NUMBER_FIELD = /(?<=[(,{]|=>\\*")-?\d+(?:\.\d+)?(?=[),}]|\\*")/g;
 
 const NOTES = {
   counter: (rows: string) =>
@@ -113,7 +115,7 @@ export class AmbiguousChanges {
       if (SUMMED_AS.has(type)) return this.#add('counter', before, at);
       const isNested = /^jsonb?$/.test(type)
         ? hasEqualNumberChange(was === AS_PICKED ? null : was, is, cell)
-        : SUMMED_AS.has(type.slice(0, -2));
+        : SUMMED_AS.has(type.slice(0, -2)) || (type.includes('.') && numbersIn(cell) !== numbersIn(was));
       if (isNested) this.#add('nestedCounter', before, at);
     });
   }
@@ -164,4 +166,8 @@ export class AmbiguousChanges {
     const { columns, key } = this.#pair.table;
     return key.map((name) => row[columns.indexOf(name)]!);
   }
+}
+
+function numbersIn(cell: string | null): string {
+  return cell?.match(NUMBER_FIELD)?.join() ?? '';
 }

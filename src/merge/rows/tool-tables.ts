@@ -40,7 +40,7 @@ interface MatchedTable {
   readonly ids: ReadonlyMap<NamedCells, string>;
 }
 
-const SHARED_MIGRATION =
+export const SHARED_MIGRATION =
   'this counts as one run, but if a branch has since dropped or renamed an object that it created, the merge can bring that object back';
 
 export class ToolTables {

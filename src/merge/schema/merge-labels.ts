@@ -1,5 +1,7 @@
 /** The labels of an enum that both sides have changed. */
 
+export const LABELS_REMAIN = 'new enum labels are committed first, so they remain if the merge fails or is undone';
+
 /** Ours', but for those that theirs has dropped, with theirs' new ones: each before the label that follows it there, and so behind ours' new ones in that place. */
 export function mergeLabels(base: readonly string[], theirs: readonly string[], ours: readonly string[]): string[] {
   const labels = ours.filter((label) => theirs.includes(label) || !base.includes(label));

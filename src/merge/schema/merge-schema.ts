@@ -15,6 +15,7 @@ import { extensionUpdates } from '../diff/extension-versions.ts';
 import { dropExpressions, isGenerated } from './generated-columns.ts';
 import { mergeDatabaseProperties } from './merge-database.ts';
 import { mergeFacts, subjectOf } from './merge-facts.ts';
+import { LABELS_REMAIN } from './merge-labels.ts';
 import { mergeProperties, untypingFor } from './merge-properties.ts';
 import { creationOf, newRoles, noteOnRole, rolesIn } from './new-roles.ts';
 import type { Owned } from '../core/owners-path.ts';
@@ -141,7 +142,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
       newColumns(facts.ours, merged).map(({ schema, table, column }) => columnKey(schema, table, column)),
     ),
     emptyViews: await emptyViewsOf(sides, actions.flat()),
-    notes: [...database.notes, ...roles.map(noteOnRole)],
+    notes: [...database.notes, ...roles.map(noteOnRole), ...(alone.length > 0 ? [LABELS_REMAIN] : [])],
   };
 }
 

@@ -156,7 +156,7 @@ for (const [version, postgres] of servers) {
         {
           missing: without(theirs!, ours!),
           unexpected: without(ours!, theirs!),
-          notes: notes.filter((note) => !/: rows of /.test(note)),
+          notes: notes.filter((note) => !/: rows of |unlogged sequence/.test(note)),
         },
         { missing: [], unexpected: [], notes: [] },
       );

@@ -1,0 +1,44 @@
+/**
+ * Tables and columns that one side renamed in order to give their name to a new one, as a migration does that works on a
+ * copy. The other side's changes follow the rename, so the copy does not get them.
+ */
+import type { MergedTable, MergeSide } from '../../api/row-comparison.ts';
+import type { Place } from './making-way.ts';
+import type { Named } from './named.ts';
+
+export interface Replaced {
+  /** The side that renamed it. */
+  readonly side: MergeSide;
+  /** The table, or the column's table, after the merge. */
+  readonly table: Place;
+  readonly kind: 'table' | 'column';
+  readonly formerName: string;
+  readonly name: string;
+}
+
+/** `paired`: the side's object for each object of the base. `placed`: by the ID in the base. */
+export function findReplaced(
+  side: MergeSide,
+  objects: readonly Named[],
+  paired: ReadonlyMap<Named, Named>,
+  placed: ReadonlyMap<string, Place>,
+): Replaced[] {
+  const old = new Set(paired.values());
+  const created = new Set(objects.flatMap((each) => (old.has(each) ? [] : `${each.kind} ${each.parent} ${each.name}`)));
+  return [...paired].flatMap(([was, is]): Replaced[] => {
+    const isTable = was.kind === 'relation' && /^[rp]$/.test(was.args);
+    if ((!isTable && was.kind !== 'column') || !created.has(`${was.kind} ${is.parent} ${was.name}`)) return [];
+    const table = placed.get(isTable ? was.id : was.parent);
+    return table ? [{ side, table, kind: isTable ? 'table' : 'column', formerName: was.name, name: is.name }] : [];
+  });
+}
+
+/** The merge knows which tables the source wrote, but not which tables the target wrote. */
+export function notesOnReplaced(replaced: readonly Replaced[], written: readonly MergedTable[]): string[] {
+  return replaced.flatMap(({ side, table, kind, formerName, name }) => {
+    if (side === 'ours' && !written.some((each) => each.schema === table.schema && each.name === table.name)) return [];
+    const [renaming, other] = side === 'ours' ? ['target', 'source'] : ['source', 'target'];
+    const subject = `${table.schema}.${table.name}${kind === 'column' ? `.${name}` : ''}`;
+    return `${subject}: the ${renaming} branch renamed this ${kind} and created a new ${formerName}: any changes of the ${other} branch are in ${name}, so copy them if ${formerName} replaces it`;
+  });
+}

@@ -1,0 +1,53 @@
+/** Notes on work that may have been done on both branches, or that the merge does a second time. */
+import type { Client } from 'pg';
+import { quoteName } from '../../postgres/sql-text.ts';
+import { readCells, type Table } from '../core/tables.ts';
+import type { ChangeMerge } from '../rows/merge-changes.ts';
+import { SHARED_MIGRATION } from '../rows/tool-tables.ts';
+
+/** The merge's session is a replica. A partition's copy of a trigger has the name of the original. */
+const FIRING = `SELECT DISTINCT root, format('%s %I', kind, name)
+  FROM unnest($1::oid[]) AS root, LATERAL (SELECT root UNION SELECT relid FROM pg_partition_tree(root)) AS parts (part),
+    LATERAL (SELECT 'trigger', tgname FROM pg_trigger WHERE tgrelid = part AND tgenabled IN ('A', 'R') AND NOT tgisinternal
+      UNION ALL SELECT 'rule', rulename FROM pg_rewrite WHERE ev_class = part AND ev_enabled IN ('A', 'R')) AS found (kind, name)
+  ORDER BY 1, 2`;
+
+export async function notesOnFiredTriggers(
+  ours: Client,
+  rows: Pick<ChangeMerge, 'tables' | 'written'>,
+): Promise<string[]> {
+  const changed = rows.tables.filter(({ inserted, updated, deleted }) => inserted + updated + deleted > 0);
+  const names = new Set(changed.map(({ schema, name }) => quoteName(schema, name)));
+  const tables = new Map(
+    rows.written.flatMap(({ table }) =>
+      names.has(quoteName(table.schema, table.name)) ? [[String(table.oid), table]] : [],
+    ),
+  );
+  const found = tables.size === 0 ? [] : await readCells(ours, FIRING, [[...tables.keys()]]);
+  return found.map(([oid, trigger]) => {
+    const { schema, name } = tables.get(oid!)!;
+    return `${schema}.${name}: ${trigger} is enabled for replicas, so it also applies to merged rows: if it fired in the source branch too, check for duplicate effects`;
+  });
+}
+
+/** For a migration that no tool recorded. `own`: the target's tables before the merge. `notes`: those so far. */
+export function notesOnSharedMigration(
+  base: readonly Table[],
+  theirs: readonly Table[],
+  own: ReadonlyMap<string, Table>,
+  notes: readonly string[],
+): string[] {
+  if (notes.some((note) => note.endsWith(SHARED_MIGRATION))) return [];
+  const before = new Map(base.map((table) => [quoteName(table.schema, table.name), table]));
+  const [first, ...others] = theirs.flatMap(({ schema, name, columns }) => {
+    const [was, here] = [before, own].map((tables) => tables.get(quoteName(schema, name)));
+    if (here === undefined) return [];
+    if (was === undefined) return [`table ${schema}.${name}`];
+    const has = (table: Table, column: string): boolean => table.columns.some((each) => each.name === column);
+    const added = columns.filter((column) => !has(was, column.name) && has(here, column.name));
+    return added.map((column) => `column ${schema}.${name}.${column.name}`);
+  });
+  if (first === undefined) return [];
+  const more = others.length === 0 ? '' : ` and ${others.length} more`;
+  return [`both branches ran a migration that created ${first}${more}: ${SHARED_MIGRATION}`];
+}
