@@ -308,7 +308,8 @@ class Merger {
     for (const statement of statements) {
       const error = await this.#attempt(statement);
       if (error === undefined) continue;
-      const target = { client: this.#ours, retyped: this.#retyped, attempt: (sql: string) => this.#attempt(sql) };
+      const attempt = (sql: string) => this.#attempt(sql);
+      const target = { client: this.#ours, role: this.#role, retyped: this.#retyped, attempt };
       if (isFirstLast && (await this.#conversions.retry({ statement, error }, target))) continue;
       const about = ownedIn(statement);
       const { code = '', message, detail, schema = about?.schema ?? '', table = about?.name ?? '' } = error;

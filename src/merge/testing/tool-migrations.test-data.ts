@@ -251,7 +251,7 @@ const replacedEnum = (labels: string, using: string): string => `ALTER TYPE stat
   CREATE TYPE status AS ENUM (${labels}); ALTER TABLE users ALTER state DROP DEFAULT;
   ALTER TABLE users ALTER state TYPE status USING (${using})::status, ALTER state SET DEFAULT 'new'; DROP TYPE status_old`;
 
-const CONVERSIONS: Readonly<Record<string, ToolMigration>> = {
+export const CONVERSIONS: Readonly<Record<string, ToolMigration>> = {
   'an enum loses a label that rows used': {
     base: `${AS_ENUM}; CREATE VIEW states AS SELECT id FROM users`,
     theirs: `UPDATE users SET state = 'new'; ${replacedEnum(`'new'`, 'state::text')}`,

@@ -8,6 +8,13 @@ import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import { type Migrations, randomMigrations } from '../../../src/merge/testing/random-migrations.test-data.ts';
 import { Tally, type Verdict } from '../../../src/merge/testing/tally.ts';
+import {
+  CONVERSIONS,
+  OURS,
+  TABLES,
+  TOOL_MIGRATIONS,
+  type ToolMigration,
+} from '../../../src/merge/testing/tool-migrations.test-data.ts';
 import { rounds, testsAll, unlessAll } from '../../extent.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -25,11 +32,10 @@ interface Executed {
 let platform: TestPlatform;
 let branches: MergedBranches;
 before(async () => {
-  if (!testsAll) return;
   platform = await TestPlatform.start();
   branches = await MergedBranches.of(platform);
 });
-after(() => (testsAll ? platform.destroy() : undefined));
+after(() => platform.destroy());
 
 /** The rounds that have not failed so far. */
 class Batch {
@@ -122,6 +128,26 @@ async function inBatches(
   }
   return tally;
 }
+
+test('the migrations of tools merge with the privileges of users, and from changed pages', async () => {
+  const migrations = testsAll ? TOOL_MIGRATIONS : CONVERSIONS;
+  const runAll = async (branch: string, sqlOf: (migration: ToolMigration, schema: string) => string): Promise<void> => {
+    const client = await platform.connect(await branches.uri(branch));
+    const all = Object.values(migrations).map((each, at) => `SET search_path = s${at}; ${sqlOf(each, `s${at}`)}`);
+    for (const text of all) await client.query(text);
+    await client.end();
+  };
+  await branches.create('tools');
+  await runAll('tools', ({ base = '' }, schema) => `CREATE SCHEMA ${schema}; ${TABLES}; ${base}`);
+  await branches.run('tools', 'ANALYZE');
+  for (const branch of ['tools-source', 'tools-oracle']) await branches.create(branch, 'tools');
+  for (const branch of ['tools', 'tools-oracle']) await runAll(branch, ({ ours = OURS }) => ours);
+  for (const branch of ['tools-source', 'tools-oracle']) await runAll(branch, ({ theirs }) => theirs);
+  assert.deepEqual((await branches.merge('tools-source', { into: 'tools' })).conflicts, []);
+  const [actual, expected] = [await read('tools'), await read('tools-oracle')];
+  for (const [at, name] of Object.keys(migrations).entries())
+    assert.equal(differenceOf(actual.get(`s${at}`), expected.get(`s${at}`)), undefined, name);
+});
 
 test(
   `what one side has migrated the other gets as it is: twice, the other way, and back (seeds from ${SEED})`,

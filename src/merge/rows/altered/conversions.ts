@@ -11,6 +11,7 @@
 import type { Client, DatabaseError } from 'pg';
 import { quoteName } from '../../../postgres/sql-text.ts';
 import { NO_VALUE } from '../../core/old-cells.ts';
+import type { MergeRole } from '../../core/users-rights.ts';
 import type { TablePair } from '../../diff/table-pairs.ts';
 import { parseTypeChange, type TypeChange } from '../../schema/type-changes.ts';
 import { NO_CAST, type RetypedColumns } from '../retyped-columns.ts';
@@ -19,6 +20,14 @@ type Conversion = 'text' | 'null' | 'empty';
 
 /** Returns the error, after it has rolled the statement back. */
 type Attempt = (statement: string) => Promise<DatabaseError | undefined>;
+
+interface Target {
+  readonly client: Client;
+  /** Acts for all roles, without functions. */
+  readonly role: MergeRole | undefined;
+  readonly attempt: Attempt;
+  readonly retyped: RetypedColumns;
+}
 
 interface ColumnState {
   readonly isNotNull: boolean;
@@ -43,12 +52,14 @@ export class Conversions {
   /** Returns whether another conversion succeeded in place of the statement. */
   async retry(
     { statement, error }: { readonly statement: string; readonly error: DatabaseError },
-    target: { readonly client: Client; readonly attempt: Attempt; readonly retyped: RetypedColumns },
+    target: Target,
   ): Promise<boolean> {
     const change = NO_CAST.test(error.code ?? '') ? parseTypeChange(statement) : undefined;
     if (change === undefined) return false;
     const key = `${change.table}.${change.column}`;
+    await target.role?.actForAll();
     const state = (await target.client.query<ColumnState>(STATE, [change.table, change.column])).rows[0]!;
+    await target.role?.actForAllAlone();
     const unwritten = state.hasChildren ? undefined : target.retyped.unwritten.get(key);
     const conversions: Conversion[] = ['text'];
     if (unwritten === 'column') conversions.push('null');
