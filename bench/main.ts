@@ -23,6 +23,7 @@ import { growth } from './growth.ts';
 import { idleMemory } from './idle-memory.ts';
 import { ingest } from './ingest.ts';
 import { formatTable, type Row } from './measure.ts';
+import { mergeSchema } from './merge-schema.ts';
 import { merging } from './merging.ts';
 import { nestedBranches } from './nested-branches.ts';
 import { newBranch } from './new-branch.ts';
@@ -69,6 +70,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'new-branch': newBranch,
   changes,
   merging,
+  'merge-schema': mergeSchema,
   scale: sizes,
   growth,
   space,
