@@ -38,10 +38,19 @@ export async function mergeSchema({ quick }: { readonly quick: boolean }): Promi
       const all = (name: keyof Sample, of = samples[at]!): number[] => of.map((sample) => sample[name]);
       const ratio = median(all('mergeMs')) / median(all('mergeMs', samples[0]));
       return [
-        row('merge of one ADD COLUMN', 'ms', median(all('mergeMs')), `; ${ratio.toFixed(2)} × the time for ${sizes[0]}`),
+        row(
+          'merge of one ADD COLUMN',
+          'ms',
+          median(all('mergeMs')),
+          `; ${ratio.toFixed(2)} × the time for ${sizes[0]}`,
+        ),
         row('CPU time of all processes', 'ms', median(all('cpuMs'))),
         row('peak memory of the merge worker', 'MB', Math.max(...all('workerMb'))),
-        row('longest delay of a connection to another project', 'ms', Math.max(...all('longestConnectionMs')) - usualMs),
+        row(
+          'longest delay of a connection to another project',
+          'ms',
+          Math.max(...all('longestConnectionMs')) - usualMs,
+        ),
       ];
     });
   } finally {
@@ -61,7 +70,9 @@ async function createProject(platform: TestPlatform, tableCount: number): Promis
     await client.query(tables.join('; '));
   }
   // Otherwise autovacuum would do this during the measurements.
-  await client.query('VACUUM ANALYZE pg_class, pg_attribute, pg_attrdef, pg_constraint, pg_depend, pg_index, pg_sequence, pg_trigger, pg_type');
+  await client.query(
+    'VACUUM ANALYZE pg_class, pg_attribute, pg_attrdef, pg_constraint, pg_depend, pg_index, pg_sequence, pg_trigger, pg_type',
+  );
   await client.end();
   return created;
 }
@@ -71,14 +82,15 @@ async function measureMerge(platform: TestPlatform, { project, branch }: Created
   const branches = `/projects/${project.id}/branches`;
   const source = await call<Created>(platform, 'POST', branches, { endpoints: [{ type: 'read_write' }] });
   await platform.psql(`ALTER TABLE t${7 + round} ADD z text`, source.connection_uris[0]!.connection_uri);
-  const merge = () => call(platform, 'POST', `${branches}/${branch.id}/merge`, { merge: { source_branch_id: source.branch.id } });
+  const merge = () =>
+    call(platform, 'POST', `${branches}/${branch.id}/merge`, { merge: { source_branch_id: source.branch.id } });
   const cpuBefore = processorSeconds(platform.pid);
   let mergeMs = 0;
   const connections = await connectionTimes(platform, async () => (mergeMs = await elapsedMs(merge)));
   const cpuMs = (processorSeconds(platform.pid) - cpuBefore) * 1000;
   const worker = platform.descendants().find(({ command }) => command.includes('merge-worker'))!;
   const workerMb = Number(/^VmHWM:\s+(\d+)/m.exec(readFileSync(`/proc/${worker.pid}/status`, 'utf8'))![1]) / 1024;
-  process.kill(worker.pid);
+  process.kill(worker.pid, 'SIGKILL');
   await call(platform, 'DELETE', `${branches}/${source.branch.id}`);
   return { mergeMs, cpuMs, workerMb, longestConnectionMs: Math.max(...connections) };
 }

@@ -1,19 +1,23 @@
 /** What a branch has that a merge does not bring, in words. Temporary tables are a session's, and no branch has them. */
 import type { Client } from 'pg';
+import { inScope } from './core/scope.ts';
 
+/** Writes to unlogged and foreign relations leave no WAL, so these are listed even if they are outside the scope. */
 const LEFT_OUT = `SELECT format('%I.%I: %s', nspname, relname, CASE
     WHEN relkind = 'S' THEN 'the value of an unlogged sequence is not merged'
     WHEN relpersistence = 'u' THEN 'rows of an unlogged table are not merged'
     WHEN relkind = 'r' THEN 'rows of a table without columns are not merged'
     ELSE 'rows of a foreign table are not merged' END) AS note
-  FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-  WHERE relkind = 'f' OR relkind = 'r' AND (relpersistence = 'u' OR relpersistence = 'p' AND c.oid >= 16384 AND CASE
-    WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
-    THEN false ELSE pg_relation_size(c.oid) > 0 END)
-    OR relkind = 'S' AND relpersistence = 'u' AND NOT EXISTS (SELECT FROM pg_depend JOIN pg_class t ON t.oid = refobjid
-      WHERE classid = 'pg_class'::regclass AND objid = c.oid AND refclassid = classid AND t.relpersistence = 'u')
-  ORDER BY 1`;
+  FROM (SELECT relnamespace, relname, relkind, relpersistence FROM pg_catalog.pg_class c
+      WHERE relkind = 'f' OR relpersistence = 'u' AND (relkind = 'r' OR relkind = 'S' AND NOT EXISTS (
+        SELECT FROM pg_catalog.pg_depend JOIN pg_catalog.pg_class t ON t.oid = refobjid
+        WHERE classid = 'pg_class'::regclass AND objid = c.oid AND refclassid = classid AND t.relpersistence = 'u' OFFSET 0))
+    UNION ALL SELECT relnamespace, relname, relkind, relpersistence FROM pg_class c
+      WHERE relkind = 'r' AND relpersistence = 'p' AND c.oid >= 16384 AND CASE
+        WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
+        THEN false ELSE pg_relation_size(c.oid) > 0 END
+  ) AS left_out JOIN pg_namespace n ON n.oid = relnamespace ORDER BY 1`;
 
 export async function notesOnLeftOut(theirs: Client): Promise<string[]> {
-  return (await theirs.query<{ note: string }>(LEFT_OUT)).rows.map(({ note }) => note);
+  return (await theirs.query<{ note: string }>(inScope(theirs, LEFT_OUT))).rows.map(({ note }) => note);
 }

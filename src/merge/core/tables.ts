@@ -114,8 +114,10 @@ const CONSTRAINED = `SELECT json_agg(a.attname) FROM pg_attribute a
 
 const REFERENCES = `SELECT json_agg(DISTINCT confrelid::int8) FROM pg_constraint WHERE conrelid = c.oid AND contype = 'f' AND confrelid <> c.oid`;
 
-const IS_REFERENCED = `c.oid IN (
-  SELECT COALESCE(relid::oid, confrelid) FROM pg_constraint LEFT JOIN pg_partition_ancestors(confrelid) ON true WHERE contype = 'f')`;
+/** The referencing table may be outside the scope. */
+const IS_REFERENCED = `EXISTS (SELECT FROM pg_catalog.pg_depend
+  WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)))
+    AND classid = 'pg_constraint'::regclass AND refobjid = (SELECT confrelid FROM pg_catalog.pg_constraint WHERE oid = objid))`;
 
 /** One JSON text for each table. */
 const tablesWhere = (

@@ -70,7 +70,7 @@ export async function refreshViews(
     }
   }
   const written = outcome.tables.filter(({ inserted, updated, deleted }) => inserted + updated + deleted > 0);
-  const { rows } = await ours.query<{ schema: string; name: string }>(READERS, [
+  const { rows } = await ours.query<{ schema: string; name: string }>(inScope(ours, READERS), [
     written.map(({ schema }) => schema),
     written.map(({ name }) => name),
   ]);

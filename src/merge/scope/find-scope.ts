@@ -7,7 +7,9 @@
  *
  * - An object is in scope in all databases or in none, whether it is matched by OID, by an earlier merge or by name.
  *   Otherwise it would appear to be created or dropped.
- * - All that depends on an affected object is in scope, so that the merge can rebuild it.
+ * - All that depends on an affected object is in scope, so that the merge can rebuild it. The exception is a foreign
+ *   key of the base that the source has not changed: it did not obstruct the source's statements. So a change to a table
+ *   that hundreds of others reference does not read those.
  *
  * If the scope is uncertain or very large, there is none, and the whole schema is read.
  */
@@ -17,7 +19,7 @@ import { unquoted } from '../../postgres/sql-text.ts';
 import { clearScope, type ObjectAddress, SCOPED_CATALOGS, setScope } from '../core/scope.ts';
 import { type Correspondence, idInBase, idInSide } from '../diff/counterparts.ts';
 import { findChangedObjects } from './changed-objects.ts';
-import { readRelated, type RelatedObject, type Root, type Roots } from './related-objects.ts';
+import { readReferencingKeys, readRelated, type RelatedObject, type Root, type Roots } from './related-objects.ts';
 
 export interface ScopeRequest {
   /** The sessions are a superuser's, in transactions that have changed no catalog. */
@@ -98,6 +100,14 @@ export async function findScope({
         if (at > 0) roots.addObject(0, translated(object, toBase[at - 1]!));
         else for (const [side, toSide] of toSides.entries()) roots.addObject(side + 1, translated(object, toSide));
       }
+    }
+    const [keysOfBase, ...keysOfSides] = await Promise.all(
+      clients.map((client, at) => readReferencingKeys(client, related[at]!)),
+    );
+    const oldKeys = new Set<string | null>(keysOfBase!.map((oid) => `k/${oid}`));
+    for (const [side, keys] of keysOfSides.entries()) {
+      for (const oid of keys.filter((oid) => !oldKeys.has(toBase[side]!(`k/${oid}`))))
+        roots.addObject(side + 1, { catalog: SCOPED_CATALOGS.pg_constraint, oid, isAffected: false });
     }
   } while (roots.takeGrowth());
 

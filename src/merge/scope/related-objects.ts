@@ -5,11 +5,12 @@
  * and its dependents are affected too. Context is only read: the objects that an object in scope depends on, with their
  * owners and parts.
  *
- * Foreign keys would connect the whole schema. The table at the other end of an affected table's foreign key is context.
- * A foreign key of a context table is followed only if it passes on IDs that rows/tool-tables.ts may have to translate.
+ * Foreign keys would connect the whole schema. The table that an affected table references is context. A foreign key of
+ * a context table is followed only if it passes on IDs that rows/tool-tables.ts may have to translate. Foreign keys are
+ * never followed backwards: `readReferencingKeys` lists those, and find-scope.ts selects among them.
  */
 import type { Client } from 'pg';
-import type { ObjectAddress } from '../core/scope.ts';
+import { type ObjectAddress, SCOPED_CATALOGS } from '../core/scope.ts';
 
 export interface Root extends ObjectAddress {
   readonly isAffected: boolean;
@@ -63,12 +64,23 @@ const RELATED = `WITH RECURSIVE schemas AS (SELECT oid FROM pg_namespace WHERE n
       SELECT refclassid, refobjid, is_affected AND deptype <> 'n' FROM pg_depend
         WHERE classid = catalog AND objid = object AND deptype NOT IN ('e', 'x')
           AND (is_affected OR deptype <> 'n' OR ${isForeignKey('catalog', 'object', `NOT ${PASSES_ON_IDS}`)} IS NOT TRUE)
-      UNION ALL SELECT classid, objid, is_affected AND (deptype <> 'n' OR ${isForeignKey('classid', 'objid')} IS NOT TRUE) FROM pg_depend
+      UNION ALL SELECT classid, objid, is_affected FROM pg_depend
         WHERE refclassid = catalog AND refobjid = object AND deptype NOT IN ('e', 'x')
-          AND (is_affected OR deptype <> 'n') AND (is_affected OR catalog <> 'pg_namespace'::regclass)
+          AND (deptype <> 'n' OR is_affected AND ${isForeignKey('classid', 'objid')} IS NOT TRUE)
+          AND (is_affected OR catalog <> 'pg_namespace'::regclass)
       OFFSET 0) AS next)
   SELECT catalog, object AS oid, is_affected AS "isAffected", name, (SELECT nspname FROM pg_namespace WHERE oid = namespace) AS schema
   FROM (TABLE related LIMIT $7) AS found LEFT JOIN LATERAL (${NAME_OF.join(' UNION ALL ')} LIMIT 1) AS named (name, namespace) ON true`;
+
+const REFERENCING_KEYS = `SELECT DISTINCT objid AS oid FROM pg_depend
+  WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY ($1) AND deptype = 'n' AND ${isForeignKey('classid', 'objid')}`;
+
+/** The OIDs of the foreign keys that reference an affected table. */
+export async function readReferencingKeys(client: Client, objects: readonly Root[]): Promise<number[]> {
+  const tables = objects.filter(({ catalog, isAffected }) => isAffected && catalog === SCOPED_CATALOGS.pg_class);
+  const { rows } = await client.query<{ oid: number }>(REFERENCING_KEYS, [tables.map(({ oid }) => oid)]);
+  return rows.map(({ oid }) => oid);
+}
 
 /** Includes the roots. An object can appear twice, as affected and as context. */
 export async function readRelated(

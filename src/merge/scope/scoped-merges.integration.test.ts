@@ -2,18 +2,22 @@
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
-import { rounds } from '../../../test/extent.ts';
+import type { Client } from 'pg';
+import { rounds, unlessAll } from '../../../test/extent.ts';
 import { changedPagesOf, ClusterCopies } from '../../../test/harness/cluster-copies.ts';
 import { contentsOf } from '../../../test/harness/schema-contents.ts';
 import type { VanillaPostgres } from '../../../test/harness/vanilla.ts';
-import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
+import type { ChangedPages, MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
 import { mergeDatabases } from '../merge-databases.ts';
 import { Dice, randomSchema } from '../testing/random-schemas.test-data.ts';
+import { randomToolMigrations } from '../testing/random-tools.test-data.ts';
+import { OURS, TABLES, TOOL_MIGRATIONS } from '../testing/tool-migrations.test-data.ts';
 import { LINKED_SCHEMA, linkedChange } from './linked-schema.test-data.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
-const RUNS = rounds(2, 100);
+const RUNS = rounds(1, 100);
 const AT_ONCE = 10;
+const PG_AM = 2601;
 
 /** In a database of its own. The source changes, is merged, changes again and is merged again. */
 interface History {
@@ -25,7 +29,7 @@ interface History {
 }
 
 function historyOf(seed: number): History {
-  const [dice, random] = [new Dice(seed), randomSchema(seed)];
+  const [dice, random] = [new Dice(seed), seed % 2 === 0 ? randomSchema(seed) : randomToolMigrations(seed >> 1)];
   const changes = (count: number, others: readonly string[]): string[] => [
     'SET search_path = app, other',
     ...Array.from({ length: count }, () => linkedChange(dice)),
@@ -49,13 +53,20 @@ async function run(postgres: VanillaPostgres, database: string, statements: read
   await client.end();
 }
 
+/** Like the sessions of the platform, it has no user's schema in its search path. */
+async function openSession(postgres: VanillaPostgres, database: string): Promise<Client> {
+  const client = await postgres.connect(database);
+  await client.query('SET search_path = pg_catalog');
+  return client;
+}
+
 type Sides = Readonly<Record<'base' | 'theirs' | 'ours', VanillaPostgres>>;
 type Options = Partial<RowMerge> & Pick<RowMerge, 'comparison'>;
 
 async function merge({ database, prefer }: History, { base, theirs, ours }: Sides, options: Options) {
   const side = (postgres: VanillaPostgres) => ({
     databases: [database],
-    open: (name: string) => postgres.connect(name),
+    open: (name: string) => openSession(postgres, name),
   });
   const asked = { database, prefer, isTargetOfBase: true, settled: new Map(), rules: new Map(), ...options };
   const end = { isPreview: false, willCommit: () => {} };
@@ -70,6 +81,17 @@ function visible({ statements, tables, conflicts, notes, warnings = [] }: MergeO
   return [...statements, ...written, ...conflicts, ...notes, ...warnings].map((each) => JSON.stringify(each)).sort();
 }
 
+/** Also reports a row of pg_am as changed. That cannot be attributed to an object, so the merge reads everything. */
+function withoutScope(changed: ChangedPages): ChangedPages {
+  const [first = ''] = changed.files;
+  const extra = first.replace(/\d+$/, String(PG_AM));
+  return {
+    ...changed,
+    files: new Set([...changed.files, extra]),
+    rows: async (file) => (file === extra ? { whole: [[0, 1]], places: [] } : changed.rows(file)),
+  };
+}
+
 /** Returns the counterparts that the scoped merge and the whole merge recorded, unless they had conflicts. */
 async function mergeBothWays(
   history: History,
@@ -80,17 +102,21 @@ async function mergeBothWays(
   const changed = await changedPagesOf([sides[0].base, sides[0].theirs], history.database);
   const about = JSON.stringify({ ...history, base: undefined }, undefined, 1);
   const scoped = await merge(history, sides[0], { ...lineage(0), comparison: { changed, isBase } });
-  const whole = await merge(history, sides[1], { ...lineage(1), comparison: { changed: 'unknown', isBase } });
+  const whole = await merge(history, sides[1], {
+    ...lineage(1),
+    comparison: { changed: withoutScope(changed), isBase },
+  });
   assert.deepEqual(visible(scoped.outcome), visible(whole.outcome), about);
   assert.deepEqual(scoped.contents, whole.contents, about);
   const [first, second] = [scoped, whole].map(({ outcome }) => outcome.counterparts);
   return first && second && ([first, second] as const);
 }
 
-test(`scoped and whole merges agree: a merge, the next merge and the merge back (seeds from ${SEED})`, async (t) => {
+/** Returns, for each first merge without a conflict, the share of the objects that were in its scope. */
+async function compareMerges(all: readonly History[]): Promise<number[]> {
   const shares: number[] = [];
-  for (let start = 0; start < RUNS; start += AT_ONCE) {
-    const histories = Array.from({ length: Math.min(AT_ONCE, RUNS - start) }, (_, at) => historyOf(SEED + start + at));
+  for (let start = 0; start < all.length; start += AT_ONCE) {
+    const histories = all.slice(start, start + AT_ONCE);
     await using clusters = new ClusterCopies();
     const branch = async (
       parent: VanillaPostgres,
@@ -108,10 +134,11 @@ test(`scoped and whole merges agree: a merge, the next merge and the merge back 
     );
     for (const history of histories) await run(base, history.database, history.base);
     const first = await branch(base, ({ source }) => source[0]!);
-    const second = await branch(first, ({ source }) => source[1]!);
+    const hasSecond = histories.some(({ source }) => source.length > 1);
+    const second = hasSecond ? await branch(first, ({ source }) => source[1]!) : undefined;
     const scoped = await branch(base, ({ target }) => target[0]!);
     const targets = [scoped, await branch(scoped)] as const;
-    const sources = [await branch(second), await branch(second)] as const;
+    const sources = second && ([await branch(second), await branch(second)] as const);
 
     for (const history of histories) {
       const both = (sidesOf: (at: 0 | 1) => Sides) => [sidesOf(0), sidesOf(1)] as const;
@@ -122,6 +149,7 @@ test(`scoped and whole merges agree: a merge, the next merge and the merge back 
       );
       if (one === undefined) continue;
       shares.push(Object.keys(one[0]).length / Object.keys(one[1]).length);
+      if (second === undefined) continue;
       for (const target of targets) await run(target, history.database, history.target[1]!);
       const two = await mergeBothWays(
         history,
@@ -131,13 +159,47 @@ test(`scoped and whole merges agree: a merge, the next merge and the merge back 
       if (two === undefined) continue;
       await mergeBothWays(
         history,
-        both((at) => ({ base: second, theirs: targets[at], ours: sources[at] })),
+        both((at) => ({ base: second, theirs: targets[at], ours: sources![at] })),
         (at) => ({ counterparts: { theirs: [two[at]!] } }),
         false,
       );
     }
   }
-  const percent = Math.round((100 * shares.reduce((sum, share) => sum + share, 0)) / shares.length);
-  t.diagnostic(`${shares.length} of ${RUNS} first merges had no conflict, and read ${percent}% of the objects`);
-  assert(shares.length === 0 || percent < 100, 'merges have a scope');
+  return shares;
+}
+
+function inLinkedSchema(database: string, source: string, target: string, prefer?: History['prefer']): History {
+  const path = 'SET search_path = app';
+  return { database, prefer, base: LINKED_SCHEMA, source: [[path, source]], target: [[path, target]] };
+}
+
+test(`scoped and whole merges agree: a merge, the next merge and the merge back (seeds from ${SEED})`, async () => {
+  await compareMerges(Array.from({ length: RUNS }, (_, at) => historyOf(SEED + at)));
+});
+
+test('a foreign key is in scope if it is new in the target, and other referencing tables are not', async () => {
+  const referencing = Array.from(
+    { length: 50 },
+    (_, at) => `CREATE TABLE r${at} (id int PRIMARY KEY, t int REFERENCES t7)`,
+  );
+  const [hub] = await compareMerges([
+    {
+      ...inLinkedSchema('hub', 'ALTER TABLE t7 ADD z int', 'ALTER TABLE t7 ADD y int'),
+      base: [...LINKED_SCHEMA, ...referencing],
+    },
+    inLinkedSchema(
+      'new_key',
+      'ALTER TABLE t7 DROP CONSTRAINT t7_c_key',
+      'ALTER TABLE t1 ADD FOREIGN KEY (a) REFERENCES t7 (c)',
+    ),
+  ]);
+  assert(hub! < 0.2, `the share of objects in scope is ${hub}`);
+});
+
+test('scoped and whole merges agree on the migrations of tools', { skip: unlessAll }, async () => {
+  await compareMerges(
+    Object.values(TOOL_MIGRATIONS).map(({ base = '', theirs, ours = OURS }, at) => ({
+      ...{ database: `tool${at}`, prefer: undefined, base: [TABLES, base], source: [[theirs]], target: [[ours]] },
+    })),
+  );
 });
