@@ -391,8 +391,14 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
   }
 
   async mergeRows(_endpointId: string, merges: readonly EndpointMerge[]): Promise<MergeOutcome[]> {
-    const tables = [{ schema: 'public', name: 'orders', inserted: 1, updated: 0, deleted: 0 }];
-    return merges.map(() => ({ statements: [], tables, conflicts: [], notes: [] }));
+    const table = { schema: 'public', name: 'orders', inserted: 1, updated: 0, deleted: 0 };
+    const listed = { key: ['id'], rows: [{ change: 'insert', after: { id: '1', note: null } } as const] };
+    const conflict = { id: '1', kind: 'update_missing', schema: 'public', table: 'orders', key: { id: '1' } } as const;
+    return merges.map(({ listedRows, prefer }) => ({
+      ...{ statements: [], conflicts: [], notes: [] },
+      tables: [listedRows === undefined ? table : { ...table, listed }],
+      resolved: prefer === undefined ? [] : [{ ...conflict, resolution: { take: prefer }, isPreferred: true }],
+    }));
   }
 
   async inventory(): Promise<never> {

@@ -73,6 +73,13 @@ test('every route is described, by Neon or by us, and answers as it says', async
   await api.ok(200, 'POST', `${branch}/merge`, { merge: { source_branch_id: other.id, rules: { 'a.b': 'sum' } } });
   assert.equal(((await api.ok(200, 'GET', `${project}/merges?branch_id=${other.id}`))['merges'] as Json[]).length, 1);
   const part = { source_branch_id: other.id, undo: true, pick: [{ table: 'a' }] };
+  const listing = { source_branch_id: other.id, preview: true, rows: 1, prefer: 'theirs' };
+  const preview = await api.ok(200, 'POST', `${branch}/merge`, { merge: listing });
+  assert.deepEqual((preview['tables'] as Json[])[0]!['key'], ['id']);
+  assert.deepEqual((preview['resolved_conflicts'] as Json[])[0]!['resolution'], { take: 'theirs' });
+  for (const rows of [0, 1001, 1.5, 'all']) {
+    await api.refused(400, ['rows'], 'POST', `${branch}/merge`, { merge: { source_branch_id: other.id, rows } });
+  }
   await api.refused(400, ['cannot undo part of a merge'], 'POST', `${branch}/merge`, { merge: part });
 
   const begun = await api.ok(201, 'POST', '/projects/import', { import: { data_directory: '/srv/postgres' } });
