@@ -32,7 +32,7 @@ export function Summary({ answer }: AnswerProps) {
   const totals = [
     ['Warnings', answer.warnings.length, answer.warnings.some(isDestructive) ? 'bad' : 'changed'],
     ['Open conflicts', answer.conflict_count, 'bad'],
-    ['Schema statements', answer.schema_statements.filter((each) => !isConnect(each)).length, ''],
+    ['DDL statements', answer.schema_statements.filter((each) => !isConnect(each)).length, ''],
     ['Rows inserted', sum('inserted_rows'), ''],
     ['Rows updated', sum('updated_rows'), ''],
     ['Rows deleted', sum('deleted_rows'), ''],

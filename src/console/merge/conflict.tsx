@@ -2,7 +2,7 @@
 import { useId, useState } from 'preact/hooks';
 import type { MergeConflictKind, MergeSide, Settlement } from '../../api/row-comparison.ts';
 import type { ConflictAnswer } from '../../api/v2/merges.ts';
-import { differingColumns, parseRow } from './differences.ts';
+import { cellOf, differingColumns, parseRow } from './differences.ts';
 import type { Review } from './merge-request.ts';
 import { Value } from './value.tsx';
 
@@ -120,7 +120,7 @@ function Version({ conflict, side }: { readonly conflict: ConflictAnswer; readon
         .filter(([name]) => differing.length === 0 || differing.includes(name))
         .map(([name, value]) => (
           <span key={name}>
-            <span class="quiet">{name}:</span> <Value value={value} other={otherRow?.[name]} />
+            <span class="quiet">{name}:</span> <Value value={value} other={cellOf(otherRow, name)} />
           </span>
         ))}
     </span>

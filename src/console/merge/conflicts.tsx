@@ -45,18 +45,23 @@ export function Conflicts({ review, preview, answer }: ConflictsProps) {
             : `${openCount.toLocaleString()} of ${(openCount + resolved.size).toLocaleString()} unresolved`}
         </span>
       </h2>
-      <div class="toolbar">
-        <Choice
-          label="Remaining conflicts"
-          value={prefer ?? ''}
-          options={[
-            ['', 'Resolve individually'],
-            ['ours', names.ours],
-            ['theirs', names.theirs],
-          ]}
-          onChange={(side) => preview.choose({ prefer: side === '' ? undefined : (side as MergeSide) })}
-        />
-      </div>
+      {(prefer !== undefined || conflicts.some(({ sides }) => sides.length > 0)) && (
+        <div class="toolbar">
+          <Choice
+            label="Remaining conflicts"
+            value={prefer ?? ''}
+            options={[
+              ['', 'Resolve individually'],
+              ['ours', names.ours],
+              ['theirs', names.theirs],
+            ]}
+            onChange={(side) => preview.choose({ prefer: side === '' ? undefined : (side as MergeSide) })}
+          />
+          {prefer !== undefined && (
+            <span class="quiet">Also applies to conflicts with later writes to {review.target.name}.</span>
+          )}
+        </div>
+      )}
       <ColumnRules conflicts={seen} preview={preview} />
       {conflicts.slice(0, shown).map((conflict) => {
         const { id } = conflict;

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { differingColumns, parseRow, splitAtDifference } from './differences.ts';
+import { cellOf, differingColumns, parseRow, splitAtDifference } from './differences.ts';
 
 test('a value is split around the whole words that differ', () => {
   assert.deepEqual(splitAtDifference('price > 100 AND ok', 'price > 150 AND ok'), ['price > ', '100', ' AND ok']);
@@ -13,6 +13,14 @@ test('a value is split around the whole words that differ', () => {
 test('only a JSON object of texts and nulls is a row', () => {
   assert.deepEqual(parseRow('{"id":"1","name":null}'), { id: '1', name: null });
   for (const text of ['{1,2}', '{"a":1}', 'text', '', null, undefined]) assert.equal(parseRow(text), undefined);
+});
+
+test('a row has no cell for a column that it lacks, whatever its name', () => {
+  const row = parseRow('{"id":"1","valueOf":null}');
+  assert.deepEqual(
+    ['id', 'valueOf', 'constructor'].map((column) => cellOf(row, column)),
+    ['1', null, undefined],
+  );
 });
 
 test('a column differs if any version has another value or lacks it', () => {

@@ -14,6 +14,11 @@ export function parseRow(text: string | null | undefined): NamedCells | undefine
   }
 }
 
+/** A column can have the name of an inherited property, such as `constructor`. */
+export function cellOf(row: NamedCells | undefined, column: string): string | null | undefined {
+  return row !== undefined && Object.hasOwn(row, column) ? row[column] : undefined;
+}
+
 export function differingColumns(rows: readonly NamedCells[]): string[] {
   const columns = new Set(rows.flatMap((row) => Object.keys(row)));
   return [...columns].filter((column) => rows.some((row) => row[column] !== rows[0]![column]));

@@ -6,6 +6,7 @@ import { callApi } from '../api.ts';
 
 /** Per table. */
 const LISTED_ROWS = 50;
+const CHANGE_IN_ERROR = /has changed between \S+ and \S+ \((.+)\), so /s;
 
 export interface Review {
   readonly projectId: string;
@@ -25,6 +26,11 @@ export interface Choices {
   readonly isFastForward?: boolean;
 }
 
+export interface SourceChange {
+  /** One of the things that changed, such as `rows of public.orders`. */
+  readonly example: string | undefined;
+}
+
 export function requestMerge(
   { projectId, source, target, isUndo }: Review,
   { database, prefer, rules, isFastForward }: Choices,
@@ -33,6 +39,27 @@ export function requestMerge(
   const chosen = isFastForward ? { fast_forward: true } : { db_name: database, prefer, rules };
   const merge = { source_branch_id: source.id, undo: isUndo, rows: LISTED_ROWS, ...chosen, ...options };
   return callApi<MergeAnswer>('POST', `/projects/${projectId}/branches/${target.id}/merge`, { merge });
+}
+
+/** The platform stores resolutions for all reviewers, so a merge restates the ones that its preview showed. */
+export function mergeAsShown(review: Review, choices: Choices, shown: MergeAnswer): Promise<MergeAnswer> {
+  const { resolved_conflicts: resolved = [], source_lsn: sourceLsn } = shown;
+  const settle = Object.fromEntries(resolved.map((each) => [each.id, each.by_prefer ? null : each.resolution]));
+  return requestMerge(review, choices, { source_lsn: sourceLsn, settle });
+}
+
+/** An LSN also moves without a change, so the platform decides. Whatever keeps it from deciding counts as a change. */
+export async function findSourceChange(
+  review: Review,
+  choices: Choices,
+  sinceLsn: string,
+): Promise<SourceChange | undefined> {
+  try {
+    await requestMerge(review, choices, { preview: true, source_lsn: sinceLsn });
+    return undefined;
+  } catch (error) {
+    return { example: CHANGE_IN_ERROR.exec(String(error))?.[1] };
+  }
 }
 
 export function commandOf(

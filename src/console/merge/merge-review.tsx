@@ -12,7 +12,7 @@ import { Empty, Failure } from '../parts/notice.tsx';
 import { Changes, isDestructive, isEmpty, Notes, Summary, WarningList, Warnings } from './changes.tsx';
 import { Conflicts } from './conflicts.tsx';
 import { FastForwardNotice, FastForwardOffer } from './fast-forward.tsx';
-import { commandOf, requestMerge, type Review } from './merge-request.ts';
+import { commandOf, mergeAsShown, type Review } from './merge-request.ts';
 import { type Preview, usePreview } from './preview.ts';
 
 /** The error of a preview whose stored resolution does not fit the column's type. */
@@ -25,19 +25,16 @@ interface ReviewProps {
 export function MergeReview({ review }: ReviewProps) {
   const preview = usePreview(review);
   const [isMerging, setIsMerging] = useState(false);
-  const [failure, setFailure] = useState<unknown>();
   const [result, setResult] = useState<MergeAnswer>();
   if (result !== undefined) return <Completed review={review} answer={result} />;
-  const { answer, choices, error } = preview;
+  const { answer, choices, error, failure } = preview;
   const { source, target, isUndo } = review;
   const merge = async (shown: MergeAnswer) => {
     setIsMerging(true);
-    setFailure(undefined);
     try {
-      setResult(await requestMerge(review, choices, { source_lsn: shown.source_lsn }));
+      setResult(await mergeAsShown(review, choices, shown));
     } catch (thrown) {
-      setFailure(thrown);
-      preview.refresh();
+      preview.refresh(thrown);
     }
     setIsMerging(false);
   };
@@ -68,25 +65,27 @@ export function MergeReview({ review }: ReviewProps) {
         )}
         {answer !== undefined && (
           <>
-            {isEmpty(answer) && (
-              <Empty>
-                {isUndo
-                  ? `No changes from the merge remain in ${target.name}.`
-                  : `${target.name} already has all changes from ${source.name}.`}
-              </Empty>
-            )}
+            {isEmpty(answer) && <Empty>{describeEmpty(review, answer)}</Empty>}
             {hasDetails(answer) && <Summary answer={answer} />}
             <Warnings answer={answer} />
+            <Notes answer={answer} />
             <Conflicts {...{ review, preview, answer }} />
             {hasDetails(answer) && <Changes answer={answer} />}
-            <Notes answer={answer} />
             <Command words={commandOf(review, choices, answer.source_lsn)} />
           </>
         )}
       </fieldset>
-      <Actions {...{ review, preview, isMerging, failure }} onMerge={merge} />
+      <Actions {...{ review, preview, isMerging }} onMerge={merge} />
     </>
   );
+}
+
+/** Notes name the changes that a merge leaves out. */
+function describeEmpty({ source, target, isUndo }: Review, { notes }: MergeAnswer): string {
+  if (notes.length > 0) return `No schema or row changes would be applied to ${target.name}. See the notes.`;
+  return isUndo
+    ? `No changes from the merge remain in ${target.name}.`
+    : `${target.name} already has all changes from ${source.name}.`;
 }
 
 /** A fast-forward lists no statements and no rows. */
@@ -110,26 +109,26 @@ function DatabaseChoice({ review, preview }: ReviewProps & { readonly preview: P
 interface ActionsProps extends ReviewProps {
   readonly preview: Preview;
   readonly isMerging: boolean;
-  /** Of the last attempt to merge. */
-  readonly failure: unknown;
   /** Never rejects. After a failure the dialog must close, because it shows the warnings of an outdated preview. */
   readonly onMerge: (shown: MergeAnswer) => Promise<void>;
 }
 
 /** Stays in view at the bottom of the window. */
-function Actions({ review, preview, isMerging, failure, onMerge }: ActionsProps) {
+function Actions({ review, preview, isMerging, onMerge }: ActionsProps) {
   const [confirmed, setConfirmed] = useState<MergeAnswer>();
-  const { answer, error, isLoading } = preview;
+  const { answer, error, failure, isLoading, sourceChange } = preview;
   const { source, target, isUndo } = review;
   const isFastForward = answer?.fast_forward === true;
   const verb = isUndo ? 'Undo merge' : preview.choices.isFastForward ? 'Fast-forward' : 'Merge';
-  const isReady = !isLoading && !isMerging && error === undefined && answer?.conflict_count === 0;
+  const isReady =
+    !isLoading && !isMerging && error === undefined && sourceChange === undefined && answer?.conflict_count === 0;
   const toConfirm = answer?.warnings.filter((warning) => isFastForward || isDestructive(warning)) ?? [];
   const invalidId = error instanceof ApiError ? INVALID_RESOLUTION.exec(error.message)?.[1] : undefined;
   const status = (): string => {
     if (isMerging) return isUndo ? 'Undoing the merge…' : 'Merging…';
     if (isLoading) return answer === undefined ? 'Loading the preview…' : 'Updating the preview…';
     if (answer === undefined || error !== undefined) return 'The preview failed.';
+    if (sourceChange !== undefined) return 'Review the updated preview first.';
     if (answer.conflict_count > 0) return `Resolve ${formatCount(answer.conflict_count, 'conflict')} first.`;
     if (isUndo) return 'Ready to undo.';
     if (isEmpty(answer)) return 'A merge would only advance sequences and the merge base.';
@@ -137,8 +136,20 @@ function Actions({ review, preview, isMerging, failure, onMerge }: ActionsProps)
   };
   return (
     <div class="actions">
-      {failure !== undefined && <Failure error={failure} />}
+      {failure !== undefined && !isMerging && <Failure error={failure} />}
       {error !== undefined && <Failure error={error} />}
+      {sourceChange !== undefined && (
+        <div class="source-change" role="alert">
+          <span>
+            {isUndo ? `There is a newer merge of ${source.name}` : `${source.name} changed during this review`}
+            {sourceChange.example !== undefined && `, including ${sourceChange.example}`}. Nothing was{' '}
+            {isUndo ? 'undone' : 'merged'}. This page now shows the new state.
+          </span>
+          <button type="button" onClick={preview.acknowledge}>
+            Mark as reviewed
+          </button>
+        </div>
+      )}
       <div class="buttons">
         <span role="status">{status()}</span>
         {invalidId !== undefined && (
@@ -146,7 +157,7 @@ function Actions({ review, preview, isMerging, failure, onMerge }: ActionsProps)
             Clear this resolution
           </button>
         )}
-        <button type="button" disabled={isLoading || isMerging} onClick={preview.refresh}>
+        <button type="button" disabled={isMerging} onClick={() => preview.refresh()}>
           Refresh
         </button>
         <button
@@ -205,8 +216,8 @@ function Completed({ review, answer }: ReviewProps & { readonly answer: MergeAns
         </div>
       </div>
       <Warnings answer={answer} />
-      {hasDetails(answer) && <Changes answer={answer} />}
       <Notes answer={answer} />
+      {hasDetails(answer) && <Changes answer={answer} />}
     </>
   );
 }

@@ -79,7 +79,10 @@ export function MergesPage({ project, branchId }: MergesPageProps) {
         </button>
       )}
       {merges.length > 0 && (
-        <p class="quiet">You can undo the last merge between two branches while it is within the retention period.</p>
+        <p class="quiet">
+          You can undo the last merge between two branches while it is within the retention period, unless one of them
+          was restored or fast-forwarded since.
+        </p>
       )}
       <Command words={['branches', 'merges', ...(branch === undefined ? [] : [branch.name])]} />
     </div>

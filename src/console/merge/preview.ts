@@ -2,28 +2,30 @@
  * Keeps a preview in step with the reviewer's decisions.
  *
  * A preview runs the whole merge on a copy of the target, so only one runs at a time. Decisions made in the meantime go
- * into the next one.
+ * into the next one. Each preview reads the source's head, so it can bring changes that the reviewer has not seen.
  */
 import { useEffect, useRef, useState } from 'preact/hooks';
 import type { Settlement } from '../../api/row-comparison.ts';
 import type { MergeAnswer } from '../../api/v2/merges.ts';
-import { type Choices, requestMerge, type Review } from './merge-request.ts';
+import { type Choices, findSourceChange, requestMerge, type Review, type SourceChange } from './merge-request.ts';
 
-/** Keyed by conflict ID. Null clears a resolution. */
-export type Resolutions = Readonly<Record<string, Settlement | null>>;
+/** Null clears a resolution. */
+type Resolution = Settlement | null;
 
 interface Decisions {
   readonly choices: Choices;
-  readonly resolutions: Resolutions;
+  /** In the order in which they were made. */
+  readonly resolutions: readonly (readonly [conflictId: string, Resolution])[];
+  readonly failure?: unknown;
 }
 
 interface Loaded {
   /** Of the last request. */
   readonly decisions?: Decisions;
   readonly error?: unknown;
+  readonly isSourceChanged?: boolean;
   /** Of the last request that succeeded. */
-  readonly answer?: MergeAnswer | undefined;
-  readonly stored: Resolutions;
+  readonly last?: { readonly decisions: Decisions; readonly answer: MergeAnswer } | undefined;
 }
 
 export interface Preview {
@@ -31,43 +33,55 @@ export interface Preview {
   /** While a preview loads, and after one failed, this is the previous result. */
   readonly answer: MergeAnswer | undefined;
   readonly error: unknown;
+  /** Of an attempt to merge. It is kept until the next decision, unless a change of the source explains it. */
+  readonly failure: unknown;
   readonly isLoading: boolean;
-  /** The resolutions that `answer` does not reflect yet. */
-  readonly pending: Resolutions;
+  /** The resolutions that `answer` does not reflect yet, keyed by conflict ID. */
+  readonly pending: Readonly<Record<string, Resolution>>;
+  /** Set when the source changed between two previews, until the reviewer acknowledges it. */
+  readonly sourceChange: SourceChange | undefined;
   readonly choose: (choices: Choices) => void;
-  readonly resolve: (conflictId: string, resolution: Settlement | null) => void;
-  readonly refresh: () => void;
+  readonly resolve: (conflictId: string, resolution: Resolution) => void;
+  readonly refresh: (failure?: unknown) => void;
+  readonly acknowledge: () => void;
 }
 
 export function usePreview(review: Review): Preview {
-  const [decisions, setDecisions] = useState<Decisions>({ choices: {}, resolutions: {} });
-  const [loaded, setLoaded] = useState<Loaded>({ stored: {} });
+  const [decisions, setDecisions] = useState<Decisions>({ choices: {}, resolutions: [] });
+  const [loaded, setLoaded] = useState<Loaded>({});
+  const [sourceChange, setSourceChange] = useState<SourceChange>();
   const isRunning = useRef(false);
-  const { choices, resolutions } = decisions;
+  const { choices, resolutions, failure } = decisions;
+  const { last } = loaded;
   const isLoading = loaded.decisions !== decisions;
-  const pending = Object.fromEntries(Object.entries(resolutions).filter(([id, each]) => loaded.stored[id] !== each));
-  const isSameScope =
-    loaded.decisions?.choices.isFastForward === choices.isFastForward &&
-    loaded.decisions?.choices.database === choices.database;
-  const answer = isSameScope ? loaded.answer : undefined;
+  const pending = Object.fromEntries(resolutions.slice(last?.decisions.resolutions.length));
+  const previous = last?.decisions.choices.database === choices.database ? last?.answer : undefined;
   const load = async () => {
     isRunning.current = true;
     try {
-      const next = await requestMerge(review, choices, { preview: true, settle: pending });
-      setLoaded({ decisions, answer: next, stored: resolutions });
+      const answer = await requestMerge(review, choices, { preview: true, settle: pending });
+      const isMoved = previous !== undefined && previous.source_lsn !== answer.source_lsn;
+      const change = isMoved ? await findSourceChange(review, choices, previous.source_lsn) : undefined;
+      if (change !== undefined) setSourceChange(change);
+      setLoaded({ decisions, last: { decisions, answer }, isSourceChanged: change !== undefined });
     } catch (error) {
-      setLoaded({ decisions, error, answer, stored: loaded.stored });
+      setLoaded({ decisions, error, last });
     }
     isRunning.current = false;
   };
   useEffect(() => {
     if (isLoading && !isRunning.current) void load();
   }, [decisions, loaded]);
+  const decide = (change: (current: Decisions) => Partial<Decisions>) =>
+    setDecisions((current) => ({ ...current, failure: undefined, ...change(current) }));
   return {
-    ...{ choices, answer, isLoading, pending },
+    ...{ choices, isLoading, pending, sourceChange },
+    answer: last?.decisions.choices.isFastForward === choices.isFastForward ? previous : undefined,
     error: isLoading ? undefined : loaded.error,
-    choose: (next) => setDecisions((last) => ({ ...last, choices: { ...last.choices, ...next } })),
-    resolve: (id, next) => setDecisions((last) => ({ ...last, resolutions: { ...last.resolutions, [id]: next } })),
-    refresh: () => setDecisions((last) => ({ ...last })),
+    failure: loaded.isSourceChanged === true && !isLoading ? undefined : failure,
+    choose: (next) => decide((current) => ({ choices: { ...current.choices, ...next } })),
+    resolve: (id, next) => decide((current) => ({ resolutions: [...current.resolutions, [id, next]] })),
+    refresh: (next) => decide(() => ({ failure: next })),
+    acknowledge: () => setSourceChange(undefined),
   };
 }

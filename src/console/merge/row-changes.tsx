@@ -2,6 +2,7 @@
 import { useState } from 'preact/hooks';
 import type { MergeAnswer } from '../../api/v2/merges.ts';
 import { countRows } from '../../api/v2/row-counts.ts';
+import { cellOf } from './differences.ts';
 import { nameIn } from './merge-request.ts';
 import { Value } from './value.tsx';
 
@@ -48,7 +49,9 @@ function TableChanges({ table, name }: TableProps) {
 function Rows({ table, name }: TableProps) {
   const { rows = [], key = [] } = table;
   if (rows.length === 0) return <p class="quiet">The rows of this table cannot be displayed.</p>;
-  const columns = [...new Set([...key, ...rows.flatMap(({ before, after }) => Object.keys({ ...before, ...after }))])];
+  // An update has only some columns. The widest row has them in the order of the table.
+  const names = rows.map(({ before, after }) => Object.keys({ ...before, ...after }));
+  const columns = [...new Set([key, ...names.toSorted((a, b) => b.length - a.length)].flat())];
   return (
     <>
       <div class="scroll" tabIndex={0} role="region" aria-label={`Rows of ${name}`}>
@@ -85,7 +88,7 @@ function Rows({ table, name }: TableProps) {
 }
 
 function Cell({ row, column }: { readonly row: MergedRow; readonly column: string }) {
-  const [before, after] = [row.before?.[column], row.after?.[column]];
+  const [before, after] = [cellOf(row.before, column), cellOf(row.after, column)];
   if (before === undefined)
     return after === undefined ? <span class="unseen">unchanged</span> : <Value value={after} />;
   if (row.change === 'delete' || before === after) return <Value value={before} />;

@@ -16,8 +16,14 @@ export function Value({ value, other }: ValueProps) {
   return (
     <code {...(value.length > SHORT_CHARACTERS && { class: 'long', tabIndex: 0 })}>
       {start}
-      {differing !== '' && <mark>{differing}</mark>}
+      {differing !== '' && <mark ref={scrollToDifference}>{differing}</mark>}
       {end}
     </code>
   );
+}
+
+/** Scrolls only the value, not the page. */
+function scrollToDifference(mark: HTMLElement | null): void {
+  const long = mark?.closest('.long');
+  if (long) long.scrollTop = mark!.offsetTop - long.clientHeight / 2;
 }

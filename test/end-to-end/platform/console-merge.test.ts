@@ -41,11 +41,20 @@ describe('merges in the console', { skip: noChromium }, () => {
     await region(`Branch ${branch}`).getByRole('link', { name: link }).click();
   }
 
+  /** The control must be one of the next few, so the focus must not have returned to the top of the page. */
+  async function tabTo(control: Locator): Promise<void> {
+    for (let presses = 0; (await control.and(page.locator(':focus')).count()) === 0; presses++) {
+      assert(presses < 5, `Tab does not reach ${await control.innerText()}`);
+      await page.keyboard.press('Tab');
+    }
+  }
+
   async function confirm(verb: string, warning: string): Promise<void> {
     await button(`${verb}…`).click();
     await page.getByRole('dialog').getByText(warning).waitFor();
     await saveScreenshot(page, `Confirm ${verb}`);
-    await button(verb, page.getByRole('dialog')).click();
+    await tabTo(button(verb, page.getByRole('dialog')));
+    await page.keyboard.press('Enter');
   }
 
   async function rowsOf(table: string): Promise<string[]> {
@@ -104,15 +113,18 @@ describe('merges in the console', { skip: noChromium }, () => {
     await button('Clear this resolution').click();
     await status('Resolve 2 conflicts first.');
     assert(await customer.getByLabel('shop (theirs)').isChecked());
+    await button('Use value', price).click();
+    await button('Clear this resolution').click();
+    await status('Resolve 2 conflicts first.');
     await price.getByLabel('Custom value for price').fill('7');
     await page.keyboard.press('Enter');
     await page.getByText('Resolve by column').click();
     await page.getByLabel('products.stock').selectOption('sum');
     await status('Ready to merge shop');
     assert.deepEqual((await rowsOf('products')).toSorted(), [
-      'Change id organic price stock name',
-      `Inserted 4 f 1 NULL ${MARKUP}`,
-      'Updated 1 f → t unchanged unchanged unchanged',
+      'Change id name price stock organic',
+      `Inserted 4 ${MARKUP} 1 NULL f`,
+      'Updated 1 unchanged unchanged unchanged f → t',
       'Updated 2 unchanged 6 → 7 8 → result of the rule unchanged',
     ]);
     await assertReadable(page, 'Resolved');
@@ -177,22 +189,35 @@ describe('merges in the console', { skip: noChromium }, () => {
     await button('Merge').click();
     await page.getByText(/1 conflict: nothing was merged/).waitFor();
     await heading('Conflicts 1 of 3 unresolved');
-    await page.getByLabel('Remaining conflicts').selectOption('ours');
-    await status('Ready to merge');
-    await page.getByText('1 inserted, 3 updated, 0 deleted').waitFor();
 
+    const acknowledge = async (counts: string) => {
+      await page.getByText('feature changed during this review, including rows of public.prices').waitFor();
+      await page.getByText(counts).waitFor();
+      assert(await button('Merge').isDisabled());
+      await saveScreenshot(page, 'Source changed');
+      await button('Mark as reviewed').press('Enter');
+      await status('Ready to merge');
+    };
     await branches.run('feature', "INSERT INTO prices VALUES (6, 'late')");
+    await page.getByLabel('Remaining conflicts').selectOption('ours');
+    await acknowledge('2 inserted, 3 updated, 0 deleted');
+    await branches.run('feature', "INSERT INTO prices VALUES (7, 'later')");
     await button('Merge').click();
-    await page.getByText(/branch feature has changed between/).waitFor();
-    await page.getByText('2 inserted, 3 updated, 0 deleted').waitFor();
-    await saveScreenshot(page, 'Source changed');
-    await button('Merge').click();
+    await acknowledge('3 inserted, 3 updated, 0 deleted');
+
+    // Another reviewer changes all resolutions, which this page does not show.
+    const { resolved_conflicts: resolved } = await branches.merge('feature', { preview: true, prefer: 'ours' });
+    const settle = Object.fromEntries(resolved!.map(({ id }) => [id, { value: 'unseen' }]));
+    await branches.merge('feature', { preview: true, settle });
+    await tabTo(button('Merge'));
+    await page.keyboard.press('Enter');
     await heading('Merged feature into main');
     const prices = async () => (await branches.run('main', 'SELECT price FROM prices ORDER BY id')).split('\n');
-    assert.deepEqual(await prices(), ['feature', 'agreed', 'main', 'feature', 'new', 'late']);
+    assert.deepEqual(await prices(), ['feature', 'agreed', 'main', 'feature', 'new', 'late', 'later']);
 
-    await page.getByRole('link', { name: 'Undo…' }).click();
-    await page.getByText('0 inserted, 3 updated, 2 deleted').waitFor();
+    await tabTo(page.getByRole('link', { name: 'Undo…' }));
+    await page.keyboard.press('Enter');
+    await page.getByText('0 inserted, 3 updated, 3 deleted').waitFor();
     await button('Undo merge').click();
     await heading('Undid the merge');
     assert.deepEqual(await prices(), ['main', 'main', 'main', 'old']);
@@ -222,34 +247,44 @@ describe('merges in the console', { skip: noChromium }, () => {
   });
 
   test('the target can be selected, and a fast-forward is offered, confirmed and undone', async () => {
-    await branches.create('keys');
+    await branches.run(
+      'main',
+      `CREATE TABLE visits (day int PRIMARY KEY) PARTITION BY LIST (day);
+       CREATE TABLE other PARTITION OF visits DEFAULT; INSERT INTO visits VALUES (1)`,
+    );
+    await branches.create('split');
     await select('main', 'Merge…');
     await page.getByText('Select the branch that receives the changes of main.').waitFor();
-    await page.getByLabel('Target').selectOption('keys');
-    await page.getByText('keys already has all changes from main.').waitFor();
+    await page.getByLabel('Target').selectOption('split');
+    await page.getByText('split already has all changes from main.').waitFor();
     await saveScreenshot(page, 'Empty');
 
-    await branches.run('keys', 'ALTER TABLE prices ALTER id TYPE uuid USING md5(id::text)::uuid');
-    await select('keys', 'Merge…');
+    await branches.run(
+      'split',
+      `ALTER TABLE visits DETACH PARTITION other; CREATE TABLE first PARTITION OF visits FOR VALUES IN (1);
+       INSERT INTO visits TABLE other; DELETE FROM other; ALTER TABLE visits ATTACH PARTITION other DEFAULT`,
+    );
+    await select('split', 'Merge…');
+    await status('Resolve 1 conflict first.');
     await region('A fast-forward is possible').getByText('This restarts the compute of main').waitFor();
     await saveScreenshot(page, 'Fast-forward offered');
     await button('Review the fast-forward').click();
     await status('Ready to merge');
     await assertReadable(page, 'Fast-forward');
     await confirm('Fast-forward', 'restarts the computes of main');
-    await heading('Fast-forwarded main to keys');
-    const keyType = () => branches.run('main', 'SELECT DISTINCT pg_typeof(id) FROM prices');
-    assert.equal(await keyType(), 'uuid');
+    await heading('Fast-forwarded main to split');
+    const partition = () => branches.run('main', 'SELECT tableoid::regclass FROM visits');
+    assert.equal(await partition(), 'first');
 
     await page.getByRole('link', { name: 'Show on the timeline' }).click();
-    await page.getByRole('link', { name: /^Fast-forward of main to keys/ }).waitFor();
+    await page.getByRole('link', { name: /^Fast-forward of main to split/ }).waitFor();
     await assertReadable(page, 'Timeline');
     await goTo('Merges');
     await page.getByRole('list', { name: 'Past merges' }).waitFor();
     await assertReadable(page, 'Past merges');
-    await page.getByRole('link', { name: 'Undo… Fast-forward of main to keys' }).click();
+    await page.getByRole('link', { name: 'Undo… Fast-forward of main to split' }).click();
     await confirm('Undo merge', 'restarts the computes of main');
-    await heading('Undid the merge of keys into main');
-    assert.equal(await keyType(), 'integer');
+    await heading('Undid the merge of split into main');
+    assert.equal(await partition(), 'other');
   });
 });
