@@ -33,16 +33,20 @@ interface ConflictProps {
   readonly resolution: Settlement | undefined;
   /** The resolution comes from the side chosen for all remaining conflicts. */
   readonly isPreferred: boolean;
+  /** No preview has accepted the resolution yet. */
+  readonly isPending: boolean;
   readonly onResolve: (resolution: Settlement | null) => void;
 }
 
-export function Conflict({ review, conflict, tableName, resolution, isPreferred, onResolve }: ConflictProps) {
+export function Conflict(props: ConflictProps) {
+  const { review, conflict, tableName, resolution, isPreferred, isPending, onResolve } = props;
   const group = useId();
   const { kind, sides, key = {}, column, message = EXPLANATIONS[kind] } = conflict;
   const names = versionNames(review);
   const row = Object.entries(key).map(([name, value]) => `${name} = ${value ?? 'NULL'}`);
   const taken = resolution !== undefined && 'take' in resolution ? resolution.take : undefined;
   const value = resolution !== undefined && 'value' in resolution ? resolution.value : undefined;
+  const verdict = isPending ? 'Not yet applied:' : 'Resolved with';
   const hasVersions = [conflict.base, conflict.ours, conflict.theirs].some((each) => each !== undefined);
   const version = (side: 'base' | MergeSide) => {
     const content = hasVersions && <Version conflict={conflict} side={side} />;
@@ -67,7 +71,7 @@ export function Conflict({ review, conflict, tableName, resolution, isPreferred,
     );
   };
   return (
-    <fieldset class={resolution === undefined ? 'conflict' : 'conflict resolved'}>
+    <fieldset class={resolution === undefined ? 'conflict' : `conflict ${isPending ? 'pending' : 'resolved'}`}>
       <legend>
         {column !== undefined && `${column} of `}
         {[tableName, ...row].join(', ')}
@@ -82,10 +86,10 @@ export function Conflict({ review, conflict, tableName, resolution, isPreferred,
         {kind === 'update_update' && column !== undefined && <CustomValue {...{ column, value, onResolve }} />}
         <span class="verdict">
           {resolution === undefined && (sides.length === 0 ? 'Choosing a side cannot resolve this' : 'Unresolved')}
-          {taken !== undefined && `Resolved with ${taken}${isPreferred ? ', like all remaining conflicts' : ''}`}
+          {taken !== undefined && `${verdict} ${taken}${isPreferred ? ', like all remaining conflicts' : ''}`}
           {value !== undefined && (
             <>
-              Resolved with <Value value={value} />
+              {verdict} <Value value={value} />
             </>
           )}
         </span>

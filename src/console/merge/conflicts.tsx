@@ -69,7 +69,7 @@ export function Conflicts({ review, preview, answer }: ConflictsProps) {
         return (
           <Conflict
             key={id}
-            {...{ review, conflict }}
+            {...{ review, conflict, isPending }}
             tableName={nameIn(answer, conflict.db_name, conflict.schema_name, conflict.table_name)}
             resolution={isPending ? (preview.pending[id] ?? undefined) : resolved.get(id)?.resolution}
             isPreferred={!isPending && resolved.get(id)?.by_prefer === true}

@@ -106,6 +106,7 @@ describe('merges in the console', { skip: noChromium }, () => {
     await price.getByLabel('Custom value for price').fill('cheap');
     await page.keyboard.press('Enter');
     await page.getByRole('alert').getByText('which is not a valid integer').waitFor();
+    await price.getByText('Not yet applied: cheap').waitFor();
     await saveScreenshot(page, 'Invalid value');
 
     // The platform stores the resolutions of single conflicts, including the invalid one.
