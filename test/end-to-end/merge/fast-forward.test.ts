@@ -45,6 +45,7 @@ test('a rejected merge suggests a fast-forward, which keeps what belongs to the 
     `CREATE TABLE new_items (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), name text) PARTITION BY HASH (id);
      CREATE TABLE all_items PARTITION OF new_items FOR VALUES WITH (MODULUS 1, REMAINDER 0);
      INSERT INTO new_items (name) SELECT name FROM items; DROP TABLE items, scrap; ALTER TABLE new_items RENAME TO items;
+     CREATE OPERATOR <#> (LEFTARG = int, RIGHTARG = int, FUNCTION = int4pl); CREATE VIEW two AS SELECT 1 <#> 1 AS n;
      ALTER TABLE log RENAME n TO m; CREATE ROLE intern LOGIN PASSWORD 'known to developers';
      ALTER ROLE reader LOGIN PASSWORD 'known to developers'`,
   );
@@ -125,6 +126,8 @@ test('changes of the target that a diff does not show prevent a fast-forward', a
   await branches.run('main', `SELECT pg_create_logical_replication_slot('reader', 'pgoutput')`);
   await refused('blocked', options, /main would lose its replication slots \(reader\)/);
   await branches.run('main', `SELECT pg_drop_replication_slot('reader')`);
+  await branches.create('bare', 'main', { init_source: 'schema-only' });
+  await refused('bare', options, /schema-only branch shares no history/);
   await branches.run('main', 'ALTER ROLE reader CREATEDB');
   await refused('blocked', options, /changes that merges do not copy \(the attributes of role reader\)/);
   await branches.run('blocked', 'ALTER ROLE reader CREATEDB');

@@ -27,8 +27,11 @@ export class MergedBranches {
     return new MergedBranches(platform, path, new Map(branches.map(({ id, name }) => [name, id])));
   }
 
-  async create(name: string, parent = 'main'): Promise<void> {
-    const body = { branch: { name, parent_id: this.#ids.get(parent) }, endpoints: [{ type: 'read_write' }] };
+  async create(name: string, parent = 'main', options: object = {}): Promise<void> {
+    const body = {
+      branch: { name, parent_id: this.#ids.get(parent), ...options },
+      endpoints: [{ type: 'read_write' }],
+    };
     const made = await this.#platform.api('POST', `${this.#project}/branches`, body);
     assert.equal(made.status, 201, JSON.stringify(made.body));
     this.#ids.set(name, (made.body as { branch: { id: string } }).branch.id);
