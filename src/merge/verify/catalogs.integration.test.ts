@@ -2,8 +2,10 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
+import { unlessAll } from '../../../test/extent.ts';
+import { changedPagesOf, ClusterCopies } from '../../../test/harness/cluster-copies.ts';
 import { testsVersion, VanillaPostgres } from '../../../test/harness/vanilla.ts';
-import type { MergeOutcome } from '../../api/row-comparison.ts';
+import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { OWN_PATH } from '../core/owners-path.ts';
 import { mergeDatabases } from '../merge-databases.ts';
@@ -49,10 +51,13 @@ async function run(postgres: VanillaPostgres, database: string, statements: read
   await client.end();
 }
 
-async function merge(openSide: (side: string) => Promise<Client>): Promise<MergeOutcome> {
+async function merge(
+  openSide: (side: string) => Promise<Client>,
+  changed: RowMerge['comparison']['changed'] = 'nobody knows',
+): Promise<MergeOutcome> {
   const side = (name: string) => ({ databases: ['all'], open: () => openSide(name) });
   const all = {
-    ...{ database: 'all', comparison: { changed: 'nobody knows', isBase: true }, isTargetOfBase: true },
+    ...{ database: 'all', comparison: { changed, isBase: true }, isTargetOfBase: true },
     ...{ settled: new Map(), rules: new Map(), base: side('base'), theirs: side('theirs') },
   };
   const [outcome] = await mergeDatabases(side('ours'), [all], { isPreview: false, willCommit: () => {} });
@@ -184,6 +189,40 @@ for (const [version, postgres] of servers) {
     });
   });
 }
+
+test('each change alone arrives or has its note when the merge reads only its scope', { skip: unlessAll }, async () => {
+  await using clusters = new ClusterCopies();
+  const cases = Object.entries<CatalogCase & { note?: string }>({ ...MERGED, ...REPORTED }).filter(
+    ([, { since = 0 }]) => since <= 17,
+  );
+  const inSchemaOf = (title: string, sql: string) =>
+    inSchema(`CREATE SCHEMA IF NOT EXISTS $s; SET search_path = $s; ${sql}`, title);
+  const base = await clusters.create();
+  await run(base, 'postgres', [
+    'SET allow_in_place_tablespaces = on',
+    'CREATE ROLE reader',
+    `CREATE TABLESPACE other LOCATION ''`,
+  ]);
+  for (const [at, [title, each]] of cases.entries()) {
+    await run(base, 'postgres', [`CREATE DATABASE d${at}`]);
+    await run(base, `d${at}`, [inSchemaOf(title, `${TABLE}; ${each.base ?? ''}`)]);
+  }
+  const sides = { base, theirs: await clusters.create(base), ours: await clusters.create(base) };
+  const columns = [...new Set([...merged, ...reported])].filter(isLocal);
+  for (const [at, [title, { change, note }]] of cases.entries()) {
+    const database = `d${at}`;
+    await run(sides.theirs, database, [inSchemaOf(title, change)]);
+    const changed = await changedPagesOf([base, sides.theirs], database);
+    const { notes } = await merge((side) => open(sides[side as keyof typeof sides], database), changed);
+    if (note !== undefined) assert(notes.join('\n').includes(inSchema(note, title)), `${title}: ${notes.join('\n')}`);
+    else
+      assert.deepEqual(
+        await readLines(sides.ours, database, columns),
+        await readLines(sides.theirs, database, columns),
+        title,
+      );
+  }
+});
 
 test('changes to roles, tablespaces and subscriptions have notes without values', async () => {
   await using source = new VanillaPostgres(17);
