@@ -92,6 +92,23 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '"n"=>"2"|(a,2)',
     note: /^.*t\.h: .* inside the value .*\n.*t\.c: .*\n.*t\.cs: .*$/,
   },
+  'theirs added and filled a column: ours’ new row is not filled, with a note': {
+    theirs: `ALTER TABLE t ADD c text, ADD d text, ADD e uuid DEFAULT gen_random_uuid(); DELETE FROM t WHERE id = 2; UPDATE t SET c = a`,
+    ours: 'INSERT INTO t VALUES (3)',
+    sees: 'SELECT id, c FROM t ORDER BY id',
+    then: '1|a\n3|',
+    note: /^case_\d+\.t\.c: the source branch added and filled this column, .*$/,
+  },
+  'ours added and filled a column: theirs’ new row is not filled, with a note': {
+    theirs: 'INSERT INTO t VALUES (3)',
+    ours: 'ALTER TABLE t ADD c int DEFAULT 0, ADD d int; UPDATE t SET c = id, d = NULLIF(id, 1)',
+    then: '1|a|b|1|\n2|a|b|2|2\n3|||0|',
+    note: /^case_\d+\.t\.c: the target branch added and filled this column, .*$/,
+  },
+  'theirs filled a new column, and only its own new row is not filled: no note': {
+    theirs: 'ALTER TABLE t ADD c text; UPDATE t SET c = a; INSERT INTO t VALUES (3)',
+    then: '1|a|b|a\n2|a|b|a\n3|||',
+  },
   'theirs replaced a table with a copy: ours’ rows stay in the original, with a note': {
     theirs: 'ALTER TABLE t RENAME TO t_old; CREATE TABLE t AS TABLE t_old',
     ours: 'INSERT INTO t VALUES (3)',

@@ -16,6 +16,7 @@ import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import { type ConflictMessage, conflictMessage, verbatimMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflicts.ts';
+import { Backfills } from './altered/backfills.ts';
 import { AmbiguousChanges } from './ambiguous-changes.ts';
 import type { WrittenTable } from './constraints.ts';
 import { KeylessDeletes } from './keyless-deletes.ts';
@@ -121,6 +122,7 @@ export class TableMerge {
   readonly #told: TableConflicts;
   /** Undefined if the table has advice of its own. */
   readonly #ambiguous: AmbiguousChanges | undefined;
+  readonly #backfills: Backfills;
   /** For statements that run what users have put into the table. */
   readonly #withPath: WithPath;
 
@@ -169,6 +171,7 @@ export class TableMerge {
     const compared = { inTarget: columns.map((_, at) => this.#columnAt(at)), onlyIn: this.#onlyIn, rules: this.#rules };
     if (options.conflictAdvice === undefined)
       this.#ambiguous = new AmbiguousChanges(sides, pair, this.#keyed, compared);
+    this.#backfills = new Backfills(sides, pair, target, compared);
     this.#isBaseUnsure = options.isBaseUnsure;
     this.counts = { schema: target.schema, name: target.name, inserted: 0, updated: 0, deleted: 0 };
     this.#listed = new ListedRows(columns, this.#keyAt, options.listedRows ?? 0);
@@ -185,6 +188,7 @@ export class TableMerge {
   async apply(changes: readonly MergedChange[]): Promise<void> {
     if (this.#keyAt.length === 0) return this.#applyWhole(changes);
     this.#ambiguous?.seeChanges(changes);
+    await this.#backfills.see(changes);
     const left = await this.#updateUntouched(changes);
     for (let at = 0; at < left.length; at += BATCH_ROWS) await this.#applyBatch(left.slice(at, at + BATCH_ROWS));
   }
@@ -197,6 +201,7 @@ export class TableMerge {
     await this.#expect(await this.#place());
     await this.#told.explainNotUnique();
     this.#conflicts.notes.push(...((await this.#ambiguous?.notes(inserted, this.#isBaseUnsure)) ?? []));
+    if (this.#conflicts.all.length === 0) this.#conflicts.notes.push(...(await this.#backfills.notes(inserted)));
   }
 
   /** By the second diff. Gives how many rows differ; that is a conflict, unless it is settled for what is here. */
