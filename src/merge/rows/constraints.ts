@@ -81,6 +81,11 @@ const relation = (oid: string): string =>
   `(SELECT json_build_object('root', ${rootOf('r.oid')}::int8, 'schema', nspname, 'name', relname, 'isPartitioned', relkind = 'p')
     FROM pg_class r JOIN pg_namespace s ON s.oid = relnamespace WHERE r.oid = ${oid})`;
 
+/** Uses the index of pg_depend. A foreign key depends on both of its tables. */
+const constraintsOn = (oids: string): string => `ARRAY(SELECT objid FROM pg_depend
+  WHERE refclassid = 'pg_class'::regclass AND classid = 'pg_constraint'::regclass
+    AND refobjid = ANY (${oids} || ARRAY(SELECT relid::oid FROM unnest(${oids}) AS root, pg_partition_tree(root))))`;
+
 const foreignKeys = (oids: string): string => `
   SELECT json_build_object('name', f.conname, 'child', ${relation('f.conrelid')}, 'parent', ${relation('f.confrelid')},
     'columns', ${names('f.conrelid', 'f.conkey')}, 'references', ${names('f.confrelid', 'f.confkey')},
@@ -90,7 +95,7 @@ const foreignKeys = (oids: string): string => `
     'isValid', f.convalidated, 'isPeriod', COALESCE((to_json(f) ->> 'conperiod')::bool, false))::text
   FROM pg_constraint f
   WHERE f.contype = 'f' AND f.conparentid = 0 AND COALESCE((to_json(f) ->> 'conenforced')::bool, true)
-    AND (${rootOf('f.conrelid')} = ANY (${oids}) OR ${rootOf('f.confrelid')} = ANY (${oids}))
+    AND f.oid = ANY (${constraintsOn(oids)})
   ORDER BY f.conname`;
 
 /** A key has no operators of its own, unless it is one WITHOUT OVERLAPS: then its index says what is equal. */
