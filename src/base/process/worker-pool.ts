@@ -8,6 +8,7 @@
 import { type ChildProcess, fork } from 'node:child_process';
 import type { EventEmitter } from 'node:events';
 import { readFileSync, writeFileSync } from 'node:fs';
+import { flushCompileCache } from 'node:module';
 import { type ErrorCode, StrataError, toStrataError } from '../errors.ts';
 import type { Logger } from '../log.ts';
 import { type CallbackRequest, invocationHandlers, Invocations, type Peer, type Remote } from '../net/invocations.ts';
@@ -109,9 +110,12 @@ export function serveParent(service: object): void {
   offerToOomKiller();
   const handlers = invocationHandlers({ [SERVICE]: service });
   const { signal } = new AbortController();
-  const connection: Channel = new Channel(process, async (method, params) =>
-    handlers[method as keyof typeof handlers](params as never, { connection, signal }),
-  );
+  const connection: Channel = new Channel(process, async (method, params) => {
+    const reply = await handlers[method as keyof typeof handlers](params as never, { connection, signal });
+    // Node writes this cache at exit, but a worker is killed.
+    setImmediate(flushCompileCache);
+    return reply;
+  });
 }
 
 /** If memory runs out, the kernel should kill a worker rather than its parent. */
