@@ -353,6 +353,13 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: 'x\nx',
     note: /t: the table has no key, .* applied twice: use the once rule/,
   },
+  'without any key, theirs updated a row that ours has given an id: it gets a new id, with a note': {
+    base: "CREATE TABLE t (a text); INSERT INTO t VALUES ('x')",
+    theirs: "UPDATE t SET a = 'y'",
+    ours: 'ALTER TABLE t ADD id serial PRIMARY KEY',
+    then: 'y|2',
+    note: /t\.id: the branches share no key .* gets a new default value/,
+  },
   'a temporal key: the whole of it is the key': {
     base: "CREATE TABLE t (id int4range, valid daterange, a text, PRIMARY KEY (id, valid WITHOUT OVERLAPS)); INSERT INTO t VALUES ('[1,2)', '[2026-01-01,2026-02-01)', 'a'), ('[1,2)', '[2026-02-01,2026-03-01)', 'a')",
     theirs: "UPDATE t SET a = 'x' WHERE valid @> '2026-01-05'::date",

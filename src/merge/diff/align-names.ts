@@ -55,7 +55,7 @@ const NAMED = `SELECT json_build_object('kind', kind, 'id', id, 'parent', parent
   UNION ALL ${select('relation', `'c/' || c.oid`, `'n/' || c.relnamespace`, 'c.relname', 'c.relkind::text')}
     FROM pg_class c WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'i', 'I') AND c.relpersistence <> 't' AND ${isUsers('pg_class', 'c.oid')}
       AND c.relnamespace <> 'pg_toast'::regnamespace
-  UNION ALL ${select('type', `'t/' || t.oid`, `'n/' || t.typnamespace`, 't.typname')}
+  UNION ALL ${select('type', `'t/' || t.oid`, `'n/' || t.typnamespace`, 't.typname', `concat(t.typtype, format_type(NULLIF(t.typbasetype, 0), t.typtypmod))`)}
     FROM pg_type t LEFT JOIN pg_class c ON c.oid = t.typrelid
     WHERE (t.typtype IN ('e', 'd', 'r') OR c.relkind = 'c') AND ${isUsers('pg_type', 't.oid')}
   UNION ALL ${select('routine', `'p/' || p.oid`, `'n/' || p.pronamespace`, 'p.proname', 'oidvectortypes(p.proargtypes)')}
@@ -124,6 +124,14 @@ export async function alignNames(
       const schema = side === undefined || goesAlong(side) ? undefined : byId[at]!.get(side.parent);
       return schema && (newNames.get(schema) ?? schema.name);
     });
+  const createdIn = (at: number, paired: ReadonlyMap<Named, Named>): Place[] => {
+    const old = new Set(paired.values());
+    return all[at]!.flatMap((object) => {
+      const schema = byId[at]!.get(object.parent);
+      if (old.has(object) || schema?.kind !== 'schema') return [];
+      return { object, name: object.name, schema: newNames.get(schema) ?? schema.name, isDropped: false };
+    });
+  };
   const taken = new Set(all.flat().map(({ name }) => name));
   const placed = new Map<string, Place>();
   // Schemas first, as all else says by their names where it lies.
@@ -138,7 +146,7 @@ export async function alignNames(
       placed.set(object.id, place);
       return place;
     });
-    for (const place of makeWay(places, taken)) {
+    for (const place of makeWay(places, taken, keepsOurs ? [] : [...createdIn(1, inTheirs), ...createdIn(2, inOurs)])) {
       const { object, name, schema } = place;
       placed.set(object.id, place);
       const schemas = schemasOf(object);

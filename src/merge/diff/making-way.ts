@@ -16,15 +16,21 @@ const NAME_BYTES_MAX = 63;
 /** `Named.args` of a constraint with an index, which has its name. */
 export const INDEXED = 'indexed';
 
-/** With other names for what is in the way. `taken`: all that there are. */
-export function makeWay(places: readonly Place[], taken: ReadonlySet<string>): Place[] {
+/**
+ * With other names for what is in the way. `taken`: all that there are. `created`: the objects that only a side has. A
+ * dropped type makes way for them, because columns need it until they have their new type.
+ */
+export function makeWay(places: readonly Place[], taken: ReadonlySet<string>, created: readonly Place[]): Place[] {
   const rivals = Map.groupBy(
     places.flatMap((place) => spotsOf(place).map((spot) => ({ spot, place }))),
     ({ spot }) => spot,
   );
   const used = new Set(taken);
+  const wanted = new Set(created.flatMap(spotsOf));
   return places.map((place) => {
-    const isInTheWay = place.isDropped && spotsOf(place).some((spot) => rivals.get(spot)!.length > 1);
+    const isWanted = (spot: string): boolean =>
+      rivals.get(spot)!.length > 1 || (place.object.kind === 'type' && wanted.has(spot));
+    const isInTheWay = place.isDropped && spotsOf(place).some(isWanted);
     if (!isInTheWay) return place;
     const name = freeName(place.name, 'dropped', used);
     used.add(name);

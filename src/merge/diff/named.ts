@@ -7,7 +7,7 @@ export interface Named {
   readonly parent: string;
   readonly kind: keyof typeof RENAMES;
   readonly name: string;
-  /** Tells overloaded functions apart, and kinds of relations and of constraints. */
+  /** Tells overloaded functions apart, and kinds of relations, types and constraints. */
   readonly args: string;
 }
 

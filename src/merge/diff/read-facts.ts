@@ -35,6 +35,8 @@ const MENDED: readonly (readonly [string, string])[] = [
     'pg_get_expr(ad.adbin, ad.adrelid) AS default_expr',
     `pg_get_expr(ad.adbin, ad.adrelid) || CASE a.attgenerated WHEN 'v' THEN '${VIRTUAL}' ELSE '' END AS default_expr`,
   ],
+  // The stored text has names as the search path of its author resolved them.
+  ['t.typdefault AS default_expr', 'pg_get_expr(t.typdefaultbin, 0) AS default_expr'],
   // What needs a multirange, or an array of it, needs its range.
   [
     'THEN tt.typelem ELSE tt.oid END',

@@ -21,7 +21,7 @@ import { conflictMessage } from '../core/conflict-messages.ts';
 import type { Conflicts } from '../core/conflicts.ts';
 import type { WrittenTable } from './constraints.ts';
 import type { Conversions } from './altered/conversions.ts';
-import { FormerKeys } from './altered/former-keys.ts';
+import { SharedKeys } from './altered/shared-keys.ts';
 import { readNewNumbers, separateNewNumbers } from './altered/new-numbers.ts';
 import { inKeyOrder } from './key-order.ts';
 import { lockTables } from '../core/lock-tables.ts';
@@ -152,13 +152,13 @@ export class ChangeMerge {
         ? undefined
         : this.#targetOf(table)?.columns.find(({ name }) => name === column);
     const options = { ...merge.comparison, databaseOids, columnIn, own: this.#context.own };
-    const formerKeys = new FormerKeys(sides, role);
+    const sharedKeys = new SharedKeys(sides, role);
     const pairs: TablePair[] = [];
     for (const paired of pairTables(before, after, options).pairs) {
       const target = this.#targetOf(paired.afterTable);
-      const keyed = target && merge.pick === undefined ? await formerKeys.restore(paired, target) : undefined;
+      const keyed = target && merge.pick === undefined ? await sharedKeys.find(paired, target) : undefined;
       if (keyed !== undefined) this.#targets.set(quoteName(target!.schema, target!.name), keyed.ours);
-      const pair = keyed === undefined ? paired : pairTables([paired.beforeTable!], [keyed.theirs], options).pairs[0]!;
+      const pair = keyed === undefined ? paired : pairTables([keyed.base], [keyed.theirs], options).pairs[0]!;
       pairs.push(this.#withCommonKey(this.#context.conversions.applyTo(pair)));
     }
     const newNumbers = await readNewNumbers(sides, this.#context.newColumns, role);
@@ -186,7 +186,7 @@ export class ChangeMerge {
     }
     await Promise.all(all.map((client) => client.query('RELEASE tables')));
     if (conflicts.all.length === 0) await separateNewNumbers(sides, newNumbers, role);
-    await formerKeys.dropIndexes();
+    await sharedKeys.dropIndexes();
     await role?.actForAll();
   }
 

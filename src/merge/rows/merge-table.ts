@@ -61,6 +61,8 @@ const NO_KEY = conflictMessage('noKey');
 const ALREADY_GONE =
   'the source branch deleted or updated this row, and the target branch no longer has it: resolve with ours to skip the deletion';
 const BOTH_VERSIONS = 'the table has no key: if both branches updated the same row, the merge keeps both versions';
+const NEW_DEFAULTS =
+  'the branches share no key for this table, so a row that the source branch updated is replaced, and gets a new default value in this column';
 
 const CHECK_VIOLATION = '23514';
 const KEPT_BACK = conflictMessage('writeSuppressed');
@@ -504,6 +506,9 @@ export class TableMerge {
     }
     if (missing.length > 0 && this.#placed.length > 0)
       this.#conflicts.notes.push(`${this.#target.schema}.${this.#target.name}: ${BOTH_VERSIONS}`);
+    const uncompared = this.#target.columns.filter(({ name }) => !this.#pair.table.columns.includes(name));
+    for (const { name } of deleted.length > 0 && this.#placed.length > 0 ? uncompared : [])
+      this.#conflicts.notes.push(`${this.#target.schema}.${this.#target.name}.${name}: ${NEW_DEFAULTS}`);
     this.counts.deleted += deleted.length;
     for (const { before } of deleted) this.#listed.add(before, undefined);
     for (const { before } of deleted) this.written.gone.push(this.#asInTarget(before));

@@ -28,6 +28,8 @@ interface Partition {
   readonly isForeign: boolean;
   /** Null: it is not partitioned. */
   readonly key: string | null;
+  /** Quoted names of the tables from which it inherits. */
+  readonly parents: readonly string[];
   /** Null: it is no partition. */
   readonly of: { readonly schema: string; readonly name: string; readonly bound: string } | null;
 }
@@ -36,13 +38,15 @@ interface Partition {
 type Partitions = ReadonlyMap<string, Partition>;
 type Step = readonly [Client, string];
 
-const TABLES = `SELECT json_build_object('schema', n.nspname, 'name', c.relname, 'isForeign', c.relkind = 'f', 'key', pg_get_partkeydef(c.oid), 'of', (
+const TABLES = `SELECT json_build_object('schema', n.nspname, 'name', c.relname, 'isForeign', c.relkind = 'f', 'key', pg_get_partkeydef(c.oid),
+    'parents', ARRAY(SELECT inhparent::regclass::text FROM pg_inherits WHERE inhrelid = c.oid AND NOT c.relispartition ORDER BY inhseqno), 'of', (
     SELECT json_build_object('schema', pn.nspname, 'name', p.relname, 'bound', pg_get_expr(c.relpartbound, c.oid))
     FROM pg_inherits JOIN pg_class p ON p.oid = inhparent JOIN pg_namespace pn ON pn.oid = p.relnamespace WHERE c.relispartition AND inhrelid = c.oid))::text
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relkind IN ('r', 'p', 'f') AND c.oid >= 16384 AND c.relpersistence <> 't' ORDER BY c.oid`;
 /** Rows, definitions or rights do not allow it, or it would run a function of users. */
 const REFUSED = /^(?:0A|2[23B]|38|42|55000)/;
+const CHECK_VIOLATION = '23514';
 
 /** `roles`: of the sessions. */
 export async function alignPartitions(
@@ -55,6 +59,7 @@ export async function alignPartitions(
   const [was, their, our] = detached.length === 0 ? first : await readAll();
   const attaching: string[] = [];
   let isAnyMoved = false;
+  const created = [...their].flatMap(([name, table]) => (was.has(name) || our.has(name) ? [] : table));
   for (const [name, is] of their) {
     // As a fact a new foreign table is no partition.
     const [before, here] = [was, our].map((all) => all.get(name) ?? (is.isForeign ? { ...is, of: null } : undefined));
@@ -65,7 +70,11 @@ export async function alignPartitions(
       of === null
         ? []
         : [[client, `ALTER TABLE ${quoteName(of.schema, of.name)} ATTACH PARTITION ${name} ${of.bound}`]];
-    if (isSame(here, before) && !isSame(is, before)) {
+    const inheriting = here.parents.join() === before.parents.join() ? inheritanceChanges(before, is) : [];
+    const inBoth = inheriting.flatMap((statement) => [base, ours].map((client): Step => [client, statement]));
+    if (inBoth.length > 0 && (await tryAll(inBoth, roles))) detached.push(...inheriting);
+    const isMoved = !isSame(is, before) || (await isSplit({ base, role: roles[0] }, before, created));
+    if (isSame(here, before) && isMoved) {
       if (!(await tryAll([...detach(base, before), ...detach(theirs, is), ...detach(ours, here)], roles))) continue;
       isAnyMoved = true;
       detached.push(...detach(ours, here).map(([, statement]) => statement));
@@ -99,6 +108,41 @@ async function setRepartitionedAside(
     statements.push(statement);
   }
   return statements;
+}
+
+/** pg-delta would recreate a table that gains or loses a parent. */
+function inheritanceChanges(before: Partition, after: Partition): string[] {
+  const table = `ALTER TABLE ${quoteName(after.schema, after.name)}`;
+  return [
+    ...before.parents.flatMap((parent) => (after.parents.includes(parent) ? [] : `${table} NO INHERIT ${parent}`)),
+    ...after.parents.flatMap((parent) => (before.parents.includes(parent) ? [] : `${table} INHERIT ${parent}`)),
+  ];
+}
+
+/**
+ * Whether the table is a default partition from which the source has moved rows to one of its `created` partitions.
+ * Postgres rejects that partition while the rows are there, so the default partition is detached until they have moved.
+ */
+async function isSplit(
+  { base, role }: { readonly base: Client; readonly role: MergeRole | undefined },
+  table: Partition,
+  created: readonly Partition[],
+): Promise<boolean> {
+  const siblings = table.of?.bound === 'DEFAULT' ? created.filter((each) => parentOf(each) === parentOf(table)) : [];
+  if (siblings.length === 0) return false;
+  const probes = siblings.map(
+    ({ of }, at) =>
+      `CREATE TABLE ${quoteName(table.schema, `strata_probe_${at}`)} PARTITION OF ${parentOf(table)} ${of!.bound}`,
+  );
+  await role?.actForAllAlone();
+  await base.query('SAVEPOINT probing');
+  const code = await base.query(probes.join('; ')).then(
+    () => undefined,
+    (error: DatabaseError) => error.code,
+  );
+  await base.query('ROLLBACK TO probing; RELEASE probing');
+  await role?.actForAll();
+  return code === CHECK_VIOLATION;
 }
 
 async function readPartitions(client: Client): Promise<Partitions> {

@@ -13,16 +13,20 @@ export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, side
   const { encodeId } = core;
   const judges = merged.facts().filter((fact) => {
     const isKeyOfNewTable = fact.payload['type'] === 'p' && !ours.has(fact.parent!);
-    return JUDGES.has(fact.id.kind) && !ours.has(fact.id) && !isKeyOfNewTable && !isOldKey(sides, fact);
+    const isNew = JUDGES.has(fact.id.kind) && !ours.has(fact.id);
+    return isNew && !isKeyOfNewTable && !isOldKey(sides, fact) && !isOfNestedDomain(merged, fact);
   });
   const late = withDependents(core, merged, judges);
-  const absent = withDependents(core, merged, foreignKeysInTheWay(ours, merged));
+  const redefined = merged.facts().filter((fact) => isRedefined(ours, merged, fact) && !isOldKey(sides, fact));
+  const absent = withDependents(core, merged, [...redefined, ...foreignKeysInTheWay(ours, merged)]);
   const facts = merged.facts().flatMap((fact): Fact[] => {
     const { id, payload } = fact;
     const was = ours.get(id);
     if (absent.has(encodeId(id))) return [];
     if (late.has(encodeId(id))) return was === undefined ? [] : [was];
     if (id.kind === 'type' && was !== undefined) return [withLostLabels(fact, was)];
+    if (id.kind === 'domain' && was?.payload['notNull'] === false && !isNested(merged, id))
+      return [{ ...fact, payload: { ...payload, notNull: false } }];
     if ((id.kind !== 'column' && id.kind !== 'default') || !ours.has(tableOf(id))) return [fact];
     const columnId = { ...id, kind: 'column' } as const;
     const early = ours.has(columnId) ? undefined : earlyDefault(sides, columnId);
@@ -45,6 +49,34 @@ export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, side
     facts,
     edges.filter(({ from }) => !absent.has(encodeId(from))),
   );
+}
+
+/**
+ * A constraint or index with a new definition, which the target's rows may satisfy only after the source's changes. A
+ * replica identity stays, because a published table cannot be updated without one.
+ */
+function isRedefined(ours: FactBase, merged: FactBase, fact: Fact): boolean {
+  const { id, parent, payload } = fact;
+  if (id.kind !== 'constraint' && id.kind !== 'index') return false;
+  const was = ours.get(id);
+  if (was === undefined || was.payload['def'] === payload['def'] || isOfNestedDomain(merged, fact)) return false;
+  if (merged.get(parent!)?.payload['replicaIdentityIndex'] === id.name) return false;
+  return payload['type'] !== 'p' || !merged.facts().some((each) => each.id.kind === 'publication');
+}
+
+function isOfNestedDomain(merged: FactBase, { parent }: Fact): boolean {
+  return parent?.kind === 'domain' && isNested(merged, parent);
+}
+
+/** Postgres cannot add a constraint to a domain once a column has it inside an array, a composite or a range. */
+function isNested(merged: FactBase, domain: StableId): boolean {
+  return merged.incomingEdges(domain).some(({ from }) => {
+    const { type, baseType = type } = merged.get(from)!.payload;
+    if (from.kind === 'type' || from.kind === 'typeAttribute') return true;
+    return (
+      (typeof baseType === 'string' && baseType.endsWith('[]')) || (from.kind === 'domain' && isNested(merged, from))
+    );
+  });
 }
 
 /** The target's rows use an enum's removed labels until the source's rows replace them. */

@@ -2,11 +2,11 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { FactBase, StableId } from '@supabase/pg-delta/core';
 import type { plan } from '@supabase/pg-delta/plan';
-import type { Client } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
 import type { SchemaSides, SchemaStep } from './schema-step.ts';
 import { withVirtualColumns } from '../diff/read-facts.ts';
 import { redacted } from '../diff/secrets.ts';
+import { inheritingStatements } from './inheriting-tables.ts';
 import { typeChangeStatements } from './type-changes.ts';
 
 export type Action = ReturnType<typeof plan>['actions'][number];
@@ -21,7 +21,10 @@ export async function statementsOf(
   const all = [...early, ...late];
   const made = all.flatMap(({ produces }) => produces);
   const typeChanges = await typeChangeStatements(sides, all);
-  const creations = await withAllParents(sides.theirs, all);
+  const creations = await inheritingStatements(
+    sides.theirs,
+    all.map(({ sql }) => sql),
+  );
   const texts = (actions: readonly Action[], isAlone: boolean): string[] =>
     actions
       .filter(({ transactionality }) => (transactionality !== 'transactional') === isAlone)
@@ -40,21 +43,6 @@ export async function statementsOf(
       .map(redacted);
   const after = [...texts(late, false), ...columnGrantsAgain(merged, all)];
   return { before: texts(early, false), after, alone: texts(all, true) };
-}
-
-const PARENTS = `SELECT format('%I.%I', nspname, relname) AS name FROM pg_inherits JOIN pg_class c ON c.oid = inhparent
-  JOIN pg_namespace n ON n.oid = relnamespace WHERE inhrelid = to_regclass($1) ORDER BY inhseqno`;
-
-/** Maps each CREATE TABLE … INHERITS to one that names all parents. pg-delta knows only the first. */
-async function withAllParents(theirs: Client, actions: readonly Action[]): Promise<Map<string, string>> {
-  const statements = new Map<string, string>();
-  for (const { sql } of actions) {
-    const [, head, table] = /^(CREATE (?:UNLOGGED )?TABLE (.+) \(\) INHERITS) /s.exec(sql) ?? [];
-    if (head === undefined) continue;
-    const { rows } = await theirs.query<{ name: string }>(PARENTS, [table]);
-    if (rows.length > 1) statements.set(sql, `${head} (${rows.map(({ name }) => name).join(', ')})`);
-  }
-  return statements;
 }
 
 const ON_ONLY = /^(CREATE (?:UNIQUE )?INDEX (?:"(?:[^"]|"")+"|\S+)) ON ONLY /;

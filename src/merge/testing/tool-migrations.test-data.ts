@@ -339,4 +339,90 @@ export const CONVERSIONS: Readonly<Record<string, ToolMigration>> = {
   },
 };
 
-export const TOOL_MIGRATIONS = { ...TYPES, ...KEYS, ...NEW_TABLES, ...CONVERSIONS };
+const WITHOUT_ENUM = 'ALTER TABLE users ALTER state DROP DEFAULT, ALTER state TYPE text; DROP TYPE status';
+const COPY_OF_POSTS =
+  'INSERT INTO copy SELECT id, author, title FROM posts; DROP TABLE posts; ALTER TABLE copy RENAME TO posts';
+
+/** The order of their statements matters. */
+const STEPS: Readonly<Record<string, ToolMigration>> = {
+  'a check gets stricter after an update': {
+    base: 'ALTER TABLE users ADD CONSTRAINT dear CHECK (price > 0)',
+    theirs:
+      'UPDATE users SET price = 5 WHERE id < 9; ALTER TABLE users DROP CONSTRAINT dear, ADD CONSTRAINT dear CHECK (price > 2)',
+  },
+  'a check is validated after an update': {
+    base: 'ALTER TABLE users ADD CONSTRAINT dear CHECK (price > 2) NOT VALID',
+    theirs: 'UPDATE users SET price = 5 WHERE id < 9; ALTER TABLE users VALIDATE CONSTRAINT dear',
+  },
+  'a unique constraint loses a column after a delete': {
+    base: BY_CONSTRAINT,
+    theirs:
+      'DELETE FROM link WHERE b = 2; ALTER TABLE link DROP CONSTRAINT link_key, ADD CONSTRAINT link_key UNIQUE (a)',
+    ours: `UPDATE link SET note = 'ours' WHERE a = 2`,
+  },
+  'a primary key gains a column that an update fills': {
+    theirs: `ALTER TABLE posts ADD tenant int; UPDATE posts SET tenant = 1;
+      ALTER TABLE posts DROP CONSTRAINT posts_pkey, ADD PRIMARY KEY (tenant, id)`,
+  },
+  'a table gains its first key, and both sides update a row': {
+    base: `${LINK}, weight int); ${LINK_ROWS}`,
+    theirs: `${LINK_WRITES}; ALTER TABLE link ADD UNIQUE (a, b)`,
+    ours: 'UPDATE link SET weight = 1 WHERE a = 2',
+  },
+  'the primary key is dropped with its column, and both sides update a row': {
+    theirs: 'UPDATE users SET price = 9 WHERE id = 1; ALTER TABLE users DROP id CASCADE',
+    ours: OTHER_CELLS,
+  },
+  'a domain becomes NOT NULL after an update': {
+    base: 'CREATE DOMAIN rank AS int; ALTER TABLE posts ADD rank rank',
+    theirs: 'UPDATE posts SET rank = 1; ALTER DOMAIN rank SET NOT NULL',
+  },
+  'a new domain has a default of a new enum': {
+    theirs: `${ENUM}; CREATE DOMAIN phase AS status DEFAULT 'new'; ALTER TABLE users ADD phase phase`,
+  },
+  'a new domain with a check is used in an array and a composite': {
+    theirs: `CREATE DOMAIN rank AS int CHECK (VALUE > 0); CREATE TYPE ranked AS (rank rank);
+      ALTER TABLE users ADD ranks rank[] DEFAULT '{1}'; CREATE TABLE best (one ranked)`,
+  },
+  'an enum becomes a lookup table of the same name': {
+    base: AS_ENUM,
+    theirs: `${WITHOUT_ENUM}; CREATE TABLE status (name text PRIMARY KEY); INSERT INTO status VALUES ('new'), ('done');
+      ALTER TABLE users ADD FOREIGN KEY (state) REFERENCES status`,
+  },
+  'an enum becomes a domain of the same name': {
+    base: AS_ENUM,
+    theirs: `${WITHOUT_ENUM}; CREATE DOMAIN status AS text; ALTER TABLE users ALTER state TYPE status`,
+  },
+  'a domain is replaced by one over another type': {
+    base: 'CREATE DOMAIN label AS varchar(10); ALTER TABLE users ALTER name TYPE label',
+    theirs:
+      'ALTER DOMAIN label RENAME TO old; CREATE DOMAIN label AS text; ALTER TABLE users ALTER name TYPE label; DROP DOMAIN old',
+  },
+  'a table is replaced by a copy': {
+    theirs: `CREATE TABLE copy (LIKE posts INCLUDING ALL); ALTER SEQUENCE posts_id_seq OWNED BY copy.id; ${COPY_OF_POSTS}`,
+  },
+  'a table is replaced by a copy without a key': {
+    theirs: `CREATE TABLE copy AS TABLE posts WITH NO DATA; ${COPY_OF_POSTS}`,
+  },
+  'a table is dropped and created with other columns': {
+    theirs: `DROP TABLE posts; CREATE TABLE posts (id uuid PRIMARY KEY, body jsonb NOT NULL); INSERT INTO posts VALUES (md5('a')::uuid, '{}')`,
+    ours: `UPDATE users SET name = 'ours'`,
+  },
+  'a new table declares a column that it inherits': {
+    theirs: `CREATE TABLE drafts (title text NOT NULL DEFAULT 'x', due date, PRIMARY KEY (id)) INHERITS (posts);
+      INSERT INTO drafts (id, author) VALUES (50, 1)`,
+  },
+  'a table gains a parent, and another loses one': {
+    base: `CREATE TABLE titled (title text); CREATE TABLE drafts () INHERITS (titled); INSERT INTO drafts VALUES ('x')`,
+    theirs: 'ALTER TABLE posts INHERIT titled; ALTER TABLE drafts NO INHERIT titled',
+  },
+  'rows move from the default partition to a new one': {
+    base: `CREATE TABLE events (day int PRIMARY KEY, note text) PARTITION BY RANGE (day);
+      CREATE TABLE rest PARTITION OF events DEFAULT; INSERT INTO events VALUES (1), (20)`,
+    theirs: `CREATE TABLE early (LIKE events); WITH moved AS (DELETE FROM rest WHERE day < 10 RETURNING *) INSERT INTO early TABLE moved;
+      ALTER TABLE events ATTACH PARTITION early FOR VALUES FROM (0) TO (10)`,
+    ours: `INSERT INTO events VALUES (30); UPDATE events SET note = 'ours' WHERE day = 20`,
+  },
+};
+
+export const TOOL_MIGRATIONS = { ...TYPES, ...KEYS, ...NEW_TABLES, ...CONVERSIONS, ...STEPS };

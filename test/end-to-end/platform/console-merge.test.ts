@@ -250,8 +250,8 @@ describe('merges in the console', { skip: noChromium }, () => {
   test('the target can be selected, and a fast-forward is offered, confirmed and undone', async () => {
     await branches.run(
       'main',
-      `CREATE TABLE visits (day int PRIMARY KEY) PARTITION BY LIST (day);
-       CREATE TABLE other PARTITION OF visits DEFAULT; INSERT INTO visits VALUES (1)`,
+      `CREATE TYPE spot AS (x int, y int); CREATE TABLE visits (day int PRIMARY KEY, at spot);
+       INSERT INTO visits VALUES (1, '(1,2)')`,
     );
     await branches.create('split');
     await select('main', 'Merge…');
@@ -260,11 +260,7 @@ describe('merges in the console', { skip: noChromium }, () => {
     await page.getByText('split already has all changes from main.').waitFor();
     await saveScreenshot(page, 'Empty');
 
-    await branches.run(
-      'split',
-      `ALTER TABLE visits DETACH PARTITION other; CREATE TABLE first PARTITION OF visits FOR VALUES IN (1);
-       INSERT INTO visits TABLE other; DELETE FROM other; ALTER TABLE visits ATTACH PARTITION other DEFAULT`,
-    );
+    await branches.run('split', 'ALTER TYPE spot DROP ATTRIBUTE y, ADD ATTRIBUTE y int');
     await select('split', 'Merge…');
     await status('Resolve 1 conflict first.');
     await region('A fast-forward is possible').getByText('This restarts the compute of main').waitFor();
@@ -274,8 +270,8 @@ describe('merges in the console', { skip: noChromium }, () => {
     await assertReadable(page, 'Fast-forward');
     await confirm('Fast-forward', 'restarts the computes of main');
     await heading('Fast-forwarded main to split');
-    const partition = () => branches.run('main', 'SELECT tableoid::regclass FROM visits');
-    assert.equal(await partition(), 'first');
+    const spot = () => branches.run('main', 'SELECT at FROM visits');
+    assert.equal(await spot(), '(1,)');
 
     await page.getByRole('link', { name: 'Show on the timeline' }).click();
     await page.getByRole('link', { name: /^Fast-forward of main to split/ }).waitFor();
@@ -286,6 +282,6 @@ describe('merges in the console', { skip: noChromium }, () => {
     await page.getByRole('link', { name: 'Undo… Fast-forward of main to split' }).click();
     await confirm('Undo merge', 'restarts the computes of main');
     await heading('Undid the merge of split into main');
-    assert.equal(await partition(), 'other');
+    assert.equal(await spot(), '(1,2)');
   });
 });
