@@ -19,7 +19,8 @@ const DEFINITIONS = [
   `pg_get_triggerdef(g.oid) || tgenabled::text FROM pg_trigger g JOIN pg_class c ON c.oid = tgrelid ${OF} relnamespace WHERE NOT tgisinternal`,
   `concat_ws(' ', relname, polname, pg_get_expr(polqual, polrelid)) FROM pg_policy JOIN pg_class c ON c.oid = polrelid ${OF} relnamespace`,
   `concat(pg_get_functiondef(p.oid), obj_description(p.oid, 'pg_proc'), ${grants(`COALESCE(proacl, acldefault('f', proowner))`)}) FROM pg_proc p ${OF} pronamespace`,
-  `concat_ws(' ', typname, format_type(NULLIF(typbasetype, 0), typtypmod), typnotnull, pg_get_expr(typdefaultbin, 0), (SELECT string_agg(enumlabel, ' ' ORDER BY enumsortorder) FROM pg_enum WHERE enumtypid = t.oid))
+  `concat_ws(' ', typname, format_type(NULLIF(typbasetype, 0), typtypmod), typnotnull, pg_get_expr(typdefaultbin, 0), typowner::regrole,
+      obj_description(t.oid, 'pg_type'), ${grants(`COALESCE(typacl, acldefault('T', typowner))`)}, (SELECT string_agg(enumlabel, ' ' ORDER BY enumsortorder) FROM pg_enum WHERE enumtypid = t.oid))
     FROM pg_type t ${OF} typnamespace WHERE typtype IN ('e', 'd')`,
   `concat_ws(' ', relname, seqmax, seqstart, seqincrement, 'at', pg_sequence_last_value(c.oid),
       (SELECT pg_describe_object(refclassid, refobjid, refobjsubid) FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND refobjsubid > 0))

@@ -2,7 +2,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { FactBase, StableId } from '@supabase/pg-delta/core';
 import type { plan } from '@supabase/pg-delta/plan';
-import { quoteName } from '../../postgres/sql-text.ts';
+import { literal, quoteName } from '../../postgres/sql-text.ts';
 import type { SchemaSides, SchemaStep } from './schema-step.ts';
 import { withVirtualColumns } from '../diff/read-facts.ts';
 import { redacted } from '../diff/secrets.ts';
@@ -31,6 +31,7 @@ export async function statementsOf(
       .flatMap(({ sql, produces }) => [
         ...sameOwners(merged, made, sql),
         sql,
+        ...propertiesOfRebuiltEnum(merged, all, sql),
         ...produces.flatMap((id) => replicaIdentityBy(merged, id)),
       ])
       // As Postgres writes the index of a partitioned table. Its partitions would have none, and it would not hold.
@@ -63,6 +64,23 @@ function columnGrantsAgain(merged: FactBase, actions: readonly Action[]): string
   });
 }
 
+/** pg-delta renames an enum that loses or reorders labels, and creates one without its owner, grants and comment. */
+function propertiesOfRebuiltEnum(merged: FactBase, actions: readonly Action[], sql: string): string[] {
+  const [, schema, name] = (NEW_ENUM.exec(sql) ?? []).map((each) => each.replaceAll('""', '"'));
+  if (schema === undefined || name === undefined) return [];
+  const [id, type] = [{ kind: 'type', schema, name } as const, `TYPE ${quoteName(schema, name)}`];
+  if (!actions.some((action) => action.sql.startsWith(`ALTER ${type} RENAME TO `))) return [];
+  const owner = merged.outgoingEdges(id).find(({ kind }) => kind === 'owner')?.to;
+  const parts = merged.childrenOf(id).flatMap(({ id: part, payload }) => {
+    if (part.kind === 'comment') return `COMMENT ON ${type} IS ${literal(payload['text'] as string)}`;
+    if (part.kind !== 'acl' || (payload['privileges'] as string[]).length === 0) return [];
+    const option = ((payload['grantable'] ?? []) as string[]).length > 0 ? ' WITH GRANT OPTION' : '';
+    return `GRANT USAGE ON ${type} TO ${part.grantee === 'PUBLIC' ? part.grantee : quoteName(part.grantee)}${option}`;
+  });
+  const owning = owner?.kind === 'role' ? [`ALTER ${type} OWNER TO ${quoteName(owner.name)}`] : [];
+  return [...owning, `REVOKE ALL ON ${type} FROM PUBLIC`, ...parts];
+}
+
 /** An index that is made again is none any more. */
 function replicaIdentityBy(merged: FactBase, id: StableId): string[] {
   if (id.kind !== 'index' && id.kind !== 'constraint') return [];
@@ -86,6 +104,7 @@ function sameOwners(merged: FactBase, made: readonly StableId[], sql: string): s
 }
 
 const NAME = '"((?:[^"]|"")+)"';
+const NEW_ENUM = new RegExp(`^CREATE TYPE ${NAME}\\.${NAME} AS ENUM `);
 const OWNED_BY = new RegExp(`^ALTER SEQUENCE ${NAME}\\.${NAME} OWNED BY ${NAME}\\.${NAME}\\.`);
 
 /** A foreign key looks at the rows in a statement of its own, which needs no rights to both tables. Before Postgres 18 one of a partitioned table cannot. */

@@ -247,6 +247,7 @@ const NEW_TABLES: Readonly<Record<string, ToolMigration>> = {
 /** Changes no column that the conversions below change. */
 const OTHER_CELLS = `UPDATE users SET name = 'ours' WHERE id = 1; UPDATE posts SET title = 'ours' WHERE id = 1`;
 const TOTAL = 'ALTER TABLE users ADD total numeric GENERATED ALWAYS AS (price * 2) STORED';
+const ENUM_PROPERTIES = `COMMENT ON TYPE status IS 'of a user'; REVOKE ALL ON TYPE status FROM PUBLIC`;
 const replacedEnum = (labels: string, using: string): string => `ALTER TYPE status RENAME TO status_old;
   CREATE TYPE status AS ENUM (${labels}); ALTER TABLE users ALTER state DROP DEFAULT;
   ALTER TABLE users ALTER state TYPE status USING (${using})::status, ALTER state SET DEFAULT 'new'; DROP TYPE status_old`;
@@ -263,6 +264,10 @@ export const CONVERSIONS: Readonly<Record<string, ToolMigration>> = {
   'an enum is replaced by one with a new label in place of the last': {
     base: AS_ENUM,
     theirs: replacedEnum(`'new', 'closed'`, `replace(state::text, 'done', 'closed')`),
+  },
+  'an enum with a comment and without public usage is replaced': {
+    base: `${AS_ENUM}; ${ENUM_PROPERTIES}`,
+    theirs: `${replacedEnum(`'done', 'new'`, 'state::text')}; ${ENUM_PROPERTIES}`,
   },
   'numbers become a new enum': {
     base: 'ALTER TABLE users ADD level int NOT NULL DEFAULT 0; UPDATE users SET level = id - 1',
