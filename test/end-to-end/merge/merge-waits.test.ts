@@ -53,7 +53,8 @@ test('who waits for a merged row goes first, and the merge begins again, with al
   assert.equal(await rows(), '|');
   await letGo();
   const { schema_statements: statements, notes } = await merging;
-  assert.deepEqual([await rows(), await likes(), notes], ['once|once', before + 1, []]);
+  assert.deepEqual([await rows(), await likes()], ['once|once', before + 1]);
+  assert.match(notes.join('\n'), /^new enum labels are committed first[^\n]*$/);
   assert.match(statements.join('\n'), /^ALTER TYPE .*'better'[^\n]*$/);
 });
 
