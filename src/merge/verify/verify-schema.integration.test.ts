@@ -53,6 +53,7 @@ test('a schema that differs from the expected one is rolled back, unless each di
        DROP INDEX public.i;
        ALTER TABLE public.t ALTER a SET DEFAULT 2, ADD CONSTRAINT extra CHECK (id > 0);
        ALTER TABLE public.u ENABLE ROW LEVEL SECURITY;
+       EXECUTE format('CREATE ROLE %1$s; ALTER TABLE public.t OWNER TO %1$s', 'strata_merge_' || left(md5(random()::text), 16));
      END $$;
      CREATE EVENT TRIGGER interfere ON ddl_command_end WHEN TAG IN ('CREATE TABLE') EXECUTE FUNCTION interfere();
      ALTER EVENT TRIGGER interfere ENABLE ALWAYS`,
@@ -65,6 +66,7 @@ test('a schema that differs from the expected one is rolled back, unless each di
       'constraint "public"."t"."extra" is unexpected',
       'default "public"."t"."a" differs (expr)',
       'index "public"."i" is missing',
+      'table "public"."t" differs (owner)',
       'table "public"."u" differs (rowSecurity)',
     ],
   );
@@ -72,7 +74,7 @@ test('a schema that differs from the expected one is rolled back, unless each di
 
   const settled = new Map(conflicts.map(({ id }) => [id, { take: 'ours' } as const]));
   const accepted = await merge('base', 'theirs', 'ours', { settled });
-  assert.deepEqual([accepted.conflicts, accepted.notes.length], [[], 4]);
+  assert.deepEqual([accepted.conflicts, accepted.notes.length], [[], 5]);
   assert.deepEqual(await run('ours', state), [null, 'u', 1]);
 });
 

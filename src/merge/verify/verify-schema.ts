@@ -22,6 +22,8 @@ interface Mismatch {
 
 /** Of the cluster, which a merge does not change with these statements. */
 const NOT_VERIFIED: ReadonlySet<string> = new Set(['membership', 'role', 'subscription']);
+/** Owns what the merge creates (users-rights.ts). Its name is random, and a conflict's ID must not be. */
+const MERGE_ROLE = /strata_merge_[0-9a-f]{16}/g;
 
 /** A dropped relation has no name, but the properties that were read before the merge know its oid. */
 const LOCKED = `SELECT relation AS oid, nspname AS schema, relname AS name
@@ -59,7 +61,7 @@ export async function verifySchema(
     const what = `schema verification failed: ${describe(id)} ${problem}`;
     const conflict = {
       ...subjectOf(id),
-      ours: sides.found && redacted(sides.found),
+      ours: sides.found && redacted(sides.found).replaceAll(MERGE_ROLE, '(no owner was set)'),
       theirs: sides.expected && redacted(sides.expected),
       message: `${what}: check for an event trigger or a concurrent schema change, and merge again; otherwise make the change in the target branch first, or resolve this conflict individually with ours to accept the result`,
       idText: `schema verification ${core.encodeId(id)}`,
