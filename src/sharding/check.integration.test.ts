@@ -126,6 +126,7 @@ test('each reason for a rejection keeps its code', async () => {
     'CREATE TABLE copied AS TABLE orders': 'ST-S011',
     'SELECT * INTO copied FROM plans': 'ST-S011',
     'REFRESH MATERIALIZED VIEW totals': 'ST-S011',
+    'SELECT * FROM orders TABLESAMPLE bernoulli (9) REPEATABLE (1) WHERE tenant_id = 7': 'ST-S011',
     "DO 'BEGIN END'": 'ST-S011',
     "PREPARE TRANSACTION 'x'": 'ST-S011',
     SELEKT: 'ST-S013',

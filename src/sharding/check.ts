@@ -84,6 +84,9 @@ function verdictOf(query: string, schema: ShardedSchema): Verdict {
   }
 }
 
+/** Postgres checks a deferred foreign key with this query, which counts as a top-level statement at the commit. */
+const FOREIGN_KEY_CHECK = /^SELECT \$\d+ FROM (?:ONLY )?".+" x WHERE .+ FOR KEY SHARE OF x$/;
+
 /** Leaves out Strata's own statements, which run as a superuser or have a mark. */
 async function liveStatements(client: Client): Promise<CountedStatement[]> {
   const { rows: installed } = await client.query<{ schema: string }>(
@@ -98,7 +101,8 @@ async function liveStatements(client: Client): Promise<CountedStatement[]> {
          AND userid NOT IN (SELECT oid FROM pg_roles WHERE rolsuper)
        GROUP BY query ORDER BY 2 DESC, 1`,
     );
-    if (!rows.some(({ query }) => query === '<insufficient privilege>')) return rows;
+    const isHidden = rows.some(({ query }) => query === '<insufficient privilege>');
+    if (!isHidden) return rows.filter(({ query }) => !FOREIGN_KEY_CHECK.test(query));
     throw new StrataError(
       'forbidden',
       'this role cannot read the statements of other roles: use the owner with --role',

@@ -9,14 +9,16 @@ const ROUTES: Readonly<Record<CheckedStatement['route'], string>> = {
   reference: 'every copy of a reference table',
   copy: 'the shard of each row (COPY)',
   all: 'all shards (schema and maintenance)',
-  session: 'transaction control and settings (not counted)',
+  session: 'the shard of its transaction (not counted)',
   shard_if_equal: 'one shard, only if its key values are equal',
   rejected: 'rejected',
 };
 const LISTED_MAX = 20;
 const QUERY_LENGTH_MAX = 200;
 
-export function checkText({ tables, problems, statements, calls, routable_calls: routable }: ShardCheck): string {
+/** `listsAll` also lists the routable statements. */
+export function checkText(check: ShardCheck, listsAll: boolean): string {
+  const { tables, problems, statements, calls, routable_calls: routable } = check;
   const classes = [...Map.groupBy(tables, (table) => table.class)].map(([name, { length }]) => `${length} ${name}`);
   const sections = [`Tables: ${classes.join(', ')}`];
   if (problems.length > 0) {
@@ -35,17 +37,16 @@ export function checkText({ tables, problems, statements, calls, routable_calls:
   // Rounded down, so that 100% means all.
   if (calls > 0)
     sections.push(`Routable: ${routable} of ${calls} calls (${Math.floor((1000 * routable) / calls) / 10}%)`);
-  const others = statements.filter(({ route }) => route === 'rejected' || route === 'shard_if_equal');
+  const others = statements.filter(({ route }) => listsAll || route === 'rejected' || route === 'shard_if_equal');
   sections.push(...others.slice(0, LISTED_MAX).map(statementText));
   if (others.length > LISTED_MAX) sections.push(`${others.length - LISTED_MAX} more: --output json lists all.`);
   return sections.join('\n\n');
 }
 
-function statementText({ query, calls, rejection }: CheckedStatement): string {
+function statementText({ query, calls, route, rejection }: CheckedStatement): string {
   const text = oneLine(query);
   const heading = `${formatCount(calls, 'call')}: ${text.length > QUERY_LENGTH_MAX ? `${text.slice(0, QUERY_LENGTH_MAX)}…` : text}`;
-  if (rejection === undefined)
-    return `${heading}\n  It has several key values, and is accepted only if they are equal.`;
+  if (rejection === undefined) return `${heading}\n  Runs on: ${ROUTES[route]}`;
   return `${heading}\n  ${rejection.code}: ${oneLine(rejection.message)}\n  ${rejection.hint}`;
 }
 

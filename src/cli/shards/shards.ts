@@ -49,7 +49,7 @@ function checkCommand(context: CliContext): Command {
       // The parser takes time to load, so it is not imported for other commands or for the help.
       const { checkShards } = await import('../../sharding/check.ts');
       const check = await withClient(uri, (client) => checkShards(client, declaration, options.statement));
-      show(context, options, check, () => checkText(check));
+      show(context, options, check, () => checkText(check, options.statement.length > 0));
     });
 }
 

@@ -166,6 +166,8 @@ export class Queries {
     if ('RangeVar' in item) return fromRows(withAlias(this.#relation(item.RangeVar, parent), item.RangeVar.alias));
     if ('RangeTableSample' in item) {
       const { relation, ...expressions } = item.RangeTableSample;
+      // The seed selects rows by their positions, which differ between shards.
+      if (expressions.repeatable) throw new Rejection('ST-S011', 'TABLESAMPLE with REPEATABLE is not supported');
       this.expressions(expressions, lateral);
       return this.#item(relation!, parent, before);
     }

@@ -20,18 +20,22 @@ async function run(...statements: string[]): Promise<void> {
 
 test('the report has the share of routable calls, and the reasons for the others', async () => {
   await run(`
-    CREATE TABLE plans (id int PRIMARY KEY); CREATE TABLE tenants (id bigint PRIMARY KEY, plan int REFERENCES plans);
+    CREATE TABLE plans (id int PRIMARY KEY); CREATE TABLE tenants (id bigint PRIMARY KEY, plan int REFERENCES plans INITIALLY DEFERRED);
+    INSERT INTO plans VALUES (1);
     CREATE TABLE orders (tenant_id bigint NOT NULL REFERENCES tenants, id bigserial PRIMARY KEY)`);
   await assert.rejects(platform.cli(CHECK), /does not record statements: run .* --preload pg_stat_statements/);
   await assert.rejects(platform.cli([...CHECK, '--sharded', 'orders']), /invalid --sharded "orders": use TABLE=COLUMN/);
-  assert.match((await platform.cli([...CHECK, '--statement', 'TABLE plans'])).stdout, /1 of 1 calls \(100%\)/);
+  assert.match(
+    (await platform.cli([...CHECK, '--statement', 'TABLE plans'])).stdout,
+    /\(100%\)\n\n1 call: TABLE plans\n {2}Runs on: any shard/,
+  );
 
   const [project] = await platform.cliJson<{ id: string }[]>(['projects', 'list']);
   await platform.cli(['projects', 'update', project!.id, '--preload', 'pg_stat_statements']);
   await run(
     ...[1, 2, 3].flatMap((id) => [
       'BEGIN',
-      `INSERT INTO tenants VALUES (${id})`,
+      `INSERT INTO tenants VALUES (${id}, 1)`,
       `SELECT * FROM orders JOIN tenants t ON t.id = tenant_id WHERE t.id = ${id}`,
       'COMMIT',
     ]),
