@@ -92,6 +92,20 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     then: '"n"=>"2"|(a,2)',
     note: /^.*t\.h: .* inside the value .*\n.*t\.c: .*\n.*t\.cs: .*$/,
   },
+  'theirs converted a column whose values do not show the USING: ours’ new value gets a plain cast, with a note': {
+    base: 'CREATE TABLE t (id int PRIMARY KEY, price numeric, n int); INSERT INTO t VALUES (1, 0, 1)',
+    theirs: 'ALTER TABLE t ALTER price TYPE bigint USING price * 100, ALTER n TYPE bigint',
+    ours: 'INSERT INTO t VALUES (2, 9.99)',
+    then: '1|0|1\n2|10|',
+    note: /^case_\d+\.t\.price: the target branch's new values are converted to bigint with a plain cast: .*$/,
+  },
+  'ours converted a column of an empty table: theirs’ new value gets a plain cast, with a note': {
+    base: 'CREATE TABLE t (id int PRIMARY KEY, price numeric)',
+    theirs: 'INSERT INTO t VALUES (2, 9)',
+    ours: 'ALTER TABLE t ALTER price TYPE bigint USING price * 100',
+    then: '2|9',
+    note: /^case_\d+\.t\.price: the source branch's new values are converted to bigint with a plain cast: .*$/,
+  },
   'theirs added and filled a column: ours’ new row is not filled, with a note': {
     theirs: `ALTER TABLE t ADD c text, ADD d text, ADD e uuid DEFAULT gen_random_uuid(); DELETE FROM t WHERE id = 2; UPDATE t SET c = a`,
     ours: 'INSERT INTO t VALUES (3)',
@@ -406,6 +420,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     theirs: 'ALTER TABLE t ALTER a TYPE bigint; UPDATE t SET b = 7; INSERT INTO t VALUES (3, 9000000000)',
     ours: 'UPDATE t SET a = 5 WHERE id = 2',
     then: '1|1|7\n2|5|7\n3|9000000000|',
+    note: /^(?:.* with a plain cast: .*\n?){1}$/,
   },
   'types with a length: nothing is cut off': {
     base: "CREATE TABLE t (id char(3) PRIMARY KEY, a char(5), b varchar(5), c numeric(6, 2), d bit(3), e timestamp(0), f varchar(3)[]); INSERT INTO t VALUES ('1', 'a', 'b', 1, '001', '2026-01-01', '{a}'), ('2', 'a', 'b', 1, '001', '2026-01-01', '{a}')",
@@ -420,12 +435,14 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
       'ALTER TABLE t ALTER a TYPE varchar(3) USING left(a, 3), ALTER b TYPE varchar(3) USING b::varchar(3), ALTER c TYPE char(3) USING c::char(3)',
     ours: "INSERT INTO t VALUES (3, 'abc', 'abc', 'abc'); UPDATE t SET a = 'new' WHERE id = 2",
     then: '1|abc|abc|abc\n2|new|b|c  \n3|abc|abc|abc',
+    note: /^(?:.* with a plain cast: .*\n?){3}$/,
   },
   'ours made text shorter: theirs that fits comes': {
     base: "CREATE DOMAIN short AS varchar(3); CREATE TABLE t (id int PRIMARY KEY, a varchar(9), b char(9), c varchar(9)); INSERT INTO t VALUES (1, 'a', 'b', 'c'), (2, 'a', 'b', 'c')",
     theirs: "UPDATE t SET a = 'abc', b = 'ab', c = 'abc  ' WHERE id = 1",
     ours: 'ALTER TABLE t ALTER a TYPE varchar(3), ALTER b TYPE char(3), ALTER c TYPE short',
     then: '1|abc|ab |abc\n2|a|b  |c',
+    note: /^(?:.* with a plain cast: .*\n?){3}$/,
   },
   'nothing, an empty text, and a composite of nothing are three things': {
     base: "CREATE TYPE two AS (x int, y int); CREATE TABLE t (id int PRIMARY KEY, a text, b two); INSERT INTO t VALUES (1, NULL, NULL), (2, '', ROW(NULL, NULL))",

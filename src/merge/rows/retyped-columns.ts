@@ -142,7 +142,10 @@ class RetypedCheck implements RetypedColumns {
       ['theirs', 'ours', theirs],
       ['ours', 'theirs', ours],
     ] as const) {
-      if (conversions?.size === 0) continue;
+      if (conversions?.size === 0) {
+        await this.#notePlainCast(side, other, retyped);
+        continue;
+      }
       // Nobody writes between this look and the ALTER TABLE.
       if (other === 'ours') await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
       if ((await this.#hasWritten(other, retyped, columns[other])) === false) continue;
@@ -156,6 +159,22 @@ class RetypedCheck implements RetypedColumns {
       const conflict = { kind: 'cast', schema, table, column: name, ...types, ...why } as const;
       if (this.#conflicts.sideOf(conflict) !== other) this.#conflicts.add(conflict, [other]);
     }
+  }
+
+  /** The side's values show no USING, but they may be too few or too simple to show one. A USING rewrites the table. */
+  async #notePlainCast(side: MergeSide, other: MergeSide, retyped: Retyped): Promise<void> {
+    const { tables, columns, name } = retyped;
+    const { type } = columns[side];
+    if (type === columns.base.type || type === columns[other].type || this.#hasSameFiles(side, tables)) return;
+    if ((await this.#hasWritten(other, retyped, columns[other])) === false) return;
+    const [changer, writer] = side === 'theirs' ? ['source', 'target'] : ['target', 'source'];
+    this.#conflicts.notes.push(
+      `${tables.theirs.schema}.${tables.theirs.name}.${name}: the ${writer} branch's new values are converted to ${type} with a plain cast: check them if the ${changer} branch changed the type with USING`,
+    );
+  }
+
+  #hasSameFiles(side: MergeSide, tables: Retyped['tables']): boolean {
+    return isOfBase(this.#sides, side) && filesOf(tables[side]) === filesOf(tables.base);
   }
 
   /** `RetypedColumns.unwritten`. The table stays locked, so that this remains true. */
@@ -205,8 +224,7 @@ class RetypedCheck implements RetypedColumns {
   async #conversions(side: MergeSide, retyped: Retyped): Promise<ReadonlySet<string> | undefined> {
     const { tables, columns, name } = retyped;
     // A new type that changes values makes the files anew.
-    const hasSameFiles = isOfBase(this.#sides, side) && filesOf(tables[side]) === filesOf(tables.base);
-    const isAsItWas = columns[side].type === columns.base.type || hasSameFiles;
+    const isAsItWas = columns[side].type === columns.base.type || this.#hasSameFiles(side, tables);
     if (isAsItWas && !retyped.remadeIn.includes(side)) return new Set();
     const [was, is] = [tables.base, tables[side]].map((table) => withoutOthers(table, name)!);
     const pair = this.#pair(was!, is!, WHOLE, columns[side]);
