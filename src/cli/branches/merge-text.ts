@@ -34,10 +34,11 @@ export function fastForwardHint(into: string): string {
 export function resolutionHint(answer: Partial<MergeAnswer>, { verb, into }: Told): string {
   const sides = new Set(answer.conflicts?.flatMap((conflict) => conflict.sides));
   const byRule = verb === 'pick' ? '' : 'a column with --rule, ';
-  const hint = sides.has('theirs')
+  const [side, otherSide] = (['ours', 'theirs'] as const).filter((each) => sides.has(each));
+  const hint = otherSide
     ? `resolve one with --resolve ID=theirs (or =ours), ${byRule}or all with --ours or --theirs`
-    : sides.has('ours')
-      ? 'resolve one with --resolve ID=ours, or all with --ours'
+    : side
+      ? `resolve one with --resolve ID=${side}, or all with --${side}`
       : 'change one of the branches, and try again';
   return answer.can_fast_forward
     ? `${hint}\n${into} has no changes of its own: you can ${fastForwardHint(into)}`

@@ -9,7 +9,8 @@ import type { CommandHelp } from '../client/help.ts';
 const HELP: CommandHelp = {
   notes: `
 The newest merge is listed first. To undo a merge that is marked "can be undone",
-run "strata branches merge SOURCE --into TARGET --undo".`,
+run "strata branches merge SOURCE --into TARGET --undo". Later writes to the
+target can conflict with an undo, and prevent the undo of a fast-forward.`,
   examples: ['strata branches merges', 'strata branches merges main'],
 };
 
