@@ -153,6 +153,8 @@ void describe('a cluster', { skip: noMinio }, () => {
     await cluster.sql(await cluster.connectionString('dev'), `INSERT INTO items VALUES (0, 'zero')`);
     await cluster.cli(['branches', 'merge', 'dev', '--into', 'target']);
     assert.equal(await cluster.sql(target, 'SELECT "$" FROM items WHERE id = 0'), 'zero');
+    // The target has the rows of the load, and a fast-forward needs a source that has them too.
+    await cluster.cli(['branches', 'merge', 'target', '--into', 'dev']);
     await cluster.sql(await cluster.connectionString('dev'), 'DELETE FROM items WHERE id = 0');
     await cluster.cli(['branches', 'merge', 'dev', '--into', 'target', '--fast-forward']);
     assert.equal(await cluster.sql(target, 'SELECT count(*) FROM items WHERE id = 0'), '0');
