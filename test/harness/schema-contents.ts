@@ -5,8 +5,11 @@ const OF = `JOIN pg_namespace n ON nspname ~ '^s\\d' AND n.oid =`;
 const TABLES = `SELECT nspname, relname, c.oid::regclass::text FROM pg_class c ${OF} relnamespace WHERE relkind = 'r'`;
 const grants = (acl: string): string =>
   `(SELECT string_agg(grantee::regrole || privilege_type, ' ' ORDER BY grantee, privilege_type) FROM aclexplode(${acl}))`;
+/** The manual says that an identity whose index was dropped is the same as NOTHING. */
+const REPLICA_IDENTITY = `CASE WHEN relreplident = 'i' AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisreplident)
+  THEN 'n' ELSE relreplident END`;
 const DEFINITIONS = [
-  `concat_ws(' ', relname, relkind, reloptions, relreplident, relrowsecurity, pg_get_expr(relpartbound, c.oid), obj_description(c.oid, 'pg_class'),
+  `concat_ws(' ', relname, relkind, reloptions, ${REPLICA_IDENTITY}, relrowsecurity, pg_get_expr(relpartbound, c.oid), obj_description(c.oid, 'pg_class'),
       ${grants(`COALESCE(relacl, acldefault('r', relowner))`)}, (SELECT string_agg(inhparent::regclass::text, ' ') FROM pg_inherits WHERE inhrelid = c.oid))
     FROM pg_class c ${OF} relnamespace WHERE relkind IN ('r', 'p', 'v', 'm')`,
   `concat_ws(' ', relname || '.' || attname, format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid), col_description(c.oid, attnum),

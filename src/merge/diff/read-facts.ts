@@ -37,6 +37,12 @@ const MENDED: readonly (readonly [string, string])[] = [
   ],
   // The stored text has names as the search path of its author resolved them.
   ['t.typdefault AS default_expr', 'pg_get_expr(t.typdefaultbin, 0) AS default_expr'],
+  // A replica identity whose index was dropped behaves as NOTHING. pg-delta cannot write a statement for it.
+  [
+    'c.relreplident AS',
+    `CASE WHEN c.relreplident = 'i' AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisreplident)
+      THEN 'n' ELSE c.relreplident END AS`,
+  ],
   // What needs a multirange, or an array of it, needs its range.
   [
     'THEN tt.typelem ELSE tt.oid END',

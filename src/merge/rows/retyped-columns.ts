@@ -65,6 +65,10 @@ const REMADE: Readonly<Record<MergeSide, ConflictMessage>> = {
 const TAKEN_AS_UPDATES =
   'both branches changed the column to the same type, and the few values that differ from a plain cast are treated as updates: check them if either branch converted the values with USING';
 
+const WIDENED =
+  'one branch widened the column, and its few values that differ from a plain cast are treated as updates: check them if it converted the values with USING';
+const WIDER: Readonly<Record<string, readonly string[]>> = { smallint: ['integer', 'bigint'], integer: ['bigint'] };
+
 /** `pairs`: of the base and theirs. */
 export async function checkRetyped(
   sides: RetypedSides,
@@ -149,8 +153,8 @@ class RetypedCheck implements RetypedColumns {
       // Nobody writes between this look and the ALTER TABLE.
       if (other === 'ours') await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
       if ((await this.#hasWritten(other, retyped, columns[other])) === false) continue;
-      if (await this.#areUpdates(retyped, conversions)) {
-        const note = `${schema}.${table}.${name}: ${TAKEN_AS_UPDATES}`;
+      if (await this.#areUpdates(retyped, side, conversions)) {
+        const note = `${schema}.${table}.${name}: ${columns.theirs.type === columns.ours.type ? TAKEN_AS_UPDATES : WIDENED}`;
         if (!this.#conflicts.notes.includes(note)) this.#conflicts.notes.push(note);
         continue;
       }
@@ -188,13 +192,18 @@ class RetypedCheck implements RetypedColumns {
     return (await this.#hasWritten('ours', retyped, columns.ours, true)) === false;
   }
 
-  /** Both have given it the same type, and most of the side's values are as they were. */
+  /** Both have given it the same type, or only the side has widened an integer, which needs no USING. Most of the side's values are as they were. */
   async #areUpdates(
-    { tables, columns, name }: Retyped,
+    { tables, columns, name, remadeIn }: Retyped,
+    side: MergeSide,
     conversions: ReadonlySet<string> | undefined,
   ): Promise<boolean> {
     const isAlike = columns.theirs.type === columns.ours.type && columns.ours.type !== columns.base.type;
-    if (!isAlike || conversions === undefined || conversions.size >= CONVERSIONS_MAX) return false;
+    const isWidened =
+      remadeIn.length === 0 &&
+      columns[side === 'ours' ? 'theirs' : 'ours'].type === columns.base.type &&
+      WIDER[columns.base.type]?.includes(columns[side].type) === true;
+    if (!(isAlike || isWidened) || conversions === undefined || conversions.size >= CONVERSIONS_MAX) return false;
     const values = `SELECT FROM ${ownRows(tables.base)} WHERE ${quoteName(name)} IS NOT NULL OFFSET ${2 * conversions.size} LIMIT 1`;
     return (await this.#sides.base.query(values)).rowCount === 1;
   }

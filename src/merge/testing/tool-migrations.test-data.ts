@@ -403,6 +403,15 @@ const STEPS: Readonly<Record<string, ToolMigration>> = {
     theirs:
       'ALTER DOMAIN label RENAME TO old; CREATE DOMAIN label AS text; ALTER TABLE users ALTER name TYPE label; DROP DOMAIN old',
   },
+  'a key becomes bigint, and both sides insert and delete rows': {
+    base: 'INSERT INTO posts (author) SELECT 1 FROM generate_series(1, 5)',
+    theirs: 'ALTER TABLE posts ALTER id TYPE bigint; DELETE FROM posts WHERE id = 3; INSERT INTO posts VALUES (50, 2)',
+    ours: 'DELETE FROM posts WHERE id = 4; INSERT INTO posts VALUES (60, 1)',
+  },
+  'the index of a replica identity is dropped': {
+    theirs:
+      'ALTER TABLE posts REPLICA IDENTITY USING INDEX posts_pkey; ALTER TABLE posts DROP CONSTRAINT posts_pkey, ADD PRIMARY KEY (id)',
+  },
   'a table is replaced by a copy': {
     theirs: `CREATE TABLE copy (LIKE posts INCLUDING ALL); ALTER SEQUENCE posts_id_seq OWNED BY copy.id; ${COPY_OF_POSTS}`,
   },
