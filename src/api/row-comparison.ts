@@ -223,6 +223,8 @@ export interface RowMerge {
   readonly pick?: readonly PickedRows[] | undefined;
   /** The outcome lists this many of the written rows of each table. */
   readonly listedRows?: number | undefined;
+  /** Their result was verified on a copy of the target. A merge with the same statements skips its own verification. */
+  readonly verifiedStatements?: readonly string[];
 }
 
 /** No shorter wait can be promised. */

@@ -94,7 +94,7 @@ async function tryMerge(
       const refreshed = isAll && conflicts.length === 0 ? await viewsToRefresh(sides, merge.comparison, merging) : [];
       const committed = await observer;
       const warnings = await readWarnings({ merging: sides.ours, committed, tables, refreshed });
-      await committed.end();
+      void committed.end();
       const shown = { ...merging.outcome, notes, ...(warnings.length > 0 && { warnings }) };
       merged.push({
         ...{ ...merging, client: sides.ours, outcome: shown },

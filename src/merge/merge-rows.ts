@@ -7,6 +7,7 @@
  *
  * The base and theirs are copies that nobody else uses: they get the names that things have in the end, and are rolled back.
  */
+import { isDeepStrictEqual } from 'node:util';
 import type { Client, DatabaseError } from 'pg';
 import { type Counterparts, fileKey, type MergeEnd, type RowMerge } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
@@ -142,7 +143,8 @@ class Merger {
     const isAll = this.#merge.pick === undefined;
     // What can be read now is: from the first write on, others may be waiting.
     const objects = isAll && this.#isClean ? await this.#findLargeObjects(databaseOids) : undefined;
-    const known = this.#step.before.length + after.length === 0 ? await this.#readCounterparts() : undefined;
+    const readCounterparts = await this.#counterpartsReader();
+    const known = this.#step.before.length + after.length === 0 ? await readCounterparts?.() : undefined;
     const numbered =
       isAll && this.#isClean ? await readNumbered(sides, tablesBefore, [...this.#step.before, ...after]) : undefined;
     if (numbered !== undefined)
@@ -165,7 +167,8 @@ class Merger {
       await this.#ours.query(BY_ANY_WAY);
       if (this.#isClean) await this.#execute(after, false);
       const done = [...this.#step.before, ...after];
-      const last = this.#isClean ? await propertyStatements(this.#ours, this.#step.properties, done) : [];
+      const mayLackProperties = this.#isClean && !this.#isVerified(after);
+      const last = mayLackProperties ? await propertyStatements(this.#ours, this.#step.properties, done) : [];
       if (last.length > 0) await this.#execute(last, false);
       after.push(...last);
       // So that all is told at once.
@@ -173,25 +176,21 @@ class Merger {
         await findBroken(this.#ours, rows.written, this.#role, this.#conflicts);
       }
       if (this.#isClean) await this.#role?.actForAll();
-      if (this.#isClean) await verifySchema(this.#ours, this.#step, this.#partitions.attaching, this.#conflicts);
+      if (this.#isClean && !this.#isVerified(after)) {
+        await verifySchema(this.#ours, this.#step, this.#partitions.attaching, this.#conflicts);
+      }
     }
     const written = { ...this.#merge.comparison, databaseOids };
     const sequences =
       numbered !== undefined && this.#isClean
         ? await mergeSequences(sides, written, numbered, this.#merge.sequenceSteps, this.#role)
         : undefined;
-    const statements = [
-      ...this.#renames.statements,
-      ...this.#alone.statements,
-      ...this.#partitions.detached,
-      ...this.#step.before,
-      ...after,
-    ];
+    const statements = this.#statements(after);
     const unmerged = this.#isClean ? await this.#unmerged?.notesAfter(statements) : this.#unmerged?.notesAfterConflict;
     const outcome = {
       statements,
       ...{ tables: rows.tables, remaining: rows.remaining, remembered: rows.remembered },
-      counterparts: this.#isClean ? (known ?? (await this.#readCounterparts())) : undefined,
+      counterparts: this.#isClean ? (known ?? (await readCounterparts?.())) : undefined,
       ...{ conflicts: this.#conflicts.all, settledIds: [...this.#conflicts.settledIds] },
       resolved: this.#conflicts.resolved(),
       notes: [
@@ -211,6 +210,16 @@ class Merger {
       emptyViews: this.#step.emptyViews,
       complete: () => this.#complete(sequences?.statements ?? []),
     };
+  }
+
+  #statements(after: readonly string[]): string[] {
+    const { detached } = this.#partitions;
+    return [...this.#renames.statements, ...this.#alone.statements, ...detached, ...this.#step.before, ...after];
+  }
+
+  /** Whether exactly these statements gave the expected schema on a copy of the target. */
+  #isVerified(after: readonly string[]): boolean {
+    return isDeepStrictEqual(this.#statements(after), this.#merge.verifiedStatements);
   }
 
   async #complete(sequences: readonly string[]): Promise<void> {
@@ -353,10 +362,13 @@ class Merger {
   }
 
   /** Of a merge that is to be recorded as the base of the next. */
-  async #readCounterparts(): Promise<Counterparts | undefined> {
+  async #counterpartsReader(): Promise<(() => Promise<Counterparts>) | undefined> {
     if (this.#merge.pick !== undefined || this.#merge.isPreview || !this.#isClean) return undefined;
-    const found = counterpartsOf(...(await Promise.all([readNamed(this.#theirs), readNamed(this.#ours)])));
-    return this.#scope?.complete(found) ?? found;
+    const [theirs, complete] = await Promise.all([readNamed(this.#theirs), this.#scope?.readUnchanged()]);
+    return async () => {
+      const found = counterpartsOf(theirs, await readNamed(this.#ours));
+      return complete?.(found) ?? found;
+    };
   }
 
   async #findLargeObjects(databaseOids: readonly [number, number]): Promise<Oids> {

@@ -1,5 +1,5 @@
 /** Brings what one branch changed since it and another were one into that other, or takes that back; or shows what it would be. */
-import type { CommitPoint, MergeConflictKind, MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
+import type { CommitPoint, MergeConflictKind, MergeEnd, MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
 import { holdAll, type Holder } from '../../base/hold-all.ts';
@@ -28,6 +28,7 @@ import { findBase, type History } from './merge-base.ts';
 import { MergeGraph } from './merge-graph.ts';
 import type { BranchMerge, MergeParts } from './merge-parts.ts';
 import { MovedOn, refuseUnseen } from './moved-on.ts';
+import { mergeAfterRehearsal } from './rehearsal.ts';
 import { sequenceStepsOf } from './sequence-steps.ts';
 
 /** These conflicts prove that the target has changes of its own. */
@@ -170,13 +171,18 @@ async function merge(
     ...{ prefer, pick, isOneOfSeveral, settled: settledConflicts(state, pair), listedRows: options.rows },
     ...rulesOf(options),
   };
-  const target: Holder<string, BranchMerge> = (hold) => {
-    const into = (written: BranchRow) => parts.endpoints.lifecycle.withCompute(written, ({ id }) => hold(id));
-    // A preview is the merge itself, elsewhere.
-    return isPreview
-      ? parts.pastBranches.use(branch.project_id, { branchId: branch.id, isWritten: true }, into, isRolledBack)
-      : into(branch);
-  };
+  const withCompute = <T>(written: BranchRow, use: (endpointId: string) => Promise<T>): Promise<T> =>
+    parts.endpoints.lifecycle.withCompute(written, ({ id }) => use(id));
+  // A preview is the merge itself, elsewhere.
+  const withCopy = <T>(use: (endpointId: string) => Promise<T>, isUnchanged: (result: T) => boolean): Promise<T> =>
+    parts.pastBranches.use(
+      branch.project_id,
+      { branchId: branch.id, isWritten: true },
+      (copy) => withCompute(copy, use),
+      isUnchanged,
+    );
+  const target: Holder<string, BranchMerge> = (hold) =>
+    isPreview ? withCopy(hold, ({ databases }) => isRolledBack(databases)) : withCompute(branch, hold);
   const others: Holder<readonly ComparedGroup[], BranchMerge> = (hold) =>
     withGroups(parts, branch.project_id, groups, hold);
   return holdAll([target, others], async ([endpointId, compared]): Promise<BranchMerge> => {
@@ -204,7 +210,7 @@ async function merge(
       ...(undone === undefined ? {} : { undoneLsns: undone.map(({ after_lsn: after }) => after) }),
     });
     let startedXid: string | undefined;
-    const outcomes = await merger.mergeRows(endpointId, merges, {
+    const end: MergeEnd = {
       isPreview,
       maxWaitMs: options.max_wait_ms,
       willCommit: (xid, all, commitsLsn) => {
@@ -213,7 +219,12 @@ async function merge(
         startedXid = xid;
         noteStarted(state, xid, { ...record(all), commitsLsn });
       },
-    });
+    };
+    const run = (some: typeof merges) => merger.mergeRows(endpointId, some, end);
+    const preview = (some: typeof merges) =>
+      withCopy((copyId) => merger.mergeRows(copyId, some, { ...end, isPreview: true }), isRolledBack);
+    const isBounded = end.maxWaitMs !== undefined && !isPreview;
+    const outcomes = await (isBounded ? mergeAfterRehearsal(merges, preview, run) : run(merges));
     if (!isPreview && outcomes.every(({ conflicts }) => conflicts.length === 0)) {
       const commits = outcomes.flatMap(({ xid, commit }) => (commit ? [[xid!, commit] as const] : []));
       state.transaction(() => {
@@ -230,8 +241,8 @@ async function merge(
 }
 
 /** After a preview: changes of a schema are not, where Postgres wants one of them committed before the others. */
-function isRolledBack({ databases }: BranchMerge): boolean {
-  return databases.every(
+function isRolledBack(outcomes: readonly MergeOutcome[]): boolean {
+  return outcomes.every(
     ({ statements, conflicts }) => statements.length === 0 && conflicts.every(({ kind }) => kind !== 'schema'),
   );
 }

@@ -9,8 +9,8 @@ import { findScope, type Scope } from './find-scope.ts';
 export interface MergeScope extends Pick<Scope, 'hasCatalogChanges'> {
   /** Adds the objects that the merge has created in the target. */
   refresh(): Promise<void>;
-  /** Adds the objects outside the scope to the counterparts of those inside. */
-  complete(counterparts: Counterparts): Promise<Counterparts>;
+  /** Returns a function that adds the objects outside the scope to the counterparts of those inside. */
+  readUnchanged(): Promise<(counterparts: Counterparts) => Counterparts>;
 }
 
 const NAMED_CATALOGS = [
@@ -50,9 +50,9 @@ export async function findMergeScope(
   return {
     hasCatalogChanges: scope.hasCatalogChanges,
     refresh: () => scope.refresh(ours),
-    complete: async (inScope) => {
+    readUnchanged: async () => {
       const [objects, rows] = await Promise.all([readNamed(base), readCells(base, OID_MAX)]);
-      return withUnchanged(inScope, { objects, oidMax: Number(rows[0]![0]) }, inOurs);
+      return (inScope) => withUnchanged(inScope, { objects, oidMax: Number(rows[0]![0]) }, inOurs);
     },
   };
 }

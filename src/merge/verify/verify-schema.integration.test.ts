@@ -59,7 +59,8 @@ test('a schema that differs from the expected one is rolled back, unless each di
      ALTER EVENT TRIGGER interfere ENABLE ALWAYS`,
   );
   const state = `SELECT to_regclass('i'), to_regclass('u'), count(*)::int FROM t`;
-  const { conflicts } = await merge('base', 'theirs', 'ours', { prefer: 'ours' });
+  // A rehearsal of other statements does not replace the verification.
+  const { conflicts } = await merge('base', 'theirs', 'ours', { prefer: 'ours', verifiedStatements: ['SELECT 1'] });
   assert.deepEqual(
     conflicts.map(({ message }) => /^schema verification failed: (.*?): .*merge again/.exec(message!)![1]!).sort(),
     [

@@ -115,6 +115,19 @@ test('readers do not queue behind a change of the schema that waits for its tabl
   assert.equal((await branches.merge('altered', { max_wait_ms: 100 })).schema_statements.length, 1);
 });
 
+test('with --max-wait, a schema change is rehearsed on a copy, which takes no lock in the target', async (t) => {
+  await branches.create('rehearsed');
+  await branches.run('rehearsed', `CREATE INDEX ON late (name); UPDATE late SET name = 'theirs'`);
+  await platform.psql(`UPDATE late SET name = 'ours'`);
+  const letGo = await keep(t, 'SELECT FROM late FOR UPDATE; LOCK late IN ROW EXCLUSIVE MODE');
+  const { status, body } = await branches.ask('rehearsed', { max_wait_ms: 100 });
+  assert.equal(status, 409);
+  assert.match(JSON.stringify(body), /"kind":"update_update"/);
+  await letGo();
+  assert.equal((await branches.merge('rehearsed', { max_wait_ms: 100, prefer: 'theirs' })).schema_statements.length, 1);
+  assert.equal(await platform.psql('SELECT name FROM late'), 'theirs');
+});
+
 test('a wait that is none, or too short to be promised, is refused with what would do', async () => {
   for (const wait of ['10ms', 'soon', '-1', '1h', '']) {
     await assert.rejects(

@@ -1,0 +1,24 @@
+/**
+ * A merge verifies its schema before the commit, while clients wait for its locks. That takes longer than a short
+ * `max_wait_ms` allows. Such a merge first runs on a copy of the target, and is verified there.
+ */
+import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
+import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
+
+/** `preview` and `commit` return an outcome for each merge. */
+export async function mergeAfterRehearsal<Merge extends RowMerge>(
+  merges: Merge[],
+  preview: (merges: Merge[]) => Promise<readonly MergeOutcome[]>,
+  commit: (merges: Merge[]) => Promise<readonly MergeOutcome[]>,
+): Promise<readonly MergeOutcome[]> {
+  if (!merges.some(mayChangeSchema)) return commit(merges);
+  const rehearsed = await preview(merges);
+  if (rehearsed.some(({ conflicts }) => conflicts.length > 0)) return rehearsed;
+  return commit(merges.map((merge, at) => ({ ...merge, verifiedStatements: rehearsed[at]!.statements })));
+}
+
+/** A wrong answer only costs time: a merge that was not rehearsed is verified in the target. */
+function mayChangeSchema({ comparison: { changed }, pick }: RowMerge): boolean {
+  if (pick !== undefined) return false;
+  return typeof changed === 'string' || [...changed.files].some((key) => Number(/\d+$/.exec(key)) < FIRST_NORMAL_OID);
+}
