@@ -27,6 +27,10 @@ export const MERGED: Readonly<Record<string, CatalogCase>> = {
     change: `ALTER TABLE t ALTER a TYPE varchar(9) COLLATE "C", ALTER n SET NOT NULL, ALTER n SET DEFAULT 4,
       ADD g int GENERATED ALWAYS AS (n * 2) STORED, ADD i int GENERATED ALWAYS AS IDENTITY (START 5 INCREMENT 2)`,
   },
+  'second parent': {
+    base: 'CREATE TABLE other (n int); CREATE TABLE u () INHERITS (t)',
+    change: 'ALTER TABLE u INHERIT other',
+  },
   'virtual column': { since: 18, change: 'ALTER TABLE t ADD v int GENERATED ALWAYS AS (n + 1) VIRTUAL' },
   privileges: {
     base: `${FUNCTION}; CREATE TYPE e AS ENUM ('a'); CREATE SEQUENCE q`,
@@ -254,14 +258,14 @@ export const REPORTED: Readonly<Record<string, CatalogCase & { readonly note: st
     change: 'ALTER TYPE b SET (storage = main)',
     note: 'type $s.b changed',
   },
-  'second parent': {
-    base: 'CREATE TABLE other (n int); CREATE TABLE u () INHERITS (t)',
-    change: 'ALTER TABLE u INHERIT other',
+  'new second parent': {
+    base: 'CREATE TABLE u () INHERITS (t)',
+    change: 'CREATE TABLE other (n int); ALTER TABLE u INHERIT other',
     note: 'the inheritance of table $s.u changed',
   },
-  'parent of a foreign table': {
+  'new parent of a foreign table': {
     base: `${SERVER}; CREATE FOREIGN TABLE f (id int NOT NULL, a text, n int) SERVER $s`,
-    change: 'ALTER FOREIGN TABLE f INHERIT t',
+    change: 'CREATE TABLE other (n int); ALTER FOREIGN TABLE f INHERIT other',
     note: 'the inheritance of foreign table $s.f changed',
   },
   "name of a partition's index": {
