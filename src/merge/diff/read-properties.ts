@@ -79,6 +79,15 @@ const stateOf = (trigger: string): string =>
   `format('ALTER TABLE %s %s TRIGGER %I', sql_name, CASE ${trigger}.tgenabled WHEN 'D' THEN 'DISABLE' WHEN 'R' THEN 'ENABLE REPLICA' WHEN 'A' THEN 'ENABLE ALWAYS' ELSE 'ENABLE' END, g.tgname)`;
 const IS_NO_COLUMN_FACT = `c.relkind IN ('v', 'm', 'c') OR NOT attislocal`;
 
+/** An identity that a table adds to an inherited column. Postgres rejects a second ADD, so a change of it is a conflict. */
+const OWN_IDENTITY = `SELECT 'identity', to_jsonb(kind || ' ' || options),
+    format('ADD GENERATED %s AS IDENTITY (SEQUENCE NAME %s %s)', kind, seqrelid::regclass, options), 'DROP IDENTITY'
+  FROM pg_depend JOIN pg_sequence ON seqrelid = objid, CAST(CASE attidentity WHEN 'a' THEN 'ALWAYS' ELSE 'BY DEFAULT' END AS text) AS kind,
+    format('START %s INCREMENT %s MINVALUE %s MAXVALUE %s CACHE %s %sCYCLE', seqstart, seqincrement, seqmin, seqmax, seqcache,
+      CASE WHEN NOT seqcycle THEN 'NO ' END) AS options
+  WHERE attidentity <> '' AND NOT attislocal AND NOT c.relispartition
+    AND classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'`;
+
 /** The option `pg_attver` is Postgres' own version of a column. It differs between equal columns. */
 const OF_COLUMN = properties(
   altering(
@@ -97,6 +106,7 @@ const OF_COLUMN = properties(
     `SELECT 'default', to_jsonb(COALESCE(substring(own FROM '^SET DEFAULT (.*)'), 'NULL')), own, inherited
       FROM CAST((${defaultOf('a')}) AS text) AS own, CAST((SELECT (${defaultOf('p')}) ${PARENTS} ORDER BY inhseqno LIMIT 1) AS text) AS inherited
       WHERE attinhcount > 0 AND attgenerated = '' AND own <> inherited`,
+    OWN_IDENTITY,
   ),
   altering(
     `format('ALTER TABLE %s ALTER %I ', sql_name, attname)`,
