@@ -3,11 +3,12 @@ import assert from 'node:assert/strict';
 
 /**
  * - `wrong`: the merge succeeded, and its result differs from the oracle's.
+ * - `noted`: the same, but a note says that a backfill did not reach the other side's rows.
  * - `rejected`: the merge reported a conflict, although Postgres can run both sides' statements. This includes
  *   conflicts by design, such as a write to a table that the other side dropped.
  * - `incompatible`: Postgres cannot run one side's statements after the other's, so there is no oracle.
  */
-export type Verdict = 'wrong' | 'rejected' | 'incompatible';
+export type Verdict = 'wrong' | 'noted' | 'rejected' | 'incompatible';
 
 export interface FailedRound {
   readonly verdict: Verdict;
@@ -18,7 +19,7 @@ export interface FailedRound {
   readonly script: string;
 }
 
-const VERDICTS: readonly Verdict[] = ['wrong', 'rejected', 'incompatible'];
+const VERDICTS: readonly Verdict[] = ['wrong', 'noted', 'rejected', 'incompatible'];
 /** The bound is a rate, so it is checked only in long runs. */
 const BOUNDED_FROM_ROUNDS = 200;
 const REJECTED_SHARE_MAX = 0.1;

@@ -6,6 +6,7 @@
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
+import type { MergeSide } from '../../../src/api/row-comparison.ts';
 import { type Migrations, randomMigrations } from '../../../src/merge/testing/random-migrations.test-data.ts';
 import { Tally, type Verdict } from '../../../src/merge/testing/tally.ts';
 import {
@@ -23,6 +24,7 @@ import { contentsOf, differenceOf } from '../../harness/schema-contents.ts';
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const SCHEMAS = rounds(0, 200);
 const AT_ONCE = 50;
+const DROPPED_BUT_WRITTEN = /dropped in the \w+ branch, but its \w+ changed/;
 
 interface Executed {
   readonly done: readonly string[];
@@ -43,6 +45,7 @@ class Batch {
   readonly #tally: Tally;
   /** Statements that Postgres took, by schema. */
   readonly #done = new Map<string, string[]>();
+  readonly #notes: string[] = [];
 
   constructor(schemas: readonly Migrations[], tally: Tally) {
     this.schemas = schemas;
@@ -79,19 +82,27 @@ class Batch {
     this.schemas = this.schemas.filter(({ name }) => !names.includes(name));
   }
 
-  /** Schemas with a conflict are dropped on both sides. */
-  async merge(source: string, into: string, options: MergedInto = {}): Promise<void> {
+  /**
+   * Every conflict counts as a rejection, and its schema is dropped on both sides. The exception is a drop by `migrator`
+   * of what the other side wrote: it is resolved in favour of the drop, so that the result is still compared.
+   */
+  async merge(source: string, into: string, options: MergedInto = {}, migrator?: MergeSide): Promise<void> {
     for (;;) {
-      const { conflicts } = await branches.merge(source, { into, ...options });
-      if (conflicts.length === 0) return;
+      const { conflicts, notes } = await branches.merge(source, { into, ...options });
+      if (conflicts.length === 0) return void this.#notes.push(...notes);
       const names = conflicts.map((each) => /\bs\d+\b/.exec(`${each.schema_name} ${each.message}`)?.[0]);
       assert(!names.includes(undefined), JSON.stringify(conflicts));
-      for (const [at, { kind, message }] of conflicts.entries()) {
+      const [settle, failed] = [{ ...options.settle }, new Set<string>()];
+      for (const [at, { id, kind, message }] of conflicts.entries()) {
         const step = `${options.undo === true ? 'undo of ' : ''}${source} into ${into}`;
         this.fail('rejected', names[at]!, `${message ?? kind}\n${step}: ${JSON.stringify(conflicts[at])}`);
+        if (migrator !== undefined && DROPPED_BUT_WRITTEN.test(message ?? '')) {
+          assert(!(id in settle), `the resolution had no effect: ${JSON.stringify(conflicts[at])}`);
+          settle[id] = { take: migrator };
+        } else failed.add(names[at]!);
       }
-      await this.drop([...new Set(names as string[])], options.undo === true ? [into] : [source, into]);
-      options = options.undo === true ? { ...options, prefer: 'ours' } : options;
+      await this.drop([...failed], options.undo === true ? [into] : [source, into]);
+      options = options.undo === true ? { ...options, prefer: 'ours' } : { ...options, settle };
     }
   }
 
@@ -99,7 +110,9 @@ class Batch {
     const actual = await read(branch);
     for (const { name } of this.schemas) {
       const difference = differenceOf(actual.get(name), expected.get(name));
-      if (difference !== undefined) this.fail('wrong', name, `${what}\n${difference}`);
+      if (difference === undefined) continue;
+      const isNoted = this.#notes.some((note) => note.startsWith(`${name}.`) && note.includes('added and filled'));
+      this.fail(isNoted ? 'noted' : 'wrong', name, `${what}\n${difference}`);
     }
   }
 }
@@ -194,7 +207,7 @@ test(
         [rows, schema],
       );
       const [source, into] = index % 2 === 0 ? [schema, rows] : [rows, schema];
-      await batch.merge(source, into);
+      await batch.merge(source, into, {}, source === schema ? 'theirs' : 'ours');
       await batch.assertHas(into, await read(both), `${source} into ${into}`);
       for (const each of [rows, schema, both, first]) await branches.delete(each);
     });
