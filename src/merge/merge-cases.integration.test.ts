@@ -215,6 +215,22 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     sees: `SELECT count(*), bool_and(indisvalid) FROM pg_partition_tree('"on only"') JOIN pg_index ON indexrelid = relid`,
     then: '3|true',
   },
+  'a new key, or the index of a new table, is the replica identity': {
+    base: 'CREATE TABLE t (a int NOT NULL); INSERT INTO t VALUES (1), (1)',
+    theirs: `TRUNCATE t; ALTER TABLE t ADD PRIMARY KEY (a), REPLICA IDENTITY FULL; ALTER TABLE t REPLICA IDENTITY USING INDEX t_pkey;
+      CREATE TABLE n (a int NOT NULL); CREATE UNIQUE INDEX u ON n (a); ALTER TABLE n REPLICA IDENTITY USING INDEX u`,
+    sees: `SELECT count(*) FROM pg_index JOIN pg_class c ON c.oid = indrelid
+      WHERE c.oid IN ('t'::regclass, 'n'::regclass) AND indisreplident AND relreplident = 'i'`,
+    then: '2',
+  },
+  'a new index replaces the replica identity of a table with changed rows': {
+    base: `CREATE TABLE t (id int PRIMARY KEY, a int NOT NULL, b int NOT NULL); INSERT INTO t VALUES (1, 1, 1), (2, 2, 1);
+      CREATE UNIQUE INDEX u ON t (a); ALTER TABLE t REPLICA IDENTITY USING INDEX u`,
+    theirs:
+      'UPDATE t SET b = id; CREATE UNIQUE INDEX v ON t (b); ALTER TABLE t REPLICA IDENTITY USING INDEX v; DROP INDEX u',
+    sees: "SELECT b, indisreplident FROM t, pg_index WHERE indexrelid = 'v'::regclass ORDER BY b",
+    then: '1|true\n2|true',
+  },
   'the index of a replica identity was made again: it still is that': {
     base: 'CREATE TABLE t (a int NOT NULL, b int NOT NULL); CREATE UNIQUE INDEX u ON t (a); ALTER TABLE t REPLICA IDENTITY USING INDEX u',
     theirs: 'DROP INDEX u; CREATE UNIQUE INDEX u ON t (a, b); ALTER TABLE t REPLICA IDENTITY USING INDEX u',

@@ -24,6 +24,7 @@ export function withoutJudges(core: Core, ours: FactBase, merged: FactBase, side
     const was = ours.get(id);
     if (absent.has(encodeId(id))) return [];
     if (late.has(encodeId(id))) return was === undefined ? [] : [was];
+    if (id.kind === 'table') return [withEarlyIdentity(merged, fact, was, (index) => late.has(encodeId(index)))];
     if (id.kind === 'type' && was !== undefined) return [withLostLabels(fact, was)];
     if (id.kind === 'domain' && was?.payload['notNull'] === false && !isNested(merged, id))
       return [{ ...fact, payload: { ...payload, notNull: false } }];
@@ -62,6 +63,29 @@ function isRedefined(ours: FactBase, merged: FactBase, fact: Fact): boolean {
   if (was === undefined || was.payload['def'] === payload['def'] || isOfNestedDomain(merged, fact)) return false;
   if (merged.get(parent!)?.payload['replicaIdentityIndex'] === id.name) return false;
   return payload['type'] !== 'p' || !merged.facts().some((each) => each.id.kind === 'publication');
+}
+
+/** A new index becomes the replica identity only after the rows are merged, because it does not exist before. */
+function withEarlyIdentity(
+  merged: FactBase,
+  table: Fact,
+  was: Fact | undefined,
+  isLate: (id: StableId) => boolean,
+): Fact {
+  const indexNamed = (name: unknown): StableId | undefined =>
+    merged
+      .childrenOf(table.id)
+      .map(({ id }) => id)
+      .find((id) => (id.kind === 'index' || id.kind === 'constraint') && id.name === name);
+  const index = indexNamed(table.payload['replicaIdentityIndex']);
+  if (index === undefined || !isLate(index)) return table;
+  const { replicaIdentity = 'd', replicaIdentityIndex = null } = was?.payload ?? {};
+  // FULL keeps a published table writable while it has neither the old index nor the new one.
+  const isGone = replicaIdentityIndex !== null && indexNamed(replicaIdentityIndex) === undefined;
+  const early = isGone
+    ? { replicaIdentity: 'f', replicaIdentityIndex: null }
+    : { replicaIdentity, replicaIdentityIndex };
+  return { ...table, payload: { ...table.payload, ...early } };
 }
 
 function isOfNestedDomain(merged: FactBase, { parent }: Fact): boolean {
