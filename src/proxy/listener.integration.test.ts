@@ -82,7 +82,7 @@ test(
     const another = new NetworkNamespace(201, () => 0);
     await another.start();
     context.after(() => another.close());
-    const ours = another.host.replace(/2$/, '1');
+    const ours = another.gateway;
     const connectFromThere = `require('node:net').connect(process.argv[1], '${ours}').on('connect', () => process.exit(0)).on('error', (e) => { console.log(e.code); process.exit(1); })`;
     const answer = (servers: readonly Server[]): Promise<string> => {
       const [command, ...args] = [...another.prefix, process.execPath, '-e', connectFromThere];

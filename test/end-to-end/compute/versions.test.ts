@@ -202,7 +202,7 @@ for (const { name, binDir, pgVersion, skip, hostNumber } of INSTALLED) {
       const [endpoint] = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
       const url = new URL(platform.connectionString);
       url.hostname = `${endpoint!.id}.db.example.com`;
-      url.search = `?hostaddr=${machine.host.replace(/2$/, '1')}&sslmode=require&channel_binding=require`;
+      url.search = `?hostaddr=${machine.gateway}&sslmode=require&channel_binding=require`;
       const query = 'SELECT inet_client_addr(), ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()';
       const [file, ...args] = [...machine.prefix, 'psql', '-X', '-A', '-t', '-c', query, url.href];
       const { stdout } = await promisify(execFile)(file!, args);
