@@ -14,12 +14,12 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
   proposer: ['base', 'postgres', 'consensus', 'api'],
   compute: ['base', 'postgres', 'consensus', 'api', 'proposer'],
   merge: ['base', 'postgres', 'api'],
-  sharding: ['base'],
-  agent: ['base', 'postgres', 'api', 'pg-tools', 'compute', 'merge'],
+  sharding: ['base', 'postgres', 'api'],
+  agent: ['base', 'postgres', 'api', 'pg-tools', 'compute', 'merge', 'sharding'],
   safekeeper: ['base', 'postgres', 'consensus', 'api', 'object-store'],
   pageserver: ['base', 'postgres', 'api', 'object-store'],
-  proxy: ['base', 'postgres', 'api'],
-  control: ['base', 'postgres', 'api', 'pg-tools'],
+  proxy: ['base', 'postgres', 'api', 'sharding'],
+  control: ['base', 'postgres', 'api', 'pg-tools', 'sharding'],
   cli: ['base', 'postgres', 'api', 'pg-tools', 'sharding'],
   console: ['base', 'postgres', 'api'],
   platform: [
@@ -38,7 +38,7 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
  */
 export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   agent: ['door', '.', 'merging', 'resources'],
-  api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'cluster', 'door', 'v2', '.', 'files', 'settings'],
+  api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'cluster', 'door', 'v2', '.', 'shards', 'files', 'settings'],
   base: ['process', 'net', 'trust', 'disk', 'heap', '.'],
   cli: ['.', 'admin', 'data', 'shards', 'branches', 'projects', 'shell', 'client'],
   cluster: ['.', 'roles', 'kubernetes', 'tools', 'backups', 'agents', 'pageservers', 'safekeepers', 'link'],

@@ -39,7 +39,7 @@ export function resolveKey(
   return key;
 }
 
-function canonicalKey(type: KeyType, text: string): string {
+export function canonicalKey(type: KeyType, text: string): string {
   // An insert into varchar(n) can drop trailing spaces, so they must not decide the shard.
   if (type === 'text') return text.slice(0, lengthWithoutSpaces(text));
   if (type === 'integer' && /^ {0,9}[+-]?\d{1,40} {0,9}$/.test(text)) return BigInt(text).toString();
