@@ -20,6 +20,7 @@ import type {
   ObjectStoreStatus,
   TimelineSizes,
 } from './pageserver.ts';
+import type { ShardSpec } from './shards/layout.ts';
 import type { RunningCompute } from './wake.ts';
 import type { TimelineTokens } from '../base/trust/credentials.ts';
 
@@ -231,6 +232,8 @@ export interface ComputeSpec {
   readonly readOnly?: true;
   /** Present for a hot standby of a past state. No transaction ends there, so it needs no locks of prepared ones. */
   readonly isPointInTime?: true;
+  /** Present for a primary or a replica of a sharded branch, including its home shard. */
+  readonly shard?: ShardSpec;
 }
 
 /** What was found in a cluster that was made elsewhere. */

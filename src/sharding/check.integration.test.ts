@@ -8,7 +8,7 @@ import { checkShards } from './check.ts';
 import { resolveKey } from './keys.ts';
 import { STATEMENT_BYTES_MAX } from './parse.ts';
 import { REJECTIONS } from './rejection.ts';
-import type { Declaration } from './schema/declaration.ts';
+import type { Declaration } from '../api/shards/layout.ts';
 
 const SCHEMA = `
   CREATE TABLE plans (id int PRIMARY KEY, price float8);

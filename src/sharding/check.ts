@@ -1,12 +1,13 @@
 /** Reports which statements of an application could run on shards, and why the others could not. */
 import type { Client } from 'pg';
+import type { Declaration } from '../api/shards/layout.ts';
 import { StrataError } from '../base/errors.ts';
 import { resolveKey } from './keys.ts';
 import { loadParser, parseStatements } from './parse.ts';
 import { type Plan, planStatement } from './plan/plan.ts';
 import { Rejection, type RejectionCode } from './rejection.ts';
 import { OWN_QUERY, readCatalog } from './schema/catalog.ts';
-import { type Declaration, isUserTable, qualifiedName, ShardedSchema, type TableClass } from './schema/declaration.ts';
+import { isUserTable, qualifiedName, ShardedSchema, type TableClass } from './schema/declaration.ts';
 import { type SchemaProblem, schemaProblems } from './schema/problems.ts';
 
 /** The fields are those of `strata shards check --output json`. */

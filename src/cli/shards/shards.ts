@@ -1,7 +1,7 @@
 /** `strata shards`. */
 import { Command } from 'commander';
 import { CliError } from '../../base/cli-error.ts';
-import type { Declaration } from '../../sharding/schema/declaration.ts';
+import type { Declaration } from '../../api/shards/layout.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { connectionUri, withClient, withTarget } from '../projects/connect.ts';
 import { checkText } from './check-text.ts';

@@ -2,7 +2,7 @@
  * Random statements around the border of what the planner accepts: most conditions compare keys, but in any clause,
  * under any join, and through any kind of subquery. Every result is deterministic, apart from the order of its rows.
  */
-import type { Declaration } from '../schema/declaration.ts';
+import type { Declaration } from '../../api/shards/layout.ts';
 
 export const KEY_COUNT = 6;
 export const SHARDED = { a: 'k', b: 'k', c: 'tenant' } as const;

@@ -1,19 +1,8 @@
 /** Applies a user's declaration of shard keys and table classes to a catalog. */
+import type { Declaration } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import { KEY_TYPES, type KeyType } from '../keys.ts';
 import type { Catalog, Relation, Routine } from './catalog.ts';
-
-/** Names are `name` or `schema.name`, as stored and without quotes. */
-export interface Declaration {
-  /** Every table with this column is sharded by it, unless it is listed below. */
-  readonly key: string;
-  /** Sharded tables whose key has another name. */
-  readonly sharded: readonly { readonly table: string; readonly key: string }[];
-  readonly reference: readonly string[];
-  readonly unsharded: readonly string[];
-  /** Functions for which the user promises that they use no rows of other keys. */
-  readonly functions: readonly string[];
-}
 
 export type TableClass =
   | { readonly kind: 'sharded'; readonly key: string }
