@@ -1,0 +1,48 @@
+/** Finds the shard of a key in COPY data. A direct-mapped cache remembers short keys by their bytes. */
+import type { BucketRange } from '../../api/shards/layout.ts';
+import { BUCKET_COUNT, bucketOf } from '../buckets.ts';
+import { canonicalKey, type KeyType } from '../keys.ts';
+import { binaryKey } from './binary-key.ts';
+
+const SLOT_BITS = 12;
+/** A slot has the length of the key plus one, and then the key. */
+const SLOT_BYTES = 48;
+
+export class KeyShards {
+  readonly #type: KeyType;
+  readonly #isBinary: boolean;
+  readonly #shardOfBucket = new Uint16Array(BUCKET_COUNT);
+  readonly #keys = new Uint8Array(SLOT_BYTES << SLOT_BITS);
+  readonly #shards = new Uint16Array(1 << SLOT_BITS);
+
+  constructor(type: KeyType, isBinary: boolean, shards: readonly BucketRange[]) {
+    this.#type = type;
+    this.#isBinary = isBinary;
+    for (const [shard, { first, end }] of shards.entries()) this.#shardOfBucket.fill(shard, first, end);
+  }
+
+  /** The bytes are the value itself, without quotes and escapes. */
+  shardOf(data: Buffer, start: number, end: number): number {
+    const length = end - start;
+    if (length >= SLOT_BYTES) return this.#compute(data, start, end);
+    let hash = length;
+    for (let at = start; at < end; at++) hash = Math.imul(hash ^ data[at]!, 0x9e3779b1);
+    const slot = hash >>> (32 - SLOT_BITS);
+    const keys = this.#keys;
+    const base = slot * SLOT_BYTES + 1;
+    if (keys[base - 1] === length + 1) {
+      let same = 0;
+      while (same < length && keys[base + same] === data[start + same]) same++;
+      if (same === length) return this.#shards[slot]!;
+    }
+    const shard = this.#compute(data, start, end);
+    keys[base - 1] = length + 1;
+    for (let index = 0; index < length; index++) keys[base + index] = data[start + index]!;
+    return (this.#shards[slot] = shard);
+  }
+
+  #compute(data: Buffer, start: number, end: number): number {
+    const text = binaryKey(this.#isBinary ? this.#type : 'text', data.subarray(start, end));
+    return this.#shardOfBucket[bucketOf(canonicalKey(this.#type, text))]!;
+  }
+}

@@ -1,0 +1,122 @@
+/**
+ * The rows of the text and CSV formats.
+ *
+ * Postgres takes the line terminator from the first line, and refuses others. Each shard sees another first line, so
+ * that check is made here.
+ *
+ * In the text format, `\.` alone on a line ends the data in all versions. After other data on its line, it does so only
+ * before version 18, and is rejected. In CSV, such a line ends the data before version 18, and is a row from then on.
+ * As the last line it is routed like a row, which is right for both. Data after it is rejected.
+ */
+import { Rejection } from '../rejection.ts';
+import { ALL_SHARDS, type Batch, FIRST_SHARD, type RowReader } from './batch.ts';
+import type { CopyFormat } from './format.ts';
+import { BACKSLASH, KeyField } from './key-field.ts';
+import type { KeyShards } from './key-shards.ts';
+
+const LF = 0x0a;
+const CR = 0x0d;
+const PERIOD = 0x2e;
+
+export class LineReader implements RowReader {
+  line = 1;
+  readonly #format: CopyFormat;
+  readonly #isCsv: boolean;
+  readonly #key: KeyField;
+  /** 1 for the bytes that can affect where a line ends. */
+  readonly #special = new Uint8Array(256);
+  #terminator: '\n' | '\r' | '\r\n' | undefined;
+  #isHeader: boolean;
+  #isAfterMarker = false;
+  /** How much of the incomplete line has been scanned, and the state there. */
+  #scanned = 0;
+  #inQuotes = false;
+
+  constructor(format: CopyFormat, shards: KeyShards) {
+    this.#format = format;
+    this.#isCsv = format.kind === 'csv';
+    this.#key = new KeyField(format, shards);
+    this.#isHeader = format.hasHeader;
+    for (const byte of [LF, CR, ...(this.#isCsv ? [format.quote, format.escape] : [BACKSLASH])])
+      this.#special[byte] = 1;
+  }
+
+  read(data: Buffer, isLast: boolean, batch: Batch): number {
+    let start = 0;
+    while (start < data.length) {
+      if (this.#isAfterMarker) {
+        if (this.#isCsv) throw new Rejection('ST-S011', 'CSV data after a line with only \\. is not supported');
+        return data.length;
+      }
+      const end = this.#lineEnd(data, start, isLast);
+      if (end < 0) break;
+      const next = end === data.length ? end : end + this.#terminatorLength(data, end);
+      this.#isAfterMarker = end - start === 2 && data[start] === BACKSLASH && data[start + 1] === PERIOD && next > end;
+      batch.add(this.#shardOf(data, start, end), next);
+      this.#isHeader = false;
+      this.#scanned = 0;
+      this.line++;
+      start = next;
+    }
+    return start;
+  }
+
+  #shardOf(data: Buffer, start: number, end: number): number {
+    if (this.#isHeader || (this.#isAfterMarker && !this.#isCsv)) return ALL_SHARDS;
+    try {
+      return this.#key.shardOf(data, start, end);
+    } catch (error) {
+      if (this.#isAfterMarker && error instanceof Rejection && error.code === 'ST-S010') return FIRST_SHARD;
+      throw error;
+    }
+  }
+
+  /** Where the terminator begins, or the end of all data. -1 if more data is needed. */
+  #lineEnd(data: Buffer, start: number, isLast: boolean): number {
+    const { quote, escape } = this.#format;
+    const special = this.#special;
+    const { length } = data;
+    let at = start + this.#scanned;
+    for (; ; at++) {
+      while (at < length && special[data[at]!] === 0) at++;
+      if (at >= length) break;
+      const byte = data[at]!;
+      if (byte === LF && !this.#inQuotes) return at;
+      // The meaning of the other bytes can depend on the next one.
+      if (at + 1 === length && !isLast) break;
+      if (this.#inQuotes) {
+        if (byte === escape && at + 1 < length && (data[at + 1] === quote || data[at + 1] === escape)) at++;
+        else if (byte === quote) this.#inQuotes = false;
+        else if (byte === (this.#terminator === '\n' ? LF : CR)) this.line++;
+      } else if (byte === CR) {
+        return at;
+      } else if (this.#isCsv) {
+        this.#inQuotes = byte === quote;
+      } else if (at + 1 < length) {
+        if (data[at + 1] === PERIOD) {
+          if (at + 2 === length && !isLast) break;
+          if (at > start || (data[at + 2] !== LF && data[at + 2] !== CR)) {
+            throw new Rejection('ST-S011', 'the end-of-data marker \\. is not alone on a complete line');
+          }
+        }
+        at++;
+      }
+    }
+    this.#scanned = at - start;
+    return isLast ? length : -1;
+  }
+
+  #terminatorLength(data: Buffer, at: number): number {
+    const isPair = this.#terminator !== '\r' && at + 1 < data.length && data[at + 1] === LF;
+    const found = data[at] === LF ? '\n' : isPair ? '\r\n' : '\r';
+    this.#terminator ??= found;
+    if (found !== this.#terminator) {
+      const expected = JSON.stringify(this.#terminator);
+      throw new Rejection(
+        'ST-S013',
+        `the line ends with ${JSON.stringify(found)}, but the first line with ${expected}`,
+      );
+    }
+    return found.length;
+  }
+}

@@ -1,0 +1,82 @@
+/**
+ * Cuts the data of `COPY ... FROM STDIN` by shard key while it streams. Every shard runs the client's own statement, so
+ * rows are forwarded byte for byte, and headers and trailers go to all shards. Data that one Postgres refuses is
+ * rejected here or by some shard. The encoding of the client and of the database must be UTF-8.
+ */
+import type { BucketRange } from '../../api/shards/layout.ts';
+import type { KeyType } from '../keys.ts';
+import { Rejection } from '../rejection.ts';
+import { Batch, checkRowSize, ROW_BYTES_MAX, type RowReader } from './batch.ts';
+import type { CopyFormat } from './format.ts';
+import { KeyShards } from './key-shards.ts';
+import { LineReader } from './lines.ts';
+import { TupleReader } from './tuples.ts';
+
+const EMPTY = Buffer.alloc(0);
+const KEPT_BYTES_MAX = 1024 * 1024;
+
+/** It cannot be used after a Rejection. */
+export class CopySplitter {
+  readonly #reader: RowReader;
+  readonly #batch: Batch;
+  /** Begins with the incomplete row. */
+  #pending: Buffer = EMPTY;
+  #pendingBytes = 0;
+
+  /** `shards` are contiguous bucket ranges in order. */
+  constructor(format: CopyFormat, keyType: KeyType, shards: readonly BucketRange[]) {
+    const keys = new KeyShards(keyType, format.kind === 'binary', shards);
+    this.#reader = format.kind === 'binary' ? new TupleReader(format, keys) : new LineReader(format, keys);
+    this.#batch = new Batch(shards.length);
+  }
+
+  /**
+   * The payload of CopyData, cut anywhere. Returns for each shard the bytes to send now (possibly empty). Neither the
+   * result nor the splitter refers to `chunk` afterwards. Throws Rejection.
+   */
+  push(chunk: Buffer): Buffer[] {
+    return this.#split(chunk, false);
+  }
+
+  /** At CopyDone: the rest. Throws Rejection. */
+  end(): Buffer[] {
+    return this.#split(EMPTY, true);
+  }
+
+  #split(chunk: Buffer, isLast: boolean): Buffer[] {
+    let data = chunk;
+    if (this.#pendingBytes > 0) {
+      this.#append(chunk);
+      data = this.#pending.subarray(0, this.#pendingBytes);
+    }
+    const used = this.#read(data, isLast);
+    const outputs = this.#batch.take(data);
+    if (used > 0 || data === chunk) {
+      if (this.#pending.length > KEPT_BYTES_MAX) this.#pending = EMPTY;
+      this.#pendingBytes = 0;
+      if (used < data.length) this.#append(data.subarray(used));
+    }
+    return outputs;
+  }
+
+  #read(data: Buffer, isLast: boolean): number {
+    try {
+      const used = this.#reader.read(data, isLast, this.#batch);
+      checkRowSize(data.length - used);
+      return used;
+    } catch (error) {
+      if (!(error instanceof Rejection)) throw error;
+      throw new Rejection(error.code, `COPY, line ${this.#reader.line}: ${error.message}`);
+    }
+  }
+
+  #append(bytes: Buffer): void {
+    const needed = this.#pendingBytes + bytes.length;
+    if (needed > this.#pending.length) {
+      const larger = Buffer.allocUnsafe(Math.max(needed, Math.min(2 * needed, ROW_BYTES_MAX + KEPT_BYTES_MAX)));
+      this.#pending.copy(larger, 0, 0, this.#pendingBytes);
+      this.#pending = larger;
+    }
+    this.#pendingBytes += bytes.copy(this.#pending, this.#pendingBytes);
+  }
+}
