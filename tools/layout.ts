@@ -60,5 +60,5 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   platform: ['.', 'admin', 'storage', 'quorum', 'host'],
   postgres: ['forge-checkpoint.ts', 'xact-record.ts', 'replication-origin.ts', 'wal', '.', 'auth'],
   proxy: ['remote', '.', 'http', 'pool', 'session', 'native'],
-  sharding: ['check.ts', 'plan', 'copy', 'schema', '.'],
+  sharding: ['check.ts', 'scatter', 'plan', 'copy', 'schema', '.'],
 };

@@ -1,0 +1,51 @@
+/** Builds the query that computes the result of a combined read from the rows of all shards. */
+import { literal } from '../../postgres/sql-text.ts';
+import { Rejection } from '../rejection.ts';
+import { notScatterable } from './sql.ts';
+import type { Merge } from './stages.ts';
+
+export interface Combination {
+  /** The statement itself. It is analyzed but not run, so that Postgres reports its errors. */
+  readonly original: string;
+  /** The shard query for no buckets. It gives the partial rows their collations. */
+  readonly empty: string;
+  readonly merges: readonly Merge[];
+  /** The result is `${select} FROM (merged rows) m${tail}`. */
+  readonly select: string;
+  readonly tail: string;
+}
+
+export type TextRow = readonly (string | null)[];
+
+/** Postgres cannot read these back from their text, or not on another server. */
+const NOT_PORTABLE = /^(?:record|reg(?:class|collation|namespace|oper|operator|proc|procedure|role|type))(?:\[\])?$/;
+
+export function combinationSql(
+  combination: Combination,
+  typeNames: readonly string[],
+  rows: readonly TextRow[],
+): string {
+  const { original, empty, merges, select, tail } = combination;
+  if (typeNames.length !== merges.length) throw new Rejection('ST-S017', 'the columns of a table have changed');
+  const unfit = typeNames.find((type) => NOT_PORTABLE.test(type));
+  if (unfit !== undefined) throw notScatterable(`sorting, limiting or grouping rows with type ${unfit}`);
+
+  // The first row gives the others their types. Only `name` has a collation of its own, which could hide the column's.
+  const typed = typeNames.map((type) => `NULL::${type}${/^name(?:\[\])?$/.test(type) ? ' COLLATE "default"' : ''}`);
+  const values = [typed, ...rows.map((row) => row.map(literal))].map((row) => `(${row.join(',')})`).join(',');
+  const received = `WITH original AS (${original}) SELECT * FROM (VALUES ${values} OFFSET 1) v`;
+  const columns = merges.map((_, index) => `c${index}`);
+  const partial = `(SELECT * FROM (${empty}) e WHERE false UNION ALL (${received})) p (${columns.join(', ')})`;
+  const merged = merges.map((merge, index) => `${mergeSql(merge, columns[index]!, typeNames[index]!)} AS c${index}`);
+  const groups = columns.filter((_, index) => merges[index] === 'group').join(', ');
+  return `${select} FROM (SELECT ${merged.join(', ')} FROM ${partial}${groups && ` GROUP BY ${groups}`}) m${tail}`;
+}
+
+function mergeSql(merge: Merge, column: string, type: string): string {
+  if (merge === 'keep' || merge === 'group') return column;
+  if (merge === 'min' || merge === 'max') return `${merge}(${column})`;
+  // Float addition is not associative, so the result would depend on where the rows are.
+  if (type === 'real' || type === 'double precision')
+    throw notScatterable(`sum or avg of type ${type}; cast to numeric`);
+  return `pg_catalog.sum(${column})::${type}`;
+}

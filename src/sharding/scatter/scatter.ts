@@ -1,0 +1,92 @@
+/**
+ * Plans scatter reads: queries on one sharded table that run on several shards. Either the rows of the shards are the
+ * result, or one more query combines them. Postgres does all comparisons and arithmetic.
+ *
+ * All queries have the parameters of the statement, and must be parsed with the types of those parameters.
+ */
+import assert from 'node:assert/strict';
+import type { Node, SelectStmt } from 'libpg-query';
+import type { BucketRange } from '../../api/shards/layout.ts';
+import { quoteName } from '../../postgres/sql-text.ts';
+import type { ShardedSchema } from '../schema/declaration.ts';
+import { type Combination, combinationSql, type TextRow } from './combine.ts';
+import { analyzeCopy } from './copy.ts';
+import { isGrouped, splitGroups } from './groups.ts';
+import { outputsOf, sortKeysOf } from './outputs.ts';
+import { splitRows } from './rows.ts';
+import { analyzeSource } from './source.ts';
+import { expressionSql, notScatterable, selectSql } from './sql.ts';
+
+/** Plain JSON data. */
+export interface ScatterPlan {
+  readonly isCombined: boolean;
+  readonly isCopy: boolean;
+  /** Whether the first CopyData of each shard is a header line. */
+  readonly hasHeader: boolean;
+  /** The shard query is `head`, a condition on `bucket`, and `tail`. */
+  readonly head: string;
+  readonly bucket: string;
+  readonly tail: string;
+  readonly combination?: Combination;
+}
+
+/** Throws a Rejection if the statement is not a scatter read. */
+export function planScatter(statement: Node, schema: ShardedSchema): ScatterPlan {
+  if ('SelectStmt' in statement) return planSelect(statement.SelectStmt, schema);
+  if (!('CopyStmt' in statement)) throw notScatterable('statements other than SELECT and COPY TO');
+  const { select, options, hasHeader } = analyzeCopy(statement.CopyStmt, schema);
+  const plan = planSelect(select, schema);
+  if (plan.isCombined) throw notScatterable('COPY of a query with ORDER BY, LIMIT, OFFSET or aggregates');
+  return { ...plan, isCopy: true, hasHeader, head: `COPY (${plan.head}`, tail: `) TO STDOUT${options}` };
+}
+
+/** A shard may have outdated rows of other buckets, so the query names the buckets. */
+export function shardQuery({ head, bucket, tail }: ScatterPlan, { first, end }: BucketRange): string {
+  return `${head}${bucket} OPERATOR(pg_catalog.>=) ${first} AND ${bucket} OPERATOR(pg_catalog.<) ${end}${tail}`;
+}
+
+/**
+ * `typeNames` are `format_type(oid, -1)` of the shard query's columns. The result has the names and types of the
+ * statement's columns, without type modifiers. Throws a Rejection for types that cannot be combined, whatever the rows.
+ */
+export function combineQuery(plan: ScatterPlan, typeNames: readonly string[], rows: readonly TextRow[]): string {
+  assert.ok(plan.combination !== undefined, 'the plan is not combined');
+  return combinationSql(plan.combination, typeNames, rows);
+}
+
+function planSelect(select: SelectStmt, schema: ShardedSchema): ScatterPlan {
+  const source = analyzeSource(select, schema);
+  if (select.distinctClause !== undefined) throw notScatterable('DISTINCT');
+  if (select.limitOption === 'LIMIT_OPTION_WITH_TIES') throw notScatterable('WITH TIES');
+  const { targetList, fromClause, whereClause, sortClause, limitCount, limitOffset } = select;
+  const from = selectSql({ fromClause: fromClause! }).slice('SELECT'.length);
+  const fromWhere = `${from} WHERE ${whereClause === undefined ? '' : `${expressionSql(whereClause)} AND `}`;
+  const plan = { isCombined: false, isCopy: false, hasHeader: false, bucket: source.bucket, tail: '' };
+  if (!isGrouped(select) && (sortClause ?? limitCount ?? limitOffset) === undefined) {
+    return { ...plan, head: selectSql(targetList === undefined ? {} : { targetList }) + fromWhere };
+  }
+
+  const limits = limitSql('LIMIT', limitCount) + limitSql('OFFSET', limitOffset);
+  const outputs = outputsOf(select, source);
+  const sortKeys = sortKeysOf(select, outputs);
+  const { shardSelect, shardTail, merges, values, sortValues, having } = isGrouped(select)
+    ? splitGroups(select, outputs, sortKeys, source.scope)
+    : splitRows(select, outputs, sortKeys);
+  const head = shardSelect + fromWhere;
+  const order = sortKeys.map(({ direction }, index) => sortValues[index]! + direction).join(', ');
+  const combination = {
+    original: selectSql(select),
+    empty: `${head}false${shardTail}`,
+    merges,
+    select: `SELECT ${outputs.map(({ name }, index) => `${values[index]} AS ${quoteName(name)}`).join(', ')}`,
+    tail: `${having === undefined ? '' : ` WHERE ${having}`}${order && ` ORDER BY ${order}`}${limits}`,
+  };
+  return { ...plan, isCombined: true, head, tail: shardTail, combination };
+}
+
+function limitSql(keyword: string, count: Node | undefined): string {
+  if (count === undefined) return '';
+  const value = 'TypeCast' in count ? count.TypeCast.arg! : count;
+  if (!('A_Const' in value || 'ParamRef' in value)) throw notScatterable(`${keyword} with an expression`);
+  return ` ${keyword} ${expressionSql(count)}`;
+}

@@ -1,0 +1,73 @@
+/**
+ * Finds the one sharded table of a scatter read. Each row of the FROM clause must come from exactly one row of that
+ * table, so that the shards produce disjoint parts of the rows.
+ */
+import type { Node, RangeVar, SelectStmt } from 'libpg-query';
+import { quoteName } from '../../postgres/sql-text.ts';
+import { bucketExpression } from '../buckets.ts';
+import type { Queries } from '../plan/queries.ts';
+import { NO_FROM, type Scope } from '../plan/scope.ts';
+import { Statements } from '../plan/statements.ts';
+import { Usage } from '../plan/usage.ts';
+import { Rejection } from '../rejection.ts';
+import { isOpaque, qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
+import { checkExpressions } from './expressions.ts';
+import { notScatterable } from './sql.ts';
+
+export interface Source {
+  /** SQL for the bucket of a row. */
+  readonly bucket: string;
+  readonly scope: Scope;
+  readonly queries: Queries;
+}
+
+export function analyzeSource(select: SelectStmt, schema: ShardedSchema): Source {
+  const usage = new ScatterUsage(schema);
+  new Statements(usage).queries.select(select, undefined);
+  const { home, sharded, keys, field } = usage;
+  if (home !== undefined && sharded !== undefined) {
+    const message = `${home.what} belongs to the home shard, but ${sharded.what} is sharded`;
+    throw new Rejection('ST-S006', message, home.location);
+  }
+  checkExpressions(select, schema);
+  if (field !== undefined) throw field;
+  const implicit = schema.catalog.implicitRoutines.map((oid) => schema.routine(oid)).find(isOpaque);
+  if (implicit !== undefined) {
+    throw notScatterable(`function ${qualifiedName(implicit)}, which an operator, cast or domain may call`);
+  }
+  if (keys.length > 1) throw notScatterable('more than one use of a sharded table', keys[1]!.rejection().location);
+
+  for (const { schemaname, relname, alias, location } of (select.fromClause ?? []).flatMap(preservedTables)) {
+    const table = schema.findRelation(schemaname, relname!)!;
+    const tableClass = schema.classOf(table);
+    if (tableClass.kind !== 'sharded') continue;
+    if (alias?.colnames !== undefined) throw notScatterable('column aliases for a sharded table', location);
+    const qualifiers = alias === undefined ? [table.schema, table.name] : [alias.aliasname!];
+    const { queries } = new Statements(new Usage(schema));
+    return {
+      bucket: bucketExpression(schema.keyType, quoteName(...qualifiers, tableClass.key)),
+      scope: { from: queries.from(select.fromClause, { from: NO_FROM }) },
+      queries,
+    };
+  }
+  const what = 'a sharded table in a subquery, a view, an aliased join or the nullable side of an outer join';
+  throw notScatterable(what, sharded?.location);
+}
+
+class ScatterUsage extends Usage {
+  /** `row.name` calls `name(row)` if the row has no such column, and that function may be an aggregate. */
+  field: Rejection | undefined;
+
+  override callAsField(name: string, location: number | undefined): void {
+    if (name !== '*') this.field ??= notScatterable(`field "${name}", which is not a known column`, location);
+  }
+}
+
+/** The tables that no outer join extends with NULLs, and that WHERE can name. */
+function preservedTables(item: Node): RangeVar[] {
+  if ('RangeVar' in item) return [item.RangeVar];
+  if (!('JoinExpr' in item) || item.JoinExpr.alias !== undefined) return [];
+  const { jointype, larg, rarg } = item.JoinExpr;
+  const sides = { JOIN_INNER: [larg!, rarg!], JOIN_LEFT: [larg!], JOIN_RIGHT: [rarg!] }[jointype as string];
+  return (sides ?? []).flatMap(preservedTables);
+}
