@@ -37,7 +37,7 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
  * `.` stands for the files directly in the folder, except those that are listed by name.
  */
 export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
-  agent: ['door', '.', 'merging', 'resources'],
+  agent: ['main.ts', 'door', 'shards', '.', 'merging', 'resources'],
   api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'cluster', 'door', 'v2', '.', 'shards', 'files', 'settings'],
   base: ['process', 'net', 'trust', 'disk', 'heap', '.'],
   cli: ['.', 'admin', 'data', 'shards', 'branches', 'projects', 'shell', 'client'],
@@ -60,5 +60,5 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   platform: ['.', 'admin', 'storage', 'quorum', 'host'],
   postgres: ['forge-checkpoint.ts', 'xact-record.ts', 'replication-origin.ts', 'wal', '.', 'auth'],
   proxy: ['remote', '.', 'http', 'pool', 'session', 'native'],
-  sharding: ['check.ts', 'scatter', 'plan', 'copy', 'schema', '.'],
+  sharding: ['check.ts', 'database', 'scatter', 'plan', 'copy', 'schema', '.'],
 };

@@ -12,6 +12,7 @@ import { LocalComputeSizes } from './compute-sizes.ts';
 import { LocalComputes, type LocalComputesOptions } from './computes.ts';
 import { mergeWorkers } from './merging/merge-workers.ts';
 import { DiskBudget } from './resources/disk-budget.ts';
+import { LocalComputeShards } from './shards/compute-shards.ts';
 
 export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal'> {
   /** Holds what must survive a restart. */
@@ -63,6 +64,7 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
       log,
       isInUse: (id) => computes.isInUse(id),
     }),
+    computeShards: new LocalComputeShards(computes),
     merger: new LocalComputeMerger(computes, workers),
     sizes: new LocalComputeSizes(computes.all, groups, directory.logsDir),
   };

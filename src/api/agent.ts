@@ -20,6 +20,7 @@ import type { Extension } from './settings/extensions.ts';
 import type { HostCaches, HostMemory } from './settings/host-resources.ts';
 import type { PreloadLibrary } from './settings/preload-libraries.ts';
 import type { ComparisonReader, MergeEnd, MergeOutcome, RowComparison, RowMerge } from './row-comparison.ts';
+import type { ComputeShards } from './shards/service.ts';
 import type { DatabaseObjects } from './v2/diffs.ts';
 import type { RoleLogin, RunningCompute } from './wake.ts';
 
@@ -27,6 +28,7 @@ export interface Agent {
   readonly computes: ComputeLifecycle;
   readonly computeAdmin: ComputeAdmin;
   readonly computeFiles: ComputeFiles;
+  readonly computeShards: ComputeShards;
   readonly merger: ComputeMerger;
 }
 

@@ -3,6 +3,7 @@
  * on its pages, and the three ways in which it ends (`suspend`, `kill`, `die`).
  */
 import { join } from 'node:path';
+import type { Client } from 'pg';
 import type { ActivitySample, ClusterCatalog, ComputeSpec } from '../api/control.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import type { RoleLogin, TlsClients } from '../api/wake.ts';
@@ -14,6 +15,7 @@ import { writeCertificate, writeNodes } from './pgdata/data-directory.ts';
 import type { LsnLease } from './pgdata/lsn-lease.ts';
 import { type CacheUse, readCacheUse } from './pgdata/page-map.ts';
 import { keepCleaning, type PageCleaningOptions } from './pgdata/page-cleaning.ts';
+import { ShardFence } from './pgdata/shard-fence.ts';
 import type { PostgresProcess, PostgresProcessOptions } from './process/postgres-process.ts';
 import { reloadSettings } from './process/reloaded-settings.ts';
 import type { PostgresStatistics } from './admin/statistics.ts';
@@ -41,6 +43,8 @@ export abstract class BaseCompute {
   /** Resolves when the compute is gone: undefined when it was asked to stop, else the reason. */
   readonly exited: Promise<string | undefined>;
   readonly cacheLimit: CacheLimit;
+  /** Undefined unless its branch is sharded. */
+  readonly fence: ShardFence | undefined;
   protected readonly options: ComputeOptions;
   protected readonly instanceDir: string;
   protected readonly postgres: PostgresProcess;
@@ -66,6 +70,8 @@ export abstract class BaseCompute {
       signal: this.#closing.signal,
       log: options.log,
     });
+    this.fence =
+      options.spec.shard && new ShardFence(options.spec.shard, running.instanceDir, options.environment.user);
     this.#kind = kind;
     this.#lease = running.lease;
     this.#base = running.base;
@@ -164,6 +170,11 @@ export abstract class BaseCompute {
     return this.sessions.roleLogin(user, database);
   }
 
+  /** A session of the platform's superuser in a users' database, in which nobody's functions come before Postgres' own. */
+  openSession(database: string): Promise<Client> {
+    return this.sessions.open(database);
+  }
+
   /** Resolves to whether some of the settings need a restart. */
   configure(pgSettings: PgSettings): Promise<boolean> {
     this.writeSettings(pgSettings);
@@ -219,6 +230,7 @@ export abstract class BaseCompute {
   protected async close(): Promise<void> {
     this.#closing.abort();
     this.#lease.release();
+    this.fence?.close();
     this.#base?.release();
     await this.#warming?.stop();
   }

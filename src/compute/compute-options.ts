@@ -10,6 +10,7 @@ import type { Logger } from '../base/log.ts';
 import type { SharedProcessor } from '../base/process/processors.ts';
 import type { Bases, BaseUse } from './pgdata/bases.ts';
 import { controlFileOf } from './pgdata/data-directory.ts';
+import { shardVariable } from './pgdata/shard-fence.ts';
 import { extensionsEnvironment } from './admin/extensions.ts';
 import type { PostgresInstallation, UnixUser } from './process/installation.ts';
 import type { OwnWal } from './wal/own-wal.ts';
@@ -101,6 +102,7 @@ export function shimEnvironment(
     STRATA_DATA_DIR: join(instanceDir, 'data'),
     STRATA_CONTROL_FILE: controlFileOf(instanceDir),
     ...(base === undefined ? {} : { STRATA_BASE: base.directory }),
+    ...(options.spec.shard === undefined ? {} : { STRATA_SHARD: shardVariable(options.spec.shard, instanceDir) }),
     STRATA_PARENT_DEATH: '1',
     STRATA_STORAGE_DIR: options.environment.storageDir,
     ...(cacheBytes === undefined ? {} : { STRATA_CACHE_SIZE: String(cacheBytes) }),

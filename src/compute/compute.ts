@@ -13,7 +13,7 @@ import { existsSync, readdirSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
-import { type Client, DatabaseError } from 'pg';
+import { DatabaseError } from 'pg';
 import type { AdoptionReport, CatalogChange, CatalogSpec, ClusterCatalog, RoleSpec } from '../api/control.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import { STATEMENT_STATISTICS } from '../api/settings/preload-libraries.ts';
@@ -306,11 +306,6 @@ export class Compute extends BaseCompute {
     );
   }
 
-  /** A session of the platform's superuser in a users' database, in which nobody's functions come before Postgres' own. */
-  openSession(database: string): Promise<Client> {
-    return this.sessions.open(database);
-  }
-
   /** For another process that opens such sessions. It contains a password. */
   get adminAddress(): AdminAddress {
     return this.sessions.address;
@@ -585,6 +580,7 @@ async function prepareDirectory(
     hasTls: installation.tlsClients !== 'none',
     commitsByOwnWal: environment.ownWal !== undefined,
     hasLogicalReplication: spec.hasLogicalReplication === true,
+    shard: spec.shard,
     extra: {
       ...preloadSettings(installation, spec, environment.allowedExtensions),
       ...outputPluginSettings(installation, environment.allowedExtensions),

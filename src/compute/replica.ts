@@ -157,6 +157,7 @@ async function startPostgres(
         hasTls: installation.tlsClients !== 'none',
         commitsByOwnWal: false,
         hasLogicalReplication: false,
+        shard: spec.shard,
         extra: preloadSettings(installation, spec, environment.allowedExtensions),
       },
     };

@@ -2,6 +2,7 @@
  * A world for tests of the control plane alone: storage and computes in memory, with their contracts checked (ancestors exist, timelines with children
  * stay, calls for one endpoint do not overlap) and failures on demand. The end-to-end tests use the real ones.
  */
+import type { ComputeShards } from '../../src/api/shards/service.ts';
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -581,7 +582,13 @@ export class World {
       state: this.state,
       dataDirectory: this.dataDirectory,
       storage: this.storage,
-      agent: { computes: this.computes, computeAdmin: this.computes, merger: this.computes, computeFiles: NO_FILES },
+      agent: {
+        computes: this.computes,
+        computeAdmin: this.computes,
+        merger: this.computes,
+        computeFiles: NO_FILES,
+        computeShards: {} as ComputeShards,
+      },
       audit: this.#audit,
       log: this.#log,
       now: () => this.nowMs,

@@ -3,6 +3,7 @@ import type { Agent, ComputeAdmin, ComputeFiles, ComputeLifecycle, ComputeMerger
 import type { SqlAnswerer, SqlQuestion } from '../../api/control.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
 import type { HostCaches } from '../../api/settings/host-resources.ts';
+import type { ComputeShards } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { allow } from '../../base/net/rpc.ts';
@@ -26,6 +27,7 @@ export function remoteAgent(options: RemoteAgentOptions): Agent & { readonly siz
     computes: remoteComputes(options),
     computeAdmin: remoteAdmin(options),
     computeFiles: remoteFiles(options),
+    computeShards: remoteShards(options),
     merger: remoteMergerOf(options),
     sizes: remoteSizes(options),
   };
@@ -95,6 +97,24 @@ function remoteAdmin({ table }: RemoteAgentOptions): ComputeAdmin {
     checkSettings: async (pgVersion, settings) => adminOf(await anyAgent()).checkSettings(pgVersion, settings),
     extensions: async (pgVersion) => adminOf(await anyAgent()).extensions(pgVersion),
     preloadLibraries: async (pgVersion) => adminOf(await anyAgent()).preloadLibraries(pgVersion),
+  };
+}
+
+function remoteShards({ table }: RemoteAgentOptions): ComputeShards {
+  const at = (id: string) =>
+    requireAgent(table, id).invocations.service<ComputeShards>('computeShards') as ComputeShards;
+  return {
+    install: async (id, database, declaration) => at(id).install(id, database, declaration),
+    uninstall: async (id, database) => at(id).uninstall(id, database),
+    assign: async (id, spec) => (table.agentOf(id) === undefined ? undefined : at(id).assign(id, spec)),
+    drain: async (id, version, drain) => at(id).drain(id, version, drain),
+    run: async (id, version, step, ...args) => at(id).run(id, version, step, ...args),
+    prepared: async (id, olderThanMs) => at(id).prepared(id, olderThanMs),
+    decision: async (id, name) => at(id).decision(id, name),
+    finish: async (id, name, decision) => at(id).finish(id, name, decision),
+    holdingCommits: async (id, work) => at(id).holdingCommits(id, work),
+    usage: async (id) => at(id).usage(id),
+    state: async (id, knownSchemaId) => at(id).state(id, knownSchemaId),
   };
 }
 

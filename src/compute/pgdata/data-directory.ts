@@ -40,6 +40,7 @@ import { decodeOriginsFile, ORIGINS_FILE_PATH } from '../../postgres/replication
 import type { PgVersion } from '../../postgres/version.ts';
 import { WAL_TIMELINE_ID } from '../../postgres/wal/page-header.ts';
 import type { SparseSegment } from '../../postgres/wal/writer.ts';
+import type { ShardSpec } from '../../api/shards/layout.ts';
 import type { SharedStart } from './bases.ts';
 import { NODES_FILE } from './compute-nodes.ts';
 import type { UnixUser } from '../process/installation.ts';
@@ -50,6 +51,7 @@ import {
   hbaFile,
   replicationRoom,
   type Settings,
+  shardHbaFile,
   standbySettings,
 } from '../process/settings.ts';
 
@@ -66,6 +68,7 @@ export interface InstanceTarget {
     readonly hasTls: boolean;
     readonly commitsByOwnWal: boolean;
     readonly hasLogicalReplication: boolean;
+    readonly shard?: ShardSpec | undefined;
     readonly extra?: Settings;
   };
   /** The endpoint's own. */
@@ -246,7 +249,9 @@ export function refreshDataDirectory(target: InstanceTarget): PageMap | undefine
 
 function writeConfiguration(target: InstanceTarget, owned: OwnedFiles): void {
   const dataDir = join(target.instanceDir, 'data');
+  const { shard } = target.settings;
   const settings = {
+    ...(shard === undefined ? {} : { 'strata.sharded': 'on' }),
     ...computeSettings({
       ...target.settings,
       certificateFile: target.settings.hasTls ? certificateFileOf(target.instanceDir) : undefined,
@@ -259,7 +264,7 @@ function writeConfiguration(target: InstanceTarget, owned: OwnedFiles): void {
   const files = {
     'postgresql.conf': encodeSettings(settings),
     'postgresql.auto.conf': encodeSettings(target.pgSettings ?? {}),
-    'pg_hba.conf': hbaFile,
+    'pg_hba.conf': shard !== undefined && shard.shards === undefined ? shardHbaFile : hbaFile,
     'pg_ident.conf': '',
   };
   for (const [name, content] of Object.entries(files)) {

@@ -141,3 +141,12 @@ local replication ${ADMIN_ROLE} scram-sha-256
 host all ${ADMIN_ROLE} all reject
 host all all all scram-sha-256
 `;
+
+/** For a shard other than the home shard. The router has checked the password, and the shim admits no other client. */
+export const shardHbaFile = `# Written by Strata at each start.
+local all ${ADMIN_ROLE} scram-sha-256
+local replication ${ADMIN_ROLE} scram-sha-256
+local all all trust
+host all ${ADMIN_ROLE} all reject
+host all all all scram-sha-256
+`;

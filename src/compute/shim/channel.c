@@ -35,15 +35,6 @@
 #define READ_AHEAD_BYTES_MAX (64 << 20)
 #define INTERRUPT_CHECK_MS 100
 
-/* libpq/libpq.h, the same in 15 to 18. */
-struct output_methods {
-	void *reset;
-	int (*flush)(void);
-	void *flush_if_writable, *is_send_pending;
-	int (*put_message)(char type, const char *body, size_t length);
-	void *put_message_without_blocking;
-};
-extern const struct output_methods *PqCommMethods __attribute__((weak));
 /* The socket is the first field of Port (libpq/libpq-be.h). */
 extern const int *MyProcPort __attribute__((weak));
 extern volatile sig_atomic_t InterruptPending __attribute__((weak));
@@ -54,6 +45,7 @@ static const struct output_methods *postgres_output;
 /* Postgres has read `input` up to `input_at`. The message that it is reading has `message_left` more bytes. */
 static struct bytes input;
 static size_t input_at, message_left;
+static bool is_discarding;
 
 static void reserve(struct bytes *buffer, size_t more)
 {
@@ -81,6 +73,12 @@ bool bytes_equal(const struct bytes *bytes, const void *data, size_t length)
 }
 
 bool channel_is_open(void) { return state == OPEN; }
+
+bool channel_is_pooled(void) { return state == LOGGING_IN || state == OPEN; }
+
+void channel_flush(void) { postgres_output->flush(); }
+
+void channel_discard(void) { is_discarding = true; }
 
 void channel_send(char kind, const void *payload, size_t length)
 {
@@ -140,6 +138,7 @@ static size_t drain_input(char *to, size_t room)
 				break;
 			if (*message == PRIVATE) {
 				input_at += size;
+				is_discarding = false;
 				session_receive(message[HEADER_BYTES], message + HEADER_BYTES + 1, size - HEADER_BYTES - 1);
 				continue;
 			}
@@ -147,9 +146,11 @@ static size_t drain_input(char *to, size_t room)
 		}
 		size_t count = input.length - input_at;
 		count = count < message_left ? count : message_left;
-		count = count < room - given ? count : room - given;
-		memcpy(to + given, input.data + input_at, count);
-		given += count;
+		if (!is_discarding) {
+			count = count < room - given ? count : room - given;
+			memcpy(to + given, input.data + input_at, count);
+			given += count;
+		}
 		input_at += count;
 		message_left -= count;
 	}

@@ -14,10 +14,25 @@ struct bytes {
 void bytes_add(struct bytes *to, const void *data, size_t length);
 bool bytes_equal(const struct bytes *bytes, const void *data, size_t length);
 
+/* libpq/libpq.h, the same in 15 to 18. */
+struct output_methods {
+	void *reset;
+	int (*flush)(void);
+	void *flush_if_writable, *is_send_pending;
+	int (*put_message)(char type, const char *body, size_t length);
+	void *put_message_without_blocking;
+};
+extern const struct output_methods *PqCommMethods __attribute__((weak));
+
+/* Whether this backend belongs to the pool, even before its session has begun. */
+bool channel_is_pooled(void);
 /* Whether this backend belongs to the pool. */
 bool channel_is_open(void);
 /* Queues a report in order with Postgres' own output. Does nothing in other backends. */
 void channel_send(char kind, const void *payload, size_t length);
+void channel_flush(void);
+/* Drops the client's messages up to the next private message. */
+void channel_discard(void);
 /* Sends an empty report, and waits for the pool's message of the same kind. The wait can be canceled. */
 void channel_ask(char kind, const char *question, struct bytes *answer);
 

@@ -618,10 +618,12 @@ __attribute__((constructor)) static void load(void)
 	refusal_load();
 	question_load();
 	catalog_load();
+	shard_load();
 	static const char *const names[] = {"STRATA_PAGE_MAP", "STRATA_DATA_DIR", "STRATA_CONTROL_FILE", "STRATA_PAGESERVER", "STRATA_TOKEN_FILE",
 	                                    "STRATA_TIMELINE", "STRATA_FETCH_TIMEOUT_MS", "STRATA_CACHE_SIZE", "STRATA_PARENT_DEATH", "STRATA_PROCESSORS",
 	                                    "STRATA_SHARED_MEMORY", "STRATA_ENDPOINT", "STRATA_OWN_WAL", "STRATA_EXTENSIONS",
-	                                    "STRATA_EXTENSION_REFUSALS", "STRATA_SOCKETS", "STRATA_PORTS", "STRATA_WAL_SOCKET", "STRATA_QUESTIONS", "STRATA_BASE"};
+	                                    "STRATA_EXTENSION_REFUSALS", "STRATA_SOCKETS", "STRATA_PORTS", "STRATA_WAL_SOCKET", "STRATA_QUESTIONS", "STRATA_BASE",
+	                                    "STRATA_SHARD"};
 	for (size_t i = 0; i < sizeof names / sizeof *names; i++)
 		unsetenv(names[i]);
 }

@@ -14,6 +14,8 @@
  *
  * The shim replaces the whole state, and acknowledges with an empty RESTORE. Statements that the pool has prepared stay.
  * If anything fails, the backend exits without executing what follows.
+ *
+ * RESTORE_SETTINGS is the same for a pinned client that has changed its settings on another shard. All other state stays.
  */
 #include <string.h>
 
@@ -147,23 +149,25 @@ static void reseed(void)
 }
 
 /* Postgres is reading a message, so it ends the session after any error (pq_is_reading_msg in PostgresMain). */
-static void restore(const char *payload, size_t length)
+static void restore(const char *payload, size_t length, bool is_whole)
 {
 	uint32_t sent_length;
 	memcpy(&sent_length, payload, sizeof sent_length);
 	const char *settings = sent_length == 0 ? initial_settings.data : payload + sizeof sent_length;
 	size_t settings_length = sent_length == 0 ? initial_settings.length : sent_length;
 	/* The settings of a pinned client may have been too large to report. */
-	if (pins_clear() || !bytes_equal(&known_settings, settings, settings_length)) {
+	if ((is_whole && pins_clear()) || !bytes_equal(&known_settings, settings, settings_length)) {
 		settings_restore(settings, settings_length);
 		settings_save(&known_settings);
 		settings_note_change();
 	}
 	settings_discard_foreign_plans();
-	sequences_restore(payload + sizeof sent_length + sent_length, length - sizeof sent_length - sent_length);
-	sequences_save(&known_sequences);
-	reseed();
-	forward_reset();
+	if (is_whole) {
+		sequences_restore(payload + sizeof sent_length + sent_length, length - sizeof sent_length - sent_length);
+		sequences_save(&known_sequences);
+		reseed();
+		forward_reset();
+	}
 	channel_send(RESTORE, NULL, 0);
 }
 
@@ -186,6 +190,7 @@ void session_open(void)
 void session_before_message(char type, const char *body)
 {
 	static bool is_parsing_locally;
+	shard_before_message(type, body);
 	/* CommandComplete tells the pool early. ParseComplete covers whatever sends no CommandComplete. */
 	if ((type == 'C' || type == '1') && settings_affect_parsing() && !is_parsing_locally) {
 		is_parsing_locally = true;
@@ -203,6 +208,8 @@ void session_before_message(char type, const char *body)
 /* Any other message is the late answer to a question whose statement was canceled. */
 void session_receive(char kind, const char *payload, size_t length)
 {
-	if (kind == RESTORE)
-		restore(payload, length);
+	if (kind == RESTORE || kind == RESTORE_SETTINGS)
+		restore(payload, length, kind == RESTORE);
+	else
+		shard_receive(kind, payload);
 }

@@ -14,6 +14,7 @@
 #define STATEMENTS_DROPPED 'D'
 #define LIST_STATEMENTS 'L'
 #define DEALLOCATE 'X'
+#define RESTORE_SETTINGS 'G'
 
 /* The pool stores at most this much of a client's settings, and of its sequence state. More pins the client. */
 #define CARRIED_BYTES_MAX (64 * 1024)
@@ -114,6 +115,11 @@ void statements_drop_from_sql(void);
 bool statements_deallocate_in_pool(void *planned);
 /* Makes pg_prepared_statements show the client's own statements from now on. */
 void statements_filter_view(void);
+
+/* --- shard.c --- */
+
+void shard_receive(char kind, const char *payload);
+void shard_before_message(char type, const char *body);
 
 /* --- forward.c --- */
 

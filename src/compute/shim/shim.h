@@ -427,6 +427,9 @@ void handover_closed(int fd);
 
 void owner_load(void);
 
+/* shard.c: after owner_load. */
+void shard_load(void);
+
 /* --- catalog.c --- */
 
 void catalog_load(void);

@@ -2,8 +2,8 @@
 import type { Client } from 'pg';
 
 export interface Catalog {
-  /** Includes pg_catalog. */
-  readonly searchPath: readonly string[];
+  /** Includes pg_catalog. Absent from a stored catalog, which serves all sessions. */
+  readonly searchPath?: readonly string[];
   readonly relations: readonly Relation[];
   readonly routines: readonly Routine[];
   /** OIDs of the routines behind operators, casts, aggregates and domains, which run without being named. */
@@ -18,7 +18,11 @@ export interface Relation {
   readonly kind: string;
   /** A system catalog, or a member of an extension. */
   readonly isSystem: boolean;
+  readonly isUnlogged: boolean;
+  /** Empty for a system catalog. */
   readonly columns: readonly Column[];
+  readonly primaryKey: readonly string[];
+  readonly hasDeleteTriggers: boolean;
   /** OIDs of the tables that it inherits from, or is a partition of. */
   readonly parents: readonly number[];
   /** The query of a view. */
@@ -41,6 +45,8 @@ export interface Column {
   readonly isNullable: boolean;
   readonly isGenerated: boolean;
   readonly hasSequence: boolean;
+  /** Its sequence has no room for a block of values on each shard. */
+  readonly hasSmallSequence: boolean;
 }
 
 /** Or the index of an exclusion constraint. */
@@ -59,6 +65,7 @@ export interface ForeignKey {
   readonly cascades: boolean;
 }
 
+/** Immutable functions of Postgres are left out. */
 export interface Routine {
   readonly oid: number;
   readonly schema: string;
@@ -71,8 +78,8 @@ export interface Routine {
 
 export async function readCatalog(client: Client): Promise<Catalog> {
   const results = (await client.query(CATALOG)) as unknown as { readonly rows: { value: unknown }[] }[];
-  const [searchPath, , relations, routines, implicitRoutines] = results.map(({ rows }) => rows[0]?.value ?? []);
-  return { searchPath, relations, routines, implicitRoutines } as Catalog;
+  const [searchPath, , catalog] = results.map(({ rows }) => rows[0]?.value);
+  return { ...(catalog as Catalog), searchPath: searchPath as string[] };
 }
 
 /** Marks Strata's own queries in pg_stat_statements. */
@@ -101,8 +108,19 @@ const RELATIONS = `
         'isNullable', NOT attnotnull, 'isGenerated', attgenerated <> '',
         'hasSequence', attidentity <> '' OR EXISTS (
           SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum
-            AND pg_get_expr(adbin, adrelid) LIKE 'nextval(%'))
-      FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum) AS columns,
+            AND pg_get_expr(adbin, adrelid) LIKE 'nextval(%'),
+        'hasSmallSequence', (atthasdef OR attidentity <> '') AND EXISTS (
+          SELECT FROM pg_sequence WHERE (seqmax < ${Number.MAX_SAFE_INTEGER} OR seqincrement < 0 OR seqcycle) AND seqrelid IN (
+            SELECT objid FROM pg_depend
+            WHERE refclassid = 'pg_class'::regclass AND refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'
+            UNION ALL SELECT refobjid FROM pg_attrdef d JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = d.oid
+            WHERE adrelid = attrelid AND adnum = attnum)))
+      FROM pg_attribute WHERE attrelid = c.oid AND c.oid >= ${FIRST_USER_OID} AND attnum > 0 AND NOT attisdropped
+      ORDER BY attnum) AS columns,
+    c.relpersistence = 'u' AS "isUnlogged",
+    coalesce((SELECT ${columnNames('conrelid', 'conkey')} FROM pg_constraint
+      WHERE conrelid = c.oid AND c.oid >= ${FIRST_USER_OID} AND contype = 'p'), '{}') AS "primaryKey",
+    EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgtype & 8 <> 0) AS "hasDeleteTriggers",
     ARRAY(SELECT inhparent::int8 FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno) AS parents,
     CASE WHEN c.relkind = 'v' AND c.oid >= ${FIRST_USER_OID} THEN pg_get_viewdef(c.oid) END AS query,
     ARRAY(
@@ -124,7 +142,7 @@ const RELATIONS = `
             WHERE conrelid = c.oid AND conindid = indexrelid AND oprname = '='))
         ORDER BY k))
       FROM pg_index JOIN pg_class x ON x.oid = indexrelid
-      WHERE indrelid = c.oid AND (indisunique OR indisexclusion) ORDER BY x.relname) AS "uniqueIndexes",
+      WHERE indrelid = c.oid AND c.oid >= ${FIRST_USER_OID} AND (indisunique OR indisexclusion) ORDER BY x.relname) AS "uniqueIndexes",
     ARRAY(
       SELECT json_build_object(
         'name', conname, 'target', confrelid::int8, 'columns', ${columnNames('conrelid', 'conkey')},
@@ -132,12 +150,14 @@ const RELATIONS = `
         'cascades', confupdtype NOT IN ('a', 'r') OR confdeltype NOT IN ('a', 'r'))
       FROM pg_constraint WHERE conrelid = c.oid AND contype = 'f' AND conparentid = 0 ORDER BY conname) AS "foreignKeys"
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-  WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND c.relpersistence <> 't' ORDER BY n.nspname, c.relname`;
+  WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND c.relpersistence <> 't' AND nspname <> 'strata_shards'
+  ORDER BY n.nspname, c.relname`;
 
 const ROUTINES = `
   SELECT p.oid::int8, nspname AS schema, proname AS name, provolatile AS volatility,
     p.oid < ${FIRST_USER_OID} OR lanname IN ('c', 'internal') AS "isSystem"
-  FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang`;
+  FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang
+  WHERE (provolatile <> 'i' OR p.oid >= ${FIRST_USER_OID} OR nspname <> 'pg_catalog') AND nspname <> 'strata_shards'`;
 
 const IMPLICIT_ROUTINES = [
   routinesOf('pg_operator', 'SELECT oid FROM pg_operator'),
@@ -147,10 +167,13 @@ const IMPLICIT_ROUTINES = [
   routinesOf('pg_type', "SELECT oid FROM pg_type WHERE typtype = 'd'"),
 ].join(' UNION ');
 
-/** One implicit transaction. With its empty search path, Postgres qualifies all names in views and policies. */
+/** A JSON expression. The search path must be empty, so that Postgres qualifies all names in views and policies. */
+export const CATALOG_OBJECT = `json_build_object(
+  'relations', (SELECT json_agg(r) FROM (${RELATIONS}) r), 'routines', (SELECT json_agg(r) FROM (${ROUTINES}) r),
+  'implicitRoutines', ARRAY(${IMPLICIT_ROUTINES}))`;
+
+/** One implicit transaction. */
 const CATALOG = `
   SELECT ${OWN_QUERY} pg_catalog.to_json(pg_catalog.current_schemas(true)) AS value;
   SELECT ${OWN_QUERY} pg_catalog.set_config('search_path', '', true), pg_catalog.set_config('jit', 'off', true);
-  SELECT ${OWN_QUERY} json_agg(r) AS value FROM (${RELATIONS}) r;
-  SELECT ${OWN_QUERY} json_agg(r) AS value FROM (${ROUTINES}) r;
-  SELECT ${OWN_QUERY} to_json(ARRAY(${IMPLICIT_ROUTINES})) AS value`;
+  SELECT ${OWN_QUERY} ${CATALOG_OBJECT} AS value`;

@@ -17,8 +17,12 @@ export function isUserTable({ kind, isSystem }: Relation): boolean {
   return !isSystem && (kind === 'r' || kind === 'p');
 }
 
+/** Several schemas have a relation of this name, and the search path is not known. */
+export class AmbiguousName extends Error {}
+
 export class ShardedSchema {
   readonly catalog: Catalog;
+  readonly declaration: Declaration;
   readonly keyType: KeyType;
   /** The first function that any statement may run without naming it, and that needs a confirmation. */
   readonly implicitRoutine: Routine | undefined;
@@ -31,11 +35,13 @@ export class ShardedSchema {
   readonly #cascades = new Map<number, Relation[]>();
   readonly #declared = new Map<number, TableClass>();
   readonly #confirmed = new Set<number>();
-  readonly #key: string;
+  #searchPath: readonly string[] | undefined;
 
-  constructor(catalog: Catalog, declaration: Declaration) {
+  /** `keyType` is that of a branch that is already sharded. */
+  constructor(catalog: Catalog, declaration: Declaration, keyType?: KeyType) {
     this.catalog = catalog;
-    this.#key = declaration.key;
+    this.declaration = declaration;
+    this.#searchPath = catalog.searchPath;
     this.#relations = new Map(catalog.relations.map((relation) => [relation.oid, relation]));
     this.#routines = new Map(catalog.routines.map((routine) => [routine.oid, routine]));
     this.#relationsByName = Map.groupBy(catalog.relations, ({ name }) => name);
@@ -50,7 +56,7 @@ export class ShardedSchema {
     for (const name of declaration.functions) {
       for (const { oid } of this.#named(catalog.routines, name, 'function')) this.#confirmed.add(oid);
     }
-    this.keyType = this.#checkKeys();
+    this.keyType = this.#checkKeys(keyType);
     this.implicitRoutine = catalog.implicitRoutines
       .map((oid) => this.routine(oid))
       .find((routine) => this.needsConfirmation(routine));
@@ -65,7 +71,23 @@ export class ShardedSchema {
   }
 
   findRelation(schema: string | undefined, name: string): Relation | undefined {
-    return this.#visible(this.#relationsByName.get(name), schema)[0];
+    const candidates = this.#visible(this.#relationsByName.get(name), schema);
+    if (candidates.length > 1 && this.#searchPath === undefined) throw new AmbiguousName(name);
+    return candidates[0];
+  }
+
+  /** Runs `work`, which is synchronous, with the search path of a session. */
+  under<T>(searchPath: readonly string[] | undefined, work: () => T): T {
+    this.#searchPath = searchPath;
+    try {
+      return work();
+    } finally {
+      this.#searchPath = this.catalog.searchPath;
+    }
+  }
+
+  get confirmedNames(): string[] {
+    return [...new Set(Array.from(this.#confirmed, (oid) => qualifiedName(this.routine(oid))))];
   }
 
   /** All overloads, because only Postgres knows the types of the arguments. */
@@ -78,8 +100,11 @@ export class ShardedSchema {
     const [parent] = relation.parents;
     if (parent !== undefined) return this.classOf(this.relation(parent));
     if (!isUserTable(relation)) return { kind: 'unsharded' };
-    const hasKey = relation.columns.some(({ name }) => name === this.#key);
-    return this.#declared.get(relation.oid) ?? (hasKey ? { kind: 'sharded', key: this.#key } : { kind: 'undeclared' });
+    const hasKey = relation.columns.some(({ name }) => name === this.declaration.key);
+    return (
+      this.#declared.get(relation.oid) ??
+      (hasKey ? { kind: 'sharded', key: this.declaration.key } : { kind: 'undeclared' })
+    );
   }
 
   /** The table with its partitions and child tables. */
@@ -97,7 +122,8 @@ export class ShardedSchema {
   }
 
   #visible<T extends Relation | Routine>(candidates: readonly T[] = [], schema: string | undefined): T[] {
-    const path = schema === undefined ? this.catalog.searchPath : [schema];
+    const path = schema === undefined ? this.#searchPath : [schema];
+    if (path === undefined) return [...candidates];
     return path.flatMap((each) => candidates.filter((candidate) => candidate.schema === each));
   }
 
@@ -121,8 +147,8 @@ export class ShardedSchema {
     this.#declared.set(table.oid, tableClass);
   }
 
-  #checkKeys(): KeyType {
-    let first: { readonly name: string; readonly type: KeyType } | undefined;
+  #checkKeys(known: KeyType | undefined): KeyType {
+    let first = known && { name: 'the key of the branch', type: known };
     for (const table of this.catalog.relations) {
       const tableClass = this.classOf(table);
       const classes = table.parents.map((parent) => JSON.stringify(this.classOf(this.relation(parent))));
@@ -145,7 +171,7 @@ export class ShardedSchema {
         throw invalid(`shard key ${name} is ${type}, but ${first.name} is ${first.type}: give all keys the same type`);
       }
     }
-    if (first === undefined) throw invalid(`no table has a column "${this.#key}"; names are case-sensitive`);
+    if (first === undefined) throw invalid(`no table has a column "${this.declaration.key}"; names are case-sensitive`);
     return first.type;
   }
 }

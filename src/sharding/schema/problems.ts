@@ -3,7 +3,15 @@ import type { ForeignKey, Relation } from './catalog.ts';
 import { isUserTable, qualifiedName, type ShardedSchema } from './declaration.ts';
 
 export interface SchemaProblem {
-  readonly kind: 'undeclared_table' | 'nullable_key' | 'unique_index' | 'foreign_key' | 'small_sequence' | 'function';
+  readonly kind:
+    | 'undeclared_table'
+    | 'nullable_key'
+    | 'unique_index'
+    | 'foreign_key'
+    | 'small_sequence'
+    | 'function'
+    | 'unlogged_table'
+    | 'primary_key';
   /** The table or function. */
   readonly object: string;
   readonly message: string;
@@ -33,23 +41,40 @@ function* tableProblems(schema: ShardedSchema, table: Relation): Generator<Schem
     yield { kind: 'undeclared_table', object, message };
     return;
   }
-  for (const foreignKey of table.foreignKeys) {
+  for (const foreignKey of schema.withDescendants(table).flatMap(({ foreignKeys }) => foreignKeys)) {
     const reason = foreignKeyProblem(schema, table, foreignKey);
     if (reason !== undefined)
       yield { kind: 'foreign_key', object, message: `foreign key ${foreignKey.name} ${reason}` };
   }
-  if (tableClass.kind !== 'sharded') return;
+  if (tableClass.kind === 'unsharded') return;
+  const members = schema.withDescendants(table);
+  for (const member of members.filter(({ isUnlogged }) => isUnlogged)) {
+    yield {
+      kind: 'unlogged_table',
+      object: qualifiedName(member),
+      message: 'would be empty on a new shard: make it logged',
+    };
+  }
+  if (tableClass.kind !== 'sharded') {
+    for (const member of members.filter(({ kind, primaryKey }) => kind === 'r' && primaryKey.length === 0)) {
+      yield { kind: 'primary_key', object: qualifiedName(member), message: 'is a reference table: add a primary key' };
+    }
+    return;
+  }
   const { key } = tableClass;
-  for (const { name, builtInType, isNullable, hasSequence } of table.columns) {
+  for (const { name, builtInType, isNullable, hasSequence, hasSmallSequence } of table.columns) {
     if (name === key && isNullable) {
       yield { kind: 'nullable_key', object, message: `shard key ${key} can be NULL: add a NOT NULL constraint` };
     }
     if (hasSequence && (builtInType === 'int2' || builtInType === 'int4')) {
       const message = `column ${name} is too small for a separate range of values on each shard: change it to bigint`;
       yield { kind: 'small_sequence', object, message };
+    } else if (hasSmallSequence) {
+      const message = `the sequence of column ${name} has no room for all shards: make it ascending, AS bigint NO MAXVALUE NO CYCLE`;
+      yield { kind: 'small_sequence', object, message };
     }
   }
-  for (const { name, columns } of table.uniqueIndexes) {
+  for (const { name, columns } of members.flatMap(({ uniqueIndexes }) => uniqueIndexes)) {
     if (columns.includes(key)) continue;
     yield { kind: 'unique_index', object, message: `index ${name} would be enforced only within a shard: add ${key}` };
   }

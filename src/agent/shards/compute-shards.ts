@@ -1,0 +1,193 @@
+/** The shards among the computes of this host (api/shards/service.ts). */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { type Client, DatabaseError } from 'pg';
+import type { Declaration, ShardSpec, ShardState } from '../../api/shards/layout.ts';
+import type { ComputeShards, Drain, ShardSteps, ShardUsage } from '../../api/shards/service.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { ShardFence } from '../../compute/pgdata/shard-fence.ts';
+import { literal } from '../../postgres/sql-text.ts';
+import { COMMIT_PREFIX, DECISION_LOCK } from '../../sharding/database/global-transactions.ts';
+import { install, uninstall } from '../../sharding/database/install.ts';
+import type { AnyCompute, LocalComputes } from '../computes.ts';
+import { rangeText, ShardWork } from './shard-work.ts';
+
+const DRAIN_POLL_MS = 1;
+const UNDEFINED_OBJECT = '42704';
+const LOCK_NOT_AVAILABLE = '55P03';
+/** The prepared transaction is being ended by the router. */
+const NOT_IN_PREREQUISITE_STATE = '55000';
+
+interface Shard {
+  readonly compute: AnyCompute;
+  readonly fence: ShardFence;
+  /** For short queries that run no code of users. */
+  readonly session: () => Promise<Client>;
+  readonly work: ShardWork;
+}
+
+export class LocalComputeShards implements ComputeShards {
+  readonly #computes: Pick<LocalComputes, 'require' | 'requireWriter' | 'running'>;
+  readonly #shards = new WeakMap<AnyCompute, Shard>();
+
+  constructor(computes: Pick<LocalComputes, 'require' | 'requireWriter' | 'running'>) {
+    this.#computes = computes;
+  }
+
+  install(endpointId: string, database: string, declaration: Declaration): Promise<number> {
+    return this.#inSession(endpointId, database, (client) => install(client, declaration));
+  }
+
+  uninstall(endpointId: string, database: string): Promise<void> {
+    return this.#inSession(endpointId, database, uninstall);
+  }
+
+  async assign(endpointId: string, spec: ShardSpec): Promise<void> {
+    if (this.#computes.running(endpointId) === undefined) return;
+    const { fence, work } = this.#shard(endpointId);
+    fence.assign(spec);
+    await work.endSnapshot();
+  }
+
+  async drain(endpointId: string, version: number, { first, allowsReads, timeoutMs }: Drain): Promise<string[]> {
+    const { fence, session } = this.#shard(endpointId, version);
+    const client = await session();
+    const deadlineMs = performance.now() + timeoutMs;
+    fence.restrict(first, allowsReads);
+    for (;;) {
+      const blockers = fence.users(first, allowsReads).map((processId) => `the transaction of process ${processId}`);
+      if (blockers.length === 0) blockers.push(...(await prepared(client, 0)).map((name) => `the commit "${name}"`));
+      if (blockers.length === 0) break;
+      if (performance.now() > deadlineMs) return blockers;
+      await sleep(DRAIN_POLL_MS);
+    }
+    // A client may have committed with synchronous_commit off.
+    if (allowsReads)
+      await client.query(`SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'strata', '')`);
+    return [];
+  }
+
+  async run<Name extends keyof ShardSteps>(
+    endpointId: string,
+    version: number,
+    step: Name,
+    ...args: Parameters<ShardSteps[Name]>
+  ): Promise<ReturnType<ShardSteps[Name]>> {
+    const { work } = this.#shard(endpointId, version);
+    const method = work[step] as (...values: unknown[]) => Promise<ReturnType<ShardSteps[Name]>>;
+    return method.apply(work, args).catch(asConflict);
+  }
+
+  async prepared(endpointId: string, olderThanMs: number): Promise<string[]> {
+    return prepared(await this.#shard(endpointId).session(), olderThanMs);
+  }
+
+  /** The insert waits for a transaction that has inserted the same name and has not ended. */
+  decision(endpointId: string, name: string): Promise<'commit' | 'rollback' | 'undecided'> {
+    return this.#inSession(endpointId, this.#shard(endpointId).fence.spec.database.name, async (client) => {
+      await client.query("BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1s'");
+      try {
+        const inserted = await client.query('INSERT INTO strata_shards.commits VALUES ($1) ON CONFLICT DO NOTHING', [
+          name,
+        ]);
+        return inserted.rowCount === 0 ? 'commit' : 'rollback';
+      } catch (error) {
+        if (hasCode(error, LOCK_NOT_AVAILABLE)) return 'undecided';
+        throw error;
+      }
+    });
+  }
+
+  async finish(endpointId: string, name: string, decision: 'commit' | 'rollback'): Promise<void> {
+    const client = await this.#shard(endpointId).session();
+    await client
+      .query(`${decision === 'commit' ? 'COMMIT' : 'ROLLBACK'} PREPARED ${literal(name)}`)
+      .catch((error: unknown) => {
+        if (!hasCode(error, UNDEFINED_OBJECT) && !hasCode(error, NOT_IN_PREREQUISITE_STATE)) throw error;
+      });
+  }
+
+  holdingCommits(endpointId: string, work: () => Promise<void>): Promise<void> {
+    return this.#inSession(endpointId, this.#shard(endpointId).fence.spec.database.name, async (client) => {
+      await client.query(`BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_advisory_xact_lock(${DECISION_LOCK})`);
+      await work();
+      await client.query('COMMIT'); // Fails if the session, and so the lock, was lost meanwhile.
+    });
+  }
+
+  async usage(endpointId: string): Promise<ShardUsage> {
+    const { fence, session } = this.#shard(endpointId);
+    const text = `SELECT held <@ $1::int4range AS "isClean", (xact_commit + xact_rollback)::float8 AS transactions
+      FROM strata_shards.shard, pg_stat_database WHERE datname = current_database()`;
+    return (await (await session()).query<ShardUsage>(text, [rangeText(fence.spec.buckets)])).rows[0]!;
+  }
+
+  async state(endpointId: string, knownSchemaId: number | undefined): Promise<ShardState> {
+    const { fence, session } = this.#shard(endpointId);
+    const text = 'SELECT strata_shards.stored_schema()::text AS schema FROM strata_shards.schema WHERE id <> $1';
+    const { rows } = await (await session()).query<{ schema: string }>(text, [knownSchemaId ?? 0]).catch(asConflict);
+    return { spec: fence.spec, schema: rows[0]?.schema };
+  }
+
+  #shard(endpointId: string, version?: number): Shard {
+    const compute = this.#computes.require(endpointId);
+    const { fence } = compute;
+    if (fence === undefined)
+      throw new StrataError('conflict', `endpoint "${endpointId}" is not part of a sharded branch`);
+    if (version !== undefined && fence.spec.version !== version) {
+      throw new StrataError(
+        'conflict',
+        `endpoint "${endpointId}" has layout ${fence.spec.version}, not ${version}: try again`,
+      );
+    }
+    let shard = this.#shards.get(compute);
+    if (shard === undefined) {
+      const work = new ShardWork(keptSession(compute, fence), () => fence.spec.buckets);
+      this.#shards.set(compute, (shard = { compute, fence, session: keptSession(compute, fence), work }));
+    }
+    return shard;
+  }
+
+  async #inSession<T>(endpointId: string, database: string, use: (client: Client) => Promise<T>): Promise<T> {
+    const client = await this.#computes.requireWriter(endpointId).openSession(database).catch(asConflict);
+    return use(client)
+      .catch(asConflict)
+      .finally(() => client.end());
+  }
+}
+
+/** Opened when it is first needed, and again after it was lost. Postgres ends it at a shutdown. */
+function keptSession(compute: AnyCompute, fence: ShardFence): () => Promise<Client> {
+  let kept: Promise<Client> | undefined;
+  const open = async (): Promise<Client> => {
+    try {
+      const client = await compute.openSession(fence.spec.database.name);
+      client.once('end', () => (kept = undefined));
+      await client.query(`SET default_transaction_isolation = 'read committed'; SET synchronous_commit = on;
+        SET idle_in_transaction_session_timeout = 0; SET lock_timeout = 0`);
+      return client;
+    } catch (error) {
+      kept = undefined;
+      throw error;
+    }
+  };
+  return () => (kept ??= open());
+}
+
+async function prepared(client: Client, olderThanMs: number): Promise<string[]> {
+  const { rows } = await client.query<{ gid: string }>({
+    name: 'prepared',
+    text: `SELECT gid FROM pg_prepared_xacts WHERE starts_with(gid, $1) AND database = current_database()
+      AND ($2::float8 = 0 OR prepared <= clock_timestamp() - $2::float8 * interval '1 ms')`,
+    values: [COMMIT_PREFIX, olderThanMs],
+  });
+  return rows.map(({ gid }) => gid);
+}
+
+function hasCode(error: unknown, code: string): boolean {
+  return error instanceof DatabaseError && error.code === code;
+}
+
+function asConflict(error: unknown): never {
+  if (!(error instanceof DatabaseError)) throw error;
+  throw new StrataError(error.code?.startsWith('57P') ? 'unavailable' : 'conflict', error.message, { cause: error });
+}

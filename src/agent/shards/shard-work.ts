@@ -1,0 +1,154 @@
+/** The steps of splits, undos and cleanups on one compute (api/shards/service.ts), in a session that stays open. */
+import { randomUUID } from 'node:crypto';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { type Client, DatabaseError } from 'pg';
+import type { BucketRange } from '../../api/shards/layout.ts';
+import type { MovedRows, ShardSteps } from '../../api/shards/service.ts';
+import { StrataError } from '../../base/errors.ts';
+
+type Asynchronous<Steps extends Record<keyof Steps, (...args: never[]) => unknown>> = {
+  [Name in keyof Steps]: (...args: Parameters<Steps[Name]>) => Promise<ReturnType<Steps[Name]>>;
+};
+
+const LOCK_NOT_AVAILABLE = '55P03';
+/** Clients queue behind a request for a table lock, so it is short and repeated. */
+const LOCK_TIMEOUT_MS = 100;
+const LOCK_ATTEMPTS = 30;
+const BATCH_BYTES = 1024 * 1024;
+const BATCH_PAGES_MAX = 1024;
+const BATCH_CHANGES = 2000;
+
+interface Move {
+  /** The tables that are still to be copied from the snapshot, with their sizes in pages. */
+  readonly tables: { readonly oid: number; readonly pages: number }[];
+  page: number;
+  batchPages: number;
+}
+
+export class ShardWork implements Asynchronous<ShardSteps> {
+  readonly #session: () => Promise<Client>;
+  readonly #buckets: () => BucketRange;
+  #move: (Move & { readonly client: Client }) | undefined;
+
+  constructor(session: () => Promise<Client>, buckets: () => BucketRange) {
+    this.#session = session;
+    this.#buckets = buckets;
+  }
+
+  async adopt(number: number): Promise<void> {
+    await this.#query(
+      `UPDATE strata_shards.shard SET number = ${Number(number)}, move = NULL, cleaned = NULL;
+       SELECT strata_shards.move_sequences()`,
+    );
+  }
+
+  async clean(): Promise<boolean> {
+    const text = `SELECT strata_shards.clean_batch('${rangeText(this.#buckets())}') AS value`;
+    return (await this.#withShortLocks<boolean>(text)) === true;
+  }
+
+  async expectMove({ end }: BucketRange): Promise<string> {
+    const owned = this.#buckets();
+    const token = await this.#query<string>(
+      `UPDATE strata_shards.shard SET held = $2, cleaned = NULL, move = pg_catalog.concat(id, ' ', $3::pg_catalog.text)
+       FROM strata_shards.schema WHERE held OPERATOR(pg_catalog.<@) $1::pg_catalog.int4range RETURNING move AS value`,
+      [rangeText(owned), rangeText({ first: owned.first, end }), randomUUID()],
+    );
+    if (token === undefined) throw new StrataError('conflict', 'the shard has not been cleaned up');
+    return token;
+  }
+
+  async beginMove(): Promise<void> {
+    await this.endMove();
+    const client = await this.#session();
+    const sharded = `SELECT relation::pg_catalog.oid AS oid,
+        (pg_catalog.pg_relation_size(relation) OPERATOR(pg_catalog./) 8192)::pg_catalog.int4 AS pages
+      FROM strata_shards.user_tables() WHERE class OPERATOR(pg_catalog.=) 'sharded'`;
+    for (const { oid } of (await client.query<{ oid: number }>(sharded)).rows) {
+      await this.#repeatWithShortLocks(`SELECT strata_shards.record_changes(${oid}, 'strata_move')`);
+    }
+    // The changes that the snapshot sees are part of its rows. The locks keep the pages of the tables in place.
+    await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ');
+    const move = (this.#move = { client, tables: [] as Move['tables'], page: 0, batchPages: 8 });
+    await client.query(`DO $$ DECLARE t pg_catalog.regclass; BEGIN
+      FOR t IN SELECT tgrelid FROM pg_catalog.pg_trigger WHERE tgname OPERATOR(pg_catalog.=) 'strata_move' LOOP
+        EXECUTE pg_catalog.format('LOCK ONLY %s IN ACCESS SHARE MODE', t);
+      END LOOP; END $$;
+      DELETE FROM strata_shards.changes`);
+    move.tables.push(...(await client.query<Move['tables'][number]>(sharded)).rows);
+    if (move.tables.length === 0) await client.query('COMMIT');
+  }
+
+  async readMoved(): Promise<MovedRows> {
+    const move = this.#move;
+    if (move?.client !== (await this.#session())) {
+      throw new StrataError('conflict', 'the shard has restarted while its rows were moved: try again');
+    }
+    const [table] = move.tables;
+    if (table === undefined) {
+      const { rows } = await move.client.query<MovedRows>(
+        `SELECT (SELECT pg_catalog.count(*) OPERATOR(pg_catalog.<=) ${BATCH_CHANGES / 2} FROM (
+           SELECT FROM strata_shards.changes LIMIT ${BATCH_CHANGES}) c) AS "isLast",
+         strata_shards.take_changes(${BATCH_CHANGES})::pg_catalog.text AS rows`,
+      );
+      return rows[0]!;
+    }
+    const end = move.page + move.batchPages;
+    const rows = (await this.#query<string>(
+      'SELECT strata_shards.read_pages($1, $2, $3, $4)::pg_catalog.text AS value',
+      [...[table.oid, rangeText(this.#buckets()), move.page, end]],
+    ))!;
+    move.batchPages = Math.min(Math.ceil(move.batchPages * Math.min(2, BATCH_BYTES / rows.length)), BATCH_PAGES_MAX);
+    move.page = end < table.pages ? end : 0;
+    if (move.page === 0) move.tables.shift();
+    if (move.tables.length === 0) await move.client.query('COMMIT');
+    return { rows, isLast: false };
+  }
+
+  async writeMoved(token: string, rows: string): Promise<void> {
+    await this.#query('SELECT strata_shards.write_moved($1, $2)', [token, rows]);
+  }
+
+  async endMove(): Promise<void> {
+    await this.endSnapshot();
+    this.#move = undefined;
+    const recorded = `SELECT tgrelid::pg_catalog.regclass::pg_catalog.text AS name FROM pg_catalog.pg_trigger
+      WHERE tgname OPERATOR(pg_catalog.=) 'strata_move' AND tgisinternal`;
+    const { rows } = await (await this.#session()).query<{ name: string }>(recorded);
+    for (const { name } of rows) await this.#repeatWithShortLocks(`DROP TRIGGER strata_move ON ${name}`);
+    if (rows.length > 0) await this.#query('DELETE FROM strata_shards.changes');
+  }
+
+  /** Abandons a move that is still copying from its snapshot. */
+  async endSnapshot(): Promise<void> {
+    const move = this.#move;
+    if (move === undefined || move.tables.length === 0) return;
+    this.#move = undefined;
+    await move.client.end();
+  }
+
+  async #query<T>(text: string, values?: unknown[]): Promise<T | undefined> {
+    const result = await (await this.#session()).query<{ value: T }>(text, values);
+    return [result].flat().at(-1)!.rows[0]?.value;
+  }
+
+  async #withShortLocks<T>(text: string): Promise<T | undefined | 'locked'> {
+    try {
+      return await this.#query<T>(`SET LOCAL lock_timeout = ${LOCK_TIMEOUT_MS}; ${text}`);
+    } catch (error) {
+      if (!(error instanceof DatabaseError) || error.code !== LOCK_NOT_AVAILABLE) throw error;
+      await sleep(LOCK_TIMEOUT_MS);
+      return 'locked';
+    }
+  }
+
+  async #repeatWithShortLocks(text: string): Promise<void> {
+    for (let attempt = 0; attempt < LOCK_ATTEMPTS; attempt++)
+      if ((await this.#withShortLocks(text)) !== 'locked') return;
+    throw new StrataError('locked', 'a long transaction holds a lock on a sharded table: try again when it has ended');
+  }
+}
+
+export function rangeText({ first, end }: BucketRange): string {
+  return `[${Number(first)},${Number(end)})`;
+}

@@ -1,0 +1,79 @@
+/**
+ * The file through which the agent opens and closes the buckets of a shard, and sees which buckets the transactions use
+ * (compute/shim/shard.c). All routed backends map it. Little-endian:
+ *
+ *   offset  size   field
+ *        0  4096   the state of each bucket: 0 closed, 1 open for single reads, 2 open
+ *     4096  8      the number of slots that have been used
+ *     4104  8 × n  one slot for each backend: u16 first bucket, u16 end bucket, u32 process ID; 0 if idle.
+ *                  The top bit of the process ID marks a single read.
+ */
+import { closeSync, fchownSync, ftruncateSync, openSync, readSync, rmSync, writeSync } from 'node:fs';
+import { join } from 'node:path';
+import type { ShardSpec } from '../../api/shards/layout.ts';
+import type { UnixUser } from '../process/installation.ts';
+
+const BUCKETS = 4096;
+const SLOTS_AT = BUCKETS + 8;
+const SLOT_BYTES = 8;
+const SLOTS_MAX = 2 ** 18;
+const STATE = { closed: 0, readable: 1, open: 2 } as const;
+const IS_READ = 2 ** 31;
+
+/** The value of STRATA_SHARD for the shim. */
+export function shardVariable(spec: ShardSpec, instanceDir: string): string {
+  return `${spec.database.oid} ${Number(spec.shards !== undefined)} ${join(instanceDir, 'fence')}`;
+}
+
+export class ShardFence {
+  #fd: number | undefined;
+  #spec: ShardSpec;
+
+  constructor(spec: ShardSpec, instanceDir: string, user: UnixUser | undefined) {
+    const path = join(instanceDir, 'fence');
+    rmSync(path, { force: true });
+    this.#fd = openSync(path, 'wx+', 0o600);
+    if (user !== undefined) fchownSync(this.#fd, user.uid, user.gid);
+    ftruncateSync(this.#fd, SLOTS_AT + SLOTS_MAX * SLOT_BYTES);
+    this.#spec = spec;
+    this.assign(spec);
+  }
+
+  get spec(): ShardSpec {
+    return this.#spec;
+  }
+
+  /** Opens the buckets of the layout, and closes all others. */
+  assign(spec: ShardSpec): void {
+    this.#spec = spec;
+    this.restrict(BUCKETS, false);
+  }
+
+  /** Closes the shard's buckets from `from` on. */
+  restrict(from: number, allowsReads: boolean): void {
+    const { first, end } = this.#spec.buckets;
+    const states = Buffer.alloc(BUCKETS).fill(STATE.open, first, end);
+    states.fill(allowsReads ? STATE.readable : STATE.closed, Math.min(Math.max(from, first), end), end);
+    if (this.#fd !== undefined) writeSync(this.#fd, states, 0, BUCKETS, 0);
+  }
+
+  /** The process IDs of the backends that use a bucket from `from` on. */
+  users(from: number, allowsReads: boolean): number[] {
+    if (this.#fd === undefined) return [];
+    const count = Buffer.alloc(4);
+    readSync(this.#fd, count, 0, count.length, BUCKETS);
+    const slots = Buffer.alloc(Math.min(count.readUInt32LE(), SLOTS_MAX) * SLOT_BYTES);
+    readSync(this.#fd, slots, 0, slots.length, SLOTS_AT);
+    const processIds: number[] = [];
+    for (let at = 0; at < slots.length; at += SLOT_BYTES) {
+      const holder = slots.readUInt32LE(at + 4);
+      if (slots.readUInt16LE(at + 2) > from && !(allowsReads && holder >= IS_READ)) processIds.push(holder % IS_READ);
+    }
+    return processIds;
+  }
+
+  close(): void {
+    if (this.#fd !== undefined) closeSync(this.#fd);
+    this.#fd = undefined;
+  }
+}

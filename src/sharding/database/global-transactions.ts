@@ -1,0 +1,125 @@
+/** SQL functions for the router's transactions on all shards, and for the DDL in them (docs/internals/sharding.md). */
+import { CATALOG_OBJECT } from '../schema/catalog.ts';
+import { SAFE_PATH } from './tables.ts';
+
+/** The first key of the advisory locks: "Shrd" in ASCII. */
+const LOCKS = 0x53687264;
+const GLOBAL_LOCK = `${LOCKS}, 1`;
+/** Held in shared mode while a commit is being decided. */
+export const DECISION_LOCK = `${LOCKS}, 2`;
+/** Begins the names of the router's prepared transactions. */
+export const COMMIT_PREFIX = 'strata shards ';
+/** Each shard has 2^43 values of each sequence, so 1,024 shards stay below 2^53. */
+const SEQUENCE_BLOCK = 2 ** 43;
+
+export const GLOBAL_TRANSACTIONS = `
+  -- A sequence that has no room for the shard's block is exhausted, so that it cannot repeat the home shard's values.
+  CREATE FUNCTION strata_shards.move_sequences() RETURNS void LANGUAGE sql ${SAFE_PATH} AS $$
+    SELECT setval(seqrelid, CASE WHEN has_room THEN first WHEN seqincrement > 0 THEN seqmax ELSE seqmin END)
+    FROM strata_shards.shard, pg_sequence JOIN pg_class c ON c.oid = seqrelid,
+      LATERAL (SELECT (number - 1) * ${SEQUENCE_BLOCK} AS first) AS block,
+      LATERAL (SELECT seqincrement > 0 AND first BETWEEN seqmin AND seqmax AS has_room) AS room
+    WHERE number > 1 AND NOT seqcycle AND relpersistence <> 't' AND relnamespace <> 'strata_shards'::regnamespace
+      AND CASE WHEN relpersistence <> 't' THEN
+        coalesce(pg_sequence_last_value(seqrelid), 0) NOT BETWEEN first AND first + ${SEQUENCE_BLOCK - 1} END $$;
+
+  CREATE FUNCTION strata_shards.oids() RETURNS TABLE (name text, id bigint) LANGUAGE sql ${SAFE_PATH} AS $$
+    SELECT format('type %s.%I', typnamespace::regnamespace, typname), oid::bigint FROM pg_type WHERE oid >= 16384
+    UNION ALL
+    SELECT format('table %s.%I', relnamespace::regnamespace, relname), oid::bigint FROM pg_class
+    WHERE oid >= 16384 AND relkind IN ('r', 'p', 'v', 'm', 'f') $$;
+
+  CREATE FUNCTION strata_shards.describe() RETURNS json LANGUAGE sql ${SAFE_PATH} SET jit = off AS $function$
+    SELECT json_build_object(
+      'catalog', ${CATALOG_OBJECT}, 'oids', (SELECT json_object_agg(name, id) FROM strata_shards.oids())) $function$;
+
+  CREATE FUNCTION strata_shards.stored_schema() RETURNS json LANGUAGE sql ${SAFE_PATH} AS $$
+    SELECT json_build_object('id', id, 'content', content, 'oids', oids) FROM strata_shards.schema $$;
+
+  -- Stores a new schema (schema/stored-schema.ts), and prepares the tables and sequences for it.
+  CREATE FUNCTION strata_shards.publish(new json) RETURNS json LANGUAGE plpgsql ${SAFE_PATH} AS $$
+    DECLARE t record; pairs json;
+    BEGIN
+      EXECUTE format('ALTER TABLE strata_shards.version_%s RENAME TO version_%s',
+        (SELECT id FROM strata_shards.schema), (new ->> 'id')::int);
+      SELECT coalesce(json_agg(json_build_array(id, value::bigint)), '[]') INTO pairs
+        FROM strata_shards.oids() JOIN json_each_text(new -> 'oids') ON key = name WHERE id <> value::bigint;
+      UPDATE strata_shards.schema
+        SET id = (new ->> 'id')::int, content = new -> 'content', tables = (new -> 'tables')::jsonb, oids = pairs;
+      FOR t IN SELECT relation, class = 'reference' AS is_wanted FROM strata_shards.user_tables()
+        LEFT JOIN pg_trigger ON tgrelid = relation AND tgname = 'strata_reference' WHERE (class = 'reference') = (tgname IS NULL)
+      LOOP
+        IF t.is_wanted THEN PERFORM strata_shards.record_changes(t.relation, 'strata_reference');
+        ELSE EXECUTE format('DROP TRIGGER strata_reference ON %s', t.relation);
+        END IF;
+      END LOOP;
+      PERFORM strata_shards.move_sequences();
+      RETURN pairs;
+    END $$;
+
+  -- Returns the ID of the schema. The row lock fails if the transaction's snapshot is older than the last such change.
+  CREATE FUNCTION strata_shards.begin_global(is_exclusive boolean, is_home boolean) RETURNS int LANGUAGE plpgsql ${SAFE_PATH} AS $$
+    DECLARE schema_id int;
+    BEGIN
+      -- Postgres cannot detect a deadlock that spans shards.
+      IF current_setting('lock_timeout') = '0' THEN PERFORM set_config('lock_timeout', '10s', true); END IF;
+      PERFORM set_config('synchronous_commit', 'on', true);
+      IF is_exclusive THEN
+        PERFORM pg_advisory_xact_lock(${GLOBAL_LOCK});
+        UPDATE strata_shards.schema SET turn = turn + 1 RETURNING id INTO schema_id;
+        IF is_home THEN PERFORM set_config('strata.reference_part', 'original', true); END IF;
+      ELSE
+        PERFORM pg_advisory_xact_lock_shared(${GLOBAL_LOCK});
+        IF current_setting('transaction_read_only') = 'on' THEN RETURN (SELECT id FROM strata_shards.schema); END IF;
+        SELECT id INTO schema_id FROM strata_shards.schema FOR SHARE;
+      END IF;
+      RETURN schema_id;
+    END $$;
+
+  -- A prepared transaction holds the global lock. With the exclusive lock on all shards, no earlier decision is needed.
+  CREATE FUNCTION strata_shards.decide(new_name text, is_exclusive boolean) RETURNS void LANGUAGE plpgsql ${SAFE_PATH} AS $$
+    BEGIN
+      PERFORM set_config('synchronous_commit', 'on', true), pg_advisory_xact_lock_shared(${DECISION_LOCK});
+      IF is_exclusive THEN DELETE FROM strata_shards.commits; END IF;
+      INSERT INTO strata_shards.commits VALUES (new_name);
+    END $$;
+
+  -- The router's only entrance. It calls this in the client's session. JSON in UTF-8 avoids the client's encoding.
+  CREATE FUNCTION strata_shards.call(request bytea) RETURNS bytea LANGUAGE plpgsql SECURITY DEFINER ${SAFE_PATH} AS $$
+    DECLARE argument json; result json;
+    BEGIN
+      EXECUTE 'LOAD ''strata: require router''';
+      argument := convert_from(request, 'UTF8');
+      CASE argument ->> 'action'
+        WHEN 'begin' THEN result := to_json(strata_shards.begin_global(
+          (argument ->> 'isExclusive')::boolean, (argument ->> 'isHome')::boolean));
+        WHEN 'clean' THEN PERFORM strata_shards.clean_all(int4range((argument ->> 'first')::int, (argument ->> 'end')::int));
+        WHEN 'describe' THEN result := strata_shards.describe();
+        WHEN 'publish' THEN result := strata_shards.publish(argument);
+        WHEN 'schema' THEN result := strata_shards.stored_schema();
+        WHEN 'take' THEN result := strata_shards.take_changes(NULL);
+        WHEN 'copy' THEN PERFORM strata_shards.copy_references(argument -> 'batch');
+        WHEN 'decide' THEN PERFORM strata_shards.decide(argument ->> 'name', (argument ->> 'isExclusive')::boolean);
+      END CASE;
+      RETURN convert_to(coalesce(result::text, 'null'), 'UTF8');
+    END $$;
+
+  -- The router changes the declaration when this has succeeded on all shards.
+  CREATE PROCEDURE strata_shards.declare(class text, name text, key text DEFAULT NULL) LANGUAGE plpgsql ${SAFE_PATH}
+  SET row_security = off AS $$
+    DECLARE relation regclass; has_rows boolean;
+    BEGIN
+      IF NOT pg_has_role('strata_owner', 'USAGE') THEN
+        RAISE 'only an owner of the project can declare %', name USING ERRCODE = 'insufficient_privilege';
+      END IF;
+      FOR relation IN SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+        WHERE class <> 'function' AND relkind IN ('r', 'p') AND name IN (relname, nspname || '.' || relname)
+      LOOP
+        EXECUTE format('LOCK %s IN SHARE MODE', relation);
+        EXECUTE format('SELECT EXISTS (SELECT FROM %s)', relation) INTO has_rows;
+        IF has_rows THEN
+          RAISE 'cannot change the class of table %, because it has rows', relation
+            USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Create a new table, declare it, and copy the rows.';
+        END IF;
+      END LOOP;
+    END $$`;

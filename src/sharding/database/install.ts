@@ -1,0 +1,74 @@
+/** Creates and removes the `strata_shards` schema. The client is a session of the platform's superuser. */
+import type { Client } from 'pg';
+import type { Declaration } from '../../api/shards/layout.ts';
+import { StrataError } from '../../base/errors.ts';
+import { ShardedSchema } from '../schema/declaration.ts';
+import { schemaProblems } from '../schema/problems.ts';
+import { type Described, publication } from '../schema/stored-schema.ts';
+import { CLEANUP } from './cleanup.ts';
+import { GLOBAL_TRANSACTIONS } from './global-transactions.ts';
+import { ROW_CHANGES } from './row-changes.ts';
+import { TABLES } from './tables.ts';
+
+const PROBLEMS_SHOWN = 10;
+
+const OBJECTS = `
+  SELECT classid, objid FROM pg_depend
+  WHERE refclassid = 'pg_namespace'::regclass AND refobjid = to_regnamespace('strata_shards') AND deptype = 'n'
+  UNION ALL SELECT 'pg_namespace'::regclass, to_regnamespace('strata_shards')`;
+
+const DROP = `
+  DELETE FROM pg_depend WHERE deptype = 'e' AND (classid, objid) IN (${OBJECTS});
+  DROP SCHEMA IF EXISTS strata_shards CASCADE`;
+
+const RIGHTS = `
+  REVOKE ALL ON ALL ROUTINES IN SCHEMA strata_shards FROM PUBLIC;
+  GRANT EXECUTE ON ROUTINE strata_shards.call, strata_shards.declare TO PUBLIC;
+  DO $$ DECLARE o record; BEGIN
+    FOR o IN SELECT i.* FROM (${OBJECTS}) AS objects, pg_identify_object(classid, objid, 0) AS i LOOP
+      EXECUTE format('ALTER EXTENSION plpgsql ADD %s %s', o.type, o.identity);
+    END LOOP;
+  END $$`;
+
+const OBSTACLES = `
+  SELECT 'publication ' || quote_ident(pubname) || ' would publish only one shard: drop it' AS message FROM pg_publication
+  UNION ALL SELECT 'prepared transaction ' || quote_literal(gid) || ' is pending: commit it or roll it back'
+    FROM pg_prepared_xacts
+  UNION ALL SELECT 'the database has the encoding ' || current_setting('server_encoding') || ': use a UTF8 database'
+    WHERE current_setting('server_encoding') <> 'UTF8'
+  UNION ALL SELECT 'a schema named strata_shards exists: rename it' FROM pg_namespace
+    WHERE nspname = 'strata_shards' AND nspowner <> 10`;
+
+/** Resolves to the OID of the database. After an error, the caller must end the session. */
+export function install(client: Client, declaration: Declaration): Promise<number> {
+  return inTransaction(client, async () => {
+    reject((await client.query<{ message: string }>(OBSTACLES)).rows.map(({ message }) => message));
+    await client.query([DROP, TABLES, ROW_CHANGES, CLEANUP, GLOBAL_TRANSACTIONS, RIGHTS].join(';\n'));
+    const { rows } = await client.query<{ described: Described; oid: number }>(
+      'SELECT strata_shards.describe() AS described, oid FROM pg_database WHERE datname = current_database()',
+    );
+    const { described, oid } = rows[0]!;
+    const schema = new ShardedSchema(described.catalog, declaration);
+    reject(schemaProblems(schema).map(({ object, message }) => `${object}: ${message}`));
+    await client.query('SELECT strata_shards.publish($1)', [JSON.stringify(publication(schema, described))]);
+    return oid;
+  });
+}
+
+export async function uninstall(client: Client): Promise<void> {
+  await client.query(DROP);
+}
+
+async function inTransaction<T>(client: Client, work: () => Promise<T>): Promise<T> {
+  await client.query("BEGIN; SET LOCAL lock_timeout = '5s'; SET LOCAL client_min_messages = warning");
+  const result = await work();
+  await client.query('COMMIT');
+  return result;
+}
+
+function reject(problems: readonly string[]): void {
+  if (problems.length === 0) return;
+  const more = problems.length > PROBLEMS_SHOWN ? ['"strata shards check" lists the rest'] : [];
+  const lines = [...problems.slice(0, PROBLEMS_SHOWN), ...more].map((problem) => `\n  ${problem}`);
+  throw new StrataError('bad-request', `cannot shard the database:${lines.join('')}`);
+}

@@ -1,0 +1,122 @@
+/**
+ * SQL functions that record row changes on one shard and apply them on another: for reference tables, and for an undo.
+ * A batch is a JSON array with the `table`, and its `removed` and `added` rows as array literals. Changes that cancel
+ * each other are left out, so the order within a batch does not matter.
+ */
+import { EXACT_TEXT, SAFE_PATH } from './tables.ts';
+
+export const ROW_CHANGES = `
+  CREATE FUNCTION strata_shards.record_change() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER ${EXACT_TEXT} AS $$
+    DECLARE part text := current_setting('strata.reference_part', true);
+    BEGIN
+      IF current_setting('strata.sharded', true) IS DISTINCT FROM 'on' THEN RETURN NULL; END IF;
+      IF TG_NAME = 'strata_reference' AND part = 'copy' THEN RETURN NULL; END IF;
+      IF TG_NAME = 'strata_reference' AND part IS DISTINCT FROM 'original' THEN
+        RAISE 'ST-S007: a function writes reference table % on only one shard', TG_RELID::regclass
+          USING ERRCODE = 'feature_not_supported', HINT = 'Write the reference table in a statement of its own.';
+      END IF;
+      IF TG_OP <> 'INSERT' THEN
+        INSERT INTO strata_shards.changes (relation, line, sign) VALUES (TG_RELID, format('%s', OLD), -1);
+      END IF;
+      IF TG_OP <> 'DELETE' THEN
+        INSERT INTO strata_shards.changes (relation, line, sign) VALUES (TG_RELID, format('%s', NEW), 1);
+      END IF;
+      RETURN NULL;
+    END $$;
+
+  -- An internal trigger appears in no dump, and DISABLE TRIGGER USER leaves it alone.
+  CREATE FUNCTION strata_shards.record_changes(relation regclass, name name) RETURNS void LANGUAGE plpgsql ${SAFE_PATH} AS $$
+    BEGIN
+      EXECUTE format('CREATE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW
+        EXECUTE FUNCTION strata_shards.record_change()', name, relation);
+      UPDATE pg_trigger SET tgisinternal = true, tgenabled = 'A' WHERE tgrelid = relation AND tgname = name;
+    END $$;
+
+  CREATE FUNCTION strata_shards.take_changes(most bigint) RETURNS json LANGUAGE sql ${SAFE_PATH} AS $$
+    WITH taken AS (
+      DELETE FROM strata_shards.changes WHERE id IN (SELECT id FROM strata_shards.changes ORDER BY id LIMIT most)
+      RETURNING *
+    ), net AS (
+      SELECT relation, line, sum(sign) AS count, max(id) AS id FROM taken GROUP BY relation, line
+    ), tables AS (
+      SELECT relation::regclass::text AS table,
+        (array_agg(line ORDER BY id) FILTER (WHERE count < 0))::text AS removed,
+        (array_agg(line ORDER BY id) FILTER (WHERE count > 0))::text AS added
+      FROM net, generate_series(1, abs(count)) GROUP BY relation ORDER BY min(id)
+    ) SELECT coalesce(json_agg(tables), '[]') FROM tables $$;
+
+  -- Parts of statements. The stored rows have the alias t, and the rows of the batch the alias r.
+  CREATE FUNCTION strata_shards.batch_tables(batch json, wanted text)
+  RETURNS TABLE (relation regclass, removed text, added text, columns text, assignments text, same_key text)
+  LANGUAGE sql ${SAFE_PATH} AS $$
+    SELECT u.relation,
+      format('unnest(%L::%s)', coalesce(b.removed, '{}'), typarray::regtype),
+      format('unnest(%L::%s)', coalesce(b.added, '{}'), typarray::regtype),
+      (SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute
+       WHERE attrelid = u.relation AND attnum > 0 AND NOT attisdropped AND attgenerated = ''),
+      (SELECT string_agg(format('%1$I = r.%1$I', attname), ', ') FROM pg_attribute
+       WHERE attrelid = u.relation AND attnum > 0 AND NOT attisdropped AND attgenerated = '' AND attidentity <> 'a'),
+      (SELECT string_agg(format('t.%1$I = r.%1$I', attname), ' AND ') FROM pg_constraint
+       JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey) WHERE conrelid = u.relation AND contype = 'p')
+    FROM json_to_recordset(batch) AS b ("table" text, removed text, added text)
+    JOIN strata_shards.user_tables() u ON u.relation = b.table::regclass AND class = wanted
+    JOIN pg_type ON typrelid = u.relation $$;
+
+  -- A changed row is updated in place, because rows of this shard may refer to it. For the same reason, foreign keys
+  -- act on a deleted row.
+  CREATE FUNCTION strata_shards.copy_references(batch json) RETURNS void LANGUAGE plpgsql ${SAFE_PATH} AS $$
+    DECLARE b record;
+    BEGIN
+      PERFORM set_config('strata.reference_part', 'copy', true);
+      FOR b IN SELECT * FROM strata_shards.batch_tables(batch, 'reference') LOOP
+        PERFORM strata_shards.change(b.relation, format(
+          'DELETE FROM ONLY %1$s t USING (SELECT * FROM %2$s t WHERE NOT EXISTS (SELECT FROM %3$s r WHERE %4$s)) r WHERE %4$s',
+          b.relation, b.removed, b.added, b.same_key));
+      END LOOP;
+      FOR b IN SELECT * FROM strata_shards.batch_tables(batch, 'reference') LOOP
+        IF b.assignments IS NOT NULL THEN
+          PERFORM strata_shards.change_quietly(b.relation, format(
+            'UPDATE ONLY %s t SET %s FROM %s r WHERE %s', b.relation, b.assignments, b.added, b.same_key));
+        END IF;
+        PERFORM strata_shards.change_quietly(b.relation, format(
+          'INSERT INTO %1$s (%2$s) OVERRIDING SYSTEM VALUE SELECT %2$s FROM %3$s r
+           WHERE NOT EXISTS (SELECT FROM ONLY %1$s t WHERE %4$s)', b.relation, b.columns, b.added, b.same_key));
+      END LOOP;
+      PERFORM set_config('strata.reference_part', '', true);
+    END $$;
+
+  -- No client sees these rows yet, so a changed row can be deleted and inserted.
+  CREATE FUNCTION strata_shards.write_moved(token text, batch json) RETURNS void LANGUAGE plpgsql ${SAFE_PATH} AS $$
+    DECLARE b record; deleted bigint;
+    BEGIN
+      PERFORM FROM strata_shards.shard, strata_shards.schema
+        WHERE move = token AND split_part(token, ' ', 1) = id::text FOR SHARE OF shard;
+      IF NOT FOUND THEN
+        RAISE 'the schema or a reference table has changed while the rows were moved: try again'
+          USING ERRCODE = 'object_not_in_prerequisite_state';
+      END IF;
+      FOR b IN SELECT * FROM strata_shards.batch_tables(batch, 'sharded') LOOP
+        deleted := strata_shards.change_quietly(b.relation, CASE WHEN b.same_key IS NOT NULL
+          THEN format('DELETE FROM ONLY %s t USING %s r WHERE %s', b.relation, b.removed, b.same_key)
+          ELSE format($q$DELETE FROM ONLY %1$s WHERE ctid = ANY (ARRAY(
+            WITH r AS (SELECT format('%%s', r.*) AS line, count(*) FROM %2$s r GROUP BY 1)
+            SELECT place FROM (
+              SELECT t.ctid AS place, r.count, row_number() OVER (PARTITION BY r.line) AS number
+              FROM ONLY %1$s t JOIN r ON r.line = format('%%s', t.*) WHERE EXISTS (TABLE r)) t
+            WHERE number <= count))$q$, b.relation, b.removed) END);
+        IF deleted <> strata_shards.as_owner(b.relation, format('SELECT count(*) FROM %s', b.removed))::bigint THEN
+          RAISE 'could not apply the changes of table %: try again', b.relation
+            USING ERRCODE = 'object_not_in_prerequisite_state';
+        END IF;
+        PERFORM strata_shards.change_quietly(b.relation, format(
+          'INSERT INTO %1$s (%2$s) OVERRIDING SYSTEM VALUE SELECT %2$s FROM %3$s', b.relation, b.columns, b.added));
+      END LOOP;
+    END $$;
+
+  -- A batch with the rows of some buckets in some pages of a table.
+  CREATE FUNCTION strata_shards.read_pages(wanted regclass, buckets int4range, first bigint, last bigint) RETURNS json
+  LANGUAGE sql ${SAFE_PATH} AS $$
+    SELECT json_build_array(json_build_object('table', relation::text, 'added', strata_shards.as_owner(relation, format(
+      $q$SELECT array_agg(format('%%s', t.*)) FROM ONLY %s t WHERE ctid >= '(%s,0)' AND ctid < '(%s,0)' AND %s <@ %L::int4range$q$,
+      relation, first, last, bucket, buckets))))
+    FROM strata_shards.user_tables() WHERE relation = wanted $$`;

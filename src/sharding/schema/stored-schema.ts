@@ -1,0 +1,105 @@
+/**
+ * The schema that each shard stores for the routers (database/global-transactions.ts). Each DDL statement replaces it.
+ * A table keeps its class for as long as it exists, whatever it is renamed to.
+ */
+import { randomInt } from 'node:crypto';
+import type { Declaration } from '../../api/shards/layout.ts';
+import { StrataError } from '../../base/errors.ts';
+import { quoteName } from '../../postgres/sql-text.ts';
+import { bucketExpression } from '../buckets.ts';
+import type { KeyType } from '../keys.ts';
+import { Rejection } from '../rejection.ts';
+import type { Catalog } from './catalog.ts';
+import { isUserTable, qualifiedName, ShardedSchema, type TableClass } from './declaration.ts';
+
+const FORMAT = 1;
+
+/** The home shard's catalog, and its OIDs of types and tables by name. */
+export interface Described {
+  readonly catalog: Catalog;
+  readonly oids: Readonly<Record<string, number>> | null;
+}
+
+export interface SchemaContent {
+  readonly format: number;
+  readonly catalog: Catalog;
+  readonly declaration: Declaration;
+  readonly keyType: KeyType;
+}
+
+/** As one shard has it. */
+export interface StoredSchema {
+  /** Random, because a restore can take a branch back to an earlier schema. */
+  readonly id: number;
+  readonly content: SchemaContent;
+  /** The OIDs that differ from the home shard's: this shard's, and that one. */
+  readonly oids: readonly (readonly [own: number, home: number])[];
+}
+
+/** What `CALL strata_shards.declare` asks for. */
+export interface Declared {
+  readonly kind: 'sharded' | 'reference' | 'unsharded' | 'function';
+  readonly name: string;
+  readonly key?: string | undefined;
+}
+
+/** The argument of `strata_shards.publish`. */
+export function publication(schema: ShardedSchema, { oids }: Described) {
+  const { catalog, declaration, keyType } = schema;
+  const tables = catalog.relations.filter(isUserTable).map((table) => {
+    const tableClass = schema.classOf(table);
+    const bucket = tableClass.kind === 'sharded' ? bucketExpression(keyType, quoteName('t', tableClass.key)) : null;
+    return { schema: table.schema, name: table.name, class: tableClass.kind, bucket };
+  });
+  const content: SchemaContent = { format: FORMAT, catalog, declaration, keyType };
+  return { id: randomInt(1, 2 ** 31), content, tables, oids: oids ?? {} };
+}
+
+export function schemaOf({ format, catalog, declaration, keyType }: SchemaContent): ShardedSchema {
+  if (format === FORMAT) return new ShardedSchema(catalog, declaration, keyType);
+  throw new StrataError('conflict', `the sharded schema has format ${format}: upgrade this proxy`);
+}
+
+/** The schema after a DDL statement. Throws ST-S015 if rows would then be on the wrong shards. */
+export function nextSchema(before: ShardedSchema, catalog: Catalog, declared?: Declared): ShardedSchema {
+  const classes = new Map<number, TableClass>();
+  for (const table of before.catalog.relations.filter(isUserTable)) classes.set(table.oid, before.classOf(table));
+  const isRedeclared = (table: Catalog['relations'][number]): boolean =>
+    declared !== undefined &&
+    declared.kind !== 'function' &&
+    [table.name, qualifiedName(table)].includes(declared.name);
+  const functions = new Set(catalog.routines.map(qualifiedName));
+  const declaration = {
+    key: before.declaration.key,
+    sharded: [] as { table: string; key: string }[],
+    reference: [] as string[],
+    unsharded: [] as string[],
+    functions: before.confirmedNames.filter((name) => functions.has(name)),
+  };
+  const declare = (table: string, tableClass: TableClass | undefined): void => {
+    if (tableClass?.kind === 'sharded') declaration.sharded.push({ table, key: tableClass.key });
+    else if (tableClass !== undefined && tableClass.kind !== 'undeclared') declaration[tableClass.kind].push(table);
+  };
+  const tables = catalog.relations.filter(isUserTable);
+  for (const table of tables) {
+    if (table.parents.length === 0 && !isRedeclared(table)) declare(qualifiedName(table), classes.get(table.oid));
+  }
+  if (declared?.kind === 'function') declaration.functions.push(declared.name);
+  else if (declared !== undefined)
+    declare(declared.name, { kind: declared.kind, key: declared.key ?? declaration.key });
+  try {
+    const after = new ShardedSchema(catalog, declaration, before.keyType);
+    for (const table of declared === undefined ? tables : []) {
+      const old = classes.get(table.oid);
+      if (old === undefined || old.kind === 'undeclared' || isSameClass(old, after.classOf(table))) continue;
+      throw new Rejection('ST-S015', `table ${qualifiedName(table)} would no longer be ${old.kind} as it was declared`);
+    }
+    return after;
+  } catch (error) {
+    throw error instanceof StrataError ? new Rejection('ST-S015', error.message) : error;
+  }
+}
+
+function isSameClass(a: TableClass, b: TableClass): boolean {
+  return a.kind === 'sharded' && b.kind === 'sharded' ? a.key === b.key : a.kind === b.kind;
+}
