@@ -53,6 +53,10 @@ export function copyFormat(copy: CopyStmt, table: Relation, key: string): CopyFo
   if (onError.toLowerCase() !== 'stop') throw unsupported('on_error', onError);
   const header = options.has('header') && options.get('header') === undefined ? 'true' : (text('header') ?? 'false');
   if (!/^(?:true|on|1|match|false|off|0)$/i.test(header)) throw unsupported('header', header);
+  // If a name in the header is the marker, Postgres applies the default to the first row, and each shard has one.
+  if (header.toLowerCase() === 'match' && options.has('default')) {
+    throw new Rejection('ST-S011', 'COPY with both HEADER MATCH and DEFAULT is not supported');
+  }
   // A function could read other rows, or keep state between rows.
   if (contains(copy.whereClause, 'FuncCall')) {
     throw new Rejection('ST-S011', 'a function call in the WHERE condition of COPY is not supported');

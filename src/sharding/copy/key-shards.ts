@@ -3,6 +3,7 @@ import type { BucketRange } from '../../api/shards/layout.ts';
 import { BUCKET_COUNT, bucketOf } from '../buckets.ts';
 import { canonicalKey, type KeyType } from '../keys.ts';
 import { binaryKey } from './binary-key.ts';
+import { shortKeyBucket } from './short-key.ts';
 
 const SLOT_BITS = 12;
 /** A slot has the length of the key plus one, and then the key. */
@@ -42,6 +43,8 @@ export class KeyShards {
   }
 
   #compute(data: Buffer, start: number, end: number): number {
+    const bucket = shortKeyBucket(this.#type, this.#isBinary, data, start, end);
+    if (bucket >= 0) return this.#shardOfBucket[bucket]!;
     const text = binaryKey(this.#isBinary ? this.#type : 'text', data.subarray(start, end));
     return this.#shardOfBucket[bucketOf(canonicalKey(this.#type, text))]!;
   }
