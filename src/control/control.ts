@@ -46,8 +46,11 @@ import { Imports } from './projects/imports.ts';
 import { Projects } from './projects/projects.ts';
 import { IdleMonitor } from './scaling/idle-monitor.ts';
 import { PrimaryFallback } from './scaling/primary-fallback.ts';
+import { Shards } from './shards/shards.ts';
 import { SpaceReclaimer } from './space-reclaimer.ts';
+import { IS_SHARD } from './state/conditions.ts';
 import { db, lit } from './state/query.ts';
+import { currentLayout } from './state/shard-layouts.ts';
 import type { EndpointRow, OperationRow, RoleRow, State } from './state/state.ts';
 import { noteOwnChange, projectRemoval } from './usage/own-changes.ts';
 
@@ -89,6 +92,7 @@ export class Control implements WakeService {
   readonly schemaBranches: SchemaBranches;
   readonly restores: Restores;
   readonly snapshots: Snapshots;
+  readonly shards: Shards;
   readonly endpoints: Endpoints;
   readonly catalog: Catalog;
   readonly catalogChanges: CatalogChanges;
@@ -122,6 +126,7 @@ export class Control implements WakeService {
     this.deletedProjects = new DeletedProjects(context, this.branches, this.endpoints);
     this.imports = new Imports(context, this.projects, this.deletedProjects, this.branches, this.endpoints);
     this.apiKeys = new ApiKeys(context.state, apiKeyFile, context.now);
+    this.shards = new Shards(this);
     this.pastBranches = new PastBranches(this);
     this.#pastEndpoints = new PastEndpoints(this);
     this.#fallback = new PrimaryFallback(context, this.endpoints);
@@ -136,6 +141,7 @@ export class Control implements WakeService {
       'deletion of expired snapshots': () => this.snapshots.deleteExpired(),
       'creation of scheduled snapshots': () => this.snapshots.takeDue(),
       'deletion of expired branches': () => deleteExpired(context, this.deletedBranches),
+      'removal of unused shards': () => this.shards.sweep(),
     });
     this.#reclaimer = new SpaceReclaimer(context, this.branches);
     this.#idleMonitor = new IdleMonitor(context, this.endpoints);
@@ -185,6 +191,8 @@ export class Control implements WakeService {
     this.endpoints.lifecycle.temporary.removeUnused();
     this.#removeIncomplete();
     this.#pastEndpoints.removeAll();
+    this.shards.sweep();
+    operations.inBackground('recovery of shards', this.shards.monitor.poll());
     for (const row of state.all(db.selectFrom('projects').select('id').where('deleted_at', 'is not', null)))
       purgeProject(state, row.id);
   }
@@ -205,6 +213,7 @@ export class Control implements WakeService {
   startMonitors(intervalMs?: number): void {
     this.#idleMonitor.start(intervalMs);
     this.dueWork.start();
+    this.shards.monitor.start();
     this.#reclaimer.start();
   }
 
@@ -217,6 +226,7 @@ export class Control implements WakeService {
   async close(): Promise<void> {
     this.#isClosed = true;
     this.dueWork.close();
+    this.shards.monitor.close();
     await this.#reclaimer.close();
     await this.#idleMonitor.close();
     this.endpoints.lifecycle.close();
@@ -285,8 +295,12 @@ export class Control implements WakeService {
   ): string {
     const role = this.catalog.loginRole(endpoint.branch_id, roleName);
     const database = this.catalog.database(endpoint.branch_id, databaseName);
+    const { state } = this.context;
+    // Only the pool routes by shard key.
+    const isSharded =
+      currentLayout(state, state.byId('branches', endpoint.branch_id)!)?.database.name === database.name;
     return connectionUri({
-      ...this.#placeOf(endpoint, host, isPooled),
+      ...this.#placeOf(endpoint, host, isPooled || isSharded),
       role: role.name,
       password: passwordOf(role),
       database: database.name,
@@ -430,7 +444,7 @@ export class Control implements WakeService {
         .innerJoin('branches', 'branches.id', 'endpoints.branch_id')
         .selectAll('endpoints')
         .where('endpoints.deleted_at', 'is not', null)
-        .where('branches.deleted_at', 'is', null),
+        .where((eb) => eb('branches.deleted_at', 'is', null).or(IS_SHARD)),
     );
     for (const endpoint of endpoints) {
       const refs = { projectId: endpoint.project_id, branchId: endpoint.branch_id, endpointId: endpoint.id };

@@ -2,7 +2,6 @@
  * A world for tests of the control plane alone: storage and computes in memory, with their contracts checked (ancestors exist, timelines with children
  * stay, calls for one endpoint do not overlap) and failures on demand. The end-to-end tests use the real ones.
  */
-import type { ComputeShards } from '../../src/api/shards/service.ts';
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -56,6 +55,7 @@ import type { ControlConfig } from '../../src/control/core/context.ts';
 import { Control } from '../../src/control/control.ts';
 import { STATE_FILE_NAME } from '../../src/control/state/state.ts';
 import { openState } from '../open-state.ts';
+import { FakeShards } from './fake-shards.ts';
 
 export const TEMPLATE_LSN = 0x1500000;
 
@@ -546,6 +546,7 @@ export const quietSample: ActivitySample = {
 export class World {
   readonly storage = new FakeStorage();
   readonly computes = new FakeComputes();
+  readonly shards = new FakeShards(this.computes.specs);
   readonly dataDirectory = mkdtempSync(join(tmpdir(), 'strata-control-'));
   nowMs = Date.UTC(2026, 0, 31, 12);
   state = openState(join(this.dataDirectory, STATE_FILE_NAME));
@@ -587,7 +588,7 @@ export class World {
         computeAdmin: this.computes,
         merger: this.computes,
         computeFiles: NO_FILES,
-        computeShards: {} as ComputeShards,
+        computeShards: this.shards,
       },
       audit: this.#audit,
       log: this.#log,

@@ -16,6 +16,7 @@ import { projectRoutes } from './projects.ts';
 import { roleRoutes } from './roles.ts';
 import type { Route, RouteTable } from './route.ts';
 import { safekeeperRoutes } from './safekeepers.ts';
+import { shardRoutes } from './shards.ts';
 import { snapshotRoutes } from './snapshots.ts';
 import { storageRoutes } from './storage.ts';
 import { toolRoutes } from './tools.ts';
@@ -38,6 +39,7 @@ export const ROUTES = {
   ...projectRoutes,
   ...roleRoutes,
   ...safekeeperRoutes,
+  ...shardRoutes,
   ...snapshotRoutes,
   ...storageRoutes,
   ...toolRoutes,

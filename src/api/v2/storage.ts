@@ -20,7 +20,7 @@ export type ObjectStore = Static<typeof objectStore>;
 const objectStoreResponse = record({ object_store: orNull(objectStore) });
 export type ObjectStoreResponse = Static<typeof objectStoreResponse>;
 
-const branchKind = enumOf('branch', 'snapshot', 'merge_base', 'temporary');
+const branchKind = enumOf('branch', 'snapshot', 'merge_base', 'temporary', 'shard');
 export type BranchKind = Static<typeof branchKind>;
 const branchLabel = described(text, 'The name of the branch, or what an internal branch is for');
 

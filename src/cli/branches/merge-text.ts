@@ -1,6 +1,6 @@
 /** The text output of `strata branches merge` and `branches cherry-pick`. */
 import type { MergeAnswer } from '../../api/v2/merges.ts';
-import { countRows } from '../../api/v2/row-counts.ts';
+import { countRows } from '../../api/v2/client-helpers.ts';
 import { formatCount, formatTable } from '../../base/format.ts';
 
 export interface Told {

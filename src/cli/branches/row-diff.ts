@@ -2,7 +2,7 @@
 import type { Command } from 'commander';
 import type { DatabaseList } from '../../api/v2/databases.ts';
 import type { NamedCells, RowDifference, TableDifference } from '../../api/v2/diffs.ts';
-import { countRows } from '../../api/v2/row-counts.ts';
+import { countRows } from '../../api/v2/client-helpers.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findBranch, listBranches } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';

@@ -6,7 +6,7 @@ import { findBranch, listBranches } from './entities.ts';
 import type { CommandHelp } from './help.ts';
 
 export interface BranchOptions extends ProjectOptions {
-  readonly branch?: string;
+  readonly branch?: string | undefined;
 }
 
 export interface BranchScope extends ProjectScope {

@@ -1,7 +1,7 @@
 /** `strata operations`: what was changed in a project lately, and what came of it. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Command } from 'commander';
-import { describeBranch } from '../../api/v2/operation-branch.ts';
+import { describeBranch } from '../../api/v2/client-helpers.ts';
 import type { Operation, OperationList, OperationResponse } from '../../api/v2/operations.ts';
 import {
   type CliContext,

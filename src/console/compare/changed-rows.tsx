@@ -4,7 +4,7 @@ import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { TableDifference } from '../../api/v2/diffs.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import { countRows } from '../../api/v2/row-counts.ts';
+import { countRows } from '../../api/v2/client-helpers.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { Failure, Loading } from '../parts/notice.tsx';
 import { ResultTable } from '../sql/result-table.tsx';

@@ -1,6 +1,6 @@
 /** The parts of a merge's result. A preview and a completed merge show the same ones. */
 import type { MergeAnswer, WarningAnswer } from '../../api/v2/merges.ts';
-import { countRows, type RowCounts } from '../../api/v2/row-counts.ts';
+import { countRows, type RowCounts } from '../../api/v2/client-helpers.ts';
 import { CopyButton } from '../parts/command.tsx';
 import { isAboutSchema } from './conflict.tsx';
 import { RowChanges } from './row-changes.tsx';

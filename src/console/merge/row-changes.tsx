@@ -1,7 +1,7 @@
 /** The rows that a merge writes: counts per table, and the first rows of each. */
 import { useState } from 'preact/hooks';
 import type { MergeAnswer } from '../../api/v2/merges.ts';
-import { countRows } from '../../api/v2/row-counts.ts';
+import { countRows } from '../../api/v2/client-helpers.ts';
 import { cellOf } from './differences.ts';
 import { nameIn } from './merge-request.ts';
 import { Value } from './value.tsx';

@@ -1,6 +1,6 @@
 /** What the platform has done and does for a project, as it comes. */
 import type { BranchList } from '../../api/v2/branches.ts';
-import { describeBranch } from '../../api/v2/operation-branch.ts';
+import { describeBranch } from '../../api/v2/client-helpers.ts';
 import type { OperationList } from '../../api/v2/operations.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useApi } from '../api.ts';

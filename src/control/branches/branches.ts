@@ -14,8 +14,10 @@ import type { BranchCreateRequest, BranchUpdateOptions } from '../../api/v2/bran
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { labelOf } from '../state/branch-labels.ts';
-import { IS_HELD, IS_STORED, IS_UNFINISHED, IS_VISIBLE, matchesSearch } from '../state/conditions.ts';
+import { IS_HELD, IS_NOT_SHARD, IS_STORED, IS_UNFINISHED, IS_VISIBLE, matchesSearch } from '../state/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
+import { keptShards, updateShardsOf } from '../state/shard-layouts.ts';
+import { ShardLanes } from './shard-lanes.ts';
 import { newBranchRow } from './branch-row.ts';
 import { BranchPoints, type PointInHistory, type PointOptions } from './branch-points.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
@@ -58,7 +60,7 @@ export interface BranchListOptions extends PageRequest {
 }
 
 const visibleBranch = prepared((id: Parameter<string>) =>
-  db.selectFrom('branches').selectAll().where('id', '=', id).where(IS_VISIBLE),
+  db.selectFrom('branches').selectAll().where('id', '=', id).where(IS_VISIBLE).where(IS_NOT_SHARD),
 );
 
 const defaultBranchOf = prepared((projectId: Parameter<string>) =>
@@ -78,6 +80,7 @@ export class Branches {
   readonly #catalog: Catalog;
   readonly #endpoints: Endpoints;
   readonly points: BranchPoints;
+  readonly shardLanes = new ShardLanes();
   /** One lane per project: a child's timeline goes before its parent's. */
   readonly #removals = new Lanes();
 
@@ -95,10 +98,10 @@ export class Branches {
   }
 
   all(projectId: string): BranchRow[] {
-    return this.#context.state.all(oldestFirst(projectId).where('deleted_at', 'is', null));
+    return this.#context.state.all(oldestFirst(projectId).where('deleted_at', 'is', null).where(IS_NOT_SHARD));
   }
 
-  /** With those that are deleted and held. */
+  /** With shards, and with those that are deleted and held. */
   kept(projectId: string): BranchRow[] {
     return this.#context.state.all(oldestFirst(projectId).where((eb) => eb('deleted_at', 'is', null).or(IS_HELD)));
   }
@@ -316,6 +319,7 @@ export class Branches {
         ...expiry,
         updated_at: now(),
       });
+      updateShardsOf(state, branchId);
       return assertMayExpire(state, this.get(projectId, branchId));
     });
   }
@@ -352,6 +356,7 @@ export class Branches {
   deletable(projectId: string, branchId: string): BranchRow {
     const row = this.get(projectId, branchId);
     this.#refuseDelete(row);
+    this.shardLanes.rejectBusy(row);
     this.#context.state.run(
       db
         .updateTable('branches')
@@ -374,6 +379,7 @@ export class Branches {
     const name = labelOf(state, branch); // Without `kept_for`, only the name says what an internal branch was.
     const hidden = { deleted_at: now(), recoverable_until: null, kept_for: null, is_default: 0 } as const;
     state.update('branches', branch.id, branch.kept_for === null ? hidden : { ...hidden, name });
+    updateShardsOf(state, branch.id);
     state.run(
       db
         .updateTable('endpoints')
@@ -389,6 +395,7 @@ export class Branches {
     const { state, operations, storage } = this.#context;
     const { tenant_id: tenantId } = state.byId('projects', branch.project_id)!;
     const work = async (): Promise<boolean> => {
+      for (const shard of keptShards(state, branch)) this.remove(shard);
       // On a full disk the safekeepers could not take it, and the deletion would wait for the space that it is to free.
       await this.#context.computeFiles.discardWal(branch.timeline_id);
       const endpoints = state.all(endpointIdsOf(branch.id));
@@ -402,6 +409,7 @@ export class Branches {
       state.run(db.deleteFrom('endpoints').where('branch_id', '=', branch.id));
       if (!isRemoved) return;
       forgetMerges(state, branch);
+      state.run(db.deleteFrom('shard_layouts').where('timeline_id', '=', branch.timeline_id));
       state.run(db.deleteFrom('ids_moves').where('timeline_id', '=', branch.timeline_id));
       state.run(db.deleteFrom('branches').where('id', '=', branch.id)); // Roles and databases go with it.
       state.run(
@@ -595,6 +603,7 @@ function searched(projectId: string, search: string | undefined) {
     .selectFrom('branches')
     .where('project_id', '=', projectId)
     .where('kept_for', 'is distinct from', lit(PAST_BRANCH))
+    .where(IS_NOT_SHARD)
     .where(matchesSearch('branches', search));
 }
 

@@ -1,7 +1,7 @@
 /** What SQL functions ask (compute/admin/branch-functions.ts): how a branch differs from another, or from what it was when it began. They see the project of the endpoint that they run on. */
 import type { SqlAnswer, SqlQuestion } from '../../api/control.ts';
 import type { NamedCells, TableDifference } from '../../api/v2/diffs.ts';
-import { countRows } from '../../api/v2/row-counts.ts';
+import { countRows } from '../../api/v2/client-helpers.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Lanes } from '../../base/lanes.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';

@@ -1,7 +1,7 @@
 /** How the rows of two branches differ, as the API tells it. */
 import type { Cells, ComparedTable, ComparisonReader, RowChange, SequenceChange } from '../../api/row-comparison.ts';
 import type { NamedCells, RowDifference, TableDifference } from '../../api/v2/diffs.ts';
-import { countRows } from '../../api/v2/row-counts.ts';
+import { countRows } from '../../api/v2/client-helpers.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { type ComparedPoints, type DiffParts, withComparedBranches } from './branch-rows.ts';
 

@@ -1,6 +1,7 @@
 /** Builds the specification that a compute starts with from the metadata database. */
 import type { ComputeSpec } from '../../api/control.ts';
 import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
+import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import { db, lit } from '../state/query.ts';
@@ -11,18 +12,21 @@ import type { EndpointRecords } from './endpoint-records.ts';
 import { hasLogicalReplication } from './logical-replication.ts';
 import { pgSettingsOf, withRoomOf } from './pg-settings.ts';
 import { replicaOf } from './replicas.ts';
+import type { ShardEndpoints } from './shard-endpoints.ts';
 
 export class ComputeSpecs {
   readonly #context: ControlContext;
   readonly #catalog: Catalog;
   readonly #records: EndpointRecords;
+  readonly #shards: ShardEndpoints;
   /** The branches for which `withoutJointCommits` is running. */
   readonly #beforeCommits = new Set<string>();
 
-  constructor(context: ControlContext, catalog: Catalog, records: EndpointRecords) {
+  constructor(context: ControlContext, catalog: Catalog, records: EndpointRecords, shards: ShardEndpoints) {
     this.#context = context;
     this.#catalog = catalog;
     this.#records = records;
+    this.#shards = shards;
   }
 
   /** Throws if the endpoint cannot start now. */
@@ -53,6 +57,7 @@ export class ComputeSpecs {
       ...namesOf(endpoint),
       ...(shared === undefined ? {} : { replicaOf: namesOf(shared) }),
       pgSettings: this.pgSettings(project, endpoint),
+      ...this.#shardOf(project, branch),
     };
   }
 
@@ -98,6 +103,14 @@ export class ComputeSpecs {
     }
   }
 
+  /** A restore can bring shards into a project that preloads the job scheduler, whose jobs would see only one shard. */
+  #shardOf(project: ProjectRow, branch: BranchRow): Pick<ComputeSpec, 'shard' | 'preloadLibraries'> {
+    const shard = this.#shards.specOf(branch);
+    if (shard === undefined) return {};
+    const preloadLibraries = preloadLibrariesOf(project).preloadLibraries?.filter((name) => name !== JOB_SCHEDULER);
+    return { shard, ...(preloadLibraries && { preloadLibraries }) };
+  }
+
   /** A cluster that lacks something may, in an imported project, also be one of before the adoption. */
   #adoption(project: ProjectRow): Pick<ComputeSpec, 'adoption'> {
     const row = this.#context.state.get(
@@ -137,7 +150,7 @@ function namesOf({ id, address }: EndpointRow): Pick<ComputeSpec, 'endpointId' |
   return { endpointId: id, ...(address === null ? {} : { address }) };
 }
 
-function preloadLibrariesOf({ settings }: ProjectRow): Pick<ComputeSpec, 'preloadLibraries'> {
+export function preloadLibrariesOf({ settings }: Pick<ProjectRow, 'settings'>): Pick<ComputeSpec, 'preloadLibraries'> {
   const { preload_libraries: preload } = JSON.parse(settings) as {
     readonly preload_libraries?: { readonly enabled_libraries?: readonly string[] };
   };

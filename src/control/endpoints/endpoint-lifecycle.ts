@@ -16,6 +16,7 @@ import { WakeAbandoned, WakeQueue } from '../admission/wake-queue.ts';
 import type { ControlContext } from '../core/context.ts';
 import { Lanes } from '../../base/lanes.ts';
 import { db } from '../state/query.ts';
+import { isShard } from '../state/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../state/state.ts';
 import { noteAdoption } from './adoption-notes.ts';
 import type { CatalogObserver } from './catalog-observer.ts';
@@ -26,6 +27,8 @@ import type { ComputeSpecs } from './compute-specs.ts';
 import { type EndpointChange, type EndpointOptions, type EndpointRecords, refsOf } from './endpoint-records.ts';
 import { inheritHotPages } from './hot-pages.ts';
 import { PendingStart } from './pending-start.ts';
+import type { ShardEndpoints } from './shard-endpoints.ts';
+import { ShardStarts } from './shard-starts.ts';
 import { effectiveSuspendTimeout, isIdleNow, NEVER_SUSPEND } from './suspend.ts';
 import { TemporaryEndpoints } from './temporary-endpoints.ts';
 
@@ -41,6 +44,7 @@ export interface LifecycleParts {
   readonly specs: ComputeSpecs;
   readonly observer: CatalogObserver;
   readonly nodes: ComputeNodes;
+  readonly shards: ShardEndpoints;
 }
 
 /** The doors of a cluster's agents, which admit clients without the control plane. */
@@ -60,6 +64,7 @@ export class EndpointLifecycle {
   doors: RemoteDoors | undefined;
   readonly temporary: TemporaryEndpoints;
   readonly wakes: WakeQueue;
+  readonly shardStarts: ShardStarts;
   /** Undefined where compute sizes are not enforced. */
   sizes: ComputeSizes | undefined;
   readonly #context: ControlContext;
@@ -77,7 +82,7 @@ export class EndpointLifecycle {
   readonly #heldDoors = new Map<string, HeldDoor>();
   #isClosed = false;
 
-  constructor({ context, catalog, records, specs, observer, nodes }: LifecycleParts) {
+  constructor({ context, catalog, records, specs, observer, nodes, shards }: LifecycleParts) {
     this.#context = context;
     this.#catalog = catalog;
     this.#records = records;
@@ -85,6 +90,7 @@ export class EndpointLifecycle {
     this.#observer = observer;
     this.#nodes = nodes;
     this.temporary = new TemporaryEndpoints(context.state, records, (row) => this.remove(row));
+    this.shardStarts = new ShardStarts(context, shards, (branch, use) => this.withCompute(branch, use));
     this.wakes = new WakeQueue(context, {
       candidateIds: () => records.active().flatMap((row) => (this.#maySuspendEarly(row) ? row.id : [])),
       suspendIfIdle: (endpointId) => this.#suspendIfIdle(endpointId),
@@ -294,13 +300,23 @@ export class EndpointLifecycle {
   /** Stops the compute at once and forgets its files. The row is the caller's. */
   destroyCompute(endpointId: string): Promise<void> {
     this.#starting.delete(endpointId);
-    return this.#lanes.run(endpointId, () => this.#context.computes.kill(endpointId, true));
+    const killed = this.#lanes.run(endpointId, () => this.#context.computes.kill(endpointId, true));
+    return killed.then(() => this.shardStarts.forget(endpointId));
   }
 
   /** Has the branch's compute run for as long as `use` takes, whether it has an endpoint or not. */
   withCompute<T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>): Promise<T> {
     return this.temporary.withWriter(branch, async (endpoint) => {
       const admission = await this.admit(endpoint.id);
+      return use(endpoint).finally(() => admission.settled());
+    });
+  }
+
+  /** withCompute(), for work that may leave the compute idle for longer than its suspend timeout. */
+  withAwakeCompute<T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>): Promise<T> {
+    return this.temporary.withWriter(branch, async (endpoint) => {
+      const admission = await this.admit(endpoint.id);
+      admission.keepAwake?.();
       return use(endpoint).finally(() => admission.settled());
     });
   }
@@ -319,7 +335,9 @@ export class EndpointLifecycle {
     const branch = state.byId('branches', branchId);
     if (branch?.state !== 'ready' || branch.deleted_at !== null) return; // The start says so.
     try {
-      if (this.#catalog.isSettled(branch) && (await storage.canBeFollowed(branch.timeline_id))) return;
+      // A shard may have prepared transactions, which the start of its primary ends.
+      const isSettled = this.#catalog.isSettled(branch) && !isShard(branch);
+      if (isSettled && (await storage.canBeFollowed(branch.timeline_id))) return;
       await this.withCompute(branch, async () => {
         await storage.headLsn(branch.timeline_id); // What was asked for is in pages then.
         const deadlineMs = performance.now() + FOLLOWABLE_TIMEOUT_MS;
@@ -447,7 +465,9 @@ export class EndpointLifecycle {
       branchId = spec.branchId;
       applied = spec.catalog;
       hasMovedIds = spec.sequenceSteps !== undefined;
-      return computes.start(spec).catch((error: unknown) => {
+      const started =
+        spec.shard === undefined ? computes.start(spec) : this.shardStarts.run(spec, () => computes.start(spec));
+      return started.catch((error: unknown) => {
         const { disk } = this.#context;
         throw disk !== undefined && (isDiskFull(error) || disk.level === 'exhausted') ? disk.error(error) : error;
       });

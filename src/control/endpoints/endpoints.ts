@@ -7,6 +7,7 @@ import { ComputeNodes } from './compute-nodes.ts';
 import { ComputeSpecs } from './compute-specs.ts';
 import { EndpointLifecycle } from './endpoint-lifecycle.ts';
 import { EndpointRecords } from './endpoint-records.ts';
+import { ShardEndpoints } from './shard-endpoints.ts';
 
 export interface Endpoints {
   /** The rows in the metadata database. */
@@ -19,14 +20,17 @@ export interface Endpoints {
   readonly catalogSync: CatalogSync;
   /** Tells each compute about the other computes of its project. */
   readonly nodes: ComputeNodes;
+  /** The endpoints of a sharded branch's other shards. */
+  readonly shards: ShardEndpoints;
 }
 
 export function createEndpoints(context: ControlContext, catalog: Catalog): Endpoints {
   const records = new EndpointRecords(context);
-  const specs = new ComputeSpecs(context, catalog, records);
+  const shards = new ShardEndpoints(context, records);
+  const specs = new ComputeSpecs(context, catalog, records, shards);
   const observer = new CatalogObserver(context, catalog, records);
   const nodes = new ComputeNodes(context);
-  const lifecycle = new EndpointLifecycle({ context, catalog, records, specs, observer, nodes });
+  const lifecycle = new EndpointLifecycle({ context, catalog, records, specs, observer, nodes, shards });
   const catalogSync = new CatalogSync(context, catalog, records, observer, lifecycle);
-  return { records, specs, lifecycle, catalogSync, nodes };
+  return { records, specs, lifecycle, catalogSync, nodes, shards };
 }

@@ -13,6 +13,7 @@ import { IS_IN_LIVE_PROJECT } from '../state/conditions.ts';
 import { db } from '../state/query.ts';
 import { branchDeletion, noteOwnChange } from '../usage/own-changes.ts';
 import type { BranchRow } from '../state/state.ts';
+import { servingShards, updateShardsOf } from '../state/shard-layouts.ts';
 
 export class DeletedBranches {
   readonly #context: ControlContext;
@@ -28,14 +29,15 @@ export class DeletedBranches {
   /** Returns it as it is now, with the time until which it can be recovered. */
   delete(projectId: string, branchId: string): BranchRow {
     const { state, now } = this.#context;
-    const endpoints = this.#endpoints.records.allOfBranch(branchId);
     const deleted = state.transaction(() => {
       const row = this.#branches.deletable(projectId, branchId);
       const change = { deleted_at: now(), recoverable_until: now() + recoveryMs() };
       state.update('branches', row.id, change);
+      updateShardsOf(state, row.id);
       return { ...row, ...change };
     });
-    this.#endpoints.lifecycle.suspendAll(endpoints);
+    const { lifecycle, records } = this.#endpoints;
+    lifecycle.suspendAll([deleted, ...servingShards(state, deleted)].flatMap(({ id }) => records.allOfBranch(id)));
     return deleted;
   }
 
@@ -57,6 +59,7 @@ export class DeletedBranches {
         ttl_seconds: parent?.ttl_seconds ?? null,
         updated_at: now(),
       });
+      updateShardsOf(state, row.id);
       return this.#branches.get(projectId, row.id);
     });
   }

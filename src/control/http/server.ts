@@ -41,6 +41,7 @@ import { registerRestores } from '../routes/restore-routes.ts';
 import { registerRoutes } from '../routes/routes.ts';
 import { registerRowComparison } from '../routes/row-routes.ts';
 import { registerSchemas } from '../routes/schema-routes.ts';
+import { registerShards } from '../routes/shard-routes.ts';
 import { registerStorage } from '../routes/storage-routes.ts';
 import { registerNodes } from '../admin-routes/node-routes.ts';
 import { registerSafekeepers } from '../admin-routes/safekeeper-routes.ts';
@@ -160,6 +161,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       registerRestores(api, control);
       registerRoutes(api, control);
       registerSchemas(api, control);
+      registerShards(api, control);
       registerStorage(api, control);
       registerRowComparison(api, control);
       registerEvents(api, [control.context.state, options.databaseImports], options.history);

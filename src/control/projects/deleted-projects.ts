@@ -90,7 +90,9 @@ export class DeletedProjects {
   #change(projectId: string, change: Pick<ProjectRow, 'deleted_at' | 'recoverable_until'>): ProjectRow {
     const { state } = this.#context;
     return state.transaction(() => {
-      const unready = this.#branches.all(projectId).find((branch) => branch.state !== 'ready');
+      const unready = this.#branches
+        .kept(projectId)
+        .find((branch) => branch.deleted_at === null && branch.state !== 'ready');
       if (unready !== undefined) {
         throw new StrataError('locked', `branch ${unready.name} of project ${projectId} is still being created`);
       }

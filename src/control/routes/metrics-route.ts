@@ -7,10 +7,12 @@
 import type { FastifyInstance, FastifyRequest } from 'fastify';
 import { gauge, type Metric, type Sample } from '../../base/metrics.ts';
 import { formatMetrics, METRICS_CONTENT_TYPE } from '../../base/metrics-text.ts';
+import { IS_NOT_SHARD } from '../state/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
 import { admit } from './access.ts';
 import type { Control } from '../control.ts';
 import type { State } from '../state/state.ts';
+import { branchesWithLayouts, currentLayout } from '../state/shard-layouts.ts';
 
 /** Of all processes; a label `endpoint` has an endpoint's id. */
 export type ReadMetrics = () => Promise<readonly Metric[]>;
@@ -45,7 +47,8 @@ function counts(state: State): Metric[] {
     const query = db
       .selectFrom(table)
       .select((eb) => eb.fn.countAll<number>().as('count'))
-      .where('deleted_at', 'is', null);
+      .where('deleted_at', 'is', null)
+      .$if(table === 'branches', (all) => all.where(IS_NOT_SHARD));
     return [{ labels: {}, value: state.get(query)!.count }];
   };
   const endpoints = state.get(
@@ -65,12 +68,20 @@ function counts(state: State): Metric[] {
   return [
     gauge('strata_projects', 'Number of projects', count('projects')),
     gauge('strata_branches', 'Number of branches', count('branches')),
+    gauge('strata_shards', 'Number of shards of each sharded branch', shardCounts(state)),
     gauge(
       'strata_endpoints',
       'Number of endpoints by compute state',
       Object.entries(endpoints).map(([name, value]) => ({ labels: { state: name }, value })),
     ),
   ];
+}
+
+function shardCounts(state: State): Sample[] {
+  return branchesWithLayouts(state).flatMap((home) => {
+    const layout = home.deleted_at === null ? currentLayout(state, home) : undefined;
+    return layout ? { labels: { project: home.project_id, branch: home.id }, value: layout.shards.length } : [];
+  });
 }
 
 /** What belongs to an endpoint that is gone is left out. */

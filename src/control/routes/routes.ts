@@ -2,7 +2,7 @@
  * The routes of the API: Neon's API v2, same paths, bodies and status codes. Only translation: what is done is in projects, branches,
  * endpoints and operations; what is shown in shapes; what is taken in api/v2.
  */
-import type { FastifyInstance, FastifyReply } from 'fastify';
+import type { FastifyInstance } from 'fastify';
 import type { ConnectionDetails, Endpoint } from '../../api/v2/endpoints.ts';
 import type { PageQuery } from '../../api/v2/request-values.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -269,6 +269,7 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
     const endpoint = await withPgSettings(context, project.pg_version, request.body.endpoint);
     const branch = branches.ready(project.id, endpoint.branch_id);
     const made = endpoints.records.create(project, branch, endpoint);
+    await control.shards.matchEndpoints(branch);
     if (endpoints.lifecycle.isAsleep(made.endpoint)) return changed(made);
     const { id } = made.endpoint;
     await endpoints.lifecycle.resize(id);
@@ -303,9 +304,14 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
     });
   });
 
-  serve(api, 'DELETE /projects/:project/endpoints/:endpoint', ({ params }, reply) => {
-    projects.get(params.project);
-    return unlessGone(reply, () => changed(endpoints.lifecycle.delete(params.project, params.endpoint)));
+  serve(api, 'DELETE /projects/:project/endpoints/:endpoint', async ({ params }, reply) => {
+    const project = projects.get(params.project);
+    const endpoint = endpoints.records.find(params.endpoint);
+    if (endpoint?.project_id !== project.id) return reply.code(204).send(); // As Neon does.
+    endpoints.shards.rejectNeeded(endpoint);
+    const change = changed(endpoints.lifecycle.remove(endpoint));
+    await control.shards.matchEndpoints(context.state.byId('branches', endpoint.branch_id)!);
+    return change;
   });
   serve(api, 'POST /projects/:project/endpoints/:endpoint/start', (request) =>
     changed(endpoints.lifecycle.start(request.params.project, request.params.endpoint)),
@@ -332,16 +338,6 @@ function registerOperations(api: FastifyInstance, control: Control): void {
   serve(api, 'GET /projects/:project/operations/:operation', (request) => ({
     operation: shapes.operation(operations.get(projects.get(request.params.project).id, request.params.operation)),
   }));
-}
-
-/** Who deletes from a project what is not there is answered 204, as by Neon. */
-function unlessGone<Removed>(reply: FastifyReply, remove: () => Removed): Removed | FastifyReply {
-  try {
-    return remove();
-  } catch (error) {
-    if (error instanceof StrataError && error.code === 'not-found') return reply.code(204).send();
-    throw error;
-  }
 }
 
 function pageOf(query: PageQuery, limits: { default: number; max: number }): { limit: number; cursor?: string } {

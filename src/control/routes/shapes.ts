@@ -262,7 +262,7 @@ export function branchStorage(row: BranchRow, label: string, sizes: TimelineSize
     name: row.name,
     kind: kindOf(row),
     label,
-    ...(row.deleted_at === null || row.kept_for === MERGE_BASE ? {} : { deleted: true }),
+    ...(row.deleted_at === null || row.kept_for === MERGE_BASE || kindOf(row) === 'shard' ? {} : { deleted: true }),
     ...optionalTime('recoverable_until', row.recoverable_until),
     ...(row.parent_id === null ? {} : { parent_id: row.parent_id }),
     logical_size: sizes.logicalBytes,

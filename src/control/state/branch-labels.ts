@@ -1,15 +1,21 @@
 /** What users see in place of the name of a branch that Strata keeps for itself. */
 import type { BranchKind } from '../../api/v2/storage.ts';
+import { homeOf, isShard, shardNameOf } from './shard-layouts.ts';
 import { type BranchRow, MERGE_BASE, PAST_BRANCH, type State } from './state.ts';
 
 export function kindOf({ kept_for: keptFor }: BranchRow): BranchKind {
   if (keptFor === null) return 'branch';
   if (keptFor === MERGE_BASE) return 'merge_base';
+  if (isShard({ kept_for: keptFor })) return 'shard';
   return keptFor.startsWith('snap-') ? 'snapshot' : 'temporary';
 }
 
 export function labelOf(state: State, branch: BranchRow): string {
   if (kindOf(branch) === 'snapshot') return `snapshot ${branch.name}`;
+  if (isShard(branch)) {
+    const home = homeOf(state, branch);
+    return `shard ${shardNameOf(branch)} of ${home === undefined ? 'a removed branch' : labelOf(state, home)}`;
+  }
   if (branch.kept_for !== PAST_BRANCH) return branch.name;
   const parent = state.byId('branches', branch.parent_id);
   const source = parent === undefined ? 'a removed branch' : labelOf(state, parent);

@@ -1,7 +1,7 @@
 /** Conditions that several queries share. Each names the table that the query must select from. */
 import { type Expression, expressionBuilder, sql, type SqlBool } from 'kysely';
 import { db, lit } from './query.ts';
-import { PAST_BRANCH, TEMPORARY_ENDPOINT } from './state.ts';
+import { PAST_BRANCH, SHARD_OF, TEMPORARY_ENDPOINT } from './state.ts';
 import type { Tables } from './tables.ts';
 
 export type Condition = Expression<SqlBool>;
@@ -15,6 +15,10 @@ export const IS_IN_LIVE_PROJECT: Condition = projectIsLive(branches.ref('branche
 
 /** On branches: users see the branch. */
 export const IS_VISIBLE: Condition = branches.and([branches('branches.deleted_at', 'is', null), IS_IN_LIVE_PROJECT]);
+
+/** On branches: the branch is a shard other than a home shard. */
+export const IS_SHARD: Condition = branches('branches.kept_for', 'like', lit(`${SHARD_OF}%`));
+export const IS_NOT_SHARD: Condition = branches.or([branches('branches.kept_for', 'is', null), branches.not(IS_SHARD)]);
 
 /** On deleted branches: the branch must not be removed yet. */
 export const IS_HELD: Condition = branches.or([

@@ -388,4 +388,17 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE nodes ADD COLUMN pod_uid TEXT;
   ALTER TABLE nodes ADD COLUMN project_id TEXT;
   `,
+  `
+  CREATE TABLE shard_layouts (
+    timeline_id TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    since_us INTEGER NOT NULL,
+    source_timeline_id TEXT,
+    db_name TEXT NOT NULL,
+    db_oid INTEGER NOT NULL,
+    shards TEXT NOT NULL,
+    next_number INTEGER NOT NULL,
+    PRIMARY KEY (timeline_id, version)
+  ) STRICT;
+  `,
 ];

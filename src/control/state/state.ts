@@ -32,6 +32,9 @@ export const PAST_BRANCH = 'past';
 /** `kept_for` of a branch that holds the base of a merge (kept-bases.ts). */
 export const MERGE_BASE = 'merge';
 
+/** `kept_for` of a shard is this, followed by the timeline of its home shard (shard-layouts.ts). */
+export const SHARD_OF = 'shard:';
+
 /** In the data directory. */
 export const STATE_FILE_NAME = 'state.db';
 

@@ -187,6 +187,16 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     generation: 'number | null',
     is_pinned: 'number',
   },
+  shard_layouts: {
+    timeline_id: 'string',
+    version: 'number',
+    since_us: 'number',
+    source_timeline_id: 'string | null',
+    db_name: 'string',
+    db_oid: 'number',
+    shards: 'string',
+    next_number: 'number',
+  },
   placements: { endpoint_id: 'string', node_id: 'string' },
   ids_moves: { timeline_id: 'string', lsn: 'number', ids_ahead: 'number' },
   merges: {
@@ -227,7 +237,8 @@ test('the table types match the migrated schema', () => {
   const found: Record<string, Record<string, string>> = {};
   for (const { table_name: table, name, type, notnull, pk } of columns) {
     const kind = `${KINDS[type]}${notnull === 1 ? '' : ' | null'}`;
-    (found[table] ??= {})[name] = pk > 0 && type === 'INTEGER' ? 'generated' : kind;
+    const isWholeKey = pk > 0 && !columns.some((other) => other.table_name === table && other.pk > 1);
+    (found[table] ??= {})[name] = isWholeKey && type === 'INTEGER' ? 'generated' : kind;
   }
   assert.deepEqual(found, COLUMNS);
 });

@@ -26,6 +26,7 @@ export interface Tables {
   readonly nodes: NodesTable;
   readonly placements: PlacementsTable;
   readonly attachments: AttachmentsTable;
+  readonly shard_layouts: ShardLayoutsTable;
 }
 
 interface ProjectsTable {
@@ -336,6 +337,19 @@ interface AttachmentsTable {
   readonly generation: number | null;
   /** An operator has chosen the pageserver, so rebalancing leaves the project there. */
   readonly is_pinned: number;
+}
+
+/** See shard-layouts.ts. */
+interface ShardLayoutsTable {
+  readonly timeline_id: string;
+  readonly version: number;
+  readonly since_us: number;
+  readonly source_timeline_id: string | null;
+  readonly db_name: string;
+  readonly db_oid: number;
+  /** JSON: Shard[]. */
+  readonly shards: string;
+  readonly next_number: number;
 }
 
 interface SettingsTable {

@@ -1,0 +1,17 @@
+/** Functions on responses that the CLI and the console share. This file builds no schemas, so they can load it. */
+import type { Operation } from './operations.ts';
+
+/** Counts of changed rows, in diffs and merges. */
+export type RowCounts = Readonly<Record<'inserted_rows' | 'updated_rows' | 'deleted_rows', number>>;
+
+export function countRows(counts: RowCounts): number {
+  return counts.inserted_rows + counts.updated_rows + counts.deleted_rows;
+}
+
+/** The branch of an operation. `names`: the current names of the visible branches, by ID. Operations of earlier releases have no label. */
+export function describeBranch(
+  { branch_id: id, branch_label: label }: Operation,
+  names: ReadonlyMap<string, string>,
+): string | undefined {
+  return id === undefined ? undefined : (names.get(id) ?? label ?? `deleted or internal branch ${id}`);
+}

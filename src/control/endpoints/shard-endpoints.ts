@@ -1,0 +1,116 @@
+/**
+ * The endpoints of shards, and what their computes are told. Each shard has a read-write endpoint while its home branch
+ * has any endpoint, and a read-only one while its home branch has one.
+ */
+import type { ShardRoute, ShardSpec } from '../../api/shards/layout.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { ControlContext } from '../core/context.ts';
+import { labelOf } from '../state/branch-labels.ts';
+import { currentLayout, homeOf, isShard, servingShards, type Shard, shardNameOf } from '../state/shard-layouts.ts';
+import type { BranchRow, EndpointRow } from '../state/state.ts';
+import type { EndpointOptions, EndpointRecords } from './endpoint-records.ts';
+import { replicaOf } from './replicas.ts';
+
+type EndpointType = EndpointRow['type'];
+
+/** The endpoint whose options a new endpoint of the shard gets. Without one, it gets those of the home branch. */
+export type EndpointModel = (shard: BranchRow, type: EndpointType) => EndpointRow | undefined;
+
+export class ShardEndpoints {
+  readonly #context: ControlContext;
+  readonly #records: EndpointRecords;
+
+  constructor(context: ControlContext, records: EndpointRecords) {
+    this.#context = context;
+    this.#records = records;
+  }
+
+  /** Undefined unless the branch is sharded, or is a shard. Creates the endpoints that the home shard's list needs. */
+  specOf(branch: BranchRow): ShardSpec | undefined {
+    const { state } = this.#context;
+    const home = homeOf(state, branch);
+    const layout = home && currentLayout(state, home);
+    if (layout === undefined) {
+      if (isShard(branch)) throw new StrataError('not-found', `${labelOf(state, branch)} was removed`);
+      return undefined;
+    }
+    const { database, version, shards } = layout;
+    const own = shards.find(({ branchId }) => branchId === (isShard(branch) ? branch.id : null));
+    if (own === undefined) return { database, version: version + 1, buckets: { first: 0, end: 0 } };
+    const spec = { database, version, buckets: { first: own.first, end: own.end } };
+    if (isShard(branch)) return spec;
+    this.createMissing(branch);
+    return { ...spec, shards: shards.map((shard) => this.#routeOf(shard)) };
+  }
+
+  /** The endpoint that routers use. */
+  find(branchId: string | null, type: EndpointType): EndpointRow | undefined {
+    const endpoints = branchId === null ? [] : this.#records.ofBranch(branchId);
+    return endpoints.find((row) => row.type === type && replicaOf(row) === undefined);
+  }
+
+  /** By default, a shard's endpoints get the options of the shard that it was split or copied from. */
+  createMissing(
+    home: BranchRow,
+    shards: readonly BranchRow[] = servingShards(this.#context.state, home),
+    modelOf: EndpointModel = (shard, type) => this.find(shard.parent_id, type),
+  ): void {
+    if (shards.length === 0) return;
+    const { state } = this.#context;
+    const types = this.#neededTypes(home);
+    const missing = shards.flatMap((shard) =>
+      types.flatMap((type) => (this.find(shard.id, type) ? [] : { shard, type })),
+    );
+    if (missing.length === 0) return;
+    state.transaction(() => {
+      const project = state.byId('projects', home.project_id)!;
+      for (const { shard, type } of missing) {
+        const model = modelOf(shard, type) ?? this.find(home.id, type);
+        this.#records.create(project, shard, { ...(model && optionsOf(model)), type, name: shardNameOf(shard) });
+      }
+    });
+  }
+
+  /** The endpoints that the shards have for a deleted endpoint of their home branch. */
+  unneeded(home: BranchRow): EndpointRow[] {
+    const types = this.#neededTypes(home);
+    return servingShards(this.#context.state, home)
+      .flatMap(({ id }) => this.#records.ofBranch(id))
+      .filter(({ type }) => !types.includes(type));
+  }
+
+  /** Before a user deletes an endpoint. */
+  rejectNeeded(endpoint: EndpointRow): void {
+    const { state } = this.#context;
+    const shard = state.byId('branches', endpoint.branch_id)!;
+    if (!isShard(shard) || replicaOf(endpoint) !== undefined) return;
+    const nextStep =
+      endpoint.type === 'read_only'
+        ? 'delete the read-only endpoints of the branch instead'
+        : `remove the shard with "strata shards undo ${shardNameOf(shard)}"`;
+    const message = `endpoint ${endpoint.id} serves ${labelOf(state, shard)} and cannot be deleted: ${nextStep}`;
+    throw new StrataError('conflict', message);
+  }
+
+  #neededTypes(home: BranchRow): EndpointType[] {
+    const endpoints = this.#records.ofBranch(home.id);
+    if (endpoints.length === 0) return [];
+    return this.find(home.id, 'read_only') === undefined ? ['read_write'] : ['read_write', 'read_only'];
+  }
+
+  #routeOf({ name, branchId, first, end }: Shard): ShardRoute {
+    const [writer, reader] = [this.find(branchId, 'read_write'), this.find(branchId, 'read_only')];
+    return { name, first, end, ...(writer && { writerId: writer.id }), ...(reader && { readerId: reader.id }) };
+  }
+}
+
+function optionsOf(row: EndpointRow): EndpointOptions {
+  const { autoscaling_limit_min_cu: min, autoscaling_limit_max_cu: max } = row;
+  return {
+    settings: JSON.parse(row.settings) as Record<string, unknown>,
+    suspend_timeout_seconds: row.suspend_timeout_seconds,
+    pooler_enabled: row.pooler_enabled === 1,
+    passwordless_access: row.passwordless_access === 1,
+    ...(row.size_cu !== null && { autoscaling_limit_min_cu: min, autoscaling_limit_max_cu: max }),
+  };
+}

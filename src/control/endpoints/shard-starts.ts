@@ -1,0 +1,100 @@
+/** What a compute of a sharded branch needs between its start and its first client, and who must know of that start. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { isDeepStrictEqual } from 'node:util';
+import type { ComputeSpec } from '../../api/control.ts';
+import { StrataError } from '../../base/errors.ts';
+import { within } from '../../base/time-limit.ts';
+import type { ControlContext } from '../core/context.ts';
+import { homeOf, isShard } from '../state/shard-layouts.ts';
+import type { BranchRow, EndpointRow } from '../state/state.ts';
+import type { ShardEndpoints } from './shard-endpoints.ts';
+
+const DECISION_TIMEOUT_MS = 30_000;
+const DECISION_POLL_MS = 50;
+
+type WithCompute = <T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>) => Promise<T>;
+
+export class ShardStarts {
+  readonly #context: ControlContext;
+  readonly #shards: ShardEndpoints;
+  readonly #withCompute: WithCompute;
+  /** By endpoint. */
+  readonly #counts = new Map<string, number>();
+
+  constructor(context: ControlContext, shards: ShardEndpoints, withCompute: WithCompute) {
+    this.#context = context;
+    this.#shards = shards;
+    this.#withCompute = withCompute;
+  }
+
+  /** It increases whenever a start of the endpoint reads the layout, even if that start fails. */
+  count(endpointId: string): number {
+    return this.#counts.get(endpointId) ?? 0;
+  }
+
+  forget(endpointId: string): void {
+    this.#counts.delete(endpointId);
+  }
+
+  /** Call it in the endpoint's lane, without an `await` since `spec` was built. */
+  async run<T>(spec: ComputeSpec, start: () => Promise<T>): Promise<T> {
+    const { endpointId } = spec;
+    this.#counts.set(endpointId, this.count(endpointId) + 1);
+    const started = await start();
+    try {
+      await this.#prepare(spec);
+    } catch (error) {
+      await this.#context.computes.kill(endpointId, false);
+      throw error;
+    }
+    return started;
+  }
+
+  /** Ends a shard's prepared transactions as the home shard has decided. Resolves to those that are undecided. */
+  async finishPrepared(home: BranchRow, endpointId: string, olderThanMs: number): Promise<string[]> {
+    const { computeShards, log } = this.#context;
+    const names = await computeShards.prepared(endpointId, olderThanMs);
+    if (names.length === 0) return [];
+    const finishAll = async ({ id: homeId }: EndpointRow): Promise<string[]> => {
+      const undecided: string[] = [];
+      for (const name of names) {
+        const decision = await computeShards.decision(homeId, name);
+        this.#rejectRestored(home, homeId);
+        if (decision === 'undecided') undecided.push(name);
+        else await computeShards.finish(endpointId, name, decision);
+        log.debug({ endpointId, name, decision }, 'asked the home shard about a prepared transaction');
+      }
+      return undecided;
+    };
+    // The home shard's lane may be waiting for that of this endpoint.
+    return within(DECISION_TIMEOUT_MS, this.#withCompute(home, finishAll));
+  }
+
+  async #prepare({ endpointId, branchId, readOnly, shard }: ComputeSpec): Promise<void> {
+    const { state, computeShards } = this.#context;
+    const branch = state.byId('branches', branchId)!;
+    // A change of the layout has skipped this compute if it was still starting.
+    const current = this.#shards.specOf(branch);
+    if (current !== undefined && !isDeepStrictEqual(current, shard)) await computeShards.assign(endpointId, current);
+    // A split creates its shard from a state without prepared transactions.
+    if (!isShard(branch) || readOnly === true || current!.buckets.end === 0) return;
+    const deadlineMs = performance.now() + DECISION_TIMEOUT_MS;
+    for (;;) {
+      const [undecided] = await this.finishPrepared(homeOf(state, branch)!, endpointId, 0);
+      if (undecided === undefined) return;
+      if (performance.now() > deadlineMs) {
+        const message = `could not start endpoint ${endpointId} because the home shard has not decided transaction ${undecided}: connect again`;
+        throw new StrataError('unavailable', message);
+      }
+      await sleep(DECISION_POLL_MS);
+    }
+  }
+
+  /** After a restore, the endpoint has other data, and its answers are about other transactions. */
+  #rejectRestored(home: BranchRow, homeEndpointId: string): void {
+    const { state } = this.#context;
+    const branch = state.byId('branches', state.byId('endpoints', homeEndpointId)?.branch_id ?? null);
+    if (branch?.timeline_id === home.timeline_id) return;
+    throw new StrataError('unavailable', `branch ${home.name} was restored meanwhile: try again`);
+  }
+}

@@ -1,0 +1,90 @@
+/** The routes for the shards of a branch. Neon's API has none. */
+import type { FastifyInstance } from 'fastify';
+import type { ShardChange, ShardList, ShardSummary } from '../../api/v2/shards.ts';
+import { StrataError } from '../../base/errors.ts';
+import { within } from '../../base/time-limit.ts';
+import type { Control } from '../control.ts';
+import type { LayoutChange } from '../shards/shards.ts';
+import { branchOfShard, currentLayout, type Shard } from '../state/shard-layouts.ts';
+import type { BranchRow } from '../state/state.ts';
+import { serve } from './serve.ts';
+
+const STATUS_TIMEOUT_MS = 3000;
+
+export function registerShards(api: FastifyInstance, control: Control): void {
+  const { branches, shards, catalog, endpoints } = control;
+  type Params = { readonly project: string; readonly branch: string };
+  const list = ({ project, branch }: Params) => listShards(control, branches.get(project, branch));
+  const changed = async (params: Params, { pauseMs, durationMs }: LayoutChange): Promise<ShardChange> => ({
+    ...(await list(params)),
+    pause_ms: Math.round(pauseMs),
+    duration_ms: Math.round(durationMs),
+  });
+
+  serve(api, 'GET /projects/:project/branches/:branch/shards', ({ params }) => list(params));
+
+  serve(api, 'POST /projects/:project/branches/:branch/shards', async ({ params, body }) => {
+    const home = branches.ready(params.project, params.branch);
+    await endpoints.catalogSync.lookOrFail(home);
+    const { key, sharded = [], reference = [], unsharded = [], functions = [] } = body;
+    const database =
+      body.database ?? currentLayout(control.context.state, home)?.database.name ?? catalog.databases(home.id)[0]?.name;
+    if (database === undefined)
+      throw new StrataError('not-found', `branch ${home.name} has no database: create one first`);
+    if (control.merges.isBusy(home.project_id)) {
+      throw new StrataError('locked', `a merge is running in project ${home.project_id}: try again when it has ended`);
+    }
+    await shards.init(params.project, params.branch, database, { key, sharded, reference, unsharded, functions });
+    return list(params);
+  });
+
+  serve(api, 'DELETE /projects/:project/branches/:branch/shards', async ({ params }) => {
+    await shards.remove(params.project, params.branch);
+    return list(params);
+  });
+
+  serve(api, 'POST /projects/:project/branches/:branch/shards/:shard/split', async ({ params, body }) =>
+    changed(params, await shards.split(params.project, params.branch, params.shard, body?.timeout_ms)),
+  );
+
+  serve(api, 'POST /projects/:project/branches/:branch/shards/:shard/undo', async ({ params, body }) =>
+    changed(params, await shards.undo(params.project, params.branch, params.shard, body?.timeout_ms)),
+  );
+
+  serve(api, 'POST /projects/:project/branches/:branch/shards/cleanup', async ({ params }) => {
+    await shards.cleanUp(params.project, params.branch);
+    return list(params);
+  });
+}
+
+async function listShards(control: Control, home: BranchRow): Promise<ShardList> {
+  const layout = currentLayout(control.context.state, home);
+  if (layout === undefined) return { shards: [] };
+  const shards = await Promise.all(layout.shards.map((shard) => summaryOf(control, home, shard)));
+  return { database: layout.database.name, version: layout.version, shards };
+}
+
+/** Wakes nothing, and omits what storage or the compute does not report in time. */
+async function summaryOf({ context, endpoints }: Control, home: BranchRow, shard: Shard): Promise<ShardSummary> {
+  const { state, storage, computes, computeShards } = context;
+  const branch = branchOfShard(state, home, shard);
+  const [writer, reader] = [
+    endpoints.shards.find(branch.id, 'read_write'),
+    endpoints.shards.find(branch.id, 'read_only'),
+  ];
+  const ifReported = <T>(work: Promise<T>) => within(STATUS_TIMEOUT_MS, work).catch(() => undefined);
+  const [status, usage] = await Promise.all([
+    ifReported(storage.status(branch.timeline_id)),
+    writer && computes.running(writer.id) && ifReported(computeShards.usage(writer.id)),
+  ]);
+  return {
+    name: shard.name,
+    first_bucket: shard.first,
+    last_bucket: shard.end - 1,
+    state: writer?.state === 'active' ? 'active' : 'idle',
+    ...(writer && { endpoint_id: writer.id }),
+    ...(reader && { read_only_endpoint_id: reader.id }),
+    ...(status?.logicalSizeBytes !== undefined && { logical_size: status.logicalSizeBytes }),
+    ...(usage && { is_clean: usage.isClean, transactions: usage.transactions }),
+  };
+}

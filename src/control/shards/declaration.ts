@@ -1,0 +1,115 @@
+/** Makes a branch sharded, with its home shard as the only one, and makes it unsharded again. */
+import type { Declaration } from '../../api/shards/layout.ts';
+import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
+import { ALL_BUCKETS } from '../../sharding/buckets.ts';
+import { preloadLibrariesOf } from '../endpoints/compute-specs.ts';
+import { hasLogicalReplication } from '../endpoints/logical-replication.ts';
+import { Settings } from '../state/settings.ts';
+import {
+  currentLayout,
+  HOME_SHARD,
+  insertLayout,
+  lastLayout,
+  type Layout,
+  nextLayout,
+} from '../state/shard-layouts.ts';
+import type { BranchRow } from '../state/state.ts';
+import { rejectReplaced, type ShardParts } from './shard-parts.ts';
+
+/** The first cluster version whose agents and proxies know shards. */
+const CLUSTER_VERSION = 5;
+
+export async function initShards(
+  parts: ShardParts,
+  home: BranchRow,
+  database: string,
+  declaration: Declaration,
+): Promise<void> {
+  const { context, catalog, endpoints } = parts;
+  const { state, computes, computeShards, now } = context;
+  const current = currentLayout(state, home);
+  if (current !== undefined) rejectRedeclaration(home, current, database);
+  rejectUnsupported(parts, home);
+  const oid = await endpoints.lifecycle.withAwakeCompute(home, async ({ id }) => {
+    await endpoints.catalogSync.look(home.id);
+    catalog.database(home.id, database);
+    const [subscription] = (await computes.activity(id)).subscriptionNames;
+    if (subscription === undefined) return computeShards.install(id, database, declaration);
+    const message = `cannot shard branch ${home.name} because subscription ${subscription} is enabled: disable or drop it first`;
+    throw new StrataError('conflict', message);
+  });
+  if (current !== undefined) return;
+  await storeStopped(parts, home, () => {
+    rejectUnsupported(parts, home);
+    const none = { timelineId: home.timeline_id, version: 0, sinceUs: 0, sourceTimelineId: null, nextNumber: 2 };
+    const own = { database: { name: database, oid }, shards: [{ name: HOME_SHARD, branchId: null, ...ALL_BUCKETS }] };
+    return nextLayout(lastLayout(state, home.timeline_id) ?? { ...none, ...own }, now(), own);
+  });
+  // Clients could change the schema until the computes stopped.
+  await endpoints.lifecycle
+    .withAwakeCompute(home, ({ id }) => computeShards.install(id, database, declaration))
+    .catch((error: unknown) => {
+      const { code, message } = toStrataError(error);
+      const nextStep = 'run "strata shards init" again, or "strata shards remove"';
+      throw new StrataError(code, `branch ${home.name} is sharded, but not ready: ${message}; ${nextStep}`, {
+        cause: error,
+      });
+    });
+}
+
+/** Repeatable, because the platform may have stopped before the database was changed. */
+export async function removeShards(parts: ShardParts, home: BranchRow): Promise<void> {
+  const { state, computeShards, now } = parts.context;
+  const layout = lastLayout(state, home.timeline_id);
+  if (layout === undefined) throw new StrataError('conflict', `branch ${home.name} is not sharded`);
+  rejectSeveralShards(home, layout, 'remove the sharding of');
+  if (layout.shards.length > 0) await storeStopped(parts, home, () => nextLayout(layout, now(), { shards: [] }));
+  await parts.endpoints.lifecycle.withAwakeCompute(home, ({ id }) => computeShards.uninstall(id, layout.database.name));
+}
+
+/** A compute learns only at its start whether it is a shard. */
+function storeStopped(parts: ShardParts, home: BranchRow, layout: () => Layout): Promise<void> {
+  const { state, storage } = parts.context;
+  const store = (): void => {
+    rejectReplaced(parts, home);
+    insertLayout(state, layout());
+  };
+  return parts.branches.shardLanes.holdingLayout(home.id, () =>
+    parts.endpoints.lifecycle.changeStopped(
+      [home.id],
+      () => storage.endWrites(home.timeline_id),
+      () => state.transaction(store),
+    ),
+  );
+}
+
+function rejectRedeclaration(home: BranchRow, layout: Layout, database: string): void {
+  rejectSeveralShards(home, layout, 'replace the declaration of');
+  if (layout.database.name === database) return;
+  const message = `branch ${home.name} already has the sharded database ${layout.database.name}, and can have only one: run "strata shards remove" first`;
+  throw new StrataError('conflict', message);
+}
+
+function rejectSeveralShards(home: BranchRow, { shards }: Layout, action: string): void {
+  if (shards.length <= 1) return;
+  const message = `cannot ${action} branch ${home.name} because it has ${shards.length} shards: run "strata shards undo" until one is left`;
+  throw new StrataError('conflict', message);
+}
+
+function rejectUnsupported({ context: { state } }: ShardParts, home: BranchRow): void {
+  const reject = (reason: string): never => {
+    throw new StrataError('conflict', `cannot shard branch ${home.name} because ${reason}`);
+  };
+  const clusterVersion = Number(new Settings(state).get('cluster-version') ?? CLUSTER_VERSION);
+  if (clusterVersion < CLUSTER_VERSION) {
+    reject(`the cluster has version ${clusterVersion}: upgrade all nodes, and run "strata cluster finalize"`);
+  }
+  const project = state.byId('projects', home.project_id)!;
+  if (hasLogicalReplication(project)) {
+    reject('its project has logical replication enabled: copy the database into a project without it');
+  }
+  if (preloadLibrariesOf(project).preloadLibraries?.includes(JOB_SCHEDULER) === true) {
+    reject(`its project preloads ${JOB_SCHEDULER}: remove it with "strata projects update --preload"`);
+  }
+}

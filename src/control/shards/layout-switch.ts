@@ -1,0 +1,69 @@
+/** The end of a split or an undo: repeated attempts to close the moving buckets, and the announcement of the result. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { StrataError } from '../../base/errors.ts';
+import { servingShards } from '../state/shard-layouts.ts';
+import type { BranchRow } from '../state/state.ts';
+import { assign, type AwakeShard, runningEndpoints, type ShardParts, tryAssign } from './shard-parts.ts';
+
+export const DEFAULT_TIMEOUT_MS = 10_000;
+/** For each attempt. Clients wait that long in vain if it fails. */
+export const DRAIN_TIMEOUT_MS = 100;
+const RETRY_MS = 100;
+const RETRY_MS_MAX = 1000;
+
+export interface Switched {
+  /** How long writes to the moving buckets had to wait. */
+  readonly pauseMs: number;
+}
+
+/** The transactions that an attempt has waited for in vain. */
+export interface Blocked {
+  readonly blockers: readonly string[];
+}
+
+/** Opens the source's buckets after each attempt that is blocked. `action` is such as `split shard s1`. */
+export async function untilSwitched(
+  parts: ShardParts,
+  source: AwakeShard,
+  { action, timeoutMs }: { readonly action: string; readonly timeoutMs: number },
+  attempt: () => Promise<Switched | Blocked>,
+): Promise<Switched> {
+  const deadlineMs = performance.now() + timeoutMs;
+  for (let delayMs = RETRY_MS; ; delayMs = Math.min(2 * delayMs, RETRY_MS_MAX)) {
+    const result = await attempt();
+    if ('pauseMs' in result) return result;
+    await assign(parts, source.endpointId);
+    const leftMs = deadlineMs - performance.now();
+    if (leftMs <= 0) {
+      const reason = `it was waiting for ${result.blockers.join('; ')}`;
+      const message = `could not ${action} within ${timeoutMs / 1000} s because ${reason}: end these transactions, or try again with a longer timeout`;
+      throw new StrataError('locked', message);
+    }
+    await sleep(Math.min(delayMs, leftMs));
+  }
+}
+
+/**
+ * Sends a layout that was just stored: first to the new owner of the buckets, and then to the home shard, which the
+ * routers poll. Resolves to the time at which both had it. Never rejects.
+ */
+export async function announce(parts: ShardParts, home: BranchRow, ownerId: string): Promise<number> {
+  const { context, endpoints } = parts;
+  await tryAssign(parts, ownerId);
+  const homeId = endpoints.records.writerOf(home.id)?.id;
+  if (homeId !== undefined && homeId !== ownerId) await tryAssign(parts, homeId);
+  const atMs = performance.now();
+  const others = [home, ...servingShards(context.state, home)]
+    .flatMap((branch) => runningEndpoints(parts, branch))
+    .filter(({ id }) => id !== ownerId && id !== homeId);
+  await Promise.all(
+    others.map(({ id, type }) => {
+      if (type === 'read_write') return tryAssign(parts, id);
+      // A replica with the old layout would go on serving buckets whose rows no longer reach it.
+      return assign(parts, id)
+        .catch(() => endpoints.lifecycle.suspendIf(id, () => Promise.resolve(true)))
+        .catch((error: unknown) => context.log.warn({ endpointId: id, err: error }, 'could not suspend a replica'));
+    }),
+  );
+  return atMs;
+}

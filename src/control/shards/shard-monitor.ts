@@ -1,0 +1,165 @@
+/**
+ * Repairs what a failure can leave on the running computes of sharded branches: an outdated layout, closed buckets,
+ * prepared transactions, and an abandoned move. It also deletes the rows that a shard does not own. It wakes only the
+ * home shard, and only for a decision.
+ */
+import { expressionBuilder } from 'kysely';
+import { allDone } from '../../base/all-done.ts';
+import { IS_LIVE_ENDPOINT, IS_SHARD } from '../state/conditions.ts';
+import { db, lit, prepared } from '../state/query.ts';
+import { currentLayout, homeOf, isShard, type Layout } from '../state/shard-layouts.ts';
+import type { BranchRow } from '../state/state.ts';
+import type { Tables } from '../state/tables.ts';
+import { assign, runningEndpoints, type ShardParts } from './shard-parts.ts';
+
+const POLL_INTERVAL_MS = 2000;
+/** A router that is alive ends its transactions sooner. */
+const ABANDONED_AFTER_MS = 3000;
+/** Several splits often follow each other, and a cleanup between them would be wasted. */
+const CLEANUP_DELAY_MS = 60_000;
+
+const awakeBranches = prepared(() => {
+  const eb = expressionBuilder<Tables, 'branches'>();
+  const awake = db
+    .selectFrom('endpoints')
+    .select('branch_id')
+    .where('state', '=', lit('active'))
+    .where(IS_LIVE_ENDPOINT);
+  const hasLayout = eb('timeline_id', 'in', db.selectFrom('shard_layouts').select('timeline_id'));
+  return db
+    .selectFrom('branches')
+    .selectAll()
+    .where('id', 'in', awake)
+    .where(eb.or([IS_SHARD, hasLayout]));
+});
+const anyLayout = prepared(() => db.selectFrom('shard_layouts').select('version').limit(lit(1)));
+
+export class ShardMonitor {
+  readonly #parts: ShardParts;
+  #timer: NodeJS.Timeout | undefined;
+  /** By kind of work and branch. A compute that does not answer delays only its own work. */
+  readonly #running = new Set<string>();
+  /** By endpoint: the start after which `endMove` has run. */
+  readonly #endedMoves = new Map<string, number>();
+
+  constructor(parts: ShardParts) {
+    this.#parts = parts;
+  }
+
+  start(): void {
+    const { log } = this.#parts.context;
+    const poll = () => this.poll().catch((error: unknown) => log.error({ err: error }, 'could not check the shards'));
+    this.#timer = setInterval(() => void poll(), POLL_INTERVAL_MS).unref();
+  }
+
+  close(): void {
+    clearInterval(this.#timer);
+  }
+
+  /** After an undo, which may have left its source recording changes. */
+  noteMove(): void {
+    this.#endedMoves.clear();
+  }
+
+  async poll(): Promise<void> {
+    const { context, branches, endpoints } = this.#parts;
+    const { state, computes } = context;
+    if (!state.has(anyLayout())) return;
+    for (const id of this.#endedMoves.keys()) if (computes.running(id) === undefined) this.#endedMoves.delete(id);
+    const work = state.all(awakeBranches()).flatMap((branch) => {
+      const home = homeOf(state, branch);
+      if (home === undefined || this.#layoutOf(home, branch) === undefined) return [];
+      const writerId = endpoints.records.writerOf(branch.id)?.id;
+      const isWriting = writerId !== undefined && computes.running(writerId) !== undefined;
+      const finishPrepared = () => endpoints.lifecycle.shardStarts.finishPrepared(home, writerId!, ABANDONED_AFTER_MS);
+      return [
+        // A drain waits for these, so they are also ended during an operation.
+        ...(isWriting && isShard(branch) ? [this.#once('end prepared transactions', branch, finishPrepared)] : []),
+        ...(branches.shardLanes.hasOperation(home.id)
+          ? []
+          : [this.#repair(home, branch, isWriting ? writerId : undefined)]),
+      ];
+    });
+    await Promise.all(work);
+  }
+
+  /**
+   * Deletes batches of foreign rows on a running primary. Other work on the branch can run between them. Resolves to
+   * false if the compute has stopped, or is no longer in the layout.
+   */
+  async clean(home: BranchRow, shard: BranchRow, writerId: string): Promise<boolean> {
+    const { context, endpoints } = this.#parts;
+    let assignedVersion: number | undefined;
+    const batch = async ({ version }: Layout): Promise<boolean> => {
+      // A replica must give up the buckets before their rows disappear.
+      if (version !== assignedVersion) await this.#assignShard(shard);
+      assignedVersion = version;
+      await this.#endMove(writerId, version);
+      return context.computeShards.run(writerId, version, 'clean');
+    };
+    while (!endpoints.lifecycle.isClosed) {
+      const isClean = await this.#step(home, shard, (layout) =>
+        context.computes.running(writerId) === undefined ? Promise.resolve(undefined) : batch(layout),
+      );
+      if (isClean !== false) return isClean === true;
+    }
+    return false;
+  }
+
+  async #repair(home: BranchRow, shard: BranchRow, writerId: string | undefined): Promise<void> {
+    const { computeShards, now } = this.#parts.context;
+    await this.#once('send the layout', shard, () => this.#step(home, shard, () => this.#assignShard(shard)));
+    if (writerId === undefined) return;
+    await this.#once('clean up', shard, async () => {
+      const layout = await this.#step(home, shard, (current) =>
+        this.#endMove(writerId, current.version).then(() => current),
+      );
+      if (layout === undefined || now() < layout.sinceUs / 1000 + CLEANUP_DELAY_MS) return;
+      if (!(await computeShards.usage(writerId)).isClean) await this.clean(home, shard, writerId);
+    });
+  }
+
+  #assignShard(shard: BranchRow): Promise<void> {
+    return allDone(runningEndpoints(this.#parts, shard).map(({ id }) => assign(this.#parts, id)));
+  }
+
+  /** Once for each start: a crash, or a copy made during an undo, leaves a shard that records its changes. */
+  async #endMove(writerId: string, version: number): Promise<void> {
+    const start = this.#parts.endpoints.lifecycle.shardStarts.count(writerId);
+    if (this.#endedMoves.get(writerId) === start) return;
+    await this.#parts.context.computeShards.run(writerId, version, 'endMove');
+    this.#endedMoves.set(writerId, start);
+  }
+
+  /** Skips `work` if the shard has left the layout while it waited for the lane. */
+  #step<T>(home: BranchRow, shard: BranchRow, work: (layout: Layout) => Promise<T>): Promise<T | undefined> {
+    return this.#parts.branches.shardLanes.step(home.id, async () => {
+      const layout = this.#layoutOf(home, shard);
+      return layout && work(layout);
+    });
+  }
+
+  #layoutOf(home: BranchRow, shard: BranchRow): Layout | undefined {
+    const { state } = this.#parts.context;
+    if (state.byId('branches', home.id)?.timeline_id !== home.timeline_id) return undefined;
+    const layout = currentLayout(state, home);
+    return !isShard(shard) || layout?.shards.some(({ branchId }) => branchId === shard.id) ? layout : undefined;
+  }
+
+  /** Does nothing while the same work of an earlier poll is running. Never rejects. */
+  async #once(action: string, branch: BranchRow, work: () => Promise<unknown>): Promise<void> {
+    const key = `${action} ${branch.id}`;
+    if (this.#running.has(key)) return;
+    this.#running.add(key);
+    try {
+      await work();
+    } catch (error) {
+      const { context, endpoints } = this.#parts;
+      // A compute that is being suspended fails its calls.
+      const isStopping = endpoints.lifecycle.isClosed || runningEndpoints(this.#parts, branch).length === 0;
+      context.log[isStopping ? 'debug' : 'warn']({ branchId: branch.id, err: error }, `could not ${action} on a shard`);
+    } finally {
+      this.#running.delete(key);
+    }
+  }
+}

@@ -1,0 +1,97 @@
+/** What the operations on shards use of the control plane, and the steps that they share. */
+import { allDone } from '../../base/all-done.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { Branches } from '../branches/branches.ts';
+import type { ControlContext } from '../core/context.ts';
+import type { Catalog } from '../endpoints/catalog.ts';
+import type { Endpoints } from '../endpoints/endpoints.ts';
+import { currentLayout, type Layout, servingShards } from '../state/shard-layouts.ts';
+import type { BranchRow, EndpointRow } from '../state/state.ts';
+
+export interface ShardParts {
+  readonly context: ControlContext;
+  readonly catalog: Catalog;
+  readonly branches: Branches;
+  readonly endpoints: Endpoints;
+}
+
+export interface ShardedBranch {
+  readonly home: BranchRow;
+  readonly layout: Layout;
+}
+
+/** A primary that is kept awake. */
+export interface AwakeShard {
+  readonly branch: BranchRow;
+  readonly endpointId: string;
+  /** A restart opens the buckets that were closed. */
+  rejectRestarted(): void;
+}
+
+/** Throws `locked` while the branch is being created or restored. */
+export function changeableBranch({ branches, endpoints }: ShardParts, projectId: string, branchId: string): BranchRow {
+  const branch = branches.ready(projectId, branchId);
+  endpoints.catalogSync.lanes.refuseRestored(branch);
+  return branch;
+}
+
+export function shardedBranch(parts: ShardParts, projectId: string, branchId: string): ShardedBranch {
+  const home = changeableBranch(parts, projectId, branchId);
+  const layout = currentLayout(parts.context.state, home);
+  if (layout !== undefined) return { home, layout };
+  throw new StrataError('conflict', `branch ${home.name} is not sharded: run "strata shards init" first`);
+}
+
+/** For the transaction that stores a layout. */
+export function rejectReplaced(parts: ShardParts, home: BranchRow): void {
+  if (changeableBranch(parts, home.project_id, home.id).timeline_id === home.timeline_id) return;
+  throw new StrataError('conflict', `branch ${home.name} was restored meanwhile, so nothing was changed: try again`);
+}
+
+export function indexOfShard({ home, layout }: ShardedBranch, name: string): number {
+  const index = layout.shards.findIndex((shard) => shard.name === name);
+  if (index >= 0) return index;
+  const names = layout.shards.map((shard) => shard.name).join(', ');
+  throw new StrataError('not-found', `branch ${home.name} has no shard ${JSON.stringify(name)} (shards: ${names})`);
+}
+
+export function withAwakeShard<T>(
+  { endpoints: { lifecycle } }: ShardParts,
+  branch: BranchRow,
+  use: (shard: AwakeShard) => Promise<T>,
+): Promise<T> {
+  return lifecycle.withAwakeCompute(branch, ({ id: endpointId }) => {
+    const count = lifecycle.shardStarts.count(endpointId);
+    const rejectRestarted = (): void => {
+      if (lifecycle.shardStarts.count(endpointId) === count) return;
+      const message = `endpoint ${endpointId} has restarted, so the shards were not changed: try again`;
+      throw new StrataError('unavailable', message);
+    };
+    return use({ branch, endpointId, rejectRestarted });
+  });
+}
+
+/** Primaries and replicas. */
+export function runningEndpoints({ context, endpoints }: ShardParts, branch: BranchRow): EndpointRow[] {
+  return endpoints.records.allOfBranch(branch.id).filter(({ id }) => context.computes.running(id) !== undefined);
+}
+
+/** Gives the endpoint's compute the current layout, which opens its buckets. */
+export async function assign({ context, endpoints }: ShardParts, endpointId: string): Promise<void> {
+  const branch = context.state.byId('branches', endpoints.records.row(endpointId)?.branch_id ?? null);
+  const spec = branch && endpoints.shards.specOf(branch);
+  if (spec !== undefined) await context.computeShards.assign(endpointId, spec);
+}
+
+/** Never rejects: the monitor repeats it. */
+export function tryAssign(parts: ShardParts, endpointId: string): Promise<void> {
+  return assign(parts, endpointId).catch((error: unknown) =>
+    parts.context.log.warn({ endpointId, err: error }, 'could not send the layout of the shards to a compute'),
+  );
+}
+
+/** All running computes of the branch and its shards. */
+export function assignAll(parts: ShardParts, home: BranchRow): Promise<void> {
+  const branches = [home, ...servingShards(parts.context.state, home)];
+  return allDone(branches.flatMap((branch) => runningEndpoints(parts, branch)).map(({ id }) => assign(parts, id)));
+}

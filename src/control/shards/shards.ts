@@ -1,0 +1,126 @@
+/** The operations on the shards of a branch (docs/internals/sharding.md). Those of one branch run one at a time. */
+import type { Declaration } from '../../api/shards/layout.ts';
+import { forEachLimited } from '../../base/all-done.ts';
+import { StrataError } from '../../base/errors.ts';
+import { counters, histograms } from '../../base/metrics.ts';
+import { branchOfShard, currentLayout } from '../state/shard-layouts.ts';
+import type { BranchRow } from '../state/state.ts';
+import { initShards, removeShards } from './declaration.ts';
+import { DEFAULT_TIMEOUT_MS, type Switched } from './layout-switch.ts';
+import { ShardMonitor } from './shard-monitor.ts';
+import {
+  changeableBranch,
+  runningEndpoints,
+  shardedBranch,
+  type ShardedBranch,
+  type ShardParts,
+  tryAssign,
+  withAwakeShard,
+} from './shard-parts.ts';
+import { splitShard } from './split.ts';
+import { sweepShards } from './sweep.ts';
+import { undoShard } from './undo.ts';
+
+const SWEEP_INTERVAL_MS = 60_000;
+const CLEANUP_CONCURRENCY = 4;
+
+const changes = counters('strata_shard_changes_total', 'Splits and undos of shards, by result', ['kind', 'result']);
+const pauses = histograms('strata_shard_pause_seconds', 'How long a split or an undo paused writes', ['kind']);
+
+export interface LayoutChange extends Switched {
+  readonly durationMs: number;
+}
+
+export class Shards {
+  readonly monitor: ShardMonitor;
+  readonly #parts: ShardParts;
+  #nextSweepMs = 0;
+
+  constructor(parts: ShardParts) {
+    this.#parts = parts;
+    this.monitor = new ShardMonitor(parts);
+  }
+
+  init(projectId: string, branchId: string, database: string, declaration: Declaration): Promise<void> {
+    return this.#operation(projectId, branchId, 'init', (home) => initShards(this.#parts, home, database, declaration));
+  }
+
+  remove(projectId: string, branchId: string): Promise<void> {
+    return this.#operation(projectId, branchId, 'remove', (home) => removeShards(this.#parts, home));
+  }
+
+  split(projectId: string, branchId: string, name: string, timeoutMs = DEFAULT_TIMEOUT_MS): Promise<LayoutChange> {
+    return this.#change(projectId, branchId, 'split', (sharded) => splitShard(this.#parts, sharded, name, timeoutMs));
+  }
+
+  undo(projectId: string, branchId: string, name: string, timeoutMs = DEFAULT_TIMEOUT_MS): Promise<LayoutChange> {
+    return this.#change(projectId, branchId, 'undo', (sharded) =>
+      undoShard(this.#parts, sharded, name, timeoutMs).finally(() => this.monitor.noteMove()),
+    );
+  }
+
+  /** Wakes each shard, and deletes the rows that it does not own. */
+  async cleanUp(projectId: string, branchId: string): Promise<void> {
+    const { home, layout } = shardedBranch(this.#parts, projectId, branchId);
+    await forEachLimited(layout.shards, CLEANUP_CONCURRENCY, (shard) =>
+      withAwakeShard(
+        this.#parts,
+        branchOfShard(this.#parts.context.state, home, shard),
+        async ({ branch, endpointId }) => {
+          if (await this.monitor.clean(home, branch, endpointId)) return;
+          throw new StrataError('unavailable', `shard ${shard.name} stopped during its cleanup: try again`);
+        },
+      ),
+    );
+  }
+
+  /** After an endpoint of the branch was created or deleted: gives its shards the matching endpoints. */
+  async matchEndpoints(home: BranchRow): Promise<void> {
+    const { context, branches, endpoints } = this.#parts;
+    if (currentLayout(context.state, home) === undefined) return;
+    endpoints.shards.createMissing(home);
+    for (const endpoint of endpoints.shards.unneeded(home)) endpoints.lifecycle.remove(endpoint);
+    // An operation ends with the same step.
+    if (branches.shardLanes.hasOperation(home.id)) return;
+    await branches.shardLanes.step(home.id, () =>
+      Promise.all(runningEndpoints(this.#parts, home).map(({ id }) => tryAssign(this.#parts, id))),
+    );
+  }
+
+  sweep(): void {
+    const { now } = this.#parts.context;
+    if (now() < this.#nextSweepMs) return;
+    this.#nextSweepMs = now() + SWEEP_INTERVAL_MS;
+    sweepShards(this.#parts);
+  }
+
+  async #change(
+    projectId: string,
+    branchId: string,
+    kind: 'split' | 'undo',
+    change: (sharded: ShardedBranch) => Promise<Switched>,
+  ): Promise<LayoutChange> {
+    const startedMs = performance.now();
+    const { pauseMs } = await this.#operation(projectId, branchId, kind, () =>
+      change(shardedBranch(this.#parts, projectId, branchId)).catch((error: unknown) => {
+        changes.of(kind, 'failed').value++;
+        throw error;
+      }),
+    );
+    changes.of(kind, 'finished').value++;
+    pauses.of(kind).observe(pauseMs / 1000);
+    const result = { pauseMs, durationMs: performance.now() - startedMs };
+    this.#parts.context.log.info({ branchId, kind, ...result }, 'changed the shards of a branch');
+    return result;
+  }
+
+  async #operation<T>(
+    projectId: string,
+    branchId: string,
+    name: string,
+    work: (home: BranchRow) => Promise<T>,
+  ): Promise<T> {
+    const read = () => changeableBranch(this.#parts, projectId, branchId);
+    return this.#parts.branches.shardLanes.operation(read().id, name, () => work(read()));
+  }
+}

@@ -1,0 +1,145 @@
+/**
+ * Splits a shard: a branch of it takes the upper half of its buckets (docs/internals/sharding.md).
+ *
+ * Only the transaction that stores the layout has a lasting effect. A crash before it leaves a shard that no layout
+ * names, which `sweepShards` removes, and closed buckets, which the monitor opens.
+ */
+import { StrataError } from '../../base/errors.ts';
+import { newBranchRow } from '../branches/branch-row.ts';
+import { newBranchId } from '../core/ids.ts';
+import {
+  branchOfShard,
+  insertLayout,
+  isInLayout,
+  isShard,
+  nextLayout,
+  type Shard,
+  shardColumns,
+  updateShardsOf,
+} from '../state/shard-layouts.ts';
+import type { BranchRow } from '../state/state.ts';
+import { announce, type Blocked, DRAIN_TIMEOUT_MS, type Switched, untilSwitched } from './layout-switch.ts';
+import {
+  assign,
+  type AwakeShard,
+  indexOfShard,
+  rejectReplaced,
+  type ShardedBranch,
+  type ShardParts,
+  tryAssign,
+  withAwakeShard,
+} from './shard-parts.ts';
+
+/** Each number has a block of sequence values. */
+const SHARD_NUMBER_MAX = 1024;
+
+interface Split extends ShardedBranch {
+  readonly index: number;
+  /** The first bucket that moves. */
+  readonly middle: number;
+  readonly source: AwakeShard;
+}
+
+export async function splitShard(
+  parts: ShardParts,
+  sharded: ShardedBranch,
+  name: string,
+  timeoutMs: number,
+): Promise<Switched> {
+  const { home, layout } = sharded;
+  const index = indexOfShard(sharded, name);
+  const shard = layout.shards[index]!;
+  rejectUnsplittable(sharded, shard);
+  const middle = Math.floor((shard.first + shard.end) / 2);
+  return withAwakeShard(parts, branchOfShard(parts.context.state, home, shard), async (source) => {
+    await assign(parts, source.endpointId);
+    const split = { ...sharded, index, middle, source };
+    let added: BranchRow | undefined;
+    const attempt = async (): Promise<Switched | Blocked> => {
+      const row = (added ??= insertShard(parts, split));
+      const result = await parts.branches.shardLanes.holdingLayout(home.id, () => moveBuckets(parts, split, row));
+      // Its timeline begins at a point that is outdated as soon as the buckets are open again.
+      if ('blockers' in result && parts.context.state.byId('branches', row.id)?.state !== 'init') {
+        added = undefined;
+        discard(parts, row);
+      }
+      return result;
+    };
+    try {
+      return await untilSwitched(parts, source, { action: `split shard ${name}`, timeoutMs }, attempt);
+    } catch (error) {
+      await tryAssign(parts, source.endpointId);
+      if (added !== undefined) discard(parts, added);
+      throw error;
+    }
+  });
+}
+
+function rejectUnsplittable({ home, layout }: ShardedBranch, { name, first, end }: Shard): void {
+  if (end - first < 2) {
+    throw new StrataError('conflict', `shard ${name} has only bucket ${first}: give it a larger compute instead`);
+  }
+  if (layout.nextNumber <= SHARD_NUMBER_MAX) return;
+  const message = `branch ${home.name} has used all ${SHARD_NUMBER_MAX} shard numbers: give its shards larger computes instead`;
+  throw new StrataError('conflict', message);
+}
+
+/** The rows are written before the pause. The branch point is set during it. */
+function insertShard({ context, catalog, endpoints }: ShardParts, { home, layout, source }: Split): BranchRow {
+  const { state, now } = context;
+  return state.transaction(() => {
+    const row = newBranchRow({
+      ...shardColumns(home, newBranchId(), `s${layout.nextNumber}`),
+      ancestor_timeline_id: source.branch.timeline_id,
+      ancestor_lsn: 0,
+      parent_id: source.branch.id,
+      catalog_is_seen: state.byId('branches', source.branch.id)!.catalog_is_seen,
+      created_at: now(),
+    });
+    state.insert('branches', row);
+    catalog.copy(source.branch.id, row.id, true);
+    endpoints.shards.createMissing(home, [row]);
+    return row;
+  });
+}
+
+/** Writes to the moving buckets wait while this runs. */
+async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): Promise<Switched | Blocked> {
+  const { state, storage, computeShards, now } = parts.context;
+  const { home, layout, source, middle: first } = split;
+  const drain = (allowsReads: boolean) =>
+    computeShards.drain(source.endpointId, layout.version, { first, allowsReads, timeoutMs: DRAIN_TIMEOUT_MS });
+  const pausedAtMs = performance.now();
+  const writers = await drain(true);
+  if (writers.length > 0) return { blockers: writers };
+  const ancestor = { timelineId: source.branch.timeline_id, lsn: await storage.headLsn(source.branch.timeline_id) };
+  const { tenant_id: tenantId, pg_version: pgVersion } = state.byId('projects', home.project_id)!;
+  await storage.createTimeline({ tenantId, timelineId: added.timeline_id, pgVersion, ancestor });
+  state.update('branches', added.id, { state: 'ready', ancestor_lsn: ancestor.lsn, parent_lsn: ancestor.lsn });
+  return withAwakeShard(parts, added, async (target) => {
+    await computeShards.run(target.endpointId, layout.version + 1, 'adopt', layout.nextNumber);
+    const readers = await drain(false);
+    if (readers.length > 0) return { blockers: readers };
+    state.transaction(() => {
+      rejectReplaced(parts, home);
+      source.rejectRestarted();
+      const change = { shards: shardsAfter(split, added), nextNumber: layout.nextNumber + 1 };
+      insertLayout(state, nextLayout(layout, now(), change));
+      updateShardsOf(state, home.id);
+    });
+    return { pauseMs: (await announce(parts, home, target.endpointId)) - pausedAtMs };
+  });
+}
+
+function shardsAfter({ layout, index, middle }: Split, added: BranchRow): Shard[] {
+  const source = layout.shards[index]!;
+  const upper = { name: `s${layout.nextNumber}`, branchId: added.id, first: middle, end: source.end };
+  return layout.shards.toSpliced(index, 1, { ...source, end: middle }, upper);
+}
+
+/** A commit that has reported an error may still have stored the layout. */
+function discard({ context: { state }, branches }: ShardParts, { id }: BranchRow): void {
+  const row = state.byId('branches', id);
+  if (row !== undefined && isShard(row) && !isInLayout(state, row))
+    branches.remove(row, ', the shard of a failed split,');
+}

@@ -1,0 +1,39 @@
+/** Removes the layouts that ended before the retention period, and the shards that no layout needs. */
+import { IS_SHARD } from '../state/conditions.ts';
+import { db } from '../state/query.ts';
+import { branchesWithLayouts, homeOf, isInLayout, layoutsOf } from '../state/shard-layouts.ts';
+import type { BranchRow } from '../state/state.ts';
+import type { ShardParts } from './shard-parts.ts';
+
+export function sweepShards(parts: ShardParts): void {
+  const { context, branches, endpoints } = parts;
+  const { state } = context;
+  for (const home of branchesWithLayouts(state)) removeOldLayouts(parts, home);
+  for (const shard of state.all(db.selectFrom('branches').selectAll().where(IS_SHARD))) {
+    const home = homeOf(state, shard);
+    if (home !== undefined && branches.shardLanes.hasOperation(home.id)) continue;
+    if (home === undefined || isRemoved(home) || !isInLayout(state, shard)) {
+      branches.remove(shard, ', an unused shard,');
+    } else if (shard.deleted_at !== null && home.deleted_at === null) {
+      // The platform stopped at the end of an undo.
+      for (const endpoint of endpoints.records.allOfBranch(shard.id)) endpoints.lifecycle.remove(endpoint);
+    }
+  }
+}
+
+function removeOldLayouts({ context: { state, now } }: ShardParts, home: BranchRow): void {
+  const horizonUs = now() * 1000 - state.byId('projects', home.project_id)!.history_retention_seconds * 1e6;
+  const layouts = layoutsOf(state, home.timeline_id);
+  const oldestNeeded = layouts.find(({ sinceUs }) => sinceUs <= horizonUs);
+  if (oldestNeeded === undefined || oldestNeeded === layouts.at(-1)) return;
+  state.run(
+    db
+      .deleteFrom('shard_layouts')
+      .where('timeline_id', '=', home.timeline_id)
+      .where('version', '<', oldestNeeded.version),
+  );
+}
+
+function isRemoved({ deleted_at: deletedAt, recoverable_until: until, kept_for: keptFor }: BranchRow): boolean {
+  return deletedAt !== null && until === null && keptFor === null;
+}

@@ -1,0 +1,135 @@
+/**
+ * Moves a shard's rows into the shard before it (docs/internals/sharding.md).
+ *
+ * Until the transaction that stores the layout, the source has all its rows, and the target only has rows that it does
+ * not own. After a crash, the monitor stops the recording and deletes those.
+ */
+import { StrataError } from '../../base/errors.ts';
+import { branchOfShard, HOME_SHARD, insertLayout, nextLayout } from '../state/shard-layouts.ts';
+import { announce, type Blocked, DRAIN_TIMEOUT_MS, type Switched, untilSwitched } from './layout-switch.ts';
+import {
+  assignAll,
+  type AwakeShard,
+  indexOfShard,
+  rejectReplaced,
+  runningEndpoints,
+  type ShardedBranch,
+  type ShardParts,
+  tryAssign,
+  withAwakeShard,
+} from './shard-parts.ts';
+
+interface Move extends ShardedBranch {
+  /** Of the source. */
+  readonly index: number;
+  readonly source: AwakeShard;
+  readonly target: AwakeShard;
+}
+
+export async function undoShard(
+  parts: ShardParts,
+  sharded: ShardedBranch,
+  name: string,
+  timeoutMs: number,
+): Promise<Switched> {
+  const { home, layout } = sharded;
+  const index = indexOfShard(sharded, name);
+  if (index === 0) {
+    const message = `shard ${HOME_SHARD} is the home shard and cannot be undone: undo the others, and then run "strata shards remove"`;
+    throw new StrataError('bad-request', message);
+  }
+  const branchAt = (at: number) => branchOfShard(parts.context.state, home, layout.shards[at]!);
+  return withAwakeShard(parts, branchAt(index), (source) =>
+    withAwakeShard(parts, branchAt(index - 1), async (target) => {
+      const move = { ...sharded, index, source, target };
+      try {
+        return await moveRows(parts, move, { action: `undo shard ${name}`, timeoutMs });
+      } catch (error) {
+        await abandon(parts, move);
+        throw error;
+      }
+    }),
+  );
+}
+
+async function moveRows(
+  parts: ShardParts,
+  move: Move,
+  limit: { readonly action: string; readonly timeoutMs: number },
+): Promise<Switched> {
+  const { computeShards } = parts.context;
+  const { home, layout, source, target } = move;
+  const { first, end } = layout.shards[move.index]!;
+  await assignAll(parts, home);
+  while (!(await computeShards.run(target.endpointId, layout.version, 'clean'))) rejectInterrupted(parts, move);
+  const token = await computeShards.run(target.endpointId, layout.version, 'expectMove', { first, end });
+  await computeShards.run(source.endpointId, layout.version, 'beginMove');
+  // From here on, `assign` does no harm: it ends the snapshot, but not the recording.
+  await catchUp(parts, move, token);
+  return untilSwitched(parts, source, limit, async () => {
+    await catchUp(parts, move, token);
+    return parts.branches.shardLanes.holdingLayout(home.id, () => moveBuckets(parts, move, token));
+  });
+}
+
+/** Writes even an empty batch, because that verifies the token. */
+async function catchUp(parts: ShardParts, move: Move, token: string): Promise<void> {
+  const { computeShards } = parts.context;
+  const { layout, source, target } = move;
+  for (;;) {
+    rejectInterrupted(parts, move);
+    const { rows, isLast } = await computeShards.run(source.endpointId, layout.version, 'readMoved');
+    await computeShards.run(target.endpointId, layout.version, 'writeMoved', token, rows);
+    if (isLast) return;
+  }
+}
+
+/** Writes to the source wait while this runs. */
+async function moveBuckets(parts: ShardParts, move: Move, token: string): Promise<Switched | Blocked> {
+  const { context, endpoints } = parts;
+  const { state, storage, computeShards, now } = context;
+  const { home, layout, index, source, target } = move;
+  const { first, end } = layout.shards[index]!;
+  const drain = (allowsReads: boolean) =>
+    computeShards.drain(source.endpointId, layout.version, { first, allowsReads, timeoutMs: DRAIN_TIMEOUT_MS });
+  const pausedAtMs = performance.now();
+  const writers = await drain(true);
+  if (writers.length > 0) return { blockers: writers };
+  await catchUp(parts, move, token);
+  const readers = await drain(false);
+  if (readers.length > 0) return { blockers: readers };
+  await catchUp(parts, move, token);
+  // The target's clock may be ahead of ours, and a restore with the new layout needs its last commit.
+  const { timeline_id: timelineId } = target.branch;
+  const sinceUs = (await storage.timestampOfLsn(timelineId, await storage.headLsn(timelineId))) ?? 0;
+  // A replica must have the rows before it owns their buckets. One that starts from now on has them.
+  const replicas = endpoints.records.allOfBranch(target.branch.id).filter(({ type }) => type === 'read_only');
+  await Promise.all(replicas.map(({ id }) => endpoints.lifecycle.suspendIf(id, () => Promise.resolve(true))));
+  state.transaction(() => {
+    rejectInterrupted(parts, move);
+    const shards = layout.shards.toSpliced(index - 1, 2, { ...layout.shards[index - 1]!, end });
+    insertLayout(state, nextLayout(layout, now(), { shards, sinceUs }));
+    state.update('branches', source.branch.id, { deleted_at: now() });
+  });
+  const pauseMs = (await announce(parts, home, target.endpointId)) - pausedAtMs;
+  // The routers that still use the source learn from its rejection that the layout has changed.
+  await Promise.all(runningEndpoints(parts, source.branch).map(({ id }) => tryAssign(parts, id)));
+  for (const endpoint of endpoints.records.ofBranch(source.branch.id)) endpoints.lifecycle.remove(endpoint);
+  return { pauseMs };
+}
+
+function rejectInterrupted(parts: ShardParts, { home, source, target }: Move): void {
+  if (parts.endpoints.lifecycle.isClosed) throw new StrataError('unavailable', 'the platform is stopping');
+  rejectReplaced(parts, home);
+  source.rejectRestarted();
+  target.rejectRestarted();
+}
+
+/** Never rejects: the monitor does the same. */
+async function abandon(parts: ShardParts, { layout, source, target }: Move): Promise<void> {
+  const { computeShards, log } = parts.context;
+  await Promise.all([tryAssign(parts, source.endpointId), tryAssign(parts, target.endpointId)]);
+  await computeShards
+    .run(source.endpointId, layout.version, 'endMove')
+    .catch((error: unknown) => log.warn({ endpointId: source.endpointId, err: error }, 'could not end a move of rows'));
+}

@@ -1,0 +1,185 @@
+/**
+ * The layouts of sharded branches (docs/internals/sharding.md). They belong to the timeline of the home shard, so they
+ * follow the data when a restore exchanges timelines. The one with the highest version is in force.
+ *
+ * Every other shard is a branch that is kept for that timeline. It is marked as deleted while it does not serve: after
+ * an undo, in a snapshot, and while its home branch is deleted.
+ */
+import type { BucketRange, ShardSpec } from '../../api/shards/layout.ts';
+import { StrataError } from '../../base/errors.ts';
+import { db, lit, type Parameter, prepared } from './query.ts';
+import { type BranchRow, type Row, SHARD_OF, type State } from './state.ts';
+
+export const HOME_SHARD = 's1';
+
+export interface Shard extends BucketRange {
+  readonly name: string;
+  /** Null for the home shard. */
+  readonly branchId: string | null;
+}
+
+export interface Layout {
+  readonly timelineId: string;
+  readonly version: number;
+  readonly sinceUs: number;
+  /** Of the first layout of a copy: the timeline that has the layouts of earlier times. */
+  readonly sourceTimelineId: string | null;
+  readonly database: ShardSpec['database'];
+  /** In the order of their buckets. Empty if the branch is no longer sharded. */
+  readonly shards: readonly Shard[];
+  /** It selects a block of sequence values, so no number is used twice. */
+  readonly nextNumber: number;
+}
+
+const newestFirst = (timelineId: Parameter<string>) =>
+  db.selectFrom('shard_layouts').selectAll().where('timeline_id', '=', timelineId).orderBy('version', 'desc');
+const allOfTimeline = prepared(newestFirst);
+const lastOfTimeline = prepared((timelineId: Parameter<string>) => newestFirst(timelineId).limit(lit(1)));
+const branchOfTimeline = prepared((timelineId: Parameter<string>) =>
+  db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId),
+);
+const keptFor = prepared((holder: Parameter<string>) =>
+  db.selectFrom('branches').selectAll().where('kept_for', '=', holder),
+);
+
+/** It has no shards if the branch is no longer sharded. */
+export function lastLayout(state: State, timelineId: string): Layout | undefined {
+  const row = state.get(lastOfTimeline(timelineId));
+  return row && toLayout(row);
+}
+
+/** Undefined unless the branch is sharded. */
+export function currentLayout(state: State, home: BranchRow): Layout | undefined {
+  const layout = lastLayout(state, home.timeline_id);
+  return layout?.shards.length === 0 ? undefined : layout;
+}
+
+/** The newest first. */
+export function layoutsOf(state: State, timelineId: string): Layout[] {
+  return state.all(allOfTimeline(timelineId)).map(toLayout);
+}
+
+/** Undefined for a time before the first `strata shards init`. Throws `history-gone` if the layout was removed. */
+export function layoutAt(state: State, timelineId: string, timeUs: number): Layout | undefined {
+  let layouts = layoutsOf(state, timelineId);
+  if (layouts.length === 0) return undefined;
+  for (let oldest = layouts.at(-1); oldest !== undefined; oldest = layouts.at(-1)) {
+    const found = layouts.find(({ sinceUs }) => sinceUs <= timeUs);
+    if (found !== undefined) return found;
+    if (oldest.sourceTimelineId === null && oldest.version === 1) return undefined;
+    layouts = oldest.sourceTimelineId === null ? [] : layoutsOf(state, oldest.sourceTimelineId);
+  }
+  throw shardsGone(timeUs);
+}
+
+export function shardsGone(timeUs: number): StrataError {
+  const time = new Date(timeUs / 1000).toISOString();
+  return new StrataError('history-gone', `the shards of ${time} are no longer kept: specify a later time`);
+}
+
+export function insertLayout(state: State, layout: Layout): void {
+  state.insert('shard_layouts', {
+    timeline_id: layout.timelineId,
+    version: layout.version,
+    since_us: layout.sinceUs,
+    source_timeline_id: layout.sourceTimelineId,
+    db_name: layout.database.name,
+    db_oid: layout.database.oid,
+    shards: JSON.stringify(layout.shards),
+    next_number: layout.nextNumber,
+  });
+}
+
+/** The layout that follows `layout`. It begins after every commit that was made in the millisecond `nowMs`. */
+export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout> = {}): Layout {
+  const sinceUs = Math.max((nowMs + 1) * 1000, layout.sinceUs, change.sinceUs ?? 0);
+  return { ...layout, ...change, version: layout.version + 1, sinceUs, sourceTimelineId: null };
+}
+
+/** The branches that have layouts, including snapshots and deleted branches. */
+export function branchesWithLayouts(state: State, projectId?: string): BranchRow[] {
+  return state.all(
+    db
+      .selectFrom('branches')
+      .selectAll()
+      .where('timeline_id', 'in', db.selectFrom('shard_layouts').select('timeline_id'))
+      .$if(projectId !== undefined, (query) => query.where('project_id', '=', projectId!)),
+  );
+}
+
+/** Whether the branch is a shard other than a home shard. */
+export function isShard({ kept_for: holder }: Pick<BranchRow, 'kept_for'>): boolean {
+  return holder?.startsWith(SHARD_OF) === true;
+}
+
+/** Any branch that is not a shard is its own home. */
+export function homeOf(state: State, branch: BranchRow): BranchRow | undefined {
+  return isShard(branch) ? state.get(branchOfTimeline(branch.kept_for!.slice(SHARD_OF.length))) : branch;
+}
+
+/** Whether any layout that is kept names the shard. */
+export function isInLayout(state: State, shard: BranchRow): boolean {
+  const layouts = layoutsOf(state, shard.kept_for!.slice(SHARD_OF.length));
+  return layouts.some(({ shards }) => shards.some(({ branchId }) => branchId === shard.id));
+}
+
+export function branchOfShard(state: State, home: BranchRow, { branchId }: Shard): BranchRow {
+  return branchId === null ? home : state.byId('branches', branchId)!;
+}
+
+/** The branches of the current layout, without the home branch. */
+export function servingShards(state: State, home: BranchRow): BranchRow[] {
+  return (currentLayout(state, home)?.shards.slice(1) ?? []).flatMap(
+    ({ branchId }) => state.byId('branches', branchId) ?? [],
+  );
+}
+
+/** Includes those of earlier layouts, and one that a split is creating. */
+export function keptShards(state: State, home: Pick<BranchRow, 'timeline_id'>): BranchRow[] {
+  return state.all(keptFor(`${SHARD_OF}${home.timeline_id}`));
+}
+
+/** The columns that make a new branch a shard. Branch names are unique, so the name includes the ID. */
+export function shardColumns(home: BranchRow, id: string, shardName: string) {
+  return {
+    ...{ id, name: `${shardName} ${id}`, project_id: home.project_id, kept_for: `${SHARD_OF}${home.timeline_id}` },
+    ...{ protected: home.protected, deleted_at: home.deleted_at },
+  } satisfies Partial<BranchRow>;
+}
+
+export function shardNameOf({ name }: BranchRow): string {
+  return name.split(' ')[0]!;
+}
+
+/** Call it in a transaction that deletes, recovers, protects or unprotects the branch. */
+export function updateShardsOf(state: State, homeId: string): void {
+  const home = state.byId('branches', homeId)!;
+  for (const { id } of servingShards(state, home)) {
+    state.update('branches', id, { protected: home.protected, deleted_at: home.deleted_at });
+  }
+}
+
+/** Whether the timeline is sharded now, or lacks rows at some points of its history. */
+export function hasShardHistory(state: State, timelineId: string): boolean {
+  const layout = lastLayout(state, timelineId);
+  return layout !== undefined && (layout.shards.length > 0 || layout.nextNumber > 2);
+}
+
+/** For features that would see only the home shard. `action` is followed by the branch's name in the message. */
+export function rejectSharded(state: State, branch: BranchRow, action: string, nextStep: string): void {
+  if (!hasShardHistory(state, branch.timeline_id)) return;
+  const reason = currentLayout(state, branch) === undefined ? 'its history has shards' : 'it is sharded';
+  throw new StrataError('bad-request', `cannot ${action} branch ${branch.name} because ${reason}: ${nextStep}`);
+}
+
+function toLayout(row: Row<'shard_layouts'>): Layout {
+  return {
+    timelineId: row.timeline_id,
+    version: row.version,
+    sinceUs: row.since_us,
+    sourceTimelineId: row.source_timeline_id,
+    database: { name: row.db_name, oid: row.db_oid },
+    shards: JSON.parse(row.shards) as Shard[],
+    nextNumber: row.next_number,
+  };
+}

@@ -1,0 +1,115 @@
+/** The agent's steps of shards in memory, for the world of fake-world.ts. It checks versions, and records its calls. */
+import assert from 'node:assert/strict';
+import { setImmediate as turn } from 'node:timers/promises';
+import type { ComputeSpec } from '../../src/api/control.ts';
+import type { Declaration, ShardSpec, ShardState } from '../../src/api/shards/layout.ts';
+import type { ComputeShards, Drain, ShardSteps, ShardUsage } from '../../src/api/shards/service.ts';
+import { StrataError } from '../../src/base/errors.ts';
+
+type Decision = Awaited<ReturnType<ComputeShards['decision']>>;
+
+export class FakeShards implements ComputeShards {
+  /** Such as `adopt ep-…`. `drain` and `close` are the drains that do and do not allow reads. */
+  readonly calls: string[] = [];
+  /** Runs before each call takes effect. */
+  before: (name: string, endpointId: string) => void | Promise<void> = () => {};
+  /** The results of the next drains. */
+  readonly blockers: string[][] = [];
+  /** By timeline: the names of prepared transactions. */
+  readonly preparedNames = new Map<string, string[]>();
+  /** By name. The default is `rollback`. */
+  readonly decisions = new Map<string, Decision>();
+  /** By timeline: how many more calls of `clean` return false. */
+  readonly foreignBatches = new Map<string, number>();
+  readonly #specs: Map<string, ComputeSpec>;
+  readonly #closed = new WeakSet<ComputeSpec>();
+
+  /** `specs` are those of the running computes. */
+  constructor(specs: Map<string, ComputeSpec>) {
+    this.#specs = specs;
+  }
+
+  isClosed(endpointId: string): boolean {
+    return this.#closed.has(this.#specs.get(endpointId)!);
+  }
+
+  async install(endpointId: string, _database: string, _declaration: Declaration): Promise<number> {
+    await this.#call('install', endpointId);
+    return 16_384;
+  }
+
+  async uninstall(endpointId: string): Promise<void> {
+    await this.#call('uninstall', endpointId);
+  }
+
+  async assign(endpointId: string, shard: ShardSpec): Promise<void> {
+    if (!this.#specs.has(endpointId)) return;
+    const spec = await this.#call('assign', endpointId);
+    assert(spec.shard !== undefined, 'a compute learns at its start that it is a shard');
+    this.#specs.set(endpointId, { ...spec, shard });
+  }
+
+  async drain(endpointId: string, version: number, { allowsReads }: Drain): Promise<readonly string[]> {
+    this.#closed.add(await this.#call(allowsReads ? 'drain' : 'close', endpointId, version));
+    return this.blockers.shift() ?? [];
+  }
+
+  async run<Name extends keyof ShardSteps>(
+    endpointId: string,
+    version: number,
+    step: Name,
+    ..._args: Parameters<ShardSteps[Name]>
+  ): Promise<ReturnType<ShardSteps[Name]>> {
+    const { timelineId } = await this.#call(step, endpointId, version);
+    const left = this.foreignBatches.get(timelineId) ?? 0;
+    if (step === 'clean' && left > 0) this.foreignBatches.set(timelineId, left - 1);
+    const results: Record<string, unknown> = {
+      clean: left === 0,
+      expectMove: 'token',
+      readMoved: { rows: '[]', isLast: true },
+    };
+    return results[step] as ReturnType<ShardSteps[Name]>;
+  }
+
+  async prepared(endpointId: string): Promise<readonly string[]> {
+    return this.preparedNames.get((await this.#call('prepared', endpointId)).timelineId) ?? [];
+  }
+
+  async decision(endpointId: string, name: string): Promise<Decision> {
+    await this.#call('decision', endpointId);
+    return this.decisions.get(name) ?? 'rollback';
+  }
+
+  async finish(endpointId: string, name: string, decision: 'commit' | 'rollback'): Promise<void> {
+    const { timelineId } = await this.#call(`${decision} ${name}`, endpointId);
+    this.preparedNames.set(
+      timelineId,
+      this.preparedNames.get(timelineId)!.filter((each) => each !== name),
+    );
+  }
+
+  async holdingCommits(endpointId: string, work: () => Promise<void>): Promise<void> {
+    await this.#call('hold', endpointId);
+    await work();
+    await this.#call('release', endpointId);
+  }
+
+  async usage(endpointId: string): Promise<ShardUsage> {
+    const { timelineId } = await this.#call('usage', endpointId);
+    return { isClean: (this.foreignBatches.get(timelineId) ?? 0) === 0, transactions: 7 };
+  }
+
+  async state(endpointId: string): Promise<ShardState> {
+    return { spec: (await this.#call('state', endpointId)).shard! };
+  }
+
+  async #call(name: string, endpointId: string, version?: number): Promise<ComputeSpec> {
+    this.calls.push(`${name} ${endpointId}`);
+    await turn();
+    await this.before(name, endpointId);
+    const spec = this.#specs.get(endpointId);
+    if (spec === undefined) throw new StrataError('unavailable', `endpoint ${endpointId} is not running`);
+    if (version === undefined || spec.shard?.version === version) return spec;
+    throw new StrataError('conflict', `endpoint ${endpointId} has layout ${spec.shard?.version}, not ${version}`);
+  }
+}

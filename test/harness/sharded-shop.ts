@@ -1,0 +1,35 @@
+/** A project whose branch `main` is sharded, in the world of fake-world.ts. */
+import type { World } from './fake-world.ts';
+import { currentLayout, servingShards } from '../../src/control/state/shard-layouts.ts';
+import type { BranchRow } from '../../src/control/state/state.ts';
+
+export const DECLARATION = { key: 'tenant_id', sharded: [], reference: [], unsharded: [], functions: [] };
+
+export async function shardedShop(world: World, ...splits: readonly string[]) {
+  const { project, branch, endpoint } = await world.control.projects.create({});
+  await world.control.operations.idle();
+  await world.control.shards.init(project.id, branch.id, 'stratadb', DECLARATION);
+  const row = (id = branch.id): BranchRow => world.state.byId('branches', id)!;
+  const shop = {
+    project,
+    branchId: branch.id,
+    homeId: endpoint.id,
+    path: `/projects/${project.id}/branches/${branch.id}`,
+    row,
+    split: (name: string, timeoutMs?: number) => world.control.shards.split(project.id, branch.id, name, timeoutMs),
+    undo: (name: string, timeoutMs?: number) => world.control.shards.undo(project.id, branch.id, name, timeoutMs),
+    /** Such as `s1 0-2048`. */
+    ranges: (id?: string) =>
+      currentLayout(world.state, row(id))?.shards.map(({ name, first, end }) => `${name} ${first}-${end}`),
+    /** Without the home shard. */
+    shards: (id?: string) => servingShards(world.state, row(id)),
+    writerIds: (id?: string) => shop.shards(id).map((shard) => world.control.endpoints.records.writerOf(shard.id)?.id),
+  };
+  for (const name of splits) {
+    world.nowMs += 1000;
+    await shop.split(name);
+  }
+  world.nowMs += 1000;
+  world.shards.calls.length = 0;
+  return shop;
+}
