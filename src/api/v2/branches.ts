@@ -3,7 +3,7 @@ import type { Static } from 'typebox';
 import { usageFields } from './consumption.ts';
 import { database } from './databases.ts';
 import { connectionDetails, endpoint, endpointRequestFields } from './endpoints.ts';
-import { enumOf, list, map, nullable, object, record } from './json-schema.ts';
+import { described, enumOf, list, map, nullable, object, record } from './json-schema.ts';
 import { operations } from './operations.ts';
 import {
   annotations,
@@ -89,7 +89,10 @@ export type BranchRecovered = Static<typeof branchRecovered>;
 const branchRestored = record({ branch, operations, backup: branch });
 export type BranchRestored = Static<typeof branchRestored>;
 
-const point = record({ branch_id: text, branch_name: text, timeline_id: timelineId, lsn }, { last_commit_at: time });
+const point = record(
+  { branch_id: text, branch_name: text, timeline_id: timelineId, lsn },
+  { last_commit_at: time, is_sharded: described(flag, 'The point is that of the home shard, which may lack rows') },
+);
 export type HistoryPoint = Static<typeof point>;
 
 const createRequest = object({

@@ -45,6 +45,8 @@ export const endpoint = record(
     // The remaining fields are not in Neon's API.
     /** The ID of the read-only endpoint that created this one as an additional compute. */
     replica_of: text,
+    /** Present if the endpoint serves a shard other than the home shard. `branch_id` is that of the sharded branch. */
+    shard: record({ name: text, branch_id: text }),
     /** Present while a read-only endpoint runs. */
     replication_lag_bytes: bytes,
     /** The current size, between the two limits. Absent if the compute may use the whole machine. */

@@ -65,6 +65,11 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
       const point = await platform.api.get<HistoryPoint>(
         `/projects/${project.id}/branches/${branch.id}/point?${query.toString()}`,
       );
+      if (point.is_sharded === true) {
+        throw new CliError(
+          `cannot export branch ${branch.name} as a data directory because it is or was sharded: use "strata dump" instead`,
+        );
+      }
       const startedMs = context.now();
       const exported = await tool({
         platform,

@@ -42,7 +42,7 @@ export function endpointsCommand(context: CliContext, ask: () => Ask = terminalA
         ],
         endpoints.map((endpoint) => [
           endpoint.id,
-          names.get(endpoint.branch_id) ?? endpoint.branch_id,
+          branchText(endpoint, names),
           formatType(endpoint),
           endpoint.pending_state === undefined
             ? endpoint.current_state
@@ -108,14 +108,14 @@ function getCommand(context: CliContext): Command {
       const { id } = await findEndpoint(scope, wanted);
       const path = `/projects/${scope.project.id}/endpoints/${id}`;
       const { endpoint } = await scope.api.get<EndpointResponse>(path);
-      const branch = (await listBranches(scope.api, scope.project)).find((each) => each.id === endpoint.branch_id);
+      const names = new Map((await listBranches(scope.api, scope.project)).map((each) => [each.id, each.name]));
       const limits = endpoint.settings.pg_settings?.[REPLICAS];
       const replicas = limits === undefined ? [] : await listEndpoints(scope.api, scope.project);
       const running = [endpoint, ...replicas.filter((each) => each.replica_of === id)].filter(isActive);
       show(context, options, endpoint, () =>
         formatFields([
           ['endpoint', endpoint.id],
-          ['branch', branch?.name ?? endpoint.branch_id],
+          ['branch', branchText(endpoint, names)],
           ['type', formatType(endpoint)],
           ...(limits === undefined ? [] : [['computes', `${running.length} of ${limits}`] as [string, string]]),
           ['state', endpoint.current_state],
@@ -174,4 +174,9 @@ function changeCommand(context: CliContext, verb: 'start' | 'suspend', descripti
       const times = await startTimes(scope.dataDirectory, endpoint.id);
       if (times !== undefined) context.printError(times);
     });
+}
+
+function branchText({ branch_id: ownId, shard }: Endpoint, names: ReadonlyMap<string, string>): string {
+  const id = shard?.branch_id ?? ownId;
+  return `${names.get(id) ?? id}${shard === undefined ? '' : ` (shard ${shard.name})`}`;
 }

@@ -2,7 +2,7 @@
 import { type Command, InvalidArgumentError } from 'commander';
 import type { ShardChange, ShardList, ShardSummary } from '../../api/v2/shards.ts';
 import { CliError } from '../../base/cli-error.ts';
-import { formatBytes, formatDuration, formatTable } from '../../base/format.ts';
+import { formatBytes, formatTable } from '../../base/format.ts';
 import { branchCommand, type BranchOptions, type BranchScope, openBranch } from '../client/branch-scope.ts';
 import { type CliContext, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 
@@ -89,7 +89,7 @@ function withChange(
       const body = options.timeout === undefined ? {} : { timeout_ms: Math.round(options.timeout * 1000) };
       const path = `${scope.path}/shards/${encodeURIComponent(name)}/${kind}`;
       const change = await scope.api.post<ShardChange>(path, body, LONG_TIMEOUT_MS);
-      const times = `in ${formatDuration(change.duration_ms)}; writes paused for ${formatDuration(change.pause_ms)}`;
+      const times = `in ${(change.duration_ms / 1000).toFixed(1)} s; writes paused for ${change.pause_ms} ms`;
       const done = `${kind === 'split' ? 'split' : 'removed'} shard ${name} ${times}`;
       show(context, options, change, () => `${done}\n\n${shardTable(change)}`);
     });

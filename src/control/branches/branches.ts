@@ -16,7 +16,9 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { labelOf } from '../state/branch-labels.ts';
 import { IS_HELD, IS_NOT_SHARD, IS_STORED, IS_UNFINISHED, IS_VISIBLE, matchesSearch } from '../state/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
-import { keptShards, updateShardsOf } from '../state/shard-layouts.ts';
+import { keptShards, rejectSharded, updateShardsOf } from '../state/shard-layouts.ts';
+import { ShardCopies } from './shard-copies.ts';
+import { type CopyPoint, ShardCuts } from './shard-cuts.ts';
 import { ShardLanes } from './shard-lanes.ts';
 import { newBranchRow } from './branch-row.ts';
 import { BranchPoints, type PointInHistory, type PointOptions } from './branch-points.ts';
@@ -81,6 +83,8 @@ export class Branches {
   readonly #endpoints: Endpoints;
   readonly points: BranchPoints;
   readonly shardLanes = new ShardLanes();
+  readonly shardCuts: ShardCuts;
+  readonly shardCopies: ShardCopies;
   /** One lane per project: a child's timeline goes before its parent's. */
   readonly #removals = new Lanes();
 
@@ -89,6 +93,8 @@ export class Branches {
     this.#catalog = catalog;
     this.#endpoints = endpoints;
     this.points = new BranchPoints(context);
+    this.shardCuts = new ShardCuts(context, endpoints, this.points, this.shardLanes);
+    this.shardCopies = new ShardCopies(context, catalog, endpoints);
   }
 
   get(projectId: string, branchId: string): BranchRow {
@@ -189,7 +195,12 @@ export class Branches {
     // Before the head is read: what is in the cluster by now is below it.
     await this.#endpoints.catalogSync.look(asked.id);
     const isCatalogSeen = this.#catalog.isSettled(this.get(project.id, asked.id));
-    const point = await this.points.find(asked, { lsn: options.parent_lsn, timestamp: options.parent_timestamp });
+    const at = { lsn: options.parent_lsn, timestamp: options.parent_timestamp };
+    // An internal copy, such as that of a schema diff, has only the home shard.
+    const point: CopyPoint = await (keptFor === null ? this.shardCuts : this.points).find(asked, at);
+    if (options.ids_apart === true && point.cut !== undefined) {
+      rejectSharded(state, point.keeper, 'use ids_apart with', 'it only serves merges, so omit it');
+    }
     const parent = this.#parentFor(asked, point.branch);
 
     const id = newBranchId();
@@ -223,6 +234,7 @@ export class Branches {
       // A past state accepts the passwords of the branch that was asked for, in whichever timeline the point lies.
       this.#catalog.copy(keptFor === PAST_BRANCH ? asked.id : parent.id, id, point.isHead);
       const endpoints = endpointOptions.map((each) => this.#endpoints.records.insert(project, id, each));
+      this.shardCopies.insert(id, point.cut);
       const operationId = operations.begin('create_branch', { projectId: project.id, branchId: id });
       return { endpoints, operationId };
     });
@@ -283,6 +295,7 @@ export class Branches {
         return storage.importTimeline({ ...timeline, dataDirectory: imported.data_directory });
       const ancestor = { timelineId: branch.ancestor_timeline_id, lsn: branch.ancestor_lsn };
       await storage.createTimeline({ ...timeline, ancestor });
+      await this.shardCopies.createTimelines(branch);
       return branch.ancestor_lsn;
     };
     const noteImport = (importState: ImportRow['state'], error: string | null) =>
@@ -296,6 +309,7 @@ export class Branches {
       onFinished: (lsn) => {
         const at = now();
         state.update('branches', branchId, { state: 'ready', ancestor_lsn: lsn, state_changed_at: at, updated_at: at });
+        this.shardCopies.setReady(branch);
         if (imported !== undefined) noteImport('starting', null);
       },
       onFailed: (error) => {

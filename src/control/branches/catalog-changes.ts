@@ -8,7 +8,9 @@ import type { Branches } from './branches.ts';
 import { type Catalog, type ListedDatabase, prepareRole } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { assertDatabaseName, assertRoleName, isClusterDatabase, isReservedRole } from '../core/identifiers.ts';
-import type { BranchRow, RoleRow } from '../state/state.ts';
+import { currentLayout, servingShards } from '../state/shard-layouts.ts';
+import type { BranchRow, RoleRow, State } from '../state/state.ts';
+import { rejectShardedDatabase, repeatOnShards } from './shard-catalogs.ts';
 
 export interface RoleChange {
   readonly role: RoleRow;
@@ -23,11 +25,13 @@ export interface DatabaseChange {
 }
 
 export class CatalogChanges {
+  readonly #state: State;
   readonly #catalog: Catalog;
   readonly #branches: Branches;
   readonly #endpoints: Endpoints;
 
-  constructor(catalog: Catalog, branches: Branches, endpoints: Endpoints) {
+  constructor(state: State, catalog: Catalog, branches: Branches, endpoints: Endpoints) {
+    this.#state = state;
     this.#catalog = catalog;
     this.#branches = branches;
     this.#endpoints = endpoints;
@@ -131,7 +135,18 @@ export class CatalogChanges {
 
   /** A restore may have begun since the request did. */
   #change({ project_id: projectId, id }: BranchRow, change: CatalogChange, also?: () => void): Promise<string> {
-    return this.#endpoints.catalogSync.changeCatalog(this.changeable(projectId, id), change, also);
+    const { catalogSync } = this.#endpoints;
+    const { shardLanes } = this.#branches;
+    const apply = async (): Promise<string> => {
+      const home = this.changeable(projectId, id);
+      const [layout, shards] = [currentLayout(this.#state, home), servingShards(this.#state, home)];
+      if (layout !== undefined) rejectShardedDatabase(home, layout, change);
+      const operationId = await catalogSync.changeCatalog(home, change, also);
+      if (layout !== undefined) await repeatOnShards(catalogSync, layout, shards, change);
+      return operationId;
+    };
+    const isSharded = shardLanes.hasOperation(id) || currentLayout(this.#state, this.changeable(projectId, id));
+    return isSharded ? shardLanes.holdingLayout(id, apply) : apply();
   }
 }
 

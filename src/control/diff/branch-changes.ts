@@ -13,6 +13,7 @@ import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
 import { decodeCursor, encodeCursor } from '../core/pagination.ts';
 import type { BranchRow } from '../state/state.ts';
+import { rejectSharded } from '../state/shard-layouts.ts';
 
 export interface BranchChanges {
   readonly branch: BranchRow;
@@ -32,6 +33,7 @@ export async function branchChanges(
   options: BranchChangesOptions,
 ): Promise<BranchChanges> {
   const branch = branches.ready(projectId, branchId);
+  rejectSharded(context.state, branch, 'list the changes of', 'compare the results of queries instead');
   const place = options.cursor === undefined ? undefined : decodePlace(options.cursor);
   const { fromLsn, toLsn } = place ?? (await windowOf(context, branches, branch, options));
   const page = await context.storage.changes({
@@ -66,6 +68,7 @@ async function windowOf(
       throw new StrataError('bad-request', `${given} and compare_to are mutually exclusive: specify only one`);
     }
     const other = branches.ready(branch.project_id, options.compare_to);
+    rejectSharded(context.state, other, 'list the changes since', 'compare the results of queries instead');
     const otherHead = await storage.headLsn(other.timeline_id);
     const fromLsn = await storage.commonLsn(
       { timelineId: branch.timeline_id, lsn: head },

@@ -40,13 +40,23 @@ export interface ComparedBranches {
   readonly sides: Pick<EndpointMerge, 'baseEndpointId' | 'theirEndpointId' | 'comparison'>;
 }
 
-export function withComparedBranches<T>(
+export async function withComparedBranches<T>(
   parts: DiffParts,
   projectId: string,
   points: ComparedPoints,
   use: (compared: ComparedBranches) => Promise<T>,
 ): Promise<T> {
-  const { merger, storage } = parts.context;
+  const { state, merger, storage } = parts.context;
+  for (const point of [points.changed, points.base]) {
+    const branch = point && state.byId('branches', point.branchId);
+    if (branch?.project_id !== projectId) continue;
+    await parts.branches.shardCuts.rejectShardedAt(
+      branch,
+      point!,
+      'compare the rows of',
+      'compare the results of queries instead',
+    );
+  }
   return withPoints(parts, projectId, points, ([before, after]) => {
     const changedBlocks = changedPages(storage, before, after);
     changedBlocks.catch(() => {}); // Whoever waits for it below gets it.

@@ -10,6 +10,7 @@ import type { BranchRow } from '../state/state.ts';
 import { beginningOf } from './branch-rows.ts';
 import { compareSchemas, type SchemaParts } from './branch-schemas.ts';
 import { readRowDifference, SHOWN_ROWS_MAX } from './row-difference.ts';
+import { homeOf } from '../state/shard-layouts.ts';
 
 const NAMES_SHOWN = 10;
 
@@ -29,7 +30,7 @@ export async function answerQuestion(
     .innerJoin('endpoints', 'branches.id', 'branch_id')
     .selectAll('branches')
     .where('endpoints.id', '=', endpointId);
-  const own = parts.context.state.get(ofEndpoint)!;
+  const own = homeOf(parts.context.state, parts.context.state.get(ofEndpoint)!)!;
   if (own.kept_for !== null) {
     // Whoever compares reads such branches, and runs what users have put there: that would compare again.
     throw new StrataError(

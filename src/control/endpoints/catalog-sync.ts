@@ -1,6 +1,7 @@
 /** Keeps a branch's roles and databases the same in its Postgres cluster and in the metadata database, starting a compute when necessary. */
 import type { CatalogChange } from '../../api/control.ts';
 import type { ControlContext } from '../core/context.ts';
+import { servingShards } from '../state/shard-layouts.ts';
 import type { BranchRow } from '../state/state.ts';
 import { CatalogLanes } from './catalog-lanes.ts';
 import type { CatalogObserver } from './catalog-observer.ts';
@@ -67,8 +68,10 @@ export class CatalogSync {
 
   /** changeStopped(), for branches that get other data: their roles and databases do not change meanwhile. */
   restoreStopped(branches: readonly BranchRow[], prepare: () => Promise<void>, change: () => void): Promise<void> {
-    const branchIds = branches.map(({ id }) => id);
-    return this.lanes.whileRestored(branches, () => this.#lifecycle.changeStopped(branchIds, prepare, change));
+    // Their shards stop first, because the start of a shard may wait for its home shard.
+    const all = [...branches.flatMap((home) => servingShards(this.#context.state, home)), ...branches];
+    const branchIds = all.map(({ id }) => id);
+    return this.lanes.whileRestored(all.toReversed(), () => this.#lifecycle.changeStopped(branchIds, prepare, change));
   }
 
   /** Refreshes the branch's roles and databases if its compute is running. Never rejects. */

@@ -66,6 +66,7 @@ export class ComputeSpecs {
     try {
       const spec = this.ofEndpoint(endpointId);
       const obstacles = [spec.catalog, spec.disableSubscriptions, spec.sequenceSteps, spec.hasNoClients];
+      if (spec.readOnly === true && this.#shards.hasChangedSinceStart(this.#records.row(endpointId)!)) return false;
       return spec.timelineId === timelineId && obstacles.every((each) => each === undefined);
     } catch (error) {
       if (error instanceof StrataError) return false;
@@ -150,7 +151,11 @@ function namesOf({ id, address }: EndpointRow): Pick<ComputeSpec, 'endpointId' |
   return { endpointId: id, ...(address === null ? {} : { address }) };
 }
 
-export function preloadLibrariesOf({ settings }: Pick<ProjectRow, 'settings'>): Pick<ComputeSpec, 'preloadLibraries'> {
+export function preloadsScheduler(project: Pick<ProjectRow, 'settings'>): boolean {
+  return preloadLibrariesOf(project).preloadLibraries?.includes(JOB_SCHEDULER) === true;
+}
+
+function preloadLibrariesOf({ settings }: Pick<ProjectRow, 'settings'>): Pick<ComputeSpec, 'preloadLibraries'> {
   const { preload_libraries: preload } = JSON.parse(settings) as {
     readonly preload_libraries?: { readonly enabled_libraries?: readonly string[] };
   };

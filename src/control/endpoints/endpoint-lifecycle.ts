@@ -313,9 +313,9 @@ export class EndpointLifecycle {
   }
 
   /** withCompute(), for work that may leave the compute idle for longer than its suspend timeout. */
-  withAwakeCompute<T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>): Promise<T> {
+  withAwakeCompute<T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>, signal?: AbortSignal): Promise<T> {
     return this.temporary.withWriter(branch, async (endpoint) => {
-      const admission = await this.admit(endpoint.id);
+      const admission = await this.admit(endpoint.id, signal);
       admission.keepAwake?.();
       return use(endpoint).finally(() => admission.settled());
     });

@@ -6,7 +6,15 @@ import type { ShardRoute, ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import { labelOf } from '../state/branch-labels.ts';
-import { currentLayout, homeOf, isShard, servingShards, type Shard, shardNameOf } from '../state/shard-layouts.ts';
+import {
+  currentLayout,
+  homeOf,
+  isShard,
+  lastLayout,
+  servingShards,
+  type Shard,
+  shardNameOf,
+} from '../state/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../state/state.ts';
 import type { EndpointOptions, EndpointRecords } from './endpoint-records.ts';
 import { replicaOf } from './replicas.ts';
@@ -41,6 +49,14 @@ export class ShardEndpoints {
     if (isShard(branch)) return spec;
     this.createMissing(branch);
     return { ...spec, shards: shards.map((shard) => this.#routeOf(shard)) };
+  }
+
+  /** A replica that was out of sight meanwhile may lack the rows of its new buckets, or may not be a shard at all. */
+  hasChangedSinceStart({ branch_id: branchId, started_at: startedAtMs }: EndpointRow): boolean {
+    const { state } = this.#context;
+    const home = homeOf(state, state.byId('branches', branchId)!);
+    const layout = home && lastLayout(state, home.timeline_id);
+    return layout !== undefined && layout.sinceUs > (startedAtMs ?? 0) * 1000;
   }
 
   /** The endpoint that routers use. */

@@ -12,6 +12,7 @@ import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { Projects } from '../projects/projects.ts';
 import { db, lit } from '../state/query.ts';
 import { type BranchRow, type EndpointRow, PAST_BRANCH } from '../state/state.ts';
+import { homeOf } from '../state/shard-layouts.ts';
 
 /** A new one may wait so long for its first client. */
 const UNUSED_MS = 60_000;
@@ -48,6 +49,14 @@ export class PastEndpoints {
     point: HistoryPoint,
     lastId?: string,
   ): Promise<string> {
+    const { context, branches } = this.#parts;
+    const home = homeOf(context.state, context.state.byId('branches', branchId)!)!;
+    await branches.shardCuts.rejectShardedAt(
+      home,
+      point,
+      'connect to a past state of',
+      'create a branch at that time instead',
+    );
     await this.#parts.endpoints.catalogSync.look(branchId); // Who may log in now.
     const key = this.#keyOf(projectId, branchId, point);
     for (const [old, { endpointId }] of this.#opened) {

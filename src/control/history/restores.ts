@@ -15,6 +15,7 @@ import { StrataError } from '../../base/errors.ts';
 import { renewedExpiry } from '../branches/branch-expiry.ts';
 import type { PointInHistory } from '../branches/branch-points.ts';
 import { type Branches, branchNamed } from '../branches/branches.ts';
+import type { CopyPoint } from '../branches/shard-cuts.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
@@ -63,7 +64,7 @@ export class Restores {
       throw new StrataError('bad-request', `branch ${branch.name} cannot be restored from its own head: ${advice}`);
     }
     this.#branches.refuseNameInUse(project.id, name);
-    const point = await this.#branches.points.find(source, { lsn, timestamp });
+    const point = await this.#branches.shardCuts.find(source, { lsn, timestamp });
     const sharedUntilUs = await this.#sharedUntilUs(branch, point);
 
     const id = newBranchId();
@@ -71,6 +72,7 @@ export class Restores {
       const current = this.#branches.refuseReplaced(branch);
       this.#branches.refuseReplaced(source);
       this.#endpoints.catalogSync.lanes.refuseRestored(current); // from a snapshot
+      this.#branches.shardLanes.rejectBusy(current);
       this.#branches.refuseNameInUse(project.id, name);
       state.insert('branches', {
         ...this.#backupRow(current, name),
@@ -84,6 +86,7 @@ export class Restores {
         disabled_subscriptions: this.#endpoints.records.subscriptionsOf(source.id),
         ids_ahead: idsAheadAt(state, point.branch, point.lsn),
       });
+      this.#branches.shardCopies.insert(id, point.cut);
       state.insert('restores', {
         backup_id: id,
         branch_id: branch.id,
@@ -162,14 +165,16 @@ export class Restores {
         pgVersion: project.pg_version,
         ancestor: { timelineId: backup.ancestor_timeline_id, lsn: backup.ancestor_lsn },
       });
+      await this.#branches.shardCopies.createTimelines(backup);
       const { branch_id: branchId } = restore;
       await this.#endpoints.catalogSync.restoreStopped(
         [row(branchId)],
         // What only a stopped compute's disk had is in the log then; the next one takes its place there.
-        () => storage.endWrites(row(branchId).timeline_id),
+        () => this.#branches.shardCopies.endWrites(row(branchId)),
         // Here, and not when the work is over: nobody may come in between.
         () =>
           state.transaction(() => {
+            this.#branches.shardCopies.setReady(backup);
             this.#exchange(row(branchId), row(backup.id));
             operations.finish(operationId);
           }),
@@ -236,15 +241,18 @@ export class Restores {
     state.run(db.updateTable('endpoints').set({ subscriptions: '[]' }).where('branch_id', '=', branch.id));
     this.#catalog.copy(branch.id, backup.id, true);
     this.#catalog.askForPasswords(branch.id);
+    this.#branches.shardCopies.afterExchange(branch.id, backup.id);
     state.run(db.updateTable('restores').set({ restored_at: at }).where('backup_id', '=', backup.id));
   }
 
   /** The latest time at which what the branch was and what it will be are the same. */
-  async #sharedUntilUs(branch: BranchRow, point: PointInHistory): Promise<number> {
+  async #sharedUntilUs(branch: BranchRow, point: CopyPoint): Promise<number> {
     const { storage, state } = this.#context;
     const head = { timelineId: branch.timeline_id, lsn: await storage.headLsn(branch.timeline_id) };
     const lsn = await storage.commonLsn(head, { timelineId: point.branch.timeline_id, lsn: point.lsn });
-    if (lsn === point.lsn && point.timestampUs !== undefined) return point.timestampUs;
+    // Two sharded branches can differ although their home shards do not.
+    const isShared = lsn === point.lsn && (point.cut === undefined || point.keeper.id === branch.id);
+    if (isShared && point.timestampUs !== undefined) return point.timestampUs;
     const commitUs = await this.#branches.points.timestampUs({ ...point, lsn });
     if (commitUs !== undefined) return commitUs;
     return state.byId('projects', branch.project_id)!.created_at * 1000;

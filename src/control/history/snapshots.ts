@@ -82,8 +82,8 @@ export class Snapshots {
     const { state, operations, now } = this.#context;
     const branch = this.#branches.ready(projectId, branchId);
     await this.#endpoints.catalogSync.look(branch.id);
-    const { points } = this.#branches;
-    const point = await points.find(branch, { lsn: options.lsn, timestamp: options.timestamp });
+    const { points, shardCuts, shardCopies } = this.#branches;
+    const point = await shardCuts.find(branch, { lsn: options.lsn, timestamp: options.timestamp });
     const at = now();
     const timestampUs = point.timestampUs ?? (point.isHead ? at * 1000 : await points.timestampUs(point));
     const id = newBranchId();
@@ -110,6 +110,7 @@ export class Snapshots {
       });
       state.insert('branches', row);
       this.#catalog.copy(branch.id, id, point.isHead);
+      shardCopies.insert(id, point.cut);
       return operations.begin('create_branch', { projectId, branchId: id });
     });
     await this.#branches.finishCreate(operationId, id);
@@ -147,7 +148,11 @@ export class Snapshots {
     const targetId = options.target_branch_id ?? this.#heirOf(snapshot);
     // Without a target there is nothing to take the place of, and still something to look at.
     if (isFinal || options.target_branch_id !== undefined) this.#branches.ready(project.id, targetId);
-    if (isFinal) this.#endpoints.catalogSync.lanes.refuseRestored(this.#branches.get(project.id, targetId));
+    if (isFinal) {
+      const target = this.#branches.get(project.id, targetId);
+      this.#endpoints.catalogSync.lanes.refuseRestored(target);
+      this.#branches.shardLanes.rejectBusy(target);
+    }
     const id = newBranchId();
     const at = now();
     const begun = state.transaction(() => {
@@ -172,6 +177,7 @@ export class Snapshots {
       );
       this.#catalog.copy(snapshot.id, id, true);
       const endpoint = this.#endpoints.records.insert(project, id, {});
+      this.#branches.shardCopies.insert(id, this.#branches.shardCuts.ofSnapshot(snapshot));
       return { endpoint, operationId: operations.begin('create_branch', { projectId: project.id, branchId: id }) };
     });
     await this.#branches.finishCreate(begun.operationId, id);
@@ -196,12 +202,13 @@ export class Snapshots {
     };
     const { restored, replaced } = both();
     this.#branches.refuseNameInUse(project.id, name);
+    for (const each of [restored, replaced]) this.#branches.shardLanes.rejectBusy(each);
     let operationId = '';
     await this.#endpoints.catalogSync.restoreStopped(
       [replaced, restored],
       // What only a stopped compute's disk had is in the log then: another endpoint's takes its place.
       async () => {
-        for (const { timeline_id: id } of [restored, replaced]) await this.#context.storage.endWrites(id);
+        for (const each of [restored, replaced]) await this.#branches.shardCopies.endWrites(each);
       },
       () =>
         state.transaction(() => {
@@ -356,6 +363,7 @@ export class Snapshots {
     for (const { id } of previews) {
       state.update('endpoints', id, { branch_id: replaced.id, deleted_at: null, subscriptions: '[]' });
     }
+    this.#branches.shardCopies.afterExchange(restored.id, replaced.id);
     // Roles are those of then, with the passwords of now.
     for (const table of ['roles', 'databases'] as const) {
       state.run(db.deleteFrom(table).where('branch_id', '=', restored.id));

@@ -30,6 +30,7 @@ import type { BranchMerge, MergeParts } from './merge-parts.ts';
 import { MovedOn, refuseUnseen } from './moved-on.ts';
 import { mergeAfterRehearsal } from './rehearsal.ts';
 import { sequenceStepsOf } from './sequence-steps.ts';
+import { rejectSharded } from '../state/shard-layouts.ts';
 
 /** These conflicts prove that the target has changes of its own. */
 const TARGET_CHANGED: ReadonlySet<MergeConflictKind> = new Set([
@@ -111,6 +112,13 @@ function refuseRestored({ branches }: MergeParts, pair: MergedPair): void {
 
 async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeOptions): Promise<BranchMerge> {
   const { preview: isPreview = false, undo: isUndo = false } = options;
+  for (const [each, action] of [
+    [pair.source, 'merge from'],
+    [pair.branch, 'merge into'],
+  ] as const) {
+    rejectSharded(parts.context.state, each, action, 'apply the changes with SQL instead');
+    parts.branches.shardLanes.rejectBusy(each);
+  }
   if (!isPreview || !parts.merges.isBusy(pair.branch.project_id)) {
     for (const each of [pair.source, pair.branch]) await recordStarted(parts, each);
   }

@@ -20,8 +20,9 @@ import { refuseUnserved } from './request-fields.ts';
 import { serve } from './serve.ts';
 import * as shapes from './shapes.ts';
 import { registerSnapshots } from './snapshot-routes.ts';
-import type { BranchRow, EndpointRow, ProjectRow, RoleRow } from '../state/state.ts';
+import type { BranchRow, EndpointRow, ProjectRow, RoleRow, State } from '../state/state.ts';
 import { registerUser } from './user-routes.ts';
+import { branchesWithLayouts, hasShardHistory, keptShards, shardNameOf } from '../state/shard-layouts.ts';
 
 const PROJECTS_LIMIT = { default: 10, max: 400 };
 const OPERATIONS_LIMIT = { default: 1000, max: 1000 };
@@ -228,7 +229,8 @@ function registerBranches(api: FastifyInstance, control: Control): void {
   serve(api, 'GET /projects/:project/branches/:branch/point', async (request) => {
     const { project, branch } = request.params;
     const point = await branches.point(project, branch, request.query);
-    return shapes.point(point, await branches.points.timestampUs(point));
+    const isSharded = hasShardHistory(context.state, point.keeper.timeline_id);
+    return { ...shapes.point(point, await branches.points.timestampUs(point)), ...(isSharded && { is_sharded: true }) };
   });
 
   // Not Neon's: which pages of which relations changed.
@@ -355,9 +357,21 @@ function operationsOf(control: Control, ids: readonly string[]) {
 /** With how far read-only ones are behind. */
 function withLag({ endpoints, context }: Control, rows: readonly EndpointRow[]): Promise<Endpoint[]> {
   const sizeRefusal = endpoints.lifecycle.sizes?.refusal;
-  const show = async (row: EndpointRow): Promise<Endpoint> =>
-    shapes.endpoint(row, context.config, { lagBytes: await endpoints.lifecycle.lagBytes(row), sizeRefusal });
+  const shards = shardsByBranch(context.state, rows[0]?.project_id);
+  const show = async (row: EndpointRow): Promise<Endpoint> => ({
+    ...shapes.endpoint(row, context.config, { lagBytes: await endpoints.lifecycle.lagBytes(row), sizeRefusal }),
+    ...(shards.has(row.branch_id) && { shard: shards.get(row.branch_id)! }),
+  });
   return Promise.all(rows.map(show));
+}
+
+function shardsByBranch(state: State, projectId: string | undefined): Map<string, NonNullable<Endpoint['shard']>> {
+  const homes = projectId === undefined ? [] : branchesWithLayouts(state, projectId);
+  return new Map(
+    homes.flatMap((home) =>
+      keptShards(state, home).map((row) => [row.id, { name: shardNameOf(row), branch_id: home.id }]),
+    ),
+  );
 }
 
 type PasswordOf = (role: RoleRow) => string | undefined;

@@ -14,9 +14,11 @@ const STATUS_TIMEOUT_MS = 3000;
 export function registerShards(api: FastifyInstance, control: Control): void {
   const { branches, shards, catalog, endpoints } = control;
   type Params = { readonly project: string; readonly branch: string };
-  const list = ({ project, branch }: Params) => listShards(control, branches.get(project, branch));
+  const list = ({ project, branch }: Params, hasSizes = true) =>
+    listShards(control, branches.get(project, branch), hasSizes);
   const changed = async (params: Params, { pauseMs, durationMs }: LayoutChange): Promise<ShardChange> => ({
-    ...(await list(params)),
+    // Sizes can take longer than the change itself.
+    ...(await list(params, false)),
     pause_ms: Math.round(pauseMs),
     duration_ms: Math.round(durationMs),
   });
@@ -57,15 +59,20 @@ export function registerShards(api: FastifyInstance, control: Control): void {
   });
 }
 
-async function listShards(control: Control, home: BranchRow): Promise<ShardList> {
+async function listShards(control: Control, home: BranchRow, hasSizes: boolean): Promise<ShardList> {
   const layout = currentLayout(control.context.state, home);
   if (layout === undefined) return { shards: [] };
-  const shards = await Promise.all(layout.shards.map((shard) => summaryOf(control, home, shard)));
+  const shards = await Promise.all(layout.shards.map((shard) => summaryOf(control, home, shard, hasSizes)));
   return { database: layout.database.name, version: layout.version, shards };
 }
 
 /** Wakes nothing, and omits what storage or the compute does not report in time. */
-async function summaryOf({ context, endpoints }: Control, home: BranchRow, shard: Shard): Promise<ShardSummary> {
+async function summaryOf(
+  { context, endpoints }: Control,
+  home: BranchRow,
+  shard: Shard,
+  hasSize: boolean,
+): Promise<ShardSummary> {
   const { state, storage, computes, computeShards } = context;
   const branch = branchOfShard(state, home, shard);
   const [writer, reader] = [
@@ -73,8 +80,8 @@ async function summaryOf({ context, endpoints }: Control, home: BranchRow, shard
     endpoints.shards.find(branch.id, 'read_only'),
   ];
   const ifReported = <T>(work: Promise<T>) => within(STATUS_TIMEOUT_MS, work).catch(() => undefined);
-  const [status, usage] = await Promise.all([
-    ifReported(storage.status(branch.timeline_id)),
+  const [sizes, usage] = await Promise.all([
+    hasSize ? ifReported(storage.sizes([branch.timeline_id])) : undefined,
     writer && computes.running(writer.id) && ifReported(computeShards.usage(writer.id)),
   ]);
   return {
@@ -84,7 +91,7 @@ async function summaryOf({ context, endpoints }: Control, home: BranchRow, shard
     state: writer?.state === 'active' ? 'active' : 'idle',
     ...(writer && { endpoint_id: writer.id }),
     ...(reader && { read_only_endpoint_id: reader.id }),
-    ...(status?.logicalSizeBytes !== undefined && { logical_size: status.logicalSizeBytes }),
+    ...(sizes?.[0] && { logical_size: sizes[0].logicalBytes }),
     ...(usage && { is_clean: usage.isClean, transactions: usage.transactions }),
   };
 }

@@ -3,7 +3,7 @@ import type { Declaration } from '../../api/shards/layout.ts';
 import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { ALL_BUCKETS } from '../../sharding/buckets.ts';
-import { preloadLibrariesOf } from '../endpoints/compute-specs.ts';
+import { preloadsScheduler } from '../endpoints/compute-specs.ts';
 import { hasLogicalReplication } from '../endpoints/logical-replication.ts';
 import { Settings } from '../state/settings.ts';
 import {
@@ -109,7 +109,7 @@ function rejectUnsupported({ context: { state } }: ShardParts, home: BranchRow):
   if (hasLogicalReplication(project)) {
     reject('its project has logical replication enabled: copy the database into a project without it');
   }
-  if (preloadLibrariesOf(project).preloadLibraries?.includes(JOB_SCHEDULER) === true) {
+  if (preloadsScheduler(project)) {
     reject(`its project preloads ${JOB_SCHEDULER}: remove it with "strata projects update --preload"`);
   }
 }

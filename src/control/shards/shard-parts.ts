@@ -56,19 +56,24 @@ export function indexOfShard({ home, layout }: ShardedBranch, name: string): num
 }
 
 export function withAwakeShard<T>(
-  { endpoints: { lifecycle } }: ShardParts,
+  { endpoints: { lifecycle, records } }: ShardParts,
   branch: BranchRow,
   use: (shard: AwakeShard) => Promise<T>,
+  signal?: AbortSignal,
 ): Promise<T> {
-  return lifecycle.withAwakeCompute(branch, ({ id: endpointId }) => {
-    const count = lifecycle.shardStarts.count(endpointId);
-    const rejectRestarted = (): void => {
-      if (lifecycle.shardStarts.count(endpointId) === count) return;
-      const message = `endpoint ${endpointId} has restarted, so the shards were not changed: try again`;
-      throw new StrataError('unavailable', message);
-    };
-    return use({ branch, endpointId, rejectRestarted });
-  });
+  return lifecycle.withAwakeCompute(
+    branch,
+    ({ id: endpointId }) => {
+      const count = lifecycle.shardStarts.count(endpointId);
+      const rejectRestarted = (): void => {
+        if (lifecycle.shardStarts.count(endpointId) === count && records.writerOf(branch.id)?.id === endpointId) return;
+        const message = `endpoint ${endpointId} has restarted, so the shards were not changed: try again`;
+        throw new StrataError('unavailable', message);
+      };
+      return use({ branch, endpointId, rejectRestarted });
+    },
+    signal,
+  );
 }
 
 /** Primaries and replicas. */

@@ -275,7 +275,7 @@ test('shards are hidden as branches, and their endpoints are ordinary but follow
   const [writerId] = shop.writerIds();
   assert.deepEqual((shards as Json[])[1], {
     ...{ name: 's2', first_bucket: 2048, last_bucket: 4095, state: 'active', endpoint_id: writerId },
-    ...{ logical_size: 7_654_321, is_clean: true, transactions: 7 },
+    ...{ is_clean: true, transactions: 7 },
   });
   assert.partialDeepStrictEqual((await api.ok(200, 'GET', `${project}/endpoints/${writerId}`))['endpoint'], endpoint);
   assert.equal(((await api.ok(200, 'GET', `${project}/branches`))['branches'] as Json[]).length, 1);

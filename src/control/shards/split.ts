@@ -32,6 +32,8 @@ import {
 
 /** Each number has a block of sequence values. */
 const SHARD_NUMBER_MAX = 1024;
+/** A start can wait much longer for memory, and the writes wait with it. */
+const START_TIMEOUT_MS = 10_000;
 
 interface Split extends ShardedBranch {
   readonly index: number;
@@ -116,7 +118,7 @@ async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): P
   const { tenant_id: tenantId, pg_version: pgVersion } = state.byId('projects', home.project_id)!;
   await storage.createTimeline({ tenantId, timelineId: added.timeline_id, pgVersion, ancestor });
   state.update('branches', added.id, { state: 'ready', ancestor_lsn: ancestor.lsn, parent_lsn: ancestor.lsn });
-  return withAwakeShard(parts, added, async (target) => {
+  const switchTo = async (target: AwakeShard): Promise<Switched | Blocked> => {
     await computeShards.run(target.endpointId, layout.version + 1, 'adopt', layout.nextNumber);
     const readers = await drain(false);
     if (readers.length > 0) return { blockers: readers };
@@ -128,6 +130,12 @@ async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): P
       updateShardsOf(state, home.id);
     });
     return { pauseMs: (await announce(parts, home, target.endpointId)) - pausedAtMs };
+  };
+  const patience = AbortSignal.timeout(START_TIMEOUT_MS);
+  return withAwakeShard(parts, added, switchTo, patience).catch((error: unknown) => {
+    if (error !== patience.reason) throw error;
+    const message = `the compute of the new shard did not start within ${START_TIMEOUT_MS / 1000} s, so nothing was changed: check the free memory, and try again`;
+    throw new StrataError('unavailable', message);
   });
 }
 

@@ -1,0 +1,114 @@
+/**
+ * The shards of a new branch, snapshot or restore. Their rows and the layout are written with the row of the home
+ * branch, and become ready with it, so the operation that creates the branch also resumes them after a crash.
+ */
+import { allDone } from '../../base/all-done.ts';
+import type { ControlContext } from '../core/context.ts';
+import { newBranchId } from '../core/ids.ts';
+import type { Catalog } from '../endpoints/catalog.ts';
+import type { Endpoints } from '../endpoints/endpoints.ts';
+import { IS_STORED } from '../state/conditions.ts';
+import { db } from '../state/query.ts';
+import {
+  insertLayout,
+  servingShards,
+  shardColumns,
+  shardNameOf,
+  shardsGone,
+  updateShardsOf,
+} from '../state/shard-layouts.ts';
+import type { BranchRow, EndpointRow } from '../state/state.ts';
+import { newBranchRow } from './branch-row.ts';
+import type { ShardCut, ShardPoint } from './shard-cuts.ts';
+
+export class ShardCopies {
+  readonly #context: ControlContext;
+  readonly #catalog: Catalog;
+  readonly #endpoints: Endpoints;
+
+  constructor(context: ControlContext, catalog: Catalog, endpoints: Endpoints) {
+    this.#context = context;
+    this.#catalog = catalog;
+    this.#endpoints = endpoints;
+  }
+
+  /** In the transaction that inserts the branch, after its endpoints. */
+  insert(homeId: string, cut: ShardCut | undefined): void {
+    if (cut === undefined) return;
+    const { state } = this.#context;
+    const home = state.byId('branches', homeId)!;
+    const shards = cut.layout.shards.map((shard, index) =>
+      index === 0 ? shard : { ...shard, branchId: this.#insertShard(home, shard.name, cut, cut.points[index - 1]!) },
+    );
+    const origin = { sinceUs: cut.timeUs, sourceTimelineId: cut.layout.timelineId };
+    insertLayout(state, { ...cut.layout, ...origin, timelineId: home.timeline_id, shards });
+    this.#endpoints.shards.createMissing(home);
+  }
+
+  /** Repeatable. */
+  async createTimelines(home: BranchRow): Promise<void> {
+    const { state, storage } = this.#context;
+    const create = (shard: BranchRow): Promise<void> => {
+      const { tenant_id: tenantId, pg_version: pgVersion } = state.byId('projects', shard.project_id)!;
+      const ancestor = { timelineId: shard.ancestor_timeline_id, lsn: shard.ancestor_lsn };
+      return storage.createTimeline({ tenantId, timelineId: shard.timeline_id, pgVersion, ancestor });
+    };
+    await allDone(servingShards(state, home).map(create));
+  }
+
+  /** In the transaction in which the branch becomes ready. */
+  setReady(home: BranchRow): void {
+    const { state } = this.#context;
+    for (const { id } of servingShards(state, home)) state.update('branches', id, { state: 'ready' });
+  }
+
+  /** Storage.endWrites(), for the branch and its shards. */
+  endWrites(home: BranchRow): Promise<void> {
+    const { state, storage } = this.#context;
+    return allDone([home, ...servingShards(state, home)].map((each) => storage.endWrites(each.timeline_id)));
+  }
+
+  /**
+   * In the transaction after which the endpoints of each branch have the other's data. All shards get new endpoints,
+   * with the options of the other's shard of that name: a router that has not noticed must find none of the old ones.
+   */
+  afterExchange(firstId: string, secondId: string): void {
+    const { state } = this.#context;
+    const { records, lifecycle, shards: shardEndpoints } = this.#endpoints;
+    const homes = [firstId, secondId].map((id) => state.byId('branches', id)!);
+    const former = homes.map((home) => {
+      const byName = new Map<string, EndpointRow | undefined>();
+      for (const shard of servingShards(state, home)) {
+        for (const type of ['read_write', 'read_only'] as const) {
+          byName.set(`${shardNameOf(shard)} ${type}`, shardEndpoints.find(shard.id, type));
+        }
+        for (const endpoint of records.allOfBranch(shard.id)) lifecycle.remove(endpoint);
+      }
+      return byName;
+    });
+    for (const [index, home] of homes.entries()) {
+      updateShardsOf(state, home.id);
+      const modelOf = (shard: BranchRow, type: EndpointRow['type']) =>
+        former[1 - index]!.get(`${shardNameOf(shard)} ${type}`);
+      shardEndpoints.createMissing(home, servingShards(state, home), modelOf);
+    }
+  }
+
+  #insertShard(home: BranchRow, name: string, cut: ShardCut, { source, timelineId, lsn }: ShardPoint): string {
+    const { state } = this.#context;
+    const stored = db.selectFrom('branches').select('id').where('timeline_id', '=', timelineId).where(IS_STORED);
+    if (!state.has(stored)) throw shardsGone(cut.timeUs);
+    const row = newBranchRow({
+      ...shardColumns(home, newBranchId(), name),
+      ancestor_timeline_id: timelineId,
+      ancestor_lsn: lsn,
+      parent_id: source.id,
+      parent_lsn: lsn,
+      catalog_is_seen: cut.isHead && this.#catalog.isSettled(source) ? 1 : 0,
+      created_at: home.created_at,
+    });
+    state.insert('branches', row);
+    this.#catalog.copy(source.id, row.id, cut.isHead);
+    return row.id;
+  }
+}

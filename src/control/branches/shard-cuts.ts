@@ -1,0 +1,174 @@
+/**
+ * Finds a point in each shard of a branch such that no two-phase commit is cut in half (docs/internals/sharding.md).
+ * Nothing is written here.
+ */
+import { StrataError } from '../../base/errors.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
+import type { ControlContext } from '../core/context.ts';
+import { formatTimestampUs } from '../core/timestamps.ts';
+import type { Endpoints } from '../endpoints/endpoints.ts';
+import {
+  branchesWithLayouts,
+  currentLayout,
+  lastLayout,
+  type Layout,
+  layoutAt,
+  rejectSharded,
+  servingShards,
+  shardsGone,
+} from '../state/shard-layouts.ts';
+import type { BranchRow } from '../state/state.ts';
+import type { BranchPoints, PointInHistory, PointOptions } from './branch-points.ts';
+import type { ShardLanes } from './shard-lanes.ts';
+
+const HOLD_ATTEMPTS = 5;
+
+export interface ShardPoint {
+  readonly source: BranchRow;
+  /** That of the source, or of an ancestor in whose history the LSN lies. */
+  readonly timelineId: string;
+  readonly lsn: Lsn;
+}
+
+export interface ShardCut {
+  readonly layout: Layout;
+  readonly timeUs: number;
+  /** For the shards of the layout after the home shard. */
+  readonly points: readonly ShardPoint[];
+  readonly isHead: boolean;
+}
+
+/** The point of the home shard. `cut` is absent unless the branch had been sharded by then. */
+export interface CopyPoint extends PointInHistory {
+  readonly cut?: ShardCut;
+}
+
+export class ShardCuts {
+  readonly #context: ControlContext;
+  readonly #endpoints: Endpoints;
+  readonly #points: BranchPoints;
+  readonly #lanes: ShardLanes;
+
+  constructor(context: ControlContext, endpoints: Endpoints, points: BranchPoints, lanes: ShardLanes) {
+    this.#context = context;
+    this.#endpoints = endpoints;
+    this.#points = points;
+    this.#lanes = lanes;
+  }
+
+  /** BranchPoints.find(), for a copy that has all shards. */
+  async find(branch: BranchRow, at: PointOptions): Promise<CopyPoint> {
+    const { state } = this.#context;
+    if (at.lsn !== undefined) {
+      rejectSharded(state, branch, 'use an LSN of', 'an LSN describes only one shard, so specify a time instead');
+    }
+    const isHead = at.lsn === undefined && at.timestamp === undefined;
+    if (isHead && lastLayout(state, branch.timeline_id) !== undefined) return this.#atHead(branch);
+    const point = await this.#points.find(branch, at);
+    if (point.timestampUs !== undefined) return this.#atTime(point, point.timestampUs);
+    // It may have become sharded meanwhile.
+    return isHead && lastLayout(state, branch.timeline_id) !== undefined ? this.#atHead(branch) : point;
+  }
+
+  /** The shards of a snapshot are never written. */
+  ofSnapshot(snapshot: BranchRow): ShardCut | undefined {
+    const { state } = this.#context;
+    const layout = lastLayout(state, snapshot.timeline_id);
+    const points = servingShards(state, snapshot).map((source) => ({
+      source,
+      timelineId: source.timeline_id,
+      lsn: source.ancestor_lsn,
+    }));
+    return layout && { layout, timeUs: layout.sinceUs, points, isHead: true };
+  }
+
+  /** rejectSharded(), also for a time at which the branch had the data that a restore has since replaced. */
+  async rejectShardedAt(
+    branch: BranchRow,
+    { timestamp }: PointOptions,
+    action: string,
+    nextStep: string,
+  ): Promise<void> {
+    const { state } = this.#context;
+    rejectSharded(state, branch, action, nextStep);
+    if (timestamp === undefined || branchesWithLayouts(state, branch.project_id).length === 0) return;
+    rejectSharded(state, (await this.#points.find(branch, { timestamp })).keeper, action, nextStep);
+  }
+
+  /**
+   * Runs `work` while these branches keep their layouts and decide no two-phase commit. It wakes nothing: if a home
+   * shard that was asleep has written meanwhile, `work` runs again. A branch that was restored meanwhile is an error.
+   */
+  holding<T>(homes: readonly BranchRow[], work: () => Promise<T>): Promise<T> {
+    const inOrder = homes.toSorted((a, b) => (a.id < b.id ? -1 : 1)); // Two callers must not wait for each other.
+    const attempts = async (): Promise<T> => {
+      for (let attempt = 0; attempt < HOLD_ATTEMPTS; attempt++) {
+        const done = await this.#tryHoldingCommits(inOrder, work);
+        if (done !== undefined) return done.result;
+      }
+      const names = homes.map(({ name }) => name).join(', ');
+      throw new StrataError('unavailable', `the computes of ${names} kept starting and stopping: try again`);
+    };
+    return inOrder.reduceRight(
+      (inner, { id }) =>
+        () =>
+          this.#lanes.holdingLayout(id, inner),
+      attempts,
+    )();
+  }
+
+  async #tryHoldingCommits<T>(homes: readonly BranchRow[], work: () => Promise<T>): Promise<{ result: T } | undefined> {
+    const { state, storage, computeShards } = this.#context;
+    const { records, lifecycle } = this.#endpoints;
+    const split = homes.filter((home) => (currentLayout(state, home)?.shards.length ?? 0) > 1);
+    const { awake = [], asleep = [] } = Object.groupBy(split, (home) => {
+      const writer = home.deleted_at === null ? records.writerOf(home.id) : undefined;
+      return writer === undefined || !records.isThere(writer.id) || lifecycle.isAsleep(writer) ? 'asleep' : 'awake';
+    });
+    const heads = async () => (await Promise.all(asleep.map((home) => storage.headLsn(home.timeline_id)))).join();
+    let done: { result: T } | undefined;
+    const unlessWritten = async (): Promise<void> => {
+      const before = await heads();
+      const result = await work();
+      if (before === (await heads())) done = { result };
+    };
+    await awake.reduceRight(
+      (inner, home) => () => lifecycle.withAwakeCompute(home, ({ id }) => computeShards.holdingCommits(id, inner)),
+      unlessWritten,
+    )();
+    const restored = homes.find((home) => state.byId('branches', home.id)?.timeline_id !== home.timeline_id);
+    if (restored === undefined) return done;
+    throw new StrataError('unavailable', `branch ${restored.name} was restored meanwhile: try again`);
+  }
+
+  #atHead(home: BranchRow): Promise<CopyPoint> {
+    const { state, storage, now } = this.#context;
+    return this.holding([home], async () => {
+      const layout = lastLayout(state, home.timeline_id)!;
+      const timeUs = Math.max(now() * 1000, layout.sinceUs);
+      // The other shards have prepared whatever the home shard has decided, so they are read after it.
+      const point = await this.#points.find(home, {});
+      const headOf = async (source: BranchRow): Promise<ShardPoint> => ({
+        source,
+        timelineId: source.timeline_id,
+        lsn: await storage.headLsn(source.timeline_id),
+      });
+      const points = await Promise.all(servingShards(state, home).map(headOf));
+      return { ...point, cut: { layout, timeUs, points, isHead: true } };
+    });
+  }
+
+  async #atTime(point: PointInHistory, timeUs: number): Promise<CopyPoint> {
+    const { state } = this.#context;
+    const layout = layoutAt(state, point.keeper.timeline_id, timeUs);
+    if (layout === undefined) return point;
+    const pointOf = async ({ branchId }: Layout['shards'][number]): Promise<ShardPoint> => {
+      const source = state.byId('branches', branchId);
+      if (source === undefined) throw shardsGone(timeUs);
+      const { branch, lsn } = await this.#points.find(source, { timestamp: formatTimestampUs(timeUs) });
+      return { source, timelineId: branch.timeline_id, lsn };
+    };
+    const points = await Promise.all(layout.shards.slice(1).map(pointOf));
+    return { ...point, cut: { layout, timeUs, points, isHead: false } };
+  }
+}
