@@ -53,6 +53,7 @@ if (import.meta.main) {
       wakeService: {
         wake: async () => ({ ...compute, settled: () => {} }),
         roleLogin: (_endpointId, user, database) => readRoleLogin(admin, user, database),
+        shardState: () => Promise.reject(new Error('not sharded')),
         computeOf: async () => compute,
         sendWal: async () => {},
       },

@@ -72,6 +72,6 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   'pg-tools': ['restore', 'source', 'pg-dump', '.'],
   platform: ['.', 'admin', 'storage', 'quorum', 'host'],
   postgres: ['forge-checkpoint.ts', 'xact-record.ts', 'replication-origin.ts', 'wal', '.', 'auth'],
-  proxy: ['remote', '.', 'http', 'pool', 'session', 'native'],
-  sharding: ['check.ts', 'database', 'scatter', 'plan', 'copy', 'schema', '.'],
+  proxy: ['remote', '.', 'http', 'router', 'pool', 'session', 'native'],
+  sharding: ['check.ts', 'route.ts', 'database', 'scatter', 'plan', 'copy', 'schema', '.'],
 };

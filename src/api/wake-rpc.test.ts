@@ -49,6 +49,10 @@ class SlowService implements WakeService {
     return Promise.resolve(isKnown ? { endpointId: 'ep-one', socketPath: '/s', tlsClients: 'local' } : undefined);
   }
 
+  shardState(): Promise<never> {
+    return Promise.reject(new Error('not sharded'));
+  }
+
   async sendWal(endpointId: string): Promise<void> {
     this.sent.push(endpointId);
   }

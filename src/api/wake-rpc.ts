@@ -6,6 +6,7 @@
  *   keepAwake {id}                                   the compute is not idle until the client leaves
  *   leave {id}                                       the client is in, refused or gone; ends an `admit` that is under way
  *   role {endpointId, user, database} → RoleLogin
+ *   shardState {endpointId, knownSchemaId} → ShardState
  *   sendWal {endpointId}
  *
  * A connection that is lost takes all its clients along.
@@ -14,6 +15,7 @@ import { randomUUID } from 'node:crypto';
 import { allow, RpcClient, type RpcContext, type RpcMethod } from '../base/net/rpc.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Token } from '../base/trust/credentials.ts';
+import type { ShardState } from './shards/layout.ts';
 import type { Admission, EndpointRequest, RoleLogin, RunningCompute, WakeService } from './wake.ts';
 
 /** More than a wake may take; the service ends those that take too long. */
@@ -57,6 +59,15 @@ export class WakeClient implements WakeService {
     return result as RoleLogin;
   }
 
+  async shardState(endpointId: string, knownSchemaId: number | null): Promise<ShardState> {
+    const { result } = await this.#rpc.call(
+      'shardState',
+      { endpointId, knownSchemaId },
+      { timeoutMs: ROLE_TIMEOUT_MS },
+    );
+    return result as ShardState;
+  }
+
   async computeOf(processId: number): Promise<RunningCompute | undefined> {
     const { result } = await this.#rpc.call('computeOf', { processId });
     return (result as RunningCompute | null) ?? undefined;
@@ -79,7 +90,7 @@ interface Client {
 /** What the supervisor answers. `service` may still be on its way: clients wait. */
 export function wakeMethods(
   service: Promise<WakeService>,
-): Readonly<Record<'admit' | 'keepAwake' | 'leave' | 'role' | 'computeOf' | 'sendWal', RpcMethod>> {
+): Readonly<Record<'admit' | 'keepAwake' | 'leave' | 'role' | 'shardState' | 'computeOf' | 'sendWal', RpcMethod>> {
   /** By connection, of which the signal is one's own. */
   const connections = new WeakMap<AbortSignal, Map<string, Client>>();
   const clientsOf = ({ signal }: RpcContext): Map<string, Client> => {
@@ -135,6 +146,9 @@ export function wakeMethods(
         result: await (await service).roleLogin(endpointId, user, database),
       }),
     ),
+    shardState: allow(PROXY, async (asked: { endpointId: string; knownSchemaId: number | null }) => ({
+      result: await (await service).shardState(asked.endpointId, asked.knownSchemaId),
+    })),
     sendWal: allow(PROXY, async ({ endpointId }: { endpointId: string }) => {
       await (await service).sendWal(endpointId);
       return { result: null };

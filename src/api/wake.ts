@@ -1,6 +1,7 @@
 /**
  * What the proxy asks of the control plane: which endpoint a client means, and a running compute behind it.
  */
+import type { ShardState } from './shards/layout.ts';
 
 /** Behind an endpoint's id: its sessions are pooled. */
 export const POOLER_SUFFIX = '-pooler';
@@ -94,6 +95,8 @@ export interface RoleLogin {
   readonly maxConnections: number;
   /** Of a read-only endpoint: what its pooled clients write is done by the branch's compute that does. */
   readonly forwardsWrites?: boolean;
+  /** True for the sharded database of a home shard, and false for all databases of another shard. */
+  readonly isHomeShard?: boolean;
 }
 
 export interface WakeService {
@@ -105,6 +108,8 @@ export interface WakeService {
   wake(request: EndpointRequest, signal: AbortSignal): Promise<Admission>;
   /** Asks a running compute. Throws `unavailable` when it is none. */
   roleLogin(endpointId: string, user: string, database: string): Promise<RoleLogin>;
+  /** Asks a running compute of a sharded branch (shards/service.ts). */
+  shardState(endpointId: string, knownSchemaId: number | null): Promise<ShardState>;
   /** The compute that has this process, as clients know their backends' ids; undefined when none has. */
   computeOf(processId: number): Promise<RunningCompute | undefined>;
   /** Has all go to read-only endpoints now that is committed at a running compute. It would in a moment. */

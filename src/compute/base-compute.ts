@@ -167,7 +167,11 @@ export abstract class BaseCompute {
   }
 
   async roleLogin(user: string, database: string): Promise<RoleLogin> {
-    return this.sessions.roleLogin(user, database);
+    const login = await this.sessions.roleLogin(user, database);
+    const shard = this.fence?.spec;
+    if (shard === undefined) return login;
+    if (shard.shards === undefined) return { ...login, isHomeShard: false };
+    return login.databaseOid === shard.database.oid ? { ...login, isHomeShard: true } : login;
   }
 
   /** A session of the platform's superuser in a users' database, in which nobody's functions come before Postgres' own. */

@@ -6,6 +6,7 @@
 import { join } from 'node:path';
 import type { Agent } from '../api/agent.ts';
 import { API_KEY_FILE_NAME, type Storage } from '../api/control.ts';
+import type { ShardState } from '../api/shards/layout.ts';
 import {
   type Admission,
   type EndpointRequest,
@@ -253,6 +254,10 @@ export class Control implements WakeService {
 
   roleLogin(endpointId: string, user: string, database: string): Promise<RoleLogin> {
     return this.context.computeAdmin.roleLogin(endpointId, user, database);
+  }
+
+  shardState(endpointId: string, knownSchemaId: number | null): Promise<ShardState> {
+    return this.context.computeShards.state(endpointId, knownSchemaId);
   }
 
   sendWal(endpointId: string): Promise<void> {

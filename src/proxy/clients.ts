@@ -17,6 +17,7 @@ import type { Proof } from './pool/authentication.ts';
 import { Pool, type PoolOptions } from './pool/pool.ts';
 import { encodeSessionError, SessionError } from './pool/session-error.ts';
 import { RelayedLogins } from './relayed-login.ts';
+import type { Router } from './router/router.ts';
 import type { Arrival } from './session/arrival.ts';
 import type { Passage } from './session/compute-access.ts';
 import { negotiate, type Startup, type TlsBeginning } from './session/negotiation.ts';
@@ -47,12 +48,16 @@ export class Clients {
   readonly #options: ClientsOptions;
   readonly #passwords = new PasswordGuard();
   readonly #logins = new RelayedLogins();
+  #router: Promise<Router> | undefined;
   readonly pool: Pool;
   readonly http: HttpClients;
 
   constructor(options: ClientsOptions) {
     this.#options = options;
-    this.pool = new Pool(options, this.#passwords);
+    this.pool = new Pool(options, this.#passwords, async (session) => {
+      this.#router ??= import('./router/router.ts').then(({ Router }) => new Router(options.log));
+      return (await this.#router).open(session);
+    });
     this.http = new HttpClients({
       serveClient: (stream, arrival) => this.serve(stream, arrival),
       pool: this.pool,

@@ -42,6 +42,7 @@ test(
           return Promise.reject(new StrataError('not-found', 'nobody is here'));
         },
         roleLogin: () => Promise.reject(new StrataError('not-found', 'nobody is here')),
+        shardState: () => Promise.reject(new Error('not sharded')),
         computeOf: () => Promise.resolve(undefined),
         sendWal: () => Promise.resolve(),
       },

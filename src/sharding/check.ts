@@ -72,7 +72,7 @@ function verdictOf(query: string, schema: ShardedSchema): Verdict {
     const statements = parseStatements(query.replaceAll('/*, ... */', ', NULL    '));
     if (statements.length !== 1) throw new Rejection('ST-S013', `expected one statement, found ${statements.length}`);
     const plan = planStatement(statements[0]!, schema);
-    if (plan.route !== 'shard') return plan;
+    if (plan.route !== 'shard') return { route: plan.route };
     const constant = resolveKey(schema.keyType, plan.key, []);
     const values = plan.key.filter((source) => 'parameter' in source).length + (constant === undefined ? 0 : 1);
     return { route: values > 1 ? 'shard_if_equal' : 'shard' };

@@ -29,6 +29,14 @@ export function parseStatements(sql: string): Node[] {
   }
 }
 
+/** The byte ranges of the statements in a text that `parseStatements` has accepted. */
+export function statementRanges(sql: string): [from: number, to: number][] {
+  return (parseSync(sql).stmts ?? []).map(({ stmt_location: from = 0, stmt_len: length }) => [
+    from,
+    length ? from + length : Buffer.byteLength(sql),
+  ]);
+}
+
 /** The texts of a list of String nodes, such as a qualified name. */
 export function names(nodes: readonly Node[] | undefined): string[] {
   return (nodes ?? []).map((node) => ('String' in node ? (node.String.sval ?? '') : '*'));

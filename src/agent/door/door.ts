@@ -6,6 +6,7 @@ import type { SocketHandoff } from '../../api/door/handoff.ts';
 import { Logins } from '../../api/door/logins.ts';
 import type { GateUpdate } from '../../api/door/routes.ts';
 import { readCatalogSignals } from '../../api/files/catalog-signals.ts';
+import type { ComputeShards } from '../../api/shards/service.ts';
 import type { RoleLogin } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
@@ -27,6 +28,7 @@ export interface DoorOptions {
   readonly agent: {
     readonly computes: Pick<ComputeLifecycle, 'running' | 'sendWal'>;
     readonly computeAdmin: Pick<ComputeAdmin, 'roleLogin'>;
+    readonly computeShards: Pick<ComputeShards, 'state'>;
   };
   readonly sockets: SocketHandoff;
   readonly log: Logger;
@@ -112,6 +114,9 @@ function proxyMethods({ name, agent }: DoorOptions, gates: Gates, visits: Visits
     }),
     poolSignals: method(({ endpointId, known }: OfEndpoint & { known: PoolSignals }, { signal }) =>
       watchers.watch(gates.require(endpointId), known, signal),
+    ),
+    shardState: method(({ endpointId, knownSchemaId }: OfEndpoint & { knownSchemaId: number | null }) =>
+      agent.computeShards.state(gates.require(endpointId).endpointId, knownSchemaId),
     ),
     sendWal: method(({ endpointId }: OfEndpoint) => agent.computes.sendWal(endpointId)),
     cancel: method(async ({ endpointId }: OfEndpoint, { attachment }) => {

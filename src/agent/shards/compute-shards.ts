@@ -121,10 +121,11 @@ export class LocalComputeShards implements ComputeShards {
     return (await (await session()).query<ShardUsage>(text, [rangeText(fence.spec.buckets)])).rows[0]!;
   }
 
-  async state(endpointId: string, knownSchemaId: number | undefined): Promise<ShardState> {
+  async state(endpointId: string, knownSchemaId: number | null): Promise<ShardState> {
     const { fence, session } = this.#shard(endpointId);
+    if (knownSchemaId === null) return { spec: fence.spec };
     const text = 'SELECT strata_shards.stored_schema()::text AS schema FROM strata_shards.schema WHERE id <> $1';
-    const { rows } = await (await session()).query<{ schema: string }>(text, [knownSchemaId ?? 0]).catch(asConflict);
+    const { rows } = await (await session()).query<{ schema: string }>(text, [knownSchemaId]).catch(asConflict);
     return { spec: fence.spec, schema: rows[0]?.schema };
   }
 

@@ -9,6 +9,7 @@
  *   outcome {ticketId} → HandoffOutcome              how its authentication ended
  *   roleLogin {endpointId, user, database} → RoleLogin
  *   poolSignals {endpointId, known} → PoolSignals    waits for a few seconds while they equal `known`
+ *   shardState {endpointId, knownSchemaId} → ShardState
  *   sendWal {endpointId}
  *   cancel {endpointId}, with the cancel request as the attachment
  *

@@ -41,8 +41,8 @@ export interface ComputeShards {
   holdingCommits(endpointId: string, work: () => Promise<void>): Promise<void>;
   /** Of a primary or a replica. It does not count as activity. */
   usage(endpointId: string): Promise<ShardUsage>;
-  /** For the router. `knownSchemaId` is that of the stored schema that it has from this shard. */
-  state(endpointId: string, knownSchemaId: number | undefined): Promise<ShardState>;
+  /** For the router. `knownSchemaId` is that of the stored schema that it has from this shard: 0 for none, and null if it wants only the layout. */
+  state(endpointId: string, knownSchemaId: number | null): Promise<ShardState>;
 }
 
 export interface Drain {

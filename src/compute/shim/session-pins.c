@@ -227,7 +227,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	if (tag == tags.listen || ((pins & BIT(PIN_LISTEN)) && (tag == tags.unlisten || tag == tags.discard_all)))
 		stale |= BIT(PIN_LISTEN);
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
-	if (tag == tags.load)
+	if (tag == tags.load && !starts_with(query, "LOAD 'strata: ")) /* Those are commands of the shim, and load nothing. */
 		pins_set(PIN_LOAD, true);
 	if (drops_all)
 		channel_send(STATEMENTS_DROPPED, NULL, 0);

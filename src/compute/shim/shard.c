@@ -156,8 +156,8 @@ static void pass_time(const char *payload)
 
 void shard_receive(char kind, const char *payload)
 {
-	if (fence == NULL)
-		return;
+	if (kind == ENTER && fence == NULL)
+		raise_error(FATAL, FEATURE_NOT_SUPPORTED, "the database is no longer sharded: connect again");
 	if (kind == ENTER)
 		enter(payload);
 	else if (kind == CLOCK)

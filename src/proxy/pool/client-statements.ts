@@ -57,7 +57,7 @@ export class ClientStatements {
     this.#shared = shared;
   }
 
-  #get(name: string): Prepared | undefined {
+  get(name: string): Prepared | undefined {
     return name === '' ? this.#unnamed?.prepared : this.#named.get(name);
   }
 
@@ -78,7 +78,7 @@ export class ClientStatements {
     // The responses up to an earlier Sync decide what the name refers to.
     if ((this.#unsettled.get(name) ?? server.syncCount) !== server.syncCount) return false;
     if (type === FROM_CLIENT.parse && this.#named.has(name)) return server.areSyncsAnswered; // They may drop it.
-    const prepared = type === FROM_CLIENT.bind || type === FROM_CLIENT.describe ? this.#get(name) : undefined;
+    const prepared = type === FROM_CLIENT.bind || type === FROM_CLIENT.describe ? this.get(name) : undefined;
     if (prepared === undefined || isDecided(server, prepared)) return true;
     const isDescribe = type === FROM_CLIENT.describe;
     if (isDescribe && prepared.description?.returnsRows === false) {
@@ -98,7 +98,7 @@ export class ClientStatements {
 
   /** The statement that a Bind means. */
   bound(message: Buffer): Statement | undefined {
-    return this.#get(statementNameIn(FROM_CLIENT.bind, message)!)?.statement;
+    return this.get(statementNameIn(FROM_CLIENT.bind, message)!)?.statement;
   }
 
   expectDeallocate(): void {
@@ -179,7 +179,7 @@ export class ClientStatements {
   /** Sends a Bind, or a Describe, for which `isReady` has returned true. Returns the statement that it names. */
   use(server: ServerConnection, type: number, message: Buffer, settings: string | undefined): Statement | undefined {
     const name = statementNameIn(type, message);
-    const prepared = name === undefined ? undefined : this.#get(name);
+    const prepared = name === undefined ? undefined : this.get(name);
     if (prepared === undefined) {
       if (name === '' && !server.statements.lacksUnnamed) {
         server.statements.noteUnnamedDropped();

@@ -283,7 +283,7 @@ export class PooledClient implements Borrower, Served {
     this.#owedAnswer = undefined;
   }
 
-  forwardingReported(kind: number, payload: Buffer): void {
+  reported(kind: number, payload: Buffer): void {
     this.#forwarding?.noteReport(kind, payload, this.#lender === this.#source);
   }
 

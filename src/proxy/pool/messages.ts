@@ -22,12 +22,15 @@ export const FROM_SERVER = {
   closeComplete: 0x33, // 3
   commandComplete: 0x43, // C
   copyData: 0x64, // d
+  copyDone: 0x63, // c
   copyIn: 0x47, // G
+  copyOut: 0x48, // H
   dataRow: 0x44, // D
   emptyQuery: 0x49, // I
   error: 0x45, // E
   noData: 0x6e, // n
   notice: 0x4e, // N
+  notification: 0x41, // A
   parameterDescription: 0x74, // t
   parameterStatus: 0x53, // S
   parseComplete: 0x31, // 1

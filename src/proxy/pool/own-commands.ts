@@ -50,7 +50,7 @@ export function doBound(statement: Statement | undefined, bind: Buffer, view: Po
   if (processId >= FIRST_PROCESS_ID) view.cancelClient(processId);
 }
 
-function withText(parse: Buffer, text: string): Buffer {
+export function withText(parse: Buffer, text: string): Buffer {
   const nameEnd = parse.indexOf(0, 5) + 1;
   const textEnd = parse.indexOf(0, nameEnd) + 1;
   return encodeMessage('P', parse.subarray(5, nameEnd), cstring(text), parse.subarray(textEnd));

@@ -10,8 +10,8 @@ import type { Logger } from '../../base/log.ts';
 import type { Metric } from '../../base/metrics.ts';
 import type { ScramKeys } from '../../postgres/scram.ts';
 import { encodeMessage, encodeNegotiation } from '../../postgres/wire.ts';
-import type { Connections, TakeOver } from '../native/connections.ts';
-import type { ComputeAccess } from '../session/compute-access.ts';
+import type { Connection, Connections, TakeOver } from '../native/connections.ts';
+import type { ComputeAccess, ComputeHandle } from '../session/compute-access.ts';
 import type { PasswordGuard } from '../session/password-guard.ts';
 import { pooledSessions } from '../session/session-metrics.ts';
 import { AUTHENTICATION_OK, Authenticator, type Proof } from './authentication.ts';
@@ -48,6 +48,22 @@ export interface PoolSession {
   readonly proof: Proof;
 }
 
+/** A client of a sharded database that has logged in at the home shard. */
+export interface RoutedSession {
+  readonly endpointId: string;
+  readonly clientAddress: string;
+  readonly home: ServerGroup;
+  /** The connections to another shard. */
+  readonly groupOf: (endpointId: string) => Promise<ServerGroup>;
+  readonly wakeHome: () => Promise<ComputeHandle>;
+}
+
+/** Serves the client from its first query on. */
+export type ServeRouted = (connection: Connection, processId: number) => Pick<PooledClient, 'cancel'>;
+export type OpenRouted = (session: RoutedSession) => Promise<ServeRouted>;
+
+/** The startup parameter without which the shim admits nobody to a sharded database. */
+const ROUTING_PARAMETER = 'strata.pool_routes';
 /** Process ids that clients are told, for cancel requests: above those that Linux gives, whose cancel requests go another way. */
 const TEND_INTERVAL_MS = 1000;
 const WRONG_PASSWORD = '28P01';
@@ -55,10 +71,11 @@ const WRONG_PASSWORD = '28P01';
 export class Pool {
   readonly #options: PoolOptions;
   readonly #passwords: PasswordGuard;
+  readonly #openRouted: OpenRouted;
   readonly #authenticator = new Authenticator();
   readonly #endpoints = new Map<string, EndpointServers>();
   /** By process id and secret, in hex, as clients have them. */
-  readonly #clients = new Map<string, PooledClient>();
+  readonly #clients = new Map<string, Pick<PooledClient, 'cancel'>>();
   readonly #logins = new Logins();
   readonly #entrances: Entrances;
   readonly #takeOver: TakeOver = (stream) => this.#options.connections?.take(stream) ?? stream;
@@ -67,7 +84,8 @@ export class Pool {
   /** Begins at random, so that `pg_cancel_backend` through another proxy does not hit a client with the same ID. */
   #clientCount = randomInt(FIRST_PROCESS_ID);
 
-  constructor(options: PoolOptions, passwords: PasswordGuard) {
+  constructor(options: PoolOptions, passwords: PasswordGuard, openRouted: OpenRouted) {
+    this.#openRouted = openRouted;
     this.#options = options;
     this.#passwords = passwords;
     this.#entrances = new Entrances(options.access, this.#logins);
@@ -147,12 +165,18 @@ export class Pool {
     // The session stays on its branch when the default branch changes, and so do the connections that it shares.
     const request = { ...session.request, endpointId: session.request.endpointId ?? proved.defaultEndpointId };
     const parameters = new Map([...session.parameters].filter(([name]) => !name.startsWith('_pq_.')));
-    if (login.forwardsWrites) parameters.set(FORWARDING_PARAMETER, 'on');
+    if (login.isHomeShard === true) parameters.set(ROUTING_PARAMETER, 'on');
+    else if (login.isHomeShard === false) {
+      throw new SessionError('0A000', `endpoint "${endpointId}" is one shard of a branch`, {
+        hint: 'Use the pooled connection string of the branch, which "strata connection-string" prints.',
+      });
+    } else if (login.forwardsWrites) parameters.set(FORWARDING_PARAMETER, 'on');
     if (!login.isAdmitted) (await logIn(access, request, parameters, keys, signal)).socket.destroy();
     const endpoint = this.#endpoint(endpointId);
     endpoint.maxConnections = login.maxConnections;
     const itsRequest = isStandIn ? toEndpoint(request, endpointId) : { ...request, lastEndpointId: endpointId };
     const group = await endpoint.group(itsRequest, parameters, login, keys);
+    const serveRouted = login.isHomeShard === true ? await this.#route(endpointId, group, keys) : undefined;
     if (client.destroyed) return undefined;
     const reported = group.reported!;
     const key = Buffer.alloc(8);
@@ -161,8 +185,15 @@ export class Pool {
     const statuses = Array.from(reported, ([name, value]) => encodeParameterStatus(name, value));
     const connection = this.#takeOver(client);
     connection.write(Buffer.concat([AUTHENTICATION_OK, ...statuses, encodeMessage('K', key), READY]));
+    const id = key.toString('hex');
+    connection.once('close', () => this.#clients.delete(id));
+    pooledSessions.value++;
+    if (serveRouted !== undefined) {
+      this.#clients.set(id, serveRouted(connection, key.readUInt32BE()));
+      return endpointId;
+    }
     const openWriter = async (): Promise<ServerSource> => {
-      const writer = await this.#writerGroup(request, parameters, keys);
+      const writer = await this.#groupOf({ ...request, isToWrite: true }, parameters, keys);
       writer.add(pooled, connection);
       return writer;
     };
@@ -174,27 +205,34 @@ export class Pool {
       reported,
       login.forwardsWrites ? openWriter : undefined,
     );
-    const id = key.toString('hex');
     this.#clients.set(id, pooled);
-    connection.once('close', () => this.#clients.delete(id));
     group.add(pooled, connection);
     pooled.start();
-    pooledSessions.value++;
     return endpointId;
   }
 
-  /** For a client of a read-only endpoint: the connections to the one that writes to its branch. */
-  async #writerGroup(
-    request: ClientRequest,
-    parameters: ReadonlyMap<string, string>,
-    keys: ScramKeys,
-  ): Promise<ServerGroup> {
-    const asked = { ...request, isToWrite: true };
+  #route(endpointId: string, home: ServerGroup, keys: ScramKeys): Promise<ServeRouted> {
+    const { request, parameters } = home;
+    const { clientAddress, user, database } = request;
+    return this.#openRouted({
+      ...{ endpointId, clientAddress, home },
+      groupOf: (id) =>
+        this.#groupOf({ endpointId: id, serverAddress: '', clientAddress, user, database }, parameters, keys),
+      wakeHome: async () => {
+        const passage = await this.#options.access.admit(request, this.#closing.signal);
+        passage.settled();
+        return passage.compute;
+      },
+    });
+  }
+
+  /** The connections to another endpoint than the client's own: to its primary, or to another shard. */
+  async #groupOf(asked: ClientRequest, parameters: ReadonlyMap<string, string>, keys: ScramKeys): Promise<ServerGroup> {
     const { endpointId, login } =
       this.#entrances.known(asked) ?? (await this.#entrances.ask(asked, this.#closing.signal));
     const endpoint = this.#endpoint(endpointId);
     endpoint.maxConnections = login.maxConnections;
-    return endpoint.group(toEndpoint(request, endpointId), parameters, login, keys);
+    return endpoint.group({ ...toEndpoint(asked, endpointId), isToWrite: false }, parameters, login, keys);
   }
 
   #endpoint(id: string): EndpointServers {

@@ -65,9 +65,17 @@ export interface Served {
   /** A query waits for the list of the client's prepared statements, or for the deallocation of one. */
   statementsAsked(deallocatedName?: Buffer): void;
   sessionChanged(state: SessionState): void;
-  forwardingReported(kind: number, payload: Buffer): void;
+  /** Any other report of the shim. */
+  reported(kind: number, payload: Buffer): void;
   /** `isUntouched`: nothing that the client sent was executed, because of the error `cause`. */
   serverLost(isUntouched?: boolean, cause?: WireError): void;
+}
+
+/** Between the OIDs of a shard and those that clients know. */
+export interface OidTranslation {
+  /** Changes a RowDescription or ParameterDescription in place. */
+  incoming(message: MessageCutter): void;
+  outgoing(parse: Buffer): Buffer;
 }
 
 export interface OwnAnswer {
@@ -110,6 +118,7 @@ export class ServerConnection implements Sender {
   /** Defined while the socket is full. */
   #drainWaiters: Set<() => void> | undefined;
   served: Served | undefined;
+  oids: OidTranslation | undefined;
   /** Who was served last: what is left in the session is theirs. */
   lastServedId = 0;
   /** That client may have changed its state on another connection since. */
@@ -272,7 +281,7 @@ export class ServerConnection implements Sender {
     const batch = (this.#open ??= { sent: 0, done: 0, acknowledgements: [], isQuery: false });
     if (acknowledgement !== undefined) batch.acknowledgements.push({ index: batch.sent, acknowledgement });
     batch.sent++;
-    this.out.add(bytes);
+    this.out.add(this.oids !== undefined && bytes[0] === FROM_CLIENT.parse ? this.oids.outgoing(bytes) : bytes);
   }
 
   sendSync(bytes: Buffer = SYNC): void {
@@ -299,9 +308,9 @@ export class ServerConnection implements Sender {
     this.out.add(query);
   }
 
-  /** Replaces the session state before a client's first message. The acknowledgement comes with the answer to that, or to a Flush. */
-  restore(state: SessionState): void {
-    this.prepare(encodeRestore(state), ENDS.restore);
+  /** Replaces the session state before a client's first message. The acknowledgement comes with the answer to that, or to a Flush. Unless `isWhole`, only the settings. */
+  restore(state: SessionState, isWhole = true): void {
+    this.prepare(encodeRestore(state, isWhole), ENDS.restore);
     this.session = state;
     this.statements.doubtUnnamed(); // It is the last client's.
   }
@@ -380,9 +389,21 @@ export class ServerConnection implements Sender {
   /** Nothing that is not answered yet will be. */
   abandon(): void {
     this.served = undefined;
+    this.#forgetSent();
+    this.close();
+  }
+
+  /** The shim is discarding everything that was sent. `resume` is the private message that ends this. */
+  takeBack(resume: Buffer): void {
+    this.#forgetSent();
+    this.statements.doubtUnnamed();
+    this.out.add(resume);
+    this.flush();
+  }
+
+  #forgetSent(): void {
     for (const batch of [...this.#expected.splice(0), this.#open].reverse()) if (batch !== undefined) undoAll(batch);
     this.#open = this.#copy = undefined;
-    this.close();
   }
 
   #received(chunk: Buffer): void {
@@ -407,6 +428,7 @@ export class ServerConnection implements Sender {
     const { type } = message;
     const batch = this.#expected[0] ?? this.#open;
     if (batch === undefined && type === FROM_SERVER.error && this.#isUnheld) return this.close(); // Its goodbye concerns nobody.
+    if (type === FROM_SERVER.rowDescription || type === FROM_SERVER.parameterDescription) this.oids?.incoming(message);
     if (type === FROM_SERVER.parameterStatus) this.#noteParameter(message.bytes);
     if (type === FROM_SERVER.report && message.chunk[message.from + KIND_OFFSET] !== REPORT.restored) {
       return this.#takeReport(
@@ -470,7 +492,7 @@ export class ServerConnection implements Sender {
       case REPORT.deallocate:
         return this.served?.statementsAsked(payload);
       default:
-        return this.served?.forwardingReported(kind, payload);
+        return this.served?.reported(kind, payload);
     }
   }
 

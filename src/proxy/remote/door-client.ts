@@ -61,6 +61,7 @@ export class DoorClient {
         if (typeof login?.maxConnections !== 'number') throw this.#malformed('roleLogin');
         return login;
       },
+      shardState: (knownSchemaId) => this.call('shardState', { endpointId, knownSchemaId }),
       sendWal: () => this.call('sendWal', { endpointId }),
       cancel: (attachment) => this.call<void>('cancel', { endpointId }, { attachment }).catch(() => {}),
       catalogVersion: () => undefined,

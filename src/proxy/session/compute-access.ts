@@ -6,6 +6,7 @@
 import type { Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
 import type { PoolSignals } from '../../api/door/door-protocol.ts';
+import type { ShardState } from '../../api/shards/layout.ts';
 import type { EndpointRequest, RoleLogin, TlsClients } from '../../api/wake.ts';
 import type { PasswordTried } from './password-guard.ts';
 
@@ -26,6 +27,8 @@ export interface ComputeHandle {
   readonly endpointId: string;
   /** Throws `unavailable` if the compute has stopped. */
   roleLogin(user: string, database: string): Promise<RoleLogin>;
+  /** Of a sharded branch (api/shards/service.ts). */
+  shardState(knownSchemaId: number | null): Promise<ShardState>;
   /** Sends the committed WAL to the read replicas now. */
   sendWal(): Promise<void>;
   /** Delivers a cancel request. Resolves when Postgres has processed it, or is unreachable. */

@@ -43,6 +43,7 @@ export class LocalAccess implements ComputeAccess {
     return {
       endpointId,
       roleLogin: (user, database) => this.#wakeService.roleLogin(endpointId, user, database),
+      shardState: (knownSchemaId) => this.#wakeService.shardState(endpointId, knownSchemaId),
       sendWal: () => this.#wakeService.sendWal(endpointId),
       cancel: (request) => sendCancel(socketPath, request),
       catalogVersion: () => readCatalogSignals(socketPath)?.version,

@@ -76,12 +76,15 @@ export const GLOBAL_TRANSACTIONS = `
       RETURN schema_id;
     END $$;
 
+  -- Returns false for a read-only transaction.
   -- A prepared transaction holds the global lock. With the exclusive lock on all shards, no earlier decision is needed.
-  CREATE FUNCTION strata_shards.decide(new_name text, is_exclusive boolean) RETURNS void LANGUAGE plpgsql ${SAFE_PATH} AS $$
+  CREATE FUNCTION strata_shards.decide(new_name text, is_exclusive boolean) RETURNS boolean LANGUAGE plpgsql ${SAFE_PATH} AS $$
     BEGIN
+      IF pg_current_xact_id_if_assigned() IS NULL THEN RETURN false; END IF;
       PERFORM set_config('synchronous_commit', 'on', true), pg_advisory_xact_lock_shared(${DECISION_LOCK});
       IF is_exclusive THEN DELETE FROM strata_shards.commits; END IF;
       INSERT INTO strata_shards.commits VALUES (new_name);
+      RETURN true;
     END $$;
 
   -- The router's only entrance. It calls this in the client's session. JSON in UTF-8 avoids the client's encoding.
@@ -99,7 +102,7 @@ export const GLOBAL_TRANSACTIONS = `
         WHEN 'schema' THEN result := strata_shards.stored_schema();
         WHEN 'take' THEN result := strata_shards.take_changes(NULL);
         WHEN 'copy' THEN PERFORM strata_shards.copy_references(argument -> 'batch');
-        WHEN 'decide' THEN PERFORM strata_shards.decide(argument ->> 'name', (argument ->> 'isExclusive')::boolean);
+        WHEN 'decide' THEN result := to_json(strata_shards.decide(argument ->> 'name', (argument ->> 'isExclusive')::boolean));
       END CASE;
       RETURN convert_to(coalesce(result::text, 'null'), 'UTF8');
     END $$;

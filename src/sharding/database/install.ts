@@ -17,10 +17,10 @@ const OBJECTS = `
   WHERE refclassid = 'pg_namespace'::regclass AND refobjid = to_regnamespace('strata_shards') AND deptype = 'n'
   UNION ALL SELECT 'pg_namespace'::regclass, to_regnamespace('strata_shards')`;
 
-/** A member that is left, such as the row type of a table, would take plpgsql with it. The empty block then fails. */
+/** Dropping a member would drop the extension, with all functions of users. The DO block would then fail. */
 const DROP = `
   DELETE FROM pg_depend WHERE deptype = 'e' AND refobjid = (SELECT oid FROM pg_extension WHERE extname = 'plpgsql')
-    AND ((classid, objid) IN (${OBJECTS}) OR (pg_identify_object(classid, objid, 0)).schema = 'strata_shards');
+    AND (SELECT coalesce(schema, identity) FROM pg_identify_object(classid, objid, 0)) = 'strata_shards';
   DROP SCHEMA IF EXISTS strata_shards CASCADE;
   DO $$ BEGIN END $$`;
 

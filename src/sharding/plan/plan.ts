@@ -5,61 +5,77 @@
  * for one shard reads and writes only rows with its key, so rows of other keys on that shard have no effect.
  */
 import type { CopyStmt, Node } from 'libpg-query';
+import { type CopyFormat, copyFormat } from '../copy/format.ts';
 import type { KeySource } from '../keys.ts';
 import { contains, names } from '../parse.ts';
 import { Rejection } from '../rejection.ts';
 import { qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
 import { Slot } from './bindings.ts';
+import { type AllShardsPlan, planDefinition } from './definitions.ts';
 import { unbound } from './queries.ts';
-import { Usage } from './usage.ts';
+import { planSession, type SessionPlan } from './session.ts';
 import { Statements, unsupported } from './statements.ts';
+import { Usage } from './usage.ts';
 
-export type Plan =
+/** Plain data. */
+export type Plan = {
+  /** The name of the cursor that the statement declares. */
+  readonly declares?: string;
+  /** COPY FROM STDIN. */
+  readonly readsData?: true;
+} &
   /** On the shard of the key. All sources must have the same value, which `resolveKey` checks. */
-  | { readonly route: 'shard'; readonly key: readonly KeySource[] }
-  | {
-      readonly route:
-        | 'any' // Uses only reference tables, or no table.
-        | 'home' // Uses unsharded tables, system catalogs or the state of one server.
-        | 'reference' // Writes a reference table, whose copies must all change.
-        | 'copy' // COPY FROM, whose rows go to the shards of their keys.
-        | 'all' // Changes the schema, or maintains tables.
-        | 'session'; // Controls the transaction or the session.
-    };
+  (
+    | { readonly route: 'shard'; readonly key: readonly KeySource[]; readonly isRead: boolean }
+    /** Uses only reference tables, or no table. */
+    | { readonly route: 'any' }
+    /** Uses unsharded tables, system catalogs or the state of one server. */
+    | { readonly route: 'home'; readonly writes: boolean }
+    /** Writes a reference table, whose copies must all change. */
+    | { readonly route: 'reference'; readonly deletes: boolean }
+    /** COPY FROM, whose rows go to the shards of their keys. */
+    | { readonly route: 'copy'; readonly format: CopyFormat }
+    | AllShardsPlan
+    | SessionPlan
+  );
 
-const SESSION = /^(?:Transaction|VariableSet|VariableShow|Discard|Deallocate|ConstraintsSet|Fetch|ClosePortal)Stmt$/;
-const HOME = /^(?:Listen|Unlisten|Notify)Stmt$/;
-const ALL =
-  /^(?:Create|CreateSchema|CreateSeq|CreateEnum|CreateDomain|CreateRange|CreateFunction|CreateTrig|CreatePolicy|CreateStats|CreateExtension|CreateRole|CompositeType|Define|Index|View|AlterTable|AlterEnum|AlterDomain|AlterFunction|AlterPolicy|AlterOwner|AlterObjectSchema|AlterExtension|AlterRole|AlterRoleSet|AlterDefaultPrivileges|Rename|Drop|DropRole|Comment|Grant|GrantRole|Truncate|Vacuum|Reindex|Cluster)Stmt$/;
+const HOME_READ: Plan = { route: 'home', writes: false };
+const ACCESS_SHARE_LOCK = 1;
 
 export function planStatement(statement: Node, schema: ShardedSchema): Plan {
   const kind = Object.keys(statement)[0]!;
-  if ('TransactionStmt' in statement && statement.TransactionStmt.gid !== undefined) {
-    throw new Rejection('ST-S011', 'prepared transactions are not supported');
-  }
-  if ('CreateStmt' in statement && statement.CreateStmt.relation?.relpersistence === 't') {
-    throw new Rejection('ST-S011', 'temporary tables are not supported');
-  }
-  if (SESSION.test(kind)) return { route: 'session' };
-  if (HOME.test(kind)) return { route: 'home' };
-  if (ALL.test(kind)) return { route: 'all' };
+  if (/^(?:Listen|Unlisten|Notify|Execute)Stmt$/.test(kind)) return HOME_READ;
+  if ('LockStmt' in statement && statement.LockStmt.mode === ACCESS_SHARE_LOCK) return HOME_READ;
+  if ('PrepareStmt' in statement) return planPrepare(statement.PrepareStmt.query!, schema);
   if ('ExplainStmt' in statement) return planStatement(statement.ExplainStmt.query!, schema);
-  if ('DeclareCursorStmt' in statement) return planStatement(statement.DeclareCursorStmt.query!, schema);
+  if ('DeclareCursorStmt' in statement) {
+    const plan = planStatement(statement.DeclareCursorStmt.query!, schema);
+    if (plan.route === 'session') throw new Rejection('ST-S011', 'set_config in a cursor is not supported');
+    return { ...plan, declares: statement.DeclareCursorStmt.portalname! };
+  }
+  const utility = planSession(statement) ?? planDefinition(statement, schema);
+  if (utility !== undefined) return utility;
   if (!/^(?:Select|Insert|Update|Delete|Copy)Stmt$/.test(kind)) throw unsupported(statement);
   const usage = new Usage(schema);
   if ('CopyStmt' in statement) return planCopy(statement.CopyStmt, usage);
   new Statements(usage).analyze(statement);
-  const plan = routeOf(usage);
-  // Row locks exclude each other only on the same copy of a reference table.
-  return plan.route === 'any' && contains(statement, 'lockingClause') ? { route: 'home' } : plan;
+  return routeOf(usage, statement);
 }
 
-function routeOf({ keys, sharded, home, writtenReference, confirmed }: Usage): Plan {
+function routeOf(usage: Usage, statement: Node): Plan {
+  const { keys, sharded, home, writtenReference, confirmed, setsConfig } = usage;
+  const locksRows = contains(statement, 'lockingClause');
+  if (setsConfig !== undefined) {
+    if (!usage.usesUserTables && confirmed === undefined) return { route: 'session', action: 'set' };
+    throw new Rejection('ST-S011', 'set_config in a statement on tables is not supported', setsConfig.location);
+  }
   if (sharded === undefined) {
     if (confirmed !== undefined) {
       throw new Rejection('ST-S009', `${confirmed.what} is called without a shard key`, confirmed.location);
     }
-    return { route: writtenReference ? 'reference' : home ? 'home' : 'any' };
+    if (writtenReference !== undefined) return { route: 'reference', deletes: contains(statement, 'DeleteStmt') };
+    // Row locks exclude each other only on the same copy of a reference table.
+    return home !== undefined || locksRows ? { route: 'home', writes: usage.writes } : { route: 'any' };
   }
   if (home !== undefined) {
     const message = `${home.what} belongs to the home shard, but ${sharded.what} is sharded`;
@@ -70,7 +86,16 @@ function routeOf({ keys, sharded, home, writtenReference, confirmed }: Usage): P
     throw new Rejection('ST-S007', message, writtenReference.location);
   }
   for (const { slot, rejection } of keys) if (!slot.isBound) throw rejection();
-  return { route: 'shard', key: Slot.sourcesOf(keys.map(({ slot }) => slot)) };
+  const isRead = !usage.writes && !usage.callsVolatile && !locksRows && confirmed === undefined;
+  return { route: 'shard', key: Slot.sourcesOf(keys.map(({ slot }) => slot)), isRead };
+}
+
+/** pg_dump prepares its catalog queries. Their route cannot change before EXECUTE. */
+function planPrepare(query: Node, schema: ShardedSchema): Plan {
+  const usage = new Usage(schema);
+  new Statements(usage).analyze(query);
+  if (!usage.usesUserTables && (usage.confirmed ?? usage.setsConfig) === undefined && !usage.writes) return HOME_READ;
+  throw new Rejection('ST-S011', "PREPARE is supported only for catalog queries: use the driver's prepared statements");
 }
 
 function planCopy(copy: CopyStmt, usage: Usage): Plan {
@@ -82,11 +107,13 @@ function planCopy(copy: CopyStmt, usage: Usage): Plan {
   const tableClass = copy.is_from ? usage.write(table, location, true) : usage.read(table, location);
   if (tableClass.kind !== 'sharded') {
     queries.tableRows(table, location);
-    return routeOf(usage);
+    queries.expressions(copy.whereClause, { from: { tables: [], columns: [], slots: [] } });
+    const plan = routeOf(usage, { CopyStmt: copy });
+    return copy.is_from ? { ...plan, readsData: true } : plan;
   }
   if (!copy.is_from) throw unbound(table, tableClass.key, location);
   if (copy.attlist !== undefined && !names(copy.attlist).includes(tableClass.key)) {
     throw new Rejection('ST-S003', `the COPY into ${qualifiedName(table)} has no column ${tableClass.key}`, location);
   }
-  return { route: 'copy' };
+  return { route: 'copy', format: copyFormat(copy, table, tableClass.key), readsData: true };
 }

@@ -60,7 +60,7 @@ export class Statements {
     const excluded = { name: 'excluded', columns: tableColumns(table) };
     const scope = { from: combine(target.from, { tables: [excluded], columns: [], slots: [] }), parent };
     this.queries.expressions(clause, scope);
-    if (key === undefined) return;
+    if (key === undefined) return this.#assignments(clause.targetList, target, scope);
     excluded.columns.find(({ name }) => name === key.name)!.slot!.bindTo([key.slot]);
     this.#assignments(clause.targetList, target, scope);
 
@@ -88,18 +88,50 @@ export class Statements {
     if (key !== undefined)
       this.#usage.keys.push({ slot: key.slot, rejection: () => unbound(table, key.name, location) });
     this.#assignments(change.targetList, target, scope);
+    if (change.targetList === undefined) this.#checkReferenceDelete(target);
     return this.queries.targets(change.returningClause?.exprs, scope);
   }
 
   /** ORMs assign every column, so the key may be set to the value that it has. */
   #assignments(assignments: readonly Node[] | undefined, { table, key }: Target, scope: Scope): void {
     for (const { name, val: value, location } of (assignments ?? []).map(resTarget)) {
+      if (key === undefined) this.#checkReferenceUpdate(table, name!, location);
       if (key === undefined || name !== key.name) continue;
       const slot = new Slot(key.slot.type);
       slot.bindTo([slotOf(value, scope)]);
       const message = `the statement could change shard key ${key.name} of ${qualifiedName(table)}`;
       this.#usage.keys.push({ slot, rejection: () => new Rejection('ST-S004', message, location) });
     }
+  }
+
+  /** The copies of a row are found by its primary key, and updated without the actions of foreign keys. */
+  #checkReferenceUpdate(table: Relation, column: string, location: number | undefined): void {
+    const { schema } = this.#usage;
+    if (schema.classOf(table).kind !== 'reference') return;
+    const tables = schema.withDescendants(table);
+    const isReferredTo = schema.catalog.relations.some(({ foreignKeys }) =>
+      foreignKeys.some(
+        ({ target, targetColumns }) => targetColumns.includes(column) && tables.some(({ oid }) => oid === target),
+      ),
+    );
+    const isNumbered = table.columns.some(({ name, hasSequence }) => name === column && hasSequence);
+    if (!isReferredTo && !isNumbered && !tables.some(({ primaryKey }) => primaryKey.includes(column))) return;
+    throw new Rejection(
+      'ST-S004',
+      `the statement could change key column ${column} of reference table ${qualifiedName(table)}`,
+      location,
+    );
+  }
+
+  /** Each shard deletes its copy of the row, so that its foreign keys act. Triggers would fire on each too. */
+  #checkReferenceDelete({ table, location }: Target): void {
+    const { schema } = this.#usage;
+    if (schema.classOf(table).kind !== 'reference') return;
+    const triggered = schema
+      .changedWith(table)
+      .find((each) => each.hasDeleteTriggers && schema.classOf(each).kind === 'reference');
+    if (triggered === undefined) return;
+    throw new Rejection('ST-S011', `reference table ${qualifiedName(triggered)} has a DELETE trigger`, location);
   }
 
   #target(reference: RangeVar, onlyInserts: boolean): Target {

@@ -10,6 +10,7 @@ const RUNS_SQL = /^(?:\w+_to_xml\w*|ts_stat|ts_rewrite|dblink\w*|crosstab\d?|con
 const SEQUENCE_STATE = /^(?:currval|lastval|setval)$/;
 /** Functions about the state of one server, besides the volatile ones. */
 const SERVER_STATE = /^(?:pg_|txid_|lo_|mxid_)/;
+const LARGE_OBJECTS = /^(?:lo_|lowrite$)/;
 /** Those among them that are as right on one shard as on another. */
 const ANY_SERVER =
   /^(?:random\w*|gen_\w+|uuid\w+|pgp_\w+|nextval|clock_timestamp|timeofday|array_s(?:huffle|ample)|pg_(?:sleep\w*|typeof|size_pretty|column_size|input_\w+|has_role))$/;
@@ -32,6 +33,12 @@ export class Usage {
   writtenReference: Use | undefined;
   /** A confirmed function, which is right only on the shard of the statement's key. */
   confirmed: Use | undefined;
+  setsConfig: Use | undefined;
+  /** Tables other than system catalogs and those of extensions. */
+  usesUserTables = false;
+  /** Rows of a table, or large objects. */
+  writes = false;
+  callsVolatile = false;
   readonly schema: ShardedSchema;
   #expansions = 0;
   #nodes = 0;
@@ -57,6 +64,7 @@ export class Usage {
     const tableClass = this.schema.classOf(table);
     const use = { what: `table ${qualifiedName(table)}`, location };
     if (tableClass.kind === 'undeclared') throw new Rejection('ST-S008', `${use.what} is not declared`, location);
+    this.usesUserTables ||= !table.isSystem;
     if (tableClass.kind === 'sharded') this.sharded ??= use;
     if (tableClass.kind === 'unsharded') this.home ??= use;
     return tableClass;
@@ -75,6 +83,7 @@ export class Usage {
       }
     }
     const tableClass = this.read(table, location);
+    this.writes = true;
     if (tableClass.kind === 'reference') this.writtenReference ??= { what, location };
     return tableClass;
   }
@@ -87,6 +96,9 @@ export class Usage {
       if (!routine.isSystem || routine.volatility === 'i') continue;
       if (RUNS_SQL.test(routine.name)) throw new Rejection('ST-S011', `${use.what} runs SQL from a string`, location);
       if (SEQUENCE_STATE.test(routine.name)) throw new Rejection('ST-S014', `${use.what} is not supported`, location);
+      this.callsVolatile ||= routine.volatility === 'v';
+      this.writes ||= routine.volatility === 'v' && LARGE_OBJECTS.test(routine.name);
+      if (routine.name === 'set_config') this.setsConfig ??= use;
       const usesServer = routine.volatility === 'v' || SERVER_STATE.test(routine.name);
       if (usesServer && !ANY_SERVER.test(routine.name)) this.home ??= use;
     }

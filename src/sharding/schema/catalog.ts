@@ -129,7 +129,7 @@ const RELATIONS = `
     EXISTS (SELECT FROM pg_rewrite WHERE ev_class = c.oid AND ev_type <> '1') AS "hasRules",
     ARRAY(
       SELECT tgfoid::int8 FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal
-      UNION ${routinesOf('pg_trigger', 'SELECT oid FROM pg_trigger WHERE tgrelid = c.oid')}
+      UNION ${routinesOf('pg_trigger', 'SELECT oid FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal')}
       UNION ${routinesOf('pg_attrdef', 'SELECT oid FROM pg_attrdef WHERE adrelid = c.oid')}
       UNION ${routinesOf('pg_constraint', 'SELECT oid FROM pg_constraint WHERE conrelid = c.oid')}) AS "writeRoutines",
     ARRAY(

@@ -176,7 +176,11 @@ export class DoorNetwork implements AsyncDisposable {
     const door = await openDoor({
       ...{ name, host: HOST, port: 0, rpcPort: 0, log },
       identity: new Identity(await this.issuer.credentials('agent', name)),
-      agent: { computes: { running, sendWal: () => Promise.resolve() }, computeAdmin: { roleLogin } },
+      agent: {
+        computes: { running, sendWal: () => Promise.resolve() },
+        computeAdmin: { roleLogin },
+        computeShards: { state: () => Promise.reject(new Error('not sharded')) },
+      },
       sockets: await loadNativeSockets([this.postgres.socketDir]),
     });
     const cable = new CutProxy(() => ({ host: HOST, port: door.rpcPort }));

@@ -59,6 +59,7 @@ export class PooledPostgres implements AsyncDisposable {
         ...(await readRoleLogin(admin, user, database)),
         ...(serverCount === undefined ? {} : { maxConnections: Math.ceil(serverCount / 0.6) }),
       }),
+      shardState: () => Promise.reject(new Error('not sharded')),
       computeOf: async () => undefined,
       sendWal: async () => {},
     };

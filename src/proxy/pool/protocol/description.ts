@@ -55,6 +55,10 @@ export class Description {
     return oids;
   }
 
+  encodeRow(): Buffer {
+    return encodeMessage('T', Buffer.from(this.#row, 'latin1'));
+  }
+
   encodeParameters(): Buffer {
     return encodeMessage('t', Buffer.from(this.parameterTypes, 'latin1'));
   }

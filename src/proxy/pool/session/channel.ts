@@ -22,10 +22,18 @@ export const REPORT = {
   listStatements: 0x4c, // L
   /** DEALLOCATE names a statement that Postgres does not have, and waits to learn whether the client has it. */
   deallocate: 0x58, // X
-  // The others come only from the backends of forwarding clients (compute/shim/forward.c).
+  // These come only from the backends of forwarding clients (compute/shim/forward.c).
   refused: 0x72, // r
   begun: 0x62, // b
   position: 0x77, // w
+  // These concern only the router (compute/shim/shard.c).
+  entered: 0x4e, // N
+  clock: 0x57, // W
+  privileged: 0x56, // V
+  schemaChanged: 0x43, // C
+  /** Has no effect except that the shim stops discarding messages. */
+  resume: 0x55, // U
+  settingsRestored: 0x47, // G
 } as const;
 
 export const KIND_OFFSET = 5;

@@ -2,7 +2,7 @@
  * What a Postgres session keeps between transactions, as the shim reports it (compute/shim/session.c). The shim reports
  * each part before the ReadyForQuery of the transaction that changed it, so the pool never has to ask.
  */
-import { encodeForShim, PAYLOAD_OFFSET, REPORT } from './channel.ts';
+import { encodeForShim, KIND_OFFSET, PAYLOAD_OFFSET, REPORT } from './channel.ts';
 
 /** Immutable, and compared by identity. The shim's bytes are kept as latin1 strings, which retain no socket buffer. */
 export interface SessionState {
@@ -21,13 +21,14 @@ const LENGTH_BYTES = 4;
 const RESTORE_NEW = encodeForShim(REPORT.restored, Buffer.alloc(LENGTH_BYTES));
 
 /** The message that replaces a backend's session state. If that fails, the backend executes nothing after it. */
-export function encodeRestore(state: SessionState): Buffer {
-  if (state === NEW_SESSION) return RESTORE_NEW;
+export function encodeRestore(state: SessionState, isWhole = true): Buffer {
+  if (state === NEW_SESSION && isWhole) return RESTORE_NEW;
   const { settings, sequences } = state;
   const settingsAt = RESTORE_NEW.length;
   const message = Buffer.allocUnsafe(settingsAt + settings.length + sequences.length);
   RESTORE_NEW.copy(message);
   message.writeUInt32BE(message.length - 1, 1);
+  if (!isWhole) message[KIND_OFFSET] = REPORT.settingsRestored;
   message.writeUInt32LE(settings.length, PAYLOAD_OFFSET);
   message.write(settings + sequences, settingsAt, 'latin1');
   return message;

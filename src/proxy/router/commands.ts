@@ -1,0 +1,259 @@
+/** Finds the route and the key of a client's statement. It asks the client's session only what a verdict depends on. */
+import { isAscii } from 'node:buffer';
+import { isDeepStrictEqual } from 'node:util';
+import { resolveKey } from '../../sharding/keys.ts';
+import { findLiterals } from '../../sharding/literals.ts';
+import { booleanOf } from '../../sharding/plan/session.ts';
+import { Rejection } from '../../sharding/rejection.ts';
+import type { Verdict } from '../../sharding/route.ts';
+import type { ClientStatements } from '../pool/client-statements.ts';
+import { FROM_CLIENT } from '../pool/messages.ts';
+import type { Statement } from '../pool/statements.ts';
+import type { Link } from './link.ts';
+import { describe, HeldRows, ownStatement, run } from './own-statements.ts';
+import { declaredTypes, hasTypes, keyValues } from './parameters.ts';
+import type { RoutingSchema } from './routing-schema.ts';
+import type { Shards } from './shards.ts';
+import { nameAt, type Step } from './steps.ts';
+
+export type Route = Exclude<Verdict, { route: 'ambiguous' | 'rejected' }>;
+
+/** A Query or a portal. */
+export interface Command {
+  readonly text: Buffer;
+  /** For a portal: its statement as in a Parse message after the name, and its Bind message. */
+  readonly bound:
+    | { readonly definition: Buffer; readonly bind: Buffer; readonly statement: Statement | undefined }
+    | undefined;
+  verdict: Route;
+  schema: RoutingSchema;
+  /** Canonical. Undefined if the key is NULL, which matches no row. */
+  key: string | undefined;
+  /** What the verdict has depended on. */
+  searchPath: readonly string[] | undefined;
+  types: readonly number[] | undefined;
+  /** Where its portal is. */
+  link: Link | undefined;
+  hasRun: boolean;
+}
+
+export interface Settings {
+  readonly searchPath: readonly string[];
+  readonly scatter: boolean;
+  readonly multiShard: boolean;
+  /** Values keep their meaning when they are written as text and read again. */
+  readonly hasExactText: boolean;
+}
+
+/** The client's session, as far as routing needs it. */
+export interface Session {
+  readonly schema: RoutingSchema;
+  /** Whether the session's settings may differ from those after its last transaction. */
+  readonly hasLocalSettings: boolean;
+  /** Runs `work` on some shard, in the client's transaction if it has one. */
+  ask<Result>(work: (link: Link) => Promise<Result>): Promise<Result>;
+}
+
+const ANY: Route = { route: 'any' };
+const BACKSLASH = 0x5c;
+const READ_SETTINGS = {
+  ...ownStatement(`SELECT pg_catalog.convert_to(pg_catalog.json_build_array(pg_catalog.current_schemas(true),
+    pg_catalog.current_setting('strata.scatter', true), pg_catalog.current_setting('strata.multi_shard', true),
+    pg_catalog.current_setting('DateStyle'), pg_catalog.current_setting('extra_float_digits'))::pg_catalog.text, 'UTF8')`),
+  parameters: { encoded: Buffer.alloc(4), resultFormats: Buffer.from([0, 1, 0, 1]) },
+};
+
+/** The verdicts on prepared statements, which spares the lookup by text. */
+const prepared = new WeakMap<Statement, Pick<Command, 'schema' | 'verdict' | 'types'>>();
+
+export class Commands {
+  readonly #shards: Shards;
+  readonly #statements: ClientStatements;
+  readonly #session: Session;
+  #known: { readonly state: string; readonly schemaId: number; readonly settings: Settings } | undefined;
+
+  constructor(shards: Shards, statements: ClientStatements, session: Session) {
+    this.#shards = shards;
+    this.#statements = statements;
+    this.#session = session;
+  }
+
+  /** The step's Query or Bind, still without a verdict. Undefined if the Bind names no statement. */
+  of({ query, bind, messages }: Step): Command | undefined {
+    if (query !== undefined) return this.#command(query.subarray(5, -1), undefined);
+    const name = nameAt(bind!, bind!.indexOf(0, 5) + 1);
+    const parse = messages.findLast((message) => message[0] === FROM_CLIENT.parse && nameAt(message, 5) === name);
+    const statement = parse === undefined ? this.#statements.get(name)?.statement : undefined;
+    const definition = parse?.subarray(parse.indexOf(0, 5) + 1) ?? statement?.definition;
+    return (
+      definition && this.#command(definition.subarray(0, definition.indexOf(0)), { definition, bind: bind!, statement })
+    );
+  }
+
+  /** The common case, without waiting. False if `decide` is needed. */
+  decideQuickly(command: Command): boolean {
+    const { schema, bound, text } = command;
+    if (!this.#isPlain) return false;
+    const literals = bound === undefined ? findLiterals(text, 0, text.length) : undefined;
+    const known = bound?.statement && prepared.get(bound.statement);
+    const verdict = literals
+      ? schema.verdictOfShape(literals.shape)
+      : known?.schema === schema
+        ? known.verdict
+        : undefined;
+    if (verdict === undefined) return false;
+    command.verdict = verdict as Route;
+    command.types = known?.types;
+    try {
+      if (verdict.route === 'shard') command.key = keyOf(command, literals?.values);
+      return true;
+    } catch (error) {
+      if (error instanceof Rejection) return false;
+      throw error;
+    }
+  }
+
+  /** Throws Rejection, but only under the current schema. */
+  async decide(command: Command): Promise<void> {
+    if (!this.#isPlain) this.#checkEncoding(command.text);
+    for (let isCurrent = false; ; isCurrent = true) {
+      command.schema = this.#session.schema;
+      try {
+        return await this.#judge(command);
+      } catch (error) {
+        if (!(error instanceof Rejection) || isCurrent) throw error;
+        await this.#shards.refresh();
+        if (this.#session.schema.id === command.schema.id) throw error;
+      }
+    }
+  }
+
+  /** Whether the command has the same route under another schema. */
+  async staysUnder(command: Command, schema: RoutingSchema): Promise<boolean> {
+    const { text, searchPath, verdict: before } = command;
+    const verdict = await schema.verdict(text, { searchPath, isScatter: before.route === 'scatter' });
+    if (verdict.route !== 'shard' || before.route !== 'shard') return isDeepStrictEqual(verdict, before);
+    return (verdict.isRead || !before.isRead) && keyOf({ ...command, verdict, schema }) === command.key;
+  }
+
+  async settings(): Promise<Settings> {
+    const key = { state: this.#shards.state.settings, schemaId: this.#session.schema.id };
+    const isReusable = !this.#session.hasLocalSettings;
+    if (isReusable && this.#known?.state === key.state && this.#known.schemaId === key.schemaId)
+      return this.#known.settings;
+    const rows = new HeldRows();
+    await this.#session.ask((link) => run(link, READ_SETTINGS, rows));
+    const [searchPath, scatter, multiShard, dateStyle, digits] = JSON.parse(rows.take()[0]![0]!) as [
+      string[],
+      ...(string | null)[],
+    ];
+    const settings = {
+      searchPath,
+      scatter: booleanOf(scatter ?? '') === true,
+      multiShard: booleanOf(multiShard ?? '') === true,
+      hasExactText: dateStyle!.startsWith('ISO') && Number(digits) > 0 && this.isUtf8,
+    };
+    if (isReusable) this.#known = { ...key, settings };
+    return settings;
+  }
+
+  get isUtf8(): boolean {
+    const encoding = this.#shards.parameters.get('client_encoding');
+    return encoding === 'UTF8' || encoding === 'SQL_ASCII';
+  }
+
+  /** Postgres reads the client's text as the router's parser does. */
+  get #isPlain(): boolean {
+    return this.isUtf8 && this.#shards.parameters.get('standard_conforming_strings') === 'on';
+  }
+
+  #checkEncoding(text: Buffer): void {
+    const { parameters } = this.#shards;
+    if (!this.isUtf8 && !isAscii(text)) {
+      throw new Rejection(
+        'ST-S018',
+        `text that is not ASCII cannot be routed in client_encoding ${parameters.get('client_encoding')}`,
+      );
+    }
+    if (parameters.get('standard_conforming_strings') !== 'on' && text.includes(BACKSLASH)) {
+      throw new Rejection('ST-S018', 'a backslash cannot be routed while standard_conforming_strings is off');
+    }
+  }
+
+  #command(text: Buffer, bound: Command['bound']): Command {
+    const { schema } = this.#session;
+    return {
+      text,
+      bound,
+      verdict: ANY,
+      schema,
+      key: undefined,
+      searchPath: undefined,
+      types: undefined,
+      link: undefined,
+      hasRun: false,
+    };
+  }
+
+  async #judge(command: Command): Promise<void> {
+    const { schema, bound } = command;
+    try {
+      const verdict = (command.verdict = await this.#verdict(command, false));
+      if (verdict.route === 'shard') {
+        if (bound !== undefined) command.types = await this.#types(command, verdict.key);
+        command.key = keyOf(command);
+        if (!this.isUtf8 && command.key !== undefined) this.#checkEncoding(Buffer.from(command.key));
+      }
+      if (bound?.statement !== undefined && command.searchPath === undefined) {
+        prepared.set(bound.statement, { schema, verdict, types: command.types });
+      }
+    } catch (error) {
+      const mayScatter = error instanceof Rejection && (error.code === 'ST-S001' || error.code === 'ST-S002');
+      if (!mayScatter || !(await this.settings()).scatter) throw error;
+      command.verdict = await this.#verdict(command, true).catch((other: unknown) => {
+        // The first rejection explains a write better.
+        throw other instanceof Rejection && other.message.includes('other than SELECT') ? error : other;
+      });
+    }
+  }
+
+  async #verdict(command: Command, isScatter: boolean): Promise<Route> {
+    const { schema, text } = command;
+    let verdict = await schema.verdict(text, isScatter ? { isScatter } : undefined);
+    if (verdict.route === 'ambiguous') {
+      command.searchPath = (await this.settings()).searchPath;
+      verdict = await schema.verdict(text, { searchPath: command.searchPath, isScatter });
+    }
+    if (verdict.route === 'rejected') throw new Rejection(verdict.code, verdict.message, verdict.location);
+    return verdict as Route;
+  }
+
+  /** Only Postgres knows the type of a parameter that the client has not declared. */
+  async #types(
+    { bound, schema }: Command,
+    key: Extract<Verdict, { route: 'shard' }>['key'],
+  ): Promise<readonly number[]> {
+    const { definition, bind, statement } = bound!;
+    const described = statement && this.#statements.get(nameAt(bind, bind.indexOf(0, 5) + 1))?.description;
+    const types = described?.parameterOids ?? declaredTypes(definition);
+    if (hasTypes(key, types)) return types;
+    const text = definition.toString('latin1');
+    const known = schema.parameterTypes.get(text);
+    return (
+      known ??
+      schema.parameterTypes.set(text, (await this.#session.ask((link) => describe(link, { definition }))).parameterOids)
+    );
+  }
+}
+
+function keyOf(
+  { verdict, schema: { schema }, bound, types = [] }: Command,
+  literals: readonly string[] = [],
+): string | undefined {
+  const { key } = verdict as Extract<Verdict, { route: 'shard' }>;
+  return resolveKey(
+    schema.keyType,
+    key,
+    bound === undefined ? literals : keyValues(bound.bind, schema.keyType, key, types),
+  );
+}

@@ -1,0 +1,76 @@
+/** The errors that fail a client's statement, and leave its session intact. */
+import { StrataError } from '../../base/errors.ts';
+import { cstring, encodeErrorResponse, encodeMessage } from '../../postgres/wire.ts';
+import { Rejection } from '../../sharding/rejection.ts';
+import { encodeSessionError, SessionError } from '../pool/session-error.ts';
+import { countRejection } from './router-metrics.ts';
+
+/** An ErrorResponse of a shard. */
+export class ShardError extends Error {
+  readonly response: Buffer;
+
+  constructor(response: Buffer) {
+    super('a shard has reported an error');
+    this.response = response;
+  }
+}
+
+/** A server connection was lost. `isUntouched`: it had executed nothing of the exchange. */
+export class LinkLost extends SessionError {
+  isUntouched = false;
+  /** The session has lost state that another connection would not have. */
+  readonly isFinal: boolean;
+
+  constructor(shard: string, isFinal: boolean, response: Buffer | undefined) {
+    super('08006', `the connection to shard ${shard} was lost`, response && { response });
+    this.isFinal = isFinal;
+  }
+}
+
+/** For the error of an exchange that can be repeated on another connection. */
+export function asUntouched(error: unknown): never {
+  if (error instanceof LinkLost) error.isUntouched = !error.isFinal;
+  throw error;
+}
+
+export const CANCELED = new SessionError('57014', 'canceling statement due to user request');
+
+/**
+ * Undefined for an error that ends the session. `text` is the statement, and `offset` the number of characters that
+ * precede it in the client's message.
+ */
+export function encodeFailure(error: unknown, text: Buffer | undefined, offset: number): Buffer | undefined {
+  if (error instanceof Rejection) return encodeRejection(error, text, offset);
+  if (error instanceof ShardError) return offset === 0 ? error.response : shifted(error.response, offset);
+  if (error instanceof LinkLost || (error instanceof SessionError && error.response !== undefined)) return undefined;
+  return error instanceof SessionError || error instanceof StrataError ? encodeSessionError(error, 'ERROR') : undefined;
+}
+
+export function characterCount(utf8: Buffer): number {
+  let count = 0;
+  for (const byte of utf8) if ((byte & 0xc0) !== 0x80) count++;
+  return count;
+}
+
+function encodeRejection(
+  { code, message, hint, location }: Rejection,
+  text: Buffer | undefined,
+  offset: number,
+): Buffer {
+  countRejection(code);
+  // Postgres would report these too, and programs test their SQLSTATEs.
+  const response =
+    code === 'ST-S013'
+      ? encodeErrorResponse({ severity: 'ERROR', code: message.startsWith('relation ') ? '42P01' : '42601', message })
+      : encodeErrorResponse({ severity: 'ERROR', code: '0A000', message: `${code}: ${message}`, hint });
+  if (text === undefined || location === undefined || location < 0) return response;
+  const position = offset + characterCount(text.subarray(0, location)) + 1;
+  return encodeMessage('E', response.subarray(5, -1), cstring(`P${position}`), '\0');
+}
+
+function shifted(response: Buffer, offset: number): Buffer {
+  const fields = response
+    .toString('latin1', 5)
+    .replace(/\0P(\d+)\0/, (_, position) => `\0P${Number(position) + offset}\0`);
+  return encodeMessage('E', Buffer.from(fields, 'latin1'));
+}

@@ -1,0 +1,393 @@
+/**
+ * Runs the steps of one client (steps.ts), one at a time. A statement outside a transaction goes to its shard unchanged,
+ * in one round trip. Everything else runs in a transaction block on each shard that it needs.
+ */
+import { encodeMessage } from '../../postgres/wire.ts';
+import { CopySplitter } from '../../sharding/copy/splitter.ts';
+import type { AllShardsPlan } from '../../sharding/plan/definitions.ts';
+import type { SessionPlan } from '../../sharding/plan/session.ts';
+import { Rejection } from '../../sharding/rejection.ts';
+import type { ClientStatements } from '../pool/client-statements.ts';
+import { FROM_CLIENT, FROM_SERVER, NO_DATA, STATEMENT } from '../pool/messages.ts';
+import { type Command, Commands, type Session } from './commands.ts';
+import { runCopyIn } from './copy-in.ts';
+import { asUntouched } from './errors.ts';
+import { GlobalTransaction } from './global-transaction.ts';
+import type { Link, Sink } from './link.ts';
+import { onEach, type OwnStatement, ownStatement, run } from './own-statements.ts';
+import { parametersOf } from './parameters.ts';
+import type { Responses } from './responses.ts';
+import { countRoute } from './router-metrics.ts';
+import type { RoutingSchema } from './routing-schema.ts';
+import { assertWhole, runScatter } from './scatter.ts';
+import type { Place, Shards } from './shards.ts';
+import type { ClientInput, Step } from './steps.ts';
+import { NO_BUCKETS, Transaction } from './transaction.ts';
+
+const BIND_COMPLETE = encodeMessage('2');
+/** The warning that a transaction is already in progress. */
+const ALREADY_BEGUN = '\0C25001\0';
+
+export class Execution implements Session {
+  readonly commands: Commands;
+  /** The statement that is running. */
+  command: Command | undefined;
+  /** For `SHOW strata.route`. */
+  lastRoute: { readonly route: string; readonly shard: string; readonly key: string | undefined } | undefined;
+  readonly #shards: Shards;
+  readonly #input: ClientInput;
+  readonly #out: Responses;
+  #transaction: Transaction | undefined;
+  #global: GlobalTransaction | undefined;
+  readonly #portals = new Map<string, Command>();
+  readonly #cursors = new Map<string, Link>();
+
+  constructor(shards: Shards, statements: ClientStatements, input: ClientInput, out: Responses) {
+    this.#shards = shards;
+    this.#input = input;
+    this.#out = out;
+    this.commands = new Commands(shards, statements, this);
+  }
+
+  get state(): 'idle' | 'open' | 'failed' {
+    if (this.#transaction === undefined) return 'idle';
+    return this.#transaction.failedAt === undefined ? 'open' : 'failed';
+  }
+
+  get schema(): RoutingSchema {
+    return this.#transaction?.schema ?? this.#shards.database.schema;
+  }
+
+  get hasLocalSettings(): boolean {
+    return this.#transaction?.hasSettings === true;
+  }
+
+  async ask<Result>(work: (link: Link) => Promise<Result>): Promise<Result> {
+    if (this.#transaction !== undefined) return work(await this.#transaction.anyMember());
+    const own = new Transaction(this.#shards);
+    try {
+      return await work(await own.anyMember());
+    } finally {
+      await own.end('rollback');
+    }
+  }
+
+  /** The command that the step binds or executes, with its verdict. */
+  async commandOf(step: Step): Promise<Command | undefined> {
+    if ((step.query ?? step.bind) === undefined)
+      return step.portal === undefined ? undefined : this.#portals.get(step.portal);
+    const command = this.commands.of(step);
+    if (command === undefined || this.commands.decideQuickly(command)) return command;
+    if (this.state !== 'failed') await this.commands.decide(command);
+    else {
+      // Postgres executes nothing but the end of the transaction.
+      const verdict = await command.schema.verdict(command.text);
+      if (verdict.route === 'session' || verdict.route === 'several') command.verdict = verdict;
+    }
+    return command;
+  }
+
+  async run(step: Step, command: Command | undefined): Promise<void> {
+    this.command = command;
+    const executes = (step.query ?? step.execute) !== undefined;
+    if (this.#transaction === undefined) {
+      if (command === undefined) return this.#runAlone(step, () => ({ link: this.#shards.home, ...NO_BUCKETS }));
+      if (executes && (await this.#runWithoutTransaction(step, command))) return;
+    }
+    const transaction = (this.#transaction ??= new Transaction(this.#shards));
+    const link = transaction.failedAt ?? command?.link ?? (await this.#place(transaction, command));
+    if (command === undefined) return void (await link.forward(step.messages, this.#out));
+    command.link = link;
+    if (step.bind !== undefined) this.#portals.set(step.portal!, command);
+    if (!executes || isSuspendable(step)) transaction.keep(link);
+    if (executes && !command.hasRun) await this.#execute(transaction, step, command, link);
+    else if (executes && command.verdict.route === 'scatter') await this.#runAgain(step, link);
+    else await link.forward(step.messages, this.#out);
+    if (this.#transaction !== undefined) this.#shards.parameters = link.parameters ?? this.#shards.parameters;
+  }
+
+  /** Commits the implicit transaction of a batch. */
+  async endBatch(): Promise<void> {
+    const transaction = this.#transaction;
+    if (transaction?.isExplicit !== false) return;
+    const lead = this.#committer(transaction);
+    await this.#commit(transaction, lead, async () => lead && transaction.commitAt(lead));
+  }
+
+  /** After an error. */
+  async fail(): Promise<void> {
+    this.command = undefined;
+    if (this.#transaction?.isExplicit === true) await this.#transaction.fail();
+    else await this.#end('rollback', this.#transaction?.lead);
+  }
+
+  /** The client has left. */
+  async abandon(): Promise<void> {
+    await this.#end('rollback', undefined);
+  }
+
+  /** False if the command needs a transaction. */
+  async #runWithoutTransaction(step: Step, command: Command): Promise<boolean> {
+    const { verdict, key } = command;
+    const shards = this.#shards;
+    const { home } = shards;
+    if (verdict.route === 'session' && verdict.action === 'begin') await this.#begin(step, command);
+    else if (!step.endsBatch || ('readsData' in verdict && verdict.readsData === true)) return false;
+    else if (verdict.route === 'shard' && key !== undefined) {
+      const isRead = verdict.isRead && verdict.declares === undefined;
+      await this.#runAlone(step, (layout) => shards.placeOfKey(layout, key), isRead);
+    } else if (verdict.route === 'all' && verdict.isSeparate) await this.#runSeparately(step, command, verdict);
+    else if (['shard', 'any', 'home', 'session'].includes(verdict.route)) {
+      const link = this.#cursorOf(command) ?? home;
+      await this.#runAlone(step, () => ({ link, ...NO_BUCKETS }));
+      if (verdict.route === 'session' && verdict.action === 'discard') shards.discardOthers();
+    } else return false;
+    return true;
+  }
+
+  /** One round trip, unless the shard refuses the buckets. */
+  async #runAlone(step: Step, find: (layout: Shards['database']['layout']) => Place, isRead = false): Promise<void> {
+    const shards = this.#shards;
+    const { command } = this;
+    await shards.whenAdmitted(async (layout) => {
+      const { link, first, end } = find(layout);
+      await shards.acquire(link);
+      const entry = { first, end, isRead, schemaId: (command?.schema ?? this.schema).id };
+      try {
+        // A shard that is being removed may stop before it has refused a statement, which could then not be repeated.
+        const isAhead = shards.database.isSettled;
+        if (!isAhead && (await link.enter(entry, 0n).catch(asUntouched)) === undefined) return undefined;
+        if (!(await link.forward(step.messages, this.#out, isAhead ? entry : undefined))) return undefined;
+        if (command !== undefined) this.#noteRun(command, link);
+        return true;
+      } finally {
+        if (link.server !== undefined) shards.adopt(link);
+        if (link.server?.isInTransaction !== true) link.release();
+      }
+    });
+  }
+
+  /** The router answers itself where it can, because the shard is not known yet. */
+  async #begin(step: Step, { text }: Command): Promise<void> {
+    const transaction = new Transaction(this.#shards);
+    const query = encodeMessage('Q', text, '\0');
+    const isPortal = (message: Buffer): boolean => message[0] === FROM_CLIENT.describe && message[5] !== STATEMENT;
+    if (
+      step.messages.every((message) => [step.query, step.bind, step.execute].includes(message) || isPortal(message))
+    ) {
+      for (const message of step.messages) {
+        if (message === step.bind || isPortal(message)) this.#out.add(message === step.bind ? BIND_COMPLETE : NO_DATA);
+      }
+      this.#out.complete(/^\s*start/i.test(text.toString()) ? 'START TRANSACTION' : 'BEGIN');
+      transaction.begin(query);
+    } else {
+      const { home } = this.#shards;
+      await this.#runAlone(step, () => ({ link: home, ...NO_BUCKETS }));
+      home.entry = undefined;
+      transaction.begin(query, home);
+    }
+    this.#transaction = transaction;
+  }
+
+  /** VACUUM and CONCURRENTLY. The home shard is the last, so its catalog shows only what all shards have. */
+  async #runSeparately(step: Step, command: Command, { needsClean, changesSchema }: AllShardsPlan): Promise<void> {
+    if (needsClean) await this.#inOwnTransaction((global) => global.clean());
+    const separate = new Transaction(this.#shards, false);
+    try {
+      const [home, ...others] = (await separate.joinAll()).map(({ link }) => link);
+      await onEach(others, (link) => run(link, ownStatement(command.text)));
+      await home!.forward(step.messages, this.#out);
+      this.#noteRun(command, home!);
+    } finally {
+      await separate.end('rollback');
+    }
+    if (changesSchema) await this.#inOwnTransaction((global) => global.publish());
+  }
+
+  async #inOwnTransaction(work: (global: GlobalTransaction) => Promise<void>): Promise<void> {
+    await work(await this.#lock((this.#transaction = new Transaction(this.#shards)), true));
+    await this.endBatch();
+  }
+
+  /** Joins the shards that the command needs. Returns the one that gets the client's messages. */
+  async #place(transaction: Transaction, command: Command | undefined): Promise<Link> {
+    if (command === undefined) return transaction.anyMember();
+    const { verdict, key, schema } = command;
+    const { home } = this.#shards;
+    if (verdict.route === 'shard' && key !== undefined) {
+      if (transaction.writesHome)
+        await this.#allowSeveral(transaction, 'has written an unsharded table, and now uses a shard key');
+      if ((transaction.key?.value ?? key) !== key) await this.#allowSeveral(transaction, 'uses a second shard key');
+    } else if (verdict.route === 'home' && verdict.writes && transaction.key !== undefined) {
+      await this.#allowSeveral(transaction, 'has used a shard key, and now writes an unsharded table');
+    } else if (verdict.route === 'reference' || verdict.route === 'all' || verdict.route === 'copy') {
+      const global = await this.#lock(transaction, verdict.route !== 'copy');
+      if (verdict.route === 'all' ? verdict.needsClean : verdict.route === 'reference' && verdict.deletes)
+        await global.clean();
+    }
+    // The shards check only the schema that the transaction has entered with.
+    if (schema.id !== this.schema.id) {
+      await this.commands.decide(command);
+      return this.#place(transaction, command);
+    }
+    if (verdict.route === 'shard' && key !== undefined) {
+      const link = await transaction.joinKey(key, schema.id);
+      transaction.key ??= { value: key, link };
+      return link;
+    }
+    if (verdict.route === 'scatter') await transaction.joinAll(schema.id);
+    if (verdict.route === 'any' || verdict.route === 'session' || verdict.route === 'shard') {
+      const isEnd = verdict.route === 'session' && verdict.action === 'commit';
+      const link = this.#cursorOf(command) ?? (isEnd ? this.#committer(transaction) : transaction.lead) ?? home;
+      return transaction.join(link, schema.id);
+    }
+    transaction.writesHome ||= verdict.route === 'home' && verdict.writes;
+    transaction.keep(await transaction.join(home, schema.id));
+    return home;
+  }
+
+  /** The verdict must not depend on whether two keys happen to be on one shard. */
+  async #allowSeveral(transaction: Transaction, reason: string): Promise<void> {
+    if (this.#global !== undefined) return;
+    if (!(await this.commands.settings()).multiShard) throw new Rejection('ST-S016', `the transaction ${reason}`);
+    await this.#lock(transaction, false);
+  }
+
+  async #lock(transaction: Transaction, isExclusive: boolean): Promise<GlobalTransaction> {
+    const global = (this.#global ??= new GlobalTransaction(this.#shards, transaction));
+    await global.lock(isExclusive);
+    return global;
+  }
+
+  async #execute(transaction: Transaction, step: Step, command: Command, link: Link): Promise<void> {
+    const { verdict } = command;
+    command.hasRun = true;
+    if (verdict.route === 'session') return this.#control(transaction, step, command, verdict, link);
+    if (transaction.failedAt !== undefined) return void (await link.forward(step.messages, this.#out));
+    if (verdict.route === 'scatter') {
+      if (step.execute !== undefined) assertWhole(step.execute);
+      if (verdict.plan.isCombined && !(await this.commands.settings()).hasExactText) {
+        throw new Rejection('ST-S018', 'this scatter read needs the ISO DateStyle, and extra_float_digits above 0');
+      }
+      await this.#forwardUntilExecute(step, link);
+      await runScatter(command, verdict.plan, await transaction.joinAll(command.schema.id), this.#out);
+    } else if ('readsData' in verdict && verdict.readsData === true) {
+      await this.#copy(step, command, link);
+    } else {
+      await link.forward(step.messages, this.#out);
+    }
+    if (verdict.route === 'reference') await this.#global!.copyReferences();
+    if (verdict.route === 'all') {
+      await onEach(this.#global!.others, (other) => run(other, ownStatement(command.text)));
+      if (verdict.changesSchema) await this.#global!.publish(verdict.declared);
+    }
+    if ('declares' in verdict) transaction.keep(link);
+    this.#noteRun(command, link);
+  }
+
+  async #control(
+    transaction: Transaction,
+    step: Step,
+    command: Command,
+    { action }: SessionPlan,
+    link: Link,
+  ): Promise<void> {
+    const hidesWarning = action === 'begin' && !transaction.isExplicit;
+    const forward = (): Promise<boolean> =>
+      link.forward(step.messages, hidesWarning ? withoutWarning(this.#out) : this.#out);
+    if (action === 'commit' && transaction.failedAt === undefined) return this.#commit(transaction, link, forward);
+    await forward();
+    if (action === 'commit' || action === 'rollback') return this.#end('rollback', link);
+    if (action === 'local' || action === 'discard') return;
+    transaction.isExplicit ||= action === 'begin';
+    transaction.failedAt = undefined;
+    await transaction.repeat(repeatable(command), link);
+    if (action === 'rollback-to') await this.#global?.relock();
+  }
+
+  async #copy(step: Step, { verdict, text, schema }: Command, link: Link): Promise<void> {
+    const places = verdict.route === 'copy' ? this.#global!.places : undefined;
+    if (places !== undefined && !this.commands.isUtf8)
+      throw new Rejection('ST-S018', 'COPY cannot be routed in this client_encoding');
+    await this.#forwardUntilExecute(step, link);
+    const splitter =
+      verdict.route === 'copy' ? new CopySplitter(verdict.format, schema.schema.keyType, places!) : undefined;
+    // Postgres ignores the Sync that follows the Execute of a COPY.
+    const onStarted = (): void => void (step.endsBatch &&= step.query !== undefined);
+    await runCopyIn(
+      { text, links: places?.map((place) => place.link) ?? [link], splitter, onStarted },
+      this.#input,
+      this.#out,
+    );
+  }
+
+  async #runAgain(step: Step, link: Link): Promise<void> {
+    await this.#forwardUntilExecute(step, link);
+    this.#out.complete('SELECT 0');
+  }
+
+  async #forwardUntilExecute({ query, messages }: Step, link: Link): Promise<void> {
+    if (query === undefined && messages.length > 1) await link.forward(messages.slice(0, -1), this.#out);
+  }
+
+  /** The member whose COMMIT decides the outcome. The others have written nothing, unless the transaction is global. */
+  #committer(transaction: Transaction): Link | undefined {
+    return this.#global === undefined ? transaction.lead : this.#shards.home;
+  }
+
+  /** A COMMIT that fails ends the transaction too. */
+  async #commit(transaction: Transaction, lead: Link | undefined, commit: () => Promise<unknown>): Promise<void> {
+    transaction.isExplicit = false;
+    this.command = undefined;
+    this.#shards.isCommitting = this.#global !== undefined;
+    try {
+      await (this.#global === undefined ? commit() : this.#global.commit(commit));
+    } finally {
+      this.#shards.isCommitting = false;
+    }
+    await this.#end('commit', lead);
+  }
+
+  async #end(outcome: 'commit' | 'rollback', lead: Link | undefined): Promise<void> {
+    const transaction = this.#transaction;
+    this.#transaction = this.#global = undefined;
+    this.#portals.clear();
+    await transaction?.end(outcome, lead);
+    for (const [name, link] of this.#cursors) if (!link.left.isPinned) this.#cursors.delete(name);
+  }
+
+  #cursorOf({ verdict }: Command): Link | undefined {
+    return verdict.route === 'session' && verdict.cursor !== undefined ? this.#cursors.get(verdict.cursor) : undefined;
+  }
+
+  #noteRun({ verdict, key }: Command, link: Link): void {
+    const { route } = verdict;
+    countRoute(route);
+    if ('declares' in verdict && verdict.declares !== undefined) this.#cursors.set(verdict.declares, link);
+    if (route === 'session') return;
+    this.lastRoute = {
+      route,
+      shard: route === 'shard' || route === 'any' || route === 'home' ? link.name : 'all',
+      key,
+    };
+  }
+}
+
+function isSuspendable({ execute }: Step): boolean {
+  return execute !== undefined && execute.readInt32BE(execute.length - 4) > 0;
+}
+
+/** Copies, because the client's messages lie in large buffers. */
+function repeatable({ text, bound }: Command): OwnStatement {
+  if (bound === undefined) return ownStatement(text);
+  return { definition: Buffer.from(bound.definition), parameters: parametersOf(Buffer.from(bound.bind)) };
+}
+
+/** The shard has a transaction block where the client has only an implicit transaction. */
+function withoutWarning(out: Responses): Sink {
+  return {
+    receive: (message) => {
+      if (message.type !== FROM_SERVER.notice || !message.bytes.includes(ALREADY_BEGUN)) out.receive(message);
+    },
+  };
+}

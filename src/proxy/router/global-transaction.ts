@@ -1,0 +1,161 @@
+/** The part of a transaction that runs on all shards, and its two-phase commit (docs/internals/sharding.md). */
+import { randomUUID } from 'node:crypto';
+import { literal } from '../../postgres/sql-text.ts';
+import { COMMIT_PREFIX } from '../../sharding/database/global-transactions.ts';
+import { Rejection } from '../../sharding/rejection.ts';
+import { schemaProblems } from '../../sharding/schema/problems.ts';
+import {
+  type Declared,
+  type Described,
+  nextSchema,
+  publication,
+  schemaOf,
+  type StoredSchema,
+} from '../../sharding/schema/stored-schema.ts';
+import { encodeForShim, REPORT } from '../pool/session/channel.ts';
+import { LinkLost } from './errors.ts';
+import type { Link } from './link.ts';
+import { oidTranslation } from './oids.ts';
+import { call, onEach, ownStatement, run } from './own-statements.ts';
+import { RoutingSchema } from './routing-schema.ts';
+import type { Place, Shards } from './shards.ts';
+import type { Transaction } from './transaction.ts';
+
+const CHECK_CONSTRAINTS = ownStatement('SET CONSTRAINTS ALL IMMEDIATE');
+
+export class GlobalTransaction {
+  places: readonly Place[] = [];
+  readonly #shards: Shards;
+  readonly #transaction: Transaction;
+  #lock: 'none' | 'shared' | 'exclusive' = 'none';
+  /** A rollback to a savepoint does not reset these. */
+  #wasExclusive = false;
+  #hasChangedSchema = false;
+
+  constructor(shards: Shards, transaction: Transaction) {
+    this.#shards = shards;
+    this.#transaction = transaction;
+  }
+
+  /** All shards but the home shard. */
+  get others(): Link[] {
+    return this.places.slice(1).map(({ link }) => link);
+  }
+
+  /** Joins all shards, and takes the global lock on each. Afterwards, the transaction has the current schema. */
+  async lock(isExclusive: boolean): Promise<void> {
+    if (this.#lock === 'exclusive' || (this.#lock === 'shared' && !isExclusive)) return;
+    const { home, database } = this.#shards;
+    await this.#transaction.join(home);
+    const id = await call<number>(home, 'begin', { isExclusive, isHome: true });
+    if (id !== this.#transaction.schema?.id) {
+      this.#transaction.schema = id === database.schema.id ? database.schema : await this.#readSchema();
+    }
+    this.places = await this.#transaction.joinAll();
+    await onEach(this.others, (link) => call(link, 'begin', { isExclusive, isHome: false }));
+    this.#lock = isExclusive ? 'exclusive' : 'shared';
+    this.#wasExclusive ||= isExclusive;
+  }
+
+  /** After ROLLBACK TO SAVEPOINT, which may have released the lock and restored an earlier schema. */
+  async relock(): Promise<void> {
+    this.#lock = 'none';
+    await this.lock(this.#wasExclusive);
+  }
+
+  /** Deletes the rows that the shards do not own. */
+  async clean(): Promise<void> {
+    const places = new Map(this.places.map(({ link, first, end }) => [link, { first, end }]));
+    await onEach([...places.keys()], (link) => call(link, 'clean', places.get(link)));
+  }
+
+  /** Applies the home shard's changes of reference tables to the other shards. */
+  async copyReferences(): Promise<void> {
+    const batch = await call<unknown[]>(this.#shards.home, 'take');
+    if (batch.length > 0) await onEach(this.others, (link) => call(link, 'copy', { batch }));
+  }
+
+  /** Stores the schema that a DDL statement has left on all shards. */
+  async publish(declared?: Declared): Promise<void> {
+    const described = await call<Described>(this.#shards.home, 'describe');
+    const schema = nextSchema(this.#transaction.schema!.schema, described.catalog, declared);
+    const published = publication(schema, described);
+    this.#hasChangedSchema = true;
+    await onEach([this.#shards.home, ...this.others], async (link) => {
+      const pairs = await call<StoredSchema['oids']>(link, 'publish', published);
+      link.server!.oids = oidTranslation(pairs);
+    });
+    this.#transaction.schema = new RoutingSchema(published.id, schema);
+  }
+
+  /** `commitHome` sends the COMMIT that decides the outcome. */
+  async commit(commitHome: () => Promise<unknown>): Promise<void> {
+    const { home, database } = this.#shards;
+    await this.lock(false);
+    if (this.#hasChangedSchema) this.#checkSchema();
+    if (this.#lock === 'exclusive') {
+      await run(home, CHECK_CONSTRAINTS); // Deferred triggers may write reference tables.
+      await this.copyReferences();
+    }
+    const name = `${COMMIT_PREFIX}${randomUUID()}`;
+    const hasWritten =
+      this.others.length > 0 &&
+      (await call<boolean>(home, 'decide', { name, isExclusive: this.#lock === 'exclusive' }));
+    if (hasWritten) await this.#commitInTwoPhases(literal(name), commitHome);
+    else await commitHome();
+    if (this.#hasChangedSchema) database.schema = this.#transaction.schema!;
+  }
+
+  /** If the router stops at any point, the control plane ends the prepared transactions as the home shard has decided. */
+  async #commitInTwoPhases(name: string, commitHome: () => Promise<unknown>): Promise<void> {
+    const { home } = this.#shards;
+    const prepared: Link[] = [];
+    const finish = (verb: string, time: bigint): Promise<unknown> =>
+      Promise.allSettled(
+        prepared.map(async (link) => {
+          await clockAfter(link, time);
+          await run(link, { ...ownStatement(`${verb} PREPARED ${name}`), isPrivileged: true });
+        }),
+      );
+    try {
+      const times = await onEach(this.others, async (link) => {
+        await run(link, ownStatement(`PREPARE TRANSACTION ${name}`));
+        prepared.push(link);
+        return clockAfter(link, 0n);
+      });
+      await clockAfter(
+        home,
+        times.reduce((latest, time) => (time > latest ? time : latest)),
+      );
+    } catch (error) {
+      await finish('ROLLBACK', 0n);
+      throw error;
+    }
+    try {
+      await commitHome();
+    } catch (error) {
+      // Without the response, only the home shard knows the outcome.
+      if (!(error instanceof LinkLost)) await finish('ROLLBACK', 0n);
+      throw error;
+    }
+    await finish('COMMIT', await clockAfter(home, 0n));
+  }
+
+  #checkSchema(): void {
+    const problem = schemaProblems(this.#transaction.schema!.schema).find(({ kind }) => kind !== 'undeclared_table');
+    if (problem === undefined) return;
+    throw new Rejection(problem.kind === 'function' ? 'ST-S009' : 'ST-S015', `${problem.object}: ${problem.message}`);
+  }
+
+  async #readSchema(): Promise<RoutingSchema> {
+    const { id, content } = await call<StoredSchema>(this.#shards.home, 'schema');
+    return new RoutingSchema(id, schemaOf(content));
+  }
+}
+
+/** The shard's clock, when it is past `time`. Commit timestamps then follow the order of the phases on all hosts. */
+async function clockAfter(link: Link, time: bigint): Promise<bigint> {
+  const payload = Buffer.alloc(8);
+  payload.writeBigInt64LE(time);
+  return (await link.askShim(encodeForShim(REPORT.clock, payload))).readBigInt64LE();
+}

@@ -1,0 +1,356 @@
+/**
+ * One client's use of one shard: it borrows a server connection from the pool for each transaction, and keeps it while
+ * the session is pinned there. A link has one *exchange* at a time: it sends messages, and waits for all responses.
+ */
+import type { BucketRange } from '../../api/shards/layout.ts';
+import type { WireError } from '../../postgres/wire.ts';
+import type { ClientStatements } from '../pool/client-statements.ts';
+import type { MessageCutter } from '../pool/message-cutter.ts';
+import { FROM_CLIENT, FROM_SERVER } from '../pool/messages.ts';
+import type { Served, ServerConnection } from '../pool/server-connection.ts';
+import type { Borrower, ServerSource } from '../pool/server-source.ts';
+import { encodeForShim, REPORT } from '../pool/session/channel.ts';
+import { LeftBehind, type Pin } from '../pool/session/left-behind.ts';
+import { NEW_SESSION, type SessionState } from '../pool/session/session-state.ts';
+import { CANCELED, LinkLost, ShardError } from './errors.ts';
+
+/** Takes the responses of an exchange, except for errors, ParameterStatus and ReadyForQuery. */
+export interface Sink {
+  receive(message: MessageCutter): void;
+  /** After a chunk, if more responses are to come. */
+  flush?(link: Link): void;
+}
+
+/** The routed client, as its links see it. */
+export interface LinkOwner {
+  readonly processId: number;
+  readonly address: string;
+  readonly isIdle: boolean;
+  readonly statements: ClientStatements;
+  cancel(): Promise<void>;
+  tell(message: Buffer): void;
+  /** A link has lost its connection between exchanges. */
+  lost(error: LinkLost): void;
+  /** The shard has another schema than the router assumed. Resolves to whether the running statement may continue. */
+  schemaChanged(link: Link): Promise<boolean>;
+}
+
+/** What the router assumes for a transaction (compute/shim/shard.c). */
+export interface Entry extends BucketRange {
+  /** 0 if it needs no check. */
+  readonly schemaId: number;
+  /** A single read, which may run while its bucket is moving. */
+  readonly isRead?: boolean;
+}
+
+const ENTRY_FLAGS = { isRead: 1, ahead: 2 } as const;
+const ENTER_TEMPLATE = encodeForShim(REPORT.entered, Buffer.alloc(17));
+const NO_SINK: Sink = { receive: () => {} };
+
+export class Link implements Borrower, Served {
+  readonly name: string;
+  readonly isHome: boolean;
+  readonly left = new LeftBehind();
+  server: ServerConnection | undefined;
+  /** What the shard has admitted for the current transaction. */
+  entry: Entry | undefined;
+  /** As Postgres reported them last. */
+  parameters: ReadonlyMap<string, string> | undefined;
+  readonly #owner: LinkOwner;
+  readonly #openSource: (link: Link) => Promise<ServerSource>;
+  #source: ServerSource | undefined;
+  #waiter: PromiseWithResolvers<void> | undefined;
+  #isQueued = false;
+  #sink: Sink | undefined;
+  #error: Buffer | undefined;
+  #lost: LinkLost | undefined;
+  /** The payload of the shim's reply in this exchange. */
+  #reply: Buffer | undefined;
+
+  constructor(name: string, isHome: boolean, owner: LinkOwner, openSource: (link: Link) => Promise<ServerSource>) {
+    this.name = name;
+    this.isHome = isHome;
+    this.#owner = owner;
+    this.#openSource = openSource;
+  }
+
+  get processId(): number {
+    return this.#owner.processId;
+  }
+
+  get address(): string {
+    return this.#owner.address;
+  }
+
+  get isIdle(): boolean {
+    return this.#owner.isIdle;
+  }
+
+  get pins(): readonly Pin[] {
+    return this.left.pins;
+  }
+
+  /** Afterwards, `server` is this client's connection, with the session's current settings. */
+  async acquire({ settings, settingsKey }: SessionState): Promise<ServerConnection> {
+    this.#lost = undefined;
+    if (this.left.state.settings !== settings) this.left.update({ ...this.left.state, settings, settingsKey });
+    const { state } = this.left;
+    if (this.server !== undefined) {
+      if (this.server.session.settings !== settings) this.server.restore(state, false);
+      return this.server;
+    }
+    const source = (this.#source ??= await this.#openSource(this));
+    const free = source.acquire(this);
+    if (free !== undefined) this.serve(free);
+    else {
+      this.#isQueued = true;
+      await this.#change();
+    }
+    const server = this.#required();
+    if (server.session !== state || (server.lastServedId !== this.processId && server.lastServedId !== 0))
+      server.restore(state);
+    server.lastServedId = this.processId;
+    return server;
+  }
+
+  /** The transaction is over. */
+  release(): void {
+    const { server } = this;
+    this.entry = undefined;
+    this.left.noteServed();
+    if (server === undefined || this.left.isPinned) return;
+    this.server = server.served = undefined;
+    this.#source!.release(server);
+  }
+
+  /** The client has left. Postgres rolls back a transaction that is still open. */
+  close(): void {
+    const { server } = this;
+    this.#source?.leave(this);
+    this.server = this.entry = undefined;
+    if (server === undefined) return this.#source?.forget(this);
+    if (!server.isQuiet || server.isInTransaction || server.cancelling !== undefined) return server.abandon();
+    server.served = undefined;
+    server.clearAhead();
+    this.#source!.release(server);
+  }
+
+  /** After DISCARD ALL on another shard. */
+  discard(): void {
+    this.close();
+    this.left.update(NEW_SESSION);
+  }
+
+  /** Asks the shard to admit the transaction. Resolves to the transaction's start time, or undefined if it refuses. */
+  async enter(entry: Entry, started: bigint): Promise<bigint | undefined> {
+    const reply = await this.askShim(encodeEnter(entry, 0, started));
+    if (reply[0] !== 1) return undefined;
+    this.entry = entry;
+    return reply.readBigInt64LE(1);
+  }
+
+  /** Sends a private message after what is already queued, and waits for its reply. */
+  async askShim(message: Buffer): Promise<Buffer> {
+    const server = this.begin(NO_SINK);
+    server.sendData(message);
+    server.flush();
+    try {
+      while (this.#reply === undefined) await this.#change();
+    } finally {
+      this.#sink = undefined;
+    }
+    if (this.#error !== undefined) throw new ShardError(this.#error);
+    return this.#reply;
+  }
+
+  /**
+   * Runs the messages of a client's step. With `ahead`, the shard checks that entry first, and the result is false if
+   * it has refused the step. Throws ShardError if Postgres reports an error.
+   */
+  async forward(messages: readonly Buffer[], sink: Sink, ahead?: Entry): Promise<boolean> {
+    const { statements } = this.#owner;
+    const server = this.begin(sink);
+    if (ahead !== undefined) server.sendData(encodeEnter(ahead, ENTRY_FLAGS.ahead, 0n));
+    if (messages[0]?.[0] === FROM_CLIENT.query) {
+      statements.dropUnnamed();
+      server.sendQuery(messages[0]);
+      return this.finish();
+    }
+    for (const message of messages) {
+      const type = message[0]!;
+      while (
+        this.#mayContinue &&
+        type !== FROM_CLIENT.execute &&
+        !statements.isReady(server, type, message, server.parsedUnder)
+      ) {
+        server.flush();
+        await this.#change();
+      }
+      if (!this.#mayContinue) break;
+      if (type === FROM_CLIENT.parse) statements.parse(server, message, server.parsedUnder);
+      else if (type === FROM_CLIENT.close) statements.close(server, message);
+      else if (type === FROM_CLIENT.execute) server.send(message);
+      else statements.use(server, type, message, server.parsedUnder);
+    }
+    if (this.#reply === undefined) server.sendSync();
+    return this.finish();
+  }
+
+  /** Begins an exchange. The caller sends messages on the connection, and calls `finish`. */
+  begin(sink: Sink = NO_SINK): ServerConnection {
+    const server = this.#required();
+    this.#sink = sink;
+    this.#error = this.#reply = undefined;
+    return server;
+  }
+
+  /** Waits for all responses. False if the shard has refused the messages. */
+  async finish(): Promise<boolean> {
+    const server = this.#required();
+    server.flush();
+    try {
+      while (!server.isQuiet) await this.#change();
+      // A cancel request must not hit the next statement.
+      while (server.cancelling !== undefined) await server.cancelling;
+    } finally {
+      this.#sink = undefined;
+    }
+    this.parameters = server.parameters;
+    if (this.#error !== undefined) throw new ShardError(this.#error);
+    return this.#reply === undefined;
+  }
+
+  /** Cancels the wait for a connection, or the running statement. */
+  async interrupt(): Promise<void> {
+    if (this.#isQueued) return this.refuse(CANCELED);
+    if (this.#sink !== undefined && this.server?.isQuiet === false) await this.server.cancel();
+  }
+
+  pauseUntil(resumed: Promise<void>): void {
+    const { server } = this;
+    server?.pause();
+    void resumed.then(() => server?.resume());
+  }
+
+  serve(server: ServerConnection): void {
+    this.#isQueued = false;
+    this.server = server;
+    server.served = this;
+    server.servedSinceMs = Date.now();
+    this.#wake();
+  }
+
+  refuse(error: unknown): void {
+    this.#isQueued = false;
+    this.#source?.leave(this);
+    this.#waiter?.reject(error);
+    this.#waiter = undefined;
+  }
+
+  tell(notice: Buffer): void {
+    this.#owner.tell(notice);
+  }
+
+  cancel(): Promise<void> {
+    return this.#owner.cancel();
+  }
+
+  receive(message: MessageCutter): void {
+    const { type } = message;
+    if (type === FROM_SERVER.ready || type === FROM_SERVER.parameterStatus) return;
+    if (type === FROM_SERVER.error) this.#error = Buffer.from(message.bytes);
+    else if (this.#sink === undefined || type === FROM_SERVER.notification) this.#owner.tell(message.bytes);
+    else this.#sink.receive(message);
+  }
+
+  flush(): void {
+    if (this.server?.isQuiet === false) this.#sink?.flush?.(this);
+  }
+
+  responded(): void {
+    if (!this.#isQueued) this.#wake();
+  }
+
+  allAnswered(): void {}
+
+  poolAnswered(): void {}
+
+  statementsDropped(): void {
+    this.#owner.statements.dropAll();
+  }
+
+  statementsAsked(deallocatedName?: Buffer): void {
+    const { statements } = this.#owner;
+    this.#answer(deallocatedName === undefined ? statements.encodeList() : statements.deallocate(deallocatedName));
+  }
+
+  sessionChanged(state: SessionState): void {
+    this.left.update(state);
+  }
+
+  reported(kind: number, payload: Buffer): void {
+    const { server } = this;
+    if (kind === REPORT.schemaChanged) {
+      const answer = (mayContinue: boolean): void => {
+        if (server === this.server && this.#error === undefined)
+          this.#answer(encodeForShim(kind, Buffer.of(Number(mayContinue))));
+      };
+      this.entry &&= { ...this.entry, schemaId: -1 }; // The shim checks again only after another entry.
+      this.#owner.schemaChanged(this).then(answer, () => answer(false));
+      return;
+    }
+    this.#reply = Buffer.from(payload);
+    // The shim discards the messages that were sent ahead of its reply.
+    if (server?.isQuiet === false) server.takeBack(encodeForShim(REPORT.resume));
+  }
+
+  serverLost(isUntouched = false, cause?: WireError): void {
+    const { server } = this;
+    if (server === undefined) return;
+    const isKept = !this.left.isPinned && (cause === undefined || this.left.noteFailedRestore(cause.code));
+    const isFatal = this.#error?.includes('VFATAL\0') === true;
+    this.#lost = new LinkLost(this.name, !isKept, isFatal ? this.#error : undefined);
+    this.#lost.isUntouched = isUntouched && isKept;
+    server.abandon();
+    if (!isUntouched) this.#source!.dropIdle();
+    this.server = this.entry = undefined;
+    if (this.#sink === undefined && (server.isInTransaction || !isKept)) this.#owner.lost(this.#lost);
+    this.refuse(this.#lost);
+  }
+
+  get #mayContinue(): boolean {
+    return this.#error === undefined && this.#reply === undefined;
+  }
+
+  #required(): ServerConnection {
+    if (this.server === undefined) throw this.#lost ?? new LinkLost(this.name, false, undefined);
+    return this.server;
+  }
+
+  /** Resolves when responses or a connection have arrived. */
+  #change(): Promise<void> {
+    if (!this.#isQueued) this.#required();
+    return (this.#waiter ??= Promise.withResolvers()).promise;
+  }
+
+  #wake(): void {
+    this.#waiter?.resolve();
+    this.#waiter = undefined;
+  }
+
+  #answer(message: Buffer): void {
+    this.server?.sendData(message);
+    this.server?.flush();
+  }
+}
+
+function encodeEnter({ first, end, schemaId, isRead }: Entry, flags: number, started: bigint): Buffer {
+  const message = Buffer.allocUnsafe(ENTER_TEMPLATE.length);
+  message.set(ENTER_TEMPLATE);
+  message[6] = flags | (isRead === true ? ENTRY_FLAGS.isRead : 0);
+  message.writeUInt16LE(first, 7);
+  message.writeUInt16LE(end, 9);
+  message.writeUInt32LE(schemaId, 11);
+  if (started !== 0n) message.writeBigInt64LE(started, 15);
+  return message;
+}

@@ -1,0 +1,117 @@
+/** The router's own statements in a client's session. They leave the client's unnamed statement and portal alone. */
+import { cstring, encodeMessage } from '../../postgres/wire.ts';
+import { Rejection } from '../../sharding/rejection.ts';
+import type { MessageCutter } from '../pool/message-cutter.ts';
+import { encodeClose, encodeDescribe, FROM_SERVER } from '../pool/messages.ts';
+import type { Description } from '../pool/protocol/description.ts';
+import { encodeForShim, REPORT } from '../pool/session/channel.ts';
+import { NAME_PREFIX } from '../pool/statements.ts';
+import type { Link, Sink } from './link.ts';
+import type { Parameters } from './parameters.ts';
+
+export interface OwnStatement {
+  /** As in a Parse message after the name: the text, a zero byte and the parameter types. */
+  readonly definition: Buffer;
+  readonly parameters?: Parameters | undefined;
+  /** It may call `strata_shards.call`, or end a prepared transaction. */
+  readonly isPrivileged?: boolean;
+}
+
+const NAME = `${NAME_PREFIX}router`;
+const CLOSE_STATEMENT = encodeClose(NAME);
+const CLOSE_PORTAL = encodeMessage('C', 'P', cstring(NAME));
+const EXECUTE = encodeMessage('E', cstring(NAME), Buffer.alloc(4));
+const PRIVILEGED = encodeForShim(REPORT.privileged);
+const NO_TYPES = Buffer.alloc(2);
+const ALL_BINARY = Buffer.from([0, 1, 0, 1]);
+export const ALL_TEXT = Buffer.alloc(2);
+const NO_PARAMETERS: Parameters = { encoded: Buffer.alloc(4), resultFormats: ALL_TEXT };
+const CALL = ownStatement('SELECT strata_shards.call($1)').definition;
+/** Of all results that the router holds for one statement of a client. */
+const HELD_BYTES_MAX = 64 * 1024 * 1024;
+
+/** `types`: the payload of a ParameterDescription. */
+export function ownStatement(text: string | Buffer, types: Buffer = NO_TYPES): OwnStatement {
+  return { definition: Buffer.concat([Buffer.from(text), Buffer.alloc(1), types]) };
+}
+
+/** Throws ShardError. The sink gets only what the Execute returns. */
+export async function run(link: Link, statement: OwnStatement, sink?: Sink): Promise<void> {
+  const { encoded, resultFormats } = statement.parameters ?? NO_PARAMETERS;
+  const server = link.begin(sink);
+  const own = { isOwn: true };
+  server.send(CLOSE_PORTAL, own);
+  server.send(CLOSE_STATEMENT, own);
+  server.send(encodeMessage('P', cstring(NAME), statement.definition), own);
+  server.send(encodeMessage('B', cstring(NAME), cstring(NAME), encoded, resultFormats), own);
+  if (statement.isPrivileged === true) server.sendData(PRIVILEGED);
+  server.send(EXECUTE);
+  server.send(CLOSE_PORTAL, own);
+  server.sendSync();
+  await link.finish();
+}
+
+export async function describe(link: Link, { definition }: OwnStatement): Promise<Description> {
+  let description: Description | undefined;
+  const server = link.begin();
+  server.send(CLOSE_STATEMENT, { isOwn: true });
+  server.send(encodeMessage('P', cstring(NAME), definition), { isOwn: true });
+  server.send(encodeDescribe(NAME), { isOwn: true, described: (found) => (description = found) });
+  server.sendSync();
+  await link.finish();
+  return description!;
+}
+
+/** Calls the function through which the router maintains a shard (sharding/database/global-transactions.ts). */
+export async function call<Result>(link: Link, action: string, argument: object = {}): Promise<Result> {
+  const request = Buffer.from(JSON.stringify({ action, ...argument }));
+  const head = Buffer.from([...ALL_BINARY, 0, 1, 0, 0, 0, 0]);
+  head.writeUInt32BE(request.length, 6);
+  const parameters = { encoded: Buffer.concat([head, request]), resultFormats: ALL_BINARY };
+  const rows = new HeldRows();
+  await run(link, { definition: CALL, parameters, isPrivileged: true }, rows);
+  return JSON.parse(rows.take()[0]![0]!) as Result;
+}
+
+/** Waits for all, so that no link is busy when an error is thrown. */
+export async function onEach<Result>(links: readonly Link[], work: (link: Link) => Promise<Result>): Promise<Result[]> {
+  const outcomes = await Promise.allSettled(links.map(work));
+  return outcomes.map((outcome) => {
+    if (outcome.status === 'rejected') throw outcome.reason;
+    return outcome.value;
+  });
+}
+
+/** Collects the rows of one exchange. Those that share `budget` are limited together. */
+export class HeldRows implements Sink {
+  readonly #pieces: Buffer[] = [];
+  readonly #budget: { bytes: number };
+
+  constructor(budget = { bytes: 0 }) {
+    this.#budget = budget;
+  }
+
+  receive({ type, bytes }: MessageCutter): void {
+    if (type === FROM_SERVER.dataRow && (this.#budget.bytes += bytes.length) <= HELD_BYTES_MAX)
+      this.#pieces.push(Buffer.from(bytes));
+  }
+
+  take(): (string | null)[][] {
+    if (this.#budget.bytes > HELD_BYTES_MAX) {
+      throw new Rejection('ST-S012', `the router would have to hold more than ${HELD_BYTES_MAX / 2 ** 20} MiB of rows`);
+    }
+    const bytes = Buffer.concat(this.#pieces);
+    const rows: (string | null)[][] = [];
+    for (let at = 0; at < bytes.length;) {
+      const row = Array.from<string | null>({ length: bytes.readUInt16BE(at + 5) });
+      at += 7;
+      for (let column = 0; column < row.length; column++) {
+        const length = bytes.readInt32BE(at);
+        at += 4;
+        row[column] = length < 0 ? null : bytes.toString('utf8', at, (at += length));
+      }
+      rows.push(row);
+    }
+    return rows;
+  }
+}

@@ -1,0 +1,91 @@
+/** Reads the shard key from the parameters of a Bind message. */
+import { isUtf8 } from 'node:buffer';
+import { binaryKey } from '../../sharding/copy/binary-key.ts';
+import type { KeySource, KeyType } from '../../sharding/keys.ts';
+import { Rejection } from '../../sharding/rejection.ts';
+
+const HEADER_BYTES = 5;
+const NUMERIC = 1700;
+const UNKNOWN = 705;
+/** With any other type, Postgres would convert the value or the column before it compares them. */
+const TYPE_OIDS: Readonly<Record<KeyType, readonly number[]>> = {
+  integer: [20, 21, 23],
+  text: [25, 1042, 1043],
+  uuid: [2950],
+};
+const TEXT_TYPES = TYPE_OIDS.text;
+
+export interface Parameters {
+  /** The formats and the values, as they are in the message. */
+  readonly encoded: Buffer;
+  readonly resultFormats: Buffer;
+}
+
+/** The types that a Parse message declares. `definition` is the message after the statement's name. */
+export function declaredTypes(definition: Buffer): number[] {
+  const countAt = definition.indexOf(0) + 1;
+  return Array.from({ length: definition.readUInt16BE(countAt) }, (_, at) =>
+    definition.readUInt32BE(countAt + 2 + 4 * at),
+  );
+}
+
+export function hasTypes(sources: readonly KeySource[], types: readonly number[]): boolean {
+  return sources.every(
+    (source) => !('parameter' in source) || ![undefined, 0, UNKNOWN].includes(types[source.parameter - 1]),
+  );
+}
+
+export function parametersOf(bind: Buffer): Parameters {
+  const formatsAt = formatsOffset(bind);
+  const end = valueOffset(bind, formatsAt, Infinity);
+  return { encoded: bind.subarray(formatsAt, end), resultFormats: bind.subarray(end) };
+}
+
+/** The texts of the parameters that `sources` name, for `resolveKey`. */
+export function keyValues(
+  bind: Buffer,
+  type: KeyType,
+  sources: readonly KeySource[],
+  types: readonly number[],
+): (string | null)[] {
+  const values: (string | null)[] = [];
+  const formatsAt = formatsOffset(bind);
+  const formatCount = bind.readUInt16BE(formatsAt);
+  for (const source of sources) {
+    if (!('parameter' in source)) continue;
+    const index = source.parameter - 1;
+    if (index < 0 || index >= bind.readUInt16BE(formatsAt + 2 + 2 * formatCount)) continue; // Postgres reports it.
+    const at = valueOffset(bind, formatsAt, index);
+    const length = bind.readInt32BE(at);
+    if (length < 0) continue;
+    const isBinary = formatCount > 0 && bind.readUInt16BE(formatsAt + 2 + 2 * (formatCount === 1 ? 0 : index)) !== 0;
+    values[index] = textOf(type, types[index] ?? 0, bind.subarray(at + 4, at + 4 + length), isBinary, source.parameter);
+  }
+  return values;
+}
+
+function textOf(type: KeyType, oid: number, bytes: Buffer, isBinary: boolean, number: number): string {
+  if (isBinary && TYPE_OIDS[type].includes(oid)) return binaryKey(type, bytes);
+  // A text parameter of another key type is valid only under a cast, which reads it as `resolveKey` does.
+  const isText =
+    TEXT_TYPES.includes(oid) ||
+    (!isBinary && (TYPE_OIDS[type].includes(oid) || (type === 'integer' && oid === NUMERIC)));
+  if (isText && isUtf8(bytes)) return bytes.toString();
+  throw new Rejection(
+    'ST-S010',
+    `parameter $${number}, of the type with OID ${oid}, is not a shard key of type ${type}`,
+  );
+}
+
+function formatsOffset(bind: Buffer): number {
+  return bind.indexOf(0, bind.indexOf(0, HEADER_BYTES) + 1) + 1;
+}
+
+/** Of a value's length, or of what follows the last value. */
+function valueOffset(bind: Buffer, formatsAt: number, index: number): number {
+  const countAt = formatsAt + 2 + 2 * bind.readUInt16BE(formatsAt);
+  let at = countAt + 2;
+  for (let left = Math.min(index, bind.readUInt16BE(countAt)); left > 0; left--)
+    at += 4 + Math.max(0, bind.readInt32BE(at));
+  return at;
+}

@@ -1,0 +1,97 @@
+/** What the router sends to its client. */
+import { cstring, encodeMessage } from '../../postgres/wire.ts';
+import type { Connection } from '../native/connections.ts';
+import type { MessageCutter } from '../pool/message-cutter.ts';
+import { encodeParameterStatus, FROM_SERVER, READY } from '../pool/messages.ts';
+import { Outgoing } from '../pool/outgoing.ts';
+import type { Link, Sink } from './link.ts';
+
+const READY_STATES = { idle: READY, open: encodeMessage('Z', 'T'), failed: encodeMessage('Z', 'E') } as const;
+
+export class Responses implements Sink {
+  /** As the client was told. */
+  parameters: ReadonlyMap<string, string>;
+  /** The CommandComplete of the running statement. The router may still fail the statement on another shard. */
+  completion: Buffer | undefined;
+  readonly #stream: Connection;
+  readonly #out = new Outgoing();
+  /** Messages of idle server connections. They wait while a result is being sent. */
+  #unsolicited: Buffer[] | undefined;
+  #drained: PromiseWithResolvers<void> | undefined;
+  #hasGivenUp = false;
+
+  constructor(stream: Connection, parameters: ReadonlyMap<string, string>) {
+    this.#stream = stream;
+    this.parameters = parameters;
+    stream.once('close', () => this.#drained?.resolve());
+  }
+
+  /** Defined while the client's socket is full. */
+  get drained(): Promise<void> | undefined {
+    return this.#stream.destroyed ? undefined : this.#drained?.promise;
+  }
+
+  receive(message: MessageCutter): void {
+    if (message.type === FROM_SERVER.commandComplete) this.completion = message.bytes;
+    else this.#out.add(message.chunk, message.from, message.to);
+  }
+
+  /** After a chunk of a response that is not complete. */
+  flush(link: Link): void {
+    if (this.#stream.destroyed && !this.#out.isEmpty && !this.#hasGivenUp) {
+      this.#hasGivenUp = true;
+      void link.interrupt();
+    }
+    this.write();
+    if (this.drained !== undefined) link.pauseUntil(this.drained);
+  }
+
+  add(message: Buffer): void {
+    this.#out.add(message);
+  }
+
+  complete(tag?: string): void {
+    const completion = tag === undefined ? this.completion : encodeMessage('C', cstring(tag));
+    this.completion = undefined;
+    if (completion !== undefined) this.#out.add(completion);
+  }
+
+  beginBatch(): void {
+    this.#unsolicited ??= [];
+  }
+
+  /** `parameters`: those of the server connection that has the session's current settings. */
+  ready(state: keyof typeof READY_STATES, parameters: ReadonlyMap<string, string>): void {
+    if (parameters !== this.parameters) {
+      for (const [name, value] of parameters) {
+        if (this.parameters.get(name) !== value) this.#out.add(encodeParameterStatus(name, value));
+      }
+      this.parameters = parameters;
+    }
+    for (const message of this.#unsolicited ?? []) this.#out.add(message);
+    this.#unsolicited = undefined;
+    this.#out.add(READY_STATES[state]);
+  }
+
+  /** A notification or a notice. */
+  tell(message: Buffer): void {
+    if (this.#unsolicited !== undefined) return void this.#unsolicited.push(Buffer.from(message));
+    this.#out.add(message);
+    this.write();
+  }
+
+  write(): void {
+    if (this.#out.flush(this.#stream) || this.#drained !== undefined) return;
+    const drained = (this.#drained = Promise.withResolvers<void>());
+    this.#stream.once('drain', () => {
+      this.#drained = undefined;
+      drained.resolve();
+    });
+  }
+
+  end(error: Buffer | undefined): void {
+    if (error !== undefined) this.#out.add(error);
+    this.write();
+    if (!this.#stream.destroyed) this.#stream.end();
+  }
+}

@@ -1,0 +1,203 @@
+/** The session of a client of a sharded database: it reads steps, has them executed, and reports errors as Postgres does. */
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import type { Logger } from '../../base/log.ts';
+import { literal } from '../../postgres/sql-text.ts';
+import { cstring, encodeMessage, ProtocolError } from '../../postgres/wire.ts';
+import { Rejection } from '../../sharding/rejection.ts';
+import type { Connection } from '../native/connections.ts';
+import { ClientStatements } from '../pool/client-statements.ts';
+import { FROM_CLIENT } from '../pool/messages.ts';
+import { doBound, translate, withText } from '../pool/own-commands.ts';
+import type { RoutedSession } from '../pool/pool.ts';
+import { encodeSessionError, SessionError } from '../pool/session-error.ts';
+import type { Command } from './commands.ts';
+import { CANCELED, characterCount, encodeFailure, type LinkLost } from './errors.ts';
+import { Execution } from './execution.ts';
+import type { Link, LinkOwner } from './link.ts';
+import { Responses } from './responses.ts';
+import type { ShardedDatabase } from './sharded-database.ts';
+import { Shards } from './shards.ts';
+import { ClientInput, newStep, type Step } from './steps.ts';
+
+/** Other clients get their turn after so many steps that were read without waiting. */
+const TURN_STEPS = 64;
+/** Longer messages are not looked into for statements that concern the pool or the router. */
+const OWN_COMMAND_BYTES_MAX = 56;
+const OWN_COMMAND = /strata\.|pg_cancel_backend/i;
+const SHOW_ROUTE = /^\s*show\s+strata\.route\s*(?:;\s*)?$/i;
+
+export class RoutedClient implements LinkOwner {
+  readonly processId: number;
+  readonly address: string;
+  readonly statements: ClientStatements;
+  isIdle = true;
+  readonly #session: RoutedSession;
+  readonly #log: Logger;
+  readonly #input: ClientInput;
+  readonly #out: Responses;
+  readonly #shards: Shards;
+  readonly #execution: Execution;
+  /** After an error, Postgres ignores the messages up to the next Sync. */
+  #isSkipping = false;
+  #lost: LinkLost | undefined;
+  /** The statement of a Query with several that is running, and the characters before it. */
+  #part: { readonly text: Buffer; readonly offset: number } | undefined;
+
+  constructor(stream: Connection, processId: number, session: RoutedSession, database: ShardedDatabase, log: Logger) {
+    this.processId = processId;
+    this.address = session.clientAddress;
+    this.statements = new ClientStatements(session.home.statements);
+    this.#session = session;
+    this.#log = log;
+    this.#input = new ClientInput(stream);
+    this.#shards = new Shards(database, session, stream, this);
+    this.#out = new Responses(stream, this.#shards.parameters);
+    this.#execution = new Execution(this.#shards, this.statements, this.#input, this.#out);
+    stream.once('close', () => (this.#shards.hasLeft = true));
+  }
+
+  /** Resolves when the session has ended. Never rejects. */
+  async serve(): Promise<void> {
+    let fatal: unknown;
+    try {
+      await this.#serveSteps();
+      fatal = this.#lost;
+    } catch (error) {
+      fatal = error;
+    }
+    this.#input.end(true);
+    this.#out.end(fatal === undefined ? undefined : this.#encodeFatal(fatal));
+    if (fatal === undefined) await this.#execution.abandon().catch(() => {});
+    for (const link of this.#shards.links) link.close();
+  }
+
+  /** A two-phase commit is not canceled. */
+  async cancel(): Promise<void> {
+    if (this.isIdle || this.#shards.isCommitting) return;
+    this.#shards.isCanceled = true;
+    await Promise.all(this.#shards.links.map((link) => link.interrupt()));
+  }
+
+  tell(message: Buffer): void {
+    this.#out.tell(message);
+  }
+
+  lost(error: LinkLost): void {
+    this.#lost ??= error;
+    this.#input.end(true);
+  }
+
+  async schemaChanged(link: Link): Promise<boolean> {
+    const server = link.server!;
+    const { command, commands } = this.#execution;
+    const { schema, oids } = await this.#shards.database.ask(server.login.compute, true);
+    if (server === link.server) server.oids = oids;
+    return command === undefined || commands.staysUnder(command, schema);
+  }
+
+  async #serveSteps(): Promise<void> {
+    for (let steps = 0; ;) {
+      const step = this.#input.nextStep();
+      if (step === undefined) {
+        if (this.#input.hasEnded) return;
+        this.#out.write();
+        steps = 0;
+        await this.#input.arrival();
+        continue;
+      }
+      this.isIdle = this.#shards.isCanceled = false;
+      this.#out.beginBatch();
+      await this.#serve(step);
+      this.isIdle = true;
+      if (++steps % TURN_STEPS !== 0) continue;
+      this.#out.write();
+      await (this.#out.drained ?? nextTurn());
+    }
+  }
+
+  async #serve(step: Step): Promise<void> {
+    if (this.#isSkipping && step.query !== undefined) return;
+    try {
+      if (!this.#isSkipping) {
+        if (step.messages.length > 0) await this.#run(step);
+        if (step.endsBatch && this.#execution.state === 'open') await this.#execution.endBatch();
+        this.#out.complete();
+      }
+    } catch (error) {
+      const response = encodeFailure(error, this.#part?.text ?? this.#textOf(step), this.#part?.offset ?? 0);
+      if (response === undefined) throw error;
+      this.#out.completion = undefined;
+      this.#out.add(response);
+      this.#isSkipping = true;
+      this.#shards.isCanceled = false;
+      await this.#execution.fail();
+    }
+    this.#part = undefined;
+    if (!step.endsBatch) return;
+    this.#isSkipping = false;
+    this.#out.ready(this.#execution.state, this.#shards.parameters);
+  }
+
+  async #run(step: Step): Promise<void> {
+    if (step.query?.[0] === FROM_CLIENT.functionCall)
+      throw new Rejection('ST-S011', 'fast-path function calls are not supported');
+    this.#translate(step);
+    const command = await this.#execution.commandOf(step);
+    if (step.bind !== undefined) doBound(command?.bound?.statement, step.bind, this.#session.home);
+    if (command?.verdict.route !== 'several') return this.#execution.run(step, command);
+    // Postgres rejects a prepared statement with several commands.
+    if (step.query === undefined) return this.#execution.run(step, undefined);
+    await this.#runSeveral(command, command.verdict.ranges);
+  }
+
+  /** The statements share an implicit transaction, and each is planned after the one before it has run. */
+  async #runSeveral({ text: whole }: Command, ranges: readonly (readonly [number, number])[]): Promise<void> {
+    let [counted, offset] = [0, 0];
+    for (const [index, [from, to]] of ranges.entries()) {
+      if (this.#shards.isCanceled) throw CANCELED;
+      const text = whole.subarray(from, to);
+      offset += characterCount(whole.subarray(counted, from));
+      counted = from;
+      this.#part = { text, offset };
+      this.#out.complete();
+      const step = newStep(encodeMessage('Q', text, '\0'), index === ranges.length - 1);
+      await this.#execution.run(step, await this.#execution.commandOf(step));
+    }
+  }
+
+  /** Replaces the text of statements that only the pool or the router can answer. */
+  #translate(step: Step): void {
+    for (const [index, message] of step.messages.entries()) {
+      const type = message[0]!;
+      if (message.length > OWN_COMMAND_BYTES_MAX || (type !== FROM_CLIENT.query && type !== FROM_CLIENT.parse))
+        continue;
+      const from = type === FROM_CLIENT.query ? 5 : message.indexOf(0, 5) + 1;
+      const text = message.toString('latin1', from, message.indexOf(0, from));
+      if (!OWN_COMMAND.test(text)) continue;
+      const other = SHOW_ROUTE.test(text) ? this.#routeQuery() : undefined;
+      step.messages[index] =
+        other === undefined
+          ? translate(type, message, text, this.#session.home)
+          : type === FROM_CLIENT.query
+            ? encodeMessage('Q', cstring(other))
+            : withText(message, other);
+      if (type === FROM_CLIENT.query) step.query = step.messages[index];
+    }
+  }
+
+  #routeQuery(): string {
+    const { route = null, shard = null, key = null } = this.#execution.lastRoute ?? {};
+    return `SELECT ${literal(route)} AS route, ${literal(shard)} AS shard, ${literal(key)} AS key`;
+  }
+
+  #textOf(step: Step): Buffer | undefined {
+    return (step.query ?? step.bind) && this.#execution.commands.of(step)?.text;
+  }
+
+  #encodeFatal(error: unknown): Buffer {
+    if (error instanceof ProtocolError) return encodeSessionError(new SessionError('08P01', error.message));
+    if (error instanceof RangeError) return encodeSessionError(new SessionError('08P01', 'invalid message format'));
+    if (!(error instanceof SessionError)) this.#log.warn({ err: error }, 'a routed session failed');
+    return encodeSessionError(error);
+  }
+}

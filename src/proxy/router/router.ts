@@ -1,0 +1,43 @@
+/**
+ * The router serves the pooled clients of sharded databases (docs/internals/sharding.md). The proxy loads it, and the
+ * SQL parser, when the first such client connects.
+ */
+import { EventEmitter } from 'node:events';
+import type { Logger } from '../../base/log.ts';
+import { loadParser } from '../../sharding/parse.ts';
+import type { RoutedSession, ServeRouted } from '../pool/pool.ts';
+import { RoutedClient } from './routed-client.ts';
+import { ShardedDatabase } from './sharded-database.ts';
+
+/** Clients of SQL over HTTP come and go with each request. */
+const KEPT_MS = 60_000;
+
+export class Router {
+  readonly #log: Logger;
+  /** By the endpoint of the home shard. */
+  readonly #databases = new Map<string, ShardedDatabase>();
+
+  constructor(log: Logger) {
+    this.#log = log;
+  }
+
+  /** Resolves when the layout and the schema are known. */
+  async open(session: RoutedSession): Promise<ServeRouted> {
+    for (const [id, { clientCount, lastUsedMs }] of this.#databases) {
+      if (clientCount === 0 && Date.now() - lastUsedMs > KEPT_MS) this.#databases.delete(id);
+    }
+    const database = this.#databases.get(session.endpointId) ?? new ShardedDatabase();
+    this.#databases.set(session.endpointId, database);
+    await Promise.all([loadParser(), database.load(session.wakeHome)]);
+    return (stream, processId) => {
+      if (stream instanceof EventEmitter) stream.setMaxListeners(0); // The pool of each shard listens.
+      const client = new RoutedClient(stream, processId, session, database, this.#log);
+      database.clientCount++;
+      void client.serve().then(() => {
+        database.clientCount--;
+        database.lastUsedMs = Date.now();
+      });
+      return client;
+    };
+  }
+}

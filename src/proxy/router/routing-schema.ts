@@ -1,0 +1,82 @@
+/** One stored schema, with the verdicts that were made under it. */
+import { isUtf8 } from 'node:buffer';
+import type { KeySource } from '../../sharding/keys.ts';
+import { withMarkers } from '../../sharding/literals.ts';
+import { type Question, routeText, type Verdict } from '../../sharding/route.ts';
+import type { ShardedSchema } from '../../sharding/schema/declaration.ts';
+
+const CACHED_MAX = 5_000;
+const CACHED_BYTES_MAX = 8 * 1024 * 1024;
+const TEXT_BYTES_MAX = 64 * 1024;
+const NOT_UTF8: Verdict = {
+  route: 'rejected',
+  code: 'ST-S018',
+  message: 'the statement is not valid UTF-8',
+  location: undefined,
+};
+
+export class RoutingSchema {
+  readonly id: number;
+  readonly schema: ShardedSchema;
+  /** The parameter types that Postgres has inferred, by the definition in a Parse message. */
+  readonly parameterTypes = new Cache<readonly number[]>();
+  readonly #verdicts = new Cache<Verdict>();
+  readonly #shapes = new Cache<Verdict | null>();
+
+  constructor(id: number, schema: ShardedSchema) {
+    this.id = id;
+    this.schema = schema;
+  }
+
+  verdict(text: Buffer, options?: Omit<Question, 'sql'>): Verdict | Promise<Verdict> {
+    const judge = (): Verdict =>
+      isUtf8(text) ? routeText(this.schema, { ...options, sql: text.toString() }) : NOT_UTF8;
+    if (text.length > TEXT_BYTES_MAX) return judge();
+    const key =
+      options === undefined ? text.toString('latin1') : `${text.toString('latin1')}\0${JSON.stringify(options)}`;
+    return this.#verdicts.get(key) ?? this.#verdicts.set(key, judge());
+  }
+
+  /**
+   * The verdict on all statements of a shape (sharding/literals.ts), whose key has the literals as its parameters.
+   * Undefined if each must be planned by itself.
+   */
+  verdictOfShape(shape: string): Verdict | undefined {
+    const known = this.#shapes.get(shape);
+    return (known === undefined ? this.#shapes.set(shape, this.#judgeShape(shape)) : known) ?? undefined;
+  }
+
+  #judgeShape(shape: string): Verdict | null {
+    const { sql, markers } = withMarkers(shape);
+    const verdict = routeText(this.schema, { sql });
+    if (verdict.route === 'any' || verdict.route === 'home') return verdict;
+    if (verdict.route !== 'shard') return null;
+    const key: KeySource[] = [];
+    for (const source of verdict.key) {
+      const index = 'constant' in source ? markers.indexOf(source.constant) : -1;
+      if (index < 0) return null;
+      key.push({ parameter: index + 1 });
+    }
+    return { ...verdict, key };
+  }
+}
+
+/** Forgets everything when it is full. */
+class Cache<Value> {
+  readonly #values = new Map<string, Value>();
+  #bytes = 0;
+
+  get(key: string): Value | undefined {
+    return this.#values.get(key);
+  }
+
+  set(key: string, value: Value): Value {
+    if (this.#values.size >= CACHED_MAX || this.#bytes > CACHED_BYTES_MAX) {
+      this.#values.clear();
+      this.#bytes = 0;
+    }
+    this.#values.set(key, value);
+    this.#bytes += key.length;
+    return value;
+  }
+}

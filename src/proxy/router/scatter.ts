@@ -1,0 +1,119 @@
+/** Runs a scatter read on all shards (sharding/scatter/). */
+import { encodeMessage } from '../../postgres/wire.ts';
+import { Rejection } from '../../sharding/rejection.ts';
+import { combineQuery, type ScatterPlan, shardQuery } from '../../sharding/scatter/scatter.ts';
+import type { MessageCutter } from '../pool/message-cutter.ts';
+import { FROM_SERVER } from '../pool/messages.ts';
+import type { Command } from './commands.ts';
+import type { Link, Sink } from './link.ts';
+import { ALL_TEXT, describe, HeldRows, onEach, type OwnStatement, ownStatement, run } from './own-statements.ts';
+import { parametersOf } from './parameters.ts';
+import type { Responses } from './responses.ts';
+import type { Place } from './shards.ts';
+
+const COPY_DONE = encodeMessage('c');
+
+/** The first place is the home shard. The client's own Bind has described the result of a portal. */
+export async function runScatter(
+  command: Command,
+  plan: ScatterPlan,
+  places: readonly Place[],
+  out: Responses,
+): Promise<void> {
+  const home = places[0]!.link;
+  const { bound, text } = command;
+  const description = await describe(home, bound ?? ownStatement(text));
+  const types = Buffer.from(description.parameterTypes, 'latin1');
+  const parameters = bound && parametersOf(bound.bind);
+  const statement = (sql: string): OwnStatement => ({ ...ownStatement(sql, types), parameters });
+  const result = new Result(out, plan.hasHeader);
+  if (plan.isCombined) {
+    const combined = await gather(plan, places, statement);
+    if (bound === undefined) out.add(description.encodeRow());
+    await run(home, combined, result);
+  } else {
+    if (bound === undefined && !plan.isCopy) out.add(description.encodeRow());
+    for (const place of places) await run(place.link, statement(shardQuery(plan, place)), result);
+  }
+  if (plan.isCopy) out.add(COPY_DONE);
+  out.completion = encodeMessage('C', `${plan.isCopy ? 'COPY' : 'SELECT'} ${result.rowCount}\0`);
+}
+
+/** Reads the shards' rows, and returns the query that combines them. */
+async function gather(
+  plan: ScatterPlan,
+  places: readonly Place[],
+  statement: (sql: string) => OwnStatement,
+): Promise<OwnStatement> {
+  const home = places[0]!.link;
+  const { resultOids } = await describe(home, statement(shardQuery(plan, places[0]!)));
+  const names = new HeldRows();
+  await run(
+    home,
+    ownStatement(`SELECT ${resultOids.map((oid) => `pg_catalog.format_type(${oid}, -1)`).join()}`),
+    names,
+  );
+  const typeNames = names.take()[0] as string[];
+  combineQuery(plan, typeNames, []); // Rejects types before any row is read.
+  const budget = { bytes: 0 };
+  const queries = new Map(places.map((place) => [place.link, statement(shardQuery(plan, place))]));
+  const parts = await onEach([...queries.keys()], async (link) => {
+    const { definition, parameters } = queries.get(link)!;
+    const rows = new HeldRows(budget);
+    await run(link, { definition, parameters: parameters && { ...parameters, resultFormats: ALL_TEXT } }, rows);
+    return rows;
+  });
+  return statement(
+    combineQuery(
+      plan,
+      typeNames,
+      parts.flatMap((rows) => rows.take()),
+    ),
+  );
+}
+
+/** A portal cannot be suspended, because its rows come from several. */
+export function assertWhole(execute: Buffer): void {
+  if (execute.readInt32BE(execute.length - 4) > 0)
+    throw new Rejection('ST-S017', 'a scatter read cannot be fetched in parts');
+}
+
+/** Makes one result of the results of several shards. */
+class Result implements Sink {
+  rowCount = 0;
+  readonly #out: Responses;
+  readonly #hasHeader: boolean;
+  #hasBegun = false;
+  /** Of a repeated header line. Undefined until its CopyData message begins. */
+  #skippedBytes: number | undefined = 0;
+
+  constructor(out: Responses, hasHeader: boolean) {
+    this.#out = out;
+    this.#hasHeader = hasHeader;
+  }
+
+  receive(message: MessageCutter): void {
+    const { type, bytes } = message;
+    if (type === FROM_SERVER.commandComplete) {
+      this.rowCount += rowCountOf(bytes);
+    } else if (type === FROM_SERVER.copyOut) {
+      if (!this.#hasBegun) this.#out.add(bytes);
+      else if (this.#hasHeader) this.#skippedBytes = undefined;
+      this.#hasBegun = true;
+    } else if (type === FROM_SERVER.copyData) {
+      const skipped = this.#skippedBytes ?? bytes.readUInt32BE(1) + 1;
+      this.#skippedBytes = Math.max(0, skipped - bytes.length);
+      if (skipped < bytes.length) this.#out.add(bytes.subarray(skipped));
+    } else if (type !== FROM_SERVER.copyDone) {
+      this.#out.add(bytes);
+    }
+  }
+
+  flush(link: Link): void {
+    this.#out.flush(link);
+  }
+}
+
+export function rowCountOf(commandComplete: Buffer): number {
+  return Number(commandComplete.toString('latin1', commandComplete.lastIndexOf(' ') + 1, commandComplete.length - 1));
+}

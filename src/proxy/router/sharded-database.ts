@@ -1,0 +1,132 @@
+/**
+ * What a proxy knows about one sharded database: its layout and its schema. Both are only caches. The shards check every
+ * transaction against their own state (compute/shim/shard.c).
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { isDeepStrictEqual } from 'node:util';
+import type { ShardRoute, ShardState } from '../../api/shards/layout.ts';
+import { StrataError } from '../../base/errors.ts';
+import { BUCKET_COUNT } from '../../sharding/buckets.ts';
+import { schemaOf, type StoredSchema } from '../../sharding/schema/stored-schema.ts';
+import type { OidTranslation } from '../pool/server-connection.ts';
+import type { ComputeHandle } from '../session/compute-access.ts';
+import { oidTranslation } from './oids.ts';
+import { RoutingSchema } from './routing-schema.ts';
+
+/** In the order of their buckets. The first is the home shard. */
+export type Layout = readonly ShardRoute[];
+
+/** Wakes the home shard in the name of a client. */
+export type WakeHome = () => Promise<ComputeHandle>;
+
+const POLL_MS = 3;
+/** After so long, a client asks its shard again, which may have given up the move. */
+const RETRY_MS = 30;
+const UNSETTLED_MS = 1000;
+
+interface ShardSchema {
+  /** The ID of the routing schema when the shard was asked. */
+  readonly askedFor: number;
+  readonly schema: RoutingSchema;
+  readonly oids: OidTranslation | undefined;
+}
+
+export class ShardedDatabase {
+  layout: Layout = [];
+  schema!: RoutingSchema;
+  clientCount = 0;
+  lastUsedMs = Date.now();
+  #home: ComputeHandle | undefined;
+  #loading: Promise<void> | undefined;
+  #poll: Promise<void> | undefined;
+  #settledAtMs = 0;
+  /** By endpoint. */
+  readonly #shards = new Map<string, ShardSchema>();
+
+  /** False for a moment after buckets have moved, or a shard has refused them. A shard may be about to stop then. */
+  get isSettled(): boolean {
+    if (this.#settledAtMs !== 0 && performance.now() > this.#settledAtMs) this.#settledAtMs = 0;
+    return this.#settledAtMs === 0;
+  }
+
+  load(wakeHome: WakeHome): Promise<void> {
+    this.lastUsedMs = Date.now();
+    return (this.#loading ??= this.refresh(wakeHome).catch((error: unknown) => {
+      this.#loading = undefined;
+      throw error;
+    }));
+  }
+
+  /** Reads the layout and the schema from the home shard. */
+  async refresh(wakeHome: WakeHome): Promise<void> {
+    const state = await this.#askHome(wakeHome, this.layout.length === 0 ? 0 : this.schema.id);
+    if (state.schema !== undefined) this.#adopt(parseStored(state.schema));
+    this.#noteLayout(state);
+  }
+
+  /** Resolves when there is another layout, or after a short time. */
+  async awaitChange(layout: Layout, wakeHome: WakeHome): Promise<void> {
+    this.#settledAtMs = performance.now() + UNSETTLED_MS;
+    const deadlineMs = performance.now() + RETRY_MS;
+    while (this.layout === layout && performance.now() < deadlineMs) {
+      await (this.#poll ??= this.#pollLayout(wakeHome).finally(() => (this.#poll = undefined)));
+    }
+  }
+
+  /** What a shard had when the routing schema was the current one. Undefined if it has to be asked. */
+  known(compute: ComputeHandle): ShardSchema | undefined {
+    const known = this.#shards.get(compute.endpointId);
+    return known?.askedFor === this.schema.id ? known : undefined;
+  }
+
+  /** Reads the schema of one shard. With `isNewer`, it becomes the routing schema. */
+  async ask(compute: ComputeHandle, isNewer: boolean): Promise<ShardSchema> {
+    const before = this.#shards.get(compute.endpointId);
+    const { schema: text } = await compute.shardState(before?.schema.id ?? 0);
+    const stored = text === undefined ? undefined : parseStored(text);
+    const schema = stored === undefined ? before!.schema : this.#routingSchemaOf(stored);
+    if (isNewer && schema.id !== this.schema.id) this.schema = schema;
+    const oids = stored === undefined ? before!.oids : oidTranslation(stored.oids);
+    const found = { askedFor: this.schema.id, schema, oids };
+    this.#shards.set(compute.endpointId, found);
+    return found;
+  }
+
+  #routingSchemaOf({ id, content }: StoredSchema): RoutingSchema {
+    return this.layout.length > 0 && id === this.schema.id ? this.schema : new RoutingSchema(id, schemaOf(content));
+  }
+
+  #adopt(stored: StoredSchema): void {
+    this.schema = this.#routingSchemaOf(stored);
+  }
+
+  async #pollLayout(wakeHome: WakeHome): Promise<void> {
+    const { layout } = this;
+    this.#noteLayout(await this.#askHome(wakeHome, null));
+    if (this.layout === layout) await sleep(POLL_MS);
+  }
+
+  #noteLayout({ spec: { shards = [] } }: ShardState): void {
+    if (isDeepStrictEqual(shards, this.layout)) return;
+    const isWhole = shards.every(({ first, end }, at) => first === (shards[at - 1]?.end ?? 0) && end > first);
+    if (!isWhole || shards.at(-1)?.end !== BUCKET_COUNT)
+      throw new StrataError('internal', 'the layout of the shards is invalid');
+    this.layout = shards;
+    this.#shards.clear();
+  }
+
+  async #askHome(wakeHome: WakeHome, knownSchemaId: number | null): Promise<ShardState> {
+    const state = await this.#home?.shardState(knownSchemaId).catch(() => undefined);
+    if (state !== undefined) return state;
+    this.#home = await wakeHome();
+    return this.#home.shardState(knownSchemaId);
+  }
+}
+
+export function shardOf(layout: Layout, bucket: number): ShardRoute {
+  return layout.find(({ end }) => bucket < end)!;
+}
+
+function parseStored(text: string): StoredSchema {
+  return JSON.parse(text) as StoredSchema;
+}

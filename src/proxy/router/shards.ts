@@ -1,0 +1,138 @@
+/** One client's links to the shards, and the session settings that it carries from one to the next. */
+import type { BucketRange, ShardRoute } from '../../api/shards/layout.ts';
+import { StrataError } from '../../base/errors.ts';
+import { bucketOf } from '../../sharding/buckets.ts';
+import type { Connection } from '../native/connections.ts';
+import type { RoutedSession } from '../pool/pool.ts';
+import { NEW_SESSION, type SessionState } from '../pool/session/session-state.ts';
+import { SessionError } from '../pool/session-error.ts';
+import { CANCELED, LinkLost } from './errors.ts';
+import { Link, type LinkOwner } from './link.ts';
+import { moveWaits } from './router-metrics.ts';
+import { type Layout, type ShardedDatabase, shardOf } from './sharded-database.ts';
+
+/** A shard, and the buckets that a statement uses there. */
+export interface Place extends BucketRange {
+  readonly link: Link;
+}
+
+const MOVE_WAIT_MAX_MS = 60_000;
+const LOST_ATTEMPTS_MAX = 3;
+
+export class Shards {
+  readonly database: ShardedDatabase;
+  readonly home: Link;
+  /** Of the link that has ended the last transaction. */
+  state: SessionState = NEW_SESSION;
+  /** As Postgres would report them now. */
+  parameters: ReadonlyMap<string, string>;
+  /** The client has canceled the running step. */
+  isCanceled = false;
+  hasLeft = false;
+  /** A two-phase commit is in progress. */
+  isCommitting = false;
+  readonly #session: RoutedSession;
+  readonly #stream: Connection;
+  readonly #owner: LinkOwner;
+  readonly #isReadOnly: boolean;
+  /** By endpoint. */
+  readonly #links = new Map<string, Link>();
+
+  constructor(database: ShardedDatabase, session: RoutedSession, stream: Connection, owner: LinkOwner) {
+    this.database = database;
+    this.#session = session;
+    this.#stream = stream;
+    this.#owner = owner;
+    this.parameters = session.home.reported!;
+    this.#isReadOnly = this.parameters.get('in_hot_standby') === 'on';
+    this.home = new Link(database.layout[0]!.name, true, owner, () => Promise.resolve(session.home));
+    session.home.add(this.home, stream);
+  }
+
+  get links(): Link[] {
+    return [this.home, ...this.#links.values()];
+  }
+
+  linkTo(shard: ShardRoute): Link {
+    if (shard.first === 0) return this.home;
+    const endpointId = this.#isReadOnly ? shard.readerId : shard.writerId;
+    if (endpointId === undefined)
+      throw new StrataError('not-found', `shard ${shard.name} has no read replica yet: try again`);
+    let link = this.#links.get(endpointId);
+    if (link === undefined) {
+      link = new Link(shard.name, false, this.#owner, async (borrower) => {
+        const group = await this.#session.groupOf(endpointId);
+        group.add(borrower, this.#stream);
+        return group;
+      });
+      this.#links.set(endpointId, link);
+    }
+    return link;
+  }
+
+  placeOfKey(layout: Layout, key: string): Place {
+    const bucket = bucketOf(key);
+    return { link: this.linkTo(shardOf(layout, bucket)), first: bucket, end: bucket + 1 };
+  }
+
+  /** Gets a connection that has the session's settings, and that translates the shard's OIDs. */
+  async acquire(link: Link): Promise<void> {
+    const server = await link.acquire(this.state);
+    if (link.isHome) return;
+    const { compute } = server.login;
+    try {
+      server.oids = (this.database.known(compute) ?? (await this.database.ask(compute, false))).oids;
+    } catch (error) {
+      if (!link.left.isPinned) link.close();
+      throw error;
+    }
+  }
+
+  /** The session continues with the settings that the transaction has left on this link. */
+  adopt(link: Link): void {
+    this.state = link.left.state;
+    this.parameters = link.parameters ?? this.parameters;
+  }
+
+  /**
+   * Repeats `attempt` until it returns a result. It returns undefined if a shard has refused its buckets, and then has
+   * executed nothing.
+   */
+  async whenAdmitted<Result>(attempt: (layout: Layout) => Promise<Result | undefined>): Promise<Result> {
+    const { database } = this;
+    let sinceMs: number | undefined;
+    for (let losses = 0; ;) {
+      const { layout } = database;
+      try {
+        const result = await attempt(layout);
+        if (result !== undefined) {
+          if (sinceMs !== undefined) moveWaits.observe((performance.now() - sinceMs) / 1000);
+          return result;
+        }
+      } catch (error) {
+        if (error instanceof LinkLost && error.isUntouched && ++losses <= LOST_ATTEMPTS_MAX) continue;
+        // An undo or a restore may have removed the shard.
+        if (!(error instanceof StrataError)) throw error;
+        await this.refresh();
+        if (database.layout === layout) throw error;
+      }
+      sinceMs ??= performance.now();
+      if (performance.now() - sinceMs > MOVE_WAIT_MAX_MS) {
+        throw new SessionError('57P03', `the rows have been moving to another shard for ${MOVE_WAIT_MAX_MS / 1000} s`, {
+          hint: 'Check that the control plane is running, and try again.',
+        });
+      }
+      await database.awaitChange(layout, this.#session.wakeHome);
+      if (this.isCanceled || this.hasLeft) throw CANCELED;
+    }
+  }
+
+  /** After DISCARD ALL on the home shard. */
+  discardOthers(): void {
+    for (const link of this.#links.values()) link.discard();
+  }
+
+  refresh(): Promise<void> {
+    return this.database.refresh(this.#session.wakeHome);
+  }
+}

@@ -1,0 +1,157 @@
+/**
+ * Cuts a client's messages into *steps*. A step is a Query, or messages of the extended protocol that name at most one
+ * portal and end at the latest with its Execute. All messages of a step can therefore go to one shard.
+ */
+import { ProtocolError } from '../../postgres/wire.ts';
+import type { Connection } from '../native/connections.ts';
+import { MessageCutter } from '../pool/message-cutter.ts';
+import { COPY_MESSAGES, FROM_CLIENT, STATEMENT } from '../pool/messages.ts';
+
+export interface Step {
+  /** Without Sync and Flush. */
+  readonly messages: Buffer[];
+  /** A Query or a FunctionCall is the only message. */
+  query: Buffer | undefined;
+  portal: string | undefined;
+  bind: Buffer | undefined;
+  execute: Buffer | undefined;
+  /** The client waits for ReadyForQuery. */
+  endsBatch: boolean;
+}
+
+/** What a client may send ahead while its step runs. */
+const WAITING_BYTES_MAX = 256 * 1024;
+const STEP_MESSAGES_MAX = 64;
+const HEADER_BYTES = 5;
+
+export function newStep(query?: Buffer, endsBatch = query !== undefined): Step {
+  return {
+    messages: query === undefined ? [] : [query],
+    query,
+    portal: undefined,
+    bind: undefined,
+    execute: undefined,
+    endsBatch,
+  };
+}
+
+export class ClientInput {
+  /** The client has left, or has sent Terminate. Messages that it sent before may still be here. */
+  hasEnded = false;
+  readonly #stream: Connection;
+  readonly #incoming = new MessageCutter([FROM_CLIENT.copyData]);
+  #step = newStep();
+  #stepBytes = 0;
+  #wake: (() => void) | undefined;
+
+  constructor(stream: Connection) {
+    this.#stream = stream;
+    stream.on('data', (chunk: Buffer) => {
+      if (this.hasEnded) return;
+      this.#incoming.push(chunk);
+      if (this.#wake === undefined && this.#incoming.bufferedBytes > WAITING_BYTES_MAX) stream.pause();
+      this.wake();
+    });
+    stream.once('end', () => this.end(false));
+    stream.once('close', () => this.end(false));
+    stream.resume();
+  }
+
+  end(dropsRest: boolean): void {
+    this.hasEnded = true;
+    if (dropsRest) this.#incoming.clear();
+    this.wake();
+  }
+
+  /** Resolves when the client has sent more or has left, or on `wake`. */
+  arrival(): Promise<void> {
+    if (this.#stream.isPaused()) this.#stream.resume();
+    return new Promise((resolve) => (this.#wake = resolve));
+  }
+
+  wake(): void {
+    const wake = this.#wake;
+    this.#wake = undefined;
+    wake?.();
+  }
+
+  /** Undefined until the next step is complete. COPY messages outside a COPY are dropped, as Postgres does. */
+  nextStep(): Step | undefined {
+    const incoming = this.#incoming;
+    const step = this.#step;
+    for (let message = incoming.next(); message !== undefined; message = incoming.next()) {
+      const { type } = incoming;
+      if (COPY_MESSAGES.has(type)) continue;
+      if (type === FROM_CLIENT.sync || type === FROM_CLIENT.flush) {
+        step.endsBatch = type === FROM_CLIENT.sync;
+        return this.#take();
+      }
+      const portal = portalOf(type, message);
+      if (step.messages.length > 0 && !this.#continues(type, portal)) {
+        incoming.unread();
+        return this.#take();
+      }
+      if (type === FROM_CLIENT.terminate) {
+        this.end(true);
+        break;
+      }
+      if (type === FROM_CLIENT.query || type === FROM_CLIENT.functionCall) return newStep(message);
+      step.messages.push(message);
+      this.#stepBytes += portal === undefined ? message.length : 0;
+      step.portal ??= portal;
+      if (type === FROM_CLIENT.bind) step.bind = message;
+      else if (type === FROM_CLIENT.execute) step.execute = message;
+    }
+    return undefined;
+  }
+
+  /** During a COPY: the next message, or a piece of a run of CopyData messages. */
+  nextPiece(): { readonly type: number; readonly bytes: Buffer } | undefined {
+    const bytes = this.#incoming.next();
+    return bytes && { type: this.#incoming.type, bytes };
+  }
+
+  #continues(type: number, portal: string | undefined): boolean {
+    const step = this.#step;
+    if (step.execute !== undefined || step.messages.length >= STEP_MESSAGES_MAX) return false;
+    if (step.portal !== undefined) return type !== FROM_CLIENT.bind && portal === step.portal;
+    if (portal !== undefined) return true;
+    return (
+      this.#stepBytes < WAITING_BYTES_MAX &&
+      (type === FROM_CLIENT.parse || type === FROM_CLIENT.describe || type === FROM_CLIENT.close)
+    );
+  }
+
+  #take(): Step {
+    const step = this.#step;
+    this.#step = newStep();
+    this.#stepBytes = 0;
+    return step;
+  }
+}
+
+/** The string that begins at `at` and ends with a zero byte. */
+export function nameAt(message: Buffer, at: number): string {
+  if (message[at] === 0) return '';
+  const end = message.indexOf(0, at);
+  if (end < 0) throw new ProtocolError('invalid string in message');
+  return message.toString('utf8', at, end);
+}
+
+function portalOf(type: number, message: Buffer): string | undefined {
+  switch (type) {
+    case FROM_CLIENT.bind:
+    case FROM_CLIENT.execute:
+      return nameAt(message, HEADER_BYTES);
+    case FROM_CLIENT.describe:
+    case FROM_CLIENT.close:
+      return message[HEADER_BYTES] === STATEMENT ? undefined : nameAt(message, HEADER_BYTES + 1);
+    case FROM_CLIENT.parse:
+    case FROM_CLIENT.query:
+    case FROM_CLIENT.functionCall:
+    case FROM_CLIENT.terminate:
+      return undefined;
+    default:
+      throw new ProtocolError(`invalid frontend message type ${type}`);
+  }
+}

@@ -1,0 +1,213 @@
+/**
+ * A client's transaction block, or the implicit transaction of a batch. A shard *joins* it when a statement first needs
+ * that shard, and then repeats the transaction's settings and savepoints.
+ */
+import type { BucketRange } from '../../api/shards/layout.ts';
+import { Rejection } from '../../sharding/rejection.ts';
+import { encodeDescribe, encodeQuery } from '../pool/messages.ts';
+import { asUntouched, LinkLost, ShardError } from './errors.ts';
+import type { Entry, Link } from './link.ts';
+import { onEach, type OwnStatement, run } from './own-statements.ts';
+import type { RoutingSchema } from './routing-schema.ts';
+import type { Layout } from './sharded-database.ts';
+import type { Place, Shards } from './shards.ts';
+
+export const NO_BUCKETS: BucketRange = { first: 0, end: 0 };
+const BEGIN = encodeQuery('BEGIN');
+const COMMIT = encodeQuery('COMMIT');
+const ROLLBACK = encodeQuery('ROLLBACK');
+/** Fails, and so aborts the transaction. The name explains the error in the Postgres log. */
+const FAIL = encodeDescribe('strata: the statement has failed in the router or on another shard');
+const REPEATED_BYTES_MAX = 1024 * 1024;
+const STATEMENT_COST_BYTES = 100;
+
+export class Transaction {
+  isExplicit = false;
+  /** The shard on which the transaction has failed. */
+  failedAt: Link | undefined;
+  /** The one key that it has used, and that key's shard. */
+  key: { readonly value: string; readonly link: Link } | undefined;
+  writesHome = false;
+  /** Set while it holds the global lock, under which the schema cannot change. */
+  schema: RoutingSchema | undefined;
+  readonly #shards: Shards;
+  /** Undefined for maintenance, where each shard runs its own transactions. */
+  #begin: Buffer | undefined;
+  readonly #members = new Set<Link>();
+  /** Those that have state which the transaction needs. The others have only run what another shard can repeat. */
+  readonly #needed = new Set<Link>();
+  #repeated: OwnStatement[] | undefined = [];
+  #repeatedBytes = 0;
+  #started = 0n;
+
+  constructor(shards: Shards, isBlock = true) {
+    this.#shards = shards;
+    this.#begin = isBlock ? BEGIN : undefined;
+  }
+
+  get members(): Link[] {
+    return [...this.#members];
+  }
+
+  /** The member that runs the statements which any shard could run. */
+  get lead(): Link | undefined {
+    const { home } = this.#shards;
+    return this.failedAt ?? this.key?.link ?? (this.#members.has(home) ? home : undefined);
+  }
+
+  /** Whether the session's settings may differ from those before the transaction. */
+  get hasSettings(): boolean {
+    return this.#repeated?.length !== 0;
+  }
+
+  /** For the client's own BEGIN. `link` has run it, if any has. */
+  begin(query: Buffer, link?: Link): void {
+    this.isExplicit = true;
+    this.#begin = query;
+    if (link !== undefined) this.#members.add(link);
+  }
+
+  keep(link: Link): void {
+    this.#needed.add(link);
+  }
+
+  async anyMember(): Promise<Link> {
+    return this.join(this.lead ?? this.#shards.home);
+  }
+
+  /** For a statement that uses no sharded rows. `schemaId`: of the schema under which it was planned. */
+  join(link: Link, schemaId = this.#shards.database.schema.id): Promise<Link> {
+    return this.#shards.whenAdmitted(async () =>
+      (await this.#enter({ link, ...NO_BUCKETS }, schemaId)) ? link : undefined,
+    );
+  }
+
+  async joinKey(key: string, schemaId: number): Promise<Link> {
+    const link = await this.#shards.whenAdmitted(async (layout) => {
+      const place = this.#shards.placeOfKey(layout, key);
+      // Holding one connection while waiting for another could exhaust both pools.
+      for (const other of this.#members)
+        if (other !== place.link && !this.#needed.has(other)) await this.#leave(other, ROLLBACK);
+      return (await this.#enter(place, schemaId)) ? place.link : undefined;
+    });
+    this.#needed.add(link);
+    return link;
+  }
+
+  /** Afterwards, the layout cannot change until the transaction ends. */
+  joinAll(schemaId = 0): Promise<Place[]> {
+    return this.#shards.whenAdmitted(async (layout: Layout) => {
+      const places = layout.map((shard) => ({ link: this.#shards.linkTo(shard), first: shard.first, end: shard.end }));
+      for (const place of places) if (!(await this.#enter(place, schemaId))) return undefined;
+      for (const { link } of places) this.#needed.add(link);
+      return places;
+    });
+  }
+
+  /** Has the other members, and those that join later, repeat a statement that `link` has run. */
+  async repeat(statement: OwnStatement, link: Link): Promise<void> {
+    this.#repeatedBytes +=
+      statement.definition.length + (statement.parameters?.encoded.length ?? 0) + STATEMENT_COST_BYTES;
+    if (this.#repeatedBytes > REPEATED_BYTES_MAX) this.#repeated = undefined;
+    this.#repeated?.push(statement);
+    await onEach(this.#others(link), (other) => run(other, statement));
+  }
+
+  /** Puts the transaction block into the failed state, in which Postgres itself rejects the client's statements. */
+  async fail(): Promise<void> {
+    this.failedAt = this.members.find(({ server }) => server?.hasFailedTransaction === true);
+    if (this.failedAt !== undefined) return;
+    const link = await this.anyMember();
+    const server = link.begin();
+    server.send(FAIL);
+    server.sendSync();
+    await link.finish().catch(ignoreShardError);
+    this.failedAt = link;
+  }
+
+  /** Ends the transaction on the members that still have it. `lead` has decided the outcome, if any has. */
+  async end(outcome: 'commit' | 'rollback', lead?: Link): Promise<void> {
+    const members = this.members;
+    await onEach(members, (link) =>
+      // The outcome does not depend on these.
+      this.#leave(link, outcome === 'commit' ? COMMIT : ROLLBACK).catch((error: unknown) => {
+        if (!(error instanceof LinkLost) || error.isFinal) ignoreShardError(error);
+      }),
+    );
+    if (lead !== undefined) this.#shards.adopt(lead);
+  }
+
+  /** Commits on one member, and keeps it until `end`. */
+  async commitAt(link: Link): Promise<void> {
+    link.begin().sendQuery(COMMIT);
+    await link.finish();
+  }
+
+  #others(link: Link): Link[] {
+    return this.members.filter((other) => other !== link);
+  }
+
+  /** False if the shard refuses the buckets. */
+  async #enter({ link, first, end }: Place, plannedUnder: number): Promise<boolean> {
+    const schemaId = this.schema === undefined ? plannedUnder : 0;
+    const held = link.entry;
+    if (!this.#members.has(link)) return this.#open(link, { first, end, schemaId });
+    const entry =
+      held === undefined || held.end === 0 ? { first, end, schemaId } : { ...widened(held, first, end), schemaId };
+    if (held?.first === entry.first && held.end === entry.end && held.schemaId === schemaId) return true;
+    return this.#admit(link, entry);
+  }
+
+  async #admit(link: Link, entry: Entry): Promise<boolean> {
+    const started = await link.enter(entry, this.#started);
+    if (started !== undefined && this.#begin !== undefined) this.#started = started;
+    return started !== undefined;
+  }
+
+  async #open(link: Link, entry: Entry): Promise<boolean> {
+    const repeated = this.#repeated;
+    if (repeated === undefined) {
+      throw new Rejection(
+        'ST-S012',
+        'the transaction has too many savepoints and settings to continue on another shard',
+      );
+    }
+    await this.#shards.acquire(link);
+    this.#members.add(link);
+    try {
+      if (this.#begin !== undefined) link.begin().sendQuery(this.#begin);
+      if (await this.#admit(link, entry)) {
+        for (const statement of repeated) await run(link, statement);
+        return true;
+      }
+      await this.#leave(link, ROLLBACK);
+      return false;
+    } catch (error) {
+      if (error instanceof ShardError) await this.#leave(link, ROLLBACK);
+      this.#members.delete(link);
+      return asUntouched(error);
+    }
+  }
+
+  async #leave(link: Link, query: Buffer): Promise<void> {
+    this.#members.delete(link);
+    this.#needed.delete(link);
+    try {
+      // Without a transaction block, the entry lasts until the next ReadyForQuery.
+      if (link.server?.isInTransaction === true) link.begin().sendQuery(query);
+      else if (link.server !== undefined && this.#begin === undefined) link.begin().sendSync();
+      else return;
+      await link.finish();
+    } finally {
+      link.release();
+    }
+  }
+}
+
+function widened(held: BucketRange, first: number, end: number): BucketRange {
+  return end === 0 ? held : { first: Math.min(held.first, first), end: Math.max(held.end, end) };
+}
+
+function ignoreShardError(error: unknown): void {
+  if (!(error instanceof ShardError)) throw error;
+}

@@ -1,0 +1,128 @@
+/**
+ * Plans DDL and maintenance, which run on all shards. The router checks the schema that results from them
+ * (schema/stored-schema.ts), so this rejects only what that schema would not show.
+ */
+import type { AlterTableCmd, AlterTableStmt, CallStmt, ColumnDef, IndexStmt, Node } from 'libpg-query';
+import { contains, names } from '../parse.ts';
+import { Rejection } from '../rejection.ts';
+import { qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
+import type { Declared } from '../schema/stored-schema.ts';
+import { NO_FROM } from './scope.ts';
+import { Statements } from './statements.ts';
+import { Usage } from './usage.ts';
+
+export interface AllShardsPlan {
+  readonly route: 'all';
+  /** Outside a transaction block, each shard runs it in transactions of its own. */
+  readonly isSeparate: boolean;
+  readonly changesSchema: boolean;
+  /** It reads rows, so the rows that a split has left behind must be deleted first. */
+  readonly needsClean: boolean;
+  readonly declared?: Declared;
+}
+
+const DEFINITIONS =
+  /^(?:Create|CreateSchema|CreateSeq|CreateEnum|CreateDomain|CreateRange|CreateFunction|CreateTrig|CreatePolicy|CreateStats|CreateExtension|CreateRole|CompositeType|Define|Index|View|AlterTable|AlterSeq|AlterEnum|AlterDomain|AlterFunction|AlterPolicy|AlterOwner|AlterObjectSchema|AlterExtension|AlterRole|AlterRoleSet|AlterDefaultPrivileges|Rename|Drop|DropRole|DropOwned|ReassignOwned|Comment|Grant|GrantRole|Truncate)Stmt$/;
+const SERIAL = /^(?:small|big)?serial\d?$/;
+const DEFINITION: AllShardsPlan = { route: 'all', isSeparate: false, changesSchema: true, needsClean: false };
+
+/** Undefined for all other statements. */
+export function planDefinition(statement: Node, schema: ShardedSchema): AllShardsPlan | undefined {
+  const kind = Object.keys(statement)[0]!;
+  if (/^(?:Vacuum|Reindex|Cluster)Stmt$/.test(kind)) return { ...DEFINITION, isSeparate: true, changesSchema: false };
+  if (kind === 'LockStmt') return { ...DEFINITION, changesSchema: false };
+  if ('CallStmt' in statement) return planDeclare(statement.CallStmt);
+  if (!DEFINITIONS.test(kind)) return undefined;
+  if (isTemporary(statement)) throw new Rejection('ST-S011', 'temporary objects are not supported');
+  if ('RenameStmt' in statement && statement.RenameStmt.renameType === 'OBJECT_DATABASE') return undefined;
+  if ('IndexStmt' in statement) return planIndex(statement.IndexStmt, schema);
+  if ('AlterTableStmt' in statement) checkAlterTable(statement.AlterTableStmt, schema);
+  if ('DropStmt' in statement) return { ...DEFINITION, isSeparate: statement.DropStmt.concurrent === true };
+  // A new partition is checked against the rows of the default partition.
+  const readsRows = kind === 'AlterTableStmt' || kind === 'AlterDomainStmt' || contains(statement, 'partbound');
+  return { ...DEFINITION, needsClean: readsRows };
+}
+
+function isTemporary(tree: unknown): boolean {
+  if (typeof tree !== 'object' || tree === null) return false;
+  const { relpersistence, schemaname } = tree as { relpersistence?: string; schemaname?: string };
+  return relpersistence === 't' || schemaname === 'pg_temp' || Object.values(tree).some(isTemporary);
+}
+
+function planDeclare({ funccall }: CallStmt): AllShardsPlan | undefined {
+  if (names(funccall?.funcname).join('.') !== 'strata_shards.declare') return undefined;
+  const [kind, name, key, ...more] = (funccall?.args ?? []).map((node) =>
+    'A_Const' in node ? node.A_Const.sval?.sval : undefined,
+  );
+  const isKind = kind === 'sharded' || kind === 'reference' || kind === 'unsharded' || kind === 'function';
+  if (
+    isKind &&
+    name !== undefined &&
+    more.length === 0 &&
+    (funccall!.args!.length === 2 || (kind === 'sharded' && key !== undefined))
+  ) {
+    return { ...DEFINITION, needsClean: kind !== 'function', declared: { kind, name, key } };
+  }
+  const usage = "the constants 'reference', 'unsharded' or 'function' and a name, or 'sharded', a table and a column";
+  throw new Rejection('ST-S011', `strata_shards.declare takes ${usage}`);
+}
+
+/** CONCURRENTLY cannot be rolled back when the resulting schema is checked. */
+function planIndex(
+  { relation, unique, concurrent, indexParams = [] }: IndexStmt,
+  schema: ShardedSchema,
+): AllShardsPlan {
+  const table = unique && concurrent ? schema.findRelation(relation!.schemaname, relation!.relname!) : undefined;
+  const tableClass = table && schema.classOf(table);
+  if (tableClass?.kind === 'sharded') {
+    const hasKey = indexParams.some(
+      (node) => 'IndexElem' in node && node.IndexElem.name === tableClass.key && node.IndexElem.collation === undefined,
+    );
+    if (!hasKey)
+      throw new Rejection('ST-S015', `the index would be enforced only within a shard: add ${tableClass.key}`);
+  }
+  return { ...DEFINITION, isSeparate: concurrent === true, needsClean: true };
+}
+
+function checkAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: ShardedSchema): void {
+  for (const node of cmds) {
+    const { subtype, name, def } = (node as { AlterTableCmd: AlterTableCmd }).AlterTableCmd;
+    if (subtype !== 'AT_AddColumn' && subtype !== 'AT_AlterColumnType' && subtype !== 'AT_DropColumn') continue;
+    const table = schema.findRelation(relation!.schemaname, relation!.relname!);
+    const tableClass = table && schema.classOf(table);
+    if (tableClass?.kind !== 'sharded' && tableClass?.kind !== 'reference') return;
+    const column = def !== undefined && 'ColumnDef' in def ? def.ColumnDef : undefined;
+    if (tableClass.kind === 'sharded' && name === tableClass.key && !keepsValues(column, name)) {
+      throw new Rejection('ST-S015', `the statement would change shard key ${name} of ${qualifiedName(table!)}`);
+    }
+    if (column === undefined) continue;
+    // Each shard computes the values of its existing rows, before a new sequence has the shard's block.
+    const usage = new Usage(schema);
+    new Statements(usage).queries.expressions(column, { from: NO_FROM });
+    const isNumbered = subtype === 'AT_AddColumn' && hasOwnSequence(column);
+    const differs = tableClass.kind === 'reference' && (usage.callsVolatile || usage.confirmed !== undefined);
+    if (isNumbered || differs || usage.home !== undefined) {
+      const steps = 'add the column without values, set its default, and then update the rows';
+      throw new Rejection(
+        'ST-S011',
+        `the shards would compute different values for ${qualifiedName(table!)}: ${steps}`,
+      );
+    }
+  }
+}
+
+/** A change of type without USING, or with only the cast that ORMs write. The new type is checked afterwards. */
+function keepsValues(column: ColumnDef | undefined, name: string): boolean {
+  const using = column?.raw_default;
+  if (using === undefined) return column !== undefined;
+  const { arg, typeName } = 'TypeCast' in using ? using.TypeCast : { arg: using, typeName: undefined };
+  const isSameType =
+    typeName === undefined ||
+    (typeName.typmods === undefined && names(typeName.names).join() === names(column!.typeName?.names).join());
+  return isSameType && 'ColumnRef' in arg! && names(arg.ColumnRef.fields).at(-1) === name;
+}
+
+function hasOwnSequence({ typeName, constraints = [] }: ColumnDef): boolean {
+  const isIdentity = constraints.some((node) => 'Constraint' in node && node.Constraint.contype === 'CONSTR_IDENTITY');
+  return isIdentity || SERIAL.test(names(typeName?.names).at(-1) ?? '');
+}

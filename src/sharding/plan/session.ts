@@ -1,0 +1,75 @@
+/** Plans the statements that control the transaction or the session. */
+import type { Node, TransactionStmt, VariableSetStmt } from 'libpg-query';
+import { Rejection } from '../rejection.ts';
+
+export interface SessionPlan {
+  readonly route: 'session';
+  readonly action:
+    | 'begin'
+    | 'commit'
+    | 'rollback'
+    | 'rollback-to'
+    | 'set' // Every shard of the transaction must repeat it.
+    | 'local' // Any one shard can answer it.
+    | 'discard';
+  /** The cursor that FETCH, MOVE or CLOSE names. */
+  readonly cursor?: string;
+}
+
+const ROUTER_SETTINGS = ['strata.scatter', 'strata.multi_shard'];
+const ACTIONS: Readonly<Record<string, SessionPlan['action']>> = {
+  TRANS_STMT_BEGIN: 'begin',
+  TRANS_STMT_START: 'begin',
+  TRANS_STMT_COMMIT: 'commit',
+  TRANS_STMT_ROLLBACK: 'rollback',
+  TRANS_STMT_ROLLBACK_TO: 'rollback-to',
+  TRANS_STMT_SAVEPOINT: 'set',
+  TRANS_STMT_RELEASE: 'set',
+};
+
+/** Undefined for all other statements. */
+export function planSession(statement: Node): SessionPlan | undefined {
+  const route = 'session';
+  if ('TransactionStmt' in statement) return { route, action: transactionAction(statement.TransactionStmt) };
+  if ('VariableSetStmt' in statement) checkSetting(statement.VariableSetStmt);
+  if ('VariableSetStmt' in statement || 'ConstraintsSetStmt' in statement) return { route, action: 'set' };
+  if ('VariableShowStmt' in statement || 'DeallocateStmt' in statement) return { route, action: 'local' };
+  if ('DiscardStmt' in statement) {
+    return { route, action: statement.DiscardStmt.target === 'DISCARD_ALL' ? 'discard' : 'local' };
+  }
+  const portal =
+    'FetchStmt' in statement ? statement.FetchStmt : 'ClosePortalStmt' in statement && statement.ClosePortalStmt;
+  if (portal === false) return undefined;
+  return portal.portalname === undefined
+    ? { route, action: 'set' }
+    : { route, action: 'local', cursor: portal.portalname };
+}
+
+/** As Postgres reads a boolean setting, without abbreviations. Undefined for any other text. */
+export function booleanOf(text: string): boolean | undefined {
+  if (/^(?:on|true|yes|1)$/i.test(text)) return true;
+  return /^(?:off|false|no|0|)$/i.test(text) ? false : undefined;
+}
+
+function transactionAction({
+  kind = '',
+  chain,
+}: Omit<TransactionStmt, 'kind'> & { kind?: string }): SessionPlan['action'] {
+  const action = ACTIONS[kind];
+  if (action === undefined) throw new Rejection('ST-S011', 'prepared transactions are not supported');
+  if (chain === true) throw new Rejection('ST-S011', 'AND CHAIN is not supported');
+  return action;
+}
+
+/** Postgres accepts any name with a dot, so a misspelt setting would have no effect. */
+function checkSetting({ name = '', args = [] }: VariableSetStmt): void {
+  if (!/^strata\./i.test(name)) return;
+  if (!ROUTER_SETTINGS.includes(name.toLowerCase())) {
+    throw new Rejection('ST-S011', `setting ${name} does not exist: the router has ${ROUTER_SETTINGS.join(' and ')}`);
+  }
+  for (const value of args) {
+    const { sval, ival } = 'A_Const' in value ? value.A_Const : {};
+    const text = sval?.sval ?? String(ival === undefined ? '?' : (ival.ival ?? 0));
+    if (booleanOf(text) === undefined) throw new Rejection('ST-S011', `${name} must be on or off, not "${text}"`);
+  }
+}
