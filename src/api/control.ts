@@ -117,8 +117,10 @@ export interface Storage {
   /**
    * The LSN of the state of a time, over what is ingested: every commit that was acknowledged by then and none that is later. Microseconds since 1970,
    * as commit records carry them. It may lie in an ancestor. `history-gone`, naming what there is, when that state is no longer kept.
+   * The state ends with its last commit. With `includesPrepared` it goes on to the next, and so has every transaction
+   * that was prepared by then.
    */
-  lsnForTimestamp(timelineId: string, timestampUs: number): Promise<Lsn>;
+  lsnForTimestamp(timelineId: string, timestampUs: number, includesPrepared?: boolean): Promise<Lsn>;
   /** When the latest commit of the state at `lsn` was made, ancestors' included; undefined when none is known. Microseconds since 1970. */
   timestampOfLsn(timelineId: string, lsn: Lsn): Promise<number | undefined>;
   status(timelineId: string): Promise<TimelineStatus>;

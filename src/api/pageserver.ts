@@ -336,8 +336,9 @@ export class PageserverClient {
   }
 
   /** Over what is ingested. `timestampUs` is microseconds since 1970. `history-gone` when that state is no longer kept. */
-  async lsnForTimestamp(timelineId: string, timestampUs: number): Promise<LsnForTimestamp> {
-    return (await this.#rpc.call('lsnForTimestamp', { timelineId, timestampUs })).result as LsnForTimestamp;
+  async lsnForTimestamp(timelineId: string, timestampUs: number, includesPrepared = false): Promise<LsnForTimestamp> {
+    return (await this.#rpc.call('lsnForTimestamp', { timelineId, timestampUs, includesPrepared }))
+      .result as LsnForTimestamp;
   }
 
   /** When the latest commit of the state at `lsn` was made, in microseconds since 1970; undefined when none is known. */

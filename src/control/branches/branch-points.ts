@@ -18,6 +18,7 @@ import type { ControlContext } from '../core/context.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
 import type { BranchRow, RestoreRow } from '../state/state.ts';
 import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
+import { isShard } from '../state/shard-layouts.ts';
 
 /** How far before its flush a server may tell a position, in bytes, and for how long: its WAL writer comes every 200 ms (wal_writer_delay). */
 const UNFLUSHED_MAX = 64 * 1024 * 1024;
@@ -132,12 +133,16 @@ export class BranchPoints {
     }
     const keeper = this.#keeperOf(branch, timestampUs);
     await storage.headLsn(keeper.timeline_id); // So that every commit up to now is known.
-    const lsn = await storage.lsnForTimestamp(keeper.timeline_id, timestampUs).catch(async (error: unknown) => {
-      if (!(error instanceof StrataError) || error.code !== 'history-gone') throw error;
-      const kept = keptText(await storage.status(keeper.timeline_id)); // storage knows no names
-      const state = `the state of branch ${branch.name} at ${formatTimestampUs(timestampUs)}`;
-      throw new StrataError('history-gone', `${state} is no longer kept: ${kept}`, { cause: error });
-    });
+    // The home shard may have committed a transaction that this shard had only prepared by then.
+    const includesPrepared = isShard(branch);
+    const lsn = await storage
+      .lsnForTimestamp(keeper.timeline_id, timestampUs, includesPrepared)
+      .catch(async (error: unknown) => {
+        if (!(error instanceof StrataError) || error.code !== 'history-gone') throw error;
+        const kept = keptText(await storage.status(keeper.timeline_id)); // storage knows no names
+        const state = `the state of branch ${branch.name} at ${formatTimestampUs(timestampUs)}`;
+        throw new StrataError('history-gone', `${state} is no longer kept: ${kept}`, { cause: error });
+      });
     return { ...this.#owned(keeper, lsn), keeper, isHead: false, timestampUs };
   }
 

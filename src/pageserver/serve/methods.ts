@@ -40,7 +40,7 @@ import { openSince } from './open-transactions.ts';
 import { importDataDirectory } from '../import/import.ts';
 import { ImportError, inspectDataDirectory } from '../import/import-check.ts';
 import { WalIndexError } from '../timeline/wal-index.ts';
-import { lastCommitEnd, resolveLsn, stateOfTime, timestampOfLsn } from '../timeline/wal-search.ts';
+import { lastCommitEnd, lsnForTimestamp, resolveLsn, stateOfTime, timestampOfLsn } from '../timeline/wal-search.ts';
 import type { IndexedTimeline } from '../timeline/wal-search.ts';
 import { Indexed } from '../timeline/indexed-timeline.ts';
 import { CHECKPOINT_STATE_KEY, CONTROL_FILE_KEY } from '../key.ts';
@@ -214,10 +214,14 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
       return { result };
     },
 
-    async lsnForTimestamp({ timelineId, timestampUs }: TimelineParams & { timestampUs: number }): Promise<RpcReply> {
+    async lsnForTimestamp(
+      params: TimelineParams & { timestampUs: number; includesPrepared?: boolean },
+    ): Promise<RpcReply> {
+      const { timelineId, timestampUs, includesPrepared } = params;
       const timeline = timelines.get(timelineId);
+      const search = includesPrepared === true ? lsnForTimestamp : stateOfTime;
       const result: LsnForTimestamp = await repairing(() =>
-        stateOfTime(indexed(timeline), timestampUs - UNIX_TO_POSTGRES_EPOCH_US),
+        search(indexed(timeline), timestampUs - UNIX_TO_POSTGRES_EPOCH_US),
       );
       if (result.lsn < timeline.oldestLsn || (result.kind === 'past' && timeline.oldestHorizon !== undefined)) {
         throw timeGone(timelineId, timestampUs / 1000, timeline.oldestLsn, timeline.oldestHorizon);

@@ -151,8 +151,8 @@ export class ClusterStorage implements Storage {
     return (await this.#options.pageserver.resolveLsn(timelineId, lsn)).lsn;
   }
 
-  async lsnForTimestamp(timelineId: string, timestampUs: number): Promise<Lsn> {
-    return (await this.#options.pageserver.lsnForTimestamp(timelineId, timestampUs)).lsn;
+  async lsnForTimestamp(timelineId: string, timestampUs: number, includesPrepared?: boolean): Promise<Lsn> {
+    return (await this.#options.pageserver.lsnForTimestamp(timelineId, timestampUs, includesPrepared)).lsn;
   }
 
   timestampOfLsn(timelineId: string, lsn: Lsn): Promise<number | undefined> {
