@@ -1,4 +1,5 @@
 /** Backups as the API sees them; platform/admin/backups.ts makes them. */
+import type { Lsn } from '../postgres/lsn.ts';
 
 export interface BackupStatus {
   readonly id: string;
@@ -24,3 +25,16 @@ export interface BackupAdmin {
   /** What was whole before stays so. Resolves when it has ended. */
   cancel(id: string): Promise<BackupStatus>;
 }
+
+/** Any point of the timeline from `lsn` to `lastLsn` can be in the backup. */
+export interface TimelineRange {
+  readonly timelineId: string;
+  readonly lsn: Lsn;
+  readonly lastLsn: Lsn;
+}
+
+/**
+ * Runs `work` while the branch with this timeline keeps its layout and decides no two-phase commit. `work` gets the
+ * timelines of its other shards, and may be run again. Throws `not-found`.
+ */
+export type HoldShards = <T>(homeTimelineId: string, work: (others: readonly string[]) => Promise<T>) => Promise<T>;

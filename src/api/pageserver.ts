@@ -469,6 +469,11 @@ export class PageserverClient {
     await this.#rpc.call('flush', { timelineId, isStored }, { timeoutMs: FLUSH_TIMEOUT_MS });
   }
 
+  /** Waits until the object store has the layers that exist now. Unlike `flush`, it writes no new one. */
+  async waitStored(timelineId: string): Promise<void> {
+    await this.#rpc.call('flush', { timelineId, isStored: true, onlyWaits: true }, { timeoutMs: FLUSH_TIMEOUT_MS });
+  }
+
   async close(): Promise<void> {
     await this.#rpc.close();
   }

@@ -5,7 +5,7 @@
 import { join } from 'node:path';
 import type { FastifyInstance } from 'fastify';
 import type { Agent } from '../api/agent.ts';
-import type { BackupAdmin } from '../api/backups.ts';
+import type { BackupAdmin, HoldShards } from '../api/backups.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
 import type { SafekeeperAdmin, Storage } from '../api/control.ts';
 import type { DatabaseImportAdmin } from '../api/database-imports.ts';
@@ -150,6 +150,8 @@ export class ControlRole {
     this.#history?.start();
     this.#isReady = true;
   }
+
+  readonly holdShards: HoldShards = (homeTimelineId, work) => this.#control.shards.holding(homeTimelineId, work);
 
   defaultConnectionUri(): Promise<string> {
     return this.#control.defaultConnectionUri();

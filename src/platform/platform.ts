@@ -15,7 +15,6 @@ import { Cleanup } from '../base/process/cleanup.ts';
 import { TlsServer } from '../base/net/tls-server.ts';
 import { ControlRole, type ControlRoleConfig } from '../control/main.ts';
 import type { State } from '../control/state/state.ts';
-import type { ObjectStore } from '../object-store/object-store.ts';
 import { claimDirectory, type Host, prepareHost } from './host/prepare-host.ts';
 import { changeCount, oneSafekeeperCheck } from './quorum/safekeepers.ts';
 import { ClusterStorage, type ClusterStorageOptions } from './storage/storage.ts';
@@ -28,7 +27,7 @@ import { Settings } from '../control/state/settings.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
 import { listenForApi } from './host/api-listener.ts';
 import { openBackup } from './admin/backup-directory.ts';
-import { backupSource } from './admin/backup-source.ts';
+import { backupSource, type BackupSourceOptions } from './admin/backup-source.ts';
 import { Backups } from './admin/backups.ts';
 import { DatabaseImports } from './admin/database-imports.ts';
 import { LOCAL_DOMAIN } from './host/certificates.ts';
@@ -120,7 +119,7 @@ async function bringUp(
   cleanup.add(() => agent.computes.endStarts()); // before the control role stops, which waits for starting computes
   cleanup.add(() => host.installations.close());
 
-  const backups = createBackups(foundation, storage, store);
+  const backups = createBackups(foundation, { storage, store, holdShards: control.holdShards });
   cleanup.add(() => backups.close());
   const databaseImports = new DatabaseImports({ dataDirectory: host.directory.path, log: host.log });
   const { children, safekeepers } = services;
@@ -269,13 +268,16 @@ function controlConfig(
   };
 }
 
-function createBackups(foundation: Foundation, storage: ClusterStorage, store: ObjectStore): Backups {
+function createBackups(
+  foundation: Foundation,
+  parts: Pick<BackupSourceOptions, 'storage' | 'store' | 'holdShards'>,
+): Backups {
   const { state, settings, objectStoreUrl, version } = foundation;
   const { directory, log } = foundation.host;
   const { pageserver } = foundation.services;
   const dataDirectory = directory.path;
   return new Backups({
-    source: backupSource({ state, dataDirectory, store, pageserver, storage }),
+    source: backupSource({ ...parts, state, dataDirectory, pageserver }),
     platform: settings.get('object-store-id')!,
     local: { dataDirectory, objectStoreUrl },
     strataVersion: version,

@@ -21,6 +21,7 @@ export const fakeBackups: ServedBackups = {
     keys: async () => ({ platform: 'a', strata_version: '1.0.0', files: [{ name: 'api-key', base64: '' }] }),
     metadata: async () => ({ sqlite_gzip_base64: '', branches: [] }),
     head: async () => ({ lsn: '0/1500000' }),
+    shards: async () => ({ ranges: [] }),
     indexes: async () => ({ objects: [] }),
     objectPart: async () => Buffer.alloc(0),
   },

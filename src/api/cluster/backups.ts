@@ -1,11 +1,12 @@
 /** The backup of a cluster. Control serves the parts, and the command line writes them to a directory. */
 import type { BackupAdmin } from '../backups.ts';
-import type { BackupIndexes, BackupKeys, BackupMetadata, BackupResponse } from '../v2/backups.ts';
+import type { BackupIndexes, BackupKeys, BackupMetadata, BackupResponse, BackupShards } from '../v2/backups.ts';
 
 /** The routes below `/backup_source`. */
 export interface ClusterBackupSource {
   keys(): Promise<BackupKeys>;
-  metadata(): Promise<BackupMetadata>;
+  metadata(knowsShards: boolean): Promise<BackupMetadata>;
+  shards(homeTimelineId: string): Promise<BackupShards>;
   head(timelineId: string): Promise<{ lsn: string }>;
   indexes(prefix: string, after: string | undefined): Promise<BackupIndexes>;
   objectPart(name: string, offset: number): Promise<Buffer>;

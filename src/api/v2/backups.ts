@@ -35,9 +35,17 @@ export type BackupKeys = Static<typeof keys>;
 
 const metadata = record({
   sqlite_gzip_base64: text,
-  branches: list(record({ timeline_id: timelineId, is_ready: flag, merged_lsn: lsn })),
+  branches: list(
+    record(
+      { timeline_id: timelineId, is_ready: flag, merged_lsn: lsn },
+      { layout: record({ home_timeline_id: timelineId, version: count }) },
+    ),
+  ),
 });
 export type BackupMetadata = Static<typeof metadata>;
+
+const shards = record({ ranges: list(record({ timeline_id: timelineId, lsn, last_lsn: lsn })) });
+export type BackupShards = Static<typeof shards>;
 
 const indexes = record({ objects: list(record({ name: text, size_bytes: bytes, modified_at: time })) }, { next: text });
 export type BackupIndexes = Static<typeof indexes>;
@@ -61,12 +69,22 @@ export const backupRoutes = {
   'DELETE /backups/:id': { summary: 'Cancel a backup. An earlier complete backup stays intact.', response },
   // These two use POST, so that the audit log records them.
   'POST /backup_source/keys': { summary: 'Read the keys of a cluster for a backup', response: keys },
-  'POST /backup_source/metadata': { summary: 'Copy the metadata of a cluster for a backup', response: metadata },
+  'POST /backup_source/metadata': {
+    summary: 'Copy the metadata of a cluster for a backup',
+    query: exactObject({ shards: matching('^true$', 'true if the client can back up sharded branches') }, []),
+    response: metadata,
+  },
   'GET /backup_source/head': {
     summary: 'Wait until the object store of a cluster has every acknowledged commit of a timeline',
     access,
     query: exactObject({ timeline_id: timelineId }, ['timeline_id']),
     response: record({ lsn }),
+  },
+  'GET /backup_source/shards': {
+    summary: 'Wait until the object store of a cluster has all shards of a branch at one consistent point',
+    access,
+    query: exactObject({ timeline_id: timelineId }, ['timeline_id']),
+    response: shards,
   },
   'GET /backup_source/indexes': {
     summary: 'List the timeline indexes in the object store of a cluster',

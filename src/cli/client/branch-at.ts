@@ -1,9 +1,9 @@
 /** What commands read of the past: a branch as it was at a point, which is a branch of its own for as long as it is read. */
 import { PAST_SETTINGS } from '../../api/settings/read-only-settings.ts';
-import type { BranchCreated } from '../../api/v2/branches.ts';
+import type { Branch, BranchCreated } from '../../api/v2/branches.ts';
 import type { CliContext, ProjectScope } from './context.ts';
 import { findBranch, listBranches } from './entities.ts';
-import { parsePoint } from './point.ts';
+import { parsePoint, type AskedPoint } from './point.ts';
 
 /** For when this program ends before it could delete the branch. */
 const LIFETIME_MS = 24 * 60 * 60 * 1000;
@@ -11,22 +11,33 @@ const LIFETIME_MS = 24 * 60 * 60 * 1000;
 /** Without a point it is the branch itself. `readOnlyId`: with a point, an endpoint there that takes no writes, which would be gone with the branch. */
 export async function withBranchAt<T>(
   context: CliContext,
-  { api, project }: ProjectScope,
+  scope: ProjectScope,
   wanted: string | undefined,
   at: string | undefined,
   use: (branchId: string, readOnlyId?: string) => Promise<T>,
 ): Promise<T> {
   const point = at === undefined ? undefined : parsePoint(at, context);
-  const branch = findBranch(await listBranches(api, project), wanted);
+  const branch = findBranch(await listBranches(scope.api, scope.project), wanted);
   if (point === undefined) return use(branch.id);
   if (point.shownTime !== undefined) context.printError(`${branch.name} as of ${point.shownTime}`);
+  return withTemporaryBranch(context, scope, branch, point, use);
+}
+
+/** Without a point, the new branch begins at the head. */
+export async function withTemporaryBranch<T>(
+  context: CliContext,
+  { api, project }: ProjectScope,
+  branch: Branch,
+  point: AskedPoint | undefined,
+  use: (branchId: string, readOnlyId: string) => Promise<T>,
+): Promise<T> {
   const path = `/projects/${project.id}/branches`;
   // One that expires itself has no children that live longer.
   const expiresMs = Math.min(context.now() + LIFETIME_MS, Date.parse(branch.expires_at ?? '') || Infinity);
   const created = await api.post<BranchCreated>(path, {
     branch: {
       parent_id: branch.id,
-      [`parent_${point.kind}`]: point.value,
+      ...(point && { [`parent_${point.kind}`]: point.value }),
       expires_at: new Date(expiresMs).toISOString(),
     },
     endpoints: [{ type: 'read_write' }, { type: 'read_only', settings: PAST_SETTINGS }],

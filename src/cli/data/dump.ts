@@ -3,7 +3,9 @@ import { createWriteStream, renameSync, rmSync } from 'node:fs';
 import { Writable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import type { Command } from 'commander';
-import { withBranchAt } from '../client/branch-at.ts';
+import type { Branch } from '../../api/v2/branches.ts';
+import type { ShardList } from '../../api/v2/shards.ts';
+import { withBranchAt, withTemporaryBranch } from '../client/branch-at.ts';
 import { connectionUri, openClient, withTarget } from '../projects/connect.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand } from '../client/context.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -20,11 +22,13 @@ interface DumpOptions extends ProjectOptions {
   readonly pgDump?: string;
 }
 
+const UNROUTABLE = /^(?:-j|--(?:jobs|inserts|column-inserts|attribute-inserts|rows-per-insert|snapshot)\b)/;
+
 const HELP: CommandHelp = {
   notes: `
 Arguments after "--" are passed to pg_dump, for example to choose a format or to
 include or exclude tables. pg_dump reads the database in one transaction, so the
-dump is consistent.`,
+dump is consistent. A sharded database is read from a temporary branch.`,
   examples: [
     'strata dump > main.sql',
     "strata dump dev --at 'yesterday 14:00' --file dev.dump -- --format custom",
@@ -50,22 +54,49 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
       for (const name of ['SIGINT', 'SIGTERM']) {
         process.once(name, () => interrupted.abort(new CliError('interrupted')));
       }
-      await withBranchAt(context, scope, wanted, options.at, async (branchId) => {
-        const uri = await connectionUri(scope, branchId, options);
-        const dump = runPgDump({
+      const dump = async (uri: string, isSharded: boolean): Promise<void> => {
+        if (isSharded) rejectUnroutable(dumpArguments);
+        const output = runPgDump({
           program,
           options: dumpArguments,
           session: {
-            database: decodeURIComponent(new URL(uri).pathname.slice(1)),
-            open: () => openClient(uri),
+            database: databaseOf(uri),
+            open: () => openClient(isSharded ? withScatter(uri) : uri),
             environment: context.environment,
           },
           onMessage: (text) => process.stderr.write(text),
           signal: interrupted.signal,
         });
-        await (options.file === undefined ? pipeline(dump, standardOutput()) : writeFile(options.file, dump));
+        await (options.file === undefined ? pipeline(output, standardOutput()) : writeFile(options.file, output));
+      };
+      await withBranchAt(context, scope, wanted, options.at, async (branchId) => {
+        const uri = await connectionUri(scope, branchId, options);
+        const path = `/projects/${scope.project.id}/branches/${branchId}`;
+        const isSharded = (await scope.api.get<ShardList>(`${path}/shards`)).database === databaseOf(uri);
+        if (!isSharded || options.at !== undefined) return dump(uri, isSharded);
+        // Shards have no common snapshot, but nobody writes to a new branch.
+        const { branch } = await scope.api.get<{ branch: Branch }>(path);
+        await withTemporaryBranch(context, scope, branch, undefined, async (copyId) =>
+          dump(await connectionUri(scope, copyId, options), true),
+        );
       });
     });
+}
+
+function databaseOf(uri: string): string {
+  return decodeURIComponent(new URL(uri).pathname.slice(1));
+}
+
+function withScatter(uri: string): string {
+  const url = new URL(uri);
+  url.searchParams.set('options', `${url.searchParams.get('options') ?? ''} -c strata.scatter=on`.trim());
+  return url.href;
+}
+
+/** These need a cursor or a snapshot over all shards. */
+function rejectUnroutable(dumpArguments: readonly string[]): void {
+  const option = dumpArguments.find((each) => UNROUTABLE.test(each));
+  if (option !== undefined) throw new CliError(`cannot dump a sharded database with ${option}: leave it out`, 2);
 }
 
 /** The file has its name only when it is whole. */

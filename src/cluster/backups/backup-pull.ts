@@ -4,7 +4,13 @@ import { buffer } from 'node:stream/consumers';
 import { pipeline } from 'node:stream/promises';
 import { gunzipSync } from 'node:zlib';
 import type { BackupApi, BackupJob } from '../../api/cluster/backups.ts';
-import { type BackupIndexes, type BackupKeys, type BackupMetadata, OBJECT_PART_BYTES } from '../../api/v2/backups.ts';
+import {
+  type BackupIndexes,
+  type BackupKeys,
+  type BackupMetadata,
+  type BackupShards,
+  OBJECT_PART_BYTES,
+} from '../../api/v2/backups.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { publicCode, StrataError } from '../../base/errors.ts';
@@ -28,17 +34,28 @@ function remoteSource(api: BackupApi): BackupSource {
   return {
     store: remoteStore(api),
     copyState: async (path) => {
-      const copy = await api.post<BackupMetadata>('/backup_source/metadata', undefined, TIMEOUT_MS).catch(rethrow);
+      const copy = await api
+        .post<BackupMetadata>('/backup_source/metadata?shards=true', undefined, TIMEOUT_MS)
+        .catch(rethrow);
       writeFileDurably(path, gunzipSync(Buffer.from(copy.sqlite_gzip_base64, 'base64')), 0o600);
-      return copy.branches.map((branch) => ({
+      return copy.branches.map(({ layout, ...branch }) => ({
         timelineId: branch.timeline_id,
         isReady: branch.is_ready,
         mergedLsn: parseLsn(branch.merged_lsn),
+        ...(layout && { layout: { homeTimelineId: layout.home_timeline_id, version: layout.version } }),
       }));
     },
     storeHead: async (timelineId) => {
       const path = `/backup_source/head?timeline_id=${timelineId}`;
       return parseLsn((await api.get<{ lsn: string }>(path, TIMEOUT_MS).catch(rethrow)).lsn);
+    },
+    storeShards: async (homeTimelineId) => {
+      const path = `/backup_source/shards?timeline_id=${homeTimelineId}`;
+      return (await api.get<BackupShards>(path, TIMEOUT_MS).catch(rethrow)).ranges.map((range) => ({
+        timelineId: range.timeline_id,
+        lsn: parseLsn(range.lsn),
+        lastLsn: parseLsn(range.last_lsn),
+      }));
     },
     readKeys: async () => {
       const { files } = await api.post<BackupKeys>('/backup_source/keys').catch(rethrow);

@@ -50,7 +50,19 @@ function clusterSource(options: BackupServiceOptions): ClusterBackupSource {
       const files = Array.from(keys, ([name, bytes]) => ({ name, base64: bytes.toString('base64') }));
       return { platform: objectStore.id, strata_version: version, files };
     },
-    metadata: () => lanes.run(scratchPath, async () => readMetadata(await source(), scratchPath)),
+    metadata: async (knowsShards) => {
+      const metadata = await lanes.run(scratchPath, async () => readMetadata(await source(), scratchPath));
+      if (knowsShards || metadata.branches.every(({ layout }) => layout === undefined)) return metadata;
+      const next = 'use the same release of Strata as the cluster';
+      throw new StrataError('conflict', `this client cannot back up sharded branches: ${next}`);
+    },
+    shards: async (homeTimelineId) => ({
+      ranges: (await (await source()).storeShards(homeTimelineId)).map(({ timelineId, lsn, lastLsn }) => ({
+        timeline_id: timelineId,
+        lsn: formatLsn(lsn),
+        last_lsn: formatLsn(lastLsn),
+      })),
+    }),
     head: async (timelineId) => ({ lsn: formatLsn(await (await source()).storeHead(timelineId)) }),
     indexes: async (prefix, after) => {
       const page = await (await bucket()).list(prefix, { after });
@@ -71,10 +83,11 @@ function clusterSource(options: BackupServiceOptions): ClusterBackupSource {
 
 async function readMetadata(source: BackupSource, scratchPath: string): Promise<BackupMetadata> {
   try {
-    const branches = (await source.copyState(scratchPath)).map(({ timelineId, isReady, mergedLsn }) => ({
+    const branches = (await source.copyState(scratchPath)).map(({ timelineId, isReady, mergedLsn, layout }) => ({
       timeline_id: timelineId,
       is_ready: isReady,
       merged_lsn: formatLsn(mergedLsn),
+      ...(layout && { layout: { home_timeline_id: layout.homeTimelineId, version: layout.version } }),
     }));
     const compressed = await promisify(gzip)(await readFile(scratchPath));
     return { sqlite_gzip_base64: compressed.toString('base64'), branches };

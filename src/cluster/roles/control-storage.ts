@@ -3,6 +3,7 @@ import { WalSealer } from '../../agent/wal-sealer.ts';
 import type { CertificateSource } from '../../api/certificates.ts';
 import type { ControlRunOptions } from '../../api/cluster-options.ts';
 import type { ComputeSpec, Storage } from '../../api/control.ts';
+import type { HoldShards } from '../../api/backups.ts';
 import type { ServedBackups } from '../../api/cluster/backups.ts';
 import type { StorageRoute } from '../../api/cluster/attachments.ts';
 import type { SafekeeperGroups } from '../../api/safekeeper-set.ts';
@@ -54,7 +55,7 @@ export interface ConnectedStorage {
   readonly safekeepers: ClusterSafekeepers;
   /** Finds the safekeepers of a timeline. */
   readonly groups: SafekeeperGroups;
-  readonly backups: ServedBackups;
+  readonly serveBackups: (holdShards: HoldShards) => ServedBackups;
   /** Must finish before any compute starts. */
   readonly beginLoadedWal: () => Promise<void>;
   /** Copies the WAL that a safekeeper has missed: now, and each time that one returns. */
@@ -112,7 +113,7 @@ export function connectStorage(
   cleanup.add(() => storage.close());
   return {
     ...{ storage, table, pageservers, safekeepers, groups },
-    backups: serveBackups({ ...parts, pageserver, storage, version }),
+    serveBackups: (holdShards) => serveBackups({ ...parts, pageserver, storage, version, holdShards }),
     beginLoadedWal: () =>
       beginLoadedWal({ ...parts, safekeepers: safekeepers.group(1), pageserver, token, progress, signal }),
     startHealing: () => {

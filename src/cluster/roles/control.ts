@@ -116,7 +116,8 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   cleanup.add(() => link.close()); // First, because the control role waits for its calls to the agents.
   table.follow((endpointId, timelineId) => control.adopt(endpointId, timelineId));
   const tools = clusterTools({ ...parts, ...connected, httpPort: options.httpPort });
-  const api = control.createApi({ ...clusterAdmin({ ...parts, ...connected, version }), ...tools });
+  const backups = connected.serveBackups(control.holdShards);
+  const api = control.createApi({ ...clusterAdmin({ ...parts, ...connected, backups, version }), ...tools });
   const tls = new TlsServer((names) => certificates.for(withLocalNames(names)));
   await listenForApi(api, { host: options.listenHost, port: options.httpPort }, tls);
 

@@ -33,7 +33,8 @@ export function backupResponse(status: BackupStatus): BackupResponse {
 
 function registerSource(api: FastifyInstance, source: ClusterBackupSource): void {
   serve(api, 'POST /backup_source/keys', () => source.keys());
-  serve(api, 'POST /backup_source/metadata', () => source.metadata());
+  serve(api, 'POST /backup_source/metadata', ({ query }) => source.metadata(query.shards !== undefined));
+  serve(api, 'GET /backup_source/shards', ({ query }) => source.shards(query.timeline_id));
   serve(api, 'GET /backup_source/head', ({ query }) => source.head(query.timeline_id));
   serve(api, 'GET /backup_source/indexes', ({ query }) => source.indexes(query.prefix, query.after));
   serve(api, 'GET /backup_source/object', async ({ query }, reply) => {

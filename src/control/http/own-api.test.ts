@@ -38,7 +38,7 @@ test('every route is described, by Neon or by us, and answers as it says', async
   await api.ok(202, 'POST', '/backups', { backup: { directory: '/backups/strata' } });
   await api.ok(200, 'DELETE', '/backups/backup-1');
   for (const path of ['keys', 'metadata']) await api.ok(200, 'POST', `/backup_source/${path}`);
-  await api.ok(200, 'GET', `/backup_source/head?timeline_id=${timeline}`);
+  for (const path of ['head', 'shards']) await api.ok(200, 'GET', `/backup_source/${path}?timeline_id=${timeline}`);
   await api.ok(200, 'GET', '/backup_source/indexes?prefix=indexes/');
 
   for (const path of ['/services', '/services/metrics']) await api.ok(200, 'GET', path);

@@ -204,12 +204,17 @@ test('a restore and a deletion are rejected during a split, and a copy and a new
   assert(!hasRole());
 });
 
-test('holdingAll holds the commits of each sharded branch that is running', async () => {
+test('a backup holds the commits of a sharded branch only if it is running', async () => {
   await using world = new World();
   const [first, second] = [await shardedShop(world, 's1'), await shardedShop(world, 's1')];
   world.computes.crash(second.homeId);
-  const names = await world.control.shards.holdingAll(async (homes) => [homes.length, ...world.shards.calls]);
-  assert.deepEqual(names, [2, `hold ${first.homeId}`]);
+  const hold = ({ branchId }: typeof first) =>
+    world.control.shards.holding(world.state.byId('branches', branchId)!.timeline_id, async (others) => [
+      others.length,
+      ...world.shards.calls,
+    ]);
+  assert.deepEqual(await hold(second), [1]);
+  assert.deepEqual(await hold(first), [1, `hold ${first.homeId}`]);
 });
 
 test('what would see only the home shard is rejected by name', async () => {

@@ -3,7 +3,7 @@ import type { Declaration } from '../../api/shards/layout.ts';
 import { forEachLimited } from '../../base/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import { counters, histograms } from '../../base/metrics.ts';
-import { branchesWithLayouts, branchOfShard, currentLayout } from '../state/shard-layouts.ts';
+import { branchesWithLayouts, branchOfShard, currentLayout, servingShards } from '../state/shard-layouts.ts';
 import type { BranchRow } from '../state/state.ts';
 import { initShards, removeShards } from './declaration.ts';
 import { DEFAULT_TIMEOUT_MS, type Switched } from './layout-switch.ts';
@@ -87,16 +87,14 @@ export class Shards {
     );
   }
 
-  /**
-   * For backups: runs `work` while no sharded branch changes its layout or decides a two-phase commit. `work` gets
-   * their home branches, must read the head of each before those of its shards, and may be run again.
-   */
-  holdingAll<T>(work: (homes: readonly BranchRow[]) => Promise<T>): Promise<T> {
+  /** For backups: see `HoldShards`. */
+  async holding<T>(homeTimelineId: string, work: (others: readonly string[]) => Promise<T>): Promise<T> {
     const { context, branches } = this.#parts;
-    const isServing = (home: BranchRow): boolean =>
-      home.state === 'ready' && home.deleted_at === null && currentLayout(context.state, home) !== undefined;
-    const homes = branchesWithLayouts(context.state).filter(isServing);
-    return branches.shardCuts.holding(homes, () => work(homes));
+    const home = branchesWithLayouts(context.state).find(({ timeline_id: id }) => id === homeTimelineId);
+    if (home === undefined) throw new StrataError('not-found', `no sharded branch has timeline ${homeTimelineId}`);
+    return branches.shardCuts.holding([home], () =>
+      work(servingShards(context.state, home).map((shard) => shard.timeline_id)),
+    );
   }
 
   sweep(): void {

@@ -9,6 +9,7 @@
 import { closeSync, fsyncSync, openSync } from 'node:fs';
 import { DatabaseSync } from 'node:sqlite';
 import { db, lit } from './query.ts';
+import type { Shard } from './shard-layouts.ts';
 import { SqliteStatements } from './sqlite-statements.ts';
 import type { State } from './state.ts';
 
@@ -18,6 +19,8 @@ export interface BranchTimeline {
   readonly isReady: boolean;
   /** The last point of it that a merge is known by: a backup that ends before would have the merge, and not its rows. */
   readonly mergedLsn: number;
+  /** Present for each shard in the last layout of a branch that is or was sharded. */
+  readonly layout?: { readonly homeTimelineId: string; readonly version: number };
 }
 
 /** More endpoints than the original makes between a backup and its use. */
@@ -35,10 +38,12 @@ export function copyState(state: State, path: string): BranchTimeline[] {
     forgetCluster(statements);
     renewSafekeepers(statements);
     copy.exec('COMMIT');
+    const layouts = layoutsByBranch(statements);
     timelines = statements.all(branchesWithMergedLsn()).map((row) => ({
       timelineId: row.timeline_id,
       isReady: row.state === 'ready' && row.deleted_at === null,
       mergedLsn: Math.max(row.from_lsn ?? 0, row.into_lsn ?? 0),
+      ...(layouts.has(row.id) && { layout: layouts.get(row.id)! }),
     }));
   } finally {
     copy.close();
@@ -49,8 +54,26 @@ export function copyState(state: State, path: string): BranchTimeline[] {
   return timelines;
 }
 
+function layoutsByBranch(copy: SqliteStatements): Map<string, NonNullable<BranchTimeline['layout']>> {
+  const rows = copy.all(
+    db
+      .selectFrom('shard_layouts')
+      .innerJoin('branches', 'branches.timeline_id', 'shard_layouts.timeline_id')
+      .select(['branches.id', 'branches.timeline_id', 'shard_layouts.version', 'shard_layouts.shards'])
+      .orderBy('shard_layouts.version'),
+  );
+  const last = new Map(rows.map((row) => [row.id, row]));
+  return new Map(
+    [...last.values()].flatMap(({ id, timeline_id: homeTimelineId, version, shards }) => {
+      const others = (JSON.parse(shards) as Shard[]).flatMap(({ branchId }) => branchId ?? []);
+      return [id, ...others].map((branchId) => [branchId, { homeTimelineId, version }] as const);
+    }),
+  );
+}
+
 function branchesWithMergedLsn() {
   return db.selectFrom('branches').select((eb) => [
+    'id',
     'timeline_id',
     'state',
     'deleted_at',

@@ -418,10 +418,10 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
       return { result };
     },
 
-    async flush({ timelineId, isStored }: TimelineParams & { isStored: boolean }): Promise<RpcReply> {
-      const timeline = timelines.get(timelineId);
-      await timeline.flush();
-      if (isStored) await timelines.stored(timeline);
+    async flush(params: TimelineParams & { isStored: boolean; onlyWaits?: boolean }): Promise<RpcReply> {
+      const timeline = timelines.get(params.timelineId);
+      if (params.onlyWaits !== true) await timeline.flush();
+      if (params.isStored) await timelines.stored(timeline);
       return { result: {} };
     },
   });

@@ -15,6 +15,7 @@ interface SourceAnswer {
   readonly tables: number;
   readonly bytes: number;
   readonly is_standby: boolean;
+  readonly is_sharded: boolean;
   readonly properties: unknown;
 }
 
@@ -33,6 +34,7 @@ const SOURCE_QUERY = `
     'bytes', (SELECT coalesce(sum(pg_relation_size(c.oid) + coalesce(pg_relation_size(nullif(reltoastrelid, 0)), 0)), 0) ${USERS_TABLES})
              + pg_relation_size('pg_largeobject'),
     'is_standby', pg_is_in_recovery(),
+    'is_sharded', EXISTS (SELECT FROM pg_namespace WHERE nspname = 'strata_shards' AND nspowner = 10),
     'properties', (${PROPERTIES_QUERY}))`;
 const DATABASES_QUERY = `
   SELECT coalesce(json_agg(d), '[]') FROM (SELECT datname AS name, CASE WHEN has_database_privilege(oid, 'CONNECT') THEN pg_database_size(oid)::float8 END AS bytes
@@ -60,6 +62,10 @@ async function readServer(parameters: ConnectionParameters, access: SourceAccess
   const notes: string[] = [];
   const database = parameters['dbname'] ?? (await chooseDatabase(parameters, access, notes));
   const answer = (await access.ask(database, SOURCE_QUERY)) as SourceAnswer;
+  if (answer.is_sharded) {
+    const next = 'write it to a file with "strata dump", and import that file';
+    throw new CliError(`cannot import database ${database} from its server because it is sharded: ${next}`);
+  }
   const { version, tables, bytes, is_standby: isStandby, properties } = answer;
   const major = Math.floor(version / 10_000);
   const dump = await access.prepareDump(major, database);

@@ -9,13 +9,18 @@
  *
  * Nothing is held up for that. A layer that was merged away or collected before it was copied has its branch taken anew, from its next index. So a child's branch point can
  * be read in what is here of its parent: while the child is there, storage keeps that point, and who was deleted before the last look at the state is not in it.
+ *
+ * The shards of a branch are taken together, and all again when one of them must be, or when the state has another layout. Versions of layouts only increase, so a layout
+ * that is in the state before and after its shards were taken is the layout of their points.
  */
 import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { isDeepStrictEqual } from 'node:util';
 import { forEachLimited } from '../../base/all-done.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { replaceFile, syncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
+import type { BranchTimeline } from '../../control/state/state-copy.ts';
 import { STATE_FILE_NAME } from '../../control/state/state.ts';
 import { isObjectError } from '../../object-store/object-store.ts';
 import { type IndexName, INDEXES_PREFIX, indexObjectName } from '../../pageserver/remote/object-names.ts';
@@ -40,6 +45,8 @@ const TIMELINES_AT_A_TIME = 16;
 /** How often a branch is looked for that the state has and storage has not: it is just being deleted, or lost. */
 const ABSENT_MAX = 20;
 const ABSENT_PAUSE_MS = 500;
+/** An attempt fails if a shard uploads its next layer before its index is read. */
+const SHARD_ATTEMPTS = 20;
 
 interface TakenTimeline {
   /** Of the index's object. */
@@ -54,6 +61,8 @@ export class BackupRun {
   readonly #signal: AbortSignal;
   readonly #taken = new Map<string, TakenTimeline>();
   readonly #absentCounts = new Map<string, number>();
+  /** By timeline, as in the last copy of the state. */
+  #layouts = new Map<string, BranchTimeline['layout']>();
   #layers: BackupLayers | undefined;
 
   constructor(source: BackupSource, target: BackupDirectory, signal: AbortSignal) {
@@ -72,10 +81,12 @@ export class BackupRun {
     const mergedLsns = new Map<string, number>();
     for (;;) {
       const branches = await this.#source.copyState(join(this.#target.partial, STATE_FILE_NAME));
-      for (const { timelineId, mergedLsn } of branches) {
+      for (const { timelineId, mergedLsn, layout } of branches) {
+        if (!isDeepStrictEqual(layout, this.#layouts.get(timelineId))) this.#taken.delete(timelineId);
         if (mergedLsn > (mergedLsns.get(timelineId) ?? 0)) this.#taken.delete(timelineId);
         mergedLsns.set(timelineId, mergedLsn);
       }
+      this.#layouts = new Map(branches.map(({ timelineId, layout }) => [timelineId, layout]));
       const timelineIds = branches.map(({ timelineId }) => timelineId);
       const hasNews = await this.#takeTimelines(timelineIds);
       const absent = branches.filter(({ timelineId, isReady }) => isReady && !this.#taken.has(timelineId));
@@ -102,7 +113,10 @@ export class BackupRun {
     let hasNews = false;
     let wanted = [...new Set([...timelineIds.filter((id) => !this.#taken.has(id)), ...this.#lackingAncestors()])];
     while (wanted.length > 0) {
-      const lsns = await this.#bringToStore(wanted);
+      for (const homeId of new Set(wanted.flatMap((id) => this.#layouts.get(id)?.homeTimelineId ?? []))) {
+        if (await this.#takeShards(homeId)) hasNews = true;
+      }
+      const lsns = await this.#bringToStore(wanted.filter((id) => this.#layouts.get(id) === undefined));
       // One list for all: there may be ten thousand of them in a folder.
       const indexes = lsns.size === 0 ? new Map<string, IndexObject[]>() : await listIndexes(store);
       await forEachLimited(lsns, TIMELINES_AT_A_TIME, async ([timelineId, lsn]) => {
@@ -115,6 +129,35 @@ export class BackupRun {
       wanted = this.#lackingAncestors();
     }
     return hasNews;
+  }
+
+  /** Takes all shards of a branch, or none if one is deleted. */
+  async #takeShards(homeId: string): Promise<boolean> {
+    const members = [...this.#layouts].flatMap(([id, layout]) => (layout?.homeTimelineId === homeId ? id : []));
+    for (let attempt = 0; attempt < SHARD_ATTEMPTS; attempt++) {
+      this.#signal.throwIfAborted();
+      const ranges = await this.#source.storeShards(homeId).catch((error: unknown) => {
+        if (toStrataError(error).code !== 'not-found') throw error;
+        return [];
+      });
+      const indexes = await listIndexes(this.#source.store);
+      const found = await Promise.all(
+        ranges.map(({ timelineId, lsn }) => this.#take(timelineId, indexes.get(timelineId) ?? [], lsn)),
+      );
+      const taken = found.filter((each) => each !== undefined);
+      if (ranges.length === 0 || taken.length < ranges.length) {
+        for (const timelineId of members) this.#leaveOut(timelineId);
+        return false;
+      }
+      if (taken.some(({ index }, at) => index.timeline.diskConsistentLsn > ranges[at]!.lastLsn)) continue;
+      // A shard that has left the layout meanwhile is taken alone.
+      for (const timelineId of members) this.#taken.delete(timelineId);
+      for (const each of taken) this.#taken.set(each.index.timeline.timelineId, each);
+      for (const timelineId of members) if (!this.#taken.has(timelineId)) this.#layouts.delete(timelineId);
+      return true;
+    }
+    const message = `the shards of timeline ${homeId} are written too fast to be captured at one point: try again under less load`;
+    throw new StrataError('unavailable', message);
   }
 
   /** Up to which LSN the store has each of them then; those that are gone are left out. */

@@ -1,6 +1,7 @@
 /** What a backup reads from a running platform or cluster. */
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
+import type { HoldShards, TimelineRange } from '../../api/backups.ts';
 import type { Storage } from '../../api/control.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -15,6 +16,8 @@ export interface BackupSource {
   copyState(path: string): Promise<readonly BranchTimeline[]>;
   /** Uploads every commit that was acknowledged before the call, and returns an LSN after them. Throws `not-found`. */
   storeHead(timelineId: string): Promise<Lsn>;
+  /** The same for all shards of a branch. Points in these ranges cut no two-phase commit in half. */
+  storeShards(homeTimelineId: string): Promise<readonly TimelineRange[]>;
   /** By their names in `KEY_FILES`. */
   readKeys(): Promise<ReadonlyMap<string, Buffer>>;
 }
@@ -23,8 +26,9 @@ export interface BackupSourceOptions {
   readonly state: State;
   readonly dataDirectory: string;
   readonly store: ObjectStore;
-  readonly pageserver: Pick<PageserverClient, 'flush'>;
+  readonly pageserver: Pick<PageserverClient, 'flush' | 'waitStored' | 'timelineStatus'>;
   readonly storage: Pick<Storage, 'headLsn'>;
+  readonly holdShards: HoldShards;
 }
 
 /** Without these, no branch wakes and no password can be shown. A start creates the other files if they are missing. */
@@ -32,7 +36,8 @@ const REQUIRED_FILES = ['secrets.json', 'password-key'];
 export const KEY_FILES = [...REQUIRED_FILES, 'api-key', 'tls/cert.pem', 'tls/key.pem'];
 
 /** For the process of the control plane. */
-export function backupSource({ state, dataDirectory, store, pageserver, storage }: BackupSourceOptions): BackupSource {
+export function backupSource(options: BackupSourceOptions): BackupSource {
+  const { state, dataDirectory, store, pageserver, storage } = options;
   return {
     store,
     copyState: async (path) => copyState(state, path),
@@ -41,6 +46,7 @@ export function backupSource({ state, dataDirectory, store, pageserver, storage 
       await pageserver.flush(timelineId, { isStored: true });
       return lsn;
     },
+    storeShards: (homeTimelineId) => storeShards(options, homeTimelineId),
     readKeys: async () => readKeyFiles(dataDirectory),
   };
 }
@@ -52,4 +58,23 @@ export function readKeyFiles(directory: string): Map<string, Buffer> {
     throw new StrataError('conflict', `${join(directory, missing)} is missing: restore it from another copy`);
   }
   return new Map(names.map((name) => [name, readFileSync(join(directory, name))]));
+}
+
+/** Commits are held only while each shard writes a small layer. Large layers are written before, and uploads follow. */
+async function storeShards(options: BackupSourceOptions, homeId: string): Promise<TimelineRange[]> {
+  const { pageserver, storage, holdShards } = options;
+  const endLayer = async (timelineId: string): Promise<TimelineRange> => {
+    const lsn = await storage.headLsn(timelineId);
+    await pageserver.flush(timelineId);
+    return { timelineId, lsn, lastLsn: (await pageserver.timelineStatus(timelineId)).lastRecordLsn };
+  };
+  const known = await holdShards(homeId, async (others) => [homeId, ...others]);
+  await Promise.all(known.map(endLayer));
+  // The other shards have prepared whatever the home shard has decided, so they are read after it.
+  const ranges = await holdShards(homeId, async (others) => [
+    await endLayer(homeId),
+    ...(await Promise.all(others.map(endLayer))),
+  ]);
+  await Promise.all(ranges.map(({ timelineId }) => pageserver.waitStored(timelineId)));
+  return ranges;
 }

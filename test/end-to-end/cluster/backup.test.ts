@@ -13,6 +13,7 @@ import { generator, History, prepare, startWriters } from '../../harness/checked
 import { TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { assertWhole, type Counts, LEDGER, LEDGER_INIT, LedgerWriters } from '../shards/ledger.ts';
 
 const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 const needsHttp = hasNamespaces && 'this process does not trust the certificate of the API';
@@ -86,7 +87,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
 
   test('a key that only reads gets no part of a backup', async () => {
     const { key } = await cluster.api<{ key: string }>('POST', '/api_keys', { key_name: 'reader', scope: 'read' });
-    for (const route of ['POST keys', 'POST metadata', 'GET head', 'GET indexes', 'GET object']) {
+    for (const route of ['POST keys', 'POST metadata', 'GET head', 'GET shards', 'GET indexes', 'GET object']) {
       const [method, path] = route.split(' ');
       await assert.rejects(cluster.api(method!, `/backup_source/${path}`, undefined, key), / 403 /);
     }
@@ -141,6 +142,30 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
       await history.check(client, promised, 'in the backup').finally(() => client.end());
       assert.equal(await cluster.sql(await uriOf('second'), 'CREATE TABLE t AS SELECT 1; TABLE t'), '1');
       await platform.cli(['scrub']);
+    } finally {
+      await platform.destroy();
+    }
+  });
+
+  test('a backup of a sharded branch has whole commits of all shards', async () => {
+    await cluster.cli(['branches', 'create', 'ledger', '--parent', 'dev']);
+    await cluster.sql(await cluster.connectionString('ledger'), LEDGER);
+    await cluster.cli([...LEDGER_INIT, '--unsharded', 'notes,filling', 'ledger']);
+    await cluster.cli(['shards', 'split', '--branch', 'ledger']);
+    await assert.rejects(cluster.api('POST', '/backup_source/metadata'), /cannot back up sharded branches/);
+    const url = await cluster.connectionString('ledger');
+    const writers = new LedgerWriters(() => cluster.connect(url));
+    const dataDir = join(folder, 'sharded');
+    const backUpWritten = async (): Promise<Counts> => {
+      const counts = await writers.progress();
+      await cluster.cli(['backup', dataDir]);
+      return counts;
+    };
+    const acknowledged = await backUpWritten().finally(() => writers.stop());
+    const platform = await TestPlatform.start({ dataDir });
+    try {
+      const { stdout } = await platform.cli(['connection-string', 'ledger', '--project', 'first']);
+      await assertWhole(await platform.connect(stdout.trim()), acknowledged);
     } finally {
       await platform.destroy();
     }

@@ -1,0 +1,88 @@
+/** Backups and dumps of a sharded branch that is being written with two-phase commits. */
+import assert from 'node:assert/strict';
+import { cpSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, before, test } from 'node:test';
+import { openFileSource } from '../../../src/pg-tools/restore/file-source.ts';
+import { restore } from '../../../src/pg-tools/restore/restore.ts';
+import { readScript } from '../../../src/pg-tools/restore/sql-script.ts';
+import { testsAll, unlessAll } from '../../extent.ts';
+import { TestPlatform } from '../../harness/platform.ts';
+import { VanillaPostgres } from '../../harness/vanilla.ts';
+import { assertWhole, assertWritable, type Counts, LEDGER, LEDGER_INIT, LedgerWriters } from './ledger.ts';
+
+const folder = mkdtempSync(join(tmpdir(), 'strata-test-shard-backup-'));
+let platform: TestPlatform;
+let writers: LedgerWriters;
+
+const urlOf = async (of: TestPlatform, ...args: string[]) =>
+  (await of.cli(['connection-string', ...args])).stdout.trim();
+
+async function checkBackup(promised: Counts, meanwhile?: () => Promise<unknown>): Promise<void> {
+  await Promise.all([platform.cli(['backup', join(folder, 'backup')]), meanwhile?.()]);
+  const dataDir = mkdtempSync(join(tmpdir(), 'strata-test-'));
+  cpSync(join(folder, 'backup'), dataDir, { recursive: true });
+  const copy = await TestPlatform.start({ dataDir });
+  try {
+    const url = await urlOf(copy);
+    await assertWhole(await copy.connect(url), promised);
+    await assertWritable(await copy.connect(url));
+  } finally {
+    await copy.destroy();
+  }
+}
+
+before(async () => {
+  platform = await TestPlatform.start();
+  await platform.psql(LEDGER);
+  await platform.cli(LEDGER_INIT);
+  await platform.cli(['shards', 'split']);
+  const url = await urlOf(platform);
+  writers = new LedgerWriters(() => platform.connect(url));
+});
+after(async () => {
+  try {
+    await writers?.stop();
+  } finally {
+    await platform.destroy();
+    rmSync(folder, { recursive: true, force: true });
+  }
+});
+
+test('a dump has whole commits of all shards, and restores into Postgres', async () => {
+  const promised = await writers.progress();
+  const file = join(folder, 'dump.sql');
+  await platform.cli(['dump', '--file', file, '--', '--no-owner', '--no-acl']);
+  assert.doesNotMatch(readFileSync(file, 'utf8'), /strata/);
+  assert.equal((await platform.cliJson<unknown[]>(['branches', 'list'])).length, 1);
+  const server = new VanillaPostgres(17);
+  try {
+    await server.initdb();
+    await server.start();
+    const client = await server.connect();
+    await restore(client, readScript((await openFileSource(file)).script('UTF8')), () => {});
+    await client.end();
+    await assertWhole(await server.connect(), promised);
+    await assertWritable(await server.connect());
+  } finally {
+    await server[Symbol.asyncDispose]();
+  }
+});
+
+test('the other ways to read a whole database say what to do instead', async () => {
+  await assert.rejects(platform.cli(['export', '--pgdata', join(folder, 'pgdata')]), /sharded: use "strata dump"/);
+  await assert.rejects(platform.cli(['import', '--from', await urlOf(platform)]), /sharded: .*"strata dump"/);
+  await assert.rejects(platform.cli(['dump', '--', '--inserts']), /sharded database with --inserts/);
+});
+
+test('a backup has whole commits of all shards', async () => {
+  for (let round = 0; round < (testsAll ? 3 : 1); round++) await checkBackup(await writers.progress());
+});
+
+test('a backup has the layout of its points when a split or an undo runs meanwhile', { skip: unlessAll }, async () => {
+  await checkBackup(await writers.progress(), () => platform.cli(['shards', 'split', '--timeout', '60']));
+  // A write to a reference table would make an undo fail.
+  await writers.stop();
+  await checkBackup(writers.acknowledged, () => platform.cli(['shards', 'undo']));
+});

@@ -1,0 +1,79 @@
+/** A sharded database under a stream of two-phase commits, and the invariants that every copy of it must keep. */
+import assert from 'node:assert/strict';
+import type { Client } from 'pg';
+import { waitUntil } from '../../harness/platform.ts';
+
+export const TENANTS = Array.from({ length: 12 }, (_, index) => index + 1);
+
+export const LEDGER = `
+  CREATE TABLE rates (id int PRIMARY KEY, version int NOT NULL);
+  CREATE TABLE accounts (tenant_id bigint PRIMARY KEY, balance int NOT NULL);
+  CREATE TABLE entries (tenant_id bigint NOT NULL REFERENCES accounts, id bigserial, PRIMARY KEY (tenant_id, id));
+  INSERT INTO rates VALUES (1, 0);
+  INSERT INTO accounts SELECT n, 0 FROM generate_series(1, ${TENANTS.length}) n`;
+export const LEDGER_INIT = 'shards init --key tenant_id --reference rates'.split(' ');
+
+/** Changes every account, so a commit that is cut in half shows whatever the layout is. */
+const PAYMENT = TENANTS.map(
+  (tenant) => `UPDATE accounts SET balance = balance + 1 WHERE tenant_id = ${tenant};
+    INSERT INTO entries (tenant_id) VALUES (${tenant})`,
+).join(';');
+const STATEMENTS = { payments: PAYMENT, rates: 'UPDATE rates SET version = version + 1' };
+
+export type Counts = Record<keyof typeof STATEMENTS, number>;
+
+export class LedgerWriters {
+  readonly acknowledged: Counts = { payments: 0, rates: 0 };
+  readonly #running: Promise<unknown>;
+  #isOver = false;
+
+  constructor(connect: () => Promise<Client>) {
+    const write = async (kind: keyof Counts): Promise<void> => {
+      const client = await connect();
+      try {
+        await client.query('SET strata.multi_shard = on');
+        for (; !this.#isOver; this.acknowledged[kind]++) await client.query(STATEMENTS[kind]);
+      } finally {
+        await client.end();
+      }
+    };
+    this.#running = Promise.all([write('payments'), write('rates')]);
+    this.#running.catch(() => {}); // `stop` reports it.
+  }
+
+  /** Resolves to what was acknowledged, after both writers have committed again. */
+  async progress(): Promise<Counts> {
+    const { payments, rates } = this.acknowledged;
+    const hasAdvanced = () => this.acknowledged.payments > payments && this.acknowledged.rates > rates;
+    await Promise.race([this.#running, waitUntil(hasAdvanced, 'the writers commit', 60_000)]);
+    return { ...this.acknowledged };
+  }
+
+  async stop(): Promise<void> {
+    this.#isOver = true;
+    await this.#running;
+  }
+}
+
+/** All tenants have seen the same commits, and no ID is used twice. Ends the client. */
+export async function assertWhole(client: Client, atLeast: Counts): Promise<void> {
+  const text = `SELECT balance, version, ARRAY(SELECT id FROM entries WHERE tenant_id = $1) AS ids
+    FROM accounts, rates WHERE tenant_id = $1`;
+  const rows: { balance: number; version: number; ids: string[] }[] = [];
+  for (const tenant of TENANTS) rows.push((await client.query(text, [tenant])).rows[0]);
+  await client.end();
+  const { balance, version } = rows[0]!;
+  assert.deepEqual(
+    rows.map((row) => [row.balance, row.ids.length, row.version]),
+    TENANTS.map(() => [balance, balance, version]),
+  );
+  assert.ok(balance >= atLeast.payments && version >= atLeast.rates, 'an acknowledged commit is missing');
+  assert.equal(new Set(rows.flatMap(({ ids }) => ids)).size, balance * TENANTS.length);
+}
+
+/** Makes one more payment, and checks the result. Ends the client. */
+export async function assertWritable(client: Client): Promise<void> {
+  await client.query('SET strata.multi_shard = on');
+  for (const statement of Object.values(STATEMENTS)) await client.query(statement);
+  await assertWhole(client, { payments: 1, rates: 1 });
+}
