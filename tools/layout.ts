@@ -45,7 +45,7 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   compute: ['.', 'relay', 'wal', 'timeline-credentials.ts', 'admin', 'shim', 'pgdata', 'process', 'cgroups'],
   console: [
     ...['main.tsx', 'lazy-pages.tsx', 'platform', 'settings', 'operations', 'activity', 'monitoring'],
-    ...['tables', 'databases', 'merge', 'compare', 'sql', 'branches', 'projects', 'connect', 'parts', '.'],
+    ...['shards', 'tables', 'databases', 'merge', 'compare', 'sql', 'branches', 'projects', 'connect', 'parts', '.'],
   ],
   control: [
     ...[

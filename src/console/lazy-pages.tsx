@@ -10,3 +10,4 @@ export const MergePage = lazy(async () => (await import('./merge/merge-page.tsx'
 export const MergesPage = lazy(async () => (await import('./merge/merges-page.tsx')).MergesPage);
 export const MonitoringPage = lazy(async () => (await import('./monitoring/monitoring-page.tsx')).MonitoringPage);
 export const PlatformPage = lazy(async () => (await import('./platform/platform-page.tsx')).PlatformPage);
+export const ShardsPage = lazy(async () => (await import('./shards/shards-page.tsx')).ShardsPage);

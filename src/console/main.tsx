@@ -16,6 +16,7 @@ import {
   MergesPage,
   MonitoringPage,
   PlatformPage,
+  ShardsPage,
 } from './lazy-pages.tsx';
 import { OperationsPage } from './operations/operations-page.tsx';
 import { Choice } from './parts/field.tsx';
@@ -48,7 +49,7 @@ function Console() {
   const [location, navigate] = useLocation();
   const [, projectId, page, branchId, moment] = location.split('/');
   const isReview = page === 'merge' || page === 'undo';
-  const section = isReview ? 'merges' : page;
+  const section = isReview ? 'merges' : page === 'shards' ? 'branches' : page;
   const projects = data?.projects ?? [];
   const project = projects.find(({ id }) => id === projectId);
   const shown = () => {
@@ -72,6 +73,9 @@ function Console() {
     }
     if (project !== undefined && page === 'merges') {
       return <MergesPage key={project.id} project={project} branchId={branchId} />;
+    }
+    if (project !== undefined && page === 'shards') {
+      return <ShardsPage key={project.id} project={project} branchId={branchId} />;
     }
     if (project !== undefined && page === 'tables') {
       return <TablesPage key={project.id} project={project} branchId={branchId} />;

@@ -67,6 +67,11 @@ export function ActivityPage({
           Refresh
         </button>
       </div>
+      {target.shardedDatabase !== undefined && (
+        <p class="quiet">
+          This branch is sharded. The figures, sessions and queries here are those of the home shard only.
+        </p>
+      )}
       {problem !== undefined && problem !== null && <Failure error={problem} />}
       {data === undefined && target.error === null && error === null && <Loading />}
       {data !== undefined && (

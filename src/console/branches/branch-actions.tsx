@@ -8,6 +8,7 @@ import { callApi, queries } from '../api.ts';
 import { formatMoment } from '../format.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { TextField } from '../parts/field.tsx';
+import { useShards } from '../parts/sharding.ts';
 import { descendantsOf } from './tree-layout.ts';
 
 export interface ActionProps {
@@ -48,7 +49,10 @@ function CreateBranch(props: ActionProps) {
   const [name, setName] = useState('');
   const at = pointOf(props);
   // A branch of the past is made to look at what was, or to take it back: as it was.
-  const [isApart, setIsApart] = useState(at === undefined);
+  const [wantsApart, setWantsApart] = useState(at === undefined);
+  // Disjoint sequences serve only merges, which a sharded branch does not have.
+  const isSharded = useShards(project.id, branch.id).data?.database !== undefined;
+  const isApart = wantsApart && !isSharded;
   const create = async () => {
     const path = `/projects/${project.id}/branches`;
     const { branch: created } = await callApi<BranchCreated>('POST', path, {
@@ -78,10 +82,12 @@ function CreateBranch(props: ActionProps) {
         two branches share each page until one of them changes it (copy-on-write).
       </p>
       <TextField label="Name" value={name} onChange={setName} placeholder="Generated if left empty" />
-      <label class="check">
-        <input type="checkbox" checked={isApart} onChange={() => setIsApart(!isApart)} /> Use disjoint sequence ranges:
-        sequences continue far ahead of those in {branch.name}, so new rows from both branches can be merged
-      </label>
+      {!isSharded && (
+        <label class="check">
+          <input type="checkbox" checked={isApart} onChange={() => setWantsApart(!isApart)} /> Use disjoint sequence
+          ranges: sequences continue far ahead of those in {branch.name}, so new rows from both branches can be merged
+        </label>
+      )}
     </Dialog>
   );
 }

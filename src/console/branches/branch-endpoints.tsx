@@ -9,19 +9,21 @@ import { formatAgo } from '../format.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { TextField } from '../parts/field.tsx';
 import { Failure } from '../parts/notice.tsx';
+import { shardNameOf } from '../parts/sharding.ts';
 
 interface BranchEndpointsProps {
   readonly project: Project;
   readonly branch: Branch;
   readonly endpoints: readonly Endpoint[];
+  readonly isSharded: boolean;
 }
 
-export function BranchEndpoints({ project, branch, endpoints }: BranchEndpointsProps) {
+export function BranchEndpoints({ project, branch, endpoints, isSharded }: BranchEndpointsProps) {
   const [chosen, setChosen] = useState<{ readonly action: 'settings' | 'delete'; readonly endpoint: Endpoint }>();
   const [isAdding, setIsAdding] = useState(false);
   const [error, setError] = useState<unknown>();
   const path = `/projects/${project.id}/endpoints`;
-  const hasWriter = endpoints.some(({ type }) => type === 'read_write');
+  const hasWriter = endpoints.some(({ type, shard }) => type === 'read_write' && shard === undefined);
   const tell = ({ id }: Endpoint, what: 'start' | 'suspend' | 'restart') => {
     setError(undefined);
     callApi('POST', `${path}/${id}/${what}`).catch(setError);
@@ -34,7 +36,10 @@ export function BranchEndpoints({ project, branch, endpoints }: BranchEndpointsP
       <ul class="endpoints">
         {endpoints.map((endpoint) => (
           <li key={endpoint.id}>
-            <b>{endpoint.type === 'read_write' ? 'Primary' : 'Read replica'}</b>{' '}
+            <b>
+              {endpoint.type === 'read_write' ? 'Primary' : 'Read replica'}
+              {isSharded && ` of shard ${shardNameOf(endpoint)}`}
+            </b>{' '}
             <span class="quiet">{textOf(endpoint)}</span>
             <span class="buttons">
               {endpoint.current_state === 'idle' ? (
@@ -54,7 +59,7 @@ export function BranchEndpoints({ project, branch, endpoints }: BranchEndpointsP
               <button type="button" class="small" onClick={() => setChosen({ action: 'settings', endpoint })}>
                 Settings…<span class="unseen"> for {endpoint.id}</span>
               </button>
-              {endpoint.type === 'read_only' && (
+              {endpoint.type === 'read_only' && endpoint.shard === undefined && (
                 <button type="button" class="small danger" onClick={() => setChosen({ action: 'delete', endpoint })}>
                   Delete…<span class="unseen"> {endpoint.id}</span>
                 </button>

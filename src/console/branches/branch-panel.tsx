@@ -4,12 +4,13 @@ import { Link } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import { formatBytes } from '../../base/format.ts';
+import { formatBytes, formatCount } from '../../base/format.ts';
 import { callApi } from '../api.ts';
 import { ConnectPanel } from '../connect/connect-panel.tsx';
 import { formatMoment } from '../format.ts';
 import { MomentField } from '../parts/field.tsx';
 import { Failure } from '../parts/notice.tsx';
+import { useShards } from '../parts/sharding.ts';
 import type { Importing } from '../projects/import-database.tsx';
 import { BRANCH_ACTIONS, type BranchAction } from './branch-actions.tsx';
 import { BranchEndpoints } from './branch-endpoints.tsx';
@@ -34,6 +35,9 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
   const lsn = exact?.momentMs === momentMs ? exact?.lsn : undefined;
   const Action = action === undefined ? undefined : BRANCH_ACTIONS[action];
   const sizes = useBranchStorage(project.id, branch.id);
+  const shardCount = useShards(project.id, branch.id).data?.shards.length ?? 0;
+  const isSharded = shardCount > 0;
+  const ownEndpoints = endpoints?.filter(({ shard }) => shard === undefined) ?? [];
   const parent = branches.find(({ id }) => id === branch.parent_id);
   const path = `/projects/${project.id}`;
   const tryTo = (work: Promise<unknown>) => {
@@ -56,16 +60,26 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
             <dd>{formatMoment(Date.parse(branch.expires_at))} (deleted automatically)</dd>
           </>
         )}
+        {isSharded && (
+          <>
+            <dt>Sharding</dt>
+            <dd>
+              <Link href={`/${project.id}/shards/${branch.id}`}>{formatCount(shardCount, 'shard')}</Link>
+            </dd>
+          </>
+        )}
         {sizes !== undefined && (
           <>
             <dt>Size</dt>
             <dd>
               {formatBytes(sizes.logical_size)}
+              {isSharded && ' on the home shard'}
               {parent !== undefined && <> ({formatBytes(sizes.shared_with_parent_size)} shared with parent)</>}
             </dd>
             <dt>History</dt>
             <dd>
               {formatBytes(sizes.history_size)}
+              {isSharded && ' on the home shard'}
               {sizes.oldest_timestamp !== undefined && <>, since {formatMoment(Date.parse(sizes.oldest_timestamp))}</>}
             </dd>
           </>
@@ -77,16 +91,18 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
         onChange={onMoment}
         hint="Enter a time or click the branch’s timeline. Leave empty for the current state."
       />
-      <LsnField
-        {...{ branch, momentMs, lsn }}
-        path={`${path}/branches/${branch.id}`}
-        onChange={(chosenMs, chosenLsn) => {
-          setError(undefined);
-          setExact({ momentMs: chosenMs, lsn: chosenLsn });
-          onMoment(chosenMs);
-        }}
-        onError={setError}
-      />
+      {!isSharded && (
+        <LsnField
+          {...{ branch, momentMs, lsn }}
+          path={`${path}/branches/${branch.id}`}
+          onChange={(chosenMs, chosenLsn) => {
+            setError(undefined);
+            setExact({ momentMs: chosenMs, lsn: chosenLsn });
+            onMoment(chosenMs);
+          }}
+          onError={setError}
+        />
+      )}
       <div class="buttons">
         <button type="button" class="primary" onClick={() => setAction('create')}>
           {momentMs === undefined ? 'New branch' : 'Branch from this point'}
@@ -105,7 +121,7 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
         >
           {momentMs === undefined ? 'Compare' : 'Compare with current'}
         </Link>
-        {momentMs === undefined && branches.length > 1 && (
+        {momentMs === undefined && branches.length > 1 && !isSharded && (
           <Link href={`/${project.id}/merge/${branch.id}`} class="button">
             Merge…
           </Link>
@@ -145,11 +161,11 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
       </div>
       {error !== undefined && <Failure error={error} />}
       {importing.view}
-      {endpoints !== undefined && <BranchEndpoints {...{ project, branch, endpoints }} />}
-      {endpoints !== undefined && endpoints.length > 0 && (
+      {endpoints !== undefined && <BranchEndpoints {...{ project, branch, endpoints, isSharded }} />}
+      {ownEndpoints.length > 0 && (
         <>
           <h3>Connect</h3>
-          <ConnectPanel project={project} branchId={branch.id} endpoints={endpoints} />
+          <ConnectPanel project={project} branchId={branch.id} endpoints={ownEndpoints} />
         </>
       )}
       {Action !== undefined && (

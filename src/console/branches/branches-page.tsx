@@ -6,6 +6,7 @@ import type { MergeList } from '../../api/v2/merges.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useApi } from '../api.ts';
 import { Failure, Loading } from '../parts/notice.tsx';
+import { endpointsOf } from '../parts/sharding.ts';
 import { useImporting } from '../projects/import-database.tsx';
 import { BranchPanel } from './branch-panel.tsx';
 import { BranchTree } from './branch-tree.tsx';
@@ -49,7 +50,7 @@ export function BranchesPage({ project, branchId }: BranchesPageProps) {
           project={project}
           branch={selected}
           branches={all}
-          endpoints={endpoints.data?.endpoints.filter(({ branch_id }) => branch_id === selected.id)}
+          endpoints={endpoints.data && endpointsOf(endpoints.data.endpoints, selected.id)}
           momentMs={momentMs}
           onMoment={setMomentMs}
           importing={importing}

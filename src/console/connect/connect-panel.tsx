@@ -20,7 +20,7 @@ export function ConnectPanel({ project, branchId, endpoints }: ConnectPanelProps
   const [form, setForm] = useState<ConnectionForm>('Connection string');
   const [isPooled, setIsPooled] = useState(false);
   const [isShown, setIsShown] = useState(false);
-  const { databases, database, uri, error, chooseDatabase } = useBranchDatabase(project, branchId, {
+  const { databases, database, isSharded, uri, error, chooseDatabase } = useBranchDatabase(project, branchId, {
     isPooled,
     endpointId,
   });
@@ -56,9 +56,16 @@ export function ConnectPanel({ project, branchId, endpoints }: ConnectPanelProps
           />
         )}
         <label class="check">
-          <input type="checkbox" checked={isPooled} onChange={() => setIsPooled(!isPooled)} /> Connection pooling
+          <input
+            type="checkbox"
+            checked={isPooled || isSharded}
+            disabled={isSharded}
+            onChange={() => setIsPooled(!isPooled)}
+          />{' '}
+          Connection pooling
         </label>
       </div>
+      {isSharded && <p class="quiet">Only pooled connections reach a sharded database.</p>}
       {error !== null && <Failure error={error} />}
       {text === undefined || uri === undefined ? (
         error === null && <Loading />

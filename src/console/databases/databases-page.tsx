@@ -40,7 +40,11 @@ export function DatabasesPage({ project, branchId }: DatabasesPageProps) {
       {(branch === undefined || roles === undefined) && error === null && <Loading />}
       {branch !== undefined && roles !== undefined && (
         <div key={branch.id}>
-          <Databases {...{ project, branch, databases, roles }} uri={target.uri} />
+          <Databases
+            {...{ project, branch, databases, roles }}
+            uri={target.uri}
+            shardedDatabase={target.shardedDatabase}
+          />
           <Roles {...{ project, branch, databases, roles }} />
         </div>
       )}
@@ -55,7 +59,12 @@ interface PartProps {
   readonly roles: readonly Role[];
 }
 
-function Databases({ project, branch, databases, roles, uri }: PartProps & { readonly uri: string | undefined }) {
+interface DatabasesProps extends PartProps {
+  readonly uri: string | undefined;
+  readonly shardedDatabase: string | undefined;
+}
+
+function Databases({ project, branch, databases, roles, uri, shardedDatabase }: DatabasesProps) {
   const [chosen, setChosen] = useState<{ readonly action: DatabaseAction; readonly database?: Database }>();
   const names = databases.map(({ name }) => name);
   const { data: uses } = useQuery({
@@ -81,10 +90,16 @@ function Databases({ project, branch, databases, roles, uri }: PartProps & { rea
           return (
             <li key={name}>
               <span>
-                {name} {name === CLUSTER_DATABASE && <span class="tag">system</span>}{' '}
+                {name} {name === CLUSTER_DATABASE && <span class="tag">system</span>}
+                {name === shardedDatabase && <span class="tag">sharded</span>}{' '}
                 <span class="quiet">
                   owned by {owner}
-                  {use?.sizeBytes !== undefined && <>, {formatBytes(use.sizeBytes)}</>}
+                  {use?.sizeBytes !== undefined && (
+                    <>
+                      , {formatBytes(use.sizeBytes)}
+                      {name === shardedDatabase && ' on the home shard'}
+                    </>
+                  )}
                 </span>
               </span>
               {name !== CLUSTER_DATABASE && (

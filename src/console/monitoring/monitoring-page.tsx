@@ -3,7 +3,7 @@ import { useQuery } from '@tanstack/preact-query';
 import { useMemo, useState } from 'preact/hooks';
 import { Link, useLocation } from 'wouter-preact';
 import type { Branch, BranchList } from '../../api/v2/branches.ts';
-import type { EndpointList } from '../../api/v2/endpoints.ts';
+import type { Endpoint, EndpointList } from '../../api/v2/endpoints.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import type { StorageHistory } from '../../api/v2/storage.ts';
 import { callApi, useApi } from '../api.ts';
@@ -11,6 +11,7 @@ import { branchOptions } from '../parts/branch-database.tsx';
 import { ApiCommand } from '../parts/command.tsx';
 import { Choice } from '../parts/field.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
+import { endpointsOf, shardNameOf } from '../parts/sharding.ts';
 import { Chart, type ChosenMoment } from './chart.tsx';
 import type { Line, Unit } from './plot.ts';
 import {
@@ -56,7 +57,10 @@ export function MonitoringPage({ project, branchId }: MonitoringPageProps) {
   const branches = data?.branches ?? [];
   const branch = branches.find(({ id }) => id === branchId) ?? branches.find((each) => each.default);
   const [wanted, setWanted] = useState('');
-  const all = (endpoints.data?.endpoints ?? []).filter(({ branch_id }) => branch_id === branch?.id);
+  const all = endpointsOf(endpoints.data?.endpoints ?? [], branch?.id);
+  const hasShards = all.some(({ shard }) => shard !== undefined);
+  const labelOf = (each: Endpoint) =>
+    `${hasShards ? `Shard ${shardNameOf(each)}: ` : ''}${each.id}${each.type === 'read_write' ? '' : ' (read replica)'}`;
   const endpoint = all.find(({ id }) => id === wanted) ?? all.find(({ type }) => type === 'read_write') ?? all[0];
   const samples = useSamples(endpoint && `${path}/endpoints/${endpoint.id}/metrics`, period);
   const problem = error ?? endpoints.error ?? samples.error;
@@ -75,7 +79,7 @@ export function MonitoringPage({ project, branchId }: MonitoringPageProps) {
           <Choice
             label="Endpoint"
             value={endpoint.id}
-            options={all.map(({ id, type }) => [id, type === 'read_write' ? id : `${id} (read replica)`] as const)}
+            options={all.map((each) => [each.id, labelOf(each)] as const)}
             onChange={setWanted}
           />
         )}

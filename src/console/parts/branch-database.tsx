@@ -7,6 +7,7 @@ import type { ConnectionUri } from '../../api/v2/endpoints.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useApi } from '../api.ts';
 import { Choice } from './field.tsx';
+import { useShards } from './sharding.ts';
 
 export interface BranchDatabase {
   readonly branches: readonly Branch[];
@@ -14,6 +15,10 @@ export interface BranchDatabase {
   readonly databases: readonly Database[];
   readonly database: Database | undefined;
   readonly role: string;
+  /** Undefined if the branch is not sharded. */
+  readonly shardedDatabase: string | undefined;
+  /** The chosen database is the sharded one. */
+  readonly isSharded: boolean;
   /** Undefined until it is known. */
   readonly uri: string | undefined;
   readonly error: Error | null;
@@ -36,6 +41,9 @@ export function useBranchDatabase(
   });
   const databases = catalog.data?.databases ?? [];
   const database = databases.find(({ name }) => name === wanted) ?? databases[0];
+  const shards = useShards(project.id, branch?.id);
+  const shardedDatabase = shards.data?.database;
+  const isSharded = database !== undefined && database.name === shardedDatabase;
   const role = database?.login_role ?? database?.owner_name ?? '';
   const query = new URLSearchParams({
     branch_id: branch?.id ?? '',
@@ -47,8 +55,10 @@ export function useBranchDatabase(
   const connection = useApi<ConnectionUri>(`${path}/connection_uri?${query.toString()}`, {
     enabled: database !== undefined,
   });
-  const error = list.error ?? catalog.error ?? connection.error;
-  return { branches, branch, databases, database, role, uri: connection.data?.uri, error, chooseDatabase };
+  const error = list.error ?? catalog.error ?? shards.error ?? connection.error;
+  // Without this, a page could briefly present the figures of one shard as the whole.
+  const uri = shards.data === undefined ? undefined : connection.data?.uri;
+  return { branches, branch, databases, database, role, shardedDatabase, isSharded, uri, error, chooseDatabase };
 }
 
 /** By name, as there may be thousands; the default one first. */

@@ -29,7 +29,16 @@ export function CopyButton({ text, label = 'Copy' }: CopyButtonProps) {
 export const ProjectOfCommands = createContext<string | undefined>(undefined);
 
 /** Commands that are about what a project has. */
-const OF_PROJECT = new Set(['branches', 'databases', 'endpoints', 'operations', 'psql', 'reset-password', 'roles']);
+const OF_PROJECT = new Set([
+  'branches',
+  'databases',
+  'endpoints',
+  'operations',
+  'psql',
+  'reset-password',
+  'roles',
+  'shards',
+]);
 
 export function Command({ words }: { readonly words: readonly string[] }) {
   const project = useContext(ProjectOfCommands);

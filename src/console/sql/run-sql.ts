@@ -32,12 +32,22 @@ interface Answer {
   readonly rowCount: number | null;
 }
 
+interface RunOptions {
+  readonly signal?: AbortSignal;
+  readonly isReadOnly?: boolean;
+  /** On a sharded database: reads without a shard key run on all shards. */
+  readonly scatters?: boolean;
+}
+
+const SCATTER = { query: 'SET LOCAL strata.scatter = on' };
+
 /** Several are one transaction: all or nothing. Postgres stops when the signal is aborted. */
 export async function runSql(
   connectionString: string,
   statements: readonly { readonly query: string; readonly params?: readonly unknown[] }[],
-  { signal, isReadOnly = false }: { readonly signal?: AbortSignal; readonly isReadOnly?: boolean } = {},
+  { signal, isReadOnly = false, scatters = false }: RunOptions = {},
 ): Promise<SqlResult[]> {
+  if (scatters) return (await runSql(connectionString, [SCATTER, ...statements], { signal, isReadOnly })).slice(1);
   const [first] = statements;
   const isBatch = statements.length > 1 || isReadOnly;
   const response = await fetch('/sql', {

@@ -55,6 +55,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
   const [running, setRunning] = useState<AbortController>();
   const [isSaving, setIsSaving] = useState(false);
   const [openedName, setOpenedName] = useState('');
+  const [wantsScatter, setWantsScatter] = useState(false);
   const past = useRef<PastBranch>();
   const removePast = () => {
     void past.current?.remove().catch(() => {}); // It expires.
@@ -62,7 +63,8 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
   };
   useEffect(() => removePast, []);
 
-  const { database, role, uri } = target;
+  const { database, role, uri, isSharded } = target;
+  const scatters = isSharded && wantsScatter;
   const { data: schema } = useQuery({
     queryKey: ['schema', uri],
     queryFn: ({ signal }) => readSchema(uri!, signal),
@@ -82,7 +84,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
           query: explain ? `EXPLAIN (FORMAT JSON) ${query}` : query,
         }));
         if (statements.length === 0) throw new Error('There is no statement to run.');
-        const results = await runSql(await connect(), statements, { signal: abort.signal, isReadOnly });
+        const results = await runSql(await connect(), statements, { signal: abort.signal, isReadOnly, scatters });
         return { title, results, tookMs: performance.now() - startedMs };
       } catch (thrown) {
         const error = abort.signal.aborted ? new Error('Query cancelled.') : thrown;
@@ -112,6 +114,12 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
       </h1>
       <div class="toolbar">
         <BranchChoice target={target} pathOf={(id) => `/${project.id}/sql/${id}`} />
+        {isSharded && (
+          <label class="check">
+            <input type="checkbox" checked={scatters} onChange={() => setWantsScatter(!scatters)} /> Allow reads over
+            all shards
+          </label>
+        )}
         <TimeSlider project={project} branch={branch} momentMs={momentMs} onChange={(ms) => goTo(branch.id, ms)} />
       </div>
       <Suspense fallback={<div class="editor" />}>
@@ -173,7 +181,8 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
           onChange={(index) => open({ text: kept.history[Number(index)] ?? text })}
         />
       </div>
-      {database !== undefined && (
+      {/* A sharded branch has no time travel connections. The page uses a temporary branch instead. */}
+      {database !== undefined && (momentMs === undefined || target.shardedDatabase === undefined) && (
         <Command
           words={[
             ...['psql', branch.name, '--database', database.name],

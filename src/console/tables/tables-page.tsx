@@ -25,7 +25,7 @@ export function TablesPage({
   const target = useBranchDatabase(project, branchId);
   const [search, setSearch] = useState('');
   const [chosen, setChosen] = useState<string>();
-  const { uri } = target;
+  const { uri, isSharded } = target;
   const { data, error } = useQuery({
     queryKey: ['tables', uri],
     queryFn: ({ signal }) => readTables(uri!, signal),
@@ -49,6 +49,12 @@ export function TablesPage({
           ]}
         />
       )}
+      {isSharded && (
+        <p class="quiet">
+          This database is sharded. Rows come from all shards, without a common snapshot. Table sizes are not shown,
+          because each shard knows only its own.
+        </p>
+      )}
       {failure !== null && <Failure error={failure} />}
       {data === undefined && failure === null && <Loading />}
       {data?.length === 0 && <Empty>No tables yet. Create a table on the SQL page.</Empty>}
@@ -59,11 +65,14 @@ export function TablesPage({
               key={`${each.schema}.${each.name}`}
               table={each}
               isChosen={each === table}
+              showsSize={!isSharded}
               onChoose={setChosen}
             />
           ))}
         </ul>
-        {table !== undefined && uri !== undefined && <TableRows key={chosen} table={table} connectionString={uri} />}
+        {table !== undefined && uri !== undefined && (
+          <TableRows key={chosen} table={table} connectionString={uri} isSharded={isSharded} />
+        )}
       </div>
     </div>
   );
@@ -72,10 +81,11 @@ export function TablesPage({
 interface TableItemProps {
   readonly table: TableSummary;
   readonly isChosen: boolean;
+  readonly showsSize: boolean;
   readonly onChoose: (name: string) => void;
 }
 
-function TableItem({ table, isChosen, onChoose }: TableItemProps) {
+function TableItem({ table, isChosen, showsSize, onChoose }: TableItemProps) {
   const { schema, name, kind, estimatedRows, sizeBytes } = table;
   return (
     <li>
@@ -84,8 +94,8 @@ function TableItem({ table, isChosen, onChoose }: TableItemProps) {
       </button>
       <span class="quiet">
         {kind !== 'table' && kind}
-        {kind === 'table' && estimatedRows !== undefined && `≈ ${estimatedRows.toLocaleString()} rows, `}
-        {kind === 'table' && formatBytes(sizeBytes)}
+        {kind === 'table' && showsSize && estimatedRows !== undefined && `≈ ${estimatedRows.toLocaleString()} rows, `}
+        {kind === 'table' && showsSize && formatBytes(sizeBytes)}
       </span>
     </li>
   );
@@ -94,9 +104,10 @@ function TableItem({ table, isChosen, onChoose }: TableItemProps) {
 interface TableRowsProps {
   readonly table: TableSummary;
   readonly connectionString: string;
+  readonly isSharded: boolean;
 }
 
-function TableRows({ table, connectionString }: TableRowsProps) {
+function TableRows({ table, connectionString, isSharded }: TableRowsProps) {
   const [view, setView] = useState<RowsView>({ limit: ROWS_AT_FIRST });
   const [edited, setEdited] = useState<number>();
   const name = `${table.schema}.${table.name}`;
@@ -107,7 +118,10 @@ function TableRows({ table, connectionString }: TableRowsProps) {
   const rows = useQuery({
     queryKey: ['rows', connectionString, name, view],
     queryFn: async ({ signal }) => {
-      const [result] = await runSql(connectionString, [selectRows(table, details!.key, view)], { signal });
+      const [result] = await runSql(connectionString, [selectRows(table, details!.key, view)], {
+        signal,
+        scatters: isSharded,
+      });
       return result!;
     },
     enabled: details !== undefined,
@@ -158,6 +172,11 @@ function TableRows({ table, connectionString }: TableRowsProps) {
         )}
       </div>
       {error !== null && <Failure error={error} />}
+      {rows.error?.message.startsWith('ST-S017') && (
+        <p class="quiet">
+          These rows cannot be read from all shards at once. Filter them by one value of the shard key.
+        </p>
+      )}
       {rows.data !== undefined && (
         <>
           <ResultTable result={rows.data} title={name} onEdit={details.key.length > 0 ? setEdited : undefined} />

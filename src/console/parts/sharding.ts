@@ -1,0 +1,25 @@
+/** Whether a branch is sharded, for the pages that depend on it. */
+import type { Endpoint } from '../../api/v2/endpoints.ts';
+import type { ShardList } from '../../api/v2/shards.ts';
+import { useApi } from '../api.ts';
+
+export function shardsPath(projectId: string, branchId: string | undefined): string {
+  return `/projects/${projectId}/branches/${branchId}/shards`;
+}
+
+export function useShards(projectId: string, branchId: string | undefined) {
+  return useApi<ShardList>(shardsPath(projectId, branchId), { enabled: branchId !== undefined });
+}
+
+/** The branch's own endpoints, and then those of its other shards. */
+export function endpointsOf(endpoints: readonly Endpoint[], branchId: string | undefined): Endpoint[] {
+  const numberOf = ({ shard }: Endpoint) => Number(shard?.name.slice(1) ?? 1);
+  return endpoints
+    .filter((endpoint) => (endpoint.shard ?? endpoint).branch_id === branchId)
+    .toSorted((a, b) => numberOf(a) - numberOf(b));
+}
+
+/** For an endpoint of a sharded branch. The branch's own endpoints serve the home shard. */
+export function shardNameOf({ shard }: Endpoint): string {
+  return shard?.name ?? 's1';
+}

@@ -1,0 +1,104 @@
+/** Split, undo and cleanup. They can take long, so the page shows their progress instead of the dialog. */
+import { useEffect, useState } from 'preact/hooks';
+import type { ShardChange, ShardSummary } from '../../api/v2/shards.ts';
+import { callApi, queries } from '../api.ts';
+import { formatDuration } from '../format.ts';
+import { Dialog } from '../parts/dialog.tsx';
+import { Failure } from '../parts/notice.tsx';
+
+export type ShardAction =
+  | { readonly kind: 'split'; readonly shard: ShardSummary }
+  | { readonly kind: 'undo'; readonly shard: ShardSummary; readonly into: ShardSummary }
+  | { readonly kind: 'cleanup' };
+
+/** `path` is that of the branch's shards in the API. */
+export function useShardActions(path: string, branchName: string) {
+  const [asked, ask] = useState<ShardAction>();
+  const [running, setRunning] = useState<ShardAction>();
+  const [outcome, setOutcome] = useState<{ readonly report?: string; readonly error?: unknown }>({});
+  const run = async (action: ShardAction) => {
+    setOutcome({});
+    setRunning(action);
+    const next = await perform(path, action).then(
+      (report) => ({ report }),
+      (error: unknown) => ({ error }),
+    );
+    await queries.invalidateQueries({ queryKey: ['api', path] });
+    setOutcome(next);
+    setRunning(undefined);
+  };
+  const view = (
+    <>
+      <p role="status">{running === undefined ? outcome.report : <Progress text={textsOf(running).progress} />}</p>
+      {outcome.error !== undefined && <Failure error={outcome.error} />}
+      {asked !== undefined && (
+        <Dialog
+          title={textsOf(asked).title}
+          verb={textsOf(asked).verb}
+          command={['shards', asked.kind, ...('shard' in asked ? [asked.shard.name] : []), '--branch', branchName]}
+          onConfirm={async () => void run(asked)}
+          onClose={() => ask(undefined)}
+        >
+          <p>{textsOf(asked).effect}</p>
+        </Dialog>
+      )}
+    </>
+  );
+  return { ask, isBusy: running !== undefined, view };
+}
+
+async function perform(path: string, action: ShardAction): Promise<string> {
+  if (action.kind === 'cleanup') {
+    await callApi('POST', `${path}/cleanup`);
+    return 'All shards are cleaned up.';
+  }
+  const { name } = action.shard;
+  const change = await callApi<ShardChange>('POST', `${path}/${name}/${action.kind}`, {});
+  const done = action.kind === 'split' ? 'Split' : 'Removed';
+  return `${done} shard ${name} in ${formatDuration(change.duration_ms)}. Writes to the moving keys paused for ${formatDuration(change.pause_ms)}.`;
+}
+
+function textsOf(action: ShardAction): Readonly<Record<'title' | 'verb' | 'effect' | 'progress', string>> {
+  if (action.kind === 'cleanup') {
+    return {
+      title: 'Clean up shards',
+      verb: 'Clean up',
+      effect:
+        'Start each shard, and delete its unused copies of rows that other shards own. A running shard does this by itself, beginning a minute after a split.',
+      progress: 'Cleaning up…',
+    };
+  }
+  const { name } = action.shard;
+  if (action.kind === 'split') {
+    return {
+      title: `Split shard ${name}`,
+      verb: 'Split',
+      effect: `A new shard with its own compute takes the upper half of the buckets of ${name}. No rows are copied. Writes to the moving keys wait for a moment.`,
+      progress: `Splitting shard ${name}…`,
+    };
+  }
+  return {
+    title: `Undo shard ${name}`,
+    verb: 'Undo',
+    effect: `Copy the rows of ${name} into ${action.into.name}, and remove ${name}. The shard keeps serving during the copy, and its writes wait for a moment at the end. A schema change during the copy makes the undo fail.`,
+    progress: `Moving the rows of ${name} into ${action.into.name}…`,
+  };
+}
+
+/** The API reports no fraction, so this shows the elapsed time. */
+function Progress({ text }: { readonly text: string }) {
+  const [startedMs] = useState(Date.now);
+  const [seconds, setSeconds] = useState(0);
+  useEffect(() => {
+    const timer = setInterval(() => setSeconds(Math.round((Date.now() - startedMs) / 1000)), 1000);
+    return () => clearInterval(timer);
+  }, [startedMs]);
+  return (
+    <>
+      <progress aria-hidden="true" /> {text}{' '}
+      <span class="quiet" aria-hidden="true">
+        {seconds} s
+      </span>
+    </>
+  );
+}

@@ -1,0 +1,87 @@
+/** The shards of a branch, with their load, and the actions that change them. */
+import { useQuery } from '@tanstack/preact-query';
+import { Link } from 'wouter-preact';
+import type { Branch, BranchList } from '../../api/v2/branches.ts';
+import type { Project } from '../../api/v2/projects.ts';
+import type { ShardList } from '../../api/v2/shards.ts';
+import { callApi, queries, useApi } from '../api.ts';
+import { Command } from '../parts/command.tsx';
+import { Empty, Failure, Loading } from '../parts/notice.tsx';
+import { shardsPath } from '../parts/sharding.ts';
+import { type Loads, nextLoads } from './load.ts';
+import { useShardActions } from './shard-actions.tsx';
+import { ShardTable } from './shard-table.tsx';
+
+const POLL_INTERVAL_MS = 5_000;
+
+interface ShardsPageProps {
+  readonly project: Project;
+  readonly branchId: string | undefined;
+}
+
+export function ShardsPage({ project, branchId }: ShardsPageProps) {
+  const { data, error } = useApi<BranchList>(`/projects/${project.id}/branches?limit=10000`);
+  if (data === undefined) return error === null ? <Loading /> : <Failure error={error} />;
+  const branch = data.branches.find((each) => (branchId === undefined ? each.default : each.id === branchId));
+  if (branch !== undefined) return <BranchShards key={branch.id} project={project} branch={branch} />;
+  return (
+    <Empty>
+      Branch not found. <Link href={`/${project.id}/branches`}>All branches</Link>
+    </Empty>
+  );
+}
+
+function BranchShards({ project, branch }: { readonly project: Project; readonly branch: Branch }) {
+  const path = shardsPath(project.id, branch.id);
+  const { data, error } = useShardLoads(path);
+  const actions = useShardActions(path, branch.name);
+  const isSharded = data !== undefined && data.shards.length > 0;
+  return (
+    <div class="page">
+      <div class="toolbar">
+        <h1>Shards of {branch.name}</h1>
+        {isSharded && (
+          <button type="button" disabled={actions.isBusy} onClick={() => actions.ask({ kind: 'cleanup' })}>
+            Clean up…
+          </button>
+        )}
+      </div>
+      {error !== null && <Failure error={error} />}
+      {data === undefined && error === null && <Loading />}
+      {data?.shards.length === 0 && (
+        <>
+          <p class="quiet">This branch is not sharded. To see whether your statements could be routed by a key, run:</p>
+          <Command words={['shards', 'check', branch.name, '--key', 'COLUMN']} />
+        </>
+      )}
+      {isSharded && (
+        <>
+          <p>
+            Each shard has the rows of database <b>{data.database}</b> whose keys hash to its buckets.
+          </p>
+          <Command words={['shards', 'list', branch.name]} />
+          <ShardTable shards={data.shards} loads={data.loads} isBusy={actions.isBusy} onAction={actions.ask} />
+          {actions.view}
+          <p class="quiet">
+            After a split, both shards keep unused copies of each other’s rows until the cleanup. Load and cleanup are
+            known only while a shard is active.
+          </p>
+        </>
+      )}
+    </div>
+  );
+}
+
+function useShardLoads(path: string) {
+  const queryKey = ['api', path, 'loads'];
+  return useQuery({
+    queryKey,
+    queryFn: async ({ signal }) => {
+      const list = await callApi<ShardList>('GET', path, undefined, signal);
+      const previous = queries.getQueryData<{ readonly loads: Loads }>(queryKey)?.loads ?? {};
+      return { ...list, loads: nextLoads(previous, list.shards, performance.now()) };
+    },
+    refetchInterval: POLL_INTERVAL_MS,
+    gcTime: 0,
+  });
+}

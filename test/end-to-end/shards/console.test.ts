@@ -1,0 +1,117 @@
+/** A sharded branch in the console, in a real browser. */
+import assert from 'node:assert/strict';
+import { after, afterEach, before, describe, test } from 'node:test';
+import type { Browser, Locator, Page } from 'playwright-core';
+import { noChromium } from '../../clients/programs.ts';
+import { TestPlatform } from '../../harness/platform.ts';
+import { assertReadable, launchBrowser, openPage, saveScreenshot } from '../platform/console-browser.ts';
+
+describe('shards in the console', { skip: noChromium }, () => {
+  let platform: TestPlatform;
+  let browser: Browser;
+  let page: Page;
+  const problems: string[] = [];
+
+  before(async () => {
+    [platform, browser] = await Promise.all([TestPlatform.start(), launchBrowser()]);
+    const setup = await platform.connect();
+    await setup.query(`
+      CREATE TABLE orders (tenant_id bigint PRIMARY KEY, item text);
+      CREATE VIEW all_orders AS SELECT * FROM orders;
+      INSERT INTO orders SELECT n, 'item ' || n FROM generate_series(1, 12) n`);
+    await setup.end();
+    await platform.cli(['shards', 'init', '--key', 'tenant_id']);
+    page = await openPage(browser, problems);
+    await page.goto((await platform.cli(['console'])).stdout.trim());
+  });
+  afterEach(() => assert.deepEqual(problems, []));
+  after(async () => {
+    await browser?.close();
+    await platform?.destroy();
+  });
+
+  const button = (name: string, within: Page | Locator = page) => within.getByRole('button', { name, exact: true });
+  const link = (name: string) => page.getByRole('main').getByRole('link', { name, exact: true });
+  const goTo = (name: string) => page.getByRole('navigation').getByText(name).click();
+  const shows = (role: 'status' | 'alert' | 'row', text: string | RegExp) =>
+    page.getByRole(role).filter({ hasText: text }).first().waitFor();
+
+  async function confirm(opener: string, verb: string): Promise<void> {
+    await button(opener).click();
+    await saveScreenshot(page, `Shards confirm ${verb}`);
+    await button(verb, page.getByRole('dialog')).click();
+  }
+
+  test('a split reports its pause, and the shards show their buckets and load', async () => {
+    await link('1 shard').click();
+    await confirm('Split… s1', 'Split');
+    await saveScreenshot(page, 'Shards progress');
+    await shows('status', /Split shard s1 in .* paused for \d/);
+    await shows('row', /s2.*2048–4095active.*B\d+\.\d/);
+    await assertReadable(page, 'Shards');
+  });
+
+  test('the branch names the endpoints of its shards, and offers only the pooled string', async () => {
+    await goTo('Branches');
+    await page.getByText('Primary of shard s2').waitFor();
+    const pooled = (await platform.cli(['connection-string'])).stdout.trim();
+    await button('Show password').click();
+    assert.equal(await page.getByRole('region', { name: 'Connect' }).locator('pre').innerText(), pooled);
+    assert(await page.getByLabel('Connection pooling').isDisabled());
+    await saveScreenshot(page, 'Shards branch');
+  });
+
+  test('the table browser shows the rows of all shards, or an error', async () => {
+    await goTo('Tables');
+    await button('orders').click();
+    await shows('row', 'item 12');
+    assert.equal(
+      await page
+        .getByRole('row')
+        .filter({ hasText: /item \d/ })
+        .count(),
+      12,
+    );
+    await saveScreenshot(page, 'Shards tables');
+    await button('all_orders').click();
+    await shows('alert', 'ST-S017');
+    await saveScreenshot(page, 'Shards view');
+  });
+
+  test('the SQL editor reads without a key only if that is allowed', async () => {
+    await goTo('SQL');
+    await page.locator('.cm-content').fill('SELECT sum(tenant_id) FROM orders');
+    await page.getByRole('button', { name: 'Run' }).click();
+    await shows('alert', 'ST-S001');
+    await saveScreenshot(page, 'Shards SQL');
+    await page.getByLabel('Allow reads over all shards').check();
+    await page.getByRole('button', { name: 'Run' }).click();
+    await shows('row', '78');
+  });
+
+  test('a new branch is sharded too, and a comparison and a merge show their rejection', async () => {
+    await goTo('Branches');
+    await button('New branch').click();
+    await page.getByRole('dialog').getByLabel('Name').fill('dev');
+    await button('Create branch').click();
+    await page.getByRole('region', { name: 'Branch dev' }).getByText('2 shards').waitFor();
+    await link('Compare').click();
+    await shows('alert', 'because it is sharded');
+    await page.getByText('No schema differences.').waitFor();
+    await saveScreenshot(page, 'Shards compare');
+    await link('Merge into main…').click();
+    await shows('alert', /merge.*because it is sharded/);
+    await saveScreenshot(page, 'Shards merge');
+  });
+
+  test('a cleanup and an undo leave one clean shard', async () => {
+    await goTo('Branches');
+    await page.getByRole('region', { name: 'Branch main' }).getByText('2 shards').click();
+    await confirm('Clean up…', 'Clean up');
+    await shows('status', 'All shards are cleaned up.');
+    await shows('row', /s2.*done/);
+    await confirm('Undo… s2', 'Undo');
+    await shows('status', /Removed shard s2 in .* paused for \d/);
+    await shows('row', /s1.*0–4095/);
+  });
+});
