@@ -13,9 +13,7 @@ export async function loadParser(): Promise<void> {
 
 export function parseStatements(sql: string): Node[] {
   const sizeBytes = Buffer.byteLength(sql);
-  if (sizeBytes > STATEMENT_BYTES_MAX) {
-    throw new Rejection('ST-S012', `the statement has ${sizeBytes} bytes, and the limit is ${STATEMENT_BYTES_MAX}`);
-  }
+  if (sizeBytes > STATEMENT_BYTES_MAX) throw tooLarge(sizeBytes);
   if (sql.includes('\0')) throw new Rejection('ST-S013', 'the statement contains a NUL character');
   if (sql.trim() === '') return [];
   try {
@@ -46,6 +44,10 @@ export function names(nodes: readonly Node[] | undefined): string[] {
 export function contains(tree: unknown, property: string): boolean {
   if (typeof tree !== 'object' || tree === null) return false;
   return property in tree || Object.values(tree).some((child) => contains(child, property));
+}
+
+export function tooLarge(sizeBytes: number): Rejection {
+  return new Rejection('ST-S012', `the statement has ${sizeBytes} bytes, and the limit is ${STATEMENT_BYTES_MAX}`);
 }
 
 function tooDeep(): Rejection {

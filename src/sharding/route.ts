@@ -40,6 +40,10 @@ export function routeText(schema: ShardedSchema, { sql, searchPath, isScatter }:
   } catch (error) {
     if (error instanceof AmbiguousName) return { route: 'ambiguous' };
     if (!(error instanceof Rejection)) throw error;
-    return { route: 'rejected', code: error.code, message: error.message, location: error.location };
+    return rejected(error);
   }
+}
+
+export function rejected({ code, message, location }: Rejection): Verdict {
+  return { route: 'rejected', code, message, location };
 }

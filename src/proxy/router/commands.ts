@@ -55,6 +55,7 @@ export interface Session {
 }
 
 const ANY: Route = { route: 'any' };
+const NOT_UNDERSTOOD = new Set(['ST-S011', 'ST-S012', 'ST-S013', 'ST-S018']);
 const BACKSLASH = 0x5c;
 const READ_SETTINGS = {
   ...ownStatement(`SELECT pg_catalog.convert_to(pg_catalog.json_build_array(pg_catalog.current_schemas(true),
@@ -126,6 +127,18 @@ export class Commands {
         if (this.#session.schema.id === command.schema.id) throw error;
       }
     }
+  }
+
+  /**
+   * In a failed transaction, Postgres executes nothing but its end, so other statements need no route. It must not get
+   * a text that could end the transaction unnoticed.
+   */
+  async decideInFailure(command: Command): Promise<void> {
+    if (!this.#isPlain) this.#checkEncoding(command.text);
+    const verdict = await command.schema.verdict(command.text);
+    if (verdict.route === 'session' || verdict.route === 'several') command.verdict = verdict;
+    if (verdict.route !== 'rejected' || verdict.message.startsWith('relation ')) return;
+    if (NOT_UNDERSTOOD.has(verdict.code)) throw new Rejection(verdict.code, verdict.message, verdict.location);
   }
 
   /** Whether the command has the same route under another schema. */

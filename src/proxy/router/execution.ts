@@ -9,13 +9,15 @@ import type { SessionPlan } from '../../sharding/plan/session.ts';
 import { Rejection } from '../../sharding/rejection.ts';
 import type { ClientStatements } from '../pool/client-statements.ts';
 import { FROM_CLIENT, FROM_SERVER, NO_DATA, STATEMENT } from '../pool/messages.ts';
-import { type Command, Commands, type Session } from './commands.ts';
+import { SessionError } from '../pool/session-error.ts';
+import { type Command, Commands, type Route, type Session } from './commands.ts';
 import { runCopyIn } from './copy-in.ts';
 import { asUntouched } from './errors.ts';
 import { GlobalTransaction } from './global-transaction.ts';
 import type { Link, Sink } from './link.ts';
 import { onEach, type OwnStatement, ownStatement, run } from './own-statements.ts';
 import { parametersOf } from './parameters.ts';
+import { assertNoCursor, Portals } from './portals.ts';
 import type { Responses } from './responses.ts';
 import { countRoute } from './router-metrics.ts';
 import type { RoutingSchema } from './routing-schema.ts';
@@ -24,9 +26,11 @@ import type { Place, Shards } from './shards.ts';
 import type { ClientInput, Step } from './steps.ts';
 import { NO_BUCKETS, Transaction } from './transaction.ts';
 
+const CHECK_SCHEMA = ownStatement('SELECT');
 const BIND_COMPLETE = encodeMessage('2');
 /** The warning that a transaction is already in progress. */
 const ALREADY_BEGUN = '\0C25001\0';
+const NOT_BEGUN = encodeMessage('N', 'SWARNING\0VWARNING\0C25P01\0Mthere is no transaction in progress\0\0');
 
 export class Execution implements Session {
   readonly commands: Commands;
@@ -39,8 +43,7 @@ export class Execution implements Session {
   readonly #out: Responses;
   #transaction: Transaction | undefined;
   #global: GlobalTransaction | undefined;
-  readonly #portals = new Map<string, Command>();
-  readonly #cursors = new Map<string, Link>();
+  readonly #portals = new Portals();
 
   constructor(shards: Shards, statements: ClientStatements, input: ClientInput, out: Responses) {
     this.#shards = shards;
@@ -51,7 +54,7 @@ export class Execution implements Session {
 
   get state(): 'idle' | 'open' | 'failed' {
     if (this.#transaction === undefined) return 'idle';
-    return this.#transaction.failedAt === undefined ? 'open' : 'failed';
+    return this.#transaction.hasFailed ? 'failed' : 'open';
   }
 
   get schema(): RoutingSchema {
@@ -74,16 +77,11 @@ export class Execution implements Session {
 
   /** The command that the step binds or executes, with its verdict. */
   async commandOf(step: Step): Promise<Command | undefined> {
-    if ((step.query ?? step.bind) === undefined)
-      return step.portal === undefined ? undefined : this.#portals.get(step.portal);
+    this.command = undefined;
+    if ((step.query ?? step.bind) === undefined) return this.#portals.commandOf(step);
     const command = this.commands.of(step);
     if (command === undefined || this.commands.decideQuickly(command)) return command;
-    if (this.state !== 'failed') await this.commands.decide(command);
-    else {
-      // Postgres executes nothing but the end of the transaction.
-      const verdict = await command.schema.verdict(command.text);
-      if (verdict.route === 'session' || verdict.route === 'several') command.verdict = verdict;
-    }
+    await (this.state === 'failed' ? this.commands.decideInFailure(command) : this.commands.decide(command));
     return command;
   }
 
@@ -91,14 +89,17 @@ export class Execution implements Session {
     this.command = command;
     const executes = (step.query ?? step.execute) !== undefined;
     if (this.#transaction === undefined) {
-      if (command === undefined) return this.#runAlone(step, () => ({ link: this.#shards.home, ...NO_BUCKETS }));
+      if (command === undefined) return this.#runWithoutKey(step);
       if (executes && (await this.#runWithoutTransaction(step, command))) return;
     }
     const transaction = (this.#transaction ??= new Transaction(this.#shards));
-    const link = transaction.failedAt ?? command?.link ?? (await this.#place(transaction, command));
+    const link = transaction.hasFailed
+      ? await transaction.failedMember()
+      : (command?.link ?? (await this.#place(transaction, step, command)));
+    this.#shards.throwIfCanceled();
     if (command === undefined) return void (await link.forward(step.messages, this.#out));
     command.link = link;
-    if (step.bind !== undefined) this.#portals.set(step.portal!, command);
+    this.#portals.note(step, command);
     if (!executes || isSuspendable(step)) transaction.keep(link);
     if (executes && !command.hasRun) await this.#execute(transaction, step, command, link);
     else if (executes && command.verdict.route === 'scatter') await this.#runAgain(step, link);
@@ -117,8 +118,10 @@ export class Execution implements Session {
   /** After an error. */
   async fail(): Promise<void> {
     this.command = undefined;
-    if (this.#transaction?.isExplicit === true) await this.#transaction.fail();
-    else await this.#end('rollback', this.#transaction?.lead);
+    const transaction = this.#transaction;
+    if (transaction?.isExplicit !== true) return this.#end('rollback', transaction?.lead);
+    await transaction.fail();
+    this.#shards.parameters = transaction.failedAt?.parameters ?? this.#shards.parameters;
   }
 
   /** The client has left. */
@@ -130,19 +133,31 @@ export class Execution implements Session {
   async #runWithoutTransaction(step: Step, command: Command): Promise<boolean> {
     const { verdict, key } = command;
     const shards = this.#shards;
-    const { home } = shards;
     if (verdict.route === 'session' && verdict.action === 'begin') await this.#begin(step, command);
-    else if (!step.endsBatch || ('readsData' in verdict && verdict.readsData === true)) return false;
+    else if (!this.#mayRunAlone(step, command)) return false;
     else if (verdict.route === 'shard' && key !== undefined) {
       const isRead = verdict.isRead && verdict.declares === undefined;
       await this.#runAlone(step, (layout) => shards.placeOfKey(layout, key), isRead);
     } else if (verdict.route === 'all' && verdict.isSeparate) await this.#runSeparately(step, command, verdict);
     else if (['shard', 'any', 'home', 'session'].includes(verdict.route)) {
-      const link = this.#cursorOf(command) ?? home;
-      await this.#runAlone(step, () => ({ link, ...NO_BUCKETS }));
+      await this.#runWithoutKey(step);
       if (verdict.route === 'session' && verdict.action === 'discard') shards.discardOthers();
     } else return false;
     return true;
+  }
+
+  #mayRunAlone({ endsBatch, query }: Step, { verdict }: Command): boolean {
+    if ('copiesTable' in verdict || 'readsData' in verdict || this.#portals.namesake(verdict) !== undefined)
+      return false;
+    if (closesAll(verdict)) return endsBatch && this.#portals.cursorLinks.size === 0;
+    if (endsBatch || query !== undefined) return endsBatch;
+    // As the first of a batch, these commit without waiting for the Sync.
+    return verdict.route === 'all' ? verdict.isSeparate : verdict.route === 'session' && verdict.action === 'discard';
+  }
+
+  #runWithoutKey(step: Step): Promise<void> {
+    const link = this.#portals.linkOf(step, this.command) ?? this.#shards.home;
+    return this.#runAlone(step, () => ({ link, ...NO_BUCKETS }));
   }
 
   /** One round trip, unless the shard refuses the buckets. */
@@ -172,9 +187,9 @@ export class Execution implements Session {
     const transaction = new Transaction(this.#shards);
     const query = encodeMessage('Q', text, '\0');
     const isPortal = (message: Buffer): boolean => message[0] === FROM_CLIENT.describe && message[5] !== STATEMENT;
-    if (
-      step.messages.every((message) => [step.query, step.bind, step.execute].includes(message) || isPortal(message))
-    ) {
+    const mayFail = this.#shards.isReadOnly && /write|serializable/i.test(text.toString());
+    const known = [step.query, step.bind, step.execute];
+    if (!mayFail && step.messages.every((message) => known.includes(message) || isPortal(message))) {
       for (const message of step.messages) {
         if (message === step.bind || isPortal(message)) this.#out.add(message === step.bind ? BIND_COMPLETE : NO_DATA);
       }
@@ -182,7 +197,7 @@ export class Execution implements Session {
       transaction.begin(query);
     } else {
       const { home } = this.#shards;
-      await this.#runAlone(step, () => ({ link: home, ...NO_BUCKETS }));
+      await this.#runWithoutKey(step);
       home.entry = undefined;
       transaction.begin(query, home);
     }
@@ -210,8 +225,9 @@ export class Execution implements Session {
   }
 
   /** Joins the shards that the command needs. Returns the one that gets the client's messages. */
-  async #place(transaction: Transaction, command: Command | undefined): Promise<Link> {
-    if (command === undefined) return transaction.anyMember();
+  async #place(transaction: Transaction, step: Step, command: Command | undefined): Promise<Link> {
+    const cursorLink = this.#portals.linkOf(step, command);
+    if (command === undefined) return cursorLink === undefined ? transaction.anyMember() : transaction.join(cursorLink);
     const { verdict, key, schema } = command;
     const { home } = this.#shards;
     if (verdict.route === 'shard' && key !== undefined) {
@@ -228,7 +244,7 @@ export class Execution implements Session {
     // The shards check only the schema that the transaction has entered with.
     if (schema.id !== this.schema.id) {
       await this.commands.decide(command);
-      return this.#place(transaction, command);
+      return this.#place(transaction, step, command);
     }
     if (verdict.route === 'shard' && key !== undefined) {
       const link = await transaction.joinKey(key, schema.id);
@@ -236,9 +252,10 @@ export class Execution implements Session {
       return link;
     }
     if (verdict.route === 'scatter') await transaction.joinAll(schema.id);
+    if (closesAll(verdict)) for (const link of this.#portals.cursorLinks) await transaction.join(link, schema.id);
     if (verdict.route === 'any' || verdict.route === 'session' || verdict.route === 'shard') {
       const isEnd = verdict.route === 'session' && verdict.action === 'commit';
-      const link = this.#cursorOf(command) ?? (isEnd ? this.#committer(transaction) : transaction.lead) ?? home;
+      const link = cursorLink ?? (isEnd ? this.#committer(transaction) : transaction.lead) ?? home;
       return transaction.join(link, schema.id);
     }
     transaction.writesHome ||= verdict.route === 'home' && verdict.writes;
@@ -263,19 +280,26 @@ export class Execution implements Session {
     const { verdict } = command;
     command.hasRun = true;
     if (verdict.route === 'session') return this.#control(transaction, step, command, verdict, link);
-    if (transaction.failedAt !== undefined) return void (await link.forward(step.messages, this.#out));
+    if (transaction.hasFailed) return void (await link.forward(step.messages, this.#out));
+    const namesake = this.#portals.namesake(verdict);
+    if (namesake !== undefined && namesake.link !== link) {
+      await assertNoCursor(await transaction.join(namesake.link), namesake.name);
+    }
     if (verdict.route === 'scatter') {
       if (step.execute !== undefined) assertWhole(step.execute);
       if (verdict.plan.isCombined && !(await this.commands.settings()).hasExactText) {
         throw new Rejection('ST-S018', 'this scatter read needs the ISO DateStyle, and extra_float_digits above 0');
       }
       await this.#forwardUntilExecute(step, link);
-      await runScatter(command, verdict.plan, await transaction.joinAll(command.schema.id), this.#out);
+      const places = await transaction.joinAll(command.schema.id);
+      await runScatter(command, verdict.plan, places, this.#out, () => this.#shards.throwIfCanceled());
     } else if ('readsData' in verdict && verdict.readsData === true) {
       await this.#copy(step, command, link);
     } else {
       await link.forward(step.messages, this.#out);
     }
+    // The shim checks the schema only in the executor, which COPY does not use.
+    if ('copiesTable' in verdict && transaction.schema === undefined) await run(link, CHECK_SCHEMA);
     if (verdict.route === 'reference') await this.#global!.copyReferences();
     if (verdict.route === 'all') {
       await onEach(this.#global!.others, (other) => run(other, ownStatement(command.text)));
@@ -289,17 +313,26 @@ export class Execution implements Session {
     transaction: Transaction,
     step: Step,
     command: Command,
-    { action }: SessionPlan,
+    { action, needsBlock }: SessionPlan,
     link: Link,
   ): Promise<void> {
+    // The shard has a transaction block where the client has only an implicit transaction.
+    if (!transaction.isExplicit && needsBlock !== undefined) {
+      await this.#forwardUntilExecute(step, link);
+      throw new SessionError('25P01', `${needsBlock} can only be used in transaction blocks`);
+    }
+    const warns = !transaction.isExplicit && (action === 'commit' || action === 'rollback');
     const hidesWarning = action === 'begin' && !transaction.isExplicit;
-    const forward = (): Promise<boolean> =>
-      link.forward(step.messages, hidesWarning ? withoutWarning(this.#out) : this.#out);
-    if (action === 'commit' && transaction.failedAt === undefined) return this.#commit(transaction, link, forward);
+    const forward = async (): Promise<void> => {
+      await link.forward(step.messages, hidesWarning ? withoutWarning(this.#out) : this.#out);
+      if (warns) this.#out.add(NOT_BEGUN);
+    };
+    if (action === 'commit' && !transaction.hasFailed) return this.#commit(transaction, link, forward);
     await forward();
     if (action === 'commit' || action === 'rollback') return this.#end('rollback', link);
-    if (action === 'local' || action === 'discard') return;
+    if (action === 'local' || action === 'discard') return this.#noteRun(command, link);
     transaction.isExplicit ||= action === 'begin';
+    transaction.hasFailed = false;
     transaction.failedAt = undefined;
     await transaction.repeat(repeatable(command), link);
     if (action === 'rollback-to') await this.#global?.relock();
@@ -339,11 +372,11 @@ export class Execution implements Session {
   async #commit(transaction: Transaction, lead: Link | undefined, commit: () => Promise<unknown>): Promise<void> {
     transaction.isExplicit = false;
     this.command = undefined;
-    this.#shards.isCommitting = this.#global !== undefined;
+    this.#shards.ignoresCancel = this.#global !== undefined;
     try {
       await (this.#global === undefined ? commit() : this.#global.commit(commit));
     } finally {
-      this.#shards.isCommitting = false;
+      this.#shards.ignoresCancel = false;
     }
     await this.#end('commit', lead);
   }
@@ -351,19 +384,15 @@ export class Execution implements Session {
   async #end(outcome: 'commit' | 'rollback', lead: Link | undefined): Promise<void> {
     const transaction = this.#transaction;
     this.#transaction = this.#global = undefined;
-    this.#portals.clear();
     await transaction?.end(outcome, lead);
-    for (const [name, link] of this.#cursors) if (!link.left.isPinned) this.#cursors.delete(name);
-  }
-
-  #cursorOf({ verdict }: Command): Link | undefined {
-    return verdict.route === 'session' && verdict.cursor !== undefined ? this.#cursors.get(verdict.cursor) : undefined;
+    this.#portals.endTransaction();
   }
 
   #noteRun({ verdict, key }: Command, link: Link): void {
     const { route } = verdict;
     countRoute(route);
-    if ('declares' in verdict && verdict.declares !== undefined) this.#cursors.set(verdict.declares, link);
+    if ('declares' in verdict && verdict.declares !== undefined) this.#portals.declare(verdict.declares, link);
+    if (route === 'session' && verdict.closes && verdict.cursor !== undefined) this.#portals.close(verdict.cursor);
     if (route === 'session') return;
     this.lastRoute = {
       route,
@@ -371,6 +400,10 @@ export class Execution implements Session {
       key,
     };
   }
+}
+
+function closesAll(verdict: Route): boolean {
+  return verdict.route === 'session' && verdict.closes === true && verdict.cursor === undefined;
 }
 
 function isSuspendable({ execute }: Step): boolean {
@@ -383,7 +416,6 @@ function repeatable({ text, bound }: Command): OwnStatement {
   return { definition: Buffer.from(bound.definition), parameters: parametersOf(Buffer.from(bound.bind)) };
 }
 
-/** The shard has a transaction block where the client has only an implicit transaction. */
 function withoutWarning(out: Responses): Sink {
   return {
     receive: (message) => {

@@ -16,12 +16,13 @@ import { encodeForShim, REPORT } from '../pool/session/channel.ts';
 import { LinkLost } from './errors.ts';
 import type { Link } from './link.ts';
 import { oidTranslation } from './oids.ts';
-import { call, onEach, ownStatement, run } from './own-statements.ts';
+import { call, callWithJson, onEach, ownStatement, run } from './own-statements.ts';
 import { RoutingSchema } from './routing-schema.ts';
 import type { Place, Shards } from './shards.ts';
 import type { Transaction } from './transaction.ts';
 
 const CHECK_CONSTRAINTS = ownStatement('SET CONSTRAINTS ALL IMMEDIATE');
+const TAKE = Buffer.from('{"action":"take"}');
 
 export class GlobalTransaction {
   places: readonly Place[] = [];
@@ -71,8 +72,10 @@ export class GlobalTransaction {
 
   /** Applies the home shard's changes of reference tables to the other shards. */
   async copyReferences(): Promise<void> {
-    const batch = await call<unknown[]>(this.#shards.home, 'take');
-    if (batch.length > 0) await onEach(this.others, (link) => call(link, 'copy', { batch }));
+    const batch = await callWithJson(this.#shards.home, TAKE);
+    if (batch.length <= '[]'.length) return;
+    const request = Buffer.concat([Buffer.from('{"action":"copy","batch":'), batch, Buffer.from('}')]);
+    await onEach(this.others, (link) => callWithJson(link, request));
   }
 
   /** Stores the schema that a DDL statement has left on all shards. */

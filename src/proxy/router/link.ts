@@ -28,7 +28,7 @@ export interface LinkOwner {
   readonly isIdle: boolean;
   readonly statements: ClientStatements;
   cancel(): Promise<void>;
-  tell(message: Buffer): void;
+  tell(message: Buffer, link: Link): void;
   /** A link has lost its connection between exchanges. */
   lost(error: LinkLost): void;
   /** The shard has another schema than the router assumed. Resolves to whether the running statement may continue. */
@@ -172,7 +172,6 @@ export class Link implements Borrower, Served {
     const server = this.begin(sink);
     if (ahead !== undefined) server.sendData(encodeEnter(ahead, ENTRY_FLAGS.ahead, 0n));
     if (messages[0]?.[0] === FROM_CLIENT.query) {
-      statements.dropUnnamed();
       server.sendQuery(messages[0]);
       return this.finish();
     }
@@ -248,7 +247,7 @@ export class Link implements Borrower, Served {
   }
 
   tell(notice: Buffer): void {
-    this.#owner.tell(notice);
+    this.#owner.tell(notice, this);
   }
 
   cancel(): Promise<void> {
@@ -259,7 +258,7 @@ export class Link implements Borrower, Served {
     const { type } = message;
     if (type === FROM_SERVER.ready || type === FROM_SERVER.parameterStatus) return;
     if (type === FROM_SERVER.error) this.#error = Buffer.from(message.bytes);
-    else if (this.#sink === undefined || type === FROM_SERVER.notification) this.#owner.tell(message.bytes);
+    else if (this.#sink === undefined || type === FROM_SERVER.notification) this.#owner.tell(message.bytes, this);
     else this.#sink.receive(message);
   }
 

@@ -6,6 +6,7 @@ import { encodeClose, encodeDescribe, FROM_SERVER } from '../pool/messages.ts';
 import type { Description } from '../pool/protocol/description.ts';
 import { encodeForShim, REPORT } from '../pool/session/channel.ts';
 import { NAME_PREFIX } from '../pool/statements.ts';
+import { decodeRows } from './background-jobs.ts';
 import type { Link, Sink } from './link.ts';
 import type { Parameters } from './parameters.ts';
 
@@ -27,12 +28,13 @@ const ALL_BINARY = Buffer.from([0, 1, 0, 1]);
 export const ALL_TEXT = Buffer.alloc(2);
 const NO_PARAMETERS: Parameters = { encoded: Buffer.alloc(4), resultFormats: ALL_TEXT };
 const CALL = ownStatement('SELECT strata_shards.call($1)').definition;
+const FIRST_VALUE_AT = 11;
 /** Of all results that the router holds for one statement of a client. */
 const HELD_BYTES_MAX = 64 * 1024 * 1024;
 
 /** `types`: the payload of a ParameterDescription. */
-export function ownStatement(text: string | Buffer, types: Buffer = NO_TYPES): OwnStatement {
-  return { definition: Buffer.concat([Buffer.from(text), Buffer.alloc(1), types]) };
+export function ownStatement(text: string | Uint8Array, types: Buffer = NO_TYPES): OwnStatement {
+  return { definition: Buffer.concat([typeof text === 'string' ? Buffer.from(text) : text, Buffer.alloc(1), types]) };
 }
 
 /** Throws ShardError. The sink gets only what the Execute returns. */
@@ -64,13 +66,19 @@ export async function describe(link: Link, { definition }: OwnStatement): Promis
 
 /** Calls the function through which the router maintains a shard (sharding/database/global-transactions.ts). */
 export async function call<Result>(link: Link, action: string, argument: object = {}): Promise<Result> {
-  const request = Buffer.from(JSON.stringify({ action, ...argument }));
+  return JSON.parse(
+    (await callWithJson(link, Buffer.from(JSON.stringify({ action, ...argument })))).toString(),
+  ) as Result;
+}
+
+/** For requests and results that are too large to be parsed on the event loop. */
+export async function callWithJson(link: Link, request: Buffer): Promise<Buffer> {
   const head = Buffer.from([...ALL_BINARY, 0, 1, 0, 0, 0, 0]);
   head.writeUInt32BE(request.length, 6);
   const parameters = { encoded: Buffer.concat([head, request]), resultFormats: ALL_BINARY };
   const rows = new HeldRows();
   await run(link, { definition: CALL, parameters, isPrivileged: true }, rows);
-  return JSON.parse(rows.take()[0]![0]!) as Result;
+  return Buffer.concat(rows.pieces).subarray(FIRST_VALUE_AT);
 }
 
 /** Waits for all, so that no link is busy when an error is thrown. */
@@ -84,7 +92,7 @@ export async function onEach<Result>(links: readonly Link[], work: (link: Link) 
 
 /** Collects the rows of one exchange. Those that share `budget` are limited together. */
 export class HeldRows implements Sink {
-  readonly #pieces: Buffer[] = [];
+  readonly #pieces: Uint8Array<ArrayBuffer>[] = [];
   readonly #budget: { bytes: number };
 
   constructor(budget = { bytes: 0 }) {
@@ -93,25 +101,16 @@ export class HeldRows implements Sink {
 
   receive({ type, bytes }: MessageCutter): void {
     if (type === FROM_SERVER.dataRow && (this.#budget.bytes += bytes.length) <= HELD_BYTES_MAX)
-      this.#pieces.push(Buffer.from(bytes));
+      this.#pieces.push(new Uint8Array(bytes));
+  }
+
+  /** The DataRow messages, in pieces that have memory of their own. */
+  get pieces(): Uint8Array<ArrayBuffer>[] {
+    if (this.#budget.bytes <= HELD_BYTES_MAX) return this.#pieces;
+    throw new Rejection('ST-S012', `the router would have to hold more than ${HELD_BYTES_MAX / 2 ** 20} MiB of rows`);
   }
 
   take(): (string | null)[][] {
-    if (this.#budget.bytes > HELD_BYTES_MAX) {
-      throw new Rejection('ST-S012', `the router would have to hold more than ${HELD_BYTES_MAX / 2 ** 20} MiB of rows`);
-    }
-    const bytes = Buffer.concat(this.#pieces);
-    const rows: (string | null)[][] = [];
-    for (let at = 0; at < bytes.length;) {
-      const row = Array.from<string | null>({ length: bytes.readUInt16BE(at + 5) });
-      at += 7;
-      for (let column = 0; column < row.length; column++) {
-        const length = bytes.readInt32BE(at);
-        at += 4;
-        row[column] = length < 0 ? null : bytes.toString('utf8', at, (at += length));
-      }
-      rows.push(row);
-    }
-    return rows;
+    return decodeRows(Buffer.concat(this.pieces));
   }
 }

@@ -11,7 +11,7 @@ import { doBound, translate, withText } from '../pool/own-commands.ts';
 import type { RoutedSession } from '../pool/pool.ts';
 import { encodeSessionError, SessionError } from '../pool/session-error.ts';
 import type { Command } from './commands.ts';
-import { CANCELED, characterCount, encodeFailure, type LinkLost } from './errors.ts';
+import { characterCount, encodeFailure, type LinkLost } from './errors.ts';
 import { Execution } from './execution.ts';
 import type { Link, LinkOwner } from './link.ts';
 import { Responses } from './responses.ts';
@@ -71,15 +71,15 @@ export class RoutedClient implements LinkOwner {
     for (const link of this.#shards.links) link.close();
   }
 
-  /** A two-phase commit is not canceled. */
   async cancel(): Promise<void> {
-    if (this.isIdle || this.#shards.isCommitting) return;
+    if (this.isIdle || this.#shards.ignoresCancel) return;
     this.#shards.isCanceled = true;
     await Promise.all(this.#shards.links.map((link) => link.interrupt()));
   }
 
-  tell(message: Buffer): void {
+  tell(message: Buffer, link: Link): void {
     this.#out.tell(message);
+    if (this.isIdle && link.left.isPinned && this.#out.drained !== undefined) link.pauseUntil(this.#out.drained);
   }
 
   lost(error: LinkLost): void {
@@ -105,13 +105,15 @@ export class RoutedClient implements LinkOwner {
         await this.#input.arrival();
         continue;
       }
+      // The responses to a client that does not read must not pile up.
+      if (this.#out.drained !== undefined) await this.#out.drained;
       this.isIdle = this.#shards.isCanceled = false;
       this.#out.beginBatch();
       await this.#serve(step);
       this.isIdle = true;
       if (++steps % TURN_STEPS !== 0) continue;
       this.#out.write();
-      await (this.#out.drained ?? nextTurn());
+      await nextTurn();
     }
   }
 
@@ -130,7 +132,9 @@ export class RoutedClient implements LinkOwner {
       this.#out.add(response);
       this.#isSkipping = true;
       this.#shards.isCanceled = false;
+      this.#shards.ignoresCancel = true;
       await this.#execution.fail();
+      this.#shards.ignoresCancel = false;
     }
     this.#part = undefined;
     if (!step.endsBatch) return;
@@ -141,6 +145,7 @@ export class RoutedClient implements LinkOwner {
   async #run(step: Step): Promise<void> {
     if (step.query?.[0] === FROM_CLIENT.functionCall)
       throw new Rejection('ST-S011', 'fast-path function calls are not supported');
+    if (step.query !== undefined) this.statements.dropUnnamed();
     this.#translate(step);
     const command = await this.#execution.commandOf(step);
     if (step.bind !== undefined) doBound(command?.bound?.statement, step.bind, this.#session.home);
@@ -154,7 +159,7 @@ export class RoutedClient implements LinkOwner {
   async #runSeveral({ text: whole }: Command, ranges: readonly (readonly [number, number])[]): Promise<void> {
     let [counted, offset] = [0, 0];
     for (const [index, [from, to]] of ranges.entries()) {
-      if (this.#shards.isCanceled) throw CANCELED;
+      this.#shards.throwIfCanceled();
       const text = whole.subarray(from, to);
       offset += characterCount(whole.subarray(counted, from));
       counted = from;

@@ -2,18 +2,16 @@
 import { isUtf8 } from 'node:buffer';
 import type { KeySource } from '../../sharding/keys.ts';
 import { withMarkers } from '../../sharding/literals.ts';
-import { type Question, routeText, type Verdict } from '../../sharding/route.ts';
+import { STATEMENT_BYTES_MAX, tooLarge } from '../../sharding/parse.ts';
+import { Rejection } from '../../sharding/rejection.ts';
+import { type Question, rejected, routeText, type Verdict } from '../../sharding/route.ts';
 import type { ShardedSchema } from '../../sharding/schema/declaration.ts';
+import { contentOf } from '../../sharding/schema/stored-schema.ts';
+import { FOREGROUND_BYTES_MAX, inBackground } from './background.ts';
 
 const CACHED_MAX = 5_000;
 const CACHED_BYTES_MAX = 8 * 1024 * 1024;
 const TEXT_BYTES_MAX = 64 * 1024;
-const NOT_UTF8: Verdict = {
-  route: 'rejected',
-  code: 'ST-S018',
-  message: 'the statement is not valid UTF-8',
-  location: undefined,
-};
 
 export class RoutingSchema {
   readonly id: number;
@@ -22,6 +20,7 @@ export class RoutingSchema {
   readonly parameterTypes = new Cache<readonly number[]>();
   readonly #verdicts = new Cache<Verdict>();
   readonly #shapes = new Cache<Verdict | null>();
+  #json: string | undefined;
 
   constructor(id: number, schema: ShardedSchema) {
     this.id = id;
@@ -29,12 +28,16 @@ export class RoutingSchema {
   }
 
   verdict(text: Buffer, options?: Omit<Question, 'sql'>): Verdict | Promise<Verdict> {
-    const judge = (): Verdict =>
-      isUtf8(text) ? routeText(this.schema, { ...options, sql: text.toString() }) : NOT_UTF8;
-    if (text.length > TEXT_BYTES_MAX) return judge();
+    if (text.length > STATEMENT_BYTES_MAX) return rejected(tooLarge(text.length));
+    if (text.length > TEXT_BYTES_MAX) return this.#judge(text, options);
     const key =
       options === undefined ? text.toString('latin1') : `${text.toString('latin1')}\0${JSON.stringify(options)}`;
-    return this.#verdicts.get(key) ?? this.#verdicts.set(key, judge());
+    const known = this.#verdicts.get(key);
+    if (known !== undefined) return known;
+    const verdict = this.#judge(text, options);
+    return verdict instanceof Promise
+      ? verdict.then((found) => this.#verdicts.set(key, found))
+      : this.#verdicts.set(key, verdict);
   }
 
   /**
@@ -44,6 +47,14 @@ export class RoutingSchema {
   verdictOfShape(shape: string): Verdict | undefined {
     const known = this.#shapes.get(shape);
     return (known === undefined ? this.#shapes.set(shape, this.#judgeShape(shape)) : known) ?? undefined;
+  }
+
+  #judge(text: Buffer, options: Omit<Question, 'sql'> | undefined): Verdict | Promise<Verdict> {
+    if (!isUtf8(text)) return rejected(new Rejection('ST-S018', 'the statement is not valid UTF-8'));
+    const question = { ...options, sql: text.toString() };
+    if (text.length <= FOREGROUND_BYTES_MAX) return routeText(this.schema, question);
+    this.#json ??= JSON.stringify(contentOf(this.schema));
+    return inBackground('verdict', { json: this.#json, question });
   }
 
   #judgeShape(shape: string): Verdict | null {

@@ -4,6 +4,8 @@ import { Rejection } from '../../sharding/rejection.ts';
 import { combineQuery, type ScatterPlan, shardQuery } from '../../sharding/scatter/scatter.ts';
 import type { MessageCutter } from '../pool/message-cutter.ts';
 import { FROM_SERVER } from '../pool/messages.ts';
+import { JOBS } from './background-jobs.ts';
+import { FOREGROUND_BYTES_MAX, inBackground } from './background.ts';
 import type { Command } from './commands.ts';
 import type { Link, Sink } from './link.ts';
 import { ALL_TEXT, describe, HeldRows, onEach, type OwnStatement, ownStatement, run } from './own-statements.ts';
@@ -19,21 +21,26 @@ export async function runScatter(
   plan: ScatterPlan,
   places: readonly Place[],
   out: Responses,
+  throwIfCanceled: () => void,
 ): Promise<void> {
   const home = places[0]!.link;
   const { bound, text } = command;
   const description = await describe(home, bound ?? ownStatement(text));
   const types = Buffer.from(description.parameterTypes, 'latin1');
   const parameters = bound && parametersOf(bound.bind);
-  const statement = (sql: string): OwnStatement => ({ ...ownStatement(sql, types), parameters });
+  const statement = (sql: string | Uint8Array): OwnStatement => ({ ...ownStatement(sql, types), parameters });
   const result = new Result(out, plan.hasHeader);
   if (plan.isCombined) {
     const combined = await gather(plan, places, statement);
+    throwIfCanceled();
     if (bound === undefined) out.add(description.encodeRow());
     await run(home, combined, result);
   } else {
     if (bound === undefined && !plan.isCopy) out.add(description.encodeRow());
-    for (const place of places) await run(place.link, statement(shardQuery(plan, place)), result);
+    for (const place of places) {
+      throwIfCanceled();
+      await run(place.link, statement(shardQuery(plan, place)), result);
+    }
   }
   if (plan.isCopy) out.add(COPY_DONE);
   out.completion = encodeMessage('C', `${plan.isCopy ? 'COPY' : 'SELECT'} ${result.rowCount}\0`);
@@ -43,7 +50,7 @@ export async function runScatter(
 async function gather(
   plan: ScatterPlan,
   places: readonly Place[],
-  statement: (sql: string) => OwnStatement,
+  statement: (sql: string | Uint8Array) => OwnStatement,
 ): Promise<OwnStatement> {
   const home = places[0]!.link;
   const { resultOids } = await describe(home, statement(shardQuery(plan, places[0]!)));
@@ -63,13 +70,11 @@ async function gather(
     await run(link, { definition, parameters: parameters && { ...parameters, resultFormats: ALL_TEXT } }, rows);
     return rows;
   });
-  return statement(
-    combineQuery(
-      plan,
-      typeNames,
-      parts.flatMap((rows) => rows.take()),
-    ),
-  );
+  const rows = parts.flatMap(({ pieces }) => pieces);
+  const input = { plan, typeNames, rows };
+  if (budget.bytes <= FOREGROUND_BYTES_MAX) return statement(JOBS.combine(input));
+  const moved = rows.map(({ buffer }) => buffer);
+  return statement(await inBackground('combine', input, moved));
 }
 
 /** A portal cannot be suspended, because its rows come from several. */

@@ -22,6 +22,7 @@ const LOST_ATTEMPTS_MAX = 3;
 export class Shards {
   readonly database: ShardedDatabase;
   readonly home: Link;
+  readonly isReadOnly: boolean;
   /** Of the link that has ended the last transaction. */
   state: SessionState = NEW_SESSION;
   /** As Postgres would report them now. */
@@ -29,12 +30,11 @@ export class Shards {
   /** The client has canceled the running step. */
   isCanceled = false;
   hasLeft = false;
-  /** A two-phase commit is in progress. */
-  isCommitting = false;
+  /** During a two-phase commit, and while a failure is handled. */
+  ignoresCancel = false;
   readonly #session: RoutedSession;
   readonly #stream: Connection;
   readonly #owner: LinkOwner;
-  readonly #isReadOnly: boolean;
   /** By endpoint. */
   readonly #links = new Map<string, Link>();
 
@@ -44,7 +44,7 @@ export class Shards {
     this.#stream = stream;
     this.#owner = owner;
     this.parameters = session.home.reported!;
-    this.#isReadOnly = this.parameters.get('in_hot_standby') === 'on';
+    this.isReadOnly = this.parameters.get('in_hot_standby') === 'on';
     this.home = new Link(database.layout[0]!.name, true, owner, () => Promise.resolve(session.home));
     session.home.add(this.home, stream);
   }
@@ -55,13 +55,14 @@ export class Shards {
 
   linkTo(shard: ShardRoute): Link {
     if (shard.first === 0) return this.home;
-    const endpointId = this.#isReadOnly ? shard.readerId : shard.writerId;
+    const endpointId = this.isReadOnly ? shard.readerId : shard.writerId;
     if (endpointId === undefined)
       throw new StrataError('not-found', `shard ${shard.name} has no read replica yet: try again`);
     let link = this.#links.get(endpointId);
     if (link === undefined) {
       link = new Link(shard.name, false, this.#owner, async (borrower) => {
         const group = await this.#session.groupOf(endpointId);
+        this.throwIfCanceled();
         group.add(borrower, this.#stream);
         return group;
       });
@@ -77,6 +78,7 @@ export class Shards {
 
   /** Gets a connection that has the session's settings, and that translates the shard's OIDs. */
   async acquire(link: Link): Promise<void> {
+    this.throwIfCanceled();
     const server = await link.acquire(this.state);
     if (link.isHome) return;
     const { compute } = server.login;
@@ -86,6 +88,11 @@ export class Shards {
       if (!link.left.isPinned) link.close();
       throw error;
     }
+  }
+
+  /** A cancel request that arrives between two exchanges reaches no shard. */
+  throwIfCanceled(): void {
+    if (this.isCanceled && !this.ignoresCancel) throw CANCELED;
   }
 
   /** The session continues with the settings that the transaction has left on this link. */

@@ -23,7 +23,8 @@ const STATEMENT_COST_BYTES = 100;
 
 export class Transaction {
   isExplicit = false;
-  /** The shard on which the transaction has failed. */
+  hasFailed = false;
+  /** The shard on which the transaction has failed, if one knows of the failure. */
   failedAt: Link | undefined;
   /** The one key that it has used, and that key's shard. */
   key: { readonly value: string; readonly link: Link } | undefined;
@@ -86,7 +87,7 @@ export class Transaction {
     const link = await this.#shards.whenAdmitted(async (layout) => {
       const place = this.#shards.placeOfKey(layout, key);
       // Holding one connection while waiting for another could exhaust both pools.
-      for (const other of this.#members)
+      for (const other of this.#repeated === undefined ? [] : this.#members)
         if (other !== place.link && !this.#needed.has(other)) await this.#leave(other, ROLLBACK);
       return (await this.#enter(place, schemaId)) ? place.link : undefined;
     });
@@ -113,16 +114,22 @@ export class Transaction {
     await onEach(this.#others(link), (other) => run(other, statement));
   }
 
-  /** Puts the transaction block into the failed state, in which Postgres itself rejects the client's statements. */
+  /** Without a member, this waits for no connection. The lack of one may be the failure. */
   async fail(): Promise<void> {
+    this.hasFailed = true;
+    if (this.#members.size > 0) await this.failedMember();
+  }
+
+  /** A member whose transaction block has failed, so that Postgres itself rejects the client's statements. */
+  async failedMember(): Promise<Link> {
     this.failedAt = this.members.find(({ server }) => server?.hasFailedTransaction === true);
-    if (this.failedAt !== undefined) return;
-    const link = await this.anyMember();
+    if (this.failedAt !== undefined) return this.failedAt;
+    const link = this.lead ?? this.members[0] ?? (await this.anyMember());
     const server = link.begin();
     server.send(FAIL);
     server.sendSync();
     await link.finish().catch(ignoreShardError);
-    this.failedAt = link;
+    return (this.failedAt = link);
   }
 
   /** Ends the transaction on the members that still have it. `lead` has decided the outcome, if any has. */
@@ -199,6 +206,11 @@ export class Transaction {
       else return;
       await link.finish();
     } finally {
+      // A cancel request can hit even a ROLLBACK.
+      while (link.server?.isInTransaction === true) {
+        link.begin().sendQuery(ROLLBACK);
+        await link.finish().catch(ignoreShardError);
+      }
       link.release();
     }
   }

@@ -23,6 +23,8 @@ export type Plan = {
   readonly declares?: string;
   /** COPY FROM STDIN. */
   readonly readsData?: true;
+  /** COPY from or to a table that is not sharded. */
+  readonly copiesTable?: true;
 } &
   /** On the shard of the key. All sources must have the same value, which `resolveKey` checks. */
   (
@@ -44,6 +46,9 @@ const ACCESS_SHARE_LOCK = 1;
 
 export function planStatement(statement: Node, schema: ShardedSchema): Plan {
   const kind = Object.keys(statement)[0]!;
+  if ('ExecuteStmt' in statement && contains(statement, 'FuncCall')) {
+    throw new Rejection('ST-S011', 'function calls in the arguments of EXECUTE are not supported');
+  }
   if (/^(?:Listen|Unlisten|Notify|Execute)Stmt$/.test(kind)) return HOME_READ;
   if ('LockStmt' in statement && statement.LockStmt.mode === ACCESS_SHARE_LOCK) return HOME_READ;
   if ('PrepareStmt' in statement) return planPrepare(statement.PrepareStmt.query!, schema);
@@ -66,8 +71,11 @@ function routeOf(usage: Usage, statement: Node): Plan {
   const { keys, sharded, home, writtenReference, confirmed, setsConfig } = usage;
   const locksRows = contains(statement, 'lockingClause');
   if (setsConfig !== undefined) {
-    if (!usage.usesUserTables && confirmed === undefined) return { route: 'session', action: 'set' };
-    throw new Rejection('ST-S011', 'set_config in a statement on tables is not supported', setsConfig.location);
+    // Each shard of the transaction repeats the statement.
+    const isRepeatable = !usage.usesUserTables && !usage.callsVolatile && confirmed === undefined;
+    if (isRepeatable) return { route: 'session', action: 'set' };
+    const message = 'set_config in a statement with tables or other volatile functions is not supported';
+    throw new Rejection('ST-S011', message, setsConfig.location);
   }
   if (sharded === undefined) {
     if (confirmed !== undefined) {
@@ -108,7 +116,7 @@ function planCopy(copy: CopyStmt, usage: Usage): Plan {
   if (tableClass.kind !== 'sharded') {
     queries.tableRows(table, location);
     queries.expressions(copy.whereClause, { from: { tables: [], columns: [], slots: [] } });
-    const plan = routeOf(usage, { CopyStmt: copy });
+    const plan = { ...routeOf(usage, { CopyStmt: copy }), copiesTable: true as const };
     return copy.is_from ? { ...plan, readsData: true } : plan;
   }
   if (!copy.is_from) throw unbound(table, tableClass.key, location);

@@ -14,6 +14,10 @@ export interface SessionPlan {
     | 'discard';
   /** The cursor that FETCH, MOVE or CLOSE names. */
   readonly cursor?: string;
+  /** CLOSE. Without `cursor`, it closes all. */
+  readonly closes?: true;
+  /** The name of a statement that fails outside a transaction block. */
+  readonly needsBlock?: string;
 }
 
 const ROUTER_SETTINGS = ['strata.scatter', 'strata.multi_shard'];
@@ -26,11 +30,19 @@ const ACTIONS: Readonly<Record<string, SessionPlan['action']>> = {
   TRANS_STMT_SAVEPOINT: 'set',
   TRANS_STMT_RELEASE: 'set',
 };
+const NEED_BLOCK: Readonly<Record<string, string>> = {
+  TRANS_STMT_SAVEPOINT: 'SAVEPOINT',
+  TRANS_STMT_RELEASE: 'RELEASE SAVEPOINT',
+  TRANS_STMT_ROLLBACK_TO: 'ROLLBACK TO SAVEPOINT',
+};
 
 /** Undefined for all other statements. */
 export function planSession(statement: Node): SessionPlan | undefined {
   const route = 'session';
-  if ('TransactionStmt' in statement) return { route, action: transactionAction(statement.TransactionStmt) };
+  if ('TransactionStmt' in statement) {
+    const needsBlock = NEED_BLOCK[statement.TransactionStmt.kind ?? ''];
+    return { route, action: transactionAction(statement.TransactionStmt), ...(needsBlock && { needsBlock }) };
+  }
   if ('VariableSetStmt' in statement) checkSetting(statement.VariableSetStmt);
   if ('VariableSetStmt' in statement || 'ConstraintsSetStmt' in statement) return { route, action: 'set' };
   if ('VariableShowStmt' in statement || 'DeallocateStmt' in statement) return { route, action: 'local' };
@@ -40,9 +52,8 @@ export function planSession(statement: Node): SessionPlan | undefined {
   const portal =
     'FetchStmt' in statement ? statement.FetchStmt : 'ClosePortalStmt' in statement && statement.ClosePortalStmt;
   if (portal === false) return undefined;
-  return portal.portalname === undefined
-    ? { route, action: 'set' }
-    : { route, action: 'local', cursor: portal.portalname };
+  if (portal.portalname === undefined) return { route, action: 'set', closes: true };
+  return { route, action: 'local', cursor: portal.portalname, ...('ClosePortalStmt' in statement && { closes: true }) };
 }
 
 /** As Postgres reads a boolean setting, without abbreviations. Undefined for any other text. */

@@ -38,6 +38,7 @@ export class Usage {
   usesUserTables = false;
   /** Rows of a table, or large objects. */
   writes = false;
+  /** A function other than set_config. */
   callsVolatile = false;
   readonly schema: ShardedSchema;
   #expansions = 0;
@@ -96,7 +97,7 @@ export class Usage {
       if (!routine.isSystem || routine.volatility === 'i') continue;
       if (RUNS_SQL.test(routine.name)) throw new Rejection('ST-S011', `${use.what} runs SQL from a string`, location);
       if (SEQUENCE_STATE.test(routine.name)) throw new Rejection('ST-S014', `${use.what} is not supported`, location);
-      this.callsVolatile ||= routine.volatility === 'v';
+      this.callsVolatile ||= routine.volatility === 'v' && routine.name !== 'set_config';
       this.writes ||= routine.volatility === 'v' && LARGE_OBJECTS.test(routine.name);
       if (routine.name === 'set_config') this.setsConfig ??= use;
       const usesServer = routine.volatility === 'v' || SERVER_STATE.test(routine.name);

@@ -45,14 +45,17 @@ export interface Declared {
 
 /** The argument of `strata_shards.publish`. */
 export function publication(schema: ShardedSchema, { oids }: Described) {
-  const { catalog, declaration, keyType } = schema;
+  const { catalog, keyType } = schema;
   const tables = catalog.relations.filter(isUserTable).map((table) => {
     const tableClass = schema.classOf(table);
     const bucket = tableClass.kind === 'sharded' ? bucketExpression(keyType, quoteName('t', tableClass.key)) : null;
     return { schema: table.schema, name: table.name, class: tableClass.kind, bucket };
   });
-  const content: SchemaContent = { format: FORMAT, catalog, declaration, keyType };
-  return { id: randomInt(1, 2 ** 31), content, tables, oids: oids ?? {} };
+  return { id: randomInt(1, 2 ** 31), content: contentOf(schema), tables, oids: oids ?? {} };
+}
+
+export function contentOf({ catalog, declaration, keyType }: ShardedSchema): SchemaContent {
+  return { format: FORMAT, catalog, declaration, keyType };
 }
 
 export function schemaOf({ format, catalog, declaration, keyType }: SchemaContent): ShardedSchema {

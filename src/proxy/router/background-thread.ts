@@ -1,0 +1,18 @@
+/** The script of the router's thread (background.ts). An unexpected error ends it, because the parser may be damaged. */
+import { parentPort } from 'node:worker_threads';
+import { loadParser } from '../../sharding/parse.ts';
+import { Rejection } from '../../sharding/rejection.ts';
+import { JOBS } from './background-jobs.ts';
+import type { Reply, Request } from './background.ts';
+
+const port = parentPort!;
+await loadParser();
+port.on('message', ({ name, input }: Request) => {
+  try {
+    const result = JOBS[name](input as never);
+    port.postMessage({ result } satisfies Reply, result instanceof Uint8Array ? [result.buffer as ArrayBuffer] : []);
+  } catch (error) {
+    if (!(error instanceof Rejection)) throw error;
+    port.postMessage({ code: error.code, message: error.message } satisfies Reply);
+  }
+});

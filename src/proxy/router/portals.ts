@@ -1,0 +1,62 @@
+/** Where a client's portals and cursors are. Postgres has one namespace for both. */
+import { quoteName } from '../../postgres/sql-text.ts';
+import { FROM_CLIENT, STATEMENT } from '../pool/messages.ts';
+import type { Command, Route } from './commands.ts';
+import type { Link } from './link.ts';
+import { ownStatement, run } from './own-statements.ts';
+import type { Step } from './steps.ts';
+
+export class Portals {
+  readonly #portals = new Map<string, Command>();
+  readonly #cursors = new Map<string, Link>();
+
+  get cursorLinks(): Set<Link> {
+    return new Set(this.#cursors.values());
+  }
+
+  commandOf({ portal }: Step): Command | undefined {
+    return portal === undefined ? undefined : this.#portals.get(portal);
+  }
+
+  /** The shard of the cursor that the step's messages or its statement name. */
+  linkOf(step: Step, command: Command | undefined): Link | undefined {
+    const name = command === undefined ? step.portal : command.verdict.route === 'session' && command.verdict.cursor;
+    return typeof name === 'string' ? (this.#portals.get(name)?.link ?? this.#cursors.get(name)) : undefined;
+  }
+
+  /** An earlier cursor with the name that the statement declares. It may have been closed. */
+  namesake(verdict: Route): { readonly name: string; readonly link: Link } | undefined {
+    const name = 'declares' in verdict ? verdict.declares : undefined;
+    const link = name === undefined ? undefined : this.#cursors.get(name);
+    return link && { name: name!, link };
+  }
+
+  /** Before a step is sent. */
+  note({ portal, bind, messages }: Step, command: Command): void {
+    if (portal === undefined) return;
+    if (bind !== undefined) this.#portals.set(portal, command);
+    const last = messages.at(-1)!;
+    if (last[0] === FROM_CLIENT.close && last[5] !== STATEMENT) this.#portals.delete(portal);
+  }
+
+  declare(name: string, link: Link): void {
+    this.#cursors.set(name, link);
+  }
+
+  close(name: string): void {
+    this.#cursors.delete(name);
+    this.#portals.delete(name);
+  }
+
+  /** Only cursors WITH HOLD remain, and they pin their connection. */
+  endTransaction(): void {
+    this.#portals.clear();
+    for (const [name, link] of this.#cursors) if (!link.left.isPinned) this.#cursors.delete(name);
+  }
+}
+
+/** Fails with the error of Postgres if the shard has such a cursor. */
+export async function assertNoCursor(link: Link, name: string): Promise<void> {
+  await run(link, ownStatement(`DECLARE ${quoteName(name)} CURSOR FOR SELECT`));
+  await run(link, ownStatement(`CLOSE ${quoteName(name)}`));
+}
