@@ -35,6 +35,10 @@ export class TwinSession {
     );
   }
 
+  static async connectTo(directUrl: string, pooledUrl: string): Promise<TwinSession> {
+    return new TwinSession(await RawSession.connectTo(directUrl), await RawSession.connectTo(pooledUrl));
+  }
+
   query(text: string): Promise<string[]> {
     return this.run([query(text)]);
   }

@@ -1,0 +1,50 @@
+/** Every spelling of a text or UUID key reaches the shard that has its row. */
+import { after, before, test } from 'node:test';
+import { literal } from '../../../src/postgres/sql-text.ts';
+import { COPY_DONE, copyData, EXECUTE, parse, query, SYNC } from '../pool/client-messages.ts';
+import { bindPortal } from './messages.ts';
+import { TwinDatabases } from './twin-databases.ts';
+
+const UUIDS = Array.from({ length: 12 }, (_, at) => `a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a${10 + at}`);
+const TYPES = {
+  text: {
+    keys: ['', 'a', 'A', 'a ', ' a', "it's", 'é', 'é', '日本', '😀', '007', '7', 'x'.repeat(300)],
+    spellings: (key: string) => [key, `${key} `],
+    binary: (key: string) => Buffer.from(key),
+  },
+  uuid: {
+    keys: UUIDS,
+    spellings: (key: string) => [key, key.toUpperCase(), `{${key.replaceAll('-', '')}}`],
+    binary: (key: string) => Buffer.from(key.replaceAll('-', ''), 'hex'),
+  },
+};
+
+let twins: TwinDatabases;
+
+before(async () => (twins = await TwinDatabases.start()));
+after(() => twins.platform.destroy());
+
+for (const [type, { keys, spellings, binary }] of Object.entries(TYPES)) {
+  test(`${type} keys find the rows from before a split, from INSERT and from COPY`, async () => {
+    const values = keys.map((key) => `(${literal(key)}, 0)`).join();
+    const sql = `DROP TABLE IF EXISTS t; CREATE TABLE t (k ${type} NOT NULL, n int); INSERT INTO t VALUES ${values}`;
+    await twins.shard(sql, '--key k');
+    await twins.resize(2);
+    await twins.withTwin(async (twin) => {
+      await twin.run([
+        parse('add', 'INSERT INTO t VALUES ($1, 1)'),
+        parse('get', 'SELECT * FROM t WHERE k = $1 ORDER BY n'),
+        SYNC,
+      ]);
+      await twin.run([query('COPY t FROM STDIN'), ...keys.map((key) => copyData(`${key}\t2\n`)), COPY_DONE]);
+      for (const key of keys) {
+        for (const value of [binary(key), ...spellings(key)])
+          await twin.run(['add', 'get'].flatMap((name) => [bindPortal('', name, [value]), EXECUTE, SYNC]));
+        for (const value of spellings(key)) await twin.query(`SELECT * FROM t WHERE k = ${literal(value)} ORDER BY n`);
+      }
+      await twin.query('SET strata.scatter = on; SELECT k, count(*) FROM t GROUP BY k ORDER BY k');
+    });
+    await twins.resize(1);
+    await twins.platform.cli(['shards', 'remove']);
+  });
+}

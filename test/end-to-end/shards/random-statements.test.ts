@@ -1,0 +1,117 @@
+/**
+ * Generated statements through the router, on 1, 2 and 5 shards. Each has the outcome of one Postgres, or is rejected,
+ * and its verdict is the same on every layout. A round is short, so that the shards still have each other's rows.
+ */
+import assert from 'node:assert/strict';
+import { randomInt } from 'node:crypto';
+import { after, before, test, type TestContext } from 'node:test';
+import { type Client, DatabaseError } from 'pg';
+import {
+  KEY_COUNT,
+  type RandomStatement,
+  randomStatement,
+  SCHEMA,
+  seededRandom,
+  SHARDED,
+} from '../../../src/sharding/plan/random-statements.test-data.ts';
+import { rounds, unlessAll } from '../../extent.ts';
+import { TwinDatabases } from './twin-databases.ts';
+
+const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
+const STATEMENTS = rounds(1000, 100_000);
+const ROUND_STATEMENTS = 5000;
+const READ_TABLES = 'SET LOCAL strata.scatter = on; SELECT * FROM a; SELECT * FROM b';
+
+interface Case extends RandomStatement {
+  readonly isScatter: boolean;
+}
+
+const random = seededRandom(SEED);
+const counts = new Map<string, number>();
+let twins: TwinDatabases;
+
+before(async () => {
+  const inserts = Object.entries({ ...SHARDED, r: 'k', u: 'k' }).map(([table, column]) => {
+    const rows = Array.from({ length: 4 * KEY_COUNT }, (_, at) => [1 + (at >> 2), 1 + (at % 4), random(5) || 'NULL']);
+    const kept = rows.filter(() => random(4) > 0).map((row) => `(${row.join()})`);
+    return `INSERT INTO ${table} (${column}, id, x) VALUES ${kept.join()}`;
+  });
+  twins = await TwinDatabases.start();
+  const sql = `${SCHEMA}; ALTER TABLE r ADD PRIMARY KEY (k, id); ${inserts.join(';')}; ANALYZE a, b, c, r, u`;
+  await twins.shard(sql, '--key k --sharded c=tenant --reference r --unsharded u');
+});
+after(() => twins.platform.destroy());
+
+for (let first = 0; first < STATEMENTS; first += ROUND_STATEMENTS) {
+  const count = Math.min(ROUND_STATEMENTS, STATEMENTS - first);
+  test(`statements ${first + 1} to ${first + count} are equal or rejected on 1, 2 and 5 shards (seed ${SEED})`, (t) =>
+    compare(t, count, [1, 2, 5]));
+}
+
+test(`1,000 statements have the same verdict on 64 shards (seed ${SEED})`, { skip: unlessAll }, (t) =>
+  compare(t, 1000, [1, 64]),
+);
+
+async function compare(t: TestContext, count: number, layouts: readonly number[]): Promise<void> {
+  const cases = Array.from({ length: count }, randomCase);
+  const expected = await outcomes(twins.oracleUrl, cases);
+  let verdicts: string[] | undefined;
+  for (const shardCount of layouts) {
+    await twins.resize(shardCount);
+    const actual = await outcomes(twins.url, cases);
+    verdicts ??= actual.map(verdictOf);
+    for (const [at, outcome] of actual.entries()) {
+      const what = `on ${shardCount} shards: ${JSON.stringify(cases[at])}\n${outcome}\n${expected[at]}`;
+      assert.equal(verdictOf(outcome), verdicts[at], what);
+      if (!outcome.startsWith('ST-')) assert.equal(outcome, expected[at], what);
+    }
+  }
+  for (const verdict of verdicts!) counts.set(verdict, (counts.get(verdict) ?? 0) + 1);
+  t.diagnostic(`so far: ${JSON.stringify(Object.fromEntries([...counts].sort(([a], [b]) => a.localeCompare(b))))}`);
+  assert.ok(verdicts!.filter((verdict) => verdict === 'accepted').length > count / 4, 'too few are accepted');
+}
+
+/** Half of the statements use the simple protocol. */
+function randomCase(): Case {
+  const { text, values } = randomStatement(random);
+  const isScatter = random(3) === 0;
+  if (random(2) === 0) return { text, values, isScatter };
+  return { text: text.replaceAll(/\$(\d+)/g, (_, number) => values[number - 1]!), values: [], isScatter };
+}
+
+function verdictOf(outcome: string): string {
+  if (outcome.startsWith('ST-')) return outcome;
+  return outcome.startsWith('error') ? 'error of Postgres' : 'accepted';
+}
+
+async function outcomes(url: string, cases: readonly Case[]): Promise<string[]> {
+  const [plain, scattering] = [await twins.platform.connect(url), await twins.platform.connect(url)];
+  await scattering.query('SET strata.scatter = on');
+  const found: string[] = [];
+  for (const [at, each] of cases.entries())
+    found.push(await outcomeOf(each.isScatter ? scattering : plain, each, each.values.length > 0 || at % 3 === 0));
+  await Promise.all([plain.end(), scattering.end()]);
+  return found;
+}
+
+/** The code of a rejection, an error, or the result and the tables after a write. Nothing is committed. */
+async function outcomeOf(client: Client, { text, values }: Case, isExtended: boolean): Promise<string> {
+  const writes = text.includes('RETURNING');
+  const query = { text, values: [...values], rowMode: 'array', ...(isExtended && { queryMode: 'extended' }) };
+  if (writes) await client.query('BEGIN');
+  try {
+    const results = [await client.query(query), ...(writes ? [await client.query(READ_TABLES)].flat() : [])];
+    return JSON.stringify(
+      results.map(({ command, rowCount, fields, rows }) => [
+        `${command} ${rowCount}`,
+        fields.map(({ name, dataTypeID }) => `${name} ${dataTypeID}`),
+        rows.map((row) => JSON.stringify(row)).sort(),
+      ]),
+    );
+  } catch (error) {
+    if (!(error instanceof DatabaseError)) throw error;
+    return /^ST-S\d+/.exec(error.message)?.[0] ?? `error ${error.code} ${error.message}`;
+  } finally {
+    if (writes) await client.query('ROLLBACK');
+  }
+}
