@@ -38,6 +38,10 @@ export class FakeShards implements ComputeShards {
     return 16_384;
   }
 
+  async firstFreeNumber(): Promise<number> {
+    return 2;
+  }
+
   async uninstall(endpointId: string): Promise<void> {
     await this.#call('uninstall', endpointId);
   }

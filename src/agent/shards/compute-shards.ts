@@ -8,6 +8,7 @@ import type { ShardFence } from '../../compute/pgdata/shard-fence.ts';
 import { literal } from '../../postgres/sql-text.ts';
 import { COMMIT_PREFIX, DECISION_LOCK } from '../../sharding/database/global-transactions.ts';
 import { install, uninstall } from '../../sharding/database/install.ts';
+import { firstFreeNumber } from '../../sharding/database/used-blocks.ts';
 import type { AnyCompute, LocalComputes } from '../computes.ts';
 import { rangeText, ShardWork } from './shard-work.ts';
 
@@ -35,6 +36,10 @@ export class LocalComputeShards implements ComputeShards {
 
   install(endpointId: string, database: string, declaration: Declaration): Promise<number> {
     return this.#inSession(endpointId, database, (client) => install(client, declaration));
+  }
+
+  firstFreeNumber(endpointId: string, database: string): Promise<number> {
+    return this.#inSession(endpointId, database, firstFreeNumber);
   }
 
   uninstall(endpointId: string, database: string): Promise<void> {

@@ -12,6 +12,8 @@ export interface ComputeShards {
   install(endpointId: string, database: string, declaration: Declaration): Promise<number>;
   /** Removes what `install` has stored. Repeatable. */
   uninstall(endpointId: string, database: string): Promise<void>;
+  /** On a shard: the lowest shard number whose sequence values are above the existing IDs. */
+  firstFreeNumber(endpointId: string, database: string): Promise<number>;
   /**
    * Gives a primary or a replica its current layout, and opens all its buckets. This ends a `drain`, and rolls back a
    * transaction that `run` has left open. A compute that is not running is success.

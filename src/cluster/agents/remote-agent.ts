@@ -106,6 +106,7 @@ function remoteShards({ table }: RemoteAgentOptions): ComputeShards {
   return {
     install: async (id, database, declaration) => at(id).install(id, database, declaration),
     uninstall: async (id, database) => at(id).uninstall(id, database),
+    firstFreeNumber: async (id, database) => at(id).firstFreeNumber(id, database),
     assign: async (id, spec) => (table.agentOf(id) === undefined ? undefined : at(id).assign(id, spec)),
     drain: async (id, version, drain) => at(id).drain(id, version, drain),
     run: async (id, version, step, ...args) => at(id).run(id, version, step, ...args),

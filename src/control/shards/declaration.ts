@@ -39,7 +39,7 @@ export async function initShards(
     const message = `cannot shard branch ${home.name} because subscription ${subscription} is enabled: disable or drop it first`;
     throw new StrataError('conflict', message);
   });
-  if (current !== undefined) return;
+  if (current !== undefined) return skipUsedNumbers(parts, home, database);
   await storeStopped(parts, home, () => {
     rejectUnsupported(parts, home);
     const none = { timelineId: home.timeline_id, version: 0, sinceUs: 0, sourceTimelineId: null, nextNumber: 2 };
@@ -56,6 +56,7 @@ export async function initShards(
         cause: error,
       });
     });
+  await skipUsedNumbers(parts, home, database);
 }
 
 /** Repeatable, because the platform may have stopped before the database was changed. */
@@ -66,6 +67,16 @@ export async function removeShards(parts: ShardParts, home: BranchRow): Promise<
   rejectSeveralShards(home, layout, 'remove the sharding of');
   if (layout.shards.length > 0) await storeStopped(parts, home, () => nextLayout(layout, now(), { shards: [] }));
   await parts.endpoints.lifecycle.withAwakeCompute(home, ({ id }) => computeShards.uninstall(id, layout.database.name));
+}
+
+/** New shards must not draw IDs that exist, such as those in the dump of another sharded branch. */
+async function skipUsedNumbers(parts: ShardParts, home: BranchRow, database: string): Promise<void> {
+  const { state, computeShards, now } = parts.context;
+  const nextNumber = await parts.endpoints.lifecycle.withAwakeCompute(home, ({ id }) =>
+    computeShards.firstFreeNumber(id, database),
+  );
+  const layout = currentLayout(state, home)!;
+  if (nextNumber > layout.nextNumber) await storeStopped(parts, home, () => nextLayout(layout, now(), { nextNumber }));
 }
 
 /** A compute learns only at its start whether it is a shard. */

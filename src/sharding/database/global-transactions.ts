@@ -10,7 +10,7 @@ export const DECISION_LOCK = `${LOCKS}, 2`;
 /** Begins the names of the router's prepared transactions. */
 export const COMMIT_PREFIX = 'strata shards ';
 /** Each shard has 2^43 values of each sequence, so 1,024 shards stay below 2^53. */
-const SEQUENCE_BLOCK = 2 ** 43;
+export const SEQUENCE_BLOCK = 2 ** 43;
 
 export const GLOBAL_TRANSACTIONS = `
   -- A sequence that has no room for the shard's block is exhausted, so that it cannot repeat the home shard's values.

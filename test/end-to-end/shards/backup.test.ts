@@ -70,6 +70,15 @@ test('a dump has whole commits of all shards, and restores into Postgres', async
   }
 });
 
+test('a dump that is imported and split again repeats no ID', async () => {
+  await platform.cli(['import', '--from', join(folder, 'dump.sql'), '--name', 'again']);
+  const project = ['--project', 'again'];
+  await platform.cli([...LEDGER_INIT, ...project]);
+  await platform.cli(['shards', 'split', ...project]);
+  await assertWritable(await platform.connect(await urlOf(platform, ...project)));
+  await platform.cli(['projects', 'delete', '--now', '--yes', 'again']);
+});
+
 test('the other ways to read a whole database say what to do instead', async () => {
   await assert.rejects(platform.cli(['export', '--pgdata', join(folder, 'pgdata')]), /sharded: use "strata dump"/);
   await assert.rejects(platform.cli(['import', '--from', await urlOf(platform)]), /sharded: .*"strata dump"/);
