@@ -1,0 +1,58 @@
+/** Two applications share a database. Each migrates and writes before it is split into four shards, and again after. */
+import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, before, test } from 'node:test';
+import { promisify } from 'node:util';
+import { DEBIAN_PYTHON, noDjango, noPsql } from '../../clients/programs.ts';
+import { TestPlatform, withoutVerification } from '../../harness/platform.ts';
+
+type DrizzleShop = Record<'seed' | 'use', (url: string, folder: string) => Promise<void>>;
+
+const run = promisify(execFile);
+const DRIZZLE_TABLES = '--sharded tenants=id --reference plans --unsharded drizzle.__drizzle_migrations';
+const DJANGO_TABLES = `--sharded shop_tenant=id --reference shop_plan --unsharded django_migrations,django_content_type
+  --unsharded auth_user,auth_group,auth_permission,auth_user_groups,auth_user_user_permissions,auth_group_permissions`;
+
+const folder = mkdtempSync(join(tmpdir(), 'strata-test-applications-'));
+let platform: TestPlatform;
+let url: string;
+let drizzle: DrizzleShop;
+
+function django(...commands: string[]): Promise<unknown> {
+  const args = ['-B', join(import.meta.dirname, 'django-shop/manage.py'), ...commands];
+  return run(DEBIAN_PYTHON, args, { env: { ...process.env, DATABASE_URL: url } });
+}
+
+before(async () => {
+  drizzle = (await import(join(import.meta.dirname, 'drizzle-shop.js'))) as DrizzleShop;
+  platform = await TestPlatform.start();
+  url = platform.connectionString;
+  await drizzle.seed(withoutVerification(url), folder);
+  if (!noDjango) await django('migrate auth', 'migrate shop 0001', 'seed');
+  await platform.cli(
+    `shards init --key tenant_id ${DRIZZLE_TABLES} ${noDjango ? '' : DJANGO_TABLES}`.trim().split(/\s+/),
+  );
+  for (let split = 0; split < 3; split++) await platform.cli(['shards', 'split']);
+  url = (await platform.cli(['connection-string'])).stdout.trim();
+});
+after(async () => {
+  await platform.destroy();
+  rmSync(folder, { recursive: true, force: true });
+});
+
+test('Drizzle migrates, and runs transactions, joins and relational queries', async () => {
+  await drizzle.use(withoutVerification(url), folder);
+});
+
+test('Django migrates, and runs transactions, joins and cursors', { skip: noDjango }, async () => {
+  await django('migrate', 'migrate --check', 'use');
+});
+
+test('psql describes the tables', { skip: noPsql }, async () => {
+  const { stdout } = await run('psql', ['-X', url, '-v', 'ON_ERROR_STOP=1', '-c', '\\dt+', '-c', '\\d+ plans']);
+  assert.match(stdout, /Referenced by:\s+TABLE "tenants"/);
+  assert.doesNotMatch(stdout, /strata_/);
+});
