@@ -100,6 +100,24 @@ test('a cancel request ends DDL, a reference write and a scatter read that wait 
   session.close();
 });
 
+test('a cancel request ends the wait for a connection, and fails the transaction', async () => {
+  const password = 'a long enough password';
+  await client.query(`CREATE ROLE single LOGIN PASSWORD '${password}' CONNECTION LIMIT 1`);
+  const limited = Object.assign(new URL(url), { username: 'single', password }).href;
+  const [holder, waiter] = [await platform.connect(limited), await RawSession.connectTo(limited)];
+  await holder.query('BEGIN; SELECT 1');
+  waiter.send(query('BEGIN; SELECT 1'));
+  const isWaiting = async () => (await rows('SHOW strata.pool')).some(([state]) => state === 'waiting');
+  await waitUntil(isWaiting, 'the client waits');
+  assert.equal(await cancel(waiter), '57014 E');
+  await holder.end();
+  waiter.send(Buffer.concat([query('SELECT 1'), query('ROLLBACK')]));
+  const responses = await waiter.until(2);
+  assert.equal(decodeErrorResponse(responses[0]!.payload).code, '25P02');
+  assert.equal(responses.at(-1)!.payload.toString(), 'I');
+  waiter.close();
+});
+
 test('a client that leaves at any stage has no effect, and leaves no transaction behind', async () => {
   const update = `UPDATE items SET x = 9 WHERE k = ${key}`;
   const stages: [messages: Buffer[], lastResponse: string][] = [

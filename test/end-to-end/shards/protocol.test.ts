@@ -1,6 +1,9 @@
 /** Sequences of messages get the same responses from three shards as from one Postgres, message by message. */
 import assert from 'node:assert/strict';
+import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
+import { seededRandom } from '../../../src/sharding/plan/random-statements.test-data.ts';
+import { rounds } from '../../extent.ts';
 import {
   bind,
   close,
@@ -16,10 +19,13 @@ import {
   query,
   SYNC,
 } from '../pool/client-messages.ts';
+import { describeBatch } from '../pool/random-pipelines.ts';
 import type { TwinSession } from '../pool/twin-session.ts';
 import { bindPortal, closePortal, describePortal, execute, integer, parseTyped } from './messages.ts';
+import { randomBatch } from './random-batches.ts';
 import { TwinDatabases } from './twin-databases.ts';
 
+const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const SCHEMA = `
   CREATE TABLE items (k bigint NOT NULL, id int, x int CHECK (x >= 0), PRIMARY KEY (k, id));
   CREATE TABLE kinds (id int PRIMARY KEY, name text);
@@ -281,6 +287,19 @@ scenario('large statements and large scatter results have the same responses', a
   await twin.query(`SELECT '${'é'.repeat(100_000)}' = ''; ${read(keys[0]!)}`);
   await twin.query(`SELECT ${ids} FROM`);
   await twin.query(`${SETTINGS}; SELECT k, id, '${"é''\\".repeat(500)}' FROM items ORDER BY k, id`);
+});
+
+scenario(`random batches have the same responses (seed ${SEED})`, async (twin) => {
+  const random = seededRandom(SEED);
+  const sent: string[] = [];
+  await twin.query(SETTINGS);
+  for (let left = rounds(300, 20_000); left > 0; left--) {
+    const batch = twin.status === 'E' && random(2) === 0 ? [query('ROLLBACK')] : randomBatch(random, keys);
+    if (twin.status === 'I') sent.length = 0;
+    sent.push(describeBatch(batch));
+    await twin.run(batch).catch((error: Error) => assert.fail(`${sent.join('\n')}\n${error.message}`));
+  }
+  await twin.query(`ROLLBACK; ${ALL_ITEMS}`);
 });
 
 test('statements that are too large or too deep are rejected, and the session continues', async () => {
