@@ -11,7 +11,7 @@ export const REJECTIONS = {
   'ST-S005': 'Name a conflict target that includes the shard key.',
   'ST-S006': 'Use separate statements, or declare the unsharded table as a reference table.',
   'ST-S007': 'Read the sharded table and write the reference table in separate statements.',
-  'ST-S008': 'Declare the table as sharded, reference or unsharded.',
+  'ST-S008': 'Declare the table as sharded, reference or unsharded: see "strata shards declare --help".',
   'ST-S009': 'Confirm the function if it uses no rows of other keys, and call it only in statements that have a key.',
   'ST-S010': 'Write the key as a decimal integer, a UUID or a string, according to the type of the key.',
   'ST-S011': 'Use SELECT, INSERT, UPDATE or DELETE on the tables themselves.',
