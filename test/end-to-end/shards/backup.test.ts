@@ -4,11 +4,13 @@ import { cpSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
+import type { ShardList } from '../../../src/api/v2/shards.ts';
 import { openFileSource } from '../../../src/pg-tools/restore/file-source.ts';
 import { restore } from '../../../src/pg-tools/restore/restore.ts';
 import { readScript } from '../../../src/pg-tools/restore/sql-script.ts';
+import { DECISION_LOCK } from '../../../src/sharding/database/global-transactions.ts';
 import { testsAll, unlessAll } from '../../extent.ts';
-import { TestPlatform } from '../../harness/platform.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 import { assertWhole, assertWritable, type Counts, LEDGER, LEDGER_INIT, LedgerWriters } from './ledger.ts';
 
@@ -70,13 +72,13 @@ test('a dump has whole commits of all shards, and restores into Postgres', async
   }
 });
 
-test('a dump that is imported and split again repeats no ID', async () => {
+test('a dump that is imported and split again repeats no ID', async (context) => {
   await platform.cli(['import', '--from', join(folder, 'dump.sql'), '--name', 'again']);
+  context.after(() => platform.cli(['projects', 'delete', '--now', '--yes', 'again']));
   const project = ['--project', 'again'];
   await platform.cli([...LEDGER_INIT, ...project]);
   await platform.cli(['shards', 'split', ...project]);
   await assertWritable(await platform.connect(await urlOf(platform, ...project)));
-  await platform.cli(['projects', 'delete', '--now', '--yes', 'again']);
 });
 
 test('the other ways to read a whole database say what to do instead', async () => {
@@ -85,8 +87,15 @@ test('the other ways to read a whole database say what to do instead', async () 
   await assert.rejects(platform.cli(['dump', '--', '--inserts']), /sharded database with --inserts/);
 });
 
-test('a backup has whole commits of all shards', async () => {
-  for (let round = 0; round < (testsAll ? 3 : 1); round++) await checkBackup(await writers.progress());
+test('a backup waits for a commit that is being decided, and has whole commits of all shards', async () => {
+  const { shards } = await platform.cliJson<ShardList>(['shards', 'list']);
+  const promised = await writers.progress();
+  const admin = await platform.connectAdmin(shards[0]!.endpoint_id!);
+  await admin.query(`SELECT pg_advisory_lock_shared(${DECISION_LOCK})`);
+  const waiting = `SELECT FROM pg_locks WHERE (classid, objid) = (${DECISION_LOCK}) AND mode = 'ExclusiveLock'`;
+  const isWaiting = async () => (await admin.query(waiting)).rowCount !== 0;
+  await checkBackup(promised, () => waitUntil(isWaiting, 'the backup waits', 60_000).finally(() => admin.end()));
+  for (let round = 0; round < (testsAll ? 2 : 0); round++) await checkBackup(await writers.progress());
 });
 
 test('a backup has the layout of its points when a split or an undo runs meanwhile', { skip: unlessAll }, async () => {
