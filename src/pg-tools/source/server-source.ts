@@ -15,7 +15,6 @@ interface SourceAnswer {
   readonly tables: number;
   readonly bytes: number;
   readonly is_standby: boolean;
-  readonly is_sharded: boolean;
   readonly properties: unknown;
 }
 
@@ -34,8 +33,9 @@ const SOURCE_QUERY = `
     'bytes', (SELECT coalesce(sum(pg_relation_size(c.oid) + coalesce(pg_relation_size(nullif(reltoastrelid, 0)), 0)), 0) ${USERS_TABLES})
              + pg_relation_size('pg_largeobject'),
     'is_standby', pg_is_in_recovery(),
-    'is_sharded', EXISTS (SELECT FROM pg_namespace WHERE nspname = 'strata_shards' AND nspowner = 10),
     'properties', (${PROPERTIES_QUERY}))`;
+/** The router of a sharded database rejects SOURCE_QUERY. */
+const ROUTER_REJECTION = /\bST-S\d{3}: /;
 const DATABASES_QUERY = `
   SELECT coalesce(json_agg(d), '[]') FROM (SELECT datname AS name, CASE WHEN has_database_privilege(oid, 'CONNECT') THEN pg_database_size(oid)::float8 END AS bytes
     FROM pg_database WHERE datallowconn AND NOT datistemplate
@@ -61,11 +61,11 @@ export async function openServerSource(from: string, options: SourceOptions): Pr
 async function readServer(parameters: ConnectionParameters, access: SourceAccess): Promise<ImportSource> {
   const notes: string[] = [];
   const database = parameters['dbname'] ?? (await chooseDatabase(parameters, access, notes));
-  const answer = (await access.ask(database, SOURCE_QUERY)) as SourceAnswer;
-  if (answer.is_sharded) {
+  const answer = (await access.ask(database, SOURCE_QUERY).catch((error: unknown) => {
+    if (!(error instanceof Error) || !ROUTER_REJECTION.test(error.message)) throw error;
     const next = 'write it to a file with "strata dump", and import that file';
     throw new CliError(`cannot import database ${database} from its server because it is sharded: ${next}`);
-  }
+  })) as SourceAnswer;
   const { version, tables, bytes, is_standby: isStandby, properties } = answer;
   const major = Math.floor(version / 10_000);
   const dump = await access.prepareDump(major, database);
