@@ -7,6 +7,8 @@ import { existsSync } from 'node:fs';
 
 export const noPsql = !isOnPath('psql') && 'there is no psql: apt install postgresql-client';
 
+export const noPgbench = !isOnPath('pgbench') && 'there is no pgbench: apt install postgresql';
+
 export const noGit = !isOnPath('git') && 'there is no git: apt install git';
 
 /** Postgres as Debian 12 has it, with all of its programs. */

@@ -10,6 +10,7 @@ import { COMMIT_PREFIX, DECISION_LOCK } from '../../sharding/database/global-tra
 import { install, uninstall } from '../../sharding/database/install.ts';
 import { firstFreeNumber } from '../../sharding/database/used-blocks.ts';
 import type { AnyCompute, LocalComputes } from '../computes.ts';
+import { pauseForTest } from './pauses.ts';
 import { rangeText, ShardWork } from './shard-work.ts';
 
 const DRAIN_POLL_MS = 1;
@@ -47,8 +48,11 @@ export class LocalComputeShards implements ComputeShards {
   }
 
   async assign(endpointId: string, spec: ShardSpec): Promise<void> {
+    await pauseForTest('assign');
     if (this.#computes.running(endpointId) === undefined) return;
     const { fence, work } = this.#shard(endpointId);
+    // A delayed call would open buckets that another shard owns by now.
+    if (spec.version < fence.spec.version) return;
     fence.assign(spec);
     await work.endSnapshot();
   }
@@ -68,6 +72,7 @@ export class LocalComputeShards implements ComputeShards {
     // A client may have committed with synchronous_commit off.
     if (allowsReads)
       await client.query(`SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'strata', '')`);
+    await pauseForTest(allowsReads ? 'drainWrites' : 'drainReads');
     return [];
   }
 
@@ -79,7 +84,9 @@ export class LocalComputeShards implements ComputeShards {
   ): Promise<ReturnType<ShardSteps[Name]>> {
     const { work } = this.#shard(endpointId, version);
     const method = work[step] as (...values: unknown[]) => Promise<ReturnType<ShardSteps[Name]>>;
-    return method.apply(work, args).catch(asConflict);
+    const result = await method.apply(work, args).catch(asConflict);
+    await pauseForTest(step);
+    return result;
   }
 
   async prepared(endpointId: string, olderThanMs: number): Promise<string[]> {
@@ -195,5 +202,8 @@ function hasCode(error: unknown, code: string): boolean {
 
 function asConflict(error: unknown): never {
   if (!(error instanceof DatabaseError)) throw error;
+  if (error.code === LOCK_NOT_AVAILABLE) {
+    throw new StrataError('locked', 'another transaction holds a lock: try again when it has ended', { cause: error });
+  }
   throw new StrataError(error.code?.startsWith('57P') ? 'unavailable' : 'conflict', error.message, { cause: error });
 }

@@ -18,7 +18,13 @@ const BATCH_BYTES = 1024 * 1024;
 const BATCH_PAGES_MAX = 1024;
 const BATCH_CHANGES = 2000;
 
+const SCHEMA_ID = 'SELECT id AS value FROM strata_shards.schema';
+
 interface Move {
+  /** Of the schema whose tables record their changes. */
+  readonly schemaId: number | undefined;
+  readonly client: Client;
+  hasSnapshot: boolean;
   /** The tables that are still to be copied from the snapshot, with their sizes in pages. */
   readonly tables: { readonly oid: number; readonly pages: number }[];
   page: number;
@@ -28,7 +34,7 @@ interface Move {
 export class ShardWork implements Asynchronous<ShardSteps> {
   readonly #session: () => Promise<Client>;
   readonly #buckets: () => BucketRange;
-  #move: (Move & { readonly client: Client }) | undefined;
+  #move: Move | undefined;
 
   constructor(session: () => Promise<Client>, buckets: () => BucketRange) {
     this.#session = session;
@@ -61,6 +67,7 @@ export class ShardWork implements Asynchronous<ShardSteps> {
   async beginMove(): Promise<void> {
     await this.endMove();
     const client = await this.#session();
+    const schemaId = await this.#query<number>(SCHEMA_ID);
     const sharded = `SELECT relation::pg_catalog.oid AS oid,
         (pg_catalog.pg_relation_size(relation) OPERATOR(pg_catalog./) 8192)::pg_catalog.int4 AS pages
       FROM strata_shards.user_tables() WHERE class OPERATOR(pg_catalog.=) 'sharded'`;
@@ -68,15 +75,16 @@ export class ShardWork implements Asynchronous<ShardSteps> {
       await this.#repeatWithShortLocks(`SELECT strata_shards.record_changes(${oid}, 'strata_move')`);
     }
     // The changes that the snapshot sees are part of its rows. The locks keep the pages of the tables in place.
-    await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ');
-    const move = (this.#move = { client, tables: [] as Move['tables'], page: 0, batchPages: 8 });
+    const move: Move = { client, schemaId, hasSnapshot: true, tables: [], page: 0, batchPages: 8 };
+    this.#move = move;
+    await client.query("BEGIN ISOLATION LEVEL REPEATABLE READ; SET LOCAL lock_timeout = '2s'");
     await client.query(`DO $$ DECLARE t pg_catalog.regclass; BEGIN
       FOR t IN SELECT tgrelid FROM pg_catalog.pg_trigger WHERE tgname OPERATOR(pg_catalog.=) 'strata_move' LOOP
         EXECUTE pg_catalog.format('LOCK ONLY %s IN ACCESS SHARE MODE', t);
       END LOOP; END $$;
       DELETE FROM strata_shards.changes`);
     move.tables.push(...(await client.query<Move['tables'][number]>(sharded)).rows);
-    if (move.tables.length === 0) await client.query('COMMIT');
+    if (move.tables.length === 0) await releaseSnapshot(move);
   }
 
   async readMoved(): Promise<MovedRows> {
@@ -91,7 +99,9 @@ export class ShardWork implements Asynchronous<ShardSteps> {
            SELECT FROM strata_shards.changes LIMIT ${BATCH_CHANGES}) c) AS "isLast",
          strata_shards.take_changes(${BATCH_CHANGES})::pg_catalog.text AS rows`,
       );
-      return rows[0]!;
+      // The target's own check is not enough: it may still have the DDL as a prepared transaction.
+      if ((await this.#query<number>(SCHEMA_ID)) === move.schemaId) return rows[0]!;
+      throw new StrataError('conflict', 'the schema has changed while the rows were moved: try again');
     }
     const end = move.page + move.batchPages;
     const rows = (await this.#query<string>(
@@ -101,7 +111,7 @@ export class ShardWork implements Asynchronous<ShardSteps> {
     move.batchPages = Math.min(Math.ceil(move.batchPages * Math.min(2, BATCH_BYTES / rows.length)), BATCH_PAGES_MAX);
     move.page = end < table.pages ? end : 0;
     if (move.page === 0) move.tables.shift();
-    if (move.tables.length === 0) await move.client.query('COMMIT');
+    if (move.tables.length === 0) await releaseSnapshot(move);
     return { rows, isLast: false };
   }
 
@@ -122,7 +132,7 @@ export class ShardWork implements Asynchronous<ShardSteps> {
   /** Abandons a move that is still copying from its snapshot. */
   async endSnapshot(): Promise<void> {
     const move = this.#move;
-    if (move === undefined || move.tables.length === 0) return;
+    if (move?.hasSnapshot !== true) return;
     this.#move = undefined;
     await move.client.end();
   }
@@ -147,6 +157,11 @@ export class ShardWork implements Asynchronous<ShardSteps> {
       if ((await this.#withShortLocks(text)) !== 'locked') return;
     throw new StrataError('locked', 'a long transaction holds a lock on a sharded table: try again when it has ended');
   }
+}
+
+async function releaseSnapshot(move: Move): Promise<void> {
+  await move.client.query('COMMIT');
+  move.hasSnapshot = false;
 }
 
 export function rangeText({ first, end }: BucketRange): string {

@@ -85,8 +85,16 @@ export const ROW_CHANGES = `
       PERFORM set_config('strata.reference_part', '', true);
     END $$;
 
-  -- No client sees these rows yet, so a changed row can be deleted and inserted.
-  CREATE FUNCTION strata_shards.write_moved(token text, batch json) RETURNS void LANGUAGE plpgsql ${SAFE_PATH} AS $$
+  -- An expression for the text of a row. Triggers do not see the values of virtual generated columns.
+  CREATE FUNCTION strata_shards.line(relation regclass, alias text) RETURNS text LANGUAGE sql ${SAFE_PATH} AS $$
+    SELECT format('format(''%%s'', ROW(%s))', string_agg(format('%I.%I', alias, attname), ', ' ORDER BY attnum))
+    FROM pg_attribute WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped AND attgenerated = '' $$;
+
+  -- No client sees these rows yet, so a changed row can be deleted and inserted. Whole rows are compared, because a
+  -- user's trigger that changes its row again is recorded out of order, and a batch can end in between.
+  -- DDL that holds a lock here may be waiting for the snapshot of the source, which Postgres cannot detect.
+  CREATE FUNCTION strata_shards.write_moved(token text, batch json) RETURNS void LANGUAGE plpgsql ${SAFE_PATH}
+  SET lock_timeout = '2s' AS $$
     DECLARE b record; deleted bigint;
     BEGIN
       PERFORM FROM strata_shards.shard, strata_shards.schema
@@ -95,15 +103,17 @@ export const ROW_CHANGES = `
         RAISE 'the schema or a reference table has changed while the rows were moved: try again'
           USING ERRCODE = 'object_not_in_prerequisite_state';
       END IF;
-      FOR b IN SELECT * FROM strata_shards.batch_tables(batch, 'sharded') LOOP
+      FOR b IN SELECT *, strata_shards.line(relation, 't') AS stored, strata_shards.line(relation, 'r') AS given
+        FROM strata_shards.batch_tables(batch, 'sharded')
+      LOOP
         deleted := strata_shards.change_quietly(b.relation, CASE WHEN b.same_key IS NOT NULL
-          THEN format('DELETE FROM ONLY %s t USING %s r WHERE %s', b.relation, b.removed, b.same_key)
+          THEN format('DELETE FROM ONLY %s t USING %s r WHERE %s AND %s = %s', b.relation, b.removed, b.same_key, b.stored, b.given)
           ELSE format($q$DELETE FROM ONLY %1$s WHERE ctid = ANY (ARRAY(
-            WITH r AS (SELECT format('%%s', r.*) AS line, count(*) FROM %2$s r GROUP BY 1)
+            WITH r AS (SELECT %4$s AS line, count(*) FROM %2$s r GROUP BY 1)
             SELECT place FROM (
               SELECT t.ctid AS place, r.count, row_number() OVER (PARTITION BY r.line) AS number
-              FROM ONLY %1$s t JOIN r ON r.line = format('%%s', t.*) WHERE EXISTS (TABLE r)) t
-            WHERE number <= count))$q$, b.relation, b.removed) END);
+              FROM ONLY %1$s t JOIN r ON r.line = %3$s WHERE EXISTS (TABLE r)) t
+            WHERE number <= count))$q$, b.relation, b.removed, b.stored, b.given) END);
         IF deleted <> strata_shards.as_owner(b.relation, format('SELECT count(*) FROM %s', b.removed))::bigint THEN
           RAISE 'could not apply the changes of table %: try again', b.relation
             USING ERRCODE = 'object_not_in_prerequisite_state';

@@ -1,0 +1,119 @@
+/** A platform whose main branch has the sharded ledger, and the ways to disturb it. */
+import assert from 'node:assert/strict';
+import { mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import type { Client } from 'pg';
+import type { ShardList, ShardSummary } from '../../../src/api/v2/shards.ts';
+import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { Ledger, LEDGER_DECLARATION, LEDGER_SCHEMA } from './accounts.ts';
+
+type Response = Awaited<ReturnType<TestPlatform['api']>>;
+
+export class ShardedAccounts {
+  platform!: TestPlatform;
+  projectPath = '';
+  branchId = '';
+  url = '';
+  readonly ledger = new Ledger(() => this.connect());
+  readonly #directory = mkdtempSync(join(tmpdir(), 'strata-pause-'));
+  readonly #pauseFile = join(this.#directory, 'steps');
+
+  async start(): Promise<void> {
+    this.platform = await TestPlatform.start({ env: { STRATA_TEST_SHARD_PAUSE: this.#pauseFile } });
+    await this.platform.psql(LEDGER_SCHEMA);
+    const { projects } = await this.api<{ projects: { id: string }[] }>('GET', '/projects');
+    this.projectPath = `/projects/${projects[0]!.id}`;
+    this.branchId = (
+      await this.api<{ branches: { id: string }[] }>('GET', `${this.projectPath}/branches`)
+    ).branches[0]!.id;
+    await this.api('POST', this.#path, LEDGER_DECLARATION);
+    this.url = (await this.platform.cli(['connection-string'])).stdout.trim();
+  }
+
+  async destroy(): Promise<void> {
+    rmSync(this.#directory, { recursive: true });
+    await this.ledger.stop();
+    await this.platform.destroy();
+  }
+
+  connect(): Promise<Client> {
+    return this.platform.connect(this.url);
+  }
+
+  sql(text: string): Promise<string> {
+    return this.platform.psql(text, this.url);
+  }
+
+  async api<T>(method: string, path: string, body?: unknown): Promise<T> {
+    const response = await this.platform.api(method, path, body);
+    assert(response.status < 300, `${method} ${path}: ${JSON.stringify(response)}`);
+    return response.body as T;
+  }
+
+  async shards(): Promise<readonly ShardSummary[]> {
+    return (await this.api<ShardList>('GET', this.#path)).shards;
+  }
+
+  async names(): Promise<string[]> {
+    return (await this.shards()).map(({ name }) => name);
+  }
+
+  /** `action` is such as `s1/split` or `cleanup`. */
+  async change(action: string): Promise<void> {
+    await this.api('POST', `${this.#path}/${action}`, action === 'cleanup' ? undefined : { timeout_ms: 120_000 });
+  }
+
+  /** Runs `disturb` while the change waits at the last of `steps` (agent/shards/pauses.ts). Status 0: no response. */
+  async changeWithPause(action: string, steps: string, disturb: () => Promise<unknown>): Promise<Response> {
+    writeFileSync(`${this.#pauseFile}.new`, steps);
+    renameSync(`${this.#pauseFile}.new`, this.#pauseFile);
+    let early: Response | undefined;
+    const response = this.platform
+      .api('POST', `${this.#path}/${action}`, { timeout_ms: 120_000 })
+      .catch(() => ({ status: 0, body: undefined }))
+      .then((result) => (early = result));
+    try {
+      const isPaused = (): boolean => readFileSync(this.#pauseFile, 'utf8') === '';
+      await waitUntil(() => isPaused() || early !== undefined, `${action} reaches ${steps}`, 120_000);
+      assert.equal(early, undefined);
+      await disturb();
+    } finally {
+      rmSync(this.#pauseFile);
+    }
+    return response;
+  }
+
+  /** Kills the postmaster and its backends. */
+  async killCompute(isWanted: (dataDir: string) => boolean): Promise<void> {
+    const postmasters = this.platform.postmasters().filter(({ dataDir }) => isWanted(dataDir));
+    const pids = postmasters.flatMap(({ pid }) => [pid, ...childrenOf(pid)]);
+    assert.notEqual(pids.length, 0, 'no such compute');
+    for (const pid of pids) kill(pid);
+    await waitUntil(() => !pids.some(isAlive), 'the compute is gone');
+  }
+
+  /** Repeats `work` until the platform has recovered. */
+  async eventually<T>(work: () => Promise<T>): Promise<T> {
+    let [result, failure]: [T | undefined, unknown] = [undefined, undefined];
+    const attempt = async (): Promise<boolean> => {
+      try {
+        result = await work();
+        return true;
+      } catch (error) {
+        failure = error;
+        return false;
+      }
+    };
+    await waitUntil(attempt, 'it works', 60_000).catch(() => Promise.reject(failure));
+    return result as T;
+  }
+
+  get #path(): string {
+    return `${this.projectPath}/branches/${this.branchId}/shards`;
+  }
+}
+
+function childrenOf(pid: number): number[] {
+  return readFileSync(`/proc/${pid}/task/${pid}/children`, 'utf8').split(' ').filter(Boolean).map(Number);
+}
