@@ -13,7 +13,7 @@ import {
   type StoredSchema,
 } from '../../sharding/schema/stored-schema.ts';
 import { encodeForShim, REPORT } from '../pool/session/channel.ts';
-import { LinkLost } from './errors.ts';
+import { ShardError } from './errors.ts';
 import type { Link } from './link.ts';
 import { oidTranslation } from './oids.ts';
 import { call, callWithJson, onEach, ownStatement, run } from './own-statements.ts';
@@ -23,6 +23,8 @@ import type { Transaction } from './transaction.ts';
 
 const CHECK_CONSTRAINTS = ownStatement('SET CONSTRAINTS ALL IMMEDIATE');
 const TAKE = Buffer.from('{"action":"take"}');
+/** The client may have turned it off, and a crash must not lose a prepared transaction. */
+const WAIT_FOR_WAL = ownStatement('SET LOCAL synchronous_commit = on');
 
 export class GlobalTransaction {
   places: readonly Place[] = [];
@@ -122,6 +124,7 @@ export class GlobalTransaction {
       );
     try {
       const times = await onEach(this.others, async (link) => {
+        await run(link, WAIT_FOR_WAL);
         await run(link, ownStatement(`PREPARE TRANSACTION ${name}`));
         prepared.push(link);
         return clockAfter(link, 0n);
@@ -138,7 +141,7 @@ export class GlobalTransaction {
       await commitHome();
     } catch (error) {
       // Without the response, only the home shard knows the outcome.
-      if (!(error instanceof LinkLost)) await finish('ROLLBACK', 0n);
+      if (error instanceof ShardError) await finish('ROLLBACK', 0n);
       throw error;
     }
     await finish('COMMIT', await clockAfter(home, 0n));
