@@ -236,6 +236,8 @@ export interface ComputeSpec {
   readonly isPointInTime?: true;
   /** Present for a primary or a replica of a sharded branch, including its home shard. */
   readonly shard?: ShardSpec;
+  /** A cluster spreads the shards of a branch over its hosts. */
+  readonly otherShardTimelineIds?: readonly string[];
 }
 
 /** What was found in a cluster that was made elsewhere. */

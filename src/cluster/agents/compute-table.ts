@@ -316,12 +316,15 @@ export class ComputeTable {
     return chosen.node;
   }
 
-  #wishesOf({ endpointId, projectId, timelineId, readOnly, hasNoClients }: ComputeSpec): PlacementWishes {
+  #wishesOf(spec: ComputeSpec): PlacementWishes {
+    const { endpointId, projectId, timelineId, readOnly, hasNoClients, otherShardTimelineIds } = spec;
     if (readOnly) return { avoidedHost: this.#primaryOf(timelineId)?.node.row.host };
-    if (!hasNoClients) return { preferred: this.lastAgentOf(endpointId)?.name };
+    const shards = this.#all().filter((each) => !each.readOnly && otherShardTimelineIds?.includes(each.timelineId));
+    const shardHosts = shards.map(({ node }) => node.row.host);
+    if (!hasNoClients) return { preferred: this.lastAgentOf(endpointId)?.name, shardHosts };
     // A diff or merge needs its computes on one agent, and would otherwise have to move them.
     const ofProject = this.#all().filter((each) => each.projectId === projectId && !each.readOnly);
-    return { preferred: (ofProject.find(({ spec }) => spec?.hasNoClients) ?? ofProject[0])?.node.name };
+    return { preferred: (ofProject.find((each) => each.spec?.hasNoClients) ?? ofProject[0])?.node.name };
   }
 
   async #prepareForReplica(timelineId: string): Promise<void> {

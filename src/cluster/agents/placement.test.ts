@@ -34,6 +34,13 @@ test('a replica avoids the host of its primary, unless no other has room', () =>
   assert.equal(choose({ avoidedHost: 'a' }, ...sameHost, agent('c', 99)), 'a');
 });
 
+test('a shard goes to the host with the fewest shards of its branch, among those with room', () => {
+  const agents = [agent('a', 900), agent('b', 500), agent('c', 99)];
+  assert.equal(choose({ shardHosts: ['a'], preferred: 'a' }, ...agents), 'b');
+  assert.equal(choose({ shardHosts: ['a', 'b'], preferred: 'b' }, ...agents), 'b');
+  assert.equal(choose({ shardHosts: ['a', 'b', 'b'] }, ...agents), 'a');
+});
+
 test('the cluster has room only for whole computes, and a full host takes none from another', () => {
   const free = (...hosts: number[]): number => freeBytes(combinedMemory(hosts.map(memory)));
   assert.deepEqual([free(), free(90, 90), free(250, 190), free(-300, 100), free(-30, 50)], [0, 0, 300, 100, -30]);

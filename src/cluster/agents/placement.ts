@@ -15,18 +15,23 @@ export interface PlacementWishes {
   readonly preferred?: string | undefined;
   /** The host of a replica's primary. */
   readonly avoidedHost?: string | undefined;
+  /** The host of each other shard of the branch. */
+  readonly shardHosts?: readonly string[] | undefined;
 }
 
 /** Wishes count only among the agents that have room. Undefined when there is no candidate. */
 export function chooseAgent<Agent extends Candidate>(
   agents: readonly Agent[],
-  { preferred, avoidedHost }: PlacementWishes,
+  { preferred, avoidedHost, shardHosts = [] }: PlacementWishes,
 ): Agent | undefined {
   const freeOf = ({ memory, startCount }: Agent): number => freeBytes(memory) - startCount * memory.wakeBytes;
   const hasRoom = (agent: Agent): boolean => freeOf(agent) >= agent.memory.wakeBytes;
   let chosen = narrow(agents, ({ isDiskFull }) => !isDiskFull);
   chosen = narrow(chosen, hasRoom);
   chosen = narrow(chosen, ({ host }) => host !== avoidedHost);
+  const shardCountOf = ({ host }: Agent): number => shardHosts.filter((each) => each === host).length;
+  const fewest = Math.min(...chosen.map(shardCountOf));
+  chosen = narrow(chosen, (agent) => hasRoom(agent) && shardCountOf(agent) === fewest);
   chosen = narrow(chosen, (agent) => agent.name === preferred && hasRoom(agent));
   return chosen.toSorted((a, b) => freeOf(b) - freeOf(a))[0];
 }

@@ -5,6 +5,7 @@ import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import { db, lit } from '../state/query.ts';
+import { homeOf, servingShards } from '../state/shard-layouts.ts';
 import { type BranchRow, type EndpointRow, PAST_BRANCH, type ProjectRow } from '../state/state.ts';
 import type { Catalog } from './catalog.ts';
 import { refuseDisabled } from './client-endpoint.ts';
@@ -105,11 +106,21 @@ export class ComputeSpecs {
   }
 
   /** A restore can bring shards into a project that preloads the job scheduler, whose jobs would see only one shard. */
-  #shardOf(project: ProjectRow, branch: BranchRow): Pick<ComputeSpec, 'shard' | 'preloadLibraries'> {
+  #shardOf(
+    project: ProjectRow,
+    branch: BranchRow,
+  ): Pick<ComputeSpec, 'shard' | 'otherShardTimelineIds' | 'preloadLibraries'> {
     const shard = this.#shards.specOf(branch);
     if (shard === undefined) return {};
     const preloadLibraries = preloadLibrariesOf(project).preloadLibraries?.filter((name) => name !== JOB_SCHEDULER);
-    return { shard, ...(preloadLibraries && { preloadLibraries }) };
+    const { state } = this.#context;
+    const home = homeOf(state, branch)!;
+    const others = [home, ...servingShards(state, home)].filter(({ id }) => id !== branch.id);
+    return {
+      shard,
+      otherShardTimelineIds: others.map((each) => each.timeline_id),
+      ...(preloadLibraries && { preloadLibraries }),
+    };
   }
 
   /** A cluster that lacks something may, in an imported project, also be one of before the adoption. */
