@@ -101,7 +101,11 @@ export class Ledger {
       const tokens = receipts.map(([, token]) => token!);
       const own = tokens.filter((token) => token !== 'pgbench');
       assert.equal(new Set(own).size, own.length, 'a write was doubled');
-      assert.deepEqual([...this.#acknowledged.difference(new Set(own))], [], 'acknowledged writes were lost');
+      assert.deepEqual(
+        [...this.#acknowledged].filter((token) => !own.includes(token)),
+        [],
+        'acknowledged writes were lost',
+      );
       assert.deepEqual(this.#staleReads, []);
       return tokens;
     } finally {

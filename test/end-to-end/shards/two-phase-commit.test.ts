@@ -1,0 +1,130 @@
+/** Kills between the phases of a commit on three shards. A backend that is stopped with SIGSTOP holds the router there. */
+import assert from 'node:assert/strict';
+import { after, afterEach, before, test } from 'node:test';
+import type { Client } from 'pg';
+import { bucketOf } from '../../../src/sharding/buckets.ts';
+import { copyIn } from '../../clients/copy-in.ts';
+import { unlessAll } from '../../extent.ts';
+import { isAlive, waitUntil } from '../../harness/platform.ts';
+import { TENANTS } from './accounts.ts';
+import { ShardedAccounts } from './sharded-accounts.ts';
+
+const shop = new ShardedAccounts();
+/** The endpoint and one tenant of each shard. */
+let shards: { readonly endpointId: string; readonly tenant: number }[];
+let round = 100;
+
+interface Work {
+  write(client: Client): Promise<unknown>;
+  /** A query for the number of rows, 0 or 1, that the write has left on the tenant's shard. */
+  count(tenant: number): string;
+}
+
+const WORKS: Record<string, Work> = {
+  DDL: {
+    write: (client) => client.query(`CREATE TABLE made_${round} (tenant_id bigint NOT NULL)`),
+    count: (tenant) => `SELECT count(to_regtype('made_${round}')) FROM accounts WHERE tenant_id = ${tenant}`,
+  },
+  'a reference write': {
+    write: (client) => client.query(`INSERT INTO plans VALUES (${round})`),
+    count: (tenant) => `SELECT count(*) FROM accounts, plans WHERE tenant_id = ${tenant} AND id = ${round}`,
+  },
+  COPY: {
+    write: (client) =>
+      copyIn(
+        client,
+        'journal',
+        TENANTS.map((tenant) => `${tenant}\t${round}\n`),
+      ),
+    count: (tenant) => `SELECT count(*) FROM journal WHERE tenant_id = ${tenant} AND amount = ${round}`,
+  },
+};
+
+before(async () => {
+  await shop.start();
+  for (const name of ['s1', 's2']) await shop.change(`${name}/split`);
+  shards = (await shop.shards()).map(({ endpoint_id: id, first_bucket: first, last_bucket: last }) => ({
+    endpointId: id!,
+    tenant: TENANTS.find((tenant) => bucketOf(String(tenant)) >= first && bucketOf(String(tenant)) <= last)!,
+  }));
+});
+afterEach((context) => {
+  if ('passed' in context && context.passed === false) console.error(shop.platform.logs());
+});
+after(() => shop.destroy());
+
+/** Reads one number as the superuser, without the router. */
+async function ask(index: number, text: string): Promise<number> {
+  const client = await shop.platform.connectAdmin(shards[index]!.endpointId);
+  const result = await client.query<[unknown]>({ text, rowMode: 'array' }).finally(() => client.end());
+  return Number(result.rows[0]![0]);
+}
+
+const preparedCount = (index: number) => ask(index, 'SELECT count(*) FROM pg_prepared_xacts');
+const untilPrepared = (index: number) => waitUntil(async () => (await preparedCount(index)) === 1, 'it is prepared');
+const BACKEND = "SELECT pid FROM pg_stat_activity WHERE state = 'idle in transaction' AND usename <> current_user";
+
+/** Holds the commit when both other shards have prepared. With `isDecided`, the home shard has committed too. */
+async function holdCommit(client: Client, isDecided: boolean, disturb: () => Promise<unknown>): Promise<boolean> {
+  const backends = await Promise.all(shards.map((_, index) => ask(index, BACKEND)));
+  const signal = (index: number, name: NodeJS.Signals) =>
+    isAlive(backends[index]!) && process.kill(backends[index]!, name);
+  let isAcknowledged: Promise<boolean>;
+  try {
+    signal(2, 'SIGSTOP');
+    isAcknowledged = client.query('COMMIT').then(
+      () => true,
+      () => false,
+    );
+    await untilPrepared(1);
+    signal(0, 'SIGSTOP');
+    signal(2, 'SIGCONT');
+    await untilPrepared(2);
+    if (isDecided) {
+      signal(1, 'SIGSTOP');
+      signal(0, 'SIGCONT');
+      const running = `SELECT count(backend_xid) FROM pg_stat_activity WHERE pid = ${backends[0]}`;
+      const untilCommitted = (timeoutMs?: number) =>
+        waitUntil(async () => (await ask(0, running)) === 0, 'the home shard has committed', timeoutMs);
+      // A starved router may still have been waiting for the stopped backend.
+      await untilCommitted(5000).catch(() => (signal(1, 'SIGCONT'), untilCommitted()));
+    }
+    await disturb();
+  } finally {
+    for (const index of backends.keys()) signal(index, 'SIGCONT');
+  }
+  return isAcknowledged;
+}
+
+const ALWAYS_RUN = new Set(['DDL proxy true', 'COPY home shard false', 'a reference write other shard true']);
+
+for (const [name, work] of Object.entries(WORKS)) {
+  for (const victim of ['proxy', 'home shard', 'other shard', 'platform']) {
+    for (const isDecided of [false, true]) {
+      const skip = !ALWAYS_RUN.has(`${name} ${victim} ${isDecided}`) && unlessAll;
+      const moment = `${isDecided ? 'after' : 'before'} the decision`;
+      test(`${name} is on all shards or none if the ${victim} is killed ${moment}`, { skip }, async (context) => {
+        round++;
+        const client = await shop.connect();
+        await client.query('BEGIN');
+        await work.write(client);
+        await client.query('SET LOCAL synchronous_commit = off');
+        const isAcknowledged = await holdCommit(client, isDecided, async () => {
+          if (victim === 'proxy') shop.platform.killService('proxy');
+          else if (victim === 'platform') await shop.platform.killEverything();
+          else await shop.killCompute((path) => path.includes(shards[victim === 'home shard' ? 0 : 1]!.endpointId));
+        });
+        await client.end();
+        if (victim === 'platform') await shop.platform.start();
+        const startedMs = performance.now();
+        const read = () => Promise.all(shards.map(({ tenant }) => shop.sql(work.count(tenant))));
+        await shop.eventually(read);
+        await waitUntil(async () => (await preparedCount(1)) + (await preparedCount(2)) === 0, 'nothing is prepared');
+        context.diagnostic(`nothing was prepared after ${Math.round(performance.now() - startedMs)} ms`);
+        const counts = await shop.eventually(read);
+        const expected = isDecided || isAcknowledged ? '1' : counts[0];
+        assert.deepEqual(counts, [expected, expected, expected]);
+      });
+    }
+  }
+}
