@@ -4,7 +4,8 @@
  *
  *   offset  size   field
  *        0  4096   the state of each bucket: 0 closed, 1 open for single reads, 2 open
- *     4096  8      the number of slots that have been used
+ *     4096  4      the number of slots that have been used
+ *     4100  4      the end of the buckets that the shard owns
  *     4104  8 × n  one slot for each backend: u16 first bucket, u16 end bucket, u32 process ID; 0 if idle.
  *                  The top bit of the process ID marks a single read.
  */
@@ -14,6 +15,7 @@ import type { ShardSpec } from '../../api/shards/layout.ts';
 import type { UnixUser } from '../process/installation.ts';
 
 const BUCKETS = 4096;
+const OWNED_END_AT = BUCKETS + 4;
 const SLOTS_AT = BUCKETS + 8;
 const SLOT_BYTES = 8;
 const SLOTS_MAX = 2 ** 18;
@@ -46,6 +48,9 @@ export class ShardFence {
   /** Opens the buckets of the layout, and closes all others. */
   assign(spec: ShardSpec): void {
     this.#spec = spec;
+    const end = Buffer.alloc(4);
+    end.writeUInt32LE(spec.buckets.end);
+    if (this.#fd !== undefined) writeSync(this.#fd, end, 0, end.length, OWNED_END_AT);
     this.restrict(BUCKETS, false);
   }
 

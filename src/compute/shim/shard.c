@@ -42,6 +42,7 @@
 #define SLOTS (1 << 18) /* MAX_BACKENDS */
 #define CLOCK_WAIT_MAX_US 10000000
 #define SERIALIZATION_FAILURE (4 | 1 << 24) /* 40001 */
+#define REPEATABLE_READ 2 /* xact.h */
 /* miscadmin.h */
 #define RESTRICTED_OPERATION 2
 #define NO_FORCED_ROW_SECURITY 4
@@ -49,7 +50,7 @@
 enum { CLOSED, READABLE, OPEN };
 struct fence {
 	_Atomic uint8_t states[BUCKETS];
-	_Atomic uint64_t slot_count;
+	_Atomic uint32_t slot_count, owned_end;
 	/* u16 first bucket, u16 end bucket, u32 process ID whose top bit marks a single read; 0 if idle. */
 	_Atomic uint64_t slots[SLOTS];
 };
@@ -68,6 +69,8 @@ extern void standard_ExecutorStart(void *query, int flags) __attribute__((weak))
 extern int MyProcNumber __attribute__((weak)); /* from 17 on */
 extern int MyProcPid __attribute__((weak));
 extern int MyBackendId __attribute__((weak));
+extern int XactIsoLevel __attribute__((weak));
+extern bool FirstSnapshotSet __attribute__((weak));
 extern Oid MyDatabaseId __attribute__((weak));
 extern Oid GetUserId(void) __attribute__((weak));
 extern bool superuser(void) __attribute__((weak));
@@ -86,6 +89,9 @@ static struct fence *fence;
 static _Atomic uint64_t *slot;
 static struct entry entry;
 static bool is_entered, is_privileged;
+/* The end of the shard's buckets when the transaction began. Its snapshot may lack the rows that an undo has added since. */
+static uint32_t first_owned_end;
+static bool has_old_snapshot;
 static const struct output_methods *next_output;
 static void (*next_authentication)(void *port, int status);
 static void (*next_executor)(void *query, int flags);
@@ -93,7 +99,7 @@ static utility_function *next_utility;
 
 static void leave(void)
 {
-	is_entered = false;
+	is_entered = has_old_snapshot = false;
 	atomic_store(slot, 0);
 }
 
@@ -121,6 +127,10 @@ static void enter(const char *payload)
 	uint64_t before = atomic_exchange(slot, wanted.first | (uint64_t)wanted.end << 16 | holder << 32);
 	bool is_admitted = is_same || admits(&wanted);
 	if (is_admitted) {
+		if (!is_entered || !FirstSnapshotSet)
+			first_owned_end = atomic_load(&fence->owned_end);
+		else if (XactIsoLevel >= REPEATABLE_READ && wanted.end > first_owned_end)
+			has_old_snapshot = true;
 		entry = wanted;
 		is_entered = true;
 		/* now() is the same on all shards of a transaction. */
@@ -189,6 +199,8 @@ static void on_executor(void *query, int flags)
 	static struct bytes answer;
 	if (!is_entered && GetUserId() != BOOTSTRAP_SUPERUSER)
 		raise_error(FATAL, FEATURE_NOT_SUPPORTED, "the database has been sharded since this session began: connect again");
+	if (has_old_snapshot)
+		raise_error(ERROR, SERIALIZATION_FAILURE, "could not serialize access because the rows have moved to another shard");
 	if (is_entered && entry.schema_id != 0 && !has_schema(entry.schema_id)) {
 		channel_ask(SCHEMA, "", &answer);
 		if (answer.data[0] != 1)
@@ -207,8 +219,8 @@ static void open_fence(void)
 	if (fence == MAP_FAILED)
 		raise_error(FATAL, CONNECTION_FAILURE, "could not open the fence of the shard");
 	real.close(fd);
-	uint64_t number = (uint64_t)(&MyProcNumber != NULL ? MyProcNumber : MyBackendId);
-	uint64_t count = atomic_load(&fence->slot_count);
+	uint32_t number = (uint32_t)(&MyProcNumber != NULL ? MyProcNumber : MyBackendId);
+	uint32_t count = atomic_load(&fence->slot_count);
 	while (count <= number && !atomic_compare_exchange_weak(&fence->slot_count, &count, number + 1))
 		continue;
 	slot = &fence->slots[number];

@@ -46,6 +46,15 @@ export const GLOBAL_TRANSACTIONS = `
         FROM strata_shards.oids() JOIN json_each_text(new -> 'oids') ON key = name WHERE id <> value::bigint;
       UPDATE strata_shards.schema
         SET id = (new ->> 'id')::int, content = new -> 'content', tables = (new -> 'tables')::jsonb, oids = pairs;
+      -- These would act again when rows are moved, copied or cleaned up.
+      FOR t IN SELECT relation, name FROM strata_shards.user_tables() JOIN (
+          SELECT tgrelid, tgname FROM pg_trigger WHERE tgenabled IN ('A', 'R') AND NOT tgisinternal
+          UNION ALL SELECT ev_class, rulename FROM pg_rewrite WHERE ev_enabled IN ('A', 'R')
+        ) AS enabled (owner, name) ON owner = relation::oid WHERE class IN ('sharded', 'reference')
+      LOOP
+        RAISE 'ST-S015: % on % is enabled as ALWAYS or REPLICA: enable it without these', t.name, t.relation
+          USING ERRCODE = 'feature_not_supported';
+      END LOOP;
       FOR t IN SELECT relation, class = 'reference' AS is_wanted FROM strata_shards.user_tables()
         LEFT JOIN pg_trigger ON tgrelid = relation AND tgname = 'strata_reference' WHERE (class = 'reference') = (tgname IS NULL)
       LOOP

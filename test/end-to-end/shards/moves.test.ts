@@ -112,6 +112,7 @@ test('an undo never keeps an old version of a row that a trigger has changed aga
     CALL strata_shards.declare('function', 'revise');
     CREATE TRIGGER revise AFTER UPDATE ON drafts FOR EACH ROW WHEN (NEW.version = 2) EXECUTE FUNCTION revise();
     INSERT INTO drafts VALUES (${UPPER_TENANT}, 0, 1)`);
+  await assert.rejects(shop.sql('ALTER TABLE drafts ENABLE ALWAYS TRIGGER revise'), /ST-S015/);
   // The first batch of 2,000 changes ends between those of the trigger and those of the statement.
   const { status } = await shop.changeWithPause(undo, 'beginMove', () =>
     shop.sql(`INSERT INTO drafts SELECT ${UPPER_TENANT}, n, 1 FROM generate_series(1, 1998) n;
@@ -119,6 +120,19 @@ test('an undo never keeps an old version of a row that a trigger has changed aga
   );
   if (status !== 200) await shop.change(undo);
   assert.equal(await shop.sql(`SELECT version FROM drafts WHERE tenant_id = ${UPPER_TENANT} AND id = 0`), '3');
+});
+
+test('a snapshot from before an undo is not used for the moved rows', async () => {
+  const undo = `${await haveShards(2)}/undo`;
+  await shop.change('cleanup');
+  const client = await shop.connect();
+  const read = `SELECT FROM accounts WHERE tenant_id = ${UPPER_TENANT}`;
+  await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM plans');
+  await shop.change(undo);
+  await assert.rejects(client.query(read), { code: '40001' });
+  await client.query('ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM plans');
+  assert.equal((await client.query(read)).rowCount, 1);
+  await client.end();
 });
 
 /** The last of each comes after the new layout was stored. */
