@@ -81,7 +81,7 @@ test('shards that are not cleaned up scale to zero under an idle session, and wa
   await shop.ledger.verify();
 });
 
-/** Each returns a function that takes the branch back to the present. */
+/** Each returns a function that restores the branch to its present state. */
 const RESTORES = {
   'a restore': async () => {
     const { branch } = await settled<{ branch: { id: string } }>('/branches', {});
@@ -95,9 +95,8 @@ const RESTORES = {
   },
 };
 
-async function branchIds(): Promise<string[]> {
-  const { branches } = await shop.api<{ branches: { id: string }[] }>('GET', `${shop.projectPath}/branches`);
-  return branches.map(({ id }) => id);
+async function listBranches(): Promise<{ id: string; name: string }[]> {
+  return (await shop.api<{ branches: { id: string; name: string }[] }>('GET', `${shop.projectPath}/branches`)).branches;
 }
 
 /** The balances that one session reads, in order and without repetitions. It connects again after an error. */
@@ -127,14 +126,14 @@ for (const [name, prepare] of Object.entries(RESTORES)) {
     const [idle, open] = [await shop.connect(), await shop.connect()];
     await setBalances(idle, 1);
     const restore = await prepare();
-    if (testsAll) await shop.change('s2/split');
+    if (testsAll) await shop.change('s1/split');
     await setBalances(idle, 2);
     await open.query('BEGIN; UPDATE accounts SET balance = 100 WHERE tenant_id = 1');
-    const known = await branchIds();
+    const knownNames = (await listBranches()).map((branch) => branch.name);
     let isRestored = false;
     const [seen] = await Promise.all([watchBalances(() => isRestored), restore().finally(() => (isRestored = true))]);
     assert.match(seen.join(''), /^2?1?$/);
-    const backupId = (await branchIds()).find((id) => !known.includes(id))!;
+    const backupId = (await listBranches()).find((branch) => !knownNames.includes(branch.name))!.id;
     if (name === 'a restore') await settled('/endpoints', { endpoint: { branch_id: backupId, type: 'read_write' } });
     const backupUrl = (await shop.platform.cli(['connection-string', backupId])).stdout.trim();
     assert.equal(await sums(backupUrl), String(2 * TENANTS.length));
