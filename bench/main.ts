@@ -33,6 +33,8 @@ import { redo } from './redo.ts';
 import { replicaLag } from './replica-lag.ts';
 import { scale as sizes } from './scale.ts';
 import { scaleUp } from './scale-up.ts';
+import { shardRouting } from './shards/routing.ts';
+import { shardSplit } from './shards/split.ts';
 import { slowDisk } from './slow-disk.ts';
 import { space } from './space.ts';
 import { sqlOverHttp } from './sql-over-http.ts';
@@ -80,6 +82,8 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   pool,
   agents,
   cluster,
+  'shard-routing': shardRouting,
+  'shard-split': shardSplit,
 };
 
 const KNOWN = [...Object.keys(PART_QUESTIONS), ...Object.keys(QUESTIONS)];
@@ -114,7 +118,9 @@ const {
 const platformNames = names.filter((name) => name in QUESTIONS);
 if (
   platformNames.length > 0 ||
-  ['space', 'way-in', 'pool', 'new-branch', 'cluster'].some((name) => names.includes(name))
+  ['space', 'way-in', 'pool', 'new-branch', 'cluster', 'shard-routing', 'shard-split'].some((name) =>
+    names.includes(name),
+  )
 )
   requirePgbench();
 const env = syncDelay === 0 ? {} : slowDisk(syncDelay);

@@ -1,0 +1,148 @@
+/** How long do a split and an undo take, and what do the clients notice? */
+import { execFile } from 'node:child_process';
+import { readdirSync, readFileSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import type { BucketRange } from '../../src/api/shards/layout.ts';
+import { BUCKET_COUNT, bucketOf } from '../../src/sharding/buckets.ts';
+import { TestPlatform } from '../../test/harness/platform.ts';
+import { elapsedMs, median, percentile, type Row } from '../measure.ts';
+import { READ, scriptFile, TENANT_COUNT, Tenants, WRITE } from './tenants.ts';
+
+const DOCUMENT_BYTES = 1000;
+const DOCUMENTS_PER_STATEMENT = 250_000;
+const WARM_UP_MS = 1500;
+const LOAD_SECONDS = 4;
+/** 32 clients. Each group has its own, so that waiting clients do not hold up the others. */
+const GROUPS = [
+  { name: 'writes to moving keys', moves: true, script: WRITE, clients: 12 },
+  { name: 'writes to staying keys', moves: false, script: WRITE, clients: 12 },
+  { name: 'single reads of moving keys', moves: true, script: READ, clients: 8 },
+] as const;
+
+interface Sample {
+  readonly ms: number;
+  /** For each group: the longest transaction of each client during the change, and in as long a time before it. */
+  readonly longest: readonly { readonly during: number[]; readonly before: number[] }[];
+}
+
+export async function shardSplit({ quick }: { readonly quick: boolean }): Promise<Row[]> {
+  const gigabytes = Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.1 : 1));
+  const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
+  try {
+    const tenants = await Tenants.create(platform);
+    for (let bytes = 0; bytes < gigabytes * 1e9; bytes += DOCUMENT_BYTES * DOCUMENTS_PER_STATEMENT) {
+      await tenants.run(`INSERT INTO documents SELECT 1 + n % ${TENANT_COUNT}, repeat(md5(n::text), ${DOCUMENT_BYTES} / 32)
+        FROM generate_series(1, ${Math.min(DOCUMENTS_PER_STATEMENT, (gigabytes * 1e9) / DOCUMENT_BYTES)}) n`);
+    }
+    await tenants.run('VACUUM');
+    await tenants.shard();
+    await tenants.run('SELECT FROM accounts WHERE tenant_id = 1');
+    const row = (question: string, unit: string, strata: number, note = ''): Row => ({
+      ...{ question, unit, vanilla: undefined, strata, isRate: false },
+      note: `${gigabytes} GB${note}`,
+    });
+    const idleMs = await elapsedMs(() => tenants.change('split', 's1'));
+    const rows = [
+      row('split without load', 'ms', idleMs),
+      row('  new storage', 'MB', (await tenants.shardBytes()) / 1e6),
+    ];
+    const samples: Sample[] = [];
+    for (let end = BUCKET_COUNT / 2; samples.length < (quick ? 2 : 4); end /= 2) {
+      samples.push(await underLoad(tenants, { first: end / 2, end }, () => tenants.change('split', 's1')));
+    }
+    rows.push(row('split under 32 clients', 'ms', median(samples.map(({ ms }) => ms))), ...pauses(samples, row));
+    if (gigabytes > 1) return rows;
+    // An undo copies the rows, so it takes time in proportion to them.
+    const small = await Tenants.create(platform);
+    await small.shard();
+    await small.change('split', 's1');
+    await small.cleanUp();
+    const undo = await underLoad(
+      small,
+      { first: BUCKET_COUNT / 2, end: BUCKET_COUNT },
+      () => small.change('undo', 's2'),
+      2,
+    );
+    const ofUndo = [row('undo under 32 clients', 'ms', undo.ms), ...pauses([undo], row)];
+    return [...rows, ...ofUndo.map((each) => ({ ...each, note: each.note!.replace(/^\S+ GB/, '50,000 rows') }))];
+  } finally {
+    await platform.destroy();
+  }
+}
+
+function pauses(
+  samples: readonly Sample[],
+  row: (question: string, unit: string, value: number, note: string) => Row,
+): Row[] {
+  return GROUPS.map(({ name }, at) => {
+    const p99 = (when: 'during' | 'before'): number =>
+      percentile(
+        samples.flatMap(({ longest }) => longest[at]![when]),
+        0.99,
+      );
+    return row(
+      `  longest of a client's ${name}, p99`,
+      'ms',
+      p99('during'),
+      `; before it ${p99('before').toFixed(0)} ms`,
+    );
+  });
+}
+
+/** Throws if a client gets an error. */
+async function underLoad(
+  tenants: Tenants,
+  moving: BucketRange,
+  change: () => Promise<unknown>,
+  length = 1,
+): Promise<Sample> {
+  const all = Array.from({ length: TENANT_COUNT }, (_, at) => at + 1);
+  const loads = GROUPS.map(async ({ moves, script, clients }) => {
+    const isWanted = (bucket: number): boolean =>
+      moves ? bucket >= moving.first && bucket < moving.end : bucket < moving.first;
+    const keys = all.filter((tenant) => isWanted(bucketOf(String(tenant)))).slice(0, 20);
+    const choice = keys.map((key, at) => `WHEN :n = ${at} THEN ${key}`).join(' ');
+    const path = scriptFile(
+      tenants.platform,
+      `\\set n random(0, ${keys.length - 1})\n\\set t CASE ${choice} END\n${script}`,
+    );
+    const args = [
+      '-n',
+      '-f',
+      path,
+      '-c',
+      String(clients),
+      '-T',
+      String(LOAD_SECONDS * length),
+      '-l',
+      '--log-prefix',
+      `${path}-log`,
+    ];
+    await promisify(execFile)('pgbench', [...args, tenants.url]);
+    const log = readdirSync(dirname(path)).find((name) => name.includes('-log'))!;
+    return readFileSync(join(dirname(path), log), 'latin1')
+      .trimEnd()
+      .split('\n')
+      .map((line) => line.split(' ').map(Number));
+  });
+  await sleep(WARM_UP_MS);
+  const fromMs = Date.now();
+  const [ms, ...logs] = await Promise.all([elapsedMs(change), ...loads]);
+  // A new shard is slow until it has its first pages.
+  const [toMs, earlierMs] = [fromMs + ms + 500, fromMs - Math.min(ms + 500, WARM_UP_MS / 2)];
+  const longest = (log: number[][], from: number, to: number): number[] => {
+    const byClient: number[] = [];
+    for (const [client = 0, , latencyUs = 0, , seconds = 0, microseconds = 0] of log) {
+      const endMs = seconds * 1000 + microseconds / 1000;
+      if (endMs >= from && (to === fromMs ? endMs : endMs - latencyUs / 1000) < to)
+        byClient[client] = Math.max(byClient[client] ?? 0, latencyUs / 1000);
+    }
+    return Object.values(byClient);
+  };
+  return {
+    ms,
+    longest: logs.map((log) => ({ during: longest(log, fromMs, toMs), before: longest(log, earlierMs, fromMs) })),
+  };
+}
