@@ -9,6 +9,7 @@ import type { Verdict } from '../../sharding/route.ts';
 import type { ClientStatements } from '../pool/client-statements.ts';
 import { FROM_CLIENT } from '../pool/messages.ts';
 import type { Statement } from '../pool/statements.ts';
+import type { HeldPortal } from './held-portal.ts';
 import type { Link } from './link.ts';
 import { describe, HeldRows, ownStatement, run } from './own-statements.ts';
 import { declaredTypes, hasTypes, keyValues } from './parameters.ts';
@@ -35,6 +36,8 @@ export interface Command {
   /** Where its portal is. */
   link: Link | undefined;
   hasRun: boolean;
+  /** The rows of a scatter read that the client has not fetched. */
+  portal: HeldPortal | undefined;
 }
 
 export interface Settings {
@@ -205,6 +208,7 @@ export class Commands {
       types: undefined,
       link: undefined,
       hasRun: false,
+      portal: undefined,
     };
   }
 

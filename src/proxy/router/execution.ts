@@ -7,6 +7,7 @@ import { CopySplitter } from '../../sharding/copy/splitter.ts';
 import type { AllShardsPlan } from '../../sharding/plan/definitions.ts';
 import type { SessionPlan } from '../../sharding/plan/session.ts';
 import { Rejection } from '../../sharding/rejection.ts';
+import type { ScatterPlan } from '../../sharding/scatter/scatter.ts';
 import type { ClientStatements } from '../pool/client-statements.ts';
 import { FROM_CLIENT, FROM_SERVER, NO_DATA, STATEMENT } from '../pool/messages.ts';
 import { SessionError } from '../pool/session-error.ts';
@@ -14,14 +15,15 @@ import { type Command, Commands, type Route, type Session } from './commands.ts'
 import { runCopyIn } from './copy-in.ts';
 import { asUntouched } from './errors.ts';
 import { GlobalTransaction } from './global-transaction.ts';
+import { HeldPortal } from './held-portal.ts';
 import type { Link, Sink } from './link.ts';
-import { onEach, type OwnStatement, ownStatement, run } from './own-statements.ts';
+import { HeldRows, onEach, type OwnStatement, ownStatement, run } from './own-statements.ts';
 import { parametersOf } from './parameters.ts';
 import { assertNoCursor, Portals } from './portals.ts';
 import type { Responses } from './responses.ts';
 import { countRoute } from './router-metrics.ts';
 import type { RoutingSchema } from './routing-schema.ts';
-import { assertWhole, runScatter } from './scatter.ts';
+import { runScatter } from './scatter.ts';
 import type { Place, Shards } from './shards.ts';
 import type { ClientInput, Step } from './steps.ts';
 import { NO_BUCKETS, Transaction } from './transaction.ts';
@@ -100,9 +102,10 @@ export class Execution implements Session {
     if (command === undefined) return void (await link.forward(step.messages, this.#out));
     command.link = link;
     this.#portals.note(step, command);
-    if (!executes || isSuspendable(step)) transaction.keep(link);
+    if (!executes || rowLimitOf(step) > 0) transaction.keep(link);
     if (executes && !command.hasRun) await this.#execute(transaction, step, command, link);
-    else if (executes && command.verdict.route === 'scatter') await this.#runAgain(step, link);
+    else if (executes && command.portal !== undefined && !transaction.hasFailed)
+      await this.#fetchHeld(step, command.portal, link);
     else await link.forward(step.messages, this.#out);
     if (this.#transaction !== undefined) this.#shards.parameters = link.parameters ?? this.#shards.parameters;
   }
@@ -286,13 +289,7 @@ export class Execution implements Session {
       await assertNoCursor(await transaction.join(namesake.link), namesake.name);
     }
     if (verdict.route === 'scatter') {
-      if (step.execute !== undefined) assertWhole(step.execute);
-      if (verdict.plan.isCombined && !(await this.commands.settings()).hasExactText) {
-        throw new Rejection('ST-S018', 'this scatter read needs the ISO DateStyle, and extra_float_digits above 0');
-      }
-      await this.#forwardUntilExecute(step, link);
-      const places = await transaction.joinAll(command.schema.id);
-      await runScatter(command, verdict.plan, places, this.#out, () => this.#shards.throwIfCanceled());
+      await this.#scatter(transaction, step, command, verdict.plan);
     } else if ('readsData' in verdict && verdict.readsData === true) {
       await this.#copy(step, command, link);
     } else {
@@ -354,9 +351,21 @@ export class Execution implements Session {
     );
   }
 
-  async #runAgain(step: Step, link: Link): Promise<void> {
+  async #scatter(transaction: Transaction, step: Step, command: Command, plan: ScatterPlan): Promise<void> {
+    if (plan.isCombined && !(await this.commands.settings()).hasExactText) {
+      throw new Rejection('ST-S018', 'this scatter read needs the ISO DateStyle, and extra_float_digits above 0');
+    }
+    await this.#forwardUntilExecute(step, command.link!);
+    const places = await transaction.joinAll(command.schema.id);
+    const held = rowLimitOf(step) > 0 && !plan.isCopy ? new HeldRows(transaction.held) : undefined;
+    await runScatter(command, plan, places, this.#out, () => this.#shards.throwIfCanceled(), held);
+    command.portal = new HeldPortal(held?.pieces);
+    if (held !== undefined) command.portal.execute(rowLimitOf(step), this.#out);
+  }
+
+  async #fetchHeld(step: Step, portal: HeldPortal, link: Link): Promise<void> {
     await this.#forwardUntilExecute(step, link);
-    this.#out.complete('SELECT 0');
+    portal.execute(rowLimitOf(step), this.#out);
   }
 
   async #forwardUntilExecute({ query, messages }: Step, link: Link): Promise<void> {
@@ -406,8 +415,8 @@ function closesAll(verdict: Route): boolean {
   return verdict.route === 'session' && verdict.closes === true && verdict.cursor === undefined;
 }
 
-function isSuspendable({ execute }: Step): boolean {
-  return execute !== undefined && execute.readInt32BE(execute.length - 4) > 0;
+function rowLimitOf({ execute }: Step): number {
+  return execute?.readInt32BE(execute.length - 4) ?? 0;
 }
 
 /** Copies, because the client's messages lie in large buffers. */

@@ -6,6 +6,8 @@ import { encodeParameterStatus, FROM_SERVER, READY } from '../pool/messages.ts';
 import { Outgoing } from '../pool/outgoing.ts';
 import type { Link, Sink } from './link.ts';
 
+/** A client that gets more notifications during one statement is disconnected. */
+const UNSOLICITED_BYTES_MAX = 16 * 1024 * 1024;
 const READY_STATES = { idle: READY, open: encodeMessage('Z', 'T'), failed: encodeMessage('Z', 'E') } as const;
 
 export class Responses implements Sink {
@@ -17,6 +19,7 @@ export class Responses implements Sink {
   readonly #out = new Outgoing();
   /** Messages of idle server connections. They wait while a result is being sent. */
   #unsolicited: Buffer[] | undefined;
+  #unsolicitedBytes = 0;
   #drained: PromiseWithResolvers<void> | undefined;
   #hasGivenUp = false;
 
@@ -70,12 +73,17 @@ export class Responses implements Sink {
     }
     for (const message of this.#unsolicited ?? []) this.#out.add(message);
     this.#unsolicited = undefined;
+    this.#unsolicitedBytes = 0;
     this.#out.add(READY_STATES[state]);
   }
 
   /** A notification or a notice. */
   tell(message: Buffer): void {
-    if (this.#unsolicited !== undefined) return void this.#unsolicited.push(Buffer.from(message));
+    if (this.#unsolicited !== undefined) {
+      if ((this.#unsolicitedBytes += message.length) > UNSOLICITED_BYTES_MAX) this.#stream.destroy();
+      else this.#unsolicited.push(Buffer.from(message));
+      return;
+    }
     this.#out.add(message);
     this.write();
   }

@@ -1,6 +1,5 @@
 /** Runs a scatter read on all shards (sharding/scatter/). */
 import { encodeMessage } from '../../postgres/wire.ts';
-import { Rejection } from '../../sharding/rejection.ts';
 import { combineQuery, type ScatterPlan, shardQuery } from '../../sharding/scatter/scatter.ts';
 import type { MessageCutter } from '../pool/message-cutter.ts';
 import { FROM_SERVER } from '../pool/messages.ts';
@@ -15,13 +14,17 @@ import type { Place } from './shards.ts';
 
 const COPY_DONE = encodeMessage('c');
 
-/** The first place is the home shard. The client's own Bind has described the result of a portal. */
+/**
+ * The first place is the home shard. The client's own Bind has described the result of a portal. With `held`, the rows go
+ * there instead of to the client.
+ */
 export async function runScatter(
   command: Command,
   plan: ScatterPlan,
   places: readonly Place[],
   out: Responses,
   throwIfCanceled: () => void,
+  held?: HeldRows,
 ): Promise<void> {
   const home = places[0]!.link;
   const { bound, text } = command;
@@ -34,14 +37,15 @@ export async function runScatter(
     const combined = await gather(plan, places, statement);
     throwIfCanceled();
     if (bound === undefined) out.add(description.encodeRow());
-    await run(home, combined, result);
+    await run(home, combined, held ?? result);
   } else {
     if (bound === undefined && !plan.isCopy) out.add(description.encodeRow());
     for (const place of places) {
       throwIfCanceled();
-      await run(place.link, statement(shardQuery(plan, place)), result);
+      await run(place.link, statement(shardQuery(plan, place)), held ?? result);
     }
   }
+  if (held !== undefined) return;
   if (plan.isCopy) out.add(COPY_DONE);
   out.completion = encodeMessage('C', `${plan.isCopy ? 'COPY' : 'SELECT'} ${result.rowCount}\0`);
 }
@@ -75,12 +79,6 @@ async function gather(
   if (budget.bytes <= FOREGROUND_BYTES_MAX) return statement(JOBS.combine(input));
   const moved = rows.map(({ buffer }) => buffer);
   return statement(await inBackground('combine', input, moved));
-}
-
-/** A portal cannot be suspended, because its rows come from several. */
-export function assertWhole(execute: Buffer): void {
-  if (execute.readInt32BE(execute.length - 4) > 0)
-    throw new Rejection('ST-S017', 'a scatter read cannot be fetched in parts');
 }
 
 /** Makes one result of the results of several shards. */

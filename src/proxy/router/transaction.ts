@@ -29,6 +29,8 @@ export class Transaction {
   /** The one key that it has used, and that key's shard. */
   key: { readonly value: string; readonly link: Link } | undefined;
   writesHome = false;
+  /** The size of the rows that the router has held for its portals. */
+  readonly held = { bytes: 0 };
   /** Set while it holds the global lock, under which the schema cannot change. */
   schema: RoutingSchema | undefined;
   readonly #shards: Shards;

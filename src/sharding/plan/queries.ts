@@ -110,6 +110,9 @@ export class Queries {
     const node = tree as Node;
     if ('SelectStmt' in node) return void this.select(node.SelectStmt, scope);
     if ('FuncCall' in node) this.#usage.call(names(node.FuncCall.funcname), this.#place(node.FuncCall.location));
+    if ('FuncCall' in node && names(node.FuncCall.funcname).at(-1) === 'nextval') {
+      this.#usage.draw(constantOf(node.FuncCall.args?.[0]), this.#place(node.FuncCall.location));
+    }
     if ('ColumnRef' in node) {
       const fields = names(node.ColumnRef.fields);
       const isField = fields.length > 1 && findColumn(scope, fields) === undefined;
@@ -267,6 +270,12 @@ function output(inputs: readonly (readonly Column[])[], pushable: ReadonlySet<Sl
     for (const input of slots) if (pushable.has(input)) input.bindTo([slot]);
     return { name: column.name, slot };
   });
+}
+
+/** A string constant, with or without a cast. */
+function constantOf(expression: Node | undefined): string | undefined {
+  if (expression !== undefined && 'TypeCast' in expression) return constantOf(expression.TypeCast.arg);
+  return expression !== undefined && 'A_Const' in expression ? expression.A_Const.sval?.sval : undefined;
 }
 
 function valuesRow(row: Node, scope: Scope): Column[] {

@@ -1,4 +1,5 @@
 /** Collects the tables and functions that a statement uses, and the keys that must be bound. */
+import { unquoted } from '../../postgres/sql-text.ts';
 import type { Relation, Routine } from '../schema/catalog.ts';
 import { isOpaque, qualifiedName, type ShardedSchema, type TableClass } from '../schema/declaration.ts';
 import { Rejection } from '../rejection.ts';
@@ -103,6 +104,16 @@ export class Usage {
       const usesServer = routine.volatility === 'v' || SERVER_STATE.test(routine.name);
       if (usesServer && !ANY_SERVER.test(routine.name)) this.home ??= use;
     }
+  }
+
+  /** Only the home shard draws from a sequence that is too small for all shards, or whose name is not a constant. */
+  draw(sequence: string | undefined, location: number | undefined): void {
+    const parts = sequence?.match(/"(?:[^"]|"")+"|[^\s."]+/g) ?? [];
+    const [name = '', schema] = parts
+      .toReversed()
+      .map((part) => (part.startsWith('"') ? unquoted(part) : part.toLowerCase()));
+    if (this.schema.findRelation(schema, name)?.isLargeSequence === true) return;
+    this.home ??= { what: sequence === undefined ? 'a computed sequence' : `sequence ${sequence}`, location };
   }
 
   /** `row.name` calls the function `name(row)` if the row has no such column. */

@@ -19,6 +19,8 @@ export interface Relation {
   /** A system catalog, or a member of an extension. */
   readonly isSystem: boolean;
   readonly isUnlogged: boolean;
+  /** A sequence that has room for a block of values on each shard. */
+  readonly isLargeSequence: boolean;
   /** Empty for a system catalog. */
   readonly columns: readonly Column[];
   readonly primaryKey: readonly string[];
@@ -86,6 +88,7 @@ export async function readCatalog(client: Client): Promise<Catalog> {
 export const OWN_QUERY = '/* strata shards */';
 
 const FIRST_USER_OID = 16384;
+const IS_SMALL_SEQUENCE = `(seqmax < ${Number.MAX_SAFE_INTEGER} OR seqincrement < 0 OR seqcycle)`;
 
 const columnNames = (relation: string, numbers: string): string => `ARRAY(
   SELECT attname FROM unnest(${numbers}) WITH ORDINALITY AS n(attnum, place)
@@ -110,7 +113,7 @@ const RELATIONS = `
           SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum
             AND pg_get_expr(adbin, adrelid) LIKE 'nextval(%'),
         'hasSmallSequence', (atthasdef OR attidentity <> '') AND EXISTS (
-          SELECT FROM pg_sequence WHERE (seqmax < ${Number.MAX_SAFE_INTEGER} OR seqincrement < 0 OR seqcycle) AND seqrelid IN (
+          SELECT FROM pg_sequence WHERE ${IS_SMALL_SEQUENCE} AND seqrelid IN (
             SELECT objid FROM pg_depend
             WHERE refclassid = 'pg_class'::regclass AND refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'
             UNION ALL SELECT refobjid FROM pg_attrdef d JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = d.oid
@@ -118,6 +121,7 @@ const RELATIONS = `
       FROM pg_attribute WHERE attrelid = c.oid AND c.oid >= ${FIRST_USER_OID} AND attnum > 0 AND NOT attisdropped
       ORDER BY attnum) AS columns,
     c.relpersistence = 'u' AS "isUnlogged",
+    EXISTS (SELECT FROM pg_sequence WHERE seqrelid = c.oid AND NOT ${IS_SMALL_SEQUENCE}) AS "isLargeSequence",
     coalesce((SELECT ${columnNames('conrelid', 'conkey')} FROM pg_constraint
       WHERE conrelid = c.oid AND c.oid >= ${FIRST_USER_OID} AND contype = 'p'), '{}') AS "primaryKey",
     EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgtype & 8 <> 0) AS "hasDeleteTriggers",

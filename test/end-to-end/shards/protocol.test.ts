@@ -281,6 +281,17 @@ scenario('scatter reads work with parameters and binary results', async (twin) =
   await twin.run([bindPortal('', 's', [integer(4, 3), 4], 1), DESCRIBE_PORTAL, EXECUTE, EXECUTE, SYNC]);
 });
 
+scenario('a scatter read can be fetched in parts', async (twin) => {
+  await twin.run([query(SETTINGS), parse('', ALL_ITEMS), bind(''), execute('', 1), FLUSH]);
+  await twin.run([execute('', 2), execute('', 1000), execute('', 1), SYNC]);
+  await twin.run([parse('', 'SELECT count(*) FROM items'), bind(''), execute('', 1), EXECUTE, SYNC]);
+});
+
+scenario('only the home shard draws from a small sequence', async (twin) => {
+  await twin.run(queries('CREATE SEQUENCE small AS int'));
+  for (const key of keys) await twin.run(queries('BEGIN', read(key), "SELECT nextval('small')", 'COMMIT'));
+});
+
 scenario('large statements and large scatter results have the same responses', async (twin) => {
   const ids = Array.from({ length: 5000 }, (_, id) => id).join();
   for (const key of keys) await twin.query(`SELECT count(*) FROM items WHERE k = ${key} AND id IN (${ids})`);
