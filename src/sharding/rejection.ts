@@ -15,7 +15,7 @@ export const REJECTIONS = {
   'ST-S008': 'Declare the table as sharded, reference or unsharded: see "strata shards declare --help".',
   'ST-S009': 'Confirm the function if it uses no rows of other keys, and call it only in statements that have a key.',
   'ST-S010': 'Write the key as a decimal integer, a UUID or a string, according to the type of the key.',
-  'ST-S011': 'Use SELECT, INSERT, UPDATE or DELETE on the tables themselves.',
+  'ST-S011': 'Use plain SELECT, INSERT, UPDATE, DELETE and DDL statements on the tables themselves.',
   'ST-S012': 'Split the statement, or pass its data as parameters.',
   'ST-S013': 'Correct the statement.',
   'ST-S014': 'Get generated values with INSERT ... RETURNING.',

@@ -5,11 +5,26 @@ import { names } from '../parse.ts';
 import { Slot } from './bindings.ts';
 import { findColumn, type Scope } from './scope.ts';
 
+/** `column IN (values)` binds the column if all values turn out to be equal, as they do in Prisma's relation queries. */
+export interface InList {
+  readonly slot: Slot;
+  readonly values: readonly (Slot | undefined)[];
+}
+
 /** `filtered` are the columns whose rows the condition removes. Only those can be bound by it. */
-export function applyCondition(condition: Node | undefined, scope: Scope, filtered: readonly Slot[]): void {
+export function applyCondition(
+  condition: Node | undefined,
+  scope: Scope,
+  filtered: readonly Slot[],
+  lists: InList[],
+): void {
   if (condition === undefined) return;
   const slots = new Set(filtered);
   for (const [left, right] of equalities(condition)) applyEquality(slotOf(left, scope), slotOf(right, scope), slots);
+  for (const [left, items] of inLists(condition)) {
+    const slot = slotOf(left, scope);
+    if (slot !== undefined && slots.has(slot)) lists.push({ slot, values: items.map((item) => slotOf(item, scope)) });
+  }
 }
 
 export function applyEquality(left: Slot | undefined, right: Slot | undefined, filtered: ReadonlySet<Slot>): void {
@@ -57,6 +72,16 @@ function* equalities(condition: Node): Generator<[Node, Node]> {
   // `t.*` in a row shifts the positions.
   if (lefts.length !== rights.length || [...lefts, ...rights].some(isStar)) return;
   for (const [index, each] of lefts.entries()) yield [each, rights[index]!];
+}
+
+function* inLists(condition: Node): Generator<[Node, readonly Node[]]> {
+  if ('BoolExpr' in condition && condition.BoolExpr.boolop === 'AND_EXPR') {
+    for (const part of condition.BoolExpr.args ?? []) yield* inLists(part);
+  }
+  if (!('A_Expr' in condition)) return;
+  const { kind, name, lexpr: left, rexpr: list } = condition.A_Expr;
+  const isIn = kind === 'AEXPR_IN' && names(name).join() === '=' && list !== undefined && 'List' in list;
+  if (isIn && list.List.items!.length > 1) yield [left!, list.List.items!];
 }
 
 /** `*`, `t.*` or `(expression).*`. */

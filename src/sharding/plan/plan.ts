@@ -93,6 +93,7 @@ function routeOf(usage: Usage, statement: Node): Plan {
     const message = `the statement writes reference ${writtenReference.what} and uses sharded ${sharded.what}`;
     throw new Rejection('ST-S007', message, writtenReference.location);
   }
+  for (const { slot, values } of usage.lists) slot.bindTo(values);
   for (const { slot, rejection } of keys) if (!slot.isBound) throw rejection();
   const isRead = !usage.writes && !usage.callsVolatile && !locksRows && confirmed === undefined;
   return { route: 'shard', key: Slot.sourcesOf(keys.map(({ slot }) => slot)), isRead };

@@ -58,7 +58,7 @@ export class Queries {
     const { withClause, fromClause, larg, rarg, ...expressions } = select;
     const parent = this.with(withClause, outer);
     const scope = { from: this.from(fromClause, parent), parent };
-    applyCondition(select.whereClause, scope, scope.from.slots);
+    applyCondition(select.whereClause, scope, scope.from.slots, this.#usage.lists);
     // The ORDER BY of VALUES sees the columns of the rows.
     const seesRows = select.valuesLists !== undefined && select.sortClause !== undefined;
     this.expressions(expressions, seesRows ? { from: { ...NO_FROM, columns: [UNKNOWN_COLUMNS] }, parent } : scope);
@@ -210,7 +210,7 @@ export class Queries {
     const both = combine(left, right);
     const filtered = { JOIN_INNER: both, JOIN_LEFT: right, JOIN_RIGHT: left }[join.jointype as string]?.slots ?? [];
     const scope = { from: both, parent };
-    applyCondition(join.quals, scope, filtered);
+    applyCondition(join.quals, scope, filtered, this.#usage.lists);
     this.expressions(join.quals, scope);
 
     const common = join.isNatural ? commonNames(left, right) : names(join.usingClause);

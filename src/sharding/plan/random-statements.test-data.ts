@@ -82,6 +82,8 @@ export function randomStatement(random: Random): RandomStatement {
       () => `(${left} = ${right} OR ${other(visible)} = 2)`,
       () => `${left} IN (${right}, 3)`,
       () => `NOT ${left} = ${right}`,
+      () => `${left} IN (${right}, ${right})`,
+      () => `${left} NOT IN (${right}, ${right})`,
       () => `${left} NOT IN (${right})`,
       () => `${left} ${pick(['<>', '>=', 'IS NOT DISTINCT FROM', 'IS DISTINCT FROM', '+ 1 ='])} ${right}`,
       () => `coalesce(${left}, ${key}) = ${right}`,

@@ -82,7 +82,7 @@ export class Statements {
     const parent = this.queries.with(withClause, outer);
     const target = this.#target(relation!, false);
     const scope = { from: this.queries.from(fromClause ?? usingClause, parent, target.from), parent };
-    applyCondition(change.whereClause, scope, scope.from.slots);
+    applyCondition(change.whereClause, scope, scope.from.slots, this.#usage.lists);
     this.queries.expressions(expressions, scope);
     const { table, key, location } = target;
     if (key !== undefined)

@@ -4,6 +4,7 @@ import type { Relation, Routine } from '../schema/catalog.ts';
 import { isOpaque, qualifiedName, type ShardedSchema, type TableClass } from '../schema/declaration.ts';
 import { Rejection } from '../rejection.ts';
 import type { Slot } from './bindings.ts';
+import type { InList } from './conditions.ts';
 
 /** Functions of Postgres and its contrib modules that run SQL from their arguments. */
 const RUNS_SQL = /^(?:\w+_to_xml\w*|ts_stat|ts_rewrite|dblink\w*|crosstab\d?|connectby|xpath_table)$/;
@@ -28,6 +29,8 @@ export interface Use {
 export class Usage {
   /** Each of these must be bound, and all to the same value. */
   readonly keys: { readonly slot: Slot; readonly rejection: () => Rejection }[] = [];
+  /** They bind only what no equality binds. */
+  readonly lists: InList[] = [];
   sharded: Use | undefined;
   /** An unsharded table, or a function about one server. */
   home: Use | undefined;
