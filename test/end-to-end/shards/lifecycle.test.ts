@@ -60,7 +60,7 @@ test('IDs that are drawn on two, three and four shards are unique and below 2^53
   await client.end();
 });
 
-test('shards that are not cleaned up scale to zero under an idle session, and wake', async () => {
+test('shards that are not cleaned up scale to zero under an idle session, and wake', { skip: unlessAll }, async () => {
   await shop.change('s1/split');
   const client = await shop.connect();
   const shards = await shop.shards();

@@ -148,11 +148,7 @@ const STEPS = {
     'drainReads assign',
   ],
 };
-const ALWAYS_RUN = new Set([
-  'split drainReads source',
-  'split drainReads assign platform',
-  'undo drainReads writeMoved source',
-]);
+const ALWAYS_RUN = new Set(['split drainReads source', 'undo drainReads writeMoved source']);
 
 for (const kind of ['split', 'undo'] as const) {
   for (const step of STEPS[kind]) {
