@@ -2,7 +2,8 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { after, before, test } from 'node:test';
-import type { Client } from 'pg';
+import { Client } from 'pg';
+import type { ShardSummary } from '../../../src/api/v2/shards.ts';
 import { noPsql } from '../../clients/programs.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
@@ -30,6 +31,11 @@ before(async () => {
     CREATE TABLE jobs (id serial PRIMARY KEY, what text);
     CREATE TABLE tenants (id bigint PRIMARY KEY, plan int REFERENCES plans);
     CREATE TABLE orders (tenant_id bigint NOT NULL REFERENCES tenants, id bigserial, total int, PRIMARY KEY (tenant_id, id));
+    -- Reference copies, cleanup and undo must not run a user's code as the superuser.
+    CREATE FUNCTION is_unprivileged(int) RETURNS boolean IMMUTABLE LANGUAGE plpgsql AS $$
+      BEGIN ASSERT NOT (SELECT rolsuper FROM pg_roles WHERE rolname = current_user), 'superuser'; RETURN true; END $$;
+    ALTER TABLE plans ADD CHECK (is_unprivileged(id));
+    CREATE INDEX ON orders (is_unprivileged(total));
     INSERT INTO plans (name) VALUES ('free'); INSERT INTO jobs (what) VALUES ('mail');
     INSERT INTO tenants SELECT n, 1 FROM generate_series(1, 12) n;
     INSERT INTO orders (tenant_id, total) SELECT n, 10 * n FROM generate_series(1, 12) n`);
@@ -63,6 +69,26 @@ test('each key has its rows, on one of three shards', async () => {
 
 test('the direct connection string is rejected', async () => {
   await assert.rejects(platform.connect(direct), /would reach only one shard/);
+});
+
+test('the endpoint of another shard accepts no client', async () => {
+  const { shards } = JSON.parse((await platform.cli(['shards', 'list', '-o', 'json'])).stdout);
+  const { endpoint_id: endpoint } = shards.find(({ name }: ShardSummary) => name === 's2');
+  const { username: user, password, port, pathname } = new URL(direct);
+  const login = { host: '127.0.0.1', port: Number(port), user, database: pathname.slice(1) };
+  for (const name of [endpoint, `${endpoint}-pooler`]) {
+    for (const options of [`endpoint=${name}`, `endpoint=${name} -c strata.pool_routes=on`]) {
+      for (const each of [password, 'wrong']) {
+        const connecting = new Client({
+          ...login,
+          password: each,
+          options,
+          ssl: { rejectUnauthorized: false },
+        }).connect();
+        await assert.rejects(connecting, /shard|password authentication failed/, options);
+      }
+    }
+  }
 });
 
 test('a rejection has a code, a position and a hint, and fails the transaction', async () => {
