@@ -5,6 +5,7 @@ import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import type { BucketRange } from '../../src/api/shards/layout.ts';
+import type { ShardChange } from '../../src/api/v2/shards.ts';
 import { BUCKET_COUNT, bucketOf } from '../../src/sharding/buckets.ts';
 import { TestPlatform } from '../../test/harness/platform.ts';
 import { elapsedMs, median, percentile, type Row } from '../measure.ts';
@@ -14,7 +15,10 @@ const DOCUMENT_BYTES = 1000;
 const DOCUMENTS_PER_STATEMENT = 250_000;
 const WARM_UP_MS = 1500;
 const LOAD_SECONDS = 4;
-/** 32 clients. Each group has its own, so that waiting clients do not hold up the others. */
+/** Leaves CPU time for the start of the new shard, even on two cores. */
+const MODERATE_TPS = 300;
+const CLIENT_COUNT = 32;
+/** Each group has its own clients, so that waiting clients do not hold up the others. */
 const GROUPS = [
   { name: 'writes to moving keys', moves: true, script: WRITE, clients: 12 },
   { name: 'writes to staying keys', moves: false, script: WRITE, clients: 12 },
@@ -23,6 +27,8 @@ const GROUPS = [
 
 interface Sample {
   readonly ms: number;
+  /** How long the moving buckets were closed. */
+  readonly pauseMs: number;
   /** For each group: the longest transaction of each client during the change, and in as long a time before it. */
   readonly longest: readonly { readonly during: number[]; readonly before: number[] }[];
 }
@@ -48,35 +54,36 @@ export async function shardSplit({ quick }: { readonly quick: boolean }): Promis
       row('split without load', 'ms', idleMs),
       row('  new storage', 'MB', (await tenants.shardBytes()) / 1e6),
     ];
-    const samples: Sample[] = [];
-    for (let end = BUCKET_COUNT / 2; samples.length < (quick ? 2 : 4); end /= 2) {
-      samples.push(await underLoad(tenants, { first: end / 2, end }, () => tenants.change('split', 's1')));
+    let end = BUCKET_COUNT / 2;
+    for (const rate of [MODERATE_TPS, undefined]) {
+      const samples: Sample[] = [];
+      for (; samples.length < (quick ? 2 : 3); end /= 2) {
+        samples.push(await underLoad(tenants, { first: end / 2, end }, () => tenants.change('split', 's1'), rate));
+      }
+      rows.push(...changeRows('split', rate, samples, row));
     }
-    rows.push(row('split under 32 clients', 'ms', median(samples.map(({ ms }) => ms))), ...pauses(samples, row));
     if (gigabytes > 1) return rows;
     // An undo copies the rows, so it takes time in proportion to them.
     const small = await Tenants.create(platform);
     await small.shard();
     await small.change('split', 's1');
     await small.cleanUp();
-    const undo = await underLoad(
-      small,
-      { first: BUCKET_COUNT / 2, end: BUCKET_COUNT },
-      () => small.change('undo', 's2'),
-      2,
-    );
-    const ofUndo = [row('undo under 32 clients', 'ms', undo.ms), ...pauses([undo], row)];
+    const moving = { first: BUCKET_COUNT / 2, end: BUCKET_COUNT };
+    const undo = await underLoad(small, moving, () => small.change('undo', 's2'), MODERATE_TPS);
+    const ofUndo = changeRows('undo', MODERATE_TPS, [undo], row);
     return [...rows, ...ofUndo.map((each) => ({ ...each, note: each.note!.replace(/^\S+ GB/, '50,000 rows') }))];
   } finally {
     await platform.destroy();
   }
 }
 
-function pauses(
+function changeRows(
+  action: string,
+  rate: number | undefined,
   samples: readonly Sample[],
-  row: (question: string, unit: string, value: number, note: string) => Row,
+  row: (question: string, unit: string, value: number, note?: string) => Row,
 ): Row[] {
-  return GROUPS.map(({ name }, at) => {
+  const waits = GROUPS.map(({ name }, at) => {
     const p99 = (when: 'during' | 'before'): number =>
       percentile(
         samples.flatMap(({ longest }) => longest[at]![when]),
@@ -89,14 +96,20 @@ function pauses(
       `; before it ${p99('before').toFixed(0)} ms`,
     );
   });
+  const load = rate === undefined ? 'unthrottled' : `${rate} tps`;
+  return [
+    row(`${action} under 32 clients, ${load}`, 'ms', median(samples.map(({ ms }) => ms))),
+    row('  buckets closed, maximum', 'ms', Math.max(...samples.map(({ pauseMs }) => pauseMs))),
+    ...waits,
+  ];
 }
 
 /** Throws if a client gets an error. */
 async function underLoad(
   tenants: Tenants,
   moving: BucketRange,
-  change: () => Promise<unknown>,
-  length = 1,
+  change: () => Promise<ShardChange>,
+  rate: number | undefined,
 ): Promise<Sample> {
   const all = Array.from({ length: TENANT_COUNT }, (_, at) => at + 1);
   const loads = GROUPS.map(async ({ moves, script, clients }) => {
@@ -115,11 +128,12 @@ async function underLoad(
       '-c',
       String(clients),
       '-T',
-      String(LOAD_SECONDS * length),
+      String(LOAD_SECONDS),
       '-l',
       '--log-prefix',
       `${path}-log`,
     ];
+    if (rate !== undefined) args.push('-R', String((rate * clients) / CLIENT_COUNT));
     await promisify(execFile)('pgbench', [...args, tenants.url]);
     const log = readdirSync(dirname(path)).find((name) => name.includes('-log'))!;
     return readFileSync(join(dirname(path), log), 'latin1')
@@ -129,7 +143,7 @@ async function underLoad(
   });
   await sleep(WARM_UP_MS);
   const fromMs = Date.now();
-  const [ms, ...logs] = await Promise.all([elapsedMs(change), ...loads]);
+  const [{ duration_ms: ms, pause_ms: pauseMs }, ...logs] = await Promise.all([change(), ...loads]);
   // A new shard is slow until it has its first pages.
   const [toMs, earlierMs] = [fromMs + ms + 500, fromMs - Math.min(ms + 500, WARM_UP_MS / 2)];
   const longest = (log: number[][], from: number, to: number): number[] => {
@@ -143,6 +157,7 @@ async function underLoad(
   };
   return {
     ms,
+    pauseMs,
     longest: logs.map((log) => ({ during: longest(log, fromMs, toMs), before: longest(log, earlierMs, fromMs) })),
   };
 }
