@@ -143,7 +143,8 @@ async function underLoad(
   });
   await sleep(WARM_UP_MS);
   const fromMs = Date.now();
-  const [{ duration_ms: ms, pause_ms: pauseMs }, ...logs] = await Promise.all([change(), ...loads]);
+  const timed = change().then(({ pause_ms: pauseMs }) => ({ ms: Date.now() - fromMs, pauseMs }));
+  const [{ ms, pauseMs }, ...logs] = await Promise.all([timed, ...loads]);
   // A new shard is slow until it has its first pages.
   const [toMs, earlierMs] = [fromMs + ms + 500, fromMs - Math.min(ms + 500, WARM_UP_MS / 2)];
   const longest = (log: number[][], from: number, to: number): number[] => {

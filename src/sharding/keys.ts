@@ -42,6 +42,7 @@ export function resolveKey(
 export function canonicalKey(type: KeyType, text: string): string {
   // An insert into varchar(n) can drop trailing spaces, so they must not decide the shard.
   if (type === 'text') return text.slice(0, lengthWithoutSpaces(text));
+  if (type === 'integer' && /^[1-9]\d{0,18}$/.test(text)) return text;
   if (type === 'integer' && /^ {0,9}[+-]?\d{1,40} {0,9}$/.test(text)) return BigInt(text).toString();
   if (type === 'uuid' && /^\{?(?:[\da-f]{4}-?){8}\}?$/i.test(text)) return text.replaceAll(/[{}-]/g, '').toLowerCase();
   throw new Rejection('ST-S010', `${JSON.stringify(text.slice(0, 80))} is not a shard key of type ${type}`);

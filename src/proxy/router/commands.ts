@@ -9,11 +9,12 @@ import type { Verdict } from '../../sharding/route.ts';
 import type { ClientStatements } from '../pool/client-statements.ts';
 import { FROM_CLIENT } from '../pool/messages.ts';
 import type { Statement } from '../pool/statements.ts';
+import { FOREGROUND_BYTES_MAX } from './background.ts';
 import type { HeldPortal } from './held-portal.ts';
 import type { Link } from './link.ts';
 import { describe, HeldRows, ownStatement, run } from './own-statements.ts';
 import { declaredTypes, hasTypes, keyValues } from './parameters.ts';
-import type { RoutingSchema } from './routing-schema.ts';
+import type { Judged, RoutingSchema } from './routing-schema.ts';
 import type { Shards } from './shards.ts';
 import { nameAt, type Step } from './steps.ts';
 
@@ -68,7 +69,7 @@ const READ_SETTINGS = {
 };
 
 /** The verdicts on prepared statements, which spares the lookup by text. */
-const prepared = new WeakMap<Statement, Pick<Command, 'schema' | 'verdict' | 'types'>>();
+const prepared = new WeakMap<Statement, Judged>();
 
 export class Commands {
   readonly #shards: Shards;
@@ -99,7 +100,7 @@ export class Commands {
     const { schema, bound, text } = command;
     if (!this.#isPlain) return false;
     const literals = bound === undefined ? findLiterals(text, 0, text.length) : undefined;
-    const known = bound?.statement && prepared.get(bound.statement);
+    const known = bound && (bound.statement ? prepared.get(bound.statement) : schema.parsed.get(textOf(bound)));
     const verdict = literals
       ? schema.verdictOfShape(literals.shape)
       : known?.schema === schema
@@ -221,9 +222,10 @@ export class Commands {
         command.key = keyOf(command);
         if (!this.isUtf8 && command.key !== undefined) this.#checkEncoding(Buffer.from(command.key));
       }
-      if (bound?.statement !== undefined && command.searchPath === undefined) {
-        prepared.set(bound.statement, { schema, verdict, types: command.types });
-      }
+      if (bound === undefined || command.searchPath !== undefined) return;
+      const known = { schema, verdict, types: command.types };
+      if (bound.statement !== undefined) prepared.set(bound.statement, known);
+      else if (bound.definition.length <= FOREGROUND_BYTES_MAX) schema.parsed.set(textOf(bound), known);
     } catch (error) {
       const mayScatter = error instanceof Rejection && (error.code === 'ST-S001' || error.code === 'ST-S002');
       if (!mayScatter || !(await this.settings()).scatter) throw error;
@@ -254,13 +256,17 @@ export class Commands {
     const described = statement && this.#statements.get(nameAt(bind, bind.indexOf(0, 5) + 1))?.description;
     const types = described?.parameterOids ?? declaredTypes(definition);
     if (hasTypes(key, types)) return types;
-    const text = definition.toString('latin1');
+    const text = textOf(bound!);
     const known = schema.parameterTypes.get(text);
     return (
       known ??
       schema.parameterTypes.set(text, (await this.#session.ask((link) => describe(link, { definition }))).parameterOids)
     );
   }
+}
+
+function textOf({ definition }: NonNullable<Command['bound']>): string {
+  return definition.toString('latin1');
 }
 
 function keyOf(

@@ -78,22 +78,27 @@ export class Execution implements Session {
   }
 
   /** The command that the step binds or executes, with its verdict. */
-  async commandOf(step: Step): Promise<Command | undefined> {
+  commandOf(step: Step): Command | undefined | Promise<Command> {
     this.command = undefined;
     if ((step.query ?? step.bind) === undefined) return this.#portals.commandOf(step);
     const command = this.commands.of(step);
     if (command === undefined || this.commands.decideQuickly(command)) return command;
-    await (this.state === 'failed' ? this.commands.decideInFailure(command) : this.commands.decide(command));
-    return command;
+    const deciding = this.state === 'failed' ? this.commands.decideInFailure(command) : this.commands.decide(command);
+    return deciding.then(() => command);
   }
 
-  async run(step: Step, command: Command | undefined): Promise<void> {
+  run(step: Step, command: Command | undefined): Promise<void> {
     this.command = command;
     const executes = (step.query ?? step.execute) !== undefined;
     if (this.#transaction === undefined) {
       if (command === undefined) return this.#runWithoutKey(step);
-      if (executes && (await this.#runWithoutTransaction(step, command))) return;
+      const running = executes ? this.#runWithoutTransaction(step, command) : undefined;
+      if (running !== undefined) return running;
     }
+    return this.#runInTransaction(step, command, executes);
+  }
+
+  async #runInTransaction(step: Step, command: Command | undefined, executes: boolean): Promise<void> {
     const transaction = (this.#transaction ??= new Transaction(this.#shards));
     const link = transaction.hasFailed
       ? await transaction.failedMember()
@@ -132,21 +137,20 @@ export class Execution implements Session {
     await this.#end('rollback', undefined);
   }
 
-  /** False if the command needs a transaction. */
-  async #runWithoutTransaction(step: Step, command: Command): Promise<boolean> {
+  /** Undefined if the command needs a transaction. */
+  #runWithoutTransaction(step: Step, command: Command): Promise<void> | undefined {
     const { verdict, key } = command;
     const shards = this.#shards;
-    if (verdict.route === 'session' && verdict.action === 'begin') await this.#begin(step, command);
-    else if (!this.#mayRunAlone(step, command)) return false;
-    else if (verdict.route === 'shard' && key !== undefined) {
+    if (verdict.route === 'session' && verdict.action === 'begin') return this.#begin(step, command);
+    if (!this.#mayRunAlone(step, command)) return undefined;
+    if (verdict.route === 'shard' && key !== undefined) {
       const isRead = verdict.isRead && verdict.declares === undefined;
-      await this.#runAlone(step, (layout) => shards.placeOfKey(layout, key), isRead);
-    } else if (verdict.route === 'all' && verdict.isSeparate) await this.#runSeparately(step, command, verdict);
-    else if (['shard', 'any', 'home', 'session'].includes(verdict.route)) {
-      await this.#runWithoutKey(step);
-      if (verdict.route === 'session' && verdict.action === 'discard') shards.discardOthers();
-    } else return false;
-    return true;
+      return this.#runAlone(step, (layout) => shards.placeOfKey(layout, key), isRead);
+    }
+    if (verdict.route === 'all' && verdict.isSeparate) return this.#runSeparately(step, command, verdict);
+    if (verdict.route === 'session' && verdict.action === 'discard')
+      return this.#runWithoutKey(step).then(() => shards.discardOthers());
+    return ['shard', 'any', 'home', 'session'].includes(verdict.route) ? this.#runWithoutKey(step) : undefined;
   }
 
   #mayRunAlone({ endsBatch, query }: Step, { verdict }: Command): boolean {

@@ -142,17 +142,23 @@ export class RoutedClient implements LinkOwner {
     this.#out.ready(this.#execution.state, this.#shards.parameters);
   }
 
-  async #run(step: Step): Promise<void> {
+  #run(step: Step): Promise<void> {
     if (step.query?.[0] === FROM_CLIENT.functionCall)
       throw new Rejection('ST-S011', 'fast-path function calls are not supported');
     if (step.query !== undefined) this.statements.dropUnnamed();
     this.#translate(step);
-    const command = await this.#execution.commandOf(step);
+    const command = this.#execution.commandOf(step);
+    return command instanceof Promise
+      ? command.then((decided) => this.#runCommand(step, decided))
+      : this.#runCommand(step, command);
+  }
+
+  #runCommand(step: Step, command: Command | undefined): Promise<void> {
     if (step.bind !== undefined) doBound(command?.bound?.statement, step.bind, this.#session.home);
     if (command?.verdict.route !== 'several') return this.#execution.run(step, command);
     // Postgres rejects a prepared statement with several commands.
     if (step.query === undefined) return this.#execution.run(step, undefined);
-    await this.#runSeveral(command, command.verdict.ranges);
+    return this.#runSeveral(command, command.verdict.ranges);
   }
 
   /** The statements share an implicit transaction, and each is planned after the one before it has run. */

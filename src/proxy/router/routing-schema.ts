@@ -13,11 +13,20 @@ const CACHED_MAX = 5_000;
 const CACHED_BYTES_MAX = 8 * 1024 * 1024;
 const TEXT_BYTES_MAX = 64 * 1024;
 
+/** What holds for each execution of a statement of the extended protocol. */
+export interface Judged {
+  readonly schema: RoutingSchema;
+  readonly verdict: Verdict;
+  readonly types: readonly number[] | undefined;
+}
+
 export class RoutingSchema {
   readonly id: number;
   readonly schema: ShardedSchema;
   /** The parameter types that Postgres has inferred, by the definition in a Parse message. */
   readonly parameterTypes = new Cache<readonly number[]>();
+  /** For statements that are parsed with each execution, by their definition. */
+  readonly parsed = new Cache<Judged>();
   readonly #verdicts = new Cache<Verdict>();
   readonly #shapes = new Cache<Verdict | null>();
   #json: string | undefined;
