@@ -10,6 +10,11 @@ export const ACCEPTED: Readonly<Record<string, readonly Read[]>> = {
   'NULLs sort as in one Postgres': ['', 'DESC', 'NULLS FIRST', 'DESC NULLS LAST'].map(
     (order) => `SELECT x, id FROM a ORDER BY x ${order}, id LIMIT 15`,
   ),
+  'conditions do not fail on outdated rows, such as that with ID 70': [
+    ...where('100 / (id - 70) < -2', 'x = 1 OR NOT (id - 70) ^ -1 IN (0, x)', 'sqrt(69 - id) > 4'),
+    'SELECT count(*) FROM a JOIN r ON r.x = a.x AND 100 / (id - 70) BETWEEN -3 AND 0',
+    'SELECT id, label FROM r, a WHERE r.x = 1 AND r.x = 100 / (70 - id) ORDER BY id',
+  ],
   'empty input gives a count of zero, NULL aggregates and no groups': [
     'SELECT count(*), sum(x), avg(x), min(x), max(x) FROM ONLY empty',
     'SELECT x, count(*) FROM ONLY empty GROUP BY x',

@@ -5,6 +5,7 @@
  * All queries have the parameters of the statement, and must be parsed with the types of those parameters.
  */
 import assert from 'node:assert/strict';
+import { randomBytes } from 'node:crypto';
 import type { Node, SelectStmt } from 'libpg-query';
 import type { BucketRange } from '../../api/shards/layout.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
@@ -12,10 +13,14 @@ import type { ShardedSchema } from '../schema/declaration.ts';
 import { type Combination, combinationSql, type TextRow } from './combine.ts';
 import { analyzeCopy } from './copy.ts';
 import { isGrouped, splitGroups } from './groups.ts';
+import { guarded, withGuardedJoins } from './guards.ts';
 import { outputsOf, sortKeysOf } from './outputs.ts';
 import { splitRows } from './rows.ts';
 import { analyzeSource } from './source.ts';
 import { expressionSql, notScatterable, selectSql } from './sql.ts';
+
+/** Stands for the condition on the bucket. It is random, so that no statement contains it. */
+const IS_OWNED = `owned_${randomBytes(16).toString('hex')}`;
 
 /** Plain JSON data. */
 export interface ScatterPlan {
@@ -23,10 +28,9 @@ export interface ScatterPlan {
   readonly isCopy: boolean;
   /** Whether the first CopyData of each shard is a header line. */
   readonly hasHeader: boolean;
-  /** The shard query is `head`, a condition on `bucket`, and `tail`. */
-  readonly head: string;
+  /** The shard query has a condition on `bucket` between each two of these. */
+  readonly pieces: readonly string[];
   readonly bucket: string;
-  readonly tail: string;
   readonly combination?: Combination;
 }
 
@@ -37,12 +41,13 @@ export function planScatter(statement: Node, schema: ShardedSchema): ScatterPlan
   const { select, options, hasHeader } = analyzeCopy(statement.CopyStmt, schema);
   const plan = planSelect(select, schema);
   if (plan.isCombined) throw notScatterable('COPY of a query with ORDER BY, LIMIT, OFFSET or aggregates');
-  return { ...plan, isCopy: true, hasHeader, head: `COPY (${plan.head}`, tail: `) TO STDOUT${options}` };
+  const pieces = `COPY (${plan.pieces.join(IS_OWNED)}) TO STDOUT${options}`.split(IS_OWNED);
+  return { ...plan, isCopy: true, hasHeader, pieces };
 }
 
 /** A shard may have outdated rows of other buckets, so the query names the buckets. */
-export function shardQuery({ head, bucket, tail }: ScatterPlan, { first, end }: BucketRange): string {
-  return `${head}${bucket} OPERATOR(pg_catalog.>=) ${first} AND ${bucket} OPERATOR(pg_catalog.<) ${end}${tail}`;
+export function shardQuery({ pieces, bucket }: ScatterPlan, { first, end }: BucketRange): string {
+  return pieces.join(`${bucket} OPERATOR(pg_catalog.>=) ${first} AND ${bucket} OPERATOR(pg_catalog.<) ${end}`);
 }
 
 /**
@@ -59,11 +64,13 @@ function planSelect(select: SelectStmt, schema: ShardedSchema): ScatterPlan {
   if (select.distinctClause !== undefined) throw notScatterable('DISTINCT');
   if (select.limitOption === 'LIMIT_OPTION_WITH_TIES') throw notScatterable('WITH TIES');
   const { targetList, fromClause, whereClause, sortClause, limitCount, limitOffset } = select;
-  const from = selectSql({ fromClause: fromClause! }).slice('SELECT'.length);
-  const fromWhere = `${from} WHERE ${whereClause === undefined ? '' : `${expressionSql(whereClause)} AND `}`;
-  const plan = { isCombined: false, isCopy: false, hasHeader: false, bucket: source.bucket, tail: '' };
+  const isOwned: Node = { ColumnRef: { fields: [{ String: { sval: IS_OWNED } }] } };
+  const from = selectSql({ fromClause: fromClause!.map((item) => withGuardedJoins(item, source.table, isOwned)) });
+  const where = whereClause === undefined ? '' : `${expressionSql(guarded(whereClause, isOwned))} AND `;
+  const fromWhere = `${from.slice('SELECT'.length)} WHERE ${where}${IS_OWNED}`;
+  const plan = { isCombined: false, isCopy: false, hasHeader: false, bucket: source.bucket };
   if (!isGrouped(select) && (sortClause ?? limitCount ?? limitOffset) === undefined) {
-    return { ...plan, head: selectSql(targetList === undefined ? {} : { targetList }) + fromWhere };
+    return { ...plan, pieces: (selectSql(targetList === undefined ? {} : { targetList }) + fromWhere).split(IS_OWNED) };
   }
 
   const limits = limitSql('LIMIT', limitCount) + limitSql('OFFSET', limitOffset);
@@ -72,16 +79,16 @@ function planSelect(select: SelectStmt, schema: ShardedSchema): ScatterPlan {
   const { shardSelect, shardTail, merges, values, sortValues, having } = isGrouped(select)
     ? splitGroups(select, outputs, sortKeys, source.scope)
     : splitRows(select, outputs, sortKeys);
-  const head = shardSelect + fromWhere;
+  const pieces = (shardSelect + fromWhere + shardTail).split(IS_OWNED);
   const order = sortKeys.map(({ direction }, index) => sortValues[index]! + direction).join(', ');
   const combination = {
     original: selectSql(select),
-    empty: `${head}false${shardTail}`,
+    empty: pieces.join('false'),
     merges,
     select: `SELECT ${outputs.map(({ name }, index) => `${values[index]} AS ${quoteName(name)}`).join(', ')}`,
     tail: `${having === undefined ? '' : ` WHERE ${having}`}${order && ` ORDER BY ${order}`}${limits}`,
   };
-  return { ...plan, isCombined: true, head, tail: shardTail, combination };
+  return { ...plan, isCombined: true, pieces, combination };
 }
 
 function limitSql(keyword: string, count: Node | undefined): string {

@@ -15,6 +15,7 @@ import { checkExpressions } from './expressions.ts';
 import { notScatterable } from './sql.ts';
 
 export interface Source {
+  readonly table: RangeVar;
   /** SQL for the bucket of a row. */
   readonly bucket: string;
   readonly scope: Scope;
@@ -37,7 +38,8 @@ export function analyzeSource(select: SelectStmt, schema: ShardedSchema): Source
   }
   if (keys.length > 1) throw notScatterable('more than one use of a sharded table', keys[1]!.rejection().location);
 
-  for (const { schemaname, relname, alias, location } of (select.fromClause ?? []).flatMap(preservedTables)) {
+  for (const item of (select.fromClause ?? []).flatMap(preservedTables)) {
+    const { schemaname, relname, alias, location } = item;
     const table = schema.findRelation(schemaname, relname!)!;
     const tableClass = schema.classOf(table);
     if (tableClass.kind !== 'sharded') continue;
@@ -45,6 +47,7 @@ export function analyzeSource(select: SelectStmt, schema: ShardedSchema): Source
     const qualifiers = alias === undefined ? [table.schema, table.name] : [alias.aliasname!];
     const { queries } = new Statements(new Usage(schema));
     return {
+      table: item,
       bucket: bucketExpression(schema.keyType, quoteName(...qualifiers, tableClass.key)),
       scope: { from: queries.from(select.fromClause, { from: NO_FROM }) },
       queries,

@@ -1,0 +1,62 @@
+/**
+ * Keeps the conditions of a scatter read from failing on the outdated rows that a shard has of other buckets. Postgres
+ * chooses the order of conditions, and only CASE makes it check the bucket first.
+ */
+import type { A_Expr, Node } from 'libpg-query';
+
+/** These fail on no value, and often have an index, which CASE would make useless. */
+const SAFE_OPERATORS = new Set('= <> < <= > >= -> ->> #> #>> @> <@ && ? ?| ?& @@'.split(' '));
+const SAFE_FUNCTIONS = new Set(['lower', 'upper']);
+const SAFE_NODES = new Set(['BoolExpr', 'NullTest', 'BooleanTest', 'RowExpr', 'List', 'A_ArrayExpr']);
+
+/** `isOwned` is the condition on the bucket. The result is equivalent for the rows that satisfy it. */
+export function guarded(expression: Node, isOwned: Node): Node {
+  if ('ColumnRef' in expression || !hasColumn(expression)) return expression;
+  if (!isSafe(expression)) return { CaseExpr: { args: [{ CaseWhen: { expr: isOwned, result: expression } }] } };
+  const [[type, fields]] = Object.entries(expression) as [[string, Record<string, unknown>]];
+  const guard = (value: unknown): unknown => {
+    if (Array.isArray(value)) return value.map(guard);
+    return typeof value === 'object' && value !== null ? guarded(value as Node, isOwned) : value;
+  };
+  return { [type]: Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, guard(value)])) } as Node;
+}
+
+/** Guards the conditions of the joins that include the sharded table. */
+export function withGuardedJoins(item: Node, table: object, isOwned: Node): Node {
+  if (!('JoinExpr' in item) || !includes(item, table)) return item;
+  const { larg, rarg, quals } = item.JoinExpr;
+  return {
+    JoinExpr: {
+      ...item.JoinExpr,
+      larg: withGuardedJoins(larg!, table, isOwned),
+      rarg: withGuardedJoins(rarg!, table, isOwned),
+      ...(quals && { quals: guarded(quals, isOwned) }),
+    },
+  };
+}
+
+function includes(item: Node, table: object): boolean {
+  if ('JoinExpr' in item) return includes(item.JoinExpr.larg!, table) || includes(item.JoinExpr.rarg!, table);
+  return 'RangeVar' in item && item.RangeVar === table;
+}
+
+/** Only the node itself. Its operands may still fail. */
+function isSafe(node: Node): boolean {
+  if ('A_Expr' in node) return isSafeOperation(node.A_Expr);
+  if ('FuncCall' in node) return SAFE_FUNCTIONS.has(lastName(node.FuncCall.funcname));
+  return SAFE_NODES.has(Object.keys(node)[0]!);
+}
+
+function isSafeOperation({ kind, name, rexpr }: A_Expr): boolean {
+  if (kind === 'AEXPR_LIKE' || kind === 'AEXPR_ILIKE') return !hasColumn(rexpr);
+  return kind!.includes('BETWEEN') || SAFE_OPERATORS.has(lastName(name));
+}
+
+function lastName(names: readonly Node[] = []): string {
+  const last = names.at(-1);
+  return (last !== undefined && 'String' in last && last.String.sval) || '';
+}
+
+function hasColumn(tree: unknown): boolean {
+  return typeof tree === 'object' && tree !== null && ('ColumnRef' in tree || Object.values(tree).some(hasColumn));
+}
