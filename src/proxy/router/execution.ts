@@ -105,6 +105,10 @@ export class Execution implements Session {
       : (command?.link ?? (await this.#place(transaction, step, command)));
     this.#shards.throwIfCanceled();
     if (command === undefined) return void (await link.forward(step.messages, this.#out));
+    const namesake = transaction.hasFailed ? undefined : this.#portals.namesake(step, command.verdict);
+    if (namesake !== undefined && namesake.link !== link && !command.hasRun) {
+      await assertNoCursor(await transaction.join(namesake.link), namesake.name);
+    }
     command.link = link;
     this.#portals.note(step, command);
     if (!executes || rowLimitOf(step) > 0) transaction.keep(link);
@@ -147,14 +151,17 @@ export class Execution implements Session {
       const isRead = verdict.isRead && verdict.declares === undefined;
       return this.#runAlone(step, (layout) => shards.placeOfKey(layout, key), isRead);
     }
+    // Postgres rejects it there.
+    if (verdict.route === 'all' && verdict.needsBlock === true) return this.#runWithoutKey(step);
     if (verdict.route === 'all' && verdict.isSeparate) return this.#runSeparately(step, command, verdict);
     if (verdict.route === 'session' && verdict.action === 'discard')
       return this.#runWithoutKey(step).then(() => shards.discardOthers());
     return ['shard', 'any', 'home', 'session'].includes(verdict.route) ? this.#runWithoutKey(step) : undefined;
   }
 
-  #mayRunAlone({ endsBatch, query }: Step, { verdict }: Command): boolean {
-    if ('copiesTable' in verdict || 'readsData' in verdict || this.#portals.namesake(verdict) !== undefined)
+  #mayRunAlone(step: Step, { verdict }: Command): boolean {
+    const { endsBatch, query } = step;
+    if ('copiesTable' in verdict || 'readsData' in verdict || this.#portals.namesake(step, verdict) !== undefined)
       return false;
     if (closesAll(verdict)) return endsBatch && this.#portals.cursorLinks.size === 0;
     if (endsBatch || query !== undefined) return endsBatch;
@@ -288,10 +295,6 @@ export class Execution implements Session {
     command.hasRun = true;
     if (verdict.route === 'session') return this.#control(transaction, step, command, verdict, link);
     if (transaction.hasFailed) return void (await link.forward(step.messages, this.#out));
-    const namesake = this.#portals.namesake(verdict);
-    if (namesake !== undefined && namesake.link !== link) {
-      await assertNoCursor(await transaction.join(namesake.link), namesake.name);
-    }
     if (verdict.route === 'scatter') {
       await this.#scatter(transaction, step, command, verdict.plan);
     } else if ('readsData' in verdict && verdict.readsData === true) {

@@ -21,14 +21,16 @@ export class Portals {
   /** The shard of the cursor that the step's messages or its statement name. */
   linkOf(step: Step, command: Command | undefined): Link | undefined {
     const name = command === undefined ? step.portal : command.verdict.route === 'session' && command.verdict.cursor;
-    return typeof name === 'string' ? (this.#portals.get(name)?.link ?? this.#cursors.get(name)) : undefined;
+    return typeof name === 'string' ? this.#linkOfName(name) : undefined;
   }
 
-  /** An earlier cursor with the name that the statement declares. It may have been closed. */
-  namesake(verdict: Route): { readonly name: string; readonly link: Link } | undefined {
-    const name = 'declares' in verdict ? verdict.declares : undefined;
-    const link = name === undefined ? undefined : this.#cursors.get(name);
-    return link && { name: name!, link };
+  /** An earlier cursor or portal with the name that the step binds, or its statement declares. It may be closed. */
+  namesake({ bind, portal }: Step, verdict: Route): { readonly name: string; readonly link: Link } | undefined {
+    for (const name of [bind && portal, 'declares' in verdict ? verdict.declares : undefined]) {
+      const link = name ? this.#linkOfName(name) : undefined;
+      if (link !== undefined) return { name: name!, link };
+    }
+    return undefined;
   }
 
   /** Before a step is sent. */
@@ -52,6 +54,10 @@ export class Portals {
   endTransaction(): void {
     this.#portals.clear();
     for (const [name, link] of this.#cursors) if (!link.left.isPinned) this.#cursors.delete(name);
+  }
+
+  #linkOfName(name: string): Link | undefined {
+    return this.#portals.get(name)?.link ?? this.#cursors.get(name);
   }
 }
 

@@ -18,6 +18,8 @@ export interface AllShardsPlan {
   readonly changesSchema: boolean;
   /** It reads rows, so the rows that a split has left behind must be deleted first. */
   readonly needsClean: boolean;
+  /** It is an error outside a transaction block. */
+  readonly needsBlock?: true;
   readonly declared?: Declared;
 }
 
@@ -30,7 +32,7 @@ const DEFINITION: AllShardsPlan = { route: 'all', isSeparate: false, changesSche
 export function planDefinition(statement: Node, schema: ShardedSchema): AllShardsPlan | undefined {
   const kind = Object.keys(statement)[0]!;
   if (/^(?:Vacuum|Reindex|Cluster)Stmt$/.test(kind)) return { ...DEFINITION, isSeparate: true, changesSchema: false };
-  if (kind === 'LockStmt') return { ...DEFINITION, changesSchema: false };
+  if (kind === 'LockStmt') return { ...DEFINITION, changesSchema: false, needsBlock: true };
   if ('CallStmt' in statement) return planDeclare(statement.CallStmt);
   if (!DEFINITIONS.test(kind)) return undefined;
   if (isTemporary(statement)) throw new Rejection('ST-S011', 'temporary objects are not supported');

@@ -179,6 +179,24 @@ onEachShard('savepoints undo DDL and writes to reference tables on all shards', 
   );
 });
 
+scenario('the name of a portal is taken on all shards', async (twin) => {
+  await twin.run([query(SETTINGS), parse('s', BY_KEY), SYNC]);
+  const first = [query('BEGIN'), bindPortal('p', 's', [keys[0]!]), SYNC];
+  for (const key of keys) {
+    await twin.run([...first, bindPortal('p', 's', [key]), execute('p'), SYNC, query('ROLLBACK')]);
+    await twin.run([...first, ...queries(`DECLARE p CURSOR FOR ${read(key)}`, 'ROLLBACK')]);
+    await twin.run([...first, closePortal('p'), bindPortal('p', 's', [key]), execute('p'), SYNC, query('COMMIT')]);
+  }
+});
+
+scenario('LOCK needs a transaction block', (twin) =>
+  twin.run([
+    ...queries('LOCK items', 'LOCK items; SELECT 1', 'BEGIN', 'LOCK items', 'COMMIT'),
+    ...extended('LOCK items'),
+    SYNC,
+  ]),
+);
+
 onEachShard('cursors stay on their shard', (key) => [
   ...queries(
     'BEGIN',
