@@ -183,7 +183,7 @@ test("the supervisor's methods", async (context) => {
     operations: Object.keys(methods),
     expected: {
       ...forEach('nextGeneration isLatestGeneration', ['pageserver'] as const),
-      ...forEach('admit keepAwake leave role computeOf sendWal certificate', ['proxy'] as const),
+      ...forEach('admit keepAwake leave role computeOf sendWal shardState certificate', ['proxy'] as const),
       verifyLegacyPassword: ['safekeeper'],
     },
     attempt: (method, token) =>
