@@ -18,7 +18,8 @@ export function guarded(expression: Node, isOwned: Node): Node {
     if (Array.isArray(value)) return value.map(guard);
     return typeof value === 'object' && value !== null ? guarded(value as Node, isOwned) : value;
   };
-  return { [type]: Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, guard(value)])) } as Node;
+  const operands = Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, guard(value)]));
+  return { ...expression, [type]: operands };
 }
 
 /** Guards the conditions of the joins that include the sharded table. */
