@@ -3,6 +3,7 @@
  * chooses the order of conditions, and only CASE makes it check the bucket first.
  */
 import type { A_Expr, Node } from 'libpg-query';
+import { contains, names } from '../parse.ts';
 
 /** These fail on no value, and often have an index, which CASE would make useless. */
 const SAFE_OPERATORS = new Set('= <> < <= > >= -> ->> #> #>> @> <@ && ? ?| ?& @@'.split(' '));
@@ -11,7 +12,7 @@ const SAFE_NODES = new Set(['BoolExpr', 'NullTest', 'BooleanTest', 'RowExpr', 'L
 
 /** `isOwned` is the condition on the bucket. The result is equivalent for the rows that satisfy it. */
 export function guarded(expression: Node, isOwned: Node): Node {
-  if ('ColumnRef' in expression || !hasColumn(expression)) return expression;
+  if ('ColumnRef' in expression || !contains(expression, 'ColumnRef')) return expression;
   if (!isSafe(expression)) return { CaseExpr: { args: [{ CaseWhen: { expr: isOwned, result: expression } }] } };
   const [[type, fields]] = Object.entries(expression) as [[string, Record<string, unknown>]];
   const guard = (value: unknown): unknown => {
@@ -44,20 +45,11 @@ function includes(item: Node, table: object): boolean {
 /** Only the node itself. Its operands may still fail. */
 function isSafe(node: Node): boolean {
   if ('A_Expr' in node) return isSafeOperation(node.A_Expr);
-  if ('FuncCall' in node) return SAFE_FUNCTIONS.has(lastName(node.FuncCall.funcname));
+  if ('FuncCall' in node) return SAFE_FUNCTIONS.has(names(node.FuncCall.funcname).at(-1)!);
   return SAFE_NODES.has(Object.keys(node)[0]!);
 }
 
 function isSafeOperation({ kind, name, rexpr }: A_Expr): boolean {
-  if (kind === 'AEXPR_LIKE' || kind === 'AEXPR_ILIKE') return !hasColumn(rexpr);
-  return kind!.includes('BETWEEN') || SAFE_OPERATORS.has(lastName(name));
-}
-
-function lastName(names: readonly Node[] = []): string {
-  const last = names.at(-1);
-  return (last !== undefined && 'String' in last && last.String.sval) || '';
-}
-
-function hasColumn(tree: unknown): boolean {
-  return typeof tree === 'object' && tree !== null && ('ColumnRef' in tree || Object.values(tree).some(hasColumn));
+  if (kind === 'AEXPR_LIKE' || kind === 'AEXPR_ILIKE') return !contains(rexpr, 'ColumnRef');
+  return kind!.includes('BETWEEN') || SAFE_OPERATORS.has(names(name).at(-1)!);
 }
