@@ -1,0 +1,55 @@
+/**
+ * What Strata can install from conda-forge. A package has one build for each Postgres major and architecture. A build
+ * is a set of conda archives, pinned by SHA-256 in lock.json, which tools/lock-packages.ts generates.
+ */
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+
+/** Each is named after its main extension. */
+export const EXTENSION_PACKAGES = ['postgis', 'vector'] as const;
+/** `pg_upgrade` is a whole Postgres build, which computes do not run. */
+export const PACKAGE_NAMES = [...EXTENSION_PACKAGES, 'pg_upgrade'] as const;
+export type PackageName = (typeof PACKAGE_NAMES)[number];
+
+export interface Archive {
+  /** Relative to the channel, for example `linux-64/pgvector-0.8.1-h64af21c_0.conda`. */
+  readonly path: string;
+  readonly sha256: string;
+  readonly sizeBytes: number;
+}
+
+export interface Build {
+  readonly name: PackageName;
+  readonly pgVersion: number;
+  readonly version: string;
+  readonly archives: readonly Archive[];
+}
+
+export interface Lock {
+  builds: { name: string; pgVersion: number; arch: string; version: string; paths: string[] }[];
+  archives: Record<string, Omit<Archive, 'path'>>;
+}
+
+let lock: Lock | undefined;
+
+/** The builds for this machine, in ascending order of major. */
+export function buildsOf(name: PackageName): Build[] {
+  lock ??= JSON.parse(readFileSync(join(import.meta.dirname, 'lock.json'), 'utf8')) as Lock;
+  const { builds, archives } = lock;
+  return builds
+    .filter((build) => build.name === name && build.arch === process.arch)
+    .map(({ pgVersion, version, paths }) => ({
+      name,
+      pgVersion,
+      version,
+      archives: paths.map((path) => ({ path, ...archives[path]! })),
+    }));
+}
+
+export function findBuild(name: PackageName, pgVersion: number): Build | undefined {
+  return buildsOf(name).find((build) => build.pgVersion === pgVersion);
+}
+
+export function describeBuild({ name, version, pgVersion }: Build): string {
+  return `${name} ${version} for Postgres ${pgVersion}`;
+}

@@ -1,0 +1,77 @@
+/**
+ * Unpacks a conda archive, without running any of its scripts. See "Package specification" in conda-build's manual.
+ *
+ * A `.conda` file is a zip file of two `.tar.zst` files; the older `.tar.bz2` has the content of both. `info/paths.json`
+ * lists the files that contain a placeholder for the installation prefix. In a binary file, the placeholder is part of
+ * a C string, which is padded with zeros after the replacement so that no offset changes.
+ */
+import { chmod, readFile, rm, stat, writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { Readable } from 'node:stream';
+import { pipeline } from 'node:stream/promises';
+import { createZstdDecompress } from 'node:zlib';
+import { extract } from 'tar';
+import unbzip2 from 'unbzip2-stream';
+import { fromBufferPromise } from 'yauzl';
+import { StrataError } from '../../base/errors.ts';
+
+interface PathEntry {
+  readonly _path: string;
+  readonly prefix_placeholder?: string;
+  readonly file_mode?: 'binary' | 'text';
+}
+
+const PATHS_FILE = 'info/paths.json';
+const UNUSED_AT_RUN_TIME =
+  /^(info|include|man|lib\/(cmake|pgxs|pkgconfig|terminfo)|share\/(contrib|doc|info|locale|man|terminfo))(\/|$)|\.a$/;
+
+/** Unpacks verified `bytes` into `directory`, for use after that directory is renamed to `prefix`. */
+export async function unpackArchive(fileName: string, bytes: Buffer, directory: string, prefix: string): Promise<void> {
+  if (fileName.endsWith('.tar.bz2')) {
+    await untar(Readable.from([bytes]), unbzip2(), directory);
+  } else {
+    const zip = await fromBufferPromise(bytes);
+    for await (const entry of zip.eachEntry()) {
+      if (!entry.fileName.endsWith('.tar.zst')) continue;
+      await untar(await zip.openReadStreamPromise(entry), createZstdDecompress({ chunkSize: 1 << 18 }), directory);
+    }
+  }
+  const { paths } = JSON.parse(await readFile(join(directory, PATHS_FILE), 'utf8')) as { paths: PathEntry[] };
+  for (const { _path, prefix_placeholder: placeholder, file_mode: mode } of paths) {
+    if (placeholder === undefined || UNUSED_AT_RUN_TIME.test(_path)) continue;
+    const path = join(directory, _path);
+    await chmod(path, (await stat(path)).mode | 0o200);
+    const content = await readFile(path);
+    await writeFile(path, (mode === 'binary' ? replaceInBinary : replaceInText)(content, placeholder, prefix));
+  }
+  await rm(join(directory, 'info'), { recursive: true });
+}
+
+async function untar(input: Readable, decompress: NodeJS.ReadWriteStream, cwd: string): Promise<void> {
+  const filter = (path: string): boolean => path === PATHS_FILE || !UNUSED_AT_RUN_TIME.test(path);
+  // Libraries have chains of symlinks, which tar rejects without preservePaths. The archive's content is pinned.
+  // Synchronous writes ensure that none is pending when a failure removes the directory.
+  const output = extract({ cwd, filter, sync: true, strict: true, preserveOwner: false, preservePaths: true });
+  await pipeline(input, decompress, output);
+}
+
+function replaceInText(content: Buffer, placeholder: string, prefix: string): Buffer {
+  const replacement = Buffer.from(prefix).toString('latin1');
+  return Buffer.from(content.toString('latin1').split(placeholder).join(replacement), 'latin1');
+}
+
+function replaceInBinary(content: Buffer, placeholder: string, prefix: string): Buffer {
+  if (Buffer.byteLength(prefix) > placeholder.length) {
+    throw new StrataError(
+      'bad-request',
+      `the path ${prefix} is longer than ${placeholder.length} bytes: set STRATA_EXTENSIONS_DIR to a shorter path`,
+    );
+  }
+  for (let start = content.indexOf(placeholder); start >= 0; start = content.indexOf(placeholder, start + 1)) {
+    const end = content.indexOf(0, start);
+    if (end < 0) break;
+    const replaced = replaceInText(content.subarray(start, end), placeholder, prefix);
+    content.fill(0, start, end).set(replaced, start);
+  }
+  return content;
+}

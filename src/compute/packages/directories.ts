@@ -1,0 +1,25 @@
+/**
+ * Where downloaded software is stored. The packages directory contains:
+ *
+ *   builds/NAME-MAJOR-HASH/   a complete build, which never changes; running servers may use a replaced one
+ *   MAJOR/NAME                a symlink to the build in use; a package is installed if and only if it resolves
+ *   partial/, lock            the installation in progress, and the lock that it holds
+ */
+import { homedir } from 'node:os';
+import { isAbsolute, join, resolve } from 'node:path';
+import type { PackageName } from './catalog.ts';
+
+/** Root's cache is outside its home, so that the user who runs Postgres can read it. */
+export function cacheDirectory(): string {
+  const { XDG_CACHE_HOME: chosen = '' } = process.env;
+  if (isAbsolute(chosen)) return join(chosen, 'strata');
+  return process.geteuid?.() === 0 ? '/var/cache/strata' : join(homedir(), '.cache', 'strata');
+}
+
+export function packagesDirectory(): string {
+  return resolve(process.env['STRATA_EXTENSIONS_DIR'] || join(cacheDirectory(), 'extensions'));
+}
+
+export function packagePath(name: PackageName, pgVersion: number, directory = packagesDirectory()): string {
+  return join(directory, String(pgVersion), name);
+}
