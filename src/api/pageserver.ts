@@ -29,6 +29,12 @@ export interface ImportTimelineRequest {
   readonly dataDirectory: string;
 }
 
+export interface ImportUpgradeRequest extends Omit<CreateTimelineRequest, 'pgVersion'> {
+  /** The ancestor's state, which `pg_upgrade --link` has read. Its relation files have the modification time 0. */
+  readonly oldDirectory: string;
+  readonly newDirectory: string;
+}
+
 /** A data directory that can be imported. */
 export interface ImportableCluster {
   readonly pgVersion: number;
@@ -298,6 +304,11 @@ export class PageserverClient {
    */
   async importTimeline(request: ImportTimelineRequest): Promise<void> {
     await this.#rpc.call('importTimeline', request, { timeoutMs: IMPORT_TIMEOUT_MS });
+  }
+
+  /** Creates a child timeline of a newer major. Durable when it resolves; `conflict` if the timeline exists. */
+  async importUpgrade(request: ImportUpgradeRequest): Promise<void> {
+    await this.#rpc.call('importUpgrade', request, { timeoutMs: IMPORT_TIMEOUT_MS });
   }
 
   /** Durable when it resolves. What does not exist is success; `conflict` when it has children. */

@@ -84,7 +84,7 @@ test("the pageserver's methods, by the connection's token and by the call's", as
       READERS,
     ),
     ...forEach(
-      `createTimeline setSafekeepers inspectImport importTimeline importProgress cancelImport deleteTimeline
+      `createTimeline setSafekeepers inspectImport importTimeline importUpgrade importProgress cancelImport deleteTimeline
        listTimelines resolveLsn lsnForTimestamp timestampOfLsn lastCommitLsn getPages setRetention
        collectGarbage changes changedRows commonLsn openSince storageSizes objectStoreStatus repairLayer
        restoreObjects flush`,

@@ -7,6 +7,7 @@ import { readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Basebackup } from '../../api/basebackup.ts';
 import { StrataError } from '../../base/errors.ts';
+import { decodeFilenodeMap } from '../../postgres/catalog-files.ts';
 import { GLOBAL_TABLESPACE } from '../../postgres/relation.ts';
 import { runSingleUser, type SingleUserOptions, type SingleUserOutput } from '../process/single-user.ts';
 
@@ -30,8 +31,6 @@ export async function disableSubscriptions(options: Omit<SingleUserOptions, 'dat
 
 const SUBSCRIPTION_CATALOG_OID = 6100;
 const MAP_PATH = 'global/pg_filenode.map';
-const MAP_HEADER_BYTES = 8;
-const MAPPING_BYTES = 8;
 
 /** Whether pg_subscription has pages: most clusters never had a subscription, and need not be asked. */
 export function mayHaveSubscriptions({ files, relations }: Pick<Basebackup, 'files' | 'relations'>): boolean {
@@ -50,12 +49,6 @@ export function mayHaveSubscriptionsIn(dataDir: string): boolean {
   return file === undefined || statSync(join(dataDir, 'global', String(file)), { throwIfNoEntry: false })?.size !== 0;
 }
 
-/** The number of pg_subscription's file: what the map of files says (relmapper.c), which has magic, u32 count, then u32 oid and u32 file number of each. */
 function catalogFile(map: Buffer | undefined): number | undefined {
-  if (map === undefined) return undefined;
-  for (let i = 0; i < map.readUInt32LE(4); i++) {
-    const at = MAP_HEADER_BYTES + i * MAPPING_BYTES;
-    if (map.readUInt32LE(at) === SUBSCRIPTION_CATALOG_OID) return map.readUInt32LE(at + 4);
-  }
-  return undefined;
+  return map && decodeFilenodeMap(map).get(SUBSCRIPTION_CATALOG_OID);
 }

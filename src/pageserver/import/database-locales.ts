@@ -2,7 +2,6 @@
  * The C library's locales that the databases of a stopped cluster are in, and which of them this machine does not have: without its locale nobody can connect to a
  * database. Read from the rows of pg_database as they lie on the disk:
  *
- *   heap tuple   22  u8    where the row begins          (HeapTupleHeaderData in src/include/access/htup_details.h)
  *   row          0   u32   oid                           (src/include/catalog/pg_database.h, up to here the same in 15, 16, 17 and 18)
  *                4   name  of 64 bytes, padded with zeroes
  *                96  text  datcollate, then datctype     (length with itself * 2 + 1 as one byte, then the bytes)
@@ -12,10 +11,9 @@
 import { spawnSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { BLOCK_SIZE, itemFlags, LP_NORMAL, pageItem, pageMaxOffset } from '../../postgres/page.ts';
+import { decodeFilenodeMap, rowVersions } from '../../postgres/catalog-files.ts';
 
 const PG_DATABASE_OID = 1262;
-const ROW_START_OFFSET = 22;
 const NAME_END = 68;
 const LOCALES_OFFSET = 96;
 
@@ -23,20 +21,14 @@ const LOCALES_OFFSET = 96;
 export function databaseLocales(dataDir: string): ReadonlyMap<string, readonly string[]> {
   const file = readFileSync(join(dataDir, 'global', String(sharedFilenode(dataDir, PG_DATABASE_OID))));
   const databases = new Map<string, Set<string>>();
-  for (let start = 0; start < file.length; start += BLOCK_SIZE) {
-    const page = file.subarray(start, start + BLOCK_SIZE);
-    for (let item = 1; item <= pageMaxOffset(page); item++) {
-      if (itemFlags(page, item) !== LP_NORMAL) continue;
-      const tuple = pageItem(page, item);
-      const row = tuple.subarray(tuple.readUInt8(ROW_START_OFFSET));
-      if (!existsSync(join(dataDir, 'base', String(row.readUInt32LE(0))))) continue;
-      const name = row.toString('utf8', 4, NAME_END).replace(/\0.*$/s, '');
-      for (let at = LOCALES_OFFSET, i = 0; i < 2; i++) {
-        const end = at + (row.readUInt8(at) >> 1);
-        const locale = row.toString('utf8', at + 1, end);
-        databases.set(locale, (databases.get(locale) ?? new Set()).add(name));
-        at = end;
-      }
+  for (const row of rowVersions(file)) {
+    if (!existsSync(join(dataDir, 'base', String(row.readUInt32LE(0))))) continue;
+    const name = row.toString('utf8', 4, NAME_END).replace(/\0.*$/s, '');
+    for (let at = LOCALES_OFFSET, i = 0; i < 2; i++) {
+      const end = at + (row.readUInt8(at) >> 1);
+      const locale = row.toString('utf8', at + 1, end);
+      databases.set(locale, (databases.get(locale) ?? new Set()).add(name));
+      at = end;
     }
   }
   return new Map(Array.from(databases, ([locale, names]) => [locale, [...names]]));
@@ -48,10 +40,9 @@ export function isLocaleHere(name: string): boolean {
   return !(stderr ?? '').includes('Cannot set');
 }
 
-/** global/pg_filenode.map: magic, count, then pairs of oid and file number, u32 each (src/backend/utils/cache/relmapper.c). */
 function sharedFilenode(dataDir: string, oid: number): number {
   const map = readFileSync(join(dataDir, 'global', 'pg_filenode.map'));
-  const count = map.readUInt32LE(4);
-  for (let i = 0; i < count; i++) if (map.readUInt32LE(8 + 8 * i) === oid) return map.readUInt32LE(12 + 8 * i);
+  const filenode = decodeFilenodeMap(map).get(oid);
+  if (filenode !== undefined) return filenode;
   throw new Error(`${dataDir}/global/pg_filenode.map has no entry for ${oid}`);
 }

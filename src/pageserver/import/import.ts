@@ -33,7 +33,7 @@ import { assertStillStopped, ImportError, inspectDataDirectory } from './import-
 import type { StoppedCluster } from './import-check.ts';
 import { encodeCheckpointState, fullXid } from '../ingest/checkpoint-state.ts';
 import { SLRUS, parseSlruFileName, slruSegmentPath } from '../ingest/slru.ts';
-import { encodeChunk, walIndexBucket, walIndexChunkKey } from '../timeline/wal-index.ts';
+import { type ClockState, encodeChunk, walIndexBucket, walIndexChunkKey } from '../timeline/wal-index.ts';
 import {
   CHECKPOINT_STATE_KEY,
   CONTROL_FILE_KEY,
@@ -59,6 +59,12 @@ export interface ImportOptions {
   /** Relation bytes so far; called every few pages. */
   readonly onProgress?: (doneBytes: number) => void;
   readonly signal?: AbortSignal;
+  /** The history that the directory continues, after a major upgrade (upgrade.ts). */
+  readonly ancestor?: {
+    readonly clock: ClockState;
+    /** Whether the pages of this relation file are inherited. */
+    readonly hasFile: (path: string) => boolean;
+  };
 }
 
 const READ_BYTES = 1024 * 1024;
@@ -83,18 +89,21 @@ export async function importDataDirectory(
   await putRelations(dataDir, databases, cluster, sink, options);
   putSlrus(dataDir, sink);
   putTwoPhase(dataDir, controlFile.checkPointCopy.nextXid, sink);
-  // Nothing is known of times before: as the first time there is, the checkpoint's own.
-  const chunk = encodeChunk({
-    timeBefore: (controlFile.checkPointCopy.time - UNIX_TO_POSTGRES_EPOCH_SECONDS) * 1e6,
-    setBackLsn: 0,
-    starts: [cluster.recordStartLsn],
-    ends: [cluster.lsn],
-    commits: [],
-  });
-  sink.put(walIndexChunkKey(walIndexBucket(cluster.recordStartLsn)), chunk);
+  sink.put(walIndexChunkKey(walIndexBucket(cluster.recordStartLsn)), firstChunk(cluster, options.ancestor?.clock));
   putOrigins(dataDir, sink);
   assertStillStopped(dataDir, cluster);
   return cluster;
+}
+
+/** An import knows no time before that of its checkpoint. An upgrade counts as a commit: earlier times are the ancestor's. */
+function firstChunk({ controlFile, recordStartLsn, lsn }: StoppedCluster, clock: ClockState | undefined): Buffer {
+  const record = { starts: [recordStartLsn], ends: [lsn] };
+  if (clock === undefined) {
+    const timeBefore = (controlFile.checkPointCopy.time - UNIX_TO_POSTGRES_EPOCH_SECONDS) * 1e6;
+    return encodeChunk({ ...record, timeBefore, setBackLsn: 0, commits: [] });
+  }
+  const commits = [{ record: 0, timeUs: (Date.now() - UNIX_TO_POSTGRES_EPOCH_SECONDS * 1000) * 1000 }];
+  return encodeChunk({ ...record, timeBefore: clock.latestUs, setBackLsn: clock.setBackLsn, commits });
 }
 
 function initialState(controlFile: ControlFile, cluster: StoppedCluster): Buffer {
@@ -125,7 +134,7 @@ async function putRelations(
   databases: readonly { spc: number; db: number }[],
   cluster: StoppedCluster,
   sink: ImportSink,
-  { onProgress, signal }: ImportOptions,
+  { onProgress, signal, ancestor }: ImportOptions,
 ): Promise<void> {
   const { pgVersion, controlFile } = cluster;
   const hasChecksums = controlFile.dataChecksumVersion !== 0;
@@ -138,6 +147,7 @@ async function putRelations(
   for (const fork of forks) {
     for (let blk = 0; blk < fork.blocks; blk += BLOCKS_PER_SEGMENT) {
       const path = relationSegmentPath({ ...fork, segment: blk / BLOCKS_PER_SEGMENT }, pgVersion);
+      if (ancestor?.hasFile(path) === true) continue;
       for (const [index, page] of readPages(join(dataDir, path))) {
         if (++pagesRead % PAGES_BETWEEN_DRAINS === 0) {
           signal?.throwIfAborted();
@@ -145,8 +155,8 @@ async function putRelations(
           await sink.drain();
           await turn();
         }
-        // A block without a value is zeroes.
-        if (isZero(page)) continue;
+        // A block without a value is zeroes, unless an ancestor has a value.
+        if (ancestor === undefined && isZero(page)) continue;
         if (hasChecksums) {
           if (!verifyPageChecksum(page, blk + index)) {
             throw new ImportError(`${join(dataDir, path)} is corrupt: checksum mismatch in block ${index}`);

@@ -20,8 +20,9 @@ import { HistoryReader } from '../timeline/read.ts';
 import type { KeyImage, LineageStep } from '../timeline/read.ts';
 import { replayValue } from '../timeline/replay.ts';
 import type { Files } from './scrub-files.ts';
-import { decodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-index.ts';
+import { branchLsnOf, decodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-index.ts';
 import type { TimelineIndex } from '../timeline/timeline-index.ts';
+import { type WalVersions, walVersionsOf } from '../timeline/wal-versions.ts';
 
 const CACHE_BYTES = 16 * 1024 * 1024;
 const OPEN_FILES_MAX = 64;
@@ -34,7 +35,7 @@ export class StoredPages {
   #reader = new HistoryReader(new PageCache(CACHE_BYTES), this.#cache.blocks, replayValue);
   #files: LayerFile[] = [];
   #lineage: LineageStep[] = [];
-  #index: TimelineIndex | undefined;
+  #versions: WalVersions | undefined;
 
   /** `directory` has a folder for each timeline. */
   constructor(directory: string, timelineId: string) {
@@ -48,13 +49,14 @@ export class StoredPages {
     this.#cache = new LayerCache({ blockBytesMax: CACHE_BYTES, openFilesMax: OPEN_FILES_MAX });
     this.#reader = new HistoryReader(new PageCache(CACHE_BYTES), this.#cache.blocks, replayValue);
     this.#lineage = [];
-    this.#index = undefined;
+    this.#versions = undefined;
+    const indexes: TimelineIndex[] = [];
     let endLsn: Lsn = Infinity;
     for (let timelineId: string | undefined = this.#timelineId; timelineId !== undefined;) {
       const directory = join(this.#directory, timelineId);
       const path = join(directory, TIMELINE_INDEX_NAME);
       const index: TimelineIndex = decodeTimelineIndex(await readFile(path), path);
-      this.#index ??= index;
+      indexes.push(index);
       const layerMap = new LayerMap();
       for (const layer of index.layers) {
         const file = new LayerFile(layerPath(directory, layer), layer, this.#cache);
@@ -63,34 +65,36 @@ export class StoredPages {
       }
       const history = { number: this.#lineage.length, lastRecordLsn: Infinity, memoryLayers: [], layerMap };
       this.#lineage.push({ history, endLsn, filter: undefined, groups: [] });
-      endLsn = Math.min(endLsn, index.startLsn);
+      endLsn = Math.min(endLsn, branchLsnOf(index));
       timelineId = index.ancestor?.timelineId;
     }
-    return this.#index!;
+    for (const index of indexes.toReversed()) this.#versions = walVersionsOf(index, this.#versions);
+    return indexes[0]!;
   }
 
   /** Undefined when a layer of it is not on this disk. Throws LayerDamagedError, or what replaying throws. */
   read(fork: RelationFork, blk: number, lsn: Lsn): Promise<Buffer | undefined> {
-    return this.#readWhole(({ pgVersion }) => {
+    return this.#readWhole((versions) => {
       const page = Buffer.alloc(BLOCK_SIZE);
-      this.#reader.readPages(this.#lineage, fork, blk, 1, lsn, pgVersion, page, 0);
+      this.#reader.readPages(this.#lineage, fork, blk, 1, lsn, versions, page, 0);
       return page;
     });
   }
 
   /** What is no page of a relation; undefined and throws as `read`. */
   files(lsn: Lsn): Promise<Files | undefined> {
-    return this.#readWhole(({ pgVersion }) => {
-      const getImage = (key: Key, at: Lsn): Buffer | undefined => this.#reader.read(this.#lineage, key, at, pgVersion);
-      const scan = (range: KeyRange, at: Lsn): KeyImage[] => this.#reader.scan(this.#lineage, range, at, pgVersion);
-      return filesAt({ pgVersion, getImage, scan }, lsn);
+    return this.#readWhole((versions) => {
+      const getImage = (key: Key, at: Lsn): Buffer | undefined => this.#reader.read(this.#lineage, key, at, versions);
+      const scan = (range: KeyRange, at: Lsn): KeyImage[] => this.#reader.scan(this.#lineage, range, at, versions);
+      return filesAt({ pgVersion: versions.pgVersion, getImage, scan }, lsn);
     });
   }
 
-  async #readWhole<T>(read: (index: TimelineIndex) => T): Promise<T | undefined> {
+  async #readWhole<T>(read: (versions: WalVersions) => T): Promise<T | undefined> {
     for (let attempt = 1; ; attempt++) {
       try {
-        return read(this.#index ?? (await this.load()));
+        if (this.#versions === undefined) await this.load();
+        return read(this.#versions!);
       } catch (error) {
         if (!(error instanceof LayerAbsentError)) throw error;
         if (attempt === ATTEMPTS) return undefined;

@@ -3,6 +3,7 @@
  *
  * A base is usable if its point is on the compute's lineage, at or before its start, and still readable. A later point
  * is never usable, even for unchanged pages: their hint bits can describe commits that the compute does not have.
+ * Computes of different majors share no base.
  *
  * Changed pages are not shared, and listing them delays the wake. So the nearest usable base is chosen only while few
  * pages have changed. Otherwise the compute gets a new base.
@@ -38,7 +39,9 @@ export async function chooseBase(
   const blocksMax = Math.min(Math.max(totalBlocks * CHANGED_SHARE_MAX, CHANGED_BLOCKS_MIN), CHANGED_BLOCKS_MAX);
   const obsolete: number[] = [];
   const ends = new Map(pathOf(timeline, lsn).map((step) => [step.timeline.timelineId, step.lsn]));
-  const inherited = candidates.filter((point) => point.lsn <= (ends.get(point.timelineId) ?? -1));
+  const inherited = candidates.filter(
+    (point) => point.lsn >= timeline.versions.fromLsn && point.lsn <= (ends.get(point.timelineId) ?? -1),
+  );
   for (const point of inherited.toSorted((a, b) => b.lsn - a.lsn)) {
     const actual = unlessGone(() => pointAt(timeline, point.lsn));
     if (actual?.stamp !== point.stamp || actual.timelineId !== point.timelineId) {
@@ -81,7 +84,7 @@ function pointAt(timeline: Timeline, lsn: Lsn): BasePoint {
 
 /** Leases count too: they are the points at which other computes have started. */
 function earliestBranchPoint(timeline: Timeline, lsn: Lsn): Lsn {
-  const floor = lsn - LOOK_BACK_BYTES;
+  const floor = Math.max(lsn - LOOK_BACK_BYTES, timeline.versions.fromLsn);
   let earliest = lsn;
   for (const step of pathOf(timeline, lsn)) {
     if (step.lsn < floor) break;

@@ -40,7 +40,7 @@ export class ChangedRanges {
     const lists: Uint32Array[] = [];
     try {
       for (const step of pathOf(timeline, toLsn)) {
-        const floor = Math.max(fromLsn, step.timeline.index.startLsn);
+        const floor = Math.max(fromLsn, step.timeline.branchLsn);
         if (floor < step.lsn) lists.push(await this.#ownChanges(step.timeline, floor, step.lsn, budget));
       }
     } catch (error) {

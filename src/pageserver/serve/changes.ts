@@ -227,7 +227,7 @@ export function pathOf(timeline: Timeline, lsn: Lsn): { timeline: Timeline; lsn:
 function windowsOf(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Window[] {
   const windows: Window[] = [];
   for (const { timeline: history, lsn } of pathOf(timeline, toLsn)) {
-    const floor = Math.max(fromLsn, history.index.startLsn);
+    const floor = Math.max(fromLsn, history.branchLsn);
     if (floor < lsn) windows.push({ history, floor, lsn });
   }
   return windows;
@@ -236,7 +236,7 @@ function windowsOf(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Window[] {
 /** Whose state a timeline's is at an LSN. At a branch point both have it, and it is the ancestor that keeps it. */
 export function ownerOf(timeline: Timeline, lsn: Lsn): Timeline {
   let owner = timeline;
-  while (owner.ancestor !== undefined && lsn <= owner.index.startLsn) owner = owner.ancestor;
+  while (owner.ancestor !== undefined && lsn <= owner.branchLsn) owner = owner.ancestor;
   return owner;
 }
 

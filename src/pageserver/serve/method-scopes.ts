@@ -18,6 +18,7 @@ const SCOPES = {
   setSafekeepers: CONTROL,
   inspectImport: CONTROL,
   importTimeline: CONTROL,
+  importUpgrade: CONTROL,
   importProgress: CONTROL,
   cancelImport: CONTROL,
   deleteTimeline: CONTROL,

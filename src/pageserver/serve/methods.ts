@@ -9,6 +9,7 @@ import type {
   ImportableCluster,
   ImportProgress,
   ImportTimelineRequest,
+  ImportUpgradeRequest,
   ListedTimeline,
   LsnForTimestamp,
   LsnLease,
@@ -39,6 +40,7 @@ import { withScopes } from './method-scopes.ts';
 import { openSince } from './open-transactions.ts';
 import { importDataDirectory } from '../import/import.ts';
 import { ImportError, inspectDataDirectory } from '../import/import-check.ts';
+import { importUpgrade, replacedState } from '../import/upgrade.ts';
 import { WalIndexError } from '../timeline/wal-index.ts';
 import { lastCommitEnd, lsnForTimestamp, resolveLsn, stateOfTime, timestampOfLsn } from '../timeline/wal-search.ts';
 import type { IndexedTimeline } from '../timeline/wal-search.ts';
@@ -160,6 +162,23 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
       return { result: {} };
     },
 
+    async importUpgrade(request: ImportUpgradeRequest, { signal }: RpcContext): Promise<RpcReply> {
+      const { tenantId, timelineId, ancestorTimelineId, ancestorLsn, newDirectory } = request;
+      const source = timelines.get(ancestorTimelineId);
+      const { pgVersion, lsn, recordStartLsn: recordLsn } = importable(() => inspectDataDirectory(newDirectory));
+      if (pgVersion <= source.pgVersion || segmentStart(recordLsn) <= ancestorLsn) {
+        throw new StrataError('bad-request', `${newDirectory} is not an upgrade of timeline ${ancestorTimelineId}`);
+      }
+      await source.waitLsn(ancestorLsn, ANCESTOR_WAIT_MS, signal);
+      const replaced = await repairing(() => replacedState(source, ancestorLsn));
+      const ancestor = { timelineId: ancestorTimelineId, lsn: ancestorLsn };
+      await timelines.import({ tenantId, timelineId, pgVersion, lsn, recordLsn, ancestor }, (target) =>
+        importUpgrade(request, replaced, target, signal),
+      );
+      receiver.timelineAdded(timelineId);
+      return { result: {} };
+    },
+
     /** How far an import is that runs; null when none does. */
     importProgress({ timelineId }: TimelineParams): RpcReply {
       return { result: imports.get(timelineId)?.progress ?? null };
@@ -266,6 +285,12 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
     ): Promise<RpcReply> {
       const timeline = timelines.get(params.timelineId);
       const lsn = params.lsn ?? timeline.lastRecordLsn;
+      if (lsn < timeline.versions.fromLsn) {
+        throw new StrataError(
+          'bad-request',
+          `${formatLsn(lsn)} is before the upgrade to Postgres ${timeline.pgVersion}`,
+        );
+      }
       await timeline.waitLsn(lsn, params.timeoutMs, signal);
       const startMs = performance.now();
       const { header, attachment } = encodeBasebackup(

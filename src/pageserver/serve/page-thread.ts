@@ -7,10 +7,10 @@ import type { PageJob, PageJobResult } from './page-threads.ts';
 
 const runner = new PlanRunner(replayValue);
 
-parentPort?.on('message', ({ plan, planBytes, out, outOffset, outBytes, pgVersion }: PageJob) => {
+parentPort?.on('message', ({ plan, planBytes, out, outOffset, outBytes, versions }: PageJob) => {
   let isBuilt = true;
   try {
-    runner.run(Buffer.from(plan, 0, planBytes), pgVersion, Buffer.from(out, outOffset, outBytes));
+    runner.run(Buffer.from(plan, 0, planBytes), versions, Buffer.from(out, outOffset, outBytes));
   } catch {
     isBuilt = false; // The main thread repeats the read, and repairs the layer or reports the error.
   }

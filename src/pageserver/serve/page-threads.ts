@@ -13,7 +13,7 @@ import { Worker } from 'node:worker_threads';
 import type { PageRange } from '../../api/pages.ts';
 import type { Logger } from '../../base/log.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
-import type { PgVersion } from '../../postgres/version.ts';
+import type { WalVersions } from '../timeline/wal-versions.ts';
 import { WriteBuffer } from '../layers/write-buffer.ts';
 import { PlanWriter } from '../timeline/page-plan.ts';
 import type { Timeline } from '../timeline/timeline.ts';
@@ -24,7 +24,7 @@ export interface PageJob {
   readonly out: ArrayBuffer;
   readonly outOffset: number;
   readonly outBytes: number;
-  readonly pgVersion: PgVersion;
+  readonly versions: WalVersions;
 }
 
 export interface PageJobResult {
@@ -84,8 +84,8 @@ export class PageThreads {
       return undefined; // The caller's own read meets the same error.
     }
     const [plan, out] = [written.bytes.buffer as ArrayBuffer, response.buffer as ArrayBuffer];
-    const { pgVersion } = timeline;
-    const job = { plan, planBytes: written.length, out, outOffset: length - outBytes, outBytes, pgVersion };
+    const { versions } = timeline;
+    const job = { plan, planBytes: written.length, out, outOffset: length - outBytes, outBytes, versions };
     const result = await this.#send(job);
     if (result === undefined) return undefined;
     if (this.#freePlans.length < FREE_PLANS_MAX && result.plan.byteLength <= FREE_PLAN_BYTES_MAX) {

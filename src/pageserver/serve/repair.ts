@@ -175,6 +175,12 @@ export class Repairs {
     if (run === undefined)
       throw new StrataError('internal', `${file} is an image layer, which cannot be rebuilt from WAL`);
     const fromLsn = run.lsnStart - 1;
+    if (fromLsn < timeline.index.startLsn && timeline.ancestor !== undefined) {
+      throw new StrataError(
+        'internal',
+        `${file} has the catalogs of a major upgrade, which cannot be rebuilt from WAL`,
+      );
+    }
     timeline.assertReadable(fromLsn);
     const { timelines, onStep } = this.#options;
     const shadow = await timelines.makeShadow(timeline, fromLsn);

@@ -58,13 +58,13 @@ export class StorageSizes {
       lsn = Math.min(lsn, next.lastRecordLsn);
       blocks = await this.#countOn(next, lsn);
       if (blocks === undefined) path.push({ timeline: next, lsn });
-      lsn = next.index.startLsn;
+      lsn = next.branchLsn;
     }
     for (const { timeline: each, lsn: end } of path.reverse()) {
       blocks =
         blocks === undefined
           ? await countAll(each, end)
-          : blocks + (await growth(each, Math.min(each.index.startLsn, end), end));
+          : blocks + (await growth(each, Math.min(each.branchLsn, end), end));
       this.#counted.set(each, { lsn: end, blocks });
     }
     return blocks ?? 0;
@@ -114,9 +114,9 @@ export async function countAll(timeline: Timeline, lsn: Lsn): Promise<number> {
 
 /** How many blocks are not the ancestor's. */
 async function changedBlocks(timeline: Timeline, lsn: Lsn): Promise<number> {
-  const { startLsn } = timeline.index;
-  if (lsn === startLsn) return 0;
-  const scan = new ChangeScan(timeline, { fromLsn: startLsn, toLsn: lsn, sliceMs: SLICE_MS });
+  const { branchLsn } = timeline;
+  if (lsn === branchLsn) return 0;
+  const scan = new ChangeScan(timeline, { fromLsn: branchLsn, toLsn: lsn, sliceMs: SLICE_MS });
   let blocks = 0;
   for (let piece = await scan.next(); piece !== undefined; piece = await scan.next()) {
     for (const [start, end] of piece.ranges) blocks += end - start;

@@ -1,37 +1,42 @@
 /**
- * Takes the state of a cluster at one LSN, keys in rising order, and makes image layers of it that together cover all keys.
+ * Writes the state of a cluster at one LSN to layers, with keys in rising order. An import gets image layers that
+ * together cover all keys. A major upgrade gets delta layers, so that the keys that it leaves out are inherited.
  */
 
-import type { Lsn } from '../../postgres/lsn.ts';
 import { ALL_KEYS, nextKey } from '../key.ts';
 import type { Key } from '../key.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import { LAYER_BYTES, LayerWriter } from '../layers/layer-writer.ts';
-import { encodeImage } from '../value.ts';
+import type { TimelineIndex } from '../timeline/timeline-index.ts';
+import { encodeImage, encodeTombstone } from '../value.ts';
+
+type NewIndex = Pick<TimelineIndex, 'timelineId' | 'startLsn' | 'ancestor'>;
 
 export class ImportTarget {
   readonly #directory: string;
-  readonly #timelineId: string;
-  readonly #lsn: Lsn;
+  readonly #index: NewIndex;
   readonly #layers: LayerDescription[] = [];
   #writer: LayerWriter;
   #lastKey: Key | undefined;
 
-  private constructor(directory: string, timelineId: string, lsn: Lsn, writer: LayerWriter) {
+  private constructor(directory: string, index: NewIndex, writer: LayerWriter) {
     this.#directory = directory;
-    this.#timelineId = timelineId;
-    this.#lsn = lsn;
+    this.#index = index;
     this.#writer = writer;
   }
 
-  static async create(directory: string, timelineId: string, lsn: Lsn): Promise<ImportTarget> {
-    return new ImportTarget(directory, timelineId, lsn, await nextWriter(directory, timelineId, lsn, ALL_KEYS.start));
+  static async create(directory: string, index: NewIndex): Promise<ImportTarget> {
+    return new ImportTarget(directory, index, await nextWriter(directory, index, ALL_KEYS.start));
   }
 
   /** Adds a key that exists, with its value (copied). */
   put(key: Key, image: Uint8Array): void {
-    this.#writer.add(key, this.#lsn, encodeImage(image));
-    this.#lastKey = key;
+    this.#add(key, encodeImage(image));
+  }
+
+  /** Hides a key of the ancestor. */
+  remove(key: Key): void {
+    this.#add(key, encodeTombstone());
   }
 
   /** To be awaited after every so many puts. */
@@ -40,7 +45,7 @@ export class ImportTarget {
     if (this.#lastKey === undefined || this.#writer.valueBytes < LAYER_BYTES) return;
     const keyEnd = nextKey(this.#lastKey);
     this.#layers.push(await this.#writer.finish(keyEnd));
-    this.#writer = await nextWriter(this.#directory, this.#timelineId, this.#lsn, keyEnd);
+    this.#writer = await nextWriter(this.#directory, this.#index, keyEnd);
   }
 
   /** The layers, durable, with all that was put. */
@@ -53,8 +58,20 @@ export class ImportTarget {
   async abort(): Promise<void> {
     await this.#writer.abort();
   }
+
+  #add(key: Key, value: Buffer): void {
+    this.#writer.add(key, this.#index.startLsn, value);
+    this.#lastKey = key;
+  }
 }
 
-function nextWriter(directory: string, timelineId: string, lsn: Lsn, keyStart: Key): Promise<LayerWriter> {
-  return LayerWriter.create(directory, { kind: 'image', timelineId, lsnStart: lsn, lsnEnd: lsn + 1, keyStart });
+function nextWriter(
+  directory: string,
+  { timelineId, startLsn, ancestor }: NewIndex,
+  keyStart: Key,
+): Promise<LayerWriter> {
+  const layer = { timelineId, lsnEnd: startLsn + 1, keyStart };
+  return ancestor === undefined
+    ? LayerWriter.create(directory, { ...layer, kind: 'image', lsnStart: startLsn })
+    : LayerWriter.create(directory, { ...layer, kind: 'delta', lsnStart: ancestor.lsn + 1 });
 }

@@ -401,7 +401,7 @@ describe('timelines', () => {
             const plan = new WriteBuffer(16);
             timeline.collectPages(fork, 0, 3, lsn, new PlanWriter(plan));
             const built = Buffer.alloc(3 * 8192, 0xee);
-            runner.run(plan.bytes.subarray(0, plan.length), 17, built);
+            runner.run(plan.bytes.subarray(0, plan.length), timeline.versions, built);
             assert(built.equals(expected), `pages built from a plan: ${n} ${lsn}`);
             assert(timeline.getPages(fork, 0, 3, lsn).equals(expected), `pages: ${n} ${lsn}`);
           }

@@ -124,6 +124,8 @@ export interface NewImport {
   readonly lsn: Lsn;
   /** Where that record starts. */
   readonly recordLsn: Lsn;
+  /** For a major upgrade: the point, below `lsn`, from which the timeline inherits the keys that are not written. */
+  readonly ancestor?: TimelineIndex['ancestor'];
 }
 
 const CLOSE_CONCURRENCY = 8;
@@ -293,7 +295,7 @@ export class Timelines {
    */
   lease(timeline: Timeline, holder: string, lsn: Lsn): void {
     const owner = timeline.ownerOf(lsn);
-    const isBranchPoint = owner.ancestor !== undefined && lsn === owner.index.startLsn;
+    const isBranchPoint = owner.ancestor !== undefined && lsn === owner.branchLsn;
     if (!isBranchPoint || !holder.startsWith(`${BASE_LEASE_KIND} `)) timeline.assertReadable(lsn);
     this.leases.take(owner.timelineId, holder, lsn);
   }
@@ -369,15 +371,7 @@ export class Timelines {
       throw new StrataError('conflict', `timeline ${timelineId} already exists with another tenant, ancestor or LSN`);
     }
     this.#assertIdIsUnused(timelineId);
-    const ancestor = this.get(ancestorTimelineId);
-    if (ancestorLsn < ancestor.index.startLsn || ancestorLsn > ancestor.lastRecordLsn) {
-      const { startLsn } = ancestor.index;
-      throw new StrataError(
-        'bad-request',
-        `${formatLsn(ancestorLsn)} is not in timeline ${ancestorTimelineId}, which covers ${formatLsn(startLsn)} to ${formatLsn(ancestor.lastRecordLsn)}`,
-      );
-    }
-    ancestor.assertReadable(ancestorLsn);
+    const ancestor = this.#ancestorAt(ancestorTimelineId, ancestorLsn);
     return this.#exclusively(request, async (remote) => {
       // Before the first await: the ancestor cannot be deleted meanwhile, and keeps the branch point.
       this.#addChild(ancestorTimelineId, timelineId, ancestorLsn);
@@ -409,6 +403,19 @@ export class Timelines {
     });
   }
 
+  #ancestorAt(ancestorTimelineId: string, ancestorLsn: Lsn): Timeline {
+    const ancestor = this.get(ancestorTimelineId);
+    if (ancestorLsn < ancestor.index.startLsn || ancestorLsn > ancestor.lastRecordLsn) {
+      const { startLsn } = ancestor.index;
+      throw new StrataError(
+        'bad-request',
+        `${formatLsn(ancestorLsn)} is not in timeline ${ancestorTimelineId}, which covers ${formatLsn(startLsn)} to ${formatLsn(ancestor.lastRecordLsn)}`,
+      );
+    }
+    ancestor.assertReadable(ancestorLsn);
+    return ancestor;
+  }
+
   /** Of a timeline that could not be made here: what is left of it would hold its branch point for ever, and nobody would know of it. */
   async #undoCreation(timeline: Timeline, remote: Remote | undefined): Promise<void> {
     const { timelineId, directory } = timeline;
@@ -422,28 +429,31 @@ export class Timelines {
   }
 
   /**
-   * A new timeline without ancestor, whose state `write` puts into the target. Nothing of it is there when that fails. Durable when it resolves, in the object
+   * A new timeline whose first state `write` puts into the target. Nothing of it is there when that fails. Durable when it resolves, in the object
    * store too; when only that does not take it, the timeline is here, and is uploaded later.
    */
   async import(request: NewImport, write: (target: ImportTarget) => Promise<void>): Promise<Timeline> {
     const timeline = await this.#import(request, write);
-    await this.stored(timeline);
+    await (timeline.ancestor === undefined ? this.stored(timeline) : this.#storedWith(timeline, timeline.ancestor));
     return timeline;
   }
 
   async #import(request: NewImport, write: (target: ImportTarget) => Promise<void>): Promise<Timeline> {
-    const { tenantId, timelineId, pgVersion, lsn, recordLsn } = request;
+    const { tenantId, timelineId, pgVersion, lsn, recordLsn, ancestor: point } = request;
     const existing = this.#existing(timelineId);
     if (existing !== undefined) {
       throw new StrataError('conflict', `timeline ${timelineId} already exists`);
     }
     this.#assertIdIsUnused(timelineId);
+    const ancestor = point && this.#ancestorAt(point.timelineId, point.lsn);
     return this.#exclusively(request, async (remote) => {
+      if (point !== undefined) this.#addChild(point.timelineId, timelineId, point.lsn);
       const directory = join(this.#directory, timelineId);
-      await mkdir(directory, { mode: 0o700 });
-      this.#options.onStep?.('import folder made');
-      const target = await ImportTarget.create(directory, timelineId, lsn);
+      let target: ImportTarget | undefined;
       try {
+        await mkdir(directory, { mode: 0o700 });
+        this.#options.onStep?.('import folder made');
+        target = await ImportTarget.create(directory, { timelineId, startLsn: lsn, ancestor: point });
         await write(target);
         const layers = await target.finish();
         this.#options.onStep?.('imported layers written');
@@ -451,7 +461,7 @@ export class Timelines {
           tenantId,
           timelineId,
           pgVersion,
-          ancestor: undefined,
+          ancestor: point,
           startLsn: lsn,
           startRecordLsn: recordLsn,
           diskConsistentLsn: lsn,
@@ -459,12 +469,14 @@ export class Timelines {
           isDeleted: false,
           layers,
         };
-        const timeline = this.#make(index, undefined);
+        const timeline = this.#make(index, ancestor);
         await this.#install(timeline);
         remote?.created(timeline);
         remote?.changed(timeline);
         return timeline;
       } catch (error) {
+        if (point !== undefined) this.#removeChild(point.timelineId, timelineId);
+        if (target === undefined) throw error;
         await target.abort();
         await rm(directory, { recursive: true, force: true });
         throw error;

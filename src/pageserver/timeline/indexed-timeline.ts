@@ -7,7 +7,7 @@ import { type IndexedTimeline, stateOfTime } from './wal-search.ts';
 
 /** The parts of a `Timeline` that a search reads. */
 interface SearchableTimeline extends TimelineReader {
-  readonly index: { readonly startLsn: Lsn };
+  readonly branchLsn: Lsn;
   readonly horizon: { readonly lsn: Lsn } | undefined;
   readonly ancestor: SearchableTimeline | undefined;
   readonly indexTail?: () => WalIndexChunk | undefined;
@@ -23,7 +23,7 @@ export class Indexed implements IndexedTimeline {
   }
 
   get startLsn(): Lsn {
-    return this.reader.index.startLsn;
+    return this.reader.branchLsn;
   }
 
   get horizonLsn(): Lsn | undefined {

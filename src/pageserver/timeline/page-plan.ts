@@ -16,7 +16,7 @@
 import assert from 'node:assert/strict';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
-import type { PgVersion } from '../../postgres/version.ts';
+import type { WalVersions } from './wal-versions.ts';
 import { BlockCache } from '../layers/block-cache.ts';
 import { BLOCK_TYPE, decodeBlock } from '../layers/block.ts';
 import { Chain } from '../layers/chain.ts';
@@ -117,7 +117,7 @@ export class PlanRunner {
   }
 
   /** Fills `out` with the plan's pages. Throws if a block is corrupt or a record cannot be replayed; `out` must not be used then. */
-  run(plan: Buffer, pgVersion: PgVersion, out: Buffer): void {
+  run(plan: Buffer, versions: WalVersions, out: Buffer): void {
     const view = viewOf(plan);
     const chain = this.#chain;
     const stored = new Map<number, Buffer>();
@@ -127,7 +127,7 @@ export class PlanRunner {
     for (let at = 0; at < plan.length;) {
       const item = view.getUint8(at);
       if (item === ITEM.end) {
-        buildPage(out.subarray(outAt, (outAt += BLOCK_SIZE)), chain, undefined, this.#replay, pgVersion);
+        buildPage(out.subarray(outAt, (outAt += BLOCK_SIZE)), chain, undefined, this.#replay, versions);
         chain.clear();
         this.#blocks.recycle(true);
         at++;

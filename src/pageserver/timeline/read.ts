@@ -25,6 +25,7 @@ import type { MemoryLayer } from '../layers/memory-layer.ts';
 import { SMALL_VALUE_BYTES } from './page-cache.ts';
 import type { PageCache } from './page-cache.ts';
 import { IMAGE_HEADER_BYTES, VALUE_KIND } from '../value.ts';
+import { versionAt, type WalVersions } from './wal-versions.ts';
 
 /** One timeline's own part of history. */
 export interface History {
@@ -97,14 +98,14 @@ export class HistoryReader {
   }
 
   /** The value at `lsn`; undefined when the key does not exist there. May be shared: not to be changed. */
-  read(lineage: Lineage, key: Key, lsn: Lsn, pgVersion: PgVersion): Buffer | undefined {
+  read(lineage: Lineage, key: Key, lsn: Lsn, versions: WalVersions): Buffer | undefined {
     this.#blocks.recycle();
     if (!this.#find(lineage, key, lsn, this.#chain)) return this.#base;
     let image = this.#oldestImage();
     if (image === undefined || this.#chain.values.length > 1) {
       if (this.#isGone()) return undefined;
       image = Buffer.allocUnsafeSlow(BLOCK_SIZE);
-      buildPage(image, this.#chain, this.#base, this.#replay, pgVersion);
+      buildPage(image, this.#chain, this.#base, this.#replay, versions);
       this.#keep(key, image);
     } else {
       // It was a view of a block, or of a memory layer, whose memory is used again.
@@ -196,14 +197,14 @@ export class HistoryReader {
     firstBlk: number,
     count: number,
     lsn: Lsn,
-    pgVersion: PgVersion,
+    versions: WalVersions,
     out: Buffer,
     offset: number,
   ): void {
     const { spc, db, rel, fork: forkNumber } = fork;
-    const size = this.#sizeOf(lineage, fork, lsn, pgVersion);
+    const size = this.#sizeOf(lineage, fork, lsn, versions);
     const end = Math.max(firstBlk, Math.min(firstBlk + count, size));
-    const isScan = this.isScan(lineage, fork, count, lsn, pgVersion);
+    const isScan = this.isScan(lineage, fork, count, lsn, versions);
     const chain = this.#chain;
     let at = offset;
     for (let blk = firstBlk; blk < end; blk++, at += BLOCK_SIZE) {
@@ -211,7 +212,7 @@ export class HistoryReader {
       const page = out.subarray(at, at + BLOCK_SIZE);
       this.#blocks.recycle(isScan);
       this.#find(lineage, key, lsn, chain);
-      buildPage(page, chain, this.#base, this.#replay, pgVersion);
+      buildPage(page, chain, this.#base, this.#replay, versions);
       if (chain.length >= KEPT_CHANGES_MIN) this.#keep(key, Buffer.from(page));
     }
     out.fill(0, at, offset + count * BLOCK_SIZE);
@@ -224,11 +225,11 @@ export class HistoryReader {
     firstBlk: number,
     count: number,
     lsn: Lsn,
-    pgVersion: PgVersion,
+    versions: WalVersions,
     collector: PageCollector,
   ): void {
     const { spc, db, rel, fork: forkNumber } = fork;
-    const size = this.#sizeOf(lineage, fork, lsn, pgVersion);
+    const size = this.#sizeOf(lineage, fork, lsn, versions);
     for (let blk = firstBlk; blk < firstBlk + count; blk++) {
       const key = makeKey(KEY_KIND.relationBlock, spc, db, rel, forkNumber, blk);
       if (blk < size) this.#find(lineage, key, lsn, collector);
@@ -237,16 +238,16 @@ export class HistoryReader {
   }
 
   /** As Postgres does with its buffers: a scan of what would fill a quarter of the cache keeps nothing there. */
-  isScan(lineage: Lineage, fork: RelationFork, count: number, lsn: Lsn, pgVersion: PgVersion): boolean {
+  isScan(lineage: Lineage, fork: RelationFork, count: number, lsn: Lsn, versions: WalVersions): boolean {
     if (count < SCAN_COUNT_MIN) return false;
-    return this.#sizeOf(lineage, fork, lsn, pgVersion) * BLOCK_SIZE > this.#blocks.maxBytes / 4;
+    return this.#sizeOf(lineage, fork, lsn, versions) * BLOCK_SIZE > this.#blocks.maxBytes / 4;
   }
 
   /**
    * Blocks of the fork at `lsn`; 0 when it does not exist. Kept for the forks that were asked for last: a compute asks page after page at one
    * LSN, at which the size is what it was.
    */
-  #sizeOf(lineage: Lineage, { spc, db, rel, fork }: RelationFork, lsn: Lsn, pgVersion: PgVersion): number {
+  #sizeOf(lineage: Lineage, { spc, db, rel, fork }: RelationFork, lsn: Lsn, versions: WalVersions): number {
     const { number } = lineage[0]!.history;
     const slot = (Math.imul(rel ^ (number << 5), 0x9e3779b1) >>> 24) ^ fork;
     const kept = this.#sizes[slot];
@@ -261,17 +262,17 @@ export class HistoryReader {
     ) {
       return kept.blocks;
     }
-    const blocks = this.read(lineage, relationSizeKey(spc, db, rel, fork), lsn, pgVersion)?.readUInt32LE(0) ?? 0;
+    const blocks = this.read(lineage, relationSizeKey(spc, db, rel, fork), lsn, versions)?.readUInt32LE(0) ?? 0;
     const isVisible = lineage.every(({ history, endLsn }) => Math.min(lsn, endLsn) <= history.lastRecordLsn);
     if (isVisible) this.#sizes[slot] = { number, spc, db, rel, fork, lsn, blocks };
     return blocks;
   }
 
   /** The keys of the range that exist at `lsn`, sorted. */
-  scan(lineage: Lineage, range: KeyRange, lsn: Lsn, pgVersion: PgVersion): KeyImage[] {
+  scan(lineage: Lineage, range: KeyRange, lsn: Lsn, versions: WalVersions): KeyImage[] {
     const found: KeyImage[] = [];
     for (const key of candidateKeys(lineage, range, lsn)) {
-      const image = this.read(lineage, key, lsn, pgVersion);
+      const image = this.read(lineage, key, lsn, versions);
       if (image !== undefined) found.push([key, image]);
     }
     return found;
@@ -284,7 +285,7 @@ export function buildPage(
   { values, lsns }: Chain,
   base: Buffer | undefined,
   replay: Replay,
-  pgVersion: PgVersion,
+  versions: WalVersions,
 ): void {
   let next = values.length - 1;
   const oldestKind = next < 0 ? undefined : values[next]![0];
@@ -298,7 +299,7 @@ export function buildPage(
   } else if (oldestKind !== VALUE_KIND.initRecord) {
     page.fill(0);
   }
-  for (; next >= 0; next--) replay(page, values[next]!, lsns[next]!, pgVersion);
+  for (; next >= 0; next--) replay(page, values[next]!, lsns[next]!, versionAt(versions, lsns[next]!));
 }
 
 /** The step after the largest group that does not have the key; `step` when all may have it. */

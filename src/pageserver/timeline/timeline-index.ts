@@ -9,6 +9,9 @@
  *
  * Invariant: with the layers, and the ancestor's history up to ancestor.lsn, every LSN from the horizon (without one: from ancestor.lsn, or
  * from startLsn for a timeline without an ancestor) to diskConsistentLsn can be read. What came later must be pulled from the safekeepers again.
+ *
+ * A major upgrade creates a timeline whose pgVersion differs from its ancestor's, and whose startLsn lies beyond ancestor.lsn. No WAL covers that gap. Its first delta
+ * layers do, with all their values at startLsn (import/upgrade.ts).
  */
 
 import { crc32c } from '../../base/crc32c.ts';
@@ -31,7 +34,7 @@ export interface TimelineIndex {
   readonly timelineId: string;
   readonly pgVersion: PgVersion;
   readonly ancestor: { readonly timelineId: string; readonly lsn: Lsn } | undefined;
-  /** Where the timeline's own WAL begins: its ancestor.lsn, or the end of the last record of the cluster that was imported. */
+  /** Where the timeline's own WAL begins: its ancestor.lsn, or the end of the last record of the cluster that was imported or upgraded. */
   readonly startLsn: Lsn;
   /** Start of the record that ends at startLsn. */
   readonly startRecordLsn: Lsn;
@@ -43,6 +46,11 @@ export interface TimelineIndex {
   /** Set before anything is removed: from then on the timeline does not exist, whatever files are left. */
   readonly isDeleted: boolean;
   readonly layers: readonly LayerDescription[];
+}
+
+/** The timeline's own values lie after this LSN. It is below startLsn only after a major upgrade. */
+export function branchLsnOf({ ancestor, startLsn }: TimelineIndex): Lsn {
+  return ancestor?.lsn ?? startLsn;
 }
 
 /** Neither the history that the index keeps nor a replication slot needs the timeline's WAL before this LSN. */

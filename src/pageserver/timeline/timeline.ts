@@ -44,9 +44,16 @@ import type { Horizon } from './retention.ts';
 import type { OnStep } from '../step.ts';
 import type { KeyValue, TimelineReader, TimelineWriter } from './timeline-access.ts';
 import { removeTimelineDirectory } from './timeline-directory.ts';
-import { decodeTimelineIndex, encodeTimelineIndex, oldestWalLsnOf, TIMELINE_INDEX_NAME } from './timeline-index.ts';
+import {
+  branchLsnOf,
+  decodeTimelineIndex,
+  encodeTimelineIndex,
+  oldestWalLsnOf,
+  TIMELINE_INDEX_NAME,
+} from './timeline-index.ts';
 import type { TimelineIndex } from './timeline-index.ts';
 import { encodeImage } from '../value.ts';
+import { type WalVersions, walVersionsOf } from './wal-versions.ts';
 
 export interface TimelineOptions {
   readonly reader: HistoryReader;
@@ -85,6 +92,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   readonly number = ++timelineCount;
   readonly directory: string;
   readonly ancestor: Timeline | undefined;
+  readonly branchLsn: Lsn;
+  readonly versions: WalVersions;
   readonly layerMap = new LayerMap();
   beforeFlush?: () => void;
   indexTail?: () => WalIndexChunk | undefined;
@@ -122,6 +131,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   ) {
     this.directory = directory;
     this.ancestor = ancestor;
+    this.branchLsn = branchLsnOf(index);
+    this.versions = walVersionsOf(index, ancestor?.versions);
     this.#options = options;
     this.#index = index;
     this.#horizon = index.horizon;
@@ -221,10 +232,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   /** The ancestors, nearest first, and up to where this timeline inherits from each. */
   ancestry(): { timeline: Timeline; endLsn: Lsn }[] {
-    let endLsn = this.index.startLsn;
+    let endLsn = this.branchLsn;
     return this.ancestors().map((timeline) => {
       const step = { timeline, endLsn };
-      endLsn = Math.min(endLsn, timeline.index.startLsn);
+      endLsn = Math.min(endLsn, timeline.branchLsn);
       return step;
     });
   }
@@ -236,11 +247,11 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   /** The oldest LSN from which on all can be read, here and in the ancestors. */
   get oldestLsn(): Lsn {
     if (this.#horizon !== undefined) return this.#horizon.lsn;
-    let oldestLsn = this.#index.startLsn;
+    let oldestLsn = this.branchLsn;
     for (const ancestor of this.ancestors()) {
       // An ancestor whose horizon has passed the branch point has that point left, and nothing below it for sure.
       if (ancestor.#horizon !== undefined) return Math.min(oldestLsn, ancestor.#horizon.lsn);
-      oldestLsn = ancestor.#index.startLsn;
+      oldestLsn = ancestor.branchLsn;
     }
     return oldestLsn;
   }
@@ -331,14 +342,14 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   get(key: Key): Buffer | undefined {
-    return this.#options.reader.read(this.lineage, key, UNCOMMITTED_LSN, this.pgVersion);
+    return this.#options.reader.read(this.lineage, key, UNCOMMITTED_LSN, this.versions);
   }
 
   inheritedIndex(): WalIndexChunk | undefined {
-    if (this.ancestor === undefined || this.#lastRecordLsn > this.#index.startLsn) return undefined;
+    if (this.ancestor === undefined || this.#lastRecordLsn > this.branchLsn) return undefined;
     // Of a repair: it begins where a flush ended, which has left a whole chunk.
     if (this.ancestor.timelineId === this.timelineId) return undefined;
-    return chunkAt(new Indexed(this.ancestor), this.#index.startLsn);
+    return chunkAt(new Indexed(this.ancestor), this.branchLsn);
   }
 
   advance(endLsn: Lsn, recordStartLsn: Lsn): void {
@@ -373,7 +384,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   getImage(key: Key, lsn: Lsn): Buffer | undefined {
     this.assertReadable(lsn);
-    return this.#options.reader.read(this.lineage, key, lsn, this.pgVersion);
+    return this.#options.reader.read(this.lineage, key, lsn, this.versions);
   }
 
   getPages(fork: RelationFork, firstBlk: number, count: number, lsn: Lsn): Buffer {
@@ -386,19 +397,19 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   readPages(fork: RelationFork, firstBlk: number, count: number, lsn: Lsn, out: Buffer, offset: number): void {
     this.assertReadable(lsn);
     if (fork.spc === 0) return this.#readSlruPages(fork, firstBlk, count, lsn, out, offset);
-    this.#options.reader.readPages(this.lineage, fork, firstBlk, count, lsn, this.pgVersion, out, offset);
+    this.#options.reader.readPages(this.lineage, fork, firstBlk, count, lsn, this.versions, out, offset);
   }
 
   /** Whether a read of this many pages is part of a scan of a large relation. */
   isScan(fork: RelationFork, count: number, lsn: Lsn): boolean {
     this.assertReadable(lsn);
-    return fork.spc !== 0 && this.#options.reader.isScan(this.lineage, fork, count, lsn, this.pgVersion);
+    return fork.spc !== 0 && this.#options.reader.isScan(this.lineage, fork, count, lsn, this.versions);
   }
 
   /** Passes what `readPages` would build a relation's pages from to `collector`. */
   collectPages(fork: RelationFork, firstBlk: number, count: number, lsn: Lsn, collector: PageCollector): void {
     this.assertReadable(lsn);
-    this.#options.reader.collectPages(this.lineage, fork, firstBlk, count, lsn, this.pgVersion, collector);
+    this.#options.reader.collectPages(this.lineage, fork, firstBlk, count, lsn, this.versions, collector);
   }
 
   #readSlruPages({ db, rel }: RelationFork, first: number, count: number, lsn: Lsn, out: Buffer, offset: number): void {
@@ -411,7 +422,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   scan(range: KeyRange, lsn: Lsn = UNCOMMITTED_LSN): KeyImage[] {
     this.assertReadable(lsn);
-    return this.#options.reader.scan(this.lineage, range, lsn, this.pgVersion);
+    return this.#options.reader.scan(this.lineage, range, lsn, this.versions);
   }
 
   /** The keys of the range that may exist at `lsn`, in order. */
@@ -672,12 +683,12 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   /** The nearest ancestor that has not ingested yet what is inherited of it. */
   #invisibleAncestor(lsn: Lsn): { timeline: Timeline; lsn: Lsn } | undefined {
     if (this.#areAncestorsVisible) return undefined;
-    let endLsn = Math.min(lsn, this.index.startLsn);
+    let endLsn = Math.min(lsn, this.branchLsn);
     for (const ancestor of this.ancestors()) {
       if (ancestor.#lastRecordLsn < endLsn) return { timeline: ancestor, lsn: endLsn };
-      endLsn = Math.min(endLsn, ancestor.index.startLsn);
+      endLsn = Math.min(endLsn, ancestor.branchLsn);
     }
-    this.#areAncestorsVisible = lsn >= this.index.startLsn;
+    this.#areAncestorsVisible = lsn >= this.branchLsn;
     return undefined;
   }
 

@@ -21,7 +21,7 @@ import type { ClockState, WalIndexChunk } from './wal-index.ts';
 /** A timeline with its ancestors, as searches need them. */
 export interface IndexedTimeline {
   readonly reader: TimelineReader;
-  /** Its own WAL begins here: the branch point, or for a timeline without ancestor the end of the record it was imported at. */
+  /** Its own history begins here: the branch point, or for a timeline without ancestor the end of the record it was imported at. */
   readonly startLsn: Lsn;
   /** What ingest has not written into the index yet (`Ingest.indexTail`). */
   readonly tail?: WalIndexChunk | undefined;
@@ -123,7 +123,7 @@ export function chunkAt(timeline: IndexedTimeline, lsn: Lsn): WalIndexChunk | un
   return chunk && chunkUpTo(chunk, lsn);
 }
 
-function clockAt(timeline: IndexedTimeline, lsn: Lsn): ClockState {
+export function clockAt(timeline: IndexedTimeline, lsn: Lsn): ClockState {
   const chunk = lastChunkWithEndAtMost(ownerOf(timeline, lsn), lsn);
   if (chunk === undefined) return { latestUs: NO_TIME, setBackLsn: 0 };
   return clockAfter(chunk, countUpTo(chunk.ends, lsn));

@@ -211,7 +211,7 @@ export class Compaction {
     const job: MergeJob = {
       directory: timeline.directory,
       timelineId: timeline.timelineId,
-      pgVersion: timeline.pgVersion,
+      versions: timeline.versions,
       runs: runs.map((run) => [...run.layers].sort(byKey)),
       lineage: [
         { directory: timeline.directory, layers: timeline.index.layers, endLsn: Infinity },

@@ -17,7 +17,7 @@ import { rm } from 'node:fs/promises';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
-import type { PgVersion } from '../../postgres/version.ts';
+import type { WalVersions } from '../timeline/wal-versions.ts';
 import { bucketOfChunkKey, walIndexBucket, walIndexChunkKey } from '../timeline/wal-index.ts';
 import { compareKeys, KEY_KIND, relationSizeKey } from '../key.ts';
 import type { Key } from '../key.ts';
@@ -47,7 +47,7 @@ const FREE_COUNT_MAX = 4;
 export interface MergeJob {
   readonly directory: string;
   readonly timelineId: string;
-  readonly pgVersion: PgVersion;
+  readonly versions: WalVersions;
   /** Oldest first, each by key. */
   readonly runs: readonly (readonly LayerDescription[])[];
   /** All layers of the timeline, then of its ancestors, and up to where they count: for pages whose history begins before these runs. */
@@ -268,12 +268,12 @@ class Merge {
 
   /** The newest bucket below that of `lsn` which has a chunk, so a record that ends at or before `lsn`; the bucket of `lsn` when there is none. */
   #bucketBefore(lsn: Lsn): number {
-    const { pgVersion } = this.#job;
+    const { versions } = this.#job;
     const own = walIndexBucket(lsn);
     for (let end = own, width = 16; end > 0; width *= 16) {
       const start = Math.max(0, end - width);
       const range = { start: walIndexChunkKey(start), end: walIndexChunkKey(end) };
-      const last = this.#reader.scan(this.#lineage, range, lsn, pgVersion).at(-1);
+      const last = this.#reader.scan(this.#lineage, range, lsn, versions).at(-1);
       if (last !== undefined) return bucketOfChunkKey(last[0]);
       end = start;
     }
@@ -281,11 +281,11 @@ class Merge {
   }
 
   read(key: Key, lsn: Lsn): Buffer | undefined {
-    return this.#reader.read(this.#lineage, key, lsn, this.#job.pgVersion);
+    return this.#reader.read(this.#lineage, key, lsn, this.#job.versions);
   }
 
   apply(page: Buffer, value: Buffer, lsn: Lsn): void {
-    this.#replay(page, value, lsn, this.#job.pgVersion);
+    this.#replay(page, value, lsn, this.#job.versions.pgVersion);
   }
 
   get lsnStart(): Lsn {

@@ -148,7 +148,13 @@ async function rangesOf(
     const fromLsn = Math.max(startLsn, status.startLsn);
     if (fromLsn < toLsn) ranges.unshift({ tenantId, timelineId, fromLsn, toLsn });
     if (startLsn >= status.startLsn || status.ancestorTimelineId === undefined) return ranges;
-    toLsn = Math.min(toLsn, status.ancestorLsn ?? status.startLsn);
+    if (status.ancestorLsn !== status.startLsn) {
+      throw new StrataError(
+        'bad-request',
+        `${formatLsn(startLsn)} is before the upgrade to Postgres ${status.pgVersion}: start at ${formatLsn(status.startLsn)} or later`,
+      );
+    }
+    toLsn = Math.min(toLsn, status.startLsn);
     status = await pageserver.timelineStatus(status.ancestorTimelineId);
   }
 }

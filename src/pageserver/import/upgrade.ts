@@ -1,0 +1,72 @@
+/**
+ * Turns the result of `pg_upgrade --link` into the first state of a child timeline. That state is a difference from
+ * the ancestor:
+ *
+ * - A relation file that pg_upgrade linked from the old directory is inherited. It is not read, and may be sparse.
+ * - Everything else in the new directory is stored: catalogs, sequences, SLRUs, filenode maps and the control file.
+ * - A key of the ancestor that the new directory lacks gets a tombstone. Blocks need none, because a fork's size key
+ *   decides which of them exist.
+ */
+
+import { statSync } from 'node:fs';
+import { join } from 'node:path';
+import type { Lsn } from '../../postgres/lsn.ts';
+import { compareKeys, type Key, KEY_KIND, prefixRange } from '../key.ts';
+import type { ImportTarget } from '../store/import-target.ts';
+import { Indexed } from '../timeline/indexed-timeline.ts';
+import type { Timeline } from '../timeline/timeline.ts';
+import type { ClockState } from '../timeline/wal-index.ts';
+import { clockAt } from '../timeline/wal-search.ts';
+import { ImportError } from './import-check.ts';
+import { importDataDirectory, type ImportSink } from './import.ts';
+
+export interface UpgradeDirectories {
+  /** Its relation files had the modification time 0 before pg_upgrade ran. */
+  readonly oldDirectory: string;
+  readonly newDirectory: string;
+}
+
+export interface ReplacedState {
+  /** In rising order. */
+  readonly keys: readonly Key[];
+  readonly clock: ClockState;
+}
+
+const INHERITED_KINDS: readonly number[] = [KEY_KIND.relationBlock, KEY_KIND.walIndex];
+
+export function replacedState(ancestor: Timeline, lsn: Lsn): ReplacedState {
+  const keys = Object.values(KEY_KIND)
+    .filter((kind) => !INHERITED_KINDS.includes(kind))
+    .flatMap((kind) => ancestor.keys(prefixRange(kind), lsn));
+  return { keys: keys.sort(compareKeys), clock: clockAt(new Indexed(ancestor), lsn) };
+}
+
+export async function importUpgrade(
+  directories: UpgradeDirectories,
+  { keys, clock }: ReplacedState,
+  target: ImportTarget,
+  signal: AbortSignal,
+): Promise<void> {
+  let next = 0;
+  const sink: ImportSink = {
+    put(key, image) {
+      for (; next < keys.length && compareKeys(keys[next]!, key) <= 0; next++) {
+        if (compareKeys(keys[next]!, key) < 0) target.remove(keys[next]!);
+      }
+      target.put(key, image);
+    },
+    drain: () => target.drain(),
+  };
+  const ancestor = { clock, hasFile: (path: string) => isLinked(directories, path) };
+  await importDataDirectory(directories.newDirectory, sink, { ancestor, signal });
+  for (const key of keys.slice(next)) target.remove(key);
+}
+
+/** Inheriting is right only if pg_upgrade kept the file's name and contents, so both are checked. */
+function isLinked({ oldDirectory, newDirectory }: UpgradeDirectories, path: string): boolean {
+  const file = statSync(join(newDirectory, path), { bigint: true });
+  if (file.nlink === 1n) return false;
+  const old = statSync(join(oldDirectory, path), { bigint: true, throwIfNoEntry: false });
+  if (old?.ino === file.ino && file.mtimeNs === 0n) return true;
+  throw new ImportError(`pg_upgrade renamed or changed the relation file ${path}, so its pages cannot be inherited`);
+}
