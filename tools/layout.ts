@@ -38,7 +38,19 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
  */
 export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
   agent: ['main.ts', 'door', 'shards', '.', 'merging', 'resources'],
-  api: ['agent.ts', 'control.ts', 'changed-tables.ts', 'cluster', 'door', 'v2', '.', 'shards', 'files', 'settings'],
+  api: [
+    'agent.ts',
+    'control.ts',
+    'changed-tables.ts',
+    'cluster',
+    'door',
+    'v2',
+    '.',
+    'shards',
+    'upgrade',
+    'files',
+    'settings',
+  ],
   base: ['process', 'net', 'trust', 'disk', 'heap', '.'],
   cli: ['.', 'admin', 'data', 'shards', 'branches', 'projects', 'shell', 'client'],
   cluster: ['.', 'roles', 'kubernetes', 'tools', 'backups', 'agents', 'pageservers', 'safekeepers', 'link'],
@@ -81,8 +93,8 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
     ...['upkeep', 'remote', 'timeline', 'redo', 'layers', '.'],
   ],
   'pg-tools': ['restore', 'source', 'pg-dump', '.'],
-  platform: ['.', 'admin', 'storage', 'quorum', 'host'],
-  postgres: ['forge-checkpoint.ts', 'xact-record.ts', 'replication-origin.ts', 'wal', '.', 'auth'],
+  platform: ['.', 'admin', 'upgrade', 'storage', 'quorum', 'host'],
+  postgres: ['forge-checkpoint.ts', 'xact-record.ts', 'replication-origin.ts', 'wal', 'catalog', '.', 'auth'],
   proxy: ['remote', '.', 'http', 'router', 'pool', 'session', 'native'],
   sharding: ['check.ts', 'route.ts', 'database', 'scatter', 'plan', 'copy', 'schema', '.'],
 };

@@ -23,6 +23,7 @@ import type {
 import type { ShardSpec } from './shards/layout.ts';
 import type { RunningCompute } from './wake.ts';
 import type { TimelineTokens } from '../base/trust/credentials.ts';
+import type { TimelineUpgrades } from './upgrade/timelines.ts';
 
 /** A place in history: the state of a timeline with every record whose end is at or below `lsn`. */
 export interface BranchPoint {
@@ -87,6 +88,8 @@ export interface StoredTimelines {
 
 /** Safekeepers and pageserver as the control plane sees them. */
 export interface Storage {
+  /** Absent in a cluster, where no host that holds storage credentials runs a project's Postgres. */
+  readonly upgrades?: TimelineUpgrades | undefined;
   /** Never rejects, and waits for nobody for long. */
   listTimelines(): Promise<StoredTimelines>;
   /** The fresh cluster of that Postgres version that new projects branch from; made on the first call (slow), then immediate. */

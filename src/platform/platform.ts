@@ -40,6 +40,7 @@ import { forwardSql } from './host/sql-forwarding.ts';
 import { openState } from './host/state-location.ts';
 import { publishPlatformFile } from './platform-file.ts';
 import { proxySocketPath, type Services, startProxy, startStorageServices } from './services.ts';
+import { LocalUpgrades } from './upgrade/timeline-upgrades.ts';
 import { startWalRepair } from './wal-repair.ts';
 
 export interface Platform {
@@ -108,7 +109,8 @@ async function bringUp(
   const foundation: Foundation = { ...metadata, options, version, host, services, shim: await host.shim };
   const proxy = startProxy(options, host, services);
   proxy.catch(() => {}); // awaited below
-  const storage = createStorage(foundation, (timelineId) => agent.computes.commitLsnOf(timelineId));
+  const upgrades = createUpgrades(foundation);
+  const storage = createStorage(foundation, upgrades, (timelineId) => agent.computes.commitLsnOf(timelineId));
   const store = await openObjectStore(metadata.objectStoreUrl);
   const walRepair = await startWalRepair({ host, services, store, isBackup: backup !== undefined }, cleanup);
 
@@ -117,6 +119,7 @@ async function bringUp(
   host.disk.reserve.makeRoom(); // Storage may have used what the start released.
   const control = new ControlRole(controlConfig(foundation, storage, agent), cleanup);
   cleanup.add(() => agent.computes.endStarts()); // before the control role stops, which waits for starting computes
+  cleanup.add(() => upgrades.close());
   cleanup.add(() => host.installations.close());
 
   const backups = createBackups(foundation, { storage, store, holdShards: control.holdShards });
@@ -178,8 +181,20 @@ async function openMetadata(
   return { state, settings, objectStoreUrl, lost: lost.promise };
 }
 
+function createUpgrades({ host, services: { pageserver }, shim }: Foundation): LocalUpgrades {
+  const { directory, secrets } = host;
+  return new LocalUpgrades({
+    ...host,
+    pageserver,
+    shim,
+    runDir: directory.runDir,
+    adminPassword: secrets.adminPassword,
+  });
+}
+
 function createStorage(
   { host, services, shim }: Foundation,
+  upgrades: LocalUpgrades,
   commitLsnOf: ClusterStorageOptions['commitLsnOf'],
 ): ClusterStorage {
   const { directory, installations, user, sharedMemoryDir, secrets, progress, log } = host;
@@ -203,6 +218,7 @@ function createStorage(
     provideTemplate: (pgVersion) => provideTemplate(pageserver, pgVersion, () => createTemplate(pgVersion)),
     rebuiltLogs: () => readRebuiltLogs(directory.path),
     commitLsnOf,
+    upgrades,
     log,
   });
 }

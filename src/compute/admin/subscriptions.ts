@@ -7,7 +7,7 @@ import { readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Basebackup } from '../../api/basebackup.ts';
 import { StrataError } from '../../base/errors.ts';
-import { decodeFilenodeMap } from '../../postgres/catalog-files.ts';
+import { decodeFilenodeMap } from '../../postgres/catalog/catalog-files.ts';
 import { GLOBAL_TABLESPACE } from '../../postgres/relation.ts';
 import { runSingleUser, type SingleUserOptions, type SingleUserOutput } from '../process/single-user.ts';
 

@@ -12,6 +12,7 @@
  *   STRATA_BASE              directory of the page map's base (base.c); without it, no page is shared
  *   STRATA_PARENT_DEATH      1 or the parent's pid: the first process gets SIGQUIT when its parent dies
  *   STRATA_SHARED_MEMORY     a folder in memory (memory.c)
+ *   STRATA_UPGRADE           1: a server that pg_upgrade has started, without a page map (upgrade.c)
  *   STRATA_OWN_WAL           1: what Postgres flushes of its WAL is a copy of the log (flush.c, walsender.c, subscriber.c)
  *   STRATA_WAL_SOCKET        present where wal_level is logical: whom to ask for WAL of before this server (decoding.c)
  *   STRATA_PROCESSORS        a list such as 0-1,4: the server runs on these, to whichever its parent is kept
@@ -587,8 +588,10 @@ __attribute__((constructor)) static void load(void)
 		die_with_parent();
 	const char *map_path = getenv("STRATA_PAGE_MAP");
 	if (map_path == NULL || *map_path == '\0') {
-		if (server)
+		if (server) {
+			upgrade_load();
 			catalog_load();
+		}
 		return;
 	}
 	const char *problem = load_config(map_path);

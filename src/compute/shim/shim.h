@@ -427,6 +427,9 @@ void handover_closed(int fd);
 
 void owner_load(void);
 
+/* upgrade.c: instead of owner_load. */
+void upgrade_load(void);
+
 /* shard.c: after owner_load. */
 void shard_load(void);
 

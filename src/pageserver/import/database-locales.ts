@@ -11,7 +11,7 @@
 import { spawnSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { decodeFilenodeMap, rowVersions } from '../../postgres/catalog-files.ts';
+import { decodeFilenodeMap, rowVersions } from '../../postgres/catalog/catalog-files.ts';
 
 const PG_DATABASE_OID = 1262;
 const NAME_END = 68;

@@ -11,13 +11,8 @@
 import {
   chmodSync,
   chownSync,
-  closeSync,
   existsSync,
-  fsync,
-  fsyncSync,
-  ftruncateSync,
   mkdirSync,
-  openSync,
   readdirSync,
   realpathSync,
   renameSync,
@@ -25,20 +20,16 @@ import {
   rmSync,
   statfsSync,
   statSync,
-  writeSync,
 } from 'node:fs';
 import { userInfo } from 'node:os';
 import { dirname, join, resolve } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
-import { promisify } from 'node:util';
-import type { Basebackup, BasebackupRelation } from '../../api/basebackup.ts';
+import type { Basebackup } from '../../api/basebackup.ts';
 import { forEachLimited } from '../../base/all-done.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { fsyncDirectory } from '../../base/disk/durable-file.ts';
-import { EVERYTHING, GIT_IGNORE_FILE_NAME } from '../../base/disk/git-ignore.ts';
-import { errorTable, StrataError, toStrataError } from '../../base/errors.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
 import { createLog } from '../../base/log.ts';
-import { countOrigins, DATA_DIRECTORY_FOLDERS } from '../../compute/pgdata/data-directory.ts';
+import { countOrigins } from '../../compute/pgdata/data-directory.ts';
 import {
   isReachableBy,
   type PostgresInstallation,
@@ -49,13 +40,19 @@ import {
 } from '../../compute/process/installation.ts';
 import type { ExportedDirectory } from '../../api/exported-directory.ts';
 import { LsnLease } from '../../compute/pgdata/lsn-lease.ts';
-import { CONTROL_FILE_PATH, decodeControlFile } from '../../postgres/control-file.ts';
-import { forgeShutdownCheckpoint } from '../../postgres/forge-checkpoint.ts';
-import { type Lsn, WAL_SEGMENT_SIZE } from '../../postgres/lsn.ts';
-import { stampPageChecksum } from '../../postgres/page-checksum.ts';
+import { decodeControlFile } from '../../postgres/control-file.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { BLOCKS_PER_SEGMENT, relationSegmentPath } from '../../postgres/relation.ts';
 import { type PgVersion, toPgVersion } from '../../postgres/version.ts';
+import {
+  type DirectoryJob,
+  FILES_AT_ONCE,
+  FileWriter,
+  relationFiles,
+  writeRelationFile,
+  writeSmallFiles,
+} from '../storage/directory-writer.ts';
 import type { ExportSource } from './export-sources.ts';
 import { releaseSuperuser, vanillaConfiguration } from './vanilla-directory.ts';
 
@@ -78,15 +75,7 @@ export interface ExportProgress {
 export const UNFINISHED_EXPORT = 'unfinished-export';
 
 const BASEBACKUP_TIMEOUT_MS = 5 * 60_000;
-/** Pages of one request: enough to make requests cheap, few enough that the pageserver does not keep others waiting. */
-const PAGES_PER_REQUEST = 128;
-/** Files that are written side by side. */
-const FILES_AT_ONCE = 8;
-/** Of each file; together they bound what is in memory, to 64 MiB. */
-const REQUESTS_AHEAD = 8;
-const fsyncFile = promisify(fsync);
 const PREPARED_TRANSACTIONS_MIN = 64;
-const RETRY_DELAYS_MS = [100, 500, 1_000, 2_000, 5_000, 10_000];
 /** Beyond the relations: WAL, configuration, file system's own. */
 const SPACE_MARGIN_BYTES = 64 * 1024 * 1024;
 
@@ -111,10 +100,7 @@ export async function exportBranch(options: BranchExportOptions): Promise<Export
   }
 }
 
-interface ExportJob extends BranchExportOptions {
-  readonly staging: string;
-  readonly user: UnixUser | undefined;
-}
+type ExportJob = BranchExportOptions & DirectoryJob;
 
 async function exportInto(job: ExportJob): Promise<Omit<ExportedDirectory, 'path'>> {
   const { pageserver, timelineId, lsn, user, staging, superuser, signal } = job;
@@ -131,7 +117,7 @@ async function exportInto(job: ExportJob): Promise<Omit<ExportedDirectory, 'path
     const totalBytes = basebackup.relations.reduce((sum, { blocks }) => sum + blocks * BLOCK_SIZE, 0);
     assertSpace(staging, totalBytes);
     const systemUsers = systemUsersOf(user);
-    const files = new FileWriter(user);
+    const files = new FileWriter(user, { isDurable: true });
     const controlFile = decodeControlFile(basebackup.controlFile);
 
     writeSmallFiles(job, basebackup, files);
@@ -170,28 +156,6 @@ async function exportInto(job: ExportJob): Promise<Omit<ExportedDirectory, 'path
   }
 }
 
-/** Everything but relations and configuration. */
-function writeSmallFiles(job: ExportJob, basebackup: Basebackup, files: FileWriter): void {
-  const { staging, user, dataChecksums } = job;
-  if (user !== undefined) chownSync(staging, user.uid, user.gid);
-  files.write(join(staging, GIT_IGNORE_FILE_NAME), Buffer.from(`${EVERYTHING}\n`));
-  for (const folder of DATA_DIRECTORY_FOLDERS) files.folder(join(staging, folder));
-  for (const { db } of basebackup.databases) if (db !== 0) files.folder(join(staging, 'base', String(db)));
-  for (const { path, bytes } of basebackup.files) files.write(join(staging, path), bytes);
-  const forged = forgeShutdownCheckpoint({
-    controlFile: { ...decodeControlFile(basebackup.controlFile), dataChecksumVersion: dataChecksums ? 1 : 0 },
-    state: basebackup.checkPoint,
-    lsn: basebackup.lsn,
-    prevLsn: basebackup.prevRecordLsn,
-    time: Math.floor(Date.now() / 1000),
-    parameters: basebackup.parameters,
-  });
-  for (const { name, writes } of forged.segments) {
-    files.writeSparse(join(staging, 'pg_wal', name), WAL_SEGMENT_SIZE, writes);
-  }
-  files.write(join(staging, CONTROL_FILE_PATH), forged.controlFile);
-}
-
 async function writeRelations(
   job: ExportJob,
   basebackup: Basebackup,
@@ -207,72 +171,6 @@ async function writeRelations(
       job.onProgress(progress);
     });
   });
-}
-
-/** One for each segment; of empty forks their one empty file. */
-function* relationFiles(
-  relations: readonly BasebackupRelation[],
-): Generator<{ relation: BasebackupRelation; segment: number; blocks: number }> {
-  for (const relation of relations) {
-    let segment = 0;
-    do {
-      const blocks = Math.min(BLOCKS_PER_SEGMENT, relation.blocks - segment * BLOCKS_PER_SEGMENT);
-      yield { relation, segment, blocks };
-      segment++;
-    } while (segment * BLOCKS_PER_SEGMENT < relation.blocks);
-  }
-}
-
-async function writeRelationFile(
-  job: ExportJob,
-  path: string,
-  relation: BasebackupRelation,
-  firstBlk: number,
-  blocks: number,
-  files: FileWriter,
-  onWritten: (bytes: number) => void,
-): Promise<void> {
-  const file = files.create(path);
-  const request = (at: number): Promise<Buffer> => {
-    const pages = readPages(job, relation, firstBlk + at, Math.min(PAGES_PER_REQUEST, blocks - at));
-    pages.catch(() => {}); // it is awaited in its turn, or not at all when an earlier one has failed
-    return pages;
-  };
-  try {
-    const ahead: Promise<Buffer>[] = [];
-    for (let at = 0, asked = 0; at < blocks; at += PAGES_PER_REQUEST) {
-      for (; asked < blocks && ahead.length < REQUESTS_AHEAD; asked += PAGES_PER_REQUEST) ahead.push(request(asked));
-      const pages = await ahead.shift()!;
-      job.signal.throwIfAborted();
-      if (job.dataChecksums) {
-        for (let page = 0; page * BLOCK_SIZE < pages.length; page++) {
-          stampPageChecksum(pages.subarray(page * BLOCK_SIZE, (page + 1) * BLOCK_SIZE), firstBlk + at + page);
-        }
-      }
-      writeFully(file, pages, at * BLOCK_SIZE);
-      onWritten(pages.length);
-    }
-    await fsyncFile(file);
-  } finally {
-    closeSync(file);
-  }
-}
-
-/** The pageserver may be started anew meanwhile; reading is repeatable. */
-async function readPages(job: ExportJob, relation: BasebackupRelation, blk: number, count: number): Promise<Buffer> {
-  const { spc, db, rel, sourceFork } = relation;
-  for (let attempt = 0; ; attempt++) {
-    try {
-      const fork = { spc, db, rel, fork: sourceFork };
-      const pages = await job.pageserver.getPages(job.timelineId, fork, blk, count, job.lsn);
-      if (pages.length === count * BLOCK_SIZE) return pages;
-      throw new StrataError('internal', `requested ${count} pages, but received ${pages.length} bytes`);
-    } catch (error) {
-      const delayMs = errorTable[toStrataError(error).code].retry ? RETRY_DELAYS_MS[attempt] : undefined;
-      if (delayMs === undefined) throw error;
-      await sleep(delayMs, undefined, { signal: job.signal });
-    }
-  }
 }
 
 /** Moves what is whole and durable to where it belongs. */
@@ -339,50 +237,4 @@ function fsyncFolders(root: string): void {
     if (entry.isDirectory()) fsyncDirectory(join(entry.parentPath, entry.name));
   }
   fsyncDirectory(root);
-}
-
-function writeFully(file: number, bytes: Buffer, position: number): void {
-  for (let at = 0; at < bytes.length;) at += writeSync(file, bytes, at, bytes.length - at, position + at);
-}
-
-/** Durable files and folders of the user that runs Postgres, 0600 and 0700. Folders are synced at the end. */
-class FileWriter {
-  readonly #user: UnixUser | undefined;
-  count = 0;
-
-  constructor(user: UnixUser | undefined) {
-    this.#user = user;
-  }
-
-  folder(path: string): void {
-    mkdirSync(path, { mode: 0o700 });
-    if (this.#user !== undefined) chownSync(path, this.#user.uid, this.#user.gid);
-  }
-
-  /** An empty file, open; the caller syncs and closes it. */
-  create(path: string): number {
-    const file = openSync(path, 'wx', 0o600);
-    this.count++;
-    if (this.#user !== undefined) chownSync(path, this.#user.uid, this.#user.gid);
-    return file;
-  }
-
-  write(path: string, bytes: Buffer): void {
-    this.writeSparse(path, bytes.length, [{ offset: 0, bytes }]);
-  }
-
-  writeSparse(
-    path: string,
-    length: number,
-    writes: readonly { readonly offset: number; readonly bytes: Buffer }[],
-  ): void {
-    const file = this.create(path);
-    try {
-      ftruncateSync(file, length);
-      for (const { offset, bytes } of writes) writeFully(file, bytes, offset);
-      fsyncSync(file);
-    } finally {
-      closeSync(file);
-    }
-  }
 }

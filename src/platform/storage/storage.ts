@@ -25,6 +25,7 @@ import type { RebuiltLog } from '../../api/files/rebuilt-logs.ts';
 import type { CommitPoint } from '../../api/row-comparison.ts';
 import { SafekeeperClient, type SafekeeperTimelineStatus } from '../../api/safekeeper.ts';
 import { addressesOf, type SafekeeperDirectory, type SafekeeperGroups } from '../../api/safekeeper-set.ts';
+import type { TimelineUpgrades } from '../../api/upgrade/timelines.ts';
 import type { DiskReserve } from '../../base/disk/disk-reserve.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
@@ -44,6 +45,7 @@ export interface ClusterStorageOptions {
   readonly reserve: DiskReserve;
   /** Finds or creates it. */
   readonly provideTemplate: (pgVersion: number) => Promise<BranchPoint>;
+  readonly upgrades?: TimelineUpgrades;
   /** Those may begin after the last checkpoint. */
   readonly rebuiltLogs: () => readonly RebuiltLog[];
   /** The commit LSN of a timeline whose primary is running. */
@@ -66,6 +68,10 @@ export class ClusterStorage implements Storage {
 
   constructor(options: ClusterStorageOptions) {
     this.#options = options;
+  }
+
+  get upgrades(): TimelineUpgrades | undefined {
+    return this.#options.upgrades;
   }
 
   /** Only needed when the safekeepers outlive this process. */

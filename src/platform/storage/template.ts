@@ -91,7 +91,7 @@ export async function withFreshCluster<T>(options: TemplateOptions, use: (dataDi
   }
 }
 
-async function runInitdb(options: TemplateOptions, workDir: string, dataDir: string): Promise<void> {
+export async function runInitdb(options: TemplateOptions, workDir: string, dataDir: string): Promise<void> {
   const { installation, user } = options;
   const passwordFile = join(workDir, 'password');
   writeOwned(user, passwordFile, `${options.adminPassword}\n`);
@@ -178,7 +178,7 @@ async function prepareCatalog(options: TemplateOptions, workDir: string, dataDir
   }
 }
 
-function writeOwned(user: UnixUser | undefined, path: string, content: string): void {
+export function writeOwned(user: UnixUser | undefined, path: string, content: string): void {
   writeFileSync(path, content, { mode: 0o600 });
   if (user !== undefined) chownSync(path, user.uid, user.gid);
 }

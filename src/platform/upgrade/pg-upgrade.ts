@@ -1,0 +1,145 @@
+/**
+ * Runs Postgres' own pg_upgrade in a work directory:
+ *
+ *   old/, new/          the data directories
+ *   old-bin/, new-bin/  links to the client programs, and a pg_ctl that starts the server of the computes
+ *   output              what pg_upgrade printed
+ *
+ * The computes' builds may lack pg_upgrade, so its programs can come from another build. The servers never do: the
+ * extensions and collations of the new catalogs must be those that computes have.
+ */
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import {
+  chmodSync,
+  closeSync,
+  existsSync,
+  openSync,
+  readdirSync,
+  readFileSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
+import { availableParallelism } from 'node:os';
+import { join } from 'node:path';
+import { StrataError } from '../../base/errors.ts';
+import {
+  installationEnvironment,
+  makeFolderFor,
+  type PostgresInstallation,
+  type UnixUser,
+} from '../../compute/process/installation.ts';
+import { ADMIN_ROLE } from '../../compute/process/settings.ts';
+
+export interface UpgradePrograms {
+  readonly server: PostgresInstallation;
+  /** A bin directory of the same major that has all of PROGRAMS. */
+  readonly toolsDir: string;
+}
+
+export interface PgUpgradeOptions {
+  readonly workDir: string;
+  readonly old: UpgradePrograms;
+  readonly new: UpgradePrograms;
+  readonly user: UnixUser | undefined;
+  readonly adminPassword: string;
+  /** Added to the environment of the servers. It must load the shim. */
+  readonly serverEnv: Readonly<Record<string, string>>;
+  readonly signal: AbortSignal;
+}
+
+/** Besides pg_ctl. pg_upgrade asks `postgres` and `initdb` only for their versions. */
+const PROGRAMS =
+  'pg_upgrade postgres initdb pg_controldata pg_resetwal pg_dump pg_dumpall pg_restore psql vacuumdb'.split(' ');
+
+/** These override what an owner has set for a database. */
+const SESSION_SETTINGS = [
+  'role=none',
+  'search_path=pg_catalog,pg_temp',
+  'default_transaction_read_only=off',
+  'statement_timeout=0',
+  'lock_timeout=0',
+  'idle_session_timeout=0',
+  'idle_in_transaction_session_timeout=0',
+  'temp_file_limit=-1',
+  'log_statement=none',
+];
+const JOBS_MAX = 4;
+const FINDING_LENGTH_MAX = 2_000;
+
+export function hasUpgradePrograms(binDir: string): boolean {
+  return ['pg_ctl', ...PROGRAMS].every((program) => existsSync(join(binDir, program)));
+}
+
+/** Throws `bad-request` with what pg_upgrade found. After any error, the caller ends the remaining processes. */
+export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
+  const { workDir, user, adminPassword, signal } = options;
+  const args = [
+    ...(['old', 'new'] as const).flatMap((side) => [
+      `--${side}-datadir=${join(workDir, side)}`,
+      `--${side}-bindir=${writeBinDirectory(options, side)}`,
+    ]),
+    ...['--link', '--no-sync', `--username=${ADMIN_ROLE}`, `--socketdir=${workDir}`],
+    `--jobs=${Math.min(availableParallelism(), JOBS_MAX)}`,
+  ];
+  // With a file for its output and a process group of its own, pg_upgrade stops its servers even if the platform dies.
+  const output = openSync(join(workDir, 'output'), 'w', 0o600);
+  const child = spawn(join(options.new.toolsDir, 'pg_upgrade'), args, {
+    cwd: workDir,
+    detached: true,
+    stdio: ['ignore', output, output],
+    env: {
+      PATH: '/usr/bin:/bin',
+      LC_ALL: 'C',
+      PGPASSWORD: adminPassword,
+      PGOPTIONS: SESSION_SETTINGS.map((setting) => `-c ${setting}`).join(' '),
+    },
+    ...(user === undefined ? {} : { uid: user.uid, gid: user.gid }),
+  });
+  closeSync(output);
+  await once(child, 'exit', { signal });
+  if (child.exitCode === 0) return;
+  const failed = `could not upgrade from Postgres ${options.old.server.pgVersion} to ${options.new.server.pgVersion}`;
+  if (child.signalCode === null) throw new StrataError('bad-request', `${failed}: ${findingsOf(workDir)}`);
+  throw new StrataError('unavailable', `${failed}: pg_upgrade was ended by ${child.signalCode}; try again`);
+}
+
+function writeBinDirectory(options: PgUpgradeOptions, side: 'old' | 'new'): string {
+  const { server, toolsDir } = options[side];
+  const binDir = join(options.workDir, `${side}-bin`);
+  makeFolderFor(options.user, binDir);
+  for (const program of PROGRAMS) symlinkSync(join(toolsDir, program), join(binDir, program));
+  const script = (name: string, text: string): void => {
+    writeFileSync(join(binDir, name), `#!/bin/sh\n${text}\n`);
+    chmodSync(join(binDir, name), 0o755);
+  };
+  const env = { ...installationEnvironment(server), LC_ALL: 'C.UTF-8', ...options.serverEnv, STRATA_UPGRADE: '1' };
+  const variables = Object.entries(env).map(([name, value]) => quoted(`${name}=${value}`));
+  script('server', `exec env -i ${variables.join(' ')} ${quoted(join(server.binDir, 'postgres'))} "$@"`);
+  script('pg_ctl', `exec ${quoted(join(toolsDir, 'pg_ctl'))} "$@" -p ${quoted(join(binDir, 'server'))}`);
+  return binDir;
+}
+
+function quoted(word: string): string {
+  return `'${word.replaceAll("'", "'\\''")}'`;
+}
+
+/** The output from the step that failed. pg_upgrade refers to files for the details, and those are about to be deleted. */
+function findingsOf(workDir: string): string {
+  const lines = readFileSync(join(workDir, 'output'), 'utf8').split('\n');
+  const summary = lines
+    .slice(lines.findLastIndex((line) => /\sok$/.test(line)) + 1)
+    .filter((line) => !line.includes(workDir) && !/^(Failure, exiting|\*failure\*|the probable cause|-+$)/.test(line))
+    .join(' ')
+    .replace(/\s+fatal\b/, ':')
+    .replace(/A list of[^.]*? file:/, '');
+  const outputDir = join(workDir, 'new', 'pg_upgrade_output.d');
+  const names = existsSync(outputDir) ? readdirSync(outputDir, { recursive: true, encoding: 'utf8' }) : [];
+  const details = names.flatMap((name) => {
+    const read = (): string => readFileSync(join(outputDir, name), 'utf8');
+    if (name.endsWith('.txt')) return [read()];
+    // Only the error lines: a log can also have statements with password verifiers.
+    return name.endsWith('.log') ? (read().match(/from TOC entry .*|\b(?:ERROR|FATAL|PANIC): .*/g) ?? []) : [];
+  });
+  return [summary, ...new Set(details)].join(' ').replace(/\s+/g, ' ').trim().slice(0, FINDING_LENGTH_MAX);
+}

@@ -1,0 +1,225 @@
+/**
+ * A major upgrade as a child timeline (api/upgrade/timelines.ts):
+ *
+ *   1 write the ancestor's catalogs to a data directory whose tables are sparse files, and run initdb beside it
+ *   2 run `pg_upgrade --link`
+ *   3 the pageserver stores the new catalogs as a timeline that inherits all linked files
+ *
+ * Only step 3 changes storage, and it is atomic. A crash before it leaves a work directory, which the next start removes.
+ */
+import { existsSync } from 'node:fs';
+import { readFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import type { Basebackup } from '../../api/basebackup.ts';
+import type { PageserverClient } from '../../api/pageserver.ts';
+import type {
+  NewUpgradedTimeline,
+  TimelineUpgrades,
+  UpgradedTimeline,
+  UpgradeReport,
+  UpgradeRequest,
+} from '../../api/upgrade/timelines.ts';
+import { allDone } from '../../base/all-done.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
+import { Lanes } from '../../base/lanes.ts';
+import type { Logger } from '../../base/log.ts';
+import { Cleanup } from '../../base/process/cleanup.ts';
+import { hasPostgresTools, providePostgresTools } from '../../compute/packages/postgres-tools.ts';
+import { countOrigins } from '../../compute/pgdata/data-directory.ts';
+import { LsnLease } from '../../compute/pgdata/lsn-lease.ts';
+import {
+  type Installations,
+  makeFolderFor,
+  type PostgresInstallation,
+  reachableInstallation,
+  type UnixUser,
+} from '../../compute/process/installation.ts';
+import { encodeSettings, hbaFile, replicationRoom, type Settings } from '../../compute/process/settings.ts';
+import { lendSharedMemory } from '../../compute/process/shared-memory.ts';
+import type { ShimLibrary } from '../../compute/shim/library.ts';
+import type { PgVersion } from '../../postgres/version.ts';
+import { runInitdb, writeOwned } from '../storage/template.ts';
+import { hasUpgradePrograms, type PgUpgradeOptions, runPgUpgrade, type UpgradePrograms } from './pg-upgrade.ts';
+import { writeSparseDirectory } from './sparse-directory.ts';
+import { createWorkDirectory, removeOldWorkDirectories, removeWorkDirectory } from './work-directory.ts';
+
+export interface LocalUpgradesOptions {
+  /** On this host, because it reads the new data directory. */
+  readonly pageserver: PageserverClient;
+  readonly installations: Installations;
+  readonly shim: ShimLibrary;
+  readonly user: UnixUser | undefined;
+  readonly runDir: string;
+  readonly sharedMemoryDir: string;
+  readonly adminPassword: string;
+  readonly progress: (text: string) => void;
+  readonly log: Logger;
+}
+
+/** From 19 on, pg_upgrade also links pg_largeobject_metadata and rewrites multixacts. No build was available to test it. */
+const TARGET_MAX = 18;
+const BASEBACKUP_TIMEOUT_MS = 60_000;
+const UPGRADE_TIMEOUT_MINUTES = 60;
+
+export class LocalUpgrades implements TimelineUpgrades {
+  readonly #options: LocalUpgradesOptions;
+  readonly #closing = new AbortController();
+  /** One upgrade at a time for each project. */
+  readonly #lanes = new Lanes();
+  #cleanups: Promise<void> = Promise.resolve();
+
+  constructor(options: LocalUpgradesOptions) {
+    this.#options = options;
+    this.#inBackground(removeOldWorkDirectories(options.runDir));
+  }
+
+  supports(from: number, to: number): boolean {
+    const installed = this.#options.installations.all().filter(({ binDir }) => hasUpgradePrograms(binDir));
+    const hasTools = (major: number) =>
+      hasPostgresTools(major) || installed.some(({ pgVersion }) => pgVersion === major);
+    return from < to && to <= TARGET_MAX && hasTools(from) && hasTools(to);
+  }
+
+  check(request: UpgradeRequest): Promise<UpgradeReport> {
+    return this.#upgrade(request, async () => {});
+  }
+
+  async createTimeline(timeline: NewUpgradedTimeline): Promise<UpgradedTimeline> {
+    const { pageserver } = this.#options;
+    const { tenantId, timelineId, ancestor } = timeline;
+    const existing = await pageserver.timelineStatus(timelineId).catch((error: unknown) => {
+      if (toStrataError(error).code !== 'not-found') throw error;
+    });
+    if (existing !== undefined) {
+      if (existing.ancestorTimelineId !== ancestor.timelineId || existing.ancestorLsn !== ancestor.lsn) {
+        throw new StrataError('conflict', `timeline ${timelineId} already exists with another ancestor or LSN`);
+      }
+      await pageserver.waitStored(timelineId);
+      return { startLsn: existing.startLsn, notes: [] };
+    }
+    const report = await this.#upgrade(timeline, (workDir) =>
+      pageserver.importUpgrade({
+        ...{ tenantId, timelineId, ancestorTimelineId: ancestor.timelineId, ancestorLsn: ancestor.lsn },
+        ...{ oldDirectory: join(workDir, 'old'), newDirectory: join(workDir, 'new') },
+      }),
+    );
+    return { ...report, startLsn: (await pageserver.timelineStatus(timelineId)).startLsn };
+  }
+
+  /** Cancels the upgrades that are running. */
+  async close(): Promise<void> {
+    this.#closing.abort(new StrataError('unavailable', 'the upgrade was canceled because the platform is stopping'));
+    await this.#cleanups;
+  }
+
+  async #upgrade(request: UpgradeRequest, use: (workDir: string) => Promise<void>): Promise<UpgradeReport> {
+    const { pageserver, log } = this.#options;
+    const source = await pageserver.timelineStatus(request.ancestor.timelineId);
+    const cleanup = new Cleanup();
+    const report = this.#lanes.run(source.tenantId, async () => {
+      const run = await this.#prepare(request, source.pgVersion, cleanup);
+      const startMs = performance.now();
+      await this.#writeDirectories(run, request);
+      const writtenMs = performance.now();
+      await runPgUpgrade(run);
+      const upgradedMs = performance.now();
+      await use(run.workDir);
+      const stepsMs = [writtenMs - startMs, upgradedMs - writtenMs, performance.now() - upgradedMs].map(Math.round);
+      log.info({ timelineId: source.timelineId, pgVersion: request.pgVersion, stepsMs }, 'pg_upgrade finished');
+      return { notes: await notesOf(run) };
+    });
+    // Clients may be waiting for the upgrade, so the caller does not wait for the cleanup.
+    this.#inBackground(Promise.allSettled([report]).then(() => cleanup.run((message) => log.warn(message))));
+    return report;
+  }
+
+  async #prepare({ ancestor, pgVersion }: UpgradeRequest, from: number, cleanup: Cleanup): Promise<PgUpgradeOptions> {
+    const { pageserver, shim, runDir, user, adminPassword, sharedMemoryDir, log } = this.#options;
+    const signal = AbortSignal.any([this.#closing.signal, AbortSignal.timeout(UPGRADE_TIMEOUT_MINUTES * 60_000)]);
+    const lease = await LsnLease.take(pageserver, ancestor.timelineId, ancestor.lsn, { signal, log, kind: 'export' });
+    cleanup.add(() => lease.release());
+    const [old, target] = await Promise.all([this.#programs(from), this.#programs(pgVersion)]);
+    const memory = lendSharedMemory(sharedMemoryDir, user);
+    cleanup.add(memory.release);
+    const workDir = createWorkDirectory(runDir, user);
+    cleanup.add(() => removeWorkDirectory(workDir));
+    const serverEnv = { LD_PRELOAD: await shim.file(), ...memory.env };
+    return { workDir, old, new: target, user, adminPassword, serverEnv, signal };
+  }
+
+  async #writeDirectories(run: PgUpgradeOptions, { ancestor }: UpgradeRequest): Promise<void> {
+    const { pageserver, runDir } = this.#options;
+    const { workDir, user, adminPassword, serverEnv: env, signal } = run;
+    const staging = join(workDir, 'old');
+    const basebackup = await pageserver.basebackup(
+      ancestor.timelineId,
+      ancestor.lsn,
+      BASEBACKUP_TIMEOUT_MS,
+      signal,
+      true,
+    );
+    makeFolderFor(user, staging);
+    await allDone([
+      runInitdb({ installation: run.new.server, user, runDir, adminPassword, env }, workDir, join(workDir, 'new')),
+      writeSparseDirectory({ ...ancestor, pageserver, staging, user, dataChecksums: false, signal }, basebackup),
+    ]);
+    for (const side of ['old', 'new'] as const) {
+      const settings = serverSettings(run[side].server.pgVersion, basebackup, countOrigins(staging));
+      writeOwned(user, join(workDir, side, 'postgresql.conf'), encodeSettings(settings));
+      writeOwned(user, join(workDir, side, 'pg_hba.conf'), hbaFile);
+    }
+  }
+
+  async #programs(pgVersion: number): Promise<UpgradePrograms> {
+    const { installations, progress, user, runDir } = this.#options;
+    const server = await installations.of(pgVersion);
+    if (hasUpgradePrograms(server.binDir)) return { server, toolsDir: server.binDir };
+    const binDir = await providePostgresTools(pgVersion, progress, this.#closing.signal);
+    return { server, toolsDir: reachableInstallation({ ...server, binDir }, user, runDir).binDir };
+  }
+
+  #inBackground(cleanup: Promise<void>): void {
+    const warn = (err: unknown): void => this.#options.log.warn({ err }, 'could not remove the files of an upgrade');
+    const done = cleanup.catch(warn);
+    this.#cleanups = this.#cleanups.then(() => done);
+  }
+}
+
+function serverSettings(pgVersion: PgVersion, { parameters, relations }: Basebackup, origins: number): Settings {
+  return {
+    fsync: 'off',
+    wal_init_zero: 'off',
+    timezone: 'UTC',
+    jit: 'off',
+    max_prepared_transactions: String(parameters.maxPreparedTransactions),
+    // pg_dump locks all tables of a database. The lock table has this many entries for each of 100 connections.
+    max_locks_per_transaction: String(128 + Math.ceil(relations.length / 50)),
+    // Each subscription needs room, even one that has made no progress.
+    ...replicationRoom(pgVersion, { origins: origins + 100, slots: 0 }),
+  };
+}
+
+async function notesOf(run: PgUpgradeOptions): Promise<string[]> {
+  const notes: string[] = [];
+  const [before, after] = await Promise.all([icuVersionOf(run.old.server), icuVersionOf(run.new.server)]);
+  if (before !== undefined && before !== after) {
+    notes.push(
+      `ICU changes from version ${before} to ${after ?? 'none'}: REINDEX every index that uses an ICU collation`,
+    );
+  }
+  const script = join(run.workDir, 'update_extensions.sql');
+  if (existsSync(script)) {
+    const updates = new Set((await readFile(script, 'utf8')).match(/^ALTER EXTENSION .* UPDATE;$/gm));
+    notes.push(
+      `newer versions of extensions are available; run this in the databases that have them: ${[...updates].join(' ')}`,
+    );
+  }
+  return notes;
+}
+
+/** pg_upgrade gives the predefined collations the new library's version, so Postgres would not warn about a change. */
+async function icuVersionOf({ binDir }: PostgresInstallation): Promise<string | undefined> {
+  const program = await readFile(join(binDir, 'postgres'));
+  const at = program.indexOf('libicui18n.so.');
+  return at < 0 ? undefined : /\.so\.(\d+)/.exec(program.toString('latin1', at, at + 20))?.[1];
+}
