@@ -12,6 +12,7 @@ import { RIGHTS_REVISION } from '../../api/control.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { createOwnerGroup, OWNER_GROUP } from './admin.ts';
 import { createBranchFunctions } from './branch-functions.ts';
+import { hidePlatformSchema } from './platform-schema.ts';
 import { createNodesView } from '../pgdata/compute-nodes.ts';
 
 const MARK = `strata.rights=${RIGHTS_REVISION}`;
@@ -131,6 +132,7 @@ async function grantFunctions(connect: Connect, database: string): Promise<void>
        ) UPDATE pg_init_privs SET initprivs = proacl FROM granted WHERE classoid = 'pg_proc'::regclass AND objoid = granted.oid`,
       [OWNER_GROUP, FUNCTIONS.map((name) => `pg_catalog.${name}`)],
     );
+    await hidePlatformSchema(client);
     await createNodesView(client);
     await createBranchFunctions(client);
   } finally {

@@ -49,7 +49,7 @@ export async function runSingleUser(
   for (const [name, value] of Object.entries(SETTINGS)) args.push('-c', `${name}=${value}`);
   for (const [name, value] of Object.entries(settings ?? {})) args.push('-c', `${name}=${value}`);
   const memory = lendSharedMemory(options.sharedMemoryDir, user);
-  const child = spawn(join(installation.binDir, 'postgres'), [...args, database], {
+  const child = spawn(join(installation.binDir, 'postgres'), [...args, '--', database], {
     cwd: dataDir,
     stdio: ['pipe', 'pipe', 'pipe'],
     env: { ...installationEnvironment(installation), LC_ALL: 'C.UTF-8', ...memory.env, ...env },
@@ -77,6 +77,21 @@ export async function runSingleUser(
     values: [...output.matchAll(VALUE_LINE)].map(([, name, value]) => [name!, value!] as const),
     complaints: complaints.match(COMPLAINT_LINE) ?? [],
   };
+}
+
+/** Runs statements that return no rows in each database, including template0. Skips a database that cannot be opened. */
+export async function runInEachDatabase(
+  options: Omit<SingleUserOptions, 'database'>,
+  statements: readonly string[],
+): Promise<void> {
+  // Prepared transactions hold their locks here too.
+  const settings = { ...options.settings, search_path: 'pg_catalog', lock_timeout: '1s' };
+  const others = `SELECT encode(namesend(datname), 'hex') AS name FROM pg_database WHERE datname <> current_database()`;
+  const { values } = await runSingleUser({ ...options, settings, database: 'template1' }, [...statements, others]);
+  for (const [, hex] of values) {
+    const database = Buffer.from(hex, 'hex').toString();
+    await runSingleUser({ ...options, settings, database }, statements).catch(() => options.signal?.throwIfAborted());
+  }
 }
 
 /** Nothing of the cluster's own ideas, nothing that waits for somebody, and no statement in any log. */

@@ -29,6 +29,7 @@ import { makeDirectories } from '../../base/disk/directories.ts';
 import { fsyncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { createLog } from '../../base/log.ts';
+import { REMOVE_PLATFORM_SCHEMA } from '../../compute/admin/platform-schema.ts';
 import { countOrigins } from '../../compute/pgdata/data-directory.ts';
 import {
   isReachableBy,
@@ -38,6 +39,7 @@ import {
   unprivilegedUser,
   type UnixUser,
 } from '../../compute/process/installation.ts';
+import { runInEachDatabase } from '../../compute/process/single-user.ts';
 import type { ExportedDirectory } from '../../api/exported-directory.ts';
 import { LsnLease } from '../../compute/pgdata/lsn-lease.ts';
 import { decodeControlFile } from '../../postgres/control-file.ts';
@@ -141,6 +143,7 @@ async function exportInto(job: ExportJob): Promise<Omit<ExportedDirectory, 'path
     const { shim, sharedMemoryDir } = job.file ?? {};
     const env: Record<string, string> = shim === undefined ? {} : { LD_PRELOAD: shim };
     const session = { installation, dataDir: staging, user, settings, env, sharedMemoryDir, signal };
+    await runInEachDatabase(session, [REMOVE_PLATFORM_SCHEMA]);
     const disabledSubscriptions = await releaseSuperuser(session, superuser);
     fsyncFolders(staging);
     return {

@@ -1,0 +1,35 @@
+/**
+ * The platform's schema, neon_local_pg, is a member of the extension plpgsql so that dumps omit it. pg_upgrade omits it
+ * too, but then fails to restore its privileges. So the schema is removed from a cluster that pg_upgrade may read. If a
+ * user's object depends on it, it stays as an ordinary schema until a compute runs the cluster again.
+ */
+import type { Client } from 'pg';
+import { OWNER_GROUP } from './admin.ts';
+
+const IS_MEMBER = `EXISTS (SELECT FROM pg_depend
+  WHERE classid = 'pg_namespace'::regclass AND objid = to_regnamespace('neon_local_pg') AND deptype = 'e')`;
+
+/** In the order in which they can be dropped. */
+const OBJECTS = `ARRAY['VIEW neon_local_pg.compute_nodes']
+  || ARRAY(SELECT 'FUNCTION ' || oid::regprocedure FROM pg_proc WHERE pronamespace = to_regnamespace('neon_local_pg'))
+  || ARRAY['SCHEMA neon_local_pg']`;
+
+/** For each database. The next compute that runs the cluster creates the schema again (owner-rights.ts). */
+export const REMOVE_PLATFORM_SCHEMA = `DO $$ DECLARE name text; BEGIN
+  IF NOT ${IS_MEMBER} THEN RETURN; END IF;
+  ALTER ROLE ${OWNER_GROUP} RESET strata.rights;
+  FOREACH name IN ARRAY ${OBJECTS} LOOP EXECUTE 'ALTER EXTENSION plpgsql DROP ' || name; END LOOP;
+  BEGIN
+    FOREACH name IN ARRAY ${OBJECTS} LOOP EXECUTE 'DROP ' || name; END LOOP;
+  EXCEPTION WHEN dependent_objects_still_exist THEN NULL;
+  END;
+END $$`;
+
+/** Hides a schema that REMOVE_PLATFORM_SCHEMA had to keep in the client's database. */
+export async function hidePlatformSchema(client: Client): Promise<void> {
+  const { rows } = await client.query<{ name: string }>(
+    `SELECT unnest(${OBJECTS}) AS name FROM pg_class, pg_extension
+      WHERE pg_class.oid = to_regclass('neon_local_pg.compute_nodes') AND relowner = 10 AND extname = 'plpgsql' AND NOT ${IS_MEMBER}`,
+  );
+  if (rows.length > 0) await client.query(rows.map(({ name }) => `ALTER EXTENSION plpgsql ADD ${name}`).join(';'));
+}
