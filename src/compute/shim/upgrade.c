@@ -8,7 +8,11 @@
  * - Only the client can call set_config. A changed setting could change the meaning of the client's next statement.
  *
  * The hooks of owner.c are loaded too. They skip event triggers, and let an owner of the project own one.
+ *
+ * This file also supplies the column versions that an older pg_dump omits (platform/upgrade/column-versions.ts).
  */
+#define _GNU_SOURCE
+#include <stdio.h>
 #include <string.h>
 
 #include "server.h"
@@ -32,6 +36,13 @@ extern int object_aclcheck(Oid catalog, Oid object, Oid role, uint64_t right) __
 extern int pg_proc_aclcheck(Oid function, Oid role, uint32_t right) __attribute__((weak));
 extern char *get_func_name(Oid function) __attribute__((weak));
 extern const char *debug_query_string __attribute__((weak));
+extern Oid MyDatabaseId __attribute__((weak));
+extern Oid binary_upgrade_next_heap_pg_class_oid __attribute__((weak));
+extern void *binary_upgrade_next_attribute_versions __attribute__((weak)); /* catalog/binary_upgrade.h */
+extern char *psprintf(const char *format, ...) __attribute__((weak));
+extern int SPI_connect(void) __attribute__((weak));
+extern int SPI_execute(const char *query, bool read_only, long count) __attribute__((weak));
+extern int SPI_finish(void) __attribute__((weak));
 
 static call_function *next_call;
 static utility_function *next_utility;
@@ -85,11 +96,43 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 	errfinish(__FILE__, __LINE__, __func__);
 }
 
+/* The rest of the relation's line in this database's file, or NULL. */
+static const char *column_versions_of(Oid relation)
+{
+	static char *lines;
+	if (lines == NULL) {
+		FILE *file = fopen(psprintf("../column-versions-%u", MyDatabaseId), "r");
+		if (file == NULL)
+			return NULL;
+		size_t size = 0;
+		if (getdelim(&lines, &size, '\0', file) < 0 && lines != NULL)
+			lines[0] = '\0';
+		fclose(file);
+	}
+	const char *start = psprintf("\n%u\t", relation);
+	const char *line = lines == NULL || strncmp(lines, start + 1, strlen(start + 1)) == 0 ? lines : strstr(lines, start);
+	return line == NULL ? NULL : strchr(line, '\t') + 1;
+}
+
+static void supply_column_versions(void)
+{
+	if (&binary_upgrade_next_attribute_versions == NULL || binary_upgrade_next_attribute_versions != NULL || binary_upgrade_next_heap_pg_class_oid == 0)
+		return;
+	const char *versions = column_versions_of(binary_upgrade_next_heap_pg_class_oid);
+	if (versions == NULL)
+		return;
+	SPI_connect();
+	SPI_execute(psprintf("SELECT pg_catalog.binary_upgrade_set_next_attribute_versions('%.*s')", (int)strcspn(versions, "\n"), versions), false, 0);
+	SPI_finish();
+}
+
 static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
                        void *completion)
 {
 	if (depth > 0)
 		raise_error(ERROR, INSUFFICIENT_PRIVILEGE, "a function cannot run a utility statement during a major upgrade");
+	if (context == TOP_LEVEL)
+		supply_column_versions();
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
 }
 

@@ -129,7 +129,11 @@ function findingsOf(workDir: string): string {
   const lines = readFileSync(join(workDir, 'output'), 'utf8').split('\n');
   const summary = lines
     .slice(lines.findLastIndex((line) => /\sok$/.test(line)) + 1)
-    .filter((line) => !line.includes(workDir) && !/^(Failure, exiting|\*failure\*|the probable cause|-+$)/.test(line))
+    .filter(
+      (line) =>
+        !line.includes(workDir) &&
+        !/^(Failure, exiting|\*failure\*|the probable cause|child process exited|-+$)/.test(line),
+    )
     .join(' ')
     .replace(/\s+fatal\b/, ':')
     .replace(/A list of[^.]*? file:/, '');
@@ -139,7 +143,11 @@ function findingsOf(workDir: string): string {
     const read = (): string => readFileSync(join(outputDir, name), 'utf8');
     if (name.endsWith('.txt')) return [read()];
     // Only the error lines: a log can also have statements with password verifiers.
-    return name.endsWith('.log') ? (read().match(/from TOC entry .*|\b(?:ERROR|FATAL|PANIC): .*/g) ?? []) : [];
+    const errors = name.endsWith('.log')
+      ? read().match(/(?<=from TOC entry \d+; \d+ \d+ ).*|\b(?:ERROR|FATAL|PANIC): .*/g)
+      : null;
+    // After one job has failed, pg_upgrade ends the others.
+    return errors === null || errors.some((line) => /administrator command|shutting down/.test(line)) ? [] : errors;
   });
   return [summary, ...new Set(details)].join(' ').replace(/\s+/g, ' ').trim().slice(0, FINDING_LENGTH_MAX);
 }

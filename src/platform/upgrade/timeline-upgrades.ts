@@ -24,6 +24,7 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import { Lanes } from '../../base/lanes.ts';
 import type { Logger } from '../../base/log.ts';
 import { Cleanup } from '../../base/process/cleanup.ts';
+import { REMOVE_PLATFORM_SCHEMA } from '../../compute/admin/platform-schema.ts';
 import { hasPostgresTools, providePostgresTools } from '../../compute/packages/postgres-tools.ts';
 import { countOrigins } from '../../compute/pgdata/data-directory.ts';
 import { LsnLease } from '../../compute/pgdata/lsn-lease.ts';
@@ -36,9 +37,11 @@ import {
 } from '../../compute/process/installation.ts';
 import { encodeSettings, hbaFile, replicationRoom, type Settings } from '../../compute/process/settings.ts';
 import { lendSharedMemory } from '../../compute/process/shared-memory.ts';
+import { runInEachDatabase } from '../../compute/process/single-user.ts';
 import type { ShimLibrary } from '../../compute/shim/library.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { runInitdb, writeOwned } from '../storage/template.ts';
+import { saveColumnVersions } from './column-versions.ts';
 import { hasUpgradePrograms, type PgUpgradeOptions, runPgUpgrade, type UpgradePrograms } from './pg-upgrade.ts';
 import { writeSparseDirectory } from './sparse-directory.ts';
 import { createWorkDirectory, removeOldWorkDirectories, removeWorkDirectory } from './work-directory.ts';
@@ -158,16 +161,21 @@ export class LocalUpgrades implements TimelineUpgrades {
       signal,
       true,
     );
-    makeFolderFor(user, staging);
-    await allDone([
-      runInitdb({ installation: run.new.server, user, runDir, adminPassword, env }, workDir, join(workDir, 'new')),
-      writeSparseDirectory({ ...ancestor, pageserver, staging, user, dataChecksums: false, signal }, basebackup),
-    ]);
-    for (const side of ['old', 'new'] as const) {
+    const configure = (side: 'old' | 'new'): void => {
       const settings = serverSettings(run[side].server.pgVersion, basebackup, countOrigins(staging));
       writeOwned(user, join(workDir, side, 'postgresql.conf'), encodeSettings(settings));
       writeOwned(user, join(workDir, side, 'pg_hba.conf'), hbaFile);
-    }
+    };
+    const writeOld = async (): Promise<void> => {
+      makeFolderFor(user, staging);
+      await writeSparseDirectory({ ...ancestor, pageserver, staging, user, dataChecksums: false, signal }, basebackup);
+      configure('old');
+      const session = { installation: run.old.server, dataDir: staging, user, env, signal };
+      await runInEachDatabase(session, [REMOVE_PLATFORM_SCHEMA, saveColumnVersions(workDir)]);
+    };
+    const target = { installation: run.new.server, user, runDir, adminPassword, env };
+    await allDone([runInitdb(target, workDir, join(workDir, 'new')), writeOld()]);
+    configure('new');
   }
 
   async #programs(pgVersion: number): Promise<UpgradePrograms> {
