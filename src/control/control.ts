@@ -49,6 +49,7 @@ import { IdleMonitor } from './scaling/idle-monitor.ts';
 import { PrimaryFallback } from './scaling/primary-fallback.ts';
 import { Shards } from './shards/shards.ts';
 import { SpaceReclaimer } from './space-reclaimer.ts';
+import { fillBranchVersions } from './state/branch-versions.ts';
 import { IS_SHARD } from './state/conditions.ts';
 import { db, lit } from './state/query.ts';
 import { currentLayout } from './state/shard-layouts.ts';
@@ -158,6 +159,7 @@ export class Control implements WakeService {
     const control = new Control(context, join(dataDirectory, API_KEY_FILE_NAME));
     control.apiKeys.ensureFileKey(config.hasStandbys);
     control.catalog.unsettleEarlier();
+    fillBranchVersions(state);
     return control;
   }
 

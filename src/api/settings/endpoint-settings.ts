@@ -51,3 +51,24 @@ export const SETTING_LIMITS: Readonly<Record<string, readonly [least: number, mo
 
 /** By name, as text; a number or true and false are what they are in a configuration file. */
 export type PgSettings = Readonly<Record<string, string>>;
+
+/** The first major that has each setting, if that is later than 15. */
+const FIRST_VERSIONS: Readonly<Record<string, number>> = {
+  enable_presorted_aggregate: 16,
+  vacuum_buffer_usage_limit: 16,
+  enable_group_by_reordering: 17,
+  transaction_timeout: 17,
+  autovacuum_vacuum_max_threshold: 18,
+  enable_distinct_reordering: 18,
+  enable_self_join_elimination: 18,
+  log_lock_failures: 18,
+  track_cost_delay_timing: 18,
+  vacuum_max_eager_freeze_failure_rate: 18,
+};
+
+/** Omits what would keep an older major from starting. Project defaults and restores bring it such settings. */
+export function settingsForVersion(settings: PgSettings, pgVersion: number): PgSettings {
+  const firstVersionOf = (name: string, value: string): number =>
+    name === 'log_connections' && /receipt|auth|setup|all/i.test(value) ? 18 : (FIRST_VERSIONS[name] ?? 0);
+  return Object.fromEntries(Object.entries(settings).filter((setting) => firstVersionOf(...setting) <= pgVersion));
+}

@@ -25,6 +25,8 @@ export const branch = record(
     id: text,
     project_id: text,
     timeline_id: timelineId,
+    /** The Postgres major version. Not in Neon's API. */
+    pg_version: count,
     name: text,
     current_state: enumOf('init', 'ready'),
     state_changed_at: time,

@@ -23,7 +23,8 @@ export function doctorCommand(context: CliContext, setExitCode: (code: number) =
       if (findings.some((finding) => !finding.is_mended)) setExitCode(1);
       // A control plane that does not answer is already among the findings.
       const { api, file } = platform;
-      const versions = file === undefined ? [] : postgresVersions(file, await listProjects(api).catch(() => []));
+      const versions =
+        file === undefined ? [] : await postgresVersions(api, file, await listProjects(api).catch(() => []));
       show(context, options, { findings, postgres_versions: versions }, () =>
         [
           ...(versions.length === 0 ? [] : [describeVersions(versions)]),

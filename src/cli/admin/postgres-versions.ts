@@ -1,6 +1,8 @@
 /** The Postgres minor versions that `status` and `doctor` show. */
 import type { PlatformFile } from '../../api/control.ts';
 import type { Project } from '../../api/v2/projects.ts';
+import { listBranches } from '../client/entities.ts';
+import type { SelectedPlatform } from '../client/platform.ts';
 
 export interface PostgresVersion {
   readonly major: number;
@@ -9,13 +11,16 @@ export interface PostgresVersion {
   readonly bin_directory: string;
 }
 
-/** The builds that the projects run on. Without projects, all builds that the platform offers. */
-export function postgresVersions(
+/** The builds that the projects' branches run on. Without projects, all builds that the platform offers. */
+export async function postgresVersions(
+  api: SelectedPlatform['api'],
   { installations = [] }: Partial<PlatformFile>,
   projects: readonly Project[],
-): PostgresVersion[] {
+): Promise<PostgresVersion[]> {
+  const branches = await Promise.all(projects.map((project) => listBranches(api, project).catch(() => [])));
+  const used = new Set([...projects, ...branches.flat()].map((each) => each.pg_version));
   return installations
-    .filter(({ pgVersion }) => projects.length === 0 || projects.some((project) => project.pg_version === pgVersion))
+    .filter(({ pgVersion }) => projects.length === 0 || used.has(pgVersion))
     .map(({ pgVersion, fullVersion, binDir }) => ({ major: pgVersion, version: fullVersion, bin_directory: binDir }));
 }
 

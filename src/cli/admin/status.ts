@@ -62,7 +62,7 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
         ready: health === 'ready',
         state: health,
         version: file.version,
-        postgres_versions: postgresVersions(file, projects),
+        postgres_versions: await postgresVersions(api, file, projects),
         pid: file.pid,
         started_at: new Date(file.startedAtMs).toISOString(),
         data_directory: dataDirectory,

@@ -82,11 +82,21 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
       const [branches, endpoints] = await Promise.all([listBranches(api, project), listEndpoints(api, project)]);
       const names = new Map(branches.map((branch) => [branch.id, branch.name]));
       const isAnyExpiring = branches.some((branch) => branch.expires_at !== undefined);
+      const hasSeveralVersions = new Set(branches.map((branch) => branch.pg_version)).size > 1;
       // The first one of a branch is the one that writes.
       const states = new Map(endpoints.toReversed().map((endpoint) => [endpoint.branch_id, endpoint.current_state]));
       show(context, options, branches, () =>
         formatTable(
-          ['NAME', 'ID', 'PARENT', 'BRANCH POINT', 'ENDPOINT', 'CREATED', ...(isAnyExpiring ? ['EXPIRES'] : [])],
+          [
+            'NAME',
+            'ID',
+            'PARENT',
+            'BRANCH POINT',
+            'ENDPOINT',
+            'CREATED',
+            ...(hasSeveralVersions ? ['POSTGRES'] : []),
+            ...(isAnyExpiring ? ['EXPIRES'] : []),
+          ],
           branches.map((branch) => [
             branch.default ? `${branch.name} (default)` : branch.name,
             branch.id,
@@ -94,6 +104,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
             branch.parent_timestamp ?? branch.parent_lsn ?? '-',
             states.get(branch.id) ?? 'none',
             formatAgo(branch.created_at, context.now()),
+            ...(hasSeveralVersions ? [String(branch.pg_version)] : []),
             ...(isAnyExpiring ? [branch.expires_at ?? 'never'] : []),
           ]),
         ),

@@ -48,13 +48,13 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
     )
     .action(async (wanted: string | undefined, options: DumpOptions) => {
       const scope = await openProject(context, options);
-      const program = await findPgDump(options.pgDump, context.environment['PATH'], scope.project.pg_version);
       // A branch that is made for the dump goes with it.
       const interrupted = new AbortController();
       for (const name of ['SIGINT', 'SIGTERM']) {
         process.once(name, () => interrupted.abort(new CliError('interrupted')));
       }
-      const dump = async (uri: string, isSharded: boolean): Promise<void> => {
+      const dump = async (branch: Branch, uri: string, isSharded: boolean): Promise<void> => {
+        const program = await findPgDump(options.pgDump, context.environment['PATH'], branch.pg_version);
         if (isSharded) rejectUnroutable(dumpArguments);
         const output = runPgDump({
           program,
@@ -72,12 +72,12 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
       await withBranchAt(context, scope, wanted, options.at, async (branchId) => {
         const uri = await connectionUri(scope, branchId, options);
         const path = `/projects/${scope.project.id}/branches/${branchId}`;
-        const isSharded = (await scope.api.get<ShardList>(`${path}/shards`)).database === databaseOf(uri);
-        if (!isSharded || options.at !== undefined) return dump(uri, isSharded);
-        // Shards have no common snapshot, but nobody writes to a new branch.
         const { branch } = await scope.api.get<{ branch: Branch }>(path);
+        const isSharded = (await scope.api.get<ShardList>(`${path}/shards`)).database === databaseOf(uri);
+        if (!isSharded || options.at !== undefined) return dump(branch, uri, isSharded);
+        // Shards have no common snapshot, but nobody writes to a new branch.
         await withTemporaryBranch(context, scope, branch, undefined, async (copyId) =>
-          dump(await connectionUri(scope, copyId, options), true),
+          dump(branch, await connectionUri(scope, copyId, options), true),
         );
       });
     });

@@ -20,6 +20,7 @@ import type { SelectedPlatform } from '../client/platform.ts';
 import type { RestoreError } from '../../pg-tools/restore-errors.ts';
 
 export interface Target {
+  /** With the Postgres version of the target branch. */
   readonly project: Project;
   readonly isNew: boolean;
   readonly uri: string;
@@ -59,7 +60,12 @@ export async function openTarget(
     }
     const { project } = await currentProject(context, api, options.project);
     const branch = findBranch(await listBranches(api, project), options.branch);
-    return targetOf(project, await connectionUri({ ...platform, project }, branch.id, options), false, []);
+    return targetOf(
+      { ...project, pg_version: branch.pg_version },
+      await connectionUri({ ...platform, project }, branch.id, options),
+      false,
+      [],
+    );
   }
   const { pgVersion, notes } = chooseVersion(platform, options, source);
   const database = options.database ?? (source.database === 'postgres' ? undefined : source.database);

@@ -5,7 +5,7 @@ import { emptyDatabase } from '../../control/state/postgres-schema.ts';
 import { LINK_VERSIONS } from './protocol.ts';
 
 /** By cluster version, the schema version of its metadata. Never change a released entry. */
-const SCHEMAS: Readonly<Record<number, number>> = { 1: 31, 2: 32, 3: 33, 4: 33, 5: 34 };
+const SCHEMAS: Readonly<Record<number, number>> = { 1: 31, 2: 32, 3: 33, 4: 33, 5: 34, 6: 35 };
 
 /** The columns that keep the release with the first schema from working with the second. */
 function obstacles(older: readonly string[], newer: readonly string[]): string[] {

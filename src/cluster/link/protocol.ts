@@ -18,7 +18,7 @@ import type { VersionRange } from '../../base/net/versions.ts';
 import type { Credentials } from '../../base/trust/credentials.ts';
 
 /** The cluster versions that this release supports (cluster-version.ts). CONTRIBUTING.md says when to raise them. */
-export const LINK_VERSIONS: VersionRange = { oldest: 2, newest: 5 };
+export const LINK_VERSIONS: VersionRange = { oldest: 2, newest: 6 };
 export const HEARTBEAT_MS = 1_000;
 /** After so many in a row, a node is down. Tests on a starved machine need more. */
 export const MISSED_HEARTBEATS_MAX = Number(process.env['STRATA_TEST_MISSED_HEARTBEATS'] || 5);

@@ -54,6 +54,8 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
           {formatMoment(Date.parse(branch.parent_timestamp ?? branch.created_at))}
           {parent !== undefined && <> from {parent.name}</>}
         </dd>
+        <dt>Postgres</dt>
+        <dd>{branch.pg_version}</dd>
         {branch.expires_at !== undefined && (
           <>
             <dt>Expires</dt>

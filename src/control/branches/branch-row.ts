@@ -2,11 +2,12 @@
 import { newTimelineId } from '../core/ids.ts';
 import type { BranchRow } from '../state/state.ts';
 
-type Said = 'id' | 'project_id' | 'ancestor_timeline_id' | 'ancestor_lsn' | 'name' | 'created_at';
+type Said = 'id' | 'project_id' | 'ancestor_timeline_id' | 'ancestor_lsn' | 'pg_version' | 'name' | 'created_at';
 
 export function newBranchRow(row: Pick<BranchRow, Said> & Partial<BranchRow>): BranchRow {
   return {
     timeline_id: newTimelineId(),
+    upgraded_lsn: null,
     parent_id: null,
     parent_lsn: null,
     parent_timestamp_us: null,

@@ -40,6 +40,7 @@ import {
   type ProjectRow,
   type State,
 } from '../state/state.ts';
+import { updateProjectVersion } from '../state/branch-versions.ts';
 
 export interface BranchCreateOptions extends BranchCreateRequest {
   readonly annotation?: Readonly<Record<string, string>>;
@@ -214,6 +215,7 @@ export class Branches {
         project_id: project.id,
         ancestor_timeline_id: point.branch.timeline_id,
         ancestor_lsn: point.lsn,
+        pg_version: point.branch.pg_version,
         parent_id: parent.id,
         parent_lsn: point.lsn,
         parent_timestamp_us: point.timestampUs ?? null,
@@ -262,6 +264,7 @@ export class Branches {
         ...{
           ancestor_timeline_id: owner.timeline_id,
           ancestor_lsn: lsn,
+          pg_version: owner.pg_version,
           parent_id: owner.id,
           parent_lsn: lsn,
           ...kept,
@@ -285,7 +288,7 @@ export class Branches {
     const branch = state.byId('branches', branchId)!;
     const project = state.byId('projects', branch.project_id)!;
     const imported = state.get(importOf(branchId));
-    const timeline = { tenantId: project.tenant_id, timelineId: branch.timeline_id, pgVersion: project.pg_version };
+    const timeline = { tenantId: project.tenant_id, timelineId: branch.timeline_id, pgVersion: branch.pg_version };
     const work = async (): Promise<Lsn> => {
       if (giveUp !== undefined) throw giveUp;
       if (branch.is_default === 1) {
@@ -350,6 +353,7 @@ export class Branches {
           .where('is_default', '=', lit(1)),
       );
       state.update('branches', branchId, { is_default: 1, updated_at: now() });
+      updateProjectVersion(state, branchId);
       return assertMayExpire(state, this.get(projectId, branchId));
     });
   }

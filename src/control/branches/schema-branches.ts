@@ -68,6 +68,7 @@ export class SchemaBranches {
         // Its own: what lies before the end of the copy is nobody's.
         ancestor_timeline_id: timelineId,
         ancestor_lsn: 0,
+        pg_version: point.branch.pg_version,
         name: name ?? id,
         init_source: 'schema-only',
         protected: options.protected ? 1 : 0,
@@ -129,6 +130,7 @@ export class SchemaBranches {
         project_id: branch.project_id,
         ancestor_timeline_id: owner.timeline_id,
         ancestor_lsn: lsn,
+        pg_version: owner.pg_version,
         parent_id: source.id,
         name: `${source.name}, for the schema of ${branch.name}`,
         catalog_is_seen: isHead && this.#catalog.isSettled(source) ? 1 : 0,
@@ -142,7 +144,8 @@ export class SchemaBranches {
 
   async #copy(project: ProjectRow, branch: BranchRow, original: BranchRow, isAgain: boolean): Promise<SchemaCopy> {
     const { state, storage, computes, merger } = this.#context;
-    const { tenant_id: tenantId, pg_version: pgVersion } = project;
+    const { tenant_id: tenantId } = project;
+    const { pg_version: pgVersion } = original;
     const specs = [original, branch].map((each) => this.#endpoints.specs.specOf(project, each, `ep-${each.id}`));
     const [from, to] = specs as [ComputeSpec, ComputeSpec];
     const forget = async (): Promise<void> => {

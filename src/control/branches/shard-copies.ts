@@ -49,9 +49,9 @@ export class ShardCopies {
   async createTimelines(home: BranchRow): Promise<void> {
     const { state, storage } = this.#context;
     const create = (shard: BranchRow): Promise<void> => {
-      const { tenant_id: tenantId, pg_version: pgVersion } = state.byId('projects', shard.project_id)!;
+      const { tenant_id: tenantId } = state.byId('projects', shard.project_id)!;
       const ancestor = { timelineId: shard.ancestor_timeline_id, lsn: shard.ancestor_lsn };
-      return storage.createTimeline({ tenantId, timelineId: shard.timeline_id, pgVersion, ancestor });
+      return storage.createTimeline({ tenantId, timelineId: shard.timeline_id, pgVersion: shard.pg_version, ancestor });
     };
     await allDone(servingShards(state, home).map(create));
   }
@@ -102,6 +102,7 @@ export class ShardCopies {
       ...shardColumns(home, newBranchId(), name),
       ancestor_timeline_id: timelineId,
       ancestor_lsn: lsn,
+      pg_version: home.pg_version,
       parent_id: source.id,
       parent_lsn: lsn,
       catalog_is_seen: cut.isHead && this.#catalog.isSettled(source) ? 1 : 0,

@@ -1,6 +1,6 @@
 /** Builds the specification that a compute starts with from the metadata database. */
 import type { ComputeSpec } from '../../api/control.ts';
-import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
+import { type PgSettings, settingsForVersion } from '../../api/settings/endpoint-settings.ts';
 import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
@@ -90,7 +90,8 @@ export class ComputeSpecs {
   }
 
   pgSettings(project: ProjectRow, endpoint: EndpointRow): PgSettings {
-    const settings = pgSettingsOf(project, endpoint);
+    const { pg_version: pgVersion } = this.#context.state.byId('branches', endpoint.branch_id)!;
+    const settings = settingsForVersion(pgSettingsOf(project, endpoint), pgVersion);
     const writer = endpoint.type === 'read_only' ? this.#records.writerOf(endpoint.branch_id) : undefined;
     return writer === undefined ? settings : withRoomOf(settings, pgSettingsOf(project, writer));
   }
@@ -152,7 +153,7 @@ function commonSpecOf(project: ProjectRow, branch: BranchRow, endpointId: string
     branchId: branch.id,
     tenantId: project.tenant_id,
     timelineId: branch.timeline_id,
-    pgVersion: project.pg_version,
+    pgVersion: branch.pg_version,
     ...preloadLibrariesOf(project),
     ...(hasLogicalReplication(project) ? { hasLogicalReplication: true } : {}),
   };

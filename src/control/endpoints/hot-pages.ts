@@ -17,6 +17,7 @@ export async function inheritHotPages(
     const sourceBranchId = type === 'read_only' ? branchId : state.byId('branches', branchId)?.parent_id;
     const source = sourceBranchId ? records.writerOf(sourceBranchId) : undefined;
     if (source === undefined || computes.running(source.id) === undefined) return;
+    if (state.byId('branches', source.branch_id)?.pg_version !== state.byId('branches', branchId)?.pg_version) return;
     const hotPages = await computeAdmin.hotPages(source.id);
     if (hotPages !== undefined) await computeAdmin.prefetch(id, hotPages);
   } catch (error) {

@@ -23,6 +23,7 @@ import { idsAheadAt } from '../branches/ids-apart.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
 import { db } from '../state/query.ts';
 import type { BranchRow, ProjectRow, RestoreRow } from '../state/state.ts';
+import { updateProjectVersion } from '../state/branch-versions.ts';
 
 const NAME_LENGTH_MAX = 256;
 
@@ -81,6 +82,8 @@ export class Restores {
         timeline_id: newTimelineId(),
         ancestor_timeline_id: point.branch.timeline_id,
         ancestor_lsn: point.lsn,
+        pg_version: point.branch.pg_version,
+        upgraded_lsn: null,
         ...parentPoint(current, source, point),
         init_source: source.id === current.id ? current.init_source : 'parent-data',
         disabled_subscriptions: this.#endpoints.records.subscriptionsOf(source.id),
@@ -127,6 +130,8 @@ export class Restores {
         timeline_id: staged.timeline_id,
         ancestor_timeline_id: staged.ancestor_timeline_id,
         ancestor_lsn: staged.ancestor_lsn,
+        pg_version: staged.pg_version,
+        upgraded_lsn: staged.upgraded_lsn,
         ...parentPoint(current, { id: staged.parent_id! }, point),
         disabled_subscriptions: hidden.disabled_subscriptions,
       });
@@ -162,7 +167,7 @@ export class Restores {
       await storage.createTimeline({
         tenantId: project.tenant_id,
         timelineId: backup.timeline_id,
-        pgVersion: project.pg_version,
+        pgVersion: backup.pg_version,
         ancestor: { timelineId: backup.ancestor_timeline_id, lsn: backup.ancestor_lsn },
       });
       await this.#branches.shardCopies.createTimelines(backup);
@@ -215,6 +220,8 @@ export class Restores {
       timeline_id: row.timeline_id,
       ancestor_timeline_id: row.ancestor_timeline_id,
       ancestor_lsn: row.ancestor_lsn,
+      pg_version: row.pg_version,
+      upgraded_lsn: row.upgraded_lsn,
       parent_lsn: row.parent_lsn,
       parent_timestamp_us: row.parent_timestamp_us,
       init_source: row.init_source,
@@ -239,6 +246,7 @@ export class Restores {
       state: 'ready',
     });
     state.run(db.updateTable('endpoints').set({ subscriptions: '[]' }).where('branch_id', '=', branch.id));
+    updateProjectVersion(state, branch.id);
     this.#catalog.copy(branch.id, backup.id, true);
     this.#catalog.askForPasswords(branch.id);
     this.#branches.shardCopies.afterExchange(branch.id, backup.id);

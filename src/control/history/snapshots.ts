@@ -25,6 +25,7 @@ import { newBranchId, newSnapshotId } from '../core/ids.ts';
 import { noteOwnChange, snapshotDeletion, snapshotTaking } from '../usage/own-changes.ts';
 import { backupName } from './restores.ts';
 import type { BranchRow, ProjectRow } from '../state/state.ts';
+import { updateProjectVersion } from '../state/branch-versions.ts';
 
 const READY_SNAPSHOTS = db
   .selectFrom('branches')
@@ -95,6 +96,7 @@ export class Snapshots {
         project_id: projectId,
         ancestor_timeline_id: point.branch.timeline_id,
         ancestor_lsn: point.lsn,
+        pg_version: point.branch.pg_version,
         parent_id: branch.id,
         parent_lsn: point.lsn,
         parent_timestamp_us: timestampUs ?? null,
@@ -165,6 +167,7 @@ export class Snapshots {
           project_id: project.id,
           ancestor_timeline_id: snapshot.timeline_id,
           ancestor_lsn: snapshot.ancestor_lsn,
+          pg_version: snapshot.pg_version,
           name: options.name ?? id,
           catalog_is_seen: snapshot.catalog_is_seen,
           disabled_subscriptions: snapshot.disabled_subscriptions,
@@ -216,6 +219,7 @@ export class Snapshots {
           this.#branches.refuseNameInUse(project.id, name);
           const oldName = name ?? backupName(this.#context, pair.replaced);
           this.#exchange(project, pair.restored, pair.replaced, oldName);
+          updateProjectVersion(state, branchId);
           operationId = operations.begin('apply_config', { projectId: project.id, branchId }, 'finished');
         }),
     );

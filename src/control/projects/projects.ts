@@ -228,6 +228,7 @@ export class Projects {
       timeline_id: timelineId,
       ancestor_timeline_id: ancestor?.timelineId ?? timelineId,
       ancestor_lsn: ancestor?.lsn ?? 0,
+      pg_version: pgVersion,
       name: options.branch?.name ?? DEFAULT_BRANCH_NAME,
       is_default: 1,
       // Nobody changes them before the compute's first start has made them.

@@ -175,7 +175,8 @@ function registerBranches(api: FastifyInstance, control: Control): void {
     const project = projects.get(request.params.project);
     const { branch, endpoints = [], annotation_value: annotation = {} } = request.body ?? {};
     const creator = branch?.init_source === 'schema-only' ? control.schemaBranches : branches;
-    const checked = endpoints.map((each) => withPgSettings(context, project.pg_version, each));
+    const parent = branches.get(project.id, branch?.parent_id ?? branches.defaultBranch(project.id).id);
+    const checked = endpoints.map((each) => withPgSettings(context, parent.pg_version, each));
     const created = await creator.create(project, { ...branch, annotation }, await Promise.all(checked));
     const endpoint = created.endpoints[0];
     // Who asks for no endpoint gets no compute, and the roles and databases that the parent has now.
@@ -268,7 +269,8 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
   serve(api, 'POST /projects/:project/endpoints', async (request) => {
     refuseUnserved(request.body, fields.endpointCreateFields);
     const project = projects.get(request.params.project);
-    const endpoint = await withPgSettings(context, project.pg_version, request.body.endpoint);
+    const { pg_version: pgVersion } = branches.get(project.id, request.body.endpoint.branch_id);
+    const endpoint = await withPgSettings(context, pgVersion, request.body.endpoint);
     const branch = branches.ready(project.id, endpoint.branch_id);
     const made = endpoints.records.create(project, branch, endpoint);
     await control.shards.matchEndpoints(branch);
@@ -295,7 +297,7 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
         `moving endpoint ${endpoint} to branch ${branchId} is not supported yet`,
       );
     }
-    const checked = await withPgSettings(context, projects.get(project).pg_version, options);
+    const checked = await withPgSettings(context, context.state.byId('branches', row.branch_id)!.pg_version, options);
     const change = endpoints.lifecycle.update(project, endpoint, checked);
     if (isSaid(options)) await endpoints.lifecycle.resize(endpoint);
     if (checked.settings === undefined) return changed(change);

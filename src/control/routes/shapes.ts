@@ -98,6 +98,7 @@ export function branch(row: BranchRow, logicalSizeBytes?: number): Branch {
     id: row.id,
     project_id: row.project_id,
     timeline_id: row.timeline_id,
+    pg_version: row.pg_version,
     ...(row.parent_id === null ? {} : { parent_id: row.parent_id }),
     ...(row.parent_lsn === null ? {} : { parent_lsn: formatLsn(row.parent_lsn) }),
     ...(row.parent_timestamp_us === null ? {} : { parent_timestamp: formatTimestampUs(row.parent_timestamp_us) }),

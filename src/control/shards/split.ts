@@ -94,6 +94,7 @@ function insertShard({ context, catalog, endpoints }: ShardParts, { home, layout
       ...shardColumns(home, newBranchId(), `s${layout.nextNumber}`),
       ancestor_timeline_id: source.branch.timeline_id,
       ancestor_lsn: 0,
+      pg_version: home.pg_version,
       parent_id: source.branch.id,
       catalog_is_seen: state.byId('branches', source.branch.id)!.catalog_is_seen,
       created_at: now(),
@@ -115,8 +116,8 @@ async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): P
   const writers = await drain(true);
   if (writers.length > 0) return { blockers: writers };
   const ancestor = { timelineId: source.branch.timeline_id, lsn: await storage.headLsn(source.branch.timeline_id) };
-  const { tenant_id: tenantId, pg_version: pgVersion } = state.byId('projects', home.project_id)!;
-  await storage.createTimeline({ tenantId, timelineId: added.timeline_id, pgVersion, ancestor });
+  const { tenant_id: tenantId } = state.byId('projects', home.project_id)!;
+  await storage.createTimeline({ tenantId, timelineId: added.timeline_id, pgVersion: added.pg_version, ancestor });
   state.update('branches', added.id, { state: 'ready', ancestor_lsn: ancestor.lsn, parent_lsn: ancestor.lsn });
   const switchTo = async (target: AwakeShard): Promise<Switched | Blocked> => {
     await computeShards.run(target.endpointId, layout.version + 1, 'adopt', layout.nextNumber);

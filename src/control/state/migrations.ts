@@ -401,4 +401,9 @@ export const MIGRATIONS: readonly string[] = [
     PRIMARY KEY (timeline_id, version)
   ) STRICT;
   `,
+  `
+  ALTER TABLE branches ADD COLUMN pg_version INTEGER NOT NULL DEFAULT 0;
+  ALTER TABLE branches ADD COLUMN upgraded_lsn INTEGER;
+  UPDATE branches SET pg_version = (SELECT projects.pg_version FROM projects WHERE projects.id = branches.project_id);
+  `,
 ];

@@ -34,6 +34,8 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     timeline_id: 'string',
     ancestor_timeline_id: 'string',
     ancestor_lsn: 'number',
+    pg_version: 'number',
+    upgraded_lsn: 'number | null',
     parent_id: 'string | null',
     parent_timestamp_us: 'number | null',
     name: 'string',

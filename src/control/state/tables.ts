@@ -33,6 +33,7 @@ interface ProjectsTable {
   readonly id: string;
   readonly tenant_id: string;
   readonly name: string;
+  /** That of the default branch. */
   readonly pg_version: number;
   /** JSON: ProjectSettingsData. */
   readonly settings: string;
@@ -58,6 +59,9 @@ interface BranchesTable {
   /** In which its history begins, and where: the template's for a project's first branch. */
   readonly ancestor_timeline_id: string;
   readonly ancestor_lsn: number;
+  readonly pg_version: number;
+  /** Set if a major upgrade created the timeline: where the upgrade is complete. Earlier points are the ancestor's. */
+  readonly upgraded_lsn: number | null;
   /** For people: of which branch it is a copy. Null for a project's first branch. Restores leave it as it is, whatever the history begins in then. */
   readonly parent_id: string | null;
   /** Of the parent, when it was copied last; null: the data is from elsewhere. */

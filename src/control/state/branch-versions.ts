@@ -1,0 +1,28 @@
+/** The Postgres major version belongs to a branch's timeline. A project has the version of its default branch. */
+import type { Lsn } from '../../postgres/lsn.ts';
+import { db, lit } from './query.ts';
+import type { BranchRow, State } from './state.ts';
+
+/** Where the branch's own history begins. */
+export function startLsnOf(branch: BranchRow): Lsn {
+  return branch.upgraded_lsn ?? branch.ancestor_lsn;
+}
+
+/** Call it in the transaction that makes the branch the default, or gives it another timeline. */
+export function updateProjectVersion(state: State, branchId: string): void {
+  const branch = state.byId('branches', branchId)!;
+  if (branch.is_default === 1) state.update('projects', branch.project_id, { pg_version: branch.pg_version });
+}
+
+/** During a rolling upgrade, a control plane of cluster version 5 creates branches without a version. */
+export function fillBranchVersions(state: State): void {
+  if (!state.has(db.selectFrom('branches').select('id').where('pg_version', '=', lit(0)))) return;
+  state.run(
+    db
+      .updateTable('branches')
+      .set('pg_version', (eb) =>
+        eb.selectFrom('projects').select('projects.pg_version').whereRef('projects.id', '=', 'branches.project_id'),
+      )
+      .where('pg_version', '=', lit(0)),
+  );
+}
