@@ -81,6 +81,7 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
       'shards',
       'merge',
       'diff',
+      'upgrade',
       'history',
       'projects',
       'branches',

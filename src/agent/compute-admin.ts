@@ -1,5 +1,5 @@
 /** SQL administration of the computes of this host. */
-import type { ClusterInventory, ComputeAdmin } from '../api/agent.ts';
+import type { ClusterInventory, ComputeAdmin, UpgradeInventory } from '../api/agent.ts';
 import type { CatalogChange, CatalogSpec, ClusterCatalog, DescribedTable } from '../api/control.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import type { Extension } from '../api/settings/extensions.ts';
@@ -9,6 +9,8 @@ import { checkSettings } from '../compute/process/checked-settings.ts';
 import { extensionsOf } from '../compute/admin/extensions.ts';
 import type { Installations } from '../compute/process/installation.ts';
 import { preloadLibrariesOf } from '../compute/admin/preload-libraries.ts';
+import { analyzeMissing, finishUpgrade, readUpgradeInventory } from '../compute/admin/major-upgrade.ts';
+import { toPgVersion } from '../postgres/version.ts';
 import { readInventory } from './cluster-inventory.ts';
 import type { LocalComputes } from './computes.ts';
 import { readSchema } from './database-schema.ts';
@@ -45,6 +47,19 @@ export class LocalComputeAdmin implements ComputeAdmin {
 
   inventory(endpointId: string): Promise<ClusterInventory> {
     return readInventory((database) => this.#computes.requireWriter(endpointId).openSession(database));
+  }
+
+  async upgradeInventory(endpointId: string): Promise<UpgradeInventory> {
+    return readUpgradeInventory(this.#computes.requireWriter(endpointId).adminAddress);
+  }
+
+  async finishUpgrade(endpointId: string, fromPgVersion: number): Promise<void> {
+    const { adminAddress, spec } = this.#computes.requireWriter(endpointId);
+    await finishUpgrade(adminAddress, fromPgVersion, toPgVersion(spec.pgVersion));
+  }
+
+  async analyzeMissing(endpointId: string): Promise<readonly string[]> {
+    return analyzeMissing(this.#computes.requireWriter(endpointId).adminAddress);
   }
 
   schema(endpointId: string, database: string, signal?: AbortSignal): Promise<string> {

@@ -88,12 +88,13 @@ export class LocalComputeMerger implements ComputeMerger {
     }
   }
 
-  async copySchema(from: ComputeSpec, to: ComputeSpec): Promise<ClusterCatalog> {
+  async copySchema(from: ComputeSpec, to: ComputeSpec, withData = false): Promise<ClusterCatalog> {
     await Promise.all([this.#computes.start(from), this.#computes.start(to)]);
     await copySchema(
       this.#computes.requireWriter(from.endpointId),
       this.#computes.requireWriter(to.endpointId),
       usersRights(OWNER_GROUP, NO_PASSWORD),
+      withData,
     );
     const catalog = await this.#computes.require(to.endpointId).catalog();
     await this.#computes.suspend(to.endpointId);

@@ -1,6 +1,7 @@
 /** The schema of a database as SQL, by the pg_dump that Strata brings: on every machine the same, so that two schemas can be compared line by line. */
 import assert from 'node:assert/strict';
 import { Readable } from 'node:stream';
+import type { Client } from 'pg';
 import { OWN } from '../pg-tools/pg-dump/programs.ts';
 import { runPgDump } from '../pg-tools/pg-dump/pg-dump.ts';
 import { readScript } from '../pg-tools/restore/sql-script.ts';
@@ -19,6 +20,16 @@ export function dumpSchema(compute: Compute, database: string, signal?: AbortSig
     session: { database, open: () => compute.openSession(database), environment: {} },
     ...(signal && { signal }),
   });
+}
+
+/** Everything in the database. Subscriptions are disabled, and amounts of money are in the C locale. */
+export function dumpDatabase(compute: Compute, database: string): AsyncGenerator<Buffer> {
+  const open = async (): Promise<Client> => {
+    const client = await compute.openSession(database);
+    await client.query(`SET lc_monetary = 'C'`);
+    return client;
+  };
+  return runPgDump({ program: OWN, options: ['--restrict-key=schema'], session: { database, open, environment: {} } });
 }
 
 /** To be shown: a key that only reads gets it too, so it has no passwords. */

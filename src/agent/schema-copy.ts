@@ -1,6 +1,7 @@
 /**
  * Makes in a fresh cluster what another has, but for rows: roles with their passwords and memberships, databases with their properties, and what pg_dump writes of
  * each. Both are the platform's own copies, so nobody changes anything meanwhile. Subscriptions are left out: they would bring rows.
+ * A major upgrade by dump and restore copies the data too, and the subscriptions in a disabled state.
  *
  * Functions of users run as soon as something is made that has them: in a partition's bounds, for example. So all but what only says whose something is, or for whom, is made with users' rights.
  */
@@ -13,24 +14,25 @@ import { runRaw } from '../pg-tools/raw-query.ts';
 import type { DumpEntry } from '../pg-tools/restore-item.ts';
 import { readScript } from '../pg-tools/restore/sql-script.ts';
 import { ADMIN_DATABASE, OWNER_GROUP } from '../compute/admin/admin.ts';
+import { withAdminSession } from '../compute/admin/admin-sessions.ts';
 import type { Compute } from '../compute/compute.ts';
 import { actAs, type UsersRights } from '../merge/core/users-rights.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
-import { dumpSchema } from './database-schema.ts';
+import { dumpDatabase, dumpSchema } from './database-schema.ts';
 
 const BEGINNING_MAX = 200;
 /** Runs nothing of users', and may need more rights than they have today: whoever owns a table may have lost the right to make one there. */
 const IS_FOR_SUPERUSER =
-  /^(?:GRANT|REVOKE|COMMENT|ALTER DEFAULT PRIVILEGES|(?:CREATE|ALTER) PUBLICATION|CREATE (?:EXTENSION|SCHEMA|SERVER|USER MAPPING|EVENT TRIGGER)|ALTER [^]* OWNER TO (?:\w+|"(?:[^"]|"")+")$)(?!\w)/;
+  /^(?:(?:RE)?SET SESSION AUTHORIZATION|GRANT|REVOKE|COMMENT|ALTER DEFAULT PRIVILEGES|(?:CREATE|ALTER) (?:PUBLICATION|SUBSCRIPTION|EVENT TRIGGER)|CREATE (?:EXTENSION|SCHEMA|SERVER|USER MAPPING)|ALTER [^]* OWNER TO (?:\w+|"(?:[^"]|"")+")$)(?!\w)/;
 
-export async function copySchema(from: Compute, to: Compute, rights: UsersRights): Promise<void> {
+export async function copySchema(from: Compute, to: Compute, rights: UsersRights, withData: boolean): Promise<void> {
   await withSession(from, ADMIN_DATABASE, (there) =>
     withSession(to, ADMIN_DATABASE, async (here) => {
       await empty(here);
       await copyRoles(there, here);
       const role = await rights.makeRole(here);
-      for (const database of await databasesOf(there)) {
-        await copyDatabase(from, to, here, database, role);
+      for (const database of await databasesOf(there, withData)) {
+        await copyDatabase(from, to, here, database, role, withData);
       }
       await rights.dropRoles((database = ADMIN_DATABASE) => to.openSession(database));
     }),
@@ -75,6 +77,12 @@ async function copyRoles(there: Client, here: Client): Promise<void> {
     if (comment !== null) await here.query(`COMMENT ON ${role} IS ${escapeLiteral(comment)}`);
     for (const config of settings) await here.query(settingStatement(role, config).sql);
   }
+  // It marks an imported cluster as adopted.
+  const group = await there.query<{ sql: string }>(
+    `SELECT format('COMMENT ON ROLE %I IS %L', rolname, shobj_description(oid, 'pg_authid')) AS sql FROM pg_roles WHERE rolname = $1`,
+    [OWNER_GROUP],
+  );
+  for (const { sql } of group.rows) await here.query(sql);
   for (const grant of await membershipsOf(there)) await here.query(grant);
 }
 
@@ -84,7 +92,7 @@ async function membershipsOf(client: Client): Promise<string[]> {
   const { rows } = await client.query<{ role: string; member: string; options: Readonly<Record<string, boolean>> }>(
     `SELECT role.rolname AS role, member.rolname AS member, json_object_agg(key, value::boolean ORDER BY value::boolean) AS options
        FROM pg_auth_members AS m JOIN pg_roles AS role ON role.oid = roleid JOIN pg_roles AS member ON member.oid = m.member,
-            json_each_text(row_to_json(m)) WHERE key LIKE '%\\_option' AND member.oid >= $1 AND member.rolname <> $2 GROUP BY 1, 2 ORDER BY 1, 2`,
+            json_each_text(row_to_json(m)) WHERE key LIKE '%\\_option' AND member.oid >= $1 AND (member.rolname <> $2 OR role.oid >= $1) GROUP BY 1, 2 ORDER BY 1, 2`,
     [FIRST_NORMAL_OID, OWNER_GROUP],
   );
   return rows.map(({ role, member, options }) => {
@@ -103,10 +111,11 @@ interface Database {
   readonly owner: string | null;
 }
 
-async function databasesOf(client: Client): Promise<readonly Database[]> {
+async function databasesOf(client: Client, withTemplate: boolean): Promise<readonly Database[]> {
   const { rows } = await client.query<Database>(
     `SELECT datname AS name, CASE WHEN datdba <> 10 THEN pg_get_userbyid(datdba) END AS owner
-       FROM pg_database WHERE datallowconn AND datname NOT IN ('template0', 'template1') ORDER BY oid`,
+       FROM pg_database WHERE datallowconn AND datname <> 'template0' AND (datname <> 'template1' OR $1) ORDER BY oid`,
+    [withTemplate],
   );
   return rows;
 }
@@ -117,20 +126,23 @@ async function copyDatabase(
   admin: Client,
   { name, owner }: Database,
   role: string,
+  withData: boolean,
 ): Promise<void> {
   const properties = await withSession(from, name, propertiesOf);
-  if (name !== ADMIN_DATABASE) await admin.query(createDatabaseSql(name, properties));
+  if (name !== ADMIN_DATABASE && name !== 'template1') await admin.query(createDatabaseSql(name, properties));
   if (owner !== null) {
     await admin.query(`ALTER DATABASE ${escapeIdentifier(name)} OWNER TO ${escapeIdentifier(owner)}`);
   }
   await withSession(to, name, async (client) => {
     let entry: DumpEntry | undefined;
-    for await (const item of readScript(dumpSchema(from, name))) {
+    await client.query(`SET lc_monetary = 'C'`);
+    for await (const item of readScript((withData ? dumpDatabase : dumpSchema)(from, name))) {
       if (item.kind === 'entry') ({ entry } = item);
-      if (item.kind !== 'statement') continue;
-      await make(client, item.sql, role).catch((error: Error) => {
+      if (item.kind !== 'statement' && item.kind !== 'copy') continue;
+      await make(client, item.sql, role, item.kind === 'copy' ? item.data : undefined).catch((error: Error) => {
         const what = entry === undefined ? item.sql.toString('utf8', 0, BEGINNING_MAX) : `${entry.kind} ${entry.name}`;
-        const message = `could not create ${what} in the schema-only copy of database ${JSON.stringify(name)}: ${error.message}`;
+        const kind = from.spec.pgVersion === to.spec.pgVersion ? 'schema-only' : `Postgres ${to.spec.pgVersion}`;
+        const message = `could not create ${what} in the ${kind} copy of database ${JSON.stringify(name)}: ${error.message}`;
         throw new StrataError('conflict', message, { cause: error });
       });
     }
@@ -142,22 +154,20 @@ async function copyDatabase(
   throw new StrataError('conflict', `could not create ${refused.kind} ${refused.name}: ${refused.message}`);
 }
 
-async function make(client: Client, sql: Buffer, role: string): Promise<void> {
-  if (IS_FOR_SUPERUSER.test(sql.toString('latin1').trim())) {
-    await runRaw(client, sql);
+async function make(client: Client, sql: Buffer, role: string, data?: AsyncIterable<Buffer>): Promise<void> {
+  const text = sql.toString('latin1').trim();
+  // The dump writes large objects in a transaction of its own, which has the role from its BEGIN on.
+  if (client.getTransactionStatus() === 'T' || IS_FOR_SUPERUSER.test(text)) {
+    await runRaw(client, sql, data);
     return;
   }
   await client.query('BEGIN');
   await actAs(client, role);
-  await runRaw(client, sql);
+  if (text === 'BEGIN') return;
+  await runRaw(client, sql, data);
   await client.query('COMMIT');
 }
 
-async function withSession<T>(compute: Compute, database: string, use: (client: Client) => Promise<T>): Promise<T> {
-  const client = await compute.openSession(database);
-  try {
-    return await use(client);
-  } finally {
-    await client.end();
-  }
+function withSession<T>(compute: Compute, database: string, use: (client: Client) => Promise<T>): Promise<T> {
+  return withAdminSession(compute.adminAddress, database, use);
 }

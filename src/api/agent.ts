@@ -98,6 +98,12 @@ export interface ComputeAdmin {
   catalog(endpointId: string): Promise<ClusterCatalog>;
   /** Of a running read-write compute. */
   inventory(endpointId: string): Promise<ClusterInventory>;
+  /** Of a running read-write compute. */
+  upgradeInventory(endpointId: string): Promise<UpgradeInventory>;
+  /** Gives a cluster that was just upgraded the platform's objects and the owner privileges of its new version. */
+  finishUpgrade(endpointId: string, fromPgVersion: number): Promise<void>;
+  /** Analyzes the tables that lack statistics. Resolves to a note for each failure. */
+  analyzeMissing(endpointId: string): Promise<readonly string[]>;
   /** What makes a database of a running compute anew, without its rows: SQL as pg_dump writes it, the same for the same. */
   schema(endpointId: string, database: string, signal?: AbortSignal): Promise<string>;
   /** The tables of a running compute's database. */
@@ -139,8 +145,9 @@ export interface ComputeMerger {
   isCommitted(endpointId: string, xid: string): Promise<boolean>;
   /**
    * Starts two computes, has the second one's cluster, which is still the template's, get what the first one's has but for rows, and suspends it. Resolves to what it has then.
+   * `withData` also copies rows, large objects, sequence values and subscriptions.
    */
-  copySchema(from: ComputeSpec, to: ComputeSpec): Promise<ClusterCatalog>;
+  copySchema(from: ComputeSpec, to: ComputeSpec, withData?: boolean): Promise<ClusterCatalog>;
 }
 
 /** Of two clusters that nobody else uses. */
@@ -174,6 +181,17 @@ export interface ClusterInventory {
   readonly preparedTransactions: readonly string[];
   /** The process IDs of the clients whose open transaction has written. */
   readonly writerPids: readonly number[];
+}
+
+/** What prevents a major upgrade of a cluster, or does not survive it. */
+export interface UpgradeInventory extends Pick<
+  ClusterInventory,
+  'logicalSlots' | 'enabledSubscriptions' | 'preparedTransactions'
+> {
+  /** They accept no connections, so they cannot be dumped. */
+  readonly closedDatabases: readonly string[];
+  readonly extensions: readonly { readonly name: string; readonly database: string }[];
+  readonly unloggedTables: readonly string[];
 }
 
 export interface UncomparedRows {

@@ -54,6 +54,7 @@ import { IS_SHARD } from './state/conditions.ts';
 import { db, lit } from './state/query.ts';
 import { currentLayout } from './state/shard-layouts.ts';
 import type { EndpointRow, OperationRow, RoleRow, State } from './state/state.ts';
+import { Upgrades } from './upgrade/upgrades.ts';
 import { noteOwnChange, projectRemoval } from './usage/own-changes.ts';
 
 /** The directory may have changed meanwhile, and whoever asked is gone. */
@@ -95,6 +96,7 @@ export class Control implements WakeService {
   readonly restores: Restores;
   readonly snapshots: Snapshots;
   readonly shards: Shards;
+  readonly upgrades: Upgrades;
   readonly endpoints: Endpoints;
   readonly catalog: Catalog;
   readonly catalogChanges: CatalogChanges;
@@ -129,6 +131,7 @@ export class Control implements WakeService {
     this.imports = new Imports(context, this.projects, this.deletedProjects, this.branches, this.endpoints);
     this.apiKeys = new ApiKeys(context.state, apiKeyFile, context.now);
     this.shards = new Shards(this);
+    this.upgrades = new Upgrades(this);
     this.pastBranches = new PastBranches(this);
     this.#pastEndpoints = new PastEndpoints(this);
     this.#fallback = new PrimaryFallback(context, this.endpoints);

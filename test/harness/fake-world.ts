@@ -406,6 +406,17 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
     throw new StrataError('not-implemented', 'only real computes have an inventory');
   }
 
+  async upgradeInventory() {
+    const replication = { logicalSlots: [], enabledSubscriptions: [] };
+    return { ...replication, preparedTransactions: [], closedDatabases: [], extensions: [], unloggedTables: [] };
+  }
+
+  async finishUpgrade(): Promise<void> {}
+
+  async analyzeMissing(): Promise<string[]> {
+    return [];
+  }
+
   async moveSequences(): Promise<void> {}
 
   async isCommitted(): Promise<boolean> {
@@ -424,7 +435,7 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
   async copySchema(from: ComputeSpec, to: ComputeSpec): Promise<ClusterCatalog> {
     await this.start(from);
     await this.start(to);
-    const cluster = await this.catalog(from.endpointId);
+    const cluster = this.clusters.get(from.timelineId) ?? { roles: [], databases: [] };
     this.clusters.set(to.timelineId, cluster);
     this.schemas.set(to.timelineId, this.schemas.get(from.timelineId) ?? '');
     await this.suspend(to.endpointId);
@@ -600,7 +611,7 @@ export class World {
         pooledPort: 55433,
         domain: 'localhost',
         defaultPgVersion: 17,
-        availablePgVersions: [17],
+        availablePgVersions: [17, 18],
         suspendTimeoutSeconds: 300,
         ...config,
       },

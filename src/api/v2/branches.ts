@@ -18,7 +18,7 @@ import {
 } from './request-values.ts';
 import { role } from './roles.ts';
 import type { RouteTable } from './route.ts';
-import { bytes, count, flag, lsn, text, time, timelineId } from './values.ts';
+import { bytes, count, flag, integer, lsn, text, time, timelineId } from './values.ts';
 
 export const branch = record(
   {
@@ -75,9 +75,24 @@ const branchList = record({
 });
 export type BranchList = Static<typeof branchList>;
 
+const upgradeMethod = enumOf('pg_upgrade', 'dump');
+export type UpgradeMethod = Static<typeof upgradeMethod>;
+
+const upgrade = record({
+  from_pg_version: count,
+  pg_version: count,
+  upgrade_method: upgradeMethod,
+  warnings: described(list(text), 'What to know before the upgrade'),
+  notes: described(list(text), 'What to do after the upgrade'),
+});
+export type UpgradeReport = Static<typeof upgrade>;
+
+const branchUpgraded = record({ branch, operations, backup: branch, upgrade });
+export type BranchUpgraded = Static<typeof branchUpgraded>;
+
 const branchCreated = record(
   { branch, operations, endpoints: list(endpoint), roles: list(role), databases: list(database) },
-  { connection_uris: list(connectionDetails) },
+  { connection_uris: list(connectionDetails), upgrade },
 );
 export type BranchCreated = Static<typeof branchCreated>;
 
@@ -108,6 +123,9 @@ const createRequest = object({
   expires_at: expiry,
   /** Gives the branch sequence ranges that are disjoint from those of all other branches. Not in Neon's API. */
   ids_apart: flag,
+  /** A later major than the parent's upgrades the new branch. Not in Neon's API. */
+  pg_version: integer,
+  upgrade_method: upgradeMethod,
 });
 export type BranchCreateRequest = Static<typeof createRequest>;
 
@@ -125,6 +143,12 @@ const restoreRequest = object(
   ['source_branch_id'],
 );
 export type RestoreOptions = Static<typeof restoreRequest>;
+
+const upgradeRequest = object(
+  { pg_version: integer, upgrade_method: upgradeMethod, preserve_under_name: displayName },
+  ['pg_version'],
+);
+export type UpgradeOptions = Static<typeof upgradeRequest>;
 
 export const branchRoutes = {
   'POST /projects/:project/branches': {
@@ -159,6 +183,16 @@ export const branchRoutes = {
   'POST /projects/:project/branches/:branch/recover': { response: branchRecovered },
   'POST /projects/:project/branches/:branch/set_as_default': { response: branchChanged },
   'POST /projects/:project/branches/:branch/restore': { body: restoreRequest, response: branchRestored },
+  'GET /projects/:project/branches/:branch/upgrade': {
+    summary: 'Return the method and the warnings of a major upgrade, in place or into a new branch.',
+    query: object({ pg_version: digits, upgrade_method: upgradeMethod, new_branch: flagText }, ['pg_version']),
+    response: record({ upgrade }),
+  },
+  'POST /projects/:project/branches/:branch/upgrade': {
+    summary: 'Upgrade the branch in place to a later Postgres major version, and keep its previous state as a branch.',
+    body: upgradeRequest,
+    response: branchUpgraded,
+  },
   'GET /projects/:project/branches/:branch/point': {
     summary: 'Convert a timestamp to an LSN, or an LSN to a timestamp. With neither, return the head of the branch.',
     query: object({ lsn: shortText, timestamp: shortText }),

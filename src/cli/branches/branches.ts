@@ -1,6 +1,12 @@
 /** `strata branches create | at | list | rename | set-default`; the others are in branch-expiry.ts, changes.ts, deleted-branches.ts, restore-branch.ts and schema-diff.ts. */
 import { Command } from 'commander';
-import type { BranchChanged, BranchCreated, DeletedBranch, HistoryPoint } from '../../api/v2/branches.ts';
+import type {
+  BranchChanged,
+  BranchCreated,
+  DeletedBranch,
+  HistoryPoint,
+  UpgradeMethod,
+} from '../../api/v2/branches.ts';
 import { expiresAt, type ExpiryOptions, setExpirationCommand, withExpiry } from './branch-expiry.ts';
 import { type Ask, terminalAsk } from '../client/ask.ts';
 import { changesCommand } from './changes.ts';
@@ -15,12 +21,16 @@ import { mergesCommand } from './past-merges.ts';
 import { rowDiffCommand } from './row-diff.ts';
 import { schemaDiffCommand } from './schema-diff.ts';
 import { resetCommand, restoreCommand } from './restore-branch.ts';
+import { wholeNumber } from '../client/numbers.ts';
+import { announceUpgrade, UPGRADE_TIMEOUT_MS, upgradeCommand, upgradeFields, upgradeMethodOption } from './upgrade.ts';
 
 interface CreateOptions extends ProjectOptions, ExpiryOptions {
   readonly name?: string;
   readonly parent?: string;
   readonly at?: string;
   readonly endpoint: boolean;
+  readonly pgVersion?: number;
+  readonly upgradeMethod?: UpgradeMethod;
   readonly schemaOnly?: true;
   readonly disjointSequences?: true;
 }
@@ -32,6 +42,12 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
   )
     .option('--parent <branch>', 'name or ID of the parent branch (default: the default branch)')
     .option('--at <point>', `point in the history of the parent to branch from: ${POINT_FORMS} (default: now)`)
+    .option(
+      '--pg-version <major>',
+      'upgrade the new branch to this Postgres major version (default: that of the parent)',
+      wholeNumber(1),
+    )
+    .addOption(upgradeMethodOption())
     .option('--schema-only', 'copy the schema and roles of the parent, but no rows')
     .option(
       '--disjoint-sequences',
@@ -44,17 +60,25 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
       const start = point === undefined ? {} : { [`parent_${point.kind}`]: point.value };
       const branches = await listBranches(api, project);
       const parent = findBranch(branches, options.parent);
-      const created = await api.post<BranchCreated>(`/projects/${project.id}/branches`, {
+      const { pgVersion } = options;
+      if (pgVersion !== undefined && pgVersion > parent.pg_version) {
+        await announceUpgrade(context, { api }, parent, { ...options, to: pgVersion, isNewBranch: true });
+      }
+      const body = {
         branch: {
           name: options.name,
           parent_id: parent.id,
           ...start,
+          pg_version: pgVersion,
+          upgrade_method: options.upgradeMethod,
           expires_at: expiresAt(options, context),
           ...(options.schemaOnly ? { init_source: 'schema-only' } : {}),
           ...(options.disjointSequences ? { ids_apart: true } : {}),
         },
         endpoints: options.endpoint ? [{ type: 'read_write' }] : [],
-      });
+      };
+      const timeoutMs = pgVersion === undefined ? undefined : UPGRADE_TIMEOUT_MS;
+      const created = await api.post<BranchCreated>(`/projects/${project.id}/branches`, body, timeoutMs);
       const { branch } = created;
       // A point of before the parent began is one of the parent's parent.
       const owner = branches.find(({ id }) => id === branch.parent_id) ?? parent;
@@ -66,6 +90,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
             ? ['schema', `copied from ${parent.name}`]
             : ['parent', `${owner.name} at ${branch.parent_lsn ?? '-'}`],
           ...timeFields(point),
+          ...(created.upgrade === undefined ? [] : upgradeFields(created.upgrade)),
           ...(branch.expires_at === undefined ? [] : [['expires', branch.expires_at] as const]),
           ['endpoint', created.endpoints[0]?.id ?? '-'],
           ['connection', created.connection_uris?.[0]?.connection_uri ?? '-'],
@@ -177,6 +202,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
     .addCommand(recoverCommand(context))
     .addCommand(restoreCommand(context))
     .addCommand(resetCommand(context))
+    .addCommand(upgradeCommand(context, ask))
     .addCommand(changesCommand(context))
     .addCommand(rowDiffCommand(context))
     .addCommand(mergeCommand(context))

@@ -85,7 +85,7 @@ interface Source {
   readonly point: AskedPoint | undefined;
 }
 
-function withBackupName(command: Command): Command {
+export function withBackupName(command: Command): Command {
   return command.option(
     '--preserve-under-name <name>',
     'name of the backup branch that keeps the previous state (default: BRANCH_old_TIME)',
@@ -112,6 +112,14 @@ async function restore(
       ['restored', branch.name],
       ['from', `${from}${source.point?.kind === 'lsn' ? ` at ${source.point.value}` : ''}`],
       ...timeFields(source.point),
+      ...(restored.branch.pg_version === backup.pg_version
+        ? []
+        : [
+            [
+              'Postgres',
+              `${restored.branch.pg_version}; what was written under ${backup.pg_version} stays in branch ${backup.name}`,
+            ] as const,
+          ]),
       ['previous state', `kept as branch ${backup.name}`],
       ['to undo', `strata branches restore ${branch.name} ${backup.name}`],
       ...(subscriptions.length === 0

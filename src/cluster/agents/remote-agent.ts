@@ -88,6 +88,9 @@ function remoteAdmin({ table }: RemoteAgentOptions): ComputeAdmin {
       if (session === undefined || session.versions.newest >= INVENTORY_VERSION) return at(id).inventory(id);
       throw new StrataError('conflict', `${name} runs a release without fast-forwards: finish the upgrade first`);
     },
+    upgradeInventory: async (id) => at(id).upgradeInventory(id),
+    finishUpgrade: async (id, fromPgVersion) => at(id).finishUpgrade(id, fromPgVersion),
+    analyzeMissing: async (id) => at(id).analyzeMissing(id),
     schema: async (id, database, signal) => at(id).schema(id, database, signal),
     tables: async (id, database) => at(id).tables(id, database),
     moveSequences: async (id, steps) => at(id).moveSequences(id, steps),
@@ -154,11 +157,11 @@ function remoteMergerOf({ table }: RemoteAgentOptions): ComputeMerger {
       await Promise.all([...new Set(others)].map((endpointId) => table.move(endpointId, node)));
       return { merger: mergerOf(node) };
     },
-    copySchema: async (from, to) => {
+    copySchema: async (from, to, withData) => {
       await table.start(from);
       const node = requireAgent(table, from.endpointId);
       await table.start(to, node);
-      return table.stopBy(to.endpointId, () => mergerOf(node).copySchema(from, to));
+      return table.stopBy(to.endpointId, () => mergerOf(node).copySchema(from, to, withData));
     },
   });
 }

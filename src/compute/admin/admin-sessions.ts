@@ -39,6 +39,16 @@ export function openAdminSession(
   return connectAdmin(address, database, { ...options, options: OWN_SETTINGS });
 }
 
+/** Only the session's `statement_timeout` limits its statements. */
+export async function withAdminSession<T>(
+  address: AdminAddress,
+  database: string,
+  use: (client: Client) => Promise<T>,
+): Promise<T> {
+  const client = await openAdminSession(address, database, { isUnhurried: true });
+  return use(client).finally(() => client.end());
+}
+
 export class AdminSessions {
   readonly address: AdminAddress;
   #monitor: Promise<Monitor> | undefined;

@@ -95,7 +95,11 @@ export async function grantOwnerRights(client: Client, connect: Connect, pgVersi
     'SELECT FROM pg_db_role_setting JOIN pg_roles AS r ON r.oid = setrole WHERE rolname = $1 AND $2 = ANY (setconfig)',
     [OWNER_GROUP, MARK],
   );
-  if (marked.rowCount !== 0) return;
+  if (marked.rowCount === 0) await renewOwnerRights(client, connect, pgVersion);
+}
+
+/** Ignores the mark, which a major upgrade keeps although it loses some of the privileges. */
+export async function renewOwnerRights(client: Client, connect: Connect, pgVersion: PgVersion): Promise<void> {
   await createOwnerGroup(client, pgVersion);
   const known = await client.query<{ name: string }>('SELECT name FROM pg_settings WHERE name = ANY ($1)', [SETTINGS]);
   const settings = [...known.rows.map(({ name }) => name), ...LIBRARY_SETTINGS].join(', ');

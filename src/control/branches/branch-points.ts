@@ -19,6 +19,7 @@ import { db, lit, type Parameter, prepared } from '../state/query.ts';
 import type { BranchRow, RestoreRow } from '../state/state.ts';
 import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
 import { isShard } from '../state/shard-layouts.ts';
+import { startLsnOf } from '../state/branch-versions.ts';
 
 /** How far before its flush a server may tell a position, in bytes, and for how long: its WAL writer comes every 200 ms (wal_writer_delay). */
 const UNFLUSHED_MAX = 64 * 1024 * 1024;
@@ -143,6 +144,13 @@ export class BranchPoints {
         const state = `the state of branch ${branch.name} at ${formatTimestampUs(timestampUs)}`;
         throw new StrataError('history-gone', `${state} is no longer kept: ${kept}`, { cause: error });
       });
+    const root = this.#rootOf(keeper);
+    if (root.upgraded_lsn !== null && lsn < root.upgraded_lsn) {
+      throw new StrataError(
+        'history-gone',
+        `time ${formatTimestampUs(timestampUs)} is before the upgrade by dump and restore with which the history of branch ${branch.name} begins: use the branch that has the previous version`,
+      );
+    }
     return { ...this.#owned(keeper, lsn), keeper, isHead: false, timestampUs };
   }
 
@@ -185,13 +193,32 @@ export class BranchPoints {
 
   /** The branch, or the one that it comes from that has the LSN in its own history; what is below all of them was made by us. */
   #owned(branch: BranchRow, lsn: Lsn): { branch: BranchRow; lsn: Lsn } {
-    let owner = branch;
-    while (lsn < owner.ancestor_lsn) {
+    let [owner, ownLsn] = [branch, lsn];
+    while (ownLsn < startLsnOf(owner)) {
       const ancestor = this.#ancestorOf(owner);
       if (ancestor === undefined) break;
+      ownLsn = Math.min(ownLsn, owner.ancestor_lsn); // A point within an upgrade is the state before it.
       owner = ancestor;
     }
-    return { branch: owner, lsn: Math.max(lsn, owner.ancestor_lsn) };
+    return { branch: owner, lsn: Math.max(ownLsn, owner.ancestor_lsn) };
+  }
+
+  /** The branch or its nearest ancestor whose timeline a major upgrade created. */
+  lastUpgrade(branch: BranchRow): BranchRow | undefined {
+    let each: BranchRow | undefined = branch;
+    while (each?.upgraded_lsn === null) each = this.#ancestorOf(each);
+    return each;
+  }
+
+  /** Diff and merge match objects by OID and pages by LSN, and an upgrade rewrites the catalogs. */
+  rejectAcrossUpgrade(first: BranchRow, second: BranchRow, action: string, nextStep: string): void {
+    const isSameVersion = first.pg_version === second.pg_version;
+    const upgrades = [first, second].map((each) => this.lastUpgrade(each)?.timeline_id);
+    if (isSameVersion && upgrades[0] === upgrades[1]) return;
+    const versions = isSameVersion
+      ? `they reached Postgres ${first.pg_version} separately`
+      : `Postgres ${first.pg_version} and ${second.pg_version}`;
+    throw new StrataError('conflict', `cannot ${action} across a major upgrade (${versions}): ${nextStep}`);
   }
 
   /** Whether both come from one branch. One without rows comes from none. */

@@ -14,6 +14,7 @@ import type { ControlContext } from '../core/context.ts';
 import { decodeCursor, encodeCursor } from '../core/pagination.ts';
 import type { BranchRow } from '../state/state.ts';
 import { rejectSharded } from '../state/shard-layouts.ts';
+import { startLsnOf } from '../state/branch-versions.ts';
 
 export interface BranchChanges {
   readonly branch: BranchRow;
@@ -36,6 +37,13 @@ export async function branchChanges(
   rejectSharded(context.state, branch, 'list the changes of', 'compare the results of queries instead');
   const place = options.cursor === undefined ? undefined : decodePlace(options.cursor);
   const { fromLsn, toLsn } = place ?? (await windowOf(context, branches, branch, options));
+  const upgradedLsn = branches.points.lastUpgrade(branch)?.upgraded_lsn ?? 0;
+  if (fromLsn < upgradedLsn) {
+    throw new StrataError(
+      'conflict',
+      `cannot list the changes of ${branch.name} across a major upgrade: start at ${formatLsn(upgradedLsn)} or later, or use the branch that has the previous version`,
+    );
+  }
   const page = await context.storage.changes({
     timelineId: branch.timeline_id,
     fromLsn,
@@ -69,6 +77,12 @@ async function windowOf(
     }
     const other = branches.ready(branch.project_id, options.compare_to);
     rejectSharded(context.state, other, 'list the changes since', 'compare the results of queries instead');
+    branches.points.rejectAcrossUpgrade(
+      branch,
+      other,
+      `compare ${branch.name} with ${other.name}`,
+      'compare the results of queries instead',
+    );
     const otherHead = await storage.headLsn(other.timeline_id);
     const fromLsn = await storage.commonLsn(
       { timelineId: branch.timeline_id, lsn: head },
@@ -95,7 +109,7 @@ async function windowOf(
     }
     return storage.lastCommitLsn(branch.timeline_id, point.lsn);
   };
-  const fromLsn = await pointOf(options.from_lsn, options.from_timestamp, branch.ancestor_lsn);
+  const fromLsn = await pointOf(options.from_lsn, options.from_timestamp, startLsnOf(branch));
   const toLsn = await pointOf(options.to_lsn, options.to_timestamp, head);
   if (fromLsn <= toLsn) return { fromLsn, toLsn };
   const window = `from ${formatLsn(fromLsn)} to ${formatLsn(toLsn)}`;

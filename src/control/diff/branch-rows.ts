@@ -14,6 +14,7 @@ import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { PastBranches, PointOfBranch } from '../history/past-branches.ts';
 import type { BranchRow } from '../state/state.ts';
 import { changedPages } from './changed-pages.ts';
+import { startLsnOf } from '../state/branch-versions.ts';
 
 /** The parts of the control plane that a comparison uses. */
 export interface DiffParts {
@@ -84,7 +85,11 @@ export async function withPoints<T>(
     (point: PointOfBranch): Holder<BranchRow, T> =>
     (hold) =>
       pastBranches.use(projectId, point, hold);
-  return holdAll([at(begin), at(changed)], use);
+  return holdAll([at(begin), at(changed)], (sides) => {
+    const nextStep = 'compare the schemas as SQL with "strata branches schema-diff", or compare the results of queries';
+    branches.points.rejectAcrossUpgrade(...sides, 'compare two states', nextStep);
+    return use(sides);
+  });
 }
 
 /** All start at the same time. */
@@ -101,7 +106,7 @@ export function withComputes<T>(
 }
 
 export function beginningOf(branch: BranchRow): PointOfBranch {
-  if (branch.parent_id !== null) return { branchId: branch.id, lsn: formatLsn(branch.ancestor_lsn) };
+  if (branch.parent_id !== null) return { branchId: branch.id, lsn: formatLsn(startLsnOf(branch)) };
   throw new StrataError(
     'bad-request',
     `branch ${branch.name} has no parent to compare with: specify base_branch_id, base_lsn or base_timestamp`,

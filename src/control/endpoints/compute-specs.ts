@@ -167,7 +167,7 @@ export function preloadsScheduler(project: Pick<ProjectRow, 'settings'>): boolea
   return preloadLibrariesOf(project).preloadLibraries?.includes(JOB_SCHEDULER) === true;
 }
 
-function preloadLibrariesOf({ settings }: Pick<ProjectRow, 'settings'>): Pick<ComputeSpec, 'preloadLibraries'> {
+export function preloadLibrariesOf({ settings }: Pick<ProjectRow, 'settings'>): Pick<ComputeSpec, 'preloadLibraries'> {
   const { preload_libraries: preload } = JSON.parse(settings) as {
     readonly preload_libraries?: { readonly enabled_libraries?: readonly string[] };
   };

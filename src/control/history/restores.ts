@@ -115,32 +115,7 @@ export class Restores {
     const point = { branch: staged, keeper: staged, lsn: staged.ancestor_lsn, isHead: false };
     const sharedUntilUs = await this.#sharedUntilUs(branch, point);
     const exchange = (): void => {
-      const current = this.#branches.refuseReplaced(branch);
-      const hidden = state.byId('branches', staged.id);
-      if (current.timeline_id !== branch.timeline_id || hidden?.deleted_at !== null) {
-        throw new StrataError(
-          'conflict',
-          `branch ${branch.name} was restored meanwhile, so nothing was changed: try again`,
-        );
-      }
-      this.#branches.refuseNameInUse(branch.project_id, steps.backupName);
-      state.update('branches', staged.id, {
-        ...this.#backupRow(current, steps.backupName),
-        id: staged.id,
-        timeline_id: staged.timeline_id,
-        ancestor_timeline_id: staged.ancestor_timeline_id,
-        ancestor_lsn: staged.ancestor_lsn,
-        pg_version: staged.pg_version,
-        upgraded_lsn: staged.upgraded_lsn,
-        ...parentPoint(current, { id: staged.parent_id! }, point),
-        disabled_subscriptions: hidden.disabled_subscriptions,
-      });
-      for (const table of ['roles', 'databases'] as const) {
-        state.run(db.deleteFrom(table).where('branch_id', '=', staged.id));
-      }
-      const restore = { backup_id: staged.id, branch_id: branch.id, shared_until_us: sharedUntilUs };
-      state.insert('restores', { ...restore, restored_at: null });
-      this.#exchange(current, state.byId('branches', staged.id)!);
+      this.exchangeHidden(branch, staged.id, steps.backupName, sharedUntilUs);
       steps.onReplaced();
     };
     await this.#endpoints.catalogSync.restoreStopped(
@@ -149,6 +124,37 @@ export class Restores {
       () => state.transaction(exchange),
     );
     return state.byId('branches', staged.id)!;
+  }
+
+  /** Step 5 for a hidden branch, which becomes the backup. Call it in a transaction, while both are stopped. */
+  exchangeHidden(branch: BranchRow, id: string, name: string | undefined, sharedUntilUs: number): void {
+    const { state } = this.#context;
+    const current = this.#branches.refuseReplaced(branch);
+    const hidden = state.byId('branches', id);
+    if (current.timeline_id !== branch.timeline_id || hidden?.deleted_at !== null) {
+      throw new StrataError(
+        'conflict',
+        `branch ${branch.name} was restored meanwhile, so nothing was changed: try again`,
+      );
+    }
+    this.#branches.refuseNameInUse(branch.project_id, name);
+    state.update('branches', id, {
+      ...this.#backupRow(current, name),
+      id,
+      timeline_id: hidden.timeline_id,
+      ancestor_timeline_id: hidden.ancestor_timeline_id,
+      ancestor_lsn: hidden.ancestor_lsn,
+      pg_version: hidden.pg_version,
+      upgraded_lsn: hidden.upgraded_lsn,
+      ...parentPoint(current, { id: hidden.parent_id! }, { lsn: hidden.ancestor_lsn }),
+      disabled_subscriptions: hidden.disabled_subscriptions,
+    });
+    for (const table of ['roles', 'databases'] as const) {
+      state.run(db.deleteFrom(table).where('branch_id', '=', id));
+    }
+    const restore = { backup_id: id, branch_id: branch.id, shared_until_us: sharedUntilUs };
+    state.insert('restores', { ...restore, restored_at: null });
+    this.#exchange(current, state.byId('branches', id)!);
   }
 
   /** The restore that a branch is being created for. */
@@ -256,14 +262,14 @@ export class Restores {
   /** The latest time at which what the branch was and what it will be are the same. */
   async #sharedUntilUs(branch: BranchRow, point: CopyPoint): Promise<number> {
     const { storage, state } = this.#context;
+    const createdUs = state.byId('projects', branch.project_id)!.created_at * 1000;
+    if (!this.#branches.points.areRelated(branch, point.branch)) return createdUs;
     const head = { timelineId: branch.timeline_id, lsn: await storage.headLsn(branch.timeline_id) };
     const lsn = await storage.commonLsn(head, { timelineId: point.branch.timeline_id, lsn: point.lsn });
     // Two sharded branches can differ although their home shards do not.
     const isShared = lsn === point.lsn && (point.cut === undefined || point.keeper.id === branch.id);
     if (isShared && point.timestampUs !== undefined) return point.timestampUs;
-    const commitUs = await this.#branches.points.timestampUs({ ...point, lsn });
-    if (commitUs !== undefined) return commitUs;
-    return state.byId('projects', branch.project_id)!.created_at * 1000;
+    return (await this.#branches.points.timestampUs({ ...point, lsn })) ?? createdUs;
   }
 }
 
@@ -281,7 +287,7 @@ export function backupName({ state, now }: ControlContext, { project_id: project
 function parentPoint(
   branch: BranchRow,
   source: Pick<BranchRow, 'id'>,
-  point: PointInHistory,
+  point: Pick<PointInHistory, 'lsn' | 'timestampUs'>,
 ): Pick<BranchRow, 'parent_lsn' | 'parent_timestamp_us'> {
   if (source.id === branch.id) {
     return { parent_lsn: branch.parent_lsn, parent_timestamp_us: branch.parent_timestamp_us };

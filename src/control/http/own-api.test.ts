@@ -82,6 +82,9 @@ test('every route is described, by Neon or by us, and answers as it says', async
   }
   await api.refused(400, ['cannot undo part of a merge'], 'POST', `${branch}/merge`, { merge: part });
 
+  await api.ok(200, 'GET', `${project}/branches/${other.id}/upgrade?pg_version=18`);
+  await api.ok(200, 'POST', `${project}/branches/${other.id}/upgrade`, { pg_version: 18 });
+
   await api.ok(200, 'POST', `${branch}/shards`, { key: 'tenant_id' });
   for (const step of ['s1/split', 'cleanup', 's2/undo']) await api.ok(200, 'POST', `${branch}/shards/${step}`);
   for (const method of ['GET', 'DELETE'] as const) await api.ok(200, method, `${branch}/shards`);

@@ -119,6 +119,8 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeO
     rejectSharded(parts.context.state, each, action, 'apply the changes with SQL instead');
     parts.branches.shardLanes.rejectBusy(each);
   }
+  const action = `merge ${pair.source.name} into ${pair.branch.name}`;
+  parts.branches.points.rejectAcrossUpgrade(pair.source, pair.branch, action, 'apply the changes with SQL instead');
   if (!isPreview || !parts.merges.isBusy(pair.branch.project_id)) {
     for (const each of [pair.source, pair.branch]) await recordStarted(parts, each);
   }

@@ -23,6 +23,7 @@ import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core
 import { matchesSearch } from '../state/conditions.ts';
 import { db } from '../state/query.ts';
 import type { BranchRow, EndpointRow, OperationAction, ProjectRow } from '../state/state.ts';
+import { clusterVersionObstacle } from '../state/settings.ts';
 
 const DEFAULT_ROLE_NAME = 'stratadb_owner';
 const DEFAULT_DATABASE_NAME = 'stratadb';
@@ -143,7 +144,7 @@ export class Projects {
     const pgVersion = options.pg_version ?? config.defaultPgVersion;
     const { role_name: roleName = DEFAULT_ROLE_NAME, database_name: databaseName = DEFAULT_DATABASE_NAME } =
       options.branch ?? {};
-    this.#refusePgVersion(pgVersion);
+    refusePgVersion(this.#context, pgVersion);
     assertAllowedIps(options.settings?.['allowed_ips']);
     assertRoleName(roleName);
     assertDatabaseName(databaseName);
@@ -173,7 +174,7 @@ export class Projects {
     options: ProjectCreateOptions & { readonly pg_version: number },
     also: (inserted: InsertedProject & { readonly ownerName: string }) => void,
   ): Promise<InsertedProject> {
-    this.#refusePgVersion(options.pg_version);
+    refusePgVersion(this.#context, options.pg_version);
     const roleName = options.branch?.role_name ?? DEFAULT_ROLE_NAME;
     assertRoleName(roleName);
     const role = await prepareRole(roleName);
@@ -268,14 +269,17 @@ export class Projects {
     const row = this.#context.state.byId('projects', projectId);
     return row?.deleted_at === null ? row : undefined;
   }
+}
 
-  #refusePgVersion(version: number): void {
-    const available = this.#context.config.availablePgVersions;
-    if (available.includes(version)) return;
-    const have = `available: ${available.join(', ')}`;
-    throw new StrataError(
-      'bad-request',
-      `pg_version ${version} is not available: this platform has no binaries for Postgres ${version} (${have}); choose an available version, or add it to POSTGRES_MAJORS of the image`,
-    );
-  }
+export function refusePgVersion({ state, config }: Pick<ControlContext, 'state' | 'config'>, version: number): void {
+  // Storage of an earlier cluster version cannot read its WAL.
+  const obstacle = version === 19 ? clusterVersionObstacle(state, 6) : undefined;
+  if (obstacle !== undefined) throw new StrataError('conflict', `cannot use Postgres ${version} because ${obstacle}`);
+  const available = config.availablePgVersions;
+  if (available.includes(version)) return;
+  const have = `available: ${available.join(', ')}`;
+  throw new StrataError(
+    'bad-request',
+    `pg_version ${version} is not available: this platform has no binaries for Postgres ${version} (${have}); choose an available version, or add it to POSTGRES_MAJORS of the image`,
+  );
 }

@@ -90,7 +90,7 @@ export const projectCreateFields: Fields = {
 export const projectUpdateFields: Fields = {
   project: {
     ...projectChanges,
-    pg_version: fixed('create a project with that version and copy the data with "strata import --from"'),
+    pg_version: fixed('upgrade the default branch with "strata branches upgrade"'),
     store_passwords: fixed('it can be set only when a project is created'),
   },
 };
@@ -106,6 +106,8 @@ export const branchCreateFields: Fields = {
     init_source: 'served',
     expires_at: 'served',
     ids_apart: 'served',
+    pg_version: 'served',
+    upgrade_method: 'served',
   },
   endpoints: endpointFields,
   annotation_value: 'served',
@@ -121,6 +123,8 @@ export const restoreFields: Fields = {
   source_timestamp: 'served',
   preserve_under_name: 'served',
 };
+
+export const upgradeFields: Fields = { pg_version: 'served', upgrade_method: 'served', preserve_under_name: 'served' };
 
 export const endpointCreateFields: Fields = {
   endpoint: { branch_id: 'served', region_id: 'served', ...endpointFields },

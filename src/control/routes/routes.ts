@@ -21,6 +21,7 @@ import { serve } from './serve.ts';
 import * as shapes from './shapes.ts';
 import { registerSnapshots } from './snapshot-routes.ts';
 import type { BranchRow, EndpointRow, ProjectRow, RoleRow, State } from '../state/state.ts';
+import { registerUpgrades } from './upgrade-routes.ts';
 import { registerUser } from './user-routes.ts';
 import { branchesWithLayouts, hasShardHistory, keptShards, shardNameOf } from '../state/shard-layouts.ts';
 
@@ -34,6 +35,7 @@ export function registerRoutes(api: FastifyInstance, control: Control): void {
   registerBranches(api, control);
   registerDeletedBranches(api, control);
   registerSnapshots(api, control);
+  registerUpgrades(api, control);
   registerCatalog(api, control);
   registerEndpoints(api, control);
   registerOperations(api, control);
@@ -176,14 +178,18 @@ function registerBranches(api: FastifyInstance, control: Control): void {
     const { branch, endpoints = [], annotation_value: annotation = {} } = request.body ?? {};
     const creator = branch?.init_source === 'schema-only' ? control.schemaBranches : branches;
     const parent = branches.get(project.id, branch?.parent_id ?? branches.defaultBranch(project.id).id);
-    const checked = endpoints.map((each) => withPgSettings(context, parent.pg_version, each));
-    const created = await creator.create(project, { ...branch, annotation }, await Promise.all(checked));
+    const pgVersion = branch?.pg_version ?? parent.pg_version;
+    const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, pgVersion, each)));
+    const options = { ...branch, annotation };
+    const upgraded = await control.upgrades.createBranch(project, options, checked);
+    const created = upgraded ?? (await creator.create(project, options, checked));
     const endpoint = created.endpoints[0];
     // Who asks for no endpoint gets no compute, and the roles and databases that the parent has now.
     if (endpoint !== undefined && created.branch.catalog_is_seen === 0)
       await control.endpoints.catalogSync.lookOrWake(created.branch);
     return {
       ...changed(created.branch, created.operationIds),
+      ...(upgraded && { upgrade: upgraded.upgrade }),
       endpoints: created.endpoints.map((row) => shapes.endpoint(row, context.config)),
       roles: rolesWithPasswords(control, created.branch.id),
       databases: control.catalog.databases(created.branch.id).map(shapes.database),

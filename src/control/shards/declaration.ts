@@ -5,7 +5,7 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import { ALL_BUCKETS } from '../../sharding/buckets.ts';
 import { preloadsScheduler } from '../endpoints/compute-specs.ts';
 import { hasLogicalReplication } from '../endpoints/logical-replication.ts';
-import { Settings } from '../state/settings.ts';
+import { clusterVersionObstacle } from '../state/settings.ts';
 import {
   currentLayout,
   HOME_SHARD,
@@ -112,10 +112,8 @@ function rejectUnsupported({ context: { state } }: ShardParts, home: BranchRow):
   const reject = (reason: string): never => {
     throw new StrataError('conflict', `cannot shard branch ${home.name} because ${reason}`);
   };
-  const clusterVersion = Number(new Settings(state).get('cluster-version') ?? CLUSTER_VERSION);
-  if (clusterVersion < CLUSTER_VERSION) {
-    reject(`the cluster has version ${clusterVersion}: upgrade all nodes, and run "strata cluster finalize"`);
-  }
+  const obstacle = clusterVersionObstacle(state, CLUSTER_VERSION);
+  if (obstacle !== undefined) reject(obstacle);
   const project = state.byId('projects', home.project_id)!;
   if (hasLogicalReplication(project)) {
     reject('its project has logical replication enabled: copy the database into a project without it');

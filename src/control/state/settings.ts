@@ -123,3 +123,10 @@ export function generationMethods(generations: Generations): Record<string, RpcM
     })),
   };
 }
+
+/** Why a feature that needs this cluster version cannot be used yet. Undefined if it can, as on one machine. */
+export function clusterVersionObstacle(state: State, needed: number): string | undefined {
+  const version = Number(new Settings(state).get('cluster-version') ?? needed);
+  if (version >= needed) return undefined;
+  return `the cluster has version ${version}: upgrade all nodes, and run "strata cluster finalize"`;
+}

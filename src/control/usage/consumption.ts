@@ -16,6 +16,7 @@ import { SideFile, type SideFileKind } from '../core/side-file.ts';
 import { IS_STORED } from '../state/conditions.ts';
 import { db, lit, type Parameter, prepared, type Query, queryBuilder } from '../state/query.ts';
 import type { BranchRow, EndpointRow, StateChange } from '../state/state.ts';
+import { startLsnOf } from '../state/branch-versions.ts';
 
 const AWAKE_INTERVAL_MS = 60_000;
 const STORAGE_INTERVAL_MS = 10 * 60_000;
@@ -340,7 +341,7 @@ export class Consumption {
     const { id, project_id: projectId, timeline_id: timelineId } = branch;
     const [known] = this.#file.all(meteredLsnOf(timelineId));
     // What was written before anybody counted is not of this hour.
-    const fromLsn = known?.lsn ?? (branch.created_at < this.#begunAtMs ? newestLsn : branch.ancestor_lsn);
+    const fromLsn = known?.lsn ?? (branch.created_at < this.#begunAtMs ? newestLsn : startLsnOf(branch));
     // Another look may have come later and be here already.
     if (known === undefined || newestLsn > fromLsn) {
       this.#file.run(fileDb.insertInto('metered_wal').orReplace().values({ timeline_id: timelineId, lsn: newestLsn }));

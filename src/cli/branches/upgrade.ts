@@ -1,0 +1,110 @@
+/** `strata branches upgrade`, and what `branches create --pg-version` shares with it. */
+import { type Command, Option } from 'commander';
+import type { Branch, BranchUpgraded, UpgradeMethod, UpgradeReport } from '../../api/v2/branches.ts';
+import { formatFields } from '../../base/format.ts';
+import { type Ask, confirm } from '../client/ask.ts';
+import {
+  type CliContext,
+  openProject,
+  projectCommand,
+  type ProjectOptions,
+  type ProjectScope,
+  show,
+} from '../client/context.ts';
+import { findBranch, listBranches } from '../client/entities.ts';
+import type { CommandHelp } from '../client/help.ts';
+import { wholeNumber } from '../client/numbers.ts';
+import { withBackupName } from './restore-branch.ts';
+
+export const UPGRADE_TIMEOUT_MS = 7 * 24 * 3600 * 1000;
+
+interface UpgradeOptions extends ProjectOptions {
+  readonly to: number;
+  readonly upgradeMethod?: UpgradeMethod;
+  readonly preserveUnderName?: string;
+  readonly preview?: true;
+  readonly yes?: true;
+}
+
+const HELP: CommandHelp = {
+  notes: `
+Open connections are closed, and new ones wait until the upgrade is done.
+Connection strings, passwords and settings do not change. The previous state is
+kept as a backup branch; to undo the upgrade, restore from that branch.
+
+Unlogged tables become empty, replication slots are not kept, and subscriptions
+are disabled. To try the new version first, create a branch with --pg-version.`,
+  examples: ['strata branches upgrade main --to 18 --preview', 'strata branches upgrade main --to 18'],
+};
+
+export function upgradeCommand(context: CliContext, ask: () => Ask): Command {
+  return withBackupName(projectCommand('upgrade', 'upgrade a branch in place to a later Postgres major version', HELP))
+    .argument('<branch>', 'name or ID of the branch')
+    .requiredOption('--to <major>', 'Postgres major version to upgrade to', wholeNumber(1))
+    .addOption(upgradeMethodOption())
+    .option('--preview', 'show the method and the warnings, and change nothing')
+    .option('-y, --yes', 'do not ask for confirmation if there are warnings')
+    .action(async (wanted: string, options: UpgradeOptions) => {
+      const scope = await openProject(context, options);
+      const branch = findBranch(await listBranches(scope.api, scope.project), wanted);
+      const plan = await announceUpgrade(context, scope, branch, { ...options, isNewBranch: false });
+      if (options.preview) {
+        return show(context, options, { upgrade: plan }, () =>
+          formatFields([['would upgrade', branch.name], ...upgradeFields(plan)]),
+        );
+      }
+      if (plan.warnings.length > 0 && !options.yes) {
+        await confirm(`Upgrade branch ${branch.name}?`, [branch.name], ask(), 'upgraded');
+      }
+      const upgraded = await scope.api.post<BranchUpgraded>(
+        pathOf(branch),
+        { pg_version: options.to, upgrade_method: plan.upgrade_method, preserve_under_name: options.preserveUnderName },
+        UPGRADE_TIMEOUT_MS,
+      );
+      const { name: backup } = upgraded.backup;
+      show(context, options, upgraded, () =>
+        formatFields([
+          ['upgraded', branch.name],
+          ...upgradeFields(upgraded.upgrade),
+          ['previous state', `kept as branch ${backup}`],
+          ['to undo', `strata branches restore ${branch.name} ${backup}`],
+        ]),
+      );
+    });
+}
+
+export function upgradeMethodOption(): Option {
+  return new Option('--upgrade-method <method>', 'how to upgrade (default: pg_upgrade where it is available)').choices([
+    'pg_upgrade',
+    'dump',
+  ]);
+}
+
+/** Prints the warnings of an upgrade before it begins. */
+export async function announceUpgrade(
+  context: CliContext,
+  { api }: Pick<ProjectScope, 'api'>,
+  branch: Branch,
+  { to, upgradeMethod, isNewBranch }: Pick<UpgradeOptions, 'to' | 'upgradeMethod'> & { readonly isNewBranch: boolean },
+): Promise<UpgradeReport> {
+  const query = new URLSearchParams({ pg_version: String(to), new_branch: String(isNewBranch) });
+  if (upgradeMethod !== undefined) query.set('upgrade_method', upgradeMethod);
+  const { upgrade } = await api.get<{ upgrade: UpgradeReport }>(
+    `${pathOf(branch)}?${query.toString()}`,
+    UPGRADE_TIMEOUT_MS,
+  );
+  for (const warning of upgrade.warnings) context.printError(`warning: ${warning}`);
+  return upgrade;
+}
+
+export function upgradeFields(upgrade: UpgradeReport): (readonly [string, string])[] {
+  const method = upgrade.upgrade_method === 'dump' ? 'dump and restore' : 'pg_upgrade';
+  return [
+    ['Postgres', `${upgrade.from_pg_version} to ${upgrade.pg_version}, with ${method}`],
+    ...upgrade.notes.map((note) => ['note', note] as const),
+  ];
+}
+
+function pathOf(branch: Branch): string {
+  return `/projects/${branch.project_id}/branches/${branch.id}/upgrade`;
+}

@@ -1,0 +1,121 @@
+/** Decides how a major upgrade is done, rejects what would make it fail, and says what it does not keep. */
+import type { UpgradeInventory } from '../../api/agent.ts';
+import type { UpgradeMethod } from '../../api/v2/branches.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { ControlContext } from '../core/context.ts';
+import { preloadLibrariesOf } from '../endpoints/compute-specs.ts';
+import { refusePgVersion } from '../projects/projects.ts';
+import { clusterVersionObstacle } from '../state/settings.ts';
+import { currentLayout, hasShardHistory } from '../state/shard-layouts.ts';
+import type { BranchRow } from '../state/state.ts';
+
+/** The first cluster version whose branches have a Postgres version. */
+const CLUSTER_VERSION = 6;
+const NAMES_MAX = 10;
+
+export interface Upgrade {
+  /** The branch that is upgraded, or the parent of the new one. */
+  readonly branch: BranchRow;
+  readonly from: number;
+  readonly to: number;
+  readonly method: UpgradeMethod;
+}
+
+export function rejection(
+  { branch, to }: Pick<Upgrade, 'branch' | 'to'>,
+  reason: string,
+  code: 'conflict' | 'bad-request' = 'conflict',
+): StrataError {
+  return new StrataError(code, `cannot upgrade branch ${branch.name} to Postgres ${to}: ${reason}`);
+}
+
+/** Needs only the metadata. */
+export function chooseMethod(
+  { state, storage, config }: ControlContext,
+  asked: Omit<Upgrade, 'method'>,
+  method: UpgradeMethod | undefined,
+): Upgrade {
+  const { branch, from, to } = asked;
+  if (to === from) throw rejection(asked, 'it already has that version', 'bad-request');
+  if (to < from) {
+    const nextStep = 'to undo an upgrade, restore the branch from its backup branch';
+    throw rejection(asked, `it has Postgres ${from}, and a downgrade is not supported; ${nextStep}`, 'bad-request');
+  }
+  refusePgVersion({ state, config }, to);
+  const obstacle = clusterVersionObstacle(state, CLUSTER_VERSION);
+  if (obstacle !== undefined) throw rejection(asked, obstacle);
+  if (currentLayout(state, branch) !== undefined) {
+    throw rejection(asked, 'it is sharded; undo its splits, and run "strata shards remove"');
+  }
+  // A timeline must not inherit points at which other shards had some of the rows.
+  const hadShards = hasShardHistory(state, branch.timeline_id);
+  const hasPgUpgrade = !hadShards && storage.upgrades?.supports(from, to) === true;
+  if (method === 'pg_upgrade' && !hasPgUpgrade) {
+    const reason = hadShards ? 'its history has shards' : 'this platform has no pg_upgrade for that version';
+    throw rejection(asked, `${reason}; use the method "dump"`);
+  }
+  return { ...asked, method: method ?? (hasPgUpgrade ? 'pg_upgrade' : 'dump') };
+}
+
+/** Throws one error that names all obstacles. */
+export async function rejectObstacles(
+  { state, computeAdmin }: ControlContext,
+  upgrade: Upgrade,
+  inventory: UpgradeInventory,
+): Promise<void> {
+  const { branch, to } = upgrade;
+  const [extensions, libraries] = await Promise.all([computeAdmin.extensions(to), computeAdmin.preloadLibraries(to)]);
+  const { preloadLibraries = [] } = preloadLibrariesOf(state.byId('projects', branch.project_id)!);
+  const missingExtensions = inventory.extensions
+    .filter(({ name }) => !extensions.some((each) => each.name === name))
+    .map(({ name, database }) => `${name} in database ${database}`);
+  const missingLibraries = preloadLibraries.filter((name) => !libraries.some((each) => each.name === name));
+  const obstacles = [
+    ...naming(
+      missingExtensions,
+      (names) =>
+        `Postgres ${to} lacks extensions (${names}): install them with "strata extensions install", or drop them`,
+    ),
+    ...naming(
+      missingLibraries,
+      (names) =>
+        `Postgres ${to} lacks preloaded libraries (${names}): remove them with "strata projects update --preload"`,
+    ),
+    ...naming(
+      inventory.preparedTransactions,
+      (names) => `it has prepared transactions (${names}): run COMMIT PREPARED or ROLLBACK PREPARED`,
+    ),
+    ...naming(
+      inventory.closedDatabases,
+      (names) => `it has databases that accept no connections (${names}): set ALLOW_CONNECTIONS, or drop them`,
+    ),
+  ];
+  if (obstacles.length > 0) throw rejection(upgrade, obstacles.join('; '));
+}
+
+/** `inventory` is absent for a new branch, which takes nothing away from its parent. */
+export function warningsOf({ method }: Upgrade, inventory?: UpgradeInventory): string[] {
+  const dump = 'the upgrade uses dump and restore, which copies all data and takes longer than pg_upgrade';
+  if (inventory === undefined) return method === 'dump' ? [dump] : [];
+  return [
+    ...(method === 'dump' ? [`${dump}; the branch is unavailable meanwhile`] : []),
+    ...naming(
+      inventory.unloggedTables,
+      (names) => `unlogged tables become empty (${names}); to keep the rows, run ALTER TABLE … SET LOGGED first`,
+    ),
+    ...naming(
+      inventory.logicalSlots,
+      (names) => `replication slots are not kept (${names}); their subscribers must synchronize again`,
+    ),
+    ...naming(
+      inventory.enabledSubscriptions,
+      (names) =>
+        `subscriptions are disabled, and may lose their position (${names}); synchronize them again afterwards`,
+    ),
+  ];
+}
+
+function naming(names: readonly string[], sentence: (names: string) => string): string[] {
+  const more = names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : '';
+  return names.length === 0 ? [] : [sentence(names.slice(0, NAMES_MAX).join(', ') + more)];
+}

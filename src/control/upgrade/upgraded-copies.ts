@@ -1,0 +1,154 @@
+/**
+ * Builds a hidden branch that has the contents of a point under a later major version. Like all temporary branches, it
+ * is removed at the next start, so an interrupted upgrade leaves nothing behind.
+ *
+ * With pg_upgrade its timeline is a child of the point. With dump and restore it begins in the template of the new
+ * version, and has no ancestor in the project. Either way a compute has run on it before it is used.
+ */
+import type { BranchPoint, ComputeSpec } from '../../api/control.ts';
+import { newBranchRow } from '../branches/branch-row.ts';
+import type { Branches } from '../branches/branches.ts';
+import type { ControlContext } from '../core/context.ts';
+import { newBranchId, newTimelineId } from '../core/ids.ts';
+import type { Endpoints } from '../endpoints/endpoints.ts';
+import { type BranchRow, PAST_BRANCH } from '../state/state.ts';
+import { rejectObstacles, type Upgrade } from './upgrade-plan.ts';
+
+export interface CopyParts {
+  readonly context: ControlContext;
+  readonly branches: Branches;
+  readonly endpoints: Endpoints;
+}
+
+export interface UpgradedCopy {
+  readonly id: string;
+  readonly notes: readonly string[];
+}
+
+/** The hidden branches of one upgrade. Disposal removes those that are still hidden. */
+export class UpgradedCopies implements Disposable {
+  readonly #parts: CopyParts;
+  readonly #upgrade: Upgrade;
+  readonly #hiddenIds: string[] = [];
+
+  constructor(parts: CopyParts, upgrade: Upgrade) {
+    this.#parts = parts;
+    this.#upgrade = upgrade;
+  }
+
+  /** Throws if the point has an obstacle. The point is then retained until disposal. */
+  async inspect(point: BranchPoint): Promise<void> {
+    await this.#withSource(point, () => Promise.resolve());
+  }
+
+  /** Tries the upgrade without the rows, to find errors while the branch is still running. */
+  async rehearse(point: BranchPoint): Promise<void> {
+    const { to: pgVersion, method } = this.#upgrade;
+    this.#logStep('rehearse');
+    if (method === 'dump') await this.#dump(point, this.#insert(point), false);
+    else await this.#parts.context.storage.upgrades!.check({ pgVersion, ancestor: point });
+  }
+
+  async create(point: BranchPoint): Promise<UpgradedCopy> {
+    const { state, storage, computes, computeAdmin } = this.#parts.context;
+    const { from, method } = this.#upgrade;
+    const copy = this.#insert(point);
+    const spec = this.#specOf(copy);
+    const { tenantId, timelineId, pgVersion } = spec;
+    this.#logStep('copy');
+    let notes: readonly string[] = [];
+    if (method === 'dump') await this.#dump(point, copy, true);
+    else ({ notes } = await storage.upgrades!.createTimeline({ tenantId, timelineId, pgVersion, ancestor: point }));
+    this.#logStep('finish');
+    await this.#withCompute(spec, async () => {
+      await computeAdmin.finishUpgrade(spec.endpointId, from);
+      await computes.suspend(spec.endpointId);
+      await storage.endWrites(timelineId);
+    });
+    // A time resolves to the end of a commit, so no time after the upgrade resolves to an earlier LSN than this.
+    const lsn = await storage.lastCommitLsn(timelineId, await storage.headLsn(timelineId));
+    state.update('branches', copy.id, { upgraded_lsn: lsn, ...(method === 'dump' && { ancestor_lsn: lsn }) });
+    this.#logStep('switch');
+    return { id: copy.id, notes };
+  }
+
+  [Symbol.dispose](): void {
+    for (const id of this.#hiddenIds) {
+      const row = this.#parts.context.state.byId('branches', id);
+      if (row?.kept_for === PAST_BRANCH) this.#parts.branches.remove(row);
+    }
+  }
+
+  #insert(point: BranchPoint): BranchRow {
+    const { state, now } = this.#parts.context;
+    const { branch, to, method } = this.#upgrade;
+    const [id, timelineId] = [newBranchId(), newTimelineId()];
+    const ancestor = method === 'dump' ? { timelineId, lsn: 0 } : point;
+    const row = newBranchRow({
+      id,
+      name: id,
+      project_id: branch.project_id,
+      timeline_id: timelineId,
+      ancestor_timeline_id: ancestor.timelineId,
+      ancestor_lsn: ancestor.lsn,
+      pg_version: to,
+      parent_id: this.#parts.branches.get(branch.project_id, branch.id).id,
+      kept_for: PAST_BRANCH,
+      created_at: now(),
+    });
+    state.insert('branches', row);
+    this.#hiddenIds.push(id);
+    return row;
+  }
+
+  async #dump(point: BranchPoint, copy: BranchRow, withData: boolean): Promise<void> {
+    const { storage, merger, computes } = this.#parts.context;
+    const { wakes } = this.#parts.endpoints.lifecycle;
+    const to = this.#specOf(copy);
+    const { tenantId, timelineId, pgVersion } = to;
+    const ancestor = await storage.ensureTemplate(pgVersion);
+    await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor });
+    try {
+      await this.#withSource(point, (from) => wakes.withMemory(to, () => merger.copySchema(from, to, withData)));
+      await storage.endWrites(timelineId);
+    } finally {
+      await computes.kill(to.endpointId, true);
+    }
+  }
+
+  /** Runs a compute of the old version at the point. */
+  async #withSource(point: BranchPoint, use: (spec: ComputeSpec) => Promise<unknown>): Promise<void> {
+    const { context, branches } = this.#parts;
+    const source = await branches.createAt(point, { kept_for: PAST_BRANCH });
+    this.#hiddenIds.push(source.id);
+    const spec = this.#specOf(source);
+    await this.#withCompute(spec, async () => {
+      await rejectObstacles(context, this.#upgrade, await context.computeAdmin.upgradeInventory(spec.endpointId));
+      await use(spec);
+    });
+  }
+
+  #withCompute(spec: ComputeSpec, use: () => Promise<void>): Promise<void> {
+    const { computes } = this.#parts.context;
+    const { wakes } = this.#parts.endpoints.lifecycle;
+    return wakes.together(async () => {
+      try {
+        await wakes.withMemory(spec, () => computes.start(spec));
+        await use();
+      } finally {
+        await computes.kill(spec.endpointId, true);
+      }
+    });
+  }
+
+  /** The start leaves the roles as they are. */
+  #specOf(hidden: BranchRow): ComputeSpec {
+    const project = this.#parts.context.state.byId('projects', hidden.project_id)!;
+    return this.#parts.endpoints.specs.specOf(project, { ...hidden, catalog_is_seen: 1 }, `ep-${hidden.id}`);
+  }
+
+  #logStep(step: string): void {
+    const { branch, ...upgrade } = this.#upgrade;
+    this.#parts.context.log.info({ branchId: branch.id, ...upgrade, step }, 'major upgrade');
+  }
+}

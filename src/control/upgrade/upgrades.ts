@@ -1,0 +1,200 @@
+/**
+ * Major upgrades, in place or into a new branch. The steps in place:
+ *
+ *   1 reject obstacles and rehearse, while the branch keeps running
+ *   2 stop its computes; new clients wait
+ *   3 build a hidden branch of the new version from its head (upgraded-copies.ts)
+ *   4 transaction: the two exchange timelines as in a restore, and the hidden branch becomes the backup
+ *   5 analyze, while clients are already connected
+ *
+ * For a new branch nothing is stopped, and step 4 makes the hidden branch visible. A failure or a crash before step 4
+ * leaves everything as it was, and nothing is resumed.
+ */
+import type { BranchPoint } from '../../api/control.ts';
+import type { UpgradeOptions, UpgradeReport } from '../../api/v2/branches.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
+import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
+import { type BranchChange, type BranchCreateOptions, refuseUnsupported } from '../branches/branches.ts';
+import { idsAheadAt } from '../branches/ids-apart.ts';
+import type { Catalog } from '../endpoints/catalog.ts';
+import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
+import type { RestoredBranch, Restores } from '../history/restores.ts';
+import { rejectSharded } from '../state/shard-layouts.ts';
+import type { BranchRow, ProjectRow } from '../state/state.ts';
+import { chooseMethod, rejection, rejectObstacles, type Upgrade, warningsOf } from './upgrade-plan.ts';
+import { type CopyParts, UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';
+
+export interface UpgradeParts extends CopyParts {
+  readonly catalog: Catalog;
+  readonly restores: Restores;
+}
+
+interface Reported {
+  readonly upgrade: UpgradeReport;
+}
+
+export class Upgrades {
+  readonly #parts: UpgradeParts;
+  /** The branches that are being upgraded in place. */
+  readonly #running = new Set<string>();
+
+  constructor(parts: UpgradeParts) {
+    this.#parts = parts;
+  }
+
+  /** What an upgrade of the branch's head would do. */
+  async plan(branch: BranchRow, options: UpgradeOptions, isInPlace: boolean): Promise<UpgradeReport> {
+    const upgrade = this.#ofHead(branch, options);
+    return reportOf(upgrade, isInPlace ? await this.#inspect(upgrade) : warningsOf(upgrade), []);
+  }
+
+  async inPlace(branch: BranchRow, options: UpgradeOptions): Promise<RestoredBranch & Reported> {
+    const { branches } = this.#parts;
+    const upgrade = this.#ofHead(branch, options);
+    branches.refuseNameInUse(branch.project_id, options.preserve_under_name);
+    if (this.#running.has(branch.id))
+      throw new StrataError('locked', `branch ${branch.name} is already being upgraded`);
+    this.#running.add(branch.id);
+    try {
+      using copies = new UpgradedCopies(this.#parts, upgrade);
+      const warnings = await this.#inspect(upgrade);
+      await copies.rehearse(await this.#headOf(branch));
+      const { id, notes, operationId } = await this.#switch(upgrade, copies, options.preserve_under_name);
+      const [upgraded, backup] = [branches.get(branch.project_id, branch.id), branches.get(branch.project_id, id)];
+      const report = reportOf(upgrade, warnings, [...notes, ...(await this.#analyze(upgraded))]);
+      return { branch: upgraded, backup, operationIds: [operationId], upgrade: report };
+    } finally {
+      this.#running.delete(branch.id);
+    }
+  }
+
+  /** Resolves to undefined if the branch point already has the requested version. */
+  async createBranch(
+    project: ProjectRow,
+    options: BranchCreateOptions,
+    endpointOptions: readonly EndpointOptions[],
+  ): Promise<(BranchChange & Reported) | undefined> {
+    const { context, branches, endpoints, catalog } = this.#parts;
+    const { state, operations, now } = context;
+    const { pg_version: to, upgrade_method: method } = options;
+    if (to === undefined) {
+      if (method === undefined) return undefined;
+      throw new StrataError('bad-request', `the upgrade method "${method}" requires a Postgres version: specify one`);
+    }
+    refuseUnsupported(options, endpointOptions);
+    branches.refuseNameInUse(project.id, options.name);
+    const parent = branches.ready(project.id, options.parent_id ?? branches.defaultBranch(project.id).id);
+    const point = await branches.points.find(parent, { lsn: options.parent_lsn, timestamp: options.parent_timestamp });
+    if (point.branch.pg_version === to) return undefined;
+    const upgrade = chooseMethod(context, { branch: parent, from: point.branch.pg_version, to }, method);
+    if (!point.isHead) rejectSharded(state, point.keeper, 'upgrade a past state of', 'upgrade its current state');
+    if (options.init_source === 'schema-only' || options.ids_apart === true) {
+      const kind = options.ids_apart === true ? 'a branch with disjoint sequences' : 'a schema-only branch';
+      throw rejection(upgrade, `${kind} has the version of its parent; create it, and then upgrade it`, 'bad-request');
+    }
+    const expiry = expiryAt(options.expires_at, now());
+    await endpoints.catalogSync.look(parent.id);
+
+    using copies = new UpgradedCopies(this.#parts, upgrade);
+    const source = { timelineId: point.branch.timeline_id, lsn: point.lsn };
+    if (upgrade.method === 'pg_upgrade') await copies.inspect(source); // A dump inspects the compute that it reads.
+    const { id, notes } = await copies.create(source);
+    const created = state.transaction(() => {
+      const { expires_at, ttl_seconds } = expiry ?? branches.get(project.id, parent.id);
+      branches.refuseReplaced(parent);
+      branches.refuseNameInUse(project.id, options.name);
+      state.update('branches', id, {
+        name: options.name ?? id,
+        state: 'ready',
+        kept_for: null,
+        parent_lsn: point.lsn,
+        parent_timestamp_us: point.timestampUs ?? null,
+        protected: options.protected ? 1 : 0,
+        copies_subscriptions: 0,
+        disabled_subscriptions: endpoints.records.subscriptionsOf(parent.id),
+        ids_ahead: idsAheadAt(state, point.branch, point.lsn),
+        annotation: JSON.stringify(options.annotation ?? {}),
+        expires_at,
+        ttl_seconds,
+      });
+      catalog.copy(parent.id, id, point.isHead);
+      return {
+        branch: assertMayExpire(state, branches.get(project.id, id)),
+        endpoints: endpointOptions.map((each) => endpoints.records.insert(project, id, each)),
+        operationIds: [operations.begin('create_branch', { projectId: project.id, branchId: id }, 'finished')],
+      };
+    });
+    const analyzed = await this.#analyze(created.branch);
+    return { ...created, upgrade: reportOf(upgrade, warningsOf(upgrade), [...notes, ...analyzed]) };
+  }
+
+  #ofHead(branch: BranchRow, { pg_version: to, upgrade_method: method }: UpgradeOptions): Upgrade {
+    this.#parts.branches.shardLanes.rejectBusy(branch);
+    return chooseMethod(this.#parts.context, { branch, from: branch.pg_version, to }, method);
+  }
+
+  async #headOf({ timeline_id: timelineId }: BranchRow): Promise<BranchPoint> {
+    return { timelineId, lsn: await this.#parts.context.storage.headLsn(timelineId) };
+  }
+
+  /** Resolves to the warnings. Only the branch's own compute has its slots and enabled subscriptions. */
+  async #inspect(upgrade: Upgrade): Promise<string[]> {
+    const { context, endpoints } = this.#parts;
+    const { state, computeAdmin } = context;
+    const { branch, to } = upgrade;
+    const inventory = await endpoints.lifecycle.withAwakeCompute(branch, ({ id }) => computeAdmin.upgradeInventory(id));
+    await rejectObstacles(context, upgrade, inventory);
+    const project = state.byId('projects', branch.project_id)!;
+    for (const endpoint of endpoints.records.ofBranch(branch.id)) {
+      await computeAdmin.checkSettings(to, endpoints.specs.pgSettings(project, endpoint));
+    }
+    return warningsOf(upgrade, inventory);
+  }
+
+  /** Steps 2 to 4. The copy is the backup afterwards. */
+  async #switch(
+    upgrade: Upgrade,
+    copies: UpgradedCopies,
+    backupName: string | undefined,
+  ): Promise<UpgradedCopy & { readonly operationId: string }> {
+    const { context, branches, endpoints, restores } = this.#parts;
+    const { state, storage, operations, now } = context;
+    const { branch, to, method } = upgrade;
+    const rejectChanged = (): BranchRow => {
+      const current = branches.refuseReplaced(branch);
+      if (current.timeline_id !== branch.timeline_id) throw rejection(upgrade, 'it was restored meanwhile; try again');
+      return this.#ofHead(current, { pg_version: to, upgrade_method: method }).branch;
+    };
+    let [head, copy, operationId]: [BranchPoint?, UpgradedCopy?, string?] = [];
+    // This runs again if a new endpoint had to be stopped.
+    const prepare = async (): Promise<void> => {
+      await storage.endWrites(branch.timeline_id);
+      head ??= await this.#headOf(branch);
+      copy ??= await copies.create(head);
+      if ((await this.#headOf(branch)).lsn === head.lsn) return;
+      throw rejection(upgrade, 'a new endpoint wrote to it meanwhile; try again');
+    };
+    const exchange = (): void => {
+      rejectChanged();
+      const subscriptions = endpoints.records.subscriptionsOf(branch.id);
+      // After a dump, only the backup has the earlier history.
+      restores.exchangeHidden(branch, copy!.id, backupName, method === 'dump' ? 0 : now() * 1000);
+      state.update('branches', branch.id, { copies_subscriptions: 0, disabled_subscriptions: subscriptions });
+      operationId = operations.begin('create_branch', { projectId: branch.project_id, branchId: copy!.id }, 'finished');
+    };
+    await endpoints.catalogSync.restoreStopped([rejectChanged()], prepare, () => state.transaction(exchange));
+    return { ...copy!, operationId: operationId! };
+  }
+
+  /** The upgrade is already done, so a failure is only a note. */
+  async #analyze(branch: BranchRow): Promise<readonly string[]> {
+    const { context, endpoints } = this.#parts;
+    return endpoints.lifecycle
+      .withAwakeCompute(branch, ({ id }) => context.computeAdmin.analyzeMissing(id))
+      .catch((error: unknown) => [`could not collect statistics (${toStrataError(error).message}): run ANALYZE`]);
+  }
+}
+
+function reportOf({ from, to, method }: Upgrade, warnings: string[], notes: string[]): UpgradeReport {
+  return { from_pg_version: from, pg_version: to, upgrade_method: method, warnings, notes };
+}
