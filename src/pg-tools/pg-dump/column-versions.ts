@@ -1,6 +1,6 @@
 /**
  * Since 15.20, 16.16, 17.12 and 18.7, Postgres stores an internal version of each new column as the attribute option
- * `pg_attver`. A pg_dump of those releases leaves it out. An older one, such as the bundled one, writes it as
+ * `pg_attver`. A pg_dump of those releases leaves it out. An older one writes it as
  * `ALTER COLUMN … SET (pg_attver=…)`. Older servers reject that, and it makes equal schemas look different.
  */
 import { Transform } from 'node:stream';

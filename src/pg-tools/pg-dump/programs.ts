@@ -15,7 +15,7 @@ export interface PgDumpProgram {
 }
 
 /** Strata's own. */
-export const OWN: PgDumpProgram = { major: 18 };
+export const OWN: PgDumpProgram = { major: 19 };
 /** Where distributions and installers put each version by itself. */
 const VERSION_FOLDERS = [
   { parent: '/usr/lib/postgresql', name: /^\d+$/ }, // Debian

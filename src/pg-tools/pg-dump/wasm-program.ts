@@ -5,7 +5,7 @@
  * Its session is the socket that is file 3 here, lent by the parent (lent-session.ts). The dump goes to standard output, complaints to standard error. There is no file
  * system beneath it but for what it must find: itself, and random bytes.
  *
- * What the program imports is Emscripten's ABI for a module that is linked at run time: memory and table are given, with the places where its data begins.
+ * What the program imports is Emscripten's ABI for a main module: its memory and its system calls.
  */
 import { randomFillSync } from 'node:crypto';
 import { readFileSync, readSync, writeSync } from 'node:fs';
@@ -16,9 +16,6 @@ const SESSION = 3;
 const RANDOM = 4;
 const PATH = '/pg_dump';
 const ENVIRONMENT = ['HOME=/', 'LC_ALL=C', `PGDATABASE=${process.env['PGDATABASE'] ?? ''}`, 'PGUSER=strata'];
-/** Where the data of the module lies, above that its stack, above that the heap. */
-const DATA_START = 1024;
-const STACK_TOP = 301_584;
 const PAGE_SIZE = 65_536;
 const OUTPUT_SIZE = 1 << 16;
 /** Numbers of errors, as WASI has them. */
@@ -34,7 +31,7 @@ const CALLBACK = new WebAssembly.Module(
 );
 
 interface Program {
-  readonly __wasm_apply_data_relocs: () => void;
+  readonly __indirect_function_table: WebAssembly.Table;
   readonly __wasm_call_ctors: () => void;
   readonly __main_argc_argv: (count: number, values: number) => number;
   readonly fflush: (file: number) => number;
@@ -56,14 +53,13 @@ class Exit extends Error {
 
 const LONG_JUMP = Symbol('longjmp');
 const memory = new WebAssembly.Memory({ initial: 1024, maximum: 32_768 });
-const table = new WebAssembly.Table({ initial: 231, element: 'anyfunc' });
 const output = Buffer.alloc(OUTPUT_SIZE);
 let outputLength = 0;
 const border = new MessageBorder();
 let hasPaused = false;
 const module = new WebAssembly.Module(readFileSync(join(import.meta.dirname, 'pg_dump.wasm')));
 const program = new WebAssembly.Instance(module, importsOf(module)).exports as unknown as Program;
-program.__wasm_apply_data_relocs();
+const table = program.__indirect_function_table;
 program.__wasm_call_ctors();
 program.pgl_set_rw_cbs(
   callback(receive),
@@ -142,7 +138,6 @@ function callback(call: (at: number, size: number) => number): number {
 }
 
 function importsOf(of: WebAssembly.Module): WebAssembly.Imports {
-  const global = (value: number, mutable = false) => new WebAssembly.Global({ value: 'i32', mutable }, value);
   /** setjmp and longjmp: what is called through these may end by a jump. */
   const invoke = (index: number, ...values: number[]): number => {
     const stack = program.emscripten_stack_get_current();
@@ -172,11 +167,6 @@ function importsOf(of: WebAssembly.Module): WebAssembly.Imports {
   };
   const env: Record<string, WebAssembly.Value> = {
     memory,
-    __indirect_function_table: table,
-    __memory_base: global(DATA_START),
-    __table_base: global(1),
-    __stack_pointer: global(STACK_TOP, true),
-    __heap_base: global(STACK_TOP, true),
     invoke_ii: invoke,
     invoke_iiii: invoke,
     invoke_vii: invoke,
@@ -225,7 +215,6 @@ function importsOf(of: WebAssembly.Module): WebAssembly.Imports {
       return textAt(path) === '/dev/urandom' ? RANDOM : -NO_ENTRY;
     },
     __syscall_mkdirat: rejectNewFile,
-    __syscall_socket: () => SESSION,
     __syscall_fcntl64: () => 0,
     __syscall_dup: (file: number) => file,
     fd_close: () => 0,

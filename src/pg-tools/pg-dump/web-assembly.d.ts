@@ -1,6 +1,6 @@
 /** What wasm-program.ts uses of Node's WebAssembly, whose types come only with those of browsers. */
 declare namespace WebAssembly {
-  type Value = Memory | Table | Global | ((...values: never[]) => unknown);
+  type Value = Memory | ((...values: never[]) => unknown);
   type Imports = Record<string, Record<string, Value>>;
 
   class Module {
@@ -17,12 +17,8 @@ declare namespace WebAssembly {
     grow(pages: number): number;
   }
   class Table {
-    constructor(entries: { readonly initial: number; readonly element: 'anyfunc' });
     get(index: number): unknown;
     set(index: number, value: unknown): void;
     grow(entries: number): number;
-  }
-  class Global {
-    constructor(type: { readonly value: 'i32'; readonly mutable: boolean }, value: number);
   }
 }

@@ -25,7 +25,7 @@ import { contentsOf, VanillaPostgres } from '../../harness/vanilla.ts';
 
 const run = promisify(execFile);
 const PG_DUMP_15 = join(DEBIAN_BIN_DIR, 'pg_dump');
-const OWN = { major: 18 };
+const OWN = { major: 19 };
 const PASSWORD = 'p@ss/w#rd%';
 const CONTENT = `
   CREATE EXTENSION hstore;
