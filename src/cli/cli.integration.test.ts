@@ -792,7 +792,7 @@ test('start has the documented defaults and checks what it is given', async () =
   await terminal.fails(2, ['--object-store', 'empty'], 'start', '--object-store', '');
   await terminal.fails(2, ['1, 3, 5, 7'], 'start', '--safekeepers', '2');
   await terminal.fails(2, ['65535'], 'start', '--http-port', '65536');
-  await terminal.fails(2, ['15, 16, 17, 18'], 'start', '--pg-version', '14');
+  await terminal.fails(2, ['15, 16, 17, 18, 19'], 'start', '--pg-version', '14');
   await terminal.fails(2, ['--suspend-timeout', '-1 for never'], 'start', '--suspend-timeout', '0');
   await terminal.fails(2, ['--suspend-timeout', 'from -1'], 'start', '--suspend-timeout', '-2');
   await terminal.fails(2, ['--pg-port', 'whole number'], 'start', '--pg-port', '1e3');

@@ -103,7 +103,12 @@ export class Replica extends BaseCompute {
     this.#pgSettings = pgSettings;
     const { user } = this.options.environment;
     const target = { instanceDir: this.instanceDir, timelineId: this.timelineId, user, pgSettings };
-    writeStandbySettings(target, walAddresses(this.options.environment), this.#parameters);
+    writeStandbySettings(
+      target,
+      this.options.environment.installation.pgVersion,
+      walAddresses(this.options.environment),
+      this.#parameters,
+    );
   }
 
   #followSafekeepers(): void {

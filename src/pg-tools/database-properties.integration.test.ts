@@ -24,7 +24,7 @@ const FORMS: readonly (DatabaseForm & { readonly since?: number })[] = [
   { ...UTF8_C, provider: 'builtin', locale: 'PG_UNICODE_FAST', since: 18 },
 ];
 
-for (const version of [15, 16, 17, 18]) {
+for (const version of [15, 16, 17, 18, 19]) {
   if (!testsVersion(version, 18)) continue;
   test(`a database of Postgres ${version} is made as another is, in whatever encoding and locale`, async () => {
     await using server = new VanillaPostgres(version);

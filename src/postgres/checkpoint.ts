@@ -1,5 +1,6 @@
 /**
- * The CheckPoint struct: the main data of a checkpoint record, and part of the control file (pg_control.h). 88 bytes in 15, 16, 17, 18.
+ * The CheckPoint struct: the main data of a checkpoint record, and part of the control file (pg_control.h).
+ * It has 88 bytes in 15 to 18:
  *
  *   0   u64  redo LSN
  *   8   u32  timeline id
@@ -18,13 +19,19 @@
  *   72  u32  oldest xid with a commit timestamp
  *   76  u32  newest xid with a commit timestamp
  *   80  u32  oldest running xid (online checkpoints only)
+ *
+ * From 19 it has 96 bytes. The first 24 are the same:
+ *
+ *   24  u8   whether logical decoding is enabled
+ *   32       next full transaction id, oid and multixact, as above
+ *   48  u64  next multixact offset
+ *   56       oldest xid and multixact with their databases, as above
+ *   72       time and the remaining fields, as above
  */
 
 import { readLsn, writeLsn } from './lsn.ts';
 import type { Lsn } from './lsn.ts';
 import type { PgVersion } from './version.ts';
-
-export const CHECKPOINT_SIZE = 88;
 
 export const WAL_LEVEL_MINIMAL = 0;
 export const WAL_LEVEL_REPLICA = 1;
@@ -37,6 +44,8 @@ export interface CheckPoint {
   readonly fullPageWrites: boolean;
   /** WAL_LEVEL_*; in 15 and 16, whose struct has no such field, always 0. */
   readonly walLevel: number;
+  /** From 19, where a logical slot enables decoding even with wal_level = replica. */
+  readonly logicalDecodingEnabled?: boolean;
   /** Full transaction id: epoch * 2^32 + xid. */
   readonly nextXid: number;
   readonly nextOid: number;
@@ -53,12 +62,15 @@ export interface CheckPoint {
   readonly oldestActiveXid: number;
 }
 
-/** Decodes the 88 bytes at `offset`; throws a RangeError when they are not there. */
+export function checkPointSize(version: PgVersion): number {
+  return layoutOf(version).size;
+}
+
+/** Decodes the bytes at `offset`; throws a RangeError when they are not there. */
 export function decodeCheckPoint(bytes: Buffer, offset: number, version: PgVersion): CheckPoint {
-  if (offset + CHECKPOINT_SIZE > bytes.length) {
-    throw new RangeError(
-      `checkpoint of ${CHECKPOINT_SIZE} bytes at offset ${offset} does not fit in ${bytes.length} bytes`,
-    );
+  const { next, oldest, time, size } = layoutOf(version);
+  if (offset + size > bytes.length) {
+    throw new RangeError(`checkpoint of ${size} bytes at offset ${offset} does not fit in ${bytes.length} bytes`);
   }
   const u32 = (at: number): number => bytes.readUInt32LE(offset + at);
   return {
@@ -67,43 +79,52 @@ export function decodeCheckPoint(bytes: Buffer, offset: number, version: PgVersi
     prevTimelineId: u32(12),
     fullPageWrites: bytes[offset + 16] !== 0,
     walLevel: hasWalLevel(version) ? bytes.readInt32LE(offset + 20) : 0,
-    nextXid: readLsn(bytes, offset + 24),
-    nextOid: u32(32),
-    nextMulti: u32(36),
-    nextMultiOffset: u32(40),
-    oldestXid: u32(44),
-    oldestXidDb: u32(48),
-    oldestMulti: u32(52),
-    oldestMultiDb: u32(56),
-    time: Number(bytes.readBigInt64LE(offset + 64)),
-    oldestCommitTsXid: u32(72),
-    newestCommitTsXid: u32(76),
-    oldestActiveXid: u32(80),
+    ...(version >= 19 ? { logicalDecodingEnabled: bytes[offset + 24] !== 0 } : {}),
+    nextXid: readLsn(bytes, offset + next),
+    nextOid: u32(next + 8),
+    nextMulti: u32(next + 12),
+    nextMultiOffset: version >= 19 ? readLsn(bytes, offset + next + 16) : u32(next + 16),
+    oldestXid: u32(oldest),
+    oldestXidDb: u32(oldest + 4),
+    oldestMulti: u32(oldest + 8),
+    oldestMultiDb: u32(oldest + 12),
+    time: Number(bytes.readBigInt64LE(offset + time)),
+    oldestCommitTsXid: u32(time + 8),
+    newestCommitTsXid: u32(time + 12),
+    oldestActiveXid: u32(time + 16),
   };
 }
 
 export function encodeCheckPoint(checkPoint: CheckPoint, version: PgVersion): Buffer {
-  const bytes = Buffer.alloc(CHECKPOINT_SIZE);
+  const { next, oldest, time, size } = layoutOf(version);
+  const bytes = Buffer.alloc(size);
   writeLsn(bytes, checkPoint.redo, 0);
   bytes.writeUInt32LE(checkPoint.timelineId, 8);
   bytes.writeUInt32LE(checkPoint.prevTimelineId, 12);
   bytes[16] = checkPoint.fullPageWrites ? 1 : 0;
   if (hasWalLevel(version)) bytes.writeInt32LE(checkPoint.walLevel, 20);
-  writeLsn(bytes, checkPoint.nextXid, 24);
-  bytes.writeUInt32LE(checkPoint.nextOid, 32);
-  bytes.writeUInt32LE(checkPoint.nextMulti, 36);
-  bytes.writeUInt32LE(checkPoint.nextMultiOffset, 40);
-  bytes.writeUInt32LE(checkPoint.oldestXid, 44);
-  bytes.writeUInt32LE(checkPoint.oldestXidDb, 48);
-  bytes.writeUInt32LE(checkPoint.oldestMulti, 52);
-  bytes.writeUInt32LE(checkPoint.oldestMultiDb, 56);
-  bytes.writeBigInt64LE(BigInt(checkPoint.time), 64);
-  bytes.writeUInt32LE(checkPoint.oldestCommitTsXid, 72);
-  bytes.writeUInt32LE(checkPoint.newestCommitTsXid, 76);
-  bytes.writeUInt32LE(checkPoint.oldestActiveXid, 80);
+  if (version >= 19) bytes[24] = checkPoint.logicalDecodingEnabled ? 1 : 0;
+  writeLsn(bytes, checkPoint.nextXid, next);
+  bytes.writeUInt32LE(checkPoint.nextOid, next + 8);
+  bytes.writeUInt32LE(checkPoint.nextMulti, next + 12);
+  if (version >= 19) writeLsn(bytes, checkPoint.nextMultiOffset, next + 16);
+  else bytes.writeUInt32LE(checkPoint.nextMultiOffset, next + 16);
+  bytes.writeUInt32LE(checkPoint.oldestXid, oldest);
+  bytes.writeUInt32LE(checkPoint.oldestXidDb, oldest + 4);
+  bytes.writeUInt32LE(checkPoint.oldestMulti, oldest + 8);
+  bytes.writeUInt32LE(checkPoint.oldestMultiDb, oldest + 12);
+  bytes.writeBigInt64LE(BigInt(checkPoint.time), time);
+  bytes.writeUInt32LE(checkPoint.oldestCommitTsXid, time + 8);
+  bytes.writeUInt32LE(checkPoint.newestCommitTsXid, time + 12);
+  bytes.writeUInt32LE(checkPoint.oldestActiveXid, time + 16);
   return bytes;
 }
 
 function hasWalLevel(version: PgVersion): boolean {
   return version >= 17;
+}
+
+/** Where each group of fields begins. */
+function layoutOf(version: PgVersion): { next: number; oldest: number; time: number; size: number } {
+  return version >= 19 ? { next: 32, oldest: 56, time: 72, size: 96 } : { next: 24, oldest: 44, time: 64, size: 88 };
 }

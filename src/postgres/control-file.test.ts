@@ -8,7 +8,13 @@ import { forgeShutdownCheckpoint } from './forge-checkpoint.ts';
 import { parseLsn } from './lsn.ts';
 import { PG_VERSIONS } from './version.ts';
 import { WalReader } from './wal/reader.ts';
-import { CONTROL_FILE_15, CONTROL_FILE_17, CONTROL_FILE_18, FIRST_PAGE_17 } from './wal/records.test-data.ts';
+import {
+  CONTROL_FILE_15,
+  CONTROL_FILE_17,
+  CONTROL_FILE_18,
+  CONTROL_FILE_19,
+  FIRST_PAGE_17,
+} from './wal/records.test-data.ts';
 
 const REAL = [
   { version: 15, hex: CONTROL_FILE_15, checkPoint: '0/19C4D288', nextXid: 69663, walLevel: 0, catalog: 202209061 },
@@ -37,6 +43,20 @@ test('the control files of real clusters are read, and written back byte for byt
     assert.equal(file.mockAuthenticationNonce.length, 32);
     assert.ok(encodeControlFile(file).equals(bytes), `Postgres ${real.version}`);
   }
+});
+
+test('the control file of Postgres 19 has the values that pg_control_checkpoint() reported', () => {
+  const bytes = realFile(CONTROL_FILE_19);
+  const file = decodeControlFile(bytes);
+  assert.partialDeepStrictEqual(file, {
+    version: 19,
+    checkPoint: parseLsn('0/0175D200'),
+    walLevel: 2,
+    maxLocksPerTransaction: 128,
+    dataChecksumVersion: 1,
+    checkPointCopy: { logicalDecodingEnabled: true, nextXid: 662, nextOid: 13539, nextMultiOffset: 1, oldestXid: 654 },
+  });
+  assert.ok(encodeControlFile(file).equals(bytes));
 });
 
 test('a changed byte, another version and another build are refused', () => {
@@ -81,7 +101,10 @@ test('a forged checkpoint is one readable record, and the control file points to
   fc.assert(
     fc.property(fc.constantFrom(...PG_VERSIONS), anyStart, (version, place) => {
       const lsn = place % 8192 > 0 && place % 8192 < 40 ? place - (place % 8192) : place;
-      const controlFile = { ...decodeControlFile(realFile(CONTROL_FILE_17)), version };
+      const controlFile = {
+        ...decodeControlFile(realFile(version >= 19 ? CONTROL_FILE_19 : CONTROL_FILE_17)),
+        version,
+      };
       const state = { ...controlFile.checkPointCopy, nextXid: 5 * 2 ** 32 + 1000, oldestActiveXid: 77 };
       const forged = forgeShutdownCheckpoint({
         controlFile,

@@ -2,7 +2,7 @@
  * The control file, global/pg_control (ControlFileData in pg_control.h). 8192 bytes, of which the first few hundred are used:
  *
  *   0    u64  system identifier
- *   8    u32  control file version: 1300 in 15 and 16, 1700 in 17, 1800 in 18
+ *   8    u32  control file version: 1300 in 15 and 16, 1700 in 17, 1800 in 18, 1905 in 19
  *   12   u32  catalog version
  *   16   u32  state (DB_*)
  *   24   i64  time of the last change, in seconds since 1970
@@ -23,11 +23,14 @@
  *   15, 16, 17:                                    256  32 bytes of nonce, 288  u32  CRC32C of all before it
  *   18:        256  u8  default char signedness,   257  32 bytes of nonce, 292  u32  CRC32C of all before it
  *
+ * 19 is like 18 with three insertions, which move all later fields: 8 more bytes of checkpoint, a u32 with the pages in
+ * an SLRU segment before 224, and a u32 with initdb's data checksum version before 252.
+ *
  * What a build fixes (alignment, sizes) is checked when decoding, not kept: only builds with the usual ones are supported.
  */
 
 import { crc32c } from '../base/crc32c.ts';
-import { CHECKPOINT_SIZE, decodeCheckPoint, encodeCheckPoint } from './checkpoint.ts';
+import { decodeCheckPoint, encodeCheckPoint } from './checkpoint.ts';
 import type { CheckPoint } from './checkpoint.ts';
 import { readLsn, WAL_PAGE_SIZE, WAL_SEGMENT_SIZE, writeLsn } from './lsn.ts';
 import type { Lsn } from './lsn.ts';
@@ -76,7 +79,9 @@ export interface ControlFile extends ControlFileParameters {
   readonly backupEndPoint: Lsn;
   readonly backupEndRequired: boolean;
   readonly dataChecksumVersion: number;
-  /** 18 only; true elsewhere. */
+  /** From 19: the data checksum version that initdb chose. It is only reported. */
+  readonly initialChecksumVersion?: number;
+  /** From 18; true before. */
   readonly defaultCharSignedness: boolean;
   /** 32 bytes. */
   readonly mockAuthenticationNonce: Buffer;
@@ -97,6 +102,7 @@ export function decodeControlFile(bytes: Buffer): ControlFile {
       `control file version ${bytes.readUInt32LE(8)}, catalog version ${catalogVersion} is not from a supported Postgres version`,
     );
   }
+  const at = (offset: number): number => fieldOffset(offset, version);
   const crcAt = crcOffset(version);
   const computed = crc32c(bytes, 0, crcAt);
   if (bytes.readUInt32LE(crcAt) !== computed) {
@@ -104,8 +110,8 @@ export function decodeControlFile(bytes: Buffer): ControlFile {
       `control file has CRC ${bytes.readUInt32LE(crcAt)}, but the computed CRC is ${computed}`,
     );
   }
-  for (const [at, expected, what] of BUILD_CONSTANTS) {
-    const found = bytes.readUInt32LE(at);
+  for (const [offset, expected, what] of buildConstants(version)) {
+    const found = bytes.readUInt32LE(offset);
     if (found !== expected)
       throw new ControlFileError(`${what} is ${found} in this build of Postgres, but only ${expected} is supported`);
   }
@@ -116,22 +122,23 @@ export function decodeControlFile(bytes: Buffer): ControlFile {
     time: Number(bytes.readBigInt64LE(24)),
     checkPoint: readLsn(bytes, 32),
     checkPointCopy: decodeCheckPoint(bytes, 40, version),
-    unloggedLsn: readLsn(bytes, 128),
-    minRecoveryPoint: readLsn(bytes, 136),
-    minRecoveryPointTli: bytes.readUInt32LE(144),
-    backupStartPoint: readLsn(bytes, 152),
-    backupEndPoint: readLsn(bytes, 160),
-    backupEndRequired: bytes[168] !== 0,
-    walLevel: bytes.readInt32LE(172),
-    walLogHints: bytes[176] !== 0,
-    maxConnections: bytes.readInt32LE(180),
-    maxWorkerProcesses: bytes.readInt32LE(184),
-    maxWalSenders: bytes.readInt32LE(188),
-    maxPreparedTransactions: bytes.readInt32LE(192),
-    maxLocksPerTransaction: bytes.readInt32LE(196),
-    trackCommitTimestamp: bytes[200] !== 0,
-    dataChecksumVersion: bytes.readUInt32LE(252),
-    defaultCharSignedness: version < 18 || bytes[256] !== 0,
+    unloggedLsn: readLsn(bytes, at(128)),
+    minRecoveryPoint: readLsn(bytes, at(136)),
+    minRecoveryPointTli: bytes.readUInt32LE(at(144)),
+    backupStartPoint: readLsn(bytes, at(152)),
+    backupEndPoint: readLsn(bytes, at(160)),
+    backupEndRequired: bytes[at(168)] !== 0,
+    walLevel: bytes.readInt32LE(at(172)),
+    walLogHints: bytes[at(176)] !== 0,
+    maxConnections: bytes.readInt32LE(at(180)),
+    maxWorkerProcesses: bytes.readInt32LE(at(184)),
+    maxWalSenders: bytes.readInt32LE(at(188)),
+    maxPreparedTransactions: bytes.readInt32LE(at(192)),
+    maxLocksPerTransaction: bytes.readInt32LE(at(196)),
+    trackCommitTimestamp: bytes[at(200)] !== 0,
+    dataChecksumVersion: bytes.readUInt32LE(at(252)),
+    ...(version >= 19 ? { initialChecksumVersion: bytes.readUInt32LE(INITIAL_CHECKSUM_OFFSET) } : {}),
+    defaultCharSignedness: version < 18 || bytes[at(256)] !== 0,
     mockAuthenticationNonce: Buffer.from(bytes.subarray(nonceOffset(version), nonceOffset(version) + 32)),
   };
 }
@@ -139,6 +146,7 @@ export function decodeControlFile(bytes: Buffer): ControlFile {
 /** The 8192 bytes of the file. */
 export function encodeControlFile(file: ControlFile): Buffer {
   const facts = versionFacts(file.version);
+  const at = (offset: number): number => fieldOffset(offset, file.version);
   const bytes = Buffer.alloc(CONTROL_FILE_SIZE);
   bytes.writeBigUInt64LE(file.systemId, 0);
   bytes.writeUInt32LE(facts.controlVersion, 8);
@@ -146,25 +154,26 @@ export function encodeControlFile(file: ControlFile): Buffer {
   bytes.writeUInt32LE(file.state, 16);
   bytes.writeBigInt64LE(BigInt(file.time), 24);
   writeLsn(bytes, file.checkPoint, 32);
-  encodeCheckPoint(file.checkPointCopy, file.version).copy(bytes, 40, 0, CHECKPOINT_SIZE);
-  writeLsn(bytes, file.unloggedLsn, 128);
-  writeLsn(bytes, file.minRecoveryPoint, 136);
-  bytes.writeUInt32LE(file.minRecoveryPointTli, 144);
-  writeLsn(bytes, file.backupStartPoint, 152);
-  writeLsn(bytes, file.backupEndPoint, 160);
-  bytes[168] = file.backupEndRequired ? 1 : 0;
-  bytes.writeInt32LE(file.walLevel, 172);
-  bytes[176] = file.walLogHints ? 1 : 0;
-  bytes.writeInt32LE(file.maxConnections, 180);
-  bytes.writeInt32LE(file.maxWorkerProcesses, 184);
-  bytes.writeInt32LE(file.maxWalSenders, 188);
-  bytes.writeInt32LE(file.maxPreparedTransactions, 192);
-  bytes.writeInt32LE(file.maxLocksPerTransaction, 196);
-  bytes[200] = file.trackCommitTimestamp ? 1 : 0;
-  bytes.writeDoubleLE(FLOAT_FORMAT, 208);
-  for (const [at, value] of BUILD_CONSTANTS) bytes.writeUInt32LE(value, at);
-  bytes.writeUInt32LE(file.dataChecksumVersion, 252);
-  if (file.version >= 18) bytes[256] = file.defaultCharSignedness ? 1 : 0;
+  encodeCheckPoint(file.checkPointCopy, file.version).copy(bytes, 40);
+  writeLsn(bytes, file.unloggedLsn, at(128));
+  writeLsn(bytes, file.minRecoveryPoint, at(136));
+  bytes.writeUInt32LE(file.minRecoveryPointTli, at(144));
+  writeLsn(bytes, file.backupStartPoint, at(152));
+  writeLsn(bytes, file.backupEndPoint, at(160));
+  bytes[at(168)] = file.backupEndRequired ? 1 : 0;
+  bytes.writeInt32LE(file.walLevel, at(172));
+  bytes[at(176)] = file.walLogHints ? 1 : 0;
+  bytes.writeInt32LE(file.maxConnections, at(180));
+  bytes.writeInt32LE(file.maxWorkerProcesses, at(184));
+  bytes.writeInt32LE(file.maxWalSenders, at(188));
+  bytes.writeInt32LE(file.maxPreparedTransactions, at(192));
+  bytes.writeInt32LE(file.maxLocksPerTransaction, at(196));
+  bytes[at(200)] = file.trackCommitTimestamp ? 1 : 0;
+  bytes.writeDoubleLE(FLOAT_FORMAT, at(208));
+  for (const [offset, value] of buildConstants(file.version)) bytes.writeUInt32LE(value, offset);
+  if (file.version >= 19) bytes.writeUInt32LE(file.initialChecksumVersion ?? 0, INITIAL_CHECKSUM_OFFSET);
+  bytes.writeUInt32LE(file.dataChecksumVersion, at(252));
+  if (file.version >= 18) bytes[at(256)] = file.defaultCharSignedness ? 1 : 0;
   file.mockAuthenticationNonce.copy(bytes, nonceOffset(file.version), 0, 32);
   const crcAt = crcOffset(file.version);
   bytes.writeUInt32LE(crc32c(bytes, 0, crcAt), crcAt);
@@ -172,9 +181,12 @@ export function encodeControlFile(file: ControlFile): Buffer {
 }
 
 const FLOAT_FORMAT = 1234567;
+const INITIAL_CHECKSUM_OFFSET = 264;
+
+type BuildConstant = readonly [at: number, value: number, what: string];
 
 /** What a usual build has at these offsets. The double at 208 is checked as its two halves. */
-const BUILD_CONSTANTS: readonly (readonly [at: number, value: number, what: string])[] = [
+const BUILD_CONSTANTS: readonly BuildConstant[] = [
   [204, 8, 'maximum alignment'],
   [208, 0, 'floating point format'],
   [212, 0x4132d687, 'floating point format'],
@@ -189,10 +201,20 @@ const BUILD_CONSTANTS: readonly (readonly [at: number, value: number, what: stri
   [248, 1, 'float8 by value'],
 ];
 
+function buildConstants(version: PgVersion): readonly BuildConstant[] {
+  const moved = BUILD_CONSTANTS.map(([at, ...rest]): BuildConstant => [fieldOffset(at, version), ...rest]);
+  return version >= 19 ? [...moved, [232, 32, 'SLRU segment size']] : moved;
+}
+
+/** The position of a field that follows the checkpoint, given its offset in the table above. */
+function fieldOffset(offset: number, version: PgVersion): number {
+  return version < 19 ? offset : offset + 8 + (offset >= 224 ? 4 : 0) + (offset >= 252 ? 4 : 0);
+}
+
 function nonceOffset(version: PgVersion): number {
-  return version >= 18 ? 257 : 256;
+  return version >= 18 ? fieldOffset(257, version) : 256;
 }
 
 function crcOffset(version: PgVersion): number {
-  return version >= 18 ? 292 : 288;
+  return version >= 18 ? fieldOffset(292, version) : 288;
 }

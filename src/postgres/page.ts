@@ -1,6 +1,6 @@
 /**
  * Pages of heaps and indexes: the header, line pointers, and the operations that redo repeats, with exactly the bytes that Postgres makes
- * (bufpage.h, itemid.h, bufpage.c; the same in 15, 16, 17 and 18).
+ * (bufpage.h, itemid.h, bufpage.c; the same in 15 to 19).
  *
  *   0   u32  LSN, high half      } the LSN after the last record that changed the page
  *   4   u32  LSN, low half       } (halves in this order, unlike an LSN anywhere else)

@@ -59,8 +59,8 @@ test('other files of a data directory are no relation files', () => {
 });
 
 test('a major is known by its WAL magic, its catalog version and its number', () => {
-  assert.deepEqual([0xd110, 0xd113, 0xd116, 0xd118].map(versionOfWalMagic), [15, 16, 17, 18]);
-  assert.deepEqual([202209061, 202307071, 202406281, 202506291].map(versionOfCatalog), [15, 16, 17, 18]);
+  assert.deepEqual([0xd110, 0xd113, 0xd116, 0xd118, 0xd122].map(versionOfWalMagic), [15, 16, 17, 18, 19]);
+  assert.deepEqual([202209061, 202307071, 202406281, 202506291, 202610061].map(versionOfCatalog), [15, 16, 17, 18, 19]);
   assert.equal(versionOfWalMagic(0xd119), undefined);
   assert.throws(() => toPgVersion(14), /Postgres 14 is not supported/);
 });

@@ -1,5 +1,5 @@
 /**
- * Resource managers: who wrote a WAL record and who replays it. Ids and names are Postgres' (rmgrlist.h), the same in 15, 16, 17 and 18.
+ * Resource managers: who wrote a WAL record and who replays it. Ids and names are Postgres' (rmgrlist.h), the same in 15 to 19.
  * Ids from 128 on belong to extensions (custom resource managers).
  */
 

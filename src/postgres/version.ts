@@ -1,11 +1,11 @@
 /**
- * What differs between the major versions of Postgres that Strata runs: 15, 16, 17 and 18. One table; code that replays or forges
+ * What differs between the major versions of Postgres that Strata runs: 15 to 19. One table; code that replays or forges
  * asks it, so that a new major is one more row and whatever the row cannot say.
  */
 
-export type PgVersion = 15 | 16 | 17 | 18;
+export type PgVersion = 15 | 16 | 17 | 18 | 19;
 
-export const PG_VERSIONS: readonly PgVersion[] = [15, 16, 17, 18];
+export const PG_VERSIONS: readonly PgVersion[] = [15, 16, 17, 18, 19];
 
 export interface VersionFacts {
   readonly version: PgVersion;
@@ -17,6 +17,8 @@ export interface VersionFacts {
   readonly catalogVersion: number;
   /** Hex digits of a file name in pg_twophase: 8 (the xid) until 16, 16 (the full xid: epoch and xid) from 17. */
   readonly twoPhaseNameDigits: 8 | 16;
+  /** Size of a multixact's offset. From 19, offsets do not wrap around, and files of members have long names. */
+  readonly multixactOffsetBytes: 4 | 8;
   readonly redo: RedoLayout;
 }
 
@@ -36,6 +38,11 @@ export interface RedoLayout {
   readonly statsItemBytes: 12 | 16;
   /** From 17: an XLOG_CHECKPOINT_REDO record marks the redo point of an online checkpoint. */
   readonly checkpointRedo: boolean;
+  /**
+   * From 19: prune and multi-insert records set visibility-map bits, and there is no VISIBLE record. Inserts mark their
+   * page as prunable, so that a later scan can set it all-visible.
+   */
+  readonly pruneSetsVisibility: boolean;
 }
 
 const FACTS: Record<PgVersion, VersionFacts> = {
@@ -45,6 +52,7 @@ const FACTS: Record<PgVersion, VersionFacts> = {
     controlVersion: 1300,
     catalogVersion: 202209061,
     twoPhaseNameDigits: 8,
+    multixactOffsetBytes: 4,
     redo: {
       freezePlans: false,
       pruneFreezeCombined: false,
@@ -53,6 +61,7 @@ const FACTS: Record<PgVersion, VersionFacts> = {
       slruPageNumberBytes: 4,
       statsItemBytes: 12,
       checkpointRedo: false,
+      pruneSetsVisibility: false,
     },
   },
   16: {
@@ -61,6 +70,7 @@ const FACTS: Record<PgVersion, VersionFacts> = {
     controlVersion: 1300,
     catalogVersion: 202307071,
     twoPhaseNameDigits: 8,
+    multixactOffsetBytes: 4,
     redo: {
       freezePlans: true,
       pruneFreezeCombined: false,
@@ -69,6 +79,7 @@ const FACTS: Record<PgVersion, VersionFacts> = {
       slruPageNumberBytes: 4,
       statsItemBytes: 12,
       checkpointRedo: false,
+      pruneSetsVisibility: false,
     },
   },
   17: {
@@ -77,6 +88,7 @@ const FACTS: Record<PgVersion, VersionFacts> = {
     controlVersion: 1700,
     catalogVersion: 202406281,
     twoPhaseNameDigits: 16,
+    multixactOffsetBytes: 4,
     redo: {
       freezePlans: true,
       pruneFreezeCombined: true,
@@ -85,6 +97,7 @@ const FACTS: Record<PgVersion, VersionFacts> = {
       slruPageNumberBytes: 8,
       statsItemBytes: 12,
       checkpointRedo: true,
+      pruneSetsVisibility: false,
     },
   },
   18: {
@@ -93,6 +106,7 @@ const FACTS: Record<PgVersion, VersionFacts> = {
     controlVersion: 1800,
     catalogVersion: 202506291,
     twoPhaseNameDigits: 16,
+    multixactOffsetBytes: 4,
     redo: {
       freezePlans: true,
       pruneFreezeCombined: true,
@@ -101,6 +115,25 @@ const FACTS: Record<PgVersion, VersionFacts> = {
       slruPageNumberBytes: 8,
       statsItemBytes: 16,
       checkpointRedo: true,
+      pruneSetsVisibility: false,
+    },
+  },
+  19: {
+    version: 19,
+    walPageMagic: 0xd122,
+    controlVersion: 1905,
+    catalogVersion: 202610061,
+    twoPhaseNameDigits: 16,
+    multixactOffsetBytes: 8,
+    redo: {
+      freezePlans: true,
+      pruneFreezeCombined: true,
+      isCatalogRel: true,
+      inplaceInvalidations: true,
+      slruPageNumberBytes: 8,
+      statsItemBytes: 16,
+      checkpointRedo: true,
+      pruneSetsVisibility: true,
     },
   },
 };

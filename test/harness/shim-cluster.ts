@@ -46,7 +46,7 @@ import { initdb } from './initdb.ts';
 export const TEST_TIMELINE = '0123456789abcdef0123456789abcdef';
 export const TEST_TOKEN = 'a token for tests';
 
-/** Offset of checkPoint in pg_control (ControlFileData, the same in 15 to 18). */
+/** Offset of checkPoint in pg_control (ControlFileData, the same in 15 to 19). */
 const CHECKPOINT_OFFSET = 32;
 
 export interface Cluster {

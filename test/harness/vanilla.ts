@@ -26,9 +26,9 @@ const run = promisify(execFile);
 // Any major may be asked for below. Those that are not installed are fetched here, where that can be waited for.
 for (const pgVersion of PG_VERSIONS) await provideInstallation({ pgVersion }, () => {});
 
-/** Whether a test of this version runs always, or only with `STRATA_TEST_ALL`: it takes long, and the versions differ little. */
+/** Whether a test of this version runs always, or only with `STRATA_TEST_ALL` or `STRATA_TEST_PG_VERSION`: it takes long, and the versions differ little. */
 export function testsVersion(version: number, always: number): boolean {
-  return version === always || testsAll;
+  return version === always || testsAll || String(version) === process.env['STRATA_TEST_PG_VERSION'];
 }
 
 export class VanillaPostgres implements AsyncDisposable {

@@ -18,6 +18,7 @@ import type { PgVersion } from '../../src/postgres/version.ts';
 import { WalReader } from '../../src/postgres/wal/reader.ts';
 import type { WalRecord } from '../../src/postgres/wal/record.ts';
 import { initdb } from '../harness/initdb.ts';
+import { chosenVersion } from '../redo/recorded-wal.ts';
 
 const PORT = 5432;
 
@@ -46,7 +47,7 @@ export class Cluster implements AsyncDisposable {
     this.#directory = mkdtempSync(join(tmpdir(), 'strata-ingest-'));
     this.#user = unprivilegedUser();
     if (this.#user !== undefined) chownSync(this.#directory, this.#user.uid, this.#user.gid);
-    const installation = findInstallation({ pgBinDir });
+    const installation = findInstallation(pgBinDir === undefined ? chosenVersion() : { pgBinDir });
     this.#installation = reachableInstallation(installation, this.#user, join(this.#directory, 'bin'));
   }
 

@@ -19,6 +19,9 @@ export async function otherWorkload({ sql, connect }: WorkloadSessions): Promise
   await sql(`BEGIN; INSERT INTO other VALUES (-3, ''); ROLLBACK`);
   await sql(`SELECT pg_logical_emit_message(false, 'strata', 'hello')`);
   await origins(sql);
+  // This enables logical decoding while it runs.
+  const { rowCount } = await sql(`SELECT WHERE current_setting('server_version_num')::int >= 190000`);
+  if (rowCount === 1) await sql(`REPACK (CONCURRENTLY) other`);
   await multixacts({ sql, connect });
   await files({ sql, connect });
   await sql(`SELECT pg_create_restore_point('here')`);

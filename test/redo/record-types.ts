@@ -16,7 +16,6 @@ const HEAP_TYPES = [
   'Heap/HEAP_CONFIRM',
   'Heap/LOCK',
   'Heap/INPLACE',
-  'Heap2/VISIBLE',
   'Heap2/MULTI_INSERT',
   'Heap2/MULTI_INSERT+INIT',
   'Heap2/LOCK_UPDATED',
@@ -29,7 +28,12 @@ export function heapTypes(version: PgVersion): string[] {
   const prune = versionFacts(version).redo.pruneFreezeCombined
     ? ['PRUNE_ON_ACCESS', 'PRUNE_VACUUM_SCAN', 'PRUNE_VACUUM_CLEANUP']
     : ['PRUNE', 'VACUUM', 'FREEZE_PAGE'];
-  return [...HEAP_TYPES, ...prune.map((type) => `Heap2/${type}`)];
+  return [...HEAP_TYPES, visibilityType(version), ...prune.map((type) => `Heap2/${type}`)];
+}
+
+/** The record with which VACUUM sets a page all-visible. */
+export function visibilityType(version: PgVersion): string {
+  return versionFacts(version).redo.pruneSetsVisibility ? 'Heap2/PRUNE_VACUUM_SCAN' : 'Heap2/VISIBLE';
 }
 
 /** Of logicalWorkload, with wal_level = logical and wal_log_hints. */
@@ -58,16 +62,19 @@ export function otherTypes(version: PgVersion): string[] {
     ...['CHECKPOINT_SHUTDOWN', 'CHECKPOINT_ONLINE', 'NEXTOID', 'SWITCH', 'BACKUP_END'].map((type) => `XLOG/${type}`),
     ...['PARAMETER_CHANGE', 'RESTORE_POINT', 'FPW_CHANGE'].map((type) => `XLOG/${type}`),
     ...(versionFacts(version).redo.checkpointRedo ? ['XLOG/CHECKPOINT_REDO'] : []),
+    ...(version >= 19 ? ['XLOG/LOGICAL_DECODING_STATUS_CHANGE'] : []),
   ];
 }
 
 /** What no workload makes, and why. */
-export const TYPES_NOT_MADE: Readonly<Record<string, string>> = {
-  'XLOG/NOOP': 'no Postgres from 15 on writes it',
-  'XLOG/END_OF_RECOVERY': 'only a standby that is promoted writes it',
-  'XLOG/OVERWRITE_CONTRECORD':
-    'only a crash in the middle of a record leads to it; the reader of WAL is tested with a made one',
-  'Heap/HOT_UPDATE+INIT': 'the new version is on the page of the old one, which is never made anew',
-  'Gist/ASSIGN_LSN': 'only written with wal_level = minimal',
-  'CLOG/TRUNCATE': 'needs more than a million transactions; ingest is tested with a made one',
-};
+export function typesNotMade(version: PgVersion): Readonly<Record<string, string>> {
+  return {
+    'XLOG/NOOP': 'no Postgres from 15 on writes it',
+    'XLOG/END_OF_RECOVERY': 'only a standby that is promoted writes it',
+    'XLOG/OVERWRITE_CONTRECORD':
+      'only a crash in the middle of a record leads to it; the reader of WAL is tested with a made one',
+    'Heap/HOT_UPDATE+INIT': 'the new version is on the page of the old one, which is never made anew',
+    [version >= 19 ? 'XLOG/ASSIGN_LSN' : 'Gist/ASSIGN_LSN']: 'only written with wal_level = minimal',
+    'CLOG/TRUNCATE': 'needs more than a million transactions; ingest is tested with a made one',
+  };
+}

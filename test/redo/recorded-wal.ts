@@ -57,7 +57,7 @@ export interface RecordOptions {
 }
 
 /** STRATA_TEST_PG_VERSION runs the tests on another major than the default. */
-function chosenVersion(): { pgVersion?: number } {
+export function chosenVersion(): { pgVersion?: number } {
   const version = process.env['STRATA_TEST_PG_VERSION'];
   return version === undefined || version === '' ? {} : { pgVersion: Number(version) };
 }

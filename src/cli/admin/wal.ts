@@ -165,7 +165,7 @@ export function walCommand(context: CliContext, tools: WalTools, setExitCode: (c
     .description('replay WAL with the redo code of Strata and compare each page with the image that Postgres logged')
     .argument(
       '<directory>',
-      'directory of WAL segments from Postgres 15 to 18, written with wal_consistency_checking = all',
+      'directory of WAL segments from Postgres 15 to 19, written with wal_consistency_checking = all',
     )
     .option('--start <lsn>', 'start at the first record at or after this LSN (default: the first checkpoint)', lsn)
     .option('--end <lsn>', 'stop before the first record that ends after this LSN', lsn)
@@ -236,7 +236,7 @@ export function walCommand(context: CliContext, tools: WalTools, setExitCode: (c
     });
 
   return new Command('wal')
-    .description('inspect the WAL of a branch or of any Postgres 15 to 18 server')
+    .description('inspect the WAL of a branch or of any Postgres 15 to 19 server')
     .addCommand(verify)
     .addCommand(dump)
     .addCommand(connectionString)

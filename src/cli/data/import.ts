@@ -26,7 +26,7 @@ source. It also lists the objects that could not be restored, such as extensions
 that require a superuser and grants to roles that do not exist. If any data
 cannot be restored, the import fails and the new project is removed.
 
---pgdata imports a Postgres 15 to 18 cluster that was shut down cleanly. It
+--pgdata imports a Postgres 15 to 19 cluster that was shut down cleanly. It
 reads the pages directly and does not modify the directory. The new project
 contains all databases and roles of the cluster. Roles keep their SCRAM
 passwords, and the project owner (--role) gets a new password. Superusers of the

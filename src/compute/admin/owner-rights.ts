@@ -69,6 +69,8 @@ const LIBRARY_SETTINGS = [
   'pg_stat_statements.track_utility',
 ];
 
+const LIBRARY_SETTINGS_19 = ['auto_explain.log_extension_options', 'auto_explain.log_io'];
+
 const FUNCTIONS = [
   'pg_log_backend_memory_contexts(integer)',
   'pg_log_standby_snapshot()',
@@ -102,7 +104,11 @@ export async function grantOwnerRights(client: Client, connect: Connect, pgVersi
 export async function renewOwnerRights(client: Client, connect: Connect, pgVersion: PgVersion): Promise<void> {
   await createOwnerGroup(client, pgVersion);
   const known = await client.query<{ name: string }>('SELECT name FROM pg_settings WHERE name = ANY ($1)', [SETTINGS]);
-  const settings = [...known.rows.map(({ name }) => name), ...LIBRARY_SETTINGS].join(', ');
+  const settings = [
+    ...known.rows.map(({ name }) => name),
+    ...LIBRARY_SETTINGS,
+    ...(pgVersion >= 19 ? LIBRARY_SETTINGS_19 : []),
+  ].join(', ');
   await client.query(`GRANT SET ON PARAMETER ${settings} TO ${OWNER_GROUP}`);
   // New databases are copies of template0 too, which lets nobody in.
   const databases = await client.query<{ name: string }>(

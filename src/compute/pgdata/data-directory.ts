@@ -143,16 +143,18 @@ export function writeStandbyDirectory(target: InstanceTarget, basebackup: Baseba
   owned.file(controlFileOf(instanceDir), controlFile);
   owned.file(join(instanceDir, 'data', 'standby.signal'), '');
   owned.file(walPasswordFileOf(instanceDir), walPasswordOf(target.token)); // Whoever reads settings would see it there.
-  writeStandbySettings(target, origin.safekeepers, basebackup.parameters);
+  writeStandbySettings(target, target.settings.pgVersion, origin.safekeepers, basebackup.parameters);
 }
 
 /** When the safekeepers have changed, before a running Postgres reads its configuration anew; `parameters` are those of its start. */
 export function writeStandbySettings(
   target: Pick<InstanceTarget, 'instanceDir' | 'timelineId' | 'user' | 'pgSettings'>,
+  pgVersion: PgVersion,
   safekeepers: WalOrigin['safekeepers'],
   parameters: Basebackup['parameters'],
 ): void {
   const settings = standbySettings({
+    pgVersion,
     timelineId: target.timelineId,
     safekeepers,
     passwordFile: walPasswordFileOf(target.instanceDir),

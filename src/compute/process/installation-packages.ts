@@ -64,6 +64,13 @@ export const NPM_RELEASES: Readonly<Record<PgVersion, NpmRelease>> = {
       arm64: 'sha512-8Vf8dz6zlaU6KkohjHbMWN4T7/ptHfRIcWP0kh7PTpnXUxAgPGOZAMvud9MFWloM9cEqpHkCYyhWTaXrQodaig==',
     },
   },
+  19: {
+    version: '19.0.0-beta.20',
+    integrity: {
+      x64: 'sha512-vUwUAHtqSWCEzp4H7qyiykmSsTpVHjQuKGrrPkY4bQEo7MsP8tSRU7Hgy51Pbqe7v0DYfWfOoxLY8SgT3XdPUA==',
+      arm64: 'sha512-udssxM2AwCAmeXbCdOzjOCniaB+86ugiV2y9SheNDgYfHLAXx2aVbFK/lyHCVo9mJM7sepiPL9UI9hgX6wZwfw==',
+    },
+  },
 };
 
 const NPM_ARGUMENTS = ['ci', '--ignore-scripts', '--prefer-offline', '--no-audit', '--no-fund', '--loglevel=error'];

@@ -79,7 +79,7 @@ test('a platform offers what it was started with for that major, and npm’s of 
 test('what is missing, of another major or not supported is refused with what to do', () => {
   assert.throws(
     () => findInstallation({ pgVersion: 14 }),
-    /Postgres 14 is not supported; Strata supports 15, 16, 17 and 18/,
+    /Postgres 14 is not supported; Strata supports 15, 16, 17, 18 and 19/,
   );
   const old = fakeInstallation('old', '14.2');
   assert.throws(() => findInstallation({ pgBinDir: old }), /contains Postgres 14.2; Strata supports/);

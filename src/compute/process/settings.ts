@@ -103,6 +103,7 @@ export function replicationRoom(pgVersion: PgVersion, count: { origins: number; 
  * long as Postgres has it by default; then it goes on, and the query that is in its way is cancelled: one that was forgotten must not stop the others from seeing what is new.
  */
 export function standbySettings(options: {
+  readonly pgVersion: PgVersion;
   readonly timelineId: string;
   readonly safekeepers: readonly { readonly host: string; readonly port: number }[];
   readonly passwordFile: string;
@@ -124,7 +125,7 @@ export function standbySettings(options: {
     max_worker_processes: most(8, parameters.maxWorkerProcesses),
     max_wal_senders: most(10, parameters.maxWalSenders),
     max_prepared_transactions: most(64, parameters.maxPreparedTransactions),
-    max_locks_per_transaction: most(64, parameters.maxLocksPerTransaction),
+    max_locks_per_transaction: most(options.pgVersion >= 19 ? 128 : 64, parameters.maxLocksPerTransaction),
   };
 }
 

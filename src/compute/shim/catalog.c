@@ -8,7 +8,7 @@
  * A statement that needs a database without other sessions claims that database. Postgres waits five seconds for such
  * sessions (CountOtherDBBackends in storage/ipc/procarray.c), and the pool closes its idle ones meanwhile.
  *
- * The structures are the same in 15 to 18 (nodes/parsenodes.h, access/xlog_internal.h, utils/resowner.h).
+ * The structures are the same in 15 to 19 (nodes/parsenodes.h, access/xlog_internal.h, utils/resowner.h).
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -127,7 +127,7 @@ static const char *needed_database(int tag, void *planned)
 {
 	if (tag != tags.create_database && tag != tags.alter_database && tag != tags.drop_database)
 		return NULL;
-	const struct database_statement *statement = utility_of(planned)->statement;
+	const struct database_statement *statement = utility_of(planned).statement;
 	if (tag == tags.drop_database)
 		return statement->name;
 	if (tag == tags.create_database) {

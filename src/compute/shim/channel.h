@@ -14,7 +14,7 @@ struct bytes {
 void bytes_add(struct bytes *to, const void *data, size_t length);
 bool bytes_equal(const struct bytes *bytes, const void *data, size_t length);
 
-/* libpq/libpq.h, the same in 15 to 18. */
+/* libpq/libpq.h, the same in 15 to 19. */
 struct output_methods {
 	void *reset;
 	int (*flush)(void);

@@ -22,6 +22,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
+#include "server.h"
 #include "shim.h"
 #include "slru.h"
 #include "warm.h"
@@ -35,6 +36,7 @@
 #define SLOT_DATABASE_OFFSET 80
 #define SLOT_PERSISTENCY_OFFSET 84
 #define SLOT_PERSISTENT 0
+#define SLOT_EPHEMERAL 1 /* becomes persistent when its creation completes */
 #define SLOT_BYTES_LEAST 104
 
 #define RM_LOGICALMSG 21
@@ -49,7 +51,6 @@ extern void XLogSetRecordFlags(uint8_t flags) __attribute__((weak));
 extern void XLogRegisterData(const void *bytes, uint32_t length) __attribute__((weak));
 extern uint64_t XLogInsert(uint8_t manager, uint8_t info) __attribute__((weak));
 extern uint64_t GetFlushRecPtr(uint32_t *timeline) __attribute__((weak));
-extern bool RecoveryInProgress(void) __attribute__((weak));
 extern bool IsUnderPostmaster __attribute__((weak));
 extern bool ExitOnAnyError __attribute__((weak));
 extern uint32_t MyDatabaseId __attribute__((weak));
@@ -98,19 +99,38 @@ static uint64_t log_file(const char *path, const void *bytes, size_t length)
 	return XLogInsert(RM_LOGICALMSG, 0);
 }
 
-static bool is_kept_slot(const unsigned char *bytes, size_t length)
+static bool is_logical_slot(const unsigned char *bytes, size_t length, uint32_t wanted_persistency)
 {
 	uint32_t database, persistency;
 	if (length < SLOT_BYTES_LEAST)
 		return false;
 	memcpy(&database, bytes + SLOT_DATABASE_OFFSET, sizeof database);
 	memcpy(&persistency, bytes + SLOT_PERSISTENCY_OFFSET, sizeof persistency);
-	return database != 0 && persistency == SLOT_PERSISTENT;
+	return database != 0 && persistency == wanted_persistency;
+}
+
+/* From 19 on, Postgres creates logical slots with wal_level = replica too, but such a compute does not store them. */
+static void check_new_slot(const char *path)
+{
+	if (!config.active || config.wal_socket[0] != '\0' || GetConfigOption == NULL || server_major() < 19)
+		return;
+	unsigned char bytes[SLOT_BYTES_LEAST];
+	int fd = real.open(path, O_RDONLY | O_CLOEXEC);
+	if (fd < 0)
+		return;
+	ssize_t length = real.pread(fd, bytes, sizeof bytes, 0);
+	real.close(fd);
+	if (length > 0 && is_logical_slot(bytes, (size_t)length, SLOT_EPHEMERAL))
+		raise_error(ERROR, NOT_IN_PREREQUISITE_STATE,
+		            "logical replication slots need a read-write endpoint with \"wal_level\" = \"logical\": "
+		            "run \"strata projects update --enable-logical-replication\"");
 }
 
 int decoding_before_rename(const char *from, const char *to)
 {
 	warm_before_rename(to);
+	if (begins_with(to, SLOTS) && ends_with(to, ".tmp/state"))
+		check_new_slot(from);
 	bool is_slot = begins_with(to, SLOTS) && ends_with(to, "/state") && !ends_with(to, ".tmp/state");
 	if ((!is_slot && !(begins_with(to, SNAPSHOTS) && ends_with(to, ".snap"))) || !may_log())
 		return 0;
@@ -125,7 +145,7 @@ int decoding_before_rename(const char *from, const char *to)
 	if (bytes == MAP_FAILED)
 		return -1;
 	size_t length = (size_t)status.st_size;
-	if (!is_slot || is_kept_slot(bytes, length)) {
+	if (!is_slot || is_logical_slot(bytes, length, SLOT_PERSISTENT)) {
 		uint64_t end = log_file(to, bytes, length);
 		if (is_slot && MyDatabaseId != 0)
 			quorum_await(end);

@@ -30,7 +30,7 @@
 #define SMALL_FILE_BYTES (64 << 10)
 #define DISK_FULL (5 | 3 << 6 | 1 << 12 | 0 << 18 | 0 << 24) /* 53100 */
 
-/* access/xact.h, nodes/nodes.h and executor/executor.h; the same in 15 to 18. A QueryDesc begins with its CmdType. */
+/* access/xact.h, nodes/nodes.h and executor/executor.h; the same in 15 to 19. A QueryDesc begins with its CmdType. */
 #define XACT_EVENT_PRE_COMMIT 5 /* Lower values report the end of a transaction. */
 #define XACT_EVENT_PRE_PREPARE 7
 #define CMD_SELECT 1

@@ -30,11 +30,10 @@
 #define FORWARDS "strata.pool_forwards"
 #define STATEMENTS_BYTES_MAX (16 * 1024)
 
-#define NOT_IN_PREREQUISITE_STATE (5 | 5 << 6)                   /* 55000 */
 #define QUERY_CANCELED (5 | 7 << 6 | 0 << 12 | 1 << 18 | 4 << 24) /* 57014 */
 #define INTERNAL_ERROR (('X' - '0') | ('X' - '0') << 6)           /* XX000 */
 
-/* The rest of this part is Postgres' own, and the same in 15 to 18. utils/elog.h: */
+/* The rest of this part is Postgres' own, and the same in 15 to 19. utils/elog.h: */
 struct error_callback {
 	struct error_callback *previous;
 	void (*callback)(void *argument);
@@ -233,9 +232,9 @@ static void prepare_chain(void)
 
 static void add_statement(void *planned, const char *query, bool begins)
 {
-	const struct planned_utility *utility = utility_of(planned);
-	const char *text = query + (utility->location > 0 ? utility->location : 0);
-	int length = utility->location >= 0 && utility->length > 0 ? utility->length : (int)strlen(text);
+	const struct planned_utility utility = utility_of(planned);
+	const char *text = query + (utility.location > 0 ? utility.location : 0);
+	int length = utility.location >= 0 && utility.length > 0 ? utility.length : (int)strlen(text);
 	if (statements.length + (size_t)length > STATEMENTS_BYTES_MAX) {
 		transaction.is_immovable = true;
 		return;
@@ -250,7 +249,7 @@ static void add_statement(void *planned, const char *query, bool begins)
 
 static void note_statement(void *planned, const char *query, int tag)
 {
-	const struct transaction_statement *statement = utility_of(planned)->statement;
+	const struct transaction_statement *statement = utility_of(planned).statement;
 	if (tag == tags.commit || (tag == tags.rollback && statement->kind != ROLLBACK_TO)) {
 		if (statement->chains)
 			prepare_chain();

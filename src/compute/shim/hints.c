@@ -19,7 +19,7 @@
  * the table. BRIN's evacuation flag and btree's vacuum cycle ID coordinate operations that are in progress. Sequences
  * change without WAL. None of these is written by a query that only reads.
  *
- * The layouts are those of bufpage.h, itemid.h, htup_details.h, nbtree.h, hash.h and gist.h in Postgres 15 to 18.
+ * The layouts are those of bufpage.h, itemid.h, htup_details.h, nbtree.h, hash.h and gist.h in Postgres 15 to 19.
  */
 #include <string.h>
 

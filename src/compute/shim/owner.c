@@ -1,6 +1,6 @@
 /*
  * What the owner of a project may do that Postgres keeps for superusers, though it reaches nothing but the project's own databases: event triggers, publications of all
- * tables or of whole schemas, loading a library that only logs. Other managed services patch Postgres for it; here its hook for utility statements does it.
+ * tables, all sequences or whole schemas, loading a library that only logs or guides the planner. Other managed services patch Postgres for it; here its hook for utility statements does it.
  *
  * Such a statement runs as the bootstrap superuser and nothing else does: none of them runs a function of anybody. What it has made becomes its owner's, whom Postgres would not
  * give it to. An error ends the change of user with the transaction (AbortTransaction in access/transam/xact.c).
@@ -11,7 +11,7 @@
  * Workers of a preloaded library, such as the scheduler of pg_cron, may run as a superuser too, in a database whose owner says what a name without a schema means (ALTER DATABASE ... SET search_path):
  * their statements would find his operators and functions. They find nothing in his schemas but what they name with its schema, by the hook with which Postgres lets schemas be hidden.
  *
- * The structures are of nodes/parsenodes.h and nodes/plannodes.h; what is used of them is the same in 15 to 18.
+ * The structures are of nodes/parsenodes.h and nodes/plannodes.h in Postgres 15 to 19.
  */
 #include <stdint.h>
 #include <stdio.h>
@@ -66,13 +66,23 @@ struct list {
 	void **elements;
 };
 
+struct publication_scope {
+	bool has_all_tables, has_all_sequences; /* the second from 19 on, and zero padding before */
+};
+
 /* CREATE and ALTER PUBLICATION; CREATE EVENT TRIGGER, LOAD, CREATE and ALTER EXTENSION begin like it. */
 struct named_statement {
 	int type;
 	const char *name;
 	void *options;
 	struct list *objects;
-	bool is_for_all_tables;
+	union {
+		struct publication_scope created;
+		struct {
+			int action;
+			struct publication_scope scope;
+		} altered; /* from 19 on */
+	};
 };
 
 struct publication_object {
@@ -217,6 +227,8 @@ static bool names_schemas(const struct list *objects)
 	return has_schema;
 }
 
+static bool is_for_all(struct publication_scope scope) { return scope.has_all_tables || scope.has_all_sequences; }
+
 /* Names are to be found as the user finds them, whatever "$user" in his search path means for another. Until AtEOXact_GUC. */
 static int keep_search_path(void)
 {
@@ -226,18 +238,26 @@ static int keep_search_path(void)
 	return level;
 }
 
+static bool is_loadable(const char *library)
+{
+	const char *name = strncmp(library, "$libdir/", 8) == 0 ? library + 8 : library;
+	return strcmp(name, "auto_explain") == 0 || (server_major() >= 19 && strcmp(name, "pg_plan_advice") == 0);
+}
+
 /* An owner's own, which Postgres would refuse. */
 static bool is_allowed(int tag, const struct named_statement *statement, Oid user)
 {
 	if (tag == tags.load)
-		return strcmp(statement->name, "auto_explain") == 0 || strcmp(statement->name, "$libdir/auto_explain") == 0;
+		return is_loadable(statement->name);
 	if (!may_create(user))
 		return false;
 	if (tag == tags.create_event_trigger)
 		return true;
 	if (tag == tags.create_publication)
-		return statement->is_for_all_tables || names_schemas(statement->objects);
-	if (tag != tags.alter_publication || is_change_of_owner(&statement->type) || !names_schemas(statement->objects))
+		return is_for_all(statement->created) || names_schemas(statement->objects);
+	if (tag != tags.alter_publication || is_change_of_owner(&statement->type))
+		return false;
+	if (!names_schemas(statement->objects) && !(server_major() >= 19 && is_for_all(statement->altered.scope)))
 		return false;
 	Oid publication = get_publication_oid(statement->name, true);
 	return publication != 0 && owns(user, PUBLICATION_CATALOG, publication);
@@ -306,7 +326,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	int tag = CreateCommandTag(planned);
 	if (tag == tags.create_extension || tag == tags.alter_extension) {
 		standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
-		open_extension(((struct named_statement *)utility_of(planned)->statement)->name);
+		open_extension(((struct named_statement *)utility_of(planned).statement)->name);
 		return;
 	}
 	if (tag != tags.create_event_trigger && tag != tags.alter_event_trigger && tag != tags.create_publication && tag != tags.alter_publication &&
@@ -317,7 +337,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);
-	struct named_statement *statement = utility_of(planned)->statement;
+	struct named_statement *statement = utility_of(planned).statement;
 	bool is_alter = tag == tags.alter_event_trigger || tag == tags.alter_publication;
 	Oid catalog = tag == tags.create_publication || tag == tags.alter_publication ? PUBLICATION_CATALOG : EVENT_TRIGGER_CATALOG;
 	bool is_free = (security & RESTRICTED_OPERATION) == 0;

@@ -24,7 +24,7 @@
 #define IN_FUNCTION 1
 #define IN_PROCEDURE 2
 
-/* access/xact.h, the same in 15 to 18. A commit's is told when it is done; a prepared one's before its owner is written down, and after users' code. */
+/* access/xact.h, the same in 15 to 19. A commit's is told when it is done; a prepared one's before its owner is written down, and after users' code. */
 #define COMMITTED 0
 #define ABORTED 2
 #define WILL_PREPARE 7

@@ -1,5 +1,5 @@
 /*
- * What several parts of the shim use of Postgres itself: in other programs its functions and variables have no address. The same in 15 to 18 (utils/elog.h, miscadmin.h, tcop/utility.h).
+ * What several parts of the shim use of Postgres itself: in other programs its functions and variables have no address. The same in 15 to 19 (utils/elog.h, miscadmin.h, tcop/utility.h).
  */
 #ifndef STRATA_SERVER_H
 #define STRATA_SERVER_H
@@ -20,6 +20,7 @@ typedef uint32_t Oid;
 #define READ_ONLY_TRANSACTION (2 | 5 << 6 | 0 << 12 | 0 << 18 | 6 << 24)    /* 25006 */
 #define FEATURE_NOT_SUPPORTED (('A' - '0') << 6)                          /* 0A000 */
 #define CONNECTION_FAILURE (8 << 6 | 6 << 24)                             /* 08006 */
+#define NOT_IN_PREREQUISITE_STATE (5 | 5 << 6)                            /* 55000 */
 #define OUT_OF_MEMORY (5 | 3 << 6 | 2 << 12)                              /* 53200 */
 extern bool errstart(int level, const char *domain) __attribute__((weak));
 extern int errcode(int code) __attribute__((weak));
@@ -27,7 +28,7 @@ extern int errmsg(const char *format, ...) __attribute__((weak));
 extern int errhint(const char *format, ...) __attribute__((weak));
 extern void errfinish(const char *file, int line, const char *function) __attribute__((weak));
 
-/* The beginning of ErrorData (utils/elog.h, the same in 15 to 18). */
+/* The beginning of ErrorData (utils/elog.h, the same in 15 to 19). */
 struct error {
 	int level;
 	bool to_server, to_client, hides_statement, hides_context;
@@ -41,6 +42,14 @@ struct error {
 
 extern bool RecoveryInProgress(void) __attribute__((weak));
 extern const char *GetConfigOption(const char *name, bool missing_ok, bool restricted) __attribute__((weak));
+
+static inline int server_major(void)
+{
+	static int major;
+	if (major == 0)
+		major = atoi(GetConfigOption("server_version_num", false, false)) / 10000;
+	return major;
+}
 
 /* `level` is ERROR or FATAL. */
 __attribute__((noreturn)) static inline void raise_error(int level, int code, const char *message)
@@ -81,14 +90,13 @@ struct planned_utility {
 	int location, length;
 };
 
-static inline const struct planned_utility *utility_of(void *planned)
+static inline struct planned_utility utility_of(void *planned)
 {
-	static size_t offset;
-	if (offset == 0) {
-		int major = atoi(GetConfigOption("server_version_num", false, false)) / 10000;
-		offset = major >= 18 ? 144 : major >= 16 ? 120 : 112;
-	}
-	return (void *)((char *)planned + offset);
+	int major = server_major();
+	void **statement = (void *)((char *)planned + (major >= 19 ? 160 : major >= 18 ? 144 : major >= 16 ? 120 : 112));
+	/* From 19 on, two lists lie between the statement and its location. */
+	const int *location = (void *)(statement + (major >= 19 ? 3 : 1));
+	return (struct planned_utility){*statement, location[0], location[1]};
 }
 
 /* What kind of statement it is: a number that each major has anew, by its name. */

@@ -34,7 +34,7 @@ void functions_discard(void)
 	static void *table;
 	static bool is_of_plpgsql;
 	if (table == NULL) {
-		is_of_plpgsql = atoi(GetConfigOption("server_version_num", false, false)) / 10000 < 18;
+		is_of_plpgsql = server_major() < 18;
 		table = find_table(is_of_plpgsql ? "PLpgSQL function hash" : "Cached function hash");
 	}
 	if (table == NULL)

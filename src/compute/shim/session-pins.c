@@ -50,6 +50,7 @@ extern void GetTempNamespaceState(Oid *schema, Oid *toast_schema) __attribute__(
 extern int NLocBuffer __attribute__((weak));
 extern int LockTimeout __attribute__((weak));
 extern uint16_t replorigin_session_origin __attribute__((weak));
+extern uint16_t replorigin_xact_state __attribute__((weak)); /* replaces it from 19 on, and begins with the origin */
 extern int get_backup_status(void) __attribute__((weak));
 extern bool MyDatabaseHasLoginEventTriggers __attribute__((weak)); /* from 17 on */
 extern size_t EstimateLibraryStateSpace(void) __attribute__((weak));
@@ -152,7 +153,7 @@ static void check(void)
 	/* Outside a transaction, only session-level locks and held cursors remain. */
 	pins_set(PIN_ADVISORY_LOCKS, hash_get_num_entries(locks) > 0);
 	pins_set(PIN_CURSORS, hash_get_num_entries(portals) > 0);
-	pins_set(PIN_ORIGIN, replorigin_session_origin != 0);
+	pins_set(PIN_ORIGIN, (server_major() >= 19 ? replorigin_xact_state : replorigin_session_origin) != 0);
 	pins_set(PIN_BACKUP, get_backup_status() != 0);
 	check_libraries();
 	Oid schema, toast_schema;

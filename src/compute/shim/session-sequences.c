@@ -22,7 +22,7 @@
 #define DISTANCE_WORDS_MAX 512
 #define CANDIDATES_MAX 8
 
-/* SeqTableData, the same in 15 to 18. */
+/* SeqTableData, the same in 15 to 19. */
 struct sequence {
 	Oid id, file;
 	uint32_t locked_in_transaction;

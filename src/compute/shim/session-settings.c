@@ -24,7 +24,7 @@
 enum entry_kind { DEFINED, PLACEHOLDER, NAME_ONLY };
 #define ENTRY_HEADER_BYTES 6
 
-/* The beginning of config_generic (utils/guc_tables.h), and what follows it in 15 and from 16 on. */
+/* The beginning of config_generic (utils/guc_tables.h), and what follows it in each version. */
 struct setting {
 	const char *name;
 	int context, group;
@@ -33,8 +33,9 @@ struct setting {
 	Oid set_role, reset_role;
 	void *stack, *extra;
 };
-#define REST_BYTES (is_15 ? 24 : 56)
-/* From 16 on, the first field of the rest links the settings whose source is not the default. */
+#define REST_BYTES (is_15 ? 24 : server_major() >= 19 ? 64 : 56)
+/* From 16 on, a field of the rest links the settings whose source is not the default. */
+#define LINK_OFFSET (sizeof(struct setting) + (server_major() >= 19 ? 8 : 0))
 struct link {
 	struct link *previous, *next;
 };
@@ -122,6 +123,8 @@ static struct setting *find(const char *name)
 
 static struct real_setting *as_real(const struct setting *setting) { return (void *)((char *)(setting + 1) + REST_BYTES); }
 
+static struct link *link_of(struct setting *setting) { return (void *)((char *)setting + LINK_OFFSET); }
+
 static bool is_placeholder(const struct setting *setting) { return (setting->flags & PLACEHOLDER_FLAG) != 0; }
 
 /* Other placeholders come from the startup message, the role, the database or the configuration file. */
@@ -162,7 +165,7 @@ static void collect_from_lists(void)
 		add_listed_placeholders();
 	}
 	for (struct link *link = changed_head->next; link != changed_head; link = link->next) {
-		struct setting *setting = (struct setting *)link - 1;
+		struct setting *setting = (void *)((char *)link - LINK_OFFSET);
 		if (setting->source == SOURCE_SESSION && !is_own_placeholder(setting))
 			add(setting);
 	}
@@ -437,12 +440,12 @@ static bool on_seed(double *value, void **extra, int source)
 /* The head is private to Postgres. It is the only link of the list that is not part of a setting. */
 static struct link *find_changed_head(void)
 {
-	for (struct link *link = (struct link *)(find("config_file") + 1);; link = link->previous) {
+	for (struct link *link = link_of(find("config_file"));; link = link->previous) {
 		struct hash_scan scan;
 		bool is_setting = false;
 		hash_seq_init(&scan, table);
 		for (struct table_entry *entry; (entry = hash_seq_search(&scan)) != NULL;)
-			is_setting |= (struct link *)(entry->setting + 1) == link;
+			is_setting |= link_of(entry->setting) == link;
 		if (!is_setting)
 			return link;
 	}
@@ -450,7 +453,7 @@ static struct link *find_changed_head(void)
 
 void settings_open(void)
 {
-	is_15 = atoi(GetConfigOption("server_version_num", false, false)) / 10000 == 15;
+	is_15 = server_major() == 15;
 	if (!is_15) {
 		table = require_table("GUC hash table");
 		changed_head = find_changed_head();

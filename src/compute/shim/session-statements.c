@@ -108,7 +108,7 @@ void statements_drop_from_sql(void) { visit_from_sql(true); }
 bool statements_deallocate_in_pool(void *planned)
 {
 	static struct bytes answer;
-	const char *name = ((const struct deallocate_statement *)utility_of(planned)->statement)->name;
+	const char *name = ((const struct deallocate_statement *)utility_of(planned).statement)->name;
 	if (FetchPreparedStatement(name, false) != NULL)
 		return false;
 	channel_ask(DEALLOCATE, pg_server_to_client(name, (int)strlen(name)), &answer);

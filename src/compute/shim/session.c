@@ -32,12 +32,11 @@ struct memory_context {
 };
 extern struct memory_context *TopMemoryContext __attribute__((weak));
 
-/* HASHCTL (utils/hsearch.h). */
+/* HASHCTL (utils/hsearch.h). The size of an entry follows that of a key. */
 struct table_options {
-	long sizes[4];
-	size_t key_size, entry_size;
-	void *others[6];
+	size_t fields[12];
 };
+#define KEY_SIZE_FIELD (server_major() >= 19 ? 1 : 4)
 #define HASH_ELEM 0x08
 #define HASH_BLOBS 0x20
 extern void *hash_create(const char *name, long size, const struct table_options *options, int flags) __attribute__((weak));
@@ -58,7 +57,9 @@ static void *outer_memory;
 
 void *create_oid_table(const char *name, size_t entry_size)
 {
-	struct table_options options = {.key_size = sizeof(Oid), .entry_size = entry_size};
+	struct table_options options = {0};
+	options.fields[KEY_SIZE_FIELD] = sizeof(Oid);
+	options.fields[KEY_SIZE_FIELD + 1] = entry_size;
 	return hash_create(name, 16, &options, HASH_ELEM | HASH_BLOBS);
 }
 

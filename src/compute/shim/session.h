@@ -1,4 +1,4 @@
-/* The parts of a pooled session's state (session.c), and what they share of Postgres. It is the same in 15 to 18. */
+/* The parts of a pooled session's state (session.c), and what they share of Postgres. It is the same in 15 to 19. */
 #ifndef STRATA_SESSION_H
 #define STRATA_SESSION_H
 

@@ -62,7 +62,7 @@ struct __attribute__((packed)) entry {
 	int64_t started;
 };
 
-/* Postgres' own, the same in 15 to 18. */
+/* Postgres' own, the same in 15 to 19. */
 extern void (*ClientAuthentication_hook)(void *port, int status) __attribute__((weak));
 extern void (*ExecutorStart_hook)(void *query, int flags) __attribute__((weak));
 extern void standard_ExecutorStart(void *query, int flags) __attribute__((weak));

@@ -27,7 +27,7 @@
 #define FIRST_WAIT_NS 50000L
 #define MOST_WAIT_NS 5000000L
 
-/* The beginning of WalSndCtlData (replication/walsender_private.h, the same in 15 to 18). For each kind of wait, write, flush and apply: a list of who waits,
+/* The beginning of WalSndCtlData (replication/walsender_private.h, the same in 15 to 19). For each kind of wait, write, flush and apply: a list of who waits,
  * and how far the synchronous standby is, which is the proposer. */
 struct walsender_control {
 	void *waiting[3][2];

@@ -7,7 +7,7 @@
  *   fetch   In a process of its own (compute/pgdata/warm-pages.ts), in which this library reads such lines, has the pages come as if it read them, and ends before the program begins. A claim must not be
  *           left behind, so it is asked to end by a signal that waits while there is one.
  *
- * The header of a buffer is the same in Postgres 15 to 18 as far as it is read here (storage/buf_internals.h): 0 the page's tablespace, database, relation, fork and block, u32 each; 24 a u32 that has
+ * The header of a buffer is the same in Postgres 15 to 19 as far as it is read here (storage/buf_internals.h): 0 the page's tablespace, database, relation, fork and block, u32 each; 24 a u32 (from 19 the low half of a u64) that has
  * the use in bits 18 to 21, and in bit 25 whether it has a page.
  */
 #define _GNU_SOURCE

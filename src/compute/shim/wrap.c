@@ -3,7 +3,7 @@
  * one of the page map's; if it is, it makes the pages it needs present, or holds the claims it needs, and then lets the call proceed.
  * Everything else goes straight to libc.
  *
- * Which calls: those that `nm -D` shows in Postgres 15 to 18 and that can reach a relation file, the forms that other compilers' settings make
+ * Which calls: those that `nm -D` shows in Postgres 15 to 19 and that can reach a relation file, the forms that other compilers' settings make
  * of them (…64, __…_chk, __open_2), and their neighbours, so that an extension or another libc version does not slip past.
  * Not covered, as no Postgres does it with relation files: mmap, io_uring (io_method must be worker or sync), splice, and libc's own stdio on
  * descriptors; fopen makes the whole file present first.

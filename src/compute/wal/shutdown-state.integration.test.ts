@@ -20,7 +20,7 @@ import { controlFileOf } from '../pgdata/data-directory.ts';
 import { createPageMap } from '../pgdata/page-map.ts';
 import { encodeShutdownState, readShutdownState } from './shutdown-state.ts';
 
-for (const version of [15, 18]) {
+for (const version of [15, 18, 19]) {
   test(`a stock Postgres ${version} replays what a shutdown left outside of its WAL`, async () => {
     await using postgres = new VanillaPostgres(version);
     await postgres.initdb(['--no-data-checksums'].slice(0, version >= 18 ? 1 : 0));

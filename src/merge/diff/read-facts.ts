@@ -27,6 +27,12 @@ const OPTIONS = `SELECT json_build_object('id', id, 'options', ARRAY(SELECT unne
 /** pg-delta knows stored ones alone. Of a virtual column the expression ends so. */
 const VIRTUAL = ' /* virtual */';
 
+/** A table in the EXCEPT list of a publication is a member with this row filter. */
+export const EXCLUDED = 'false /* EXCEPT */';
+/** A publication FOR ALL SEQUENCES has this among the operations that it publishes. */
+export const ALL_SEQUENCES = 'all sequences';
+const SEQUENCE_PUBLICATIONS = `SELECT to_json(pubname)::text FROM pg_publication p WHERE to_jsonb(p) ->> 'puballsequences' = 'true'`;
+
 const FIRST_NORMAL_OID = 16384;
 
 /** In the queries of pg-delta: what they have, and what is asked in its place. */
@@ -42,6 +48,10 @@ const MENDED: readonly (readonly [string, string])[] = [
     'c.relreplident AS',
     `CASE WHEN c.relreplident = 'i' AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisreplident)
       THEN 'n' ELSE c.relreplident END AS`,
+  ],
+  [
+    'pg_get_expr(pr.prqual, pr.prrelid)',
+    `CASE WHEN p.puballtables THEN '${EXCLUDED}' ELSE pg_get_expr(pr.prqual, pr.prrelid) END`,
   ],
   // What needs a multirange, or an array of it, needs its range.
   [
@@ -71,8 +81,15 @@ export async function readFacts(
     import('@supabase/pg-delta/extract'),
   ]);
   const { factBase, diagnostics } = await extract(poolOf(client));
-  if (!factBase.facts().some(({ id }) => id.kind === 'server' || id.kind === 'fdw')) return { factBase, diagnostics };
+  if (!factBase.facts().some(({ id }) => ['server', 'fdw', 'publication'].includes(id.kind)))
+    return { factBase, diagnostics };
   const facts = new Map(factBase.facts().map((fact) => [encodeId(fact.id), fact]));
+  for (const name of await readJson<string>(client, SEQUENCE_PUBLICATIONS)) {
+    const fact = factBase.get({ kind: 'publication', name });
+    if (fact === undefined) continue;
+    const publish = [...(fact.payload['publish'] as readonly string[]), ALL_SEQUENCES];
+    facts.set(encodeId(fact.id), { ...fact, payload: { ...fact.payload, publish } });
+  }
   // pg-delta has one placeholder for all values, and leaves out the mappings of other roles, which no user may read.
   for (const { id, options } of await asPlatformWith(rights, [client], () => readJson<WithOptions>(client, OPTIONS))) {
     const fact: Fact | undefined =

@@ -7,6 +7,7 @@ import type { SchemaSides, SchemaStep } from './schema-step.ts';
 import { withVirtualColumns } from '../diff/read-facts.ts';
 import { redacted } from '../diff/secrets.ts';
 import { inheritingStatements } from './inheriting-tables.ts';
+import { withPublicationScopes } from './publication-scopes.ts';
 import { typeChangeStatements } from './type-changes.ts';
 
 export type Action = ReturnType<typeof plan>['actions'][number];
@@ -43,7 +44,8 @@ export async function statementsOf(
       .flatMap((sql) => judgedByOwner(merged, sql))
       .map(redacted);
   const after = [...texts(late, false), ...columnGrantsAgain(merged, all)];
-  return { before: texts(early, false), after, alone: texts(all, true) };
+  const phases = await withPublicationScopes(sides.ours, merged, { before: texts(early, false), after });
+  return { ...phases, alone: texts(all, true) };
 }
 
 const ON_ONLY = /^(CREATE (?:UNIQUE )?INDEX (?:"(?:[^"]|"")+"|\S+)) ON ONLY /;

@@ -146,6 +146,20 @@ export const MERGED: Readonly<Record<string, CatalogCase>> = {
     change: `ALTER PUBLICATION $s SET (publish = 'insert', publish_via_partition_root); ALTER PUBLICATION $s ADD TABLE t (id, n) WHERE (id > 0);
       ALTER PUBLICATION $s_schema ADD TABLES IN SCHEMA $s; CREATE PUBLICATION $s_all FOR ALL TABLES WITH (publish = ''); CREATE PUBLICATION $s_new`,
   },
+  'publications of everything': {
+    since: 19,
+    base: `CREATE TABLE u (n int); CREATE PUBLICATION $s FOR ALL TABLES EXCEPT (TABLE t), ALL SEQUENCES;
+      CREATE PUBLICATION $s_less FOR ALL TABLES EXCEPT (TABLE u), ALL SEQUENCES; CREATE PUBLICATION $s_empty`,
+    change: `CREATE TABLE v (n int); ALTER PUBLICATION $s SET ALL TABLES EXCEPT (TABLE u, v), ALL SEQUENCES;
+      ALTER PUBLICATION $s_less SET ALL TABLES; ALTER PUBLICATION $s_empty SET ALL SEQUENCES;
+      CREATE PUBLICATION $s_new FOR ALL TABLES EXCEPT (TABLE t, v) WITH (publish = ''); CREATE PUBLICATION $s_sequences FOR ALL SEQUENCES`,
+  },
+  'syntax of Postgres 19': {
+    since: 19,
+    base: 'ALTER TABLE t ADD CONSTRAINT a CHECK (n > 0), ADD CONSTRAINT b CHECK (n > -1) NOT ENFORCED',
+    change: `ALTER TABLE t ALTER CONSTRAINT a NOT ENFORCED, ALTER CONSTRAINT b ENFORCED, ADD big oid8, SET (autovacuum_parallel_workers = 2);
+      CREATE VIEW v AS SELECT lag(n) IGNORE NULLS OVER (ORDER BY id) FROM t`,
+  },
   'foreign data': {
     change: `CREATE FUNCTION h() RETURNS fdw_handler LANGUAGE c AS '$libdir/file_fdw', 'file_fdw_handler';
       CREATE FOREIGN DATA WRAPPER $s HANDLER h VALIDATOR postgresql_fdw_validator; CREATE FOREIGN DATA WRAPPER $s_other OPTIONS (x 'y');
@@ -312,6 +326,17 @@ export const REPORTED: Readonly<Record<string, CatalogCase & { readonly note: st
     since: 18,
     change: 'CREATE PUBLICATION $s WITH (publish_generated_columns = stored)',
     note: 'the option publish_generated_columns of publication $s changed',
+  },
+  'connection function': {
+    since: 19,
+    change: `CREATE FUNCTION c(oid, oid, internal) RETURNS text LANGUAGE c AS '$libdir/postgres_fdw', 'postgres_fdw_connection';
+      CREATE FOREIGN DATA WRAPPER $s CONNECTION c`,
+    note: 'the connection function of foreign-data wrapper $s changed',
+  },
+  'support function of an aggregate': {
+    since: 19,
+    change: 'CREATE AGGREGATE a(*) (sfunc = int8inc, stype = int8, initcond = 0, support = int8inc_support)',
+    note: 'the support function of aggregate $s.a() changed',
   },
   'member of an extension': {
     base: `CREATE EXTENSION tcn; ${FUNCTION}`,

@@ -221,7 +221,10 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
       'the role that ran CREATE EXTENSION; no statement changes it': 'extowner',
     },
   },
-  pg_foreign_data_wrapper: { merged: 'fdwname fdwowner fdwhandler fdwvalidator fdwacl fdwoptions' },
+  pg_foreign_data_wrapper: {
+    merged: 'fdwname fdwowner fdwhandler fdwvalidator fdwacl fdwoptions',
+    reported: [aspect('connection function', 'fdwconnection', `${IS_OWN} AND to_jsonb(t) ->> 'fdwconnection' <> '0'`)],
+  },
   pg_foreign_server: { merged: 'srvname srvowner srvfdw srvtype srvversion srvacl srvoptions' },
   pg_foreign_table: { object: of('pg_class', 'ftrelid'), merged: 'ftrelid ftserver ftoptions' },
   pg_index: {
@@ -284,6 +287,7 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
       proisstrict proretset provolatile proparallel pronargs pronargdefaults prorettype proargtypes proallargtypes
       proargmodes proargnames proargdefaults protrftypes prosrc probin prosqlbody proconfig proacl`,
     reported: [
+      aspect('support function', 'prosupport', `${IS_OWN} AND prokind = 'a' AND prosupport <> 0`),
       created(
         'arguments',
         'provariadic proargmodes proargnames',
@@ -295,15 +299,16 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
     ],
   },
   pg_publication: {
-    merged: 'pubname pubowner puballtables pubinsert pubupdate pubdelete pubtruncate pubviaroot',
+    merged: 'pubname pubowner puballtables puballsequences pubinsert pubupdate pubdelete pubtruncate pubviaroot',
     reported: [created('option publish_generated_columns', 'pubgencols', `to_jsonb(t) ->> 'pubgencols' <> 'n'`)],
   },
   pg_publication_namespace: { merged: 'pnpubid pnnspid' },
-  pg_publication_rel: { merged: 'prpubid prrelid prqual prattrs' },
+  pg_publication_rel: { merged: 'prpubid prrelid prqual prattrs prexcept' },
   pg_range: {
     object: of('pg_type', 'rngtypid'),
     merged: 'rngtypid rngsubtype rngmultitypid rngcollation rngsubopc rngsubdiff',
     reported: [created('canonical function', 'rngcanonical', 'rngcanonical <> 0')],
+    irrelevant: { [DERIVED]: 'rngconstruct2 rngconstruct3 rngmltconstruct0 rngmltconstruct1 rngmltconstruct2' },
   },
   pg_replication_origin: { isShared: true, irrelevant: { [REPLICATION]: 'roident roname' } },
   pg_rewrite: {
@@ -358,11 +363,15 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
     reported: [
       whole(
         `subname subowner subbinary substream subdisableonerr subconninfo subslotname subsynccommit subpublications
-          subpasswordrequired subrunasowner suborigin subfailover`,
+          subpasswordrequired subrunasowner suborigin subfailover subserver subretaindeadtuples submaxretention
+          subwalrcvtimeout`,
         `subdbid = ${IS_THIS_DATABASE}`,
       ),
     ],
-    irrelevant: { [REPLICATION]: 'subenabled subskiplsn subtwophasestate', 'is the merged database': 'subdbid' },
+    irrelevant: {
+      [REPLICATION]: 'subenabled subskiplsn subtwophasestate subretentionactive',
+      'is the merged database': 'subdbid',
+    },
   },
   pg_subscription_rel: { irrelevant: { [REPLICATION]: 'srsubid srrelid srsubstate srsublsn' } },
   pg_tablespace: { isShared: true, reported: [whole('spcname spcowner spcacl spcoptions', 'true')] },

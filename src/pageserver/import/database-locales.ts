@@ -2,7 +2,7 @@
  * The C library's locales that the databases of a stopped cluster are in, and which of them this machine does not have: without its locale nobody can connect to a
  * database. Read from the rows of pg_database as they lie on the disk:
  *
- *   row          0   u32   oid                           (src/include/catalog/pg_database.h, up to here the same in 15, 16, 17 and 18)
+ *   row          0   u32   oid                           (src/include/catalog/pg_database.h, up to here the same in 15 to 19)
  *                4   name  of 64 bytes, padded with zeroes
  *                96  text  datcollate, then datctype     (length with itself * 2 + 1 as one byte, then the bytes)
  *

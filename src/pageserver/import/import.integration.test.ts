@@ -103,7 +103,7 @@ test('what cannot be imported is refused with the reason and the next step', asy
   await refused({ state: DB_IN_PRODUCTION }, /was not stopped cleanly .*state 6.*: start it once .*pg_ctl stop/);
   await refused({ state: DB_SHUTDOWNED_IN_RECOVERY }, /is a standby: promote it/);
   await refused({ dataChecksumVersion: 1 }, /base\/1\/\d+ is corrupt: checksum mismatch in block 0/);
-  await refusedWith('PG_VERSION', '14\n', /is a Postgres 14 data directory; only versions 15, 16, 17, 18 .*--from/);
+  await refusedWith('PG_VERSION', '14\n', /is a Postgres 14 data directory; only versions 15, 16, 17, 18, 19 .*--from/);
   await refusedWith('postmaster.pid', `${process.pid}\n`, /Postgres is running on .* stop it first/);
   await refusedWith('postmaster.pid', '4194304\n', /postmaster.pid of process 4194304, which no longer exists/);
   await refusedWith('backup_label', 'START WAL LOCATION', /contains the file backup_label/);
@@ -116,8 +116,8 @@ test('what cannot be imported is refused with the reason and the next step', asy
   damaged[100]! ^= 1;
   await refusedWith(CONTROL_FILE_PATH, damaged, /control file has CRC/);
   const otherSegments = Buffer.from(original);
-  otherSegments.writeUInt32LE(64 << 20, 228);
-  const crcAt = cluster.version >= 18 ? 292 : 288;
+  otherSegments.writeUInt32LE(64 << 20, cluster.version >= 19 ? 240 : 228);
+  const crcAt = cluster.version >= 19 ? 308 : cluster.version >= 18 ? 292 : 288;
   otherSegments.writeUInt32LE(crc32c(otherSegments, 0, crcAt), crcAt);
   await refusedWith(CONTROL_FILE_PATH, otherSegments, /WAL segment size is 67108864 in this build/);
   const tablespace = join(cluster.dataDir, 'pg_tblspc', '16999');

@@ -87,7 +87,7 @@ export async function importDataDirectory(
     sink.put(databaseKey(spc, db), readFileSync(map));
   }
   await putRelations(dataDir, databases, cluster, sink, options);
-  putSlrus(dataDir, sink);
+  putSlrus(dataDir, cluster, sink);
   putTwoPhase(dataDir, controlFile.checkPointCopy.nextXid, sink);
   sink.put(walIndexChunkKey(walIndexBucket(cluster.recordStartLsn)), firstChunk(cluster, options.ancestor?.clock));
   putOrigins(dataDir, sink);
@@ -209,7 +209,7 @@ function sizeKey({ spc, db, rel, fork }: RelationFork): Key {
   return relationSizeKey(spc, db, rel, fork);
 }
 
-function putSlrus(dataDir: string, sink: ImportSink): void {
+function putSlrus(dataDir: string, { pgVersion }: StoppedCluster, sink: ImportSink): void {
   const segments: { slru: number; segment: number }[] = [];
   for (const { slru, directory } of SLRUS) {
     const numbers = readdirSync(join(dataDir, directory)).map(parseSlruFileName);
@@ -218,11 +218,11 @@ function putSlrus(dataDir: string, sink: ImportSink): void {
     }
   }
   for (const { slru, segment } of segments) {
-    const pages = Math.ceil(statSync(join(dataDir, slruSegmentPath(slru, segment))).size / BLOCK_SIZE);
+    const pages = Math.ceil(statSync(join(dataDir, slruSegmentPath(slru, segment, pgVersion))).size / BLOCK_SIZE);
     sink.put(slruSizeKey(slru, segment), u32(pages));
   }
   for (const { slru, segment } of segments) {
-    for (const [page, bytes] of readPages(join(dataDir, slruSegmentPath(slru, segment)))) {
+    for (const [page, bytes] of readPages(join(dataDir, slruSegmentPath(slru, segment, pgVersion)))) {
       sink.put(slruPageKey(slru, segment, page), bytes);
     }
   }

@@ -92,6 +92,7 @@ export type Change =
   | { readonly kind: 'oldest-commit-timestamp'; readonly xid: number }
   | { readonly kind: 'oldest-active-xid'; readonly xid: number }
   | { readonly kind: 'wal-level'; readonly walLevel: number }
+  | { readonly kind: 'logical-decoding'; readonly on: boolean }
   | { readonly kind: 'full-page-writes'; readonly on: boolean }
   | { readonly kind: 'parameters'; readonly parameters: ControlFileParameters }
   | { readonly kind: 'checkpoint'; readonly shutdown: boolean; readonly checkPoint: CheckPoint };

@@ -5,14 +5,17 @@
  * Stored as an image under CHECKPOINT_STATE_KEY, rewritten when it changes. Bytes, little-endian:
  *
  *   offset  size  field
- *        0     1  version, 1
+ *        0     1  version, 1 or 2
  *        1     1  flags: 1 wal_log_hints, 2 track_commit_timestamp
  *        2     2  u16 wal_level: 0 minimal, 1 replica, 2 logical
  *        4    20  u32 each: max_connections, max_worker_processes, max_wal_senders, max_prepared_transactions,
  *                 max_locks_per_transaction
  *       24     8  u64 LSN where the record of the last checkpoint starts
  *       32     8  u64 LSN where that record ends when it is a shutdown checkpoint; 0 after an online one
- *       40    88  CheckPoint struct as from Postgres 17 on (postgres/checkpoint.ts)
+ *       40    88  version 1: CheckPoint struct of Postgres 17 (postgres/checkpoint.ts)
+ *       40    96  version 2: CheckPoint struct of Postgres 19
+ *
+ * Version 2 is written only for a state that version 1 cannot hold, so never for a Postgres before 19.
  *
  * Invariants:
  * - nextXid is past every xid in the WAL so far. It is stored rounded up to a multiple of 128, so that it is rewritten once in 128
@@ -22,20 +25,20 @@
  * - The other counters follow Postgres' redo (xlog_redo, multixact_redo): exact in a shutdown checkpoint, only forward otherwise.
  */
 
-import { CHECKPOINT_SIZE, decodeCheckPoint, encodeCheckPoint } from '../../postgres/checkpoint.ts';
+import { checkPointSize, decodeCheckPoint, encodeCheckPoint } from '../../postgres/checkpoint.ts';
 import type { CheckPoint } from '../../postgres/checkpoint.ts';
 import type { ControlFileParameters } from '../../postgres/control-file.ts';
 import { readLsn, writeLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import { versionFacts } from '../../postgres/version.ts';
+import type { PgVersion } from '../../postgres/version.ts';
 import { idPrecedes } from './slru.ts';
 
-const STATE_VERSION = 1;
 const STATE_HEADER_SIZE = 40;
-const STATE_SIZE = STATE_HEADER_SIZE + CHECKPOINT_SIZE;
 const FLAG_WAL_LOG_HINTS = 1;
 const FLAG_TRACK_COMMIT_TIMESTAMP = 2;
-/** Any version whose CheckPoint has all the fields. */
-const LAYOUT_VERSION = 17;
+/** The Postgres whose CheckPoint struct each version of the state has. */
+const LAYOUTS = { 1: 17, 2: 19 } as const;
 
 const TWO_32 = 2 ** 32;
 const FIRST_NORMAL_XID = 3;
@@ -56,9 +59,10 @@ export class CheckpointStateError extends Error {
 }
 
 export function encodeCheckpointState(state: CheckpointState): Buffer {
-  const { parameters } = state;
-  const bytes = Buffer.alloc(STATE_SIZE);
-  bytes[0] = STATE_VERSION;
+  const { parameters, checkPoint } = state;
+  const version = checkPoint.logicalDecodingEnabled || checkPoint.nextMultiOffset >= TWO_32 ? 2 : 1;
+  const bytes = Buffer.alloc(STATE_HEADER_SIZE + checkPointSize(LAYOUTS[version]));
+  bytes[0] = version;
   bytes[1] =
     (parameters.walLogHints ? FLAG_WAL_LOG_HINTS : 0) |
     (parameters.trackCommitTimestamp ? FLAG_TRACK_COMMIT_TIMESTAMP : 0);
@@ -70,14 +74,16 @@ export function encodeCheckpointState(state: CheckpointState): Buffer {
   bytes.writeUInt32LE(parameters.maxLocksPerTransaction, 20);
   writeLsn(bytes, state.checkpointLsn, 24);
   writeLsn(bytes, state.shutdownLsn, 32);
-  encodeCheckPoint(state.checkPoint, LAYOUT_VERSION).copy(bytes, STATE_HEADER_SIZE);
+  encodeCheckPoint(checkPoint, LAYOUTS[version]).copy(bytes, STATE_HEADER_SIZE);
   return bytes;
 }
 
 export function decodeCheckpointState(bytes: Buffer): CheckpointState {
-  if (bytes.length !== STATE_SIZE || bytes[0] !== STATE_VERSION) {
+  const version = bytes[0] === 2 ? 2 : 1;
+  const size = STATE_HEADER_SIZE + checkPointSize(LAYOUTS[version]);
+  if (bytes.length !== size || bytes[0] !== version) {
     throw new CheckpointStateError(
-      `checkpoint state of ${bytes.length} bytes has version ${bytes[0]}, expected ${STATE_SIZE} bytes of version ${STATE_VERSION}`,
+      `checkpoint state of ${bytes.length} bytes has version ${bytes[0]}, expected ${size} bytes of version ${version}`,
     );
   }
   return {
@@ -93,7 +99,7 @@ export function decodeCheckpointState(bytes: Buffer): CheckpointState {
     },
     checkpointLsn: readLsn(bytes, 24),
     shutdownLsn: readLsn(bytes, 32),
-    checkPoint: decodeCheckPoint(bytes, STATE_HEADER_SIZE, LAYOUT_VERSION),
+    checkPoint: decodeCheckPoint(bytes, STATE_HEADER_SIZE, LAYOUTS[version]),
   };
 }
 
@@ -103,11 +109,13 @@ type Mutable<T> = { -readonly [F in keyof T]: T[F] };
 export class CheckpointTracker {
   changed = false;
   readonly #checkPoint: Mutable<CheckPoint>;
+  readonly #offsetsWrap: boolean;
   #parameters: ControlFileParameters;
   #checkpointLsn: Lsn;
   #shutdownLsn: Lsn;
 
-  constructor(state: CheckpointState) {
+  constructor(state: CheckpointState, version: PgVersion) {
+    this.#offsetsWrap = versionFacts(version).multixactOffsetBytes === 4;
     this.#checkPoint = { ...state.checkPoint };
     this.#parameters = state.parameters;
     this.#checkpointLsn = state.checkpointLsn;
@@ -146,7 +154,9 @@ export class CheckpointTracker {
 
   sawMultixact(nextMulti: number, nextOffset: number): void {
     if (idPrecedes(this.#checkPoint.nextMulti, nextMulti)) this.#set('nextMulti', nextMulti);
-    if (idPrecedes(this.#checkPoint.nextMultiOffset, nextOffset)) this.#set('nextMultiOffset', nextOffset);
+    const known = this.#checkPoint.nextMultiOffset;
+    if (this.#offsetsWrap ? idPrecedes(known, nextOffset) : known < nextOffset)
+      this.#set('nextMultiOffset', nextOffset);
   }
 
   advanceOldestXid(xid: number, db: number): void {
@@ -174,6 +184,10 @@ export class CheckpointTracker {
     if (this.#parameters.walLevel !== walLevel) this.#setParameters({ ...this.#parameters, walLevel });
   }
 
+  setLogicalDecoding(on: boolean): void {
+    this.#set('logicalDecodingEnabled', on);
+  }
+
   setFullPageWrites(on: boolean): void {
     this.#set('fullPageWrites', on);
   }
@@ -197,13 +211,13 @@ export class CheckpointTracker {
     this.#shutdownLsn = shutdown ? endLsn : 0;
     const to = this.#checkPoint;
     const { nextXid, nextOid, nextMulti, nextMultiOffset, oldestXid, oldestXidDb, oldestMulti, oldestMultiDb } = to;
-    const { oldestCommitTsXid, newestCommitTsXid } = to;
+    const { oldestCommitTsXid, newestCommitTsXid, logicalDecodingEnabled } = to;
     Object.assign(to, from, { oldestMulti, oldestMultiDb });
     this.advanceOldestMultixact(from.oldestMulti, from.oldestMultiDb);
     if (shutdown) return;
     // What an online checkpoint says was true when it began.
     Object.assign(to, { nextOid, nextMulti, nextMultiOffset, oldestXid, oldestXidDb });
-    Object.assign(to, { oldestCommitTsXid, newestCommitTsXid });
+    Object.assign(to, { oldestCommitTsXid, newestCommitTsXid, logicalDecodingEnabled });
     to.nextXid = Math.max(nextXid, from.nextXid);
     this.sawMultixact(from.nextMulti, from.nextMultiOffset);
     this.advanceOldestXid(from.oldestXid, from.oldestXidDb);

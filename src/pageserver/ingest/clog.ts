@@ -55,5 +55,6 @@ export function commitTsChanges(record: WalRecord, version: PgVersion): readonly
 
 /** The page number that begins the main data of the records of SLRUs. No SLRU has 2^32 pages. */
 export function readPageNumber(main: Buffer, version: PgVersion): { page: number; size: number } {
-  return { page: main.readUInt32LE(0), size: versionFacts(version).redo.slruPageNumberBytes };
+  const size = versionFacts(version).redo.slruPageNumberBytes;
+  return { page: size === 8 ? Number(main.readBigInt64LE(0)) : main.readUInt32LE(0), size };
 }

@@ -75,7 +75,7 @@ export class Ingest {
     this.#slrus = new SlruStore(writer);
     this.#prepared = new PreparedTransactions(writer);
     this.#origins = new ReplicationOrigins(writer);
-    this.#checkpoint = new CheckpointTracker(decodeCheckpointState(state));
+    this.#checkpoint = new CheckpointTracker(decodeCheckpointState(state), this.#version);
     // Another Ingest of the same timeline, before this one, may hold the end of the index in memory.
     writer.beforeFlush?.();
     this.#index = new WalIndexWriter(writer);
@@ -216,7 +216,7 @@ export class Ingest {
       case 'change-slru-page':
         return this.#slrus.change(change.slru, change.change, lsn);
       case 'truncate-slru':
-        return this.#slrus.truncate(change.slru, change.cutoffPage, lsn);
+        return this.#slrus.truncate(change.slru, change.cutoffPage, this.#version, lsn);
       case 'drop-slru-segment':
         return this.#slrus.dropSegment(change.slru, change.segment, lsn);
       case 'prepare':
@@ -247,6 +247,8 @@ export class Ingest {
         return checkpoint.setOldestActiveXid(change.xid);
       case 'wal-level':
         return checkpoint.setWalLevel(change.walLevel);
+      case 'logical-decoding':
+        return checkpoint.setLogicalDecoding(change.on);
       case 'full-page-writes':
         return checkpoint.setFullPageWrites(change.on);
       case 'parameters': {

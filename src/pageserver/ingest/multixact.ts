@@ -5,18 +5,25 @@
  *   create    u32 multixact, u32 offset of its first member, i32 member count, then for each member u32 xid, u32 status
  *   truncate  u32 database, u32 first and u32 end of the multixacts removed, u32 first and u32 end of the member offsets removed
  *
+ * From 19, offsets have 64 bits:
+ *
+ *   create    u32 multixact, 4 bytes of padding, u64 offset, then the count and the members as before
+ *   truncate  u32 database, u32 oldest multixact that remains, u64 its offset
+ *
  * (Postgres: multixact.h, multixact_redo, PerformMembersTruncation, PerformOffsetsTruncation.)
  */
 
+import { versionFacts } from '../../postgres/version.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { XLR_RMGR_INFO_MASK, mainData } from '../../postgres/wal/record.ts';
 import type { WalRecord } from '../../postgres/wal/record.ts';
 import { SLRU } from '../key.ts';
 import {
   MULTIXACT_MEMBERS_PER_PAGE,
-  MULTIXACT_OFFSETS_PER_PAGE,
+  advanceMultixactOffset,
   multixactMemberChanges,
   multixactOffsetChanges,
+  multixactOffsetsPerPage,
 } from '../redo/derived.ts';
 import type { DerivedChange, MultixactMember } from '../redo/derived.ts';
 import { IngestError } from './ingest-error.ts';
@@ -40,44 +47,59 @@ export function multixactChanges(record: WalRecord, version: PgVersion): readonl
     case ZERO_MEMBERS_PAGE:
       return [{ kind: 'zero-slru-page', slru: SLRU.multixactMembers, page: readPageNumber(main, version).page }];
     case CREATE:
-      return create(main);
+      return create(main, version);
     case TRUNCATE:
-      return truncate(main);
+      return truncate(main, version);
     default:
       throw IngestError.unknownRecord(record);
   }
 }
 
-function create(main: Buffer): readonly Change[] {
+function create(main: Buffer, version: PgVersion): readonly Change[] {
   const multi = main.readUInt32LE(0);
-  const offset = main.readUInt32LE(4);
-  const count = main.readInt32LE(8);
+  const isWide = versionFacts(version).multixactOffsetBytes === 8;
+  const offset = isWide ? Number(main.readBigUInt64LE(8)) : main.readUInt32LE(4);
+  const rest = main.subarray(isWide ? 16 : 8);
+  const count = rest.readInt32LE(0);
   const members: MultixactMember[] = [];
   for (let i = 0; i < count; i++) {
-    members.push({ xid: main.readUInt32LE(12 + i * 8), status: main.readUInt32LE(16 + i * 8) });
+    members.push({ xid: rest.readUInt32LE(4 + i * 8), status: rest.readUInt32LE(8 + i * 8) });
   }
   return [
-    ...onPages(SLRU.multixactOffsets, multixactOffsetChanges(multi, offset, count)),
-    ...onPages(SLRU.multixactMembers, multixactMemberChanges(offset, members)),
-    { kind: 'next-multixact', multi: nextMultixact(multi), offset: (offset + count) % 2 ** 32 },
+    ...onPages(SLRU.multixactOffsets, multixactOffsetChanges(multi, offset, count, version)),
+    ...onPages(SLRU.multixactMembers, multixactMemberChanges(offset, members, version)),
+    { kind: 'next-multixact', multi: nextMultixact(multi), offset: advanceMultixactOffset(offset, count, version) },
     { kind: 'xids', xids: members.map((member) => member.xid) },
   ];
 }
 
-function truncate(main: Buffer): readonly Change[] {
+function truncate(main: Buffer, version: PgVersion): readonly Change[] {
   const db = main.readUInt32LE(0);
-  const oldestMulti = main.readUInt32LE(8);
-  const changes: Change[] = [{ kind: 'oldest-multixact', multi: oldestMulti, db }];
+  const isWide = versionFacts(version).multixactOffsetBytes === 8;
+  const oldestMulti = main.readUInt32LE(isWide ? 4 : 8);
+  // One back, so that the cutoff is a page that exists even when no multixact was made since.
+  const cutoff = oldestMulti === FIRST_MULTIXACT ? MAX_MULTIXACT : oldestMulti - 1;
+  const cutoffPage = Math.floor(cutoff / multixactOffsetsPerPage(version));
+  return [
+    { kind: 'oldest-multixact', multi: oldestMulti, db },
+    ...(isWide ? [truncateMembers(main)] : dropMemberSegments(main)),
+    { kind: 'truncate-slru', slru: SLRU.multixactOffsets, cutoffPage },
+  ];
+}
+
+function truncateMembers(main: Buffer): Change {
+  const cutoffPage = Math.floor(Number(main.readBigUInt64LE(8)) / MULTIXACT_MEMBERS_PER_PAGE);
+  return { kind: 'truncate-slru', slru: SLRU.multixactMembers, cutoffPage };
+}
+
+function dropMemberSegments(main: Buffer): readonly Change[] {
+  const changes: Change[] = [];
   const lastSegment = memberSegment(0xffffffff);
   const endSegment = memberSegment(main.readUInt32LE(16));
   for (let segment = memberSegment(main.readUInt32LE(12)); segment !== endSegment;) {
     changes.push({ kind: 'drop-slru-segment', slru: SLRU.multixactMembers, segment });
     segment = segment === lastSegment ? 0 : segment + 1;
   }
-  // One back, so that the cutoff is a page that exists even when no multixact was made since.
-  const cutoff = oldestMulti === FIRST_MULTIXACT ? MAX_MULTIXACT : oldestMulti - 1;
-  const cutoffPage = Math.floor(cutoff / MULTIXACT_OFFSETS_PER_PAGE);
-  changes.push({ kind: 'truncate-slru', slru: SLRU.multixactOffsets, cutoffPage });
   return changes;
 }
 

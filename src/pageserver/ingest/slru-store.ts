@@ -6,6 +6,7 @@
 
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import type { PgVersion } from '../../postgres/version.ts';
 import { KEY_KIND, SLRU, prefixRange, slruPageKey, slruSizeKey } from '../key.ts';
 import {
   COMMIT_TIMESTAMPS_PER_PAGE,
@@ -17,14 +18,14 @@ import {
 import type { DerivedChange } from '../redo/derived.ts';
 import type { TimelineWriter } from '../timeline/timeline-access.ts';
 import { encodeCountImage, encodeDerived, encodeImage, encodeTombstone } from '../value.ts';
-import { PAGES_PER_SLRU_SEGMENT, slruSegmentIsOld } from './slru.ts';
+import { PAGES_PER_SLRU_SEGMENT, SLRUS, slruSegmentIsOld } from './slru.ts';
 
 const ZERO_PAGE = encodeImage(Buffer.alloc(BLOCK_SIZE));
 const TOMBSTONE = encodeTombstone();
 
 export class SlruStore {
   readonly #writer: TimelineWriter;
-  /** Pages of the segments seen so far, by slru * 2^24 + segment; 0 for one that does not exist. */
+  /** Pages of the segments seen so far, by cacheId(); 0 for one that does not exist. */
   readonly #sizes = new Map<number, number>();
   /** The value that says so of a transaction whose id is its last four bytes. */
   readonly #committed: Buffer;
@@ -71,9 +72,9 @@ export class SlruStore {
     for (const segment of this.#segments(SLRU.commitTs)) this.dropSegment(SLRU.commitTs, segment, lsn);
   }
 
-  truncate(slru: number, cutoffPage: number, lsn: Lsn): void {
+  truncate(slru: number, cutoffPage: number, version: PgVersion, lsn: Lsn): void {
     for (const segment of this.#segments(slru)) {
-      if (slruSegmentIsOld(slru, segment, cutoffPage)) this.dropSegment(slru, segment, lsn);
+      if (slruSegmentIsOld(slru, segment, cutoffPage, version)) this.dropSegment(slru, segment, lsn);
     }
   }
 
@@ -117,5 +118,5 @@ function locate(page: number): { segment: number; index: number } {
 }
 
 function cacheId(slru: number, segment: number): number {
-  return slru * 2 ** 24 + segment;
+  return segment * SLRUS.length + slru;
 }

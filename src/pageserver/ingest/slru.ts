@@ -1,11 +1,14 @@
 /**
  * SLRUs: the four arrays of fixed-size entries that Postgres keeps in files of 32 pages: transaction statuses, the offsets and
- * members of multixacts, commit timestamps. Their page numbers wrap around with the ids they are indexed by.
+ * members of multixacts, commit timestamps. Their page numbers wrap around with the ids they are indexed by,
+ * except those of multixact members from Postgres 19.
  * (Postgres: slru.c, clog.c, multixact.c, commit_ts.c.)
  */
 
+import { versionFacts } from '../../postgres/version.ts';
+import type { PgVersion } from '../../postgres/version.ts';
 import { SLRU } from '../key.ts';
-import { COMMIT_TIMESTAMPS_PER_PAGE, MULTIXACT_OFFSETS_PER_PAGE, TRANSACTIONS_PER_CLOG_PAGE } from '../redo/derived.ts';
+import { COMMIT_TIMESTAMPS_PER_PAGE, multixactOffsetsPerPage, TRANSACTIONS_PER_CLOG_PAGE } from '../redo/derived.ts';
 
 export const PAGES_PER_SLRU_SEGMENT = 32;
 
@@ -17,20 +20,22 @@ export const SLRUS: readonly { readonly slru: number; readonly directory: string
 );
 
 /** `pg_xact/0000`: the path of a segment, relative to the data directory. */
-export function slruSegmentPath(slru: number, segment: number): string {
-  return `${DIRECTORIES[slru]}/${segment.toString(16).toUpperCase().padStart(4, '0')}`;
+export function slruSegmentPath(slru: number, segment: number, version: PgVersion): string {
+  const digits = neverWraps(slru, version) ? 15 : 4;
+  return `${DIRECTORIES[slru]}/${segment.toString(16).toUpperCase().padStart(digits, '0')}`;
 }
 
 /** The segment's number, or undefined when the name is not a segment's. */
 export function parseSlruFileName(name: string): number | undefined {
-  return /^[0-9A-F]{4,6}$/.test(name) ? parseInt(name, 16) : undefined;
+  return /^(?:[0-9A-F]{4,6}|[0-9A-F]{15})$/.test(name) ? parseInt(name, 16) : undefined;
 }
 
 /** True when every page of the segment is older than `cutoffPage`, the page of the oldest entry still wanted. */
-export function slruSegmentIsOld(slru: number, segment: number, cutoffPage: number): boolean {
+export function slruSegmentIsOld(slru: number, segment: number, cutoffPage: number, version: PgVersion): boolean {
   const first = segment * PAGES_PER_SLRU_SEGMENT;
   return (
-    slruPagePrecedes(slru, first, cutoffPage) && slruPagePrecedes(slru, first + PAGES_PER_SLRU_SEGMENT - 1, cutoffPage)
+    slruPagePrecedes(slru, first, cutoffPage, version) &&
+    slruPagePrecedes(slru, first + PAGES_PER_SLRU_SEGMENT - 1, cutoffPage, version)
   );
 }
 
@@ -43,8 +48,9 @@ export function idPrecedes(a: number, b: number): boolean {
  * True when even the newest entry that page `a` can hold is before all those of page `b`. The constant keeps both clear of the
  * special ids at the start of page 0: first normal xid + 1, or first multixact + 1.
  */
-function slruPagePrecedes(slru: number, a: number, b: number): boolean {
-  const perPage = ENTRIES_PER_PAGE[slru];
+function slruPagePrecedes(slru: number, a: number, b: number, version: PgVersion): boolean {
+  if (neverWraps(slru, version)) return a < b;
+  const perPage = slru === SLRU.multixactOffsets ? multixactOffsetsPerPage(version) : ENTRIES_PER_PAGE[slru];
   if (perPage === undefined) throw new RangeError(`SLRU ${slru} does not support truncation by age`);
   const skip = slru === SLRU.multixactOffsets ? 2 : 4;
   const first = a * perPage + skip;
@@ -52,8 +58,11 @@ function slruPagePrecedes(slru: number, a: number, b: number): boolean {
   return idPrecedes(first, second) && idPrecedes(first, second + perPage - 1);
 }
 
+function neverWraps(slru: number, version: PgVersion): boolean {
+  return slru === SLRU.multixactMembers && versionFacts(version).multixactOffsetBytes === 8;
+}
+
 const ENTRIES_PER_PAGE: Partial<Record<number, number>> = {
   [SLRU.clog]: TRANSACTIONS_PER_CLOG_PAGE,
-  [SLRU.multixactOffsets]: MULTIXACT_OFFSETS_PER_PAGE,
   [SLRU.commitTs]: COMMIT_TIMESTAMPS_PER_PAGE,
 };

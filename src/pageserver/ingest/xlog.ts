@@ -5,6 +5,7 @@
  *   parameter change    i32 max_connections, i32 max_worker_processes, i32 max_wal_senders, i32 max_prepared_transactions,
  *                       i32 max_locks_per_transaction, i32 wal_level, u8 wal_log_hints, u8 track_commit_timestamp
  *   full page writes    u8
+ *   logical decoding    u8, from 19
  *   end of recovery     i64 time, u32 timeline, u32 previous timeline, from 17 i32 wal_level
  *   running xacts       i32 count, i32 subtransactions, u8 overflowed, at 12 u32 next xid, u32 oldest running xid
  *
@@ -32,8 +33,10 @@ const FPW_CHANGE = 0x80;
 const END_OF_RECOVERY = 0x90;
 const FPI_FOR_HINT = 0xa0;
 const FPI = 0xb0;
+const ASSIGN_LSN = 0xc0;
 const OVERWRITE_CONTRECORD = 0xd0;
 const CHECKPOINT_REDO = 0xe0;
+const LOGICAL_DECODING_STATUS_CHANGE = 0xf0;
 
 const RUNNING_XACTS = 0x10;
 
@@ -68,6 +71,12 @@ export function xlogChanges(record: WalRecord, version: PgVersion): readonly Cha
       return [{ kind: 'full-page-writes', on: main.readUInt8(0) !== 0 }];
     case END_OF_RECOVERY:
       return version >= 17 ? [{ kind: 'wal-level', walLevel: main.readInt32LE(16) }] : NO_CHANGES;
+    case LOGICAL_DECODING_STATUS_CHANGE:
+      if (version < 19) throw IngestError.unknownRecord(record);
+      return [{ kind: 'logical-decoding', on: main.readUInt8(0) !== 0 }];
+    case ASSIGN_LSN:
+      if (version < 19) throw IngestError.unknownRecord(record);
+      return NO_CHANGES;
     case NOOP:
     case SWITCH:
     case BACKUP_END:

@@ -1,6 +1,6 @@
 /**
  * Redo of BRIN records, block by block (Postgres: brin_xlog.c, brin_pageops.c, brin_revmap.c, brin_page.h). The record layouts are the
- * same in 15 to 18.
+ * same in 15 to 19.
  *
  * Special space of every page, 8 bytes: at 4 u16 flags, at 6 u16 type: 0xf091 meta page, 0xf092 revmap, 0xf093 regular.
  * A regular page holds summaries. A revmap page holds, from byte 24 on, the item pointers of the summaries of successive block ranges.

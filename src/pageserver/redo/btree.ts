@@ -1,5 +1,5 @@
 /**
- * Redo of btree records, block by block (Postgres: nbtxlog.c, nbtdedup.c, nbtree.h). The record layouts are the same in 15 to 18.
+ * Redo of btree records, block by block (Postgres: nbtxlog.c, nbtdedup.c, nbtree.h). The record layouts are the same in 15 to 19.
  *
  * Page: line pointers and index tuples; the first item of a page that has a right sibling is its high key. Special space:
  *   0   u32  left sibling, 0 for none (a deleted page keeps it)

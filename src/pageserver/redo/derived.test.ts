@@ -115,15 +115,15 @@ test('transaction statuses are set two bits each, on the page of each xid', () =
 });
 
 test('a multixact sets its own offset and that of the next, also across pages and the wrap of either', () => {
-  const [change] = multixactOffsetChanges(7, 100, 3);
+  const [change] = multixactOffsetChanges(7, 100, 3, 17);
   const page = apply(Buffer.alloc(8192), change);
   assert.equal(page.readUInt32LE(28), 100);
   assert.equal(page.readUInt32LE(32), 103);
   assert.deepEqual(
-    multixactOffsetChanges(2047, 1, 2).map((each) => each.page),
+    multixactOffsetChanges(2047, 1, 2, 17).map((each) => each.page),
     [0, 1],
   );
-  const [last, first] = multixactOffsetChanges(0xffffffff, 0xfffffffe, 2);
+  const [last, first] = multixactOffsetChanges(0xffffffff, 0xfffffffe, 2, 17);
   assert.equal(last?.page, 2 ** 32 / 2048 - 1);
   assert.equal(first?.page, 0);
   // Offset 0 is skipped, and the multixact after the last is 1.
@@ -136,14 +136,14 @@ test('members of a multixact stand in groups of four with their flags before the
     { xid: 1001, status: 4 },
     { xid: 1002, status: 5 },
   ];
-  const [change] = multixactMemberChanges(3, members);
+  const [change] = multixactMemberChanges(3, members, 17);
   const page = apply(Buffer.alloc(8192), change);
   assert.deepEqual([...page.subarray(0, 4)], [0, 0, 0, 0]);
   assert.equal(page.readUInt32LE(16), 1000);
   assert.deepEqual([...page.subarray(20, 24)], [4, 5, 0, 0]);
   assert.equal(page.readUInt32LE(24), 1001);
   assert.equal(page.readUInt32LE(28), 1002);
-  const split = multixactMemberChanges(MULTIXACT_MEMBERS_PER_PAGE - 1, members);
+  const split = multixactMemberChanges(MULTIXACT_MEMBERS_PER_PAGE - 1, members, 17);
   assert.deepEqual(
     split.map((each) => each.page),
     [0, 1],

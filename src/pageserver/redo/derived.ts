@@ -12,9 +12,10 @@
  *   3 truncate free space    u32 heap blocks that remain
  *   4 transaction status     u8 status, n × u32 xid
  *   5 multixact offsets      n × { u32 multixact id, u32 offset }
- *   6 multixact members      u32 offset of the first, n × { u32 xid, u8 status }
+ *   6 multixact members      u32 offset of the first (only its position in the page counts), n × { u32 xid, u8 status }
  *   7 commit timestamps      i64 microseconds since 2000-01-01, u16 origin, n × u32 xid
  *   8 free space             u16 slot, u8 category, u8 1 when a greater one stays
+ *   9 wide multixact offsets n × { u32 multixact id, u64 offset }     from Postgres 19
  *
  * Invariants:
  * - A change concerns exactly one page: every entry in it falls on the page whose key it is stored under. The `…Changes`
@@ -27,6 +28,8 @@
  * Sources: visibilitymap.c, freespace.c, fsmpage.c, clog.c, multixact.c, commit_ts.c.
  */
 import assert from 'node:assert/strict';
+import { versionFacts } from '../../postgres/version.ts';
+import type { PgVersion } from '../../postgres/version.ts';
 
 const PAGE_SIZE = 8192;
 const PAGE_HEADER_SIZE = 24;
@@ -40,6 +43,7 @@ export const DERIVED = {
   multixactMembers: 6,
   commitTimestamps: 7,
   freeSpace: 8,
+  wideMultixactOffsets: 9,
 } as const;
 
 /** A change to one page, found by its block number in the map fork or its page number in the SLRU. */
@@ -190,28 +194,44 @@ export interface MultixactMember {
   readonly status: number;
 }
 
-export const MULTIXACT_OFFSETS_PER_PAGE = PAGE_SIZE / 4;
 const FIRST_MULTIXACT = 1;
+
+export function multixactOffsetsPerPage(version: PgVersion): number {
+  return PAGE_SIZE / versionFacts(version).multixactOffsetBytes;
+}
+
+/** The offset that is `count` members further. Before Postgres 19, offsets wrap at 2^32. */
+export function advanceMultixactOffset(offset: number, count: number, version: PgVersion): number {
+  return (offset + count) % 2 ** (8 * versionFacts(version).multixactOffsetBytes);
+}
 
 /**
  * The pages of multixact offsets that a new multixact changes: its own offset, and that of the next one, which is where its members
  * end. Postgres has set the second since the minor releases of late 2025; on WAL from before them it comes to the same value.
  */
-export function multixactOffsetChanges(multi: number, offset: number, memberCount: number): DerivedChange[] {
+export function multixactOffsetChanges(
+  multi: number,
+  offset: number,
+  memberCount: number,
+  version: PgVersion,
+): DerivedChange[] {
   const next = multi === 0xffffffff ? FIRST_MULTIXACT : multi + 1;
-  const end = (offset + memberCount) % 2 ** 32;
+  const end = advanceMultixactOffset(offset, memberCount, version);
+  const isWide = versionFacts(version).multixactOffsetBytes === 8;
+  const size = isWide ? 12 : 8;
   return splitByPage(
-    DERIVED.multixactOffsets,
+    isWide ? DERIVED.wideMultixactOffsets : DERIVED.multixactOffsets,
     [
       { multi, offset },
       { multi: next, offset: end === 0 ? 1 : end },
     ],
-    (entry) => Math.floor(entry.multi / MULTIXACT_OFFSETS_PER_PAGE),
+    (entry) => Math.floor(entry.multi / multixactOffsetsPerPage(version)),
     (entries) => {
-      const payload = Buffer.alloc(entries.length * 8);
+      const payload = Buffer.alloc(entries.length * size);
       entries.forEach((entry, index) => {
-        payload.writeUInt32LE(entry.multi, index * 8);
-        payload.writeUInt32LE(entry.offset, 4 + index * 8);
+        payload.writeUInt32LE(entry.multi, index * size);
+        if (isWide) payload.writeBigUInt64LE(BigInt(entry.offset), 4 + index * size);
+        else payload.writeUInt32LE(entry.offset, 4 + index * size);
       });
       return payload;
     },
@@ -223,15 +243,19 @@ const MEMBER_GROUP_SIZE = 4 + MEMBERS_PER_GROUP * 4;
 const MEMBER_GROUPS_PER_PAGE = Math.floor(PAGE_SIZE / MEMBER_GROUP_SIZE);
 export const MULTIXACT_MEMBERS_PER_PAGE = MEMBER_GROUPS_PER_PAGE * MEMBERS_PER_GROUP;
 
-/** The pages of multixact members on which a new multixact's members stand. Offsets wrap at 2^32. */
-export function multixactMemberChanges(offset: number, members: readonly MultixactMember[]): DerivedChange[] {
+/** The pages of multixact members on which a new multixact's members stand. */
+export function multixactMemberChanges(
+  offset: number,
+  members: readonly MultixactMember[],
+  version: PgVersion,
+): DerivedChange[] {
   return splitByPage(
     DERIVED.multixactMembers,
-    members.map((member, index) => ({ ...member, at: (offset + index) % 2 ** 32 })),
+    members.map((member, index) => ({ ...member, at: advanceMultixactOffset(offset, index, version) })),
     (member) => Math.floor(member.at / MULTIXACT_MEMBERS_PER_PAGE),
     (entries) => {
       const payload = Buffer.alloc(4 + entries.length * 5);
-      payload.writeUInt32LE(entries[0]?.at ?? 0, 0);
+      payload.writeUInt32LE((entries[0]?.at ?? 0) % MULTIXACT_MEMBERS_PER_PAGE, 0);
       entries.forEach((member, index) => {
         payload.writeUInt32LE(member.xid, 4 + index * 5);
         payload[8 + index * 5] = member.status;
@@ -276,10 +300,9 @@ export function applyDerived(page: Buffer, subtype: number, payload: Buffer): vo
     case DERIVED.transactionStatus:
       return applyTransactionStatus(page, payload);
     case DERIVED.multixactOffsets:
-      for (let at = 0; at < payload.length; at += 8) {
-        page.writeUInt32LE(payload.readUInt32LE(at + 4), (payload.readUInt32LE(at) % MULTIXACT_OFFSETS_PER_PAGE) * 4);
-      }
-      return;
+      return applyMultixactOffsets(page, payload, 4);
+    case DERIVED.wideMultixactOffsets:
+      return applyMultixactOffsets(page, payload, 8);
     case DERIVED.multixactMembers:
       return applyMultixactMembers(page, payload);
     case DERIVED.commitTimestamps:
@@ -348,6 +371,13 @@ function applyTransactionStatus(page: Buffer, payload: Buffer): void {
     const byte = Math.floor(index / 4);
     const shift = (index % 4) * 2;
     page[byte] = ((page[byte] ?? 0) & ~(3 << shift)) | (status << shift);
+  }
+}
+
+function applyMultixactOffsets(page: Buffer, payload: Buffer, offsetBytes: number): void {
+  if (payload.length % (4 + offsetBytes) !== 0) throw new RangeError('incomplete multixact offset');
+  for (let at = 0; at < payload.length; at += 4 + offsetBytes) {
+    payload.copy(page, (payload.readUInt32LE(at) * offsetBytes) % PAGE_SIZE, at + 4, at + 4 + offsetBytes);
   }
 }
 

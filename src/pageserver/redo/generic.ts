@@ -1,5 +1,5 @@
 /**
- * Redo of generic records, by which extensions change pages of their own kind (Postgres: generic_xlog.c; the same in 15 to 18).
+ * Redo of generic records, by which extensions change pages of their own kind (Postgres: generic_xlog.c; the same in 15 to 19).
  *
  * Each block's data is a list of changes: u16 offset in the page, u16 length, that many bytes. The bytes between lower and upper, as the
  * page has them after the changes, become zero. A record has any number of blocks; each is changed by its own data alone.

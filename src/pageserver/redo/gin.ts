@@ -1,5 +1,5 @@
 /**
- * Redo of gin records, block by block (Postgres: ginxlog.c, gindatapage.c, ginpostinglist.c). The record layouts are the same in 15 to 18.
+ * Redo of gin records, block by block (Postgres: ginxlog.c, gindatapage.c, ginpostinglist.c). The record layouts are the same in 15 to 19.
  *
  * Special space of every page:
  *   0   u32  right link, INVALID_BLOCK for none

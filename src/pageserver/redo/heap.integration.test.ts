@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import type { TestContext } from 'node:test';
 
 import { concurrentWorkload, heapWorkload, logicalWorkload } from '../../../test/redo/heap-workload.ts';
-import { LOGICAL_TYPES, heapTypes } from '../../../test/redo/record-types.ts';
+import { LOGICAL_TYPES, heapTypes, visibilityType } from '../../../test/redo/record-types.ts';
 import { recordWal } from '../../../test/redo/recorded-wal.ts';
 import type { RecordedWal, WorkloadSessions } from '../../../test/redo/recorded-wal.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
@@ -105,7 +105,10 @@ async function compareStatusesWithFiles(wal: RecordedWal): Promise<string[]> {
   assert.deepEqual([...pages.keys()].sort(), ['0/0', '1/0', '2/0']);
   return [...pages].flatMap(([name, page]) => {
     const [slru, pageNumber] = name.split('/').map(Number) as [number, number];
-    const path = join(dirname(wal.directory), slruSegmentPath(slru, Math.floor(pageNumber / PAGES_PER_SLRU_SEGMENT)));
+    const path = join(
+      dirname(wal.directory),
+      slruSegmentPath(slru, Math.floor(pageNumber / PAGES_PER_SLRU_SEGMENT), wal.version),
+    );
     const onDisk = readPage(path, pageNumber % PAGES_PER_SLRU_SEGMENT);
     // The first byte of the clog is of special transactions, which initdb sets without WAL.
     const from = slru === SLRU.clog ? 1 : 0;
@@ -164,7 +167,7 @@ for (const pgBinDir of BIN_DIRS) {
     const report = await verifyWal(await openWalDirectory(wal.directory, wal.startLsn), {
       onPages: (pages) => (differing = comparePagesWithFiles(pages, dirname(wal.directory), wal.version)),
     });
-    assertEqualToPostgres(t, report, ['Heap2/VISIBLE', 'Heap/LOCK', 'Heap/DELETE']);
+    assertEqualToPostgres(t, report, [visibilityType(wal.version), 'Heap/LOCK', 'Heap/DELETE']);
     assert.deepEqual(differing, []);
   });
 }

@@ -33,6 +33,8 @@ import {
   setPagePrunable,
 } from '../../postgres/page.ts';
 import { FORK_VM } from '../../postgres/relation.ts';
+import { versionFacts } from '../../postgres/version.ts';
+import type { PgVersion } from '../../postgres/version.ts';
 import { findBlock } from '../../postgres/wal/record.ts';
 import type { WalBlock, WalRecord } from '../../postgres/wal/record.ts';
 import { copyBytes, viewOf } from '../layers/copy-bytes.ts';
@@ -79,9 +81,11 @@ export const UPDATE_OLD_ALL_VISIBLE_CLEARED = 0x01;
 export const UPDATE_NEW_ALL_VISIBLE_CLEARED = 0x02;
 const UPDATE_PREFIX_FROM_OLD = 0x20;
 const UPDATE_SUFFIX_FROM_OLD = 0x40;
+const XMIN_FROZEN = 0x0300;
+const FIRST_NORMAL_XID = 3;
 
 /** Replays the record on its block `blockId`. Returns whether the page's LSN is to become the record's. */
-export function redoHeap(page: Buffer, record: WalRecord, blockId: number): boolean {
+export function redoHeap(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   const operation = record.info & OPMASK;
   const block = findBlock(record, blockId)!;
   if (block.fork === FORK_VM) return redoClearedVisibility(page, record, block);
@@ -91,6 +95,7 @@ export function redoHeap(page: Buffer, record: WalRecord, blockId: number): bool
   switch (operation) {
     case HEAP_INSERT:
       redoInsert(page, record, block);
+      if (versionFacts(version).redo.pruneSetsVisibility) setPrunableUnlessFrozen(page, record, block.dataOffset);
       break;
     case HEAP_DELETE:
       redoDelete(page, record, block);
@@ -98,6 +103,7 @@ export function redoHeap(page: Buffer, record: WalRecord, blockId: number): bool
     case HEAP_UPDATE:
     case HEAP_HOT_UPDATE:
       redoUpdate(page, record, block, operation === HEAP_HOT_UPDATE);
+      if (versionFacts(version).redo.pruneSetsVisibility) setPagePrunable(page, record.xid);
       break;
     case HEAP_CONFIRM: {
       need(record, 2);
@@ -127,6 +133,12 @@ function redoInsert(page: Buffer, record: WalRecord, block: WalBlock): void {
   if ((flags & INSERT_ALL_VISIBLE_CLEARED) !== 0) setPageFlag(page, PD_ALL_VISIBLE, false);
   // Set by no insert of a single tuple that is known, but 15 and 16 replay it.
   if ((flags & INSERT_ALL_FROZEN_SET) !== 0) setPageFlag(page, PD_ALL_VISIBLE, true);
+}
+
+/** For an insert of Postgres 19 or later. `headerAt` is where the record has the first tuple's header. */
+export function setPrunableUnlessFrozen(page: Buffer, record: WalRecord, headerAt: number): void {
+  const isFrozen = (getU16(record.bytes, headerAt + 2) & XMIN_FROZEN) === XMIN_FROZEN;
+  if (!isFrozen && record.xid >= FIRST_NORMAL_XID) setPagePrunable(page, record.xid);
 }
 
 function redoDelete(page: Buffer, record: WalRecord, block: WalBlock): void {

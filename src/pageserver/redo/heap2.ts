@@ -17,6 +17,9 @@
  *        0x40 dead           u16 count, u16 [count]
  *        0x80 now unused     u16 count, u16 [count]
  *        then the offsets of the tuples of all plans, u16 each
+ * From 19, there is no VISIBLE. These set visibility instead, and name the map's page as block 1:
+ *   PRUNE_*            u16 flags, u32 horizon?                         flags 0x100 all-visible, 0x200 all-frozen
+ *   MULTI_INSERT       with the flag ALL_FROZEN_SET
  * Until 16:
  *   0x10 PRUNE         u32 horizon, u16 redirected, u16 dead           0 page; its data: from, to pairs, dead, now unused (the rest)
  *   0x20 VACUUM        u16 now unused                                  0 page; its data: u16 offsets
@@ -44,6 +47,7 @@ import {
   setItemUnused,
   setPageFlag,
   setPageLower,
+  setPagePruneXid,
   setPageUpper,
 } from '../../postgres/page.ts';
 import { FORK_VM } from '../../postgres/relation.ts';
@@ -53,7 +57,13 @@ import { findBlock } from '../../postgres/wal/record.ts';
 import type { WalBlock, WalRecord } from '../../postgres/wal/record.ts';
 import { copyBytes, viewOf } from '../layers/copy-bytes.ts';
 import { redoClearedVisibility } from './cleared-visibility.ts';
-import { VISIBILITYMAP_VALID_BITS, visibilityMapBlock, visibilityMapByte, visibilityMapShift } from './derived.ts';
+import {
+  VISIBILITYMAP_ALL_VISIBLE,
+  VISIBILITYMAP_VALID_BITS,
+  visibilityMapBlock,
+  visibilityMapByte,
+  visibilityMapShift,
+} from './derived.ts';
 import {
   CID,
   COMBOCID,
@@ -67,7 +77,14 @@ import {
   heapTupleAt,
   setXmaxBits,
 } from './heap-tuple.ts';
-import { HEAP_INIT_PAGE, INSERT_ALL_FROZEN_SET, INSERT_ALL_VISIBLE_CLEARED, addTuple, need } from './heap.ts';
+import {
+  HEAP_INIT_PAGE,
+  INSERT_ALL_FROZEN_SET,
+  INSERT_ALL_VISIBLE_CLEARED,
+  addTuple,
+  need,
+  setPrunableUnlessFrozen,
+} from './heap.ts';
 
 const OPMASK = 0x70;
 export const HEAP2_REWRITE = 0x00;
@@ -84,6 +101,8 @@ const PRUNE_HAS_FREEZE_PLANS = 0x10;
 const PRUNE_HAS_REDIRECTIONS = 0x20;
 const PRUNE_HAS_DEAD_ITEMS = 0x40;
 const PRUNE_HAS_NOW_UNUSED_ITEMS = 0x80;
+const PRUNE_ALL_VISIBLE = 0x100;
+const PRUNE_ALL_FROZEN = 0x200;
 
 const FREEZE_XVAC = 0x02;
 const INVALID_XVAC = 0x04;
@@ -95,15 +114,19 @@ const MULTI_INSERT_HEADER_SIZE = 7;
 export function redoHeap2(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   const operation = record.info & OPMASK;
   const block = findBlock(record, blockId)!;
-  if (block.fork === FORK_VM && operation !== HEAP2_VISIBLE) return redoClearedVisibility(page, record, block);
-  if (blockId !== 0 && !(blockId === 1 && operation === HEAP2_VISIBLE)) {
-    throw new PageError(`records of this type do not change block ${blockId}`);
+  const { pruneFreezeCombined, pruneSetsVisibility } = versionFacts(version).redo;
+  if (operation === HEAP2_VISIBLE && !pruneSetsVisibility && blockId <= 1) return redoVisible(page, record, block);
+  const visibility = pruneSetsVisibility ? visibilitySetBy(record, version) : 0;
+  if (block.fork === FORK_VM) {
+    if (visibility === 0) return redoClearedVisibility(page, record, block);
+    return setVisibility(page, block, findBlock(record, 0), visibility);
   }
+  if (blockId !== 0) throw new PageError(`records of this type do not change block ${blockId}`);
+  let movesLsn = true;
   switch (operation) {
-    case HEAP2_VISIBLE:
-      return redoVisible(page, record, blockId);
     case HEAP2_MULTI_INSERT:
       redoMultiInsert(page, record, block);
+      if (pruneSetsVisibility) setPrunableUnlessFrozen(page, record, block.dataOffset + 2);
       break;
     case HEAP2_LOCK_UPDATED:
       redoLockUpdated(page, record);
@@ -111,7 +134,7 @@ export function redoHeap2(page: Buffer, record: WalRecord, blockId: number, vers
     case HEAP2_PRUNE_ON_ACCESS:
     case HEAP2_PRUNE_VACUUM_SCAN:
     case HEAP2_PRUNE_VACUUM_CLEANUP:
-      if (versionFacts(version).redo.pruneFreezeCombined) redoPruneFreeze(page, record, block);
+      if (pruneFreezeCombined) movesLsn = redoPruneFreeze(page, record, block, version);
       else if (operation === HEAP2_PRUNE_ON_ACCESS) redoPrune(page, record, block);
       else if (operation === HEAP2_PRUNE_VACUUM_SCAN) redoVacuum(page, record, block);
       else redoFreezePage(page, record, block, version);
@@ -119,7 +142,11 @@ export function redoHeap2(page: Buffer, record: WalRecord, blockId: number, vers
     default:
       throw new PageError('records of this type do not change blocks');
   }
-  return true;
+  if (visibility !== 0) {
+    setPageFlag(page, PD_ALL_VISIBLE, true);
+    setPagePruneXid(page, 0);
+  }
+  return movesLsn;
 }
 
 /** The items that vacuum has made free for use again on the record's page, when it is a record of that. */
@@ -137,7 +164,7 @@ export function itemsFreedByVacuum(
     count = data.left();
   } else {
     if (operation !== HEAP2_PRUNE_VACUUM_SCAN && operation !== HEAP2_PRUNE_VACUUM_CLEANUP) return undefined;
-    const flags = record.bytes[record.mainOffset + 1]!;
+    const flags = pruneFlags(record, version);
     if ((flags & PRUNE_HAS_NOW_UNUSED_ITEMS) === 0) return undefined;
     if ((flags & PRUNE_HAS_FREEZE_PLANS) !== 0) data.skip(2 + data.next() * FREEZE_PLAN_SIZE);
     if ((flags & PRUNE_HAS_REDIRECTIONS) !== 0) data.skip(data.next() * 4);
@@ -151,21 +178,36 @@ export function itemsFreedByVacuum(
 
 /**
  * The heap page's LSN stays: Postgres moves it only where checksums or wal_log_hints are on, which the record does not tell and
- * Strata's computes never have. The map page's LSN moves only when bits change.
+ * Strata's computes never have.
  */
-function redoVisible(page: Buffer, record: WalRecord, blockId: number): boolean {
+function redoVisible(page: Buffer, record: WalRecord, block: WalBlock): boolean {
   need(record, 5);
-  if (blockId === 1) {
+  if (block.id === 1) {
     setPageFlag(page, PD_ALL_VISIBLE, true);
     return false;
   }
-  const heap = findBlock(record, 1);
-  const map = findBlock(record, 0);
-  if (heap === undefined || map?.blk !== visibilityMapBlock(heap.blk)) {
-    throw new PageError(`visibility of block ${heap?.blk} set on map block ${map?.blk}`);
+  const flags = record.bytes[record.mainOffset + 4]! & VISIBILITYMAP_VALID_BITS;
+  return setVisibility(page, block, findBlock(record, 1), flags);
+}
+
+/** The visibility-map bits that a record of Postgres 19 or later sets for its heap page. */
+function visibilitySetBy(record: WalRecord, version: PgVersion): number {
+  const operation = record.info & OPMASK;
+  if (operation === HEAP2_MULTI_INSERT) {
+    return (record.bytes[record.mainOffset]! & INSERT_ALL_FROZEN_SET) === 0 ? 0 : VISIBILITYMAP_VALID_BITS;
+  }
+  if (operation < HEAP2_PRUNE_ON_ACCESS || operation > HEAP2_PRUNE_VACUUM_CLEANUP) return 0;
+  const flags = pruneFlags(record, version);
+  if ((flags & PRUNE_ALL_VISIBLE) === 0) return 0;
+  return (flags & PRUNE_ALL_FROZEN) === 0 ? VISIBILITYMAP_ALL_VISIBLE : VISIBILITYMAP_VALID_BITS;
+}
+
+/** Returns whether the map page's LSN moves, which it does only when the bits differ. */
+function setVisibility(page: Buffer, map: WalBlock, heap: WalBlock | undefined, flags: number): boolean {
+  if (heap === undefined || map.blk !== visibilityMapBlock(heap.blk)) {
+    throw new PageError(`visibility of block ${heap?.blk} set on map block ${map.blk}`);
   }
   if (pageIsNew(page)) pageInit(page, 0);
-  const flags = record.bytes[record.mainOffset + 4]! & VISIBILITYMAP_VALID_BITS;
   const byte = visibilityMapByte(heap.blk);
   const shift = visibilityMapShift(heap.blk);
   if (((page[byte]! >> shift) & VISIBILITYMAP_VALID_BITS) === flags) return false;
@@ -251,9 +293,15 @@ function redoLockUpdated(page: Buffer, record: WalRecord): void {
   bytes.copy(page, tuple + XMAX, main, main + 4);
 }
 
-function redoPruneFreeze(page: Buffer, record: WalRecord, block: WalBlock): void {
+function pruneFlags(record: WalRecord, version: PgVersion): number {
   need(record, 2);
-  const flags = record.bytes[record.mainOffset + 1]!;
+  const { bytes, mainOffset } = record;
+  return versionFacts(version).redo.pruneSetsVisibility ? getU16(bytes, mainOffset) : bytes[mainOffset + 1]!;
+}
+
+/** Returns whether the page's LSN moves. As in redoVisible, it stays if the record only sets visibility. */
+function redoPruneFreeze(page: Buffer, record: WalRecord, block: WalBlock, version: PgVersion): boolean {
+  const flags = pruneFlags(record, version);
   const data = new OffsetReader(record, block);
   let planCount = 0;
   let plansAt = 0;
@@ -272,6 +320,7 @@ function redoPruneFreeze(page: Buffer, record: WalRecord, block: WalBlock): void
   }
   freezeByPlans(page, record, data, plansAt, planCount);
   data.finish();
+  return changed || planCount > 0 || (flags & PRUNE_ALL_VISIBLE) === 0;
 }
 
 function redoPrune(page: Buffer, record: WalRecord, block: WalBlock): void {

@@ -5,7 +5,7 @@
  * The page header's fields that are masked (bufpage.h): 0 pd_lsn (8 bytes), 8 pd_checksum, 10 pd_flags, 12 pd_lower, 14 pd_upper,
  * 16 pd_special, 20 pd_prune_xid. Line pointers of 4 bytes follow from byte 24: offset 15 bits, flags 2 bits, length 15 bits.
  *
- * The masks of index access methods stand beside their redo and are made of the pieces here. All are the same in 15, 16, 17 and 18.
+ * The masks of index access methods stand beside their redo and are made of the pieces here. All are the same in 15 to 19.
  * Sources: bufmask.c, heap_mask, seq_mask.
  */
 

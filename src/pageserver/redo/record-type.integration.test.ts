@@ -4,10 +4,10 @@ import { test } from 'node:test';
 
 import { DEBIAN_BIN_DIR, noDebianPostgres } from '../../../test/clients/programs.ts';
 import { otherWorkload } from '../../../test/redo/other-workload.ts';
-import { LOGICAL_TYPES, TYPES_NOT_MADE, heapTypes, otherTypes } from '../../../test/redo/record-types.ts';
+import { LOGICAL_TYPES, heapTypes, otherTypes, typesNotMade } from '../../../test/redo/record-types.ts';
 import { recordWal } from '../../../test/redo/recorded-wal.ts';
 import type { WorkloadSessions } from '../../../test/redo/recorded-wal.ts';
-import { formatLsn } from '../../postgres/lsn.ts';
+import { formatLsn, parseLsn } from '../../postgres/lsn.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { openWalDirectory } from '../verify/wal-directory.ts';
@@ -30,8 +30,8 @@ for (const version of PG_VERSIONS) {
       ...heapTypes(version),
       ...LOGICAL_TYPES,
       ...otherTypes(version),
-      ...indexRecordTypes(),
-      ...Object.keys(TYPES_NOT_MADE),
+      ...indexRecordTypes().filter((type) => type !== 'Gist/ASSIGN_LSN'),
+      ...Object.keys(typesNotMade(version)),
     ]);
     assert.deepEqual(
       recordTypes(version).filter((type) => !made.has(type)),
@@ -136,7 +136,8 @@ for (const pgBinDir of BIN_DIRS) {
       const { rows } = await sql(
         `SELECT start_lsn::text AS lsn, description FROM pg_get_wal_records_info('${lsn}', pg_current_wal_flush_lsn())`,
       );
-      for (const row of rows as { lsn: string; description: string }[]) words.set(row.lsn, row.description);
+      for (const row of rows as { lsn: string; description: string }[])
+        words.set(formatLsn(parseLsn(row.lsn)), row.description);
     };
     using wal = await recordWal(workload, { pgBinDir });
     const records: RecordSummary[] = [];
@@ -159,7 +160,8 @@ function assertDescriptions(records: readonly RecordSummary[], theirs: readonly 
     assert.equal(description.replace(TIME, 'time'), words.replace(TIME, 'time'), `${rmgr}/${type}: ${theirs[i]}`);
   }
   const usual = 'INSERT DELETE UPDATE HOT_UPDATE LOCK INPLACE'.split(' ').map((type) => `Heap/${type}`);
-  usual.push('Heap2/VISIBLE', 'Heap2/MULTI_INSERT');
+  usual.push('Heap2/MULTI_INSERT');
+  if (version < 19) usual.push('Heap2/VISIBLE');
   if (version === 15) usual.push('Heap2/PRUNE', 'Heap2/VACUUM', 'Heap2/FREEZE_PAGE');
   usual.push(...['INSERT_LEAF', 'INSERT_UPPER', 'SPLIT_R', 'DEDUP', 'VACUUM'].map((type) => `Btree/${type}`));
   usual.push(...['MARK_PAGE_HALFDEAD', 'UNLINK_PAGE', 'NEWROOT'].map((type) => `Btree/${type}`));

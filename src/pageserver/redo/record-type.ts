@@ -45,8 +45,10 @@ const XLOG_NAMES: Names = {
   0x90: 'END_OF_RECOVERY',
   0xa0: 'FPI_FOR_HINT',
   0xb0: 'FPI',
+  0xc0: 'ASSIGN_LSN',
   0xd0: 'OVERWRITE_CONTRECORD',
   0xe0: 'CHECKPOINT_REDO',
+  0xf0: 'LOGICAL_DECODING_STATUS_CHANGE',
 };
 
 const XACT_NAMES: Names = {
@@ -107,6 +109,9 @@ const OTHER_NAMES: Readonly<Record<number, Names>> = {
   [RM_LOGICALMSG]: { 0x00: 'MESSAGE' },
 };
 
+const ADDED_IN_19 = ['XLOG/ASSIGN_LSN', 'XLOG/LOGICAL_DECODING_STATUS_CHANGE'];
+const REMOVED_IN_19 = ['Gist/ASSIGN_LSN', 'Heap2/VISIBLE'];
+
 /** The record's type, or its info bits in hex where it has no name. */
 export function recordTypeName(record: WalRecord, version: PgVersion): string {
   const info = record.info & XLR_RMGR_INFO_MASK;
@@ -128,7 +133,11 @@ export function recordTypes(version: PgVersion): string[] {
   const types = named.flatMap(([rmid, names]) =>
     Object.values(names).map((type) => `${rmgrName(Number(rmid))}/${type}`),
   );
-  return [...types, ...indexRecordTypes()].filter((type) => checkpointRedo || type !== 'XLOG/CHECKPOINT_REDO');
+  const absent = [
+    ...(checkpointRedo ? [] : ['XLOG/CHECKPOINT_REDO']),
+    ...(version >= 19 ? REMOVED_IN_19 : ADDED_IN_19),
+  ];
+  return [...types, ...indexRecordTypes()].filter((type) => !absent.includes(type));
 }
 
 function hex(info: number): string {

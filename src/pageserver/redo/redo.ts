@@ -80,7 +80,7 @@ export function applyRecord(page: Buffer, record: WalRecord, blockId: number, ve
 function redo(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   switch (record.rmid) {
     case RM_HEAP:
-      return redoHeap(page, record, blockId);
+      return redoHeap(page, record, blockId, version);
     case RM_HEAP2:
       return redoHeap2(page, record, blockId, version);
     case RM_BTREE:

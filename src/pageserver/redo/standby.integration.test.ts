@@ -261,7 +261,7 @@ class Comparison {
       const pages = Array.from({ length: size.readUInt32LE(0) }, (_, page) => {
         return this.#timeline.getImage(slruPageKey(db, rel, page), lsn) ?? Buffer.alloc(BLOCK_SIZE);
       });
-      ours.set(slruSegmentPath(db, rel), Buffer.concat(pages));
+      ours.set(slruSegmentPath(db, rel, this.#version), Buffer.concat(pages));
     }
     for (const [{ db, rel }, bytes] of this.#timeline.scan(prefixRange(KEY_KIND.twoPhase), lsn)) {
       ours.set(`pg_twophase/${twoPhaseFileName(this.#version, db, rel)}`, bytes);

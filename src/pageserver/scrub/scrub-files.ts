@@ -148,7 +148,7 @@ export class FilesReplay {
     const files = new Map(this.#maps);
     for (const { slru } of SLRUS) {
       for (const [segment, pages] of this.#slrus[slru]!)
-        files.set(slruSegmentPath(slru, segment), Buffer.concat(pages));
+        files.set(slruSegmentPath(slru, segment, this.#version), Buffer.concat(pages));
     }
     for (const [xid, bytes] of this.#prepared) files.set(twoPhaseName(xid), bytes);
     return files;
@@ -190,7 +190,8 @@ export class FilesReplay {
         return applyDerived(this.#page(change.slru, change.change.page), change.change.subtype, change.change.payload);
       case 'truncate-slru':
         for (const segment of [...this.#slrus[change.slru]!.keys()]) {
-          if (slruSegmentIsOld(change.slru, segment, change.cutoffPage)) this.#slrus[change.slru]!.delete(segment);
+          if (slruSegmentIsOld(change.slru, segment, change.cutoffPage, this.#version))
+            this.#slrus[change.slru]!.delete(segment);
         }
         return;
       case 'drop-slru-segment':

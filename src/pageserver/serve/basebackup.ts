@@ -56,7 +56,7 @@ export function takeBasebackup(
   }
   const version = toPgVersion(reader.pgVersion);
   const state = decodeCheckpointState(stateBytes);
-  const started = isWhole ? undefined : startedSegments(state.checkPoint);
+  const started = isWhole ? undefined : startedSegments(state.checkPoint, version);
   const { files, ...rest } = filesAt(reader, lsn, started);
   return {
     ...state,
@@ -65,7 +65,7 @@ export function takeBasebackup(
     prevRecordLsn: position.startLsn,
     pgVersion: version,
     controlFile,
-    files: withStartedPages(files, state.checkPoint),
+    files: withStartedPages(files, state.checkPoint, version),
     decodingFiles: timelineId === undefined ? [] : decodingFilesAt(reader, timelineId, lsn),
     ...rest,
   };
@@ -79,7 +79,7 @@ export function filesAt(
 ): Pick<Basebackup, 'databases' | 'files' | 'absentFiles' | 'relations'> {
   const version = toPgVersion(reader.pgVersion);
   const maps = reader.scan(prefixRange(KEY_KIND.database), lsn);
-  const slrus = slruFiles(reader, lsn, wanted);
+  const slrus = slruFiles(reader, lsn, version, wanted);
   return {
     databases: maps.map(([{ spc, db }]) => ({ spc, db })),
     files: [
@@ -126,12 +126,13 @@ function statisticsFile(reader: Pick<TimelineReader, 'getImage'>, lsn: Lsn): Bas
 function slruFiles(
   reader: Pick<TimelineReader, 'getImage' | 'scan'>,
   lsn: Lsn,
+  version: PgVersion,
   wanted: ReadonlySet<string> | undefined,
 ): Pick<Basebackup, 'files' | 'absentFiles'> {
   const files: BasebackupFile[] = [];
   const absentFiles: AbsentFile[] = [];
   for (const [{ db: slru, rel: segment }, size] of reader.scan(prefixRange(KEY_KIND.slruSize), lsn)) {
-    const path = slruSegmentPath(slru, segment);
+    const path = slruSegmentPath(slru, segment, version);
     const pages = size.readUInt32LE(0);
     if (wanted?.has(path) === false) {
       absentFiles.push({ path, length: pages * BLOCK_SIZE });

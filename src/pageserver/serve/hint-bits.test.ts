@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PageRange } from '../../api/pages.ts';
-import { CHECKPOINT_SIZE, type CheckPoint, decodeCheckPoint } from '../../postgres/checkpoint.ts';
+import { checkPointSize, type CheckPoint, decodeCheckPoint } from '../../postgres/checkpoint.ts';
 import {
   BLOCK_SIZE,
   pageAddItem,
@@ -32,9 +32,9 @@ let sourceCount = 0;
 
 function source(checkPoint: Partial<CheckPoint> = {}, statuses = STATUSES): HintSource {
   const state = encodeCheckpointState({
-    ...decodeCheckpointState(Buffer.concat([Buffer.of(1), Buffer.alloc(39 + CHECKPOINT_SIZE)])),
+    ...decodeCheckpointState(Buffer.concat([Buffer.of(1), Buffer.alloc(39 + checkPointSize(17))])),
     checkPoint: {
-      ...decodeCheckPoint(Buffer.alloc(CHECKPOINT_SIZE), 0, 17),
+      ...decodeCheckPoint(Buffer.alloc(checkPointSize(17)), 0, 17),
       oldestXid: 3,
       nextXid: 1000,
       ...checkPoint,

@@ -8,37 +8,41 @@
 import type { BasebackupFile } from '../../api/basebackup.ts';
 import type { CheckPoint } from '../../postgres/checkpoint.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
+import type { PgVersion } from '../../postgres/version.ts';
 import { PAGES_PER_SLRU_SEGMENT, slruSegmentPath } from '../ingest/slru.ts';
 import { SLRU } from '../key.ts';
-import { MULTIXACT_MEMBERS_PER_PAGE, MULTIXACT_OFFSETS_PER_PAGE, TRANSACTIONS_PER_CLOG_PAGE } from '../redo/derived.ts';
+import { MULTIXACT_MEMBERS_PER_PAGE, multixactOffsetsPerPage, TRANSACTIONS_PER_CLOG_PAGE } from '../redo/derived.ts';
 
-function startedPages({
-  nextXid,
-  nextMulti,
-  nextMultiOffset,
-}: CheckPoint): readonly (readonly [slru: number, page: number])[] {
+function startedPages(
+  { nextXid, nextMulti, nextMultiOffset }: CheckPoint,
+  version: PgVersion,
+): readonly (readonly [slru: number, page: number])[] {
   return [
     [SLRU.clog, Math.floor((nextXid % 2 ** 32) / TRANSACTIONS_PER_CLOG_PAGE)],
-    [SLRU.multixactOffsets, Math.floor(nextMulti / MULTIXACT_OFFSETS_PER_PAGE)],
+    [SLRU.multixactOffsets, Math.floor(nextMulti / multixactOffsetsPerPage(version))],
     [SLRU.multixactMembers, Math.floor(nextMultiOffset / MULTIXACT_MEMBERS_PER_PAGE)],
   ];
 }
 
-function segmentOf([slru, page]: readonly [slru: number, page: number]): string {
-  return slruSegmentPath(slru, Math.floor(page / PAGES_PER_SLRU_SEGMENT));
+function segmentOf([slru, page]: readonly [slru: number, page: number], version: PgVersion): string {
+  return slruSegmentPath(slru, Math.floor(page / PAGES_PER_SLRU_SEGMENT), version);
 }
 
 /** The files with these pages. */
-export function startedSegments(checkPoint: CheckPoint): ReadonlySet<string> {
-  return new Set(startedPages(checkPoint).map(segmentOf));
+export function startedSegments(checkPoint: CheckPoint, version: PgVersion): ReadonlySet<string> {
+  return new Set(startedPages(checkPoint, version).map((started) => segmentOf(started, version)));
 }
 
 /** The files, among them the pages of the checkpoint's next ids. */
-export function withStartedPages(files: readonly BasebackupFile[], checkPoint: CheckPoint): BasebackupFile[] {
+export function withStartedPages(
+  files: readonly BasebackupFile[],
+  checkPoint: CheckPoint,
+  version: PgVersion,
+): BasebackupFile[] {
   const byPath = new Map(files.map((file) => [file.path, file]));
-  for (const started of startedPages(checkPoint)) {
+  for (const started of startedPages(checkPoint, version)) {
     const [, page] = started;
-    const path = segmentOf(started);
+    const path = segmentOf(started, version);
     const there = byPath.get(path)?.bytes ?? Buffer.alloc(0);
     const missing = ((page % PAGES_PER_SLRU_SEGMENT) + 1) * BLOCK_SIZE - there.length;
     if (missing > 0) byPath.set(path, { path, bytes: Buffer.concat([there, Buffer.alloc(missing)]) });

@@ -50,8 +50,9 @@ const WORDS: Readonly<Record<string, Describe>> = {
   'XLOG/CHECKPOINT_REDO': (main) => `wal_level ${walLevel(main.readInt32LE(0))}`,
   'XLOG/NEXTOID': (main) => `${u32(main, 0)}`,
   'XLOG/RESTORE_POINT': (main) => text(main, 8),
-  'XLOG/BACKUP_END': (main) => formatLsn(readLsn(main, 0)),
+  'XLOG/BACKUP_END': (main, version) => lsnText(readLsn(main, 0), version),
   'XLOG/FPW_CHANGE': (main) => bool(main, 0, 'true', 'false'),
+  'XLOG/LOGICAL_DECODING_STATUS_CHANGE': (main) => bool(main, 0, 'true', 'false'),
   'XLOG/PARAMETER_CHANGE': (main) =>
     `max_connections=${u32(main, 0)} max_worker_processes=${u32(main, 4)} max_wal_senders=${u32(main, 8)} ` +
     `max_prepared_xacts=${u32(main, 12)} max_locks_per_xact=${u32(main, 16)} wal_level=${walLevel(u32(main, 20))} ` +
@@ -188,11 +189,12 @@ function catalogFlag(main: Buffer, at: number, version: PgVersion): string {
 function describeCheckpoint(main: Buffer, version: PgVersion, kind: string): string {
   const state = decodeCheckPoint(main, 0, version);
   return [
-    `redo ${formatLsn(state.redo)}`,
+    `redo ${lsnText(state.redo, version)}`,
     `tli ${state.timelineId}`,
     `prev tli ${state.prevTimelineId}`,
     `fpw ${state.fullPageWrites}`,
     ...(version < 17 ? [] : [`wal_level ${walLevel(state.walLevel)}`]),
+    ...(version < 19 ? [] : [`logical decoding ${state.logicalDecodingEnabled}`]),
     `xid ${Math.floor(state.nextXid / 2 ** 32)}:${state.nextXid % 2 ** 32}`,
     `oid ${state.nextOid}`,
     `multi ${state.nextMulti}`,
@@ -283,6 +285,11 @@ function infobits(bytes: Buffer, at: number): string[] {
 
 function hasFlag(flags: number, flag: number): boolean {
   return (flags & flag) !== 0;
+}
+
+/** From 19, the low half always has eight digits. */
+function lsnText(lsn: number, version: PgVersion): string {
+  return formatLsn(lsn).replace(/\w+$/, (low) => (version < 19 ? low : low.padStart(8, '0')));
 }
 
 function walLevel(level: number): string {

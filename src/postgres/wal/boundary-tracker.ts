@@ -21,12 +21,7 @@ import {
 import type { Lsn } from '../lsn.ts';
 import { RM_XLOG } from '../rmgr.ts';
 import { WalError } from './error.ts';
-import {
-  pageHeaderInfo,
-  pageHeaderRemaining,
-  XLP_FIRST_IS_CONTRECORD,
-  XLP_FIRST_IS_OVERWRITE_CONTRECORD,
-} from './page-header.ts';
+import { pageHeaderInfo, pageHeaderRemaining, pageOverwritesRecord, XLP_FIRST_IS_CONTRECORD } from './page-header.ts';
 import { MAX_RECORD_SIZE, RECORD_HEADER_SIZE, XLR_RMGR_INFO_MASK } from './record.ts';
 
 const XLOG_SWITCH = 0x40;
@@ -111,7 +106,7 @@ export class WalBoundaryTracker {
     const info = pageHeaderInfo(this.#pageHeader, 0);
     const remaining = (info & XLP_FIRST_IS_CONTRECORD) !== 0 ? pageHeaderRemaining(this.#pageHeader, 0) : 0;
     const isFirst = pageLsn === this.#endLsn && this.#lastRecordStart === undefined;
-    if ((info & XLP_FIRST_IS_OVERWRITE_CONTRECORD) !== 0) {
+    if (pageOverwritesRecord(this.#pageHeader, 0)) {
       this.#left = 0;
       this.#headerLength = 0;
     } else if (isFirst && this.#headerLength === 0 && this.#left === 0) {

@@ -17,7 +17,7 @@ export const TEST_VERSION: PgVersion = 17;
 const XLOG_NOOP = 0x20;
 
 /** Records with main data of these lengths, filled with their number. */
-export function makeWal(startLsn: Lsn, lengths: readonly number[]): MadeWal {
+export function makeWal(startLsn: Lsn, lengths: readonly number[], version: PgVersion = TEST_VERSION): MadeWal {
   const prevLsn = startLsn - 32;
   const parts: Buffer[] = [];
   const records: { startLsn: Lsn; endLsn: Lsn; mainLength: number }[] = [];
@@ -31,7 +31,7 @@ export function makeWal(startLsn: Lsn, lengths: readonly number[]): MadeWal {
       info: i % 2 === 0 ? XLOG_NOOP : 0,
       xid: i,
       mainData: Buffer.alloc(mainLength, i),
-      version: TEST_VERSION,
+      version,
       systemId: TEST_SYSTEM_ID,
     });
     parts.push(record.bytes);

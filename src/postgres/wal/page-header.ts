@@ -29,10 +29,10 @@ import { WalError } from './error.ts';
 
 export const XLP_FIRST_IS_CONTRECORD = 0x0001;
 export const XLP_LONG_HEADER = 0x0002;
-export const XLP_BKP_REMOVABLE = 0x0004;
-/** The page begins with a record that replaces one whose end never came. */
-export const XLP_FIRST_IS_OVERWRITE_CONTRECORD = 0x0008;
-const XLP_ALL_FLAGS = 0x000f;
+/** XLP_FIRST_IS_OVERWRITE_CONTRECORD, the highest flag. In 19 it took the bit of XLP_BKP_REMOVABLE. */
+const XLP_OVERWRITE_15 = 0x0008;
+const XLP_OVERWRITE_19 = 0x0004;
+const MAGIC_19 = versionFacts(19).walPageMagic;
 
 /** The only timeline id: a new primary is a new start at an LSN, never a promotion. */
 export const WAL_TIMELINE_ID = 1;
@@ -59,7 +59,7 @@ export function checkPageHeader(
   }
   const info = bytes.readUInt16LE(at + 2);
   const isFirst = segmentOffset(pageLsn) === 0;
-  if ((info & ~XLP_ALL_FLAGS) !== 0 || ((info & XLP_LONG_HEADER) !== 0) !== isFirst) {
+  if (info >= 2 * overwriteFlag(magic) || ((info & XLP_LONG_HEADER) !== 0) !== isFirst) {
     throw new WalError(pageLsn, `page has invalid info bits 0x${info.toString(16)}`);
   }
   const tli = bytes.readUInt32LE(at + 4);
@@ -82,6 +82,11 @@ export function checkPageHeader(
 /** The info bits of a header that was checked. */
 export function pageHeaderInfo(bytes: Buffer, at: number): number {
   return bytes.readUInt16LE(at + 2);
+}
+
+/** Whether the page begins with a record that replaces one whose end was never written. */
+export function pageOverwritesRecord(bytes: Buffer, at: number): boolean {
+  return (pageHeaderInfo(bytes, at) & overwriteFlag(bytes.readUInt16LE(at))) !== 0;
 }
 
 /** How many bytes of the record that began on an earlier page are still to come, this page included. */
@@ -114,4 +119,8 @@ export function writePageHeader(bytes: Buffer, at: number, fields: PageHeaderFie
     bytes.writeUInt32LE(WAL_PAGE_SIZE, at + 36);
   }
   return size;
+}
+
+function overwriteFlag(magic: number): number {
+  return magic >= MAGIC_19 ? XLP_OVERWRITE_19 : XLP_OVERWRITE_15;
 }

@@ -210,44 +210,49 @@ test('the record that ends a segment early reaches to the segment’s end, and c
   assert.equal(tracker.push(after), BASE + SEGMENT + 40 + 40);
 });
 
-test('a record whose end never came gives way to the one that replaces it', () => {
-  const start = BASE + 8000;
-  const lost = makeWal(start, [100, 500]);
-  const lostStart = lost.records[1]!.startLsn;
-  const pageLsn = BASE + 8192;
-  const named = Buffer.alloc(16);
-  writeLsn(named, lostStart, 0);
-  const replacement = (overwritten: Buffer): Buffer => {
-    const { bytes } = encodeRecordAt({
-      lsn: pageLsn,
-      prevLsn: lost.records[0]!.startLsn,
-      rmid: RM_XLOG,
-      info: 0xd0,
-      xid: 0,
-      mainData: overwritten,
-      version: TEST_VERSION,
-      systemId: TEST_SYSTEM_ID,
-    });
-    bytes.writeUInt16LE(0x0008, 2);
-    return bytes;
-  };
-  const head = lost.bytes.subarray(0, pageLsn - start);
-  const reader = new WalReader(start, TEST_VERSION);
-  const tracker = new WalBoundaryTracker(start);
-  reader.push(start, Buffer.concat([head, replacement(named)]));
-  assert.equal(reader.next()?.startLsn, start);
-  assert.equal(reader.next()?.startLsn, pageLsn + 24);
-  tracker.push(head);
-  assert.equal(tracker.endLsn, lostStart);
-  tracker.push(replacement(named));
-  assert.equal(tracker.endLsn, reader.position);
-  assert.equal(tracker.lastRecordStart, pageLsn + 24);
+for (const [version, flag] of [
+  [17, 0x0008],
+  [19, 0x0004],
+] as const) {
+  test(`a record whose end never came gives way to the one that replaces it (Postgres ${version})`, () => {
+    const start = BASE + 8000;
+    const lost = makeWal(start, [100, 500], version);
+    const lostStart = lost.records[1]!.startLsn;
+    const pageLsn = BASE + 8192;
+    const named = Buffer.alloc(16);
+    writeLsn(named, lostStart, 0);
+    const replacement = (overwritten: Buffer): Buffer => {
+      const { bytes } = encodeRecordAt({
+        lsn: pageLsn,
+        prevLsn: lost.records[0]!.startLsn,
+        rmid: RM_XLOG,
+        info: 0xd0,
+        xid: 0,
+        mainData: overwritten,
+        version,
+        systemId: TEST_SYSTEM_ID,
+      });
+      bytes.writeUInt16LE(flag, 2);
+      return bytes;
+    };
+    const head = lost.bytes.subarray(0, pageLsn - start);
+    const reader = new WalReader(start, version);
+    const tracker = new WalBoundaryTracker(start);
+    reader.push(start, Buffer.concat([head, replacement(named)]));
+    assert.equal(reader.next()?.startLsn, start);
+    assert.equal(reader.next()?.startLsn, pageLsn + 24);
+    tracker.push(head);
+    assert.equal(tracker.endLsn, lostStart);
+    tracker.push(replacement(named));
+    assert.equal(tracker.endLsn, reader.position);
+    assert.equal(tracker.lastRecordStart, pageLsn + 24);
 
-  const wrong = new WalReader(start, TEST_VERSION);
-  wrong.push(start, Buffer.concat([head, replacement(Buffer.alloc(16))]));
-  wrong.next();
-  assert.throws(() => wrong.next(), /record should overwrite/);
-});
+    const wrong = new WalReader(start, version);
+    wrong.push(start, Buffer.concat([head, replacement(Buffer.alloc(16))]));
+    wrong.next();
+    assert.throws(() => wrong.next(), /record should overwrite/);
+  });
+}
 
 test('a length that cannot be true costs no memory and is refused', () => {
   const bytes = Buffer.alloc(8192 - 40, 0x11);

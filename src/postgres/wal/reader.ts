@@ -32,8 +32,8 @@ import {
   pageHeaderInfo,
   pageHeaderRemaining,
   type PageHeaderRules,
+  pageOverwritesRecord,
   XLP_FIRST_IS_CONTRECORD,
-  XLP_FIRST_IS_OVERWRITE_CONTRECORD,
 } from './page-header.ts';
 import { decodeWalRecordAt, MAX_RECORD_SIZE, RECORD_HEADER_SIZE, XLR_RMGR_INFO_MASK } from './record.ts';
 import type { WalRecord } from './record.ts';
@@ -184,7 +184,7 @@ export class WalReader {
     const info = pageHeaderInfo(this.#bytes, this.#at);
     const remaining = pageHeaderRemaining(this.#bytes, this.#at);
     const isContinuation = (info & XLP_FIRST_IS_CONTRECORD) !== 0;
-    if (this.#partial !== undefined && (info & XLP_FIRST_IS_OVERWRITE_CONTRECORD) !== 0) {
+    if (this.#partial !== undefined && pageOverwritesRecord(this.#bytes, this.#at)) {
       this.#overwritten = this.#partialStart;
       this.#partial = undefined;
     } else if (this.#partial !== undefined) {

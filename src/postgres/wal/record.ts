@@ -1,6 +1,6 @@
 /**
  * WAL records: decoding one whole record into offsets, without copying it. (Postgres: xlogrecord.h, DecodeXLogRecord in xlogreader.c;
- * the layout is the same in 15, 16, 17 and 18.)
+ * the layout is the same in 15 to 19.)
  *
  *   0   u32  total length, of the whole record
  *   4   u32  transaction id

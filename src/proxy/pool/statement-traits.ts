@@ -25,7 +25,7 @@ const CONCERNS_POOL = /^\s*(?:show\s+strata\.|select\s+pg_cancel_backend\b)/i;
 const DEALLOCATE = /^deallocate\b/i;
 const READ = /^\(*\s*(?:select|values|table|show)\b/i;
 const WRITE =
-  /^(?:insert|update|delete|merge|truncate|create|alter|drop|grant|revoke|comment|refresh|reindex|vacuum|analyze|cluster|listen|notify)\b|^with\b.*\b(?:insert\s+into|delete\s+from|merge\s+into|update)\b|^copy\b.*\bfrom\b|^(?:begin|start|set\s+transaction)\b.*\b(?:read\s+write|serializable)\b/is;
+  /^(?:insert|update|delete|merge|truncate|create|alter|drop|grant|revoke|comment|refresh|reindex|vacuum|analyze|cluster|repack|listen|notify)\b|^with\b.*\b(?:insert\s+into|delete\s+from|merge\s+into|update)\b|^copy\b.*\bfrom\b|^(?:begin|start|set\s+transaction)\b.*\b(?:read\s+write|serializable)\b/is;
 const LOCKING = /\bfor\s+(?:no\s+key\s+)?(?:update|share|key)\b|\binto\b/i;
 /** A name before a parenthesis, and what says that it is none of a function. */
 const CALL = /(?:\b(into|as|with|recursive|table|join|on)\s+)?(?<![\w$."])([\w$."]+)\s*\(/gi;

@@ -67,7 +67,7 @@ function split(splitter: CopySplitter, data: Buffer, chunkBytes: () => number): 
   return SHARDS.map((_, shard) => Buffer.concat(outputs.map((output) => output[shard]!)));
 }
 
-for (const version of testsAll ? [15, 16, 17, 18] : [17]) {
+for (const version of testsAll ? [15, 16, 17, 18, 19] : [17]) {
   test(`the shards together load what one Postgres ${version} loads (seed ${SEED})`, async (t) => {
     await using postgres = new VanillaPostgres(version);
     await postgres.initdb();

@@ -74,7 +74,7 @@ describe('text in new projects', () => {
     await platform?.destroy();
   });
 
-  for (const version of [15, 16, 17, 18]) {
+  for (const version of [15, 16, 17, 18, 19]) {
     if (!testsVersion(version, 15)) continue;
     test(`of Postgres ${version} is what it is to a stock one with C.UTF-8, in databases made by the platform and by SQL`, async () => {
       await using server = new VanillaPostgres(version);

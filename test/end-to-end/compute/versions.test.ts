@@ -138,7 +138,7 @@ describe('projects of other majors than the default, side by side', () => {
     await platform.destroy();
   });
 
-  for (const version of [15, 16, 18]) {
+  for (const version of [15, 16, 18, 19]) {
     if (!testsVersion(version, 15)) continue;
     test(`Postgres ${version} gives the same answers from nothing, from its kept directory and on a branch`, async () => {
       const args = ['projects', 'create', '--name', `of-${version}`, '--pg-version', String(version)];
@@ -151,6 +151,58 @@ describe('projects of other majors than the default, side by side', () => {
       await checkVersion(await placeOf(platform, created.project.id, uri), version);
     });
   }
+
+  test('an owner can use the features that are new in Postgres 19', async () => {
+    const created = await platform.cliJson<{ project: { id: string }; connection_uris: { connection_uri: string }[] }>([
+      'projects',
+      'create',
+      '--name',
+      'features',
+      '--pg-version',
+      '19',
+    ]);
+    const place = await placeOf(platform, created.project.id, created.connection_uris[0]!.connection_uri);
+    const sql = (text: string): Promise<string> => platform.psql(text, place.connectionString);
+    await sql(`CREATE TABLE t (id serial PRIMARY KEY, n int); CREATE TABLE hidden (n int);
+      INSERT INTO t (n) SELECT 1 FROM generate_series(1, 5000); DELETE FROM t WHERE id % 2 = 0`);
+    await restartFromNothing(place);
+
+    const writer = await platform.connect(place.connectionString);
+    const progress = { isRepacked: false, updateCount: 0 };
+    const repacked = sql('REPACK (CONCURRENTLY) t').finally(() => (progress.isRepacked = true));
+    for (; !progress.isRepacked; progress.updateCount++) await writer.query('UPDATE t SET n = n + 1 WHERE id = 1');
+    await repacked;
+    await writer.end();
+
+    await sql('CREATE PUBLICATION p FOR ALL SEQUENCES; ALTER PUBLICATION p SET ALL TABLES, ALL SEQUENCES');
+    await sql(
+      'ALTER PUBLICATION p SET ALL TABLES EXCEPT (TABLE hidden), ALL SEQUENCES; ALTER PUBLICATION p RENAME TO q',
+    );
+    await sql(`CREATE ROLE other; GRANT CREATE ON DATABASE stratadb TO other`);
+    await assert.rejects(sql('SET ROLE other; CREATE PUBLICATION r FOR ALL SEQUENCES'), /must be superuser/);
+    await assert.rejects(
+      sql('SET ROLE other; CREATE PUBLICATION r; ALTER PUBLICATION r SET ALL TABLES'),
+      /must be superuser/,
+    );
+    const advised = `LOAD 'pg_plan_advice'; SET pg_plan_advice.advice = 'SEQ_SCAN(t)'; EXPLAIN SELECT FROM t WHERE id = 1`;
+    assert.match(await sql(advised), /Seq Scan on t/);
+    await sql(`LOAD 'auto_explain'; SET auto_explain.log_io = on`);
+
+    // The slot would be lost with the compute. A role of an imported cluster can have the privilege to create one.
+    const admin = await platform.connectAdmin(place.endpointId);
+    await assert.rejects(
+      admin.query(`SELECT pg_create_logical_replication_slot('s', 'pgoutput')`),
+      /--enable-logical-replication/,
+    );
+    await admin.end();
+    assert.equal(await sql(`SELECT count(*) FROM pg_replication_slots WHERE slot_name = 's'`), '0');
+
+    await restartFromNothing(place);
+    assert.equal(await sql('SELECT count(*), sum(n) FROM t'), `2500|${2500 + progress.updateCount}`);
+    assert.equal(await sql('SHOW effective_wal_level'), 'replica');
+    const { stdout } = await platform.cli(['dump', '--project', place.projectId, '--', '--schema-only']);
+    assert.match(stdout, /CREATE PUBLICATION q FOR ALL TABLES EXCEPT \(.*hidden\), ALL SEQUENCES/);
+  });
 
   test('a start waits for no cluster that only new projects need', async () => {
     await platform.stop();

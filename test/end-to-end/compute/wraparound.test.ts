@@ -7,6 +7,7 @@ import { readdirSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
+import type { CheckPoint } from '../../../src/postgres/checkpoint.ts';
 import { CONTROL_FILE_PATH, decodeControlFile } from '../../../src/postgres/control-file.ts';
 import { forgeShutdownCheckpoint } from '../../../src/postgres/forge-checkpoint.ts';
 import { segmentStart, WAL_SEGMENT_SIZE } from '../../../src/postgres/lsn.ts';
@@ -21,14 +22,15 @@ const FIRST_XID = TWO_32 - XIDS_PER_CLOG_PAGE;
 /** A file of `pg_xact` has 32 pages. */
 const XIDS_PER_CLOG_FILE = 32 * XIDS_PER_CLOG_PAGE;
 const CLOG_FILE_BYTES = 32 * 8192;
+const MEMBERS_PER_PAGE = 1636;
 /** Four transactions that are committed. */
 const ALL_COMMITTED = 0x55;
 
-/** As `pg_resetwal --next-transaction-id --oldest-transaction-id` does with a server that is stopped. */
-function setNextXid(server: VanillaPostgres, nextXid: number, oldestXid = nextXid): void {
+/** As `pg_resetwal` does with a server that is stopped. */
+function setCounters(server: VanillaPostgres, counters: Partial<CheckPoint>): void {
   const controlFile = decodeControlFile(readFileSync(join(server.dataDir, CONTROL_FILE_PATH)));
   const lsn = segmentStart(controlFile.checkPoint) + WAL_SEGMENT_SIZE;
-  const state = { ...controlFile.checkPointCopy, nextXid, oldestXid };
+  const state = { ...controlFile.checkPointCopy, ...counters };
   const forged = forgeShutdownCheckpoint({ controlFile, state, lsn, prevLsn: controlFile.checkPoint, time: 1 });
   for (const { name, writes } of forged.segments) {
     const bytes = Buffer.alloc(WAL_SEGMENT_SIZE);
@@ -47,7 +49,7 @@ async function makeOldCluster(server: VanillaPostgres): Promise<void> {
     await (await server.connect(database)).query('VACUUM (FREEZE)');
   }
   await server.stop();
-  setNextXid(server, FIRST_XID);
+  setCounters(server, { nextXid: FIRST_XID, oldestXid: FIRST_XID });
   rmSync(join(server.dataDir, 'pg_xact/0000')); // as VACUUM does, long before
 }
 
@@ -66,8 +68,7 @@ async function makeBusyCluster(server: VanillaPostgres, fileCount: number): Prom
     if (number === 0) first.copy(statuses);
     server.write(`pg_xact/${number.toString(16).toUpperCase().padStart(4, '0')}`, statuses);
   }
-  const { oldestXid } = decodeControlFile(readFileSync(join(server.dataDir, CONTROL_FILE_PATH))).checkPointCopy;
-  setNextXid(server, fileCount * XIDS_PER_CLOG_FILE - 1000, oldestXid);
+  setCounters(server, { nextXid: fileCount * XIDS_PER_CLOG_FILE - 1000 });
 }
 
 async function nextXid(client: Client): Promise<number> {
@@ -100,6 +101,52 @@ describe('many transaction ids', () => {
   after(async () => {
     await platform.destroy();
   });
+
+  test(
+    'multixact offsets of Postgres 19 go past 2^32, and old members are removed',
+    { skip: !testsVersion(19, 16) },
+    async () => {
+      await using server = new VanillaPostgres(19);
+      await server.initdb();
+      // The last page of the segment before the one that contains 2^32.
+      setCounters(server, { nextMultiOffset: TWO_32 - (TWO_32 % (32 * MEMBERS_PER_PAGE)) - MEMBERS_PER_PAGE });
+      const args = ['import', '--pgdata', server.dataDir, '--name', 'members'];
+      const imported = await platform.cliJson<{ connection_uri: string }>(args);
+      const uri = imported.connection_uri;
+      await platform.psql(
+        'CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t SELECT generate_series(1, 6000), 0',
+        uri,
+      );
+      // Each update creates a multixact of the locker and the subtransaction.
+      await platform.psql(
+        `DO $$ BEGIN PERFORM FROM t FOR KEY SHARE; FOR i IN 1 .. 6000 LOOP
+      BEGIN UPDATE t SET n = 1 WHERE id = i; EXCEPTION WHEN division_by_zero THEN END;
+      END LOOP; END $$`,
+        uri,
+      );
+      const members = `SELECT count(*), sum(xid::text::int8 * id)
+      FROM generate_series(1, 6000) AS id, pg_get_multixact_members(id::text::xid)`;
+      const before = await platform.psql(members, uri);
+      await restartFromNothing(uri);
+      assert.equal(await platform.psql(members, uri), before);
+      assert.equal(await platform.psql('SELECT count(*), sum(n) FROM t', uri), '6000|6000');
+      const dataDir = (): string => platform.postmasters()[0]!.dataDir;
+      const segments = (): string[] => readdirSync(join(dataDir(), 'pg_multixact/members')).sort();
+      assert(Number(await platform.psql('SELECT num_members FROM pg_get_multixact_stats()', uri)) >= 12_000);
+      assert.deepEqual(segments().slice(-2), ['000000000014077', '000000000014078']);
+
+      const endpointId = /ep-[\w-]+/.exec(dataDir())![0];
+      const admin = await platform.connectAdmin(endpointId, 'postgres');
+      await admin.query('ALTER DATABASE template0 ALLOW_CONNECTIONS true');
+      for (const { datname } of (await admin.query<{ datname: string }>('SELECT datname FROM pg_database')).rows) {
+        await (await platform.connectAdmin(endpointId, datname)).query('VACUUM (FREEZE)');
+      }
+      await platform.psql('INSERT INTO t VALUES (0, 0)', uri);
+      await restartFromNothing(uri);
+      assert.deepEqual(segments(), ['000000000014078']);
+      assert.equal(await platform.psql('SELECT count(*), sum(n) FROM t', uri), '6001|6000');
+    },
+  );
 
   for (const version of PG_VERSIONS) {
     if (!testsVersion(version, 16)) continue;

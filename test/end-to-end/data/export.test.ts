@@ -112,7 +112,7 @@ describe('strata export', () => {
   const exportTo = (name: string, project: Project, args: readonly string[] = []): Promise<Exported> =>
     platform.cliJson<Exported>(['export', '--project', project.id, '--pgdata', join(folder, name), ...args]);
 
-  for (const version of [15, 16, 17, 18]) {
+  for (const version of [15, 16, 17, 18, 19]) {
     if (!testsVersion(version, 18)) continue;
     test(`a stock Postgres ${version} starts from a branch, as it is and as it was`, async () => {
       const project = await createProject(platform, version);

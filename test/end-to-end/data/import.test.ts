@@ -126,6 +126,7 @@ describe('strata import --pgdata', () => {
     [16, false],
     [17, true],
     [18, true],
+    [19, true],
   ] as const) {
     if (!testsVersion(version, 18)) continue;
     test(`a cluster of Postgres ${version} ${checksums ? 'with' : 'without'} data checksums is a project, and a cluster again`, async () => {
