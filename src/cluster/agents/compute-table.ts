@@ -193,6 +193,12 @@ export class ComputeTable {
     });
   }
 
+  /** For the primary of a shard: the agent of each other primary of its branch. */
+  otherShardAgents({ readOnly, otherShardTimelineIds: timelineIds }: ComputeSpec): ClusterNode[] {
+    if (readOnly || timelineIds === undefined) return [];
+    return this.#all().flatMap((each) => (!each.readOnly && timelineIds.includes(each.timelineId) ? each.node : []));
+  }
+
   suspend(endpointId: string): Promise<void> {
     return this.#lanes.run(endpointId, () => this.#stop(endpointId, (host) => host.suspend(endpointId)));
   }
@@ -317,10 +323,9 @@ export class ComputeTable {
   }
 
   #wishesOf(spec: ComputeSpec): PlacementWishes {
-    const { endpointId, projectId, timelineId, readOnly, hasNoClients, otherShardTimelineIds } = spec;
+    const { endpointId, projectId, timelineId, readOnly, hasNoClients } = spec;
     if (readOnly) return { avoidedHost: this.#primaryOf(timelineId)?.node.row.host };
-    const shards = this.#all().filter((each) => !each.readOnly && otherShardTimelineIds?.includes(each.timelineId));
-    const shardHosts = shards.map(({ node }) => node.row.host);
+    const shardHosts = this.otherShardAgents(spec).map(({ row }) => row.host);
     if (!hasNoClients) return { preferred: this.lastAgentOf(endpointId)?.name, shardHosts };
     // A diff or merge needs its computes on one agent, and would otherwise have to move them.
     const ofProject = this.#all().filter((each) => each.projectId === projectId && !each.readOnly);

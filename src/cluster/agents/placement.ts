@@ -29,9 +29,7 @@ export function chooseAgent<Agent extends Candidate>(
   let chosen = narrow(agents, ({ isDiskFull }) => !isDiskFull);
   chosen = narrow(chosen, hasRoom);
   chosen = narrow(chosen, ({ host }) => host !== avoidedHost);
-  const shardCountOf = ({ host }: Agent): number => shardHosts.filter((each) => each === host).length;
-  const fewest = Math.min(...chosen.map(shardCountOf));
-  chosen = narrow(chosen, (agent) => hasRoom(agent) && shardCountOf(agent) === fewest);
+  if (chosen.some(hasRoom)) chosen = withFewestShards(chosen, shardHosts);
   chosen = narrow(chosen, (agent) => agent.name === preferred && hasRoom(agent));
   return chosen.toSorted((a, b) => freeOf(b) - freeOf(a))[0];
 }
@@ -39,6 +37,16 @@ export function chooseAgent<Agent extends Candidate>(
 /** The better candidates, or all of them if none is better. */
 export function narrow<T>(candidates: readonly T[], isBetter: (candidate: T) => boolean): readonly T[] {
   return candidates.some(isBetter) ? candidates.filter(isBetter) : candidates;
+}
+
+/** The candidates whose host occurs least often in `shardHosts`. */
+export function withFewestShards<T extends { readonly host: string | undefined }>(
+  candidates: readonly T[],
+  shardHosts: readonly string[],
+): readonly T[] {
+  const countOf = ({ host }: T): number => shardHosts.filter((each) => each === host).length;
+  const fewest = Math.min(...candidates.map(countOf));
+  return candidates.filter((candidate) => countOf(candidate) === fewest);
 }
 
 /** Can be negative. */

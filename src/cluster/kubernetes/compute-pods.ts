@@ -109,10 +109,12 @@ export class ComputePods implements AgentPool {
   ): Promise<T> {
     const { table, monitor } = this.#options;
     const { endpointId, projectId, hasNoClients = false } = spec;
-    const avoidedHost = primary && monitor.listing?.pods.get(primary.name)?.spec.nodeName;
+    const hostOf = ({ name }: ClusterNode) => monitor.listing?.pods.get(name)?.spec.nodeName;
+    const avoidedHost = primary && hostOf(primary);
     const wishes = { projectId, isHidden: hasNoClients, preferred: table.lastAgentOf(endpointId)?.name, avoidedHost };
     const choose = (): KnownPod | undefined => {
-      const chosen = choosePod(this.#pods(), wishes);
+      const shardHosts = table.otherShardAgents(spec).flatMap((node) => hostOf(node) ?? []);
+      const chosen = choosePod(this.#pods(), { ...wishes, shardHosts });
       return chosen?.projectId === null && !this.#queue.mayClaim(projectId) ? undefined : chosen;
     };
     const deadlineMs = performance.now() + SPARE_WAIT_MS;

@@ -40,6 +40,18 @@ test("spares on the least busy host go first, and a replica avoids its primary's
   assert.equal(choose(pods, { avoidedHost: 'b' }), 'near');
 });
 
+test('a shard takes the host with the fewest shards of its branch, even a busy one without its cache', () => {
+  const pods = [
+    own('last'),
+    pod('far', { host: 'b' }),
+    pod('blog', { host: 'b', projectId: 'blog', endpointCount: 1 }),
+  ];
+  assert.equal(choose(pods, { preferred: 'last', shardHosts: ['a'] }), 'far');
+  assert.equal(choose(pods, { preferred: 'last', shardHosts: ['a', 'b'] }), 'last');
+  assert.equal(choose(pods, { preferred: 'last', shardHosts: ['a', 'b', 'a'] }), 'far');
+  assert.equal(choose([pod('near'), pod('far', { host: 'b', isUnsound: true })], { shardHosts: ['a'] }), 'near');
+});
+
 test('the hidden computes of a diff share a pod while it has room', () => {
   assert.equal(choose([own('idle'), own('diff', { hiddenCount: 1 })], { isHidden: true }), 'diff');
   assert.equal(choose([pod('spare'), own('diff', { hiddenCount: 1, hasRoom: false })], { isHidden: true }), 'spare');

@@ -1,6 +1,6 @@
 /** Which pod runs a compute, which pods are deleted, and how large a pod is. Pure decisions. */
 import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
-import { narrow } from '../agents/placement.ts';
+import { narrow, withFewestShards } from '../agents/placement.ts';
 import type { Resources } from './objects.ts';
 
 /** An agent in a pod. */
@@ -33,6 +33,8 @@ export interface PodWishes {
   readonly preferred?: string | undefined;
   /** The host of a replica's primary. */
   readonly avoidedHost?: string | undefined;
+  /** The host of each other shard of the branch. */
+  readonly shardHosts?: readonly string[];
 }
 
 export interface DeletionFacts {
@@ -53,7 +55,7 @@ const AGENT_MEMORY_MB = 128;
 
 /** Undefined if the compute must wait for a spare. A pod of another project is never chosen. */
 export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodWishes): T | undefined {
-  const { projectId, isHidden, preferred, avoidedHost } = wishes;
+  const { projectId, isHidden, preferred, avoidedHost, shardHosts = [] } = wishes;
   const isFree = (pod: T): boolean => pod.endpointCount === 0 && (pod.hiddenCount === 0 || (isHidden && pod.hasRoom));
   let chosen: readonly T[] = pods.filter(
     (pod) => pod.state === 'up' && !pod.isRetired && isFree(pod) && (pod.projectId ?? projectId) === projectId,
@@ -62,6 +64,7 @@ export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodW
   chosen = narrow(chosen, (pod) => !pod.isOutdated);
   chosen = narrow(chosen, (pod) => avoidedHost === undefined || pod.host !== avoidedHost);
   chosen = narrow(chosen, (pod) => pod.hiddenCount > 0); // A diff needs its computes in one pod.
+  chosen = withFewestShards(chosen, shardHosts);
   chosen = narrow(chosen, (pod) => pod.name === preferred);
   chosen = narrow(chosen, (pod) => pod.projectId !== null); // It has cached pages of the project.
   const busy = Map.groupBy(pods.filter(isInUse), ({ host }) => host);
