@@ -1,7 +1,6 @@
 /** The command line with the tools that need the code of other roles. Each tool is loaded when its command runs. */
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { StrataError } from './base/errors.ts';
+import { packageVersion } from './base/process/package-version.ts';
 import type { ExportTool } from './cli/data/export.ts';
 import type { WalTools, WalVerification } from './cli/admin/wal.ts';
 import type { CliContext } from './cli/client/context.ts';
@@ -105,11 +104,4 @@ async function withCodedErrors<T>(work: () => Promise<T>): Promise<T> {
     if (error instanceof WalError) throw new StrataError('bad-request', error.message, { cause: error });
     throw error;
   }
-}
-
-function packageVersion(): string {
-  const text = readFileSync(join(import.meta.dirname, '..', 'package.json'), 'utf8');
-  const { version } = JSON.parse(text) as { version?: string };
-  if (version === undefined) throw new StrataError('internal', 'package.json has no version');
-  return version;
 }

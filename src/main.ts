@@ -15,6 +15,7 @@ const [first = ''] = args;
 // Every user of the machine can read a process's arguments, and one may hold a password. Setting the title overwrites them.
 if (args.includes('import')) process.title = 'strata import';
 if (isRole(first)) await ROLES[first]();
+else if (first === 'private-platform') await (await import('./platform/private/main.ts')).runPrivatePlatform(args[1]);
 else process.exitCode = await (await import('./command-line.ts')).runCommandLine(args);
 
 function isRole(name: string): name is ProcessRole {

@@ -7,6 +7,7 @@ import { cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:f
 import { dirname, join, relative, resolve } from 'node:path';
 import { build, type Metafile, type Plugin } from 'esbuild';
 import { buildConsole } from './build-console.ts';
+import { buildLibrary } from './build-library.ts';
 import { licensesOf } from './licenses.ts';
 
 const SOURCE = resolve(import.meta.dirname, '../src');
@@ -72,6 +73,6 @@ for (const folder of folders) {
   }
 }
 
-bundles.push(await buildConsole());
+bundles.push(await buildLibrary(), await buildConsole());
 cpSync(join(SOURCE, 'console/build'), join(TARGET, 'console/build'), { recursive: true });
 writeFileSync(join(TARGET, 'THIRD-PARTY-LICENSES'), licensesOf(bundles));

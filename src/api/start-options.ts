@@ -1,6 +1,11 @@
 /** The checked options of `strata start`, which the command line passes to the platform. */
 
+/** On a `test` platform, commits are not flushed and owners can be superusers. A data directory never changes its kind. */
+export type PlatformKind = 'standard' | 'test';
+
 export interface StartOptions {
+  /** Undefined: `standard`. No option of `strata start` sets it. */
+  readonly kind?: PlatformKind;
   readonly dataDir: string;
   readonly pgPort: number;
   /** Undefined: the one after pgPort, if it is free. */

@@ -1,9 +1,10 @@
 /**
  * The command line: `strata start` runs the platform, every other command talks to a running one over its API.
  *
- * Results go to standard output, errors to standard error. Exit codes: 0 done, 1 could not be done, 2 the command line is wrong; `psql` gives psql's own.
+ * Results go to standard output, errors to standard error. Exit codes: 0 done, 1 could not be done, 2 the command line is wrong; `psql` and `exec` give their program's.
  */
 import { spawn } from 'node:child_process';
+import { constants } from 'node:os';
 import { Command, CommanderError, Help } from 'commander';
 import { addAliases, fullName, SHORT_NAMES, withoutFormerName } from './aliases.ts';
 import type { CliContext } from './client/context.ts';
@@ -69,6 +70,8 @@ const COMMANDS: Readonly<Record<string, (given: Given) => Promise<Command | unde
   'connection-string': async ({ context }) => (await import('./projects/connect.ts')).connectionStringCommand(context),
   psql: async ({ context, passedOn, exit }) =>
     (await import('./projects/connect.ts')).psqlCommand(context, passedOn, exit),
+  exec: async ({ context, passedOn, exit }) => (await import('./leases/exec.ts')).execCommand(context, passedOn, exit),
+  'test-platform': async ({ context }) => (await import('./leases/test-platform.ts')).testPlatformCommand(context),
   'reset-password': async ({ context }) => (await import('./projects/connect.ts')).resetPasswordCommand(context),
   'api-keys': async ({ context }) => (await import('./admin/api-keys.ts')).apiKeysCommand(context),
   console: async ({ context }) => (await import('./admin/console.ts')).consoleCommand(context),
@@ -94,7 +97,7 @@ const COMMANDS: Readonly<Record<string, (given: Given) => Promise<Command | unde
 /** Runs one command; `commandLine` is without the executable's name. Resolves to the exit code. */
 export async function runCli(commandLine: readonly string[], options: CliOptions): Promise<number> {
   const context = options.context ?? terminal();
-  // What stands after `--` is for psql or pg_dump, and commander would take it for operands of ours.
+  // What stands after `--` is for another program, and commander would take it for operands of ours.
   const separator = commandLine.indexOf('--');
   const ours = separator < 0 ? commandLine : commandLine.slice(0, separator);
   const passedOn = separator < 0 ? [] : commandLine.slice(separator + 1);
@@ -115,9 +118,9 @@ export async function runCli(commandLine: readonly string[], options: CliOptions
       program = await build(Object.keys(COMMANDS));
       ordered = moveOptions(program, ours);
     }
-    if (passedOn.length > 0 && !['psql', 'dump', 'complete'].includes(ordered[0] ?? '')) {
+    if (passedOn.length > 0 && !['psql', 'dump', 'exec', 'complete'].includes(ordered[0] ?? '')) {
       throw new CliError(
-        `only psql and dump take arguments after "--", not ${JSON.stringify(ordered[0] ?? 'strata')}`,
+        `only psql, dump and exec take arguments after "--", not ${JSON.stringify(ordered[0] ?? 'strata')}`,
         2,
       );
     }
@@ -244,9 +247,9 @@ function runProgram(
       if (error.code === 'ENOENT') resolve(undefined);
       else reject(error);
     });
-    child.once('exit', (code) => {
+    child.once('exit', (code, signal) => {
       done();
-      resolve(code ?? 1);
+      resolve(code ?? 128 + constants.signals[signal!]);
     });
   });
 }

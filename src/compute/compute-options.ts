@@ -47,6 +47,8 @@ export interface ComputeEnvironment {
   readonly adminPassword: string;
   /** When storage lags; those of api/settings/backpressure-limits.ts when absent. */
   readonly backpressure?: BackpressureLimits;
+  /** Only on a test platform: a commit survives the crash of any process, but not of the machine. */
+  readonly skipsFsync?: boolean;
   /** Undefined: commits wait for the safekeepers. */
   readonly ownWal?: OwnWal | undefined;
 }

@@ -529,7 +529,8 @@ async function startConfirmed(
   const { ownWal, installation } = environment;
   const refused = new AbortController();
   const confirmed = (async (): Promise<void> => {
-    const [{ startLsn, term }] = await Promise.all([election, lease, ownWal?.prepare(instanceDir)]);
+    const flushed = environment.skipsFsync ? undefined : ownWal?.prepare(instanceDir);
+    const [{ startLsn, term }] = await Promise.all([election, lease, flushed]);
     if (startLsn !== lsn) throw new EndsElsewhere(`the branch ends at ${formatLsn(startLsn)}, not ${formatLsn(lsn)}`);
     await ownWal?.begin(spec.timelineId, { instanceDir, pgVersion: installation.pgVersion, term });
   })();
@@ -579,6 +580,7 @@ async function prepareDirectory(
     socketDir,
     hasTls: installation.tlsClients !== 'none',
     commitsByOwnWal: environment.ownWal !== undefined,
+    skipsFsync: environment.skipsFsync,
     hasLogicalReplication: spec.hasLogicalReplication === true,
     shard: spec.shard,
     extra: {

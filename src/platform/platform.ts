@@ -46,6 +46,7 @@ import { startWalRepair } from './wal-repair.ts';
 export interface Platform {
   readonly connectionString: string;
   readonly apiUrl: string;
+  readonly defaultPgVersion: number;
   /** Signs in whoever opens it first. */
   readonly consoleUrl: string;
   /** Why it cannot go on, when it cannot: to be stopped, then. */
@@ -150,6 +151,7 @@ async function bringUp(
     connectionString: await control.defaultConnectionUri(),
     apiUrl: `http://${LOOPBACK}:${options.httpPort}/api/v2`,
     consoleUrl: `http://${LOOPBACK}:${options.httpPort}${control.createConsoleLink()}`,
+    defaultPgVersion: host.defaultPgVersion,
     lost: metadata.lost,
     stop: () => cleanup.run(),
   };
@@ -242,6 +244,7 @@ function agentConfig({ options, host, services, shim }: Foundation): AgentConfig
       shim,
       sharedMemoryDir,
       storageDir: directory.path,
+      skipsFsync: options.kind === 'test',
       safekeepers,
       pageserver,
       pageAddress,

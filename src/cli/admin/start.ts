@@ -169,7 +169,7 @@ function assertDifferent(ports: Readonly<Record<string, number | undefined>>): v
   }
 }
 
-function oneOf(values: readonly number[]): (text: string) => number {
+export function oneOf(values: readonly number[]): (text: string) => number {
   return (text) => {
     const value = values.find((each) => String(each) === text);
     if (value !== undefined) return value;

@@ -1,12 +1,11 @@
 /** `strata branches diff`: the rows that a branch has and another, or itself of another time, has not, or has otherwise. */
 import type { Command } from 'commander';
 import type { DatabaseList } from '../../api/v2/databases.ts';
-import type { NamedCells, RowDifference, TableDifference } from '../../api/v2/diffs.ts';
-import { countRows } from '../../api/v2/client-helpers.ts';
+import type { RowDifference } from '../../api/v2/diffs.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findBranch, listBranches } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
-import { formatTable } from '../../base/format.ts';
+import { diffText } from '../../library/diff-text.ts';
 import { type AskedPoint, parsePoint, POINT_FORMS } from '../client/point.ts';
 import type { CommandHelp } from '../client/help.ts';
 
@@ -78,7 +77,7 @@ export function rowDiffCommand(context: CliContext): Command {
       if (options.database !== undefined) query.set('db_name', options.database);
       query.set('rows', String(rows));
       const difference = await api.get<RowDifference>(`${path}/compare_rows?${query.toString()}`, TIMEOUT_MS);
-      show(context, options, difference, () => textOf(difference));
+      show(context, options, difference, () => diffText(difference));
     });
 }
 
@@ -98,55 +97,4 @@ async function onlyDatabase(api: { get<T>(path: string): Promise<T> }, path: str
   const names = (await api.get<DatabaseList>(`${path}/databases`)).databases.map(({ name }) => name);
   if (names.length === 1) return names[0]!;
   throw new CliError(`--sql requires a single database: select one with --database (${names.join(', ')})`, 2);
-}
-
-function textOf({ databases }: RowDifference): string {
-  const several = databases.length > 1;
-  const parts = databases.flatMap(({ name, notes, tables, sequences }) => {
-    const lines = [
-      ...(tables.length === 0
-        ? []
-        : [formatTable(['TABLE', 'INSERTED', 'UPDATED', 'DELETED', 'NOTE'], tables.map(lineOf))]),
-      ...sequences.map((each) => `sequence ${each.schema_name}.${each.name}: ${each.before} → ${each.after}`),
-      ...notes,
-      ...tables.filter(({ rows }) => rows.length > 0).map(rowsOf),
-    ];
-    if (lines.length === 0) return [];
-    return [...(several ? [`database ${name}`] : []), ...lines];
-  });
-  return parts.length === 0 ? 'the rows are the same' : parts.join('\n');
-}
-
-function lineOf(table: TableDifference): string[] {
-  const counts = [table.inserted_rows, table.updated_rows, table.deleted_rows];
-  const notes = [...table.notes, ...(table.read_whole === undefined ? [] : [`full scan: ${table.read_whole}`])];
-  return [
-    `${table.schema_name}.${table.name}`,
-    ...counts.map((count) => (count === 0 ? '-' : String(count))),
-    notes.join('; '),
-  ];
-}
-
-/** `+` is new, `-` is gone; of a row that changed, its key and the cells that did. */
-function rowsOf({ schema_name: schema, name, key, rows, ...counts }: TableDifference): string {
-  const more = countRows(counts) - rows.length;
-  const lines = rows.map(({ before, after }) => {
-    if (before === undefined) return `  + ${cells(after!)}`;
-    if (after === undefined) return `  - ${cells(before)}`;
-    const changed = Object.keys(after).filter((column) => after[column] !== before[column]);
-    const changes = changed.map((column) => `${column}: ${cell(before[column]!)} → ${cell(after[column]!)}`);
-    return `  ~ ${cells(Object.fromEntries(key.map((column) => [column, before[column]!])))}  ${changes.join(', ')}`;
-  });
-  return [`\n${schema}.${name}`, ...lines, ...(more > 0 ? [`  … and ${more} more`] : [])].join('\n');
-}
-
-function cells(row: NamedCells): string {
-  return Object.entries(row)
-    .map(([column, value]) => `${column}=${cell(value)}`)
-    .join(' ');
-}
-
-function cell(value: string | null): string {
-  if (value === null) return 'NULL';
-  return /^[\w.:+-]+$/.test(value) && value !== 'NULL' ? value : JSON.stringify(value);
 }

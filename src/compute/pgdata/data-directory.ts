@@ -67,6 +67,7 @@ export interface InstanceTarget {
     readonly socketDir: string;
     readonly hasTls: boolean;
     readonly commitsByOwnWal: boolean;
+    readonly skipsFsync?: boolean;
     readonly hasLogicalReplication: boolean;
     readonly shard?: ShardSpec | undefined;
     readonly extra?: Settings;

@@ -25,6 +25,7 @@ export function computeSettings(options: {
   readonly certificateFile: string | undefined;
   /** A commit returns when Postgres has flushed its WAL (own-wal.ts). */
   readonly commitsByOwnWal?: boolean;
+  readonly skipsFsync?: boolean;
   readonly hasLogicalReplication?: boolean;
   readonly extra?: Settings;
 }): Settings {
@@ -53,6 +54,7 @@ export function computeSettings(options: {
     unix_socket_permissions: '0700',
     ...(certificateFile === undefined ? {} : tlsSettings(certificateFile)),
     ...(commitsByOwnWal ? FLUSHED_WAL : UNFLUSHED_WAL),
+    ...(options.skipsFsync ? { fsync: 'off', wal_init_zero: 'off' } : {}),
     full_page_writes: 'off',
     wal_level: hasLogicalReplication ? 'logical' : 'replica',
     max_wal_senders: '10',

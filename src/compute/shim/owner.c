@@ -376,11 +376,18 @@ struct called_function {
 };
 #define CALL_STARTS 0
 
+/* Only on a test platform can another superuser log in. Event triggers fire for that one, as they do in any Postgres. */
+static bool has_platform_rights(void)
+{
+	Oid session = GetSessionUserId();
+	return session == BOOTSTRAP_SUPERUSER || (superuser() && !superuser_arg(session));
+}
+
 static void on_function(int event, void *called, uintptr_t *argument)
 {
 	(void)argument;
 	struct called_function *function = called;
-	if (event == CALL_STARTS && is_event_trigger(function->function) && (creating_extension || superuser() || superuser_arg(GetSessionUserId())))
+	if (event == CALL_STARTS && is_event_trigger(function->function) && (creating_extension || has_platform_rights()))
 		function->address = pass_over;
 }
 

@@ -4,6 +4,8 @@
  *   .gitignore      keeps all of this out of the user's repository
  *   lock            held while the platform runs
  *   secrets.json    platform secret (derives the key that signs tokens), admin password, encryption key of stored passwords; 0600
+ *                   It also holds the platform's kind, so that no copy of the directory can work without it.
+ *   sessions/       the socket, lock and client ports of a test platform (private/main.ts); 0700
  *   api-key         an API key, for the command line; 0600
  *   platform.json   where the running platform listens (api/control.ts)
  *   state.db        the control plane's state; or state.json, which says what Postgres has it (state-location.ts); 0600
@@ -27,6 +29,7 @@ import { createHash, randomBytes } from 'node:crypto';
 import { existsSync, lstatSync, mkdirSync, readFileSync, realpathSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
+import type { PlatformKind } from '../../api/start-options.ts';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { ignoreOwnEntries } from '../../base/disk/git-ignore.ts';
@@ -36,6 +39,7 @@ import { STATE_LOCATION_FILE_NAME } from './state-location.ts';
 import { assertWritable, isReachableBy, type UnixUser } from '../../compute/process/installation.ts';
 
 export interface Secrets {
+  readonly kind: PlatformKind;
   /** Signs the tokens between the platform's parts; 32 bytes. */
   readonly platformSecret: Buffer;
   /** Password of the platform's superuser in every cluster. */
@@ -59,7 +63,7 @@ export const SECRETS_FILE_NAME = 'secrets.json';
 const OWN_ENTRIES = [
   ...['secrets.json*', 'api-key*', 'password-key*', 'tls', 'platform.json*', 'ports.json*', 'rebuilt-logs.json*'],
   ...['state.db*', 'state.json*', 'state-commits', 'audit.db*', 'consumption.db*', 'metrics.db*', 'lock', 'logs'],
-  ...['node.json*', 'safekeeper'],
+  ...['node.json*', 'safekeeper', 'sessions/socket', 'sessions/lock', 'sessions/ports.json*'],
   ...['pageserver', 'safekeeper-[0-9]*', 'object-store', 'own-wal', 'computes', 'imports', 'reserve', 'strata-*.so'],
 ];
 
@@ -94,26 +98,43 @@ function assertNoCluster(path: string): void {
 }
 
 /** The secrets, made at first start. Throws `conflict` when they are lost or damaged: with others no branch would wake. */
-export function loadOrMakeSecrets(directory: PlatformDirectory, adminPassword?: string): Secrets {
+export function loadOrMakeSecrets(
+  directory: PlatformDirectory,
+  adminPassword?: string,
+  kind: PlatformKind = 'standard',
+): Secrets {
   const file = join(directory.path, SECRETS_FILE_NAME);
   if (!existsSync(file)) {
     const hasState = [STATE_FILE_NAME, STATE_LOCATION_FILE_NAME].some((name) => existsSync(join(directory.path, name)));
     if (hasState) throw secretsError(file, 'is missing');
     const made = {
       version: 1,
+      ...(kind === 'test' && { kind }),
       platformSecret: randomBytes(SECRET_BYTES).toString('hex'),
       adminPassword: adminPassword ?? randomBytes(SECRET_BYTES).toString('hex'),
     };
     writeFileDurably(file, `${JSON.stringify(made, undefined, 2)}\n`, 0o600);
   }
+  assertKind(directory.path, kind);
   return readSecrets(directory.path);
+}
+
+/** Throws `conflict` if the directory belongs to the other kind of platform. */
+export function assertKind(dataDir: string, kind: PlatformKind = 'standard'): void {
+  if (!existsSync(join(dataDir, SECRETS_FILE_NAME)) || readSecrets(dataDir).kind === kind) return;
+  throw new StrataError(
+    'conflict',
+    kind === 'test'
+      ? `${dataDir} belongs to a standard platform, which cannot become a test platform: choose another data directory, or use connectStrata`
+      : `${dataDir} belongs to a test platform, which has superusers and does not flush commits: run it with "strata test-platform", or choose another directory with --data-dir`,
+  );
 }
 
 /** The secrets of a platform that has been started before. Only its own user can read them. */
 export function readSecrets(dataDirectory: string): Secrets {
   const file = join(dataDirectory, SECRETS_FILE_NAME);
   const text = readFileSync(file, 'utf8');
-  let found: { platformSecret?: unknown; adminPassword?: unknown };
+  let found: { kind?: unknown; platformSecret?: unknown; adminPassword?: unknown };
   try {
     found = JSON.parse(text) as typeof found;
   } catch (error) {
@@ -121,7 +142,8 @@ export function readSecrets(dataDirectory: string): Secrets {
   }
   const { platformSecret, adminPassword } = found;
   if (typeof platformSecret !== 'string' || typeof adminPassword !== 'string') throw secretsError(file, 'is corrupt');
-  return { platformSecret: Buffer.from(platformSecret, 'hex'), adminPassword };
+  const kind = found.kind === 'test' ? 'test' : 'standard';
+  return { kind, platformSecret: Buffer.from(platformSecret, 'hex'), adminPassword };
 }
 
 function secretsError(file: string, what: string, cause?: unknown): StrataError {

@@ -24,12 +24,23 @@ export async function servicePorts(
   safekeeperCount: number,
   reserved: readonly number[] = [],
 ): Promise<ServicePorts> {
-  const path = join(dataDir, FILE_NAME);
+  const [rpcPort, pagePort, ...safekeeperPorts] = await keptPorts(dataDir, host, 2 + safekeeperCount, reserved);
+  return { rpcPort: rpcPort!, pagePort: pagePort!, safekeeperPorts };
+}
+
+/** Free ports: where possible, those that the last call for this directory returned. */
+export async function keptPorts(
+  directory: string,
+  host: string,
+  count: number,
+  reserved: readonly number[] = [],
+): Promise<number[]> {
+  const path = join(directory, FILE_NAME);
   const kept = readKept(path);
   const servers: Server[] = [];
   const ports: number[] = [];
   try {
-    for (let index = 0; index < 2 + safekeeperCount; index++) {
+    for (let index = 0; index < count; index++) {
       const server = createServer();
       servers.push(server);
       ports.push(await listenAgain(server, host, kept[index], reserved));
@@ -38,8 +49,7 @@ export async function servicePorts(
     await Promise.all(servers.map((server) => new Promise((resolve) => server.close(resolve))));
   }
   if (ports.some((port, index) => port !== kept[index])) writePorts(path, ports);
-  const [rpcPort, pagePort, ...safekeeperPorts] = ports;
-  return { rpcPort: rpcPort!, pagePort: pagePort!, safekeeperPorts };
+  return ports;
 }
 
 /** Of a safekeeper that is added while the platform runs: later starts find it there too. */

@@ -25,6 +25,7 @@ import { type ListenOptions, loopbackRefusal } from '../../proxy/listener.ts';
 import { assertOwnHost } from './api-listener.ts';
 import { assertPortFree, choosePooledPort, isInUse, portRefused } from './client-ports.ts';
 import {
+  assertKind,
   loadOrMakeSecrets,
   openPlatformDirectory,
   type PlatformDirectory,
@@ -72,6 +73,7 @@ export async function claimDirectory(
   const { pgVersion, pgBinDir, host = LOOPBACK } = options;
   await assertOwnHost(host);
   assertNoClusterRole(options.dataDir);
+  assertKind(options.dataDir, options.kind);
   const wanted = { ...(pgVersion === undefined ? {} : { pgVersion }), ...(pgBinDir === undefined ? {} : { pgBinDir }) };
   const defaultInstallation = await provideInstallation(wanted, progress);
   new DiskReserve(options.dataDir).makeRoom(START_ROOM);
@@ -98,7 +100,7 @@ export async function prepareHost(
     () => {}, // the caller awaits `shim`
   );
   cleanup.add(() => shimSettled); // with the directory's lock
-  const secrets = loadOrMakeSecrets(directory);
+  const secrets = loadOrMakeSecrets(directory, undefined, options.kind);
   const sharedMemoryDir = makeSharedMemoryDir(directory.path, secrets.platformSecret);
   cleanup.add(() => removeSharedMemoryDir(sharedMemoryDir));
   const log = createLog({ name: 'platform', file: join(directory.logsDir, 'platform.log') });

@@ -1,0 +1,103 @@
+/** `strata exec`: runs a program with a leased branch. */
+import { type Command, Option } from 'commander';
+import { CliError } from '../../base/cli-error.ts';
+import { Broker } from '../../library/broker/broker.ts';
+import { leaseOf, strataOf } from '../../library/client.ts';
+import type { Lease, StartOptions } from '../../library/contract.ts';
+import { failureReport } from '../../library/fixtures.ts';
+import { joinPrivatePlatform } from '../../library/private-platform.ts';
+import { sharedHost } from '../../library/shared-platform.ts';
+import { PG_VERSIONS } from '../../postgres/version.ts';
+import { notEmpty, oneOf } from '../admin/start.ts';
+import { type CliContext, openProject, type ProjectOptions, projectCommand } from '../client/context.ts';
+import { findBranch, listBranches } from '../client/entities.ts';
+import type { CommandHelp } from '../client/help.ts';
+import { psqlEnvironment } from '../projects/connect.ts';
+
+interface ExecOptions extends ProjectOptions, Pick<StartOptions, 'pgVersion' | 'pgBinDir'> {
+  readonly parent?: string;
+  readonly private?: true;
+  readonly setup?: string;
+  readonly files?: readonly string[];
+  readonly keepFailed?: true;
+}
+
+type Run = (lease: Lease) => Promise<number>;
+
+/** As in a shell. */
+const NOT_FOUND_EXIT_CODE = 127;
+
+const HELP: CommandHelp = {
+  notes: `
+The program gets the branch as DATABASE_URL and as PGHOST, PGUSER and the other
+libpq variables. The branch is deleted when the program exits. The exit status
+is that of the program.
+
+With --private, no platform has to be running, and the default data directory
+is node_modules/.cache/strata-tests.`,
+  examples: [
+    'strata exec -- pytest',
+    'strata exec --parent staging --keep-failed -- go test ./...',
+    "strata exec --private --files migrations --setup 'dbmate up' -- pytest",
+  ],
+};
+
+export function execCommand(context: CliContext, passedOn: readonly string[], exit: (code: number) => void): Command {
+  const privately = new Option('--private', 'use a private test platform, which starts and stops automatically');
+  return projectCommand('exec', 'run a program with a temporary branch as DATABASE_URL', HELP)
+    .usage('[options] -- <program> [arguments]')
+    .option('--parent <branch>', 'name or ID of the branch to copy (default: the default branch)')
+    .option('--keep-failed', 'if the program fails, print the changed rows and keep the branch for 24 hours')
+    .addOption(privately.conflicts(['parent', 'project']))
+    .option('--setup <command>', 'with --private: shell command that builds the template, once', notEmpty)
+    .option('--files <patterns...>', 'with --private: run the setup command again when these files change')
+    .option('--pg-version <major>', 'with --private: Postgres major version', oneOf(PG_VERSIONS))
+    .option('--pg-bin-dir <directory>', 'with --private: use the Postgres binaries in this directory', notEmpty)
+    .allowExcessArguments()
+    .action(async (options: ExecOptions, { args }: Command) => {
+      const [program, ...programArguments] = passedOn;
+      if (!program || args.length > 0) throw new CliError('put the program after "--": strata exec -- npm test', 2);
+      if (options.dataDir === '') throw new CliError('--data-dir must not be an empty string', 2);
+      const run: Run = async (lease) => {
+        const code = await context.runProgram(program, programArguments, environmentFor(context, lease.url));
+        if (code === undefined) context.printError(`strata: program "${program}" was not found: check PATH`);
+        else if (code !== 0 && options.keepFailed) context.printError(await failureReport(lease));
+        return code ?? NOT_FOUND_EXIT_CODE;
+      };
+      exit(await (options.private ? runPrivately : runShared)(context, options, run));
+    });
+}
+
+async function runShared(context: CliContext, options: ExecOptions, run: Run): Promise<number> {
+  if ((options.setup ?? options.files ?? options.pgVersion ?? options.pgBinDir) !== undefined) {
+    throw new CliError('--setup, --files, --pg-version and --pg-bin-dir require --private', 2);
+  }
+  const { api, project } = await openProject(context, options);
+  const parent = findBranch(await listBranches(api, project), options.parent);
+  const broker = new Broker(api, project.id, sharedHost(api.origin, project.id));
+  const session = broker.openSession();
+  try {
+    return await run(leaseOf(session, await session.lease(parent.id)));
+  } finally {
+    await broker.close();
+  }
+}
+
+async function runPrivately(context: CliContext, options: ExecOptions, run: Run): Promise<number> {
+  const { files, setup: command } = options;
+  const setup = async (url: string): Promise<void> => {
+    if (command === undefined) return;
+    // Standard output belongs to the program, whether or not the setup runs.
+    const code = await context.runProgram('/bin/sh', ['-c', `exec >&2; ${command}`], environmentFor(context, url));
+    if (code !== 0) throw new CliError(`the setup command failed with exit status ${code}`);
+  };
+  await using strata = strataOf((await joinPrivatePlatform(options)).session, 0);
+  const template = await strata.template({ files, key: command, setup });
+  return await run(await template.lease());
+}
+
+function environmentFor(context: CliContext, url: string): NodeJS.ProcessEnv {
+  const { PGSSLMODE: sslMode, ...environment } = psqlEnvironment(url, context.environment);
+  // `prefer` is the default of libpq, but node-postgres takes it as a request to verify the certificate.
+  return { ...environment, ...(sslMode !== 'prefer' && { PGSSLMODE: sslMode }), DATABASE_URL: url };
+}

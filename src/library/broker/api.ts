@@ -1,0 +1,72 @@
+/** A client of the HTTP API for any Node from 20 on. It rejects with the API's own error codes. */
+import { type IncomingMessage, request as httpRequest } from 'node:http';
+import { request as httpsRequest } from 'node:https';
+import { text } from 'node:stream/consumers';
+import { type ErrorCode, errorTable, publicCode, StrataError } from '../../base/errors.ts';
+
+/** Paths are below /api/v2. The command line's client has these methods too. */
+export interface Api {
+  get<T>(path: string): Promise<T>;
+  post<T>(path: string, body?: unknown): Promise<T>;
+  patch<T>(path: string, body: unknown): Promise<T>;
+  delete<T>(path: string): Promise<T>;
+}
+
+/** A request may have to download and initialise a Postgres version. */
+const TIMEOUT_MS = 300_000;
+
+export function httpApi(origin: string, key: string): Api {
+  const call =
+    (method: string) =>
+    async <T>(path: string, body?: unknown): Promise<T> => {
+      const response = await send(`${origin}/api/v2${path}`, method, key, body).catch((error: Error) => {
+        throw unreachable(origin, error);
+      });
+      return resultOf(origin, response.statusCode!, await text(response)) as T;
+    };
+  return { get: call('GET'), post: call('POST'), patch: call('PATCH'), delete: call('DELETE') };
+}
+
+/** For `catch`: turns errors with these codes into undefined. */
+export function ignoring(...codes: readonly ErrorCode[]): (error: unknown) => undefined {
+  return (error) => {
+    if (error instanceof StrataError && codes.includes(error.code)) return undefined;
+    throw error;
+  };
+}
+
+function send(url: string, method: string, key: string, body: unknown): Promise<IncomingMessage> {
+  const headers = { authorization: `Bearer ${key}`, ...(body !== undefined && { 'content-type': 'application/json' }) };
+  return new Promise((resolve, reject) => {
+    const open = url.startsWith('https:') ? httpsRequest : httpRequest;
+    // An idle connection would close unnoticed during a synchronous setup, so each request has its own.
+    const request = open(url, { method, headers, timeout: TIMEOUT_MS, agent: false }, resolve);
+    request.on('timeout', () => request.destroy(new Error(`no response within ${TIMEOUT_MS / 1000} s`)));
+    request.on('error', reject).end(JSON.stringify(body));
+  });
+}
+
+function resultOf(origin: string, status: number, body: string): unknown {
+  if (status === 204) return undefined;
+  if (status === 401) {
+    throw new StrataError('unauthorized', `${origin} rejected the API key: create one with "strata api-keys create"`);
+  }
+  let content: { readonly code?: string; readonly message?: string };
+  try {
+    content = JSON.parse(body) as typeof content;
+  } catch {
+    throw new StrataError('unavailable', `${origin} did not return a Strata response (HTTP ${status}): check the URL`);
+  }
+  if (status < 300) return content;
+  const code = (Object.keys(errorTable) as ErrorCode[]).find((each) => publicCode(each) === content.code);
+  throw new StrataError(code ?? 'internal', content.message ?? `${origin} returned HTTP ${status}`);
+}
+
+function unreachable(origin: string, cause: NodeJS.ErrnoException): StrataError {
+  const next = /CERT|SIGNATURE/.test(cause.code ?? '')
+    ? "set NODE_EXTRA_CA_CERTS to a copy of the platform's tls/cert.pem, and use a host name that it covers"
+    : 'check the URL, and that the platform is running';
+  return new StrataError('unavailable', `could not reach ${origin} (${cause.message || cause.code}): ${next}`, {
+    cause,
+  });
+}

@@ -1,0 +1,115 @@
+/**
+ * Provides templates and leases in one project, using only the HTTP API. A private platform runs one broker for all
+ * test processes, so they share its pools. For a shared platform, each process runs its own.
+ */
+import { randomBytes } from 'node:crypto';
+import { StrataError } from '../../base/errors.ts';
+import { type Api, ignoring } from './api.ts';
+import { Pool } from './pool.ts';
+import type { BrokerHost, Database, Session } from './session.ts';
+import { BUILD_PREFIX, claimTemplate, failTemplate, finishTemplate } from './templates.ts';
+import { HOUR_MS, TestBranches } from './test-branches.ts';
+
+const LEASE_PREFIX = 'test-lease-';
+const KEPT_PREFIX = 'test-kept-';
+const KEPT_HOURS = 24;
+/** Hundreds of tests can fail in one run, and each running compute takes memory. */
+const KEPT_SUSPEND_SECONDS = 5;
+const RENEWAL_INTERVAL_MS = 15_000;
+
+export class Broker {
+  readonly #branches: TestBranches;
+  readonly #host: BrokerHost;
+  /** By parent branch. */
+  readonly #pools = new Map<string, Pool>();
+  readonly #sessions = new Set<Session>();
+  readonly #timer: NodeJS.Timeout;
+
+  constructor(api: Api, projectId: string, host: BrokerHost) {
+    this.#branches = new TestBranches(api, projectId, host);
+    this.#host = host;
+    this.#timer = setInterval(() => {
+      for (const pool of this.#pools.values()) pool.drainIfIdle();
+      void this.#branches.renewHeld();
+    }, RENEWAL_INTERVAL_MS).unref();
+  }
+
+  openSession(): Session {
+    const branches = this.#branches;
+    const owned = new Map<string, Database>();
+    const closed = new AbortController();
+    const own = async (database: Database): Promise<Database> => {
+      if (closed.signal.aborted) await branches.delete(database.id);
+      closed.signal.throwIfAborted();
+      owned.set(database.id, database);
+      return database;
+    };
+    const disown = (id: string): Database => {
+      const database = owned.get(id);
+      if (database === undefined) throw new StrataError('conflict', `branch ${id} has already been released`);
+      owned.delete(id);
+      return database;
+    };
+    const session: Session = {
+      claimTemplate: async (hash) => {
+        const claim = await claimTemplate(branches, hash, closed.signal);
+        if (claim.kind === 'built') return claim;
+        await own(claim);
+        await this.#host.prepare?.(claim).catch(async (error: Error) => {
+          await session.failTemplate(claim.id, error.message);
+          throw error;
+        });
+        return claim;
+      },
+      finishTemplate: async (id) => finishTemplate(branches, disown(id)),
+      failTemplate: async (id, message) => failTemplate(branches, disown(id), message),
+      fillPool: async (templateId, size) => this.#poolOf(templateId).fill(size),
+      lease: async (parentId) => own(await this.#poolOf(parentId).take()),
+      diff: (id) => branches.diff(id),
+      keep: async (id) => this.#keep(disown(id)),
+      release: async (id) => branches.delete(disown(id).id),
+      close: async () => {
+        closed.abort(new StrataError('conflict', 'this Strata object was closed during the request'));
+        // A branch that cannot be deleted expires.
+        await Promise.allSettled([...owned.keys()].map((id) => session.release(id)));
+        this.#sessions.delete(session);
+      },
+    };
+    this.#sessions.add(session);
+    return session;
+  }
+
+  /** Deletes the leases and builds of a broker that crashed. Only for a project that has no other broker. */
+  async deleteLeftovers(): Promise<void> {
+    for (const { id, name, note } of await this.#branches.list()) {
+      const wasHeld = note !== undefined && (name.startsWith(LEASE_PREFIX) || name.startsWith(BUILD_PREFIX));
+      if (wasHeld) await this.#branches.delete(id).catch(ignoring('conflict', 'locked'));
+    }
+  }
+
+  async close(): Promise<void> {
+    clearInterval(this.#timer);
+    const drained = [...this.#pools.values()].map((pool) => pool.drain());
+    await Promise.all([...drained, ...[...this.#sessions].map((session) => session.close())]);
+  }
+
+  async #keep(database: Database): Promise<string> {
+    const name = database.name.replace(LEASE_PREFIX, KEPT_PREFIX);
+    await this.#branches.retain(database.id, name, KEPT_HOURS * HOUR_MS);
+    await this.#branches.suspendWhenIdle(database, KEPT_SUSPEND_SECONDS);
+    const instructions = this.#host.describeKept({ ...database, name });
+    return `The database is kept for up to ${KEPT_HOURS} hours, as branch ${name}:\n${instructions}`;
+  }
+
+  #poolOf(parentId: string): Pool {
+    const pool =
+      this.#pools.get(parentId) ??
+      new Pool({
+        create: () => this.#branches.hold(parentId, LEASE_PREFIX + randomBytes(6).toString('hex')),
+        warm: (database) => this.#host.warm?.(database) ?? this.#branches.wake(database),
+        delete: ({ id }) => this.#branches.delete(id),
+      });
+    this.#pools.set(parentId, pool);
+    return pool;
+  }
+}

@@ -1,0 +1,74 @@
+/** Unused copies of one template whose computes are running. Each is handed out once. */
+import type { Database } from './session.ts';
+
+export interface PoolSource {
+  create(): Promise<Database>;
+  warm(database: Database): Promise<void>;
+  delete(database: Database): Promise<void>;
+}
+
+/** Starting a compute would slow down the first connection to the database that was just leased. */
+const REFILL_DELAY_MS = 15;
+const IDLE_MS = 120_000;
+
+export class Pool {
+  readonly #source: PoolSource;
+  /** Oldest first. The last one may still be starting. */
+  readonly #spares: Promise<Database>[] = [];
+  #size = 0;
+  #isFilling = false;
+  #isDrained = false;
+  #usedAtMs = Date.now();
+
+  constructor(source: PoolSource) {
+    this.#source = source;
+  }
+
+  fill(size: number): void {
+    this.#size = size;
+    this.#noteUse();
+    void this.#refill();
+  }
+
+  take(): Promise<Database> {
+    this.#noteUse();
+    if (this.#size > 0) setTimeout(() => void this.#refill(), REFILL_DELAY_MS).unref();
+    return this.#spares.shift() ?? this.#source.create();
+  }
+
+  drainIfIdle(): void {
+    if (Date.now() - this.#usedAtMs > IDLE_MS) void this.drain();
+  }
+
+  /** The pool stays empty until its next use. Never rejects: a spare that cannot be deleted expires. */
+  async drain(): Promise<void> {
+    this.#isDrained = true;
+    await Promise.allSettled(this.#spares.splice(0).map(async (spare) => this.#source.delete(await spare)));
+  }
+
+  #noteUse(): void {
+    this.drainIfIdle(); // If the machine was asleep, the spares may have expired.
+    this.#isDrained = false;
+    this.#usedAtMs = Date.now();
+  }
+
+  /** Starts one compute at a time, which leaves CPU for the tests. After a failure, the next lease tries again. */
+  async #refill(): Promise<void> {
+    if (this.#isFilling) return;
+    this.#isFilling = true;
+    while (!this.#isDrained && this.#spares.length < this.#size) {
+      const spare = this.#source.create().then(async (database) => {
+        await this.#source.warm(database).catch(() => {}); // The first connection tries again.
+        return database;
+      });
+      this.#spares.push(spare);
+      try {
+        await spare;
+      } catch {
+        if (this.#spares.at(-1) === spare) void this.#spares.pop();
+        break;
+      }
+    }
+    this.#isFilling = false;
+  }
+}

@@ -1,0 +1,176 @@
+/**
+ * The branches that a broker creates in one project. Every one expires, so a process that dies leaves nothing behind
+ * permanently. A *held* branch has its expiry renewed until it is deleted or retained.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { Branch, BranchCreated, BranchList, BranchResponse } from '../../api/v2/branches.ts';
+import type { RowDifference } from '../../api/v2/diffs.ts';
+import type { ConnectionUri } from '../../api/v2/endpoints.ts';
+import type { Operation, OperationResponse } from '../../api/v2/operations.ts';
+import { StrataError } from '../../base/errors.ts';
+import { type Api, ignoring } from './api.ts';
+import type { BrokerHost, Database } from './session.ts';
+
+export const HOUR_MS = 3_600_000;
+/** Long, because a process that is paused in a debugger cannot renew. */
+export const HOLD_MS = HOUR_MS;
+/** Tells these branches from those of people, whatever their names are. */
+const MARK = 'strata-test';
+const OPERATION_POLL_MS = 20;
+const DIFF_ROWS = 100;
+
+export interface TestBranch extends Branch {
+  /** Undefined if no broker created the branch. */
+  readonly note: string | undefined;
+}
+
+interface Change {
+  readonly operations: readonly Operation[];
+}
+
+export class TestBranches {
+  readonly #api: Api;
+  readonly #path: string;
+  readonly #host: BrokerHost;
+  /** The parent of each held branch. */
+  readonly #held = new Map<string, string>();
+  #renewal: Promise<void> | undefined;
+
+  constructor(api: Api, projectId: string, host: BrokerHost) {
+    this.#api = api;
+    this.#path = `/projects/${projectId}`;
+    this.#host = host;
+  }
+
+  /** Includes deleted branches that are still recoverable. */
+  async list(search = ''): Promise<TestBranch[]> {
+    const path = `${this.#path}/branches?include_deleted=true${search && `&search=${search}`}`;
+    const { branches, annotations } = await this.#api.get<BranchList>(path);
+    return branches.map((branch) => ({ ...branch, note: annotations[branch.id]?.value[MARK] }));
+  }
+
+  /** Rejects with `conflict` if the name is in use. */
+  async hold(parentId: string, name: string): Promise<Database> {
+    const created = await this.#expiring(parentId, HOLD_MS, (expiry) =>
+      this.#api.post<BranchCreated>(`${this.#path}/branches`, {
+        branch: { parent_id: parentId, name, expires_at: expiry },
+        endpoints: [{ type: 'read_write' }],
+        annotation_value: { [MARK]: '' },
+      }),
+    );
+    const { id } = created.branch;
+    this.#held.set(id, parentId);
+    try {
+      return { id, name, endpointId: created.endpoints[0]!.id, url: await this.#urlOf(created) };
+    } catch (error) {
+      await this.delete(id);
+      throw error;
+    }
+  }
+
+  /** Leaves a text for other processes, as a branch without an endpoint. */
+  async leaveNote(name: string, note: string, lifetimeMs: number): Promise<void> {
+    const branch = { name, expires_at: after(lifetimeMs) };
+    await this.#api.post(`${this.#path}/branches`, { branch, annotation_value: { [MARK]: note } });
+  }
+
+  /** Never rejects: the next renewal tries again. */
+  async renewHeld(): Promise<void> {
+    for (const id of this.#held.keys()) {
+      this.#renewal = this.#update(id, { expires_at: after(HOLD_MS) }).catch(() => {});
+      await this.#renewal;
+    }
+  }
+
+  /** Stops holding the branch, and gives it this name and lifetime. */
+  async retain(id: string, name: string, lifetimeMs: number): Promise<void> {
+    const parentId = this.#held.get(id);
+    this.#held.delete(id);
+    await this.#renewal; // It must not shorten the new lifetime.
+    await this.#expiring(parentId, lifetimeMs, (expiry) => this.#update(id, { name, expires_at: expiry }));
+  }
+
+  rename(id: string, name: string): Promise<void> {
+    return this.#update(id, { name });
+  }
+
+  /** Permanently. The platform stops the compute and frees the space afterwards. */
+  async delete(id: string): Promise<void> {
+    this.#held.delete(id);
+    await this.#api.delete(`${this.#path}/branches/${id}?hard_delete=true`);
+  }
+
+  /** An expired branch stays recoverable for days, and uses space until then. */
+  async purgeExpired(branches: readonly TestBranch[]): Promise<void> {
+    const expired = branches.filter(({ note, recovery }) => note !== undefined && recovery?.deletion_method === 'ttl');
+    for (const { id } of expired) await this.delete(id).catch(ignoring('conflict', 'locked'));
+  }
+
+  async wake({ endpointId }: Database): Promise<void> {
+    await this.#finished(await this.#api.post(`${this.#path}/endpoints/${endpointId}/start`));
+  }
+
+  async suspendWhenIdle({ endpointId }: Database, seconds: number): Promise<void> {
+    await this.#api.patch(`${this.#path}/endpoints/${endpointId}`, { endpoint: { suspend_timeout_seconds: seconds } });
+  }
+
+  /** A clean shutdown stores exact sequence values and statistics. Without an endpoint, no client can write any more. */
+  async freeze({ endpointId }: Database): Promise<void> {
+    await this.#finished(await this.#api.post(`${this.#path}/endpoints/${endpointId}/suspend`));
+    await this.#finished(await this.#api.delete(`${this.#path}/endpoints/${endpointId}`));
+  }
+
+  diff(id: string): Promise<RowDifference> {
+    return this.#api.get(`${this.#path}/branches/${id}/compare_rows?rows=${DIFF_ROWS}`);
+  }
+
+  async #update(id: string, branch: { name?: string; expires_at?: string }): Promise<void> {
+    await this.#api.patch(`${this.#path}/branches/${id}`, { branch });
+  }
+
+  /** A branch cannot outlive its parent. That rarely matters, so the parent is read only after a rejection. */
+  async #expiring<T>(
+    parentId: string | undefined,
+    lifetimeMs: number,
+    request: (expiry: string) => Promise<T>,
+  ): Promise<T> {
+    const expiry = after(lifetimeMs);
+    try {
+      return await request(expiry);
+    } catch (error) {
+      if (parentId === undefined) throw error;
+      const { branch } = await this.#api.get<BranchResponse>(`${this.#path}/branches/${parentId}`);
+      if (branch.expires_at === undefined || branch.expires_at >= expiry) throw error;
+      return request(branch.expires_at);
+    }
+  }
+
+  async #urlOf({ branch, databases, connection_uris: uris = [] }: BranchCreated): Promise<string> {
+    const first = uris.find(({ connection_parameters: { database } }) => database === databases[0]?.name);
+    if (first === undefined) {
+      const next = "do not change the owner's password with SQL, and use a project that stores passwords";
+      throw new StrataError('bad-request', `Strata does not know the password for branch ${branch.name}: ${next}`);
+    }
+    const host = this.#host.clientHost?.(first.connection_uri);
+    if (host === undefined) return first.connection_uri;
+    const { database, role } = first.connection_parameters;
+    const query = new URLSearchParams({ branch_id: branch.id, database_name: database, role_name: role, host });
+    return (await this.#api.get<ConnectionUri>(`${this.#path}/connection_uri?${query.toString()}`)).uri;
+  }
+
+  /** The platform limits the duration of each operation. */
+  async #finished({ operations }: Change): Promise<void> {
+    for (let operation of operations) {
+      while (operation.status !== 'finished') {
+        if (operation.status === 'failed')
+          throw new StrataError('unavailable', `${operation.action} failed: ${operation.error}`);
+        await sleep(OPERATION_POLL_MS);
+        ({ operation } = await this.#api.get<OperationResponse>(`${this.#path}/operations/${operation.id}`));
+      }
+    }
+  }
+}
+
+function after(durationMs: number): string {
+  return new Date(Date.now() + durationMs).toISOString();
+}

@@ -1,0 +1,77 @@
+/** Implements the public objects on a session, which is local for a shared platform and remote for a private one. */
+import type { RowDifference } from '../api/v2/diffs.ts';
+import { StrataError } from '../base/errors.ts';
+import type { Database, Session } from './broker/session.ts';
+import type { Diff, Lease, Strata, TemplateOptions } from './contract.ts';
+import { diffText } from './diff-text.ts';
+import { checkOptions, FUNCTION, POOL_SIZE, TEXT, TEXTS } from './options.ts';
+import { templateHash } from './template-hash.ts';
+
+export function strataOf(session: Session, defaultPoolSize: number): Strata {
+  let closing: Promise<void> | undefined;
+  const isClosed = (): boolean => closing !== undefined;
+  const open = (): Session => {
+    if (!isClosed()) return session;
+    throw new StrataError('conflict', 'this Strata object is closed: call close() only after the last test');
+  };
+  const close = (): Promise<void> => (closing ??= session.close());
+  return {
+    async template(options = {}) {
+      checkOptions('template', options, { files: TEXTS, key: TEXT, setup: FUNCTION, poolSize: POOL_SIZE });
+      const { poolSize = defaultPoolSize } = options;
+      const templateId = await provideTemplate(open(), options);
+      await open().fillPool(templateId, poolSize);
+      return { lease: async () => leaseOf(session, await open().lease(templateId), isClosed) };
+    },
+    close,
+    [Symbol.asyncDispose]: close,
+  };
+}
+
+export function leaseOf(session: Session, { id, url }: Database, isClosed = () => false): Lease {
+  let keeping: Promise<string> | undefined;
+  let releasing: Promise<void> | undefined;
+  const held = (method: string): string => {
+    if (releasing === undefined && !isClosed()) return id;
+    throw new StrataError('conflict', `this lease has been released: call ${method}() before the release`);
+  };
+  const release = async (): Promise<void> => {
+    if (keeping === undefined && !isClosed()) await (releasing ??= session.release(id));
+  };
+  return {
+    url,
+    diff: async () => diffOf(await session.diff(held('diff'))),
+    keep: async () => (keeping ??= session.keep(held('keep'))),
+    release,
+    [Symbol.asyncDispose]: release,
+  };
+}
+
+async function provideTemplate(session: Session, options: TemplateOptions): Promise<string> {
+  const claim = await session.claimTemplate(await templateHash(options));
+  if (claim.kind === 'built') return claim.id;
+  try {
+    await options.setup?.(claim.url);
+  } catch (error) {
+    // Under Jest, errors of Node's own modules are not instances of this realm's Error.
+    const message = String((error as Error | undefined)?.message ?? error);
+    await session.failTemplate(claim.id, message).catch(() => {}); // The error of the setup matters more.
+    throw error;
+  }
+  return session.finishTemplate(claim.id);
+}
+
+function diffOf(difference: RowDifference): Diff {
+  const tables = difference.databases.flatMap((database) =>
+    database.tables.map((table) => ({
+      database: database.name,
+      schema: table.schema_name,
+      name: table.name,
+      inserted: table.inserted_rows,
+      updated: table.updated_rows,
+      deleted: table.deleted_rows,
+      rows: table.rows,
+    })),
+  );
+  return { tables, text: diffText(difference) };
+}

@@ -1,0 +1,92 @@
+/** The public types of the package. They are published as declarations, so this file imports nothing. */
+/// <reference lib="esnext.disposable" preserve="true" />
+
+export interface StartOptions {
+  /**
+   * Where the platform keeps its templates. Processes that use the same directory share one platform.
+   * Default: `node_modules/.cache/strata-tests` beside the nearest `package.json`.
+   */
+  readonly dataDir?: string | undefined;
+  /** The Postgres major version. Default: that of `pgBinDir`, or else Strata's default. */
+  readonly pgVersion?: number | undefined;
+  /** The `bin` directory of a Postgres to run instead of the included one. */
+  readonly pgBinDir?: string | undefined;
+}
+
+export interface ConnectOptions {
+  /** The address of the API, such as `https://strata.example.com:55480`. Default: `STRATA_API_URL`. */
+  readonly url?: string | undefined;
+  /** An API key with the scope `all`. Default: `STRATA_API_KEY`. */
+  readonly key?: string | undefined;
+  /**
+   * The name or ID of an existing project. Templates start as copies of its default branch.
+   * Default: the project `strata-tests`, which is created if necessary.
+   */
+  readonly project?: string | undefined;
+}
+
+/** A connection to a platform. It does not keep the process running. */
+export interface Strata extends AsyncDisposable {
+  /** Returns the template for these options. Builds it first, unless it exists or another process is building it. */
+  template(options?: TemplateOptions): Promise<Template>;
+  /** Releases the remaining leases. Also stops a private platform that has no other user. */
+  close(): Promise<void>;
+}
+
+export interface TemplateOptions {
+  /**
+   * The files that `setup` depends on: paths, directories or glob patterns, relative to the working directory.
+   * A pattern that starts with `!` excludes files. A change to a name or to the contents causes a new build.
+   */
+  readonly files?: readonly string[] | undefined;
+  /** Anything else that `setup` depends on. A change causes a new build. */
+  readonly key?: string | undefined;
+  /** Runs migrations and loads rows. It must close its connections. A change to its source text causes a new build. */
+  readonly setup?: ((url: string) => unknown) | undefined;
+  /** How many databases to start ahead of their leases. Default: 4 with `startStrata`, and 0 with `connectStrata`. */
+  readonly poolSize?: number | undefined;
+}
+
+/** The state of a Postgres server after `setup`. It never changes. */
+export interface Template {
+  /** Returns a copy of the template that has never been leased before. */
+  lease(): Promise<Lease>;
+}
+
+/** A branch with its own Postgres server. */
+export interface Lease extends AsyncDisposable {
+  /** The connection string. */
+  readonly url: string;
+  /** Returns the committed row changes since the template. */
+  diff(): Promise<Diff>;
+  /** Keeps the database for 24 hours, even if it is released. Returns a message that says how to connect to it. */
+  keep(): Promise<string>;
+  /** Deletes the database in the background, which ends its connections. Further calls do nothing. */
+  release(): Promise<void>;
+}
+
+export interface Diff {
+  readonly tables: readonly TableDiff[];
+  /** The changes, formatted for people. The format may change between releases. */
+  readonly text: string;
+}
+
+export interface TableDiff {
+  readonly database: string;
+  readonly schema: string;
+  readonly name: string;
+  readonly inserted: number;
+  readonly updated: number;
+  readonly deleted: number;
+  /** At most 100 of the changed rows. The counts include all rows. */
+  readonly rows: readonly RowChange[];
+}
+
+/** Values are in Postgres' text format, by column name. */
+export interface RowChange {
+  readonly change: 'insert' | 'update' | 'delete';
+  /** Absent for an insert. */
+  readonly before?: Readonly<Record<string, string | null>>;
+  /** Absent for a delete. */
+  readonly after?: Readonly<Record<string, string | null>>;
+}

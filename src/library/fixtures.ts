@@ -1,0 +1,78 @@
+/** Ties a lease to a test. The runners' types are described structurally, so the package depends on no runner. */
+import { StrataError } from '../base/errors.ts';
+import type { Lease, Template } from './contract.ts';
+
+/** CommonJS has no top-level `await`, so a promise is accepted too. */
+type TemplateSource = Template | PromiseLike<Template>;
+
+interface NodeTestContext {
+  readonly passed?: boolean;
+  readonly signal: AbortSignal;
+  after(hook: () => Promise<void>): void;
+  diagnostic(message: string): void;
+}
+
+interface VitestContext {
+  readonly task: { readonly result?: { readonly state: string } | undefined };
+}
+
+/** For `node:test`: leases a database until the test ends. If the test fails, reports and keeps the database. */
+export async function leaseForTest(context: NodeTestContext, template: TemplateSource): Promise<Lease> {
+  if (typeof context?.after !== 'function') {
+    throw new StrataError('bad-request', 'the first argument of leaseForTest must be the context of a node:test test');
+  }
+  const lease = await leaseFrom(template);
+  context.after(async () => {
+    if (context.passed === false) {
+      for (const line of (await failureReport(lease)).split('\n')) context.diagnostic(line);
+    }
+    // The test's own hooks, which close its connections, run after this one. The signal is aborted after them.
+    const release = (): void => void lease.release().catch(() => {}); // The lease then expires.
+    if (context.signal.aborted) release();
+    else context.signal.addEventListener('abort', release);
+  });
+  return lease;
+}
+
+/** For Vitest's `test.extend`: leases a database for each test. If the test fails, reports and keeps the database. */
+export function vitestFixture(
+  template: TemplateSource,
+): (context: VitestContext, use: (lease: Lease) => Promise<void>) => Promise<void> {
+  // Vitest reads the source of this function, and requires the destructuring.
+  return async ({ task }, use) => {
+    const lease = await leaseFrom(template);
+    await use(lease);
+    if (task.result?.state === 'fail') console.error(await failureReport(lease));
+    await lease.release();
+  };
+}
+
+/** For any runner: leases a database while `use` runs. If `use` throws, reports and keeps the database. */
+export async function withLease<T>(template: TemplateSource, use: (lease: Lease) => T | PromiseLike<T>): Promise<T> {
+  const lease = await leaseFrom(template);
+  let result: T;
+  try {
+    result = await use(lease);
+  } catch (error) {
+    console.error(await failureReport(lease));
+    throw error;
+  }
+  await lease.release();
+  return result;
+}
+
+/** Keeps the database. Never rejects, because that would hide the failure of the test. */
+export async function failureReport(lease: Lease): Promise<string> {
+  const kept = await lease.keep().catch((error: Error) => `Could not keep the database: ${error.message}`);
+  const changes = await lease.diff().then(
+    ({ tables, text }) => (tables.length === 0 ? 'No row changes were committed.' : `Changed rows:\n${text}`),
+    (error: Error) => `Could not list the changed rows: ${error.message}`,
+  );
+  return `${changes}\n\n${kept}`;
+}
+
+async function leaseFrom(source: TemplateSource): Promise<Lease> {
+  const template = await source;
+  if (typeof template?.lease === 'function') return template.lease();
+  throw new StrataError('bad-request', 'a template is required: pass the result of strata.template()');
+}

@@ -1,0 +1,83 @@
+/** Finds or starts the private platform of a data directory. The platform's side is in platform/private/. */
+import { spawn } from 'node:child_process';
+import { existsSync } from 'node:fs';
+import type { Socket } from 'node:net';
+import { dirname, join, resolve } from 'node:path';
+import { StrataError } from '../base/errors.ts';
+import type { Session } from './broker/session.ts';
+import type { StartOptions } from './contract.ts';
+import {
+  connectToPlatform,
+  type JoinRequest,
+  PLATFORM_ROLE,
+  PROTOCOL_VERSION,
+  remoteMethods,
+} from './session-socket.ts';
+
+export interface JoinedPlatform {
+  readonly dataDir: string;
+  readonly session: Session;
+  /** Closes when the platform has stopped. */
+  readonly socket: Socket;
+}
+
+/** A platform can begin to stop just as this process connects. */
+const JOIN_ATTEMPTS = 3;
+
+export async function joinPrivatePlatform(options: StartOptions): Promise<JoinedPlatform> {
+  if (process.platform !== 'linux') {
+    const next = 'run Strata in a container, and use connectStrata';
+    throw new StrataError('not-implemented', `startStrata requires Linux, not ${process.platform}: ${next}`);
+  }
+  const dataDir = resolve(options.dataDir ?? defaultDataDirectory());
+  const pgBinDir = options.pgBinDir && resolve(options.pgBinDir);
+  const request = { protocolVersion: PROTOCOL_VERSION, dataDir, pgVersion: options.pgVersion, pgBinDir };
+  const lost = new StrataError('unavailable', `the test platform has stopped: see ${dataDir}/logs/platform.log`);
+  for (let attempt = 0; attempt < JOIN_ATTEMPTS; attempt++) {
+    const socket = (await connectToPlatform(dataDir)) ?? (await launch(request).then(() => connectToPlatform(dataDir)));
+    if (socket === undefined) continue;
+    const session = remoteMethods(socket, lost);
+    try {
+      await session.join(request);
+      return { dataDir, session, socket };
+    } catch (error) {
+      if (error === lost) continue;
+      await session.close();
+      throw error;
+    }
+  }
+  throw lost;
+}
+
+/** File watchers and version control ignore node_modules. */
+function defaultDataDirectory(): string {
+  let root = process.cwd();
+  while (!existsSync(join(root, 'package.json')) && root !== '/') root = dirname(root);
+  return join(root === '/' ? process.cwd() : root, 'node_modules/.cache/strata-tests');
+}
+
+/** Resolves when the new process, or one that another worker launched, is listening. */
+function launch(request: JoinRequest): Promise<void> {
+  const child = spawn(join(import.meta.dirname, '../../bin/strata'), [PLATFORM_ROLE, JSON.stringify(request)], {
+    // It serves other processes too, so signals for this process group must not reach it.
+    detached: true,
+    stdio: ['ignore', 'pipe', 'pipe'],
+    // The runner's loaders, debugger and coverage do not apply to Strata's own Node.
+    env: { ...process.env, NODE_OPTIONS: '', NODE_V8_COVERAGE: '', npm_lifecycle_event: '' },
+  });
+  return new Promise((listening, failed) => {
+    let output = '';
+    child.stderr.on('data', (chunk: Buffer) => (output += chunk.toString()));
+    child.once('error', failed);
+    child.once('close', (code, signal) => {
+      const reason = output.trim() || `it ended with ${signal ?? `exit code ${code}`}`;
+      failed(new StrataError('unavailable', `could not start the test platform: ${reason}`));
+    });
+    child.stdout.once('data', () => {
+      child.stdout.destroy();
+      child.stderr.destroy();
+      child.unref();
+      listening();
+    });
+  });
+}

@@ -1,0 +1,129 @@
+/**
+ * The connection between a test process and its private platform: lines of JSON on a Unix socket in the data directory.
+ * The kernel closes the socket however the process ends, and HTTP mocks and fake timers in the process do not affect it.
+ *
+ *   request    { id, method, args }      `join` first, then the methods of Session
+ *   response   { id, result } or { id, error: { code, message } }
+ */
+import { once } from 'node:events';
+import { closeSync, existsSync, openSync } from 'node:fs';
+import { connect, type Socket } from 'node:net';
+import { join } from 'node:path';
+import { createInterface } from 'node:readline';
+import { type ErrorCode, StrataError, toStrataError } from '../base/errors.ts';
+import type { Session } from './broker/session.ts';
+
+export const PROTOCOL_VERSION = 1;
+/** The argument of `strata` that runs a private platform. A JoinRequest follows as JSON. */
+export const PLATFORM_ROLE = 'private-platform';
+/** In the data directory. Its mode, 0700, is the only authentication. */
+export const SESSIONS_DIRECTORY = 'sessions';
+
+export interface JoinRequest {
+  readonly protocolVersion: number;
+  readonly dataDir: string;
+  readonly pgVersion: number | undefined;
+  readonly pgBinDir: string | undefined;
+}
+
+export interface PlatformMethods extends Session {
+  join(request: JoinRequest): Promise<void>;
+}
+
+type Method = keyof PlatformMethods;
+
+interface Response {
+  readonly id: number;
+  readonly result?: unknown;
+  readonly error?: { readonly code: ErrorCode; readonly message: string };
+}
+
+/** A socket's path is limited to 107 bytes, so it is named through a descriptor of its directory. */
+export function socketPath(directoryDescriptor: number): string {
+  return `/proc/self/fd/${directoryDescriptor}/socket`;
+}
+
+/** Undefined if no platform is listening. */
+export async function connectToPlatform(dataDir: string): Promise<Socket | undefined> {
+  const directory = join(dataDir, SESSIONS_DIRECTORY);
+  if (!existsSync(directory)) return undefined;
+  const descriptor = openSync(directory, 'r');
+  try {
+    const socket = connect(socketPath(descriptor));
+    await once(socket, 'connect');
+    return socket;
+  } catch (error) {
+    if (['ENOENT', 'ECONNREFUSED', 'ECONNRESET'].includes((error as NodeJS.ErrnoException).code!)) return undefined;
+    throw error;
+  } finally {
+    closeSync(descriptor);
+  }
+}
+
+export function serveCalls(socket: Socket, call: (method: Method, args: unknown[]) => Promise<unknown>): void {
+  onMessages<{ id: number; method: Method; args: unknown[] }>(socket, ({ id, method, args }) => {
+    call(method, args).then(
+      (result) => send(socket, { id, result }),
+      (error: unknown) => {
+        const { code, message } = toStrataError(error);
+        send(socket, { id, error: { code, message } });
+      },
+    );
+  });
+}
+
+/** The socket keeps the process running only during a call. Calls reject with `lost` once it is closed. */
+export function remoteMethods(socket: Socket, lost: StrataError): PlatformMethods {
+  const pending = new Map<number, (response: Response | undefined) => void>();
+  let lastId = 0;
+  onMessages<Response>(socket, (response) => pending.get(response.id)?.(response));
+  socket.once('close', () => pending.forEach((settle) => settle(undefined)));
+  const remote =
+    (method: Method) =>
+    async (...args: unknown[]): Promise<never> => {
+      if (socket.destroyed) throw lost;
+      const id = ++lastId;
+      send(socket.ref(), { id, method, args });
+      const response = await new Promise<Response | undefined>((resolve) => pending.set(id, resolve));
+      pending.delete(id);
+      if (pending.size === 0) socket.unref();
+      if (response === undefined) throw lost;
+      if (response.error !== undefined) throw new StrataError(response.error.code, response.error.message);
+      return response.result as never;
+    };
+  return {
+    join: remote('join'),
+    claimTemplate: remote('claimTemplate'),
+    finishTemplate: remote('finishTemplate'),
+    failTemplate: remote('failTemplate'),
+    fillPool: remote('fillPool'),
+    lease: remote('lease'),
+    diff: remote('diff'),
+    keep: remote('keep'),
+    release: remote('release'),
+    // A platform that has no other user exits instead of responding.
+    close: () => remote('close')().then(destroy, destroy),
+  };
+
+  function destroy(): void {
+    socket.destroy();
+  }
+}
+
+function send(socket: Socket, message: object): void {
+  // Readline also ends a line at these two characters, which JSON does not escape.
+  const line = JSON.stringify(message).replaceAll('\u2028', '\\u2028').replaceAll('\u2029', '\\u2029');
+  socket.write(`${line}\n`);
+}
+
+function onMessages<Message>(socket: Socket, handle: (message: Message) => void): void {
+  const lines = createInterface({ input: socket });
+  for (const emitter of [socket, lines]) emitter.on('error', () => {}); // `close` follows.
+  lines.on('line', (line) => {
+    try {
+      handle(JSON.parse(line) as Message);
+    } catch {
+      socket.destroy(); // The peer died in the middle of a line.
+    }
+  });
+}

@@ -1,0 +1,35 @@
+/** What is specific to a platform that other people use too. */
+import { StrataError } from '../base/errors.ts';
+import { isLoopback } from '../base/net/addresses.ts';
+import type { BrokerHost } from './broker/session.ts';
+
+export function apiOrigin(text: string): string {
+  const url = URL.canParse(text) ? new URL(text) : undefined;
+  if (url === undefined || !/^https?:$/.test(url.protocol) || !/^\/(api\/v2\/?)?$/.test(url.pathname)) {
+    throw new StrataError('bad-request', 'the URL must be that of the Strata API, in the form https://HOST:PORT');
+  }
+  if (url.protocol === 'https:' || isLocal(url)) return url.origin;
+  throw new StrataError('bad-request', `the API key would be sent to ${url.hostname} unencrypted: use https://`);
+}
+
+export function sharedHost(origin: string, projectId: string): BrokerHost {
+  const api = new URL(origin);
+  // An endpoint's own loopback address does not work through a published port of a container, or from another machine.
+  const isSameHost = api.protocol === 'http:' && process.platform === 'linux';
+  return {
+    clientHost: (url) => (isSameHost || !isLocal(new URL(url)) ? undefined : hostOf(api)),
+    describeKept({ name, url }) {
+      // Test output is often public, and the parent branch accepts the same password.
+      const shown = Object.assign(new URL(url), { password: '' });
+      return `  ${shown.href}\nTo get the password, run:\n  npx strata connection-string ${name} --project ${projectId}`;
+    },
+  };
+}
+
+function isLocal(url: URL): boolean {
+  return url.hostname === 'localhost' || isLoopback(hostOf(url));
+}
+
+function hostOf(url: URL): string {
+  return url.hostname.replace(/^\[|\]$/g, '');
+}

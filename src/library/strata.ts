@@ -1,0 +1,41 @@
+/**
+ * The entry point of the package. Everything that it exports is a public promise (docs/reference/library.md).
+ * It runs in the user's process, so it and its imports must work on Node 20, as CommonJS, and on any operating system.
+ */
+import { StrataError } from '../base/errors.ts';
+import { httpApi } from './broker/api.ts';
+import { Broker } from './broker/broker.ts';
+import { findTestProject } from './broker/project.ts';
+import { strataOf } from './client.ts';
+import type { ConnectOptions, StartOptions, Strata } from './contract.ts';
+import { checkOptions, PG_VERSION, TEXT } from './options.ts';
+import { joinPrivatePlatform } from './private-platform.ts';
+import { apiOrigin, sharedHost } from './shared-platform.ts';
+
+export type * from './contract.ts';
+export { leaseForTest, vitestFixture, withLease } from './fixtures.ts';
+
+const PRIVATE_POOL_SIZE = 4;
+
+/**
+ * Starts a private test platform, or joins the one that already runs in the data directory. The platform stops after
+ * the last process that uses it has exited. Requires Linux.
+ */
+export async function startStrata(options: StartOptions = {}): Promise<Strata> {
+  checkOptions('startStrata', options, { dataDir: TEXT, pgVersion: PG_VERSION, pgBinDir: TEXT });
+  return strataOf((await joinPrivatePlatform(options)).session, PRIVATE_POOL_SIZE);
+}
+
+/** Connects to a running platform or cluster, from any operating system. */
+export async function connectStrata(options: ConnectOptions = {}): Promise<Strata> {
+  checkOptions('connectStrata', options, { url: TEXT, key: TEXT, project: TEXT });
+  const { url = process.env['STRATA_API_URL'], key = process.env['STRATA_API_KEY'] } = options;
+  if (!url) throw new StrataError('bad-request', 'connectStrata needs an address: pass "url" or set STRATA_API_URL');
+  if (!key) throw new StrataError('bad-request', 'connectStrata needs an API key: pass "key" or set STRATA_API_KEY');
+  const origin = apiOrigin(url);
+  const api = httpApi(origin, key.trim());
+  const projectId = await findTestProject(api, options.project);
+  const broker = new Broker(api, projectId, sharedHost(origin, projectId));
+  // Runners kill their workers without notice, and a pool in this process would then stay until it expires.
+  return strataOf({ ...broker.openSession(), close: () => broker.close() }, 0);
+}

@@ -1,0 +1,74 @@
+/** A platform for tests, on free loopback ports, with one project and one broker for each Postgres version. */
+import { readFileSync } from 'node:fs';
+import { flushCompileCache } from 'node:module';
+import { join } from 'node:path';
+import { API_KEY_FILE_NAME, DEFAULT_SUSPEND_TIMEOUT_SECONDS } from '../../api/control.ts';
+import { StrataError } from '../../base/errors.ts';
+import { LOOPBACK } from '../../base/net/addresses.ts';
+import { packageVersion } from '../../base/process/package-version.ts';
+import { restWhenIdle } from '../../base/process/resting.ts';
+import { httpApi } from '../../library/broker/api.ts';
+import { Broker } from '../../library/broker/broker.ts';
+import { provideProject } from '../../library/broker/project.ts';
+import type { Session } from '../../library/broker/session.ts';
+import { type JoinRequest, PROTOCOL_VERSION, SESSIONS_DIRECTORY } from '../../library/session-socket.ts';
+import { keptPorts } from '../host/ports.ts';
+import { startPlatform } from '../platform.ts';
+import { privateHost } from './private-host.ts';
+
+export interface PrivatePlatform {
+  openSession(request: JoinRequest): Promise<Session>;
+  stop(): Promise<void>;
+}
+
+export async function startPrivatePlatform({ dataDir, pgBinDir }: JoinRequest): Promise<PrivatePlatform> {
+  // The connection string of a kept database must work after a restart.
+  const [pgPort, pooledPort, httpPort] = await keptPorts(join(dataDir, SESSIONS_DIRECTORY), LOOPBACK, 3);
+  const platform = await startPlatform(
+    {
+      kind: 'test',
+      ...{ dataDir, pgBinDir, pgPort: pgPort!, pooledPort, httpPort: httpPort! },
+      pgVersion: undefined,
+      suspendTimeoutSeconds: DEFAULT_SUSPEND_TIMEOUT_SECONDS,
+      refillObjectStore: false,
+    },
+    packageVersion(),
+    () => {},
+  );
+  restWhenIdle();
+  const api = httpApi(new URL(platform.apiUrl).origin, readFileSync(join(dataDir, API_KEY_FILE_NAME), 'utf8').trim());
+  const brokers = new Map<number, Promise<Broker>>();
+  const openBroker = async (pgVersion: number): Promise<Broker> => {
+    try {
+      const projectId = await provideProject(api, { name: `tests-${pgVersion}`, pg_version: pgVersion });
+      const broker = new Broker(api, projectId, privateHost(dataDir, pgBinDir));
+      await broker.deleteLeftovers();
+      return broker;
+    } catch (error) {
+      brokers.delete(pgVersion);
+      throw error;
+    }
+  };
+  return {
+    async openSession({ pgVersion = platform.defaultPgVersion, ...request }) {
+      if (request.protocolVersion !== PROTOCOL_VERSION) throw mismatch(dataDir, 'another release of Strata');
+      if (request.pgBinDir !== pgBinDir) throw mismatch(dataDir, pgBinDir ?? 'the included Postgres');
+      if (pgBinDir !== undefined && pgVersion !== platform.defaultPgVersion) {
+        const found = `${pgBinDir} has Postgres ${platform.defaultPgVersion}, not ${pgVersion}`;
+        throw new StrataError('bad-request', `${found}: omit the version`);
+      }
+      if (!brokers.has(pgVersion)) brokers.set(pgVersion, openBroker(pgVersion));
+      return (await brokers.get(pgVersion)!).openSession();
+    },
+    async stop() {
+      await Promise.allSettled([...brokers.values()].map(async (broker) => (await broker).close()));
+      await platform.stop();
+      flushCompileCache();
+    },
+  };
+}
+
+function mismatch(dataDir: string, running: string): StrataError {
+  const next = 'end the processes that use it, or choose another data directory';
+  return new StrataError('conflict', `the test platform in ${dataDir} is running with ${running}: ${next}`);
+}
