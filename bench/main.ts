@@ -22,6 +22,7 @@ import { getPage } from './get-page.ts';
 import { growth } from './growth.ts';
 import { idleMemory } from './idle-memory.ts';
 import { ingest } from './ingest.ts';
+import { leases } from './leases/leases.ts';
 import { formatTable, type Row } from './measure.ts';
 import { mergeSchema } from './merge-schema.ts';
 import { merging } from './merging.ts';
@@ -81,6 +82,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'scale-up': scaleUp,
   pool,
   agents,
+  leases,
   cluster,
   'shard-routing': shardRouting,
   'shard-split': shardSplit,

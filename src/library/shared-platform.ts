@@ -1,4 +1,5 @@
 /** What is specific to a platform that other people use too. */
+import { isIP } from 'node:net';
 import { StrataError } from '../base/errors.ts';
 import { isLoopback } from '../base/net/addresses.ts';
 import type { BrokerHost } from './broker/session.ts';
@@ -27,7 +28,7 @@ export function sharedHost(origin: string, projectId: string): BrokerHost {
 }
 
 function isLocal(url: URL): boolean {
-  return url.hostname === 'localhost' || isLoopback(hostOf(url));
+  return url.hostname === 'localhost' || (isIP(hostOf(url)) !== 0 && isLoopback(hostOf(url)));
 }
 
 function hostOf(url: URL): string {

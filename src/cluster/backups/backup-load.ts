@@ -22,7 +22,7 @@ import { inspectBackup, OBJECT_STORE } from '../../platform/admin/backup-directo
 import { layersOf, sizeOf } from '../../platform/admin/backup-layers.ts';
 import { readKeyFiles } from '../../platform/admin/backup-source.ts';
 import { contains, realPathOf } from '../../platform/admin/backups.ts';
-import { readSecrets, SECRETS_FILE_NAME } from '../../platform/host/platform-directory.ts';
+import { assertKind, readSecrets, SECRETS_FILE_NAME } from '../../platform/host/platform-directory.ts';
 import { isInPostgres } from '../../platform/host/state-location.ts';
 import { claimEmptyObjectStore } from '../../platform/storage/object-store.ts';
 import { expectLoadedWal } from './loaded-wal.ts';
@@ -43,6 +43,7 @@ export class BackupLoad {
   private constructor(path: string, progress: (text: string) => void) {
     this.id = idOf(path);
     this.#keys = readKeyFiles(path);
+    assertKind(path, 'standard');
     this.adminPassword = readSecrets(path).adminPassword;
     this.#path = path;
     this.#progress = progress;

@@ -4,7 +4,17 @@
  */
 import assert from 'node:assert/strict';
 import { execFile, execFileSync, spawn } from 'node:child_process';
-import { cpSync, existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join, resolve } from 'node:path';
 import { createInterface } from 'node:readline';
@@ -12,6 +22,7 @@ import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
 import { Client } from 'pg';
 import { freePort } from '../../../src/base/net/free-port.ts';
+import { runDirectoryOf } from '../../../src/platform/host/platform-directory.ts';
 import { unlessAll } from '../../extent.ts';
 
 const run = promisify(execFile);
@@ -112,6 +123,34 @@ describe('on a machine with Node, npm, git and a C compiler', () => {
       assert.match(licenses, new RegExp(`^${name} [\\d.]+ \\(MIT\\)\n\n.*MIT.*\n\nCopyright`, 'im'));
     }
     await use(project, ['npx', 'strata', 'start'], ['npx', 'strata']);
+  });
+
+  test('the testing example runs on the package, type-checks, and reports the rows of failed tests', async (t) => {
+    const cwd = join(folder, 'project');
+    const dataDir = join(cwd, 'node_modules/.cache/strata-tests');
+    const npm = (...args: string[]) => run('npm', args, { cwd, env: { ...env, NO_COLOR: '1' } });
+    const tarball = readdirSync(clone).find((name) => name.endsWith('.tgz'))!;
+    cpSync(join(clone, 'examples/testing'), cwd, { recursive: true });
+    await npm('install', '--no-audit', join(clone, tarball));
+    t.after(async () => {
+      await npm('exec', '--', 'strata', 'stop', '--data-dir', dataDir);
+      rmSync(runDirectoryOf(dataDir), { recursive: true, force: true });
+    });
+    const commonJs = `const { startStrata, withLease } = require('strata');
+      // @ts-expect-error The declarations are found, and reject this.
+      startStrata({ pgVersion: '17' }).catch(() => {});
+      withLease(startStrata().then((strata) => strata.template()), (db) => console.log(db.url));`;
+    writeFileSync(join(cwd, 'script.cjs'), commonJs);
+    await npm('run', 'types');
+    assert.match((await run('node', ['script.cjs'], { cwd, env })).stdout, /^postgresql:/);
+    assert.match((await npm('test')).stdout, /3 passed[^]*pass 1/);
+
+    const edit = (file: string, from: string, to: string): void =>
+      writeFileSync(join(cwd, file), readFileSync(join(cwd, file), 'utf8').replace(from, to));
+    edit('test/transfers.test.ts', 'ada: 70', 'ada: 71');
+    edit('test/notifications.test.js', "payload, '1'", "payload, '2'");
+    await assert.rejects(npm('run', 'test:vitest'), { stderr: /name=ada {2}balance: 100 → 70[^]*postgresql:/ });
+    await assert.rejects(npm('run', 'test:node'), { stdout: /name=ada {2}balance: 100 → 95[^]*postgresql:/ });
   });
 
   test('npm installs it from git', { skip: unlessAll }, async () => {

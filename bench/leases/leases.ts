@@ -1,0 +1,159 @@
+/**
+ * A database for each test: the library's leases beside `CREATE DATABASE … TEMPLATE` and PGlite's `clone()`. Plain
+ * Postgres runs without fsync and full-page writes, and its faster copy strategy counts. Strata runs as the built package.
+ */
+import assert from 'node:assert/strict';
+import { execFileSync, fork } from 'node:child_process';
+import { once } from 'node:events';
+import { chmodSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { findPlatform } from '../../src/cli/client/platform.ts';
+import { runDirectoryOf } from '../../src/platform/host/platform-directory.ts';
+import { waitUntil } from '../../test/harness/platform.ts';
+import { elapsedMs, median, type Row } from '../measure.ts';
+import { withVanilla } from '../vanilla.ts';
+import { type Contender, execute, openSource, readFirstRow } from './contenders.ts';
+
+/** Only this benchmark needs it, so it is installed for each run. */
+const PGLITE = '@electric-sql/pglite@0.6.4';
+const STRATEGIES = ['wal_log', 'file_copy'];
+const WORKER_COUNT = 4;
+const SMALL_MB = 10;
+/** Between two latency samples: a pool refills, and the last database is deleted. */
+const PAUSE_MS = 150;
+/** After this, Strata's idle processes have returned their free memory. */
+const REST_MS = 15_000;
+
+interface Setting {
+  readonly quick: boolean;
+  readonly dataDir: string;
+  readonly installDir: string;
+  readonly url: string;
+}
+
+export async function leases({ quick }: { readonly quick: boolean }): Promise<Row[]> {
+  const installDir = mkdtempSync(join(tmpdir(), 'strata-bench-'));
+  const dataDir = mkdtempSync(join(tmpdir(), 'strata-bench-'));
+  chmodSync(dataDir, 0o711);
+  const isBuilt = process.env['STRATA_MAIN'] !== undefined;
+  try {
+    if (!isBuilt) execFileSync(process.execPath, [join(import.meta.dirname, '../../tools/build-package.ts')]);
+    process.env['STRATA_MAIN'] ??= 'dist/main.js';
+    execFileSync('npm', ['install', '--ignore-scripts', '--no-audit', '--prefix', installDir, PGLITE]);
+    return await withVanilla(async ({ connectionString: url }) => {
+      await execute(
+        url,
+        'ALTER SYSTEM SET fsync = off',
+        'ALTER SYSTEM SET full_page_writes = off',
+        'SELECT pg_reload_conf()',
+      );
+      const setting = { quick, dataDir, installDir, url };
+      return [...(await starts(setting)), ...(await throughput(setting)), ...(await latencies(setting))];
+    });
+  } finally {
+    if (!isBuilt) delete process.env['STRATA_MAIN'];
+    for (const path of [runDirectoryOf(dataDir), dataDir, installDir]) rmSync(path, { recursive: true, force: true });
+  }
+}
+
+async function starts({ dataDir, installDir }: Setting): Promise<Row[]> {
+  const startMs = async (contender: Contender): Promise<number> => {
+    const beganMs = performance.now();
+    await using source = await openSource(contender);
+    await using copy = await source.copy();
+    await readFirstRow(copy);
+    return performance.now() - beganMs;
+  };
+  const timesMs: number[] = [];
+  for (let round = 0; round < 6; round++) timesMs.push(await startMs({ kind: 'strata', dataDir, megabytes: 0 }));
+  const pgliteMs = await startMs({ kind: 'pglite', installDir, megabytes: 0 });
+  return [
+    row('start to the first row, empty data directory', 'ms', timesMs[0]!, undefined, `PGlite ${pgliteMs.toFixed(0)}`),
+    row('start to the first row, template kept', 'ms', median(timesMs.slice(1))),
+  ];
+}
+
+async function latencies({ quick, dataDir, installDir, url }: Setting): Promise<Row[]> {
+  const count = quick ? 9 : 31;
+  const pooledMs = await firstRowMs({ kind: 'strata', dataDir, megabytes: SMALL_MB }, count);
+  const rows = [row(`lease to the first row from a pool, ${SMALL_MB} MB`, 'ms', pooledMs)];
+  for (const megabytes of [SMALL_MB, quick ? 30 : 1000]) {
+    const isSmall = megabytes === SMALL_MB;
+    const strataMs = await firstRowMs({ kind: 'strata', dataDir, megabytes, poolSize: 0 }, count);
+    const copiesMs: number[] = [];
+    for (const strategy of STRATEGIES)
+      copiesMs.push(await firstRowMs({ kind: 'postgres', url, megabytes, strategy }, isSmall ? 9 : 3));
+    const note = isSmall ? `PGlite ${(await firstRowMs({ kind: 'pglite', installDir, megabytes }, 3)).toFixed(0)}` : '';
+    rows.push(row(`the same without a pool, ${megabytes} MB`, 'ms', strataMs, Math.min(...copiesMs), note));
+  }
+  return rows;
+}
+
+async function firstRowMs(contender: Contender, count: number): Promise<number> {
+  await using source = await openSource(contender);
+  const timesMs: number[] = [];
+  while (timesMs.length < count) {
+    await sleep(PAUSE_MS);
+    const beganMs = performance.now();
+    await using copy = await source.copy();
+    await readFirstRow(copy);
+    timesMs.push(performance.now() - beganMs);
+  }
+  return median(timesMs);
+}
+
+async function throughput({ quick, dataDir, installDir, url }: Setting): Promise<Row[]> {
+  const [count, megabytes] = [quick ? 100 : 1000, SMALL_MB];
+  const strata = { kind: 'strata', dataDir, megabytes } as const;
+  await using _running = await openSource(strata);
+  const pgliteRate = await testsPerSecond({ kind: 'pglite', installDir, megabytes }, 12);
+  const computeCount = (): number => readdirSync(join(dataDir, 'computes')).length;
+  const [before, countBefore] = [usageMb(dataDir), computeCount()];
+  const deleted = () => waitUntil(() => computeCount() <= countBefore, 'all leases are deleted');
+  const rate = await testsPerSecond(strata, count, deleted);
+  const rested = sleep(quick ? 0 : REST_MS);
+  const copyRates: number[] = [];
+  for (const strategy of STRATEGIES) {
+    const postgres = { kind: 'postgres', url, megabytes, strategy } as const;
+    await using _seeded = await openSource(postgres);
+    copyRates.push(await testsPerSecond(postgres, count / 5));
+  }
+  await rested;
+  const after = usageMb(dataDir);
+  return [
+    row(
+      `${count} tests in ${WORKER_COUNT} workers`,
+      '/s',
+      rate,
+      Math.max(...copyRates),
+      `PGlite ${pgliteRate.toFixed(1)}`,
+    ),
+    row('memory after these tests', 'MB', after.memory, undefined, `${before.memory.toFixed(0)} before`),
+    row('disk after these tests', 'MB', after.disk, undefined, `${before.disk.toFixed(0)} before`),
+  ];
+}
+
+async function testsPerSecond(contender: Contender, count: number, finish?: () => Promise<void>): Promise<number> {
+  const start = () => fork(join(import.meta.dirname, 'worker.ts'), [JSON.stringify(contender)]);
+  const workers = Array.from({ length: WORKER_COUNT }, start);
+  const exited = Promise.all(workers.map(async (worker) => assert.equal((await once(worker, 'exit'))[0], 0)));
+  await Promise.race([exited, Promise.all(workers.map((worker) => once(worker, 'message')))]);
+  for (const worker of workers) worker.send(count / WORKER_COUNT);
+  return (1000 * count) / (await elapsedMs(() => exited.then(finish)));
+}
+
+function usageMb(dataDir: string): { memory: number; disk: number } {
+  const pssKb = (pid: number): number => {
+    const own = Number(/^Pss:\s+(\d+)/m.exec(readFileSync(`/proc/${pid}/smaps_rollup`, 'utf8'))![1]);
+    const children = readFileSync(`/proc/${pid}/task/${pid}/children`, 'utf8').match(/\d+/g) ?? [];
+    return children.map(Number).reduce((sum, child) => sum + pssKb(child), own);
+  };
+  const disk = Number.parseInt(execFileSync('du', ['-sm', dataDir], { encoding: 'utf8' }));
+  return { memory: pssKb(findPlatform(dataDir).file.pid) / 1024, disk };
+}
+
+function row(question: string, unit: string, strata: number, vanilla?: number, note?: string): Row {
+  return { question, unit, strata, vanilla, note, isRate: unit === '/s' };
+}

@@ -1,0 +1,13 @@
+/** One worker of a test run. Each test would fail if it saw the commit of another. */
+import { once } from 'node:events';
+import { type Contender, openSource, readFirstRow } from './contenders.ts';
+
+const source = await openSource(JSON.parse(process.argv[2]!) as Contender);
+process.send!('ready');
+const [testCount] = (await once(process, 'message')) as [number];
+for (let index = 0; index < testCount; index++) {
+  await using copy = await source.copy();
+  await readFirstRow(copy);
+  await copy.query('UPDATE items SET stock = 1 WHERE id = 1');
+}
+process.exit(0);

@@ -1,0 +1,194 @@
+/** The library on a private platform. The tests share one data directory, and run in order. */
+import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, test } from 'node:test';
+import { Client } from 'pg';
+import type { BranchList } from '../../../src/api/v2/branches.ts';
+import type { ProjectList } from '../../../src/api/v2/projects.ts';
+import { findPlatform } from '../../../src/cli/client/platform.ts';
+import { leaseForTest, startStrata, type Strata, withLease } from '../../../src/library/strata.ts';
+import { runDirectoryOf } from '../../../src/platform/host/platform-directory.ts';
+import { unlessAll } from '../../extent.ts';
+import { executable, runCommand } from '../../harness/cli.ts';
+import { isAlive, kill, waitUntil } from '../../harness/platform.ts';
+import { column } from './sql.ts';
+import { assertBuiltOnce, startWorker, tell } from './workers.ts';
+
+const root = mkdtempSync(join(tmpdir(), 'strata-library-'));
+// Longer than the path of a socket can be.
+const dataDir = join(root, `a project ${'x'.repeat(100)}`);
+let strata: Strata;
+let buildCount = 0;
+
+after(async () => {
+  await runCommand(['stop', '--data-dir', dataDir], process.env);
+  for (const path of [runDirectoryOf(dataDir), root]) rmSync(path, { recursive: true, force: true });
+});
+
+async function setup(url: string): Promise<void> {
+  buildCount++;
+  await column(url, "CREATE TABLE notes (id serial PRIMARY KEY, body text); INSERT INTO notes (body) VALUES ('seed')");
+}
+
+async function branchNames(): Promise<string[]> {
+  const { api } = findPlatform(dataDir);
+  const { projects } = await api.get<ProjectList>('/projects?search=tests-');
+  const { branches } = await api.get<BranchList>(`/projects/${projects[0]!.id}/branches?include_deleted=true`);
+  return branches.map(({ name }) => name);
+}
+
+async function hasNoLeases(): Promise<boolean> {
+  return !(await branchNames()).some((name) => name.startsWith('test-lease-'));
+}
+
+function processTree(pid = findPlatform(dataDir).file.pid): number[] {
+  try {
+    const children = readFileSync(`/proc/${pid}/task/${pid}/children`, 'utf8').match(/\d+/g) ?? [];
+    return [pid, ...children.flatMap((child) => processTree(Number(child)))];
+  } catch {
+    return [];
+  }
+}
+
+test('eight processes share one platform and one build, and all get the error of a failed setup', async (t) => {
+  await assertBuiltOnce(t, { dataDir }, branchNames);
+  strata = await startStrata({ dataDir });
+  assert.equal(statSync(join(dataDir, 'sessions')).mode & 0o777, 0o700);
+});
+
+test('a killed process loses its leases, and another process takes over its build', async (t) => {
+  const [first, second] = await Promise.all([startWorker(t, { dataDir }), startWorker(t, { dataDir })]);
+  assert.equal(await tell(first, 'interrupted'), 'building');
+  const waiting = tell(second, 'interrupted');
+  first.kill('SIGKILL');
+  assert.equal(await waiting, 'building');
+  assert.equal(await tell(second, 'finish'), `built by ${second.pid}`);
+  second.kill('SIGKILL');
+  await waitUntil(hasNoLeases, 'the leases are deleted');
+});
+
+test('a template is built again when its files change, and cannot be written afterwards', async () => {
+  const migrations = join(root, 'migrations');
+  mkdirSync(migrations);
+  const urls: string[] = [];
+  for (const text of ['one', 'one', 'two', 'one']) {
+    writeFileSync(join(migrations, '1.sql'), text);
+    await strata.template({ files: [migrations], setup: (url) => urls.push(url), poolSize: 0 });
+  }
+  assert.equal(urls.length, 2);
+  await assert.rejects(column(urls[0]!, 'SELECT 1'), /endpoint/);
+  await assert.rejects(strata.template({ files: [migrations, 'migratoins/**'] }), /no file matches "migratoins/);
+  await assert.rejects(strata.template({ file: [] } as never), /no option "file": use files/);
+  await assert.rejects(strata.template({ poolSize: -1 }), /from 0 to 64, not -1/);
+});
+
+test('commits, notifications, roles and settings reach other connections, but no other lease', async (t) => {
+  const seeded = await strata.template({ setup });
+  const [own, other] = await Promise.all([leaseForTest(t, seeded), leaseForTest(t, seeded)]);
+  const listen = async (url: string): Promise<{ heard: Promise<{ payload: string }[]> }> => {
+    const client = new Client(url);
+    await client.connect();
+    t.after(() => client.query('SELECT pg_sleep(0.1)').finally(() => client.end())); // The lease outlasts this hook.
+    await client.query('LISTEN news');
+    return { heard: once(client, 'notification') };
+  };
+  const listeners = await Promise.all([listen(own.url), listen(other.url)]);
+  await column(own.url, "INSERT INTO notes (body) VALUES ('own'); CREATE ROLE clerk; NOTIFY news, 'own'");
+  await column(own.url, "ALTER ROLE ALL SET work_mem = '7MB'");
+  await column(other.url, "NOTIFY news, 'other'");
+  assert.deepEqual(await Promise.all(listeners.map(async ({ heard }) => (await heard)[0]!.payload)), ['own', 'other']);
+  const state = "SELECT concat_ws(' ', max(id), to_regrole('clerk'), current_setting('work_mem')) FROM notes";
+  assert.deepEqual(await column(own.url, state), ['2 clerk 7MB']);
+  assert.deepEqual(await column(other.url, state), ['1 4MB']);
+  assert.deepEqual(await withLease(seeded, ({ url }) => column(url, state)), ['1 4MB']);
+});
+
+test('the owner is a superuser whose event triggers fire, and a diff lists committed rows', async () => {
+  const db = await (await strata.template({ setup })).lease();
+  assert.deepEqual(await column(db.url, 'SHOW fsync'), ['off']);
+  await column(
+    db.url,
+    `CREATE EXTENSION pageinspect; CREATE ROLE postgres SUPERUSER;
+     CREATE FUNCTION note() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN UPDATE notes SET body = tg_tag || chr(8232); END';
+     CREATE EVENT TRIGGER note ON ddl_command_end EXECUTE FUNCTION note(); CREATE SCHEMA extra`,
+  );
+  const rows = [
+    { change: 'update', before: { id: '1', body: 'seed' }, after: { id: '1', body: 'CREATE SCHEMA\u2028' } },
+  ];
+  assert.deepEqual((await db.diff()).tables, [
+    { database: 'stratadb', schema: 'public', name: 'notes', inserted: 0, updated: 1, deleted: 0, rows },
+  ]);
+  await Promise.all([db.release(), db.release()]);
+  await assert.rejects(column(db.url, 'SELECT 1'), /endpoint/);
+  await assert.rejects(db.keep(), /has been released/);
+});
+
+test('strata exec --private runs the setup command once', async () => {
+  const exec = (command: string) =>
+    runCommand(
+      ['exec', '--private', '--data-dir', dataDir, '--setup', command, '--', 'printenv', 'PGDATABASE'],
+      process.env,
+    );
+  assert.deepEqual(await exec('echo migrating'), { stdout: 'stratadb\n', stderr: 'migrating\n' });
+  assert.deepEqual(await exec('echo migrating'), { stdout: 'stratadb\n', stderr: '' });
+  await assert.rejects(exec('exit 3'), { code: 1, stdout: '', stderr: /setup command failed with exit status 3/ });
+});
+
+test('a failed test prints its rows and a connection string that works after a restart', async (t) => {
+  const printed = t.mock.method(console, 'error', () => {});
+  const failing = withLease(strata.template({ setup }), async ({ url }) => {
+    await column(url, "UPDATE notes SET body = 'evidence'");
+    throw new Error('expected failure');
+  });
+  await assert.rejects(failing, /expected failure/);
+  const report = String(printed.mock.calls[0]!.arguments[0]);
+  assert.match(report, /~ id=1 {2}body: seed → evidence/);
+  await strata.close();
+  await assert.rejects(strata.template(), /is closed/);
+  assert.throws(() => findPlatform(dataDir), /not running/);
+
+  const command = `exec "$0" ${/npx strata (.*)/.exec(report)![1]}`;
+  const holder = spawn('sh', ['-c', command, executable], { stdio: ['ignore', 'pipe', 'inherit'] });
+  t.after(() => void holder.kill());
+  await once(holder.stdout, 'data');
+  assert.deepEqual(await column(/postgresql:\S+/.exec(report)![0], 'SELECT body FROM notes'), ['evidence']);
+  strata = await startStrata({ dataDir });
+});
+
+test('after a crash of the platform, templates remain and leases are deleted', async () => {
+  const seeded = await strata.template({ setup });
+  await column((await seeded.lease()).url, 'DELETE FROM notes');
+  processTree().forEach(kill);
+  await assert.rejects(seeded.lease(), /test platform has stopped/);
+  strata = await startStrata({ dataDir });
+  assert(await hasNoLeases());
+  await using db = await (await strata.template({ setup })).lease();
+  assert.deepEqual(await column(db.url, 'SELECT body FROM notes'), ['seed']);
+  assert.equal(buildCount, 1);
+});
+
+test('one platform serves several Postgres versions', { skip: unlessAll }, async () => {
+  await using older = await startStrata({ dataDir, pgVersion: 15 });
+  await using db = await (await older.template({ setup })).lease();
+  assert.match(String(await column(db.url, 'DELETE FROM notes; SHOW server_version')), /^15\./);
+  assert.equal((await db.diff()).tables[0]!.deleted, 1);
+});
+
+test('no process remains after the last runner is killed', async (t) => {
+  const runner = await startWorker(t, { dataDir });
+  assert.match(await tell(runner, 'contested'), /^built by/);
+  await strata.close();
+  const pids = processTree();
+  assert(pids.length > 5);
+  runner.kill('SIGKILL');
+  await waitUntil(() => !pids.some(isAlive), 'all processes have exited');
+  assert.deepEqual(readdirSync(join(dataDir, 'own-wal')), []);
+});
+
+test('strata start rejects the directory of a test platform', async () => {
+  await assert.rejects(runCommand(['start', '--data-dir', dataDir], process.env), /belongs to a test platform/);
+});

@@ -1,0 +1,48 @@
+/** Controls worker.ts. */
+import assert from 'node:assert/strict';
+import { type ChildProcess, fork } from 'node:child_process';
+import { once } from 'node:events';
+import { join } from 'node:path';
+import type { TestContext } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+/** A process that asks after a failure builds again, so all requests must have arrived before the setup ends. */
+const ARRIVAL_MS = 2_000;
+
+export async function startWorker(t: TestContext, options: object): Promise<ChildProcess> {
+  const worker = fork(join(import.meta.dirname, 'worker.ts'), [JSON.stringify(options)], { execArgv: [] });
+  t.after(() => void worker.kill('SIGKILL'));
+  assert.equal((await Promise.race([once(worker, 'message'), once(worker, 'exit')]))[0], 'ready');
+  return worker;
+}
+
+export async function tell(worker: ChildProcess, message: string): Promise<string> {
+  worker.send(message);
+  return String((await once(worker, 'message'))[0]);
+}
+
+/** Eight processes start at once, and ask for one template twice. The first setup throws. */
+export async function assertBuiltOnce(
+  t: TestContext,
+  options: object,
+  branchNames: () => Promise<string[]>,
+): Promise<void> {
+  const workers = await Promise.all(Array.from({ length: 8 }, () => startWorker(t, options)));
+  const round = async (verdict: 'fail' | 'finish') => {
+    const builders: ChildProcess[] = [];
+    const ask = async (worker: ChildProcess): Promise<string> => {
+      const answer = await tell(worker, 'contested');
+      if (answer !== 'building') return answer;
+      builders.push(worker);
+      if (verdict === 'fail') await sleep(ARRIVAL_MS);
+      return tell(worker, verdict);
+    };
+    const outcomes = await Promise.all(workers.map(ask));
+    assert.equal(builders.length, 1);
+    return { outcomes, pid: builders[0]!.pid };
+  };
+  for (const outcome of (await round('fail')).outcomes) assert.match(outcome, /migration 7 is broken$/);
+  assert.doesNotMatch((await branchNames()).join(), /test-(build|template)/);
+  const { outcomes, pid } = await round('finish');
+  assert.deepEqual(new Set(outcomes), new Set([`built by ${pid}`]));
+}
