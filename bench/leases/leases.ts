@@ -24,7 +24,7 @@ const SMALL_MB = 10;
 /** Between two latency samples: a pool refills, and the last database is deleted. */
 const PAUSE_MS = 150;
 /** After this, Strata's idle processes have returned their free memory. */
-const REST_MS = 15_000;
+const REST_MS = 23_000;
 
 interface Setting {
   readonly quick: boolean;

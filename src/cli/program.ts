@@ -234,10 +234,10 @@ function runProgram(
     // Ctrl-C is for the program on the terminal: psql cancels its query by it.
     const ignore = () => {};
     process.on('SIGINT', ignore);
-    const child = spawn(name, programArguments, { stdio: 'inherit', env: environment });
     // What ends this command ends the program first, so that what was made for it is removed.
     const end = (signal: NodeJS.Signals) => child.kill(signal);
     for (const signal of ENDING) process.on(signal, end);
+    const child = spawn(name, programArguments, { stdio: 'inherit', env: environment });
     const done = () => {
       process.off('SIGINT', ignore);
       for (const signal of ENDING) process.off(signal, end);
