@@ -68,7 +68,7 @@ RUN newest=$(ls -d /opt/postgres/[0-9]* | tail -n 1) \
  && ln -s /opt/strata/bin/strata /opt/strata/bin/node /usr/local/bin/
 COPY --from=dependencies /runtime /opt/strata
 COPY --from=package /opt/strata /opt/strata
-ENV STRATA_DATA_DIR=/data STRATA_PG_ROOT=/opt/postgres
+ENV STRATA_DATA_DIR=/data STRATA_PG_ROOT=/opt/postgres STRATA_EXTENSIONS_DIR=/data/cache/extensions
 USER 1000:1000
 WORKDIR /opt/strata
 VOLUME /data

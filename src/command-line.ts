@@ -40,6 +40,7 @@ export function runCommandLine(args: readonly string[], context?: CliContext): P
       const { readWalLags } = await import('./platform/storage/branch-wal.ts');
       return readWalLags(platform);
     },
+    packages: async () => (await import('./compute/admin/package-installer.ts')).packageInstaller,
     export: exportDirectory,
     scrub: async ({ platform, ...rest }) => {
       if (!isLocal(platform)) return (await remoteStorage()).scrubRemotely(platform.api, rest);

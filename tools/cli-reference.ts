@@ -67,6 +67,7 @@ export function inertProgram(): Promise<Command> {
     wal: { verify: unavailable, dump: unavailable, connection: unavailable },
     cluster: { run: unavailable, init: unavailable, token: unavailable },
     export: unavailable,
+    packages: unavailable,
     scrub: unavailable,
     context: { print: unavailable, printError: unavailable, environment: {}, now: Date.now, runProgram: unavailable },
   });

@@ -410,6 +410,8 @@ export interface PlatformFile {
     readonly pgVersion: number;
     readonly fullVersion: string;
   }[];
+  /** Where computes look for installed extensions. Absent in the file of an earlier release. */
+  readonly extensionsDir?: string;
   /** The page shim, and the folder for shared memory, of every Postgres that it starts. */
   readonly shim: string;
   readonly sharedMemoryDir: string;

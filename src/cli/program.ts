@@ -12,6 +12,7 @@ import { CliError } from '../base/cli-error.ts';
 import { publicCode, StrataError } from '../base/errors.ts';
 import type { ExportTool } from './data/export.ts';
 import { moveOptions } from './option-order.ts';
+import type { LoadInstaller } from './projects/extension-packages.ts';
 import type { ScrubTool } from './admin/scrub.ts';
 import type { PullBackup } from '../api/cluster/backups.ts';
 import type { ClusterTools } from '../api/cluster-options.ts';
@@ -35,6 +36,8 @@ export interface CliOptions {
   readonly export?: ExportTool;
   /** Without it there is no command `scrub`. */
   readonly scrub?: ScrubTool;
+  /** Without it `extensions` only lists. */
+  readonly packages?: LoadInstaller;
   /** The terminal by default. */
   readonly context?: CliContext;
 }
@@ -61,7 +64,8 @@ const COMMANDS: Readonly<Record<string, (given: Given) => Promise<Command | unde
   shards: async ({ context }) => (await import('./shards/shards.ts')).shardsCommand(context),
   databases: async ({ context }) => (await import('./projects/databases.ts')).databasesCommand(context),
   roles: async ({ context }) => (await import('./projects/roles.ts')).rolesCommand(context),
-  extensions: async ({ context }) => (await import('./projects/extensions.ts')).extensionsCommand(context),
+  extensions: async ({ context, options }) =>
+    (await import('./projects/extensions.ts')).extensionsCommand(context, options.packages),
   endpoints: async ({ context }) => (await import('./projects/endpoints.ts')).endpointsCommand(context),
   safekeepers: async ({ context }) => (await import('./admin/safekeepers.ts')).safekeepersCommand(context),
   storage: async ({ context }) => (await import('./admin/storage.ts')).storageCommand(context),

@@ -56,7 +56,9 @@ export function restoreError(statement: RestoredStatement, error: Error): Restor
   const code = error instanceof DatabaseError ? error.code : undefined;
   if (code !== undefined && isHarmless(statement.sql, code)) return undefined;
   const isFatal = code === undefined || ALWAYS_FATAL.test(code) || !mayFail(statement);
-  return { ...describe(statement), message: error.message, isFatal };
+  const command = error instanceof DatabaseError ? /strata extensions install .*/.exec(error.hint ?? '') : null;
+  const message = command === null ? error.message : `${error.message} (run "${command[0]}")`;
+  return { ...describe(statement), message, isFatal };
 }
 
 /** Whether some error of this statement would not end the restore. */

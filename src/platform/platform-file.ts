@@ -5,6 +5,7 @@ import { PLATFORM_FILE_NAME, type PlatformFile } from '../api/control.ts';
 import { LOOPBACK } from '../base/net/addresses.ts';
 import { writeFileDurably } from '../base/disk/durable-file.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
+import { packagesDirectory } from '../compute/packages/directories.ts';
 import type { Host } from './host/prepare-host.ts';
 import type { Services } from './services.ts';
 import type { StartOptions } from '../api/start-options.ts';
@@ -33,6 +34,7 @@ export async function publishPlatformFile(description: PlatformDescription, clea
     objectStore: objectStoreUrl,
     ...(options.walLimitBytes === undefined ? {} : { walLimitBytes: options.walLimitBytes }),
     installations: installations.all(),
+    extensionsDir: packagesDirectory(),
     shim: await shim.file(),
     sharedMemoryDir,
     startedAtMs: Date.now(),

@@ -6,3 +6,39 @@ export interface Extension {
   /** Why the owner of a project may not create it, and what to use instead; absent: he may. */
   readonly refusal?: string;
 }
+
+export interface PackageRequest {
+  readonly names: readonly string[];
+  readonly pgVersions?: readonly number[];
+  /** The majors of the platform's projects, which are the default for large packages. */
+  readonly usedPgVersions?: readonly number[];
+  /** A channel's URL, a directory or a file. */
+  readonly from?: string;
+  readonly progress: (text: string) => void;
+  readonly signal: AbortSignal;
+}
+
+export interface PackageBuild {
+  readonly name: string;
+  readonly version: string;
+  readonly pgVersion: number;
+}
+
+export function describeBuild({ name, version, pgVersion }: PackageBuild): string {
+  return `${name} ${version} for Postgres ${pgVersion}`;
+}
+
+export interface InstalledBuild extends PackageBuild {
+  /** False if the build was installed already. */
+  readonly isNew: boolean;
+  /** Servers that are running cannot load the build. */
+  readonly needsRestart: boolean;
+}
+
+/** Works on this host, with or without a running platform. */
+export interface PackageInstaller {
+  /** The pinned builds of all extensions for this host's architecture. */
+  extensionBuilds(): readonly PackageBuild[];
+  install(request: PackageRequest, directory?: string): Promise<{ directory: string; builds: InstalledBuild[] }>;
+  download(request: PackageRequest, file: string): Promise<readonly PackageBuild[]>;
+}

@@ -321,7 +321,9 @@ async function checkDatabase(client: Client): Promise<string[]> {
     'SELECT extname FROM pg_extension WHERE extname NOT IN (SELECT name FROM pg_available_extensions)',
   );
   if (missing.rows.length > 0) {
-    notes.push(`extensions whose files are not installed here: ${list(missing.rows.map((row) => row.extname))}`);
+    notes.push(
+      `extensions whose files are not installed here: ${list(missing.rows.map((row) => row.extname))} (see "strata extensions install --help")`,
+    );
   }
   const libraries = await missingLibraries(client);
   if (libraries.length > 0) notes.push(`function libraries that are not installed here: ${list(libraries)}`);

@@ -4,8 +4,10 @@
  */
 import { execFileSync } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import type { Extension } from '../../api/settings/extensions.ts';
+import { EXTENSION_PACKAGES } from '../packages/catalog.ts';
+import { packagePath } from '../packages/directories.ts';
 import { installationEnvironment, type PostgresInstallation } from '../process/installation.ts';
 
 /**
@@ -63,19 +65,22 @@ export function extensionsEnvironment(allowed: readonly string[] = []): Readonly
   };
 }
 
-/** By name. */
+/** Sorted by name, including installed packages (shim/installed.c). Installing a package allows its main extension. */
 export function extensionsOf(installation: PostgresInstallation, allowed: readonly string[] = []): Extension[] {
-  const directory = join(shareDirectory(installation), 'extension');
-  return readdirSync(directory)
-    .filter((file) => /^[^.]+\.control$/.test(file))
-    .map((file) => {
-      const control = readFileSync(join(directory, file), 'utf8');
+  const own = controlFilesIn(shareDirectory(installation));
+  const packages = EXTENSION_PACKAGES.filter((name) => !own.has(name));
+  const added = packages.flatMap((name) => [
+    ...controlFilesIn(join(packagePath(name, installation.pgVersion), 'share')),
+  ]);
+  return [...new Map([...added, ...own])]
+    .map(([name, path]) => {
+      const control = readFileSync(path, 'utf8');
       const valueOf = (key: string): string | undefined =>
         new RegExp(`^\\s*${key}\\s*=?\\s*(?:'((?:[^']|'')*)'|(\\S+))`, 'm').exec(control)?.slice(1).find(Boolean);
-      const name = file.replace(/\.control$/, '');
       const isFree =
         TRUSTED.includes(name) ||
         allowed.includes(name) ||
+        packages.some((each) => each === name) ||
         valueOf('trusted') === 'true' ||
         valueOf('superuser') === 'false';
       return {
@@ -86,6 +91,13 @@ export function extensionsOf(installation: PostgresInstallation, allowed: readon
       };
     })
     .sort((a, b) => (a.name < b.name ? -1 : 1));
+}
+
+/** Paths by extension name. */
+function controlFilesIn(shareDir: string): Map<string, string> {
+  const directory = join(shareDir, 'extension');
+  const files = existsSync(directory) ? readdirSync(directory).filter((file) => /^[^.]+\.control$/.test(file)) : [];
+  return new Map(files.map((file) => [basename(file, '.control'), join(directory, file)]));
 }
 
 function refusalOf(name: string, requires = ''): string {

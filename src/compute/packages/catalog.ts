@@ -4,12 +4,15 @@
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
+import type { PackageBuild } from '../../api/settings/extensions.ts';
 
 /** Each is named after its main extension. */
 export const EXTENSION_PACKAGES = ['postgis', 'vector'] as const;
 /** `pg_upgrade` is a whole Postgres build, which computes do not run. */
 export const PACKAGE_NAMES = [...EXTENSION_PACKAGES, 'pg_upgrade'] as const;
 export type PackageName = (typeof PACKAGE_NAMES)[number];
+/** These need a newer C++ runtime than most systems have. They include one, which Postgres must load when it starts. */
+export const NEEDS_RUNTIME: readonly PackageName[] = ['postgis'];
 
 export interface Archive {
   /** Relative to the channel, for example `linux-64/pgvector-0.8.1-h64af21c_0.conda`. */
@@ -18,10 +21,8 @@ export interface Archive {
   readonly sizeBytes: number;
 }
 
-export interface Build {
+export interface Build extends PackageBuild {
   readonly name: PackageName;
-  readonly pgVersion: number;
-  readonly version: string;
   readonly archives: readonly Archive[];
 }
 
@@ -48,8 +49,4 @@ export function buildsOf(name: PackageName): Build[] {
 
 export function findBuild(name: PackageName, pgVersion: number): Build | undefined {
   return buildsOf(name).find((build) => build.pgVersion === pgVersion);
-}
-
-export function describeBuild({ name, version, pgVersion }: Build): string {
-  return `${name} ${version} for Postgres ${pgVersion}`;
 }

@@ -24,6 +24,8 @@ interface PathEntry {
 const PATHS_FILE = 'info/paths.json';
 const UNUSED_AT_RUN_TIME =
   /^(info|include|man|lib\/(cmake|pgxs|pkgconfig|terminfo)|share\/(contrib|doc|info|locale|man|terminfo))(\/|$)|\.a$/;
+/** These scripts adopt objects that a user has created, which is unsafe because they run as a superuser. */
+const UNSAFE_SCRIPT = /--unpackaged.*\.sql$/;
 
 /** Unpacks verified `bytes` into `directory`, for use after that directory is renamed to `prefix`. */
 export async function unpackArchive(fileName: string, bytes: Buffer, directory: string, prefix: string): Promise<void> {
@@ -38,7 +40,7 @@ export async function unpackArchive(fileName: string, bytes: Buffer, directory: 
   }
   const { paths } = JSON.parse(await readFile(join(directory, PATHS_FILE), 'utf8')) as { paths: PathEntry[] };
   for (const { _path, prefix_placeholder: placeholder, file_mode: mode } of paths) {
-    if (placeholder === undefined || UNUSED_AT_RUN_TIME.test(_path)) continue;
+    if (placeholder === undefined || !isWanted(_path)) continue;
     const path = join(directory, _path);
     await chmod(path, (await stat(path)).mode | 0o200);
     const content = await readFile(path);
@@ -47,8 +49,12 @@ export async function unpackArchive(fileName: string, bytes: Buffer, directory: 
   await rm(join(directory, 'info'), { recursive: true });
 }
 
+function isWanted(path: string): boolean {
+  return !UNUSED_AT_RUN_TIME.test(path) && !UNSAFE_SCRIPT.test(path);
+}
+
 async function untar(input: Readable, decompress: NodeJS.ReadWriteStream, cwd: string): Promise<void> {
-  const filter = (path: string): boolean => path === PATHS_FILE || !UNUSED_AT_RUN_TIME.test(path);
+  const filter = (path: string): boolean => path === PATHS_FILE || isWanted(path);
   // Libraries have chains of symlinks, which tar rejects without preservePaths. The archive's content is pinned.
   // Synchronous writes ensure that none is pending when a failure removes the directory.
   const output = extract({ cwd, filter, sync: true, strict: true, preserveOwner: false, preservePaths: true });

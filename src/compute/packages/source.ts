@@ -16,8 +16,8 @@ import { cacheDirectory } from './directories.ts';
 export interface Source {
   /** For messages; contains no credentials. */
   readonly name: string;
-  /** A channel is assumed to have every archive. */
-  has(archive: Archive): boolean;
+  /** Only local sources can tell. */
+  has?(archive: Archive): boolean;
   /** `onProgress` receives the number of bytes downloaded so far. */
   read(archive: Archive, onProgress: (doneBytes: number) => void, signal?: AbortSignal): Promise<Buffer>;
 }
@@ -51,7 +51,11 @@ export function openSource(location = process.env['STRATA_CONDA_CHANNEL'] || DEF
   );
 }
 
-function localSource(name: string, has: Source['has'], read: (archive: Archive) => Promise<Buffer>): Source {
+function localSource(
+  name: string,
+  has: (archive: Archive) => boolean,
+  read: (archive: Archive) => Promise<Buffer>,
+): Source {
   return {
     name,
     has,
@@ -94,7 +98,6 @@ function channelSource({ origin, pathname, username, password }: URL): Source {
   const headers = new Headers(username || password ? { authorization: `Basic ${credentials}` } : {});
   return {
     name,
-    has: () => true,
     async read(archive, onProgress, signal) {
       const cachePath = join(cacheDirectory(), 'downloads', archive.path);
       const cached = await readFile(cachePath).catch(() => undefined);

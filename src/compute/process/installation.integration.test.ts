@@ -27,7 +27,7 @@ test('every supported major comes from npm, 17 when nobody says which', async ()
     assert.deepEqual(installation, findInstallation({ pgVersion }));
     const { binDir, fullVersion } = installation;
     const env = installationEnvironment(installation);
-    assert.equal(env['LD_LIBRARY_PATH'], join(dirname(binDir), 'lib'));
+    assert.equal(env['LD_LIBRARY_PATH']?.split(':')[0], join(dirname(binDir), 'lib'));
     const said = execFileSync(join(binDir, 'postgres'), ['--version'], { env, encoding: 'utf8' });
     assert.equal(said, `postgres (PostgreSQL) ${fullVersion}\n`);
     assert.match(fullVersion, new RegExp(`^${pgVersion}\\.\\d+$`));

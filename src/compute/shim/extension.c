@@ -55,7 +55,7 @@ static bool is_trusted(const char *path)
 	if (name == NULL || (size_t)(path + length - name) >= sizeof wanted)
 		return false;
 	snprintf(wanted, sizeof wanted, ":%.*s:", (int)(path + length - end - name - 1), name + 1);
-	return strstr(trusted, wanted) != NULL;
+	return strstr(trusted, wanted) != NULL || installed_is_main_control(path);
 }
 
 FILE *extension_open(const char *path)

@@ -583,6 +583,7 @@ __attribute__((constructor)) static void load(void)
 {
 	resolve_real_calls();
 	memory_load();
+	installed_load();
 	bool server = is_postgres();
 	if (server)
 		die_with_parent();

@@ -157,7 +157,10 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 		if (cuts ? truncate(path, 0) != 0 && errno != ENOENT : ensure_whole(path) != 0)
 			return NULL;
 	}
-	FILE *extension = mode != NULL && mode[0] == 'r' ? extension_open(path) : NULL;
+	bool reads = mode != NULL && mode[0] == 'r';
+	if (reads)
+		path = installed_path(path);
+	FILE *extension = reads ? extension_open(path) : NULL;
 	return extension != NULL ? extension : real.fopen(control_path(path), mode);
 }
 FILE *fopen64(const char *path, const char *mode) EXPORT_ALIAS("fopen");
@@ -183,7 +186,7 @@ EXPORT int stat(const char *path, struct stat *status)
 {
 	if (!may_look(path))
 		return -1;
-	path = control_path(path);
+	path = installed_path(control_path(path));
 	return real.stat != NULL ? real.stat(path, status) : real.xstat(_STAT_VER, path, status);
 }
 EXPORT int stat64(const char *path, struct stat64 *status) { return stat(path, (struct stat *)status); }
@@ -208,5 +211,5 @@ EXPORT int __lxstat64(int version, const char *path, struct stat64 *status) { re
 EXPORT DIR *opendir(const char *path)
 {
 	ready();
-	return config.active && files_make_all(path) != 0 ? NULL : real.opendir(path);
+	return config.active && files_make_all(path) != 0 ? NULL : installed_opendir(path);
 }

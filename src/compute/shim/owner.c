@@ -174,9 +174,9 @@ static void give(Oid catalog, Oid object, Oid owner)
 
 /*
  * The functions of these are for superusers alone until somebody is given them, and so are the servers of postgres_fdw and the schema of pg_cron, which owners may open to others. Owners are, as
- * if the extension's script said it (pg_init_privs): a dump does not repeat it.
+ * if the extension's script said it (pg_init_privs): a dump does not repeat it. Owners may also write PostGIS' spatial_ref_sys, which every restore of a dump does.
  */
-static const char *const opened[] = {"amcheck", "pg_cron", "pg_stat_statements", "pg_walinspect", "postgres_fdw"};
+static const char *const opened[] = {"amcheck", "pg_cron", "pg_stat_statements", "pg_walinspect", "postgis", "postgres_fdw"};
 
 #define OF_EXTENSION(catalog)                                                                                                                                  \
 	"(SELECT objid FROM pg_catalog.pg_depend WHERE classid OPERATOR(pg_catalog.=) " catalog                                                                     \
@@ -192,7 +192,7 @@ static void open_extension(const char *name)
 	Oid group = is_one ? get_role_oid(OWNER_GROUP, true) : 0, extension = group == 0 ? 0 : get_extension_oid(name, true);
 	if (extension == 0)
 		return;
-	char query[3072];
+	char query[4096];
 	snprintf(query, sizeof query,
 	         "WITH opened AS (UPDATE pg_catalog.pg_proc SET proacl = " ADDED("proacl", "f", "proowner", "EXECUTE", "false") /* */
 	         " WHERE NOT pg_catalog.has_function_privilege(%1$u::pg_catalog.oid, oid, 'EXECUTE') AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1255") /* */
@@ -201,6 +201,12 @@ static void open_extension(const char *name)
 	         "WITH opened AS (UPDATE pg_catalog.pg_foreign_data_wrapper SET fdwacl = " ADDED("fdwacl", "F", "fdwowner", "USAGE", "false") /* */
 	         " WHERE NOT pg_catalog.has_foreign_data_wrapper_privilege(%1$u::pg_catalog.oid, oid, 'USAGE') AND oid OPERATOR(pg_catalog.=) ANY " /* */
 	         OF_EXTENSION("2328") " RETURNING oid, fdwacl) INSERT INTO pg_catalog.pg_init_privs SELECT oid, 2328, 0, 'e', fdwacl FROM opened;"
+	         "WITH opened AS (UPDATE pg_catalog.pg_class SET relacl = pg_catalog.array_append(relacl,"
+	         " pg_catalog.format('" OWNER_GROUP "=awd/%%s', relowner::pg_catalog.regrole)::pg_catalog.aclitem)"
+	         " WHERE relname OPERATOR(pg_catalog.=) 'spatial_ref_sys' AND NOT pg_catalog.aclcontains(relacl, pg_catalog.makeaclitem(%1$u, relowner, 'INSERT', false))"
+	         " AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1259") /* */
+	         " RETURNING oid, relacl) UPDATE pg_catalog.pg_init_privs SET initprivs = relacl FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid"
+	         " AND classoid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid;"
 	         "WITH opened AS (UPDATE pg_catalog.pg_namespace SET nspacl = " ADDED("nspacl", "n", "nspowner", "USAGE", "true") /* */
 	         " WHERE nspacl IS NULL AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("2615") /* */
 	         " RETURNING oid, nspacl) INSERT INTO pg_catalog.pg_init_privs SELECT oid, 2615, 0, 'e', nspacl FROM opened",

@@ -49,6 +49,10 @@ static void on_error(struct error *error)
 		return;
 	}
 	char reason[400];
+	if (installed_hint(error->file, error->message_id, error->message, reason, sizeof reason)) {
+		error->hint = MemoryContextStrdup(ErrorContext, reason);
+		return;
+	}
 	if (strcmp(error->message_id, "permission denied to create extension \"%s\"") == 0) {
 		if (extension_refusal(error->message, reason, sizeof reason))
 			error->hint = MemoryContextStrdup(ErrorContext, reason);

@@ -113,6 +113,9 @@ struct real_calls {
 	int (*rename)(const char *, const char *);
 	FILE *(*fopen)(const char *, const char *);
 	DIR *(*opendir)(const char *);
+	struct dirent *(*readdir)(DIR *);
+	int (*closedir)(DIR *);
+	void *(*dlopen)(const char *, int);
 	int (*access)(const char *, int);
 	ssize_t (*send)(int, const void *, size_t, int);
 	ssize_t (*recv)(int, void *, size_t, int);
@@ -472,6 +475,17 @@ void extension_load(void);
 FILE *extension_open(const char *path);
 /* Why an owner may not create the extension that Postgres' message names. False when nobody said. */
 bool extension_refusal(const char *message, char *reason, size_t size);
+
+/* --- installed.c --- */
+
+void installed_load(void);
+/* The file of an installed package that stands in for `path`, or else `path`. Valid until the next call. */
+const char *installed_path(const char *path);
+/* Whether `path` is the control file of the extension that a package is named after. */
+bool installed_is_main_control(const char *path);
+DIR *installed_opendir(const char *path);
+/* The hint for an error about a missing extension or library. False for other errors. */
+bool installed_hint(const char *source_file, const char *message_id, const char *message, char *hint, size_t size);
 
 /* --- question.c --- */
 

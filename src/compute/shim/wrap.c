@@ -54,6 +54,9 @@ void resolve_real_calls(void)
 	RESOLVE(rename);
 	RESOLVE(fopen);
 	RESOLVE(opendir);
+	RESOLVE(readdir);
+	RESOLVE(closedir);
+	RESOLVE(dlopen);
 	RESOLVE(access);
 	RESOLVE(send);
 	RESOLVE(recv);

@@ -1,0 +1,161 @@
+/** `strata extensions install` and `download`. They work on the files of this host, not through the API. */
+import { existsSync, statSync } from 'node:fs';
+import { join, resolve } from 'node:path';
+import { Command } from 'commander';
+import { NODE_FILE_NAME, PLATFORM_FILE_NAME } from '../../api/control.ts';
+import {
+  describeBuild,
+  type PackageBuild,
+  type PackageInstaller,
+  type PackageRequest,
+} from '../../api/settings/extensions.ts';
+import type { Project } from '../../api/v2/projects.ts';
+import { CliError } from '../../base/cli-error.ts';
+import {
+  type CliContext,
+  type CommonOptions,
+  openPlatform,
+  outputOption,
+  platformCommand,
+  show,
+} from '../client/context.ts';
+import { listEndpoints, listProjects } from '../client/entities.ts';
+import { helpText } from '../client/help.ts';
+import { wholeNumber } from '../client/numbers.ts';
+import { type ApiClient, chooseDataDirectory, isLocal, type RunningPlatform } from '../client/platform.ts';
+
+export type LoadInstaller = () => Promise<PackageInstaller>;
+
+interface PackageOptions extends CommonOptions {
+  readonly pgVersion?: readonly number[];
+  readonly from?: string;
+}
+
+export function installCommand(context: CliContext, loadInstaller: LoadInstaller): Command {
+  const command = platformCommand('install', 'install pgvector or PostGIS on this host', {
+    notes: `
+pgvector is available immediately. Installing PostGIS restarts the active
+endpoints of the affected major versions, which closes their connections.
+In a cluster, run the command on each agent's host.`,
+    examples: ['strata extensions install vector', 'strata extensions install postgis --from extensions.tar'],
+  });
+  return withPackageOptions(command)
+    .option('--no-restart', 'do not restart endpoints; each can use PostGIS after its next start')
+    .action(async (names: string[], options: PackageOptions & { readonly restart: boolean }) => {
+      const platform = localPlatform(context, options);
+      const projects = platform === undefined ? [] : await listProjects(platform.api);
+      const usedPgVersions = projects.map((project) => project.pg_version);
+      const installer = await loadInstaller();
+      const { directory, builds } = await withRequest(context, names, options, (request) =>
+        installer.install({ ...request, usedPgVersions }, platform?.file.extensionsDir),
+      );
+      const outdated = builds.filter((build) => build.needsRestart).map((build) => build.pgVersion);
+      const lines = builds.map(
+        (build) => `${build.isNew ? 'installed' : 'already installed:'} ${describeBuild(build)}`,
+      );
+      const restarted: string[] = [];
+      if (outdated.length > 0 && platform !== undefined && options.restart) {
+        for (const project of projects) restarted.push(...(await restartEndpoints(platform.api, project, outdated)));
+        lines.push(...restarted.map((id) => `restarted endpoint ${id}`));
+      } else if (outdated.length > 0) {
+        lines.push('active endpoints need a restart: strata endpoints suspend BRANCH');
+      }
+      const packages = builds.map((build) => ({ ...asJson(build), is_new: build.isNew }));
+      show(context, options, { directory, packages, restarted_endpoints: restarted }, () =>
+        [...lines, `location: ${directory}`].join('\n'),
+      );
+    });
+}
+
+export function downloadCommand(context: CliContext, loadInstaller: LoadInstaller): Command {
+  return withPackageOptions(new Command('download'))
+    .description('save packages in a file, for a host without internet access')
+    .requiredOption('--to <file>', 'file to create')
+    .addOption(outputOption())
+    .addHelpText('after', helpText('extensions download vector postgis --to extensions.tar'))
+    .action(async (names: string[], options: PackageOptions & { readonly to: string }) => {
+      const file = resolve(options.to);
+      if (existsSync(file)) throw new CliError(`${file} already exists: specify a new file with --to`, 2);
+      const installer = await loadInstaller();
+      const builds = await withRequest(context, names, options, (request) => installer.download(request, file));
+      show(context, options, { file, packages: builds.map(asJson) }, () =>
+        [
+          ...builds.map((build) => `saved ${describeBuild(build)}`),
+          `on the other host, run: strata extensions install ${names.join(' ')} --from ${options.to}`,
+        ].join('\n'),
+      );
+    });
+}
+
+function withPackageOptions(command: Command): Command {
+  return command
+    .argument('<packages...>', 'vector, postgis, or pg_upgrade (the programs for major upgrades)')
+    .option(
+      '--pg-version <majors>',
+      'comma-separated major versions (default: all that the source has; for postgis from a URL, those that projects use, else the default version)',
+      (text, earlier: readonly number[] = []) => [...earlier, ...text.split(',').map(wholeNumber(1))],
+    )
+    .option(
+      '--from <source>',
+      'file, directory or URL of a conda channel to read the packages from (default: STRATA_CONDA_CHANNEL, else conda-forge)',
+    );
+}
+
+/** Undefined if no platform is running, as on an agent's host or during an image build. */
+function localPlatform(context: CliContext, options: CommonOptions): RunningPlatform | undefined {
+  if (existsSync(join(chooseDataDirectory(options.dataDir, context.environment), NODE_FILE_NAME))) return undefined;
+  try {
+    const platform = openPlatform(context, options);
+    if (!isLocal(platform)) {
+      throw new CliError(
+        'extensions cannot be installed through STRATA_API_URL: run this command without that variable on each host that runs Postgres, or add the extension to the image',
+        2,
+      );
+    }
+    // The platform could not add to directories that another user has created.
+    const { uid } = statSync(join(platform.dataDirectory, PLATFORM_FILE_NAME));
+    if (uid === process.geteuid?.()) return platform;
+    throw new CliError(`the platform runs with user ID ${uid}: run this command as that user`, 2);
+  } catch (error) {
+    if (error instanceof CliError && error.code === 'NOT_RUNNING') return undefined;
+    throw error;
+  }
+}
+
+/** Ctrl-C aborts the request, so that `work` can remove its partial files. */
+async function withRequest<T>(
+  context: CliContext,
+  names: readonly string[],
+  { pgVersion: pgVersions, from, output }: PackageOptions,
+  work: (request: PackageRequest) => Promise<T>,
+): Promise<T> {
+  const interrupted = new AbortController();
+  const onSignal = (): void => interrupted.abort(new CliError('interrupted: run the command again to continue'));
+  const progress = output === 'json' ? () => {} : context.printError;
+  process.once('SIGINT', onSignal).once('SIGTERM', onSignal);
+  try {
+    return await work({ names, pgVersions, from, progress, signal: interrupted.signal });
+  } finally {
+    process.off('SIGINT', onSignal).off('SIGTERM', onSignal);
+  }
+}
+
+/** Returns the IDs of the restarted endpoints. */
+async function restartEndpoints(api: ApiClient, project: Project, pgVersions: readonly number[]): Promise<string[]> {
+  if (!pgVersions.includes(project.pg_version)) return [];
+  const active = (await listEndpoints(api, project)).filter((endpoint) => endpoint.current_state === 'active');
+  for (const { id } of active) {
+    await api.post(`/projects/${project.id}/endpoints/${id}/restart`).catch((error: Error) => {
+      throw new CliError(
+        `the installation succeeded, but endpoint ${id} could not be restarted (${error.message}): restart the active endpoints with "strata endpoints suspend"`,
+        1,
+        { cause: error },
+      );
+    });
+  }
+  return active.map(({ id }) => id);
+}
+
+function asJson({ name, version, pgVersion }: PackageBuild): object {
+  return { name, version, pg_version: pgVersion };
+}

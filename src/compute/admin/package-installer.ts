@@ -1,0 +1,65 @@
+/** Implements `strata extensions install` and `download`: selects the builds that a request means, and transfers them. */
+import type { PackageInstaller, PackageRequest } from '../../api/settings/extensions.ts';
+import { StrataError } from '../../base/errors.ts';
+import { writeBundle } from '../packages/bundle.ts';
+import { type Build, buildsOf, EXTENSION_PACKAGES, NEEDS_RUNTIME, PACKAGE_NAMES } from '../packages/catalog.ts';
+import { packagesDirectory } from '../packages/directories.ts';
+import { installBuild } from '../packages/install.ts';
+import { openSource, type Source } from '../packages/source.ts';
+import { defaultPgVersion, isReachableBy, unprivilegedUser } from '../process/installation.ts';
+
+export const packageInstaller: PackageInstaller = {
+  extensionBuilds: () => EXTENSION_PACKAGES.flatMap(buildsOf),
+
+  async install(request, directory = packagesDirectory()) {
+    const source = openSource(request.from);
+    const builds = request.names.flatMap((name) => selectBuilds(name, request, source));
+    const user = unprivilegedUser();
+    if (user !== undefined && !isReachableBy(user, directory)) {
+      throw new StrataError(
+        'bad-request',
+        `Postgres runs as the user ${user.name}, who cannot read ${directory}: change its permissions, or start Strata with another STRATA_EXTENSIONS_DIR`,
+      );
+    }
+    const results = [];
+    for (const build of builds) {
+      const isNew = await installBuild(build, { ...request, source }, directory);
+      results.push({ ...build, isNew, needsRestart: isNew && NEEDS_RUNTIME.includes(build.name) });
+    }
+    return { directory, builds: results };
+  },
+
+  async download(request, file) {
+    const source = openSource(request.from);
+    const builds = request.names.flatMap((name) => selectBuilds(name, request, source));
+    await writeBundle(builds, file, { ...request, source });
+    return builds;
+  },
+};
+
+function selectBuilds(wanted: string, { pgVersions, usedPgVersions = [] }: PackageRequest, source: Source): Build[] {
+  const name = PACKAGE_NAMES.find((each) => each === (wanted === 'pgvector' ? 'vector' : wanted));
+  if (name === undefined) {
+    throw new StrataError(
+      'bad-request',
+      `there is no package "${wanted}" (available: ${PACKAGE_NAMES.join(', ')}): "strata extensions" lists the extensions that need no installation, and others need your own Postgres build (--pg-bin-dir)`,
+    );
+  }
+  const builds = buildsOf(name);
+  const majors = builds.map(({ pgVersion }) => pgVersion);
+  const select = (chosen: readonly number[]): Build[] => {
+    const missing = chosen.find((major) => !majors.includes(major));
+    if (missing === undefined) return builds.filter(({ pgVersion }) => chosen.includes(pgVersion));
+    throw new StrataError(
+      'bad-request',
+      `there is no build of ${name} for Postgres ${missing} on ${process.arch} (available: ${majors.join(', ') || 'none'}): use an available version, or your own Postgres build (--pg-bin-dir)`,
+    );
+  };
+  if (pgVersions !== undefined) return select(pgVersions);
+  const inFile = builds.filter(({ archives }) => archives.every((archive) => source.has?.(archive)));
+  if (inFile.length > 0) return inFile;
+  if (builds.length > 0 && !NEEDS_RUNTIME.includes(name)) return builds;
+  // These builds are too large to install for majors that are not in use.
+  const used = usedPgVersions.filter((major) => majors.includes(major));
+  return select(used.length > 0 ? used : [usedPgVersions[0] ?? defaultPgVersion()]);
+}
