@@ -29,16 +29,11 @@ const UNSAFE_SCRIPT = /--unpackaged.*\.sql$/;
 
 /** Unpacks verified `bytes` into `directory`, for use after that directory is renamed to `prefix`. */
 export async function unpackArchive(fileName: string, bytes: Buffer, directory: string, prefix: string): Promise<void> {
-  if (fileName.endsWith('.tar.bz2')) {
-    await untar(Readable.from([bytes]), unbzip2(), directory);
-  } else {
-    const zip = await fromBufferPromise(bytes);
-    for await (const entry of zip.eachEntry()) {
-      if (!entry.fileName.endsWith('.tar.zst')) continue;
-      await untar(await zip.openReadStreamPromise(entry), createZstdDecompress({ chunkSize: 1 << 18 }), directory);
-    }
-  }
+  const isZip = fileName.endsWith('.conda');
+  await (isZip ? unzip(bytes, 'info-', directory) : untar(Readable.from([bytes]), unbzip2(), directory));
   const { paths } = JSON.parse(await readFile(join(directory, PATHS_FILE), 'utf8')) as { paths: PathEntry[] };
+  // A metapackage has an empty tar file, which tar rejects.
+  if (isZip && paths.length > 0) await unzip(bytes, 'pkg-', directory);
   for (const { _path, prefix_placeholder: placeholder, file_mode: mode } of paths) {
     if (placeholder === undefined || !isWanted(_path)) continue;
     const path = join(directory, _path);
@@ -51,6 +46,14 @@ export async function unpackArchive(fileName: string, bytes: Buffer, directory: 
 
 function isWanted(path: string): boolean {
   return !UNUSED_AT_RUN_TIME.test(path) && !UNSAFE_SCRIPT.test(path);
+}
+
+async function unzip(bytes: Buffer, part: 'info-' | 'pkg-', directory: string): Promise<void> {
+  const zip = await fromBufferPromise(bytes);
+  for await (const entry of zip.eachEntry()) {
+    if (!entry.fileName.startsWith(part)) continue;
+    await untar(await zip.openReadStreamPromise(entry), createZstdDecompress({ chunkSize: 1 << 18 }), directory);
+  }
 }
 
 async function untar(input: Readable, decompress: NodeJS.ReadWriteStream, cwd: string): Promise<void> {
