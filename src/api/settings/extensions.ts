@@ -10,7 +10,7 @@ export interface Extension {
 export interface PackageRequest {
   readonly names: readonly string[];
   readonly pgVersions?: readonly number[];
-  /** The majors of the platform's projects, which are the default for large packages. */
+  /** The majors of the platform's branches, which are the default for large packages. */
   readonly usedPgVersions?: readonly number[];
   /** A channel's URL, a directory or a file. */
   readonly from?: string;

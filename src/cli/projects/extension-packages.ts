@@ -19,7 +19,7 @@ import {
   platformCommand,
   show,
 } from '../client/context.ts';
-import { listEndpoints, listProjects } from '../client/entities.ts';
+import { listBranches, listEndpoints, listProjects } from '../client/entities.ts';
 import { helpText } from '../client/help.ts';
 import { wholeNumber } from '../client/numbers.ts';
 import { type ApiClient, chooseDataDirectory, isLocal, type RunningPlatform } from '../client/platform.ts';
@@ -44,7 +44,10 @@ In a cluster, run the command on each agent's host.`,
     .action(async (names: string[], options: PackageOptions & { readonly restart: boolean }) => {
       const platform = localPlatform(context, options);
       const projects = platform === undefined ? [] : await listProjects(platform.api);
-      const usedPgVersions = projects.map((project) => project.pg_version);
+      const usedPgVersions: number[] = [];
+      for (const project of projects) {
+        usedPgVersions.push(...(await listBranches(platform!.api, project)).map((branch) => branch.pg_version));
+      }
       const installer = await loadInstaller();
       const { directory, builds } = await withRequest(context, names, options, (request) =>
         installer.install({ ...request, usedPgVersions }, platform?.file.extensionsDir),
@@ -92,8 +95,8 @@ function withPackageOptions(command: Command): Command {
     .argument('<packages...>', 'vector, postgis, or pg_upgrade (the programs for major upgrades)')
     .option(
       '--pg-version <majors>',
-      'comma-separated major versions (default: all that the source has; for postgis from a URL, those that projects use, else the default version)',
-      (text, earlier: readonly number[] = []) => [...earlier, ...text.split(',').map(wholeNumber(1))],
+      'comma-separated major versions (default: all that the source has; for postgis from a URL, those that branches use, else the default version)',
+      (text, earlier: readonly number[] | undefined) => [...(earlier ?? []), ...text.split(',').map(wholeNumber(1))],
     )
     .option(
       '--from <source>',
@@ -142,8 +145,10 @@ async function withRequest<T>(
 
 /** Returns the IDs of the restarted endpoints. */
 async function restartEndpoints(api: ApiClient, project: Project, pgVersions: readonly number[]): Promise<string[]> {
-  if (!pgVersions.includes(project.pg_version)) return [];
-  const active = (await listEndpoints(api, project)).filter((endpoint) => endpoint.current_state === 'active');
+  const branches = (await listBranches(api, project)).filter((branch) => pgVersions.includes(branch.pg_version));
+  const active = (await listEndpoints(api, project)).filter(
+    (endpoint) => endpoint.current_state === 'active' && branches.some(({ id }) => id === endpoint.branch_id),
+  );
   for (const { id } of active) {
     await api.post(`/projects/${project.id}/endpoints/${id}/restart`).catch((error: Error) => {
       throw new CliError(
