@@ -23,6 +23,7 @@
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
+#include <ctype.h>
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -33,6 +34,7 @@
 #include <sys/time.h>
 #include <unistd.h>
 
+#include "server.h"
 #include "shim.h"
 
 #define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
@@ -56,6 +58,11 @@ extern void (*ClientAuthentication_hook)(void *port, int status) __attribute__((
 /* miscadmin.h. The key is an int32 before Postgres 18, which makes it an array and adds the length. */
 extern unsigned char MyCancelKey[] __attribute__((weak));
 extern int MyCancelKeyLength __attribute__((weak));
+extern void *palloc0(size_t size) __attribute__((weak));
+extern void *TopMemoryContext __attribute__((weak));
+extern char *MemoryContextStrdup(void *context, const char *text) __attribute__((weak));
+extern void pg_split_opts(char **arguments, int *count, const char *options) __attribute__((weak));
+#define OPTIONS_OFFSET_19 400 /* of cmdline_options in Port (libpq/libpq-be.h) */
 static void (*others_hook)(void *port, int status);
 
 /* The client that was accepted last; in its backend, the one that is served. */
@@ -104,6 +111,8 @@ static void report_cancel_key(void)
 	real.send(handed.proxy, report, 2 + (size_t)report[1], MSG_DONTWAIT | MSG_NOSIGNAL);
 }
 
+static void rewrite_options(char **options);
+
 static void password_tried(void *port, int status)
 {
 	if (others_hook != NULL)
@@ -112,6 +121,8 @@ static void password_tried(void *port, int status)
 		real.send(handed.proxy, "\1", 1, MSG_DONTWAIT | MSG_NOSIGNAL);
 	if (status == STATUS_OK && handed.proxy >= 0 && handed.has_origin)
 		report_cancel_key();
+	if (status == STATUS_OK && handed.client >= 0 && server_major() >= 19)
+		rewrite_options((void *)((char *)port + OPTIONS_OFFSET_19));
 }
 
 /* The client's descriptor, or -1 when the proxy sent none. */
@@ -247,6 +258,30 @@ static const char *known_name(const char *argument, const char *before)
 		return NULL;
 	snprintf(known, sizeof known, "%sstrata.endpoint=%.*s", before, (int)strcspn(endpoint, ","), endpoint);
 	return known;
+}
+
+/* From 19 on, Postgres does not call getopt, so the text of the options is changed before Postgres parses it. */
+static void rewrite_options(char **options)
+{
+	if (*options == NULL)
+		return;
+	size_t length = strlen(*options);
+	char **arguments = palloc0((length / 2 + 1) * sizeof *arguments);
+	int count = 0;
+	pg_split_opts(arguments, &count, *options);
+	char *text = palloc0(2 * length + (size_t)count * 3 * MOST_NAME + 1), *end = text;
+	for (int i = 0; i < count; i++) {
+		bool is_value = i > 0 && strcmp(arguments[i - 1], "-c") == 0;
+		bool has_switch = !is_value && strncmp(arguments[i], "-c", 2) == 0;
+		const char *known = known_name(arguments[i] + (has_switch ? 2 : 0), is_value ? "" : "-c");
+		if (known != NULL)
+			end = stpcpy(end, known);
+		for (const char *at = arguments[i]; known == NULL && *at != '\0'; *end++ = *at++)
+			if (*at == '\\' || isspace((unsigned char)*at))
+				*end++ = '\\';
+		*end++ = ' ';
+	}
+	*options = MemoryContextStrdup(TopMemoryContext, text);
 }
 
 EXPORT int getopt(int count, char *const arguments[], const char *options)
