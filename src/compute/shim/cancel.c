@@ -31,7 +31,7 @@ extern volatile sig_atomic_t QueryCancelPending __attribute__((weak));
 extern volatile uint32_t InterruptHoldoffCount __attribute__((weak));
 extern int GetCurrentTransactionNestLevel(void) __attribute__((weak));
 
-static void (*postgres_handler)(int);
+static struct sigaction postgres_action;
 static volatile sig_atomic_t is_kept;
 /* Of this process, as timers are not inherited; by the kernel's number, since libc's timer_create may not be called by a signal handler. */
 static int timer;
@@ -64,7 +64,11 @@ static void pass_on(void)
 		is_kept = 0;
 		set_timer(0);
 	}
-	postgres_handler(SIGINT);
+	/* From 19 on, the handler takes the sender. A kept cancel has none, and Postgres reports it only for termination. */
+	if ((postgres_action.sa_flags & SA_SIGINFO) != 0)
+		postgres_action.sa_sigaction(SIGINT, &(siginfo_t){.si_signo = SIGINT}, NULL);
+	else
+		postgres_action.sa_handler(SIGINT);
 }
 
 static void on_interrupt(int signal)
@@ -87,7 +91,8 @@ EXPORT int sigaction(int signal, const struct sigaction *action, struct sigactio
 	if (signal != SIGINT || !is_servers || action == NULL || action->sa_handler == SIG_IGN || action->sa_handler == SIG_DFL)
 		return real_sigaction(signal, action, before);
 	struct sigaction ours = *action;
-	postgres_handler = action->sa_handler;
+	postgres_action = *action;
+	ours.sa_flags &= ~SA_SIGINFO;
 	ours.sa_handler = on_interrupt;
 	return real_sigaction(signal, &ours, before);
 }
@@ -99,7 +104,7 @@ EXPORT int wrapped_gettimeofday(struct timeval *time, void *zone)
 	static int (*real_gettimeofday)(struct timeval *, void *);
 	if (real_gettimeofday == NULL)
 		*(void **)&real_gettimeofday = dlsym(RTLD_NEXT, "gettimeofday");
-	if (postgres_handler != NULL && (is_kept || QueryCancelPending)) {
+	if (postgres_action.sa_handler != NULL && (is_kept || QueryCancelPending)) {
 		bool held_off = is_held_off();
 		if (held_off && QueryCancelPending) {
 			QueryCancelPending = 0;

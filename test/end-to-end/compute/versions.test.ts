@@ -167,6 +167,7 @@ describe('projects of other majors than the default, side by side', () => {
       INSERT INTO t (n) SELECT 1 FROM generate_series(1, 5000); DELETE FROM t WHERE id % 2 = 0`);
     await restartFromNothing(place);
 
+    await assert.rejects(sql('SET statement_timeout = 50; SELECT pg_sleep(60)'), /statement timeout/);
     const writer = await platform.connect(place.connectionString);
     const progress = { isRepacked: false, updateCount: 0 };
     const repacked = sql('REPACK (CONCURRENTLY) t').finally(() => (progress.isRepacked = true));
