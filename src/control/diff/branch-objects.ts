@@ -39,7 +39,17 @@ async function withOrigin<T>(
   after: BranchRow,
   use: (origin: Origin) => Promise<T>,
 ): Promise<T> {
-  if (!branches.points.areRelated(before, after)) return use(undefined);
+  const { points } = branches;
+  if (before.pg_version !== after.pg_version) {
+    points.rejectAcrossUpgrade(
+      before,
+      after,
+      'compare objects',
+      'compare the schemas as SQL with "strata branches schema-diff"',
+    );
+  }
+  const isUpgradeBetween = points.lastUpgrade(before)?.id !== points.lastUpgrade(after)?.id;
+  if (isUpgradeBetween || !points.areRelated(before, after)) return use(undefined);
   const [first, second] = [before, after].map(({ timeline_id: timelineId, ancestor_lsn: lsn }) => ({
     timelineId,
     lsn,

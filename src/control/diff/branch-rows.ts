@@ -59,6 +59,7 @@ export async function withComparedBranches<T>(
     );
   }
   return withPoints(parts, projectId, points, ([before, after]) => {
+    parts.branches.points.rejectAcrossUpgrade(before, after, 'compare rows', 'compare the results of queries instead');
     const changedBlocks = changedPages(storage, before, after);
     changedBlocks.catch(() => {}); // Whoever waits for it below gets it.
     return withComputes(parts, [before, after], async ([baseId, id]) => {
@@ -85,11 +86,7 @@ export async function withPoints<T>(
     (point: PointOfBranch): Holder<BranchRow, T> =>
     (hold) =>
       pastBranches.use(projectId, point, hold);
-  return holdAll([at(begin), at(changed)], (sides) => {
-    const nextStep = 'compare the schemas as SQL with "strata branches schema-diff", or compare the results of queries';
-    branches.points.rejectAcrossUpgrade(...sides, 'compare two states', nextStep);
-    return use(sides);
-  });
+  return holdAll([at(begin), at(changed)], use);
 }
 
 /** All start at the same time. */

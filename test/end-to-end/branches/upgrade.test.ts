@@ -4,7 +4,7 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { Branch, BranchCreated, UpgradeMethod } from '../../../src/api/v2/branches.ts';
+import type { Branch, BranchCreated, BranchUpgraded, UpgradeMethod } from '../../../src/api/v2/branches.ts';
 import type { Project, ProjectCreated } from '../../../src/api/v2/projects.ts';
 import { PG_VERSIONS } from '../../../src/postgres/version.ts';
 import { unlessAll } from '../../extent.ts';
@@ -191,10 +191,11 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
       for (const { id } of branches.filter(({ name }) => name === 'old' || name === 'try')) {
         await assert.rejects(merge(id), across);
         await assert.rejects(merge(id, { fast_forward: true }), across);
-        for (const query of ['compare_rows?base_branch_id', 'compare_objects?base_branch_id', 'changes?compare_to']) {
+        for (const query of ['compare_rows?base_branch_id', 'changes?compare_to']) {
           await assert.rejects(call('GET', `${main}/${query}=${id}`), across);
         }
       }
+      await assert.rejects(call('GET', `${main}/compare_objects?base_timestamp=${timeBefore}`), across);
       await assert.rejects(call('GET', `${main}/compare_rows?base_timestamp=${timeBefore}`), across);
       await assert.rejects(call('GET', `${main}/changes?from_timestamp=${timeBefore}`), /major upgrade|in branch old/);
     });
@@ -218,8 +219,7 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
 
 describeUpgrade(15, 17, 'pg_upgrade', false);
 describeUpgrade(17, 18, 'pg_upgrade', unlessAll);
-describeUpgrade(15, 18, 'dump', unlessAll);
-describeUpgrade(17, PG_VERSIONS.at(-1)!, 'dump', unlessAll);
+describeUpgrade(15, PG_VERSIONS.at(-1)!, 'dump', unlessAll);
 
 test('obstacles are rejected by name, without a pause', async () => {
   const { sql, call, main, branch, versions } = await createProject(16);
@@ -279,6 +279,47 @@ for (const method of ['pg_upgrade', 'dump']) {
     await sql(`CREATE SUBSCRIPTION feed CONNECTION '${publisher.uri}' PUBLICATION feed`);
     await waitUntil(async () => (await sql('TABLE feed ORDER BY 1')) === '1\n2', 'the table is copied again');
     await sql('DROP SUBSCRIPTION feed');
+  });
+
+  test(`other features follow the version of the branch, with ${method}`, { skip: unlessAll }, async () => {
+    const { sql, cli, call, main, branch, versions } = await createProject(17);
+    await sql('CREATE TABLE notes (id int PRIMARY KEY); INSERT INTO notes VALUES (1)');
+    const lsn = await sql('SELECT pg_current_wal_insert_lsn()');
+    const time = new Date().toISOString();
+    const dev = await branch({ name: 'dev' });
+    const { snapshot } = await call<{ snapshot: { id: string } }>('POST', `${main}/snapshot`, {});
+    await sql('INSERT INTO notes VALUES (2)');
+    const { backup } = await call<BranchUpgraded>('POST', `${main}/upgrade`, {
+      pg_version: 18,
+      upgrade_method: method,
+    });
+    const state = `${MAJOR}; SELECT count(*) FROM notes`;
+
+    const past = await branch({ name: 'past', parent_timestamp: time, pg_version: 18, upgrade_method: method });
+    assert.equal(await sql(`${state}; INSERT INTO notes VALUES (3)`, past.uri), '18\n1');
+    assert.match(JSON.stringify(await call('GET', `/branches/${past.id}/compare_rows`)), /"inserted_rows":1,/);
+    assert.equal(await sql(state, (await branch({ name: 'empty', init_source: 'schema-only' })).uri), '18\n0');
+    await sql('CREATE TABLE added ()');
+    assert.match((await cli('branches schema-diff main dev')).stdout, /^\+CREATE TABLE public.added/m);
+    for (const other of ['empty', 'past']) {
+      const { stdout } = await cli(`branches schema-diff main ${other} --by-object`);
+      assert.match(stdout, /public.added/);
+      assert.doesNotMatch(stdout, /notes/);
+    }
+    assert.match((await cli('dump dev')).stdout, /database version 17/);
+    assert.match((await cli('dump main')).stdout, /database version 18/);
+    await cli('branches reset dev');
+    assert.equal(await sql(state, dev.uri), '18\n2');
+
+    await call('DELETE', `/branches/${backup.id}?hard_delete=true`);
+    for (const point of [{ parent_timestamp: time }, { parent_lsn: lsn }]) {
+      if (method === 'dump') await assert.rejects(branch(point), /was deleted|before the beginning/);
+      else assert.equal(await sql(state, (await branch(point)).uri), '17\n1');
+    }
+    await call('POST', `/snapshots/${snapshot.id}/restore`, { finalize_restore: true });
+    assert.equal(await sql(state), '17\n1');
+    assert.partialDeepStrictEqual(await versions(), { main: 17, dev: 18 });
+    assert.equal((await call<{ project: Project }>('GET', '')).project.pg_version, 17);
   });
 
   test(`a kill at each step of ${method} leaves the branch wholly old or wholly new`, { skip: unlessAll }, async () => {
