@@ -17,7 +17,7 @@ import { connectionOf } from '../raw-query.ts';
 import { hidingColumnVersions } from './column-versions.ts';
 
 const REPORTED_SETTINGS = [
-  'server_version server_encoding client_encoding is_superuser session_authorization DateStyle IntervalStyle',
+  'server_version server_encoding client_encoding session_authorization DateStyle IntervalStyle',
   'TimeZone integer_datetimes standard_conforming_strings in_hot_standby default_transaction_read_only',
 ].flatMap((names) => names.split(' '));
 
@@ -73,7 +73,9 @@ async function greetingOf(client: Client): Promise<Buffer> {
   // What a session of libpq begins with; the `pg` package asks for UTF-8.
   await client.query("SELECT set_config('client_encoding', getdatabaseencoding(), false)");
   const { rows } = await client.query<{ name: string; setting: string }>(
-    'SELECT name, setting FROM pg_settings WHERE name = ANY ($1)',
+    // pg_settings omits is_superuser, without which pg_dump skips subscriptions.
+    `SELECT name, setting FROM pg_settings WHERE name = ANY ($1)
+     UNION ALL SELECT 'is_superuser', current_setting('is_superuser')`,
     [REPORTED_SETTINGS],
   );
   return Buffer.concat([
