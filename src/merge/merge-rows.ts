@@ -177,7 +177,8 @@ class Merger {
       }
       if (this.#isClean) await this.#role?.actForAll();
       if (this.#isClean && !this.#isVerified(after)) {
-        await verifySchema(this.#ours, this.#step, this.#partitions.attaching, this.#conflicts);
+        const target = { client: this.#ours, role: this.#role };
+        await verifySchema(target, this.#step, this.#partitions.attaching, this.#conflicts);
       }
     }
     const written = { ...this.#merge.comparison, databaseOids };

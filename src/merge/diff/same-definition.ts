@@ -42,6 +42,20 @@ export function isSimilarDefinition(first: string, second: string): boolean {
   return first === second || outlineOf(first) === outlineOf(second);
 }
 
+/** Splits at the spaces and commas outside parentheses. A text that is one pair of parentheses gives its contents. */
+export function piecesOf(text: string): string[] {
+  const pieces = [''];
+  let depth = 0;
+  let outerTokenCount = 0;
+  for (const token of text.match(TOKEN) ?? []) {
+    if (depth === 0) outerTokenCount++;
+    if (token === '(' || token === '[') depth++;
+    if (token === ')' || token === ']') depth--;
+    pieces.push(depth === 0 && /^[\s,;]/.test(token) ? '' : pieces.pop() + token);
+  }
+  return outerTokenCount === 1 && text.startsWith('(') ? [text.slice(1, -1)] : pieces.filter((piece) => piece !== '');
+}
+
 /** Of `(ARRAY[…])`. */
 function elementsOf(part: Part | undefined): string[] | undefined {
   const [opening, word, list, closing] = typeof part === 'object' ? part : [];

@@ -6,7 +6,7 @@ import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
 import { stableDefinition } from '../diff/same-definition.ts';
 import { mergeDatabases } from '../merge-databases.ts';
 
-const postgres = new VanillaPostgres(17);
+const postgres = new VanillaPostgres(Number(process.env['STRATA_TEST_PG_VERSION'] || 17));
 before(async () => {
   await postgres.initdb();
   await postgres.start({ fsync: 'off', autovacuum: 'off', jit: 'off' });
@@ -77,6 +77,48 @@ test('a schema that differs from the expected one is rolled back, unless each di
   const accepted = await merge('base', 'theirs', 'ours', { settled });
   assert.deepEqual([accepted.conflicts, accepted.notes.length], [[], 5]);
   assert.deepEqual(await run('ours', state), [null, 'u', 1]);
+});
+
+test('a cast that changes the meaning is a conflict, and a cast that a new column type needs is not', async () => {
+  const objects = (half: (value: string) => string): string =>
+    `ALTER TABLE public.t ADD CONSTRAINT c CHECK (${half('n')} > 1), ALTER d SET DEFAULT ${half('3')};
+     CREATE INDEX i ON public.t (id, (${half('n')}) DESC) WHERE n > 0; CREATE VIEW public.v AS SELECT id FROM public.t WHERE ${half('n')} > 1;
+     CREATE POLICY p ON public.t USING (${half('n')} > 1); ALTER DOMAIN public.amount ADD CONSTRAINT c CHECK (${half('VALUE')} > 1);
+     CREATE TRIGGER g BEFORE UPDATE ON public.t FOR EACH ROW WHEN (${half('new.n')} > 1) EXECUTE FUNCTION suppress_redundant_updates_trigger();
+     CREATE FUNCTION public.f(x int) RETURNS bool RETURN ${half('x')} > 1`;
+  await create('plain', 'template0', 'CREATE DOMAIN amount int; CREATE TABLE t (id int PRIMARY KEY, n int, d numeric)');
+  // Statistics targets are set after all other statements.
+  await create('halves', 'plain', `${objects((value) => `${value} / 2`)}; ALTER TABLE t ALTER id SET STATISTICS 7`);
+  await create('retyped', 'plain', 'ALTER TABLE t ALTER n TYPE numeric');
+  const retyped = await merge('plain', 'halves', 'retyped');
+  assert.deepEqual([retyped.conflicts, retyped.notes], [[], []]);
+
+  await create(
+    'recast',
+    'plain',
+    `CREATE FUNCTION interfere() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+       IF current_query() NOT LIKE '%STATISTICS%' OR current_setting('test.done', true) = 'on' THEN RETURN; END IF;
+       SET test.done = on;
+       ALTER TABLE public.t DROP CONSTRAINT c; DROP INDEX public.i; DROP VIEW public.v; DROP POLICY p ON public.t;
+       ALTER DOMAIN public.amount DROP CONSTRAINT c; DROP TRIGGER g ON public.t; DROP FUNCTION public.f;
+       ${objects((value) => `${value}::numeric / 2`)};
+     END $$;
+     CREATE EVENT TRIGGER interfere ON ddl_command_end EXECUTE FUNCTION interfere(); ALTER EVENT TRIGGER interfere ENABLE ALWAYS`,
+  );
+  const { conflicts, notes } = await merge('plain', 'halves', 'recast');
+  assert.deepEqual(
+    conflicts.map(({ message }) => /^schema verification failed: (.*?) differs/.exec(message!)![1]!).sort(),
+    [
+      'constraint "public"."amount"."c"',
+      'constraint "public"."t"."c"',
+      'default "public"."t"."d"',
+      'index "public"."i"',
+      'policy "public"."t"."p"',
+      'trigger "public"."t"."g"',
+      'view "public"."v"',
+    ],
+  );
+  assert.deepEqual(notes, ['function "public"."f"(integer) has different casts after the merge: check its definition']);
 });
 
 test('a definition that Postgres prints differently in the target is no change in later merges', async () => {

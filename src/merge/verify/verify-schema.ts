@@ -5,19 +5,21 @@
  * that its transaction locked for a change, are compared.
  */
 import type { Fact, FactBase, StableId } from '@supabase/pg-delta/core';
-import type { Client } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
 import type { Conflicts } from '../core/conflicts.ts';
-import { isSimilarDefinition, PRINTED_ATTRIBUTES } from '../diff/same-definition.ts';
+import { isSimilarDefinition, PRINTED_ATTRIBUTES, stableDefinition } from '../diff/same-definition.ts';
 import { redacted } from '../diff/secrets.ts';
 import { type Core, subjectOf } from '../schema/merge-facts.ts';
 import type { SchemaStep } from '../schema/schema-step.ts';
+import { compareParsed, type VerifiedTarget } from './parsed-definitions.ts';
 
 interface Mismatch {
   readonly id: StableId;
   readonly problem: string;
   readonly expected: string | null;
   readonly found: string | null;
+  /** The expected and the found text of each differing attribute, if only casts and parentheses differ. */
+  readonly similar?: readonly (readonly [string, string])[];
 }
 
 /** Of the cluster, which a merge does not change with these statements. */
@@ -32,7 +34,7 @@ const LOCKED = `SELECT relation AS oid, nspname AS schema, relname AS name
 
 /** Adds a conflict for each mismatch. `attaching`: statements that attached tables which the facts have as standalone. */
 export async function verifySchema(
-  ours: Client,
+  target: VerifiedTarget,
   { verification, properties }: SchemaStep,
   attaching: readonly string[],
   conflicts: Conflicts,
@@ -45,7 +47,7 @@ export async function verifySchema(
   const mismatches = mismatchesOf(core, before, expected, found);
   if (mismatches.length === 0) return;
 
-  const { rows } = await ours.query<{ oid: number; schema: string | null; name: string | null }>(LOCKED);
+  const { rows } = await target.client.query<{ oid: number; schema: string | null; name: string | null }>(LOCKED);
   const oids = new Set(rows.map(({ oid }) => oid));
   const locked = new Set([
     ...rows.flatMap(({ schema, name }) => (name === null ? [] : [quoteName(schema!, name)])),
@@ -54,10 +56,17 @@ export async function verifySchema(
   const changed = new Set(
     mismatchesOf(core, before, expected, before).map(({ id }) => core.encodeId(wholeOf(all, id))),
   );
-  for (const { id, problem, ...sides } of mismatches) {
+  for (const { id, problem, similar, ...sides } of mismatches) {
     const whole = wholeOf(all, id);
     if (!changed.has(core.encodeId(whole)) && !locked.has(nameOf(whole))) continue;
     if (attaching.some((statement) => statement.includes(` ATTACH PARTITION ${nameOf(whole)} `))) continue;
+    if (similar !== undefined) {
+      const results = [];
+      for (const definitions of similar) results.push(await compareParsed(target, found, found.get(id)!, definitions));
+      if (results.includes('unknown'))
+        conflicts.notes.push(`${describe(id)} has different casts after the merge: check its definition`);
+      if (!results.includes('different')) continue;
+    }
     const what = `schema verification failed: ${describe(id)} ${problem}`;
     const conflict = {
       ...subjectOf(id),
@@ -91,11 +100,16 @@ function mismatchesOf(core: Core, before: FactBase, expected: FactBase, found: F
     const attributes = Object.keys({ ...payload, ...other.payload }).filter(
       (name) => !name.startsWith('_') && !isAsExpected(core, name, before.get(id), fact, other),
     );
-    if (attributes.length > 0)
-      return [{ id, problem: `differs (${attributes.join(', ')})`, expected: show(fact), found: show(other) }];
+    const similar = attributes.flatMap((name) => {
+      const texts = printedTexts(name, fact, other);
+      return texts !== undefined && isSimilarDefinition(...texts) ? [texts] : [];
+    });
+    const mismatch = { id, problem: `differs (${attributes.join(', ')})`, expected: show(fact), found: show(other) };
+    if (similar.length < attributes.length) return [mismatch];
+    const inCasts = similar.length > 0 ? [{ ...mismatch, similar }] : [];
     // A predefined role is no owner in the facts. Such an owner is reported (catalogs.ts).
-    if (owners.length === 0 || owners.join() === actualOwners.join()) return [];
-    return [{ id, problem: 'differs (owner)', expected: owners.join(), found: actualOwners.join() }];
+    if (owners.length === 0 || owners.join() === actualOwners.join()) return inCasts;
+    return [...inCasts, { id, problem: 'differs (owner)', expected: owners.join(), found: actualOwners.join() }];
   });
   return [
     ...lacking(expected, found).map((fact) => ({
@@ -116,10 +130,18 @@ function mismatchesOf(core: Core, before: FactBase, expected: FactBase, found: F
 
 function isAsExpected(core: Core, name: string, before: Fact | undefined, expected: Fact, found: Fact): boolean {
   const [was, wanted, is] = [before, expected, found].map((fact) => fact?.payload[name] ?? null);
-  if (!PRINTED_ATTRIBUTES.has(name) || typeof wanted !== 'string' || typeof is !== 'string')
-    return core.canonicalize({ value: wanted }) === core.canonicalize({ value: is });
+  const texts = printedTexts(name, expected, found);
+  if (texts === undefined) return core.canonicalize({ value: wanted }) === core.canonicalize({ value: is });
+  if (isSimilarDefinition(...texts)) return stableDefinition(texts[0]) === stableDefinition(texts[1]);
   // The aliases in a query depend on the tables that it reads. So it only has to have changed if it was to.
-  return isSimilarDefinition(wanted, is) || (/\bSELECT\b/.test(wanted) && is !== was);
+  return /\bSELECT\b/.test(texts[0]) && is !== was;
+}
+
+function printedTexts(name: string, expected: Fact, found: Fact): readonly [string, string] | undefined {
+  const [wanted, is] = [expected.payload[name], found.payload[name]];
+  return PRINTED_ATTRIBUTES.has(name) && typeof wanted === 'string' && typeof is === 'string'
+    ? [wanted, is]
+    : undefined;
 }
 
 function isVerified(facts: FactBase, { id, payload }: Fact): boolean {

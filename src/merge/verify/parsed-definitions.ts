@@ -1,0 +1,92 @@
+/**
+ * Decides whether two definitions that differ in their casts or parentheses mean the same in the target.
+ *
+ * Postgres adds and removes casts when it parses a definition for columns whose types have changed. So the target parses
+ * the differing expressions of both definitions, in a view that is rolled back, and prints them again.
+ */
+import type { Fact, FactBase } from '@supabase/pg-delta/core';
+import { type Client, DatabaseError } from 'pg';
+import { literal, quoteName } from '../../postgres/sql-text.ts';
+import { readCells } from '../core/tables.ts';
+import type { MergeRole } from '../core/users-rights.ts';
+import { piecesOf, stableDefinition } from '../diff/same-definition.ts';
+
+export interface VerifiedTarget {
+  readonly client: Client;
+  readonly role: MergeRole | undefined;
+}
+
+/** `unknown`: an expression cannot be parsed outside its object. */
+export type Equivalence = 'same' | 'different' | 'unknown';
+
+type Printed = string | typeof NO_EXPRESSION | typeof REJECTED;
+
+const NO_EXPRESSION = Symbol('no expression');
+const REJECTED = Symbol('rejected');
+const SYNTAX_ERROR = '42601';
+const QUERY = /^\s*(?:SELECT|WITH|VALUES)\b/;
+const RELATIONS: ReadonlySet<string> = new Set(['table', 'foreignTable', 'view', 'materializedView']);
+/** Deadlocks, lock timeouts and cancellations, which say nothing about the expression. */
+const INTERRUPTED = /^(?:40|5)/;
+
+/** `definitions`: two texts of one attribute of `fact`, which is among the target's `facts`. */
+export async function compareParsed(
+  target: VerifiedTarget,
+  facts: FactBase,
+  fact: Fact,
+  definitions: readonly [string, string],
+): Promise<Equivalence> {
+  // The expressions of rules and routines depend on the statements and parameters around them.
+  if (fact.id.kind === 'rule' || 'args' in fact.id) return 'unknown';
+  const view = quoteName(('schema' in fact.id ? fact.id.schema : null) ?? 'public', 'strata_merge_expression');
+  const from = fromClauseOf(facts, fact);
+  const print = (text: string): Promise<Printed> => {
+    const condition = QUERY.test(text) ? `EXISTS (${text.replace(/;$/, '')})` : `(${text}) IS NULL`;
+    return printQuery(target, view, `SELECT ${condition} AS result ${from}`);
+  };
+  const compare = async (first: string, second: string): Promise<Equivalence> => {
+    if (first === second) return 'same';
+    const printed = await print(first);
+    if (printed === REJECTED) return 'unknown';
+    if (printed !== NO_EXPRESSION) return printed === (await print(second)) ? 'same' : 'different';
+    const [pieces, others] = [piecesOf(first), piecesOf(second)];
+    if (pieces.length !== others.length || pieces[0] === first) return 'unknown';
+    const results = new Set<Equivalence>();
+    for (const [at, piece] of pieces.entries()) results.add(await compare(piece, others[at]!));
+    return (['different', 'unknown'] as const).find((each) => results.has(each)) ?? 'same';
+  };
+  return compare(...definitions);
+}
+
+/** Provides the columns that the expressions of `fact` can use. */
+function fromClauseOf(facts: FactBase, fact: Fact): string {
+  if (fact.id.kind === 'view' || fact.id.kind === 'materializedView') return '';
+  if (fact.id.kind === 'publicationRel') return `FROM ${quoteName(fact.id.schema, fact.id.table)}`;
+  for (let owner: Fact | undefined = fact; owner !== undefined; owner = owner.parent && facts.get(owner.parent)) {
+    const { id, payload } = owner;
+    if (id.kind === 'domain') return `FROM (SELECT NULL::${payload['baseType'] as string} AS value) AS domain`;
+    if (!RELATIONS.has(id.kind) || !('schema' in id && 'name' in id)) continue;
+    const name = quoteName(id.schema, id.name);
+    return fact.id.kind === 'trigger' ? `FROM ${name} AS old, ${name} AS new` : `FROM ${name}`;
+  }
+  return '';
+}
+
+async function printQuery({ client, role }: VerifiedTarget, view: string, query: string): Promise<Printed> {
+  await role?.actForAllAlone();
+  await client.query('SAVEPOINT parsing');
+  let printed: Printed;
+  try {
+    // The extended protocol accepts only one statement.
+    const statement = { text: `CREATE VIEW ${view} AS ${query}`, queryMode: 'extended' };
+    await client.query(statement);
+    await role?.actForAll();
+    printed = stableDefinition((await readCells(client, `SELECT pg_get_viewdef(${literal(view)}::regclass)`))[0]![0]!);
+  } catch (error) {
+    if (!(error instanceof DatabaseError) || INTERRUPTED.test(error.code ?? '')) throw error;
+    printed = error.code === SYNTAX_ERROR ? NO_EXPRESSION : REJECTED;
+  }
+  await client.query('ROLLBACK TO parsing; RELEASE parsing');
+  await role?.actForAll();
+  return printed;
+}
