@@ -51,7 +51,68 @@ const COMPOSITE =
 const COUNTER = 'CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 10), (2, 10)';
 const SERIAL = "CREATE TABLE t (id serial PRIMARY KEY, a text); INSERT INTO t (a) VALUES ('old')";
 
+const NUMBERED = `CREATE TABLE t (id int PRIMARY KEY, n int DEFAULT 0, b text);
+  INSERT INTO t SELECT id, id, 'b' || id FROM generate_series(1, 5) AS id`;
+
+/** One side runs the migration, and the other side the writes. */
+function bothWays<T>(name: string, migration: string, writes: string, rest: T): Record<string, T & Case> {
+  return {
+    [`theirs ${name}`]: { base: NUMBERED, theirs: migration, ours: writes, ...rest },
+    [`ours ${name}`]: { base: NUMBERED, theirs: writes, ours: migration, ...rest },
+  };
+}
+
 const MERGED: Readonly<Record<string, MergedCase>> = {
+  ...bothWays(
+    'dropped a column in which new rows have the default',
+    'ALTER TABLE t DROP n',
+    "INSERT INTO t (id, b) VALUES (6, 'x')",
+    {
+      then: '1|b1\n2|b2\n3|b3\n4|b4\n5|b5\n6|x',
+    },
+  ),
+  ...bothWays(
+    'dropped a column of a row that got a new key',
+    'ALTER TABLE t DROP n',
+    'UPDATE t SET id = 6 WHERE id = 1',
+    {
+      then: '2|b2\n3|b3\n4|b4\n5|b5\n6|b1',
+    },
+  ),
+  ...bothWays(
+    'dropped a column of an updated row without a key',
+    'ALTER TABLE t DROP n',
+    "UPDATE t SET b = 'x' WHERE id = 1",
+    {
+      base: NUMBERED.replace(' PRIMARY KEY', ''),
+      then: '1|x\n2|b2\n3|b3\n4|b4\n5|b5',
+    },
+  ),
+  'ours dropped a table from which theirs only deleted rows': {
+    theirs: 'DELETE FROM t WHERE id = 1',
+    ours: 'DROP TABLE t',
+    sees: "SELECT to_regclass('t') IS NULL",
+    then: 'true',
+    note: /dropped this table, and the source branch deleted rows/,
+  },
+  ...bothWays(
+    'changed a type, and updated a row',
+    "UPDATE t SET n = 9, b = 'x' WHERE id = 1; ALTER TABLE t ALTER n TYPE numeric(3, 1)",
+    'UPDATE t SET n = 7 WHERE id = 2',
+    {
+      then: '1|9.0|x\n2|7.0|b2\n3|3.0|b3\n4|4.0|b4\n5|5.0|b5',
+      note: /t\.n: .* only in a few rows that it also wrote/,
+    },
+  ),
+  ...bothWays(
+    'changed the type of a key, and inserted and deleted rows',
+    "ALTER TABLE t ALTER id TYPE text; DELETE FROM t WHERE n = 1; INSERT INTO t VALUES ('x')",
+    'UPDATE t SET n = 7 WHERE id = 2',
+    {
+      then: '2|7|b2\n3|3|b3\n4|4|b4\n5|5|b5\nx|0|',
+      note: /t\.id: .* only in a few rows that it also wrote/,
+    },
+  ),
   'only theirs changed the row: theirs': { theirs: "UPDATE t SET a = 'x' WHERE id = 1", then: '1|x|b\n2|a|b' },
   'only ours changed it: ours': { ours: "UPDATE t SET a = 'x' WHERE id = 1", then: '1|x|b\n2|a|b' },
   'both changed it to the same: that': {
@@ -600,6 +661,19 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
   },
 };
 
+const REFUSED_WRITES: Readonly<Record<string, RefusedCase>> = {
+  'ours dropped a column in which a new row of theirs has the value of a different, deleted row': {
+    theirs: "DELETE FROM t WHERE id = 1; INSERT INTO t VALUES (3, 'a', 'other')",
+    ours: 'ALTER TABLE t DROP a',
+    conflicts: ['column_missing a'],
+  },
+  'ours made a table unlogged from which theirs deleted rows': {
+    theirs: 'DELETE FROM t WHERE id = 1',
+    ours: 'ALTER TABLE t SET UNLOGGED',
+    conflicts: ['schema'],
+  },
+};
+
 const REFUSED: Readonly<Record<string, RefusedCase>> = {
   'both converted a column alike, and it has the rule sum: the conversion is not added up': {
     base: COUNTER,
@@ -749,6 +823,11 @@ const REFUSED_AFTERWARDS: Readonly<Record<string, RefusedCase>> = {
 };
 
 const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
+  'theirs dropped a column in which a new row of ours has the value of a different, deleted row': {
+    theirs: 'ALTER TABLE t DROP a',
+    ours: "DELETE FROM t WHERE id = 1; INSERT INTO t VALUES (3, 'a', 'other')",
+    conflicts: ['column_missing a'],
+  },
   'theirs dropped a column that ours has written': {
     theirs: 'ALTER TABLE t DROP a',
     ours: "UPDATE t SET a = 'x'",
@@ -811,6 +890,27 @@ const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
     ours: 'ALTER TABLE t ADD c text',
     conflicts: ['schema c'],
   },
+};
+
+const REFUSED_CONVERSIONS: Readonly<Record<string, RefusedCase>> = {
+  ...bothWays(
+    'converted one value with USING',
+    'ALTER TABLE t ALTER n TYPE text USING NULLIF(n, 1)',
+    'INSERT INTO t VALUES (6, 1)',
+    { conflicts: ['cast n'] },
+  ),
+  ...bothWays(
+    'converted one value with USING, and updated all rows',
+    "ALTER TABLE t ALTER n TYPE text USING NULLIF(n, 1); UPDATE t SET b = 'x'",
+    'INSERT INTO t VALUES (6, 1)',
+    { conflicts: ['cast n'] },
+  ),
+  ...bothWays(
+    'converted one key with USING',
+    "ALTER TABLE t ALTER id TYPE text USING replace(id::text, '1', 'x')",
+    'INSERT INTO t VALUES (11)',
+    { conflicts: ['cast id'] },
+  ),
 };
 
 /** The first is told. */
@@ -933,10 +1033,12 @@ test('what does not come is named', async () => {
 });
 
 for (const [group, refused] of Object.entries({
+  conversions: REFUSED_CONVERSIONS,
   rows: REFUSED,
   rules: REFUSED_AFTERWARDS,
   schemas: REFUSED_SCHEMAS,
   values: REFUSED_VALUES,
+  writes: REFUSED_WRITES,
 })) {
   describe(`what is a conflict of ${group}`, () => {
     const cases = Object.entries(refused);

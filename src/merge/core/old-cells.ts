@@ -15,7 +15,12 @@ export const NO_VALUE = 'NULL::text';
 export function oldCellOf(before: Table | undefined, table: Table, column: Column): string | undefined {
   if (column.missing !== null) return `${literal(column.missing)}::text`;
   if (column.default === null || (hasOldFile(before, table) && column.isBack === undefined)) return NO_VALUE;
-  const [, text, constant = text] = CONSTANT.exec(column.default) ?? [];
+  return constantDefaultOf(column);
+}
+
+/** SQL for any of the databases. Undefined if the column has no default, or one that is not a constant. */
+export function constantDefaultOf(column: Column): string | undefined {
+  const [, text, constant = text] = CONSTANT.exec(column.default ?? '') ?? [];
   // A type with a schema is a user's, which the others may not have.
   const type = [column.type, column.bareType].find((each) => !each.includes('.')) ?? 'text';
   return constant === undefined ? undefined : constant === 'NULL' ? NO_VALUE : `${constant}::${type}`;

@@ -66,6 +66,9 @@ const APPLIED_ONCE =
   'the table has no key, and changes that both branches made identically are applied once because an earlier merge or cherry-pick may have copied them';
 const APPLIED_TWICE =
   'the table has no key, and changes that both branches made identically are applied twice: use the once rule if they are the same change';
+const DELETES_SKIPPED =
+  'the target branch dropped this table, and the source branch deleted rows from it: if the target copied those rows elsewhere, delete them there';
+const RELATION = `SELECT FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $1 AND relname = $2`;
 const NO_OBJECTS =
   'large objects are not cherry-picked, so a copied OID may refer to a different object in the target branch, or to none';
 
@@ -302,6 +305,7 @@ export class ChangeMerge {
       const wanted = keys === undefined ? all : all.filter((change) => keys.has(keyOfChange(pair, change)));
       await fetched;
       if (wanted.length === 0) continue;
+      if (target === undefined && (await this.#areGone(pair, wanted))) continue;
       if (target === undefined || (hasKey && withKey(target, table.key) === undefined))
         return this.#refuseTable(pair, target);
       if (come !== undefined) await role?.actAsOwnerOf(target);
@@ -343,6 +347,16 @@ export class ChangeMerge {
 
   #pickedBefore(pair: TablePair, target: Table): PickedBefore {
     return new PickedBefore(pair, target, this.#earlier, this.#context.timeZone, this.#tools.translatesKeyOf(pair));
+  }
+
+  /** Whether the changes only delete rows of a table that the target dropped. An unlogged table or a partition has them still. */
+  async #areGone({ table }: TablePair, changes: readonly RowChange[]): Promise<boolean> {
+    const { sides, conflicts } = this.#context;
+    if (changes.some(({ kind }) => kind !== 'delete')) return false;
+    if ((await sides.ours.query(RELATION, [table.schema, table.name])).rowCount !== 0) return false;
+    const note = `${table.schema}.${table.name}: ${DELETES_SKIPPED}`;
+    if (!conflicts.notes.includes(note)) conflicts.notes.push(note);
+    return true;
   }
 
   #refuseTable({ table, beforeTable }: TablePair, target: Table | undefined): void {

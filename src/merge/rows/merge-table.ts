@@ -17,6 +17,7 @@ import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import { type ConflictMessage, conflictMessage, verbatimMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflicts.ts';
 import { Backfills } from './altered/backfills.ts';
+import { MissingColumns } from './altered/missing-columns.ts';
 import { AmbiguousChanges } from './ambiguous-changes.ts';
 import type { WrittenTable } from './constraints.ts';
 import { KeylessDeletes } from './keyless-deletes.ts';
@@ -118,7 +119,7 @@ export class TableMerge {
   /** New rows, and those that change their place in an index. */
   readonly #placed: Statement[] = [];
   readonly #keylessDeletes: KeylessDeletes<Exclude<RowChange, { kind: 'insert' }>>;
-  readonly #missing = new Set<number>();
+  readonly #missing: MissingColumns;
   readonly #secondDiff: SecondDiff;
   readonly #listed: ListedRows;
   readonly #told: TableConflicts;
@@ -174,6 +175,7 @@ export class TableMerge {
     if (options.conflictAdvice === undefined)
       this.#ambiguous = new AmbiguousChanges(sides, pair, this.#keyed, compared);
     this.#backfills = new Backfills(sides, pair, target, compared);
+    this.#missing = new MissingColumns(sides.base, pair, target);
     this.#isBaseUnsure = options.isBaseUnsure;
     this.counts = { schema: target.schema, name: target.name, inserted: 0, updated: 0, deleted: 0 };
     this.#listed = new ListedRows(columns, this.#keyAt, options.listedRows ?? 0);
@@ -188,6 +190,7 @@ export class TableMerge {
   }
 
   async apply(changes: readonly MergedChange[]): Promise<void> {
+    await this.#missing.see(changes);
     if (this.#keyAt.length === 0) return this.#applyWhole(changes);
     this.#ambiguous?.seeChanges(changes);
     await this.#backfills.see(changes);
@@ -197,6 +200,7 @@ export class TableMerge {
 
   /** When all changes are applied. */
   async finish(): Promise<void> {
+    this.#missing.report(this.#conflicts);
     await this.#deleteWhole();
     const inserted = () => this.#placed.flatMap(({ change }) => (change.kind === 'insert' ? [change.after] : []));
     await this.#told.explainGone(inserted);
@@ -456,19 +460,13 @@ export class TableMerge {
     return this.#target.columns.map((_, place) => cells.get(place) ?? null);
   }
 
-  /** By place in the target. A column that it does not have is told once. */
+  /** By place in the target. */
   #inTarget(cells: ReadonlyMap<number, MergedCell>): ReadonlyMap<number, MergedCell> {
     const found = new Map<number, MergedCell>();
     for (const [at, cell] of cells) {
       const place = this.#places[at];
       if (place !== undefined) found.set(place, cell);
-      else if (cell !== null && !this.#missing.has(at)) {
-        this.#missing.add(at);
-        const { schema, name, columns } = this.#pair.table;
-        const why = conflictMessage('columnDroppedInTarget');
-        const conflict = { kind: 'column_missing', schema, table: name, column: columns[at]!, ...why } as const;
-        if (this.#conflicts.sideOf(conflict) !== 'ours') this.#conflicts.add(conflict, ['ours']);
-      }
+      else if (cell !== null) this.#missing.skipped.add(this.#pair.table.columns[at]!);
     }
     return found;
   }

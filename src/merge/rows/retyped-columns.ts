@@ -1,9 +1,10 @@
 /**
  * Columns to which one side has given another type. What the other side has written there gets the plain cast, as Postgres does not keep a `USING`. Where the first side's values are
- * not the plain cast of the base's, it may have had one, so that is a conflict. Nobody can tell it from an UPDATE. So it is where a new column has taken the place of the old.
+ * not the plain cast of the base's, it may have had one, so that is a conflict. A few differences can count as updates instead. It is also a conflict where a new column has taken the place of the old.
  */
+import { hash } from 'node:crypto';
 import type { Client, DatabaseError } from 'pg';
-import type { MergeSide, RowChange } from '../../api/row-comparison.ts';
+import type { Cells, MergeSide, RowChange } from '../../api/row-comparison.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { isNewValue, withoutOthers } from '../core/column-changes.ts';
 import { compareRows } from '../diff/compare-rows.ts';
@@ -52,6 +53,7 @@ interface Retyped {
 export const NO_CAST = /^(?:22|42846)/;
 /** Enough to see that both sides have done the same. */
 const CONVERSIONS_MAX = 1000;
+const MATCHED_ROWS_MAX = 100_000;
 const MESSAGES: Readonly<Record<MergeSide, ConflictMessage>> = {
   theirs: conflictMessage('convertedInSource'),
   ours: conflictMessage('convertedInTarget'),
@@ -67,6 +69,8 @@ const TAKEN_AS_UPDATES =
 
 const WIDENED =
   'one branch widened the column, and its few values that differ from a plain cast are treated as updates: check them if it converted the values with USING';
+const IN_WRITTEN_ROWS =
+  "one branch changed the type, and its values differ from a plain cast only in a few rows that it also wrote: the other branch's values get a plain cast, so check them if the type was changed with USING";
 const WIDER: Readonly<Record<string, readonly string[]>> = { smallint: ['integer', 'bigint'], integer: ['bigint'] };
 
 /** `pairs`: of the base and theirs. */
@@ -153,8 +157,9 @@ class RetypedCheck implements RetypedColumns {
       // Nobody writes between this look and the ALTER TABLE.
       if (other === 'ours') await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
       if ((await this.#hasWritten(other, retyped, columns[other])) === false) continue;
-      if (await this.#areUpdates(retyped, side, conversions)) {
-        const note = `${schema}.${table}.${name}: ${columns.theirs.type === columns.ours.type ? TAKEN_AS_UPDATES : WIDENED}`;
+      const onUpdates = conversions && (await this.#noteOnUpdates(retyped, side, conversions.size));
+      if (onUpdates !== undefined) {
+        const note = `${schema}.${table}.${name}: ${onUpdates}`;
         if (!this.#conflicts.notes.includes(note)) this.#conflicts.notes.push(note);
         continue;
       }
@@ -192,20 +197,51 @@ class RetypedCheck implements RetypedColumns {
     return (await this.#hasWritten('ours', retyped, columns.ours, true)) === false;
   }
 
-  /** Both have given it the same type, or only the side has widened an integer, which needs no USING. Most of the side's values are as they were. */
-  async #areUpdates(
-    { tables, columns, name, remadeIn }: Retyped,
-    side: MergeSide,
-    conversions: ReadonlySet<string> | undefined,
-  ): Promise<boolean> {
-    const isAlike = columns.theirs.type === columns.ours.type && columns.ours.type !== columns.base.type;
-    const isWidened =
-      remadeIn.length === 0 &&
-      columns[side === 'ours' ? 'theirs' : 'ours'].type === columns.base.type &&
-      WIDER[columns.base.type]?.includes(columns[side].type) === true;
-    if (!(isAlike || isWidened) || conversions === undefined || conversions.size >= CONVERSIONS_MAX) return false;
-    const values = `SELECT FROM ${ownRows(tables.base)} WHERE ${quoteName(name)} IS NOT NULL OFFSET ${2 * conversions.size} LIMIT 1`;
+  /** The note if the side's differences from a plain cast count as updates. Most of its values must be as they were. */
+  async #noteOnUpdates(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<string | undefined> {
+    const { columns, remadeIn } = retyped;
+    if (differenceCount >= CONVERSIONS_MAX || !(await this.#hasMoreValues(retyped, 2 * differenceCount)))
+      return undefined;
+    if (columns.theirs.type === columns.ours.type && columns.ours.type !== columns.base.type) return TAKEN_AS_UPDATES;
+    if (remadeIn.length > 0 || columns[side === 'ours' ? 'theirs' : 'ours'].type !== columns.base.type)
+      return undefined;
+    // A wider integer needs no USING.
+    if (WIDER[columns.base.type]?.includes(columns[side].type) === true) return WIDENED;
+    return (await this.#areInWrittenRows(retyped, side, differenceCount)) ? IN_WRITTEN_ROWS : undefined;
+  }
+
+  /** Whether the base has more than `count` values in the column. */
+  async #hasMoreValues({ tables, name }: Retyped, count: number): Promise<boolean> {
+    const values = `SELECT FROM ${ownRows(tables.base)} WHERE ${quoteName(name)} IS NOT NULL OFFSET ${count} LIMIT 1`;
     return (await this.#sides.base.query(values)).rowCount === 1;
+  }
+
+  /**
+   * A USING clause changes no other column. So this is true if every differing value is in a row that also differs in a
+   * column of unchanged type, and if more rows than those were not written at all.
+   */
+  async #areInWrittenRows(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<boolean> {
+    const { tables, columns, name } = retyped;
+    const pair = this.#pair(tables.base, tables[side], WHOLE, columns[side]);
+    const { columns: names, key } = pair.table;
+    const typeIn = (table: Table, column: string) => table.columns.find((each) => each.name === column)?.type;
+    const othersAt = names.flatMap((each, at) => (typeIn(tables.base, each) === typeIn(tables[side], each) ? at : []));
+    const othersOf = (row: Cells): string => hash('sha256', JSON.stringify(othersAt.map((at) => row[at])));
+    const at = names.indexOf(name);
+    const [deleted, inserted] = [new Set<string>(), new Set<string>()];
+    let writtenCount = 0;
+    const mayBeConverted = await this.#some(side, pair, (change) => {
+      if (change.kind === 'update') {
+        if (othersOf(change.before) === othersOf(change.after)) return change.before[at] !== change.after[at];
+      } else if (key.length === 0 || key.includes(name)) {
+        if (change.kind === 'delete') deleted.add(othersOf(change.before));
+        else inserted.add(othersOf(change.after));
+      }
+      if (change.kind !== 'insert') writtenCount++;
+      return deleted.size + inserted.size > MATCHED_ROWS_MAX;
+    });
+    if (mayBeConverted !== false || !deleted.isDisjointFrom(inserted)) return false;
+    return this.#hasMoreValues(retyped, writtenCount + differenceCount);
   }
 
   /** Both have added a column, and in one side it has since taken the place of this one. */

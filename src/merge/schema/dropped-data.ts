@@ -1,14 +1,14 @@
 /** Of the tables and columns that theirs has dropped, those that have values in ours which the base does not have: they would be lost. */
 import type { StableId } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
-import type { RowChange } from '../../api/row-comparison.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
-import { isNewValue, withoutOthers } from '../core/column-changes.ts';
+import { withoutOthers } from '../core/column-changes.ts';
+import { DroppedValues } from '../core/dropped-values.ts';
 import { compareRows } from '../diff/compare-rows.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import type { Core, Sides } from './merge-facts.ts';
 import { isGenerated } from './generated-columns.ts';
-import { pairTables, WHOLE } from '../diff/table-pairs.ts';
+import { pairTables, type TablePair, WHOLE } from '../diff/table-pairs.ts';
 import { readNamed, type Table } from '../core/tables.ts';
 import type { MergeRole } from '../core/users-rights.ts';
 
@@ -76,27 +76,33 @@ async function heirsOf(client: Client, { schema, name }: Name): Promise<Name[]> 
   return (await client.query<Name>(HEIRS, [quoteName(schema, name)])).rows;
 }
 
-/** In the column, or, without one, in the table. Rows that are only gone have none, nor new ones with what the column began with. */
+/** In the column, or, without one, in the table. Deleted rows have none. */
 async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: string): Promise<boolean> {
   await role?.actAsOwnerOf(of);
-  const [before, now] = await Promise.all(
-    [base, ours].map(async (client) => {
-      const [table] = await readNamed(client, [of]);
-      return table === undefined || column === undefined ? table : withoutOthers(table, column);
-    }),
-  );
-  if (now === undefined) return false;
+  const [[before], [now]] = await Promise.all([readNamed(base, [of]), readNamed(ours, [of])]);
+  if (now === undefined || (column !== undefined && withoutOthers(now, column) === undefined)) return false;
   // Nobody writes between this look and the DROP.
   await lockTables(ours, [ownRows(now)], 'SHARE');
-  const pair = pairTables(before === undefined ? [] : [before], [now], WHOLE).pairs[0]!;
-  const at = column === undefined ? undefined : pair.table.columns.indexOf(column);
-  const initial = now.columns.find(({ name }) => name === column)?.missing;
-  const isNew = (change: RowChange): boolean => {
-    if (at === undefined) return change.kind !== 'delete';
-    return isNewValue(change, at) && (change.kind !== 'insert' || change.after[at] !== initial);
-  };
-  for await (const changes of compareRows(base, ours, pair)) {
-    if (changes.some(isNew)) return true;
+  const pairOf = (was: Table | undefined, is: Table) =>
+    pairTables(was === undefined ? [] : [was], [is], WHOLE).pairs[0]!;
+  if (column === undefined) {
+    for await (const changes of compareRows(base, ours, pairOf(before, now))) {
+      if (changes.some(({ kind }) => kind !== 'delete')) return true;
+    }
+    return false;
   }
-  return false;
+  const old = before?.columns.find(({ name }) => name === column);
+  const valuesIn = async (pair: TablePair): Promise<DroppedValues> => {
+    const values = await DroppedValues.of(base, pair.table, column, old);
+    for await (const changes of compareRows(base, ours, pair)) {
+      values.see(changes);
+      if (values.isCertain) break;
+    }
+    return values;
+  };
+  const narrow = pairOf(before && withoutOthers(before, column), withoutOthers(now, column)!);
+  const { isAnyNew, isAnyInserted } = await valuesIn(narrow);
+  if (isAnyNew || !isAnyInserted || narrow.table.key.length === 0) return isAnyNew;
+  // The other columns, which can be large, are read only to confirm that rows have moved to new keys.
+  return (await valuesIn(pairOf(before, now))).isAnyNew;
 }

@@ -1,0 +1,67 @@
+/**
+ * Decides whether one side's changes put values into a column that the other side dropped. Such values would be lost.
+ *
+ * A new row has no value of its own in the column if it has NULL or the column's constant default there, or if it
+ * replaces a deleted row that had the value. A row replaces another if only their keys differ. In a table without a key
+ * every update replaces a row, so equal values in the column are enough.
+ */
+import type { Client } from 'pg';
+import type { Cells, ComparedTable, RowChange } from '../../api/row-comparison.ts';
+import { isNewValue } from './column-changes.ts';
+import { constantDefaultOf } from './old-cells.ts';
+import { type Column, readCells } from './tables.ts';
+
+/** Bounds the memory for deleted and inserted rows that have no counterpart yet. Beyond it, inserted values are new. */
+const UNMATCHED_CHARACTERS_MAX = 4 * 1024 * 1024;
+
+export class DroppedValues {
+  /** True once no later change can alter the result. */
+  isCertain = false;
+  /** Whether a row was inserted with a value other than a default. */
+  isAnyInserted = false;
+  readonly #at: number;
+  readonly #matchedAt: readonly number[];
+  readonly #defaults: Cells;
+  /** Inserted minus deleted rows, by their matched cells. */
+  readonly #surplus = new Map<string, number>();
+  #characterCount = 0;
+
+  private constructor({ columns, key }: ComparedTable, column: string, defaults: Cells) {
+    this.#at = columns.indexOf(column);
+    this.#matchedAt = columns.flatMap((name, at) =>
+      name === column || (key.length > 0 && !key.includes(name)) ? at : [],
+    );
+    this.#defaults = defaults;
+  }
+
+  /** `column`: as the merge base has it. Undefined if the table is new. */
+  static async of(base: Client, table: ComparedTable, name: string, column?: Column): Promise<DroppedValues> {
+    const constant = column && constantDefaultOf(column);
+    const value = constant === undefined ? null : (await readCells(base, `SELECT ${constant}`))[0]![0]!;
+    return new DroppedValues(table, name, [null, value, column?.missing ?? null]);
+  }
+
+  get isAnyNew(): boolean {
+    return this.isCertain || this.#surplus.values().some((count) => count > 0);
+  }
+
+  see(changes: readonly RowChange[]): void {
+    for (const change of changes) {
+      if (this.isCertain) return;
+      if (change.kind === 'update') this.isCertain = isNewValue(change, this.#at);
+      else if (change.kind === 'insert') this.#count(change.after, 1);
+      else this.#count(change.before, -1);
+    }
+  }
+
+  #count(row: Cells, step: number): void {
+    if (this.#defaults.includes(row[this.#at]!)) return;
+    this.isAnyInserted ||= step > 0;
+    const cells = JSON.stringify(this.#matchedAt.map((at) => row[at]));
+    const count = this.#surplus.get(cells);
+    if (count === undefined) this.#characterCount += cells.length;
+    if (count !== undefined || this.#characterCount <= UNMATCHED_CHARACTERS_MAX)
+      this.#surplus.set(cells, (count ?? 0) + step);
+    else if (step > 0) this.isCertain = true;
+  }
+}

@@ -1,0 +1,50 @@
+/** Reports the columns that the source wrote and the target does not have, unless no new value would be lost. */
+import type { Client } from 'pg';
+import type { RowChange } from '../../../api/row-comparison.ts';
+import { conflictMessage } from '../../core/conflict-messages.ts';
+import type { Conflicts } from '../../core/conflicts.ts';
+import { DroppedValues } from '../../core/dropped-values.ts';
+import type { Column, Table } from '../../core/tables.ts';
+import type { TablePair } from '../../diff/table-pairs.ts';
+
+export class MissingColumns {
+  /** The compared columns of which the merge has left out a value. */
+  readonly skipped = new Set<string>();
+  readonly #base: Client;
+  readonly #pair: TablePair;
+  readonly #dropped: readonly Column[];
+  readonly #values = new Map<string, DroppedValues>();
+
+  constructor(base: Client, pair: TablePair, target: Table) {
+    this.#base = base;
+    this.#pair = pair;
+    this.#dropped = (pair.beforeTable?.columns ?? []).filter(
+      ({ name }) => pair.table.columns.includes(name) && target.columns.every((each) => each.name !== name),
+    );
+  }
+
+  /** Takes all changes of the source. */
+  async see(changes: readonly RowChange[]): Promise<void> {
+    for (const column of this.#dropped) {
+      const { name } = column;
+      if (!this.#values.has(name))
+        this.#values.set(name, await DroppedValues.of(this.#base, this.#pair.table, name, column));
+      this.#values.get(name)!.see(changes);
+    }
+  }
+
+  report(conflicts: Conflicts): void {
+    const { schema, name: table } = this.#pair.table;
+    for (const column of this.skipped) {
+      if (this.#values.get(column)?.isAnyNew === false) continue;
+      const conflict = {
+        kind: 'column_missing',
+        schema,
+        table,
+        column,
+        ...conflictMessage('columnDroppedInTarget'),
+      } as const;
+      if (conflicts.sideOf(conflict) !== 'ours') conflicts.add(conflict, ['ours']);
+    }
+  }
+}
