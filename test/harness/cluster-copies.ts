@@ -12,7 +12,7 @@ export class ClusterCopies implements AsyncDisposable {
 
   /** Without `parent`, the cluster is new. A parent is restarted. */
   async create(parent?: VanillaPostgres): Promise<VanillaPostgres> {
-    const postgres = new VanillaPostgres(17);
+    const postgres = new VanillaPostgres(Number(process.env['STRATA_TEST_PG_VERSION'] || 17));
     this.#all.push(postgres);
     if (parent === undefined) {
       await postgres.initdb(['--wal-segsize=1']);

@@ -4,11 +4,12 @@ import assert from 'node:assert/strict';
 /**
  * - `wrong`: the merge succeeded, and its result differs from the oracle's.
  * - `noted`: the same, but a note says that a backfill did not reach the other side's rows.
- * - `rejected`: the merge reported a conflict, although Postgres can run both sides' statements. This includes
- *   conflicts by design, such as a write to a table that the other side dropped.
+ * - `rejected`: the merge reported a conflict, although Postgres can run both sides' statements.
+ * - `required`: the same, but the oracle shows that one side drops values that the other side wrote. A merge must not
+ *   discard those without a resolution. After resolving for the drop, the result equals the oracle's.
  * - `incompatible`: Postgres cannot run one side's statements after the other's, so there is no oracle.
  */
-export type Verdict = 'wrong' | 'noted' | 'rejected' | 'incompatible';
+export type Verdict = 'wrong' | 'noted' | 'rejected' | 'required' | 'incompatible';
 
 export interface FailedRound {
   readonly verdict: Verdict;
@@ -19,10 +20,10 @@ export interface FailedRound {
   readonly script: string;
 }
 
-const VERDICTS: readonly Verdict[] = ['wrong', 'noted', 'rejected', 'incompatible'];
+const VERDICTS: readonly Verdict[] = ['wrong', 'noted', 'rejected', 'required', 'incompatible'];
 /** The bound is a rate, so it is checked only in long runs. */
 const BOUNDED_FROM_ROUNDS = 200;
-const REJECTED_SHARE_MAX = 0.1;
+const REJECTED_SHARE_MAX = 0.02;
 
 export class Tally {
   readonly #rounds: number;
@@ -32,10 +33,10 @@ export class Tally {
     this.#rounds = rounds;
   }
 
-  /** A round counts once. A wrong result replaces an earlier rejection. */
+  /** A round counts once. A wrong result replaces an earlier rejection, and any verdict replaces `required`. */
   add(round: FailedRound): void {
     const earlier = this.#failed.get(round.name)?.verdict;
-    if (earlier === undefined || (earlier === 'rejected' && round.verdict === 'wrong'))
+    if (earlier === undefined || earlier === 'required' || (earlier === 'rejected' && round.verdict === 'wrong'))
       this.#failed.set(round.name, round);
   }
 
@@ -43,6 +44,7 @@ export class Tally {
   report(print: (line: string) => void): void {
     const counts = VERDICTS.map((verdict) => `${this.#of(verdict).length} ${verdict} (${this.#percent(verdict)} %)`);
     print(`${this.#rounds} rounds: ${counts.join(', ')}`);
+    print(`with any conflict: ${this.#percent('rejected', 'required')} %`);
     for (const verdict of VERDICTS) {
       const byReason = [...Map.groupBy(this.#of(verdict), ({ why }) => reasonOf(why))];
       for (const [reason, all] of byReason.toSorted(([, a], [, b]) => b.length - a.length)) {
@@ -59,8 +61,8 @@ export class Tally {
     return [...this.#failed.values()].filter((round) => round.verdict === verdict);
   }
 
-  #percent(verdict: Verdict): string {
-    return ((100 * this.#of(verdict).length) / Math.max(this.#rounds, 1)).toFixed(1);
+  #percent(...verdicts: Verdict[]): string {
+    return ((100 * verdicts.flatMap((each) => this.#of(each)).length) / Math.max(this.#rounds, 1)).toFixed(1);
   }
 }
 

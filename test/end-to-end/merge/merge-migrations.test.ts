@@ -17,6 +17,7 @@ import {
   type ToolMigration,
 } from '../../../src/merge/testing/tool-migrations.test-data.ts';
 import { rounds, testsAll, unlessAll } from '../../extent.ts';
+import { discardingSchemas, type StoredValues, storedValuesOf } from './discarded-values.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { contentsOf, differenceOf } from '../../harness/schema-contents.ts';
@@ -24,7 +25,15 @@ import { contentsOf, differenceOf } from '../../harness/schema-contents.ts';
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const SCHEMAS = rounds(0, 200);
 const AT_ONCE = 50;
-const DROPPED_BUT_WRITTEN = /dropped in the \w+ branch, but its \w+ changed/;
+/** Matches the kind and message of a conflict. Rows of a partition that the target dropped are missing, or have no place. */
+const DROPPED_BUT_WRITTEN = /dropped in the \w+ branch, but its \w+ changed|^update_missing|no partition of relation/;
+
+/** Of a merge in which one side only migrates, and the other only writes rows. */
+interface Migration {
+  readonly side: MergeSide;
+  /** The schemas in which it drops values that the other side wrote. */
+  readonly discarding: ReadonlySet<string>;
+}
 
 interface Executed {
   readonly done: readonly string[];
@@ -83,10 +92,10 @@ class Batch {
   }
 
   /**
-   * Every conflict counts as a rejection, and its schema is dropped on both sides. The exception is a drop by `migrator`
+   * The schema of each conflict is dropped on both sides. The exception is a drop by `migration`
    * of what the other side wrote: it is resolved in favour of the drop, so that the result is still compared.
    */
-  async merge(source: string, into: string, options: MergedInto = {}, migrator?: MergeSide): Promise<void> {
+  async merge(source: string, into: string, options: MergedInto = {}, migration?: Migration): Promise<void> {
     for (;;) {
       const { conflicts, notes } = await branches.merge(source, { into, ...options });
       if (conflicts.length === 0) return void this.#notes.push(...notes);
@@ -95,10 +104,12 @@ class Batch {
       const [settle, failed] = [{ ...options.settle }, new Set<string>()];
       for (const [at, { id, kind, message }] of conflicts.entries()) {
         const step = `${options.undo === true ? 'undo of ' : ''}${source} into ${into}`;
-        this.fail('rejected', names[at]!, `${message ?? kind}\n${step}: ${JSON.stringify(conflicts[at])}`);
-        if (migrator !== undefined && DROPPED_BUT_WRITTEN.test(message ?? '')) {
+        const isDrop = migration !== undefined && DROPPED_BUT_WRITTEN.test(`${kind} ${message}`);
+        const verdict = isDrop && migration.discarding.has(names[at]!) ? 'required' : 'rejected';
+        this.fail(verdict, names[at]!, `${message ?? kind}\n${step}: ${JSON.stringify(conflicts[at])}`);
+        if (isDrop) {
           assert(!(id in settle), `the resolution had no effect: ${JSON.stringify(conflicts[at])}`);
-          settle[id] = { take: migrator };
+          settle[id] = { take: migration.side };
         } else failed.add(names[at]!);
       }
       await this.drop([...failed], options.undo === true ? [into] : [source, into]);
@@ -124,6 +135,11 @@ async function read(branch: string): Promise<Map<string, string[]>> {
   const steady = (line: string) =>
     line.startsWith('e ') ? line.replaceAll(/ 1\d/g, '') : line.replace(/ at( \d+)?/, '');
   return new Map(Array.from(contents, ([name, lines]) => [name, lines.map(steady)]));
+}
+
+async function readValues(branch: string): Promise<StoredValues> {
+  const client = await platform.connect(await branches.uri(branch));
+  return storedValuesOf(client).finally(() => client.end());
 }
 
 async function inBatches(
@@ -200,6 +216,7 @@ test(
       for (const each of [rows, both]) await batch.run(each, ({ rowsOnly }) => rowsOnly);
       const alone = await batch.run(schema, ({ schemaOnly }) => schemaOnly);
       const afterRows = await batch.run(both, ({ name }) => alone.get(name)!.done);
+      const discarding = discardingSchemas(await readValues(first), await readValues(rows), await readValues(both));
       const incompatible = [...afterRows].filter(([, { errors }]) => errors.length > 0);
       for (const [name, { errors }] of incompatible) batch.fail('incompatible', name, errors[0]!);
       await batch.drop(
@@ -207,7 +224,7 @@ test(
         [rows, schema],
       );
       const [source, into] = index % 2 === 0 ? [schema, rows] : [rows, schema];
-      await batch.merge(source, into, {}, source === schema ? 'theirs' : 'ours');
+      await batch.merge(source, into, {}, { side: source === schema ? 'theirs' : 'ours', discarding });
       await batch.assertHas(into, await read(both), `${source} into ${into}`);
       for (const each of [rows, schema, both, first]) await branches.delete(each);
     });

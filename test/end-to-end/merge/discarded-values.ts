@@ -1,0 +1,35 @@
+/** Finds the rounds in which the oracle itself discards written values, because a migration drops their table or column. */
+import type { Client } from 'pg';
+
+/** By schema, table OID and column number. Column 0 has whole rows. */
+export type StoredValues = ReadonlyMap<string, readonly string[]>;
+
+const QUERIES = `SELECT string_agg(format('SELECT %L, ARRAY(SELECT %s::text FROM ONLY %s AS whole_row)', concat_ws(' ', nspname, c.oid, number), name, c.oid::regclass), ' UNION ALL ')
+  FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace, LATERAL (
+    SELECT 0, 'whole_row' UNION ALL
+    SELECT attnum, quote_ident(attname) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+  ) AS columns (number, name)
+  WHERE nspname ~ '^s\\d' AND relkind = 'r' GROUP BY nspname`;
+
+export async function storedValuesOf(client: Client): Promise<StoredValues> {
+  const stored = new Map<string, string[]>();
+  for (const [text] of (await client.query<[string]>({ text: QUERIES, rowMode: 'array' })).rows) {
+    const { rows } = await client.query<[string, (string | null)[]]>({ text, rowMode: 'array' });
+    for (const [place, values] of rows)
+      stored.set(
+        place,
+        values.filter((value) => value !== null),
+      );
+  }
+  return stored;
+}
+
+/** The schemas with a table or column that gained a value from `base` to `written`, and is gone in `migrated`. */
+export function discardingSchemas(base: StoredValues, written: StoredValues, migrated: StoredValues): Set<string> {
+  const count = (values: readonly string[], value: string): number => values.filter((each) => each === value).length;
+  const discarded = [...written].filter(
+    ([place, values]) =>
+      !migrated.has(place) && values.some((each) => count(values, each) > count(base.get(place)!, each)),
+  );
+  return new Set(discarded.map(([place]) => place.split(' ')[0]!));
+}
