@@ -17,6 +17,7 @@ import { controlPlane } from './control-plane.ts';
 import { decode } from './decode.ts';
 import { durableCommits } from './durable-commits.ts';
 import { failover } from './failover.ts';
+import { fastForward } from './fast-forward.ts';
 import { forwardedWrites } from './forwarded-writes.ts';
 import { getPage } from './get-page.ts';
 import { growth } from './growth.ts';
@@ -74,6 +75,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   changes,
   merging,
   'merge-schema': mergeSchema,
+  'fast-forward': fastForward,
   scale: sizes,
   growth,
   space,
