@@ -1,24 +1,30 @@
 /** Connects a starting compute to a base (pgdata/bases.ts). */
-import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import type { Basebackup } from '../api/basebackup.ts';
+import { ownTurn } from '../base/process/own-turn.ts';
 import type { ComputeOptions } from './compute-options.ts';
 import type { Bases, BaseUse, BaseUser } from './pgdata/bases.ts';
 import { type InstanceTarget, toRelationFork, writePageMap } from './pgdata/data-directory.ts';
 import type { PageMap } from './pgdata/page-map.ts';
 
-/** Calls `writeDirectory` while the pageserver chooses a base, and then writes the page map. */
+/**
+ * Calls `writeDirectory` while the pageserver chooses a base, and then writes the page map. Each step takes longer with
+ * more relations, and blocks the process that admits all connections.
+ */
 export async function writeSharedInstance(
   options: ComputeOptions,
   { target, basebackup, signal }: { target: InstanceTarget; basebackup: Basebackup; signal: AbortSignal },
   writeDirectory: () => void,
 ): Promise<BaseUse | undefined> {
+  await ownTurn();
   const relations = basebackup.relations.map(toRelationFork);
   const attaching = basesOf(options)?.attach(userOf(options), basebackup.lsn, relations, signal);
   try {
-    await yieldToOthers(); // The request is sent.
+    await ownTurn(); // The request is sent.
     writeDirectory();
     const shared = (await attaching) ?? { base: undefined, relations };
+    await ownTurn();
     writePageMap(target, basebackup.lsn, shared);
+    await ownTurn(); // Postgres is spawned next.
     return shared.base;
   } catch (error) {
     (await attaching)?.base?.release();

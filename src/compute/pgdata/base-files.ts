@@ -126,7 +126,15 @@ export function shareForks(
       if (order > 0) break;
       if (order === 0) ranges.push([changed[changedAt + 4]!, changed[changedAt + 5]!]);
     }
-    return { ...relation, shared: { firstPage, blocks: Math.min(relation.blocks, forks[at + 4]!), changed: ranges } };
+    const { spc, db, rel, fork, blocks } = relation;
+    return {
+      spc,
+      db,
+      rel,
+      fork,
+      blocks,
+      shared: { firstPage, blocks: Math.min(blocks, forks[at + 4]!), changed: ranges },
+    };
   });
 }
 

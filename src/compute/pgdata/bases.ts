@@ -14,6 +14,7 @@ import { BASE_LEASE_KIND, type BaseChoice, type BasePoint } from '../../api/base
 import type { PageserverClient } from '../../api/pageserver.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
+import { ownTurn } from '../../base/process/own-turn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import {
@@ -121,6 +122,7 @@ export class Bases {
           candidates: offered.map(({ point }) => point),
         };
         const choice = await user.pageserver.chooseBase(request, choosing);
+        await ownTurn();
         for (const index of choice.obsolete) this.#retire(offered[index]!);
         const shared = this.#accept(user, choice, offered, relations);
         if (shared !== undefined) return shared;

@@ -186,7 +186,7 @@ export type PageMapReuse =
 
 /** Writes the page map of a compute that starts with no page of its own. A file that is there is replaced. */
 export function createPageMap(path: string, options: PageMapOptions): void {
-  const segments = options.relations.flatMap((relation) => segmentsOf(relation, options.filesOnFirstUse ? 1 : 0));
+  const segments = segmentsOf(options.relations, options.filesOnFirstUse ? 1 : 0);
   const table = encodeTable(options, segments);
   const temporary = `${path}.partial`;
   const file = openSync(temporary, 'w', 0o600);
@@ -201,11 +201,11 @@ export function createPageMap(path: string, options: PageMapOptions): void {
   renameSync(temporary, path);
 }
 
-/** Reads header, entries and gone words. Throws an Error that says what is wrong with the file. */
-export function readPageMap(path: string): PageMap {
+/** Reads header, entries (all, or those of `rels`) and gone words. Throws an Error that says what is wrong with the file. */
+export function readPageMap(path: string, rels?: ReadonlySet<number>): PageMap {
   const file = openSync(path, 'r');
   try {
-    return readOpenPageMap(file);
+    return readOpenPageMap(file, rels);
   } finally {
     closeSync(file);
   }
@@ -247,9 +247,10 @@ export class LocalPages {
   readonly #entries: ReadonlyMap<string, PageMapEntry>;
   readonly #states = new Map<PageMapEntry, Buffer>();
 
-  constructor(path: string) {
+  /** `rels`: the numbers of all relations that will be asked about. */
+  constructor(path: string, rels?: ReadonlySet<number>) {
     this.#path = path;
-    this.#entries = new Map(readPageMap(path).entries.map((entry) => [fileKey(entry), entry]));
+    this.#entries = new Map(readPageMap(path, rels).entries.map((entry) => [fileKey(entry), entry]));
   }
 
   /** True when the file existed at the start LSN. */
@@ -379,7 +380,10 @@ export function createRelationFolders(
   relations: readonly RelationFork[],
   owner?: FileOwner,
 ): void {
-  const folders = new Set(relations.map(({ spc, db }) => databasePath(spc, db, pgVersion)));
+  const firsts = relations.filter(
+    ({ spc, db }, at) => at === 0 || spc !== relations[at - 1]!.spc || db !== relations[at - 1]!.db,
+  );
+  const folders = new Set(firsts.map(({ spc, db }) => databasePath(spc, db, pgVersion)));
   for (const folder of folders) makeFolder(join(dataDir, folder), owner);
 }
 
@@ -404,22 +408,23 @@ interface Segment extends RelationForkKey {
   readonly shared: SharedBlocks | undefined;
 }
 
-/** At least `minSegments`, the last of which may then have no blocks. */
-function segmentsOf(relation: RelationFork, minSegments: number): Segment[] {
-  const { spc, db, rel, fork, blocks, source } = relation;
+/** At least `minSegments` for each fork, the last of which may then have no blocks. */
+function segmentsOf(relations: readonly RelationFork[], minSegments: number): Segment[] {
   const segments: Segment[] = [];
-  for (let segment = 0; segment < minSegments || segment * BLOCKS_PER_SEGMENT < blocks; segment++) {
-    segments.push({
-      spc,
-      db,
-      rel,
-      fork,
-      segment,
-      sourceRel: source?.rel ?? rel,
-      sourceFork: source?.fork ?? fork,
-      blocks: Math.min(blocks - segment * BLOCKS_PER_SEGMENT, BLOCKS_PER_SEGMENT),
-      shared: sharedFrom(relation.shared, segment * BLOCKS_PER_SEGMENT),
-    });
+  for (const { spc, db, rel, fork, blocks, source, shared } of relations) {
+    for (let segment = 0; segment < minSegments || segment * BLOCKS_PER_SEGMENT < blocks; segment++) {
+      segments.push({
+        spc,
+        db,
+        rel,
+        fork,
+        segment,
+        sourceRel: source?.rel ?? rel,
+        sourceFork: source?.fork ?? fork,
+        blocks: Math.min(blocks - segment * BLOCKS_PER_SEGMENT, BLOCKS_PER_SEGMENT),
+        shared: sharedFrom(shared, segment * BLOCKS_PER_SEGMENT),
+      });
+    }
   }
   return segments;
 }
@@ -427,6 +432,7 @@ function segmentsOf(relation: RelationFork, minSegments: number): Segment[] {
 /** The part that lies in the segment which begins at block `first`. */
 function sharedFrom(shared: SharedBlocks | undefined, first: number): SharedBlocks | undefined {
   if (shared === undefined || shared.blocks <= first) return undefined;
+  if (shared.blocks <= BLOCKS_PER_SEGMENT && shared.changed.length === 0) return shared;
   const blocks = Math.min(shared.blocks - first, BLOCKS_PER_SEGMENT);
   const changed = shared.changed
     .filter(([start, end]) => start < first + blocks && end > first)
@@ -460,25 +466,24 @@ function encodeTable(
   const useOffset = align64(namesOffset + entryRoom * 4);
   const statesOffset = useOffset + USE_BYTES;
   const bytes = Buffer.alloc(tableEnd);
+  const words = new Uint32Array(bytes.buffer, bytes.byteOffset, tableEnd / 4);
 
   let nextStates = statesOffset;
   const statesOffsets: number[] = [];
   segments.forEach((segment, number) => {
     const at = HEADER_BYTES + number * ENTRY_BYTES;
     const { spc, db, rel, fork, sourceRel, sourceFork, blocks } = segment;
-    [spc, db, rel, fork, segment.segment, sourceRel, sourceFork, blocks].forEach((value, i) =>
-      bytes.writeUInt32LE(value, at + i * 4),
-    );
+    words.set([spc, db, rel, fork, segment.segment, sourceRel, sourceFork, blocks], at / 4);
     writeU64(bytes, nextStates, at + 32);
     statesOffsets.push(nextStates);
-    bytes.writeUInt32LE(segment.shared?.firstPage ?? 0, at + 40);
-    bytes.writeUInt32LE(segment.shared?.blocks ?? 0, at + 44);
+    words[(at + 40) / 4] = segment.shared?.firstPage ?? 0;
+    words[(at + 44) / 4] = segment.shared?.blocks ?? 0;
     const isLogged = spc === DEFAULT_TABLESPACE && fork === FORK_MAIN && sourceFork === FORK_MAIN;
     const isFixed = options.isCompact === true && rel < FIRST_USER_RELATION && rel !== LARGE_OBJECT_RELATION;
     nextStates = align64(nextStates + (options.grows && isLogged && !isFixed ? BLOCKS_PER_SEGMENT : blocks));
     let slot = hashKey(segment) & (slotCount - 1);
-    while (bytes.readUInt32LE(indexOffset + slot * 4) !== 0) slot = (slot + 1) & (slotCount - 1);
-    bytes.writeUInt32LE(number + 1, indexOffset + slot * 4);
+    while (words[indexOffset / 4 + slot] !== 0) slot = (slot + 1) & (slotCount - 1);
+    words[indexOffset / 4 + slot] = number + 1;
   });
 
   const length = nextStates + furtherEntries * BLOCKS_PER_SEGMENT;
@@ -543,7 +548,7 @@ export function readBootId(): string {
 
 // --- reading ---
 
-function readOpenPageMap(file: number): PageMap {
+function readOpenPageMap(file: number, rels?: ReadonlySet<number>): PageMap {
   const header = readAt(file, 0, HEADER_BYTES);
   if (header.toString('latin1', 0, 8) !== MAGIC) throw new Error('it is not a page map');
   const version = header.readUInt32LE(8);
@@ -570,6 +575,7 @@ function readOpenPageMap(file: number): PageMap {
   const entries: PageMapEntry[] = [];
   for (let number = 0; number < entryCount; number++) {
     const at = HEADER_BYTES + number * ENTRY_BYTES;
+    if (rels?.has(table.readUInt32LE(at + 8)) === false) continue;
     const field = (index: number): number => table.readUInt32LE(at + index * 4);
     const statesOffset = readLsn(table, at + 32);
     const blocks = field(7);

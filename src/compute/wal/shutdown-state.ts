@@ -41,7 +41,7 @@ export function readShutdownState(instanceDir: string, timelineId: string, since
   const dataDir = join(instanceDir, 'data');
   const files = relationFiles(dataDir);
   const written = files.filter(({ file, path }) => mayHaveState(file) && statSync(path).mtimeMs >= sinceMs);
-  const local = new LocalPages(join(instanceDir, 'pages.map'));
+  const local = new LocalPages(join(instanceDir, 'pages.map'), new Set(written.map(({ file }) => file.rel)));
   const unlogged = new Set(files.filter(({ file }) => file.fork === FORK_INIT).map(({ file }) => nameOf(file)));
   const pages = written
     .filter(({ file }) => !unlogged.has(nameOf(file)) && !local.has({ ...file, fork: FORK_INIT, segment: 0 }))
