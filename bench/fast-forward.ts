@@ -11,7 +11,7 @@ export async function fastForward({ quick }: { readonly quick: boolean }): Promi
     const sizes = quick ? [1000, 100_000] : [20_000, 2_000_000];
     for (const size of sizes) await createMigration(branches, size);
     let round = 0;
-    const times = await inTurns(quick ? 1 : 5, ...sizes.map((size) => () => measure(branches, size, round++)));
+    const times = await inTurns(quick ? 1 : 3, ...sizes.map((size) => () => measure(branches, size, round++)));
     return sizes.map((size, at) => ({
       ...{ question: 'fast-forward', unit: 'ms', vanilla: undefined, strata: times[at]!, isRate: false },
       note: `${size} rewritten rows; ${(times[at]! / times[0]!).toFixed(2)} × the time for ${sizes[0]}`,
