@@ -42,7 +42,7 @@ export class DroppedValues {
   }
 
   get isAnyNew(): boolean {
-    return this.isCertain || this.#surplus.values().some((count) => count > 0);
+    return this.isCertain || [...this.#surplus.values()].some((count) => count > 0);
   }
 
   see(changes: readonly RowChange[]): void {

@@ -240,7 +240,7 @@ class RetypedCheck implements RetypedColumns {
       if (change.kind !== 'insert') writtenCount++;
       return deleted.size + inserted.size > MATCHED_ROWS_MAX;
     });
-    if (mayBeConverted !== false || !deleted.isDisjointFrom(inserted)) return false;
+    if (mayBeConverted !== false || [...deleted].some((row) => inserted.has(row))) return false;
     return this.#hasMoreValues(retyped, writtenCount + differenceCount);
   }
 
