@@ -22,7 +22,7 @@ const STRATEGIES = ['wal_log', 'file_copy'];
 const WORKER_COUNT = 4;
 const SMALL_MB = 10;
 /** Between two latency samples: a pool refills, and the last database is deleted. */
-const PAUSE_MS = 150;
+const PAUSE_MS = 250;
 /** After this, Strata's idle processes have returned their free memory. */
 const REST_MS = 23_000;
 
@@ -67,7 +67,7 @@ async function starts({ dataDir, installDir }: Setting): Promise<Row[]> {
     return performance.now() - beganMs;
   };
   const timesMs: number[] = [];
-  for (let round = 0; round < 6; round++) timesMs.push(await startMs({ kind: 'strata', dataDir, megabytes: 0 }));
+  for (let round = 0; round < 4; round++) timesMs.push(await startMs({ kind: 'strata', dataDir, megabytes: 0 }));
   const pgliteMs = await startMs({ kind: 'pglite', installDir, megabytes: 0 });
   return [
     row('start to the first row, empty data directory', 'ms', timesMs[0]!, undefined, `PGlite ${pgliteMs.toFixed(0)}`),
@@ -76,7 +76,7 @@ async function starts({ dataDir, installDir }: Setting): Promise<Row[]> {
 }
 
 async function latencies({ quick, dataDir, installDir, url }: Setting): Promise<Row[]> {
-  const count = quick ? 9 : 31;
+  const count = quick ? 9 : 21;
   const pooledMs = await firstRowMs({ kind: 'strata', dataDir, megabytes: SMALL_MB }, count);
   const rows = [row(`lease to the first row from a pool, ${SMALL_MB} MB`, 'ms', pooledMs)];
   for (const megabytes of [SMALL_MB, quick ? 30 : 1000]) {
@@ -105,7 +105,7 @@ async function firstRowMs(contender: Contender, count: number): Promise<number> 
 }
 
 async function throughput({ quick, dataDir, installDir, url }: Setting): Promise<Row[]> {
-  const [count, megabytes] = [quick ? 100 : 1000, SMALL_MB];
+  const [count, megabytes] = [quick ? 80 : 1000, SMALL_MB];
   const strata = { kind: 'strata', dataDir, megabytes } as const;
   await using _running = await openSource(strata);
   const pgliteRate = await testsPerSecond({ kind: 'pglite', installDir, megabytes }, 12);
@@ -118,7 +118,7 @@ async function throughput({ quick, dataDir, installDir, url }: Setting): Promise
   for (const strategy of STRATEGIES) {
     const postgres = { kind: 'postgres', url, megabytes, strategy } as const;
     await using _seeded = await openSource(postgres);
-    copyRates.push(await testsPerSecond(postgres, count / 5));
+    copyRates.push(await testsPerSecond(postgres, count / 10));
   }
   await rested;
   const after = usageMb(dataDir);

@@ -1,5 +1,5 @@
 /** The lifecycle of the computes of this host, by endpoint. */
-import { readFileSync } from 'node:fs';
+import { readFileSync, rmSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -329,10 +329,12 @@ export class LocalComputes implements ComputeLifecycle {
     const { directory, ownWal } = this.#options;
     await ownWal.bringFrom(join(directory.computesDir, endpointId));
     const logFile = join(directory.logsDir, `${endpointId}.log`);
-    for (const path of [logFile, logFile + OLD_LINES]) await rm(path, { force: true });
-    for (const parent of [directory.computesDir, directory.runDir]) {
-      // Not in this thread, which brings the commits of all computes to the safekeepers: it may be gigabytes.
-      await rm(join(parent, endpointId), { recursive: true, force: true, maxRetries: 20 });
+    const directories = [directory.computesDir, directory.runDir].map((parent) => join(parent, endpointId));
+    // Removing gigabytes must not block this thread, which sends all commits to the safekeepers. On a test platform,
+    // no commit waits for that, and rmSync needs much less CPU time.
+    const remove = this.#options.environment.isForTests ? rmSync : rm;
+    for (const path of [logFile, logFile + OLD_LINES, ...directories]) {
+      await remove(path, { recursive: true, force: true, maxRetries: 20 });
     }
     this.#filesChanged(endpointId);
   }

@@ -33,7 +33,7 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   const { safekeepers, pageserver, tokens } = environment;
   const ownWal = new OwnWal({
     directory: join(dataDirectory, 'own-wal'),
-    isLasting: environment.skipsFsync === true || directory.computesDir.startsWith(`${dataDirectory}/`),
+    isLasting: environment.isForTests === true || directory.computesDir.startsWith(`${dataDirectory}/`),
     safekeepers,
     pageserver,
     tokens,

@@ -47,8 +47,8 @@ export interface ComputeEnvironment {
   readonly adminPassword: string;
   /** When storage lags; those of api/settings/backpressure-limits.ts when absent. */
   readonly backpressure?: BackpressureLimits;
-  /** Only on a test platform: a commit survives the crash of any process, but not of the machine. */
-  readonly skipsFsync?: boolean;
+  /** On a test platform, computes are short-lived, and a commit does not survive a crash of the machine. */
+  readonly isForTests?: boolean;
   /** Undefined: commits wait for the safekeepers. */
   readonly ownWal?: OwnWal | undefined;
 }

@@ -86,7 +86,8 @@ export class Compute extends BaseCompute {
     options: ComputeOptions,
     parts: Omit<Instance, 'lsn'> & { proposer: Proposer; walPush: WalPush; streaming: Promise<void> },
   ) {
-    super(options, parts, { kind: 'compute', prewarms: !parts.isKept && options.spec.hasNoClients === undefined });
+    const prewarms = !parts.isKept && options.spec.hasNoClients === undefined && !options.environment.isForTests;
+    super(options, parts, { kind: 'compute', prewarms });
     this.#proposer = parts.proposer;
     this.#walPush = parts.walPush;
     this.#streaming = parts.streaming;
@@ -529,7 +530,7 @@ async function startConfirmed(
   const { ownWal, installation } = environment;
   const refused = new AbortController();
   const confirmed = (async (): Promise<void> => {
-    const flushed = environment.skipsFsync ? undefined : ownWal?.prepare(instanceDir);
+    const flushed = environment.isForTests ? undefined : ownWal?.prepare(instanceDir);
     const [{ startLsn, term }] = await Promise.all([election, lease, flushed]);
     if (startLsn !== lsn) throw new EndsElsewhere(`the branch ends at ${formatLsn(startLsn)}, not ${formatLsn(lsn)}`);
     await ownWal?.begin(spec.timelineId, { instanceDir, pgVersion: installation.pgVersion, term });
@@ -580,7 +581,7 @@ async function prepareDirectory(
     socketDir,
     hasTls: installation.tlsClients !== 'none',
     commitsByOwnWal: environment.ownWal !== undefined,
-    skipsFsync: environment.skipsFsync,
+    skipsFsync: environment.isForTests,
     hasLogicalReplication: spec.hasLogicalReplication === true,
     shard: spec.shard,
     extra: {

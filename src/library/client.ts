@@ -73,5 +73,9 @@ function diffOf(difference: RowDifference): Diff {
       rows: table.rows,
     })),
   );
-  return { tables, text: diffText(difference) };
+  // The WAL has sequences up to 32 values ahead, which would look like rows that the test inserted.
+  const databases = difference.databases
+    .filter((database) => database.tables.length + database.notes.length > 0)
+    .map((database) => ({ ...database, sequences: [] }));
+  return { tables, text: diffText({ ...difference, databases }) };
 }

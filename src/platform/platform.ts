@@ -237,14 +237,15 @@ function agentConfig({ options, host, services, shim }: Foundation): AgentConfig
     memoryLimitBytes: options.computeMemoryBytes,
     diskLimitBytes: options.computeDiskBytes,
     installations,
-    certificates,
+    // Signing a certificate for each test would take a large share of its compute's start.
+    certificates: options.kind === 'test' ? { for: () => host.certificateFor([]), watch: () => {} } : certificates,
     domains: [LOCAL_DOMAIN, ...(isIP(name) === 0 ? [name.toLowerCase()] : [])],
     environment: {
       user,
       shim,
       sharedMemoryDir,
       storageDir: directory.path,
-      skipsFsync: options.kind === 'test',
+      isForTests: options.kind === 'test',
       safekeepers,
       pageserver,
       pageAddress,

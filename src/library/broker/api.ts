@@ -39,10 +39,15 @@ function send(url: string, method: string, key: string, body: unknown): Promise<
   const headers = { authorization: `Bearer ${key}`, ...(body !== undefined && { 'content-type': 'application/json' }) };
   return new Promise((resolve, reject) => {
     const open = url.startsWith('https:') ? httpsRequest : httpRequest;
-    // An idle connection would close unnoticed during a synchronous setup, so each request has its own.
-    const request = open(url, { method, headers, timeout: TIMEOUT_MS, agent: false }, resolve);
+    const request = open(url, { method, headers, timeout: TIMEOUT_MS }, resolve);
     request.on('timeout', () => request.destroy(new Error(`no response within ${TIMEOUT_MS / 1000} s`)));
-    request.on('error', reject).end(JSON.stringify(body));
+    request.on('error', (error: NodeJS.ErrnoException) => {
+      // The server may have closed an idle connection while a synchronous setup was blocking this process.
+      const isStale = request.reusedSocket && ['ECONNRESET', 'EPIPE'].includes(error.code ?? '');
+      if (isStale) resolve(send(url, method, key, body));
+      else reject(error);
+    });
+    request.end(JSON.stringify(body));
   });
 }
 

@@ -8,7 +8,7 @@ export interface PoolSource {
 }
 
 /** Starting a compute would slow down the first connection to the database that was just leased. */
-const REFILL_DELAY_MS = 15;
+const REFILL_DELAY_MS = 30;
 const IDLE_MS = 120_000;
 
 export class Pool {
@@ -57,8 +57,9 @@ export class Pool {
     if (this.#isFilling) return;
     this.#isFilling = true;
     while (!this.#isDrained && this.#spares.length < this.#size) {
-      const spare = this.#source.create().then(async (database) => {
-        await this.#source.warm(database).catch(() => {}); // The first connection tries again.
+      const spare: Promise<Database> = this.#source.create().then(async (database) => {
+        // If it was taken meanwhile, or if this fails, the first connection wakes it.
+        if (this.#spares.includes(spare)) await this.#source.warm(database).catch(() => {});
         return database;
       });
       this.#spares.push(spare);

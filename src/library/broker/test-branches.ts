@@ -17,6 +17,8 @@ export const HOLD_MS = HOUR_MS;
 /** Tells these branches from those of people, whatever their names are. */
 const MARK = 'strata-test';
 const OPERATION_POLL_MS = 20;
+/** The platform deletes a project's branches one at a time, and each has a running compute until its turn. */
+const PENDING_DELETIONS_MAX = 8;
 const DIFF_ROWS = 100;
 
 export interface TestBranch extends Branch {
@@ -34,6 +36,9 @@ export class TestBranches {
   readonly #host: BrokerHost;
   /** The parent of each held branch. */
   readonly #held = new Map<string, string>();
+  /** Not known to have finished, oldest first. */
+  readonly #deletions: Change[] = [];
+  #catchingUp: Promise<void> | undefined;
   #renewal: Promise<void> | undefined;
 
   constructor(api: Api, projectId: string, host: BrokerHost) {
@@ -51,6 +56,7 @@ export class TestBranches {
 
   /** Rejects with `conflict` if the name is in use. */
   async hold(parentId: string, name: string): Promise<Database> {
+    await this.#keepPaceWithDeletions();
     const created = await this.#expiring(parentId, HOLD_MS, (expiry) =>
       this.#api.post<BranchCreated>(`${this.#path}/branches`, {
         branch: { parent_id: parentId, name, expires_at: expiry },
@@ -97,7 +103,8 @@ export class TestBranches {
   /** Permanently. The platform stops the compute and frees the space afterwards. */
   async delete(id: string): Promise<void> {
     this.#held.delete(id);
-    await this.#api.delete(`${this.#path}/branches/${id}?hard_delete=true`);
+    const deletion = await this.#api.delete<Change | undefined>(`${this.#path}/branches/${id}?hard_delete=true`);
+    if (deletion !== undefined) this.#deletions.push(deletion);
   }
 
   /** An expired branch stays recoverable for days, and uses space until then. */
@@ -122,6 +129,14 @@ export class TestBranches {
 
   diff(id: string): Promise<RowDifference> {
     return this.#api.get(`${this.#path}/branches/${id}/compare_rows?rows=${DIFF_ROWS}`);
+  }
+
+  async #keepPaceWithDeletions(): Promise<void> {
+    if (this.#deletions.length >= PENDING_DELETIONS_MAX) {
+      const older = this.#deletions.splice(0, this.#deletions.length - PENDING_DELETIONS_MAX / 2);
+      this.#catchingUp = this.#finished(older.at(-1)!).catch(() => {}); // The platform retries a failed deletion.
+    }
+    await this.#catchingUp;
   }
 
   async #update(id: string, branch: { name?: string; expires_at?: string }): Promise<void> {

@@ -8,6 +8,8 @@ import { readSecrets, runDirectoryOf } from '../host/platform-directory.ts';
 
 /** A diff reads rows as an owner that is not a superuser (merge/core/users-rights.ts). */
 const DIFF_ROLE = 'strata_diff';
+/** Planning it opens the catalogs that most queries need. */
+const WARMING_QUERY = 'SELECT count(*) FROM pg_catalog.pg_description WHERE objoid = 0 AND objsubid = 1';
 
 export function privateHost(dataDir: string, pgBinDir: string | undefined): BrokerHost {
   const options = ['--data-dir', dataDir, ...(pgBinDir === undefined ? [] : ['--pg-bin-dir', pgBinDir])];
@@ -33,7 +35,7 @@ async function warm({ url }: Database): Promise<void> {
   const client = new ExplicitClient({ connectionString: url.replace('sslmode=require', 'sslmode=disable') });
   client.on('error', () => {});
   await client.connect();
-  await client.end();
+  await client.query(WARMING_QUERY).finally(() => client.end());
 }
 
 function shellWord(text: string): string {

@@ -15,6 +15,7 @@ import { type JoinRequest, PROTOCOL_VERSION, SESSIONS_DIRECTORY } from '../../li
 import { keptPorts } from '../host/ports.ts';
 import { startPlatform } from '../platform.ts';
 import { privateHost } from './private-host.ts';
+import { removeTombstones } from './tombstones.ts';
 
 export interface PrivatePlatform {
   openSession(request: JoinRequest): Promise<Session>;
@@ -63,6 +64,7 @@ export async function startPrivatePlatform({ dataDir, pgBinDir }: JoinRequest): 
     async stop() {
       await Promise.allSettled([...brokers.values()].map(async (broker) => (await broker).close()));
       await platform.stop();
+      await removeTombstones(dataDir);
       flushCompileCache();
     },
   };

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { globSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
@@ -127,6 +127,17 @@ test('the owner is a superuser whose event triggers fire, and a diff lists commi
   await assert.rejects(db.keep(), /has been released/);
 });
 
+test('leases wait for deletions, so that computes do not accumulate', { skip: unlessAll }, async () => {
+  const seeded = await strata.template({ setup });
+  const work = async (): Promise<void> => {
+    for (let round = 0; round < 20; round++) {
+      assert.deepEqual(await withLease(seeded, ({ url }) => column(url, 'DELETE FROM notes RETURNING id')), [1]);
+      assert(readdirSync(join(dataDir, 'computes')).length < 30);
+    }
+  };
+  await Promise.all([work(), work(), work(), work()]);
+});
+
 test('strata exec --private runs the setup command once', async () => {
   const exec = (command: string) =>
     runCommand(
@@ -147,9 +158,12 @@ test('a failed test prints its rows and a connection string that works after a r
   await assert.rejects(failing, /expected failure/);
   const report = String(printed.mock.calls[0]!.arguments[0]);
   assert.match(report, /~ id=1 {2}body: seed → evidence/);
+  const tombstones = () => globSync('object-store/indexes/*/*-deleted', { cwd: dataDir });
+  const tombstonesBefore = tombstones();
   await strata.close();
   await assert.rejects(strata.template(), /is closed/);
   assert.throws(() => findPlatform(dataDir), /not running/);
+  assert(tombstonesBefore.length > 8 && tombstones().length < tombstonesBefore.length / 2);
 
   const command = `exec "$0" ${/npx strata (.*)/.exec(report)![1]}`;
   const holder = spawn('sh', ['-c', command, executable], { stdio: ['ignore', 'pipe', 'inherit'] });
@@ -169,6 +183,7 @@ test('after a crash of the platform, templates remain and leases are deleted', a
   await using db = await (await strata.template({ setup })).lease();
   assert.deepEqual(await column(db.url, 'SELECT body FROM notes'), ['seed']);
   assert.equal(buildCount, 1);
+  await runCommand(['scrub', '--data-dir', dataDir], process.env);
 });
 
 test('one platform serves several Postgres versions', { skip: unlessAll }, async () => {
