@@ -155,5 +155,6 @@ function usageMb(dataDir: string): { memory: number; disk: number } {
 }
 
 function row(question: string, unit: string, strata: number, vanilla?: number, note?: string): Row {
+  console.error(`  ${question}: ${strata.toFixed(1)} ${unit}, vanilla ${vanilla?.toFixed(1) ?? '–'} ${note ?? ''}`);
   return { question, unit, strata, vanilla, note, isRate: unit === '/s' };
 }

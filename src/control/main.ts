@@ -55,7 +55,7 @@ export interface PlatformAdmin {
   readonly tools?: StorageTools;
 }
 
-const FIRST_PROJECT_NAME = 'first';
+export const FIRST_PROJECT_NAME = 'first';
 
 export class ControlRole {
   readonly #dataDirectory: string;

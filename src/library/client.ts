@@ -7,6 +7,8 @@ import { diffText } from './diff-text.ts';
 import { checkOptions, FUNCTION, POOL_SIZE, TEXT, TEXTS } from './options.ts';
 import { templateHash } from './template-hash.ts';
 
+const BUILD_ATTEMPTS = 3;
+
 export function strataOf(session: Session, defaultPoolSize: number): Strata {
   let closing: Promise<void> | undefined;
   const isClosed = (): boolean => closing !== undefined;
@@ -36,29 +38,49 @@ export function leaseOf(session: Session, { id, url }: Database, isClosed = () =
     throw new StrataError('conflict', `this lease has been released: call ${method}() before the release`);
   };
   const release = async (): Promise<void> => {
+    if (keeping !== undefined) await keeping.catch(() => {});
     if (keeping === undefined && !isClosed()) await (releasing ??= session.release(id));
+  };
+  const forgetKeeping = (error: unknown): never => {
+    keeping = undefined;
+    throw error;
   };
   return {
     url,
     diff: async () => diffOf(await session.diff(held('diff'))),
-    keep: async () => (keeping ??= session.keep(held('keep'))),
+    keep: async () => (keeping ??= session.keep(held('keep')).catch(forgetKeeping)),
     release,
     [Symbol.asyncDispose]: release,
   };
 }
 
+/** A build counts only if the files were the same before and after its setup. */
 async function provideTemplate(session: Session, options: TemplateOptions): Promise<string> {
-  const claim = await session.claimTemplate(await templateHash(options));
-  if (claim.kind === 'built') return claim.id;
-  try {
-    await options.setup?.(claim.url);
-  } catch (error) {
-    // Under Jest, errors of Node's own modules are not instances of this realm's Error.
-    const message = String((error as Error | undefined)?.message ?? error);
-    await session.failTemplate(claim.id, message).catch(() => {}); // The error of the setup matters more.
-    throw error;
+  for (let attempt = 0; attempt < BUILD_ATTEMPTS; attempt++) {
+    const hash = await templateHash(options);
+    const claim = await session.claimTemplate(hash);
+    if (claim.kind === 'built') return claim.id;
+    const isUnchanged = async (): Promise<boolean> => (await templateHash(options)) === hash;
+    let isValid = false;
+    try {
+      if (await isUnchanged()) {
+        await options.setup?.(claim.url);
+        isValid = await isUnchanged();
+      }
+    } catch (error) {
+      // Under Jest, errors of Node's own modules are not instances of this realm's Error.
+      const message = String((error as Error | undefined)?.message ?? error);
+      await session.failTemplate(claim.id, message).catch(() => {}); // The error of the setup matters more.
+      throw error;
+    }
+    if (isValid) return session.finishTemplate(claim.id);
+    await session.release(claim.id);
   }
-  return session.finishTemplate(claim.id);
+  const next = 'exclude the files that the setup writes, with a pattern that starts with "!"';
+  throw new StrataError(
+    'conflict',
+    `the files of the template changed during each of ${BUILD_ATTEMPTS} builds: ${next}`,
+  );
 }
 
 function diffOf(difference: RowDifference): Diff {

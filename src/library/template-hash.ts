@@ -1,12 +1,18 @@
 /** The identity of a template. It does not depend on file times or on the location of the checkout. */
 import { createHash } from 'node:crypto';
-import { createReadStream } from 'node:fs';
+import { createReadStream, existsSync } from 'node:fs';
 import { sep } from 'node:path';
-import { glob } from 'tinyglobby';
+import { convertPathToPattern, glob } from 'tinyglobby';
 import { StrataError } from '../base/errors.ts';
 import type { TemplateOptions } from './contract.ts';
 
 export async function templateHash({ files = [], key, setup }: TemplateOptions): Promise<string> {
+  if (key === undefined && setup?.toString().endsWith('{ [native code] }')) {
+    throw new StrataError(
+      'bad-request',
+      'a bound setup function has no source text to identify its template: add a "key"',
+    );
+  }
   const hash = createHash('sha256').update(JSON.stringify([key, setup?.toString()]));
   for (const path of await findFiles(files)) {
     const contents = createHash('sha256');
@@ -19,7 +25,7 @@ export async function templateHash({ files = [], key, setup }: TemplateOptions):
 /** Every pattern must match: a misspelled one would leave the template stale without any sign. */
 async function findFiles(files: readonly string[]): Promise<string[]> {
   const cwd = process.cwd();
-  const patterns = files.map((pattern) => pattern.replaceAll(sep, '/'));
+  const patterns = files.map((entry) => (existsSync(entry) ? convertPathToPattern(entry) : entry.replaceAll(sep, '/')));
   const excluding = patterns.filter((pattern) => pattern.startsWith('!'));
   const paths = new Set<string>();
   for (const pattern of patterns.filter((each) => !excluding.includes(each))) {

@@ -26,6 +26,8 @@ type Run = (lease: Lease) => Promise<number>;
 
 /** As in a shell. */
 const NOT_FOUND_EXIT_CODE = 127;
+const NOT_EXECUTABLE_EXIT_CODE = 126;
+const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
 
 const HELP: CommandHelp = {
   notes: `
@@ -59,7 +61,13 @@ export function execCommand(context: CliContext, passedOn: readonly string[], ex
       if (!program || args.length > 0) throw new CliError('put the program after "--": strata exec -- npm test', 2);
       if (options.dataDir === '') throw new CliError('--data-dir must not be an empty string', 2);
       const run: Run = async (lease) => {
-        const code = await context.runProgram(program, programArguments, environmentFor(context, lease.url));
+        const code = await context
+          .runProgram(program, programArguments, environmentFor(context, lease.url))
+          .catch((error: NodeJS.ErrnoException) => {
+            if (error.code !== 'EACCES') throw error;
+            context.printError(`strata: "${program}" is not executable: run it with its interpreter, or use chmod +x`);
+            return NOT_EXECUTABLE_EXIT_CODE;
+          });
         if (code === undefined) context.printError(`strata: program "${program}" was not found: check PATH`);
         else if (code !== 0 && options.keepFailed) context.printError(await failureReport(lease));
         return code ?? NOT_FOUND_EXIT_CODE;
@@ -77,6 +85,7 @@ async function runShared(context: CliContext, options: ExecOptions, run: Run): P
   const broker = new Broker(api, project.id, sharedHost(api.origin, project.id));
   const session = broker.openSession();
   try {
+    await broker.purgeExpired();
     return await run(leaseOf(session, await session.lease(parent.id)));
   } finally {
     await broker.close();
@@ -87,8 +96,14 @@ async function runPrivately(context: CliContext, options: ExecOptions, run: Run)
   const { files, setup: command } = options;
   const setup = async (url: string): Promise<void> => {
     if (command === undefined) return;
+    let interruption: string | undefined;
+    const note = (signal: string): void => void (interruption = signal);
+    for (const signal of SIGNALS) process.on(signal, note);
     // Standard output belongs to the program, whether or not the setup runs.
     const code = await context.runProgram('/bin/sh', ['-c', `exec >&2; ${command}`], environmentFor(context, url));
+    for (const signal of SIGNALS) process.off(signal, note);
+    // Some migration tools stop early at a signal, and still report success.
+    if (interruption !== undefined) throw new CliError(`the setup command was interrupted by ${interruption}`);
     if (code !== 0) throw new CliError(`the setup command failed with exit status ${code}`);
   };
   await using strata = strataOf((await joinPrivatePlatform(options)).session, 0);

@@ -64,9 +64,19 @@ export class Broker {
       finishTemplate: async (id) => finishTemplate(branches, disown(id)),
       failTemplate: async (id, message) => failTemplate(branches, disown(id), message),
       fillPool: async (templateId, size) => this.#poolOf(templateId).fill(size),
-      lease: async (parentId) => own(await this.#poolOf(parentId).take()),
+      lease: async (parentId) => {
+        const database = await this.#poolOf(parentId).take().catch(ignoring('not-found'));
+        if (database !== undefined) return own(database);
+        throw new StrataError('not-found', `the template's branch ${parentId} was deleted: call template() again`);
+      },
       diff: (id) => branches.diff(id),
-      keep: async (id) => this.#keep(disown(id)),
+      keep: async (id) => {
+        const database = disown(id);
+        return this.#keep(database).catch(async (error: unknown) => {
+          await own(database);
+          throw error;
+        });
+      },
       release: async (id) => branches.delete(disown(id).id),
       close: async () => {
         closed.abort(new StrataError('conflict', 'this Strata object was closed during the request'));
@@ -85,6 +95,10 @@ export class Broker {
       const wasHeld = note !== undefined && (name.startsWith(LEASE_PREFIX) || name.startsWith(BUILD_PREFIX));
       if (wasHeld) await this.#branches.delete(id).catch(ignoring('conflict', 'locked'));
     }
+  }
+
+  async purgeExpired(): Promise<void> {
+    await this.#branches.purgeExpired(await this.#branches.list());
   }
 
   async close(): Promise<void> {

@@ -23,6 +23,8 @@ const TEMPLATE_LIFETIME_MS = 7 * 24 * HOUR_MS;
 const FAILURE_LIFETIME_MS = 60_000;
 const ABANDONED_AFTER_MS = 60_000;
 const POLL_MS = 100;
+/** Of attempts to create the branch while no other build is visible. */
+const REJECTIONS_MAX = 100;
 const NOTE_LENGTH_MAX = 1000;
 
 export async function claimTemplate(branches: TestBranches, inputHash: string, signal: AbortSignal): Promise<Claim> {
@@ -32,6 +34,7 @@ export async function claimTemplate(branches: TestBranches, inputHash: string, s
   // A restore or a major upgrade gives the parent another timeline.
   const hash = createHash('sha256').update(`${parent.timeline_id} ${inputHash}`).digest('hex').slice(0, 24);
   let awaitedId: string | undefined;
+  let rejectionCount = 0;
   for (; ; listed = await branches.list(hash)) {
     signal.throwIfAborted();
     const template = named(listed, TEMPLATE_PREFIX + hash);
@@ -46,6 +49,7 @@ export async function claimTemplate(branches: TestBranches, inputHash: string, s
       const own = await branches.hold(parent.id, BUILD_PREFIX + hash).catch(async (error: unknown) => {
         ignoring('conflict', 'locked')(error);
         awaitedId = named(await branches.list(hash), BUILD_PREFIX + hash)?.id;
+        if (awaitedId === undefined && ++rejectionCount > REJECTIONS_MAX) throw error;
       });
       if (own !== undefined) {
         // Another build may have begun and finished since the listing.

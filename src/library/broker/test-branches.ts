@@ -8,13 +8,14 @@ import type { RowDifference } from '../../api/v2/diffs.ts';
 import type { ConnectionUri } from '../../api/v2/endpoints.ts';
 import type { Operation, OperationResponse } from '../../api/v2/operations.ts';
 import { StrataError } from '../../base/errors.ts';
-import { type Api, ignoring } from './api.ts';
+import type { Api } from './api.ts';
 import type { BrokerHost, Database } from './session.ts';
 
 export const HOUR_MS = 3_600_000;
 /** Long, because a process that is paused in a debugger cannot renew. */
 export const HOLD_MS = HOUR_MS;
-/** Tells these branches from those of people, whatever their names are. */
+/** A branch is the library's only with both this name and this annotation. Renaming a branch adopts it. */
+const OWN_NAME = /^test-(template|build|failure|lease|kept)-[0-9a-f]{12}/;
 const MARK = 'strata-test';
 const OPERATION_POLL_MS = 20;
 /** The platform deletes a project's branches one at a time, and each has a running compute until its turn. */
@@ -22,7 +23,7 @@ const PENDING_DELETIONS_MAX = 8;
 const DIFF_ROWS = 100;
 
 export interface TestBranch extends Branch {
-  /** Undefined if no broker created the branch. */
+  /** Undefined if the branch is not the library's. */
   readonly note: string | undefined;
 }
 
@@ -51,7 +52,10 @@ export class TestBranches {
   async list(search = ''): Promise<TestBranch[]> {
     const path = `${this.#path}/branches?include_deleted=true${search && `&search=${search}`}`;
     const { branches, annotations } = await this.#api.get<BranchList>(path);
-    return branches.map((branch) => ({ ...branch, note: annotations[branch.id]?.value[MARK] }));
+    return branches.map((branch) => ({
+      ...branch,
+      note: OWN_NAME.test(branch.name) ? annotations[branch.id]?.value[MARK] : undefined,
+    }));
   }
 
   /** Rejects with `conflict` if the name is in use. */
@@ -110,7 +114,7 @@ export class TestBranches {
   /** An expired branch stays recoverable for days, and uses space until then. */
   async purgeExpired(branches: readonly TestBranch[]): Promise<void> {
     const expired = branches.filter(({ note, recovery }) => note !== undefined && recovery?.deletion_method === 'ttl');
-    for (const { id } of expired) await this.delete(id).catch(ignoring('conflict', 'locked'));
+    for (const { id } of expired) await this.delete(id).catch(() => {}); // The next run tries again.
   }
 
   async wake({ endpointId }: Database): Promise<void> {

@@ -29,6 +29,7 @@ import { createHash, randomBytes } from 'node:crypto';
 import { existsSync, lstatSync, mkdirSync, readFileSync, realpathSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
+import { NODE_FILE_NAME } from '../../api/control.ts';
 import type { PlatformKind } from '../../api/start-options.ts';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
@@ -86,6 +87,14 @@ export function openPlatformDirectory(
   mkdirSync(logsDir, { recursive: true, mode: 0o700 });
   mkdirSync(computesDir, { recursive: true, mode: 0o711 });
   return { path, logsDir, computesDir, runDir, libraryDirs: reachable ? [path, runDir] : [runDir] };
+}
+
+export function assertNoClusterRole(dataDir: string): void {
+  if (!existsSync(join(dataDir, NODE_FILE_NAME))) return;
+  throw new StrataError(
+    'conflict',
+    `${dataDir} belongs to a role of a cluster: start it with "strata run", or choose another directory with --data-dir`,
+  );
 }
 
 /** The likeliest wrong directory is one of the Postgres whose data is to be brought in. */

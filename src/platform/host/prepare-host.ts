@@ -1,5 +1,4 @@
 /** The first phase of a start: checks the machine, locks the data directory, and opens what every role needs. It starts no role. */
-import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { CertificatesClient } from '../../api/certificates.ts';
 import { LOOPBACK } from '../../base/net/addresses.ts';
@@ -18,7 +17,6 @@ import {
 } from '../../compute/process/installation.ts';
 import { makeSharedMemoryDir, removeSharedMemoryDir } from '../../compute/process/shared-memory.ts';
 import { type Certificates, openCertificates, withLocalNames } from './certificates.ts';
-import { NODE_FILE_NAME } from '../../api/control.ts';
 import type { StartOptions } from '../../api/start-options.ts';
 import { ShimLibrary } from '../../compute/shim/library.ts';
 import { type ListenOptions, loopbackRefusal } from '../../proxy/listener.ts';
@@ -26,6 +24,7 @@ import { assertOwnHost } from './api-listener.ts';
 import { assertPortFree, choosePooledPort, isInUse, portRefused } from './client-ports.ts';
 import {
   assertKind,
+  assertNoClusterRole,
   loadOrMakeSecrets,
   openPlatformDirectory,
   type PlatformDirectory,
@@ -147,14 +146,6 @@ async function chooseProxyPlace(
     `could not give endpoints their own loopback addresses; local clients must connect to ${LOOPBACK}`,
   );
   return { host, libraryDirs: undefined };
-}
-
-function assertNoClusterRole(dataDir: string): void {
-  if (!existsSync(join(dataDir, NODE_FILE_NAME))) return;
-  throw new StrataError(
-    'conflict',
-    `${dataDir} belongs to a role of a cluster: start it with "strata run", or choose another directory with --data-dir`,
-  );
 }
 
 async function lockPlatform(directory: PlatformDirectory): Promise<DirectoryLock> {

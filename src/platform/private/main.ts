@@ -21,7 +21,7 @@ import {
   SESSIONS_DIRECTORY,
   socketPath,
 } from '../../library/session-socket.ts';
-import { assertKind, openPlatformDirectory } from '../host/platform-directory.ts';
+import { assertKind, assertNoClusterRole, openPlatformDirectory } from '../host/platform-directory.ts';
 import type { PrivatePlatform } from './private-platform.ts';
 
 /** Bridges the gap between two test files that run in processes of their own. */
@@ -34,6 +34,7 @@ export async function runPrivatePlatform(requestText = ''): Promise<void> {
   ignoreOutputErrors();
   try {
     const request = JSON.parse(requestText) as JoinRequest;
+    assertNoClusterRole(request.dataDir);
     assertKind(request.dataDir, 'test');
     const { path } = openPlatformDirectory(request.dataDir, unprivilegedUser());
     const lock = await lockUnlessServed(path);

@@ -3,11 +3,13 @@ import { readFileSync } from 'node:fs';
 import { flushCompileCache } from 'node:module';
 import { join } from 'node:path';
 import { API_KEY_FILE_NAME, DEFAULT_SUSPEND_TIMEOUT_SECONDS } from '../../api/control.ts';
+import type { ProjectList } from '../../api/v2/projects.ts';
 import { StrataError } from '../../base/errors.ts';
 import { LOOPBACK } from '../../base/net/addresses.ts';
 import { packageVersion } from '../../base/process/package-version.ts';
 import { restWhenIdle } from '../../base/process/resting.ts';
-import { httpApi } from '../../library/broker/api.ts';
+import { FIRST_PROJECT_NAME } from '../../control/main.ts';
+import { type Api, httpApi } from '../../library/broker/api.ts';
 import { Broker } from '../../library/broker/broker.ts';
 import { provideProject } from '../../library/broker/project.ts';
 import type { Session } from '../../library/broker/session.ts';
@@ -41,7 +43,8 @@ export async function startPrivatePlatform({ dataDir, pgBinDir }: JoinRequest): 
   const brokers = new Map<number, Promise<Broker>>();
   const openBroker = async (pgVersion: number): Promise<Broker> => {
     try {
-      const projectId = await provideProject(api, { name: `tests-${pgVersion}`, pg_version: pgVersion });
+      await renameFirstProject(api);
+      const projectId = await provideProject(api, { name: projectName(pgVersion), pg_version: pgVersion });
       const broker = new Broker(api, projectId, privateHost(dataDir, pgBinDir));
       await broker.deleteLeftovers();
       return broker;
@@ -68,6 +71,17 @@ export async function startPrivatePlatform({ dataDir, pgBinDir }: JoinRequest): 
       flushCompileCache();
     },
   };
+}
+
+/** Uses the project that every platform starts with, so that commands need no --project. */
+async function renameFirstProject(api: Api): Promise<void> {
+  const [only, other] = (await api.get<ProjectList>('/projects')).projects;
+  if (only?.name !== FIRST_PROJECT_NAME || other !== undefined) return;
+  await api.patch(`/projects/${only.id}`, { project: { name: projectName(only.pg_version) } });
+}
+
+function projectName(pgVersion: number): string {
+  return `tests-${pgVersion}`;
 }
 
 function mismatch(dataDir: string, running: string): StrataError {

@@ -58,6 +58,7 @@ test('eight processes share one platform and one build, and all get the error of
   await assertBuiltOnce(t, { dataDir }, branchNames);
   strata = await startStrata({ dataDir });
   assert.equal(statSync(join(dataDir, 'sessions')).mode & 0o777, 0o700);
+  assert.match((await runCommand(['branches', 'list', '--data-dir', dataDir], process.env)).stdout, /test-template-/);
 });
 
 test('a killed process loses its leases, and another process takes over its build', async (t) => {
@@ -72,7 +73,7 @@ test('a killed process loses its leases, and another process takes over its buil
 });
 
 test('a template is built again when its files change, and cannot be written afterwards', async () => {
-  const migrations = join(root, 'migrations');
+  const migrations = join(root, '(migrations)');
   mkdirSync(migrations);
   const urls: string[] = [];
   for (const text of ['one', 'one', 'two', 'one']) {
@@ -83,7 +84,22 @@ test('a template is built again when its files change, and cannot be written aft
   await assert.rejects(column(urls[0]!, 'SELECT 1'), /endpoint/);
   await assert.rejects(strata.template({ files: [migrations, 'migratoins/**'] }), /no file matches "migratoins/);
   await assert.rejects(strata.template({ file: [] } as never), /no option "file": use files/);
+  await assert.rejects(strata.template({ setup: setup.bind(null) }), /add a "key"/);
   await assert.rejects(strata.template({ poolSize: -1 }), /from 0 to 64, not -1/);
+});
+
+test('a build is discarded if a file changes during its setup', async () => {
+  const file = join(root, 'edited.sql');
+  const edits = ['2'];
+  const load = (url: string): Promise<unknown> => {
+    for (const text of edits.splice(0)) writeFileSync(file, text);
+    return column(url, `CREATE TABLE version AS SELECT ${readFileSync(file, 'utf8')}`);
+  };
+  for (const expected of [2, 1]) {
+    writeFileSync(file, '1');
+    const template = strata.template({ files: [file], setup: load, poolSize: 0 });
+    assert.deepEqual(await withLease(template, ({ url }) => column(url, 'TABLE version')), [expected]);
+  }
 });
 
 test('commits, notifications, roles and settings reach other connections, but no other lease', async (t) => {
@@ -132,7 +148,7 @@ test('leases wait for deletions, so that computes do not accumulate', { skip: un
   const work = async (): Promise<void> => {
     for (let round = 0; round < 20; round++) {
       assert.deepEqual(await withLease(seeded, ({ url }) => column(url, 'DELETE FROM notes RETURNING id')), [1]);
-      assert(readdirSync(join(dataDir, 'computes')).length < 30);
+      assert(readdirSync(join(dataDir, 'own-wal')).length < 25);
     }
   };
   await Promise.all([work(), work(), work(), work()]);
@@ -146,6 +162,7 @@ test('strata exec --private runs the setup command once', async () => {
     );
   assert.deepEqual(await exec('echo migrating'), { stdout: 'stratadb\n', stderr: 'migrating\n' });
   assert.deepEqual(await exec('echo migrating'), { stdout: 'stratadb\n', stderr: '' });
+  await assert.rejects(exec('kill -INT $PPID; sleep 1'), { stdout: '', stderr: /interrupted by SIGINT/ });
   await assert.rejects(exec('exit 3'), { code: 1, stdout: '', stderr: /setup command failed with exit status 3/ });
 });
 

@@ -53,6 +53,8 @@ test('eight processes share one project and one build, and all get the error of 
 test('the leases of killed processes expire, and the next run frees their space', async () => {
   const leases = await branches('test-lease-');
   assert.equal(leases.filter((lease) => lease.expires_at !== undefined).length, 8);
+  const { id, project_id: projectId } = leases[0]!;
+  await platform.api('PATCH', `/projects/${projectId}/branches/${id}`, { branch: { name: 'adopted' } });
   for (const lease of leases) await age(lease, 2_000);
   await waitUntil(
     async () => (await branches('test-lease-')).every((each) => each.recovery),
@@ -61,6 +63,7 @@ test('the leases of killed processes expire, and the next run frees their space'
   await using strata = await connectStrata(access);
   await strata.template();
   assert.deepEqual(await branches('test-lease-'), []);
+  assert((await branches('adopted'))[0]?.recovery, 'a renamed branch stays recoverable');
 });
 
 test('a stalled build is taken over, and both builders then use the same template', async (t) => {
@@ -99,6 +102,7 @@ test('strata exec passes on the exit status, and deletes its branch', async () =
   await assert.rejects(exec('--', process.execPath, ...script(code)), { code: 7, stdout: '[ 1 ]\n[]\n' });
   await assert.rejects(exec('--', 'sh', '-c', 'kill -TERM $PPID; exec sleep 60'), { code: 143 });
   await assert.rejects(exec('--', 'no-such-program'), { code: 127, stderr: /"no-such-program" was not found/ });
+  await assert.rejects(exec('--', import.meta.filename), { code: 126, stderr: /is not executable/ });
   await assert.rejects(exec('true'), { code: 2, stderr: /after "--"/ });
   assert.deepEqual(await branches('test-lease-', 'first'), []);
   assert.equal(await platform.psql('TABLE notes'), '1');
