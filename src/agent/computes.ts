@@ -332,7 +332,7 @@ export class LocalComputes implements ComputeLifecycle {
     const directories = [directory.computesDir, directory.runDir].map((parent) => join(parent, endpointId));
     // Removing gigabytes must not block this thread, which sends all commits to the safekeepers. On a test platform,
     // no commit waits for that, and rmSync needs much less CPU time.
-    const remove = this.#options.environment.isForTests ? rmSync : rm;
+    const remove: typeof rm = this.#options.environment.isForTests ? async (...args) => rmSync(...args) : rm;
     for (const path of [logFile, logFile + OLD_LINES, ...directories]) {
       await remove(path, { recursive: true, force: true, maxRetries: 20 });
     }
