@@ -71,6 +71,13 @@ export const noDjango =
   ['django', 'psycopg2'].some((name) => !existsSync(`/usr/lib/python3/dist-packages/${name}`)) &&
   'there is no Django: apt install python3-django python3-psycopg2';
 
+/** Debian's, as other Rubies do not find its packages. */
+export const DEBIAN_RUBY = '/usr/bin/ruby';
+
+export const noActiveRecord =
+  ['ruby-activerecord', 'ruby-pg'].some((name) => !existsSync(`/usr/share/doc/${name}`)) &&
+  'there is no Active Record: apt install ruby-activerecord ruby-pg';
+
 export const PGJDBC = '/usr/share/java/postgresql.jar';
 
 export const noPgjdbc =
