@@ -1,6 +1,8 @@
 /** Runs a scatter read on all shards (sharding/scatter/). */
+import { literal } from '../../postgres/sql-text.ts';
 import { encodeMessage } from '../../postgres/wire.ts';
 import { combineQuery, type ScatterPlan, shardQuery } from '../../sharding/scatter/scatter.ts';
+import { notScatterable } from '../../sharding/scatter/sql.ts';
 import type { MessageCutter } from '../pool/message-cutter.ts';
 import { FROM_SERVER } from '../pool/messages.ts';
 import { JOBS } from './background-jobs.ts';
@@ -29,6 +31,7 @@ export async function runScatter(
   const home = places[0]!.link;
   const { bound, text } = command;
   const description = await describe(home, bound ?? ownStatement(text));
+  if (plan.unsafePolicyTable !== undefined) await rejectRowSecurity(home, plan.unsafePolicyTable);
   const types = Buffer.from(description.parameterTypes, 'latin1');
   const parameters = bound && parametersOf(bound.bind);
   const statement = (sql: string | Uint8Array): OwnStatement => ({ ...ownStatement(sql, types), parameters });
@@ -48,6 +51,16 @@ export async function runScatter(
   if (held !== undefined) return;
   if (plan.isCopy) out.add(COPY_DONE);
   out.completion = encodeMessage('C', `${plan.isCopy ? 'COPY' : 'SELECT'} ${result.rowCount}\0`);
+}
+
+/** Policies do not apply to the owner, so a dump can read the table. */
+async function rejectRowSecurity(home: Link, table: string): Promise<void> {
+  const rows = new HeldRows();
+  await run(home, ownStatement(`SELECT pg_catalog.row_security_active(${literal(table)})`), rows);
+  if (rows.take()[0]![0] === 'f') return;
+  throw notScatterable(
+    `a policy of table ${table} that applies a cast, arithmetic, a function or a subquery to columns`,
+  );
 }
 
 /** Reads the shards' rows, and returns the query that combines them. */

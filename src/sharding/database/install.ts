@@ -17,11 +17,21 @@ const OBJECTS = `
   WHERE refclassid = 'pg_namespace'::regclass AND refobjid = to_regnamespace('strata_shards') AND deptype = 'n'
   UNION ALL SELECT 'pg_namespace'::regclass, to_regnamespace('strata_shards')`;
 
+/**
+ * Postgres evaluates the conditions of a scan by increasing cost, so it compares the key before all conditions with
+ * more than one call. These functions can fail in a single call. At a slightly higher cost, they follow the key too, and
+ * never see a row that awaits cleanup.
+ */
+const setPredicateCost = (cost: number): string => `
+  UPDATE pg_proc SET procost = ${cost} WHERE oid < 16384 AND prorettype = 'bool'::regtype AND procost < 2
+    AND prosrc ~ 'regex|like|^jsonb_(bool|path_)'`;
+
 /** Dropping a member would drop the extension, with all functions of users. The DO block would then fail. */
 const DROP = `
   DELETE FROM pg_depend WHERE deptype = 'e' AND refobjid = (SELECT oid FROM pg_extension WHERE extname = 'plpgsql')
     AND (SELECT coalesce(schema, identity) FROM pg_identify_object(classid, objid, 0)) = 'strata_shards';
   DROP SCHEMA IF EXISTS strata_shards CASCADE;
+  ${setPredicateCost(1)};
   DO $$ BEGIN END $$`;
 
 const RIGHTS = `
@@ -46,7 +56,9 @@ const OBSTACLES = `
 export function install(client: Client, declaration: Declaration): Promise<number> {
   return inTransaction(client, async () => {
     reject((await client.query<{ message: string }>(OBSTACLES)).rows.map(({ message }) => message));
-    await client.query([DROP, TABLES, ROW_CHANGES, CLEANUP, GLOBAL_TRANSACTIONS, RIGHTS].join(';\n'));
+    await client.query(
+      [DROP, TABLES, ROW_CHANGES, CLEANUP, GLOBAL_TRANSACTIONS, RIGHTS, setPredicateCost(1.01)].join(';\n'),
+    );
     const { rows } = await client.query<{ described: Described; oid: number }>(
       'SELECT strata_shards.describe() AS described, oid FROM pg_database WHERE datname = current_database()',
     );

@@ -89,6 +89,9 @@ function planIndex(
 function checkAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: ShardedSchema): void {
   for (const node of cmds) {
     const { subtype, name, def } = (node as { AlterTableCmd: AlterTableCmd }).AlterTableCmd;
+    if (def !== undefined && 'PartitionCmd' in def && def.PartitionCmd.concurrent === true) {
+      throw new Rejection('ST-S011', 'DETACH PARTITION CONCURRENTLY is not supported: omit CONCURRENTLY');
+    }
     if (subtype !== 'AT_AddColumn' && subtype !== 'AT_AlterColumnType' && subtype !== 'AT_DropColumn') continue;
     const table = schema.findRelation(relation!.schemaname, relation!.relname!);
     const tableClass = table && schema.classOf(table);

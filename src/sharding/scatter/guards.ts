@@ -2,13 +2,16 @@
  * Keeps the conditions of a scatter read from failing on the outdated rows that a shard has of other buckets. Postgres
  * chooses the order of conditions, and only CASE makes it check the bucket first.
  */
-import type { A_Expr, Node } from 'libpg-query';
-import { contains, names } from '../parse.ts';
+import { isDeepStrictEqual } from 'node:util';
+import type { A_Expr, Node, SelectStmt } from 'libpg-query';
+import { contains, names, parseStatements } from '../parse.ts';
 
 /** These fail on no value, and often have an index, which CASE would make useless. */
 const SAFE_OPERATORS = new Set('= <> < <= > >= -> ->> #> #>> @> <@ && ? ?| ?& @@'.split(' '));
 const SAFE_FUNCTIONS = new Set(['lower', 'upper']);
 const SAFE_NODES = new Set(['BoolExpr', 'NullTest', 'BooleanTest', 'RowExpr', 'List', 'A_ArrayExpr']);
+/** Keeps Postgres from moving the expressions of a subquery into the scan of the table that it refers to. */
+const OFFSET_ZERO: SelectStmt = { limitOffset: { A_Const: { ival: {} } }, limitOption: 'LIMIT_OPTION_COUNT' };
 
 /** `isOwned` is the condition on the bucket. The result is equivalent for the rows that satisfy it. */
 export function guarded(expression: Node, isOwned: Node): Node {
@@ -23,18 +26,28 @@ export function guarded(expression: Node, isOwned: Node): Node {
   return { ...expression, [type]: operands };
 }
 
-/** Guards the conditions of the joins that include the sharded table. */
+/** Guards the conditions of the joins that include the sharded table, and lateral subqueries. */
 export function withGuardedJoins(item: Node, table: object, isOwned: Node): Node {
-  if (!('JoinExpr' in item) || !includes(item, table)) return item;
+  if ('RangeSubselect' in item && item.RangeSubselect.lateral === true) {
+    const { SelectStmt: select } = item.RangeSubselect.subquery as { SelectStmt: SelectStmt };
+    return { RangeSubselect: { ...item.RangeSubselect, subquery: { SelectStmt: { ...select, ...OFFSET_ZERO } } } };
+  }
+  if (!('JoinExpr' in item)) return item;
   const { larg, rarg, quals } = item.JoinExpr;
   return {
     JoinExpr: {
       ...item.JoinExpr,
       larg: withGuardedJoins(larg!, table, isOwned),
       rarg: withGuardedJoins(rarg!, table, isOwned),
-      ...(quals && { quals: guarded(quals, isOwned) }),
+      ...(quals && includes(item, table) && { quals: guarded(quals, isOwned) }),
     },
   };
+}
+
+/** Postgres evaluates a row security policy before the conditions of the query, so no guard can protect it. */
+export function policyCanFail(policy: string): boolean {
+  const { whereClause } = (parseStatements(`SELECT WHERE ${policy}`)[0] as { SelectStmt: SelectStmt }).SelectStmt;
+  return !isDeepStrictEqual(guarded(whereClause!, whereClause!), whereClause);
 }
 
 function includes(item: Node, table: object): boolean {
@@ -46,6 +59,8 @@ function includes(item: Node, table: object): boolean {
 function isSafe(node: Node): boolean {
   if ('A_Expr' in node) return isSafeOperation(node.A_Expr);
   if ('FuncCall' in node) return SAFE_FUNCTIONS.has(names(node.FuncCall.funcname).at(-1)!);
+  if ('TypeCast' in node)
+    return names(node.TypeCast.typeName!.names).join() === 'text' && !node.TypeCast.typeName!.arrayBounds;
   return SAFE_NODES.has(Object.keys(node)[0]!);
 }
 

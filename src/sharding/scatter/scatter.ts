@@ -31,6 +31,8 @@ export interface ScatterPlan {
   /** The shard query has a condition on `bucket` between each two of these. */
   readonly pieces: readonly string[];
   readonly bucket: string;
+  /** The read must be rejected if row security is active for this table (source.ts). */
+  readonly unsafePolicyTable?: string;
   readonly combination?: Combination;
 }
 
@@ -68,7 +70,14 @@ function planSelect(select: SelectStmt, schema: ShardedSchema): ScatterPlan {
   const from = selectSql({ fromClause: fromClause!.map((item) => withGuardedJoins(item, source.table, isOwned)) });
   const where = whereClause === undefined ? '' : `${expressionSql(guarded(whereClause, isOwned))} AND `;
   const fromWhere = `${from.slice('SELECT'.length)} WHERE ${where}${IS_OWNED}`;
-  const plan = { isCombined: false, isCopy: false, hasHeader: false, bucket: source.bucket };
+  const { bucket, unsafePolicyTable } = source;
+  const plan = {
+    isCombined: false,
+    isCopy: false,
+    hasHeader: false,
+    bucket,
+    ...(unsafePolicyTable && { unsafePolicyTable }),
+  };
   if (!isGrouped(select) && (sortClause ?? limitCount ?? limitOffset) === undefined) {
     return { ...plan, pieces: (selectSql(targetList === undefined ? {} : { targetList }) + fromWhere).split(IS_OWNED) };
   }

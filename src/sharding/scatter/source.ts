@@ -12,12 +12,15 @@ import { Usage } from '../plan/usage.ts';
 import { Rejection } from '../rejection.ts';
 import { isOpaque, qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
 import { checkExpressions } from './expressions.ts';
+import { policyCanFail } from './guards.ts';
 import { notScatterable } from './sql.ts';
 
 export interface Source {
   readonly table: RangeVar;
   /** SQL for the bucket of a row. */
   readonly bucket: string;
+  /** The table's quoted name, if one of its policies could fail on a row that awaits cleanup. */
+  readonly unsafePolicyTable: string | undefined;
   readonly scope: Scope;
   readonly queries: Queries;
 }
@@ -49,6 +52,7 @@ export function analyzeSource(select: SelectStmt, schema: ShardedSchema): Source
     return {
       table: item,
       bucket: bucketExpression(schema.keyType, quoteName(...qualifiers, tableClass.key)),
+      unsafePolicyTable: table.policies.some(policyCanFail) ? quoteName(table.schema, table.name) : undefined,
       scope: { from: queries.from(select.fromClause, { from: NO_FROM }) },
       queries,
     };

@@ -1,0 +1,122 @@
+/** Rows that await cleanup, row security and partitioned tables, against one Postgres. The tests build on each other. */
+import assert from 'node:assert/strict';
+import { after, before, test } from 'node:test';
+import { COPY_DONE, copyData, query } from '../pool/client-messages.ts';
+import type { TwinSession } from '../pool/twin-session.ts';
+import { TwinDatabases } from './twin-databases.ts';
+
+const KEYS = [1, 2, 3, 4, 5, 6];
+/** The statements below fail on the first versions of the rows of `rules` and `secrets`. */
+const SCHEMA = `
+  CREATE TABLE rules (k int NOT NULL, n int, pattern text, flag jsonb);
+  INSERT INTO rules SELECT generate_series(1, 6), 0, '(', '1';
+  CREATE TABLE secrets (LIKE rules);
+  INSERT INTO secrets TABLE rules;
+  CREATE TABLE notes (k int NOT NULL, author varchar);
+  INSERT INTO notes SELECT k, CASE WHEN k > 2 THEN 'reader' END FROM rules;
+  ALTER TABLE secrets ENABLE ROW LEVEL SECURITY;
+  ALTER TABLE notes ENABLE ROW LEVEL SECURITY;
+  CREATE POLICY matching ON secrets USING ('a' ~ pattern);
+  CREATE POLICY own ON notes USING (author = current_user);
+  GRANT SELECT ON secrets, notes TO reader;
+
+  CREATE TABLE events (k int NOT NULL, day int, what text, PRIMARY KEY (k, day)) PARTITION BY RANGE (day);
+  CREATE TABLE early PARTITION OF events FOR VALUES FROM (0) TO (10) PARTITION BY HASH (k);
+  CREATE TABLE early_0 PARTITION OF early FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+  CREATE TABLE early_1 PARTITION OF early FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+  CREATE TABLE other PARTITION OF events DEFAULT;
+  INSERT INTO events SELECT k, day FROM rules, unnest('{1, 15}'::int[]) AS day;
+  CREATE TABLE days (day int PRIMARY KEY, name text) PARTITION BY RANGE (day);
+  CREATE TABLE early_days PARTITION OF days FOR VALUES FROM (0) TO (10)`;
+
+let twins: TwinDatabases;
+
+before(async () => {
+  twins = await TwinDatabases.start();
+  await twins.platform.psql('CREATE ROLE reader; GRANT reader TO current_user');
+  await twins.shard(SCHEMA, '--key k --reference days');
+  await twins.resize(2);
+  await twins.withTwin((twin) =>
+    succeed(
+      twin,
+      ...['rules', 'secrets'].map((table) => `UPDATE ${table} SET n = 5, pattern = 'a', flag = 'true' WHERE k = :k`),
+    ),
+  );
+});
+after(() => twins.platform.destroy());
+
+/** A statement with `:k` runs once for each key. */
+async function succeed(twin: TwinSession, ...statements: string[]): Promise<void> {
+  for (const statement of statements) {
+    for (const key of statement.includes(':k') ? KEYS : [0]) {
+      const responses = await twin.query(statement.replaceAll(':k', String(key)));
+      assert.doesNotMatch(responses.join('\n'), /^E /m);
+    }
+  }
+}
+
+const rejects = (sql: string, message: RegExp) => assert.rejects(twins.platform.psql(sql, twins.url), message);
+
+const ON_OUTDATED_ROWS = {
+  'a condition beside the key': [
+    "SELECT n FROM rules WHERE k = :k AND 'a' ~ pattern",
+    'UPDATE rules SET n = n WHERE flag::boolean AND 10 / n > 0 AND k = :k::bigint',
+    "SELECT b.n FROM rules a LEFT JOIN rules b ON 'a' ~ b.pattern AND b.k = a.k WHERE a.k = :k",
+  ],
+  'a lateral subquery': ["SELECT n FROM rules, LATERAL (SELECT 'a' ~ pattern AS hit) s WHERE hit AND k = :k"],
+  'a policy': ['SET ROLE reader', 'SELECT n FROM secrets WHERE k = :k'],
+  'a lateral subquery of a scatter read': [
+    'SET strata.scatter = on',
+    'SELECT k FROM rules, LATERAL (SELECT 10 / n AS q) s WHERE q > 0 ORDER BY k',
+    'SELECT count(*) FROM rules JOIN LATERAL (SELECT WHERE 10 / n > 0) s ON true',
+    'SELECT count(*) FROM rules, (VALUES (2)) v (x) JOIN LATERAL (VALUES (10 / n)) s (q) ON q = x',
+    'SELECT count(*) FROM rules, generate_series(1, 10 / n)',
+  ],
+};
+
+for (const [name, statements] of Object.entries(ON_OUTDATED_ROWS)) {
+  test(`${name} does not fail on a row that awaits cleanup`, () =>
+    twins.withTwin((twin) => succeed(twin, ...statements)));
+}
+
+test('a scatter read is rejected only if a policy that could fail applies to the role', async () => {
+  await rejects('SET strata.scatter = on; SET ROLE reader; TABLE secrets', /ST-S017.*policy of table/);
+  await twins.withTwin((twin) =>
+    succeed(twin, 'SET strata.scatter = on', 'TABLE secrets ORDER BY k', 'SET ROLE reader', 'TABLE notes ORDER BY k'),
+  );
+});
+
+test('partitions are created, attached, written, detached and moved as on one Postgres', () =>
+  twins.withTwin(async (twin) => {
+    await succeed(
+      twin,
+      'SET strata.scatter = on',
+      'UPDATE events SET day = 2 WHERE k = :k AND day = 15 RETURNING tableoid::regclass',
+      // The default partition still has outdated rows of this range.
+      'CREATE TABLE middle PARTITION OF events FOR VALUES FROM (10) TO (20)',
+      'CREATE TABLE late (what text, day int NOT NULL, k int NOT NULL)',
+      "INSERT INTO late VALUES ('before', 20, :k)",
+      'ALTER TABLE events ATTACH PARTITION late FOR VALUES FROM (20) TO (30)',
+      "INSERT INTO events VALUES (:k, 11), (:k, 20) ON CONFLICT (k, day) DO UPDATE SET what = 'again'",
+      'CREATE TABLE other_days PARTITION OF days DEFAULT',
+      "INSERT INTO days VALUES (1, 'first'), (11, 'second'), (20, 'third'); DELETE FROM other_days WHERE day = 11",
+    );
+    await twin.run([query('COPY late FROM STDIN'), ...KEYS.map((key) => copyData(`copied\t21\t${key}\n`)), COPY_DONE]);
+    await twin.query('INSERT INTO middle VALUES (1, 99)');
+    await rejects('TABLE early_0', /ST-S001/);
+    await rejects('CREATE UNIQUE INDEX ON other (day)', /ST-S015/);
+    await rejects('ALTER TABLE early DETACH PARTITION early_0 CONCURRENTLY', /ST-S011/);
+    const reads = [
+      'SELECT * FROM events LEFT JOIN days USING (day) WHERE k = :k ORDER BY day',
+      ...['events', 'early_1', 'middle', 'other_days'].map((table) => `TABLE ${table} ORDER BY 1, 2`),
+    ];
+    await succeed(
+      twin,
+      ...reads,
+      'ALTER TABLE events DETACH PARTITION middle',
+      'ALTER TABLE days DETACH PARTITION other_days',
+    );
+    await succeed(twin, 'TRUNCATE early_0', ...reads);
+    await twins.resize(1);
+    await succeed(twin, ...reads);
+  }));
