@@ -35,8 +35,9 @@ import { redo } from './redo.ts';
 import { replicaLag } from './replica-lag.ts';
 import { scale as sizes } from './scale.ts';
 import { scaleUp } from './scale-up.ts';
+import { shardIngest } from './shards/ingest.ts';
 import { shardRouting } from './shards/routing.ts';
-import { shardSplit } from './shards/split.ts';
+import { shardSizes, shardSplit, shardUndo } from './shards/split.ts';
 import { slowDisk } from './slow-disk.ts';
 import { space } from './space.ts';
 import { sqlOverHttp } from './sql-over-http.ts';
@@ -88,6 +89,9 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   cluster,
   'shard-routing': shardRouting,
   'shard-split': shardSplit,
+  'shard-sizes': shardSizes,
+  'shard-undo': shardUndo,
+  'shard-ingest': shardIngest,
 };
 
 const KNOWN = [...Object.keys(PART_QUESTIONS), ...Object.keys(QUESTIONS)];
@@ -122,9 +126,8 @@ const {
 const platformNames = names.filter((name) => name in QUESTIONS);
 if (
   platformNames.length > 0 ||
-  ['space', 'way-in', 'pool', 'new-branch', 'cluster', 'shard-routing', 'shard-split'].some((name) =>
-    names.includes(name),
-  )
+  names.some((name) => name.startsWith('shard-')) ||
+  ['space', 'way-in', 'pool', 'new-branch', 'cluster'].some((name) => names.includes(name))
 )
   requirePgbench();
 const env = syncDelay === 0 ? {} : slowDisk(syncDelay);

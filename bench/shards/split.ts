@@ -8,13 +8,11 @@ import type { BucketRange } from '../../src/api/shards/layout.ts';
 import type { ShardChange } from '../../src/api/v2/shards.ts';
 import { BUCKET_COUNT, bucketOf } from '../../src/sharding/buckets.ts';
 import { TestPlatform } from '../../test/harness/platform.ts';
-import { elapsedMs, median, percentile, type Row } from '../measure.ts';
+import { elapsedMs, inTurns, median, percentile, type Row } from '../measure.ts';
 import { READ, scriptFile, TENANT_COUNT, Tenants, WRITE } from './tenants.ts';
 
-const DOCUMENT_BYTES = 1000;
-const DOCUMENTS_PER_STATEMENT = 250_000;
 const WARM_UP_MS = 1500;
-const LOAD_SECONDS = 4;
+const LOAD_SECONDS = 5;
 /** Leaves CPU time for the start of the new shard, even on two cores. */
 const MODERATE_TPS = 300;
 const CLIENT_COUNT = 32;
@@ -34,21 +32,12 @@ interface Sample {
 }
 
 export async function shardSplit({ quick }: { readonly quick: boolean }): Promise<Row[]> {
-  const gigabytes = Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.1 : 1));
+  const gigabytes = gigabytesOf(quick);
   const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
   try {
     const tenants = await Tenants.create(platform);
-    for (let bytes = 0; bytes < gigabytes * 1e9; bytes += DOCUMENT_BYTES * DOCUMENTS_PER_STATEMENT) {
-      await tenants.run(`INSERT INTO documents SELECT 1 + n % ${TENANT_COUNT}, repeat(md5(n::text), ${DOCUMENT_BYTES} / 32)
-        FROM generate_series(1, ${Math.min(DOCUMENTS_PER_STATEMENT, (gigabytes * 1e9) / DOCUMENT_BYTES)}) n`);
-    }
-    await tenants.run('VACUUM');
-    await tenants.shard();
-    await tenants.run('SELECT FROM accounts WHERE tenant_id = 1');
-    const row = (question: string, unit: string, strata: number, note = ''): Row => ({
-      ...{ question, unit, vanilla: undefined, strata, isRate: false },
-      note: `${gigabytes} GB${note}`,
-    });
+    await tenants.shardWithDocuments(gigabytes);
+    const row = rowsAbout(`${gigabytes} GB`);
     const idleMs = await elapsedMs(() => tenants.change('split', 's1'));
     const rows = [
       row('split without load', 'ms', idleMs),
@@ -62,26 +51,72 @@ export async function shardSplit({ quick }: { readonly quick: boolean }): Promis
       }
       rows.push(...changeRows('split', rate, samples, row));
     }
-    if (gigabytes > 1) return rows;
-    // An undo copies the rows, so it takes time in proportion to them.
-    const small = await Tenants.create(platform);
-    await small.shard();
-    await small.change('split', 's1');
-    await small.cleanUp();
-    const moving = { first: BUCKET_COUNT / 2, end: BUCKET_COUNT };
-    const undo = await underLoad(small, moving, () => small.change('undo', 's2'), MODERATE_TPS);
-    const ofUndo = changeRows('undo', MODERATE_TPS, [undo], row);
-    return [...rows, ...ofUndo.map((each) => ({ ...each, note: each.note!.replace(/^\S+ GB/, '50,000 rows') }))];
+    return rows;
   } finally {
     await platform.destroy();
   }
+}
+
+/** Two idle projects take turns. The baseline is the one with a tenth of the data. */
+export async function shardSizes({ quick }: { readonly quick: boolean }): Promise<Row[]> {
+  const gigabytes = gigabytesOf(quick);
+  const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
+  try {
+    const both = [await Tenants.create(platform), await Tenants.create(platform)] as const;
+    await both[1].shardWithDocuments(gigabytes);
+    await both[0].shardWithDocuments(gigabytes / 10);
+    const split = (tenants: Tenants) => async (): Promise<number> => {
+      await sleep(500);
+      return elapsedMs(() => tenants.change('split', 's1'));
+    };
+    const rounds = quick ? 3 : 9;
+    const times = await inTurns(rounds, ...both.map(split));
+    const sizes = await Promise.all(both.map(async (tenants) => (await tenants.shardBytes()) / rounds / 1e6));
+    const common = { isRate: false, note: `${gigabytes / 10} and ${gigabytes} GB` };
+    return [
+      { question: 'split without load, p50', unit: 'ms', vanilla: times[0], strata: times[1]!, ...common },
+      { question: '  new storage for each', unit: 'MB', vanilla: sizes[0], strata: sizes[1]!, ...common },
+    ];
+  } finally {
+    await platform.destroy();
+  }
+}
+
+/** An undo copies the rows, so it takes time in proportion to them. */
+export async function shardUndo({ quick }: { readonly quick: boolean }): Promise<Row[]> {
+  const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
+  try {
+    const tenants = await Tenants.create(platform);
+    await tenants.shard();
+    const moving = { first: BUCKET_COUNT / 2, end: BUCKET_COUNT };
+    const samples: Sample[] = [];
+    while (samples.length < (quick ? 3 : 5)) {
+      const { name } = (await tenants.change('split', 's1')).shards[1]!;
+      await tenants.cleanUp();
+      samples.push(await underLoad(tenants, moving, () => tenants.change('undo', name), MODERATE_TPS));
+    }
+    return changeRows('undo', MODERATE_TPS, samples, rowsAbout('50,000 rows'));
+  } finally {
+    await platform.destroy();
+  }
+}
+
+function gigabytesOf(quick: boolean): number {
+  return Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.1 : 1));
+}
+
+function rowsAbout(size: string) {
+  return (question: string, unit: string, strata: number, note = ''): Row => ({
+    ...{ question, unit, vanilla: undefined, strata, isRate: false },
+    note: size + note,
+  });
 }
 
 function changeRows(
   action: string,
   rate: number | undefined,
   samples: readonly Sample[],
-  row: (question: string, unit: string, value: number, note?: string) => Row,
+  row: ReturnType<typeof rowsAbout>,
 ): Row[] {
   const waits = GROUPS.map(({ name }, at) => {
     const p99 = (when: 'during' | 'before'): number =>
@@ -96,10 +131,11 @@ function changeRows(
       `; before it ${p99('before').toFixed(0)} ms`,
     );
   });
+  const pausesMs = samples.map(({ pauseMs }) => pauseMs);
   const load = rate === undefined ? 'unthrottled' : `${rate} tps`;
   return [
     row(`${action} under 32 clients, ${load}`, 'ms', median(samples.map(({ ms }) => ms))),
-    row('  buckets closed, maximum', 'ms', Math.max(...samples.map(({ pauseMs }) => pauseMs))),
+    row('  buckets closed, maximum', 'ms', Math.max(...pausesMs), `; ${pausesMs.join(', ')}`),
     ...waits,
   ];
 }

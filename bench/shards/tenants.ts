@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process';
 import { mkdtempSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import type { ShardChange } from '../../src/api/v2/shards.ts';
+import type { ShardChange, ShardList } from '../../src/api/v2/shards.ts';
 import type { ProjectStorage } from '../../src/api/v2/storage.ts';
 import type { TestPlatform } from '../../test/harness/platform.ts';
 
@@ -16,6 +16,9 @@ export const WRITE = `${RANDOM_ACCOUNT}BEGIN;
 UPDATE accounts SET balance = balance + 1 WHERE tenant_id = :t AND id = :a;
 INSERT INTO receipts (tenant_id, account_id) VALUES (:t, :a);
 COMMIT;\n`;
+
+const DOCUMENT_BYTES = 1000;
+const DOCUMENTS_PER_STATEMENT = 250_000;
 
 const SCHEMA = `
   CREATE TABLE accounts (tenant_id bigint NOT NULL, id int, balance int NOT NULL DEFAULT 0, PRIMARY KEY (tenant_id, id));
@@ -53,6 +56,32 @@ export class Tenants {
 
   async shard(): Promise<void> {
     await this.#call('POST', `${this.#branch}/shards`, { key: 'tenant_id' });
+  }
+
+  async shardWithDocuments(gigabytes: number): Promise<void> {
+    for (let left = Math.round((gigabytes * 1e9) / DOCUMENT_BYTES); left > 0; left -= DOCUMENTS_PER_STATEMENT) {
+      await this.run(`INSERT INTO documents SELECT 1 + n % ${TENANT_COUNT}, repeat(md5(n::text), ${DOCUMENT_BYTES} / 32)
+        FROM generate_series(1, ${Math.min(DOCUMENTS_PER_STATEMENT, left)}) n`);
+    }
+    await this.run('VACUUM');
+    await this.shard();
+    await this.run('SELECT FROM accounts WHERE tenant_id = 1');
+  }
+
+  /** A new branch waits until the pageserver has the WAL of all shards. It gets no compute. */
+  async untilIngested(): Promise<void> {
+    await this.#call('POST', `${this.#project}/branches`, {});
+  }
+
+  /** The sum of the shards' WAL positions. */
+  async walBytes(): Promise<number> {
+    let sum = 0;
+    for (const { endpoint_id: id } of (await this.#call<ShardList>('GET', `${this.#branch}/shards`)).shards) {
+      const client = await this.platform.connectAdmin(id!);
+      const { rows } = await client.query("SELECT pg_current_wal_lsn() - '0/0' AS bytes").finally(() => client.end());
+      sum += Number(rows[0].bytes);
+    }
+    return sum;
   }
 
   change(action: 'split' | 'undo', shard: string): Promise<ShardChange> {
