@@ -253,7 +253,7 @@ export class Compute extends BaseCompute {
   async changeCatalog(change: CatalogChange): Promise<ClusterCatalog> {
     const client = await this.sessions.open();
     try {
-      const catalog = await changeCatalog(client, change, this.options.environment.installation.pgVersion);
+      const catalog = await changeCatalog(client, change);
       if (this.spec.hasLogicalReplication) await allowReplication(client);
       return catalog;
     } finally {

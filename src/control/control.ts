@@ -122,7 +122,7 @@ export class Control implements WakeService {
     this.endpoints = createEndpoints(context, this.catalog);
     this.branches = new Branches(context, this.catalog, this.endpoints);
     this.deletedBranches = new DeletedBranches(context, this.branches, this.endpoints);
-    this.catalogChanges = new CatalogChanges(context.state, this.catalog, this.branches, this.endpoints);
+    this.catalogChanges = new CatalogChanges(context, this.catalog, this.branches, this.endpoints);
     this.schemaBranches = new SchemaBranches(context, this.catalog, this.branches, this.endpoints);
     this.restores = new Restores(context, this.catalog, this.branches, this.endpoints);
     this.snapshots = new Snapshots(context, this.catalog, this.branches, this.endpoints);

@@ -1,12 +1,13 @@
 /** The agent's steps of shards in memory, for the world of fake-world.ts. It checks versions, and records its calls. */
 import assert from 'node:assert/strict';
 import { setImmediate as turn } from 'node:timers/promises';
-import type { ComputeSpec } from '../../src/api/control.ts';
+import type { CatalogChange, ComputeSpec } from '../../src/api/control.ts';
 import type { Declaration, ShardSpec, ShardState } from '../../src/api/shards/layout.ts';
 import type { ComputeShards, Drain, ShardSteps, ShardUsage } from '../../src/api/shards/service.ts';
 import { StrataError } from '../../src/base/errors.ts';
 
 type Decision = Awaited<ReturnType<ComputeShards['decision']>>;
+type ChangeCatalog = (endpointId: string, change: CatalogChange) => Promise<unknown>;
 
 export class FakeShards implements ComputeShards {
   /** Such as `adopt ep-…`. `drain` and `close` are the drains that do and do not allow reads. */
@@ -22,10 +23,14 @@ export class FakeShards implements ComputeShards {
   /** By timeline: how many more calls of `clean` return false. */
   readonly foreignBatches = new Map<string, number>();
   readonly #specs: Map<string, ComputeSpec>;
+  readonly #changeCatalog: ChangeCatalog;
+  /** By the name of their prepared transactions. */
+  readonly #changes = new Map<string, CatalogChange>();
   readonly #closed = new WeakSet<ComputeSpec>();
 
   /** `specs` are those of the running computes. */
-  constructor(specs: Map<string, ComputeSpec>) {
+  constructor(specs: Map<string, ComputeSpec>, changeCatalog: ChangeCatalog) {
+    this.#changeCatalog = changeCatalog;
     this.#specs = specs;
   }
 
@@ -69,6 +74,7 @@ export class FakeShards implements ComputeShards {
     if (step === 'clean' && left > 0) this.foreignBatches.set(timelineId, left - 1);
     const results: Record<string, unknown> = {
       clean: left === 0,
+      listDecisions: [],
       expectMove: 'token',
       readMoved: { rows: '[]', isLast: true },
     };
@@ -90,6 +96,27 @@ export class FakeShards implements ComputeShards {
       timelineId,
       this.preparedNames.get(timelineId)!.filter((each) => each !== name),
     );
+    const change = this.#changes.get(name);
+    if (change !== undefined && decision === 'commit') await this.#changeCatalog(endpointId, change);
+  }
+
+  async commitChange(
+    endpointId: string,
+    name: string,
+    change: CatalogChange,
+    prepareOthers: () => Promise<number>,
+  ): Promise<number> {
+    await prepareOthers();
+    await this.#changeCatalog(endpointId, change);
+    this.decisions.set(name, 'commit');
+    return 0;
+  }
+
+  async prepareChange(endpointId: string, name: string, change: CatalogChange): Promise<number> {
+    const { timelineId } = await this.#call('prepareChange', endpointId);
+    this.preparedNames.set(timelineId, [...(this.preparedNames.get(timelineId) ?? []), name]);
+    this.#changes.set(name, change);
+    return 0;
   }
 
   async holdingCommits(endpointId: string, work: () => Promise<void>): Promise<void> {

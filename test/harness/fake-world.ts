@@ -557,7 +557,7 @@ export const quietSample: ActivitySample = {
 export class World {
   readonly storage = new FakeStorage();
   readonly computes = new FakeComputes();
-  readonly shards = new FakeShards(this.computes.specs);
+  readonly shards = new FakeShards(this.computes.specs, (id, change) => this.computes.changeCatalog(id, change));
   readonly dataDirectory = mkdtempSync(join(tmpdir(), 'strata-control-'));
   nowMs = Date.UTC(2026, 0, 31, 12);
   state = openState(join(this.dataDirectory, STATE_FILE_NAME));

@@ -1,15 +1,18 @@
 /** The shards among the computes of this host (api/shards/service.ts). */
+import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type Client, DatabaseError } from 'pg';
+import type { CatalogChange } from '../../api/control.ts';
 import type { Declaration, ShardSpec, ShardState } from '../../api/shards/layout.ts';
 import type { ComputeShards, Drain, ShardSteps, ShardUsage } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ShardFence } from '../../compute/pgdata/shard-fence.ts';
 import { literal } from '../../postgres/sql-text.ts';
-import { COMMIT_PREFIX, DECISION_LOCK } from '../../sharding/database/global-transactions.ts';
+import { DECISION_LOCK } from '../../sharding/database/global-transactions.ts';
 import { install, uninstall } from '../../sharding/database/install.ts';
 import { firstFreeNumber } from '../../sharding/database/used-blocks.ts';
 import type { AnyCompute, LocalComputes } from '../computes.ts';
+import { clockAfter, commitChange, flushCommits, prepareChange, prepared } from './commits.ts';
 import { pauseForTest } from './pauses.ts';
 import { rangeText, ShardWork } from './shard-work.ts';
 
@@ -69,9 +72,7 @@ export class LocalComputeShards implements ComputeShards {
       if (performance.now() > deadlineMs) return blockers;
       await sleep(DRAIN_POLL_MS);
     }
-    // A client may have committed with synchronous_commit off.
-    if (allowsReads)
-      await client.query(`SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'strata', '')`);
+    if (allowsReads) await flushCommits(client);
     await pauseForTest(allowsReads ? 'drainWrites' : 'drainReads');
     return [];
   }
@@ -109,13 +110,36 @@ export class LocalComputeShards implements ComputeShards {
     });
   }
 
-  async finish(endpointId: string, name: string, decision: 'commit' | 'rollback'): Promise<void> {
+  async finish(endpointId: string, name: string, decision: 'commit' | 'rollback', afterUs?: number): Promise<void> {
     const client = await this.#shard(endpointId).session();
+    if (afterUs !== undefined) await clockAfter(client, afterUs);
     await client
       .query(`${decision === 'commit' ? 'COMMIT' : 'ROLLBACK'} PREPARED ${literal(name)}`)
       .catch((error: unknown) => {
         if (!hasCode(error, UNDEFINED_OBJECT) && !hasCode(error, NOT_IN_PREREQUISITE_STATE)) throw error;
       });
+  }
+
+  async commitChange(
+    endpointId: string,
+    name: string,
+    change: CatalogChange,
+    prepareOthers: () => Promise<number>,
+  ): Promise<number> {
+    const { database } = this.#shard(endpointId).fence.spec;
+    const clockUs = await this.#inSession(endpointId, database.name, (client) =>
+      commitChange(client, name, change, prepareOthers),
+    );
+    await pauseForTest('commitChange');
+    return clockUs;
+  }
+
+  async prepareChange(endpointId: string, name: string, change: CatalogChange): Promise<number> {
+    const { database, shards } = this.#shard(endpointId).fence.spec;
+    assert(shards === undefined, 'the home shard prepares nothing');
+    const clockUs = await this.#inSession(endpointId, database.name, (client) => prepareChange(client, name, change));
+    await pauseForTest('prepareChange');
+    return clockUs;
   }
 
   holdingCommits(endpointId: string, work: () => Promise<void>): Promise<void> {
@@ -184,16 +208,6 @@ function keptSession(compute: AnyCompute, fence: ShardFence): () => Promise<Clie
     }
   };
   return () => (kept ??= open());
-}
-
-async function prepared(client: Client, olderThanMs: number): Promise<string[]> {
-  const { rows } = await client.query<{ gid: string }>({
-    name: 'prepared',
-    text: `SELECT gid FROM pg_prepared_xacts WHERE starts_with(gid, $1) AND database = current_database()
-      AND ($2::float8 = 0 OR prepared <= clock_timestamp() - $2::float8 * interval '1 ms')`,
-    values: [COMMIT_PREFIX, olderThanMs],
-  });
-  return rows.map(({ gid }) => gid);
 }
 
 function hasCode(error: unknown, code: string): boolean {

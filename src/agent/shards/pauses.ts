@@ -1,5 +1,5 @@
 /**
- * Lets a test stop a split or an undo at one step. The file that STRATA_TEST_SHARD_PAUSE names lists steps, separated by
+ * Lets a test stop a change of shards at one step. The file that STRATA_TEST_SHARD_PAUSE names lists steps, separated by
  * spaces. Each is removed when it is reached. The last one leaves the file empty, and waits until the test deletes it.
  */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';

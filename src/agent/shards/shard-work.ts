@@ -5,6 +5,8 @@ import { type Client, DatabaseError } from 'pg';
 import type { BucketRange } from '../../api/shards/layout.ts';
 import type { MovedRows, ShardSteps } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
+import { DECISION_LOCK } from '../../sharding/database/global-transactions.ts';
+import { clockAfter, flushCommits, prepared } from './commits.ts';
 
 type Asynchronous<Steps extends Record<keyof Steps, (...args: never[]) => unknown>> = {
   [Name in keyof Steps]: (...args: Parameters<Steps[Name]>) => Promise<ReturnType<Steps[Name]>>;
@@ -17,6 +19,9 @@ const LOCK_ATTEMPTS = 30;
 const BATCH_BYTES = 1024 * 1024;
 const BATCH_PAGES_MAX = 1024;
 const BATCH_CHANGES = 2000;
+/** Fewer are not worth a commit on every shard. */
+const DECISIONS_MIN = 32;
+const DECISIONS_MAX = 10_000;
 
 const SCHEMA_ID = 'SELECT id AS value FROM strata_shards.schema';
 
@@ -127,6 +132,31 @@ export class ShardWork implements Asynchronous<ShardSteps> {
     const { rows } = await (await this.#session()).query<{ name: string }>(recorded);
     for (const { name } of rows) await this.#repeatWithShortLocks(`DROP TRIGGER strata_move ON ${name}`);
     if (rows.length > 0) await this.#query('DELETE FROM strata_shards.changes');
+  }
+
+  async listDecisions(): Promise<string[]> {
+    const names = (await this.#query<string[]>(
+      `SELECT ARRAY(SELECT name FROM strata_shards.commits LIMIT ${DECISIONS_MAX}) AS value`,
+    ))!;
+    return names.length < DECISIONS_MIN ? [] : names;
+  }
+
+  async listUnfinished(): Promise<ReturnType<ShardSteps['listUnfinished']>> {
+    await this.endSnapshot(); // The flush needs a transaction of its own.
+    const client = await this.#session();
+    const names = await prepared(client, 0);
+    await flushCommits(client);
+    return { names, clockUs: await clockAfter(client) };
+  }
+
+  /** A copy of the branch that holds the decisions may have read a shard before these commits. */
+  async deleteDecisions(names: readonly string[], afterUs: number): Promise<void> {
+    await clockAfter(await this.#session(), afterUs);
+    await this.#query(
+      `DELETE FROM strata_shards.commits WHERE name OPERATOR(pg_catalog.=) ANY ($1) AND (
+         SELECT pg_catalog.pg_try_advisory_xact_lock_shared(${DECISION_LOCK}))`,
+      [names],
+    );
   }
 
   /** Abandons a move that is still copying from its snapshot. */

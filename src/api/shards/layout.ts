@@ -1,5 +1,8 @@
 /** What the control plane tells a compute about the shards of its branch, and what the router learns from the compute. */
 
+/** Begins the names of the prepared transactions of two-phase commits. */
+export const COMMIT_PREFIX = 'strata shards ';
+
 /** The buckets from `first` up to, but not including, `end` (sharding/buckets.ts). */
 export interface BucketRange {
   readonly first: number;

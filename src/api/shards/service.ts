@@ -2,6 +2,7 @@
  * What the control plane and the router ask of the agent about a running compute of a sharded branch
  * (docs/internals/sharding.md). A call with a `version` fails with `conflict` unless the compute has that layout.
  */
+import type { CatalogChange } from '../control.ts';
 import type { BucketRange, Declaration, ShardSpec, ShardState } from './layout.ts';
 
 export interface ComputeShards {
@@ -37,8 +38,20 @@ export interface ComputeShards {
   prepared(endpointId: string, olderThanMs: number): Promise<readonly string[]>;
   /** On the home shard: how the transaction with this name has ended. */
   decision(endpointId: string, name: string): Promise<'commit' | 'rollback' | 'undecided'>;
-  /** A prepared transaction that has ended meanwhile is success. */
-  finish(endpointId: string, name: string, decision: 'commit' | 'rollback'): Promise<void>;
+  /** A prepared transaction that has ended meanwhile is success. It waits until the shard's clock is past `afterUs`. */
+  finish(endpointId: string, name: string, decision: 'commit' | 'rollback', afterUs?: number): Promise<void>;
+  /**
+   * On the home shard: makes the change in the transaction that decides the commit `name`. `prepareOthers` resolves to
+   * the latest result of `prepareChange`. Resolves to the shard's clock after the commit, in microseconds.
+   */
+  commitChange(
+    endpointId: string,
+    name: string,
+    change: CatalogChange,
+    prepareOthers: () => Promise<number>,
+  ): Promise<number>;
+  /** On another shard: makes the change in a prepared transaction. Resolves to the shard's clock afterwards. */
+  prepareChange(endpointId: string, name: string, change: CatalogChange): Promise<number>;
   /** On the home shard: no two-phase commit is decided while `work` runs. */
   holdingCommits(endpointId: string, work: () => Promise<void>): Promise<void>;
   /** Of a primary or a replica. It does not count as activity. */
@@ -83,4 +96,10 @@ export interface ShardSteps {
   writeMoved(token: string, rows: string): void;
   /** On the source, after a move that has failed: stops recording changes. Repeatable, and cheap without a move. */
   endMove(): void;
+  /** On the home shard: a batch of the names of committed transactions. Empty while there are few. */
+  listDecisions(): readonly string[];
+  /** On another shard: its prepared transactions. The end of all earlier ones is durable, and precedes `clockUs`. */
+  listUnfinished(): { readonly names: readonly string[]; readonly clockUs: number };
+  /** On the home shard, once its clock is past `afterUs`. Does nothing during `holdingCommits`. */
+  deleteDecisions(names: readonly string[], afterUs: number): void;
 }

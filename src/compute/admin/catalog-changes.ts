@@ -5,27 +5,29 @@
 import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
 import type { CatalogChange, ClusterCatalog, ClusterRole } from '../../api/control.ts';
 import { type ErrorCode, StrataError } from '../../base/errors.ts';
-import type { PgVersion } from '../../postgres/version.ts';
 import { OWNER_GROUP, OWNER_RIGHTS, readCatalog } from './admin.ts';
 
 /** Rejects with a StrataError when nothing was changed, or nobody knows. */
-export async function changeCatalog(
-  client: Client,
-  change: CatalogChange,
-  pgVersion: PgVersion,
-): Promise<ClusterCatalog> {
+export async function changeCatalog(client: Client, change: CatalogChange): Promise<ClusterCatalog> {
   try {
-    await apply(client, change, pgVersion);
+    if (change.kind === 'create-role') await client.query('BEGIN');
+    await apply(client, change);
+    if (change.kind === 'create-role') await client.query('COMMIT');
   } catch (error) {
     throw refusal(error, change);
   }
   return readCatalog(client);
 }
 
-async function apply(client: Client, change: CatalogChange, pgVersion: PgVersion): Promise<void> {
+/** In the caller's transaction block, so it cannot create or drop a database. */
+export function changeInTransaction(client: Client, change: CatalogChange): Promise<void> {
+  return apply(client, change).catch((error: unknown) => Promise.reject(refusal(error, change)));
+}
+
+async function apply(client: Client, change: CatalogChange): Promise<void> {
   switch (change.kind) {
     case 'create-role':
-      return createRole(client, change.role, pgVersion);
+      return createRole(client, change.role);
     case 'drop-role':
       await client.query(`DROP ROLE ${escapeIdentifier(change.name)}`);
       return;
@@ -50,21 +52,20 @@ async function apply(client: Client, change: CatalogChange, pgVersion: PgVersion
 }
 
 /** Statement by statement, as one that fails is logged: the verifier is not in one that may. */
-async function createRole(client: Client, role: ClusterRole, pgVersion: PgVersion): Promise<void> {
+async function createRole(client: Client, role: ClusterRole): Promise<void> {
   const name = escapeIdentifier(role.name);
   const { rows: owners } = await client.query<{ name: string }>(
-    'SELECT pg_get_userbyid(member) AS name FROM pg_auth_members WHERE pg_get_userbyid(roleid) = $1',
+    `SELECT pg_get_userbyid(member) AS name FROM pg_auth_members
+     WHERE pg_get_userbyid(roleid) = $1 AND current_setting('server_version_num')::int >= 160000`,
     [OWNER_GROUP],
   );
-  await client.query('BEGIN');
   await client.query(`CREATE ROLE ${name} ${role.cannotLogIn ? 'NOLOGIN' : 'LOGIN'} ${OWNER_RIGHTS}`);
   if (role.scramVerifier !== '') await client.query(`ALTER ROLE ${name} PASSWORD ${escapeLiteral(role.scramVerifier)}`);
-  if (pgVersion >= 16 && owners.length > 0) {
+  if (owners.length > 0) {
     // From 16 on nobody may change, grant or drop a role with SQL without this; whoever creates one with SQL has it.
     const names = owners.map((owner) => escapeIdentifier(owner.name)).join(', ');
     await client.query(`GRANT ${name} TO ${names} WITH ADMIN TRUE, INHERIT FALSE, SET FALSE`);
   }
-  await client.query('COMMIT');
 }
 
 /** By SQLSTATE (https://www.postgresql.org/docs/17/errcodes-appendix.html). */
@@ -76,6 +77,7 @@ const CODES: Readonly<Record<string, ErrorCode>> = {
   '42704': 'not-found', // no such role
   '3D000': 'not-found', // no such database
   '42809': 'bad-request', // a template
+  '55P03': 'locked',
   '57014': 'timeout',
 };
 

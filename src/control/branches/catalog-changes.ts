@@ -7,10 +7,11 @@ import { StrataError } from '../../base/errors.ts';
 import type { Branches } from './branches.ts';
 import { type Catalog, type ListedDatabase, prepareRole } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
+import type { ControlContext } from '../core/context.ts';
 import { assertDatabaseName, assertRoleName, isClusterDatabase, isReservedRole } from '../core/identifiers.ts';
 import { currentLayout, servingShards } from '../state/shard-layouts.ts';
-import type { BranchRow, RoleRow, State } from '../state/state.ts';
-import { rejectShardedDatabase, repeatOnShards } from './shard-catalogs.ts';
+import type { BranchRow, RoleRow } from '../state/state.ts';
+import { changeOnAllShards, concernsAllShards, rejectShardedDatabase } from './shard-catalogs.ts';
 
 export interface RoleChange {
   readonly role: RoleRow;
@@ -25,13 +26,13 @@ export interface DatabaseChange {
 }
 
 export class CatalogChanges {
-  readonly #state: State;
+  readonly #context: ControlContext;
   readonly #catalog: Catalog;
   readonly #branches: Branches;
   readonly #endpoints: Endpoints;
 
-  constructor(state: State, catalog: Catalog, branches: Branches, endpoints: Endpoints) {
-    this.#state = state;
+  constructor(context: ControlContext, catalog: Catalog, branches: Branches, endpoints: Endpoints) {
+    this.#context = context;
     this.#catalog = catalog;
     this.#branches = branches;
     this.#endpoints = endpoints;
@@ -135,17 +136,20 @@ export class CatalogChanges {
 
   /** A restore may have begun since the request did. */
   #change({ project_id: projectId, id }: BranchRow, change: CatalogChange, also?: () => void): Promise<string> {
+    const { state, computeAdmin } = this.#context;
     const { catalogSync } = this.#endpoints;
     const { shardLanes } = this.#branches;
     const apply = async (): Promise<string> => {
       const home = this.changeable(projectId, id);
-      const [layout, shards] = [currentLayout(this.#state, home), servingShards(this.#state, home)];
+      const [layout, others] = [currentLayout(state, home), servingShards(state, home)];
       if (layout !== undefined) rejectShardedDatabase(home, layout, change);
-      const operationId = await catalogSync.changeCatalog(home, change, also);
-      if (layout !== undefined) await repeatOnShards(catalogSync, layout, shards, change);
-      return operationId;
+      const run = (homeId: string) =>
+        others.length > 0 && concernsAllShards(layout!, change)
+          ? changeOnAllShards(this.#context, this.#endpoints, { homeId, others }, change)
+          : computeAdmin.changeCatalog(homeId, change);
+      return catalogSync.changeCatalog(home, run, also);
     };
-    const isSharded = shardLanes.hasOperation(id) || currentLayout(this.#state, this.changeable(projectId, id));
+    const isSharded = shardLanes.hasOperation(id) || currentLayout(state, this.changeable(projectId, id));
     return isSharded ? shardLanes.holdingLayout(id, apply) : apply();
   }
 }

@@ -1,11 +1,11 @@
-/**
- * The roles and the sharded database are the same on all shards, so a change through the API is repeated on each. The
- * home shard goes first, because it decides what exists and who may log in.
- */
-import type { CatalogChange } from '../../api/control.ts';
+/** The roles and the sharded database are the same on all shards, so the API changes them by two-phase commit. */
+import { randomUUID } from 'node:crypto';
+import type { CatalogChange, ClusterCatalog } from '../../api/control.ts';
+import { COMMIT_PREFIX } from '../../api/shards/layout.ts';
 import { forEachLimited } from '../../base/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
-import type { CatalogSync } from '../endpoints/catalog-sync.ts';
+import type { ControlContext } from '../core/context.ts';
+import type { Endpoints } from '../endpoints/endpoints.ts';
 import { type Layout, shardNameOf } from '../state/shard-layouts.ts';
 import type { BranchRow } from '../state/state.ts';
 
@@ -19,38 +19,50 @@ export function rejectShardedDatabase(home: BranchRow, { database }: Layout, cha
   throw new StrataError('bad-request', message);
 }
 
-export async function repeatOnShards(
-  catalogSync: CatalogSync,
-  { database }: Layout,
-  shards: readonly BranchRow[],
-  change: CatalogChange,
-): Promise<void> {
-  const isOfRole = change.kind === 'create-role' || change.kind === 'drop-role';
-  if (!isOfRole && change.name !== database.name) return;
-  await forEachLimited(shards, CONCURRENCY, (shard) =>
-    repeatOn(catalogSync, shard, change).catch((thrown: unknown) => {
-      const reason = toStrataError(thrown).message;
-      const message = `the change was made on the home shard, but not on shard ${shardNameOf(shard)} (${reason}): ${nextStepOf(change)}`;
-      throw new StrataError('unavailable', message, { cause: thrown });
-    }),
+/** The other databases exist only on the home shard. */
+export function concernsAllShards({ database }: Layout, change: CatalogChange): boolean {
+  return (
+    change.kind === 'create-role' ||
+    change.kind === 'drop-role' ||
+    (change.kind === 'change-database' && change.name === database.name)
   );
 }
 
-async function repeatOn(catalogSync: CatalogSync, shard: BranchRow, change: CatalogChange): Promise<void> {
-  const apply = (each: CatalogChange) => catalogSync.changeCatalog(shard, each);
-  try {
-    await apply(change);
-  } catch (error) {
-    const { code } = toStrataError(error);
-    if (change.kind === 'drop-role' && code === 'not-found') return;
-    if (change.kind !== 'create-role' || code !== 'conflict') throw error;
-    // An earlier deletion did not reach this shard.
-    await apply({ kind: 'drop-role', name: change.role.name });
-    await apply(change);
-  }
-}
-
-function nextStepOf({ kind }: CatalogChange): string {
-  if (kind === 'create-role') return 'delete the role and create it again';
-  return kind === 'drop-role' ? 'the role can no longer log in, so nothing more is needed' : 'repeat the request';
+/** The monitor, or the next start of a shard, ends the prepared transactions that a failure leaves. */
+export async function changeOnAllShards(
+  { computeShards, computeAdmin, log }: ControlContext,
+  { lifecycle, catalogSync }: Endpoints,
+  { homeId, others }: { readonly homeId: string; readonly others: readonly BranchRow[] },
+  change: CatalogChange,
+): Promise<ClusterCatalog> {
+  const name = `${COMMIT_PREFIX}${randomUUID()}`;
+  const prepared: { readonly shard: BranchRow; readonly endpointId: string; readonly clockUs: number }[] = [];
+  const prepare = (shard: BranchRow): Promise<void> =>
+    lifecycle
+      .withAwakeCompute(shard, async ({ id: endpointId }) => {
+        const clockUs = await computeShards.prepareChange(endpointId, name, change);
+        prepared.push({ shard, endpointId, clockUs });
+      })
+      .catch((cause: unknown) => {
+        const message = `no shard was changed, because shard ${shardNameOf(shard)} failed (${toStrataError(cause).message}): try again`;
+        throw new StrataError('unavailable', message, { cause });
+      });
+  const finish = (decision: 'commit' | 'rollback', afterUs: number): Promise<void> =>
+    forEachLimited(prepared, CONCURRENCY, ({ shard, endpointId }) =>
+      computeShards.finish(endpointId, name, decision, afterUs).then(
+        () => catalogSync.look(shard.id),
+        (error: unknown) => log.warn({ endpointId, name, err: error }, 'could not end a prepared transaction'),
+      ),
+    );
+  const committedUs = await computeShards.commitChange(homeId, name, change, async () => {
+    try {
+      await forEachLimited(others, CONCURRENCY, prepare);
+    } catch (error) {
+      await finish('rollback', 0);
+      throw error;
+    }
+    return Math.max(0, ...prepared.map(({ clockUs }) => clockUs));
+  });
+  await finish('commit', committedUs);
+  return computeAdmin.catalog(homeId);
 }

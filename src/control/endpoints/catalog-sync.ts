@@ -1,5 +1,5 @@
 /** Keeps a branch's roles and databases the same in its Postgres cluster and in the metadata database, starting a compute when necessary. */
-import type { CatalogChange } from '../../api/control.ts';
+import type { ClusterCatalog } from '../../api/control.ts';
 import type { ControlContext } from '../core/context.ts';
 import { servingShards } from '../state/shard-layouts.ts';
 import type { BranchRow } from '../state/state.ts';
@@ -52,11 +52,15 @@ export class CatalogSync {
    * Changes what the branch's cluster has, and writes down what there is then; `also`, in the same transaction, before that. The compute is woken for it, and others come
    * and go meanwhile: making a database takes its time. Resolves to the operation's id.
    */
-  changeCatalog(branch: BranchRow, change: CatalogChange, also: () => void = () => {}): Promise<string> {
-    const { state, operations, computeAdmin } = this.#context;
+  changeCatalog(
+    branch: BranchRow,
+    change: (endpointId: string) => Promise<ClusterCatalog>,
+    also: () => void = () => {},
+  ): Promise<string> {
+    const { state, operations } = this.#context;
     return this.lanes.run(branch.id, () =>
       this.#lifecycle.withCompute(branch, async (endpoint) => {
-        const found = await computeAdmin.changeCatalog(endpoint.id, change);
+        const found = await change(endpoint.id);
         return state.transaction(() => {
           also();
           this.#observer.see(branch.id, found, { passwords: [] });

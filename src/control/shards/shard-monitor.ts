@@ -10,6 +10,7 @@ import { db, lit, prepared } from '../state/query.ts';
 import { currentLayout, homeOf, isShard, type Layout } from '../state/shard-layouts.ts';
 import type { BranchRow } from '../state/state.ts';
 import type { Tables } from '../state/tables.ts';
+import { pruneDecisions } from './decisions.ts';
 import { assign, runningEndpoints, type ShardParts } from './shard-parts.ts';
 
 const POLL_INTERVAL_MS = 2000;
@@ -110,6 +111,11 @@ export class ShardMonitor {
     const { computeShards, now } = this.#parts.context;
     await this.#once('send the layout', shard, () => this.#step(home, shard, () => this.#assignShard(shard)));
     if (writerId === undefined) return;
+    if (!isShard(shard)) {
+      await this.#once('delete finished commits', shard, () =>
+        this.#step(home, shard, (layout) => pruneDecisions(this.#parts, { home, layout })),
+      );
+    }
     await this.#once('clean up', shard, async () => {
       const layout = await this.#step(home, shard, (current) =>
         this.#endMove(writerId, current.version).then(() => current),

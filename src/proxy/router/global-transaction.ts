@@ -1,7 +1,7 @@
 /** The part of a transaction that runs on all shards, and its two-phase commit (docs/internals/sharding.md). */
 import { randomUUID } from 'node:crypto';
+import { COMMIT_PREFIX } from '../../api/shards/layout.ts';
 import { literal } from '../../postgres/sql-text.ts';
-import { COMMIT_PREFIX } from '../../sharding/database/global-transactions.ts';
 import { Rejection } from '../../sharding/rejection.ts';
 import { schemaProblems } from '../../sharding/schema/problems.ts';
 import {
@@ -103,9 +103,7 @@ export class GlobalTransaction {
       await this.copyReferences();
     }
     const name = `${COMMIT_PREFIX}${randomUUID()}`;
-    const hasWritten =
-      this.others.length > 0 &&
-      (await call<boolean>(home, 'decide', { name, isExclusive: this.#lock === 'exclusive' }));
+    const hasWritten = this.others.length > 0 && (await call<boolean>(home, 'decide', { name }));
     if (hasWritten) await this.#commitInTwoPhases(literal(name), commitHome);
     else await commitHome();
     if (this.#hasChangedSchema) database.schema = this.#transaction.schema!;

@@ -7,8 +7,6 @@ const LOCKS = 0x53687264;
 const GLOBAL_LOCK = `${LOCKS}, 1`;
 /** Held in shared mode while a commit is being decided. */
 export const DECISION_LOCK = `${LOCKS}, 2`;
-/** Begins the names of the router's prepared transactions. */
-export const COMMIT_PREFIX = 'strata shards ';
 /** Each shard has 2^43 values of each sequence, so 1,024 shards stay below 2^53. */
 export const SEQUENCE_BLOCK = 2 ** 43;
 
@@ -86,12 +84,10 @@ export const GLOBAL_TRANSACTIONS = `
     END $$;
 
   -- Returns false for a read-only transaction.
-  -- A prepared transaction holds the global lock. With the exclusive lock on all shards, no earlier decision is needed.
-  CREATE FUNCTION strata_shards.decide(new_name text, is_exclusive boolean) RETURNS boolean LANGUAGE plpgsql ${SAFE_PATH} AS $$
+  CREATE FUNCTION strata_shards.decide(new_name text) RETURNS boolean LANGUAGE plpgsql ${SAFE_PATH} AS $$
     BEGIN
       IF pg_current_xact_id_if_assigned() IS NULL THEN RETURN false; END IF;
       PERFORM set_config('synchronous_commit', 'on', true), pg_advisory_xact_lock_shared(${DECISION_LOCK});
-      IF is_exclusive THEN DELETE FROM strata_shards.commits; END IF;
       INSERT INTO strata_shards.commits VALUES (new_name);
       RETURN true;
     END $$;
@@ -111,7 +107,7 @@ export const GLOBAL_TRANSACTIONS = `
         WHEN 'schema' THEN result := strata_shards.stored_schema();
         WHEN 'take' THEN result := strata_shards.take_changes(NULL);
         WHEN 'copy' THEN PERFORM strata_shards.copy_references(argument -> 'batch');
-        WHEN 'decide' THEN result := to_json(strata_shards.decide(argument ->> 'name', (argument ->> 'isExclusive')::boolean));
+        WHEN 'decide' THEN result := to_json(strata_shards.decide(argument ->> 'name'));
       END CASE;
       RETURN convert_to(coalesce(result::text, 'null'), 'UTF8');
     END $$;

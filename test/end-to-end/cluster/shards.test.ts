@@ -80,6 +80,16 @@ void describe('the shards of a cluster', { skip: unlessAll || noMinio }, () => {
     assert.equal(await cluster.sql(urls[0]!, 'SELECT count(*) FROM notes WHERE tenant_id = 0'), String(TENANTS.length));
   });
 
+  test('a role of the API can use the shards of all hosts', async () => {
+    const { role } = await cluster.api<{ role: { password: string } }>('POST', path.replace(/shards$/, 'roles'), {
+      role: { name: 'ann' },
+    });
+    await cluster.sql(urls[0]!, 'GRANT SELECT ON accounts TO ann');
+    const url = Object.assign(new URL(urls[1]!), { username: 'ann', password: role.password }).href;
+    for (const tenant of TENANTS)
+      assert.equal(await cluster.sql(url, `SELECT count(*) FROM accounts WHERE tenant_id = ${tenant}`), '1');
+  });
+
   test('routing and two-phase commits continue while the control plane is down', async () => {
     ledger.start();
     await ledger.progress(20);

@@ -65,17 +65,21 @@ export class ShardedAccounts {
   }
 
   /** Runs `disturb` while the change waits at the last of `steps` (agent/shards/pauses.ts). Status 0: no response. */
-  async changeWithPause(action: string, steps: string, disturb: () => Promise<unknown>): Promise<Response> {
+  changeWithPause(action: string, steps: string, disturb: () => Promise<unknown>): Promise<Response> {
+    return this.postWithPause(`${this.#path}/${action}`, { timeout_ms: 120_000 }, steps, disturb);
+  }
+
+  async postWithPause(path: string, body: unknown, steps: string, disturb: () => Promise<unknown>): Promise<Response> {
     writeFileSync(`${this.#pauseFile}.new`, steps);
     renameSync(`${this.#pauseFile}.new`, this.#pauseFile);
     let early: Response | undefined;
     const response = this.platform
-      .api('POST', `${this.#path}/${action}`, { timeout_ms: 120_000 })
+      .api('POST', path, body)
       .catch(() => ({ status: 0, body: undefined }))
       .then((result) => (early = result));
     try {
       const isPaused = (): boolean => readFileSync(this.#pauseFile, 'utf8') === '';
-      await waitUntil(() => isPaused() || early !== undefined, `${action} reaches ${steps}`, 120_000);
+      await waitUntil(() => isPaused() || early !== undefined, `${path} reaches ${steps}`, 120_000);
       assert.equal(early, undefined);
       await disturb();
     } finally {

@@ -40,8 +40,12 @@ const WORKS: Record<string, Work> = {
   },
 };
 
+const branchPath = (rest: string): string => `${shop.projectPath}/branches/${shop.branchId}/${rest}`;
+
 before(async () => {
   await shop.start();
+  await shop.api('POST', branchPath('roles'), { role: { name: 'former' } });
+  await shop.api('POST', branchPath('databases'), { database: { name: 'former', owner_name: 'former' } });
   for (const name of ['s1', 's2']) await shop.change(`${name}/split`);
   shards = (await shop.shards()).map(({ endpoint_id: id, first_bucket: first, last_bucket: last }) => ({
     endpointId: id!,
@@ -128,3 +132,56 @@ for (const [name, work] of Object.entries(WORKS)) {
     }
   }
 }
+
+const roleCounts = (name: string) =>
+  Promise.all(shards.map((_, index) => ask(index, `SELECT count(*) FROM pg_roles WHERE rolname = '${name}'`)));
+
+test('a role that one shard rejects is created on none', async () => {
+  const admin = await shop.platform.connectAdmin(shards[2]!.endpointId);
+  await admin.query('CREATE ROLE taken').finally(() => admin.end());
+  const { body } = await shop.platform.api('POST', branchPath('roles'), { role: { name: 'taken' } });
+  assert.match(JSON.stringify(body), /no shard was changed, because shard s3 failed/);
+  assert.deepEqual([await roleCounts('taken'), await preparedCount(1)], [[0, 0, 1], 0]);
+});
+
+test('a role that owned another database at the split is deleted on all shards or on none', async () => {
+  const setOwner = (name: string) =>
+    shop.api('PATCH', branchPath('databases/stratadb'), { database: { owner_name: name } });
+  await setOwner('former');
+  assert.equal(await ask(2, "SELECT count(*) FROM pg_database WHERE datdba = 'former'::regrole"), 2);
+  await setOwner('stratadb_owner');
+  assert.equal((await shop.platform.api('DELETE', branchPath('roles/former'))).status, 409);
+  assert.deepEqual(await roleCounts('former'), [1, 1, 1]);
+  await shop.api('DELETE', branchPath('databases/former'));
+  await shop.api('DELETE', branchPath('roles/former'));
+  assert.deepEqual(await roleCounts('former'), [0, 0, 0]);
+});
+
+for (const [steps, count] of [
+  ['prepareChange prepareChange', 0],
+  ['commitChange', 1],
+] as const) {
+  test(`a new role is on all shards or none if the platform is killed at "${steps}"`, { skip: unlessAll }, async () => {
+    const role = { name: `role_${count}` };
+    await shop.postWithPause(branchPath('roles'), { role }, steps, () => shop.platform.killEverything());
+    await shop.platform.start();
+    await shop.eventually(() => shop.sql('SET strata.scatter = on; SELECT count(*) FROM accounts'));
+    assert.deepEqual(await roleCounts(role.name), [count, count, count]);
+  });
+}
+
+test('the home shard deletes the decisions of finished commits, and keeps one that a shard still needs', async () => {
+  const [home, other] = await Promise.all([0, 2].map((index) => shop.platform.connectAdmin(shards[index]!.endpointId)));
+  const count = async (client: Client, from: string) =>
+    Number((await client.query(`SELECT count(*) FROM ${from}`)).rows[0].count);
+  // A router has died after its decision. The next poll prunes, before the transaction counts as abandoned.
+  await home!.query(`BEGIN; INSERT INTO strata_shards.commits SELECT 'strata shards ' || generate_series(1, 100)`);
+  await other!.query(
+    `BEGIN; INSERT INTO public.journal VALUES (${shards[2]!.tenant}, -1); PREPARE TRANSACTION 'strata shards 7'`,
+  );
+  await home!.query('COMMIT');
+  await waitUntil(async () => (await count(home!, 'strata_shards.commits')) <= 1, 'the decisions are deleted');
+  await waitUntil(async () => (await preparedCount(2)) === 0, 'nothing is prepared');
+  assert.equal(await count(other!, 'public.journal WHERE amount = -1'), 1);
+  await Promise.all([home!.end(), other!.end()]);
+});

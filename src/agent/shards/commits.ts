@@ -1,0 +1,70 @@
+/** The control plane's part in two-phase commits (docs/internals/sharding.md), in sessions of the sharded database. */
+import { type Client, escapeIdentifier } from 'pg';
+import type { CatalogChange } from '../../api/control.ts';
+import { COMMIT_PREFIX } from '../../api/shards/layout.ts';
+import { changeInTransaction } from '../../compute/admin/catalog-changes.ts';
+import { literal } from '../../postgres/sql-text.ts';
+import { DECISION_LOCK } from '../../sharding/database/global-transactions.ts';
+
+/** A shard's copies of the other databases are as old as its split, and no client can use them. */
+const DEPENDENT_DATABASES = `
+  SELECT DISTINCT datname AS name FROM pg_shdepend
+  JOIN pg_database d ON d.oid = dbid OR classid = 'pg_database'::regclass AND d.oid = objid
+  WHERE refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1) AND refclassid = 'pg_authid'::regclass
+    AND d.oid >= 16384 AND datname <> current_database()`;
+
+export async function commitChange(
+  client: Client,
+  name: string,
+  change: CatalogChange,
+  prepareOthers: () => Promise<number>,
+): Promise<number> {
+  await beginChange(client, change);
+  await client.query(`SELECT pg_advisory_xact_lock_shared(${DECISION_LOCK})`);
+  await client.query('INSERT INTO strata_shards.commits VALUES ($1)', [name]);
+  await clockAfter(client, await prepareOthers());
+  await client.query('COMMIT');
+  return clockAfter(client);
+}
+
+/** Never on the home shard. */
+export async function prepareChange(client: Client, name: string, change: CatalogChange): Promise<number> {
+  if (change.kind === 'drop-role') {
+    for (const database of (await client.query<{ name: string }>(DEPENDENT_DATABASES, [change.name])).rows) {
+      await client.query(`ALTER DATABASE ${escapeIdentifier(database.name)} IS_TEMPLATE false`);
+      await client.query(`DROP DATABASE ${escapeIdentifier(database.name)} WITH (FORCE)`);
+    }
+  }
+  await beginChange(client, change);
+  await client.query(`PREPARE TRANSACTION ${literal(name)}`);
+  return clockAfter(client);
+}
+
+export async function prepared(client: Client, olderThanMs: number): Promise<string[]> {
+  const { rows } = await client.query<{ gid: string }>({
+    name: 'prepared',
+    text: `SELECT gid FROM pg_prepared_xacts WHERE starts_with(gid, $1) AND database = current_database()
+      AND ($2::float8 = 0 OR prepared <= clock_timestamp() - $2::float8 * interval '1 ms')`,
+    values: [COMMIT_PREFIX, olderThanMs],
+  });
+  return rows.map(({ gid }) => gid);
+}
+
+/** A client may have committed with synchronous_commit off. */
+export async function flushCommits(client: Client): Promise<void> {
+  await client.query(`SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'strata', '')`);
+}
+
+/** The server's clock, once it is past `timeUs`. Commit timestamps then follow the order of the steps on all hosts. */
+export async function clockAfter(client: Client, timeUs = 0): Promise<number> {
+  const { rows } = await client.query<{ us: number }>(
+    `SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::float8 AS us FROM pg_sleep_until(to_timestamp($1))`,
+    [(timeUs + 1) / 1e6],
+  );
+  return rows[0]!.us;
+}
+
+async function beginChange(client: Client, change: CatalogChange): Promise<void> {
+  await client.query('BEGIN ISOLATION LEVEL READ COMMITTED; SELECT strata_shards.begin_global(false, false)');
+  await changeInTransaction(client, change);
+}

@@ -1,0 +1,24 @@
+/** Deletes the home shard's records of the two-phase commits that all shards have finished. */
+import { type ShardedBranch, type ShardParts, rejectReplaced } from './shard-parts.ts';
+
+/** Call it as a step of the branch's lane. It does nothing unless all shards are running, as they are after a commit. */
+export async function pruneDecisions(parts: ShardParts, { home, layout }: ShardedBranch): Promise<void> {
+  const { computes, computeShards } = parts.context;
+  const writerIds = layout.shards.map(({ branchId }) => parts.endpoints.records.writerOf(branchId ?? home.id)?.id);
+  const [homeId, ...otherIds] = writerIds as [string, ...string[]];
+  if (otherIds.length === 0 || writerIds.some((id) => id === undefined || computes.running(id) === undefined)) return;
+  // All shards had prepared these before, so one that a shard does not list afterwards is committed there.
+  const decided = await computeShards.run(homeId, layout.version, 'listDecisions');
+  if (decided.length === 0) return;
+  const others = await Promise.all(otherIds.map((id) => computeShards.run(id, layout.version, 'listUnfinished')));
+  const unfinished = new Set(others.flatMap(({ names }) => names));
+  const finished = decided.filter((name) => !unfinished.has(name));
+  rejectReplaced(parts, home);
+  await computeShards.run(
+    homeId,
+    layout.version,
+    'deleteDecisions',
+    finished,
+    Math.max(...others.map(({ clockUs }) => clockUs)),
+  );
+}
