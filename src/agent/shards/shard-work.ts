@@ -134,6 +134,13 @@ export class ShardWork implements Asynchronous<ShardSteps> {
     if (rows.length > 0) await this.#query('DELETE FROM strata_shards.changes');
   }
 
+  async hasStatements(): Promise<boolean> {
+    return (await this.#query<boolean>(
+      `SET LOCAL search_path = pg_catalog, pg_temp;
+       SELECT count(*) > 0 AS value FROM pg_stat_activity WHERE state = 'active' AND usename <> session_user`,
+    ))!;
+  }
+
   async listDecisions(): Promise<string[]> {
     const names = (await this.#query<string[]>(
       `SELECT ARRAY(SELECT name FROM strata_shards.commits LIMIT ${DECISIONS_MAX}) AS value`,

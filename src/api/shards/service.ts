@@ -96,6 +96,8 @@ export interface ShardSteps {
   writeMoved(token: string, rows: string): void;
   /** On the source, after a move that has failed: stops recording changes. Repeatable, and cheap without a move. */
   endMove(): void;
+  /** On a primary or a replica: whether a statement of a client is running. */
+  hasStatements(): boolean;
   /** On the home shard: a batch of the names of committed transactions. Empty while there are few. */
   listDecisions(): readonly string[];
   /** On another shard: its prepared transactions. The end of all earlier ones is durable, and precedes `clockUs`. */

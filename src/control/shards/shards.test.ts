@@ -181,7 +181,7 @@ test('an undo applies the last changes after the drain, and suspends the replica
   const copy = ['readMoved', 'writeMoved'];
   assert.deepEqual(callNames(world).slice(3), [
     ...['clean', 'clean', 'expectMove', 'beginMove', ...copy, ...copy, 'drain', 'assign'],
-    ...[...copy, 'drain', ...copy, 'close', ...copy, 'assign', 'assign'],
+    ...[...copy, 'drain', ...copy, 'close', ...copy, 'assign', 'assign', 'hasStatements'],
   ]);
   assert.deepEqual([shop.ranges(), [...world.computes.specs.keys()]], [WHOLE, [shop.homeId]]);
   assert.deepEqual(records.allOfBranch(shard!.id), []);

@@ -4,6 +4,7 @@
  * Until the transaction that stores the layout, the source has all its rows, and the target only has rows that it does
  * not own. After a crash, the monitor stops the recording and deletes those.
  */
+import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
 import { branchOfShard, HOME_SHARD, insertLayout, nextLayout } from '../state/shard-layouts.ts';
 import { announce, type Blocked, DRAIN_TIMEOUT_MS, type Switched, untilSwitched } from './layout-switch.ts';
@@ -18,6 +19,8 @@ import {
   tryAssign,
   withAwakeShard,
 } from './shard-parts.ts';
+
+const READ_POLL_MS = 20;
 
 interface Move extends ShardedBranch {
   /** Of the source. */
@@ -57,7 +60,7 @@ async function moveRows(
   move: Move,
   limit: { readonly action: string; readonly timeoutMs: number },
 ): Promise<Switched> {
-  const { computeShards } = parts.context;
+  const { computeShards, storage } = parts.context;
   const { home, layout, source, target } = move;
   const { first, end } = layout.shards[move.index]!;
   await assignAll(parts, home);
@@ -66,10 +69,26 @@ async function moveRows(
   await computeShards.run(source.endpointId, layout.version, 'beginMove');
   // From here on, `assign` does no harm: it ends the snapshot, but not the recording.
   await catchUp(parts, move, token);
-  return untilSwitched(parts, source, limit, async () => {
+  const switched = await untilSwitched(parts, source, limit, async () => {
+    // Otherwise the pause would wait until the pageserver has ingested the copied rows.
+    await storage.headLsn(target.branch.timeline_id);
     await catchUp(parts, move, token);
     return parts.branches.shardLanes.holdingLayout(home.id, () => moveBuckets(parts, move, token));
   });
+  await retire(parts, move, limit.timeoutMs);
+  return switched;
+}
+
+/** A drain does not wait for single reads that have their snapshot, so they may still be running on the source. */
+async function retire(parts: ShardParts, { source }: Move, timeoutMs: number): Promise<void> {
+  const { lifecycle, records, shards } = parts.endpoints;
+  const { version } = shards.specOf(source.branch)!;
+  const deadlineMs = performance.now() + timeoutMs;
+  for (const { id } of runningEndpoints(parts, source.branch)) {
+    const isReading = () => parts.context.computeShards.run(id, version, 'hasStatements').catch(() => false);
+    while (performance.now() < deadlineMs && !lifecycle.isClosed && (await isReading())) await sleep(READ_POLL_MS);
+  }
+  for (const endpoint of records.ofBranch(source.branch.id)) lifecycle.remove(endpoint);
 }
 
 /** Writes even an empty batch, because that verifies the token. */
@@ -114,7 +133,6 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
   const pauseMs = (await announce(parts, home, target.endpointId)) - pausedAtMs;
   // The routers that still use the source learn from its rejection that the layout has changed.
   await Promise.all(runningEndpoints(parts, source.branch).map(({ id }) => tryAssign(parts, id)));
-  for (const endpoint of endpoints.records.ofBranch(source.branch.id)) endpoints.lifecycle.remove(endpoint);
   return { pauseMs };
 }
 

@@ -6,7 +6,7 @@ import type { Connection } from '../native/connections.ts';
 import type { RoutedSession } from '../pool/pool.ts';
 import { NEW_SESSION, type SessionState } from '../pool/session/session-state.ts';
 import { SessionError } from '../pool/session-error.ts';
-import { CANCELED, LinkLost } from './errors.ts';
+import { asUntouched, CANCELED, LinkLost } from './errors.ts';
 import { Link, type LinkOwner } from './link.ts';
 import { moveWaits } from './router-metrics.ts';
 import { type Layout, type ShardedDatabase, shardOf } from './sharded-database.ts';
@@ -79,7 +79,8 @@ export class Shards {
   /** Gets a connection that has the session's settings, and that translates the shard's OIDs. */
   async acquire(link: Link): Promise<void> {
     this.throwIfCanceled();
-    const server = await link.acquire(this.state);
+    // A shard that an undo has removed can stop just as it provides the connection.
+    const server = await link.acquire(this.state).catch(asUntouched);
     if (link.isHome) return;
     const { compute } = server.login;
     try {

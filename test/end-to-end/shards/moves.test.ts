@@ -1,6 +1,7 @@
 /** Splits and undos under load, with concurrent DDL and with kills: no acknowledged write is lost, and none is doubled. */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
+import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, afterEach, before, test } from 'node:test';
@@ -132,6 +133,20 @@ test('a snapshot from before an undo is not used for the moved rows', async () =
   await assert.rejects(client.query(read), { code: '40001' });
   await client.query('ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM plans');
   assert.equal((await client.query(read)).rowCount, 1);
+  await client.end();
+});
+
+test('a single read that is running on the removed shard outlasts the undo', async () => {
+  const undo = `${await haveShards(2)}/undo`;
+  const client = await shop.connect();
+  const { stream } = client.connection;
+  const read = client.query(
+    `SELECT repeat('x', 100000) FROM accounts, generate_series(1, 500) WHERE tenant_id = ${UPPER_TENANT}`,
+  );
+  await once(stream, 'data');
+  stream.pause();
+  const { status } = await shop.changeWithPause(undo, 'hasStatements hasStatements', async () => stream.resume());
+  assert.deepEqual([status, (await read).rowCount], [200, 500]);
   await client.end();
 });
 
