@@ -2,7 +2,6 @@
  * What the control plane and the router ask of the agent about a running compute of a sharded branch
  * (docs/internals/sharding.md). A call with a `version` fails with `conflict` unless the compute has that layout.
  */
-import type { CatalogChange } from '../control.ts';
 import type { BucketRange, Declaration, ShardSpec, ShardState } from './layout.ts';
 
 export interface ComputeShards {
@@ -47,11 +46,11 @@ export interface ComputeShards {
   commitChange(
     endpointId: string,
     name: string,
-    change: CatalogChange,
+    change: SharedChange,
     prepareOthers: () => Promise<number>,
   ): Promise<number>;
   /** On another shard: makes the change in a prepared transaction. Resolves to the shard's clock afterwards. */
-  prepareChange(endpointId: string, name: string, change: CatalogChange): Promise<number>;
+  prepareChange(endpointId: string, name: string, change: SharedChange): Promise<number>;
   /** On the home shard: no two-phase commit is decided while `work` runs. */
   holdingCommits(endpointId: string, work: () => Promise<void>): Promise<void>;
   /** Of a primary or a replica. It does not count as activity. */
@@ -59,6 +58,15 @@ export interface ComputeShards {
   /** For the router. `knownSchemaId` is that of the stored schema that it has from this shard: 0 for none, and null if it wants only the layout. */
   state(endpointId: string, knownSchemaId: number | null): Promise<ShardState>;
 }
+
+/** The catalog changes (api/control.ts) that all shards make. Each can run in a transaction block. */
+export type SharedChange =
+  | {
+      readonly kind: 'create-role';
+      readonly role: { readonly name: string; readonly scramVerifier: string; readonly cannotLogIn?: true };
+    }
+  | { readonly kind: 'drop-role'; readonly name: string }
+  | { readonly kind: 'change-database'; readonly name: string; readonly ownerName?: string | undefined };
 
 export interface Drain {
   readonly first: number;

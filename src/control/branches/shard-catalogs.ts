@@ -2,6 +2,7 @@
 import { randomUUID } from 'node:crypto';
 import type { CatalogChange, ClusterCatalog } from '../../api/control.ts';
 import { COMMIT_PREFIX } from '../../api/shards/layout.ts';
+import type { SharedChange } from '../../api/shards/service.ts';
 import { forEachLimited } from '../../base/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
@@ -20,7 +21,7 @@ export function rejectShardedDatabase(home: BranchRow, { database }: Layout, cha
 }
 
 /** The other databases exist only on the home shard. */
-export function concernsAllShards({ database }: Layout, change: CatalogChange): boolean {
+export function concernsAllShards({ database }: Layout, change: CatalogChange): change is SharedChange {
   return (
     change.kind === 'create-role' ||
     change.kind === 'drop-role' ||
@@ -33,7 +34,7 @@ export async function changeOnAllShards(
   { computeShards, computeAdmin, log }: ControlContext,
   { lifecycle, catalogSync }: Endpoints,
   { homeId, others }: { readonly homeId: string; readonly others: readonly BranchRow[] },
-  change: CatalogChange,
+  change: SharedChange,
 ): Promise<ClusterCatalog> {
   const name = `${COMMIT_PREFIX}${randomUUID()}`;
   const prepared: { readonly shard: BranchRow; readonly endpointId: string; readonly clockUs: number }[] = [];
