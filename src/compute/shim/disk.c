@@ -168,7 +168,6 @@ void disk_load(void)
 	if (path == NULL || &ExecutorStart_hook == NULL)
 		return;
 	snprintf(storage_dir, sizeof storage_dir, "%s", path);
-	unsetenv("STRATA_STORAGE_DIR");
 	next_start = ExecutorStart_hook != NULL ? ExecutorStart_hook : standard_ExecutorStart;
 	ExecutorStart_hook = on_executor_start;
 	next_utility = hook_utility(on_utility);

@@ -34,6 +34,7 @@
 #include <fcntl.h>
 #include <sched.h>
 #include <stdarg.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -549,6 +550,19 @@ static void leave_preload(void)
 		setenv("LD_PRELOAD", rest, 1);
 }
 
+/* The programs that the server starts must not inherit any of the platform's variables. */
+static void unset_variables(void)
+{
+	char name[256];
+	for (size_t i = 0; environ[i] != NULL;) {
+		const char *entry = environ[i];
+		if (strncmp(entry, "STRATA_", 7) == 0 && sscanf(entry, "%255[^=]", name) == 1)
+			unsetenv(name);
+		if (environ[i] == entry) /* unsetenv() moves the later entries down */
+			i++;
+	}
+}
+
 static void die_with_parent(void)
 {
 	const char *value = getenv("STRATA_PARENT_DEATH");
@@ -623,11 +637,5 @@ __attribute__((constructor)) static void load(void)
 	question_load();
 	catalog_load();
 	shard_load();
-	static const char *const names[] = {"STRATA_PAGE_MAP", "STRATA_DATA_DIR", "STRATA_CONTROL_FILE", "STRATA_PAGESERVER", "STRATA_TOKEN_FILE",
-	                                    "STRATA_TIMELINE", "STRATA_FETCH_TIMEOUT_MS", "STRATA_CACHE_SIZE", "STRATA_PARENT_DEATH", "STRATA_PROCESSORS",
-	                                    "STRATA_SHARED_MEMORY", "STRATA_ENDPOINT", "STRATA_OWN_WAL", "STRATA_EXTENSIONS",
-	                                    "STRATA_EXTENSION_REFUSALS", "STRATA_SOCKETS", "STRATA_PORTS", "STRATA_WAL_SOCKET", "STRATA_QUESTIONS", "STRATA_BASE",
-	                                    "STRATA_SHARD"};
-	for (size_t i = 0; i < sizeof names / sizeof *names; i++)
-		unsetenv(names[i]);
+	unset_variables();
 }
