@@ -66,6 +66,15 @@ const FIRST_VERSIONS: Readonly<Record<string, number>> = {
   log_lock_failures: 18,
   track_cost_delay_timing: 18,
   vacuum_max_eager_freeze_failure_rate: 18,
+  autovacuum_analyze_score_weight: 19,
+  autovacuum_freeze_score_weight: 19,
+  autovacuum_max_parallel_workers: 19,
+  autovacuum_multixact_freeze_score_weight: 19,
+  autovacuum_vacuum_insert_score_weight: 19,
+  autovacuum_vacuum_score_weight: 19,
+  enable_eager_aggregate: 19,
+  log_autoanalyze_min_duration: 19,
+  min_eager_agg_group_size: 19,
 };
 
 /** Omits what would keep an older major from starting. Project defaults and restores bring it such settings. */
