@@ -5,6 +5,7 @@ import { test } from 'node:test';
 import type { Client } from 'pg';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { STATISTICS_BYTES_MAX } from '../../api/files/saved-statistics.ts';
+import { checkPointSize } from '../../postgres/checkpoint.ts';
 import {
   CONTROL_FILE_PATH,
   DB_IN_PRODUCTION,
@@ -43,7 +44,11 @@ for (const version of [15, 18, 19]) {
     const controlFile = decodeControlFile(readFileSync(controlFileOf(instanceDir)));
     const state = readShutdownState(instanceDir, '0'.repeat(32), 0);
     const probe = { lsn: controlFile.checkPoint, prevLsn: 0, rmid: 0, info: 0, xid: 0, systemId: 0n };
-    const { endLsn } = encodeRecordAt({ ...probe, version: controlFile.version, mainData: Buffer.alloc(88) });
+    const { endLsn } = encodeRecordAt({
+      ...probe,
+      version: controlFile.version,
+      mainData: Buffer.alloc(checkPointSize(controlFile.version)),
+    });
     assert.throws(() => encodeShutdownState(instanceDir, endLsn + 8, state), /the WAL ends at/);
     const { bytes } = encodeShutdownState(instanceDir, endLsn, state);
 
