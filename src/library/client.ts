@@ -47,7 +47,7 @@ export function leaseOf(session: Session, { id, url }: Database, isClosed = () =
   };
   return {
     url,
-    diff: async () => diffOf(await session.diff(held('diff'))),
+    diff: async () => diffOf(await session.diff(held('diff')), decodeURIComponent(new URL(url).pathname.slice(1))),
     keep: async () => (keeping ??= session.keep(held('keep')).catch(forgetKeeping)),
     release,
     [Symbol.asyncDispose]: release,
@@ -83,7 +83,7 @@ async function provideTemplate(session: Session, options: TemplateOptions): Prom
   );
 }
 
-function diffOf(difference: RowDifference): Diff {
+function diffOf(difference: RowDifference, ownDatabase: string): Diff {
   const tables = difference.databases.flatMap((database) =>
     database.tables.map((table) => ({
       database: database.name,
@@ -95,9 +95,10 @@ function diffOf(difference: RowDifference): Diff {
       rows: table.rows,
     })),
   );
+  // The text names the databases if there are several, which here means that another database has changed.
   // The WAL has sequences up to 32 values ahead, which would look like rows that the test inserted.
   const databases = difference.databases
-    .filter((database) => database.tables.length + database.notes.length > 0)
+    .filter((database) => database.name === ownDatabase || database.tables.length + database.notes.length > 0)
     .map((database) => ({ ...database, sequences: [] }));
   return { tables, text: diffText({ ...difference, databases }) };
 }

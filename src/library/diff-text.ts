@@ -3,6 +3,8 @@ import { countRows } from '../api/v2/client-helpers.ts';
 import type { NamedCells, RowDifference, TableDifference } from '../api/v2/diffs.ts';
 import { formatTable } from '../base/format.ts';
 
+export const NO_DIFFERENCE = 'the rows are the same';
+
 export function diffText({ databases }: RowDifference): string {
   const several = databases.length > 1;
   const parts = databases.flatMap(({ name, notes, tables, sequences }) => {
@@ -17,7 +19,7 @@ export function diffText({ databases }: RowDifference): string {
     if (lines.length === 0) return [];
     return [...(several ? [`database ${name}`] : []), ...lines];
   });
-  return parts.length === 0 ? 'the rows are the same' : parts.join('\n');
+  return parts.length === 0 ? NO_DIFFERENCE : parts.join('\n');
 }
 
 function lineOf(table: TableDifference): string[] {

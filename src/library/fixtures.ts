@@ -1,6 +1,7 @@
 /** Ties a lease to a test. The runners' types are described structurally, so the package depends on no runner. */
 import { StrataError } from '../base/errors.ts';
 import type { Lease, Template } from './contract.ts';
+import { NO_DIFFERENCE } from './diff-text.ts';
 
 /** CommonJS has no top-level `await`, so a promise is accepted too. */
 type TemplateSource = Template | PromiseLike<Template>;
@@ -65,7 +66,7 @@ export async function withLease<T>(template: TemplateSource, use: (lease: Lease)
 export async function failureReport(lease: Lease): Promise<string> {
   const kept = await lease.keep().catch((error: Error) => `Could not keep the database: ${error.message}`);
   const changes = await lease.diff().then(
-    ({ tables, text }) => (tables.length === 0 ? 'No row changes were committed.' : `Changed rows:\n${text}`),
+    ({ text }) => (text === NO_DIFFERENCE ? 'No row changes were committed.' : `Changed rows:\n${text}`),
     (error: Error) => `Could not list the changed rows: ${error.message}`,
   );
   return `${changes}\n\n${kept}`;

@@ -53,7 +53,7 @@ export const WHOLE: PairOptions = { changed: 'the whole table is compared', isBa
 
 const INTEGERS: ReadonlySet<string> = new Set(['smallint', 'integer', 'bigint']);
 const OTHER_COLUMN = 'a column was replaced, which changed pages do not show';
-const NEW_FILE = 'the table was rewritten, for example by VACUUM FULL or a column type change';
+const NEW_FILE = 'the table was rewritten, for example by TRUNCATE, VACUUM FULL or a column type change';
 
 export interface Pairs {
   readonly pairs: readonly TablePair[];
