@@ -61,7 +61,14 @@ export class Broker {
         });
         return claim;
       },
-      finishTemplate: async (id) => finishTemplate(branches, disown(id)),
+      finishTemplate: async (id) => {
+        const build = disown(id);
+        await this.#host.verify?.(build).catch(async (error: Error) => {
+          await failTemplate(branches, build, error.message);
+          throw error;
+        });
+        return finishTemplate(branches, build);
+      },
       failTemplate: async (id, message) => failTemplate(branches, disown(id), message),
       fillPool: async (templateId, size) => this.#poolOf(templateId).fill(size),
       lease: async (parentId) => {

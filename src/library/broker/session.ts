@@ -36,6 +36,8 @@ export interface BrokerHost {
   clientHost?(url: string): string | undefined;
   /** Runs before the setup of a template. */
   prepare?(database: Database): Promise<void>;
+  /** Runs after the setup of a template, and rejects if the setup may be incomplete. */
+  verify?(database: Database): Promise<void>;
   /** Wakes a database of a pool. By default, the API starts its endpoint. */
   warm?(database: Database): Promise<void>;
   /** Lines that say how to connect. */

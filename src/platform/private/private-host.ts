@@ -1,6 +1,8 @@
 /** What a broker does only on a private platform. No API route creates a superuser: this code uses the platform's own password. */
 import { join } from 'node:path';
-import { escapeIdentifier, escapeLiteral } from 'pg';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { type Client, escapeIdentifier, escapeLiteral } from 'pg';
+import { StrataError } from '../../base/errors.ts';
 import { connectAdmin, NO_PASSWORD, OWNER_RIGHTS } from '../../compute/admin/admin.ts';
 import type { BrokerHost, Database } from '../../library/broker/session.ts';
 import { ExplicitClient } from '../../postgres/explicit-client.ts';
@@ -10,21 +12,34 @@ import { readSecrets, runDirectoryOf } from '../host/platform-directory.ts';
 const DIFF_ROLE = 'strata_diff';
 /** Planning it opens the catalogs that most queries need. */
 const WARMING_QUERY = 'SELECT count(*) FROM pg_catalog.pg_description WHERE objoid = 0 AND objsubid = 1';
+const OPEN_CONNECTIONS = `SELECT state FROM pg_catalog.pg_stat_activity
+  WHERE backend_type = 'client backend' AND usename <> session_user ORDER BY state = 'idle'`;
+/** A backend exits some time after its client has disconnected. */
+const DISCONNECT_WAIT_MS = 3_000;
+const DISCONNECT_POLL_MS = 20;
 
 export function privateHost(dataDir: string, pgBinDir: string | undefined): BrokerHost {
   const options = ['--data-dir', dataDir, ...(pgBinDir === undefined ? [] : ['--pg-bin-dir', pgBinDir])];
   const command = `npx strata test-platform ${options.map(shellWord).join(' ')}`;
+  const connect = ({ endpointId }: Database): Promise<Client> =>
+    connectAdmin({
+      socketDir: join(runDirectoryOf(dataDir), endpointId),
+      password: readSecrets(dataDir).adminPassword,
+    });
   return {
     warm,
     async prepare(database) {
       await warm(database);
-      const socketDir = join(runDirectoryOf(dataDir), database.endpointId);
-      const admin = await connectAdmin({ socketDir, password: readSecrets(dataDir).adminPassword });
+      const admin = await connect(database);
       const statements = [
         `ALTER ROLE ${escapeIdentifier(new URL(database.url).username)} SUPERUSER`,
         `CREATE ROLE ${DIFF_ROLE} ${OWNER_RIGHTS} PASSWORD ${escapeLiteral(NO_PASSWORD)}`,
       ];
       await admin.query(statements.join('; ')).finally(() => admin.end());
+    },
+    async verify(database) {
+      const admin = await connect(database).catch(() => undefined); // A suspended compute has no connections.
+      if (admin !== undefined) await assertDisconnected(admin).finally(() => admin.end());
     },
     describeKept: ({ url }) => `  ${url}\nTo connect after the tests have ended, first run:\n  ${command}`,
   };
@@ -36,6 +51,20 @@ async function warm({ url }: Database): Promise<void> {
   client.on('error', () => {});
   await client.connect();
   await client.query(WARMING_QUERY).finally(() => client.end());
+}
+
+/** An open connection can mean a missing `await` or `COMMIT`. Such a template would be incomplete in every later run. */
+async function assertDisconnected(admin: Client): Promise<void> {
+  const deadlineMs = performance.now() + DISCONNECT_WAIT_MS;
+  for (;;) {
+    const [open] = (await admin.query<{ state: string | null }>(OPEN_CONNECTIONS)).rows;
+    if (open === undefined) return;
+    if (performance.now() > deadlineMs) {
+      const next = 'await and commit all of its work, and close its clients and pools';
+      throw new StrataError('conflict', `the setup left a connection open (${open.state ?? 'starting'}): ${next}`);
+    }
+    await sleep(DISCONNECT_POLL_MS);
+  }
 }
 
 function shellWord(text: string): string {

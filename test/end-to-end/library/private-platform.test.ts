@@ -10,6 +10,7 @@ import { Client } from 'pg';
 import type { BranchList } from '../../../src/api/v2/branches.ts';
 import type { ProjectList } from '../../../src/api/v2/projects.ts';
 import { findPlatform } from '../../../src/cli/client/platform.ts';
+import { failureReport } from '../../../src/library/fixtures.ts';
 import { leaseForTest, startStrata, type Strata, withLease } from '../../../src/library/strata.ts';
 import { runDirectoryOf } from '../../../src/platform/host/platform-directory.ts';
 import { unlessAll } from '../../extent.ts';
@@ -102,6 +103,26 @@ test('a build is discarded if a file changes during its setup', async () => {
   }
 });
 
+test('a setup that leaves a connection open builds no template', { skip: unlessAll }, async () => {
+  const uncommitted = async (url: string): Promise<void> => {
+    const client = new Client(url).on('error', () => {});
+    await client.connect();
+    await client.query('BEGIN; CREATE TABLE lost ()');
+  };
+  await assert.rejects(strata.template({ setup: uncommitted }), /left a connection open \(idle in transaction\)/);
+  assert.doesNotMatch((await branchNames()).join(), /test-build/);
+});
+
+test('a setup that does not await its last statement still builds a complete template', async () => {
+  const unawaited = async (url: string): Promise<void> => {
+    const client = new Client(url);
+    await client.connect();
+    void client.query('SELECT pg_sleep(0.3); CREATE TABLE late AS SELECT 1').finally(() => client.end());
+  };
+  const template = strata.template({ setup: unawaited, poolSize: 0 });
+  assert.deepEqual(await withLease(template, ({ url }) => column(url, 'TABLE late')), [1]);
+});
+
 test('commits, notifications, roles and settings reach other connections, but no other lease', async (t) => {
   const seeded = await strata.template({ setup });
   const [own, other] = await Promise.all([leaseForTest(t, seeded), leaseForTest(t, seeded)]);
@@ -138,6 +159,11 @@ test('the owner is a superuser whose event triggers fire, and a diff lists commi
   assert.deepEqual((await db.diff()).tables, [
     { database: 'stratadb', schema: 'public', name: 'notes', inserted: 0, updated: 1, deleted: 0, rows },
   ]);
+  await column(db.url, 'DROP EVENT TRIGGER note; DROP TABLE notes');
+  await column(db.url, 'CREATE DATABASE other');
+  const report = await failureReport({ ...db, keep: async () => '' });
+  assert.match(report, /"notes": the table was dropped/);
+  assert.match(report, /database other\nthe database is new/);
   await Promise.all([db.release(), db.release()]);
   await assert.rejects(column(db.url, 'SELECT 1'), /endpoint/);
   await assert.rejects(db.keep(), /has been released/);
