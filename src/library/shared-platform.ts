@@ -22,7 +22,9 @@ export function sharedHost(origin: string, projectId: string): BrokerHost {
     describeKept({ name, url }) {
       // Test output is often public, and the parent branch accepts the same password.
       const shown = Object.assign(new URL(url), { password: '' });
-      return `  ${shown.href}\nTo get the password, run:\n  npx strata connection-string ${name} --project ${projectId}`;
+      // The command line runs only on Linux.
+      const run = process.platform === 'linux' ? 'run:\n  npx strata' : "run on the platform's host:\n  strata";
+      return `  ${shown.href}\nTo get the password, ${run} connection-string ${name} --project ${projectId}`;
     },
   };
 }

@@ -32,6 +32,9 @@ export async function connectStrata(options: ConnectOptions = {}): Promise<Strat
   const { url = process.env['STRATA_API_URL'], key = process.env['STRATA_API_KEY'] } = options;
   if (!url) throw new StrataError('bad-request', 'connectStrata needs an address: pass "url" or set STRATA_API_URL');
   if (!key) throw new StrataError('bad-request', 'connectStrata needs an API key: pass "key" or set STRATA_API_KEY');
+  if (/[^!-~]/.test(key.trim())) {
+    throw new StrataError('bad-request', 'the API key contains a space or another invalid character: copy it again');
+  }
   const origin = apiOrigin(url);
   const api = httpApi(origin, key.trim());
   const projectId = await findTestProject(api, options.project);

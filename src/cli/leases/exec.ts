@@ -94,6 +94,7 @@ async function runShared(context: CliContext, options: ExecOptions, run: Run): P
 
 async function runPrivately(context: CliContext, options: ExecOptions, run: Run): Promise<number> {
   const { files, setup: command } = options;
+  if (files !== undefined && command === undefined) throw new CliError('--files requires --setup', 2);
   const setup = async (url: string): Promise<void> => {
     if (command === undefined) return;
     let interruption: string | undefined;

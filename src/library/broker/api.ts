@@ -3,28 +3,39 @@ import { type IncomingMessage, request as httpRequest } from 'node:http';
 import { request as httpsRequest } from 'node:https';
 import { text } from 'node:stream/consumers';
 import { type ErrorCode, errorTable, publicCode, StrataError } from '../../base/errors.ts';
+import { PlatformClock } from './clock.ts';
 
-/** Paths are below /api/v2. The command line's client has these methods too. */
+/** Paths are below /api/v2. The command line's client has the request methods too. */
 export interface Api {
   get<T>(path: string): Promise<T>;
   post<T>(path: string, body?: unknown): Promise<T>;
   patch<T>(path: string, body: unknown): Promise<T>;
   delete<T>(path: string): Promise<T>;
+  /** The platform's time. */
+  nowMs?(): number;
 }
 
 /** A request may have to download and initialise a Postgres version. */
 const TIMEOUT_MS = 300_000;
 
 export function httpApi(origin: string, key: string): Api {
+  const clock = new PlatformClock();
   const call =
     (method: string) =>
     async <T>(path: string, body?: unknown): Promise<T> => {
       const response = await send(`${origin}/api/v2${path}`, method, key, body).catch((error: Error) => {
         throw unreachable(origin, error);
       });
+      clock.observe(response.headers.date);
       return resultOf(origin, response.statusCode!, await text(response)) as T;
     };
-  return { get: call('GET'), post: call('POST'), patch: call('PATCH'), delete: call('DELETE') };
+  return {
+    get: call('GET'),
+    post: call('POST'),
+    patch: call('PATCH'),
+    delete: call('DELETE'),
+    nowMs: () => clock.nowMs(),
+  };
 }
 
 /** For `catch`: turns errors with these codes into undefined. */
@@ -56,15 +67,23 @@ function resultOf(origin: string, status: number, body: string): unknown {
   if (status === 401) {
     throw new StrataError('unauthorized', `${origin} rejected the API key: create one with "strata api-keys create"`);
   }
-  let content: { readonly code?: string; readonly message?: string };
-  try {
-    content = JSON.parse(body) as typeof content;
-  } catch {
-    throw new StrataError('unavailable', `${origin} did not return a Strata response (HTTP ${status}): check the URL`);
+  const content = parseObject(body);
+  if (content !== undefined && status < 300) return content;
+  // The Postgres port serves HTTP too, and its errors have a severity.
+  if (content?.message === undefined || Object.hasOwn(content, 'severity')) {
+    const next = 'check the URL, which must have the port of the API (--http-port)';
+    throw new StrataError('unavailable', `${origin} did not return a Strata API response (HTTP ${status}): ${next}`);
   }
-  if (status < 300) return content;
   const code = (Object.keys(errorTable) as ErrorCode[]).find((each) => publicCode(each) === content.code);
-  throw new StrataError(code ?? 'internal', content.message ?? `${origin} returned HTTP ${status}`);
+  throw new StrataError(code ?? 'internal', content.message);
+}
+
+function parseObject(body: string): { readonly code?: string; readonly message?: string } | undefined {
+  try {
+    return (JSON.parse(body) as object | null) ?? undefined;
+  } catch {
+    return undefined;
+  }
 }
 
 function unreachable(origin: string, cause: NodeJS.ErrnoException): StrataError {

@@ -34,5 +34,7 @@ export async function provideProject(api: Api, project: { name: string; pg_versi
 /** Newest first. */
 async function matchingIds(api: Api, wanted: string): Promise<string[]> {
   const { projects } = await api.get<ProjectList>(`/projects?limit=400&search=${encodeURIComponent(wanted)}`);
+  // This is the first request of a connection.
+  if (!Array.isArray(projects)) throw new StrataError('unavailable', 'the server is not a Strata API: check the URL');
   return projects.filter(({ id, name }) => id === wanted || name === wanted).map(({ id }) => id);
 }

@@ -9,9 +9,9 @@
  * paused, both finish, and the second rename fails. Only a complete branch ever has a template's name.
  */
 import { createHash } from 'node:crypto';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
 import { ignoring } from './api.ts';
+import { sleep } from './clock.ts';
 import type { Claim, Database } from './session.ts';
 import { HOLD_MS, HOUR_MS, type TestBranch, type TestBranches } from './test-branches.ts';
 
@@ -56,7 +56,7 @@ export async function claimTemplate(branches: TestBranches, inputHash: string, s
         if (named(await branches.list(hash), TEMPLATE_PREFIX + hash) === undefined) return { kind: 'build', ...own };
         await branches.delete(own.id);
       }
-    } else if (Date.parse(build.expires_at ?? '') - HOLD_MS > Date.now() - ABANDONED_AFTER_MS) {
+    } else if (Date.parse(build.expires_at ?? '') - HOLD_MS > branches.nowMs() - ABANDONED_AFTER_MS) {
       awaitedId = build.id;
     } else {
       await branches.rename(build.id, `${build.name}-${build.id}`).catch(ignoring('not-found'));

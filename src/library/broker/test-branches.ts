@@ -2,13 +2,13 @@
  * The branches that a broker creates in one project. Every one expires, so a process that dies leaves nothing behind
  * permanently. A *held* branch has its expiry renewed until it is deleted or retained.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { Branch, BranchCreated, BranchList, BranchResponse } from '../../api/v2/branches.ts';
 import type { RowDifference } from '../../api/v2/diffs.ts';
 import type { ConnectionUri } from '../../api/v2/endpoints.ts';
 import type { Operation, OperationResponse } from '../../api/v2/operations.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Api } from './api.ts';
+import { sleep } from './clock.ts';
 import type { BrokerHost, Database } from './session.ts';
 
 export const HOUR_MS = 3_600_000;
@@ -80,14 +80,14 @@ export class TestBranches {
 
   /** Leaves a text for other processes, as a branch without an endpoint. */
   async leaveNote(name: string, note: string, lifetimeMs: number): Promise<void> {
-    const branch = { name, expires_at: after(lifetimeMs) };
+    const branch = { name, expires_at: this.#after(lifetimeMs) };
     await this.#api.post(`${this.#path}/branches`, { branch, annotation_value: { [MARK]: note } });
   }
 
   /** Never rejects: the next renewal tries again. */
   async renewHeld(): Promise<void> {
     for (const id of this.#held.keys()) {
-      this.#renewal = this.#update(id, { expires_at: after(HOLD_MS) }).catch(() => {});
+      this.#renewal = this.#update(id, { expires_at: this.#after(HOLD_MS) }).catch(() => {});
       await this.#renewal;
     }
   }
@@ -135,6 +135,14 @@ export class TestBranches {
     return this.#api.get(`${this.#path}/branches/${id}/compare_rows?rows=${DIFF_ROWS}`);
   }
 
+  nowMs(): number {
+    return this.#api.nowMs?.() ?? Date.now();
+  }
+
+  #after(durationMs: number): string {
+    return new Date(this.nowMs() + durationMs).toISOString();
+  }
+
   async #keepPaceWithDeletions(): Promise<void> {
     if (this.#deletions.length >= PENDING_DELETIONS_MAX) {
       const older = this.#deletions.splice(0, this.#deletions.length - PENDING_DELETIONS_MAX / 2);
@@ -153,7 +161,7 @@ export class TestBranches {
     lifetimeMs: number,
     request: (expiry: string) => Promise<T>,
   ): Promise<T> {
-    const expiry = after(lifetimeMs);
+    const expiry = this.#after(lifetimeMs);
     try {
       return await request(expiry);
     } catch (error) {
@@ -188,8 +196,4 @@ export class TestBranches {
       }
     }
   }
-}
-
-function after(durationMs: number): string {
-  return new Date(Date.now() + durationMs).toISOString();
 }

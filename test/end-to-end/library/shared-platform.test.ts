@@ -78,9 +78,11 @@ test('a stalled build is taken over, and both builders then use the same templat
   assert.deepEqual(await branches('test-build-'), []);
 });
 
-test('leases copy a named project, flush commits, have no superuser, and are deleted with the pool', async () => {
+test('leases copy a named project, flush commits, have no superuser, and are deleted with the pool', async (t) => {
+  t.mock.timers.enable({ apis: ['Date'], now: 0 }); // Expiry follows the platform's clock.
   const strata = await connectStrata({ ...access, project: 'first' });
   const db = await (await strata.template({ poolSize: 2 })).lease();
+  t.mock.timers.reset();
   const state = "SELECT concat_ws(' ', id, current_setting('fsync'), current_setting('is_superuser')) FROM notes";
   assert.deepEqual(await column(db.url, state), ['1 on off']);
   await waitUntil(async () => (await branches('test-lease-', 'first')).length === 3, 'the pool is full');
@@ -92,6 +94,8 @@ test('wrong options are rejected with the next step', async () => {
   await assert.rejects(connectStrata({ ...access, key: 'wrong' }), /rejected the API key/);
   await assert.rejects(connectStrata({ ...access, project: 'frist' }), /project "frist" does not exist/);
   await assert.rejects(connectStrata({ ...access, url: platform.connectionString }), /form https:\/\/HOST:PORT$/);
+  await assert.rejects(connectStrata({ ...access, url: `http://127.0.0.1:${platform.pgPort}` }), /port of the API/);
+  await assert.rejects(connectStrata({ ...access, key: 'two\nlines' }), /invalid character/);
   await assert.rejects(startStrata({ dataDir: platform.dataDir }), /cannot become a test platform/);
   assert(!existsSync(join(platform.dataDir, 'sessions')));
 });
@@ -103,6 +107,8 @@ test('strata exec passes on the exit status, and deletes its branch', async () =
   await assert.rejects(exec('--', 'sh', '-c', 'kill -TERM $PPID; exec sleep 60'), { code: 143 });
   await assert.rejects(exec('--', 'no-such-program'), { code: 127, stderr: /"no-such-program" was not found/ });
   await assert.rejects(exec('--', import.meta.filename), { code: 126, stderr: /is not executable/ });
+  const withoutSetup = ['exec', '--private', '--data-dir', platform.dataDir, '--files', 'sql', '--', 'true'];
+  await assert.rejects(runCommand(withoutSetup, process.env), { code: 2, stderr: /--files requires --setup/ });
   await assert.rejects(exec('true'), { code: 2, stderr: /after "--"/ });
   assert.deepEqual(await branches('test-lease-', 'first'), []);
   assert.equal(await platform.psql('TABLE notes'), '1');
