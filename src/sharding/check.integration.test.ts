@@ -33,6 +33,10 @@ const SCHEMA = `
   CREATE POLICY own ON secrets USING (owner IN (SELECT id FROM users));
   CREATE TABLE ruled (tenant_id bigint NOT NULL);
   CREATE RULE forward AS ON INSERT TO ruled DO ALSO DELETE FROM orders;
+  CREATE TABLE unchecked (tenant_id bigint);
+  ALTER TABLE unchecked ADD NOT NULL tenant_id NOT VALID;
+  CREATE TABLE events (tenant_id bigint NOT NULL NO INHERIT);
+  CREATE TABLE old_events () INHERITS (events);
   CREATE VIEW big AS SELECT * FROM orders WHERE total > 100;
   CREATE MATERIALIZED VIEW totals AS SELECT tenant_id, sum(total) FROM orders GROUP BY 1;
   CREATE SCHEMA archive;
@@ -51,7 +55,7 @@ const DECLARATION: Declaration = {
 let postgres: VanillaPostgres;
 let client: Client;
 before(async () => {
-  postgres = new VanillaPostgres(17);
+  postgres = new VanillaPostgres(18);
   await postgres.initdb();
   await postgres.start({ fsync: 'off' });
   client = await postgres.connect();
@@ -216,9 +220,11 @@ test('the constraints and functions that would not hold across shards are report
   assert.deepEqual(
     problems.map(({ object, message }) => `${object}: ${message.split(':')[0]}`),
     [
+      'public.old_events: shard key tenant_id can be NULL',
       'public.forgotten: has no shard key',
       'public.jobs: foreign key jobs_tenant_id_fkey refers to sharded table public.tenants',
       'public.lines: foreign key lines_buyer_fkey can refer to a row on another shard',
+      'public.unchecked: shard key tenant_id can be NULL',
       'public.users: foreign key users_job_fkey refers to unsharded table public.jobs',
       'public.users: column id is too small for a separate range of values on each shard',
       'public.users: shard key tenant_id can be NULL',

@@ -44,6 +44,7 @@ export interface Column {
   readonly type: string;
   /** The type's name in pg_catalog. Null for other types, and under a nondeterministic collation. */
   readonly builtInType: string | null;
+  /** Also under a NOT NULL constraint that is NOT VALID. */
   readonly isNullable: boolean;
   readonly isGenerated: boolean;
   readonly hasSequence: boolean;
@@ -108,7 +109,9 @@ const RELATIONS = `
         'builtInType', (
           SELECT typname FROM pg_type WHERE oid = atttypid AND typnamespace = 'pg_catalog'::regnamespace
             AND NOT EXISTS (SELECT FROM pg_collation WHERE oid = attcollation AND NOT collisdeterministic)),
-        'isNullable', NOT attnotnull, 'isGenerated', attgenerated <> '',
+        'isNullable', NOT attnotnull OR EXISTS (
+          SELECT FROM pg_constraint WHERE conrelid = attrelid AND contype = 'n' AND conkey[1] = attnum AND NOT convalidated),
+        'isGenerated', attgenerated <> '',
         'hasSequence', attidentity <> '' OR EXISTS (
           SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum
             AND pg_get_expr(adbin, adrelid) LIKE 'nextval(%'),

@@ -62,10 +62,7 @@ function* tableProblems(schema: ShardedSchema, table: Relation): Generator<Schem
     return;
   }
   const { key } = tableClass;
-  for (const { name, builtInType, isNullable, hasSequence, hasSmallSequence } of table.columns) {
-    if (name === key && isNullable) {
-      yield { kind: 'nullable_key', object, message: `shard key ${key} can be NULL: add a NOT NULL constraint` };
-    }
+  for (const { name, builtInType, hasSequence, hasSmallSequence } of table.columns) {
     if (hasSequence && (builtInType === 'int2' || builtInType === 'int4')) {
       const message = `column ${name} is too small for a separate range of values on each shard: change it to bigint`;
       yield { kind: 'small_sequence', object, message };
@@ -73,6 +70,12 @@ function* tableProblems(schema: ShardedSchema, table: Relation): Generator<Schem
       const message = `the sequence of column ${name} has no room for all shards: make it ascending, AS bigint NO MAXVALUE NO CYCLE`;
       yield { kind: 'small_sequence', object, message };
     }
+  }
+  // A row without a key belongs to no shard. A child table need not have the constraint of its parent.
+  const nullable = members.find(({ columns }) => columns.some(({ name, isNullable }) => name === key && isNullable));
+  if (nullable !== undefined) {
+    const message = `shard key ${key} can be NULL: add a NOT NULL constraint, or validate it`;
+    yield { kind: 'nullable_key', object: qualifiedName(nullable), message };
   }
   for (const { name, columns } of members.flatMap(({ uniqueIndexes }) => uniqueIndexes)) {
     if (columns.includes(key)) continue;
