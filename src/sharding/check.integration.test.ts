@@ -140,6 +140,19 @@ test('each reason for a rejection keeps its code', async () => {
   });
 });
 
+test('the placeholders of pg_stat_statements do not cause a rejection', () =>
+  assertVerdicts({
+    'SAVEPOINT $1': 'session',
+    'release $1': 'session',
+    'ROLLBACK TO SAVEPOINT $1': 'session',
+    'ROLLBACK TO $1': 'session',
+    'DEALLOCATE $1': 'session',
+    'SET strata.scatter = $1': 'session',
+    'FETCH $1 FROM c': 'session',
+    'MOVE FORWARD $1 IN c': 'session',
+    'SELECT FROM tenants WHERE id = $1 AND plan IN ($2 /*, ... */)': 'shard',
+  }));
+
 test('a confirmed function may run in a statement that has a key', async () => {
   await assertVerdicts(
     {

@@ -68,8 +68,7 @@ export async function checkShards(
 
 function verdictOf(query: string, schema: ShardedSchema): Verdict {
   try {
-    // From Postgres 18, pg_stat_statements replaces all constants of a list but the first with this comment.
-    const statements = parseStatements(query.replaceAll('/*, ... */', ', NULL    '));
+    const statements = parseStatements(parsable(query));
     if (statements.length !== 1) throw new Rejection('ST-S013', `expected one statement, found ${statements.length}`);
     const plan = planStatement(statements[0]!, schema);
     if (plan.route !== 'shard') return { route: plan.route };
@@ -83,6 +82,20 @@ function verdictOf(query: string, schema: ShardedSchema): Verdict {
     const position = before && { position: Array.from(before.toString()).length + 1 };
     return { route: 'rejected', rejection: { code, message, hint, ...position } };
   }
+}
+
+/** Replaces the placeholders of pg_stat_statements that are not valid SQL. All positions stay the same. */
+function parsable(query: string): string {
+  return (
+    query
+      // From Postgres 17: the names of savepoints and prepared statements.
+      .replaceAll(/\b((?:savepoint|release|deallocate|prepare|rollback(?:\s+\w+)?\s+to)\s+)\$1\b/gi, '$1_1')
+      // From Postgres 18: all constants of a list but the first, and the values of settings.
+      .replaceAll('/*, ... */', ', NULL    ')
+      .replaceAll(/\b(strata\.\w+\s*(?:=|to)\s*)\$1\b/gi, '$1on')
+      // From Postgres 19: the counts of FETCH and MOVE.
+      .replaceAll(/\b((?:fetch|move)\s+(?:(?:absolute|relative|forward|backward)\s+)?)\$1\b/gi, '$1 1')
+  );
 }
 
 /** Postgres checks a deferred foreign key with this query, which counts as a top-level statement at the commit. */

@@ -37,6 +37,8 @@ test('the report has the share of routable calls, and the reasons for the others
       'BEGIN',
       `INSERT INTO tenants VALUES (${id}, 1)`,
       `SELECT * FROM orders JOIN tenants t ON t.id = tenant_id WHERE t.id = ${id}`,
+      'SAVEPOINT s1',
+      'RELEASE SAVEPOINT s1',
       'COMMIT',
     ]),
     'SELECT * FROM orders WHERE id = 1',
