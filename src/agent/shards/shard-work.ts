@@ -13,6 +13,8 @@ type Asynchronous<Steps extends Record<keyof Steps, (...args: never[]) => unknow
 };
 
 const LOCK_NOT_AVAILABLE = '55P03';
+/** not_null_violation and check_violation. Postgres checks a moved row also against constraints that are NOT VALID. */
+const ROW_VIOLATIONS: ReadonlySet<string | undefined> = new Set(['23502', '23514']);
 /** Clients queue behind a request for a table lock, so it is short and repeated. */
 const LOCK_TIMEOUT_MS = 100;
 const LOCK_ATTEMPTS = 30;
@@ -121,7 +123,13 @@ export class ShardWork implements Asynchronous<ShardSteps> {
   }
 
   async writeMoved(token: string, rows: string): Promise<void> {
-    await this.#query('SELECT strata_shards.write_moved($1, $2)', [token, rows]);
+    try {
+      await this.#query('SELECT strata_shards.write_moved($1, $2)', [token, rows]);
+    } catch (error) {
+      if (!(error instanceof DatabaseError) || !ROW_VIOLATIONS.has(error.code)) throw error;
+      const steps = 'correct the rows that violate this NOT VALID constraint, or drop it, and then try again';
+      throw new StrataError('conflict', `cannot move the rows of the shard: ${error.message}: ${steps}`);
+    }
   }
 
   async endMove(): Promise<void> {

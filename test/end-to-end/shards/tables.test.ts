@@ -117,6 +117,9 @@ test('partitions are created, attached, written, detached and moved as on one Po
       'ALTER TABLE days DETACH PARTITION other_days',
     );
     await succeed(twin, 'TRUNCATE early_0', ...reads);
+    await succeed(twin, 'ALTER TABLE late ADD CONSTRAINT recent CHECK (day > 99) NOT VALID');
+    await assert.rejects(twins.resize(1), /cannot move the rows .*"recent": correct the rows/);
+    await succeed(twin, ...reads, 'ALTER TABLE late DROP CONSTRAINT recent');
     await twins.resize(1);
     await succeed(twin, ...reads);
   }));
