@@ -8,6 +8,9 @@ import { checkShards } from './check.ts';
 import { resolveKey } from './keys.ts';
 import { STATEMENT_BYTES_MAX } from './parse.ts';
 import { REJECTIONS } from './rejection.ts';
+import { routeText } from './route.ts';
+import { readCatalog } from './schema/catalog.ts';
+import { ShardedSchema } from './schema/declaration.ts';
 import type { Declaration } from '../api/shards/layout.ts';
 
 const SCHEMA = `
@@ -226,6 +229,28 @@ test('a rejection points to the table, or to the view that uses it, in character
     statements.map(({ rejection }) => [rejection!.position, rejection!.message]),
     [18, 15].map((position) => [position, 'table public.orders is not restricted to one value of tenant_id']),
   );
+});
+
+test('a syntax error has a position, and newer syntax in a view is reported with the name of the view', async () => {
+  const { statements } = await checkShards(client, DECLARATION, [
+    "SELECT 'é😀' FROM FROM",
+    'REPACK orders',
+    'SELECT (',
+  ]);
+  assert.deepEqual(
+    statements.map(({ rejection }) => rejection!.position),
+    [18, 1, 9],
+  );
+
+  const catalog = await readCatalog(client);
+  const query = 'SELECT lag(total) IGNORE NULLS OVER () FROM public.orders';
+  const relations = catalog.relations.map((each) => (each.name === 'big' ? { ...each, query } : each));
+  assert.deepEqual(routeText(new ShardedSchema({ ...catalog, relations }, DECLARATION), { sql: 'TABLE big' }), {
+    route: 'rejected',
+    code: 'ST-S011',
+    message: 'view public.big uses syntax that Postgres 18 does not have: syntax error at or near "NULLS"',
+    location: 6,
+  });
 });
 
 test('the constraints and functions that would not hold across shards are reported', async () => {

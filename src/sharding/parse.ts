@@ -2,6 +2,8 @@
 import { loadModule, type Node, parseSync, SqlError } from 'libpg-query';
 import { Rejection } from './rejection.ts';
 
+/** The major version of Postgres whose grammar the parser has. */
+export const GRAMMAR_MAJOR = 18;
 export const STATEMENT_BYTES_MAX = 1024 * 1024;
 /** Levels of objects in the parse tree. The planner recurses through them. */
 const DEPTH_MAX = 1000;
@@ -23,7 +25,7 @@ export function parseStatements(sql: string): Node[] {
   } catch (error) {
     if (!(error instanceof SqlError)) throw error;
     if (/^(stack depth limit exceeded|memory exhausted)/.test(error.message)) throw tooDeep();
-    throw new Rejection('ST-S013', error.message);
+    throw new Rejection('ST-S013', error.message, locationOf(error, sql));
   }
 }
 
@@ -48,6 +50,13 @@ export function contains(tree: unknown, property: string): boolean {
 
 export function tooLarge(sizeBytes: number): Rejection {
   return new Rejection('ST-S012', `the statement has ${sizeBytes} bytes, and the limit is ${STATEMENT_BYTES_MAX}`);
+}
+
+/** The parser counts characters. It reports 0 both for the first one and for an error without a position. */
+function locationOf({ message, sqlDetails }: SqlError, sql: string): number | undefined {
+  const characters = sqlDetails?.cursorPosition ?? 0;
+  if (characters === 0 && !message.includes(' at or near ')) return undefined;
+  return Buffer.byteLength(Array.from(sql).slice(0, characters).join(''));
 }
 
 function tooDeep(): Rejection {

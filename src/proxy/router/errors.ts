@@ -1,6 +1,7 @@
 /** The errors that fail a client's statement, and leave its session intact. */
 import { StrataError } from '../../base/errors.ts';
 import { cstring, encodeErrorResponse, encodeMessage } from '../../postgres/wire.ts';
+import { GRAMMAR_MAJOR } from '../../sharding/parse.ts';
 import { Rejection } from '../../sharding/rejection.ts';
 import { encodeSessionError, SessionError } from '../pool/session-error.ts';
 import { countRejection } from './router-metrics.ts';
@@ -37,10 +38,15 @@ export const CANCELED = new SessionError('57014', 'canceling statement due to us
 
 /**
  * Undefined for an error that ends the session. `text` is the statement, and `offset` the number of characters that
- * precede it in the client's message.
+ * precede it in the client's message. `serverMajor` is the Postgres version of the shards.
  */
-export function encodeFailure(error: unknown, text: Buffer | undefined, offset: number): Buffer | undefined {
-  if (error instanceof Rejection) return encodeRejection(error, text, offset);
+export function encodeFailure(
+  error: unknown,
+  text: Buffer | undefined,
+  offset: number,
+  serverMajor: number,
+): Buffer | undefined {
+  if (error instanceof Rejection) return encodeRejection(error, text, offset, serverMajor);
   if (error instanceof ShardError) return offset === 0 ? error.response : shifted(error.response, offset);
   if (error instanceof LinkLost || (error instanceof SessionError && error.response !== undefined)) return undefined;
   return error instanceof SessionError || error instanceof StrataError ? encodeSessionError(error, 'ERROR') : undefined;
@@ -56,12 +62,19 @@ function encodeRejection(
   { code, message, hint, location }: Rejection,
   text: Buffer | undefined,
   offset: number,
+  serverMajor: number,
 ): Buffer {
   countRejection(code);
+  const mayBeNewSyntax = serverMajor > GRAMMAR_MAJOR && message.startsWith('syntax error');
   // Postgres would report these too, and programs test their SQLSTATEs.
   const response =
     code === 'ST-S013'
-      ? encodeErrorResponse({ severity: 'ERROR', code: message.startsWith('relation ') ? '42P01' : '42601', message })
+      ? encodeErrorResponse({
+          severity: 'ERROR',
+          code: message.startsWith('relation ') ? '42P01' : '42601',
+          message,
+          ...(mayBeNewSyntax && { hint }),
+        })
       : encodeErrorResponse({ severity: 'ERROR', code: '0A000', message: `${code}: ${message}`, hint });
   if (text === undefined || location === undefined || location < 0) return response;
   const position = offset + characterCount(text.subarray(0, location)) + 1;

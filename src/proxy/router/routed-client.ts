@@ -126,7 +126,8 @@ export class RoutedClient implements LinkOwner {
         this.#out.complete();
       }
     } catch (error) {
-      const response = encodeFailure(error, this.#part?.text ?? this.#textOf(step), this.#part?.offset ?? 0);
+      const major = Number.parseInt(this.#shards.parameters.get('server_version') ?? '', 10);
+      const response = encodeFailure(error, this.#part?.text ?? this.#textOf(step), this.#part?.offset ?? 0, major);
       if (response === undefined) throw error;
       this.#out.completion = undefined;
       this.#out.add(response);

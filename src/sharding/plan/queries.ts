@@ -7,7 +7,7 @@
  */
 import type { CommonTableExpr, JoinExpr, Node, RangeVar, SelectStmt, WithClause } from 'libpg-query';
 import { KEY_TYPES } from '../keys.ts';
-import { contains, names, parseStatements } from '../parse.ts';
+import { contains, GRAMMAR_MAJOR, names, parseStatements } from '../parse.ts';
 import { Rejection } from '../rejection.ts';
 import type { Relation } from '../schema/catalog.ts';
 import { qualifiedName } from '../schema/declaration.ts';
@@ -136,7 +136,7 @@ export class Queries {
   tableRows(table: Relation, location: number | undefined): NamedRows {
     const rows = { name: table.name, schema: table.schema, columns: tableColumns(table) };
     for (const policy of table.policies) {
-      this.#definition(`SELECT ${policy}`, location, (select) => this.select(select, { from: fromRows(rows) }));
+      this.#definition(table, `SELECT ${policy}`, location, (select) => this.select(select, { from: fromRows(rows) }));
     }
     return rows;
   }
@@ -191,7 +191,7 @@ export class Queries {
     const relation = this.findRelation(reference);
     const location = this.#place(reference.location);
     if (relation.query !== null) {
-      const columns = this.#definition(relation.query, location, (select) => this.select(select, undefined));
+      const columns = this.#definition(relation, relation.query, location, (select) => this.select(select, undefined));
       const viewNames = relation.columns.map(({ name }) => name);
       return { name: relation.name, schema: relation.schema, columns: rename(columns, viewNames) };
     }
@@ -231,10 +231,10 @@ export class Queries {
     return { tables: usingAlias ? [...both.tables, usingAlias] : both.tables, columns, slots: both.slots };
   }
 
-  #definition<T>(sql: string, location: number | undefined, analyze: (select: SelectStmt) => T): T {
+  #definition<T>(owner: Relation, sql: string, location: number | undefined, analyze: (select: SelectStmt) => T): T {
     const before = this.#within;
     this.#within = { location };
-    const result = analyze((parseStatements(sql)[0] as { SelectStmt: SelectStmt }).SelectStmt);
+    const result = analyze(parseDefinition(owner, sql, location));
     this.#within = before;
     return result;
   }
@@ -270,6 +270,18 @@ function output(inputs: readonly (readonly Column[])[], pushable: ReadonlySet<Sl
     for (const input of slots) if (pushable.has(input)) input.bindTo([slot]);
     return { name: column.name, slot };
   });
+}
+
+/** Postgres has written the text, so a syntax error means that the server is newer than the parser. */
+function parseDefinition(owner: Relation, sql: string, location: number | undefined): SelectStmt {
+  try {
+    return (parseStatements(sql)[0] as { SelectStmt: SelectStmt }).SelectStmt;
+  } catch (error) {
+    if (!(error instanceof Rejection) || error.code !== 'ST-S013') throw error;
+    const what = `${owner.query === null ? 'a policy of table' : 'view'} ${qualifiedName(owner)}`;
+    const message = `${what} uses syntax that Postgres ${GRAMMAR_MAJOR} does not have: ${error.message}`;
+    throw new Rejection('ST-S011', message, location);
+  }
 }
 
 /** A string constant, with or without a cast. */

@@ -147,7 +147,7 @@ export class Statements {
 }
 
 export function unsupported(statement: Node): Rejection {
-  const words = Object.keys(statement)[0]!.replace(/Stmt$/, '');
+  const words = Object.keys(statement)[0]!.replace(/Stmt$/, '').replace(/db$/, 'Database');
   return new Rejection('ST-S011', `${words.replaceAll(/(?<=.)(?=[A-Z])/g, ' ').toUpperCase()} is not supported`);
 }
 

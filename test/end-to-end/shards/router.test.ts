@@ -98,7 +98,12 @@ test('a rejection has a code, a position and a hint, and fails the transaction',
     hint: /shard key/,
   });
   await rejects('SELECT * FROM missing', /relation "missing" does not exist/, '42P01');
-  await rejects('SELEC 1', /syntax error/, '42601');
+  const isNewerThanParser = (await rows("SELECT current_setting('server_version_num')::int >= 190000"))[0]![0];
+  await assert.rejects(client.query('SELECT 1; REPAK orders'), {
+    code: '42601',
+    position: '11',
+    hint: isNewerThanParser === true ? /new in Postgres 19/ : undefined,
+  });
   await rejects('SET strata.scater = on', /does not exist/);
   await client.query('BEGIN');
   await client.query('UPDATE orders SET total = 0 WHERE tenant_id = 1');
