@@ -53,9 +53,13 @@ export class LocalComputeAdmin implements ComputeAdmin {
     return readUpgradeInventory(this.#computes.requireWriter(endpointId).adminAddress);
   }
 
-  async finishUpgrade(endpointId: string, fromPgVersion: number): Promise<void> {
+  async finishUpgrade(
+    endpointId: string,
+    fromPgVersion: number,
+    extensions: UpgradeInventory['extensions'],
+  ): Promise<void> {
     const { adminAddress, spec } = this.#computes.requireWriter(endpointId);
-    await finishUpgrade(adminAddress, fromPgVersion, toPgVersion(spec.pgVersion));
+    await finishUpgrade(adminAddress, fromPgVersion, toPgVersion(spec.pgVersion), extensions);
   }
 
   async analyzeMissing(endpointId: string): Promise<readonly string[]> {

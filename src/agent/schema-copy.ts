@@ -15,6 +15,7 @@ import type { DumpEntry } from '../pg-tools/restore-item.ts';
 import { readScript } from '../pg-tools/restore/sql-script.ts';
 import { ADMIN_DATABASE, OWNER_GROUP } from '../compute/admin/admin.ts';
 import { withAdminSession } from '../compute/admin/admin-sessions.ts';
+import { readExtensionOwners, restoreExtensionOwners } from '../compute/admin/extension-owners.ts';
 import type { Compute } from '../compute/compute.ts';
 import { actAs, type UsersRights } from '../merge/core/users-rights.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
@@ -147,6 +148,8 @@ async function copyDatabase(
       });
     }
   });
+  const extensions = await withSession(from, name, readExtensionOwners);
+  if (extensions.length > 0) await withSession(to, name, (client) => restoreExtensionOwners(client, extensions));
   // At the end, as settings might keep us out.
   const made = await withSession(to, name, propertiesOf);
   const [refused] = await execute(admin, differentStatements(properties, made, name));

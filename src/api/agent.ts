@@ -100,8 +100,11 @@ export interface ComputeAdmin {
   inventory(endpointId: string): Promise<ClusterInventory>;
   /** Of a running read-write compute. */
   upgradeInventory(endpointId: string): Promise<UpgradeInventory>;
-  /** Gives a cluster that was just upgraded the platform's objects and the owner privileges of its new version. */
-  finishUpgrade(endpointId: string, fromPgVersion: number): Promise<void>;
+  /**
+   * Gives a cluster that was just upgraded the platform's objects and the owner privileges of its new version, and gives
+   * the extensions of the old cluster back to their owners.
+   */
+  finishUpgrade(endpointId: string, fromPgVersion: number, extensions: UpgradeInventory['extensions']): Promise<void>;
   /** Analyzes the tables that lack statistics. Resolves to a note for each failure. */
   analyzeMissing(endpointId: string): Promise<readonly string[]>;
   /** What makes a database of a running compute anew, without its rows: SQL as pg_dump writes it, the same for the same. */
@@ -190,7 +193,7 @@ export interface UpgradeInventory extends Pick<
 > {
   /** They accept no connections, so they cannot be dumped. */
   readonly closedDatabases: readonly string[];
-  readonly extensions: readonly { readonly name: string; readonly database: string }[];
+  readonly extensions: readonly { readonly name: string; readonly database: string; readonly owner: string }[];
   readonly unloggedTables: readonly string[];
 }
 

@@ -89,7 +89,7 @@ function remoteAdmin({ table }: RemoteAgentOptions): ComputeAdmin {
       throw new StrataError('conflict', `${name} runs a release without fast-forwards: finish the upgrade first`);
     },
     upgradeInventory: async (id) => at(id).upgradeInventory(id),
-    finishUpgrade: async (id, fromPgVersion) => at(id).finishUpgrade(id, fromPgVersion),
+    finishUpgrade: async (id, fromPgVersion, extensions) => at(id).finishUpgrade(id, fromPgVersion, extensions),
     analyzeMissing: async (id) => at(id).analyzeMissing(id),
     schema: async (id, database, signal) => at(id).schema(id, database, signal),
     tables: async (id, database) => at(id).tables(id, database),

@@ -5,6 +5,7 @@ import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { openAdminSession, withAdminSession } from './admin-sessions.ts';
 import { ADMIN_DATABASE, type AdminAddress, OWNER_GROUP } from './admin.ts';
+import { readExtensionOwners, restoreExtensionOwners } from './extension-owners.ts';
 import { renewOwnerRights } from './owner-rights.ts';
 
 /** -2 marks an interrupted DROP DATABASE. */
@@ -16,11 +17,8 @@ const CLUSTER = `SELECT
   ARRAY(SELECT subname::text FROM pg_subscription WHERE subenabled ORDER BY 1) AS "enabledSubscriptions",
   ARRAY(SELECT gid FROM pg_prepared_xacts ORDER BY 1) AS "preparedTransactions"`;
 
-const DATABASE = `SELECT
-  ARRAY(SELECT json_build_object('name', extname, 'database', current_database()) FROM pg_extension
-    WHERE extname <> 'plpgsql' ORDER BY extname) AS extensions,
-  ARRAY(SELECT format('%I.%s', current_database(), oid::regclass) FROM pg_class
-    WHERE relkind = 'r' AND relpersistence = 'u' ORDER BY 1) AS "unloggedTables"`;
+const UNLOGGED_TABLES = `SELECT format('%I.%s', current_database(), oid::regclass) AS name FROM pg_class
+  WHERE relkind = 'r' AND relpersistence = 'u' ORDER BY 1`;
 
 /** The oldest owner comes first, because a membership can go only one way. An existing one keeps its other options. */
 const ADMIN_GRANTS = `
@@ -46,7 +44,12 @@ export async function readUpgradeInventory(address: AdminAddress): Promise<Upgra
   const { rows } = await withAdminSession(address, ADMIN_DATABASE, (client) =>
     client.query<Omit<UpgradeInventory, keyof OfDatabase>>(CLUSTER),
   );
-  const databases = await inEachDatabase(address, async (client) => (await client.query<OfDatabase>(DATABASE)).rows);
+  const databases = await inEachDatabase(address, async (client): Promise<OfDatabase[]> => [
+    {
+      extensions: await readExtensionOwners(client),
+      unloggedTables: (await client.query<{ name: string }>(UNLOGGED_TABLES)).rows.map(({ name }) => name),
+    },
+  ]);
   return {
     ...rows[0]!,
     extensions: databases.flatMap((each) => each.extensions),
@@ -54,9 +57,18 @@ export async function readUpgradeInventory(address: AdminAddress): Promise<Upgra
   };
 }
 
-/** Creates the platform's own objects, which no dump contains, and grants the owner privileges of the new major. */
-export function finishUpgrade(address: AdminAddress, from: number, to: PgVersion): Promise<void> {
-  return withAdminSession(address, ADMIN_DATABASE, async (client) => {
+/** Adds what no dump contains: the platform's objects, the owner privileges of the new major, and extension owners. */
+export async function finishUpgrade(
+  address: AdminAddress,
+  from: number,
+  to: PgVersion,
+  extensions: UpgradeInventory['extensions'],
+): Promise<void> {
+  await inEachDatabase(address, async (client) => {
+    await restoreExtensionOwners(client, extensions);
+    return [];
+  });
+  await withAdminSession(address, ADMIN_DATABASE, async (client) => {
     // Before 16, CREATEROLE allows a role to manage all others. From 16 on, it also needs ADMIN on each.
     for (const { sql } of from < 16 ? (await client.query<{ sql: string }>(ADMIN_GRANTS)).rows : []) {
       await client.query(sql).catch((error: unknown) => {

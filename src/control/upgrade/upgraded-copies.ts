@@ -5,6 +5,7 @@
  * With pg_upgrade its timeline is a child of the point. With dump and restore it begins in the template of the new
  * version, and has no ancestor in the project. Either way a compute has run on it before it is used.
  */
+import type { UpgradeInventory } from '../../api/agent.ts';
 import type { BranchPoint, ComputeSpec } from '../../api/control.ts';
 import { newBranchRow } from '../branches/branch-row.ts';
 import type { Branches } from '../branches/branches.ts';
@@ -30,6 +31,7 @@ export class UpgradedCopies implements Disposable {
   readonly #parts: CopyParts;
   readonly #upgrade: Upgrade;
   readonly #hiddenIds: string[] = [];
+  #extensions: UpgradeInventory['extensions'] = [];
 
   constructor(parts: CopyParts, upgrade: Upgrade) {
     this.#parts = parts;
@@ -39,6 +41,12 @@ export class UpgradedCopies implements Disposable {
   /** Throws if the point has an obstacle. The point is then retained until disposal. */
   async inspect(point: BranchPoint): Promise<void> {
     await this.#withSource(point, () => Promise.resolve());
+  }
+
+  /** Throws if the inventory has an obstacle. The copies get the extension owners of the latest inventory. */
+  async accept(inventory: UpgradeInventory): Promise<void> {
+    await rejectObstacles(this.#parts.context, this.#upgrade, inventory);
+    this.#extensions = inventory.extensions;
   }
 
   /** Tries the upgrade without the rows, to find errors while the branch is still running. */
@@ -61,7 +69,7 @@ export class UpgradedCopies implements Disposable {
     else ({ notes } = await storage.upgrades!.createTimeline({ tenantId, timelineId, pgVersion, ancestor: point }));
     this.#logStep('finish');
     await this.#withCompute(spec, async () => {
-      await computeAdmin.finishUpgrade(spec.endpointId, from);
+      await computeAdmin.finishUpgrade(spec.endpointId, from, this.#extensions);
       await computes.suspend(spec.endpointId);
       await storage.endWrites(timelineId);
     });
@@ -123,7 +131,7 @@ export class UpgradedCopies implements Disposable {
     this.#hiddenIds.push(source.id);
     const spec = this.#specOf(source);
     await this.#withCompute(spec, async () => {
-      await rejectObstacles(context, this.#upgrade, await context.computeAdmin.upgradeInventory(spec.endpointId));
+      await this.accept(await context.computeAdmin.upgradeInventory(spec.endpointId));
       await use(spec);
     });
   }

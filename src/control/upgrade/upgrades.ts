@@ -21,7 +21,7 @@ import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { RestoredBranch, Restores } from '../history/restores.ts';
 import { rejectSharded } from '../state/shard-layouts.ts';
 import type { BranchRow, ProjectRow } from '../state/state.ts';
-import { chooseMethod, rejection, rejectObstacles, type Upgrade, warningsOf } from './upgrade-plan.ts';
+import { chooseMethod, rejection, type Upgrade, warningsOf } from './upgrade-plan.ts';
 import { type CopyParts, UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';
 
 export interface UpgradeParts extends CopyParts {
@@ -45,7 +45,8 @@ export class Upgrades {
   /** What an upgrade of the branch's head would do. */
   async plan(branch: BranchRow, options: UpgradeOptions, isInPlace: boolean): Promise<UpgradeReport> {
     const upgrade = this.#ofHead(branch, options);
-    return reportOf(upgrade, isInPlace ? await this.#inspect(upgrade) : warningsOf(upgrade), []);
+    using copies = new UpgradedCopies(this.#parts, upgrade);
+    return reportOf(upgrade, isInPlace ? await this.#inspect(upgrade, copies) : warningsOf(upgrade), []);
   }
 
   async inPlace(branch: BranchRow, options: UpgradeOptions): Promise<RestoredBranch & Reported> {
@@ -57,7 +58,7 @@ export class Upgrades {
     this.#running.add(branch.id);
     try {
       using copies = new UpgradedCopies(this.#parts, upgrade);
-      const warnings = await this.#inspect(upgrade);
+      const warnings = await this.#inspect(upgrade, copies);
       await copies.rehearse(await this.#headOf(branch));
       const { id, notes, operationId } = await this.#switch(upgrade, copies, options.preserve_under_name);
       const [upgraded, backup] = [branches.get(branch.project_id, branch.id), branches.get(branch.project_id, id)];
@@ -138,12 +139,12 @@ export class Upgrades {
   }
 
   /** Resolves to the warnings. Only the branch's own compute has its slots and enabled subscriptions. */
-  async #inspect(upgrade: Upgrade): Promise<string[]> {
+  async #inspect(upgrade: Upgrade, copies: UpgradedCopies): Promise<string[]> {
     const { context, endpoints } = this.#parts;
     const { state, computeAdmin } = context;
     const { branch, to } = upgrade;
     const inventory = await endpoints.lifecycle.withAwakeCompute(branch, ({ id }) => computeAdmin.upgradeInventory(id));
-    await rejectObstacles(context, upgrade, inventory);
+    await copies.accept(inventory);
     const project = state.byId('projects', branch.project_id)!;
     for (const endpoint of endpoints.records.ofBranch(branch.id)) {
       await computeAdmin.checkSettings(to, endpoints.specs.pgSettings(project, endpoint));

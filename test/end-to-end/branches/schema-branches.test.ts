@@ -52,6 +52,7 @@ test('it has roles, databases and all that is in them, but no rows, and takes it
   assert.equal(new URL(empty).password, new URL(await uriOf('main')).password);
   assert.equal(await platform.psql('SELECT count(*) FROM shop.people', empty), '0');
   assert.equal(await platform.psql('SHOW work_mem', empty), '7MB');
+  await platform.psql('BEGIN; DROP EXTENSION pg_trgm CASCADE; ROLLBACK', empty);
   const roles = `SELECT string_agg(format('%s %s %s', r.rolname, rolcanlogin, rolconfig), ',' ORDER BY r.rolname) FROM pg_roles r WHERE oid >= 16384`;
   assert.equal(await platform.psql(roles, empty), await platform.psql(roles));
   assert.equal(await platform.psql("SELECT pg_has_role('ann', 'team', 'MEMBER')", empty), 't');

@@ -16,7 +16,8 @@ const STARTED = 'SELECT pg_postmaster_start_time()';
 const FIXTURE = `
   CREATE ROLE clerk LOGIN PASSWORD 'clerk'; CREATE ROLE guest LOGIN; GRANT clerk TO CURRENT_USER;
   ALTER ROLE clerk SET work_mem = '9MB'; ALTER DATABASE stratadb SET timezone = 'Asia/Tokyo';
-  CREATE EXTENSION citext;
+  CREATE EXTENSION citext; GRANT CREATE ON DATABASE stratadb TO clerk; GRANT CREATE ON SCHEMA public TO clerk;
+  SET ROLE clerk; CREATE EXTENSION tcn; RESET ROLE;
   CREATE TABLE items (id serial PRIMARY KEY, name citext UNIQUE, price money, twice int GENERATED ALWAYS AS (id * 2) STORED);
   INSERT INTO items (name, price) SELECT E'ä\\t' || n, n FROM generate_series(1, 1000) n;
   CREATE STATISTICS pairs ON id, twice FROM items;
@@ -37,6 +38,8 @@ const CONTENTS = `
   TABLE sales; TABLE total; TABLE ddl; SELECT md5(lo_get(4711)); SHOW timezone; SHOW random_page_cost;
   SELECT last_value >= 1000 FROM items_id_seq; SELECT pubname, tablename FROM pg_publication_tables;
   SELECT evtname, evtowner::regrole FROM pg_event_trigger;
+  SELECT extname, extowner::regrole, refobjid::regrole FROM pg_extension
+    LEFT JOIN pg_shdepend ON classid = pg_extension.tableoid AND objid = oid ORDER BY 1;
   SELECT rolname, rolcanlogin, rolconfig, has_table_privilege(oid, 'items', 'SELECT') FROM pg_roles
    WHERE rolname !~ '^pg_' ORDER BY 1;
   SELECT relname, relowner::regrole FROM pg_class WHERE relnamespace = 'public'::regnamespace ORDER BY 1`;
