@@ -21,6 +21,7 @@ import { ClusterStorage, type ClusterStorageOptions } from './storage/storage.ts
 import { backpressureLimits } from '../api/settings/backpressure-limits.ts';
 import { oneGroup } from '../api/safekeeper-set.ts';
 import type { StartOptions } from '../api/start-options.ts';
+import { extensionBuilds } from '../compute/packages/catalog.ts';
 import type { ShimLibrary } from '../compute/shim/library.ts';
 import { TimelineCredentials } from '../compute/timeline-credentials.ts';
 import { Settings } from '../control/state/settings.ts';
@@ -283,6 +284,7 @@ function controlConfig(
       domain: LOCAL_DOMAIN,
       defaultPgVersion: host.defaultPgVersion,
       availablePgVersions: host.installations.pgVersions(),
+      extensionBuilds: extensionBuilds(),
       suspendTimeoutSeconds: options.suspendTimeoutSeconds,
     },
   };

@@ -612,6 +612,7 @@ export class World {
         domain: 'localhost',
         defaultPgVersion: 17,
         availablePgVersions: [17, 18],
+        extensionBuilds: [],
         suspendTimeoutSeconds: 300,
         ...config,
       },

@@ -28,6 +28,22 @@ export function describeBuild({ name, version, pgVersion }: PackageBuild): strin
   return `${name} ${version} for Postgres ${pgVersion}`;
 }
 
+export function installCommandOf(name: string, pgVersion: number): string {
+  return `strata extensions install ${name} --pg-version ${pgVersion}`;
+}
+
+/** Says that the package has no build for the major. Undefined if `builds` has one. */
+export function describeMissingBuild(
+  name: string,
+  pgVersion: number,
+  builds: readonly PackageBuild[],
+): string | undefined {
+  const majors = builds.filter((build) => build.name === name).map((build) => build.pgVersion);
+  if (majors.includes(pgVersion)) return undefined;
+  const others = majors.length === 0 ? `on ${process.arch}` : `(only for ${majors.join(', ')})`;
+  return `there is no build of ${name} for Postgres ${pgVersion} ${others}`;
+}
+
 export interface InstalledBuild extends PackageBuild {
   /** False if the build was installed already. */
   readonly isNew: boolean;
@@ -39,6 +55,10 @@ export interface InstalledBuild extends PackageBuild {
 export interface PackageInstaller {
   /** The pinned builds of all extensions for this host's architecture. */
   extensionBuilds(): readonly PackageBuild[];
-  install(request: PackageRequest, directory?: string): Promise<{ directory: string; builds: InstalledBuild[] }>;
+  /** `notes` names the majors in use for which a requested extension has no build. */
+  install(
+    request: PackageRequest,
+    directory?: string,
+  ): Promise<{ directory: string; builds: InstalledBuild[]; notes: string[] }>;
   download(request: PackageRequest, file: string): Promise<readonly PackageBuild[]>;
 }

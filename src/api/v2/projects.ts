@@ -10,6 +10,7 @@ import { operations } from './operations.ts';
 import {
   annotations,
   deleteQuery,
+  digits,
   displayName,
   identifier,
   pageQuery,
@@ -150,6 +151,7 @@ export const projectRoutes = {
   'POST /projects/:project/recover': { access: { reach: 'platform' }, response: projectRecovered },
   'GET /projects/:project/available_extensions': {
     summary: 'List the extensions available to a project. An extension with a refusal field cannot be created.',
+    query: object({ pg_version: digits }),
     response: extensionList,
   },
   'GET /projects/:project/available_preload_libraries': {

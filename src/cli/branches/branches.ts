@@ -21,8 +21,15 @@ import { mergesCommand } from './past-merges.ts';
 import { rowDiffCommand } from './row-diff.ts';
 import { schemaDiffCommand } from './schema-diff.ts';
 import { resetCommand, restoreCommand } from './restore-branch.ts';
-import { wholeNumber } from '../client/numbers.ts';
-import { announceUpgrade, UPGRADE_TIMEOUT_MS, upgradeCommand, upgradeFields, upgradeMethodOption } from './upgrade.ts';
+import { majorVersion } from '../client/numbers.ts';
+import {
+  announceUpgrade,
+  reportStart,
+  UPGRADE_TIMEOUT_MS,
+  upgradeCommand,
+  upgradeFields,
+  upgradeMethodOption,
+} from './upgrade.ts';
 
 interface CreateOptions extends ProjectOptions, ExpiryOptions {
   readonly name?: string;
@@ -45,7 +52,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
     .option(
       '--pg-version <major>',
       'upgrade the new branch to this Postgres major version (default: that of the parent)',
-      wholeNumber(1),
+      majorVersion,
     )
     .addOption(upgradeMethodOption())
     .option('--schema-only', 'copy the schema and roles of the parent, but no rows')
@@ -62,7 +69,8 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
       const parent = findBranch(branches, options.parent);
       const { pgVersion } = options;
       if (pgVersion !== undefined && pgVersion > parent.pg_version) {
-        await announceUpgrade(context, { api }, parent, { ...options, to: pgVersion, isNewBranch: true });
+        const plan = await announceUpgrade(context, { api }, parent, { ...options, to: pgVersion, isNewBranch: true });
+        reportStart(context, options, plan);
       }
       const body = {
         branch: {

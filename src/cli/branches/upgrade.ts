@@ -5,6 +5,7 @@ import { formatFields } from '../../base/format.ts';
 import { type Ask, confirm } from '../client/ask.ts';
 import {
   type CliContext,
+  type CommonOptions,
   openProject,
   projectCommand,
   type ProjectOptions,
@@ -13,7 +14,7 @@ import {
 } from '../client/context.ts';
 import { findBranch, listBranches } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
-import { wholeNumber } from '../client/numbers.ts';
+import { majorVersion } from '../client/numbers.ts';
 import { withBackupName } from './restore-branch.ts';
 
 export const UPGRADE_TIMEOUT_MS = 7 * 24 * 3600 * 1000;
@@ -40,7 +41,7 @@ are disabled. To try the new version first, create a branch with --pg-version.`,
 export function upgradeCommand(context: CliContext, ask: () => Ask): Command {
   return withBackupName(projectCommand('upgrade', 'upgrade a branch in place to a later Postgres major version', HELP))
     .argument('<branch>', 'name or ID of the branch')
-    .requiredOption('--to <major>', 'Postgres major version to upgrade to', wholeNumber(1))
+    .requiredOption('--to <major>', 'Postgres major version to upgrade to', majorVersion)
     .addOption(upgradeMethodOption())
     .option('--preview', 'show the method and the warnings, and change nothing')
     .option('-y, --yes', 'do not ask for confirmation if there are warnings')
@@ -56,6 +57,7 @@ export function upgradeCommand(context: CliContext, ask: () => Ask): Command {
       if (plan.warnings.length > 0 && !options.yes) {
         await confirm(`Upgrade branch ${branch.name}?`, [branch.name], ask(), 'upgraded');
       }
+      reportStart(context, options, plan);
       const upgraded = await scope.api.post<BranchUpgraded>(
         pathOf(branch),
         { pg_version: options.to, upgrade_method: plan.upgrade_method, preserve_under_name: options.preserveUnderName },
@@ -95,6 +97,13 @@ export async function announceUpgrade(
   );
   for (const warning of upgrade.warnings) context.printError(`warning: ${warning}`);
   return upgrade;
+}
+
+/** The platform reports no progress, and its download can take a minute. */
+export function reportStart(context: CliContext, { output }: CommonOptions, plan: UpgradeReport): void {
+  if (output === 'json') return;
+  const download = plan.upgrade_method === 'pg_upgrade' ? '; the first upgrade may download pg_upgrade' : '';
+  context.printError(`upgrading from Postgres ${plan.from_pg_version} to ${plan.pg_version}${download} …`);
 }
 
 export function upgradeFields(upgrade: UpgradeReport): (readonly [string, string])[] {

@@ -10,3 +10,9 @@ export function wholeNumber(minimum: number, maximum = Number.MAX_SAFE_INTEGER):
     throw new InvalidArgumentError(`It must be a whole number, ${range}.`);
   };
 }
+
+/** The platform decides which majors exist, because it may be of a later release. */
+export function majorVersion(text: string): number {
+  if (/^[1-9]\d?$/.test(text)) return Number(text);
+  throw new InvalidArgumentError('It must be the number of a major version, such as 18.');
+}

@@ -21,7 +21,7 @@ import {
 } from '../client/context.ts';
 import { listBranches, listEndpoints, listProjects } from '../client/entities.ts';
 import { helpText } from '../client/help.ts';
-import { wholeNumber } from '../client/numbers.ts';
+import { majorVersion } from '../client/numbers.ts';
 import { type ApiClient, chooseDataDirectory, isLocal, type RunningPlatform } from '../client/platform.ts';
 
 export type LoadInstaller = () => Promise<PackageInstaller>;
@@ -43,22 +43,22 @@ In a cluster, run the command on each agent's host.`,
     .option('--no-restart', 'do not restart endpoints; each can use PostGIS after its next start')
     .action(async (names: string[], options: PackageOptions & { readonly restart: boolean }) => {
       const platform = localPlatform(context, options);
-      const projects = platform === undefined ? [] : await listProjects(platform.api);
-      const usedPgVersions: number[] = [];
-      for (const project of projects) {
-        usedPgVersions.push(...(await listBranches(platform!.api, project)).map((branch) => branch.pg_version));
-      }
+      const branches = platform === undefined ? [] : await inEachProject(platform.api, listBranches);
+      const usedPgVersions = branches.map((branch) => branch.pg_version);
       const installer = await loadInstaller();
-      const { directory, builds } = await withRequest(context, names, options, (request) =>
+      const { directory, builds, notes } = await withRequest(context, names, options, (request) =>
         installer.install({ ...request, usedPgVersions }, platform?.file.extensionsDir),
       );
+      for (const note of notes) context.printError(`warning: ${note}`);
       const outdated = builds.filter((build) => build.needsRestart).map((build) => build.pgVersion);
       const lines = builds.map(
         (build) => `${build.isNew ? 'installed' : 'already installed:'} ${describeBuild(build)}`,
       );
       const restarted: string[] = [];
       if (outdated.length > 0 && platform !== undefined && options.restart) {
-        for (const project of projects) restarted.push(...(await restartEndpoints(platform.api, project, outdated)));
+        restarted.push(
+          ...(await inEachProject(platform.api, (api, project) => restartEndpoints(api, project, outdated))),
+        );
         lines.push(...restarted.map((id) => `restarted endpoint ${id}`));
       } else if (outdated.length > 0) {
         lines.push('active endpoints need a restart: strata endpoints suspend BRANCH');
@@ -96,7 +96,10 @@ function withPackageOptions(command: Command): Command {
     .option(
       '--pg-version <majors>',
       'comma-separated major versions (default: all that the source has; for postgis from a URL, those that branches use, else the default version)',
-      (text, earlier: readonly number[] | undefined) => [...(earlier ?? []), ...text.split(',').map(wholeNumber(1))],
+      (text, earlier: readonly number[] | undefined) => [
+        ...(earlier ?? []),
+        ...text.split(',').map((major) => majorVersion(major.trim())),
+      ],
     )
     .option(
       '--from <source>',
@@ -143,22 +146,47 @@ async function withRequest<T>(
   }
 }
 
+/** Skips a project that is deleted meanwhile. */
+async function inEachProject<T>(
+  api: ApiClient,
+  use: (api: ApiClient, project: Project) => Promise<readonly T[]>,
+): Promise<T[]> {
+  const results: T[] = [];
+  for (const project of await listProjects(api)) {
+    try {
+      results.push(...(await use(api, project)));
+    } catch (error) {
+      if (!isNotFound(error)) throw error;
+    }
+  }
+  return results;
+}
+
+function isNotFound(error: unknown): boolean {
+  return error instanceof CliError && error.code === 'NOT_FOUND';
+}
+
 /** Returns the IDs of the restarted endpoints. */
 async function restartEndpoints(api: ApiClient, project: Project, pgVersions: readonly number[]): Promise<string[]> {
   const branches = (await listBranches(api, project)).filter((branch) => pgVersions.includes(branch.pg_version));
   const active = (await listEndpoints(api, project)).filter(
     (endpoint) => endpoint.current_state === 'active' && branches.some(({ id }) => id === endpoint.branch_id),
   );
+  const restarted: string[] = [];
   for (const { id } of active) {
-    await api.post(`/projects/${project.id}/endpoints/${id}/restart`).catch((error: Error) => {
+    try {
+      await api.post(`/projects/${project.id}/endpoints/${id}/restart`);
+      restarted.push(id);
+    } catch (error) {
+      if (isNotFound(error)) continue;
       throw new CliError(
-        `the installation succeeded, but endpoint ${id} could not be restarted (${error.message}): restart the active endpoints with "strata endpoints suspend"`,
+        `the installation succeeded, but endpoint ${id} could not be restarted (${(error as Error).message}): restart the active endpoints with "strata endpoints suspend"`,
         1,
         { cause: error },
       );
-    });
+    }
   }
-  return active.map(({ id }) => id);
+  return restarted;
 }
 
 function asJson({ name, version, pgVersion }: PackageBuild): object {

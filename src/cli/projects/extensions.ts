@@ -1,9 +1,11 @@
 /** `strata extensions`. */
 import { Command } from 'commander';
+import { describeMissingBuild, installCommandOf } from '../../api/settings/extensions.ts';
 import type { ExtensionList } from '../../api/v2/projects.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { formatTable } from '../../base/format.ts';
 import { helpText } from '../client/help.ts';
+import { majorVersion } from '../client/numbers.ts';
 import { downloadCommand, installCommand, type LoadInstaller } from './extension-packages.ts';
 
 export function extensionsCommand(context: CliContext, loadInstaller: LoadInstaller | undefined): Command {
@@ -20,30 +22,36 @@ function listCommand(context: CliContext, loadInstaller: LoadInstaller | undefin
     'list',
     'list the available extensions and whether project owners may create them',
     'extensions list',
-  ).action(async (options: ProjectOptions) => {
-    const { api, project } = await openProject(context, options);
-    const { extensions } = await api.get<ExtensionList>(`/projects/${project.id}/available_extensions`);
-    const installable = ((await loadInstaller?.())?.extensionBuilds() ?? []).filter(
-      ({ name, pgVersion }) => pgVersion === project.pg_version && !extensions.some((each) => each.name === name),
-    );
-    show(context, options, extensions, () =>
-      formatTable(
-        ['NAME', 'VERSION', 'ALLOWED', 'DESCRIPTION OR RESTRICTION'],
-        [
-          ...extensions.map(({ name, version, description, refusal }) => [
-            name,
-            version,
-            refusal === undefined ? 'yes' : 'no',
-            refusal ?? description,
-          ]),
-          ...installable.map(({ name, version }) => [
-            name,
-            version,
-            'no',
-            `Not installed. Run: strata extensions install ${name}`,
-          ]),
-        ],
-      ),
-    );
-  });
+  )
+    .option('--pg-version <major>', 'Postgres major version (default: that of the default branch)', majorVersion)
+    .action(async (options: ProjectOptions & { readonly pgVersion?: number }) => {
+      const { api, project } = await openProject(context, options);
+      const { pgVersion = project.pg_version } = options;
+      const query = pgVersion === project.pg_version ? '' : `?pg_version=${pgVersion}`;
+      const { extensions } = await api.get<ExtensionList>(`/projects/${project.id}/available_extensions${query}`);
+      const builds = (await loadInstaller?.())?.extensionBuilds() ?? [];
+      const notInstalled = [...new Set(builds.map(({ name }) => name))]
+        .filter((name) => !extensions.some((each) => each.name === name))
+        .map((name) => {
+          const build = builds.find((each) => each.name === name && each.pgVersion === pgVersion);
+          const command = query === '' ? `strata extensions install ${name}` : installCommandOf(name, pgVersion);
+          return build === undefined
+            ? [name, '-', 'no', `Not available: ${describeMissingBuild(name, pgVersion, builds)}.`]
+            : [name, build.version, 'no', `Not installed. Run: ${command}`];
+        });
+      show(context, options, extensions, () =>
+        formatTable(
+          ['NAME', 'VERSION', 'ALLOWED', 'DESCRIPTION OR RESTRICTION'],
+          [
+            ...extensions.map(({ name, version, description, refusal }) => [
+              name,
+              version,
+              refusal === undefined ? 'yes' : 'no',
+              refusal ?? description,
+            ]),
+            ...notInstalled,
+          ],
+        ),
+      );
+    });
 }

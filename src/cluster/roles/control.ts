@@ -12,6 +12,7 @@ import { TlsServer } from '../../base/net/tls-server.ts';
 import { notifyReady } from '../../base/process/systemd.ts';
 import { Identity } from '../../base/trust/identity.ts';
 import { keepFresh } from '../../base/trust/renewal.ts';
+import { extensionBuilds } from '../../compute/packages/catalog.ts';
 import { availablePgVersions, defaultPgVersion } from '../../compute/process/installation.ts';
 import type { ControlConfig } from '../../control/core/context.ts';
 import type { Doors } from '../../control/doors/doors.ts';
@@ -210,6 +211,7 @@ function controlConfig(options: ControlRunOptions, link: LinkServer, domain: str
     domain: domain ?? LOCAL_DOMAIN,
     defaultPgVersion: defaultPgVersion(),
     availablePgVersions: availablePgVersions(),
+    extensionBuilds: extensionBuilds(),
     suspendTimeoutSeconds: options.suspendTimeoutSeconds,
   };
 }

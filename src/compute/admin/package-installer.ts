@@ -1,15 +1,15 @@
 /** Implements `strata extensions install` and `download`: selects the builds that a request means, and transfers them. */
-import type { PackageInstaller, PackageRequest } from '../../api/settings/extensions.ts';
+import { describeMissingBuild, type PackageInstaller, type PackageRequest } from '../../api/settings/extensions.ts';
 import { StrataError } from '../../base/errors.ts';
 import { writeBundle } from '../packages/bundle.ts';
-import { type Build, buildsOf, EXTENSION_PACKAGES, NEEDS_RUNTIME, PACKAGE_NAMES } from '../packages/catalog.ts';
+import { type Build, buildsOf, extensionBuilds, NEEDS_RUNTIME, PACKAGE_NAMES } from '../packages/catalog.ts';
 import { packagesDirectory } from '../packages/directories.ts';
 import { installBuild } from '../packages/install.ts';
 import { openSource, type Source } from '../packages/source.ts';
 import { defaultPgVersion, isReachableBy, unprivilegedUser } from '../process/installation.ts';
 
 export const packageInstaller: PackageInstaller = {
-  extensionBuilds: () => EXTENSION_PACKAGES.flatMap(buildsOf),
+  extensionBuilds,
 
   async install(request, directory = packagesDirectory()) {
     const source = openSource(request.from);
@@ -26,7 +26,11 @@ export const packageInstaller: PackageInstaller = {
       const isNew = await installBuild(build, { ...request, source }, directory);
       results.push({ ...build, isNew, needsRestart: isNew && NEEDS_RUNTIME.includes(build.name) });
     }
-    return { directory, builds: results };
+    const majors = new Set(request.pgVersions === undefined ? request.usedPgVersions : []);
+    const notes = [...new Set(builds.map(({ name }) => name))].flatMap((name) =>
+      [...majors].flatMap((major) => describeMissingBuild(name, major, buildsOf(name)) ?? []),
+    );
+    return { directory, builds: results, notes };
   },
 
   async download(request, file) {
@@ -38,7 +42,7 @@ export const packageInstaller: PackageInstaller = {
 };
 
 function selectBuilds(wanted: string, { pgVersions, usedPgVersions = [] }: PackageRequest, source: Source): Build[] {
-  const name = PACKAGE_NAMES.find((each) => each === (wanted === 'pgvector' ? 'vector' : wanted));
+  const name = PACKAGE_NAMES.find((each) => each === wanted.toLowerCase().replace(/^pg[-_]?vector$/, 'vector'));
   if (name === undefined) {
     throw new StrataError(
       'bad-request',
@@ -52,7 +56,7 @@ function selectBuilds(wanted: string, { pgVersions, usedPgVersions = [] }: Packa
     if (missing === undefined) return builds.filter(({ pgVersion }) => chosen.includes(pgVersion));
     throw new StrataError(
       'bad-request',
-      `there is no build of ${name} for Postgres ${missing} on ${process.arch} (available: ${majors.join(', ') || 'none'}): use an available version, or your own Postgres build (--pg-bin-dir)`,
+      `${describeMissingBuild(name, missing, builds)}: use another version, or your own Postgres build (--pg-bin-dir)`,
     );
   };
   if (pgVersions !== undefined) return select(pgVersions);

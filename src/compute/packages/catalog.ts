@@ -47,6 +47,10 @@ export function buildsOf(name: PackageName): Build[] {
     }));
 }
 
+export function extensionBuilds(): Build[] {
+  return EXTENSION_PACKAGES.flatMap(buildsOf);
+}
+
 export function findBuild(name: PackageName, pgVersion: number): Build | undefined {
   return buildsOf(name).find((build) => build.pgVersion === pgVersion);
 }

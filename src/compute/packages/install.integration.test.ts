@@ -108,7 +108,7 @@ describe('installing packages', { skip: build === undefined && 'no builds are pi
     writeFileSync(join(home, 'altered.tar'), readFileSync(join(home, 'vector.tar')).fill(7, 5000, 5010));
     await assert.rejects(extensions(['install', 'vector', '--from', 'altered.tar']), /has SHA-256/);
     await assert.rejects(extensions(['install', 'postgis', '--from', 'vector.tar']), /does not contain/);
-    const { stdout } = await extensions(['install', 'pgvector', '--from', 'vector.tar']);
+    const { stdout } = await extensions(['install', 'PgVector', '--from', 'vector.tar']);
     assert.equal(stdout, `installed vector ${build.version} for Postgres 17\nlocation: ${directory}\n`);
   });
 
@@ -136,6 +136,7 @@ describe('installing packages', { skip: build === undefined && 'no builds are pi
       extensions(['install', 'vector', '--pg-version', '17,14']),
       /no build of vector for Postgres 14/,
     );
+    await assert.rejects(extensions(['install', 'vector', '--pg-version', '17.2']), /major version, such as 18/);
     const remote = {
       STRATA_API_URL: `http://127.0.0.1:${(mirror.address() as AddressInfo).port}`,
       STRATA_API_KEY: 'k',
@@ -144,6 +145,13 @@ describe('installing packages', { skip: build === undefined && 'no builds are pi
     assert.throws(() => openSource(join(home, 'absent')), /absent" is neither a file nor an HTTP URL/);
     assert.throws(() => openSource(import.meta.filename), /could not read/);
     assert(!existsSync(directory));
+  });
+
+  test('an upgrade that cannot fetch pg_upgrade names the package', async (context) => {
+    const { env } = process;
+    context.after(() => (process.env = env));
+    process.env = { ...env, STRATA_EXTENSIONS_DIR: directory, STRATA_CONDA_CHANNEL: home };
+    await assert.rejects(providePostgresTools(17, quiet), /strata extensions install pg_upgrade --pg-version 17/);
   });
 
   test('an unprivileged user can run the programs of a whole build, which know their location', async () => {

@@ -1,6 +1,7 @@
 /** The programs that npm's Postgres builds lack, such as pg_upgrade and pg_dump. Computes do not run these builds. */
 import { existsSync, realpathSync } from 'node:fs';
 import { join } from 'node:path';
+import { installCommandOf } from '../../api/settings/extensions.ts';
 import { StrataError } from '../../base/errors.ts';
 import { findBuild } from './catalog.ts';
 import { packagePath } from './directories.ts';
@@ -29,7 +30,13 @@ export async function providePostgresTools(
       );
     }
     const { installBuild } = await import('./install.ts');
-    await installBuild(build, { progress, signal });
+    await installBuild(build, { progress, signal }).catch((error: unknown) => {
+      if (!(error instanceof StrataError) || signal?.aborted === true) throw error;
+      const nextStep = `run "${installCommandOf('pg_upgrade', pgVersion)}" first, or use the upgrade method "dump"`;
+      throw new StrataError(error.code, `could not install pg_upgrade (${nextStep}): ${error.message}`, {
+        cause: error,
+      });
+    });
   }
   return realpathSync(binDir);
 }

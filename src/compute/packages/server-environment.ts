@@ -1,15 +1,23 @@
 /** What a Postgres server needs in its environment to use installed packages. */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
-import { EXTENSION_PACKAGES, findBuild, NEEDS_RUNTIME } from './catalog.ts';
+import { describeMissingBuild, installCommandOf } from '../../api/settings/extensions.ts';
+import { buildsOf, EXTENSION_PACKAGES, NEEDS_RUNTIME, type PackageName } from './catalog.ts';
 import { packagePath, packagesDirectory } from './directories.ts';
 
 /** For shim/installed.c. Includes packages that are not installed yet. */
 export function packagesEnvironment(pgVersion: number): Readonly<Record<string, string>> {
   return {
     STRATA_PACKAGES_DIR: join(packagesDirectory(), String(pgVersion)),
-    STRATA_PACKAGES: EXTENSION_PACKAGES.filter((name) => findBuild(name, pgVersion) !== undefined).join(':'),
+    STRATA_PACKAGES: EXTENSION_PACKAGES.map((name) => `${name}=${missingHint(name, pgVersion)}`).join('\n'),
   };
+}
+
+function missingHint(name: PackageName, pgVersion: number): string {
+  const missing = describeMissingBuild(name, pgVersion, buildsOf(name));
+  return missing === undefined
+    ? `The extension ${name} is not installed on this host. The platform's operator can install it: ${installCommandOf(name, pgVersion)}`
+    : `Strata cannot install it, because ${missing}. Use another major version, or your own Postgres build (--pg-bin-dir).`;
 }
 
 /** For LD_LIBRARY_PATH. They must follow the build's own libraries, so that its ICU stays in use. */

@@ -4,13 +4,15 @@
  * the packages. Nothing is cached, so a running server sees a package as soon as it is installed. A build's own extension hides the package
  * of that name. This also works without a page map, as under pg_upgrade.
  *
- * STRATA_PACKAGES_DIR is the directory of this major (packages/directories.ts). STRATA_PACKAGES lists the installable names, with colons.
+ * STRATA_PACKAGES_DIR is the directory of this major (packages/directories.ts). STRATA_PACKAGES has a line NAME=HINT for each package,
+ * with the hint for a statement that misses it.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <strings.h>
 #include <unistd.h>
 
 #include "shim.h"
@@ -26,7 +28,7 @@ extern char pkglib_path[] __attribute__((weak));
 extern void get_share_path(const char *exec_path, char *result) __attribute__((weak));
 
 static const char *root;
-static const char *packages[MAX_PACKAGES];
+static const char *packages[MAX_PACKAGES], *hints[MAX_PACKAGES];
 static int package_count;
 static char extension_directory[MAXPGPATH + sizeof "/extension"];
 
@@ -42,8 +44,11 @@ void installed_load(void)
 	if (directory == NULL || directory[0] != '/' || names == NULL || names[0] == '\0' || get_share_path == NULL)
 		return;
 	root = strdup(directory);
-	for (char *rest = strdup(names); root != NULL && rest != NULL && package_count < MAX_PACKAGES;)
-		packages[package_count++] = strsep(&rest, ":");
+	for (char *rest = strdup(names); root != NULL && rest != NULL && package_count < MAX_PACKAGES; package_count++) {
+		char *line = strsep(&rest, "\n");
+		packages[package_count] = strsep(&line, "=");
+		hints[package_count] = line == NULL ? "" : line;
+	}
 }
 
 /* False until Postgres has located its build. */
@@ -177,18 +182,34 @@ EXPORT int closedir(DIR *directory)
 
 /* --- hints --- */
 
-/* The package of the first quoted name, such as "vector", "postgis_raster" or "$libdir/postgis-3". */
-static const char *package_named_in(const char *message)
+/* The index of the package of the first quoted name, such as "vector", "postgis_raster" or "$libdir/postgis-3", or -1. */
+static int package_named_in(const char *message)
 {
 	const char *name = strchr(message, '"');
 	if (name == NULL)
-		return NULL;
+		return -1;
 	for (const char *at = ++name; *at != '\0' && *at != '"'; at++)
 		if (*at == '/')
 			name = at + 1;
 	for (int i = 0; i < package_count; i++) {
 		size_t length = strlen(packages[i]);
 		if (strncmp(name, packages[i], length) == 0 && strchr("\"_-.", name[length]) != NULL)
+			return i;
+	}
+	return -1;
+}
+
+/* The package that the first quoted name misspells, such as "pgvector" or "PostGIS". */
+static const char *package_meant_in(const char *message)
+{
+	const char *name = strchr(message, '"');
+	if (name++ == NULL)
+		return NULL;
+	if (strncasecmp(name, "pg", 2) == 0)
+		name += name[2] == '_' ? 3 : 2;
+	for (int i = 0; i < package_count; i++) {
+		size_t length = strlen(packages[i]);
+		if (strncasecmp(name, packages[i], length) == 0 && name[length] == '"')
 			return packages[i];
 	}
 	return NULL;
@@ -201,7 +222,8 @@ bool installed_hint(const char *source_file, const char *message_id, const char 
 	if (!is_missing && strcmp(message_id, "could not load library \"%s\": %s") != 0)
 		return false;
 	char path[PATH_MAX];
-	const char *package = knows_directories() ? package_named_in(message) : NULL;
+	int index = knows_directories() ? package_named_in(message) : -1;
+	const char *package = index < 0 ? NULL : packages[index], *meant = index < 0 && !is_from_loader ? package_meant_in(message) : NULL;
 	bool is_installed = package != NULL && find_in_package(package, "lib", "", path);
 	if (!is_missing && !is_installed)
 		return false;
@@ -211,8 +233,9 @@ bool installed_hint(const char *source_file, const char *message_id, const char 
 		         "With a distribution's Postgres, install the distribution's package instead.",
 		         package);
 	else if (package != NULL && !is_installed && !is_in_build(package, ".control"))
-		snprintf(hint, size, "The extension %s is not installed on this host. The platform's operator can install it: strata extensions install %s --pg-version %s",
-		         package, package, strrchr(root, '/') + 1);
+		snprintf(hint, size, "%s", hints[index]);
+	else if (meant != NULL)
+		snprintf(hint, size, "Perhaps you meant the extension \"%s\".", meant);
 	else
 		snprintf(hint, size, "The extension is not installed on this host. \"strata extensions\" lists those that are available or can be installed. "
 		                     "Others need your own Postgres build (--pg-bin-dir).");

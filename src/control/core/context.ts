@@ -3,6 +3,7 @@
  */
 import type { Agent } from '../../api/agent.ts';
 import type { Storage } from '../../api/control.ts';
+import type { PackageBuild } from '../../api/settings/extensions.ts';
 import type { DiskMonitor } from '../../base/disk/disk-monitor.ts';
 import type { Logger } from '../../base/log.ts';
 import type { AuditLog } from './audit-log.ts';
@@ -26,6 +27,8 @@ export interface ControlConfig {
   readonly defaultPgVersion: number;
   /** The majors that there are binaries for. */
   readonly availablePgVersions: readonly number[];
+  /** What `strata extensions install` offers. */
+  readonly extensionBuilds: readonly PackageBuild[];
   /** For endpoints that do not say; -1: never suspend. */
   readonly suspendTimeoutSeconds: number;
 }

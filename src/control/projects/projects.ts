@@ -9,6 +9,7 @@ import type { BranchPoint } from '../../api/control.ts';
 import { settingsJson } from '../core/settings-json.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { StrataError } from '../../base/errors.ts';
+import { PG_VERSIONS } from '../../postgres/version.ts';
 import { assertAllowedIps } from '../../api/settings/allowed-ips.ts';
 import { newBranchRow } from '../branches/branch-row.ts';
 import type { Branches } from '../branches/branches.ts';
@@ -278,8 +279,10 @@ export function refusePgVersion({ state, config }: Pick<ControlContext, 'state' 
   const available = config.availablePgVersions;
   if (available.includes(version)) return;
   const have = `available: ${available.join(', ')}`;
+  // Only the container image can lack a supported major.
+  const orAdd = PG_VERSIONS.some((each) => each === version) ? ', or add it to POSTGRES_MAJORS of the image' : '';
   throw new StrataError(
     'bad-request',
-    `pg_version ${version} is not available: this platform has no binaries for Postgres ${version} (${have}); choose an available version, or add it to POSTGRES_MAJORS of the image`,
+    `pg_version ${version} is not available: this platform has no binaries for Postgres ${version} (${have}); choose an available version${orAdd}`,
   );
 }

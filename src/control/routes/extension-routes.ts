@@ -1,10 +1,14 @@
 /** The API's part about the extensions that a project's databases may have. */
 import type { FastifyInstance } from 'fastify';
 import type { Control } from '../control.ts';
+import { refusePgVersion } from '../projects/projects.ts';
 import { serve } from './serve.ts';
 
 export function registerExtensions(api: FastifyInstance, { projects, context }: Control): void {
-  serve(api, 'GET /projects/:project/available_extensions', async ({ params }) => ({
-    extensions: await context.computeAdmin.extensions(projects.get(params.project).pg_version),
-  }));
+  serve(api, 'GET /projects/:project/available_extensions', async ({ params, query }) => {
+    const project = projects.get(params.project);
+    const pgVersion = Number(query.pg_version ?? project.pg_version);
+    if (pgVersion !== project.pg_version) refusePgVersion(context, pgVersion);
+    return { extensions: await context.computeAdmin.extensions(pgVersion) };
+  });
 }

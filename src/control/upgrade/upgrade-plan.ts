@@ -1,5 +1,6 @@
 /** Decides how a major upgrade is done, rejects what would make it fail, and says what it does not keep. */
 import type { UpgradeInventory } from '../../api/agent.ts';
+import { describeMissingBuild, installCommandOf, type PackageBuild } from '../../api/settings/extensions.ts';
 import type { UpgradeMethod } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
@@ -59,23 +60,30 @@ export function chooseMethod(
 
 /** Throws one error that names all obstacles. */
 export async function rejectObstacles(
-  { state, computeAdmin }: ControlContext,
+  { state, computeAdmin, config }: ControlContext,
   upgrade: Upgrade,
   inventory: UpgradeInventory,
 ): Promise<void> {
-  const { branch, to } = upgrade;
-  const [extensions, libraries] = await Promise.all([computeAdmin.extensions(to), computeAdmin.preloadLibraries(to)]);
+  const { branch, from, to } = upgrade;
+  const libraries = await computeAdmin.preloadLibraries(to);
   const { preloadLibraries = [] } = preloadLibrariesOf(state.byId('projects', branch.project_id)!);
-  const missingExtensions = inventory.extensions
-    .filter(({ name }) => !extensions.some((each) => each.name === name))
-    .map(({ name, database }) => `${name} in database ${database}`);
+  const missingExtensions = async (pgVersion: number): Promise<string[]> => {
+    const available = await computeAdmin.extensions(pgVersion);
+    const byAdvice = Map.groupBy(
+      inventory.extensions.filter(({ name }) => !available.some((each) => each.name === name)),
+      ({ name }) => adviceForMissing(name, pgVersion, config.extensionBuilds),
+    );
+    return [...byAdvice].flatMap(([advice, missing]) =>
+      naming(
+        missing.map(({ name, database }) => `${name} in database ${database}`),
+        (names) => `Postgres ${pgVersion} lacks extensions (${names}): ${advice}`,
+      ),
+    );
+  };
   const missingLibraries = preloadLibraries.filter((name) => !libraries.some((each) => each.name === name));
   const obstacles = [
-    ...naming(
-      missingExtensions,
-      (names) =>
-        `Postgres ${to} lacks extensions (${names}): install them with "strata extensions install", or drop them`,
-    ),
+    ...(await missingExtensions(from)), // The old server loads them to dump the schema.
+    ...(await missingExtensions(to)),
     ...naming(
       missingLibraries,
       (names) =>
@@ -91,6 +99,16 @@ export async function rejectObstacles(
     ),
   ];
   if (obstacles.length > 0) throw rejection(upgrade, obstacles.join('; '));
+}
+
+function adviceForMissing(extension: string, pgVersion: number, builds: readonly PackageBuild[]): string {
+  const drop = 'drop them, or use your own Postgres build (--pg-bin-dir)';
+  const name = builds.find((build) => `${extension}_`.startsWith(`${build.name}_`))?.name;
+  if (name === undefined) return drop;
+  const missing = describeMissingBuild(name, pgVersion, builds);
+  return missing === undefined
+    ? `run "${installCommandOf(name, pgVersion)}"`
+    : `${missing}, so choose another version, ${drop}`;
 }
 
 /** `inventory` is absent for a new branch, which takes nothing away from its parent. */

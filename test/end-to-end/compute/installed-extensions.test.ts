@@ -5,6 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { findBuild } from '../../../src/compute/packages/catalog.ts';
+import { packagesEnvironment } from '../../../src/compute/packages/server-environment.ts';
 import { DEFAULT_PG_VERSION } from '../../../src/compute/process/installation.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -79,6 +80,7 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     const session = await platform.connect();
     await assert.rejects(session.query('CREATE EXTENSION vector'), { hint });
     await assert.rejects(session.query('CREATE EXTENSION vectorscale'), { hint: /"strata extensions" lists/ });
+    await assert.rejects(session.query('CREATE EXTENSION pgvector'), { hint: /meant the extension "vector"/ });
     assert.match(await strata('extensions'), /^vector .*strata extensions install vector$/m);
     assert.match(await strata('extensions', 'install', 'vector'), /^installed vector \S+ for Postgres 15$/m);
     await session.query('BEGIN; CREATE EXTENSION vector; ROLLBACK');
@@ -99,6 +101,13 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     );
     await strata('branches', 'merge', 'feature');
     await assertSearches(600);
+  });
+
+  test('a major without a build is named in the list, the error and the upgrade', async () => {
+    const missing = /there is no build of vector for Postgres 19 \(only for 15, /;
+    assert.match(await strata('extensions', '--pg-version', '19'), missing);
+    assert.match(packagesEnvironment(19)['STRATA_PACKAGES']!, missing);
+    await assert.rejects(strata('branches', 'upgrade', 'main', '--to', '19'), missing);
   });
 
   test('a replica follows inserts and vacuum', async () => {
@@ -142,6 +151,10 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
   test('a branch whose extension is missing says so, and works after an offline installation', async () => {
     rmSync(join(directory, 'builds'), { recursive: true });
     await assert.rejects(platform.psql('SELECT v FROM hnsw'), { hint });
+    await assert.rejects(
+      strata('branches', 'upgrade', 'main', '--to', '19'),
+      new RegExp(`vector --pg-version ${MAJOR}`),
+    );
     const dump = join(directory, 'vector.sql');
     writeFileSync(dump, 'CREATE EXTENSION vector;\nCREATE TABLE t (v vector(3));\n');
     await strata('databases', 'create', 'empty');
