@@ -2,10 +2,11 @@
  * The process of a private test platform, which `startStrata` launches. Several workers may launch one at once: the
  * process that locks `sessions/` serves them all, and the others exit. Each prints a line once the socket is listening.
  *
- * The platform stops when its last session calls `close`, or shortly after its last connection has ended.
+ * The platform stops when its last session calls `close`, or shortly after its last connection has ended. It also stops
+ * when its directory is deleted, as by `npm ci`, because it would then conflict with the next platform at that path.
  */
 import { once } from 'node:events';
-import { openSync, rmSync } from 'node:fs';
+import { existsSync, openSync, rmSync } from 'node:fs';
 import { createServer, type Server, type Socket } from 'node:net';
 import { join } from 'node:path';
 import { type DirectoryLock, lockDirectory } from '../../base/disk/directory-lock.ts';
@@ -27,6 +28,7 @@ import type { PrivatePlatform } from './private-platform.ts';
 /** Bridges the gap between two test files that run in processes of their own. */
 const LINGER_MS = 2_000;
 const LOCK_POLL_MS = 50;
+const DELETION_POLL_MS = 500;
 /** For a platform that is stopping. */
 const LOCK_WAIT_MS = 60_000;
 
@@ -67,11 +69,15 @@ async function run(request: JoinRequest): Promise<void> {
   console.log('listening');
   const starting = import('./private-platform.ts').then((module) => module.startPrivatePlatform(request));
   const started = starting.catch(() => undefined); // Each session gets the error.
-  await Promise.race([serveUntilUnused(server, starting), onceAskedToStop()]);
+  await Promise.race([serveUntilUnused(server, starting), onceAskedToStop(), onceDeleted(path)]);
   server.close();
   const platform = await started;
   exitIfLingering();
   await platform?.stop();
+}
+
+function onceDeleted(path: string): Promise<void> {
+  return new Promise((resolve) => setInterval(() => existsSync(path) || resolve(), DELETION_POLL_MS).unref());
 }
 
 function serveUntilUnused(server: Server, platform: Promise<PrivatePlatform>): Promise<void> {
