@@ -1,6 +1,6 @@
 /** Finds or starts the private platform of a data directory. The platform's side is in platform/private/. */
 import { spawn } from 'node:child_process';
-import { existsSync } from 'node:fs';
+import { existsSync, statSync } from 'node:fs';
 import type { Socket } from 'node:net';
 import { dirname, join, resolve } from 'node:path';
 import { StrataError } from '../base/errors.ts';
@@ -12,6 +12,7 @@ import {
   PLATFORM_ROLE,
   PROTOCOL_VERSION,
   remoteMethods,
+  SESSIONS_DIRECTORY,
 } from './session-socket.ts';
 
 export interface JoinedPlatform {
@@ -30,6 +31,7 @@ export async function joinPrivatePlatform(options: StartOptions): Promise<Joined
     throw new StrataError('not-implemented', `startStrata requires Linux, not ${process.platform}: ${next}`);
   }
   const dataDir = resolve(options.dataDir ?? defaultDataDirectory());
+  assertOwnDirectory(dataDir);
   const pgBinDir = options.pgBinDir && resolve(options.pgBinDir);
   const request = { protocolVersion: PROTOCOL_VERSION, dataDir, pgVersion: options.pgVersion, pgBinDir };
   const lost = new StrataError('unavailable', `the test platform has stopped: see ${dataDir}/logs/platform.log`);
@@ -47,6 +49,15 @@ export async function joinPrivatePlatform(options: StartOptions): Promise<Joined
     }
   }
   throw lost;
+}
+
+/** One run as root, with sudo or in a container, would leave files that the owner's next run cannot write. */
+function assertOwnDirectory(dataDir: string): void {
+  const sessions = join(dataDir, SESSIONS_DIRECTORY);
+  const ownerId = existsSync(sessions) ? statSync(sessions).uid : undefined;
+  if (ownerId === undefined || ownerId === process.geteuid!()) return;
+  const next = 'run the tests as that user, delete the directory, or choose another data directory';
+  throw new StrataError('conflict', `the test platform in ${dataDir} belongs to user ID ${ownerId}: ${next}`);
 }
 
 /** File watchers and version control ignore node_modules. */

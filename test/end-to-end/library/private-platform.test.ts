@@ -247,6 +247,23 @@ test('no process remains after the last runner is killed', async (t) => {
   assert.deepEqual(readdirSync(join(dataDir, 'own-wal')), []);
 });
 
+test('a platform stops when its directory is deleted, and the next one starts', { skip: unlessAll }, async (t) => {
+  const options = { dataDir: join(root, 'deleted') };
+  await startStrata(options);
+  const runDir = runDirectoryOf(options.dataDir);
+  t.after(() => rmSync(runDir, { recursive: true, force: true }));
+  const pids = processTree(findPlatform(options.dataDir).file.pid);
+  rmSync(options.dataDir, { recursive: true, maxRetries: 5 });
+  await waitUntil(() => !pids.some(isAlive), 'all processes have exited');
+  await using next = await startStrata(options);
+  assert.deepEqual(await withLease(next.template({ poolSize: 0 }), ({ url }) => column(url, 'SELECT 1')), [1]);
+});
+
+test("another user's directory is rejected", async (t) => {
+  t.mock.method(process as { geteuid(): number }, 'geteuid', () => 12_345);
+  await assert.rejects(startStrata({ dataDir }), /belongs to user ID \d+: run the tests as that user/);
+});
+
 test('strata start rejects the directory of a test platform', async () => {
   await assert.rejects(runCommand(['start', '--data-dir', dataDir], process.env), /belongs to a test platform/);
 });
