@@ -48,6 +48,9 @@ const VIEW = `CREATE VIEW v AS TABLE t; ALTER VIEW v ALTER a SET DEFAULT 'x'; CO
 const COMPOSITE =
   'CREATE TYPE c AS (x int, y int); CREATE TABLE t (id int PRIMARY KEY, a c[]); INSERT INTO t VALUES (1, NULL)';
 
+const PRIVILEGES = `SELECT privilege_type, is_grantable FROM information_schema.table_privileges
+  WHERE table_schema = current_schema AND grantee = 'reader' ORDER BY 1`;
+
 const COUNTER = 'CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 10), (2, 10)';
 const SERIAL = "CREATE TABLE t (id serial PRIMARY KEY, a text); INSERT INTO t (a) VALUES ('old')";
 
@@ -623,6 +626,38 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     sees: "SELECT has_table_privilege('reader', 't', 'SELECT'), has_table_privilege('reader', 't', 'DELETE')",
     then: 'true|false',
   },
+  ...bothWays(
+    'granted another privilege to the same role',
+    'GRANT SELECT ON t TO reader',
+    'GRANT INSERT ON t TO reader',
+    {
+      sees: PRIVILEGES,
+      then: 'INSERT|NO\nSELECT|NO',
+    },
+  ),
+  ...bothWays(
+    'revoked one privilege of a role that gained another',
+    'REVOKE DELETE ON t FROM reader',
+    'GRANT INSERT ON t TO reader WITH GRANT OPTION',
+    { base: `${ROWS}; GRANT SELECT, DELETE ON t TO reader`, sees: PRIVILEGES, then: 'INSERT|YES\nSELECT|NO' },
+  ),
+  'theirs restarted a sequence: it does not move back, and has a note': {
+    base: SERIAL,
+    theirs: 'TRUNCATE t RESTART IDENTITY',
+    sees: "SELECT nextval('t_id_seq')",
+    then: '2',
+    note: /t_id_seq: the source branch set the sequence back to 1,/,
+  },
+  ...bothWays(
+    'stored a longer value in a widened varchar, and rewrote the table',
+    "ALTER TABLE t ALTER b TYPE varchar(9), ALTER id TYPE bigint; UPDATE t SET b = 'longer' WHERE id = 1",
+    "UPDATE t SET b = 'x' WHERE id = 2",
+    {
+      base: NUMBERED.replace('b text', 'b varchar(2)'),
+      then: '1|1|longer\n2|2|x\n3|3|b3\n4|4|b4\n5|5|b5',
+      note: /t\.b: one branch widened the column/,
+    },
+  ),
   'a materialized view shows what was merged': {
     base: `${ROWS}; CREATE MATERIALIZED VIEW seen AS SELECT a FROM t WHERE id = 1`,
     theirs: "UPDATE t SET a = 'x'; REFRESH MATERIALIZED VIEW seen",
@@ -823,6 +858,25 @@ const REFUSED_AFTERWARDS: Readonly<Record<string, RefusedCase>> = {
 };
 
 const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
+  ...bothWays(
+    'dropped a default that the other side changed',
+    'ALTER TABLE t ALTER n DROP DEFAULT',
+    'ALTER TABLE t ALTER n SET DEFAULT 5',
+    {
+      conflicts: ['schema n'],
+      message: /^default: /,
+    },
+  ),
+  ...bothWays(
+    'revoked the last privilege of a role that gained another',
+    'REVOKE SELECT ON t FROM reader',
+    'GRANT INSERT ON t TO reader',
+    {
+      base: `${ROWS}; GRANT SELECT ON t TO reader`,
+      conflicts: ['schema'],
+      message: /^privileges of reader: /,
+    },
+  ),
   'theirs dropped a column in which a new row of ours has the value of a different, deleted row': {
     theirs: 'ALTER TABLE t DROP a',
     ours: "DELETE FROM t WHERE id = 1; INSERT INTO t VALUES (3, 'a', 'other')",

@@ -184,7 +184,7 @@ class Merger {
     const written = { ...this.#merge.comparison, databaseOids };
     const sequences =
       numbered !== undefined && this.#isClean
-        ? await mergeSequences(sides, written, numbered, this.#merge.sequenceSteps, this.#role)
+        ? await mergeSequences(sides, written, numbered, this.#merge, this.#role)
         : undefined;
     const statements = this.#statements(after);
     const unmerged = this.#isClean ? await this.#unmerged?.notesAfter(statements) : this.#unmerged?.notesAfterConflict;

@@ -3,7 +3,8 @@
  *
  * Sequences go by their names. Where a column has another one than it had, or than a side has, they go by the column too, and by its values.
  */
-import type { SequenceState } from '../../api/row-comparison.ts';
+import type { Client } from 'pg';
+import type { RowMerge, SequenceState } from '../../api/row-comparison.ts';
 import { hasRoomFor, STEP } from '../../postgres/sequence-steps.ts';
 import { literal, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { changedSequences, readStates, type Written } from '../diff/compare-sequences.ts';
@@ -34,6 +35,8 @@ const NAME = '"(?:[^"]|"")+"';
 const NEW_BOUNDS = new RegExp(
   `^ALTER (?:SEQUENCE (${NAME}\\.${NAME})|TABLE (${NAME}\\.${NAME}) ALTER COLUMN (${NAME})) [A-Za-z\\d -]*M(?:IN|AX)VALUE [A-Z\\d -]*(?<!RESTART)$`,
 );
+/** SEQ_LOG_VALS */
+const LOGGED_IN_ADVANCE = 32;
 const NUMBERS: ReadonlySet<string> = new Set(['smallint', 'integer', 'bigint', 'numeric']);
 
 /** `statements`: that will change the schema of ours. */
@@ -86,12 +89,12 @@ export async function placeSequences(
   for (const statement of await byColumns(sides, numbered, steps, role)) await sides.ours.query(statement);
 }
 
-/** When the schema and the rows have come. `steps`: `RowMerge.sequenceSteps` */
+/** When the schema and the rows have come. */
 export async function mergeSequences(
   sides: MergedSides,
   written: Written,
   numbered: Numbered,
-  steps: number | undefined,
+  { sequenceSteps: steps, isUndo, comparison }: RowMerge,
   role: MergeRole | undefined,
 ): Promise<SequenceMerge> {
   const { base, theirs, ours } = sides;
@@ -113,9 +116,31 @@ export async function mergeSequences(
     } else {
       const isApart = steps === undefined ? 'false' : hasRoomFor(`s.last_value + ${Math.abs(steps)} * ${STEP}`);
       statements.push(`${toFurther(sequence, after)} AND NOT ${isApart}`);
+      if (isUndo !== true && comparison.isBase && (await isSetBack(theirs, sequence, before, after))) {
+        notes.push(
+          `${schema}.${name}: the source branch set the sequence back to ${after.lastValue}, which is not merged: use setval() in the target branch if its values can be reused`,
+        );
+      }
     }
   }
   return { statements, notes };
+}
+
+/** The base is read from the WAL, so it can be ahead of a running source by the values that Postgres logs in advance. */
+async function isSetBack(
+  theirs: Client,
+  sequence: string,
+  before: SequenceState,
+  after: SequenceState,
+): Promise<boolean> {
+  const nextOf = ({ lastValue, isCalled }: SequenceState): string =>
+    `(${lastValue}::numeric / seqincrement + ${Number(isCalled)})`;
+  const slack = after.isCalled ? `${LOGGED_IN_ADVANCE} + seqcache` : '0';
+  const isBehind = `${nextOf(before)} - ${nextOf(after)} > ${slack}`;
+  const { rowCount } = await theirs.query(`SELECT FROM pg_sequence WHERE seqrelid = $1::regclass AND ${isBehind}`, [
+    sequence,
+  ]);
+  return rowCount === 1;
 }
 
 async function byColumns(

@@ -205,8 +205,7 @@ class RetypedCheck implements RetypedColumns {
     if (columns.theirs.type === columns.ours.type && columns.ours.type !== columns.base.type) return TAKEN_AS_UPDATES;
     if (remadeIn.length > 0 || columns[side === 'ours' ? 'theirs' : 'ours'].type !== columns.base.type)
       return undefined;
-    // A wider integer needs no USING.
-    if (WIDER[columns.base.type]?.includes(columns[side].type) === true) return WIDENED;
+    if (isWidened(columns.base.type, columns[side].type)) return WIDENED;
     return (await this.#areInWrittenRows(retyped, side, differenceCount)) ? IN_WRITTEN_ROWS : undefined;
   }
 
@@ -336,6 +335,13 @@ class RetypedCheck implements RetypedColumns {
       await inBoth('ROLLBACK TO casting; RELEASE casting');
     }
   }
+}
+
+/** A wider integer or a longer varchar needs no USING. */
+function isWidened(from: string, to: string): boolean {
+  const lengthOf = (type: string): number =>
+    type === 'text' || type === 'character varying' ? Infinity : Number(/^character varying\((\d+)\)$/.exec(type)?.[1]);
+  return WIDER[from]?.includes(to) === true || lengthOf(from) < lengthOf(to);
 }
 
 function filesOf({ parts }: Table): string {

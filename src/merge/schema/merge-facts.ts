@@ -6,6 +6,7 @@ import type { DependencyEdge, Fact, FactBase, StableId } from '@supabase/pg-delt
 import { type ConflictMessage, conflictMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflicts.ts';
 import { areAmong, mergeLabels } from './merge-labels.ts';
+import { mergePrivileges } from './merge-privileges.ts';
 import { PRINTED_ATTRIBUTES, stableDefinition } from '../diff/same-definition.ts';
 import { redacted } from '../diff/secrets.ts';
 
@@ -89,7 +90,7 @@ class FactMerge {
     const was = this.#sides.base.get(fact.id);
     if (ours === undefined || (was !== undefined && this.#isSame(ours, was)) || hasLabelsOf(fact, ours)) {
       this.#facts.set(key, fact);
-    } else if (!this.#isSame(ours, fact) && !hasLabelsOf(ours, fact)) {
+    } else if (!this.#isSame(ours, fact) && !hasLabelsOf(ours, fact) && !this.#mergePrivileges(fact.id)) {
       const sides = { ours: this.#show(ours), theirs: this.#show(fact) };
       this.#decide(fact.id, sides, conflictMessage('createdInBoth', fact.id.kind), () => this.#facts.set(key, fact));
     }
@@ -102,7 +103,7 @@ class FactMerge {
     const drop = (): void => void this.#facts.delete(key);
     if (fact.parent !== undefined && this.#isKept(fact.parent)) {
       this.#kept.add(key);
-    } else if (!SATELLITES.has(fact.id.kind) && !this.#isSame(ours, fact)) {
+    } else if (!this.#isSame(ours, fact) && !this.#mayDiscardChange(fact)) {
       const sides = { base: this.#show(fact), ours: this.#show(ours), theirs: null };
       this.#decide(fact.id, sides, conflictMessage('changedInTargetDroppedInSource', fact.id.kind), drop);
     } else if (this.#isWritten(fact.id)) {
@@ -111,6 +112,14 @@ class FactMerge {
     } else {
       drop();
     }
+  }
+
+  /** A grant, comment or default goes with its dropped object. A new column type can change how a default is printed. */
+  #mayDiscardChange({ id, parent }: Fact): boolean {
+    if (!SATELLITES.has(id.kind)) return false;
+    const { base, theirs, ours } = this.#sides;
+    const typeIn = (side: FactBase): unknown => side.get(parent!)?.payload['type'];
+    return !theirs.has(parent!) || (id.kind === 'default' && typeIn(ours) !== typeIn(base));
   }
 
   #set(id: StableId, attribute: string, from: unknown, to: unknown): void {
@@ -122,6 +131,7 @@ class FactMerge {
       this.#decide(id, sides, conflictMessage('droppedInTargetChangedInSource', id.kind), undefined);
       return;
     }
+    if (this.#mergePrivileges(id)) return;
     const is = ours.payload[attribute] ?? null;
     const take = (value = to): void => {
       this.#facts.set(key, { ...ours, payload: { ...ours.payload, [attribute]: value as never } });
@@ -145,6 +155,16 @@ class FactMerge {
     this.#decide(id, sides, conflictMessage('changedInBoth', id.kind, attribute), take);
   }
 
+  /** For a fact that both sides have. False if it is not a grant, or if its privileges cannot be merged. */
+  #mergePrivileges(id: StableId): boolean {
+    const { base, theirs, ours } = this.#sides;
+    // If both sides created the object, a missing privilege may have been revoked.
+    if (id.kind !== 'acl' || !base.has(theirs.get(id)!.parent!)) return false;
+    const merged = mergePrivileges(base.get(id), theirs.get(id)!, ours.get(id)!);
+    if (merged !== undefined) this.#facts.set(this.#core.encodeId(id), merged);
+    return merged !== undefined;
+  }
+
   /** `take`: does as theirs; undefined: nobody can. */
   #decide(
     id: StableId,
@@ -154,7 +174,8 @@ class FactMerge {
     kind: FoundConflict['kind'] = 'schema',
   ): void {
     const shown = Object.entries(sides).map(([side, text]) => [side, text && redacted(text)] as const);
-    const conflict = { ...subjectOf(id), ...Object.fromEntries(shown), kind, ...why };
+    const message = id.kind === 'acl' ? why.message.replace('acl', () => `privileges of ${id.grantee}`) : why.message;
+    const conflict = { ...subjectOf(id), ...Object.fromEntries(shown), kind, ...why, message };
     const side = this.#conflicts.sideOf(conflict);
     if (side === 'theirs' && take !== undefined) take();
     else if (side === 'ours') this.#kept.add(this.#core.encodeId(id));

@@ -1,0 +1,22 @@
+/** Merges the privileges of one role on one object, each privilege separately. */
+import type { Fact } from '@supabase/pg-delta/core';
+
+/**
+ * `base` is absent if the role had no privileges. The result is undefined if it depends on the order of the statements:
+ * one side revoked all privileges, or revoked one to which the other side added the grant option.
+ */
+export function mergePrivileges(base: Fact | undefined, theirs: Fact, ours: Fact): Fact | undefined {
+  if ([theirs, ours].some((fact) => listOf(fact, 'privileges').length === 0)) return undefined;
+  const merge = (attribute: string): string[] => {
+    const [was, there, here] = [listOf(base, attribute), listOf(theirs, attribute), listOf(ours, attribute)];
+    const isRevoked = (name: string): boolean => was.includes(name) && !(there.includes(name) && here.includes(name));
+    return [...new Set([...here, ...there])].filter((name) => !isRevoked(name)).sort();
+  };
+  const [privileges, grantable] = [merge('privileges'), merge('grantable')];
+  if (grantable.some((name) => !privileges.includes(name))) return undefined;
+  return { ...ours, payload: { ...ours.payload, privileges, grantable } };
+}
+
+function listOf(fact: Fact | undefined, attribute: string): readonly string[] {
+  return (fact?.payload[attribute] ?? []) as readonly string[];
+}
