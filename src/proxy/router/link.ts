@@ -155,7 +155,8 @@ export class Link implements Borrower, Served {
     server.sendData(message);
     server.flush();
     try {
-      while (this.#reply === undefined) await this.#change();
+      // A FATAL error can arrive with the reply, if the shard stops. The end of the connection then throws LinkLost.
+      while (this.#reply === undefined || this.#isTerminated) await this.#change();
     } finally {
       this.#sink = undefined;
     }
@@ -307,14 +308,17 @@ export class Link implements Borrower, Served {
     const { server } = this;
     if (server === undefined) return;
     const isKept = !this.left.isPinned && (cause === undefined || this.left.noteFailedRestore(cause.code));
-    const isFatal = this.#error?.includes('VFATAL\0') === true;
-    this.#lost = new LinkLost(this.name, !isKept, isFatal ? this.#error : undefined);
+    this.#lost = new LinkLost(this.name, !isKept, this.#isTerminated ? this.#error : undefined);
     this.#lost.isUntouched = isUntouched && isKept;
     server.abandon();
     if (!isUntouched) this.#source!.dropIdle();
     this.server = this.entry = undefined;
     if (this.#sink === undefined && (server.isInTransaction || !isKept)) this.#owner.lost(this.#lost);
     this.refuse(this.#lost);
+  }
+
+  get #isTerminated(): boolean {
+    return this.#error?.includes('VFATAL\0') === true;
   }
 
   get #mayContinue(): boolean {

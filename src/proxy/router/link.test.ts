@@ -1,0 +1,31 @@
+/** An order of messages that a real shard produces only by chance. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { encodeErrorResponse } from '../../postgres/wire.ts';
+import type { MessageCutter } from '../pool/message-cutter.ts';
+import { FROM_SERVER } from '../pool/messages.ts';
+import type { ServerSource } from '../pool/server-source.ts';
+import { REPORT } from '../pool/session/channel.ts';
+import { NEW_SESSION } from '../pool/session/session-state.ts';
+import { LinkLost } from './errors.ts';
+import { Link, type LinkOwner } from './link.ts';
+
+test('a shard that stops right after it has refused a transaction counts as a lost connection', async () => {
+  const ignore = (): void => {};
+  const server = { isInTransaction: true, restore: ignore, sendData: ignore, flush: ignore, abandon: ignore };
+  const source = { acquire: () => server, dropIdle: ignore, leave: ignore } as unknown as ServerSource;
+  const owner = { lost: () => assert.fail('the session has ended') } as unknown as LinkOwner;
+  const link = new Link('s2', false, owner, () => Promise.resolve(source));
+  await link.acquire(NEW_SESSION);
+
+  const isRepeatable = (error: unknown): boolean => error instanceof LinkLost && !error.isFinal;
+  const entering = assert.rejects(link.enter({ first: 1, end: 2, schemaId: 1 }, 0n), isRepeatable);
+  const bytes = encodeErrorResponse({ severity: 'FATAL', code: '57P01', message: 'terminating connection' });
+  link.reported(REPORT.entered, Buffer.alloc(9));
+  link.receive({ type: FROM_SERVER.error, bytes } as MessageCutter);
+  link.responded();
+  await nextTurn();
+  link.serverLost();
+  await entering;
+});
