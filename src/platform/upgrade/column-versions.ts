@@ -5,7 +5,8 @@
  *
  *   column-versions-<database OID>   a line per row type: the relation's OID, a tab, and a pg_lsn[] literal
  */
-import { escapeLiteral } from 'pg';
+import { join } from 'node:path';
+import { saveQuery } from './work-directory.ts';
 
 /** A column from before those releases has version 0. Dropped columns count. */
 const VERSIONS = `SELECT c.oid, ARRAY(
@@ -16,6 +17,5 @@ const VERSIONS = `SELECT c.oid, ARRAY(
 
 /** The statement that writes the file of the current database. Without the file, the new server rejects the schema. */
 export function saveColumnVersions(workDir: string): string {
-  const path = `${escapeLiteral(`${workDir}/column-versions-`)} || (SELECT oid FROM pg_database WHERE datname = current_database())`;
-  return `DO ${escapeLiteral(`BEGIN EXECUTE format('COPY (%s) TO %L', ${escapeLiteral(VERSIONS)}, ${path}); END`)}`;
+  return saveQuery(VERSIONS, join(workDir, 'column-versions-'));
 }

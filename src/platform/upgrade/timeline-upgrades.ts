@@ -42,6 +42,7 @@ import type { ShimLibrary } from '../../compute/shim/library.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { runInitdb, writeOwned } from '../storage/template.ts';
 import { saveColumnVersions } from './column-versions.ts';
+import { outdatedIndexNotes, saveOutdatedIndexes } from './outdated-indexes.ts';
 import { hasUpgradePrograms, type PgUpgradeOptions, runPgUpgrade, type UpgradePrograms } from './pg-upgrade.ts';
 import { writeSparseDirectory } from './sparse-directory.ts';
 import { createWorkDirectory, removeOldWorkDirectories, removeWorkDirectory } from './work-directory.ts';
@@ -171,7 +172,11 @@ export class LocalUpgrades implements TimelineUpgrades {
       await writeSparseDirectory({ ...ancestor, pageserver, staging, user, dataChecksums: false, signal }, basebackup);
       configure('old');
       const session = { installation: run.old.server, dataDir: staging, user, env, signal };
-      await runInEachDatabase(session, [REMOVE_PLATFORM_SCHEMA, saveColumnVersions(workDir)]);
+      await runInEachDatabase(session, [
+        REMOVE_PLATFORM_SCHEMA,
+        saveColumnVersions(workDir),
+        ...saveOutdatedIndexes(workDir, run.old.server, run.new.server),
+      ]);
     };
     const target = { installation: run.new.server, user, runDir, adminPassword, env };
     await allDone([runInitdb(target, workDir, join(workDir, 'new')), writeOld()]);
@@ -208,7 +213,7 @@ function serverSettings(pgVersion: PgVersion, { parameters, relations }: Basebac
 }
 
 async function notesOf(run: PgUpgradeOptions): Promise<string[]> {
-  const notes: string[] = [];
+  const notes = await outdatedIndexNotes(run.workDir);
   const [before, after] = await Promise.all([icuVersionOf(run.old.server), icuVersionOf(run.new.server)]);
   if (before !== undefined && before !== after) {
     notes.push(

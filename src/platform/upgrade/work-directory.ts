@@ -2,6 +2,7 @@
 import { randomBytes } from 'node:crypto';
 import { readdir, readlink, realpath, rm } from 'node:fs/promises';
 import { join } from 'node:path';
+import { escapeLiteral } from 'pg';
 import { makeFolderFor, type UnixUser } from '../../compute/process/installation.ts';
 
 const PREFIX = 'upgrade-';
@@ -10,6 +11,12 @@ export function createWorkDirectory(runDir: string, user: UnixUser | undefined):
   const path = join(runDir, `${PREFIX}${randomBytes(4).toString('hex')}`);
   makeFolderFor(user, path);
   return path;
+}
+
+/** The statement that writes the rows of `query` to a file, whose path is the prefix and the current database's OID. */
+export function saveQuery(query: string, pathPrefix: string): string {
+  const path = `${escapeLiteral(pathPrefix)} || (SELECT oid FROM pg_database WHERE datname = current_database())`;
+  return `DO ${escapeLiteral(`BEGIN EXECUTE format('COPY (%s) TO %L', ${escapeLiteral(query)}, ${path}); END`)}`;
 }
 
 /** Removes what a platform left that was killed during an upgrade. */

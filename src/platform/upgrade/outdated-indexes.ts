@@ -1,0 +1,44 @@
+/**
+ * Since 15.20, 16.16, 17.12 and 18.7, B-tree indexes on bpchar do not use deduplication, and amcheck rejects those that
+ * were built earlier. An upgrade inherits all index pages and must not take time for rebuilding them, so it names them.
+ * The old server writes one file per database to the work directory:
+ *
+ *   outdated-indexes-<database OID>   a line per index: its database, schema and name
+ */
+import { readdir, readFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import type { PostgresInstallation } from '../../compute/process/installation.ts';
+import { saveQuery } from './work-directory.ts';
+
+const PREFIX = 'outdated-indexes-';
+const NAMES_MAX = 10;
+const FIXED_MINORS: Readonly<Record<number, number>> = { 15: 20, 16: 16, 17: 12, 18: 7 };
+
+/** An index with INCLUDE columns never uses deduplication. */
+const INDEXES = `SELECT format('%I.%s', current_database(), indexrelid::regclass)
+  FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid JOIN pg_am AS am ON am.oid = relam
+  WHERE amname = 'btree' AND relkind = 'i' AND relpersistence = 'p' AND indnatts = indnkeyatts
+    AND EXISTS (SELECT FROM pg_opclass WHERE oid = ANY (indclass) AND opcintype = 'bpchar'::regtype)`;
+
+/** The statements to run in each database of the old cluster. */
+export function saveOutdatedIndexes(
+  workDir: string,
+  old: PostgresInstallation,
+  target: PostgresInstallation,
+): string[] {
+  return !isFixed(old) && isFixed(target) ? [saveQuery(INDEXES, join(workDir, PREFIX))] : [];
+}
+
+export async function outdatedIndexNotes(workDir: string): Promise<string[]> {
+  const files = (await readdir(workDir)).filter((name) => name.startsWith(PREFIX));
+  const texts = await Promise.all(files.map((name) => readFile(join(workDir, name), 'utf8')));
+  const names = texts.flatMap((text) => text.split('\n').slice(0, -1)).sort();
+  if (names.length === 0) return [];
+  const more = names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : '';
+  const list = names.slice(0, NAMES_MAX).join(', ') + more;
+  return [`Postgres no longer deduplicates B-tree indexes on char(n) and bpchar columns: REINDEX them (${list})`];
+}
+
+function isFixed({ pgVersion, fullVersion }: PostgresInstallation): boolean {
+  return Number(fullVersion.split('.')[1] ?? 0) >= (FIXED_MINORS[pgVersion] ?? 0);
+}
