@@ -10,12 +10,9 @@ import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
 import { PageClient } from '../../../src/api/pages.ts';
 import { type ListedTimeline, PageserverClient } from '../../../src/api/pageserver.ts';
-import { readWal } from '../../../src/api/safekeeper.ts';
 import { signToken } from '../../../src/base/trust/identity.test-data.ts';
-import { restoreImage } from '../../../src/pageserver/redo/image.ts';
-import { maskPage } from '../../../src/pageserver/redo/redo.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../../src/postgres/lsn.ts';
-import { PD_ALL_VISIBLE, pageFlags, pageIsNew, pageLsn, setPageLsn } from '../../../src/postgres/page.ts';
+import { pageLsn } from '../../../src/postgres/page.ts';
 import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
 import {
   FORK_MAIN,
@@ -36,10 +33,9 @@ import {
   RM_SPGIST,
 } from '../../../src/postgres/rmgr.ts';
 import type { PgVersion } from '../../../src/postgres/version.ts';
-import { WalReader } from '../../../src/postgres/wal/reader.ts';
-import type { WalRecord } from '../../../src/postgres/wal/record.ts';
 import { templateTimelineId } from '../../../src/platform/storage/template.ts';
 import { TestPlatform } from '../../harness/platform.ts';
+import { differenceOf, type Image, imagesOf, nameOf, PAGE_HEADER_BYTES, readRecords } from '../../redo/page-images.ts';
 
 const HOST = '127.0.0.1';
 const PG_VERSION: PgVersion = 17;
@@ -47,7 +43,6 @@ const SCALE = Number(process.env['STRATA_TEST_PAGES_SCALE'] ?? 1);
 const TRANSACTIONS = Number(process.env['STRATA_TEST_PAGES_TRANSACTIONS'] ?? 150);
 /** Of the images that are not the last of their page, one in this many is compared too: pages in the past are right as well. */
 const PAST_EVERY = 20;
-const PAGE_HEADER_BYTES = 24;
 const SPGIST_METAPAGE = 0;
 /** SpGistMetaPageData (src/include/access/spgist_private.h): the magic number, then pages with free space, which no record carries. */
 const SPGIST_LAST_USED_AT = PAGE_HEADER_BYTES + 4;
@@ -65,15 +60,6 @@ const RMGR_OF_METHOD: Readonly<Record<string, number>> = {
   spgist: RM_SPGIST,
   brin: RM_BRIN,
 };
-
-/** What WAL says of one page: its bytes after the record that ends at `lsn`. */
-interface Image {
-  readonly fork: RelationForkKey;
-  readonly blk: number;
-  readonly lsn: Lsn;
-  readonly rmid: number;
-  readonly page: Buffer;
-}
 
 describe('pages of a pgbench run', () => {
   let platform: TestPlatform;
@@ -138,11 +124,11 @@ describe('pages of a pgbench run', () => {
     const rmids = new Set<number>();
     const compareOne = async (image: Image): Promise<void> => {
       const found = await pages.getPages({ ...image.fork, lsn: image.lsn, blk: image.blk, count: 1 });
-      const difference = differenceOf(found, image.page, image.rmid, image.fork.fork, image.blk);
+      const difference = differenceOf(found, image.page, image.rmid, image.fork.fork, image.blk, PG_VERSION);
       if (difference === undefined) return;
       differences.push(`${nameOf(image.fork)} ${image.blk} at ${formatLsn(image.lsn)}: ${difference}`);
     };
-    for await (const records of readRecords({ port, token, ...timeline, endLsn })) {
+    for await (const records of readRecords({ port, token, ...timeline, pgVersion: PG_VERSION, endLsn })) {
       const past: Promise<void>[] = [];
       for (const record of records) {
         for (const image of imagesOf(record)) {
@@ -191,7 +177,7 @@ describe('pages of a pgbench run', () => {
           const lsn = Math.max(endLsn, pageLsn(theirs));
           const ours = await pageserver.getPages(timeline.timelineId, { spc, db, rel, fork }, blk, 1, lsn);
           if (relation.rmid === RM_SPGIST && blk === SPGIST_METAPAGE) forgetLastUsedPages(ours, theirs);
-          const difference = differenceOf(ours, theirs, relation.rmid, fork, blk, true);
+          const difference = differenceOf(ours, theirs, relation.rmid, fork, blk, PG_VERSION, true);
           if (difference !== undefined) differences.push(`${relation.name}.${fork} ${blk}: ${difference}`);
           count++;
         }
@@ -229,76 +215,8 @@ async function connectStorage(
   throw new Error(`none of the ports ${ports.join(' ')} serves pages`);
 }
 
-/** A timeline's own records up to `endLsn`, by chunk of WAL. */
-async function* readRecords(source: {
-  port: number;
-  token: string;
-  tenantId: string;
-  timelineId: string;
-  startLsn: Lsn;
-  endLsn: Lsn;
-}): AsyncGenerator<WalRecord[], void, void> {
-  const { port, token, tenantId, timelineId, startLsn, endLsn } = source;
-  const reader = new WalReader(startLsn, PG_VERSION);
-  const address = { host: HOST, port };
-  for await (const chunk of readWal({ address, token, tenantId, timelineId, fromLsn: startLsn })) {
-    reader.push(chunk.lsn, chunk.bytes);
-    const records: WalRecord[] = [];
-    for (let record = reader.next(); record !== undefined; record = reader.next()) {
-      if (record.endLsn > endLsn) break;
-      records.push(record);
-    }
-    yield records;
-    if (chunk.lsn + chunk.bytes.length >= endLsn) return;
-  }
-}
-
-function imagesOf(record: WalRecord): Image[] {
-  return record.blocks
-    .filter((block) => block.hasImage)
-    .map((block) => {
-      const page = Buffer.alloc(BLOCK_SIZE);
-      restoreImage(page, record, block);
-      if (block.applyImage && !pageIsNew(page)) setPageLsn(page, record.endLsn); // as redo does
-      const { spc, db, rel, fork, blk } = block;
-      return { fork: { spc, db, rel, fork }, blk, lsn: record.endLsn, rmid: record.rmid, page };
-    });
-}
-
-/** How two pages differ under the masks; `isSettled`: no record is under way, so maps must have the same bits. */
-function differenceOf(
-  ours: Buffer,
-  theirs: Buffer,
-  rmid: number,
-  fork: number,
-  blk: number,
-  isSettled = false,
-): string | undefined {
-  const [a, b] = [Buffer.from(ours), Buffer.from(theirs)];
-  if (a.equals(b)) return undefined;
-  if (fork === FORK_VM && isSettled) {
-    return a.subarray(PAGE_HEADER_BYTES).equals(b.subarray(PAGE_HEADER_BYTES)) ? undefined : 'visibility bits differ';
-  }
-  const isHeap = fork === FORK_MAIN && (rmid === RM_HEAP || rmid === RM_HEAP2);
-  if (isHeap && ((pageFlags(a) ^ pageFlags(b)) & PD_ALL_VISIBLE) !== 0) return 'PD_ALL_VISIBLE differs';
-  try {
-    maskPage(a, rmid, blk, PG_VERSION);
-    maskPage(b, rmid, blk, PG_VERSION);
-  } catch (error) {
-    return error instanceof Error ? error.message : String(error);
-  }
-  if (a.equals(b)) return undefined;
-  const at = a.findIndex((byte, offset) => byte !== b[offset]);
-  const hex = (page: Buffer): string => page.toString('hex', at, at + 16);
-  return `byte ${at}: ${hex(a)}, Postgres has ${hex(b)}`;
-}
-
 function forgetLastUsedPages(...metapages: readonly Buffer[]): void {
   for (const page of metapages) page.fill(0, SPGIST_LAST_USED_AT, SPGIST_LAST_USED_END);
-}
-
-function nameOf({ spc, db, rel, fork }: RelationForkKey): string {
-  return `${spc}/${db}/${rel}${forkName(fork)}`;
 }
 
 interface StoredRelation extends Omit<RelationForkKey, 'fork'> {
