@@ -1,6 +1,6 @@
 /** Major upgrades as users see them: a rehearsal, the switch, the past, the undo, rejections and kills. */
 import assert from 'node:assert/strict';
-import { readdirSync, readFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -329,10 +329,8 @@ for (const method of ['pg_upgrade', 'dump']) {
     const { sql, call, main, versions, cli } = await createProject(17);
     await sql(FIXTURE);
     const contents = await sql(CONTENTS);
-    const logs = join(platform.dataDir, 'logs');
-    const countOf = (step: string): number =>
-      readdirSync(logs).flatMap((name) => readFileSync(join(logs, name), 'utf8').split(`"step":"${step}"`).slice(1))
-        .length;
+    const log = join(platform.dataDir, 'logs', 'platform.log');
+    const countOf = (step: string): number => readFileSync(log, 'utf8').split(`"step":"${step}"`).length - 1;
     const steps = [
       ['rehearse', 500],
       ['copy', 0],
