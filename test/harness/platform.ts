@@ -39,8 +39,8 @@ export const QUORUM: readonly string[] = ['--safekeepers', '3'];
 
 /** Arguments of first starts that are worth being kept. */
 const OFTEN_STARTED = new Set([
-  '',
-  QUORUM.join(' '),
+  versionArgs([]).join(' '),
+  [...versionArgs([]), ...QUORUM].join(' '),
   '--pg-version 17',
   `--pg-version 15 --pg-bin-dir ${DEBIAN_BIN_DIR}`,
 ]);
