@@ -24,6 +24,7 @@ import { growth } from './growth.ts';
 import { idleMemory } from './idle-memory.ts';
 import { ingest } from './ingest.ts';
 import { leases } from './leases/leases.ts';
+import { majorUpgrade } from './major-upgrade.ts';
 import { formatTable, type Row } from './measure.ts';
 import { mergeSchema } from './merge-schema.ts';
 import { merging } from './merging.ts';
@@ -77,6 +78,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   merging,
   'merge-schema': mergeSchema,
   'fast-forward': fastForward,
+  'major-upgrade': majorUpgrade,
   scale: sizes,
   growth,
   space,
