@@ -89,7 +89,8 @@ async function upgradeBranch(platform: TestPlatform, projectPath: string): Promi
 async function longestPauseMs(platform: TestPlatform, uri: string, signal: AbortSignal): Promise<number> {
   let [lastMs, longestMs] = [performance.now(), 0];
   for (;;) {
-    await using client = await platform.connect(uri);
+    const client = await platform.connect(uri);
+    await using _closed = { [Symbol.asyncDispose]: () => client.end() };
     while (await client.query('INSERT INTO commits DEFAULT VALUES').catch(() => false)) {
       longestMs = Math.max(longestMs, performance.now() - lastMs);
       lastMs = performance.now();
