@@ -1,5 +1,6 @@
 /** Checks all data that the earlier files have left, and that it survives `helm uninstall`. */
 import assert from 'node:assert/strict';
+import { hash } from 'node:crypto';
 import { writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -9,10 +10,21 @@ import { AMCHECK, CheckedLoad } from './checked-load.ts';
 import { eventually } from './commands.ts';
 import { sql, useProductionRelease } from './release.ts';
 
-const DIGESTS = `SELECT relname, md5(query_to_xml(format('SELECT t::text FROM %I AS t ORDER BY 1', relname), true, true, '')::text)
-  FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind = 'r' ORDER BY 1`;
+const TABLES = `SELECT quote_ident(relname) FROM pg_class
+  WHERE relnamespace = 'public'::regnamespace AND relkind = 'r' ORDER BY 1`;
 
 const release = useProductionRelease();
+
+/** One line for each table. The query is one that a sharded branch accepts too. */
+async function digestsOf(uri: string): Promise<string> {
+  const lines: string[] = [];
+  for (const table of (await sql(uri, TABLES)).match(/.+/g) ?? []) {
+    const query = `SET strata.scatter = on; SELECT * FROM ${table}`;
+    const rows = (await sql(uri, query, { types: { getTypeParser: () => String } })).split('\n');
+    lines.push(`${table} ${rows.length} ${hash('sha256', rows.sort().join('\n'))}`);
+  }
+  return lines.join('\n');
+}
 
 /** Runs amcheck in the default branch of each project. Resolves to the digests of the tables, by connection string. */
 async function checkProjects(projectIds: readonly string[]): Promise<Map<string, string>> {
@@ -21,7 +33,7 @@ async function checkProjects(projectIds: readonly string[]): Promise<Map<string,
     const path = `/projects/${projectId}/connection_uri?database_name=stratadb&role_name=stratadb_owner`;
     const { uri } = await release.api<ConnectionUri>('GET', path);
     assert.equal(await sql(uri, AMCHECK), '0', projectId);
-    digests.set(uri, await sql(uri, DIGESTS));
+    digests.set(uri, await digestsOf(uri));
     await release.suspend({ projectId, endpointId: new URL(uri).hostname.split('.')[0]! });
   }
   return digests;
