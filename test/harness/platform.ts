@@ -98,19 +98,27 @@ export class TestPlatform {
   static async #fill(dataDir: string, args: string): Promise<void> {
     const kept = cachePath(['first start', args]);
     if (kept === undefined || !OFTEN_STARTED.has(args)) return;
-    if (mkdirSync(`${kept}.making`, { mode: 0o711, recursive: true }) !== undefined) {
-      const first = await TestPlatform.start({
-        dataDir: `${kept}.making/data`,
-        args: args.split(' ').filter((arg) => arg !== ''),
-      });
-      await first.stop();
-      rmSync(join(first.dataDir, 'logs'), { recursive: true });
-      rmSync(join(first.dataDir, 'ports.json')); // Two that begin with it at once would both take these.
-      rmSync(first.runDir, { recursive: true, force: true });
-      renameSync(first.dataDir, kept);
-    }
-    await waitUntil(() => existsSync(kept), 'another test file has finished the first start', 2 * START_TIMEOUT_MS);
+    const making = `${kept}.making`;
+    const isKept = async (): Promise<boolean> => {
+      if (!existsSync(kept) && mkdirSync(making, { mode: 0o711, recursive: true }) !== undefined) {
+        await TestPlatform.#keepFirstStart(`${making}/data`, args, kept).catch((error: unknown) => {
+          rmSync(making, { recursive: true, force: true, maxRetries: 20 }); // The next test file tries again.
+          throw error;
+        });
+      }
+      return existsSync(kept);
+    };
+    await waitUntil(isKept, 'another test file has finished the first start', 2 * START_TIMEOUT_MS);
     await run('cp', ['-a', `${kept}/.`, dataDir]);
+  }
+
+  static async #keepFirstStart(dataDir: string, args: string, kept: string): Promise<void> {
+    const first = await TestPlatform.start({ dataDir, args: args.split(' ').filter((arg) => arg !== '') });
+    await first.stop();
+    rmSync(join(first.dataDir, 'logs'), { recursive: true });
+    rmSync(join(first.dataDir, 'ports.json')); // Two that begin with it at once would both take these.
+    rmSync(first.runDir, { recursive: true, force: true });
+    renameSync(first.dataDir, kept);
   }
 
   /** Starts it (again) on the same ports and data; resolves when it has printed `ready`. Other arguments take the place of the first ones, `env` is added. */
