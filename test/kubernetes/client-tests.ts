@@ -50,6 +50,7 @@ export function testClients(release: Release): void {
     const nearest = `SELECT id FROM items ORDER BY v <-> '[500, 3, 6]' LIMIT 1`;
     assert.match(await sql(uri, `EXPLAIN ${nearest}`), /Index Scan/);
     assert.equal(await sql(uri, nearest), '500');
+    await assert.rejects(sql(uri, 'CREATE EXTENSION postgis'), { hint: /add it to the image.*install postgis/ });
     await release.suspendAll();
   });
 

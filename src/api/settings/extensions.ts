@@ -55,7 +55,7 @@ export interface InstalledBuild extends PackageBuild {
 export interface PackageInstaller {
   /** The pinned builds of all extensions for this host's architecture. */
   extensionBuilds(): readonly PackageBuild[];
-  /** `notes` names the majors in use for which a requested extension has no build. */
+  /** `notes` are warnings, such as the majors in use for which a requested extension has no build. */
   install(
     request: PackageRequest,
     directory?: string,

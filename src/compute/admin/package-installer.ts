@@ -3,7 +3,7 @@ import { describeMissingBuild, type PackageInstaller, type PackageRequest } from
 import { StrataError } from '../../base/errors.ts';
 import { writeBundle } from '../packages/bundle.ts';
 import { type Build, buildsOf, extensionBuilds, NEEDS_RUNTIME, PACKAGE_NAMES } from '../packages/catalog.ts';
-import { packagesDirectory } from '../packages/directories.ts';
+import { isInPod, packagesDirectory } from '../packages/directories.ts';
 import { installBuild } from '../packages/install.ts';
 import { openSource, type Source } from '../packages/source.ts';
 import { defaultPgVersion, isReachableBy, unprivilegedUser } from '../process/installation.ts';
@@ -30,6 +30,7 @@ export const packageInstaller: PackageInstaller = {
     const notes = [...new Set(builds.map(({ name }) => name))].flatMap((name) =>
       [...majors].flatMap((major) => describeMissingBuild(name, major, buildsOf(name)) ?? []),
     );
+    if (isInPod()) notes.push('only this pod has the packages: for the Helm chart, run the command in the Dockerfile');
     return { directory, builds: results, notes };
   },
 

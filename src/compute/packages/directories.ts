@@ -23,3 +23,8 @@ export function packagesDirectory(): string {
 export function packagePath(name: PackageName, pgVersion: number, directory = packagesDirectory()): string {
   return join(directory, String(pgVersion), name);
 }
+
+/** On Kubernetes, what one pod installs reaches no other pod. */
+export function isInPod(): boolean {
+  return process.env['KUBERNETES_SERVICE_HOST'] !== undefined;
+}

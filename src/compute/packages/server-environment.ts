@@ -3,7 +3,7 @@ import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { describeMissingBuild, installCommandOf } from '../../api/settings/extensions.ts';
 import { buildsOf, EXTENSION_PACKAGES, NEEDS_RUNTIME, type PackageName } from './catalog.ts';
-import { packagePath, packagesDirectory } from './directories.ts';
+import { isInPod, packagePath, packagesDirectory } from './directories.ts';
 
 /** For shim/installed.c. Includes packages that are not installed yet. */
 export function packagesEnvironment(pgVersion: number): Readonly<Record<string, string>> {
@@ -15,8 +15,9 @@ export function packagesEnvironment(pgVersion: number): Readonly<Record<string, 
 
 function missingHint(name: PackageName, pgVersion: number): string {
   const missing = describeMissingBuild(name, pgVersion, buildsOf(name));
+  const how = isInPod() ? 'add it to the image, with this command in the Dockerfile' : 'install it';
   return missing === undefined
-    ? `The extension ${name} is not installed on this host. The platform's operator can install it: ${installCommandOf(name, pgVersion)}`
+    ? `The extension ${name} is not installed on this host. The platform's operator can ${how}: ${installCommandOf(name, pgVersion)}`
     : `Strata cannot install it, because ${missing}. Use another major version, or your own Postgres build (--pg-bin-dir).`;
 }
 
