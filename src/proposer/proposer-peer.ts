@@ -131,6 +131,8 @@ export class ProposerPeer {
   }
 
   send(message: VoteRequest | Elected | Renew): void {
+    // A safekeeper with a higher term never acknowledges the appends of an earlier election. They would block new ones.
+    if (message.kind === 'elected') this.#unacknowledged = [];
     this.#connection?.write(encodeProposerMessage(message));
   }
 

@@ -210,6 +210,33 @@ async function hangAfter(
   return { host: '127.0.0.1', port: (server.address() as AddressInfo).port, hangs, arm: () => (isArmed = true) };
 }
 
+/** A relay to a safekeeper. Between `hold` and `release`, it keeps back what clients send. */
+async function gateTo(context: TestContext, { host, port }: SafekeeperAddress) {
+  let held: (() => void)[] | undefined;
+  const sockets: Socket[] = [];
+  const server = createServer((client) => {
+    const target = connect({ host, port, noDelay: true });
+    sockets.push(client, target);
+    client.on('data', (chunk) => (held === undefined ? target.write(chunk) : held.push(() => target.write(chunk))));
+    target.pipe(client);
+    for (const socket of [client, target]) socket.on('error', () => {});
+  });
+  await once(server.listen(0, host), 'listening');
+  context.after(() => {
+    server.close();
+    for (const socket of sockets) socket.destroy();
+  });
+  return {
+    address: { host, port: (server.address() as AddressInfo).port },
+    hold: () => (held ??= []),
+    isHolding: () => (held?.length ?? 0) > 0,
+    release() {
+      for (const send of held ?? []) send();
+      held = undefined;
+    },
+  };
+}
+
 test('what is appended is committed and is then on all safekeepers, the commit LSN too', async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect();
@@ -443,6 +470,36 @@ test('an election brings the log that only one safekeeper has to a quorum', asyn
   await cluster.reaches(1, wal.endLsn);
   await cluster.reaches(2, wal.endLsn);
   assert((await cluster.walOf(2, wal.endLsn)).equals(wal.bytes));
+});
+
+test('a proposer commits after its second election has dropped the WAL that it was copying', async (context) => {
+  const cluster = await Cluster.start(context);
+  const wal = makeWal(MID_SEGMENT_LSN, [100, 1_000]);
+  const gates = await Promise.all(cluster.addresses.map((address) => gateTo(context, address)));
+  const first = await cluster.elect();
+  for (const index of [1, 2]) await cluster.stopOne(index);
+  first.append(MID_SEGMENT_LSN, wal.bytes);
+  await cluster.flushes(0, wal.endLsn);
+  await first.close();
+  for (const index of [1, 2]) await cluster.startOne(index);
+
+  // Safekeepers 0 and 1 elect it, but its copy of the uncommitted WAL does not reach 1.
+  for (const index of [0, 2]) gates[index]!.hold();
+  const holdCopy = (_: unknown, message: string) => message.startsWith('recovering') && gates[1]!.hold();
+  const electing = cluster.elect({
+    safekeepers: gates.map(({ address }) => address).with(0, cluster.addresses[0]!),
+    log: Object.assign(log.child({}), { info: holdCopy }),
+    signal: AbortSignal.timeout(30_000),
+  });
+  while (!gates[1]!.isHolding()) await sleep(5);
+  // Safekeepers 1 and 2 elect a rival, which does not have that WAL.
+  await cluster.elect({ safekeepers: cluster.addresses.with(0, gates[0]!.address) });
+  gates[1]!.release();
+
+  const proposer = await electing;
+  assert.equal(proposer.startLsn, MID_SEGMENT_LSN);
+  proposer.append(MID_SEGMENT_LSN, wal.bytes.subarray(0, wal.ends[0]! - MID_SEGMENT_LSN));
+  await proposer.waitCommitted(wal.ends[0]!, AbortSignal.timeout(8_000));
 });
 
 test('one safekeeper alone is a quorum of one', async (context) => {
