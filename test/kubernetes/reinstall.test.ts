@@ -34,7 +34,7 @@ async function checkProjects(projectIds: readonly string[]): Promise<Map<string,
     const { uri } = await release.api<ConnectionUri>('GET', path);
     assert.equal(await sql(uri, AMCHECK), '0', projectId);
     digests.set(uri, await digestsOf(uri));
-    await release.suspendAll();
+    await release.suspend({ projectId, endpointId: new URL(uri).hostname.replace(/(-pooler)?\..*/, '') });
   }
   return digests;
 }
