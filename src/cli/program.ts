@@ -8,6 +8,7 @@ import { constants } from 'node:os';
 import { Command, CommanderError, Help } from 'commander';
 import { addAliases, fullName, SHORT_NAMES, withoutFormerName } from './aliases.ts';
 import type { CliContext } from './client/context.ts';
+import { exitWhenReaderStops } from './client/standard-output.ts';
 import { CliError } from '../base/cli-error.ts';
 import { publicCode, StrataError } from '../base/errors.ts';
 import type { ExportTool } from './data/export.ts';
@@ -213,11 +214,7 @@ function messageOf(error: unknown): string {
 }
 
 function terminal(): CliContext {
-  // Whoever reads our output may stop reading, as head does.
-  process.stdout.on('error', (error: NodeJS.ErrnoException) => {
-    if (error.code !== 'EPIPE') throw error;
-    process.exit(0);
-  });
+  exitWhenReaderStops();
   return {
     print: (text) => process.stdout.write(`${text}\n`),
     printError: (text) => process.stderr.write(`${text}\n`),

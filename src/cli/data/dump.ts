@@ -1,6 +1,5 @@
 /** `strata dump`: a branch as pg_dump writes it, with a pg_dump that reads it whatever the machine has. */
 import { createWriteStream, renameSync, rmSync } from 'node:fs';
-import { Writable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import type { Command } from 'commander';
 import type { Branch } from '../../api/v2/branches.ts';
@@ -13,6 +12,7 @@ import { runPgDump } from '../../pg-tools/pg-dump/pg-dump.ts';
 import { findPgDump } from '../../pg-tools/pg-dump/programs.ts';
 import { POINT_FORMS } from '../client/point.ts';
 import type { CommandHelp } from '../client/help.ts';
+import { pipeToStandardOutput } from '../client/standard-output.ts';
 
 interface DumpOptions extends ProjectOptions {
   readonly role?: string;
@@ -50,7 +50,7 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
       const scope = await openProject(context, options);
       // A branch that is made for the dump goes with it.
       const interrupted = new AbortController();
-      for (const name of ['SIGINT', 'SIGTERM']) {
+      for (const name of ['SIGINT', 'SIGTERM', 'SIGHUP']) {
         process.once(name, () => interrupted.abort(new CliError('interrupted')));
       }
       const dump = async (branch: Branch, uri: string, isSharded: boolean): Promise<void> => {
@@ -67,7 +67,7 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
           onMessage: (text) => process.stderr.write(text),
           signal: interrupted.signal,
         });
-        await (options.file === undefined ? pipeline(output, standardOutput()) : writeFile(options.file, output));
+        await (options.file === undefined ? pipeToStandardOutput(output) : writeFile(options.file, output));
       };
       await withBranchAt(context, scope, wanted, options.at, async (branchId) => {
         const uri = await connectionUri(scope, branchId, options);
@@ -109,13 +109,4 @@ async function writeFile(file: string, dump: AsyncIterable<Buffer>): Promise<voi
     rmSync(partial, { force: true });
     throw error;
   }
-}
-
-/** It stays open for others. */
-function standardOutput(): Writable {
-  return new Writable({
-    write(chunk: Buffer, _encoding, callback) {
-      process.stdout.write(chunk, callback);
-    },
-  });
 }

@@ -82,22 +82,23 @@ export function psqlCommand(
     })
     .action(async (wanted: string | undefined, options: ConnectOptions & AtOption) => {
       const scope = await openProject(context, options);
+      const runOwnShell = async (environment: NodeJS.ProcessEnv): Promise<number> => {
+        const { runShell, SHELL_SCRIPT } = await import('../shell/shell.ts');
+        if (options.at === undefined) return runShell(psqlArguments, environment);
+        // A signal or a closed pipe ends the shell's process. This process must remain to delete the temporary branch.
+        const nodeArguments = [...process.execArgv, SHELL_SCRIPT, ...psqlArguments];
+        return (await context.runProgram(process.execPath, nodeArguments, environment))!;
+      };
       const open = async (target: string | undefined): Promise<void> => {
         // In the environment, as everybody on the machine can read arguments.
         const environment = psqlEnvironment(await connectionUri(scope, target, options), context.environment);
         if (options.at !== undefined) environment['PGOPTIONS'] = `${environment['PGOPTIONS']} ${PAST_OPTIONS}`.trim();
         const code = await context.runProgram('psql', psqlArguments, environment);
-        setExitCode(code ?? (await runOwnShell(psqlArguments, environment)));
+        setExitCode(code ?? (await runOwnShell(environment)));
       };
       if (options.at === undefined) await open(wanted);
       else await withBranchAt(context, scope, wanted, options.at, (_branchId, readOnlyId) => open(readOnlyId));
     });
-}
-
-/** Where no psql is installed. */
-async function runOwnShell(psqlArguments: readonly string[], environment: NodeJS.ProcessEnv): Promise<number> {
-  const { runShell } = await import('../shell/shell.ts');
-  return runShell(psqlArguments, environment);
 }
 
 export function resetPasswordCommand(context: CliContext): Command {

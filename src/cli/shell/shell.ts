@@ -2,6 +2,7 @@
  * A small psql of our own, for machines that have none: the same arguments, output and exit codes, as far as it goes. What it does not have it
  * refuses by name.
  */
+import { join } from 'node:path';
 import type { Readable } from 'node:stream';
 import { parseShellArguments, type ShellArguments } from './arguments.ts';
 import { runCommand } from './commands.ts';
@@ -14,6 +15,8 @@ import { EXIT, ShellSession } from './session.ts';
 import { setOption, setVariable } from './settings.ts';
 import { type SourceLines, StreamLines } from './source-lines.ts';
 import type { ShellOutput } from './statement.ts';
+
+export const SHELL_SCRIPT = join(import.meta.dirname, 'main.ts');
 
 const UNPRINTED = { onRows: () => {} };
 const INTERRUPTED = 130;

@@ -1,0 +1,25 @@
+/** The reader of standard output may stop early, as `head` does. That is not an error. */
+import { Writable } from 'node:stream';
+import { pipeline } from 'node:stream/promises';
+
+/** From now on, the process exits with status 0 when its reader stops. */
+export function exitWhenReaderStops(): void {
+  process.stdout.on('error', onError);
+}
+
+/** Resolves early when the reader stops, instead of exiting, so that the caller can clean up. */
+export async function pipeToStandardOutput(source: AsyncIterable<Uint8Array>): Promise<void> {
+  process.stdout.off('error', onError).on('error', () => {}); // The callback of write() gets the error too.
+  // pipeline() would end process.stdout itself.
+  const output = new Writable({ write: (chunk: Buffer, _, callback) => void process.stdout.write(chunk, callback) });
+  await pipeline(source, output).catch(throwUnlessBrokenPipe);
+}
+
+function onError(error: NodeJS.ErrnoException): void {
+  throwUnlessBrokenPipe(error);
+  process.exit(0);
+}
+
+function throwUnlessBrokenPipe(error: NodeJS.ErrnoException): void {
+  if (error.code !== 'EPIPE') throw error;
+}
