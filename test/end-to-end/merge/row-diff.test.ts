@@ -232,12 +232,13 @@ test('tells what is otherwise in the schema, and compares what both have', async
 test('what cannot be compared is refused with the next step', async () => {
   const refused = (args: string[], message: RegExp) =>
     assert.rejects(platform.cli(['branches', 'diff', ...args]), message);
+  await create('rejected');
   await refused(['main'], /main has no parent to compare with: specify --from/);
   await refused(['main', '--sql'], /main has no parent to compare with: specify --from/);
-  await refused(['dev', '--table', 'nothing'], /table \\?"nothing\\?" does not exist/);
-  await refused(['dev', '--database', 'nothing'], /database \\?"nothing\\?" does not exist/);
-  await refused(['dev', '--sql', '--table', 'nothing'], /table \\?"nothing\\?" does not exist|ended prematurely/);
-  await refused(['dev', '--rows', 'many'], /--rows "many" is not a number/);
+  await refused(['rejected', '--table', 'nothing'], /table \\?"nothing\\?" does not exist/);
+  await refused(['rejected', '--database', 'nothing'], /database \\?"nothing\\?" does not exist/);
+  await refused(['rejected', '--sql', '--table', 'nothing'], /table \\?"nothing\\?" does not exist|ended prematurely/);
+  await refused(['rejected', '--rows', 'many'], /--rows "many" is not a number/);
 });
 
 const RUNS = {
