@@ -1,7 +1,6 @@
 /**
  * The test runner: `npm test -- [--tier TIER]... [AREA]...`. An area is any part of a test file's path.
  *
- *   --no-retries       also fail for the files that retried.ts lists
  *   --save-durations   update durations.json, which makes the longest files start first
  *   --save-names FILE  write the names of the tests to FILE
  */
@@ -14,7 +13,6 @@ import { parseArgs } from 'node:util';
 import { buildShim } from '../../src/compute/shim/build.ts';
 import { writeBatches } from './batch.ts';
 import { Report } from './report.ts';
-import { mayRetry } from './retried.ts';
 import { scratchParent } from './scratch.ts';
 import { selectFiles, tierOf } from './tiers.ts';
 
@@ -34,7 +32,7 @@ const { values: options, positionals: areas } = parseArgs({
   allowPositionals: true,
   options: {
     tier: { type: 'string', multiple: true, default: [] },
-    'no-retries': { type: 'boolean' },
+    'no-retries': { type: 'boolean' }, // Accepted for existing scripts. The runner never retries.
     'save-durations': { type: 'boolean' },
     'save-names': { type: 'string' },
   },
@@ -65,26 +63,14 @@ const {
   alone = [],
 } = Object.groupBy(files, (file) => (tierOf(file) === 'unit' ? 'unit' : ALONE.has(file) ? 'alone' : 'together'));
 together.sort((a, b) => (durations[b] ?? 0) - (durations[a] ?? 0));
-await runFiles(report, [...writeBatches(unit, scratch), ...together], CONCURRENCY);
-await runFiles(report, alone, 1);
+await runFiles([...writeBatches(unit, scratch), ...together], CONCURRENCY);
+await runFiles(alone, 1);
 report.printSummary();
 if (options['save-durations']) saveDurations();
 if (options['save-names'] !== undefined) writeFileSync(options['save-names'], `${report.names.sort().join('\n')}\n`);
-const failed = [...report.failedFiles];
-const exitCode = failed.length === 0 || (await passOnRetry(failed)) ? 0 : 1;
+const exitCode = report.failedFiles.size === 0 ? 0 : 1;
 // A process that a failed test has left behind may hold a pipe of the runner open.
 process.stdout.write('', () => process.exit(exitCode));
-
-async function passOnRetry(failedFiles: readonly string[]): Promise<boolean> {
-  if (options['no-retries'] || !mayRetry(failedFiles) || !failedFiles.every((file) => files.includes(file)))
-    return false;
-  console.log('\nRetrying these files alone, as test/runner/retried.ts allows.');
-  const retry = new Report();
-  await runFiles(retry, failedFiles, 1);
-  if (retry.failedFiles.size > 0) return false;
-  console.log(`\nPassed only on retry, which is a fault to be fixed: ${failedFiles.join(' ')}`);
-  return true;
-}
 
 function selectOrExit(): string[] {
   try {
@@ -95,10 +81,10 @@ function selectOrExit(): string[] {
   }
 }
 
-async function runFiles(into: Report, selected: readonly string[], concurrency: number): Promise<void> {
+async function runFiles(selected: readonly string[], concurrency: number): Promise<void> {
   if (selected.length === 0) return;
   const execArgv = ['--import', './test/runner/preload.ts', `--test-timeout=${TEST_TIMEOUT_MS}`, '--test-force-exit'];
-  await into.print(run({ files: selected, concurrency, execArgv }));
+  await report.print(run({ files: selected, concurrency, execArgv }));
 }
 
 function saveDurations(): void {
