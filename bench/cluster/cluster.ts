@@ -2,7 +2,7 @@
 import { execFileSync } from 'node:child_process';
 import { join } from 'node:path';
 import { noCondaPostgres, noMinio } from '../../test/clients/programs.ts';
-import type { Row } from '../measure.ts';
+import type { Row } from '../harness/measure.ts';
 
 export async function cluster({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   if (process.geteuid?.() !== 0 || noMinio || noCondaPostgres) {

@@ -15,8 +15,8 @@ import { LOCAL_DOMAIN } from '../../src/platform/host/certificates.ts';
 import { CONDA_BIN_DIR } from '../../test/clients/programs.ts';
 import { TestCluster } from '../../test/harness/cluster.ts';
 import { waitUntil } from '../../test/harness/platform.ts';
-import { elapsedMs, inTurns, median, type Row } from '../measure.ts';
-import { load, tps } from '../pgbench.ts';
+import { elapsedMs, inTurns, median, type Row } from '../harness/measure.ts';
+import { load, tps } from '../harness/pgbench.ts';
 import { withDelay, withStandbys } from './network.ts';
 
 const isQuick = process.argv.includes('--quick');

@@ -9,7 +9,7 @@ import { CONDA_BIN_DIR } from '../../test/clients/programs.ts';
 import type { TestCluster } from '../../test/harness/cluster.ts';
 import type { TestHost } from '../../test/harness/cluster-hosts.ts';
 import { waitUntil } from '../../test/harness/platform.ts';
-import { withVanilla } from '../vanilla.ts';
+import { withVanilla } from '../harness/vanilla.ts';
 
 const installation = findInstallation({ pgBinDir: CONDA_BIN_DIR });
 

@@ -12,8 +12,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { findPlatform } from '../../src/cli/client/platform.ts';
 import { runDirectoryOf } from '../../src/platform/host/platform-directory.ts';
 import { waitUntil } from '../../test/harness/platform.ts';
-import { elapsedMs, median, type Row } from '../measure.ts';
-import { withVanilla } from '../vanilla.ts';
+import { elapsedMs, median, type Row } from '../harness/measure.ts';
+import { withVanilla } from '../harness/vanilla.ts';
 import { type Contender, execute, openSource, readFirstRow } from './contenders.ts';
 
 /** Only this benchmark needs it, so it is installed for each run. */

@@ -3,8 +3,8 @@
  * write that fast. So the pageserver is stopped while they write, and then works off the WAL of all shards at once.
  */
 import { TestPlatform } from '../../test/harness/platform.ts';
-import { elapsedMs, median, type Row } from '../measure.ts';
-import { tpsOf } from '../pgbench.ts';
+import { elapsedMs, median, type Row } from '../harness/measure.ts';
+import { tpsOf } from '../harness/pgbench.ts';
 import { RANDOM_TENANT, scriptFile, Tenants } from './tenants.ts';
 
 const CLIENT_COUNT = 4;

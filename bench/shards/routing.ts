@@ -1,8 +1,8 @@
 /** What does the router cost, and what do more shards gain? The `vanilla` column is the unsharded pool, or one shard. */
 import { execFileSync } from 'node:child_process';
 import { TestPlatform } from '../../test/harness/platform.ts';
-import { elapsedMs, inTurns, type Row } from '../measure.ts';
-import { tps } from '../pgbench.ts';
+import { elapsedMs, inTurns, type Row } from '../harness/measure.ts';
+import { tps } from '../harness/pgbench.ts';
 import { RANDOM_TENANT, READ, scriptFile, TENANT_COUNT, Tenants, WRITE } from './tenants.ts';
 
 const SMALL_CU = 0.25;

@@ -8,7 +8,7 @@ import type { BucketRange } from '../../src/api/shards/layout.ts';
 import type { ShardChange } from '../../src/api/v2/shards.ts';
 import { BUCKET_COUNT, bucketOf } from '../../src/sharding/buckets.ts';
 import { TestPlatform } from '../../test/harness/platform.ts';
-import { elapsedMs, inTurns, median, percentile, type Row } from '../measure.ts';
+import { elapsedMs, inTurns, median, percentile, type Row } from '../harness/measure.ts';
 import { READ, scriptFile, TENANT_COUNT, Tenants, WRITE } from './tenants.ts';
 
 const WARM_UP_MS = 1500;

@@ -1,0 +1,204 @@
+/**
+ * How fast is a new branch compared with its warm parent, and how much disk does it take? The baseline of every ratio is the parent.
+ *
+ * A *first* branch finds no shared pages on the host, so every page comes from the pageserver. A *later* branch starts at a later LSN, after a
+ * sibling has read the same data. STRATA_BENCH_GB is the size of the pgbench data (0.75 by default).
+ */
+import assert from 'node:assert/strict';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { BLOCK_SIZE } from '../../src/postgres/page-size.ts';
+import { elapsedMs, median, percentile, type Row } from '../harness/measure.ts';
+import { load, tps } from '../harness/pgbench.ts';
+import { type BenchedBranch, BenchedPlatform } from '../harness/strata.ts';
+
+const MB_PER_SCALE = 15;
+const ROWS_PER_SCALE = 100_000;
+const SCAN = 'SELECT count(abalance) FROM pgbench_accounts';
+const UNVACUUMED_SCAN = 'SELECT count(abalance) FROM unvacuumed';
+const INDEX_SCAN = 'SET enable_seqscan = off; SELECT count(aid) FROM pgbench_accounts';
+const READS = ['-S', '-c', '8', '-j', '2'];
+/** Single page reads are this far apart, so that they sample the whole scan and take little CPU from it. */
+const SINGLE_READ_PAUSE_MS = 1;
+
+export async function newBranch({ quick }: { readonly quick: boolean }): Promise<Row[]> {
+  const gigabytes = Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.15 : 0.75));
+  assert(gigabytes > 0, 'STRATA_BENCH_GB must be a positive number of gigabytes');
+  const scale = Math.ceil((gigabytes * 1000) / MB_PER_SCALE);
+  const platform = await BenchedPlatform.start();
+  try {
+    const parent = withoutTls(platform.connectionString);
+    await platform.value(
+      parent,
+      'CREATE TABLE unvacuumed (aid int, abalance int, filler char(84)) WITH (autovacuum_enabled = off)',
+    );
+    await platform.value(
+      parent,
+      `INSERT INTO unvacuumed SELECT i, 0, '' FROM generate_series(1, ${(scale * ROWS_PER_SCALE) / 10}) i`,
+    );
+    await load(parent, scale);
+    await platform.caughtUp();
+    return await new Comparison(platform, scale, quick ? 2 : 8).run();
+  } finally {
+    await platform.destroy();
+  }
+}
+
+class Comparison {
+  readonly #platform: BenchedPlatform;
+  readonly #parent: string;
+  readonly #scale: number;
+  readonly #seconds: number;
+  #branchCount = 0;
+
+  constructor(platform: BenchedPlatform, scale: number, seconds: number) {
+    this.#platform = platform;
+    this.#parent = withoutTls(platform.connectionString);
+    this.#scale = scale;
+    this.#seconds = seconds;
+  }
+
+  async run(): Promise<Row[]> {
+    const platform = this.#platform;
+    const sizeOf = async (call: string): Promise<number> =>
+      Number(await platform.value(this.#parent, `SELECT ${call}`));
+    const tableBytes = await sizeOf("pg_relation_size('pgbench_accounts')");
+    const dataBytes = await sizeOf("pg_total_relation_size('pgbench_accounts')");
+    const unvacuumedBytes = await sizeOf("pg_relation_size('unvacuumed')");
+
+    const warmScansMs: number[] = [];
+    for (let round = 0; round < 3; round++) warmScansMs.push(await this.#scanMs(this.#parent));
+    const warmTps = await tps(this.#parent, READS, this.#seconds);
+    const scan = (question: string, ms: number, note: string): Row => {
+      const [vanilla, strata] = [tableBytes / 1000 / median(warmScansMs), tableBytes / 1000 / ms];
+      return { question, unit: 'MB/s', vanilla, strata, isRate: true, note };
+    };
+    const reads = (which: string, strata: number, note: string): Row => {
+      const question = `${which} branch: first ${this.#seconds} s of pgbench -S`;
+      return { question, unit: 'tps', vanilla: warmTps, strata, isRate: true, note };
+    };
+
+    const firstScan = await this.#inFirstBranch(tableBytes, ({ uri }) => this.#scanMs(uri));
+    const nextScan = await this.#inFirstBranch(tableBytes, ({ uri }) => this.#scanMs(uri));
+    const singles = await this.#inFirstBranch(tableBytes, (branch) => this.#singleReadsMs(branch, unvacuumedBytes));
+    const firstReads = await this.#inFirstBranch(0, ({ uri }) => tps(uri, READS, this.#seconds));
+
+    const sibling = await this.#branch();
+    await platform.timedQueries(sibling.uri, [SCAN, UNVACUUMED_SCAN, INDEX_SCAN]);
+    await platform.value(this.#parent, 'UPDATE pgbench_branches SET bbalance = 1');
+    const laterReads = await this.#counted(async () => tps((await this.#branch()).uri, READS, this.#seconds));
+
+    const emptyBytes = await platform.diskBytes();
+    const later = await this.#branch();
+    const laterScan = await this.#counted(() => this.#scanMs(later.uri));
+    await platform.value(later.uri, 'CHECKPOINT');
+    const vacuumedBytes = await platform.diskBytes();
+    await platform.timedQueries(later.uri, [UNVACUUMED_SCAN, 'CHECKPOINT']);
+    const allBytes = await platform.diskBytes();
+
+    return [
+      reads('first', firstReads.value, `${megabytes(dataBytes)} of data; ${firstReads.note}`),
+      scan('first branch: first scan', firstScan.value, firstScan.note),
+      scan('first branch: first scan, directly after another', nextScan.value, nextScan.note),
+      reads('later', laterReads.value, laterReads.note),
+      scan('later branch: first scan', laterScan.value, laterScan.note),
+      disk('disk for a later branch that scans a vacuumed table', vacuumedBytes - emptyBytes, tableBytes),
+      disk('more disk when it scans a table that is not vacuumed', allBytes - vacuumedBytes, unvacuumedBytes),
+      {
+        question: "single page reads beside another branch's first scan, p99",
+        unit: 'ms',
+        vanilla: undefined,
+        strata: percentile(singles.value, 0.99),
+        isRate: false,
+        note: `p50 ${median(singles.value).toFixed(2)} ms, maximum ${percentile(singles.value, 1).toFixed(1)} ms, ${singles.value.length} reads`,
+      },
+    ];
+  }
+
+  /** Measures in a branch that must fetch at least `fetchedBytesMin`, and leaves no shared pages behind. */
+  async #inFirstBranch<T>(
+    fetchedBytesMin: number,
+    measure: (branch: BenchedBranch) => Promise<T>,
+  ): Promise<Counted<T>> {
+    const branch = await this.#branch();
+    const result = await this.#counted(() => measure(branch));
+    assert(result.fetchedBytes >= fetchedBytesMin, `a first branch found shared pages: ${result.note}`);
+    await this.#platform.removeBranch(branch);
+    return result;
+  }
+
+  async #counted<T>(measure: () => Promise<T>): Promise<Counted<T>> {
+    const before = await this.#platform.pagesServed();
+    const value = await measure();
+    const fetchedBytes = ((await this.#platform.pagesServed()) - before) * BLOCK_SIZE;
+    return { value, fetchedBytes, note: `${megabytes(fetchedBytes)} from the pageserver` };
+  }
+
+  /** A new branch whose compute is running. */
+  async #branch(): Promise<BenchedBranch> {
+    const branch = await this.#platform.createBranchWithEndpoint(`new-${++this.#branchCount}`);
+    const uri = withoutTls(branch.uri);
+    await this.#platform.firstRow(uri);
+    return { ...branch, uri };
+  }
+
+  async #scanMs(uri: string): Promise<number> {
+    const client = await this.#platform.connect(uri);
+    try {
+      return await elapsedMs(async () => {
+        const { rows } = await client.query<{ count: string }>(SCAN);
+        assert.equal(Number(rows[0]?.count), this.#scale * ROWS_PER_SCALE, 'the scan finds every row');
+      });
+    } finally {
+      await client.end();
+    }
+  }
+
+  /** Latencies of random pages of the parent's timeline, requested from the pageserver while `scanning` runs its first scan. */
+  async #singleReadsMs(scanning: BenchedBranch, tableBytes: number): Promise<number[]> {
+    const oidOf = async (sql: string): Promise<number> => Number(await this.#platform.value(this.#parent, sql));
+    const db = await oidOf('SELECT oid FROM pg_database WHERE datname = current_database()');
+    const rel = await oidOf("SELECT pg_relation_filenode('unvacuumed')");
+    const pages = await this.#platform.connectToPages();
+    const readMs = (): Promise<number> => {
+      const blk = Math.floor((Math.random() * tableBytes) / BLOCK_SIZE);
+      return elapsedMs(() => pages.getPages({ spc: 1663, db, rel, fork: 0, blk, count: 1, lsn: scanning.startLsn }));
+    };
+    try {
+      // V8 compiles the client and the server's code for single pages before the measurement.
+      for (let i = 0; i < 500; i++) await readMs();
+      const state = { isScanning: true };
+      const sample = async (): Promise<number[]> => {
+        const timesMs: number[] = [];
+        for (; state.isScanning; await sleep(SINGLE_READ_PAUSE_MS)) timesMs.push(await readMs());
+        return timesMs;
+      };
+      const scan = this.#scanMs(scanning.uri).finally(() => (state.isScanning = false));
+      return (await Promise.all([sample(), scan]))[0];
+    } finally {
+      pages.close();
+    }
+  }
+}
+
+interface Counted<T> {
+  readonly value: T;
+  readonly fetchedBytes: number;
+  readonly note: string;
+}
+
+function disk(question: string, grownBytes: number, tableBytes: number): Row {
+  const note = `${megabytes(grownBytes)} for ${megabytes(tableBytes)}`;
+  return { question, unit: '%', vanilla: undefined, strata: (100 * grownBytes) / tableBytes, isRate: false, note };
+}
+
+function megabytes(bytes: number): string {
+  return `${(bytes / 1e6).toFixed(bytes < 1e7 ? 1 : 0)} MB`;
+}
+
+/** TLS would add the same cost to both sides, and so improve the ratios. */
+function withoutTls(connectionString: string): string {
+  const url = new URL(connectionString);
+  url.searchParams.set('sslmode', 'disable');
+  url.searchParams.delete('channel_binding');
+  return url.href;
+}

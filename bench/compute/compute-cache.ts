@@ -1,0 +1,34 @@
+/** What does it cost when a compute's disk holds a quarter of what is read and written at random? Against the same platform with room for all of it. */
+import type { Row } from '../harness/measure.ts';
+import { load, tps } from '../harness/pgbench.ts';
+import { BenchedPlatform } from '../harness/strata.ts';
+
+const MB_PER_SCALE = 15;
+const CLIENTS = ['-M', 'prepared', '-c', '8', '-j', '2'];
+const LOADS = { 'pgbench -S': ['-S'], 'pgbench -N': ['-N'] } as const;
+
+export async function computeCache({ quick }: { readonly quick: boolean }): Promise<Row[]> {
+  const scale = quick ? 20 : 80;
+  const seconds = quick ? 5 : 30;
+  const rows: Row[] = [];
+  for (const share of [1, 1 / 4]) {
+    const size = Math.max(64, Math.round(MB_PER_SCALE * scale * share));
+    const platform = await BenchedPlatform.start(share === 1 ? [] : ['--compute-cache-size', `${size}MB`]);
+    try {
+      await load(platform.connectionString, scale);
+      await platform.caughtUp();
+      await platform.suspend();
+      if (share === 1) platform.forgetCache(); // The other is larger than its limit, and was not kept.
+      await platform.value(platform.connectionString, 'SELECT count(abalance) FROM pgbench_accounts');
+      for (const [name, args] of Object.entries(LOADS)) {
+        await tps(platform.connectionString, [...args, ...CLIENTS], seconds);
+        const value = await tps(platform.connectionString, [...args, ...CLIENTS], seconds);
+        const question = `${name}, ${share === 1 ? 'all pages' : 'a quarter of the pages'} on the compute's disk`;
+        rows.push({ question, unit: 'tps', vanilla: undefined, strata: value, isRate: true });
+      }
+    } finally {
+      await platform.destroy();
+    }
+  }
+  return rows;
+}

@@ -1,0 +1,97 @@
+/**
+ * How long does a client wait for a suspended endpoint? From connect to the first row, with a cold cache and with a kept one, and where the time goes. Then: how long do the first queries take
+ * on a cold cache, before and after the pages have been fetched that were in use?
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { elapsedMs, inTurns, median, percentile, type Row } from '../harness/measure.ts';
+import type { Contenders } from '../harness/contenders.ts';
+
+/** Of each kind, in a round. */
+const WAKES = 15;
+const READS = 300;
+/** Pages that were in use are here by then. */
+const WARM_MS = 5_000;
+
+export async function wake(contenders: Contenders): Promise<Row[]> {
+  return [...(await firstRows(contenders)), await firstQueries(contenders)];
+}
+
+async function firstRows({ vanilla, strata, rounds }: Contenders): Promise<Row[]> {
+  const theirs: number[] = [];
+  const kept: Wakes = { tookMs: [], parts: [] };
+  const cold: Wakes = { tookMs: [], parts: [] };
+  const wakeUp = async ({ tookMs, parts }: Wakes): Promise<void> => {
+    const before = await strata.startPartsMs();
+    tookMs.push(await elapsedMs(() => strata.firstRow(strata.connectionString)));
+    const after = await strata.startPartsMs();
+    parts.push(new Map([...after].map(([part, ms]) => [part, ms - (before.get(part) ?? 0)])));
+  };
+  for (let round = 0; round < rounds * WAKES; round++) {
+    await vanilla.stop();
+    theirs.push(
+      await elapsedMs(async () => {
+        await vanilla.start();
+        await strata.firstRow(vanilla.connectionString);
+      }),
+    );
+    await strata.suspend();
+    await wakeUp(kept);
+    await strata.suspend();
+    strata.forgetCache();
+    await wakeUp(cold);
+  }
+  const row = (name: string, { tookMs, parts }: Wakes): Row => ({
+    question: `${name}, p50 (p99 in note)`,
+    unit: 'ms',
+    vanilla: median(theirs),
+    strata: median(tookMs),
+    isRate: false,
+    note: `p99 ${percentile(tookMs, 0.99).toFixed(0)} ms, vanilla p99 ${percentile(theirs, 0.99).toFixed(0)} ms; ${describe(parts)}`,
+  });
+  return [row('wake from zero to first row, cold cache', cold), row('wake with kept cache', kept)];
+}
+
+interface Wakes {
+  readonly tookMs: number[];
+  /** Of each wake, in milliseconds; some go on at the same time. */
+  readonly parts: ReadonlyMap<string, number>[];
+}
+
+function describe(parts: Wakes['parts']): string {
+  const names = [...new Set(parts.flatMap((each) => [...each.keys()]))];
+  const medians = names.map((name) => [name, median(parts.map((each) => each.get(name) ?? 0))] as const);
+  return medians
+    .filter(([, ms]) => ms > 0)
+    .map(([name, ms]) => `${name} ${ms.toFixed(0)}`)
+    .join(', ');
+}
+
+/** Rows here and there in a table that fits into shared buffers. */
+async function firstQueries({ strata, scale, rounds }: Contenders): Promise<Row> {
+  const rows = Math.min(scale, 5) * 100_000;
+  const reads = Array.from(
+    { length: READS },
+    (_, read) => `SELECT abalance FROM pgbench_accounts WHERE aid = ${1 + ((read * 7919) % rows)}`,
+  );
+  const queries = async (): Promise<number> => {
+    const times = await strata.timedQueries(strata.connectionString, reads);
+    return times.reduce((sum, ms) => sum + ms, 0);
+  };
+  const coldAfter = (waitMs: number) => async (): Promise<number> => {
+    await queries();
+    await strata.suspend();
+    strata.forgetCache();
+    await strata.firstRow(strata.connectionString);
+    await sleep(waitMs);
+    return queries();
+  };
+  const [atOnce, warmed] = await inTurns(rounds, coldAfter(0), coldAfter(WARM_MS));
+  return {
+    question: `first ${READS} reads by key on a cold cache, pages in use fetched before`,
+    unit: 'ms',
+    vanilla: undefined,
+    strata: warmed!,
+    isRate: false,
+    note: `${atOnce!.toFixed(0)} ms right after the first row`,
+  };
+}

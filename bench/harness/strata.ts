@@ -1,0 +1,277 @@
+/**
+ * A platform under measurement: the test suite's platform, with the ways in that a benchmark needs.
+ */
+import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { basename, dirname, join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import { Client } from 'pg';
+import { PageClient } from '../../src/api/pages.ts';
+import type { Branch } from '../../src/api/v2/branches.ts';
+import { signToken } from '../../src/base/trust/identity.test-data.ts';
+import { type Lsn, parseLsn } from '../../src/postgres/lsn.ts';
+import { TestPlatform, withoutVerification } from '../../test/harness/platform.ts';
+import { elapsedMs } from './measure.ts';
+
+/** Merges of layers wait for a pause, which is noticed within ten seconds. */
+const IDLE_LOOK_MS = 12_000;
+/** Of a core, by all processes of storage together. */
+const IDLE_SHARE = 0.03;
+
+export interface BenchedBranch {
+  readonly id: string;
+  readonly uri: string;
+  readonly startLsn: Lsn;
+}
+
+interface CreatedBranch {
+  readonly branch: Branch;
+  readonly connection_uris: readonly { readonly connection_uri: string }[];
+}
+
+export class BenchedPlatform {
+  readonly #platform: TestPlatform;
+  readonly #projectId: string;
+  readonly #endpointId: string;
+
+  private constructor(platform: TestPlatform, projectId: string, endpointId: string) {
+    this.#platform = platform;
+    this.#projectId = projectId;
+    this.#endpointId = endpointId;
+  }
+
+  static async start(
+    args: readonly string[] = [],
+    env: Readonly<Record<string, string>> = {},
+  ): Promise<BenchedPlatform> {
+    const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1', ...args], env });
+    const projects = (await platform.api('GET', '/projects')).body as { projects: { id: string }[] };
+    const projectId = projects.projects[0]?.id ?? '';
+    const endpoints = (await platform.api('GET', `/projects/${projectId}/endpoints`)).body as {
+      endpoints: { id: string }[];
+    };
+    return new BenchedPlatform(platform, projectId, endpoints.endpoints[0]?.id ?? '');
+  }
+
+  get connectionString(): string {
+    return this.#platform.connectionString;
+  }
+
+  /** Of the API. */
+  get httpPort(): number {
+    return this.#platform.httpPort;
+  }
+
+  /** The compute's own Unix socket, past the proxy. */
+  directConnectionString(): string {
+    const url = new URL(this.connectionString);
+    const socketDir = encodeURIComponent(this.#socketDir());
+    return `postgresql://${url.username}:${url.password}@${socketDir}${url.pathname}`;
+  }
+
+  #socketDir(): string {
+    const [postmaster] = this.#platform.postmasters();
+    if (postmaster === undefined) throw new Error('no compute is running');
+    return this.#platform.socketDirOf(basename(dirname(dirname(postmaster.dataDir))));
+  }
+
+  /** kill -9 of the one that runs. */
+  killPostgres(): void {
+    const [postmaster] = this.#platform.postmasters();
+    if (postmaster === undefined) throw new Error('no compute is running');
+    process.kill(postmaster.pid, 'SIGKILL');
+  }
+
+  /** Of the supervisor. */
+  get pid(): number {
+    return this.#platform.pid;
+  }
+
+  /** The platform's own first. */
+  processes(): readonly { readonly pid: number; readonly command: string }[] {
+    return [{ pid: this.#platform.pid, command: 'platform' }, ...this.#platform.descendants()];
+  }
+
+  async stop(): Promise<void> {
+    await this.#platform.stop();
+  }
+
+  /** After `stop`: again on its data. */
+  async start(): Promise<void> {
+    await this.#platform.start();
+  }
+
+  async firstRow(connectionString: string): Promise<void> {
+    await this.value(connectionString, 'SELECT 1');
+  }
+
+  async value(connectionString: string, sql: string): Promise<unknown> {
+    const client = new Client({ connectionString: withoutVerification(connectionString) });
+    await client.connect();
+    try {
+      const { rows } = await client.query<unknown[]>({ text: sql, rowMode: 'array' });
+      return rows[0]?.[0];
+    } finally {
+      await client.end();
+    }
+  }
+
+  /** Milliseconds of the statement alone, without connecting. */
+  async timedQuery(connectionString: string, sql: string): Promise<number> {
+    return (await this.timedQueries(connectionString, [sql]))[0]!;
+  }
+
+  /** Of each statement, one after the other in one session. */
+  async timedQueries(connectionString: string, statements: readonly string[]): Promise<number[]> {
+    const client = new Client({ connectionString: withoutVerification(connectionString) });
+    await client.connect();
+    try {
+      const times: number[] = [];
+      for (const sql of statements) times.push(await elapsedMs(() => client.query(sql)));
+      return times;
+    } finally {
+      await client.end();
+    }
+  }
+
+  /** Resolves when all WAL is in pages, all pages that were flushed are in the object store, and no process of storage has work left (merges of layers): to the milliseconds until then, which are known only later. */
+  async caughtUp(): Promise<number> {
+    const beginMs = performance.now();
+    for (;;) {
+      const { wal, object_store: store } = await this.#platform.cliJson<{
+        readonly wal: readonly { readonly not_in_pages_size: number }[];
+        readonly object_store?: { readonly pending_size: number };
+      }>(['status']);
+      const isDone = wal.every((lag) => lag.not_in_pages_size === 0) && (store?.pending_size ?? 0) === 0;
+      const busySeconds = this.#storageCpuSeconds();
+      const waitedMs = performance.now() - beginMs;
+      await sleep(IDLE_LOOK_MS);
+      if (isDone && this.#storageCpuSeconds() - busySeconds < IDLE_SHARE * (IDLE_LOOK_MS / 1000)) return waitedMs;
+    }
+  }
+
+  #storageCpuSeconds(): number {
+    const storage = this.processes().filter(({ command }) => /(pageserver|safekeeper \d+)$/.test(command));
+    return storage.reduce((sum, { pid }) => {
+      const stat = readFileSync(`/proc/${pid}/stat`, 'utf8');
+      const [user, system] = stat
+        .slice(stat.lastIndexOf(')') + 2)
+        .split(' ')
+        .slice(11, 13); // hundredths of seconds
+      return sum + (Number(user) + Number(system)) / 100;
+    }, 0);
+  }
+
+  /** Milliseconds that the parts of all starts of computes have taken so far. */
+  async startPartsMs(): Promise<ReadonlyMap<string, number>> {
+    const text = await this.#metrics();
+    const sums = text.matchAll(/^strata_compute_start_part_duration_seconds_sum\{.*part="(\w+)".*\} (\S+)$/gm);
+    return new Map(Array.from(sums, ([, part, seconds]) => [part!, Number(seconds) * 1000]));
+  }
+
+  /** How many pages the pageserver has sent to computes so far. */
+  async pagesServed(): Promise<number> {
+    const match = /^strata_pages_read_total(?:\{.*\})? (\S+)$/m.exec(await this.#metrics());
+    assert(match !== null, 'the metrics count the pages that were served');
+    return Number(match[1]);
+  }
+
+  async #metrics(): Promise<string> {
+    const headers = { authorization: `Bearer ${this.#platform.apiKey}` };
+    return (await fetch(`http://127.0.0.1:${this.httpPort}/metrics`, { headers })).text();
+  }
+
+  /** Allocated bytes of all the platform's files, including compute caches outside the data directory. */
+  async diskBytes(): Promise<number> {
+    const { dataDir, runDir } = this.#platform;
+    // du fails when a file is removed while it runs, but still prints its totals.
+    const { stdout } = await promisify(execFile)('sh', ['-c', 'du -scB1 "$@" || true', 'du', dataDir, runDir]);
+    return Number.parseInt(stdout.trimEnd().split('\n').at(-1)!, 10);
+  }
+
+  connect(connectionString: string): Promise<Client> {
+    return this.#platform.connect(connectionString);
+  }
+
+  /** Connects to the page service for the timeline of the first branch. */
+  async connectToPages(): Promise<PageClient> {
+    const { branches } = (await this.#platform.api('GET', `/projects/${this.#projectId}/branches`)).body as {
+      branches: Branch[];
+    };
+    const timelineId = branches.find((branch) => branch.default)!.timeline_id;
+    const token = await signToken(this.#platform.platformSecret, { scope: 'control' });
+    const log = readFileSync(join(this.#platform.dataDir, 'logs', 'pageserver.log'), 'utf8');
+    const port = Number([...log.matchAll(/pagePort\D+(\d+)/g)].at(-1)?.[1]);
+    return PageClient.connect({ host: '127.0.0.1', port, token, timelineId });
+  }
+
+  async cli(args: readonly string[]): Promise<void> {
+    await this.#platform.cli(args);
+  }
+
+  async suspend(): Promise<void> {
+    await this.#platform.cli(['endpoints', 'suspend', this.#endpointId]);
+  }
+
+  /** Removes what a suspended compute left on this machine, in the data directory or, where Postgres cannot reach that, beside the sockets. */
+  forgetCache(): void {
+    const parents = [this.#platform.dataDir, dirname(this.#platform.socketDirOf(this.#endpointId))];
+    const folder = parents.map((parent) => join(parent, 'computes', this.#endpointId)).find((path) => existsSync(path));
+    const left = folder === undefined ? [] : readdirSync(folder);
+    assert(
+      folder !== undefined && left.length > 0,
+      'a suspended compute leaves a cache; without one "cold" is not measured',
+    );
+    for (const name of left) rmSync(join(folder, name), { recursive: true, force: true });
+    rmSync(join(dirname(folder), 'bases'), { recursive: true, force: true, maxRetries: 3 });
+  }
+
+  async createBranch(name: string): Promise<void> {
+    await this.#create(name, []);
+  }
+
+  /** Of a new branch; its connection string. */
+  async createEndpoint(name: string): Promise<string> {
+    return (await this.createBranchWithEndpoint(name)).uri;
+  }
+
+  async createBranchWithEndpoint(name: string): Promise<BenchedBranch> {
+    const { branch, connection_uris: uris } = await this.#create(name, [{ type: 'read_write' }]);
+    return { id: branch.id, uri: uris[0]!.connection_uri, startLsn: parseLsn(branch.parent_lsn!) };
+  }
+
+  /** Deletes the branch and all pages that computes share, so that the next branch finds none. */
+  async removeBranch({ id }: BenchedBranch): Promise<void> {
+    const { status, body } = await this.#platform.api('DELETE', `/projects/${this.#projectId}/branches/${id}`);
+    if (status !== 200) throw new Error(`deleting ${id}: ${status} ${JSON.stringify(body)}`);
+    for (const parent of [this.#platform.dataDir, this.#platform.runDir]) {
+      const bases = join(parent, 'computes', 'bases');
+      for (const name of existsSync(bases) ? readdirSync(bases) : [])
+        rmSync(join(bases, name), { recursive: true, force: true });
+    }
+  }
+
+  /** Of the branch that writes; its connection string. */
+  async createReadOnlyEndpoint(): Promise<string> {
+    const { id } = await this.#platform.cliJson<{ id: string }>(['endpoints', 'create', 'main', '--read-only']);
+    return (await this.#platform.cli(['connection-string', id])).stdout.trim();
+  }
+
+  async #create(name: string, endpoints: readonly object[]): Promise<CreatedBranch> {
+    const path = `/projects/${this.#projectId}/branches`;
+    const { status, body } = await this.#platform.api('POST', path, { branch: { name }, endpoints });
+    if (status !== 201) throw new Error(`creating ${name}: ${status} ${JSON.stringify(body)}`);
+    return body as CreatedBranch;
+  }
+
+  /** Process ids. */
+  postmasters(): number[] {
+    return this.#platform.postmasters().map(({ pid }) => pid);
+  }
+
+  destroy(): Promise<void> {
+    return this.#platform.destroy();
+  }
+}

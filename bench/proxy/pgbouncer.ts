@@ -1,0 +1,71 @@
+/** PgBouncer before a Postgres: transaction pooling as it is without any tuning, over the same Unix socket that Strata's pool uses. */
+import { spawn, spawnSync } from 'node:child_process';
+import { once } from 'node:events';
+import { chmodSync, chownSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { connect } from 'node:net';
+import { tmpdir } from 'node:os';
+import { dirname, join } from 'node:path';
+import { freePort } from '../../src/base/net/free-port.ts';
+import { unprivilegedUser } from '../../src/compute/process/installation.ts';
+import { waitUntil } from '../../test/harness/platform.ts';
+
+export interface PgBouncer {
+  readonly connectionString: string;
+  readonly pid: number;
+  stop(): Promise<void>;
+}
+
+/** Undefined when it is not installed. */
+export function pgBouncerVersion(): string | undefined {
+  const { stdout } = spawnSync('pgbouncer', ['--version'], { encoding: 'utf8' });
+  return /^PgBouncer (\S+)/.exec(stdout ?? '')?.[1];
+}
+
+/** `connectionString`: of the Postgres, whose role and password clients have too. */
+export async function startPgBouncer(connectionString: string, socketPath: string): Promise<PgBouncer> {
+  const postgres = new URL(connectionString);
+  const port = await freePort();
+  const folder = mkdtempSync(join(tmpdir(), 'strata-pgbouncer-'));
+  const user = unprivilegedUser(); // it refuses to run as root
+  writeFileSync(join(folder, 'users'), `"${postgres.username}" "${postgres.password}"\n`);
+  const settings = {
+    listen_addr: '127.0.0.1',
+    listen_port: port,
+    unix_socket_dir: '',
+    auth_type: 'scram-sha-256',
+    auth_file: join(folder, 'users'),
+    pool_mode: 'transaction',
+    max_client_conn: 20_000,
+    server_tls_sslmode: 'disable',
+    logfile: join(folder, 'log'),
+  };
+  const lines = Object.entries(settings).map(([name, value]) => `${name} = ${value}\n`);
+  const databases = `[databases]\n* = host=${dirname(socketPath)} port=${postgres.port}\n`;
+  writeFileSync(join(folder, 'ini'), `${databases}[pgbouncer]\n${lines.join('')}`);
+  chmodSync(folder, 0o755);
+  if (user !== undefined) chownSync(folder, user.uid, user.gid);
+  const child = spawn('pgbouncer', [join(folder, 'ini')], { stdio: 'ignore', ...user });
+  await waitUntil(() => answers(port), 'PgBouncer listens');
+  return {
+    connectionString: `postgresql://${postgres.username}:${postgres.password}@127.0.0.1:${port}/postgres?sslmode=disable`,
+    pid: child.pid!,
+    stop: async () => {
+      const gone = once(child, 'exit');
+      child.kill();
+      await gone;
+      rmSync(folder, { recursive: true });
+    },
+  };
+}
+
+async function answers(port: number): Promise<boolean> {
+  const socket = connect(port, '127.0.0.1');
+  try {
+    await once(socket, 'connect');
+    return true;
+  } catch {
+    return false;
+  } finally {
+    socket.destroy();
+  }
+}

@@ -1,0 +1,126 @@
+/**
+ * What does transaction pooling cost? Strata's pool and PgBouncer before one Postgres, in turns, without TLS. The processor's time tells them apart even when the machine has other things to do.
+ */
+import { execFile } from 'node:child_process';
+import { chmodSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { Client } from 'pg';
+import { buildShim } from '../../src/compute/shim/build.ts';
+import { RawSession } from '../../test/clients/raw-session.ts';
+import { inTurns, median, percentile, processorSeconds, type Row } from '../harness/measure.ts';
+import { load, tpsOf } from '../harness/pgbench.ts';
+import { type PgBouncer, pgBouncerVersion, startPgBouncer } from './pgbouncer.ts';
+import { type ProxyProcess, startProxyProcess } from './proxy-process.ts';
+import { withVanilla } from '../harness/vanilla.ts';
+
+const MANY = 10_000;
+const IDLE = 1_000;
+/** Clients that come first: what they cost is the program's, not their own. */
+const WARM_UP = 500;
+const run = promisify(execFile);
+
+export async function pool({ quick }: { readonly quick: boolean }): Promise<Row[]> {
+  const [rounds, transactions, scale] = quick ? [3, 16_000, 5] : [12, 40_000, 20];
+  const directory = mkdtempSync(join(tmpdir(), 'strata-bench-'));
+  chmodSync(directory, 0o755); // Postgres, which runs as another user, loads the shim
+  try {
+    const env = { LD_PRELOAD: await buildShim(directory) };
+    return await withVanilla(async ({ connectionString, socketPath, certificate }) => {
+      const proxy = await startProxyProcess({ connectionString, socketPath, certificate, libraryDirs: [directory] });
+      const version = pgBouncerVersion();
+      const bouncer = version === undefined ? undefined : await startPgBouncer(connectionString, socketPath);
+      const url = await roleThatConnectsFast(connectionString);
+      url.port = String(proxy.port);
+      url.search = 'sslmode=disable&options=endpoint%3Dep-bench-pooler';
+      try {
+        await load(connectionString, scale);
+        const rows = [await idleClients(proxy, url.href)];
+        const against = version === undefined ? 'no PgBouncer is installed' : `vanilla: PgBouncer ${version}`;
+        for (const clients of [32, 200]) {
+          const costs: number[][] = [[], []];
+          const args = ['-S', '-c', String(clients), '-j', '2'];
+          const ask = async (index: number, pooler: ProxyProcess | PgBouncer, uri: string): Promise<number> => {
+            const before = processorSeconds(pooler.pid);
+            const rate = await tpsOf(uri, args, transactions / clients);
+            costs[index]!.push(((processorSeconds(pooler.pid) - before) / transactions) * 1e6);
+            return rate;
+          };
+          const [strata, vanilla] = await inTurns(
+            rounds,
+            () => ask(0, proxy, url.href),
+            ...(bouncer === undefined ? [] : [() => ask(1, bouncer, bouncer.connectionString)]),
+          );
+          const row = { question: `pooled: pgbench -S, clients: ${clients}`, vanilla, strata: strata! };
+          rows.push({ ...row, unit: 'tps', isRate: true, note: against });
+          const time = { vanilla: bouncer && median(costs[1]!), strata: median(costs[0]!) };
+          rows.push({ question: `  processor time of the pooler`, ...time, unit: 'µs', isRate: false });
+        }
+        rows.push(await manyClients(url.href, quick ? 4 : 20));
+        return rows;
+      } finally {
+        await bouncer?.stop();
+        await proxy.stop();
+      }
+    }, env);
+  } finally {
+    rmSync(directory, { recursive: true, force: true });
+  }
+}
+
+/** A client hashes its password as often as the role's verifier says: thousands of times, if nobody says otherwise. */
+async function roleThatConnectsFast(connectionString: string): Promise<URL> {
+  const admin = new Client({ connectionString });
+  await admin.connect();
+  await admin.query(`SET scram_iterations = 1`);
+  await admin.query(`CREATE ROLE pooled SUPERUSER LOGIN PASSWORD 'pooled'`);
+  await admin.end();
+  const url = new URL(connectionString);
+  url.username = url.password = 'pooled';
+  return url;
+}
+
+async function idleClients(proxy: ProxyProcess, uri: string): Promise<Row> {
+  const { username: user, password, port } = new URL(uri);
+  const parameters = { user, database: 'postgres', options: 'endpoint=ep-bench-pooler' };
+  const memory = (): number => {
+    const match = /^Rss:\s+(\d+) kB/m.exec(readFileSync(`/proc/${proxy.pid}/smaps_rollup`, 'latin1'));
+    return Number(match?.[1]);
+  };
+  const clients: RawSession[] = [];
+  let before = 0;
+  for (let count = -WARM_UP; count < IDLE; count++) {
+    if (count === 0) before = memory();
+    clients.push(await RawSession.connect({ host: '127.0.0.1', port: Number(port), password, parameters }));
+  }
+  const strata = (memory() - before) / IDLE;
+  for (const client of clients) client.close();
+  return { question: 'memory of an idle pooled client', vanilla: undefined, strata, unit: 'kB', isRate: false };
+}
+
+/** How much longer the unlucky wait. */
+async function manyClients(uri: string, transactions: number): Promise<Row> {
+  const folder = mkdtempSync(join(tmpdir(), 'strata-bench-'));
+  try {
+    const log = ['-l', '--log-prefix', join(folder, 'log')];
+    await run('pgbench', ['-n', '-S', '-c', String(MANY), '-j', '2', '-t', String(transactions), ...log, uri], {
+      maxBuffer: 1 << 28, // each is told when it waits long
+    });
+    // Client, transaction, microseconds, script, time.
+    const lines = readdirSync(folder).flatMap((name) => readFileSync(join(folder, name), 'latin1').trim().split('\n'));
+    const times = lines.map((line) => Number(line.split(' ')[2]) / 1000);
+    const [p50, p99] = [percentile(times, 0.5), percentile(times, 0.99)];
+    const note = `p50 ${p50.toFixed(0)} ms, p99 ${p99.toFixed(0)} ms`;
+    return {
+      question: `pooled: ${MANY} clients, p99 / p50`,
+      vanilla: undefined,
+      strata: p99 / p50,
+      unit: '×',
+      isRate: false,
+      note,
+    };
+  } finally {
+    rmSync(folder, { recursive: true });
+  }
+}
