@@ -6,9 +6,11 @@
 import { cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { build, type Metafile, type Plugin } from 'esbuild';
+import { sourceFilesOf } from '../src/base/native-library.ts';
 import { buildConsole } from './build-console.ts';
 import { buildLibrary } from './build-library.ts';
 import { licensesOf } from './licenses.ts';
+import { NATIVE_LIBRARIES } from './native-libraries.ts';
 
 const SOURCE = resolve(import.meta.dirname, '../src');
 const TARGET = resolve(import.meta.dirname, '../dist');
@@ -71,6 +73,10 @@ for (const folder of folders) {
     if (!entry.isFile() || entry.name.endsWith('.ts')) continue;
     cpSync(join(folder, entry.name), join(targetOf(folder), entry.name));
   }
+}
+for (const library of NATIVE_LIBRARIES) {
+  const { directory } = library;
+  for (const file of sourceFilesOf(library)) cpSync(join(directory, file), join(targetOf(directory), file));
 }
 
 bundles.push(await buildLibrary(), await buildConsole());

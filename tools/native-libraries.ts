@@ -1,8 +1,8 @@
 /** All native libraries. As a program, `native-libraries.ts DIRECTORY` compiles them into DIRECTORY, for a machine without a C compiler. */
 import { globSync } from 'node:fs';
-import { dirname, resolve } from 'node:path';
+import { join, resolve } from 'node:path';
 import { TRIM_SOURCES } from '../src/base/heap/trim.ts';
-import { buildNativeLibrary } from '../src/base/native-library.ts';
+import { buildNativeLibrary, sourceFilesOf } from '../src/base/native-library.ts';
 import { SHIM_SOURCES } from '../src/compute/shim/build.ts';
 import { SOCKETS_SOURCES } from '../src/proxy/native/native.ts';
 
@@ -10,10 +10,10 @@ export const NATIVE_LIBRARIES = [SHIM_SOURCES, SOCKETS_SOURCES, TRIM_SOURCES];
 
 if (import.meta.main) {
   // The package has the sources of exactly those libraries that Strata can load.
+  const known = NATIVE_LIBRARIES.flatMap((each) => sourceFilesOf(each).map((file) => join(each.directory, file)));
   for (const file of globSync('**/*.c', { cwd: resolve(import.meta.dirname, '../dist') })) {
-    const directory = resolve(import.meta.dirname, '../src', dirname(file));
-    if (NATIVE_LIBRARIES.some((sources) => sources.directory === directory)) continue;
-    throw new Error(`the library in ${directory} would not be compiled: add it to NATIVE_LIBRARIES`);
+    if (known.includes(resolve(import.meta.dirname, '../src', file))) continue;
+    throw new Error(`src/${file} would not be compiled: add its library to NATIVE_LIBRARIES`);
   }
   await Promise.all(NATIVE_LIBRARIES.map((sources) => buildNativeLibrary(sources, process.argv[2]!)));
 }

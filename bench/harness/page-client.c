@@ -1,5 +1,5 @@
 /*
- * For benchmarks: asks a page server for pages as a backend of Postgres does, by the page shim's own connection (compute/shim/wire.c): a request is written to
+ * For benchmarks: asks a page server for pages as a backend of Postgres does, by the page shim's own connection (compute/shim/pages/wire.c): a request is written to
  * a socket that blocks, and the header and the pages of its answer are read from it. First single pages at random, each after the one before; then others
  * in batches, of which two are under way at a time, as in the shim's scans.
  *

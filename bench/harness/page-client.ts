@@ -40,7 +40,7 @@ export class PageAsker implements Disposable {
   #count = 0;
 
   constructor() {
-    const wire = join(import.meta.dirname, '../../src/compute/shim/wire.c');
+    const wire = join(import.meta.dirname, '../../src/compute/shim/pages/wire.c');
     const source = join(import.meta.dirname, 'page-client.c');
     execFileSync(process.env['CC'] ?? 'cc', ['-std=gnu11', '-O2', '-o', this.#program, source, wire]);
   }

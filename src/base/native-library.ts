@@ -27,6 +27,8 @@ export interface NativeSources {
   readonly prefix: string;
   /** All .c and .h files in it. */
   readonly directory: string;
+  /** Subdirectories of `directory` whose .c and .h files also belong to the library. */
+  readonly subdirectories?: readonly string[];
   /** Added to those that every library is compiled with. */
   readonly flags?: readonly string[];
   /** Where headers lie that are not the system's. */
@@ -38,9 +40,7 @@ export interface NativeSources {
  * the machine has no C compiler, and `internal` with the compiler's words when it fails.
  */
 export async function buildNativeLibrary(sources: NativeSources, directory: string): Promise<string> {
-  const names = readdirSync(sources.directory)
-    .filter((name) => /\.[ch]$/.test(name))
-    .sort();
+  const names = sourceFilesOf(sources);
   const flags = [...FLAGS, ...(sources.flags ?? [])];
   const hash = createHash('sha256').update([arch(), libcVersion(), ...flags].join(' '));
   for (const name of names) hash.update(`\0${name}\0`).update(readFileSync(join(sources.directory, name)));
@@ -60,6 +60,14 @@ export async function buildNativeLibrary(sources: NativeSources, directory: stri
   // It may belong to somebody else.
   if (shared !== undefined) await add(shared, prefix, (output) => copyFileSync(path, output)).catch(() => {});
   return path;
+}
+
+/** Relative to the library's directory. */
+export function sourceFilesOf({ directory, subdirectories = [] }: NativeSources): string[] {
+  return ['.', ...subdirectories]
+    .flatMap((subdirectory) => readdirSync(join(directory, subdirectory)).map((name) => join(subdirectory, name)))
+    .filter((name) => /\.[ch]$/.test(name))
+    .sort();
 }
 
 /** What a Node-API addon exports, from the first of the directories from which it can be loaded: a file system may be mounted noexec. Throws when there is none. */

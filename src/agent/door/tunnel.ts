@@ -8,7 +8,7 @@ import { ADMIN_ROLE } from '../../compute/process/settings.ts';
 import { decodeStartupPacket, encodeErrorResponse, startupPacketLength } from '../../postgres/wire.ts';
 import type { Visit } from './visits.ts';
 
-/** Precedes the startup packet of a pool's connection (compute/shim/channel.c). */
+/** Precedes the startup packet of a pool's connection (compute/shim/sessions/channel.c). */
 const POOL_MARKER = 0xff;
 const REFUSED_MS = 1000;
 

@@ -28,7 +28,8 @@
  *   u16       length of the rest, big-endian
  *   bytes     the SSLRequest, which the proxy has answered, and the ClientHello
  *
- * If Postgres returns the client (compute/shim/handback.c), the same ticket opens a tunnel to the handoff connection.
+ * If Postgres returns the client (compute/shim/sessions/handback.c), the same ticket opens a tunnel to the handoff
+ * connection.
  */
 import { hash } from 'node:crypto';
 import type { TlsClients } from '../wake.ts';

@@ -1,4 +1,7 @@
-/** The socket handoff to Postgres, as the proxy and the agent's door use it. compute/shim/handover.c has the format. */
+/**
+ * The socket handoff to Postgres, as the proxy and the agent's door use it. compute/shim/sessions/handover.c has the
+ * format.
+ */
 
 /** The most bytes that can accompany a socket. */
 export const READ_BYTES_MAX = 16 * 1024;

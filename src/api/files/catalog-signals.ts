@@ -1,6 +1,7 @@
 /**
- * The file through which a running Postgres tells the connection pool about catalog changes (compute/shim/catalog.c).
- * Its path is that of the Unix socket, followed by ".catalog". Each start of Postgres replaces it. Little-endian:
+ * The file through which a running Postgres tells the connection pool about catalog changes
+ * (compute/shim/sessions/catalog.c). Its path is that of the Unix socket, followed by ".catalog". Each start of
+ * Postgres replaces it. Little-endian:
  *
  *   offset  size     field
  *        0  8        version: differs after every committed catalog change, and after a restart

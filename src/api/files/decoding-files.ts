@@ -1,6 +1,6 @@
 /**
  * What logical decoding keeps in files, in a branch's WAL: no record of Postgres' own has its slots and snapshots. A compute writes each of them there before Postgres relies on it
- * (compute/shim/decoding.c), in a logical message (postgres/logical-message.ts) with the prefix "strata.file":
+ * (compute/shim/wal/decoding.c), in a logical message (postgres/logical-message.ts) with the prefix "strata.file":
  *
  *   offset  size  field
  *        0    32  the timeline that the file is of, in hex: a branch has its ancestors' history, and not their slots
@@ -17,7 +17,7 @@ export interface DecodingFile {
   readonly bytes: Buffer;
 }
 
-/** Lines as shim/warm.c has them, deflated (RFC 1951). */
+/** Lines as shim/pages/warm.c has them, deflated (RFC 1951). */
 export const WARM_PAGES_PATH = 'warm-pages.deflated';
 
 const PREFIX = 'strata.file';

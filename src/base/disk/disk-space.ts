@@ -4,7 +4,7 @@
  *   low        less than a tenth is free, and less than 256 MiB or 1,000 inodes; computes reject writes
  *   exhausted  less than half of that is free; computes do not start either
  *
- * The page shim applies the same limits inside Postgres (compute/shim/disk.c).
+ * The page shim applies the same limits inside Postgres (compute/shim/wal/disk.c).
  */
 import { statfsSync } from 'node:fs';
 

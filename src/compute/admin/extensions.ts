@@ -1,6 +1,6 @@
 /**
  * The extensions of a Postgres build, and who may create each: those that their control files call trusted, and those that are listed here. The rest is refused with its reason. The shim has
- * Postgres do so (shim/extension.c).
+ * Postgres do so (shim/privileges/extension.c).
  */
 import { execFileSync } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
@@ -11,7 +11,7 @@ import { packagePath } from '../packages/directories.ts';
 import { installationEnvironment, type PostgresInstallation } from '../process/installation.ts';
 
 /**
- * None of them reaches the server's files or programs, and creating one runs nothing of its user's (earthdistance would: its script takes a type by its name alone). `dblink` and `postgres_fdw` open connections: shim/outgoing.c says where to.
+ * None of them reaches the server's files or programs, and creating one runs nothing of its user's (earthdistance would: its script takes a type by its name alone). `dblink` and `postgres_fdw` open connections: shim/privileges/outgoing.c says where to.
  */
 const TRUSTED: readonly string[] = [
   'amcheck',
@@ -65,7 +65,10 @@ export function extensionsEnvironment(allowed: readonly string[] = []): Readonly
   };
 }
 
-/** Sorted by name, including installed packages (shim/installed.c). Installing a package allows its main extension. */
+/**
+ * Sorted by name, including installed packages (shim/privileges/installed.c). Installing a package allows its main
+ * extension.
+ */
 export function extensionsOf(installation: PostgresInstallation, allowed: readonly string[] = []): Extension[] {
   const own = controlFilesIn(shareDirectory(installation));
   const packages = EXTENSION_PACKAGES.filter((name) => !own.has(name));

@@ -1,6 +1,6 @@
 /**
  * What owners of projects may do by grants, on top of their roles (createOwnerGroup): settings and functions that Postgres keeps for superusers, though they reach nothing but the project's
- * own databases. What Postgres has no grant for is the shim's (shim/owner.c).
+ * own databases. What Postgres has no grant for is the shim's (shim/privileges/owner.c).
  *
  * None of the settings names a file or a library, none changes what is written to WAL or how, and none hides from the platform what goes on.
  *

@@ -1,6 +1,6 @@
 /**
  * What SQL functions ask the platform (branch-functions.ts). Each endpoint has a Unix socket of its own, so that nobody has to say, or could, for which one he asks. The shim makes a connection for each
- * question (shim/question.c): a line of hexadecimal digits, which are JSON. The answer is JSON up to the end. Whoever does not wait for it any more ends the connection.
+ * question (shim/privileges/question.c): a line of hexadecimal digits, which are JSON. The answer is JSON up to the end. Whoever does not wait for it any more ends the connection.
  */
 import { createServer, type Server, type Socket } from 'node:net';
 import { join } from 'node:path';

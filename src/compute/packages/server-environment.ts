@@ -5,7 +5,7 @@ import { describeMissingBuild, installCommandOf } from '../../api/settings/exten
 import { buildsOf, EXTENSION_PACKAGES, NEEDS_RUNTIME, type PackageName } from './catalog.ts';
 import { isInPod, packagePath, packagesDirectory } from './directories.ts';
 
-/** For shim/installed.c. Includes packages that are not installed yet. */
+/** For shim/privileges/installed.c. Includes packages that are not installed yet. */
 export function packagesEnvironment(pgVersion: number): Readonly<Record<string, string>> {
   return {
     STRATA_PACKAGES_DIR: join(packagesDirectory(), String(pgVersion)),

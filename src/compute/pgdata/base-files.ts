@@ -1,6 +1,7 @@
 /**
- * The files of one base. The shim reads and fills it (shim/base.c). Integers are little-endian. Nothing is synced, so a
- * base is not used after a reboot. Nor is a copy, which may have been made while the base was being filled.
+ * The files of one base. The shim reads and fills it (shim/pages/base.c). Integers are little-endian. Nothing is
+ * synced, so a base is not used after a reboot. Nor is a copy, which may have been made while the base was being
+ * filled.
  *
  *   base.json  version (1), projectId, point (api/bases.ts), forksCrc, bootId, and pagesInode, the inode of `pages`. It is
  *              written last. Its modification time is the last use.

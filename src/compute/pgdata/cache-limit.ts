@@ -53,7 +53,7 @@ export class CacheLimit {
     if (!isSame || this.#isTrimDue) this.trim();
   }
 
-  /** Has the shim take the limit, and evict what exceeds it or the limit of its base (shim/clean.c). */
+  /** Has the shim take the limit, and evict what exceeds it or the limit of its base (shim/pages/clean.c). */
   trim(): void {
     const { session, signal, log } = this.#options;
     this.#isTrimDue = this.#isTrimming;

@@ -5,7 +5,7 @@
  * make all of them here would cost many times the start of Postgres.
  *
  *   <instance>/data/       the data directory, without its control file
- *   <instance>/pg_control  the control file, which only a Postgres with the shim finds (shim/control.c)
+ *   <instance>/pg_control  the control file, which only a Postgres with the shim finds (shim/pages/control.c)
  *   <instance>/pages.map   which pages are here (page-map.ts)
  *   <instance>/compute-nodes.json  the project's computes, for clients (compute-nodes.ts)
  *   <instance>/token       the compute's token for the pageserver, 0600
@@ -356,7 +356,7 @@ class OwnedFiles {
     this.adopt(path);
   }
 
-  /** Filled when Postgres opens it: shim/slru.c, which knows it by the sticky bit. */
+  /** Filled when Postgres opens it: shim/pages/slru.c, which knows it by the sticky bit. */
   absentFile(path: string, length: number): void {
     const file = openSync(path, 'w', 0o1600);
     try {

@@ -1,7 +1,7 @@
 /**
  * Pages that a compute has written may leave its cache only when storage has them as they are, and no running transaction depends on what WAL replay does not restore.
- * This sees to it, in the steps of shim/clean.c, as long as the cache is too large, or others leave in their place.
- * What is new since the start comes into the page map before that (shim/grow.c).
+ * This sees to it, in the steps of shim/pages/clean.c, as long as the cache is too large, or others leave in their
+ * place. What is new since the start comes into the page map before that (shim/pages/grow.c).
  *
  * All WAL from before the first step has to be in pages, those changes too that leave no LSN on their page.
  *

@@ -46,7 +46,7 @@
  *                   0 absent, 4 absent and not to be read from the base, 1 claimed, 2 present, 3 claimed and somebody waits, 10 settling, 6 clean, 14 clean and unused, 18 cut (what they mean: shim/format.h)
  *
  * Blocks past an entry's count are always local. Without flag 2, nothing before the table end changes after the file is written. With it, entries are added and their
- * blocks become more (shim/grow.c): those of logged main forks have room for the states of a whole segment, as have all further ones, in their order at the end of the file, which is sparse.
+ * blocks become more (shim/pages/grow.c): those of logged main forks have room for the states of a whole segment, as have all further ones, in their order at the end of the file, which is sparse.
  *
  * A map may be used again only with the local files it describes, after a clean shutdown: a claim that was cut short then changed nothing.
  */
@@ -523,7 +523,7 @@ function slotsFor(entryCount: number): number {
   return slots;
 }
 
-/** The same in shim/map.c. */
+/** The same in shim/pages/map.c. */
 function hashKey(key: RelationForkKey & { readonly segment: number }): number {
   let hash = 0;
   for (const field of [key.spc, key.db, key.rel, key.fork, key.segment]) {

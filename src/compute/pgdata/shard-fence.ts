@@ -1,6 +1,6 @@
 /**
  * The file through which the agent opens and closes the buckets of a shard, and sees which buckets the transactions use
- * (compute/shim/shard.c). All routed backends map it. Little-endian:
+ * (compute/shim/sessions/shard.c). All routed backends map it. Little-endian:
  *
  *   offset  size   field
  *        0  4096   the state of each bucket: 0 closed, 1 open for single reads, 2 open

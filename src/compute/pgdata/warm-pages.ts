@@ -1,7 +1,7 @@
 /**
  * Makes the first minutes of a compute quick that starts without a cache: the pages that were in use when the branch's last one was suspended are fetched in the background, the most used first.
  *
- * Postgres leaves a list of them as it stops (shim/warm.c), which goes into the branch's WAL deflated, as a file (api/files/decoding-files.ts). A process of its own reads the pages for the next Postgres, through
+ * Postgres leaves a list of them as it stops (shim/pages/warm.c), which goes into the branch's WAL deflated, as a file (api/files/decoding-files.ts). A process of its own reads the pages for the next Postgres, through
  * the same page map, so it can bring no others than a session would.
  *
  * A new branch or a replica gets the list of the running primary instead (control/endpoints/hot-pages.ts).
@@ -17,7 +17,7 @@ import type { PostgresProcessOptions } from '../process/postgres-process.ts';
 
 /** What the first clients want comes first. */
 const DELAY_MS = 500;
-/** The process gets them when it has claimed no page (block_signals in shim/pages.c). */
+/** The process gets them when it has claimed no page (block_signals in shim/pages/pages.c). */
 const HARMLESS = new Set<NodeJS.Signals>(['SIGHUP', 'SIGINT', 'SIGTERM']);
 
 /** Of a Postgres that was stopped cleanly, or that has just listed its buffers. */

@@ -3,7 +3,7 @@
  * relays their bytes in TLS. So the shim needs no TLS, and storage can move while Postgres runs.
  *
  * The relay adds no authority: Postgres still shows its own token. All ports are opened at the start, because the shim
- * learns only then from which ports it must keep sessions away (shim/outgoing.c).
+ * learns only then from which ports it must keep sessions away (shim/privileges/outgoing.c).
  */
 import { once } from 'node:events';
 import { Worker } from 'node:worker_threads';

@@ -1,36 +1,11 @@
 /*
  * What the parts of the shim know of each other.
  *
- *   wrap.c     the libc calls on descriptors that Postgres makes, each deciding whether it is about a mapped relation file
- *   names.c    the libc calls on names, likewise
- *   pages.c    the states of pages: claims, waiting, making pages present, keeping writers and fetches apart
- *   base.c     pages that are shared with other computes
- *   evict.c    pages leave that nobody uses
- *   clean.c    pages that were written can leave, too
- *   grow.c     and so can those that are new since the start
- *   prefetch.c pages that a comparison or a merge is about to need
- *   wire.c     the connection to the pageserver, one per process
- *   files.c    files that are made on first use
- *   control.c  the control file, which only a server with a working shim finds
- *   map.c      the configuration and the page map: load, check, find
- *   memory.c   shared memory that ends with the server; nothing to do with pages
- *   tablespace.c  refuses what would end a branch
- *   walsender.c  the calls of a walsender on its socket; nothing to do with pages
- *   subscriber.c what a subscription's worker waits for before it sends
- *   wal.c      how much WAL the compute's disk may hold
- *   disk.c     rejects writes while the disk is nearly full
- *   flush.c    which flushes reach the disk
- *   handover.c clients whose own socket the proxy gives to the server
- *   cancel.c   cancels that come while a commit waits for the quorum
- *   owner.c    what an owner may do that Postgres keeps for superusers
- *   role.c     how a session of the platform gives up its rights
- *   channel.c  private messages between the connection pool and its backends
- *   session.c  the state of a pooled session, with session-*.c
- *   extension.c  the extensions that an owner may create
- *   outgoing.c what a session may connect to
- *   refusal.c  what to do instead of what is for superusers alone
- *   question.c what SQL functions ask the platform
- *   decoding.c what logical decoding keeps in files, and the WAL that it reads
+ *   pages/       relation files whose pages are fetched on first use, and evicted. Start with wrap.c and pages.c.
+ *   wal/         flushes, waits for the quorum, logical decoding, and limits of disk space
+ *   sessions/    sockets that the proxy hands off, pooled sessions, and the fence of a shard
+ *   privileges/  what an owner may do without being a superuser, and what the platform gives up to run users' code
+ *   memory.c     shared memory that ends with the server
  *
  * Rules that all keep:
  *   - A page's state leaves `absent` only by a compare-and-swap to `claimed`; the claimer alone writes that page to the local file, and

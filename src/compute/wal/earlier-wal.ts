@@ -2,7 +2,7 @@
  * WAL of before a compute, for logical decoding, which goes on from where its slots are: the log has it, and the compute's pg_wal begins with the compute.
  *
  * The segment in which the compute begins is filled up before Postgres starts, as that writes whole pages. An earlier one is brought when somebody reads it, and the shim asks for it
- * (shim/decoding.c): so a compute starts as quickly with slots that are far behind.
+ * (shim/wal/decoding.c): so a compute starts as quickly with slots that are far behind.
  *
  * A slot whose WAL no longer exists, as on a platform that was restored from a backup, is invalidated before Postgres
  * starts. Postgres then reports it as lost.

@@ -24,7 +24,7 @@ export interface WalPushOptions extends Omit<ReplicationOptions, 'applicationNam
   readonly processor?: SharedProcessor | undefined;
   /** No commit waits to hear what is durable: Postgres is told now and then, or when it asks. */
   readonly isUnhurried?: boolean;
-  /** Whether somebody reads what is committed all the time: then Postgres, unhurried, is asked for its WAL more often than it sends it (shim/walsender.c). */
+  /** Whether somebody reads what is committed all the time: then Postgres, unhurried, is asked for its WAL more often than it sends it (shim/wal/walsender.c). */
   readonly isFollowed?: () => boolean;
 }
 
@@ -36,7 +36,7 @@ const STATUS_INTERVAL_MS = 10_000;
 /** Shorter delays are not worth a timer: the next bytes bring more. */
 const SLOW_MS_MIN = 1;
 const FOLLOWED_MS = 5;
-/** BATCH_MS of shim/walsender.c: Postgres, unhurried, sends its WAL so often, and whenever it is told anything. */
+/** BATCH_MS of shim/wal/walsender.c: Postgres, unhurried, sends its WAL so often, and whenever it is told anything. */
 const BATCH_MS = 500;
 /** A Postgres that has just started has better to do. */
 const KEEP_AFTER_MS = 1_000;

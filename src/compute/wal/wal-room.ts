@@ -1,7 +1,7 @@
 /**
  * How much WAL Postgres may have on its own disk that is not safe yet: `WAL_ROOM_BYTES` beyond what a quorum has taken in. What commits in small pieces never has so much;
  * one large transaction waits there until the safekeepers have taken in more of it, as commits do (backpressure.ts). The commit LSN is not the measure: it stays
- * before a record until all of that is there, and one record can be larger than the room. The shim holds Postgres to it (shim/wal.c, which has the file's bytes).
+ * before a record until all of that is there, and one record can be larger than the room. The shim holds Postgres to it (shim/wal/wal.c, which has the file's bytes).
  */
 import { closeSync, constants, openSync, writeSync } from 'node:fs';
 import { join } from 'node:path';

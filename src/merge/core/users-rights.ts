@@ -1,7 +1,8 @@
 /**
  * The rights with which users' tables are read and written. The platform's sessions are a superuser's, and whatever users have put into their tables runs in them: functions in
  * constraints, defaults and, as soon as a statement is planned, in indexes. So the session acts as a role of users, and the shim keeps it from taking its own rights
- * back (compute/shim/role.c) until the end of the transaction: what users have left for the commit runs in it too.
+ * back (compute/shim/privileges/role.c) until the end of the transaction: what users have left for the commit runs in
+ * it too.
  *
  * Who merges may do whatever any role of users may. Nobody is to gain that by what he has made: rows are written as the table's owner, and so is a schema changed where that runs functions.
  */

@@ -1,4 +1,4 @@
-/** Has a compute fetch many pages at a time (compute/shim/prefetch.c). A statement would ask for each when it comes to it, and wait. */
+/** Has a compute fetch many pages at a time (compute/shim/pages/prefetch.c). A statement would ask for each when it comes to it, and wait. */
 import type { Client, QueryResult } from 'pg';
 import type { Cells, ChangedPages } from '../../api/row-comparison.ts';
 import type { Range } from '../../base/ranges.ts';

@@ -63,7 +63,7 @@ static napi_value listen_on_device_js(napi_env env, napi_callback_info info)
 }
 
 /*
- * Gives a client's socket to the Postgres that listens on a Unix socket, as its shim expects it (compute/shim/handover.c): from a socket with a name, which the kernel
+ * Gives a client's socket to the Postgres that listens on a Unix socket, as its shim expects it (compute/shim/sessions/handover.c): from a socket with a name, which the kernel
  * chooses here. What comes back is a connection that Postgres answers by one byte, and ends when the client's session has begun, was refused, or is gone.
  */
 static int hand_over(const char *path, size_t path_length, int client, uint32_t answered, void *bytes, size_t length)

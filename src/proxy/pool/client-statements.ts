@@ -158,7 +158,7 @@ export class ClientStatements {
     server.statements.parse(prepared, prepared.encodeParse(), acknowledgement);
   }
 
-  /** The answer to the shim's question for pg_prepared_statements (compute/shim/session-statements.c). */
+  /** The answer to the shim's question for pg_prepared_statements (compute/shim/sessions/session-statements.c). */
   encodeList(): Buffer {
     const entries: Buffer[] = [];
     const closing = Array.from(this.#closing, ([prepared, name]) => [name, prepared] as const);

@@ -1,7 +1,8 @@
 /**
  * Write forwarding (`strata.forward_writes`) for one client of a read replica. Its transactions run on the replica,
  * except for those that the replica refuses, which run on the primary. The shim in both computes reports what happened
- * (compute/shim/forward.c). Statement text only saves the attempt on the replica when a statement obviously writes.
+ * (compute/shim/sessions/forward.c). Statement text only saves the attempt on the replica when a statement obviously
+ * writes.
  *
  * A refused transaction is executed again as a whole, if the client has seen nothing that it read. What a transaction
  * has read is valid only on the compute where it was read, so otherwise the client gets the refusal.

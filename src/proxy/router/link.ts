@@ -35,7 +35,7 @@ export interface LinkOwner {
   schemaChanged(link: Link): Promise<boolean>;
 }
 
-/** What the router assumes for a transaction (compute/shim/shard.c). */
+/** What the router assumes for a transaction (compute/shim/sessions/shard.c). */
 export interface Entry extends BucketRange {
   /** 0 if it needs no check. */
   readonly schemaId: number;

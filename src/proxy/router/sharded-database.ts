@@ -1,6 +1,6 @@
 /**
  * What a proxy knows about one sharded database: its layout and its schema. Both are only caches. The shards check every
- * transaction against their own state (compute/shim/shard.c).
+ * transaction against their own state (compute/shim/sessions/shard.c).
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';

@@ -1,8 +1,8 @@
 /**
- * Gives a client's own socket to its Postgres, which speaks to the client itself from then on. How the two sides of that agree: compute/shim/handover.c.
+ * Gives a client's own socket to its Postgres, which speaks to the client itself from then on. How the two sides of that agree: compute/shim/sessions/handover.c.
  *
  * Postgres returns a TLS client whose first packet is a cancel request or names a point in time. The handoff connection
- * then carries that client's decrypted bytes (compute/shim/handback.c).
+ * then carries that client's decrypted bytes (compute/shim/sessions/handback.c).
  */
 import { X509Certificate } from 'node:crypto';
 import { Socket } from 'node:net';

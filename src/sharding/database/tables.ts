@@ -38,7 +38,7 @@ export const TABLES = `
     JOIN pg_class c ON relnamespace = n.oid AND relname = item ->> 'name' AND relkind = 'r'
     ORDER BY place $$;
 
-  -- The shim changes the user until this function returns (compute/shim/shard.c).
+  -- The shim changes the user until this function returns (compute/shim/sessions/shard.c).
   CREATE FUNCTION strata_shards.run_as(owner oid, statement text) RETURNS text
   LANGUAGE plpgsql SECURITY DEFINER ${EXACT_TEXT} AS $$
     DECLARE result text;

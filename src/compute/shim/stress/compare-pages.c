@@ -8,7 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../hints.h"
+#include "../pages/hints.h"
 
 int main(int argc, char **argv)
 {

@@ -1,13 +1,13 @@
 /**
- * The private messages between the pool and the shim in its backends. compute/shim/channel.c describes the format.
- * Clients can neither send nor receive them.
+ * The private messages between the pool and the shim in its backends. compute/shim/sessions/channel.c describes the
+ * format. Clients can neither send nor receive them.
  */
 import { encodeMessage } from '../../../postgres/wire.ts';
 
 /** Precedes the startup packet, and makes the backend one of the pool's. */
 export const POOL_MARKER = Buffer.from([0xff]);
 
-/** The kinds of the shim's messages (compute/shim/session.h). */
+/** The kinds of the shim's messages (compute/shim/sessions/session.h). */
 export const REPORT = {
   /** The session state that the pool sent is in place. */
   restored: 0x52, // R
@@ -22,11 +22,11 @@ export const REPORT = {
   listStatements: 0x4c, // L
   /** DEALLOCATE names a statement that Postgres does not have, and waits to learn whether the client has it. */
   deallocate: 0x58, // X
-  // These come only from the backends of forwarding clients (compute/shim/forward.c).
+  // These come only from the backends of forwarding clients (compute/shim/sessions/forward.c).
   refused: 0x72, // r
   begun: 0x62, // b
   position: 0x77, // w
-  // These concern only the router (compute/shim/shard.c).
+  // These concern only the router (compute/shim/sessions/shard.c).
   entered: 0x4e, // N
   clock: 0x57, // W
   privileged: 0x56, // V

@@ -1,6 +1,6 @@
 /**
- * What a Postgres session keeps between transactions, as the shim reports it (compute/shim/session.c). The shim reports
- * each part before the ReadyForQuery of the transaction that changed it, so the pool never has to ask.
+ * What a Postgres session keeps between transactions, as the shim reports it (compute/shim/sessions/session.c). The
+ * shim reports each part before the ReadyForQuery of the transaction that changed it, so the pool never has to ask.
  */
 import { encodeForShim, KIND_OFFSET, PAYLOAD_OFFSET, REPORT } from './channel.ts';
 

@@ -1,0 +1,381 @@
+/*
+ * The compute's base: pages of one timeline at one LSN, which the computes of a project on this host share. The files
+ * are described in compute/pgdata/base-files.ts. The page map says which pages of this compute equal those of the base.
+ *
+ * Computes are killed independently, so a base has no claims. Whoever changes a range of pages holds a POSIX record lock
+ * on it, which ends with its process. No lock is held during a fetch, and the wait for a lock is bounded.
+ *
+ *   fill   Lock, write the pages that are empty, mark them, unlock. A filled page is never written again.
+ *   evict  Lock, mark the pages as empty, increment `evictions`, punch a hole, unlock.
+ *   read   Without a lock: note `evictions`, check the marks, read, and start again if `evictions` has changed.
+ *
+ * A base is only a cache. After any failure, the compute fetches the pages into its own files instead.
+ */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <pthread.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "hints.h"
+#include "../shim.h"
+
+#define LOCK_WAIT_MS 100
+/* Eviction frees this many pages below the limit, or a quarter of a small limit. */
+#define ROOM_PAGES 1024
+#define MAX_HOLE 1024
+
+static struct base_header *base;
+static _Atomic uint8_t *states;
+static int pages_fd = -1;
+static bool is_inherited;
+
+static off_t offset_of(uint32_t page) { return (off_t)page * PAGE_SIZE_BYTES; }
+
+static void complain(const char *what)
+{
+	static int64_t logged_ms;
+	if (log_is_due(&logged_ms))
+		shim_log("could not %s the shared page cache: %s", what, strerror(errno));
+}
+
+/* --- opening --- */
+
+static void on_fork(void) { is_inherited = true; }
+
+static int open_in(const char *directory, const char *name)
+{
+	char path[PATH_MAX];
+	int length = snprintf(path, sizeof path, "%s/%s", directory, name);
+	return length < 0 || (size_t)length >= sizeof path ? -1 : real.open(path, O_RDWR | O_CLOEXEC);
+}
+
+static bool belongs_to_map(const struct base_header *header, off_t length)
+{
+	if (memcmp(header->magic, BASE_MAGIC, 8) != 0 || header->version != BASE_VERSION ||
+	    memcmp(header->id, map->base_id, sizeof header->id) != 0 || header->lsn > map->start_lsn ||
+	    length != (off_t)sizeof *header + header->blocks)
+		return false;
+	const struct map_entry *entry;
+	for (uint32_t number = 0; (entry = map_entry_at(number)) != NULL; number++)
+		if ((uint64_t)entry->base_first + entry->base_blocks > header->blocks || entry->base_blocks > entry->blocks)
+			return false;
+	return true;
+}
+
+/* NULL if the file is unusable. Its space is reserved, because a full disk would kill whoever marks a page. */
+static struct base_header *map_states_file(int fd)
+{
+	struct stat status;
+	if (fstat(fd, &status) != 0 || status.st_size < (off_t)sizeof *base ||
+	    (real.fallocate(fd, 0, 0, status.st_size) != 0 && errno == ENOSPC))
+		return NULL;
+	void *bytes = mmap(NULL, (size_t)status.st_size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+	if (bytes == MAP_FAILED)
+		return NULL;
+	if (belongs_to_map(bytes, status.st_size))
+		return bytes;
+	munmap(bytes, (size_t)status.st_size);
+	errno = EINVAL;
+	return NULL;
+}
+
+/* The postmaster keeps one descriptor open, which Postgres counts and its children inherit. */
+void base_load(void)
+{
+	const char *directory = getenv("STRATA_BASE");
+	if (directory == NULL)
+		return;
+	int fd = open_in(directory, "pages"), states_fd = fd < 0 ? -1 : open_in(directory, "states");
+	base = states_fd < 0 ? NULL : map_states_file(states_fd);
+	if (base == NULL)
+		complain("open");
+	if (states_fd >= 0)
+		real.close(states_fd);
+	if (base == NULL) {
+		if (fd >= 0)
+			real.close(fd);
+		return;
+	}
+	states = (_Atomic uint8_t *)(base + 1);
+	pages_fd = fd;
+	pthread_atfork(NULL, NULL, on_fork);
+}
+
+/* The kernel keeps its read-ahead state per open file, so each process opens the file again if it can. */
+static int own_fd(void)
+{
+	if (is_inherited) {
+		char path[40];
+		int saved = errno;
+		is_inherited = false;
+		snprintf(path, sizeof path, "/proc/self/fd/%d", pages_fd);
+		int fd = real.open(path, O_RDWR | O_CLOEXEC);
+		if (fd >= 0) {
+			real.dup3(fd, pages_fd, O_CLOEXEC);
+			real.close(fd);
+		}
+		errno = saved;
+	}
+	return pages_fd;
+}
+
+bool base_owns_fd(int fd) { return fd >= 0 && fd == pages_fd; }
+
+void base_leave_fd(int fd)
+{
+	if (!base_owns_fd(fd))
+		return;
+	pages_fd = real.fcntl(fd, F_DUPFD_CLOEXEC, 0);
+	if (pages_fd < 0)
+		base = NULL;
+}
+
+/* --- states --- */
+
+uint64_t base_lsn(void) { return base->lsn; }
+
+enum page_place base_place(const struct map_entry *entry, uint32_t block)
+{
+	if (base == NULL || block >= entry->base_blocks)
+		return MISSING_FROM_FILE;
+	if (atomic_load_explicit(&states[entry->base_first + block], memory_order_acquire) != BASE_EMPTY)
+		return IN_BASE;
+	return atomic_load_explicit(&base->is_closed, memory_order_relaxed) ? MISSING_FROM_FILE : MISSING_FROM_BASE;
+}
+
+static void set_states(uint32_t first, uint32_t count, uint8_t to)
+{
+	for (uint32_t page = first; page < first + count; page++)
+		atomic_store_explicit(&states[page], to, memory_order_release);
+}
+
+static void mark_used(uint32_t first, uint32_t count)
+{
+	for (uint32_t page = first; page < first + count; page++) {
+		uint8_t state = atomic_load_explicit(&states[page], memory_order_relaxed);
+		if (state == BASE_UNUSED)
+			atomic_compare_exchange_strong(&states[page], &state, BASE_USED);
+	}
+}
+
+/* The number of consecutive pages in this state, at most `limit`. */
+static uint32_t run_of(uint8_t state, uint32_t first, uint32_t limit)
+{
+	uint32_t count = 0;
+	while (count < limit && atomic_load(&states[first + count]) == state)
+		count++;
+	return count;
+}
+
+static bool set_lock(short type, uint32_t first, uint32_t count)
+{
+	struct flock range = {.l_type = type, .l_whence = SEEK_SET, .l_start = offset_of(first), .l_len = offset_of(count)};
+	return real.fcntl(own_fd(), F_SETLK, &range) == 0;
+}
+
+/* --- filling --- */
+
+static bool await_lock(uint32_t first, uint32_t count)
+{
+	for (int64_t deadline_ms = 0; !set_lock(F_WRLCK, first, count);) {
+		if (deadline_ms == 0)
+			deadline_ms = now_ms() + LOCK_WAIT_MS;
+		if ((errno != EAGAIN && errno != EACCES) || now_ms() >= deadline_ms)
+			return false;
+		nanosleep(&(struct timespec){.tv_nsec = 100000}, NULL);
+	}
+	return true;
+}
+
+bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, const uint8_t *pages)
+{
+	uint32_t first = entry->base_first + block;
+	/* The pages after `base_blocks` belong to another file. */
+	if (base == NULL || block + count > entry->base_blocks || !await_lock(first, count))
+		return false;
+	bool stored = true;
+	for (uint32_t done = 0, run; stored && done < count; done += run > 0 ? run : 1) {
+		run = run_of(BASE_EMPTY, first + done, count - done);
+		if (run == 0)
+			continue;
+		stored = pages_write(pages_fd, first + done, run, pages + (size_t)done * PAGE_SIZE_BYTES) == 0;
+		if (stored) {
+			atomic_fetch_add(&base->pages, run); /* first: after a kill, the count is too high and not too low */
+			set_states(first + done, run, BASE_USED);
+		} else {
+			complain("write to");
+		}
+	}
+	set_lock(F_UNLCK, first, count);
+	return stored;
+}
+
+/* --- evicting --- */
+
+bool base_has_spare_room(uint32_t count)
+{
+	uint32_t limit = atomic_load(&base->limit);
+	return limit == 0 || (atomic_load(&base->evictions) == 0 && atomic_load(&base->pages) + count <= limit);
+}
+
+/* Only the evicting process empties pages, so the pages are still filled. Returns how many were freed. */
+static uint32_t punch(uint32_t first, uint32_t count)
+{
+	if (!set_lock(F_WRLCK, first, count))
+		return 0;
+	set_states(first, count, BASE_EMPTY);
+	atomic_fetch_add(&base->evictions, 1);
+	atomic_fetch_sub(&base->pages, count);
+	if (real.fallocate(pages_fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, offset_of(first), offset_of(count)) != 0 && errno == EOPNOTSUPP) {
+		complain("evict pages from");
+		atomic_store(&base->is_closed, 1);
+	}
+	set_lock(F_UNLCK, first, count);
+	return count;
+}
+
+/* The clock of evict.c. One call makes at most one round, so that pages which were just fetched stay. */
+void base_evict(uint32_t most)
+{
+	uint32_t limit = base == NULL ? 0 : atomic_load_explicit(&base->limit, memory_order_relaxed);
+	if (limit == 0 || atomic_load_explicit(&base->pages, memory_order_relaxed) <= limit)
+		return;
+	int saved = errno;
+	/* The lock behind the last page belongs to the one process that evicts. */
+	if (set_lock(F_WRLCK, base->blocks, 1)) {
+		uint32_t target = limit - (limit / 4 < ROOM_PAGES ? limit / 4 : ROOM_PAGES), page = base->next_page;
+		for (uint32_t seen = 0, freed = 0, step; seen < base->blocks && freed < most && atomic_load(&base->pages) > target; seen += step, page += step) {
+			if (page >= base->blocks)
+				page = 0;
+			uint32_t left = base->blocks - page < MAX_HOLE ? base->blocks - page : MAX_HOLE;
+			if ((step = run_of(BASE_EMPTY, page, left)) > 0)
+				continue;
+			if ((step = run_of(BASE_UNUSED, page, left)) > 0) {
+				freed += punch(page, step);
+				continue;
+			}
+			atomic_store(&states[page], BASE_UNUSED);
+			step = 1;
+		}
+		base->next_page = page;
+		set_lock(F_UNLCK, base->blocks, 1);
+	}
+	errno = saved;
+}
+
+/* --- reading --- */
+
+bool base_covers(int fd, off_t offset)
+{
+	const struct open_file *file = tracked(fd);
+	return base != NULL && file != NULL && offset >= 0 && offset < offset_of(file->entry->base_blocks) && (file->flags & O_ACCMODE) != O_WRONLY;
+}
+
+/* Finds where the byte at `offset` is, and returns how many of `length` bytes are in the same place. */
+static size_t find_run(const struct map_entry *entry, off_t offset, size_t length, enum page_place *place)
+{
+	uint32_t block = (uint32_t)(offset / PAGE_SIZE_BYTES);
+	*place = block < entry->base_blocks ? pages_place(entry, block) : IN_FILE;
+	for (block++; block < entry->base_blocks; block++)
+		if ((size_t)(offset_of(block) - offset) >= length || pages_place(entry, block) != *place)
+			break;
+	size_t same = (size_t)(offset_of(block) - offset);
+	return same >= length || (*place == IN_FILE && block >= entry->base_blocks) ? length : same;
+}
+
+static ssize_t read_parts(int fd, const struct iovec *parts, int count, off_t offset)
+{
+	return count == 1 ? real.pread(fd, parts->iov_base, parts->iov_len, offset) : real.preadv(fd, parts, count, offset);
+}
+
+/* Reads `length` bytes that are all in one place. */
+static ssize_t read_run(int fd, enum page_place place, const struct iovec *parts, int count, off_t offset, size_t length)
+{
+	if (place == IN_FILE)
+		return read_parts(fd, parts, count, offset);
+	if (place != IN_BASE)
+		return READ_AGAIN;
+	const struct map_entry *entry = open_files[fd].entry;
+	uint32_t first = (uint32_t)(offset / PAGE_SIZE_BYTES), end = (uint32_t)((offset + (off_t)length + PAGE_SIZE_BYTES - 1) / PAGE_SIZE_BYTES);
+	mark_used(entry->base_first + first, end - first);
+	ssize_t got = read_parts(own_fd(), parts, count, offset_of(entry->base_first) + offset);
+	if (got == (ssize_t)length)
+		return got;
+	if (got >= 0)
+		errno = EIO;
+	complain("read");
+	atomic_store(&base->is_closed, 1);
+	pages_unshare(entry, first, end);
+	return READ_AGAIN;
+}
+
+/* Some of the pages are in the base, and some in the compute's file. */
+static ssize_t read_mixed(int fd, const struct iovec *parts, int count, off_t offset)
+{
+	ssize_t total = 0;
+	for (int i = 0; i < count; i++)
+		for (size_t done = 0; done < parts[i].iov_len;) {
+			enum page_place place;
+			struct iovec piece = {(uint8_t *)parts[i].iov_base + done, 0};
+			piece.iov_len = find_run(open_files[fd].entry, offset + total, parts[i].iov_len - done, &place);
+			ssize_t got = read_run(fd, place, &piece, 1, offset + total, piece.iov_len);
+			if (got < 0)
+				return got == READ_AGAIN || total == 0 ? got : total;
+			total += got;
+			done += (size_t)got;
+			if ((size_t)got < piece.iov_len)
+				return total;
+		}
+	return total;
+}
+
+ssize_t base_read(int fd, const struct iovec *parts, int count, off_t offset, size_t length)
+{
+	if (length == 0)
+		return read_parts(fd, parts, count, offset);
+	uint64_t evictions = atomic_load(&base->evictions);
+	enum page_place place;
+	bool is_uniform = find_run(open_files[fd].entry, offset, length, &place) == length;
+	ssize_t got = is_uniform ? read_run(fd, place, parts, count, offset, length) : read_mixed(fd, parts, count, offset);
+	atomic_thread_fence(memory_order_acquire);
+	return atomic_load(&base->evictions) == evictions ? got : READ_AGAIN;
+}
+
+int base_advise(int fd, off_t offset, size_t length)
+{
+	const struct map_entry *entry = open_files[fd].entry;
+	for (size_t done = 0, run; done < length; done += run) {
+		enum page_place place;
+		off_t at = offset + (off_t)done;
+		run = find_run(entry, at, length - done, &place);
+		if (place == IN_FILE)
+			real.posix_fadvise(fd, at, (off_t)run, POSIX_FADV_WILLNEED);
+		else if (place == IN_BASE)
+			real.posix_fadvise(own_fd(), offset_of(entry->base_first) + at, (off_t)run, POSIX_FADV_WILLNEED);
+	}
+	return 0;
+}
+
+/* --- writing --- */
+
+bool base_absorbs_write(int fd, const void *page, size_t length, off_t offset)
+{
+	static uint8_t stored[PAGE_SIZE_BYTES];
+	if (length != PAGE_SIZE_BYTES || offset % PAGE_SIZE_BYTES != 0 || !base_covers(fd, offset) ||
+	    (open_files[fd].flags & (O_ACCMODE | O_APPEND)) != O_RDWR || page_lsn(page) > base->lsn)
+		return false;
+	const struct map_entry *entry = open_files[fd].entry;
+	uint64_t evictions = atomic_load(&base->evictions);
+	if (pages_place(entry, (uint32_t)(offset / PAGE_SIZE_BYTES)) != IN_BASE)
+		return false;
+	int saved = errno;
+	bool is_read = real.pread(own_fd(), stored, sizeof stored, offset_of(entry->base_first) + offset) == sizeof stored;
+	errno = saved;
+	atomic_thread_fence(memory_order_acquire);
+	return is_read && atomic_load(&base->evictions) == evictions && hints_only(stored, page, entry->fork);
+}

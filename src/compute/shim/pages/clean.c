@@ -1,0 +1,118 @@
+/*
+ * Pages that were written become clean when storage has them as they are here. The compute's agent sees to that (compute/pgdata/page-cleaning.ts), in three steps:
+ *
+ *   settle        all written pages are marked as settling; whoever writes one takes the mark away
+ *   (the agent)   waits until all WAL from before is in pages, and until whoever was changing pages then has ended
+ *   clean LSN     from now on absent pages are fetched at this LSN, before which that WAL ends; then what is still settling becomes clean
+ *
+ * Both are files that a superuser's function reads: `strata-pages/settle`, and `strata-pages/clean/` with the LSN in hexadecimal digits. They hold the number of pages that were marked.
+ * So is `strata-pages/grow` (grow.c). `strata-pages/trim` evicts what exceeds the limits of the cache and of its base.
+ * `strata-pages/trim/BYTES` first changes the limit of the cache; 0 removes it.
+ *
+ * Never clean are pages whose WAL does not say all: free space maps and visibility maps, unlogged tables, and the first page of a relation, which may be all of a sequence.
+ */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "../shim.h"
+
+#define PREFIX "strata-pages/"
+#define SETTLE PREFIX "settle"
+#define GROW PREFIX "grow"
+#define TRIM PREFIX "trim"
+#define CLEAN PREFIX "clean/"
+#define HOLD_WAITS 1000
+
+uint64_t clean_lsn(void)
+{
+	uint64_t lsn = map_use == NULL ? 0 : atomic_load(&map_use->fetch_lsn);
+	return lsn == 0 ? map->start_lsn : lsn;
+}
+
+bool clean_is_command(const char *path) { return map_use != NULL && path != NULL && strncmp(path, PREFIX, sizeof PREFIX - 1) == 0; }
+
+/* A file with the number, or NULL for -1. */
+static FILE *answer_with(int64_t pages)
+{
+	static char answer[24];
+	return pages < 0 ? NULL : fmemopen(answer, (size_t)snprintf(answer, sizeof answer, "%lld", (long long)pages), "r");
+}
+
+/* How many pages were changed. */
+static int64_t change_all(uint8_t from, uint8_t to)
+{
+	int64_t count = 0;
+	const struct map_entry *entry;
+	for (uint32_t number = 0; (entry = map_entry_at(number)) != NULL; number++) {
+		if (!map_is_logged(entry) || map_is_gone(entry))
+			continue;
+		_Atomic uint8_t *states = map_states(entry);
+		if (memchr((const void *)states, from, entry->blocks) == NULL)
+			continue;
+		/* An index that was being built when it got its entry. Like all that is unlogged, it stays, and takes nothing of the limit. */
+		bool stays = from == PAGE_SETTLING && map_grows() && grow_is_unlogged(entry->db, entry->rel);
+		int64_t changed = 0;
+		for (uint32_t block = entry->segment == 0; block < entry->blocks; block++) {
+			uint8_t state = atomic_load_explicit(&states[block], memory_order_relaxed);
+			changed += state == from && atomic_compare_exchange_strong(&states[block], &state, stays ? PAGE_CUT : to);
+		}
+		if (stays)
+			evict_count(-changed);
+		else
+			count += changed;
+	}
+	return count;
+}
+
+/* What was kept before a hold began may be settling; what is kept during one begins to settle later, and is not clean before the hold has ended. */
+static bool await_holds(void)
+{
+	for (int waits = 0; atomic_load(&map_use->holds) != 0; waits++) {
+		if (waits == HOLD_WAITS)
+			return false;
+		pause_ms(1);
+	}
+	return true;
+}
+
+/* The first round of a clock may only mark pages as unused. */
+static void trim(void)
+{
+	sigset_t signals;
+	block_signals(&signals);
+	for (int round = 0; round < 2; round++) {
+		base_evict(UINT32_MAX);
+		atomic_store(&map_use->evict_at, map_use->limit);
+		evict_surplus();
+	}
+	restore_signals(&signals);
+}
+
+FILE *clean_open(const char *path)
+{
+	if (strncmp(path, TRIM, sizeof TRIM - 1) == 0) {
+		if (path[sizeof TRIM - 1] == '/')
+			map_use->limit = strtoull(path + sizeof TRIM, NULL, 10) / PAGE_SIZE_BYTES;
+		trim();
+		return answer_with(0);
+	}
+	if (strcmp(path, GROW) == 0)
+		return answer_with(grow_map());
+	if (strcmp(path, SETTLE) == 0)
+		return answer_with(change_all(PAGE_PRESENT, PAGE_SETTLING));
+	uint64_t lsn = strncmp(path, CLEAN, sizeof CLEAN - 1) == 0 ? strtoull(path + sizeof CLEAN - 1, NULL, 16) : 0;
+	if (lsn < clean_lsn() || !await_holds()) {
+		errno = lsn < clean_lsn() ? EINVAL : EBUSY;
+		return NULL;
+	}
+	atomic_store(&map_use->fetch_lsn, lsn);
+	int64_t cleaned = change_all(PAGE_SETTLING, PAGE_CLEAN_UNUSED);
+	atomic_store(&map_use->evict_at, map_use->limit);
+	sigset_t signals;
+	block_signals(&signals);
+	evict_surplus();
+	restore_signals(&signals);
+	return answer_with(cleaned);
+}

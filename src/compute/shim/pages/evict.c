@@ -1,0 +1,183 @@
+/*
+ * Pages leave that nobody uses, so that the local files hold no more than the limit. Only a clean page may: one that was fetched and not written since, or that storage has
+ * by now as it is here (clean.c). So the pageserver has the same for every absent page.
+ *
+ * Who brings pages beyond the limit makes room, one process at a time. It goes round all pages as a clock does: a clean page is marked as unused, and leaves when the mark is
+ * still there the next time. A read takes the mark away, which costs it nothing when there is none. One look goes round once at most, so that what has just come is still there for who wants it.
+ *
+ * To leave, a page is claimed, `evictions` grows, then a hole is made in the file, then the page is absent. Whoever read it meanwhile, having seen it present, may have got zeroes: so each read
+ * looks at `evictions` before it looks at the states, and again at its end (pages_stayed). Who writes makes the page `present` first, and that is never claimed.
+ */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "../shim.h"
+
+/* Room is made for so many more at once (in a small cache for a quarter of it), several times what one process has under way. */
+#define ROOM_PAGES 1024
+#define MAX_HOLE 1024
+/* A read evicts at most this many pages from the base, however far its limit was lowered. */
+#define MAX_BASE_EVICTIONS 16384
+/* Reads are counted together only now and then: the counter is everybody's. */
+#define COUNTED_READS 256
+
+static uint32_t reads, misses;
+
+void evict_load(void)
+{
+	const char *size = getenv("STRATA_CACHE_SIZE");
+	/* The process that prefetches (warm.c) starts later than Postgres, and the agent may have changed the limit by then. */
+	if (map_use != NULL && getenv("STRATA_WARM_PAGES") == NULL)
+		map_use->limit = map_use->evict_at = size == NULL ? 0 : strtoull(size, NULL, 10) / PAGE_SIZE_BYTES;
+}
+
+void evict_hold(void)
+{
+	if (map_use != NULL)
+		atomic_fetch_add(&map_use->holds, 1);
+}
+
+void evict_resume(void)
+{
+	if (map_use != NULL)
+		atomic_fetch_sub(&map_use->holds, 1);
+}
+
+void evict_count(int64_t pages)
+{
+	if (map_use != NULL)
+		atomic_fetch_add(&map_use->pages, (uint64_t)pages);
+}
+
+__attribute__((destructor)) static void bring_reads(void)
+{
+	if (map_use == NULL || reads == 0)
+		return;
+	atomic_fetch_add_explicit(&map_use->reads, reads, memory_order_relaxed);
+	atomic_fetch_add_explicit(&map_use->misses, misses, memory_order_relaxed);
+	reads = misses = 0;
+}
+
+bool evict_has_room(uint32_t count)
+{
+	return map_use == NULL || map_use->limit == 0 || atomic_load(&map_use->pages) + count <= map_use->limit;
+}
+
+bool evict_has_spare_room(uint32_t count) { return evict_has_room(count) && (map_use == NULL || atomic_load(&map_use->evictions) == 0); }
+
+void evict_count_reads(uint32_t pages, uint32_t missed)
+{
+	if (fetches_exactly)
+		return; /* No session has asked for these pages. */
+	reads += pages;
+	misses += missed;
+	if (missed > 0 || reads >= COUNTED_READS)
+		bring_reads();
+}
+
+/* Of claimed pages of one file: they are absent afterwards, or clean as they were. */
+static bool make_hole(int fd, const struct map_entry *entry, uint32_t first, uint32_t count)
+{
+	atomic_fetch_add(&map_use->evictions, count);
+	bool made = real.fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, (off_t)first * PAGE_SIZE_BYTES, (off_t)count * PAGE_SIZE_BYTES) == 0;
+	pages_set_states(entry, first, first + count, made ? map_absent_state(entry) : PAGE_CLEAN);
+	if (made)
+		evict_count(-(int64_t)count);
+	return made;
+}
+
+/* Claims clean pages from `first` on that nobody has used; how many. */
+static uint32_t claim_unused(_Atomic uint8_t *states, uint32_t first, uint32_t end)
+{
+	uint32_t count = 0;
+	for (; first + count < end && count < MAX_HOLE; count++) {
+		uint8_t expected = PAGE_CLEAN_UNUSED;
+		if (!atomic_compare_exchange_strong(&states[first + count], &expected, PAGE_CLAIMED))
+			break;
+	}
+	return count;
+}
+
+/* The file of an entry with a page that is claimed, so that nobody can take its name away. -1: it cannot be opened. */
+static int open_file(const struct map_entry *entry)
+{
+	char folder[PATH_MAX], path[PATH_MAX];
+	int length = entry->db == 0 ? snprintf(folder, sizeof folder, "%s/global", config.data_dir)
+	                            : snprintf(folder, sizeof folder, "%s/base/%u", config.data_dir, entry->db);
+	if (length < 0 || (size_t)length >= sizeof folder || !files_path(entry, folder, path, sizeof path))
+		return -1;
+	return real.open(path, O_RDWR | O_CLOEXEC);
+}
+
+/* Goes on in one file until no more than `target` pages are here. False when its pages cannot leave. */
+static bool evict_from(const struct map_entry *entry, uint64_t target)
+{
+	_Atomic uint8_t *states = map_states(entry);
+	int fd = -1;
+	bool works = true;
+	uint32_t block = map_use->next_block;
+	while (works && block < entry->blocks && atomic_load(&map_use->pages) > target) {
+		if (block % 8 == 0 && atomic_load_explicit((_Atomic uint64_t *)&states[block], memory_order_relaxed) == 0) {
+			block += 8; /* of all that were never here, in one step */
+			continue;
+		}
+		uint8_t state = atomic_load_explicit(&states[block], memory_order_relaxed);
+		if (state == PAGE_CLEAN)
+			atomic_compare_exchange_strong(&states[block], &state, PAGE_CLEAN_UNUSED);
+		uint32_t count = state == PAGE_CLEAN_UNUSED ? claim_unused(states, block, entry->blocks) : 0;
+		if (count > 0) {
+			if (fd < 0)
+				fd = open_file(entry);
+			if (fd < 0)
+				pages_set_states(entry, block, block + count, PAGE_CLEAN);
+			works = fd >= 0 && make_hole(fd, entry, block, count);
+		}
+		block += count > 0 ? count : 1;
+	}
+	map_use->next_block = block;
+	int error = errno;
+	if (fd >= 0)
+		real.close(fd);
+	errno = error;
+	return works;
+}
+
+static void complain(void)
+{
+	static int64_t logged_ms;
+	if (log_is_due(&logged_ms))
+		shim_log("could not keep the cache within its size limit: %s", strerror(errno));
+}
+
+void evict_surplus(void)
+{
+	base_evict(MAX_BASE_EVICTIONS);
+	if (map_use == NULL || map_use->limit == 0 || atomic_load_explicit(&map_use->pages, memory_order_relaxed) <= atomic_load(&map_use->evict_at))
+		return;
+	uint32_t nobody = 0;
+	if (!atomic_compare_exchange_strong(&map_use->evicting, &nobody, 1))
+		return;
+	int saved = errno;
+	uint64_t limit = map_use->limit, room = limit / 4 < ROOM_PAGES ? limit / 4 : ROOM_PAGES;
+	for (uint32_t looked_at = 0; looked_at < map->entry_count && atomic_load(&map_use->pages) > limit - room;) {
+		const struct map_entry *entry = map_entry_at(map_use->next_entry);
+		bool may_leave = (entry->spc == 1663 || entry->spc == 1664) && !map_is_gone(entry);
+		if (may_leave && !evict_from(entry, limit - room)) {
+			complain();
+			break;
+		}
+		if (!may_leave || map_use->next_block >= entry->blocks) {
+			map_use->next_entry = (map_use->next_entry + 1) % map->entry_count;
+			map_use->next_block = 0;
+			looked_at++;
+		}
+	}
+	/* When what is here has to stay, it is not looked through again for each page that comes. */
+	uint64_t pages = atomic_load(&map_use->pages);
+	atomic_store(&map_use->evict_at, pages <= limit ? limit : pages + ROOM_PAGES);
+	atomic_store(&map_use->evicting, 0);
+	errno = saved;
+}

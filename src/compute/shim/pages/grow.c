@@ -1,0 +1,157 @@
+/*
+ * What was added since the start comes into the page map, so that it can leave like any page (clean.c, evict.c). Only a map with flag 2 has room for that.
+ *
+ * Blocks past an entry's count, and files without an entry, are local and nobody keeps their states. Their writers only count them; when these are many, the compute's agent has
+ * a superuser's function read `strata-pages/grow`. That goes through the files of all databases: entries get the blocks that their files have by now, as present ones, and new files get entries.
+ *
+ *   who reads    may have looked before the map grew, and looks again afterwards (pages_stayed). A descriptor of a file without an entry has `no_entry`, until there is one.
+ *   who writes   may have looked before, too, and marks nothing then. What he writes was changed before the map grew, so storage has the same when the page is clean.
+ *   who cuts     or removes a file keeps the map from growing meanwhile: an absent page past a file's end would come back with the next fetch.
+ */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "../shim.h"
+
+/* Smaller files get no entry: there are only so many, and most files that come and go are small. */
+#define MIN_BLOCKS 32
+#define GROWING (1u << 31)
+#define LOCK_WAITS 1000
+
+const struct map_entry no_entry;
+
+void grow_hold(void)
+{
+	int saved = errno;
+	while (map_grows() && (atomic_fetch_add(&map_use->cutting, 1) & GROWING) != 0) {
+		atomic_fetch_sub(&map_use->cutting, 1);
+		pause_ms(1);
+	}
+	errno = saved;
+}
+
+void grow_resume(void)
+{
+	if (map_grows())
+		atomic_fetch_sub(&map_use->cutting, 1);
+}
+
+void grow_count_write(const struct map_entry *entry, uint32_t first, uint32_t end)
+{
+	uint32_t known = map_within(entry, end);
+	if (known < end && map_grows() && (entry == &no_entry || map_has_room(map, entry)))
+		atomic_fetch_add_explicit(&map_use->written_beyond, end - (first > known ? first : known), memory_order_relaxed);
+}
+
+void grow_find_entry(int fd)
+{
+	struct open_file *file = &open_files[fd];
+	file->seen_entries = map->entry_count;
+	const struct map_entry *entry = map_find(&file->key);
+	struct stat status;
+	if (entry != NULL && !map_is_gone(entry) && (fstat(fd, &status) != 0 || status.st_nlink > 0))
+		file->entry = entry;
+}
+
+bool grow_is_unlogged(uint32_t db, uint32_t rel)
+{
+	char path[PATH_MAX];
+	int length = snprintf(path, sizeof path, "%s/base/%u/%u_init", config.data_dir, db, rel);
+	return length < 0 || (size_t)length >= sizeof path || access(path, F_OK) == 0 || errno != ENOENT;
+}
+
+static void complain(void)
+{
+	static int64_t logged_ms;
+	if (log_is_due(&logged_ms))
+		shim_log("too many files were created since the start: new files cannot be evicted from the cache until the endpoint starts with an empty one");
+}
+
+/* By how many blocks its entry has grown; -1 and errno. */
+static int64_t grow_file(const char *path)
+{
+	struct file_key key;
+	struct stat status;
+	if (!map_may_get(path, &key))
+		return 0;
+	const struct map_entry *entry = map_find(&key);
+	if (entry != NULL && (map_is_gone(entry) || !map_has_room(map, entry)))
+		return 0;
+	if (stat(path, &status) != 0)
+		return errno == ENOENT ? 0 : -1;
+	uint64_t blocks = (uint64_t)status.st_size / PAGE_SIZE_BYTES;
+	if (blocks > map->blocks_per_segment)
+		blocks = map->blocks_per_segment;
+	if (blocks < (entry == NULL ? MIN_BLOCKS : entry->blocks + 1) || grow_is_unlogged(key.db, key.rel))
+		return 0;
+	if (entry == NULL && map->entry_count == map->entry_room) {
+		complain();
+		return 0;
+	}
+	uint32_t before = entry == NULL ? 0 : entry->blocks;
+	if (map_extend(&key, (uint32_t)blocks) != 0)
+		return -1;
+	evict_count((int64_t)blocks - before);
+	return (int64_t)blocks - before;
+}
+
+/* The sum of `visit` over what is in the folder; -1 and errno. */
+static int64_t sum_over(const char *folder, int64_t (*visit)(const char *))
+{
+	DIR *list = real.opendir(folder);
+	if (list == NULL)
+		return errno == ENOENT || errno == ENOTDIR ? 0 : -1;
+	int64_t sum = 0;
+	for (struct dirent *item; sum >= 0 && (item = readdir(list)) != NULL;) {
+		char path[PATH_MAX];
+		int length = snprintf(path, sizeof path, "%s/%s", folder, item->d_name);
+		if (item->d_name[0] < '1' || item->d_name[0] > '9' || length < 0 || (size_t)length >= sizeof path)
+			continue;
+		int64_t more = visit(path);
+		sum = more < 0 ? -1 : sum + more;
+	}
+	int error = errno;
+	closedir(list);
+	errno = error;
+	return sum;
+}
+
+static int64_t grow_database(const char *folder) { return sum_over(folder, grow_file); }
+
+static bool await_cutters(void)
+{
+	for (int waits = 0; waits < LOCK_WAITS; waits++) {
+		uint32_t nobody = 0;
+		if (atomic_compare_exchange_strong(&map_use->cutting, &nobody, GROWING))
+			return true;
+		pause_ms(1);
+	}
+	errno = EBUSY;
+	return false;
+}
+
+int64_t grow_map(void)
+{
+	char base[PATH_MAX + 8];
+	if (!map_grows())
+		return 0;
+	snprintf(base, sizeof base, "%s/base", config.data_dir);
+	sigset_t signals;
+	block_signals(&signals);
+	int64_t blocks = -1;
+	if (await_cutters()) {
+		uint64_t written = atomic_load(&map_use->written_beyond);
+		blocks = sum_over(base, grow_database);
+		if (blocks >= 0)
+			atomic_fetch_sub(&map_use->written_beyond, written);
+		if (blocks != 0)
+			map_seal();
+		atomic_fetch_sub(&map_use->cutting, GROWING);
+	}
+	evict_surplus();
+	restore_signals(&signals);
+	return blocks;
+}

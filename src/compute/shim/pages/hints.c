@@ -1,0 +1,115 @@
+/*
+ * Recognizes page writes that change only hints. A hint is a cached result that Postgres can compute again. Postgres
+ * writes no WAL for a hint, and does not guarantee that the hint reaches the disk (MarkBufferDirtyHint).
+ *
+ * The function copies the stored page, adds the hints of the written page, and compares all bytes. So a change that is
+ * not in this table is a real change, whether or not the page LSN has changed:
+ *
+ *   heap            HEAP_XMIN_COMMITTED or HEAP_XMIN_INVALID, on a tuple that had neither (both mean frozen)
+ *                   HEAP_XMAX_COMMITTED or HEAP_XMAX_INVALID, on a tuple that had neither
+ *                   pd_prune_xid and PD_PAGE_FULL
+ *   btree, hash,    LP_DEAD on an item of a leaf page, and the page's flag for such items
+ *   and GiST
+ *   all of these    pd_checksum, which depends on the other bytes
+ *
+ * No later action depends on one of these hints. Before VACUUM truncates clog or multixacts, it freezes or removes
+ * every older XID with a WAL record, hinted or not. A page that becomes all-visible is a real change.
+ *
+ * The other callers of MarkBufferDirtyHint count as real changes. Losing every update of a free space map would bloat
+ * the table. BRIN's evacuation flag and btree's vacuum cycle ID coordinate operations that are in progress. Sequences
+ * change without WAL. None of these is written by a query that only reads.
+ *
+ * The layouts are those of bufpage.h, itemid.h, htup_details.h, nbtree.h, hash.h and gist.h in Postgres 15 to 19.
+ */
+#include <string.h>
+
+#include "../format.h"
+#include "hints.h"
+
+enum { PD_CHECKSUM = 8, PD_FLAGS = 10, PD_LOWER = 12, PD_UPPER = 14, PD_SPECIAL = 16, PD_VERSION = 18, PD_PRUNE_XID = 20 };
+enum { PAGE_HEADER_BYTES = 24, PAGE_VERSION = PAGE_SIZE_BYTES | 4, PD_PAGE_FULL = 0x0002 };
+enum { LP_NORMAL = 1, LP_DEAD = 3 };
+enum { T_INFOMASK = 20, TUPLE_HEADER_BYTES = 23, XMIN_HINTS = 0x0300, XMAX_HINTS = 0x0c00 };
+/* The special space of all three index types has 16 bytes, and ends with the flags and a page ID. */
+enum { INDEX_SPECIAL = PAGE_SIZE_BYTES - 16, INDEX_FLAGS = PAGE_SIZE_BYTES - 4, INDEX_PAGE_ID = PAGE_SIZE_BYTES - 2 };
+enum { MAX_BT_CYCLE_ID = 0xff7f, BTP_LEAF = 0x01, BTP_DELETED = 0x04, BTP_META = 0x08, BTP_HAS_GARBAGE = 0x40 };
+enum { HASHO_PAGE_ID = 0xff80, LH_OVERFLOW_PAGE = 0x01, LH_BUCKET_PAGE = 0x02, LH_PAGE_HAS_DEAD_TUPLES = 0x80 };
+enum { GIST_PAGE_ID = 0xff81, F_LEAF = 0x01, F_DELETED = 0x02, F_HAS_GARBAGE = 0x10 };
+
+static unsigned read16(const uint8_t *page, unsigned offset) { return page[offset] | (unsigned)page[offset + 1] << 8; }
+
+static void write16(uint8_t *page, unsigned offset, unsigned value)
+{
+	page[offset] = (uint8_t)value;
+	page[offset + 1] = (uint8_t)(value >> 8);
+}
+
+static unsigned item_offset(const uint8_t *page, unsigned item) { return read16(page, item) & 0x7fff; }
+
+static unsigned item_state(const uint8_t *page, unsigned item) { return read16(page, item + 1) >> 7 & 3; }
+
+/* The bit of the pair that was added, if the stored tuple has neither bit and the written tuple has exactly one. */
+static unsigned added_hint(unsigned stored, unsigned written, unsigned pair)
+{
+	return (stored & pair) == 0 && (written & pair) != pair ? written & pair : 0;
+}
+
+static void add_heap_hints(uint8_t *page, const uint8_t *written)
+{
+	unsigned lower = read16(page, PD_LOWER), upper = read16(page, PD_UPPER);
+	for (unsigned item = PAGE_HEADER_BYTES; item + 4 <= lower; item += 4) {
+		unsigned tuple = item_offset(page, item);
+		if (item_state(page, item) != LP_NORMAL || tuple < upper || tuple + TUPLE_HEADER_BYTES > PAGE_SIZE_BYTES)
+			continue;
+		unsigned before = read16(page, tuple + T_INFOMASK), after = read16(written, tuple + T_INFOMASK);
+		unsigned hints = added_hint(before, after, XMIN_HINTS) | added_hint(before, after, XMAX_HINTS);
+		write16(page, tuple + T_INFOMASK, before | hints);
+	}
+	write16(page, PD_FLAGS, (read16(page, PD_FLAGS) & ~PD_PAGE_FULL) | (read16(written, PD_FLAGS) & PD_PAGE_FULL));
+	memcpy(page + PD_PRUNE_XID, written + PD_PRUNE_XID, 4);
+}
+
+/* The flag that says that the page has LP_DEAD items, or 0 if scans mark no items on this kind of page. */
+static unsigned garbage_flag(const uint8_t *page)
+{
+	unsigned id = read16(page, INDEX_PAGE_ID), flags = read16(page, INDEX_FLAGS);
+	if (id <= MAX_BT_CYCLE_ID)
+		return (flags & (BTP_LEAF | BTP_DELETED | BTP_META)) == BTP_LEAF ? BTP_HAS_GARBAGE : 0;
+	if (id == HASHO_PAGE_ID)
+		return (flags & (LH_OVERFLOW_PAGE | LH_BUCKET_PAGE)) != 0 ? LH_PAGE_HAS_DEAD_TUPLES : 0;
+	if (id == GIST_PAGE_ID)
+		return (flags & (F_LEAF | F_DELETED)) == F_LEAF ? F_HAS_GARBAGE : 0;
+	return 0;
+}
+
+static void add_index_hints(uint8_t *page, const uint8_t *written)
+{
+	unsigned flag = garbage_flag(page), lower = read16(page, PD_LOWER);
+	if (flag == 0)
+		return;
+	for (unsigned item = PAGE_HEADER_BYTES; item + 4 <= lower; item += 4)
+		if (item_state(page, item) == LP_NORMAL && item_state(written, item) == LP_DEAD)
+			page[item + 2] |= 1;
+	write16(page, INDEX_FLAGS, read16(page, INDEX_FLAGS) | (read16(written, INDEX_FLAGS) & flag));
+}
+
+bool hints_only(const uint8_t *stored, const uint8_t *written, uint32_t fork)
+{
+	/* Almost every real change has a new page LSN. */
+	if (memcmp(stored, written, PD_CHECKSUM) != 0)
+		return false;
+	unsigned lower = read16(stored, PD_LOWER), upper = read16(stored, PD_UPPER), special = read16(stored, PD_SPECIAL);
+	bool is_known = fork == 0 && read16(stored, PD_VERSION) == PAGE_VERSION && lower <= upper && upper <= special &&
+			(special == PAGE_SIZE_BYTES || special == INDEX_SPECIAL);
+	if (!is_known)
+		return memcmp(stored, written, PAGE_SIZE_BYTES) == 0;
+
+	uint8_t page[PAGE_SIZE_BYTES];
+	memcpy(page, stored, sizeof page);
+	write16(page, PD_CHECKSUM, read16(written, PD_CHECKSUM));
+	if (special == PAGE_SIZE_BYTES)
+		add_heap_hints(page, written);
+	else
+		add_index_hints(page, written);
+	return memcmp(page, written, sizeof page) == 0;
+}

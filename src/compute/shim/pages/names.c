@@ -1,0 +1,215 @@
+/*
+ * The libc calls by which Postgres reaches relation files by name, besides open: cutting, removing, renaming, looking at them, and listing
+ * their folders.
+ */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <unistd.h>
+
+#include "../shim.h"
+
+/* The entry of a path whose file may still have absent pages. */
+static const struct map_entry *live_entry(const char *path)
+{
+	if (!config.active)
+		return NULL;
+	const struct map_entry *entry = map_find_path(path);
+	return entry != NULL && !map_is_gone(entry) ? entry : NULL;
+}
+
+/* True when the map may grow by the file, at any moment. */
+static bool may_grow(const char *path)
+{
+	struct file_key key;
+	return config.active && map_may_get(path, &key);
+}
+
+/* --- cutting --- */
+
+EXPORT int truncate(const char *path, off_t length)
+{
+	ready();
+	if (length < 0 || (live_entry(path) == NULL && !may_grow(path)))
+		return real.truncate(path, length);
+	int fd = open(path, O_RDWR | O_CLOEXEC);
+	if (fd < 0)
+		return -1;
+	int result = ftruncate(fd, length);
+	int error = errno;
+	close(fd);
+	errno = error;
+	return result;
+}
+int truncate64(const char *path, off_t length) EXPORT_ALIAS("truncate");
+
+/* --- removing and renaming --- */
+
+/*
+ * Takes the name away from the entry's file: by unlink, or by renaming another file over it. When that is done the name is wholly
+ * local. When it is not, the file and what it lacks stay as they were.
+ */
+static int replace_name(const struct map_entry *entry, const char *path, const char *renamed_from)
+{
+	struct claim claim;
+	if (files_forgo(entry))
+		return renamed_from == NULL ? 0 : real.rename(renamed_from, path);
+	if (pages_claim(&claim, entry, 0, entry->blocks) != 0)
+		return -1;
+	int result = renamed_from == NULL ? real.unlink(path) : real.rename(renamed_from, path);
+	if (result == 0 || (renamed_from == NULL && errno == ENOENT)) {
+		atomic_store(map_name(entry), NAME_GONE);
+		pages_release_cut(&claim);
+	} else {
+		pages_release(&claim, 0);
+	}
+	return result;
+}
+
+static int remove_name(const char *path)
+{
+	const struct map_entry *entry = live_entry(path);
+	if (entry != NULL)
+		return replace_name(entry, path, NULL);
+	if (relcache_stays(path))
+		return 0;
+	int result = real.unlink(path);
+	if (result == 0 && config.active)
+		decoding_unlinked(path);
+	return result;
+}
+
+EXPORT int unlink(const char *path)
+{
+	ready();
+	if (!may_grow(path))
+		return remove_name(path);
+	grow_hold();
+	int result = remove_name(path);
+	grow_resume();
+	return result;
+}
+
+EXPORT int unlinkat(int directory, const char *path, int flags)
+{
+	ready();
+	if ((directory == AT_FDCWD || path[0] == '/') && (flags & AT_REMOVEDIR) == 0)
+		return unlink(path);
+	return real.unlinkat(directory, path, flags);
+}
+
+/* Makes the whole file present, for good; without one (ENOENT) there is nothing to do. */
+static int ensure_whole(const char *path)
+{
+	int fd = open(path, O_RDONLY | O_CLOEXEC);
+	if (fd < 0)
+		return errno == ENOENT ? 0 : -1;
+	int result = tracked(fd) == NULL ? 0 : pages_keep(fd, 0, UINT32_MAX);
+	int error = errno;
+	close(fd);
+	errno = error;
+	return result;
+}
+
+static int move_name(const char *from, const char *to)
+{
+	const struct map_entry *source = live_entry(from), *target = live_entry(to);
+	if (source != NULL && source == target)
+		return real.rename(from, to);
+	if (config.active && decoding_before_rename(from, to) != 0)
+		return -1;
+	if (source != NULL)
+		evict_hold();
+	int result = source == NULL ? 0 : ensure_whole(from); /* under its new name nobody would know what it lacks */
+	if (result == 0)
+		result = target == NULL ? real.rename(from, to) : replace_name(target, to, from);
+	if (result == 0 && source != NULL)
+		atomic_store(map_name(source), NAME_GONE);
+	if (source != NULL)
+		evict_resume();
+	if (result == 0 && config.active)
+		decoding_renamed(from, to);
+	return result;
+}
+
+EXPORT int rename(const char *from, const char *to)
+{
+	ready();
+	if (!may_grow(from) && !may_grow(to))
+		return move_name(from, to);
+	grow_hold();
+	int result = move_name(from, to);
+	grow_resume();
+	return result;
+}
+
+/* Stdio reads past the shim, so a file that is opened by it is made whole first. */
+EXPORT FILE *fopen(const char *path, const char *mode)
+{
+	ready();
+	if (question_is(path))
+		return question_open(path);
+	if (clean_is_command(path))
+		return clean_open(path);
+	if (live_entry(path) != NULL || may_grow(path)) {
+		evict_hold(); /* for good: nobody tells when it was read */
+		bool cuts = mode != NULL && mode[0] == 'w';
+		if (cuts ? truncate(path, 0) != 0 && errno != ENOENT : ensure_whole(path) != 0)
+			return NULL;
+	}
+	bool reads = mode != NULL && mode[0] == 'r';
+	if (reads)
+		path = installed_path(path);
+	FILE *extension = reads ? extension_open(path) : NULL;
+	return extension != NULL ? extension : real.fopen(control_path(path), mode);
+}
+FILE *fopen64(const char *path, const char *mode) EXPORT_ALIAS("fopen");
+
+/* --- looking at files and folders --- */
+
+/* True when the file may be looked at: it is none of ours, or it is there now. */
+static bool may_look(const char *path)
+{
+	ready();
+	const struct map_entry *entry = live_entry(path);
+	return entry == NULL || files_make(entry, path) == 0;
+}
+
+EXPORT int access(const char *path, int mode) { return may_look(path) ? real.access(control_path(path), mode) : -1; }
+
+/* Older libc versions have __xstat and __lxstat in place of stat and lstat. Which version they take depends on the processor, and their headers say it. */
+#ifndef _STAT_VER
+#define _STAT_VER 0
+#endif
+
+EXPORT int stat(const char *path, struct stat *status)
+{
+	if (!may_look(path))
+		return -1;
+	path = installed_path(control_path(path));
+	return real.stat != NULL ? real.stat(path, status) : real.xstat(_STAT_VER, path, status);
+}
+EXPORT int stat64(const char *path, struct stat64 *status) { return stat(path, (struct stat *)status); }
+int __xstat(int version, const char *path, struct stat *status);
+EXPORT int __xstat(int version, const char *path, struct stat *status) { return (void)version, stat(path, status); }
+int __xstat64(int version, const char *path, struct stat64 *status);
+EXPORT int __xstat64(int version, const char *path, struct stat64 *status) { return (void)version, stat64(path, status); }
+
+EXPORT int lstat(const char *path, struct stat *status)
+{
+	if (!may_look(path))
+		return -1;
+	path = control_path(path);
+	return real.lstat != NULL ? real.lstat(path, status) : real.lxstat(_STAT_VER, path, status);
+}
+EXPORT int lstat64(const char *path, struct stat64 *status) { return lstat(path, (struct stat *)status); }
+int __lxstat(int version, const char *path, struct stat *status);
+EXPORT int __lxstat(int version, const char *path, struct stat *status) { return (void)version, lstat(path, status); }
+int __lxstat64(int version, const char *path, struct stat64 *status);
+EXPORT int __lxstat64(int version, const char *path, struct stat64 *status) { return (void)version, lstat64(path, status); }
+
+EXPORT DIR *opendir(const char *path)
+{
+	ready();
+	return config.active && files_make_all(path) != 0 ? NULL : installed_opendir(path);
+}

@@ -1,0 +1,84 @@
+/*
+ * Pages that a session of the platform is about to need (merge/diff/prefetch.ts). Postgres asks ahead for those of sequential and bitmap scans only; for each other it waits a round trip.
+ *
+ *   LOAD 'strata: fetch DATABASE/FILE FIRST END FIRST END …'   blocks [FIRST, END) of a main fork, rising
+ *   LOAD 'strata: list buffers'                                lists the pages that a new branch should prefetch (warm.c)
+ *
+ * It is advice: what is not there or does not come is no error. It counts only as a whole statement of the platform's superuser.
+ */
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "../server.h"
+#include "../shim.h"
+#include "warm.h"
+
+#define FETCH "LOAD 'strata: fetch "
+#define LIST_BUFFERS "LOAD 'strata: list buffers'"
+
+static utility_function *next;
+
+static bool take_number(const char **text, uint32_t *number)
+{
+	char *end;
+	*number = (uint32_t)strtoul(*text, &end, 10);
+	bool is_one = end > *text && *end != '\0';
+	*text = is_one ? end + 1 : end;
+	return is_one;
+}
+
+static int open_segment(uint32_t db, uint32_t rel, uint32_t segment)
+{
+	char path[64];
+	snprintf(path, sizeof path, segment == 0 ? "base/%u/%u" : "base/%u/%u.%u", db, rel, segment);
+	return open(path, O_RDWR | O_CLOEXEC);
+}
+
+static void close_segment(int fd)
+{
+	pages_await_prefetched();
+	if (fd >= 0)
+		close(fd);
+}
+
+static void fetch(const char *text)
+{
+	uint32_t db, rel, first, end, segment = UINT32_MAX, size = map->blocks_per_segment;
+	int fd = -1;
+	if (!take_number(&text, &db) || !take_number(&text, &rel))
+		return;
+	while (take_number(&text, &first) && take_number(&text, &end)) {
+		for (uint32_t count; first < end; first += count) {
+			uint32_t at = first % size;
+			count = end - first < size - at ? end - first : size - at;
+			if (first / size != segment) {
+				close_segment(fd);
+				segment = first / size;
+				fd = open_segment(db, rel, segment);
+			}
+			if (tracked(fd) != NULL && evict_has_room(count))
+				pages_prefetch(fd, at, at + count);
+		}
+	}
+	close_segment(fd);
+}
+
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
+                       void *completion)
+{
+	if (context == TOP_LEVEL && strncmp(query, FETCH, strlen(FETCH)) == 0 && GetSessionUserId() == BOOTSTRAP_SUPERUSER)
+		fetch(query + strlen(FETCH));
+	else if (context == TOP_LEVEL && strcmp(query, LIST_BUFFERS) == 0 && GetSessionUserId() == BOOTSTRAP_SUPERUSER)
+		warm_save();
+	else
+		next(planned, query, read_only, context, parameters, environment, receiver, completion);
+}
+
+/* After owner_load. */
+void prefetch_load(void)
+{
+	next = hook_utility(on_utility);
+}

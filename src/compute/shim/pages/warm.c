@@ -1,0 +1,145 @@
+/*
+ * The pages that were in use when a server stopped, which the next one that starts with none is given before anybody asks for them.
+ *
+ *   save    Postgres' last act is to give the file of its statistics its name. All sessions are gone by then, and the headers of its buffers tell what each has, and how much it was used of late.
+ *           `warm-pages` in the data directory gets a line for each run of pages, the most used first: the file, the first block in it and how many.
+ *           A running server writes the list on request (prefetch.c). It locks no header, because a wrong line only fetches an unneeded page.
+ *   fetch   In a process of its own (compute/pgdata/warm-pages.ts), in which this library reads such lines, has the pages come as if it read them, and ends before the program begins. A claim must not be
+ *           left behind, so it is asked to end by a signal that waits while there is one.
+ *
+ * The header of a buffer is the same in Postgres 15 to 19 as far as it is read here (storage/buf_internals.h): 0 the page's tablespace, database, relation, fork and block, u32 each; 24 a u32 (from 19 the low half of a u64) that has
+ * the use in bits 18 to 21, and in bit 25 whether it has a page.
+ */
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <unistd.h>
+
+#include "../shim.h"
+#include "warm.h"
+
+#define LIST "warm-pages"
+#define MAX_RUNS 4096
+/* Pages between two that were used come along: they cost less than another request. */
+#define MAX_GAP 3
+/* Asked for at once: who waits for another page meanwhile does not wait long. */
+#define SLICE 16
+#define QUIET_MS 20
+
+#define HEADER_BYTES 64
+#define STATE_OFFSET 24
+#define HAS_PAGE (1u << 25)
+#define DEFAULT_TABLESPACE 1663
+#define GLOBAL_TABLESPACE 1664
+
+extern const uint8_t *BufferDescriptors __attribute__((weak));
+extern int NBuffers __attribute__((weak));
+
+struct page {
+	uint32_t disuse, spc, db, rel, fork, block;
+};
+
+static int compare(const void *left, const void *right)
+{
+	const uint32_t *a = left, *b = right;
+	for (size_t i = 0; i < sizeof(struct page) / 4; i++)
+		if (a[i] != b[i])
+			return a[i] < b[i] ? -1 : 1;
+	return 0;
+}
+
+static size_t find_pages(struct page *pages)
+{
+	size_t count = 0;
+	for (int i = 0; i < NBuffers; i++) {
+		const uint8_t *header = BufferDescriptors + (size_t)i * HEADER_BYTES;
+		uint32_t state;
+		memcpy(&state, header + STATE_OFFSET, 4);
+		struct page *page = &pages[count];
+		memcpy(&page->spc, header, 20);
+		page->disuse = 15 - (state >> 18 & 15);
+		if ((state & HAS_PAGE) != 0 && page->fork < 3 && (page->spc == DEFAULT_TABLESPACE || page->spc == GLOBAL_TABLESPACE))
+			count++;
+	}
+	return count;
+}
+
+static void write_run(FILE *list, const struct page *first, uint32_t count)
+{
+	static const char *const forks[] = {"", "_fsm", "_vm"};
+	uint32_t segment = first->block / map->blocks_per_segment;
+	if (first->spc == GLOBAL_TABLESPACE)
+		fprintf(list, "global/%u%s", first->rel, forks[first->fork]);
+	else
+		fprintf(list, "base/%u/%u%s", first->db, first->rel, forks[first->fork]);
+	if (segment > 0)
+		fprintf(list, ".%u", segment);
+	fprintf(list, " %u %u\n", first->block % map->blocks_per_segment, count);
+}
+
+void warm_save(void)
+{
+	if (&BufferDescriptors == NULL || &NBuffers == NULL || BufferDescriptors == NULL)
+		return;
+	size_t size = (size_t)NBuffers * sizeof(struct page);
+	struct page *pages = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+	FILE *list = pages == MAP_FAILED ? NULL : real.fopen(LIST, "w");
+	if (list != NULL) {
+		size_t count = find_pages(pages);
+		qsort(pages, count, sizeof *pages, compare);
+		for (size_t i = 0, next, runs = 0; i < count && runs < MAX_RUNS; i = next, runs++) {
+			for (next = i + 1; next < count; next++) {
+				const struct page *last = &pages[next - 1], *page = &pages[next];
+				if (memcmp(last, page, offsetof(struct page, block)) != 0 || page->block - last->block > MAX_GAP + 1 ||
+				    page->block / map->blocks_per_segment != last->block / map->blocks_per_segment)
+					break;
+			}
+			write_run(list, &pages[i], pages[next - 1].block - pages[i].block + 1);
+		}
+		fclose(list);
+	}
+	if (pages != MAP_FAILED)
+		munmap(pages, size);
+}
+
+void warm_before_rename(const char *to)
+{
+	if (strcmp(to, "pg_stat/pgstat.stat") == 0)
+		warm_save();
+}
+
+/* Waits while sessions are fetching pages themselves, because they would wait for the same pageserver. */
+static void yield_to_sessions(void)
+{
+	static uint64_t seen_misses;
+	while (map_use != NULL && atomic_load(&map_use->misses) != seen_misses) {
+		seen_misses = atomic_load(&map_use->misses);
+		pause_ms(QUIET_MS);
+	}
+}
+
+void warm_load(void)
+{
+	char path[64];
+	uint32_t first, count;
+	if (getenv("STRATA_WARM_PAGES") == NULL)
+		return;
+	fetches_exactly = true;
+	prctl(PR_SET_PDEATHSIG, SIGTERM);
+	if (chdir(config.data_dir) != 0 || nice(10) == -1)
+		_exit(1);
+	while (scanf("%63s %u %u", path, &first, &count) == 3) {
+		int fd = open(path, O_RDWR | O_CLOEXEC);
+		for (uint32_t done = 0; fd >= 0 && tracked(fd) != NULL && done < count; done += SLICE) {
+			yield_to_sessions();
+			if (!evict_has_room(SLICE) || pages_ensure(fd, first + done, first + (count - done < SLICE ? count : done + SLICE)) != 0)
+				_exit(0);
+		}
+		if (fd >= 0)
+			close(fd);
+	}
+	_exit(0);
+}

@@ -1,0 +1,79 @@
+/*
+ * Extensions that an owner may create though their control files, which belong to the installation, do not say so. Postgres has a word for it, `trusted`: the script runs as the
+ * bootstrap superuser, and the extension belongs to who has created it. The shim adds it to what Postgres reads of the control files of those that compute/admin/extensions.ts names.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "../shim.h"
+
+#define SUFFIX ".control"
+#define MAX_CONTROL_BYTES 16384
+
+static char trusted[4096];  /* names, each between colons */
+static char refusals[4096]; /* lines of name=reason; the last one, without a name, is for all others */
+
+static void take(const char *name, char *to, size_t size)
+{
+	const char *value = getenv(name);
+	if (value != NULL && strlen(value) < size)
+		strcpy(to, value);
+}
+
+void extension_load(void)
+{
+	take("STRATA_EXTENSIONS", trusted, sizeof trusted);
+	take("STRATA_EXTENSION_REFUSALS", refusals, sizeof refusals);
+}
+
+/* The first name in quotes is the extension's. */
+bool extension_refusal(const char *message, char *reason, size_t size)
+{
+	char line[300] = "\n=";
+	const char *name = strchr(message, '"'), *found = NULL;
+	size_t length = name == NULL ? 0 : strcspn(name + 1, "\"");
+	if (length > 0 && length < sizeof line - 3) {
+		snprintf(line, sizeof line, "\n%.*s=", (int)length, name + 1);
+		found = strstr(refusals, line);
+	}
+	if (found == NULL)
+		found = strstr(refusals, strcpy(line, "\n="));
+	if (found == NULL)
+		return false;
+	found += strlen(line);
+	snprintf(reason, size, "%.*s", (int)strcspn(found, "\n"), found);
+	return true;
+}
+
+static bool is_trusted(const char *path)
+{
+	size_t length = strnlen(path, PATH_MAX), end = strlen(SUFFIX);
+	if (trusted[0] == '\0' || length <= end || strcmp(path + length - end, SUFFIX) != 0)
+		return false;
+	const char *name = strrchr(path, '/');
+	char wanted[256];
+	if (name == NULL || (size_t)(path + length - name) >= sizeof wanted)
+		return false;
+	snprintf(wanted, sizeof wanted, ":%.*s:", (int)(path + length - end - name - 1), name + 1);
+	return strstr(trusted, wanted) != NULL || installed_is_main_control(path);
+}
+
+FILE *extension_open(const char *path)
+{
+	if (!config.active || path == NULL || !is_trusted(path))
+		return NULL;
+	FILE *file = real.fopen(path, "r");
+	if (file == NULL)
+		return NULL;
+	char text[MAX_CONTROL_BYTES];
+	size_t length = fread(text, 1, sizeof text, file);
+	fclose(file);
+	static const char addition[] = "\ntrusted = true\n"; /* the last word counts */
+	FILE *shown = length == sizeof text ? NULL : fmemopen(NULL, length + sizeof addition, "w+");
+	if (shown == NULL)
+		return NULL;
+	fwrite(text, 1, length, shown);
+	fwrite(addition, 1, sizeof addition - 1, shown);
+	rewind(shown);
+	return shown;
+}

@@ -1,0 +1,243 @@
+/*
+ * Shows Postgres the extensions of "strata extensions install" as if they were part of its build, which may be read-only. A file that is
+ * missing in the build's library or extension directory is looked up in each package, and a listing of the extension directory continues in
+ * the packages. Nothing is cached, so a running server sees a package as soon as it is installed. A build's own extension hides the package
+ * of that name. This also works without a page map, as under pg_upgrade.
+ *
+ * STRATA_PACKAGES_DIR is the directory of this major (packages/directories.ts). STRATA_PACKAGES has a line NAME=HINT for each package,
+ * with the hint for a statement that misses it.
+ */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+#include <strings.h>
+#include <unistd.h>
+
+#include "../shim.h"
+
+#define MAX_PACKAGES 16
+#define MAX_LISTINGS 8 /* Postgres nests two. */
+#define MAXPGPATH 1024
+#define CONTROL_DIRECTORY "share/extension"
+
+/* Defined by Postgres; NULL in other programs. */
+extern char my_exec_path[] __attribute__((weak));
+extern char pkglib_path[] __attribute__((weak));
+extern void get_share_path(const char *exec_path, char *result) __attribute__((weak));
+
+static const char *root;
+static const char *packages[MAX_PACKAGES], *hints[MAX_PACKAGES];
+static int package_count;
+static char extension_directory[MAXPGPATH + sizeof "/extension"];
+
+static struct listing {
+	DIR *own;   /* the handle that Postgres holds; NULL in a free slot */
+	DIR *added; /* the package that is being read */
+	int next_package;
+} listings[MAX_LISTINGS];
+
+void installed_load(void)
+{
+	const char *directory = getenv("STRATA_PACKAGES_DIR"), *names = getenv("STRATA_PACKAGES");
+	if (directory == NULL || directory[0] != '/' || names == NULL || names[0] == '\0' || get_share_path == NULL)
+		return;
+	root = strdup(directory);
+	for (char *rest = strdup(names); root != NULL && rest != NULL && package_count < MAX_PACKAGES; package_count++) {
+		char *line = strsep(&rest, "\n");
+		packages[package_count] = strsep(&line, "=");
+		hints[package_count] = line == NULL ? "" : line;
+	}
+}
+
+/* False until Postgres has located its build. */
+static bool knows_directories(void)
+{
+	if (package_count == 0 || pkglib_path[0] == '\0')
+		return false;
+	if (extension_directory[0] == '\0') {
+		get_share_path(my_exec_path, extension_directory);
+		strcat(extension_directory, "/extension");
+	}
+	return true;
+}
+
+static bool exists(const char *path)
+{
+	int error = errno;
+	bool found = real.access(path, F_OK) == 0;
+	errno = error;
+	return found;
+}
+
+static bool is_in_build(const char *name, const char *suffix)
+{
+	char path[PATH_MAX];
+	snprintf(path, sizeof path, "%s/%s%s", extension_directory, name, suffix);
+	return exists(path);
+}
+
+/* Writes the file's path to `path`, which has PATH_MAX bytes. */
+static bool find_in_package(const char *package, const char *directory, const char *name, char *path)
+{
+	return snprintf(path, PATH_MAX, "%s/%s/%s/%s", root, package, directory, name) < PATH_MAX && exists(path) && !is_in_build(package, ".control");
+}
+
+static bool is_directly_in(const char *directory, const char *path)
+{
+	size_t length = strlen(directory);
+	return strncmp(path, directory, length) == 0 && strrchr(path, '/') == path + length;
+}
+
+const char *installed_path(const char *path)
+{
+	static __thread char found[PATH_MAX];
+	if (path == NULL || path[0] != '/' || !knows_directories())
+		return path;
+	bool is_library = is_directly_in(pkglib_path, path);
+	if ((!is_library && !is_directly_in(extension_directory, path)) || exists(path))
+		return path;
+	for (int i = 0; i < package_count; i++)
+		if (find_in_package(packages[i], is_library ? "lib" : CONTROL_DIRECTORY, strrchr(path, '/') + 1, found))
+			return found;
+	return path;
+}
+
+bool installed_is_main_control(const char *path)
+{
+	char control[PATH_MAX];
+	for (int i = 0; i < package_count; i++) {
+		snprintf(control, sizeof control, "%s/%s/" CONTROL_DIRECTORY "/%s.control", root, packages[i], packages[i]);
+		if (strcmp(path, control) == 0)
+			return true;
+	}
+	return false;
+}
+
+/* This must remain a tail call: for a name without a slash, glibc searches the run path of the calling library. */
+EXPORT void *dlopen(const char *path, int flags)
+{
+	ready();
+	return real.dlopen(installed_path(path), flags);
+}
+
+/* --- listing the extension directory --- */
+
+static struct listing *listing_of(const DIR *own)
+{
+	for (int i = 0; i < MAX_LISTINGS; i++)
+		if (listings[i].own == own)
+			return &listings[i];
+	return NULL;
+}
+
+DIR *installed_opendir(const char *path)
+{
+	DIR *own = real.opendir(path);
+	struct listing *slot = own != NULL && knows_directories() && strcmp(path, extension_directory) == 0 ? listing_of(NULL) : NULL;
+	if (slot != NULL)
+		*slot = (struct listing){.own = own};
+	return own;
+}
+
+static struct dirent *next_added(struct listing *listing)
+{
+	for (;;) {
+		if (listing->added != NULL) {
+			for (struct dirent *entry; (entry = real.readdir(listing->added)) != NULL;)
+				if (!is_in_build(entry->d_name, ""))
+					return entry;
+			real.closedir(listing->added);
+			listing->added = NULL;
+		}
+		if (listing->next_package == package_count)
+			return NULL;
+		char path[PATH_MAX];
+		if (find_in_package(packages[listing->next_package++], CONTROL_DIRECTORY, "", path))
+			listing->added = real.opendir(path);
+	}
+}
+
+EXPORT struct dirent *readdir(DIR *directory)
+{
+	ready();
+	struct dirent *entry = real.readdir(directory);
+	struct listing *listing = entry == NULL ? listing_of(directory) : NULL;
+	return listing == NULL ? entry : next_added(listing);
+}
+EXPORT struct dirent64 *readdir64(DIR *directory) { return (struct dirent64 *)readdir(directory); }
+
+EXPORT int closedir(DIR *directory)
+{
+	ready();
+	struct listing *listing = listing_of(directory);
+	if (listing != NULL) {
+		if (listing->added != NULL)
+			real.closedir(listing->added);
+		*listing = (struct listing){0};
+	}
+	return real.closedir(directory);
+}
+
+/* --- hints --- */
+
+/* The index of the package of the first quoted name, such as "vector", "postgis_raster" or "$libdir/postgis-3", or -1. */
+static int package_named_in(const char *message)
+{
+	const char *name = strchr(message, '"');
+	if (name == NULL)
+		return -1;
+	for (const char *at = ++name; *at != '\0' && *at != '"'; at++)
+		if (*at == '/')
+			name = at + 1;
+	for (int i = 0; i < package_count; i++) {
+		size_t length = strlen(packages[i]);
+		if (strncmp(name, packages[i], length) == 0 && strchr("\"_-.", name[length]) != NULL)
+			return i;
+	}
+	return -1;
+}
+
+/* The package that the first quoted name misspells, such as "pgvector" or "PostGIS". */
+static const char *package_meant_in(const char *message)
+{
+	const char *name = strchr(message, '"');
+	if (name++ == NULL)
+		return NULL;
+	if (strncasecmp(name, "pg", 2) == 0)
+		name += name[2] == '_' ? 3 : 2;
+	for (int i = 0; i < package_count; i++) {
+		size_t length = strlen(packages[i]);
+		if (strncasecmp(name, packages[i], length) == 0 && name[length] == '"')
+			return packages[i];
+	}
+	return NULL;
+}
+
+bool installed_hint(const char *source_file, const char *message_id, const char *message, char *hint, size_t size)
+{
+	bool is_from_loader = source_file != NULL && strcmp(source_file, "dfmgr.c") == 0;
+	bool is_missing = strcmp(message_id, is_from_loader ? "could not access file \"%s\": %m" : "extension \"%s\" is not available") == 0;
+	if (!is_missing && strcmp(message_id, "could not load library \"%s\": %s") != 0)
+		return false;
+	char path[PATH_MAX];
+	int index = knows_directories() ? package_named_in(message) : -1;
+	const char *package = index < 0 ? NULL : packages[index], *meant = index < 0 && !is_from_loader ? package_meant_in(message) : NULL;
+	bool is_installed = package != NULL && find_in_package(package, "lib", "", path);
+	if (!is_missing && !is_installed)
+		return false;
+	if (!is_missing)
+		snprintf(hint, size,
+		         "If %s was installed after this endpoint started, restart the endpoint with \"strata endpoints suspend BRANCH\". "
+		         "With a distribution's Postgres, install the distribution's package instead.",
+		         package);
+	else if (package != NULL && !is_installed && !is_in_build(package, ".control"))
+		snprintf(hint, size, "%s", hints[index]);
+	else if (meant != NULL)
+		snprintf(hint, size, "Perhaps you meant the extension \"%s\".", meant);
+	else
+		snprintf(hint, size, "The extension is not installed on this host. \"strata extensions\" lists those that are available or can be installed. "
+		                     "Others need your own Postgres build (--pg-bin-dir).");
+	return true;
+}

@@ -1,0 +1,119 @@
+/*
+ * Where a Postgres may connect to, and what it may write on the way. `dblink`, `postgres_fdw` and subscriptions open connections from within Postgres, to whatever their user names and
+ * with any parameter of libpq. They reach other servers, and other branches by the addresses that every client has; they do not reach what stands behind those:
+ *
+ *   - the sockets of computes, by which nobody's password guard and allowed_ips are passed, and at which the platform's own role may log in,
+ *   - the ports of safekeepers and the pageserver,
+ *   - files: libpq 18 appends the secrets of a TLS connection to any that `sslkeylogfile` names. Nothing else in a session appends to a file that it makes, but logical decoding to its own.
+ *
+ * That holds for every process of the server, as users' functions run in sessions, in parallel workers, and wherever a library starts one. All but one: a standby's own connection, which
+ * runs nobody's functions, goes to a safekeeper.
+ */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <netinet/in.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+#include "../shim.h"
+
+#define MOST_PORTS 256
+
+/* Postgres' own; without an address in other programs. */
+extern int MyBackendType __attribute__((weak));
+extern const char *GetBackendTypeDesc(int type) __attribute__((weak));
+
+static char sockets_dir[PATH_MAX];
+static uint16_t ports[MOST_PORTS];
+static size_t port_count;
+
+void outgoing_load(void)
+{
+	const char *directory = getenv("STRATA_SOCKETS"), *at = getenv("STRATA_PORTS");
+	if (directory != NULL && realpath(directory, sockets_dir) == NULL)
+		sockets_dir[0] = '\0';
+	while (at != NULL && *at != '\0' && port_count < MOST_PORTS) {
+		char *end;
+		ports[port_count++] = (uint16_t)strtol(at, &end, 10);
+		at = *end == ',' ? end + 1 : NULL;
+	}
+}
+
+static bool is_bound(void)
+{
+	return config.active && GetBackendTypeDesc != NULL && getpid() != config.postmaster && strcmp(GetBackendTypeDesc(MyBackendType), "walreceiver") != 0;
+}
+
+static bool is_platforms_socket(const struct sockaddr_un *address)
+{
+	char directory[sizeof address->sun_path + 1] = "", real_path[PATH_MAX];
+	memcpy(directory, address->sun_path, sizeof address->sun_path);
+	char *name = strrchr(directory, '/');
+	if (sockets_dir[0] == '\0' || name == NULL || strncmp(name, "/.s.PGSQL.", 10) != 0)
+		return false;
+	*name = '\0';
+	size_t length = strlen(sockets_dir);
+	return realpath(directory, real_path) != NULL && strncmp(real_path, sockets_dir, length) == 0 && (real_path[length] == '/' || real_path[length] == '\0');
+}
+
+/* Of this machine's own addresses the services have 127.0.0.1, which "any address" means too. */
+static bool is_this_machine(const struct in_addr *address)
+{
+	uint32_t value = ntohl(address->s_addr);
+	return value >> 24 == 127 || value == 0;
+}
+
+static bool is_platforms_port(const struct sockaddr *address)
+{
+	const struct sockaddr_in *four = (const void *)address;
+	const struct sockaddr_in6 *six = (const void *)address;
+	struct in_addr mapped;
+	memcpy(&mapped, &six->sin6_addr.s6_addr[12], sizeof mapped);
+	bool is_here = address->sa_family == AF_INET ? is_this_machine(&four->sin_addr)
+	                                             : IN6_IS_ADDR_LOOPBACK(&six->sin6_addr) || IN6_IS_ADDR_UNSPECIFIED(&six->sin6_addr) ||
+	                                                   (IN6_IS_ADDR_V4MAPPED(&six->sin6_addr) && is_this_machine(&mapped));
+	uint16_t port = ntohs(address->sa_family == AF_INET ? four->sin_port : six->sin6_port);
+	for (size_t i = 0; is_here && i < port_count; i++)
+		if (ports[i] == port)
+			return true;
+	return false;
+}
+
+int outgoing_connect(int fd, const struct sockaddr *address, socklen_t length)
+{
+	static int (*real_connect)(int, const struct sockaddr *, socklen_t);
+	if (real_connect == NULL)
+		*(void **)&real_connect = dlsym(RTLD_NEXT, "connect");
+	return real_connect(fd, address, length);
+}
+
+EXPORT int connect(int fd, const struct sockaddr *address, socklen_t length)
+{
+	if (address != NULL && is_bound()) {
+		struct sockaddr_un local = {.sun_family = AF_UNIX};
+		bool is_refused = false;
+		if (address->sa_family == AF_UNIX) {
+			memcpy(&local, address, length < sizeof local ? length : sizeof local);
+			is_refused = is_platforms_socket(&local);
+		} else if (address->sa_family == AF_INET || address->sa_family == AF_INET6)
+			is_refused = is_platforms_port(address);
+		if (is_refused) {
+			errno = EACCES;
+			return -1;
+		}
+	}
+	return outgoing_connect(fd, address, length);
+}
+
+bool outgoing_may_open(const char *path, int flags)
+{
+	if ((flags & (O_APPEND | O_CREAT)) != (O_APPEND | O_CREAT) || !is_bound())
+		return true;
+	/* What logical decoding puts aside of a large transaction. */
+	return path != NULL && strncmp(path, "pg_replslot/", 12) == 0 && strstr(path, "..") == NULL;
+}

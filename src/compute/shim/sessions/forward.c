@@ -1,0 +1,357 @@
+/*
+ * What the pool needs to know to forward writes from a read replica to the primary (proxy/pool/forwarding.ts). This runs
+ * only in the pooled backends of forwarding clients, so any other session on a replica is a stock standby session.
+ *
+ * A *refusal* is an error that only a standby raises. The statement then belongs on the primary, so no handler may
+ * recover from it: the shim cancels whatever catches it, until the error reaches the client.
+ *
+ * A transaction is *movable* while it has done nothing but set its characteristics, settings and savepoints. The pool
+ * can then begin it again on the primary, from the statements that Postgres has executed.
+ *
+ * Reports (channel.c):
+ *
+ *   REFUSED   before the ErrorResponse of a refusal; empty
+ *   BEGUN     on a standby, before ReadyForQuery in a transaction: its statements, each ending in a zero byte, in the
+ *             client's encoding; empty if it is not movable
+ *   POSITION  before ReadyForQuery outside a transaction: u64 LSN, little-endian. On a primary, everything that the
+ *             session has written or seen durably is below it. On a standby, it is the end of the replayed WAL.
+ */
+#include <signal.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "session.h"
+#include "../shim.h"
+
+#define REFUSED 'r'
+#define BEGUN 'b'
+#define POSITION 'w'
+/* A startup parameter of the pool. */
+#define FORWARDS "strata.pool_forwards"
+#define STATEMENTS_BYTES_MAX (16 * 1024)
+
+#define QUERY_CANCELED (5 | 7 << 6 | 0 << 12 | 1 << 18 | 4 << 24) /* 57014 */
+#define INTERNAL_ERROR (('X' - '0') | ('X' - '0') << 6)           /* XX000 */
+
+/* The rest of this part is Postgres' own, and the same in 15 to 19. utils/elog.h: */
+struct error_callback {
+	struct error_callback *previous;
+	void (*callback)(void *argument);
+	void *argument;
+};
+extern struct error_callback *error_context_stack __attribute__((weak));
+extern int geterrcode(void) __attribute__((weak));
+extern struct error *CopyErrorData(void) __attribute__((weak));
+extern void FreeErrorData(struct error *error) __attribute__((weak));
+extern void *TopMemoryContext __attribute__((weak));
+extern volatile sig_atomic_t InterruptPending __attribute__((weak)), QueryCancelPending __attribute__((weak));
+
+/* access/xact.h */
+enum { COMMITTED = 0, ABORTED = 2, WILL_COMMIT = 5 };
+enum { SUBTRANSACTION_COMMITTED = 1, SUBTRANSACTION_ABORTED = 2 };
+extern void RegisterXactCallback(void (*callback)(int event, void *argument), void *argument) __attribute__((weak));
+extern void RegisterSubXactCallback(void (*callback)(int event, uint32_t id, uint32_t parent, void *argument), void *argument) __attribute__((weak));
+extern int GetCurrentTransactionNestLevel(void) __attribute__((weak));
+extern bool IsAbortedTransactionBlockState(void) __attribute__((weak));
+extern bool IsTransactionState(void) __attribute__((weak));
+extern int XactIsoLevel __attribute__((weak));
+extern bool DefaultXactReadOnly __attribute__((weak)), XactDeferrable __attribute__((weak)), FirstSnapshotSet __attribute__((weak));
+static const char *const isolation_levels[] = {"READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"};
+
+/* access/xlog.h */
+extern uint64_t XactLastCommitEnd __attribute__((weak));
+extern uint64_t GetFlushRecPtr(void *timeline) __attribute__((weak));
+extern uint64_t GetXLogReplayRecPtr(void *timeline) __attribute__((weak));
+
+/* TransactionStmt (nodes/parsenodes.h) */
+struct transaction_statement {
+	int type, kind;
+	void *options, *savepoint, *prepared_name;
+	bool chains;
+};
+#define ROLLBACK_TO 6
+extern void (*ExecutorStart_hook)(void *query, int flags) __attribute__((weak));
+extern void standard_ExecutorStart(void *query, int flags) __attribute__((weak));
+extern char *pg_server_to_client(const char *text, int length) __attribute__((weak));
+
+static bool is_forwarding, is_standby;
+static utility_function *next_utility;
+static void (*next_executor)(void *query, int flags);
+static bool_check *check_read_only;
+static struct {
+	int begin, start, commit, rollback, savepoint, release, set, reset, set_constraints, show;
+} tags;
+
+/* The refusal that has not reached the client yet. Its code is 0 if there is none. */
+static struct {
+	int code;
+	char message[256];
+} refusal;
+/* The error that Postgres raises next is a refusal. */
+static bool expects_refusal;
+
+/*
+ * A standby makes every transaction read-only, so Postgres does not record whether the user asked for that. The mode is
+ * unknown after a function has set it, because a function's SET clause reverts it without calling a hook.
+ */
+struct transaction {
+	bool is_started, is_immovable, is_mode_unknown;
+	/* The nesting level at which the user made it read-only, or 0. */
+	int read_only_level;
+};
+static struct transaction transaction;
+static struct bytes statements;
+/* What COMMIT AND CHAIN or ROLLBACK AND CHAIN is about to start, and an equivalent BEGIN. */
+static struct transaction chained;
+static char chained_begin[96];
+/* The client's own BEGIN or SET is running. */
+static bool is_setting;
+/* A transaction has ended since the pool last received the session's state. */
+static bool has_ended;
+
+static void start_transaction(void)
+{
+	if (!transaction.is_started)
+		transaction = (struct transaction){.is_started = true, .read_only_level = DefaultXactReadOnly};
+}
+
+static bool is_read_only(void)
+{
+	start_transaction();
+	return transaction.read_only_level > 0 && !transaction.is_mode_unknown;
+}
+
+static void end_transaction(void)
+{
+	has_ended |= transaction.is_started;
+	transaction = chained;
+	chained = (struct transaction){0};
+	statements.length = 0;
+	if (transaction.is_started)
+		bytes_add(&statements, chained_begin, strlen(chained_begin) + 1);
+}
+
+static bool is_refusal(const struct error *error)
+{
+	static const char *const phrases[] = {"during recovery", "recovery is in progress", "while in recovery", "in a hot standby"};
+	/* The check hook of a setting passes its message as an argument. */
+	bool is_of_setting = error->function != NULL && strstr(error->function, "_check_hook") != NULL;
+	const char *text = is_of_setting ? error->message : error->message_id;
+	for (size_t i = 0; text != NULL && i < sizeof phrases / sizeof *phrases; i++)
+		if (strstr(text, phrases[i]) != NULL)
+			return true;
+	return error->code == READ_ONLY_TRANSACTION && !is_read_only();
+}
+
+static void note_refusal(void)
+{
+	void *error_memory = CurrentMemoryContext;
+	CurrentMemoryContext = TopMemoryContext;
+	struct error *error = CopyErrorData();
+	CurrentMemoryContext = error_memory;
+	if (error->level == ERROR && (expects_refusal || is_refusal(error))) {
+		refusal.code = error->code;
+		snprintf(refusal.message, sizeof refusal.message, "%s", error->message == NULL ? "" : error->message);
+	}
+	FreeErrorData(error);
+}
+
+/* Postgres calls this for every message that it raises, before any handler sees it. */
+static void on_message(void *argument)
+{
+	(void)argument;
+	int code = geterrcode();
+	if (refusal.code != 0 && code == QUERY_CANCELED) {
+		errcode(refusal.code);
+		errmsg("%s", refusal.message);
+	} else if (expects_refusal || code == READ_ONLY_TRANSACTION || code == FEATURE_NOT_SUPPORTED || code == NOT_IN_PREREQUISITE_STATE ||
+	           code == INTERNAL_ERROR) {
+		note_refusal();
+	}
+	expects_refusal = false;
+	/* A handler is canceled before its first statement. If no handler catches the error, Postgres drops the cancel. */
+	if (refusal.code != 0 && geterrcode() == refusal.code)
+		InterruptPending = QueryCancelPending = true;
+}
+
+static bool on_read_only(bool *value, void **extra, int source)
+{
+	if (!IsTransactionState())
+		return check_read_only(value, extra, source);
+	int level = GetCurrentTransactionNestLevel();
+	if (!check_read_only(value, extra, source)) {
+		/* A primary rejects READ WRITE only in a read-only transaction, and only after its beginning. */
+		expects_refusal = !is_read_only() || (level == 1 && !FirstSnapshotSet);
+		return false;
+	}
+	if (*value && !is_read_only()) {
+		transaction.read_only_level = level;
+		transaction.is_mode_unknown |= !is_setting;
+	}
+	return true;
+}
+
+static void on_transaction(int event, void *argument)
+{
+	(void)argument;
+	/* For a handler that has ignored the cancel. */
+	if (event == WILL_COMMIT && refusal.code != 0)
+		raise_error(ERROR, refusal.code, refusal.message);
+	if (event == COMMITTED || event == ABORTED)
+		end_transaction();
+}
+
+/* The end of a subtransaction restores the mode that its parent had. */
+static void on_subtransaction(int event, uint32_t id, uint32_t parent, void *argument)
+{
+	(void)id, (void)parent, (void)argument;
+	bool ends = event == SUBTRANSACTION_COMMITTED || event == SUBTRANSACTION_ABORTED;
+	if (ends && transaction.read_only_level >= GetCurrentTransactionNestLevel())
+		transaction.read_only_level = 0;
+}
+
+static void on_executor(void *query, int flags)
+{
+	start_transaction();
+	transaction.is_immovable = true;
+	next_executor(query, flags);
+}
+
+static void prepare_chain(void)
+{
+	/* An error reverts some of the characteristics. */
+	bool is_failed = IsAbortedTransactionBlockState();
+	bool is_unknown = is_failed || transaction.is_mode_unknown, was_read_only = !is_failed && is_read_only();
+	chained = (struct transaction){.is_started = true, .is_immovable = is_unknown, .is_mode_unknown = is_unknown, .read_only_level = was_read_only};
+	snprintf(chained_begin, sizeof chained_begin, "BEGIN ISOLATION LEVEL %s, READ %s, %sDEFERRABLE", isolation_levels[XactIsoLevel],
+	         was_read_only ? "ONLY" : "WRITE", XactDeferrable ? "" : "NOT ");
+	/* Postgres has already aborted this transaction, and calls no callback for it any more. */
+	if (is_failed && GetCurrentTransactionNestLevel() == 1)
+		end_transaction();
+}
+
+static void add_statement(void *planned, const char *query, bool begins)
+{
+	const struct planned_utility utility = utility_of(planned);
+	const char *text = query + (utility.location > 0 ? utility.location : 0);
+	int length = utility.location >= 0 && utility.length > 0 ? utility.length : (int)strlen(text);
+	if (statements.length + (size_t)length > STATEMENTS_BYTES_MAX) {
+		transaction.is_immovable = true;
+		return;
+	}
+	/* In "SET ...; BEGIN", the SET belongs to the transaction block. */
+	if (statements.length == 0 && !begins)
+		bytes_add(&statements, "BEGIN", sizeof "BEGIN");
+	const char *converted = pg_server_to_client(text, length);
+	bytes_add(&statements, converted, converted == text ? (size_t)length : strlen(converted));
+	bytes_add(&statements, "", 1);
+}
+
+static void note_statement(void *planned, const char *query, int tag)
+{
+	const struct transaction_statement *statement = utility_of(planned).statement;
+	if (tag == tags.commit || (tag == tags.rollback && statement->kind != ROLLBACK_TO)) {
+		if (statement->chains)
+			prepare_chain();
+		return;
+	}
+	start_transaction();
+	bool begins = tag == tags.begin || tag == tags.start;
+	is_setting = begins || tag == tags.set;
+	if (is_setting || tag == tags.reset || tag == tags.set_constraints || tag == tags.savepoint || tag == tags.release || tag == tags.rollback)
+		add_statement(planned, query, begins);
+	else if (tag != tags.show)
+		transaction.is_immovable = true;
+}
+
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
+                       void *completion)
+{
+	bool had_snapshot = FirstSnapshotSet;
+	if (context == TOP_LEVEL)
+		note_statement(planned, query, CreateCommandTag(planned));
+	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
+	is_setting = false;
+	/* SET TRANSACTION SNAPSHOT has imported a snapshot of this server. */
+	if (!had_snapshot && FirstSnapshotSet)
+		transaction.is_immovable = true;
+}
+
+static void report_position(void)
+{
+	uint64_t lsn = is_standby ? GetXLogReplayRecPtr(NULL) : GetFlushRecPtr(NULL);
+	/* An asynchronous commit is not flushed yet. */
+	if (XactLastCommitEnd > lsn)
+		lsn = XactLastCommitEnd;
+	channel_send(POSITION, &lsn, sizeof lsn);
+}
+
+static void report_begun(bool is_failed)
+{
+	/* The primary would lack the session state that an earlier transaction has left. */
+	transaction.is_immovable |= is_failed || (has_ended && session_has_unreported_state());
+	has_ended &= transaction.is_immovable;
+	channel_send(BEGUN, statements.data, transaction.is_immovable ? 0 : statements.length);
+}
+
+void forward_reset(void)
+{
+	chained = (struct transaction){0};
+	end_transaction();
+	has_ended = false;
+}
+
+void forward_before_message(char type, const char *body)
+{
+	static struct error_callback callback = {.callback = on_message};
+	if (!is_forwarding)
+		return;
+	if (type == 'E') {
+		if (refusal.code != 0)
+			channel_send(REFUSED, NULL, 0);
+		refusal.code = 0;
+		is_setting = false;
+		chained = (struct transaction){0};
+	} else if (type == 'V') {
+		/* A fast-path function call bypasses the executor. */
+		start_transaction();
+		transaction.is_immovable = true;
+	} else if (type == 'Z' && body[0] == 'I') {
+		forward_reset();
+		report_position();
+	} else if (type == 'Z' && is_standby) {
+		report_begun(body[0] == 'E');
+	}
+	/* Postgres empties this stack after each error. */
+	if (type == 'Z' && is_standby)
+		error_context_stack = &callback;
+}
+
+bool forward_is_open(void) { return is_forwarding; }
+
+bool forward_is_refusing(void) { return refusal.code != 0; }
+
+void forward_open(void)
+{
+	is_forwarding = GetConfigOption(FORWARDS, true, false) != NULL;
+	is_standby = is_forwarding && RecoveryInProgress();
+	if (!is_standby)
+		return;
+	tags.begin = GetCommandTagEnum("BEGIN");
+	tags.start = GetCommandTagEnum("START TRANSACTION");
+	tags.commit = GetCommandTagEnum("COMMIT");
+	tags.rollback = GetCommandTagEnum("ROLLBACK");
+	tags.savepoint = GetCommandTagEnum("SAVEPOINT");
+	tags.release = GetCommandTagEnum("RELEASE");
+	tags.set = GetCommandTagEnum("SET");
+	tags.reset = GetCommandTagEnum("RESET");
+	tags.set_constraints = GetCommandTagEnum("SET CONSTRAINTS");
+	tags.show = GetCommandTagEnum("SHOW");
+	next_utility = hook_utility(on_utility);
+	next_executor = ExecutorStart_hook != NULL ? ExecutorStart_hook : standard_ExecutorStart;
+	ExecutorStart_hook = on_executor;
+	check_read_only = settings_replace_check("transaction_read_only", on_read_only);
+	RegisterXactCallback(on_transaction, NULL);
+	RegisterSubXactCallback(on_subtransaction, NULL);
+	forward_before_message('Z', "I");
+}

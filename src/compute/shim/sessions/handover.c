@@ -1,0 +1,296 @@
+/*
+ * Clients that the proxy hands over. It has read which endpoint they mean, and gives their own socket to the postmaster, which serves them as if they had connected to
+ * it: TLS, passwords, cancels and all that follows pass between Postgres and its client alone.
+ *
+ * The proxy connects to the server's Unix socket from a socket with a name, which no other client has, and sends one message with the client's descriptor (SCM_RIGHTS):
+ *
+ *   u32 answered   so many of the bytes that follow, an SSLRequest, the client has the answer to: one byte, which Postgres is not to send again
+ *   origin         only if the top bit of `answered` is set: the client's port (u16, big-endian) and its address as text
+ *                  (46 bytes, padded with zeros). The door of a cluster's agent sends it, as its socket leads to a proxy.
+ *   bytes          what the client had sent by then
+ *
+ * `accept` gives the postmaster the client's descriptor for the proxy's, answers the proxy by one byte (0), and keeps that connection open until the client's session has
+ * begun, was refused, or is gone: its end tells the proxy. Another byte (1) says before that its password was wrong. What was read from the client is given first to whoever reads from it, packet by packet, as Postgres refuses a
+ * client that goes on before it was answered.
+ *
+ * A client with an origin is on another host than the proxy that gets its cancel requests. After its authentication, the
+ * handoff connection therefore carries a byte (3), the length of its cancel key (u8), and the key as in BackendKeyData.
+ *
+ * What a client writes into `options` for the proxy, `endpoint=ep-…` or `project=ep-…`, reaches Postgres when it came encrypted. Here it becomes a setting that means
+ * nothing, when it is this endpoint's; with another's Postgres refuses the client, since it knows no such argument.
+ *
+ * A TLS client whose first packet needs the proxy is returned on the same connection (handback.c).
+ */
+#define _GNU_SOURCE
+#include <arpa/inet.h>
+#include <ctype.h>
+#include <dlfcn.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/time.h>
+#include <unistd.h>
+
+#include "../server.h"
+#include "../shim.h"
+
+#define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
+#define MOST_BYTES 16384 /* the proxy sends no more */
+#define MESSAGE_TIMEOUT_MS 1000 /* the message follows the connection at once, unless the proxy has died between them */
+#define MOST_NAME 100
+#define STATUS_OK 0 /* c.h */
+#define STATUS_ERROR -1
+#define HAS_ORIGIN 0x80000000u
+#define MOST_SECRET_BYTES 32 /* MAX_CANCEL_KEY_LENGTH */
+
+struct origin {
+	uint16_t port;
+	char address[INET6_ADDRSTRLEN];
+};
+
+/* Postgres' own (postmaster/postmaster.h); without an address in other programs. */
+extern bool ClientAuthInProgress __attribute__((weak));
+/* libpq/auth.h: called when a client's password has been looked at, before it is told the result. */
+extern void (*ClientAuthentication_hook)(void *port, int status) __attribute__((weak));
+/* miscadmin.h. The key is an int32 before Postgres 18, which makes it an array and adds the length. */
+extern unsigned char MyCancelKey[] __attribute__((weak));
+extern int MyCancelKeyLength __attribute__((weak));
+extern void *palloc0(size_t size) __attribute__((weak));
+extern void *TopMemoryContext __attribute__((weak));
+extern char *MemoryContextStrdup(void *context, const char *text) __attribute__((weak));
+extern void pg_split_opts(char **arguments, int *count, const char *options) __attribute__((weak));
+#define OPTIONS_OFFSET_19 400 /* of cmdline_options in Port (libpq/libpq-be.h) */
+static void (*others_hook)(void *port, int status);
+
+/* The client that was accepted last; in its backend, the one that is served. */
+static struct {
+	int client;
+	int proxy;
+	uint32_t answered;
+	bool is_tls;
+	bool has_origin;
+	struct origin origin;
+	size_t length;
+	size_t read;
+	unsigned char bytes[sizeof(struct origin) + MOST_BYTES];
+} handed = {.client = -1, .proxy = -1};
+
+/* The ids under which clients reach this compute, separated by commas: a replica also serves its endpoint's clients. */
+static char endpoint[2 * MOST_NAME];
+
+void handover_load(void)
+{
+	const char *value = getenv("STRATA_ENDPOINT");
+	if (value != NULL && strlen(value) < sizeof endpoint)
+		strcpy(endpoint, value);
+}
+
+static void leave_proxy(void)
+{
+	if (handed.proxy >= 0)
+		real.close(handed.proxy);
+	handed.proxy = -1;
+}
+
+static void report_cancel_key(void)
+{
+	bool is_array = &MyCancelKeyLength != NULL;
+	size_t length = is_array ? (size_t)MyCancelKeyLength : sizeof(uint32_t);
+	if (MyCancelKey == NULL || length > MOST_SECRET_BYTES)
+		return;
+	uint32_t words[] = {htonl((uint32_t)getpid()), 0};
+	memcpy(&words[1], MyCancelKey, sizeof words[1]);
+	words[1] = htonl(words[1]);
+	unsigned char report[2 + sizeof words[0] + MOST_SECRET_BYTES] = {3, (unsigned char)(sizeof words[0] + length)};
+	memcpy(report + 2, words, sizeof words);
+	if (is_array)
+		memcpy(report + 2 + sizeof words[0], MyCancelKey, length);
+	real.send(handed.proxy, report, 2 + (size_t)report[1], MSG_DONTWAIT | MSG_NOSIGNAL);
+}
+
+static void rewrite_options(char **options);
+
+static void password_tried(void *port, int status)
+{
+	if (others_hook != NULL)
+		others_hook(port, status);
+	if (status == STATUS_ERROR && handed.proxy >= 0)
+		real.send(handed.proxy, "\1", 1, MSG_DONTWAIT | MSG_NOSIGNAL);
+	if (status == STATUS_OK && handed.proxy >= 0 && handed.has_origin)
+		report_cancel_key();
+	if (status == STATUS_OK && handed.client >= 0 && server_major() >= 19)
+		rewrite_options((void *)((char *)port + OPTIONS_OFFSET_19));
+}
+
+/* The client's descriptor, or -1 when the proxy sent none. */
+static int take_client(int proxy)
+{
+	_Alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof(int))];
+	struct iovec parts[] = {{&handed.answered, sizeof handed.answered}, {handed.bytes, sizeof handed.bytes}};
+	struct msghdr message = {.msg_iov = parts, .msg_iovlen = 2, .msg_control = control, .msg_controllen = sizeof control};
+	struct timeval timeout = {.tv_sec = MESSAGE_TIMEOUT_MS / 1000};
+	setsockopt(proxy, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
+	ssize_t length = recvmsg(proxy, &message, MSG_CMSG_CLOEXEC);
+	struct cmsghdr *rights = CMSG_FIRSTHDR(&message);
+	if (length < (ssize_t)sizeof handed.answered || rights == NULL || rights->cmsg_type != SCM_RIGHTS)
+		return -1;
+	int client;
+	memcpy(&client, CMSG_DATA(rights), sizeof client);
+	handed.length = (size_t)length - sizeof handed.answered;
+	handed.read = 0;
+	handed.has_origin = (handed.answered & HAS_ORIGIN) != 0 && handed.length >= sizeof handed.origin;
+	handed.answered &= ~HAS_ORIGIN;
+	if (handed.has_origin) {
+		memcpy(&handed.origin, handed.bytes, sizeof handed.origin);
+		handed.origin.address[sizeof handed.origin.address - 1] = '\0';
+		handed.length -= sizeof handed.origin;
+		memmove(handed.bytes, handed.bytes + sizeof handed.origin, handed.length);
+	}
+	handed.is_tls = handed.answered > 0;
+	return client;
+}
+
+/* As getpeername, but the origin takes precedence. */
+static int client_address(int client, struct sockaddr *address, socklen_t *length)
+{
+	if (!handed.has_origin)
+		return getpeername(client, address, length);
+	struct sockaddr_in v4 = {.sin_family = AF_INET, .sin_port = handed.origin.port};
+	struct sockaddr_in6 v6 = {.sin6_family = AF_INET6, .sin6_port = handed.origin.port};
+	bool is_v4 = inet_pton(AF_INET, handed.origin.address, &v4.sin_addr) == 1;
+	if (*length < sizeof v6 || (!is_v4 && inet_pton(AF_INET6, handed.origin.address, &v6.sin6_addr) != 1))
+		return -1;
+	*length = is_v4 ? sizeof v4 : sizeof v6;
+	memcpy(address, is_v4 ? (void *)&v4 : (void *)&v6, *length);
+	return 0;
+}
+
+EXPORT int accept(int listener, struct sockaddr *restrict address, socklen_t *restrict address_length)
+{
+	ready();
+	socklen_t room = address_length == NULL ? 0 : *address_length;
+	int proxy = NEXT(accept)(listener, address, address_length);
+	if (proxy < 0 || address == NULL || address->sa_family != AF_UNIX || *address_length <= sizeof address->sa_family)
+		return proxy;
+	int client = take_client(proxy);
+	*address_length = room;
+	if (client < 0 || client_address(client, address, address_length) != 0) { /* a client that is gone has no address */
+		if (client >= 0)
+			real.close(client);
+		real.close(proxy);
+		errno = ECONNABORTED;
+		return -1;
+	}
+	fcntl(proxy, F_SETFD, FD_CLOEXEC);
+	real.send(proxy, "", 1, MSG_DONTWAIT | MSG_NOSIGNAL);
+	handed.client = client;
+	handed.proxy = proxy;
+	if (&ClientAuthentication_hook != NULL && ClientAuthentication_hook != password_tried) {
+		others_hook = ClientAuthentication_hook;
+		ClientAuthentication_hook = password_tried;
+	}
+	return client;
+}
+
+void handover_closed(int fd)
+{
+	if (fd != handed.client)
+		return;
+	leave_proxy();
+	handed.client = -1;
+}
+
+ssize_t handover_read(int fd, void *bytes, size_t length, int flags)
+{
+	if (fd != handed.client || handed.read == handed.length)
+		return 0;
+	size_t end = handed.read < handed.answered ? handed.answered : handed.length;
+	size_t given = end - handed.read < length ? end - handed.read : length;
+	memcpy(bytes, handed.bytes + handed.read, given);
+	if ((flags & MSG_PEEK) == 0)
+		handed.read += given;
+	return (ssize_t)given;
+}
+
+bool handover_is_sent(int fd, size_t length)
+{
+	if (fd != handed.client || handed.answered == 0 || length != 1)
+		return false;
+	handed.answered = 0;
+	return true;
+}
+
+bool handover_is_tls(int *client, int *proxy)
+{
+	*client = handed.client;
+	*proxy = handed.proxy;
+	return handed.is_tls && handed.proxy >= 0;
+}
+
+void handover_sleep(void)
+{
+	if (handed.proxy >= 0 && &ClientAuthInProgress != NULL && !ClientAuthInProgress)
+		leave_proxy();
+}
+
+static bool is_own_endpoint(const char *name)
+{
+	for (const char *id = endpoint; *id != '\0';) {
+		size_t length = strcspn(id, ",");
+		if (strncmp(name, id, length) == 0 && (name[length] == '\0' || strcmp(name + length, "-pooler") == 0))
+			return true;
+		id += length + (id[length] == ',');
+	}
+	return false;
+}
+
+/* What Postgres knows for an argument that is for the proxy: a setting of a class that nobody has. NULL for all others. */
+static const char *known_name(const char *argument, const char *before)
+{
+	static char known[3 * MOST_NAME];
+	if (handed.client < 0 || endpoint[0] == '\0' || (strncmp(argument, "endpoint=", 9) != 0 && strncmp(argument, "project=", 8) != 0))
+		return NULL;
+	const char *value = strchr(argument, '=') + 1;
+	if (!is_own_endpoint(value))
+		return NULL;
+	snprintf(known, sizeof known, "%sstrata.endpoint=%.*s", before, (int)strcspn(endpoint, ","), endpoint);
+	return known;
+}
+
+/* From 19 on, Postgres does not call getopt, so the text of the options is changed before Postgres parses it. */
+static void rewrite_options(char **options)
+{
+	if (*options == NULL)
+		return;
+	size_t length = strlen(*options);
+	char **arguments = palloc0((length / 2 + 1) * sizeof *arguments);
+	int count = 0;
+	pg_split_opts(arguments, &count, *options);
+	char *text = palloc0(2 * length + (size_t)count * 3 * MOST_NAME + 1), *end = text;
+	for (int i = 0; i < count; i++) {
+		bool is_value = i > 0 && strcmp(arguments[i - 1], "-c") == 0;
+		bool has_switch = !is_value && strncmp(arguments[i], "-c", 2) == 0;
+		const char *known = known_name(arguments[i] + (has_switch ? 2 : 0), is_value ? "" : "-c");
+		if (known != NULL)
+			end = stpcpy(end, known);
+		for (const char *at = arguments[i]; known == NULL && *at != '\0'; *end++ = *at++)
+			if (*at == '\\' || isspace((unsigned char)*at))
+				*end++ = '\\';
+		*end++ = ' ';
+	}
+	*options = MemoryContextStrdup(TopMemoryContext, text);
+}
+
+EXPORT int getopt(int count, char *const arguments[], const char *options)
+{
+	const char *known = optind < count ? known_name(arguments[optind], "-c") : NULL;
+	if (known != NULL)
+		((const char **)arguments)[optind] = known;
+	int option = NEXT(getopt)(count, arguments, options);
+	if (option == 'c' && optarg != NULL && (known = known_name(optarg, "")) != NULL)
+		optarg = (char *)known;
+	return option;
+}

@@ -1,0 +1,131 @@
+/* The parts of a pooled session's state (session.c), and what they share of Postgres. It is the same in 15 to 19. */
+#ifndef STRATA_SESSION_H
+#define STRATA_SESSION_H
+
+#include "channel.h"
+#include "../server.h"
+
+/* The kinds of private messages (proxy/pool/session/channel.ts). */
+#define RESTORE 'R'
+#define SETTINGS 'S'
+#define SEQUENCES 'Q'
+#define PINS 'P'
+#define PARSED_LOCALLY 'T'
+#define STATEMENTS_DROPPED 'D'
+#define LIST_STATEMENTS 'L'
+#define DEALLOCATE 'X'
+#define RESTORE_SETTINGS 'G'
+
+/* The pool stores at most this much of a client's settings, and of its sequence state. More pins the client. */
+#define CARRIED_BYTES_MAX (64 * 1024)
+
+typedef uintptr_t Datum;
+typedef Datum sql_function(void *call);
+extern Datum DirectFunctionCall1Coll(sql_function *function, Oid collation, Datum argument) __attribute__((weak));
+extern void *CurrentMemoryContext __attribute__((weak));
+extern int client_min_messages __attribute__((weak));
+/* The variable of the client's setting exit_on_error. */
+extern bool ExitOnAnyError __attribute__((weak));
+
+/* utils/hsearch.h. A scan is larger than HASH_SEQ_STATUS. */
+struct hash_scan {
+	void *opaque[8];
+};
+enum { HASH_FIND, HASH_ENTER, HASH_REMOVE };
+extern void *hash_search(void *table, const void *key, int action, bool *found) __attribute__((weak));
+extern long hash_get_num_entries(void *table) __attribute__((weak));
+extern void hash_seq_init(struct hash_scan *scan, void *table) __attribute__((weak));
+extern void *hash_seq_search(struct hash_scan *scan) __attribute__((weak));
+
+/* --- session.c --- */
+
+/* Creates a hash table whose entries begin with an Oid as their key. */
+void *create_oid_table(const char *name, size_t entry_size);
+/* Returns Postgres' hash table of this name in TopMemoryContext, or NULL if it does not exist yet. */
+void *find_table(const char *name);
+/* The same for a table that every backend has. It may be one memory context further down. */
+void *require_table(const char *name);
+/* A transaction of the shim, between those of the client. The caller ensures that an error in it ends the backend. */
+void begin_own_transaction(void);
+void commit_own_transaction(void);
+/* Inside a transaction: whether the session may have state that the pool does not know yet. */
+bool session_has_unreported_state(void);
+
+/* --- session-settings.c --- */
+
+void settings_open(void);
+/* Returns false if the settings cannot be carried. */
+bool settings_save(struct bytes *to);
+void settings_restore(const char *saved, size_t length);
+/* Whether the current transaction has changed a setting that affects how statements are parsed. */
+bool settings_affect_parsing(void);
+void settings_note_change(void);
+/* Functions keep literals and types as they were read, for example in the last client's time zone or search path. */
+void settings_discard_foreign_plans(void);
+/* Replaces the check hook of a boolean setting, and returns the previous hook. */
+typedef bool bool_check(bool *value, void **extra, int source);
+bool_check *settings_replace_check(const char *name, bool_check *check);
+
+/* --- session-functions.c --- */
+
+/* Makes Postgres compile each PL/pgSQL function again at its next call. */
+void functions_discard(void);
+
+/* --- session-sequences.c --- */
+
+void sequences_open(void);
+/* Returns false if the state cannot be carried. */
+bool sequences_save(struct bytes *to);
+void sequences_restore(const char *saved, size_t length);
+
+/* --- session-pins.c --- */
+
+enum pin {
+	PIN_TEMPORARY,
+	PIN_ADVISORY_LOCKS,
+	PIN_CURSORS,
+	PIN_PREPARE,
+	PIN_LISTEN,
+	PIN_SEED,
+	PIN_SETTINGS,
+	PIN_SEQUENCES,
+	/* From here on, the backend cannot serve another client afterwards. */
+	PIN_LOAD,
+	PIN_LIBRARY,
+	PIN_SLOTS,
+	PIN_ORIGIN,
+	PIN_BACKUP,
+	PIN_COUNT
+};
+void pins_open(void);
+void pins_set(enum pin pin, bool is_set);
+/* The backend will serve no other client. */
+void pins_retire(void);
+void pins_report(void);
+/* Unlike pins_report(), this runs no query, so it works inside a transaction. */
+bool pins_may_have_changed(void);
+/* Releases everything that the last client left. Returns whether that client was pinned. */
+bool pins_clear(void);
+
+/* --- session-statements.c --- */
+
+bool statements_exist_from_sql(void);
+void statements_drop_from_sql(void);
+/* Executes a DEALLOCATE if it names a statement that the client has prepared with a Parse message. */
+bool statements_deallocate_in_pool(void *planned);
+/* Makes pg_prepared_statements show the client's own statements from now on. */
+void statements_filter_view(void);
+
+/* --- shard.c --- */
+
+void shard_receive(char kind, const char *payload);
+void shard_before_message(char type, const char *body);
+
+/* --- forward.c --- */
+
+void forward_open(void);
+void forward_before_message(char type, const char *body);
+/* No transaction is open, and the pool knows the session's state. */
+void forward_reset(void);
+
+#endif

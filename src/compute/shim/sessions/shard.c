@@ -1,0 +1,323 @@
+/*
+ * The fence of a shard (docs/internals/sharding.md). The router caches the layout and the schema of a sharded branch.
+ * It states what it assumes before each transaction, and this code checks that against the shard's own state.
+ *
+ * The fence file (compute/pgdata/shard-fence.ts) has the state of each bucket, and a slot for each backend with the
+ * buckets of its transaction. A backend fills its slot and then reads the states. The agent closes buckets and then
+ * reads the slots. One of the two therefore always sees the other.
+ *
+ * Private messages of the router (channel.c), little-endian:
+ *
+ *   ENTER       u8 flags, u16 first bucket, u16 end bucket, u32 schema ID or 0, i64 transaction start time or 0.
+ *               The reply is u8 admitted, i64 transaction start time. With AHEAD, the client's messages follow at once:
+ *               there is a reply only if they are not admitted, and they are discarded up to the next private message.
+ *   CLOCK       i64 time. Waits until the clock is past it, and replies with the clock.
+ *   PRIVILEGED  The next statement is the router's own.
+ *   SCHEMA      Answers the shim's question of the same kind: u8, 1 if the statement may run under the changed schema.
+ */
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <stdatomic.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "session.h"
+#include "../shim.h"
+
+#define ENTER 'N'
+#define CLOCK 'W'
+#define PRIVILEGED 'V'
+#define SCHEMA 'C'
+#define IS_READ 1
+#define AHEAD 2
+/* A startup parameter of the pool. */
+#define ROUTES "strata.pool_routes"
+/* Statements of the functions in sharding/database/. */
+#define BECOME "LOAD 'strata: become "
+#define REQUIRE_ROUTER "LOAD 'strata: require router'"
+
+#define BUCKETS 4096
+#define SLOTS (1 << 18) /* MAX_BACKENDS */
+#define CLOCK_WAIT_MAX_US 10000000
+#define SERIALIZATION_FAILURE (4 | 1 << 24) /* 40001 */
+#define REPEATABLE_READ 2 /* xact.h */
+/* miscadmin.h */
+#define RESTRICTED_OPERATION 2
+#define NO_FORCED_ROW_SECURITY 4
+
+enum { CLOSED, READABLE, OPEN };
+struct fence {
+	_Atomic uint8_t states[BUCKETS];
+	_Atomic uint32_t slot_count, owned_end;
+	/* u16 first bucket, u16 end bucket, u32 process ID whose top bit marks a single read; 0 if idle. */
+	_Atomic uint64_t slots[SLOTS];
+};
+
+struct __attribute__((packed)) entry {
+	uint8_t flags;
+	uint16_t first, end;
+	uint32_t schema_id;
+	int64_t started;
+};
+
+/* Postgres' own, the same in 15 to 19. */
+extern void (*ClientAuthentication_hook)(void *port, int status) __attribute__((weak));
+extern void (*ExecutorStart_hook)(void *query, int flags) __attribute__((weak));
+extern void standard_ExecutorStart(void *query, int flags) __attribute__((weak));
+extern int MyProcNumber __attribute__((weak)); /* from 17 on */
+extern int MyProcPid __attribute__((weak));
+extern int MyBackendId __attribute__((weak));
+extern int XactIsoLevel __attribute__((weak));
+extern bool FirstSnapshotSet __attribute__((weak));
+extern Oid MyDatabaseId __attribute__((weak));
+extern Oid GetUserId(void) __attribute__((weak));
+extern bool superuser(void) __attribute__((weak));
+extern bool superuser_arg(Oid role) __attribute__((weak));
+extern Oid get_namespace_oid(const char *name, bool missing_ok) __attribute__((weak));
+extern Oid get_relname_relid(const char *name, Oid schema) __attribute__((weak));
+extern int64_t GetCurrentTimestamp(void) __attribute__((weak));
+extern int64_t GetCurrentTransactionStartTimestamp(void) __attribute__((weak));
+extern void SetParallelStartTimestamps(int64_t transaction, int64_t statement) __attribute__((weak));
+extern void on_shmem_exit(void (*callback)(int code, Datum argument), Datum argument) __attribute__((weak));
+
+static Oid sharded_database;
+static int is_home;
+static char fence_path[PATH_MAX];
+static struct fence *fence;
+static _Atomic uint64_t *slot;
+static struct entry entry;
+static bool is_entered, is_privileged;
+/* The end of the shard's buckets when the transaction began. Its snapshot may lack the rows that an undo has added since. */
+static uint32_t first_owned_end;
+static bool has_old_snapshot;
+static const struct output_methods *next_output;
+static void (*next_authentication)(void *port, int status);
+static void (*next_executor)(void *query, int flags);
+static utility_function *next_utility;
+
+static void leave(void)
+{
+	is_entered = has_old_snapshot = false;
+	atomic_store(slot, 0);
+}
+
+static void on_backend_exit(int code, Datum argument)
+{
+	(void)code, (void)argument;
+	leave();
+}
+
+static bool admits(const struct entry *wanted)
+{
+	for (int bucket = wanted->first; bucket < wanted->end; bucket++)
+		if (bucket >= BUCKETS || atomic_load(&fence->states[bucket]) < (wanted->flags & IS_READ ? READABLE : OPEN))
+			return false;
+	return true;
+}
+
+static void enter(const char *payload)
+{
+	struct entry wanted;
+	memcpy(&wanted, payload, sizeof wanted);
+	bool is_same = is_entered && wanted.first == entry.first && wanted.end == entry.end;
+	uint64_t holder = (uint32_t)MyProcPid | (wanted.flags & IS_READ ? 1u << 31 : 0);
+	/* The router only widens the buckets of a transaction that has used rows, so the slot still covers them. */
+	uint64_t before = atomic_exchange(slot, wanted.first | (uint64_t)wanted.end << 16 | holder << 32);
+	bool is_admitted = is_same || admits(&wanted);
+	if (is_admitted) {
+		if (!is_entered || !FirstSnapshotSet)
+			first_owned_end = atomic_load(&fence->owned_end);
+		else if (XactIsoLevel >= REPEATABLE_READ && wanted.end > first_owned_end)
+			has_old_snapshot = true;
+		entry = wanted;
+		is_entered = true;
+		/* now() is the same on all shards of a transaction. */
+		if (wanted.started != 0)
+			SetParallelStartTimestamps(wanted.started, wanted.started);
+		if (wanted.flags & AHEAD)
+			return;
+	} else {
+		atomic_store(slot, before);
+		if (wanted.flags & AHEAD)
+			channel_discard();
+	}
+	struct __attribute__((packed)) {
+		uint8_t is_admitted;
+		int64_t started;
+	} reply = {is_admitted, GetCurrentTransactionStartTimestamp()};
+	channel_send(ENTER, &reply, sizeof reply);
+	channel_flush();
+}
+
+static void pass_time(const char *payload)
+{
+	int64_t time;
+	memcpy(&time, payload, sizeof time);
+	int64_t now = GetCurrentTimestamp();
+	if (time - now > CLOCK_WAIT_MAX_US)
+		raise_error(FATAL, CONNECTION_FAILURE, "the clocks of the shards differ by more than 10 s");
+	for (; now <= time; now = GetCurrentTimestamp())
+		usleep(100);
+	channel_send(CLOCK, &now, sizeof now);
+	channel_flush();
+}
+
+void shard_receive(char kind, const char *payload)
+{
+	if (kind == ENTER && fence == NULL)
+		raise_error(FATAL, FEATURE_NOT_SUPPORTED, "the database is no longer sharded: connect again");
+	if (kind == ENTER)
+		enter(payload);
+	else if (kind == CLOCK)
+		pass_time(payload);
+	else if (kind == PRIVILEGED)
+		is_privileged = true;
+}
+
+void shard_before_message(char type, const char *body)
+{
+	if (type == 'Z' || type == 'E')
+		is_privileged = false;
+	if (type == 'Z' && body[0] == 'I' && is_entered)
+		leave();
+}
+
+/* Each stored schema names one relation. The catalog cache shows it exactly when it shows the DDL that came with it. */
+static bool has_schema(uint32_t id)
+{
+	char name[32];
+	snprintf(name, sizeof name, "version_%u", id);
+	Oid schema = get_namespace_oid("strata_shards", true);
+	return schema != 0 && get_relname_relid(name, schema) != 0;
+}
+
+/* The statement has its locks and its snapshot. */
+static void on_executor(void *query, int flags)
+{
+	static struct bytes answer;
+	if (!is_entered && GetUserId() != BOOTSTRAP_SUPERUSER)
+		raise_error(FATAL, FEATURE_NOT_SUPPORTED, "the database has been sharded since this session began: connect again");
+	if (has_old_snapshot)
+		raise_error(ERROR, SERIALIZATION_FAILURE, "could not serialize access because the rows have moved to another shard");
+	if (is_entered && entry.schema_id != 0 && !has_schema(entry.schema_id)) {
+		channel_ask(SCHEMA, "", &answer);
+		if (answer.data[0] != 1)
+			raise_error(ERROR, SERIALIZATION_FAILURE, "could not route the statement because of a concurrent schema change");
+		entry.schema_id = 0;
+	}
+	if (is_entered && entry.flags & IS_READ)
+		atomic_store(slot, 0);
+	next_executor(query, flags);
+}
+
+static void open_fence(void)
+{
+	int fd = real.open(fence_path, O_RDWR | O_CLOEXEC);
+	fence = fd < 0 ? MAP_FAILED : mmap(NULL, sizeof *fence, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+	if (fence == MAP_FAILED)
+		raise_error(FATAL, CONNECTION_FAILURE, "could not open the fence of the shard");
+	real.close(fd);
+	uint32_t number = (uint32_t)(&MyProcNumber != NULL ? MyProcNumber : MyBackendId);
+	uint32_t count = atomic_load(&fence->slot_count);
+	while (count <= number && !atomic_compare_exchange_weak(&fence->slot_count, &count, number + 1))
+		continue;
+	slot = &fence->slots[number];
+	on_shmem_exit(on_backend_exit, 0);
+	next_executor = ExecutorStart_hook != NULL ? ExecutorStart_hook : standard_ExecutorStart;
+	ExecutorStart_hook = on_executor;
+}
+
+/* The other shards do not ask for a password (pg_hba.conf), so this must reject everybody but the router. */
+static void check_session(void)
+{
+	bool is_sharded = MyDatabaseId == sharded_database;
+	if (GetSessionUserId() == BOOTSTRAP_SUPERUSER || (is_home && !is_sharded))
+		return;
+	if (is_sharded && channel_is_pooled() && GetConfigOption(ROUTES, true, false) != NULL)
+		return open_fence();
+	errstart(FATAL, NULL);
+	errcode(FEATURE_NOT_SUPPORTED);
+	errmsg("%s", is_home ? "this database is sharded, and this connection would reach only one shard" : "this endpoint is one shard of a branch");
+	errhint("Use the pooled connection string of the branch, which \"strata connection-string\" prints.");
+	errfinish(__FILE__, __LINE__, __func__);
+}
+
+/* The first ParameterStatus follows the choice of the database, and precedes the login event triggers. */
+static int put_first_messages(char type, const char *body, size_t length)
+{
+	const struct output_methods *output = next_output;
+	if (type == 'S' || type == 'K' || type == 'Z') {
+		PqCommMethods = output;
+		check_session();
+	}
+	return output->put_message(type, body, length);
+}
+
+static void on_authentication(void *port, int status)
+{
+	static struct output_methods methods;
+	if (next_authentication != NULL)
+		next_authentication(port, status);
+	next_output = PqCommMethods;
+	methods = *next_output;
+	methods.put_message = put_first_messages;
+	PqCommMethods = &methods;
+}
+
+/* Only the end of the calling SECURITY DEFINER function restores the user, so the code of that role cannot. */
+static void become(Oid role)
+{
+	Oid user;
+	int security;
+	GetUserIdAndSecContext(&user, &security);
+	if (!superuser() || superuser_arg(role))
+		raise_error(ERROR, INSUFFICIENT_PRIVILEGE, "cannot maintain a table of a superuser on shards");
+	/* Deferred triggers would run as the session's user. */
+	int restriction = superuser_arg(GetSessionUserId()) ? RESTRICTED_OPERATION : 0;
+	SetUserIdAndSecContext(role, security | LOCAL_USER_CHANGE | NO_FORCED_ROW_SECURITY | restriction);
+}
+
+static bool begins_with(const char *text, const char *prefix) { return strncmp(text, prefix, strlen(prefix)) == 0; }
+
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
+                       void *completion)
+{
+	if (context != TOP_LEVEL && begins_with(query, BECOME))
+		return become((Oid)strtoul(query + strlen(BECOME), NULL, 10));
+	bool was_privileged = is_privileged;
+	is_privileged = false;
+	if (strcmp(query, REQUIRE_ROUTER) == 0) {
+		if (!was_privileged)
+			raise_error(ERROR, INSUFFICIENT_PRIVILEGE, "only the router can call this function");
+		return;
+	}
+	/* The transaction may have been prepared under SET LOCAL ROLE. An error restores the user too. */
+	bool ends_prepared = was_privileged && (begins_with(query, "COMMIT PREPARED ") || begins_with(query, "ROLLBACK PREPARED "));
+	Oid user;
+	int security;
+	GetUserIdAndSecContext(&user, &security);
+	if (ends_prepared)
+		SetUserIdAndSecContext(BOOTSTRAP_SUPERUSER, security | LOCAL_USER_CHANGE);
+	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
+	if (ends_prepared)
+		SetUserIdAndSecContext(user, security);
+}
+
+/* STRATA_SHARD is the OID of the sharded database, 1 on the home shard or else 0, and the path of the fence file. */
+void shard_load(void)
+{
+	const char *value = getenv("STRATA_SHARD");
+	int path_at = 0;
+	if (value == NULL)
+		return;
+	if (sscanf(value, "%u %d %n", &sharded_database, &is_home, &path_at) != 2 || strlen(value) >= sizeof fence_path ||
+	    (next_utility = hook_utility(on_utility)) == NULL) {
+		shim_log("cannot run as the shard \"%s\"", value);
+		_exit(1);
+	}
+	strcpy(fence_path, value + path_at);
+	next_authentication = ClientAuthentication_hook;
+	ClientAuthentication_hook = on_authentication;
+}

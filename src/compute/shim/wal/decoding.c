@@ -1,0 +1,230 @@
+/*
+ * Logical decoding by a server whose disk is a cache.
+ *
+ * Its files. A slot (pg_replslot/<name>/state) says from where decoding goes on, a snapshot (pg_logical/snapshots) what the catalogs were there. Postgres writes each under another name and renames it; only
+ * then does it rely on it, and lets go of older WAL and of dead rows of the catalogs. So the file goes into the branch's WAL before that (api/files/decoding-files.ts has the bytes), and whatever
+ * follows from it lies behind it there. A slot is on a quorum when the rename returns, as its client is told that it lasts. The last record of a shutdown is its checkpoint: what is written in the course of
+ * that, the compute's agent adds afterwards (shutdown-state.ts).
+ *
+ * Its WAL. What is from before this server is not in its pg_wal. For a segment that is missing the agent is asked (earlier-wal.ts): a connection to STRATA_WAL_SOCKET, the segment's name,
+ * and an answer of one byte, 1 when it is there now.
+ *
+ * What is decoded leaves this server for others, who keep it. So no more is read of WAL than a quorum has.
+ */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <poll.h>
+#include <stdint.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+#include <unistd.h>
+
+#include "../server.h"
+#include "../shim.h"
+#include "../pages/slru.h"
+#include "../pages/warm.h"
+
+#define SLOTS "pg_replslot/"
+#define SNAPSHOTS "pg_logical/snapshots/"
+#define MAPPINGS "pg_logical/mappings/"
+#define PREFIX "strata.file"
+
+/* ReplicationSlotOnDisk in replication/slot.c: a slot of logical replication has a database. Those that end with their session are kept by nobody. */
+#define SLOT_DATABASE_OFFSET 80
+#define SLOT_PERSISTENCY_OFFSET 84
+#define SLOT_PERSISTENT 0
+#define SLOT_EPHEMERAL 1 /* becomes persistent when its creation completes */
+#define SLOT_BYTES_LEAST 104
+
+#define RM_LOGICALMSG 21
+/* Such records alone make no checkpoint necessary, nor another snapshot. */
+#define XLOG_MARK_UNIMPORTANT 2
+
+#define ANSWER_POLL_MS 100
+
+/* Postgres' own (access/xloginsert.h, access/xlog.h, miscadmin.h); without an address in other programs. */
+extern void XLogBeginInsert(void) __attribute__((weak));
+extern void XLogSetRecordFlags(uint8_t flags) __attribute__((weak));
+extern void XLogRegisterData(const void *bytes, uint32_t length) __attribute__((weak));
+extern uint64_t XLogInsert(uint8_t manager, uint8_t info) __attribute__((weak));
+extern uint64_t GetFlushRecPtr(uint32_t *timeline) __attribute__((weak));
+extern bool IsUnderPostmaster __attribute__((weak));
+extern bool ExitOnAnyError __attribute__((weak));
+extern uint32_t MyDatabaseId __attribute__((weak));
+extern volatile sig_atomic_t ProcDiePending __attribute__((weak));
+
+/* The segment that this process decodes. */
+static struct {
+	int fd;
+	uint64_t start;
+} segment = {.fd = -1};
+
+/* Sessions and walsenders of a database; what keeps the server going has none. */
+static bool is_decoder(void) { return config.wal_socket[0] != '\0' && &MyDatabaseId != NULL && MyDatabaseId != 0; }
+
+/* The checkpointer alone exits on any error, from when it begins the last checkpoint. */
+static bool may_log(void)
+{
+	return config.wal_socket[0] != '\0' && &XLogInsert != NULL && IsUnderPostmaster && !ExitOnAnyError && !RecoveryInProgress();
+}
+
+static bool begins_with(const char *text, const char *start) { return strncmp(text, start, strlen(start)) == 0; }
+
+static bool ends_with(const char *text, const char *end)
+{
+	size_t length = strlen(text), least = strlen(end);
+	return length >= least && strcmp(text + length - least, end) == 0;
+}
+
+/* --- files --- */
+
+/* Where the record ends. */
+static uint64_t log_file(const char *path, const void *bytes, size_t length)
+{
+	struct {
+		uint32_t database, transactional;
+		uint64_t prefix_length, message_length;
+	} header = {.prefix_length = sizeof PREFIX, .message_length = TIMELINE_HEX_LENGTH + strlen(path) + 1 + length};
+	XLogBeginInsert();
+	XLogSetRecordFlags(XLOG_MARK_UNIMPORTANT);
+	XLogRegisterData(&header, sizeof header);
+	XLogRegisterData(PREFIX, sizeof PREFIX);
+	XLogRegisterData(config.timeline, TIMELINE_HEX_LENGTH);
+	XLogRegisterData(path, (uint32_t)strlen(path) + 1);
+	if (length > 0)
+		XLogRegisterData(bytes, (uint32_t)length);
+	return XLogInsert(RM_LOGICALMSG, 0);
+}
+
+static bool is_logical_slot(const unsigned char *bytes, size_t length, uint32_t wanted_persistency)
+{
+	uint32_t database, persistency;
+	if (length < SLOT_BYTES_LEAST)
+		return false;
+	memcpy(&database, bytes + SLOT_DATABASE_OFFSET, sizeof database);
+	memcpy(&persistency, bytes + SLOT_PERSISTENCY_OFFSET, sizeof persistency);
+	return database != 0 && persistency == wanted_persistency;
+}
+
+/* From 19 on, Postgres creates logical slots with wal_level = replica too, but such a compute does not store them. */
+static void check_new_slot(const char *path)
+{
+	if (!config.active || config.wal_socket[0] != '\0' || GetConfigOption == NULL || server_major() < 19)
+		return;
+	unsigned char bytes[SLOT_BYTES_LEAST];
+	int fd = real.open(path, O_RDONLY | O_CLOEXEC);
+	if (fd < 0)
+		return;
+	ssize_t length = real.pread(fd, bytes, sizeof bytes, 0);
+	real.close(fd);
+	if (length > 0 && is_logical_slot(bytes, (size_t)length, SLOT_EPHEMERAL))
+		raise_error(ERROR, NOT_IN_PREREQUISITE_STATE,
+		            "logical replication slots need a read-write endpoint with \"wal_level\" = \"logical\": "
+		            "run \"strata projects update --enable-logical-replication\"");
+}
+
+int decoding_before_rename(const char *from, const char *to)
+{
+	warm_before_rename(to);
+	if (begins_with(to, SLOTS) && ends_with(to, ".tmp/state"))
+		check_new_slot(from);
+	bool is_slot = begins_with(to, SLOTS) && ends_with(to, "/state") && !ends_with(to, ".tmp/state");
+	if ((!is_slot && !(begins_with(to, SNAPSHOTS) && ends_with(to, ".snap"))) || !may_log())
+		return 0;
+	int fd = real.open(from, O_RDONLY | O_CLOEXEC);
+	if (fd < 0)
+		return -1;
+	struct stat status;
+	void *bytes = fstat(fd, &status) == 0 ? mmap(NULL, (size_t)status.st_size, PROT_READ, MAP_PRIVATE, fd, 0) : MAP_FAILED;
+	int error = errno;
+	real.close(fd);
+	errno = error;
+	if (bytes == MAP_FAILED)
+		return -1;
+	size_t length = (size_t)status.st_size;
+	if (!is_slot || is_logical_slot(bytes, length, SLOT_PERSISTENT)) {
+		uint64_t end = log_file(to, bytes, length);
+		if (is_slot && MyDatabaseId != 0)
+			quorum_await(end);
+	}
+	munmap(bytes, length);
+	return 0;
+}
+
+void decoding_renamed(const char *from, const char *to)
+{
+	char path[PATH_MAX];
+	size_t length = strlen(from);
+	bool is_dropped = begins_with(from, SLOTS) && strncmp(to, from, length) == 0 && strcmp(to + length, ".tmp") == 0;
+	if (!is_dropped || !may_log() || length + sizeof "/state" > sizeof path)
+		return;
+	memcpy(path, from, length);
+	strcpy(path + length, "/state");
+	uint64_t end = log_file(path, NULL, 0);
+	if (MyDatabaseId != 0)
+		quorum_await(end);
+}
+
+void decoding_unlinked(const char *path)
+{
+	if (((begins_with(path, SNAPSHOTS) && ends_with(path, ".snap")) || begins_with(path, MAPPINGS)) && may_log())
+		log_file(path, NULL, 0);
+}
+
+/* --- WAL --- */
+
+/* True when the agent says that it is there now. */
+static bool fetch_segment(const char *name)
+{
+	struct sockaddr_un address = {.sun_family = AF_UNIX};
+	strcpy(address.sun_path, config.wal_socket);
+	int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+	if (fd < 0)
+		return false;
+	char answer = 0;
+	if (outgoing_connect(fd, (struct sockaddr *)&address, sizeof address) == 0 && real.send(fd, name, strlen(name), MSG_NOSIGNAL) > 0) {
+		struct pollfd agent = {.fd = fd, .events = POLLIN};
+		while (poll(&agent, 1, ANSWER_POLL_MS) <= 0 && !ProcDiePending && getppid() == config.postmaster)
+			;
+		if (real.recv(fd, &answer, 1, MSG_DONTWAIT) != 1)
+			answer = 0;
+	}
+	real.close(fd);
+	return answer == 1;
+}
+
+int decoding_opened(const char *path, int flags, int fd)
+{
+	uint64_t start;
+	fd = slru_opened(path, fd); /* decoding, too, asks what became of transactions of long ago */
+	if ((flags & O_ACCMODE) != O_RDONLY || !is_decoder() || !wal_is_segment(path, &start))
+		return fd;
+	if (fd < 0 && errno == ENOENT) {
+		if (fetch_segment(strrchr(path, '/') + 1))
+			fd = real.open(path, flags);
+		else
+			errno = ENOENT;
+	}
+	if (fd >= 0) {
+		segment.fd = fd;
+		segment.start = start;
+	}
+	return fd;
+}
+
+void decoding_forget(int fd)
+{
+	if (fd == segment.fd)
+		segment.fd = -1;
+}
+
+int decoding_before_read(int fd, off_t offset, size_t length)
+{
+	if (fd != segment.fd || fd < 0 || config.own_wal)
+		return 0;
+	uint64_t end = segment.start + (uint64_t)offset + length, flushed = GetFlushRecPtr(NULL);
+	return quorum_await(end < flushed ? end : flushed);
+}

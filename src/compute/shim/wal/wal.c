@@ -1,0 +1,61 @@
+/*
+ * Room for WAL. A commit waits until its WAL is safe, so that whoever commits now and then never has much of it on the compute's disk. One large transaction would fill
+ * the disk meanwhile, when storage is slower than Postgres. So the compute's agent says in a file up to where WAL may be written (wal-room.ts):
+ *
+ *   <instance>/wal-room   u64 LSN; a segment that begins there or later is not begun yet. Without the file there is no bound.
+ *
+ * Postgres opens each segment before it writes to it, holding the lock on writing WAL (XLogWrite in access/transam/xlog.c): there it waits. Whoever needs no new WAL goes on;
+ * who does would have to wait for all of this WAL anyway, before its own commit is safe. A checkpoint makes segments ahead of their time, which hold nothing yet: it does not wait.
+ */
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "../shim.h"
+
+#define SEGMENT_BYTES (16ull << 20)
+#define SEGMENTS_PER_NAME (0x100000000ull / SEGMENT_BYTES)
+#define LOOK_AGAIN_MS 10
+
+/* Postgres' own (access/xlog.h); without an address in other programs. */
+extern uint64_t GetXLogInsertRecPtr(void) __attribute__((weak));
+
+bool wal_is_segment(const char *path, uint64_t *start)
+{
+	char digits[9] = "";
+	if (strncmp(path, "pg_wal/", 7) != 0 || strlen(path) != 7 + 24 || strspn(path + 7, "0123456789ABCDEF") != 24)
+		return false;
+	uint64_t low = strtoull(path + 23, NULL, 16);
+	memcpy(digits, path + 15, 8);
+	*start = (strtoull(digits, NULL, 16) * SEGMENTS_PER_NAME + low) * SEGMENT_BYTES;
+	return true;
+}
+
+static uint64_t read_room(void)
+{
+	char path[PATH_MAX + 16];
+	uint64_t room = UINT64_MAX;
+	snprintf(path, sizeof path, "%s/../wal-room", config.data_dir);
+	int fd = real.open(path, O_RDONLY | O_CLOEXEC);
+	if (fd < 0)
+		return UINT64_MAX;
+	if (real.pread(fd, &room, sizeof room, 0) != sizeof room)
+		room = UINT64_MAX;
+	real.close(fd);
+	return room;
+}
+
+void wal_await_room(const char *path, int flags)
+{
+	uint64_t start;
+	if ((flags & O_ACCMODE) == O_RDONLY || !wal_is_segment(path, &start) || &GetXLogInsertRecPtr == NULL || start > GetXLogInsertRecPtr())
+		return;
+	int64_t logged_ms = now_ms();
+	while (start >= read_room() && getppid() == config.postmaster) {
+		pause_ms(LOOK_AGAIN_MS);
+		if (log_is_due(&logged_ms))
+			shim_log("WAL writes are paused until the safekeepers have received the pending WAL");
+	}
+}
