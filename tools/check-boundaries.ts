@@ -25,13 +25,14 @@ const modules = paths.filter((path) => /\.tsx?$/.test(path) && !/\.test\.tsx?$/.
 const linesOf = new Map(modules.map((path) => [path, readFileSync(join(source, path), 'utf8').split('\n')]));
 const importsOf = new Map(modules.map((path) => [path, readImports(path)]));
 
+const forbidden = modules.flatMap(forbiddenImports);
 const violations = [
   ...brokenLinks(root),
   ...paths.filter((path) => EMPTY_NAMES.has(basename(path))).map((path) => `src/${path}: a name that says nothing`),
   ...modules.flatMap(defaultExports),
-  ...modules.flatMap(forbiddenImports),
+  ...forbidden,
   ...crowdedFolders(),
-  ...cycles(),
+  ...(forbidden.length > 0 ? [] : cycles()), // One forbidden import can close dozens of cycles.
 ];
 if (violations.length > 0) {
   console.error(violations.join('\n'));
@@ -78,10 +79,13 @@ function rowOf(path: string, order: readonly string[]): string {
 }
 
 function crowdedFolders(): string[] {
-  const sources = modules.filter((path) => !/\.(test-data|contract|d)\.ts$/.test(path));
+  const sources = globSync('{src,bench,test,tools}/**/*.{ts,tsx,c,h}', {
+    cwd: root,
+    exclude: ['**/node_modules'],
+  }).filter((path) => !/\.(test|test-data|contract|d)\.tsx?$/.test(path));
   return [...Map.groupBy(sources, dirname)]
     .filter(([, files]) => files.length > MAX_FILES_PER_FOLDER)
-    .map(([folder, files]) => `src/${folder}: ${files.length} source files, at most ${MAX_FILES_PER_FOLDER} allowed`);
+    .map(([folder, files]) => `${folder}: ${files.length} source files, at most ${MAX_FILES_PER_FOLDER} allowed`);
 }
 
 /** One line for each import that closes a cycle in a depth-first search. */
