@@ -50,6 +50,9 @@ export type BackupShards = Static<typeof shards>;
 const indexes = record({ objects: list(record({ name: text, size_bytes: bytes, modified_at: time })) }, { next: text });
 export type BackupIndexes = Static<typeof indexes>;
 
+const head = record({ lsn });
+export type BackupHead = Static<typeof head>;
+
 /** A shorter part is the last one of its object. */
 export const OBJECT_PART_BYTES = 8 * 1024 * 1024;
 
@@ -78,7 +81,7 @@ export const backupRoutes = {
     summary: 'Wait until the object store of a cluster has every acknowledged commit of a timeline',
     access,
     query: exactObject({ timeline_id: timelineId }, ['timeline_id']),
-    response: record({ lsn }),
+    response: head,
   },
   'GET /backup_source/shards': {
     summary: 'Wait until the object store of a cluster has all shards of a branch at one consistent point',

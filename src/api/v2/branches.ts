@@ -87,6 +87,9 @@ const upgrade = record({
 });
 export type UpgradeReport = Static<typeof upgrade>;
 
+const upgradePlan = record({ upgrade });
+export type UpgradePlan = Static<typeof upgradePlan>;
+
 const branchUpgraded = record({ branch, operations, backup: branch, upgrade });
 export type BranchUpgraded = Static<typeof branchUpgraded>;
 
@@ -186,7 +189,7 @@ export const branchRoutes = {
   'GET /projects/:project/branches/:branch/upgrade': {
     summary: 'Return the method and the warnings of a major upgrade, in place or into a new branch.',
     query: object({ pg_version: digits, upgrade_method: upgradeMethod, new_branch: flagText }, ['pg_version']),
-    response: record({ upgrade }),
+    response: upgradePlan,
   },
   'POST /projects/:project/branches/:branch/upgrade': {
     summary: 'Upgrade the branch in place to a later Postgres major version, and keep its previous state as a branch.',

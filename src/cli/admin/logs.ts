@@ -4,6 +4,7 @@
 import { existsSync, readdirSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import type { Command } from 'commander';
+import type { LogList } from '../../api/v2/monitoring.ts';
 import { lastLines } from '../../base/disk/last-lines.ts';
 import { readableLogLine } from '../../base/log-line.ts';
 import { type CliContext, type ProjectOptions, openProject, projectCommand } from '../client/context.ts';
@@ -45,7 +46,7 @@ async function printRemoteLog(
   wanted: string,
   options: LogsOptions,
 ): Promise<void> {
-  const { logs } = await api.get<{ logs: readonly string[] }>('/logs');
+  const { logs } = await api.get<LogList>('/logs');
   const name = logs.includes(wanted) ? wanted : await endpointIdOf(context, wanted, options, logs);
   const query = `lines=${options.lines}&follow=${options.follow === true}`;
   for await (const text of api.lines(`/logs/${encodeURIComponent(name)}?${query}`)) {

@@ -1,6 +1,6 @@
 /** `strata branches upgrade`, and what `branches create --pg-version` shares with it. */
 import { type Command, Option } from 'commander';
-import type { Branch, BranchUpgraded, UpgradeMethod, UpgradeReport } from '../../api/v2/branches.ts';
+import type { Branch, BranchUpgraded, UpgradeMethod, UpgradePlan, UpgradeReport } from '../../api/v2/branches.ts';
 import { formatFields } from '../../base/format.ts';
 import { type Ask, confirm } from '../client/ask.ts';
 import {
@@ -91,10 +91,7 @@ export async function announceUpgrade(
 ): Promise<UpgradeReport> {
   const query = new URLSearchParams({ pg_version: String(to), new_branch: String(isNewBranch) });
   if (upgradeMethod !== undefined) query.set('upgrade_method', upgradeMethod);
-  const { upgrade } = await api.get<{ upgrade: UpgradeReport }>(
-    `${pathOf(branch)}?${query.toString()}`,
-    UPGRADE_TIMEOUT_MS,
-  );
+  const { upgrade } = await api.get<UpgradePlan>(`${pathOf(branch)}?${query.toString()}`, UPGRADE_TIMEOUT_MS);
   for (const warning of upgrade.warnings) context.printError(`warning: ${warning}`);
   return upgrade;
 }

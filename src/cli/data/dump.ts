@@ -2,7 +2,7 @@
 import { createWriteStream, renameSync, rmSync } from 'node:fs';
 import { pipeline } from 'node:stream/promises';
 import type { Command } from 'commander';
-import type { Branch } from '../../api/v2/branches.ts';
+import type { Branch, BranchResponse } from '../../api/v2/branches.ts';
 import type { ShardList } from '../../api/v2/shards.ts';
 import { withBranchAt, withTemporaryBranch } from '../client/branch-at.ts';
 import { connectionUri, openClient, withTarget } from '../projects/connect.ts';
@@ -72,7 +72,7 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
       await withBranchAt(context, scope, wanted, options.at, async (branchId) => {
         const uri = await connectionUri(scope, branchId, options);
         const path = `/projects/${scope.project.id}/branches/${branchId}`;
-        const { branch } = await scope.api.get<{ branch: Branch }>(path);
+        const { branch } = await scope.api.get<BranchResponse>(path);
         const isSharded = (await scope.api.get<ShardList>(`${path}/shards`)).database === databaseOf(uri);
         if (!isSharded || options.at !== undefined) return dump(branch, uri, isSharded);
         // Shards have no common snapshot, but nobody writes to a new branch.

@@ -5,6 +5,7 @@ import { pipeline } from 'node:stream/promises';
 import { gunzipSync } from 'node:zlib';
 import type { BackupApi, BackupJob } from '../../api/cluster/backups.ts';
 import {
+  type BackupHead,
   type BackupIndexes,
   type BackupKeys,
   type BackupMetadata,
@@ -47,7 +48,7 @@ function remoteSource(api: BackupApi): BackupSource {
     },
     storeHead: async (timelineId) => {
       const path = `/backup_source/head?timeline_id=${timelineId}`;
-      return parseLsn((await api.get<{ lsn: string }>(path, TIMEOUT_MS).catch(rethrow)).lsn);
+      return parseLsn((await api.get<BackupHead>(path, TIMEOUT_MS).catch(rethrow)).lsn);
     },
     storeShards: async (homeTimelineId) => {
       const path = `/backup_source/shards?timeline_id=${homeTimelineId}`;
