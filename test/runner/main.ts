@@ -1,9 +1,4 @@
-/**
- * The test runner: `npm test -- [--tier TIER]... [AREA]...`. An area is any part of a test file's path.
- *
- *   --save-durations   update durations.json, which makes the longest files start first
- *   --save-names FILE  write the names of the tests to FILE
- */
+/** The test runner behind `npm test`. */
 import { execFileSync } from 'node:child_process';
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { availableParallelism, constants, setPriority } from 'node:os';
@@ -14,8 +9,21 @@ import { buildShim } from '../../src/compute/shim/build.ts';
 import { writeBatches } from './batch.ts';
 import { Report } from './report.ts';
 import { scratchParent } from './scratch.ts';
-import { selectFiles, tierOf } from './tiers.ts';
+import { selectFiles, TIERS, tierOf } from './tiers.ts';
 
+const USAGE = `Usage: npm test -- [OPTION]... [AREA]...
+An area is any part of a test file's path.
+
+  --tier TIER        run only this tier (${TIERS.join(', ')}); can be repeated
+  --save-durations   update durations.json, which makes the longest files start first
+  --save-names FILE  write the names of the tests to FILE`;
+const OPTIONS = {
+  help: { type: 'boolean', short: 'h' },
+  tier: { type: 'string', multiple: true },
+  'no-retries': { type: 'boolean' }, // Accepted for existing scripts. The runner never retries.
+  'save-durations': { type: 'boolean' },
+  'save-names': { type: 'string' },
+} as const;
 /** Most files wait for part of their time, so more of them run than there are CPUs. */
 const CONCURRENCY = Math.min(availableParallelism() + 2, 8);
 const TEST_TIMEOUT_MS = 600_000;
@@ -28,17 +36,8 @@ const DURATIONS_FILE = join(import.meta.dirname, 'durations.json');
 /** The order of shorter files makes no difference. */
 const SAVED_SECONDS_MIN = 5;
 
-const { values: options, positionals: areas } = parseArgs({
-  allowPositionals: true,
-  options: {
-    tier: { type: 'string', multiple: true, default: [] },
-    'no-retries': { type: 'boolean' }, // Accepted for existing scripts. The runner never retries.
-    'save-durations': { type: 'boolean' },
-    'save-names': { type: 'string' },
-  },
-});
+const { options, files } = parseOrExit();
 const durations = JSON.parse(readFileSync(DURATIONS_FILE, 'utf8')) as Record<string, number>;
-const files = selectOrExit();
 
 // `strata scrub` lowers its own priority, and would get almost no CPU beside other tests with a higher one.
 setPriority(constants.priority.PRIORITY_LOW);
@@ -72,11 +71,14 @@ const exitCode = report.failedFiles.size === 0 ? 0 : 1;
 // A process that a failed test has left behind may hold a pipe of the runner open.
 process.stdout.write('', () => process.exit(exitCode));
 
-function selectOrExit(): string[] {
+function parseOrExit() {
   try {
-    return selectFiles(options.tier, areas);
+    const { values, positionals } = parseArgs({ allowPositionals: true, options: OPTIONS });
+    if (!values.help) return { options: values, files: selectFiles(values.tier ?? [], positionals) };
+    console.log(USAGE);
+    return process.exit(0);
   } catch (error) {
-    console.error((error as Error).message);
+    console.error(`${(error as Error).message}\n\n${USAGE}`);
     return process.exit(2);
   }
 }

@@ -49,8 +49,8 @@ export class Report {
 }
 
 /** A test may be defined in a shared file, and run by a test file or by a batch (batch.ts). */
-function fileOf({ entryFile, file }: { readonly entryFile?: string; readonly file?: string }): string {
-  return relative('', (entryFile?.endsWith('.test.ts') ? entryFile : file) ?? '');
+function fileOf({ name, entryFile, file }: { name: string; entryFile?: string; file?: string }): string {
+  return relative('', [entryFile, name].find((path) => path?.endsWith('.test.ts')) ?? file ?? '');
 }
 
 function isSuiteFailure(error: Error): boolean {
