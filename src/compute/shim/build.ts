@@ -5,7 +5,7 @@ export const SHIM_SOURCES: NativeSources = {
   title: 'the page shim',
   prefix: 'strata-shim-',
   directory: import.meta.dirname,
-  subdirectories: ['pages', 'privileges', 'sessions', 'wal'],
+  subdirectories: ['internals', 'pages', 'privileges', 'sessions', 'wal'],
   flags: ['-U_FORTIFY_SOURCE'], // with fortified headers `read` and others would be inline functions, which cannot be defined anew
 };
 

@@ -1,48 +1,48 @@
 /*
- * What several parts of the shim use of Postgres itself: in other programs its functions and variables have no address. The same in 15 to 19 (utils/elog.h, miscadmin.h, tcop/utility.h).
+ * The shim's interface to Postgres. It declares the entries of internals/layouts.h and internals/symbols.h, and adds a
+ * few helpers. Anything else that the shim needs to know about Postgres belongs in those two tables.
  */
 #ifndef STRATA_SERVER_H
 #define STRATA_SERVER_H
 
+#include <setjmp.h>
+#include <signal.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <sys/types.h>
 
-typedef uint32_t Oid;
-#define BOOTSTRAP_SUPERUSER 10
+#include "internals/macros.h"
 
-/* Codes are SQLSTATEs: six bits for each character, the first lowest. */
-#define WARNING 19
-#define ERROR 21
-#define FATAL 22
-#define INSUFFICIENT_PRIVILEGE (4 | 2 << 6 | 5 << 12 | 0 << 18 | 1 << 24) /* 42501 */
-#define READ_ONLY_TRANSACTION (2 | 5 << 6 | 0 << 12 | 0 << 18 | 6 << 24)    /* 25006 */
-#define FEATURE_NOT_SUPPORTED (('A' - '0') << 6)                          /* 0A000 */
-#define CONNECTION_FAILURE (8 << 6 | 6 << 24)                             /* 08006 */
-#define NOT_IN_PREREQUISITE_STATE (5 | 5 << 6)                            /* 55000 */
-#define OUT_OF_MEMORY (5 | 3 << 6 | 2 << 12)                              /* 53200 */
-extern bool errstart(int level, const char *domain) __attribute__((weak));
-extern int errcode(int code) __attribute__((weak));
-extern int errmsg(const char *format, ...) __attribute__((weak));
-extern int errhint(const char *format, ...) __attribute__((weak));
-extern void errfinish(const char *file, int line, const char *function) __attribute__((weak));
+static inline int server_major(void);
 
-/* The beginning of ErrorData (utils/elog.h, the same in 15 to 19). */
-struct error {
-	int level;
-	bool to_server, to_client, hides_statement, hides_context;
-	const char *file;
-	int line;
-	const char *function, *domain, *context_domain;
-	int code;
-	char *message, *detail, *detail_log, *hint, *context, *backtrace;
-	const char *message_id;
-};
+#define TYPE(name, type) typedef type name;
+#define CALLBACK(result, name, parameters) typedef result(*name) parameters;
+#define CONSTANT(name, value) enum { name = value };
+#define DERIVED(name, value, expression) enum { name = value };
+#define VARYING(name, value) static inline int name(void) { return value; }
+#define STRUCT(name, ...) typedef struct name name; struct name { __VA_ARGS__ };
+#define WHOLE_STRUCT STRUCT
+#define FIELD(type, name) __typeof__(type) name;
+#define METHOD(result, name, parameters) result(*name) parameters;
+#define STORAGE(name, size) typedef struct { _Alignas(8) char bytes[size]; } name;
+#define OFFSET(structure, type, field, offset) \
+	static inline size_t structure##_##field##_offset(void) { return offset; } \
+	static inline __typeof__(type) *structure##_##field(const void *base) { return (void *)((char *)base + (offset)); }
+#define ASSUME(condition)
+#define PRIVATE_NAME(name, text) static const char name[] = text;
+#define SINCE(major, ...) __VA_ARGS__
+#define BEFORE(major, ...) __VA_ARGS__
+#define UNCHECKED(...) __VA_ARGS__
+#define FUNCTION(result, name, parameters) extern result name parameters __attribute__((weak));
+#define VARIABLE(type, name) extern type name __attribute__((weak));
+#define ARRAY(type, name) extern type name[] __attribute__((weak));
+#include "internals/layouts.h"
+#include "internals/symbols.h"
+#include "internals/undefine.h"
 
-extern bool RecoveryInProgress(void) __attribute__((weak));
-extern const char *GetConfigOption(const char *name, bool missing_ok, bool restricted) __attribute__((weak));
-
+/* Available once Postgres has initialized its settings. */
 static inline int server_major(void)
 {
 	static int major;
@@ -61,30 +61,17 @@ __attribute__((noreturn)) static inline void raise_error(int level, int code, co
 	__builtin_unreachable();
 }
 
-/* In whose name things are done; the flag is as in a function with SECURITY DEFINER. */
-#define LOCAL_USER_CHANGE 1
-extern Oid GetSessionUserId(void) __attribute__((weak));
-extern void GetUserIdAndSecContext(Oid *user, int *context) __attribute__((weak));
-extern void SetUserIdAndSecContext(Oid user, int context) __attribute__((weak));
-
-typedef void utility_function(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
-                              void *completion);
-extern utility_function *ProcessUtility_hook __attribute__((weak));
-extern utility_function standard_ProcessUtility __attribute__((weak));
-/* The context of a whole statement; what one is made of has another. */
-#define TOP_LEVEL 0
-
-/* Puts `hook` before those that are there, and gives what it is to call next; NULL in other programs. */
-static inline utility_function *hook_utility(utility_function *hook)
+/* Installs `hook` before the existing hooks, and returns the function that it must call. NULL in other programs. */
+static inline ProcessUtility_hook_type hook_utility(ProcessUtility_hook_type hook)
 {
 	if (&ProcessUtility_hook == NULL || standard_ProcessUtility == NULL)
 		return NULL;
-	utility_function *next = ProcessUtility_hook != NULL ? ProcessUtility_hook : standard_ProcessUtility;
+	ProcessUtility_hook_type next = ProcessUtility_hook != NULL ? ProcessUtility_hook : standard_ProcessUtility;
 	ProcessUtility_hook = hook;
 	return next;
 }
 
-/* The end of PlannedStmt (nodes/plannodes.h). The location is in the query's text, or -1. A length of 0 means the rest. */
+/* The location is in the query's text, or -1. A length of 0 means the rest. */
 struct planned_utility {
 	void *statement;
 	int location, length;
@@ -92,15 +79,13 @@ struct planned_utility {
 
 static inline struct planned_utility utility_of(void *planned)
 {
-	int major = server_major();
-	void **statement = (void *)((char *)planned + (major >= 19 ? 160 : major >= 18 ? 144 : major >= 16 ? 120 : 112));
-	/* From 19 on, two lists lie between the statement and its location. */
-	const int *location = (void *)(statement + (major >= 19 ? 3 : 1));
-	return (struct planned_utility){*statement, location[0], location[1]};
+	return (struct planned_utility){*PlannedStmt_utilityStmt(planned), *PlannedStmt_stmt_location(planned),
+	                                *PlannedStmt_stmt_len(planned)};
 }
 
-/* What kind of statement it is: a number that each major has anew, by its name. */
-extern int CreateCommandTag(void *statement) __attribute__((weak));
-extern int GetCommandTagEnum(const char *name) __attribute__((weak));
+static inline void *list_nth(const List *list, int index) { return list->elements[index].ptr_value; }
+
+/* The parse node of a statement. Node types are numbered per major, so the shim compares with examples. */
+static inline Node *parse_example(const char *query) { return ((RawStmt *)list_nth(pg_parse_query(query), 0))->stmt; }
 
 #endif

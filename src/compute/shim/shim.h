@@ -5,6 +5,7 @@
  *   wal/         flushes, waits for the quorum, logical decoding, and limits of disk space
  *   sessions/    sockets that the proxy hands off, pooled sessions, and the fence of a shard
  *   privileges/  what an owner may do without being a superuser, and what the platform gives up to run users' code
+ *   internals/   what the shim knows about Postgres, which server.h declares
  *   memory.c     shared memory that ends with the server
  *
  * Rules that all keep:
@@ -35,6 +36,7 @@
 #include <sys/uio.h>
 
 #include "format.h"
+#include "server.h"
 
 /* Descriptors above this are refused for mapped files (EMFILE); Postgres' own limit is max_files_per_process, 1000. */
 #define MAX_TRACKED_FD 65536
@@ -130,12 +132,14 @@ _Atomic uint8_t *map_states(const struct map_entry *entry);
 _Atomic uint32_t *map_name(const struct map_entry *entry);
 static inline bool map_is_gone(const struct map_entry *entry) { return atomic_load(map_name(entry)) == NAME_GONE; }
 /* True when WAL says all about its pages. */
-static inline bool map_is_logged(const struct map_entry *entry) { return entry->spc == 1663 && entry->fork == 0 && entry->source_fork == 0; }
+static inline bool map_is_logged(const struct map_entry *entry)
+{
+	return entry->spc == DEFAULTTABLESPACE_OID && entry->fork == 0 && entry->source_fork == 0;
+}
 /* Whether the entry of a map that grows can get more blocks. */
 static inline bool map_has_room(const struct map_header *header, const struct map_entry *entry)
 {
-	enum { FIRST_USER_RELATION = 16384, LARGE_OBJECT_RELATION = 2613 };
-	bool is_catalog = entry->rel < FIRST_USER_RELATION && entry->rel != LARGE_OBJECT_RELATION;
+	bool is_catalog = entry->rel < FirstNormalObjectId && entry->rel != LargeObjectRelationId;
 	return map_is_logged(entry) && !(is_catalog && (header->flags & MAP_FIXED_CATALOGS) != 0);
 }
 /* `end`, or the entry's count of blocks where that is less. */

@@ -18,23 +18,12 @@
  * The other callers of MarkBufferDirtyHint count as real changes. Losing every update of a free space map would bloat
  * the table. BRIN's evacuation flag and btree's vacuum cycle ID coordinate operations that are in progress. Sequences
  * change without WAL. None of these is written by a query that only reads.
- *
- * The layouts are those of bufpage.h, itemid.h, htup_details.h, nbtree.h, hash.h and gist.h in Postgres 15 to 19.
  */
 #include <string.h>
 
 #include "../format.h"
+#include "../server.h"
 #include "hints.h"
-
-enum { PD_CHECKSUM = 8, PD_FLAGS = 10, PD_LOWER = 12, PD_UPPER = 14, PD_SPECIAL = 16, PD_VERSION = 18, PD_PRUNE_XID = 20 };
-enum { PAGE_HEADER_BYTES = 24, PAGE_VERSION = PAGE_SIZE_BYTES | 4, PD_PAGE_FULL = 0x0002 };
-enum { LP_NORMAL = 1, LP_DEAD = 3 };
-enum { T_INFOMASK = 20, TUPLE_HEADER_BYTES = 23, XMIN_HINTS = 0x0300, XMAX_HINTS = 0x0c00 };
-/* The special space of all three index types has 16 bytes, and ends with the flags and a page ID. */
-enum { INDEX_SPECIAL = PAGE_SIZE_BYTES - 16, INDEX_FLAGS = PAGE_SIZE_BYTES - 4, INDEX_PAGE_ID = PAGE_SIZE_BYTES - 2 };
-enum { MAX_BT_CYCLE_ID = 0xff7f, BTP_LEAF = 0x01, BTP_DELETED = 0x04, BTP_META = 0x08, BTP_HAS_GARBAGE = 0x40 };
-enum { HASHO_PAGE_ID = 0xff80, LH_OVERFLOW_PAGE = 0x01, LH_BUCKET_PAGE = 0x02, LH_PAGE_HAS_DEAD_TUPLES = 0x80 };
-enum { GIST_PAGE_ID = 0xff81, F_LEAF = 0x01, F_DELETED = 0x02, F_HAS_GARBAGE = 0x10 };
 
 static unsigned read16(const uint8_t *page, unsigned offset) { return page[offset] | (unsigned)page[offset + 1] << 8; }
 

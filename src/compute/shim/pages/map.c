@@ -202,10 +202,10 @@ static const char *take_folder(const char *path, char *buffer, bool *relative, u
 	const char *at = take_data_dir(path, buffer, relative);
 	if (at == NULL)
 		return NULL;
-	*spc = 1663;
+	*spc = DEFAULTTABLESPACE_OID;
 	*db = 0;
 	if (take(&at, "global")) {
-		*spc = 1664;
+		*spc = GLOBALTABLESPACE_OID;
 		return at;
 	}
 	if (take(&at, "base/"))
@@ -264,7 +264,8 @@ const struct map_entry *map_find_path(const char *path)
 bool map_may_get(const char *path, struct file_key *key)
 {
 	bool relative;
-	return map_grows() && take_key(path, &relative, key) && key->spc == 1663 && key->fork == 0 && (!relative || is_in_data_dir());
+	return map_grows() && take_key(path, &relative, key) && key->spc == DEFAULTTABLESPACE_OID && key->fork == 0 &&
+	       (!relative || is_in_data_dir());
 }
 
 bool map_find_folder(const char *path, uint32_t *spc, uint32_t *db)

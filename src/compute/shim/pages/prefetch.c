@@ -19,7 +19,7 @@
 #define FETCH "LOAD 'strata: fetch "
 #define LIST_BUFFERS "LOAD 'strata: list buffers'"
 
-static utility_function *next;
+static ProcessUtility_hook_type next;
 
 static bool take_number(const char **text, uint32_t *number)
 {
@@ -69,9 +69,11 @@ static void fetch(const char *text)
 static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
                        void *completion)
 {
-	if (context == TOP_LEVEL && strncmp(query, FETCH, strlen(FETCH)) == 0 && GetSessionUserId() == BOOTSTRAP_SUPERUSER)
+	if (context == PROCESS_UTILITY_TOPLEVEL && strncmp(query, FETCH, strlen(FETCH)) == 0 &&
+	    GetSessionUserId() == BOOTSTRAP_SUPERUSERID)
 		fetch(query + strlen(FETCH));
-	else if (context == TOP_LEVEL && strcmp(query, LIST_BUFFERS) == 0 && GetSessionUserId() == BOOTSTRAP_SUPERUSER)
+	else if (context == PROCESS_UTILITY_TOPLEVEL && strcmp(query, LIST_BUFFERS) == 0 &&
+	         GetSessionUserId() == BOOTSTRAP_SUPERUSERID)
 		warm_save();
 	else
 		next(planned, query, read_only, context, parameters, environment, receiver, completion);

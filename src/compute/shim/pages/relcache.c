@@ -11,11 +11,6 @@
 
 #define INIT_FILE "/pg_internal.init"
 
-/* Postgres' own (access/xlogutils.h, miscadmin.h). */
-extern bool InRecovery __attribute__((weak));
-extern Oid MyDatabaseId __attribute__((weak));
-extern volatile uint32_t InterruptHoldoffCount __attribute__((weak));
-
 bool relcache_stays(const char *path)
 {
 	/* Who removes it for a change is in a database, or replays, and holds a lock. */

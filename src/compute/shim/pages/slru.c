@@ -16,14 +16,13 @@
 #include "../shim.h"
 #include "slru.h"
 
-#define PAGES_PER_SEGMENT 32
 #define MAX_PAUSE_MS 500
 #define REFUSED_PATIENCE_MS 3000
 
 /* In the order of their numbers in the page store. */
 static const char *const folders[] = {"pg_xact/", "pg_multixact/offsets/", "pg_multixact/members/", "pg_commit_ts/"};
 
-static uint8_t pages[PAGES_PER_SEGMENT * PAGE_SIZE_BYTES];
+static uint8_t pages[SLRU_PAGES_PER_SEGMENT * PAGE_SIZE_BYTES];
 
 /* True when the path may be a segment's, and which. */
 static bool find(const char *path, uint32_t *slru, uint32_t *segment)
@@ -94,7 +93,7 @@ static enum wire_result fill(int fd, uint32_t slru, uint32_t segment, int64_t de
 	if (target < 0)
 		*error = errno;
 	else if (is_marked(target, &count)) /* else somebody was faster */
-		result = count > PAGES_PER_SEGMENT ? WIRE_REFUSED : fetch(slru, segment, count, deadline_ms);
+		result = count > SLRU_PAGES_PER_SEGMENT ? WIRE_REFUSED : fetch(slru, segment, count, deadline_ms);
 	else
 		count = 0;
 	if (target >= 0 && result == WIRE_OK && count > 0 && store(target, count * PAGE_SIZE_BYTES) != 0)

@@ -6,9 +6,6 @@
  *           A running server writes the list on request (prefetch.c). It locks no header, because a wrong line only fetches an unneeded page.
  *   fetch   In a process of its own (compute/pgdata/warm-pages.ts), in which this library reads such lines, has the pages come as if it read them, and ends before the program begins. A claim must not be
  *           left behind, so it is asked to end by a signal that waits while there is one.
- *
- * The header of a buffer is the same in Postgres 15 to 19 as far as it is read here (storage/buf_internals.h): 0 the page's tablespace, database, relation, fork and block, u32 each; 24 a u32 (from 19 the low half of a u64) that has
- * the use in bits 18 to 21, and in bit 25 whether it has a page.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -29,15 +26,6 @@
 #define SLICE 16
 #define QUIET_MS 20
 
-#define HEADER_BYTES 64
-#define STATE_OFFSET 24
-#define HAS_PAGE (1u << 25)
-#define DEFAULT_TABLESPACE 1663
-#define GLOBAL_TABLESPACE 1664
-
-extern const uint8_t *BufferDescriptors __attribute__((weak));
-extern int NBuffers __attribute__((weak));
-
 struct page {
 	uint32_t disuse, spc, db, rel, fork, block;
 };
@@ -55,13 +43,14 @@ static size_t find_pages(struct page *pages)
 {
 	size_t count = 0;
 	for (int i = 0; i < NBuffers; i++) {
-		const uint8_t *header = BufferDescriptors + (size_t)i * HEADER_BYTES;
+		const uint8_t *header = (const uint8_t *)BufferDescriptors + (size_t)i * BUFFER_HEADER_BYTES;
 		uint32_t state;
-		memcpy(&state, header + STATE_OFFSET, 4);
+		memcpy(&state, header + BUFFER_STATE_OFFSET, 4);
 		struct page *page = &pages[count];
 		memcpy(&page->spc, header, 20);
-		page->disuse = 15 - (state >> 18 & 15);
-		if ((state & HAS_PAGE) != 0 && page->fork < 3 && (page->spc == DEFAULT_TABLESPACE || page->spc == GLOBAL_TABLESPACE))
+		page->disuse = (~state & BUF_USAGECOUNT_MASK) >> BUF_USAGECOUNT_SHIFT;
+		if ((state & BM_TAG_VALID) != 0 && page->fork < 3 &&
+		    (page->spc == DEFAULTTABLESPACE_OID || page->spc == GLOBALTABLESPACE_OID))
 			count++;
 	}
 	return count;
@@ -71,7 +60,7 @@ static void write_run(FILE *list, const struct page *first, uint32_t count)
 {
 	static const char *const forks[] = {"", "_fsm", "_vm"};
 	uint32_t segment = first->block / map->blocks_per_segment;
-	if (first->spc == GLOBAL_TABLESPACE)
+	if (first->spc == GLOBALTABLESPACE_OID)
 		fprintf(list, "global/%u%s", first->rel, forks[first->fork]);
 	else
 		fprintf(list, "base/%u/%u%s", first->db, first->rel, forks[first->fork]);

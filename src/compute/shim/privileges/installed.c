@@ -19,13 +19,7 @@
 
 #define MAX_PACKAGES 16
 #define MAX_LISTINGS 8 /* Postgres nests two. */
-#define MAXPGPATH 1024
 #define CONTROL_DIRECTORY "share/extension"
-
-/* Defined by Postgres; NULL in other programs. */
-extern char my_exec_path[] __attribute__((weak));
-extern char pkglib_path[] __attribute__((weak));
-extern void get_share_path(const char *exec_path, char *result) __attribute__((weak));
 
 static const char *root;
 static const char *packages[MAX_PACKAGES], *hints[MAX_PACKAGES];

@@ -24,10 +24,6 @@
 
 #define MOST_PORTS 256
 
-/* Postgres' own; without an address in other programs. */
-extern int MyBackendType __attribute__((weak));
-extern const char *GetBackendTypeDesc(int type) __attribute__((weak));
-
 static char sockets_dir[PATH_MAX];
 static uint16_t ports[MOST_PORTS];
 static size_t port_count;
@@ -46,7 +42,8 @@ void outgoing_load(void)
 
 static bool is_bound(void)
 {
-	return config.active && GetBackendTypeDesc != NULL && getpid() != config.postmaster && strcmp(GetBackendTypeDesc(MyBackendType), "walreceiver") != 0;
+	return config.active && GetBackendTypeDesc != NULL && getpid() != config.postmaster &&
+	       strcmp(GetBackendTypeDesc(MyBackendType), WAL_RECEIVER) != 0;
 }
 
 static bool is_platforms_socket(const struct sockaddr_un *address)

@@ -10,8 +10,6 @@
  *
  * Workers of a preloaded library, such as the scheduler of pg_cron, may run as a superuser too, in a database whose owner says what a name without a schema means (ALTER DATABASE ... SET search_path):
  * their statements would find his operators and functions. They find nothing in his schemas but what they name with its schema, by the hook with which Postgres lets schemas be hidden.
- *
- * The structures are of nodes/parsenodes.h and nodes/plannodes.h in Postgres 15 to 19.
  */
 #include <stdint.h>
 #include <stdio.h>
@@ -22,109 +20,18 @@
 #include "../shim.h"
 
 #define OWNER_GROUP "strata_owner" /* compute/admin/admin.ts */
-#define EVENT_TRIGGER_TYPE 3838
-#define EVENT_TRIGGER_CATALOG 3466
-#define PUBLICATION_CATALOG 6104
-#define DATABASE_CATALOG 1262
-#define RIGHT_TO_CREATE (1 << 9)
-#define RESTRICTED_OPERATION 2
-
-/* Postgres' own; without an address in other programs. */
-extern bool (*needs_fmgr_hook)(Oid function) __attribute__((weak));
-extern void (*fmgr_hook)(int event, void *function, uintptr_t *argument) __attribute__((weak));
-extern bool creating_extension __attribute__((weak));
-extern void *pg_parse_query(const char *query) __attribute__((weak));
-extern bool superuser(void) __attribute__((weak));
-extern bool superuser_arg(Oid role) __attribute__((weak));
-extern Oid get_role_oid(const char *name, bool missing_ok) __attribute__((weak));
-extern Oid get_rolespec_oid(const void *role, bool missing_ok) __attribute__((weak));
-extern bool has_privs_of_role(Oid member, Oid role) __attribute__((weak));
-extern Oid get_func_rettype(Oid function) __attribute__((weak));
-extern Oid get_event_trigger_oid(const char *name, bool missing_ok) __attribute__((weak));
-extern Oid get_extension_oid(const char *name, bool missing_ok) __attribute__((weak));
-extern Oid get_publication_oid(const char *name, bool missing_ok) __attribute__((weak));
-extern bool object_ownercheck(Oid catalog, Oid object, Oid role) __attribute__((weak)); /* from 16 on */
-extern bool pg_event_trigger_ownercheck(Oid object, Oid role) __attribute__((weak));
-extern bool pg_publication_ownercheck(Oid object, Oid role) __attribute__((weak));
-extern int object_aclcheck(Oid catalog, Oid object, Oid role, uint64_t right) __attribute__((weak)); /* from 16 on */
-extern int pg_database_aclcheck(Oid database, Oid role, uint32_t right) __attribute__((weak));
-extern Oid MyDatabaseId __attribute__((weak));
-extern void changeDependencyOnOwner(Oid catalog, Oid object, Oid owner) __attribute__((weak));
-extern int NewGUCNestLevel(void) __attribute__((weak));
-extern void AtEOXact_GUC(bool is_commit, int level) __attribute__((weak));
-extern void (*object_access_hook)(int access, Oid catalog, Oid object, int part, void *argument) __attribute__((weak));
-extern void (*shmem_startup_hook)(void) __attribute__((weak));
-extern int MyBackendType __attribute__((weak));
-extern const char *GetBackendTypeDesc(int type) __attribute__((weak));
-extern int ParallelWorkerNumber __attribute__((weak));
-extern int SPI_connect(void) __attribute__((weak));
-extern int SPI_execute(const char *query, bool read_only, long count) __attribute__((weak));
-extern int SPI_finish(void) __attribute__((weak));
-
-struct list {
-	int type, length, most;
-	void **elements;
-};
-
-struct publication_scope {
-	bool has_all_tables, has_all_sequences; /* the second from 19 on, and zero padding before */
-};
-
-/* CREATE and ALTER PUBLICATION; CREATE EVENT TRIGGER, LOAD, CREATE and ALTER EXTENSION begin like it. */
-struct named_statement {
-	int type;
-	const char *name;
-	void *options;
-	struct list *objects;
-	union {
-		struct publication_scope created;
-		struct {
-			int action;
-			struct publication_scope scope;
-		} altered; /* from 19 on */
-	};
-};
-
-struct publication_object {
-	int type, kind;
-	const char *name;
-	struct {
-		int type;
-		void *relation, *condition;
-	} *table; /* of KIND_TABLE */
-};
-#define KIND_TABLE 0
-
-struct owner_statement {
-	int type, kind;
-	void *relation;
-	struct {
-		int type;
-		const char *value;
-	} *object;
-	void *owner;
-};
-
-struct reassign_statement {
-	int type;
-	struct list *roles;
-	void *owner;
-};
 
 static struct {
 	int reassign_owned, create_event_trigger, alter_event_trigger, create_publication, alter_publication, load, create_extension, alter_extension;
 } tags;
 
 /* ALTER … OWNER TO is a kind of statement of its own, whose number each major has anew. */
-static bool is_change_of_owner(const int *statement)
+static bool is_change_of_owner(const Node *statement)
 {
 	static int type;
-	if (type == 0) {
-		struct list *parsed = pg_parse_query("ALTER PUBLICATION p OWNER TO r");
-		struct named_statement *raw = parsed->elements[0]; /* RawStmt: the statement is where others have their name */
-		type = *(const int *)raw->name;
-	}
-	return *statement == type;
+	if (type == 0)
+		type = parse_example("ALTER PUBLICATION p OWNER TO r")->type;
+	return statement->type == type;
 }
 
 static bool is_owner(Oid role)
@@ -137,15 +44,16 @@ static bool owns(Oid role, Oid catalog, Oid object)
 {
 	if (object_ownercheck != NULL)
 		return object_ownercheck(catalog, object, role);
-	return catalog == PUBLICATION_CATALOG ? pg_publication_ownercheck(object, role) : pg_event_trigger_ownercheck(object, role);
+	return catalog == PublicationRelationId ? pg_publication_ownercheck(object, role)
+	                                        : pg_event_trigger_ownercheck(object, role);
 }
 
 /* In this database, as for extensions: it may be the platform's own. */
 static bool may_create(Oid role)
 {
 	if (object_aclcheck != NULL)
-		return object_aclcheck(DATABASE_CATALOG, MyDatabaseId, role, RIGHT_TO_CREATE) == 0;
-	return pg_database_aclcheck(MyDatabaseId, role, RIGHT_TO_CREATE) == 0;
+		return object_aclcheck(DatabaseRelationId, MyDatabaseId, role, ACL_CREATE) == ACLCHECK_OK;
+	return pg_database_aclcheck(MyDatabaseId, role, ACL_CREATE) == ACLCHECK_OK;
 }
 
 static void execute(const char *query)
@@ -165,8 +73,8 @@ static void give(Oid catalog, Oid object, Oid owner)
 {
 	char query[160];
 	snprintf(query, sizeof query,
-	         catalog == PUBLICATION_CATALOG ? "UPDATE pg_catalog.pg_publication SET pubowner = %u WHERE oid OPERATOR(pg_catalog.=) %u::pg_catalog.oid"
-	                                        : "UPDATE pg_catalog.pg_event_trigger SET evtowner = %u WHERE oid OPERATOR(pg_catalog.=) %u::pg_catalog.oid",
+	         catalog == PublicationRelationId ? "UPDATE pg_catalog.pg_publication SET pubowner = %u WHERE oid OPERATOR(pg_catalog.=) %u::pg_catalog.oid"
+	                                          : "UPDATE pg_catalog.pg_event_trigger SET evtowner = %u WHERE oid OPERATOR(pg_catalog.=) %u::pg_catalog.oid",
 	         owner, object);
 	execute(query);
 	changeDependencyOnOwner(catalog, object, owner);
@@ -214,26 +122,39 @@ static void open_extension(const char *name)
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSER, security | LOCAL_USER_CHANGE);
+	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
 	execute(query);
 	SetUserIdAndSecContext(user, security);
 }
 
 /* Not with a condition beside them: to read one may run functions, as a constant does that is an array of a domain with checks. */
-static bool names_schemas(const struct list *objects)
+static bool names_schemas(const List *objects)
 {
 	bool has_schema = false;
 	for (int i = 0; objects != NULL && i < objects->length; i++) {
-		const struct publication_object *object = objects->elements[i];
-		if (object->kind != KIND_TABLE)
+		const PublicationObjSpec *object = list_nth(objects, i);
+		if (object->pubobjtype != PUBLICATIONOBJ_TABLE)
 			has_schema = true;
-		else if (object->table->condition != NULL)
+		else if (object->pubtable->whereClause != NULL)
 			return false;
 	}
 	return has_schema;
 }
 
-static bool is_for_all(struct publication_scope scope) { return scope.has_all_tables || scope.has_all_sequences; }
+static bool may_create_publication(const CreatePublicationStmt *statement)
+{
+	bool is_for_all = statement->for_all_tables || (server_major() >= 19 && statement->for_all_sequences);
+	return is_for_all || names_schemas(statement->pubobjects);
+}
+
+static bool may_alter_publication(const AlterPublicationStmt *statement, Oid user)
+{
+	bool is_for_all = server_major() >= 19 && (statement->for_all_tables || statement->for_all_sequences);
+	if (!is_for_all && !names_schemas(statement->pubobjects))
+		return false;
+	Oid publication = get_publication_oid(statement->pubname, true);
+	return publication != 0 && owns(user, PublicationRelationId, publication);
+}
 
 /* Names are to be found as the user finds them, whatever "$user" in his search path means for another. Until AtEOXact_GUC. */
 static int keep_search_path(void)
@@ -251,54 +172,50 @@ static bool is_loadable(const char *library)
 }
 
 /* An owner's own, which Postgres would refuse. */
-static bool is_allowed(int tag, const struct named_statement *statement, Oid user)
+static bool is_allowed(int tag, const void *statement, Oid user)
 {
 	if (tag == tags.load)
-		return is_loadable(statement->name);
+		return is_loadable(((const LoadStmt *)statement)->filename);
 	if (!may_create(user))
 		return false;
 	if (tag == tags.create_event_trigger)
 		return true;
 	if (tag == tags.create_publication)
-		return is_for_all(statement->created) || names_schemas(statement->objects);
-	if (tag != tags.alter_publication || is_change_of_owner(&statement->type))
-		return false;
-	if (!names_schemas(statement->objects) && !(server_major() >= 19 && is_for_all(statement->altered.scope)))
-		return false;
-	Oid publication = get_publication_oid(statement->name, true);
-	return publication != 0 && owns(user, PUBLICATION_CATALOG, publication);
+		return may_create_publication(statement);
+	return tag == tags.alter_publication && !is_change_of_owner(statement) && may_alter_publication(statement, user);
 }
 
 /*
  * What belongs to an owner may be given to another, as a dump does when it is restored. Postgres would let an event trigger be given to a superuser, and nobody could drop it
  * then. False: Postgres is to decide.
  */
-static bool change_owner(Oid catalog, const struct owner_statement *statement, Oid user, int context)
+static bool change_owner(Oid catalog, const AlterOwnerStmt *statement, Oid user, int context)
 {
-	const char *name = statement->object->value;
-	Oid object = catalog == PUBLICATION_CATALOG ? get_publication_oid(name, true) : get_event_trigger_oid(name, true);
-	Oid owner = get_rolespec_oid(statement->owner, true);
-	if (catalog == EVENT_TRIGGER_CATALOG && owner != 0 && superuser_arg(owner) && !superuser_arg(user) && errstart(ERROR, NULL)) {
-		errcode(INSUFFICIENT_PRIVILEGE);
+	const char *name = ((const String *)statement->object)->sval;
+	Oid object = catalog == PublicationRelationId ? get_publication_oid(name, true) : get_event_trigger_oid(name, true);
+	Oid owner = get_rolespec_oid(statement->newowner, true);
+	if (catalog == EventTriggerRelationId && owner != 0 && superuser_arg(owner) && !superuser_arg(user) &&
+	    errstart(ERROR, NULL)) {
+		errcode(ERRCODE_INSUFFICIENT_PRIVILEGE);
 		errmsg("the owner of an event trigger must be an owner of the project");
 		errfinish(__FILE__, __LINE__, __func__); /* does not return */
 	}
 	if (object == 0 || owner == 0 || !is_owner(owner) || !owns(user, catalog, object) || !has_privs_of_role(user, owner))
 		return false;
-	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSER, context | LOCAL_USER_CHANGE);
+	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, context | SECURITY_LOCAL_USERID_CHANGE);
 	give(catalog, object, owner);
 	SetUserIdAndSecContext(user, context);
 	return true;
 }
 
 /* REASSIGN OWNED would refuse these. What it refuses otherwise ends this too. */
-static void reassign(const struct reassign_statement *statement, Oid user, int context)
+static void reassign(const ReassignOwnedStmt *statement, Oid user, int context)
 {
-	Oid owner = get_rolespec_oid(statement->owner, true);
+	Oid owner = get_rolespec_oid(statement->newrole, true);
 	if (owner == 0 || !is_owner(owner) || !has_privs_of_role(user, owner))
 		return;
 	for (int i = 0; i < statement->roles->length; i++) {
-		Oid role = get_rolespec_oid(statement->roles->elements[i], true);
+		Oid role = get_rolespec_oid(list_nth(statement->roles, i), true);
 		if (role == 0 || superuser_arg(role) || !has_privs_of_role(user, role))
 			continue;
 		char query[1024];
@@ -309,8 +226,8 @@ static void reassign(const struct reassign_statement *statement, Oid user, int c
 		         " AND refclassid OPERATOR(pg_catalog.=) 1260::pg_catalog.oid AND deptype OPERATOR(pg_catalog.=) 'o'"
 		         " AND classid OPERATOR(pg_catalog.=) ANY ('{%3$u,%4$u}'::pg_catalog.oid[]) AND dbid OPERATOR(pg_catalog.=)"
 		         " (SELECT oid FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database())",
-		         owner, role, EVENT_TRIGGER_CATALOG, PUBLICATION_CATALOG);
-		SetUserIdAndSecContext(BOOTSTRAP_SUPERUSER, context | LOCAL_USER_CHANGE);
+		         owner, role, EventTriggerRelationId, PublicationRelationId);
+		SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, context | SECURITY_LOCAL_USERID_CHANGE);
 		execute(query);
 		SetUserIdAndSecContext(user, context);
 	}
@@ -332,7 +249,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	int tag = CreateCommandTag(planned);
 	if (tag == tags.create_extension || tag == tags.alter_extension) {
 		standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
-		open_extension(((struct named_statement *)utility_of(planned).statement)->name);
+		open_extension(((CreateExtensionStmt *)utility_of(planned).statement)->extname);
 		return;
 	}
 	if (tag != tags.create_event_trigger && tag != tags.alter_event_trigger && tag != tags.create_publication && tag != tags.alter_publication &&
@@ -343,31 +260,32 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);
-	struct named_statement *statement = utility_of(planned).statement;
+	void *statement = utility_of(planned).statement;
 	bool is_alter = tag == tags.alter_event_trigger || tag == tags.alter_publication;
-	Oid catalog = tag == tags.create_publication || tag == tags.alter_publication ? PUBLICATION_CATALOG : EVENT_TRIGGER_CATALOG;
-	bool is_free = (security & RESTRICTED_OPERATION) == 0;
-	if (is_free && is_alter && is_change_of_owner(&statement->type) && change_owner(catalog, (void *)statement, user, security))
+	bool is_publication = tag == tags.create_publication || tag == tags.alter_publication;
+	Oid catalog = is_publication ? PublicationRelationId : EventTriggerRelationId;
+	bool is_free = (security & SECURITY_RESTRICTED_OPERATION) == 0;
+	if (is_free && is_alter && is_change_of_owner(statement) && change_owner(catalog, statement, user, security))
 		return;
 	if (is_free && tag == tags.reassign_owned)
-		reassign((void *)statement, user, security);
+		reassign(statement, user, security);
 	bool is_raised = is_free && is_owner(user) && is_allowed(tag, statement, user);
 	if (!is_raised) {
 		standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
 		return;
 	}
 	int settings = keep_search_path();
-	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSER, security | LOCAL_USER_CHANGE);
+	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
 	standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
 	if (tag == tags.create_publication)
-		give(catalog, get_publication_oid(statement->name, false), user);
+		give(catalog, get_publication_oid(((CreatePublicationStmt *)statement)->pubname, false), user);
 	else if (tag == tags.create_event_trigger)
-		give(catalog, get_event_trigger_oid(statement->name, false), user);
+		give(catalog, get_event_trigger_oid(((CreateEventTrigStmt *)statement)->trigname, false), user);
 	SetUserIdAndSecContext(user, security);
 	AtEOXact_GUC(true, settings);
 }
 
-static bool is_event_trigger(Oid function) { return get_func_rettype(function) == EVENT_TRIGGER_TYPE; }
+static bool is_event_trigger(Oid function) { return get_func_rettype(function) == EVENT_TRIGGEROID; }
 
 static uintptr_t pass_over(void *call)
 {
@@ -375,51 +293,39 @@ static uintptr_t pass_over(void *call)
 	return 0;
 }
 
-/* FmgrInfo of fmgr.h begins so. */
-struct called_function {
-	uintptr_t (*address)(void *call);
-	Oid function;
-};
-#define CALL_STARTS 0
-
 /* Only on a test platform can another superuser log in. Event triggers fire for that one, as they do in any Postgres. */
 static bool has_platform_rights(void)
 {
 	Oid session = GetSessionUserId();
-	return session == BOOTSTRAP_SUPERUSER || (superuser() && !superuser_arg(session));
+	return session == BOOTSTRAP_SUPERUSERID || (superuser() && !superuser_arg(session));
 }
 
 static void on_function(int event, void *called, uintptr_t *argument)
 {
 	(void)argument;
-	struct called_function *function = called;
-	if (event == CALL_STARTS && is_event_trigger(function->function) && (creating_extension || has_platform_rights()))
-		function->address = pass_over;
+	FmgrInfo *function = called;
+	if (event == FHET_START && is_event_trigger(function->fn_oid) && (creating_extension || has_platform_rights()))
+		function->fn_addr = pass_over;
 }
-
-/* catalog/objectaccess.h; a search for a name without a schema. */
-#define NAMESPACE_SEARCH 3
-#define FIRST_NORMAL_OBJECT 16384
-#define PUBLIC_SCHEMA 2200
-struct namespace_search {
-	bool is_named, is_found;
-};
 
 static bool is_librarys_superuser(void)
 {
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);
-	return user == BOOTSTRAP_SUPERUSER && ParallelWorkerNumber < 0 && strcmp(GetBackendTypeDesc(MyBackendType), "background worker") == 0;
+	return user == BOOTSTRAP_SUPERUSERID && ParallelWorkerNumber < 0 &&
+	       strcmp(GetBackendTypeDesc(MyBackendType), BACKGROUND_WORKER) == 0;
 }
 
 static void on_access(int access, Oid catalog, Oid object, int part, void *argument)
 {
 	(void)catalog;
 	(void)part;
-	struct namespace_search *search = argument;
-	if (access == NAMESPACE_SEARCH && !search->is_named && (object >= FIRST_NORMAL_OBJECT || object == PUBLIC_SCHEMA) && is_librarys_superuser())
-		search->is_found = false;
+	ObjectAccessNamespaceSearch *search = argument;
+	/* A search that reports no violation is one for a name without a schema. */
+	if (access == OAT_NAMESPACE_SEARCH && !search->ereport_on_violation &&
+	    (object >= FirstNormalObjectId || object == PG_PUBLIC_NAMESPACE) && is_librarys_superuser())
+		search->result = false;
 }
 
 /* The libraries are loaded. Without workers of theirs the hook would only cost: with it, Postgres works out each search path anew. */

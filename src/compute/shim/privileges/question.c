@@ -20,12 +20,6 @@
 #define PREFIX "strata-question/"
 #define LOOK_MS 100 /* a signal may come just before the wait */
 
-/* Postgres' own (miscadmin.h); without an address in other programs. */
-extern volatile sig_atomic_t InterruptPending __attribute__((weak));
-extern volatile sig_atomic_t QueryCancelPending __attribute__((weak));
-extern volatile sig_atomic_t ProcDiePending __attribute__((weak));
-extern void ProcessInterrupts(void) __attribute__((weak));
-
 static struct sockaddr_un address = {.sun_family = AF_UNIX};
 
 /* An error of Postgres may end a wait by a jump: the next question closes what that left open. */

@@ -7,11 +7,6 @@
 #include "../server.h"
 #include "../shim.h"
 
-/* Postgres' own; without an address in other programs. */
-extern void (*emit_log_hook)(struct error *error) __attribute__((weak));
-extern void *ErrorContext __attribute__((weak));
-extern char *MemoryContextStrdup(void *context, const char *text) __attribute__((weak));
-
 #define SCHEMAS_HINT "A project owner can do this if the statement has no WHERE clause. Add tables with a WHERE clause in a separate ALTER PUBLICATION ... ADD TABLE."
 
 /* The first that fits counts: how the message begins, in whatever language it is, and what stands somewhere in it. */
@@ -40,16 +35,16 @@ static const struct {
 
 #define READ_ONLY_HINT "This endpoint is read-only. \"strata connection-string BRANCH\" prints the connection string of the read-write endpoint."
 
-static void on_error(struct error *error)
+static void on_error(ErrorData *error)
 {
-	if (error->level != ERROR || error->message_id == NULL || error->message == NULL)
+	if (error->elevel != ERROR || error->message_id == NULL || error->message == NULL)
 		return;
-	if (error->code == READ_ONLY_TRANSACTION && RecoveryInProgress() && !forward_is_open()) {
+	if (error->sqlerrcode == ERRCODE_READ_ONLY_SQL_TRANSACTION && RecoveryInProgress() && !forward_is_open()) {
 		error->hint = MemoryContextStrdup(ErrorContext, READ_ONLY_HINT);
 		return;
 	}
 	char reason[400];
-	if (installed_hint(error->file, error->message_id, error->message, reason, sizeof reason)) {
+	if (installed_hint(error->filename, error->message_id, error->message, reason, sizeof reason)) {
 		error->hint = MemoryContextStrdup(ErrorContext, reason);
 		return;
 	}

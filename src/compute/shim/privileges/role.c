@@ -20,35 +20,10 @@
 #define KEEP "LOAD 'strata: keep role'"
 #define KEEP_ALONE "LOAD 'strata: keep role, without functions'"
 #define FREE "LOAD 'strata: free role'"
-/* More contexts (tcop/utility.h). */
-#define IN_FUNCTION 1
-#define IN_PROCEDURE 2
-
-/* access/xact.h, the same in 15 to 19. A commit's is told when it is done; a prepared one's before its owner is written down, and after users' code. */
-#define COMMITTED 0
-#define ABORTED 2
-#define WILL_PREPARE 7
-extern void RegisterXactCallback(void (*callback)(int event, void *argument), void *argument) __attribute__((weak));
-
-/* As for log_statement (tcop/tcopprot.h). */
-#define DEFINES 1
 #define SHOWN_BYTES 200
-extern int GetCommandLogLevel(void *statement) __attribute__((weak));
-extern int pg_mbcliplen(const char *text, int length, int limit) __attribute__((weak));
-extern bool creating_extension __attribute__((weak));
 
-/* catalog/objectaccess.h; told of each function in an expression, before anything is worked out. */
-#define FUNCTION_EXECUTE 4
-#define FIRST_NORMAL_OBJECT 16384
-#define IMMUTABLE 'i'
-#define PROHIBITED_STATEMENT (3 | 8 << 6 | 0 << 12 | 0 << 18 | 3 << 24) /* 38003 */
-typedef void access_function(int access, Oid catalog, Oid object, int part, void *argument);
-extern access_function *object_access_hook __attribute__((weak));
-extern char func_volatile(Oid function) __attribute__((weak));
-extern char *get_func_name(Oid function) __attribute__((weak));
-
-static utility_function *next;
-static access_function *next_access;
+static ProcessUtility_hook_type next;
+static object_access_hook_type next_access;
 static bool is_kept;
 /* 0: all run functions. */
 static Oid role_without_functions;
@@ -57,13 +32,14 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 {
 	if (next_access != NULL)
 		next_access(access, catalog, object, part, argument);
-	if (access != FUNCTION_EXECUTE || creating_extension || (object < FIRST_NORMAL_OBJECT && func_volatile(object) == IMMUTABLE))
+	if (access != OAT_FUNCTION_EXECUTE || creating_extension ||
+	    (object < FirstNormalObjectId && func_volatile(object) == PROVOLATILE_IMMUTABLE))
 		return;
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);
 	if (user == role_without_functions && (security & WORK_OF_SHIM) == 0 && errstart(ERROR, NULL)) {
-		errcode(PROHIBITED_STATEMENT);
+		errcode(ERRCODE_E_R_E_PROHIBITED_SQL_STATEMENT_ATTEMPTED);
 		errmsg("%s() would run with the privileges of all roles: apply this change to this branch manually first", get_func_name(object));
 		errfinish(__FILE__, __LINE__, __func__); /* does not return */
 	}
@@ -81,25 +57,27 @@ static void keep_functions_from(Oid role)
 	role_without_functions = role;
 }
 
+/* The commit event follows the commit. The prepare event follows users' code, and precedes the choice of an owner. */
 static void on_transaction(int event, void *argument)
 {
 	(void)argument;
-	if (event == COMMITTED || event == ABORTED || event == WILL_PREPARE) {
+	if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_ABORT || event == XACT_EVENT_PRE_PREPARE) {
 		is_kept = false;
 		keep_functions_from(0);
 	}
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);
-	if ((event == COMMITTED || event == WILL_PREPARE) && security & LOCAL_USER_CHANGE)
-		SetUserIdAndSecContext(GetSessionUserId(), security & ~LOCAL_USER_CHANGE);
+	if ((event == XACT_EVENT_COMMIT || event == XACT_EVENT_PRE_PREPARE) && security & SECURITY_LOCAL_USERID_CHANGE)
+		SetUserIdAndSecContext(GetSessionUserId(), security & ~SECURITY_LOCAL_USERID_CHANGE);
 }
 
 static void check(void *planned, const char *query, int context)
 {
-	bool is_of_users = is_kept && !creating_extension && (context == IN_FUNCTION || context == IN_PROCEDURE);
-	if (is_of_users && GetCommandLogLevel(planned) == DEFINES && errstart(ERROR, NULL)) {
-		errcode(INSUFFICIENT_PRIVILEGE);
+	bool is_of_users = is_kept && !creating_extension &&
+	                   (context == PROCESS_UTILITY_QUERY || context == PROCESS_UTILITY_QUERY_NONATOMIC);
+	if (is_of_users && GetCommandLogLevel(planned) == LOGSTMT_DDL && errstart(ERROR, NULL)) {
+		errcode(ERRCODE_INSUFFICIENT_PRIVILEGE);
 		errmsg("functions can only read and write rows during a branch comparison or merge: %.*s", pg_mbcliplen(query, (int)strlen(query), SHOWN_BYTES), query);
 		errfinish(__FILE__, __LINE__, __func__); /* does not return */
 	}
@@ -110,7 +88,8 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 {
 	bool is_alone = strcmp(query, KEEP_ALONE) == 0;
 	bool keeps = is_alone || strcmp(query, KEEP) == 0;
-	if (context != TOP_LEVEL || (!keeps && strcmp(query, FREE) != 0) || GetSessionUserId() != BOOTSTRAP_SUPERUSER) {
+	if (context != PROCESS_UTILITY_TOPLEVEL || (!keeps && strcmp(query, FREE) != 0) ||
+	    GetSessionUserId() != BOOTSTRAP_SUPERUSERID) {
 		check(planned, query, context);
 		next(planned, query, read_only, context, parameters, environment, receiver, completion);
 		return;
@@ -124,7 +103,8 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	int security;
 	GetUserIdAndSecContext(&user, &security);
 	keep_functions_from(is_alone ? user : 0);
-	SetUserIdAndSecContext(user, keeps ? security | LOCAL_USER_CHANGE : security & ~LOCAL_USER_CHANGE);
+	SetUserIdAndSecContext(user,
+	                       keeps ? security | SECURITY_LOCAL_USERID_CHANGE : security & ~SECURITY_LOCAL_USERID_CHANGE);
 }
 
 /* After owner_load. */

@@ -22,7 +22,7 @@ static bool is_tablespace(const char *path)
 EXPORT int mkdir(const char *path, mode_t mode)
 {
 	if (config.active && is_tablespace(path) && errstart != NULL && errstart(ERROR, NULL)) {
-		errcode(FEATURE_NOT_SUPPORTED);
+		errcode(ERRCODE_FEATURE_NOT_SUPPORTED);
 		errmsg("tablespaces are not supported: all tables of a branch share one store");
 		errhint("Omit the tablespace.");
 		errfinish(__FILE__, __LINE__, __func__); /* does not return */

@@ -18,38 +18,12 @@
 #include "../server.h"
 #include "../shim.h"
 
-#define READER_ROLE 6181 /* pg_read_all_data in catalog/pg_authid.dat */
-#define SET_CONFIG 2078  /* catalog/pg_proc.dat */
-#define ORIGIN_STATUS 6014 /* pg_show_replication_origin_status, which pg_dump calls for subscriptions */
-#define FUNCTION_CATALOG 1255
-#define FIRST_NORMAL_OBJECT 16384
-#define RIGHT_TO_EXECUTE (1 << 7)
-#define RESTRICTED_OPERATION 2
-#define FUNCTION_EXECUTE 4 /* catalog/objectaccess.h */
-#define CALL_STARTS 0      /* fmgr.h */
-
-typedef void call_function(int event, void *function, uintptr_t *argument);
-extern call_function *fmgr_hook __attribute__((weak));
-extern bool (*needs_fmgr_hook)(Oid function) __attribute__((weak));
-extern void (*object_access_hook)(int access, Oid catalog, Oid object, int part, void *argument) __attribute__((weak));
-extern int object_aclcheck(Oid catalog, Oid object, Oid role, uint64_t right) __attribute__((weak)); /* from 16 on */
-extern int pg_proc_aclcheck(Oid function, Oid role, uint32_t right) __attribute__((weak));
-extern char *get_func_name(Oid function) __attribute__((weak));
-extern const char *debug_query_string __attribute__((weak));
-extern Oid MyDatabaseId __attribute__((weak));
-extern Oid binary_upgrade_next_heap_pg_class_oid __attribute__((weak));
-extern void *binary_upgrade_next_attribute_versions __attribute__((weak)); /* catalog/binary_upgrade.h */
-extern char *psprintf(const char *format, ...) __attribute__((weak));
-extern int SPI_connect(void) __attribute__((weak));
-extern int SPI_execute(const char *query, bool read_only, long count) __attribute__((weak));
-extern int SPI_finish(void) __attribute__((weak));
-
-static call_function *next_call;
-static utility_function *next_utility;
+static fmgr_hook_type next_call;
+static ProcessUtility_hook_type next_utility;
 static int depth, outer_security;
 static Oid outer_user;
 
-static bool is_user_defined(Oid function) { return function >= FIRST_NORMAL_OBJECT; }
+static bool is_user_defined(Oid function) { return function >= FirstNormalObjectId; }
 
 static void on_call(int event, void *function, uintptr_t *argument)
 {
@@ -57,13 +31,14 @@ static void on_call(int event, void *function, uintptr_t *argument)
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);
-	if (event == CALL_STARTS) {
+	if (event == FHET_START) {
 		if (depth++ == 0) {
 			outer_user = user;
 			outer_security = security;
 		}
-		SetUserIdAndSecContext(READER_ROLE, security | LOCAL_USER_CHANGE | RESTRICTED_OPERATION);
-	} else if (--depth == 0 && user == READER_ROLE) {
+		SetUserIdAndSecContext(ROLE_PG_READ_ALL_DATA,
+		                       security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_RESTRICTED_OPERATION);
+	} else if (--depth == 0 && user == ROLE_PG_READ_ALL_DATA) {
 		/* After a SECURITY DEFINER function, Postgres has already restored the caller. */
 		SetUserIdAndSecContext(outer_user, outer_security);
 	}
@@ -73,13 +48,14 @@ static bool query_starts_with(const char *text) { return debug_query_string != N
 
 static bool may_execute(Oid function)
 {
-	if (function == SET_CONFIG)
+	if (function == F_SET_CONFIG)
 		return query_starts_with("SELECT pg_catalog.set_config(") || query_starts_with("SELECT set_config(");
-	if (is_user_defined(function) || function == ORIGIN_STATUS)
+	/* pg_dump reads the status of replication origins for subscriptions. */
+	if (is_user_defined(function) || function == F_PG_SHOW_REPLICATION_ORIGIN_STATUS)
 		return true;
 	if (object_aclcheck != NULL)
-		return object_aclcheck(FUNCTION_CATALOG, function, READER_ROLE, RIGHT_TO_EXECUTE) == 0;
-	return pg_proc_aclcheck(function, READER_ROLE, RIGHT_TO_EXECUTE) == 0;
+		return object_aclcheck(ProcedureRelationId, function, ROLE_PG_READ_ALL_DATA, ACL_EXECUTE) == ACLCHECK_OK;
+	return pg_proc_aclcheck(function, ROLE_PG_READ_ALL_DATA, ACL_EXECUTE) == ACLCHECK_OK;
 }
 
 static void on_access(int access, Oid catalog, Oid object, int part, void *argument)
@@ -87,11 +63,11 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 	(void)catalog;
 	(void)part;
 	(void)argument;
-	if (access != FUNCTION_EXECUTE || may_execute(object))
+	if (access != OAT_FUNCTION_EXECUTE || may_execute(object))
 		return;
 	const char *name = get_func_name(object);
 	errstart(ERROR, NULL);
-	errcode(INSUFFICIENT_PRIVILEGE);
+	errcode(ERRCODE_INSUFFICIENT_PRIVILEGE);
 	errmsg("permission denied for function %s during a major upgrade", name);
 	errfinish(__FILE__, __LINE__, __func__);
 }
@@ -130,8 +106,9 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
                        void *completion)
 {
 	if (depth > 0)
-		raise_error(ERROR, INSUFFICIENT_PRIVILEGE, "a function cannot run a utility statement during a major upgrade");
-	if (context == TOP_LEVEL)
+		raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE,
+		            "a function cannot run a utility statement during a major upgrade");
+	if (context == PROCESS_UTILITY_TOPLEVEL)
 		supply_column_versions();
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
 }

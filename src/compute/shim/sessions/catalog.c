@@ -7,8 +7,6 @@
  *
  * A statement that needs a database without other sessions claims that database. Postgres waits five seconds for such
  * sessions (CountOtherDBBackends in storage/ipc/procarray.c), and the pool closes its idle ones meanwhile.
- *
- * The structures are the same in 15 to 19 (nodes/parsenodes.h, access/xlog_internal.h, utils/resowner.h).
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -23,58 +21,14 @@
 #include "../shim.h"
 
 #define CLAIMS 126
-#define LOG_LEVEL_DDL 1
-#define TRANSACTION_MANAGER 1
-/* RESOURCE_RELEASE_AFTER_LOCKS before 17, RESOURCE_RELEASE_LOCKS since. Both follow the cache invalidations. */
-#define AFTER_INVALIDATIONS 2
 
 struct signals {
 	_Atomic uint64_t version;
 	_Atomic Oid claims[CLAIMS];
 };
 
-struct list {
-	int type, length, most;
-	void **elements;
-};
-
-/* DropdbStmt begins like CreatedbStmt and AlterDatabaseStmt. */
-struct database_statement {
-	int type;
-	const char *name;
-	struct list *options;
-};
-
-struct rename_statement {
-	int type, kind, relation_kind;
-	void *relation, *object;
-	const char *name;
-};
-
-struct option {
-	int type;
-	const char *space, *name;
-	void *value;
-};
-
-extern struct {
-	const char *name;
-	void (*redo)(void *record);
-	void *others[6];
-} RmgrTable[] __attribute__((weak));
-extern void (*shmem_startup_hook)(void) __attribute__((weak));
-extern bool IsPostmasterEnvironment __attribute__((weak));
-extern char *Unix_socket_directories __attribute__((weak));
-extern int PostPortNumber __attribute__((weak));
-extern void RegisterResourceReleaseCallback(void (*callback)(int phase, bool is_commit, bool is_top_level, void *argument),
-                                            void *argument) __attribute__((weak));
-extern int GetCommandLogLevel(void *statement) __attribute__((weak));
-extern void *pg_parse_query(const char *query) __attribute__((weak));
-extern char *defGetString(void *option) __attribute__((weak));
-extern Oid get_database_oid(const char *name, bool missing_ok) __attribute__((weak));
-
 static struct signals *signals;
-static utility_function *next;
+static ProcessUtility_hook_type next;
 static void (*next_start)(void);
 static void (*next_redo)(void *record);
 static bool has_run_ddl;
@@ -101,25 +55,19 @@ static void claim(const char *name)
 }
 
 /* NULL if the option is missing or DEFAULT. */
-static const char *option_of(const struct database_statement *statement, const char *name)
+static const char *option_of(const CreatedbStmt *statement, const char *name)
 {
 	for (int i = 0; statement->options != NULL && i < statement->options->length; i++) {
-		struct option *option = statement->options->elements[i];
-		if (strcmp(option->name, name) == 0 && option->value != NULL)
+		DefElem *option = list_nth(statement->options, i);
+		if (strcmp(option->defname, name) == 0 && option->arg != NULL)
 			return defGetString(option);
 	}
 	return NULL;
 }
 
-/* Node types have other numbers in each major version. */
 static bool is_like(const void *statement, const char *example)
 {
-	struct list *parsed = pg_parse_query(example);
-	struct {
-		int type;
-		const int *statement;
-	} *raw = parsed->elements[0];
-	return *raw->statement == *(const int *)statement;
+	return parse_example(example)->type == ((const Node *)statement)->type;
 }
 
 /* The database in which the statement allows no other session, or NULL. */
@@ -127,17 +75,17 @@ static const char *needed_database(int tag, void *planned)
 {
 	if (tag != tags.create_database && tag != tags.alter_database && tag != tags.drop_database)
 		return NULL;
-	const struct database_statement *statement = utility_of(planned).statement;
+	const CreatedbStmt *statement = utility_of(planned).statement;
 	if (tag == tags.drop_database)
-		return statement->name;
+		return statement->dbname;
 	if (tag == tags.create_database) {
 		const char *template = option_of(statement, "template");
 		return template == NULL ? "template1" : template;
 	}
 	if (is_like(statement, "ALTER DATABASE d RENAME TO e"))
-		return ((const struct rename_statement *)statement)->name;
+		return ((const RenameStmt *)statement)->subname;
 	if (is_like(statement, "ALTER DATABASE d SET TABLESPACE t") && option_of(statement, "tablespace") != NULL)
-		return statement->name;
+		return statement->dbname;
 	return NULL;
 }
 
@@ -168,7 +116,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		tags.commit_prepared = GetCommandTagEnum("COMMIT PREPARED");
 	}
 	int tag = CreateCommandTag(planned);
-	bool is_ddl = tag == tags.commit_prepared || GetCommandLogLevel(planned) == LOG_LEVEL_DDL;
+	bool is_ddl = tag == tags.commit_prepared || GetCommandLogLevel(planned) == LOGSTMT_DDL;
 	claim(needed_database(tag, planned));
 	next(planned, query, read_only, context, parameters, environment, receiver, completion);
 	release_claim();
@@ -205,8 +153,8 @@ static void on_start(void)
 		real.unlink(path);
 	} else {
 		signals = mapped;
-		next_redo = RmgrTable[TRANSACTION_MANAGER].redo;
-		RmgrTable[TRANSACTION_MANAGER].redo = on_redo;
+		next_redo = RmgrTable[RM_XACT_ID].rm_redo;
+		RmgrTable[RM_XACT_ID].rm_redo = on_redo;
 	}
 	if (fd >= 0)
 		real.close(fd);

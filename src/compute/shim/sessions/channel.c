@@ -35,13 +35,8 @@
 #define READ_AHEAD_BYTES_MAX (64 << 20)
 #define INTERRUPT_CHECK_MS 100
 
-/* The socket is the first field of Port (libpq/libpq-be.h). */
-extern const int *MyProcPort __attribute__((weak));
-extern volatile sig_atomic_t InterruptPending __attribute__((weak));
-extern void ProcessInterrupts(void) __attribute__((weak));
-
 static enum { UNDECIDED, DIRECT, LOGGING_IN, OPEN } state;
-static const struct output_methods *postgres_output;
+static const PQcommMethods *postgres_output;
 /* Postgres has read `input` up to `input_at`. The message that it is reading has `message_left` more bytes. */
 static struct bytes input;
 static size_t input_at, message_left;
@@ -54,7 +49,7 @@ static void reserve(struct bytes *buffer, size_t more)
 	size_t capacity = 2 * (buffer->length + more) + 1;
 	char *data = realloc(buffer->data, capacity);
 	if (data == NULL)
-		raise_error(FATAL, OUT_OF_MEMORY, "out of memory for the state of a pooled session");
+		raise_error(FATAL, ERRCODE_OUT_OF_MEMORY, "out of memory for the state of a pooled session");
 	buffer->data = data;
 	buffer->capacity = capacity;
 }
@@ -88,7 +83,7 @@ void channel_send(char kind, const void *payload, size_t length)
 	message.length = 0;
 	bytes_add(&message, &kind, 1);
 	bytes_add(&message, payload, length);
-	postgres_output->put_message(PRIVATE, message.data, message.length);
+	postgres_output->putmessage(PRIVATE, message.data, message.length);
 }
 
 static int put_message(char type, const char *body, size_t length)
@@ -99,7 +94,7 @@ static int put_message(char type, const char *body, size_t length)
 		session_open();
 		state = OPEN;
 	}
-	return postgres_output->put_message(type, body, length);
+	return postgres_output->putmessage(type, body, length);
 }
 
 /* The size of the message that begins at `at`, or 0 if its header is incomplete. */
@@ -166,7 +161,7 @@ static bool is_unix_socket(int fd)
 
 static ssize_t read_first(int fd, unsigned char *bytes, size_t length, int flags)
 {
-	static struct output_methods methods;
+	static PQcommMethods methods;
 	ssize_t got = real.recv(fd, bytes, length, flags);
 	if (got <= 0)
 		return got;
@@ -175,7 +170,7 @@ static ssize_t read_first(int fd, unsigned char *bytes, size_t length, int flags
 		return got;
 	postgres_output = PqCommMethods;
 	methods = *postgres_output;
-	methods.put_message = put_message;
+	methods.putmessage = put_message;
 	PqCommMethods = &methods;
 	memmove(bytes, bytes + 1, (size_t)--got);
 	return got > 0 ? got : real.recv(fd, bytes, length, flags);
@@ -183,7 +178,7 @@ static ssize_t read_first(int fd, unsigned char *bytes, size_t length, int flags
 
 bool channel_reads(int fd, bool is_handed_over)
 {
-	if (state == DIRECT || &MyProcPort == NULL || MyProcPort == NULL || fd != *MyProcPort)
+	if (state == DIRECT || &MyProcPort == NULL || MyProcPort == NULL || fd != MyProcPort->sock)
 		return false;
 	if (is_handed_over)
 		state = DIRECT;
@@ -207,14 +202,15 @@ ssize_t channel_read(int fd, void *bytes, size_t length, int flags)
 static void wait_for_input(void)
 {
 	if (input.length - input_at > READ_AHEAD_BYTES_MAX)
-		raise_error(ERROR, OUT_OF_MEMORY, "more than 64 MB of pipelined input precede the connection pool's answer");
-	struct pollfd pool = {.fd = *MyProcPort, .events = POLLIN};
+		raise_error(ERROR, ERRCODE_OUT_OF_MEMORY,
+		            "more than 64 MB of pipelined input precede the connection pool's answer");
+	struct pollfd pool = {.fd = MyProcPort->sock, .events = POLLIN};
 	poll(&pool, 1, INTERRUPT_CHECK_MS);
 	if (InterruptPending)
 		ProcessInterrupts();
 	ssize_t got = fill_input(pool.fd, MSG_DONTWAIT);
 	if (got == 0 || (got < 0 && errno != EAGAIN && errno != EINTR))
-		raise_error(FATAL, CONNECTION_FAILURE, "the connection to the pool was lost");
+		raise_error(FATAL, ERRCODE_CONNECTION_FAILURE, "the connection to the pool was lost");
 }
 
 void channel_ask(char kind, const char *question, struct bytes *answer)

@@ -14,16 +14,6 @@ struct bytes {
 void bytes_add(struct bytes *to, const void *data, size_t length);
 bool bytes_equal(const struct bytes *bytes, const void *data, size_t length);
 
-/* libpq/libpq.h, the same in 15 to 19. */
-struct output_methods {
-	void *reset;
-	int (*flush)(void);
-	void *flush_if_writable, *is_send_pending;
-	int (*put_message)(char type, const char *body, size_t length);
-	void *put_message_without_blocking;
-};
-extern const struct output_methods *PqCommMethods __attribute__((weak));
-
 /* Whether this backend belongs to the pool, even before its session has begun. */
 bool channel_is_pooled(void);
 /* Whether this backend belongs to the pool. */

@@ -30,54 +30,12 @@
 #define FORWARDS "strata.pool_forwards"
 #define STATEMENTS_BYTES_MAX (16 * 1024)
 
-#define QUERY_CANCELED (5 | 7 << 6 | 0 << 12 | 1 << 18 | 4 << 24) /* 57014 */
-#define INTERNAL_ERROR (('X' - '0') | ('X' - '0') << 6)           /* XX000 */
-
-/* The rest of this part is Postgres' own, and the same in 15 to 19. utils/elog.h: */
-struct error_callback {
-	struct error_callback *previous;
-	void (*callback)(void *argument);
-	void *argument;
-};
-extern struct error_callback *error_context_stack __attribute__((weak));
-extern int geterrcode(void) __attribute__((weak));
-extern struct error *CopyErrorData(void) __attribute__((weak));
-extern void FreeErrorData(struct error *error) __attribute__((weak));
-extern void *TopMemoryContext __attribute__((weak));
-extern volatile sig_atomic_t InterruptPending __attribute__((weak)), QueryCancelPending __attribute__((weak));
-
-/* access/xact.h */
-enum { COMMITTED = 0, ABORTED = 2, WILL_COMMIT = 5 };
-enum { SUBTRANSACTION_COMMITTED = 1, SUBTRANSACTION_ABORTED = 2 };
-extern void RegisterXactCallback(void (*callback)(int event, void *argument), void *argument) __attribute__((weak));
-extern void RegisterSubXactCallback(void (*callback)(int event, uint32_t id, uint32_t parent, void *argument), void *argument) __attribute__((weak));
-extern int GetCurrentTransactionNestLevel(void) __attribute__((weak));
-extern bool IsAbortedTransactionBlockState(void) __attribute__((weak));
-extern bool IsTransactionState(void) __attribute__((weak));
-extern int XactIsoLevel __attribute__((weak));
-extern bool DefaultXactReadOnly __attribute__((weak)), XactDeferrable __attribute__((weak)), FirstSnapshotSet __attribute__((weak));
 static const char *const isolation_levels[] = {"READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"};
 
-/* access/xlog.h */
-extern uint64_t XactLastCommitEnd __attribute__((weak));
-extern uint64_t GetFlushRecPtr(void *timeline) __attribute__((weak));
-extern uint64_t GetXLogReplayRecPtr(void *timeline) __attribute__((weak));
-
-/* TransactionStmt (nodes/parsenodes.h) */
-struct transaction_statement {
-	int type, kind;
-	void *options, *savepoint, *prepared_name;
-	bool chains;
-};
-#define ROLLBACK_TO 6
-extern void (*ExecutorStart_hook)(void *query, int flags) __attribute__((weak));
-extern void standard_ExecutorStart(void *query, int flags) __attribute__((weak));
-extern char *pg_server_to_client(const char *text, int length) __attribute__((weak));
-
 static bool is_forwarding, is_standby;
-static utility_function *next_utility;
+static ProcessUtility_hook_type next_utility;
 static void (*next_executor)(void *query, int flags);
-static bool_check *check_read_only;
+static GucBoolCheckHook check_read_only;
 static struct {
 	int begin, start, commit, rollback, savepoint, release, set, reset, set_constraints, show;
 } tags;
@@ -131,26 +89,26 @@ static void end_transaction(void)
 		bytes_add(&statements, chained_begin, strlen(chained_begin) + 1);
 }
 
-static bool is_refusal(const struct error *error)
+static bool is_refusal(const ErrorData *error)
 {
 	static const char *const phrases[] = {"during recovery", "recovery is in progress", "while in recovery", "in a hot standby"};
 	/* The check hook of a setting passes its message as an argument. */
-	bool is_of_setting = error->function != NULL && strstr(error->function, "_check_hook") != NULL;
+	bool is_of_setting = error->funcname != NULL && strstr(error->funcname, "_check_hook") != NULL;
 	const char *text = is_of_setting ? error->message : error->message_id;
 	for (size_t i = 0; text != NULL && i < sizeof phrases / sizeof *phrases; i++)
 		if (strstr(text, phrases[i]) != NULL)
 			return true;
-	return error->code == READ_ONLY_TRANSACTION && !is_read_only();
+	return error->sqlerrcode == ERRCODE_READ_ONLY_SQL_TRANSACTION && !is_read_only();
 }
 
 static void note_refusal(void)
 {
 	void *error_memory = CurrentMemoryContext;
 	CurrentMemoryContext = TopMemoryContext;
-	struct error *error = CopyErrorData();
+	ErrorData *error = CopyErrorData();
 	CurrentMemoryContext = error_memory;
-	if (error->level == ERROR && (expects_refusal || is_refusal(error))) {
-		refusal.code = error->code;
+	if (error->elevel == ERROR && (expects_refusal || is_refusal(error))) {
+		refusal.code = error->sqlerrcode;
 		snprintf(refusal.message, sizeof refusal.message, "%s", error->message == NULL ? "" : error->message);
 	}
 	FreeErrorData(error);
@@ -161,11 +119,11 @@ static void on_message(void *argument)
 {
 	(void)argument;
 	int code = geterrcode();
-	if (refusal.code != 0 && code == QUERY_CANCELED) {
+	if (refusal.code != 0 && code == ERRCODE_QUERY_CANCELED) {
 		errcode(refusal.code);
 		errmsg("%s", refusal.message);
-	} else if (expects_refusal || code == READ_ONLY_TRANSACTION || code == FEATURE_NOT_SUPPORTED || code == NOT_IN_PREREQUISITE_STATE ||
-	           code == INTERNAL_ERROR) {
+	} else if (expects_refusal || code == ERRCODE_READ_ONLY_SQL_TRANSACTION || code == ERRCODE_FEATURE_NOT_SUPPORTED ||
+	           code == ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE || code == ERRCODE_INTERNAL_ERROR) {
 		note_refusal();
 	}
 	expects_refusal = false;
@@ -195,9 +153,9 @@ static void on_transaction(int event, void *argument)
 {
 	(void)argument;
 	/* For a handler that has ignored the cancel. */
-	if (event == WILL_COMMIT && refusal.code != 0)
+	if (event == XACT_EVENT_PRE_COMMIT && refusal.code != 0)
 		raise_error(ERROR, refusal.code, refusal.message);
-	if (event == COMMITTED || event == ABORTED)
+	if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_ABORT)
 		end_transaction();
 }
 
@@ -205,7 +163,7 @@ static void on_transaction(int event, void *argument)
 static void on_subtransaction(int event, uint32_t id, uint32_t parent, void *argument)
 {
 	(void)id, (void)parent, (void)argument;
-	bool ends = event == SUBTRANSACTION_COMMITTED || event == SUBTRANSACTION_ABORTED;
+	bool ends = event == SUBXACT_EVENT_COMMIT_SUB || event == SUBXACT_EVENT_ABORT_SUB;
 	if (ends && transaction.read_only_level >= GetCurrentTransactionNestLevel())
 		transaction.read_only_level = 0;
 }
@@ -249,9 +207,9 @@ static void add_statement(void *planned, const char *query, bool begins)
 
 static void note_statement(void *planned, const char *query, int tag)
 {
-	const struct transaction_statement *statement = utility_of(planned).statement;
-	if (tag == tags.commit || (tag == tags.rollback && statement->kind != ROLLBACK_TO)) {
-		if (statement->chains)
+	const TransactionStmt *statement = utility_of(planned).statement;
+	if (tag == tags.commit || (tag == tags.rollback && statement->kind != TRANS_STMT_ROLLBACK_TO)) {
+		if (statement->chain)
 			prepare_chain();
 		return;
 	}
@@ -268,7 +226,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
                        void *completion)
 {
 	bool had_snapshot = FirstSnapshotSet;
-	if (context == TOP_LEVEL)
+	if (context == PROCESS_UTILITY_TOPLEVEL)
 		note_statement(planned, query, CreateCommandTag(planned));
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
 	is_setting = false;
@@ -303,7 +261,7 @@ void forward_reset(void)
 
 void forward_before_message(char type, const char *body)
 {
-	static struct error_callback callback = {.callback = on_message};
+	static ErrorContextCallback callback = {.callback = on_message};
 	if (!is_forwarding)
 		return;
 	if (type == 'E') {

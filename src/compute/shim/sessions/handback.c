@@ -30,8 +30,7 @@
 
 #define LENGTH_BYTES 4
 #define MIN_PACKET_BYTES 8
-#define MAX_PACKET_BYTES (10000 + LENGTH_BYTES) /* MAX_STARTUP_PACKET_LENGTH */
-#define CANCEL_REQUEST_CODE (1234 << 16 | 5678)
+#define MAX_PACKET_BYTES (MAX_STARTUP_PACKET_LENGTH + LENGTH_BYTES)
 #define SSL_ERROR_WANT_READ 2
 #define SSL_ERROR_WANT_WRITE 3
 #define KNOWN_CALLERS 8
@@ -42,8 +41,6 @@ extern int SSL_get_error(const void *ssl, int result) __attribute__((weak));
 extern int SSL_shutdown(void *ssl) __attribute__((weak));
 extern void *SSL_get_certificate(const void *ssl) __attribute__((weak));
 extern int i2d_X509(void *certificate, unsigned char **der) __attribute__((weak));
-/* postmaster/postmaster.h: the first descriptor becomes readable when the postmaster has died. */
-extern int postmaster_alive_fds[2] __attribute__((weak));
 
 typedef int ssl_read_function(void *ssl, void *bytes, int length);
 
@@ -219,7 +216,7 @@ static _Noreturn void run_tunnel(struct tunnel *tunnel)
 		if (answer(tunnel) || has_forwarded)
 			continue;
 		struct pollfd awaited[] = {
-		    {.fd = postmaster_alive_fds[0], .events = POLLIN},
+		    {.fd = postmaster_alive_fds[POSTMASTER_FD_WATCH], .events = POLLIN},
 		    {.fd = tunnel->client_events != 0 ? tunnel->client : -1, .events = tunnel->client_events},
 		    {.fd = tunnel->proxy_events != 0 ? tunnel->proxy : -1, .events = tunnel->proxy_events},
 		};

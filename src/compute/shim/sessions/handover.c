@@ -41,28 +41,13 @@
 #define MOST_BYTES 16384 /* the proxy sends no more */
 #define MESSAGE_TIMEOUT_MS 1000 /* the message follows the connection at once, unless the proxy has died between them */
 #define MOST_NAME 100
-#define STATUS_OK 0 /* c.h */
-#define STATUS_ERROR -1
 #define HAS_ORIGIN 0x80000000u
-#define MOST_SECRET_BYTES 32 /* MAX_CANCEL_KEY_LENGTH */
 
 struct origin {
 	uint16_t port;
 	char address[INET6_ADDRSTRLEN];
 };
 
-/* Postgres' own (postmaster/postmaster.h); without an address in other programs. */
-extern bool ClientAuthInProgress __attribute__((weak));
-/* libpq/auth.h: called when a client's password has been looked at, before it is told the result. */
-extern void (*ClientAuthentication_hook)(void *port, int status) __attribute__((weak));
-/* miscadmin.h. The key is an int32 before Postgres 18, which makes it an array and adds the length. */
-extern unsigned char MyCancelKey[] __attribute__((weak));
-extern int MyCancelKeyLength __attribute__((weak));
-extern void *palloc0(size_t size) __attribute__((weak));
-extern void *TopMemoryContext __attribute__((weak));
-extern char *MemoryContextStrdup(void *context, const char *text) __attribute__((weak));
-extern void pg_split_opts(char **arguments, int *count, const char *options) __attribute__((weak));
-#define OPTIONS_OFFSET_19 400 /* of cmdline_options in Port (libpq/libpq-be.h) */
 static void (*others_hook)(void *port, int status);
 
 /* The client that was accepted last; in its backend, the one that is served. */
@@ -99,12 +84,12 @@ static void report_cancel_key(void)
 {
 	bool is_array = &MyCancelKeyLength != NULL;
 	size_t length = is_array ? (size_t)MyCancelKeyLength : sizeof(uint32_t);
-	if (MyCancelKey == NULL || length > MOST_SECRET_BYTES)
+	if (MyCancelKey == NULL || length > MAX_CANCEL_KEY_LENGTH)
 		return;
 	uint32_t words[] = {htonl((uint32_t)getpid()), 0};
 	memcpy(&words[1], MyCancelKey, sizeof words[1]);
 	words[1] = htonl(words[1]);
-	unsigned char report[2 + sizeof words[0] + MOST_SECRET_BYTES] = {3, (unsigned char)(sizeof words[0] + length)};
+	unsigned char report[2 + sizeof words[0] + MAX_CANCEL_KEY_LENGTH] = {3, (unsigned char)(sizeof words[0] + length)};
 	memcpy(report + 2, words, sizeof words);
 	if (is_array)
 		memcpy(report + 2 + sizeof words[0], MyCancelKey, length);
@@ -122,7 +107,7 @@ static void password_tried(void *port, int status)
 	if (status == STATUS_OK && handed.proxy >= 0 && handed.has_origin)
 		report_cancel_key();
 	if (status == STATUS_OK && handed.client >= 0 && server_major() >= 19)
-		rewrite_options((void *)((char *)port + OPTIONS_OFFSET_19));
+		rewrite_options(Port_cmdline_options(port));
 }
 
 /* The client's descriptor, or -1 when the proxy sent none. */

@@ -7,46 +7,27 @@
  */
 #include "session.h"
 
-#define ARGUMENTS_MAX 100 /* FUNC_MAX_ARGS */
-
-/* 15 to 17: plpgsql_HashEnt (pl_comp.c), and the beginning of PLpgSQL_function (plpgsql.h). */
-struct plpgsql_entry {
-	Oid key[4 + ARGUMENTS_MAX];
-	struct {
-		const char *signature;
-		Oid id;
-		uint32_t xmin, others[4];
-		const void *entry;
-	} *function;
-};
-
-/* From 18 on: CachedFunctionHashEntry (utils/cache/funccache.c), and the beginning of CachedFunction. */
-struct cached_entry {
-	Oid key[10 + ARGUMENTS_MAX];
-	struct {
-		const void *entry;
-		uint32_t xmin;
-	} *function;
-};
-
 void functions_discard(void)
 {
 	static void *table;
 	static bool is_of_plpgsql;
 	if (table == NULL) {
 		is_of_plpgsql = server_major() < 18;
-		table = find_table(is_of_plpgsql ? "PLpgSQL function hash" : "Cached function hash");
+		table = find_table(is_of_plpgsql ? PLPGSQL_FUNCTION_TABLE : CACHED_FUNCTION_TABLE);
 	}
 	if (table == NULL)
 		return;
-	struct hash_scan scan;
+	HASH_SEQ_STATUS scan;
 	hash_seq_init(&scan, table);
 	for (void *entry; (entry = hash_seq_search(&scan)) != NULL;) {
-		const struct plpgsql_entry *plpgsql = entry;
-		const struct cached_entry *cached = entry;
-		if (is_of_plpgsql && plpgsql->function->entry == entry)
-			plpgsql->function->xmin = 0;
-		else if (!is_of_plpgsql && cached->function->entry == entry)
-			cached->function->xmin = 0;
+		if (is_of_plpgsql) {
+			PLpgSQL_function *function = *plpgsql_HashEnt_function(entry);
+			if (*PLpgSQL_function_fn_hashkey(function) == entry)
+				function->fn_xmin = 0;
+		} else {
+			CachedFunction *function = *CachedFunctionHashEntry_function(entry);
+			if (function->fn_hashkey == entry)
+				function->fn_xmin = 0;
+		}
 	}
 }

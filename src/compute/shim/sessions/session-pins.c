@@ -35,45 +35,14 @@ static const char *const reasons[PIN_COUNT] = {
 /* Prefixes of libraries that keep variables or connections for the session. "pl" stands for procedural languages. */
 static const char *const stateful_libraries[] = {"pl", "dblink", "orafce", "pg_variables", "pg_session_jwt", "pgtt", "session_variable", "set_user"};
 
-/* catalog/objectaccess.h */
-enum { OBJECT_CREATED, OBJECT_DROPPED, FUNCTION_EXECUTE = 4 };
-typedef void access_function(int access, Oid catalog, Oid object, int part, void *argument);
-extern access_function *object_access_hook __attribute__((weak));
-/* catalog/pg_proc.dat */
-enum { SETSEED = 1599, PREPARED_STATEMENTS = 2510, CREATE_PHYSICAL_SLOT = 3779, CREATE_LOGICAL_SLOT = 3786, FIRST_COPY_SLOT = 4220, LAST_COPY_SLOT = 4224 };
-
-#define ADVISORY_LOCKS 2 /* USER_LOCKMETHOD in storage/lock.h */
-extern void LockReleaseAll(uint16_t method, bool all) __attribute__((weak));
-extern void PortalHashTableDeleteAll(void) __attribute__((weak));
-extern void Async_UnlistenAll(void) __attribute__((weak));
-extern void GetTempNamespaceState(Oid *schema, Oid *toast_schema) __attribute__((weak));
-extern int NLocBuffer __attribute__((weak));
-extern int LockTimeout __attribute__((weak));
-extern uint16_t replorigin_session_origin __attribute__((weak));
-extern uint16_t replorigin_xact_state __attribute__((weak)); /* replaces it from 19 on, and begins with the origin */
-extern int get_backup_status(void) __attribute__((weak));
-extern bool MyDatabaseHasLoginEventTriggers __attribute__((weak)); /* from 17 on */
-extern size_t EstimateLibraryStateSpace(void) __attribute__((weak));
-extern void SerializeLibraryState(size_t size, char *to) __attribute__((weak));
-extern sql_function *load_external_function(const char *file, const char *name, bool must_exist, void **handle) __attribute__((weak));
-extern void *palloc(size_t size) __attribute__((weak));
-extern void pfree(void *pointer) __attribute__((weak));
-extern void *GetTransactionSnapshot(void) __attribute__((weak));
-extern void PushActiveSnapshot(void *snapshot) __attribute__((weak));
-extern void PopActiveSnapshot(void) __attribute__((weak));
-extern int SPI_connect(void) __attribute__((weak));
-extern int SPI_execute(const char *query, bool read_only, long count) __attribute__((weak));
-extern int SPI_finish(void) __attribute__((weak));
-extern uint64_t SPI_processed __attribute__((weak));
-
 static unsigned pins, reported_pins;
 /* The pins that must be checked again. */
 static unsigned stale;
 static void *locks, *portals;
 static size_t libraries_size;
-static sql_function *disconnect_foreign_servers;
-static utility_function *next_utility;
-static access_function *next_access;
+static PGFunction disconnect_foreign_servers;
+static ProcessUtility_hook_type next_utility;
+static object_access_hook_type next_access;
 static struct {
 	int prepare, deallocate, deallocate_all, discard_all, listen, unlisten, load;
 } tags;
@@ -99,7 +68,7 @@ static bool has_rows(const char *query)
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSER, security | LOCAL_USER_CHANGE);
+	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
 	PushActiveSnapshot(GetTransactionSnapshot());
 	SPI_connect();
 	SPI_execute(query, true, 1);
@@ -153,7 +122,7 @@ static void check(void)
 	/* Outside a transaction, only session-level locks and held cursors remain. */
 	pins_set(PIN_ADVISORY_LOCKS, hash_get_num_entries(locks) > 0);
 	pins_set(PIN_CURSORS, hash_get_num_entries(portals) > 0);
-	pins_set(PIN_ORIGIN, (server_major() >= 19 ? replorigin_xact_state : replorigin_session_origin) != 0);
+	pins_set(PIN_ORIGIN, (server_major() >= 19 ? replorigin_xact_state.origin : replorigin_session_origin) != 0);
 	pins_set(PIN_BACKUP, get_backup_status() != 0);
 	check_libraries();
 	Oid schema, toast_schema;
@@ -208,7 +177,7 @@ bool pins_clear(void)
 		PortalHashTableDeleteAll();
 		statements_drop_from_sql();
 		Async_UnlistenAll();
-		LockReleaseAll(ADVISORY_LOCKS, true);
+		LockReleaseAll(USER_LOCKMETHOD, true);
 	}
 	commit_own_transaction();
 	pins &= RETIRED;
@@ -238,22 +207,23 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 {
 	if (next_access != NULL)
 		next_access(access, catalog, object, part, argument);
-	if (access == OBJECT_CREATED || access == OBJECT_DROPPED)
+	if (access == OAT_POST_CREATE || access == OAT_DROP)
 		stale |= BIT(PIN_TEMPORARY);
-	if (access != FUNCTION_EXECUTE)
+	if (access != OAT_FUNCTION_EXECUTE)
 		return;
-	if (object == SETSEED)
+	if (object == F_SETSEED)
 		pins_set(PIN_SEED, true);
-	else if (object == PREPARED_STATEMENTS)
+	else if (object == F_PG_PREPARED_STATEMENT)
 		statements_filter_view();
-	else if (object == CREATE_PHYSICAL_SLOT || object == CREATE_LOGICAL_SLOT || (object >= FIRST_COPY_SLOT && object <= LAST_COPY_SLOT))
+	else if (object == F_PG_CREATE_PHYSICAL_REPLICATION_SLOT || object == F_PG_CREATE_LOGICAL_REPLICATION_SLOT ||
+	         (object >= FIRST_COPY_SLOT && object <= LAST_COPY_SLOT))
 		stale |= BIT(PIN_SLOTS);
 }
 
 void pins_open(void)
 {
-	locks = require_table("LOCALLOCK hash");
-	portals = require_table("Portal hash");
+	locks = require_table(LOCK_TABLE);
+	portals = require_table(PORTAL_TABLE);
 	tags.prepare = GetCommandTagEnum("PREPARE");
 	tags.deallocate = GetCommandTagEnum("DEALLOCATE");
 	tags.deallocate_all = GetCommandTagEnum("DEALLOCATE ALL");

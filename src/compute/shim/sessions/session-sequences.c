@@ -2,7 +2,7 @@
  * The sequence state of a pooled session: what currval() and lastval() return, and the values that a sequence with CACHE
  * has reserved for the session.
  *
- * Saved form: nothing if no sequence was used, or else a struct header and one struct sequence for each sequence.
+ * Saved form: nothing if no sequence was used, or else a struct header and one SeqTableData for each sequence.
  * Reserved values are restored only on the server that reserved them, because a crash can move a sequence back.
  *
  * Postgres keeps this state in two static variables of commands/sequence.c. Its functions can change them only by
@@ -17,31 +17,14 @@
 
 #include "session.h"
 
-#define TABLE_NAME "Sequence values"
 /* How far apart the linker may place the two variables. */
 #define DISTANCE_WORDS_MAX 512
 #define CANDIDATES_MAX 8
 
-/* SeqTableData, the same in 15 to 19. */
-struct sequence {
-	Oid id, file;
-	uint32_t locked_in_transaction;
-	bool has_last;
-	int64_t last, reserved_until, increment;
-};
 struct header {
 	int64_t server_start;
 	uint64_t last_used_id;
 };
-
-extern void ResetSequenceCaches(void) __attribute__((weak));
-extern sql_function currval_oid __attribute__((weak));
-extern int64_t PgStartTime __attribute__((weak));
-extern sigjmp_buf *PG_exception_stack __attribute__((weak));
-extern void FlushErrorState(void) __attribute__((weak));
-extern void BeginInternalSubTransaction(const char *name) __attribute__((weak));
-extern void RollbackAndReleaseCurrentSubTransaction(void) __attribute__((weak));
-extern volatile uint32_t QueryCancelHoldoffCount __attribute__((weak));
 
 typedef void *volatile word;
 /* The addresses of seqhashtab and last_used_seq. `last_used` is NULL if they were not found. */
@@ -51,19 +34,19 @@ bool sequences_save(struct bytes *to)
 {
 	to->length = 0;
 	if (last_used == NULL)
-		return find_table(TABLE_NAME) == NULL;
+		return find_table(SEQUENCE_TABLE) == NULL;
 	if (*table == NULL || hash_get_num_entries(*table) == 0)
 		return true;
-	const struct sequence *last = *last_used;
-	struct header header = {PgStartTime, last == NULL ? 0 : last->id};
+	const SeqTableData *last = *last_used;
+	struct header header = {PgStartTime, last == NULL ? 0 : last->relid};
 	bytes_add(to, &header, sizeof header);
-	struct hash_scan scan;
+	HASH_SEQ_STATUS scan;
 	hash_seq_init(&scan, *table);
-	for (const struct sequence *sequence; (sequence = hash_seq_search(&scan)) != NULL;) {
-		if (!sequence->has_last)
+	for (const SeqTableData *sequence; (sequence = hash_seq_search(&scan)) != NULL;) {
+		if (!sequence->last_valid)
 			continue;
-		struct sequence saved = *sequence;
-		saved.locked_in_transaction = 0;
+		SeqTableData saved = *sequence;
+		saved.lxid = 0;
 		bytes_add(to, &saved, sizeof saved);
 	}
 	return to->length <= CARRIED_BYTES_MAX;
@@ -76,22 +59,22 @@ void sequences_restore(const char *saved, size_t length)
 		return;
 	}
 	if (*table == NULL)
-		*table = create_oid_table(TABLE_NAME, sizeof(struct sequence));
+		*table = create_oid_table(SEQUENCE_TABLE, sizeof(SeqTableData));
 	*last_used = NULL;
-	struct hash_scan scan;
+	HASH_SEQ_STATUS scan;
 	hash_seq_init(&scan, *table);
-	for (const struct sequence *old; (old = hash_seq_search(&scan)) != NULL;)
-		hash_search(*table, &old->id, HASH_REMOVE, NULL);
+	for (const SeqTableData *old; (old = hash_seq_search(&scan)) != NULL;)
+		hash_search(*table, &old->relid, HASH_REMOVE, NULL);
 
 	struct header header;
 	memcpy(&header, saved, sizeof header);
-	for (size_t at = sizeof header; at < length; at += sizeof(struct sequence)) {
+	for (size_t at = sizeof header; at < length; at += sizeof(SeqTableData)) {
 		Oid id;
 		memcpy(&id, saved + at, sizeof id);
-		struct sequence *sequence = hash_search(*table, &id, HASH_ENTER, NULL);
+		SeqTableData *sequence = hash_search(*table, &id, HASH_ENTER, NULL);
 		memcpy(sequence, saved + at, sizeof *sequence);
 		if (header.server_start != PgStartTime)
-			sequence->reserved_until = sequence->last;
+			sequence->cached = sequence->last;
 		if (id == header.last_used_id)
 			*last_used = sequence;
 	}
@@ -156,7 +139,7 @@ void sequences_open(void)
 	size_t count = 0, cleared_count = 0;
 	dl_iterate_phdr(find_static_data, range);
 	make_postgres_create_table();
-	void *created = require_table(TABLE_NAME);
+	void *created = require_table(SEQUENCE_TABLE);
 	for (word *at = range[0]; at < range[1] && count < CANDIDATES_MAX; at++)
 		if (*at == created)
 			candidates[count++] = at;

@@ -24,57 +24,6 @@
 enum entry_kind { DEFINED, PLACEHOLDER, NAME_ONLY };
 #define ENTRY_HEADER_BYTES 6
 
-/* The beginning of config_generic (utils/guc_tables.h), and what follows it in each version. */
-struct setting {
-	const char *name;
-	int context, group;
-	const char *descriptions[2];
-	int flags, type, status, source, reset_source, set_context, reset_context;
-	Oid set_role, reset_role;
-	void *stack, *extra;
-};
-#define REST_BYTES (is_15 ? 24 : server_major() >= 19 ? 64 : 56)
-/* From 16 on, a field of the rest links the settings whose source is not the default. */
-#define LINK_OFFSET (sizeof(struct setting) + (server_major() >= 19 ? 8 : 0))
-struct link {
-	struct link *previous, *next;
-};
-/* What config_real adds. */
-struct real_setting {
-	double *variable, limits[3];
-	bool (*check)(double *value, void **extra, int source);
-};
-/* What config_bool adds. */
-struct bool_setting {
-	bool *variable, boot_value;
-	bool_check *check;
-};
-struct table_entry {
-	const char *name;
-	struct setting *setting;
-};
-
-/* utils/guc.h */
-#define PLACEHOLDER_FLAG (is_15 ? 0x80 : 0x200)
-#define SUPERUSER_ONLY_FLAG (is_15 ? 0x100 : 0x400)
-#define TYPE_REAL 2
-#define CONTEXT_SUPERUSER 5
-#define SOURCE_DEFAULT 0
-#define SOURCE_SESSION 13
-#define ACTION_SET 0
-#define DEBUG5 10
-extern int set_config_option_ext(const char *name, const char *value, int context, int source, Oid role, int action, bool changes, int level,
-                                 bool is_reload) __attribute__((weak));
-extern void ResetPlanCache(void) __attribute__((weak));
-extern void pfree(void *pointer) __attribute__((weak));
-extern Oid GetOuterUserId(void) __attribute__((weak));
-extern char *GetUserNameFromId(Oid role, bool missing_ok) __attribute__((weak));
-extern Oid get_namespace_oid(const char *name, bool missing_ok) __attribute__((weak));
-/* Used in 15 only. */
-extern struct setting **get_guc_variables(void) __attribute__((weak));
-extern int GetNumConfigOptions(void) __attribute__((weak));
-extern void MarkGUCPrefixReserved(const char *prefix) __attribute__((weak));
-extern int log_min_messages __attribute__((weak));
 /* Each removal of placeholders adds to a list of Postgres 15 that never shrinks. */
 #define REMOVALS_MAX 1000
 
@@ -85,10 +34,10 @@ static const char *const parsing_names[] = {"search_path", "TimeZone", "timezone
                                             "client_encoding", "standard_conforming_strings", "backslash_quote", "array_nulls",
                                             "transform_null_equals", "xmloption"};
 #define COUNT(array) (sizeof(array) / sizeof *(array))
-static struct setting *not_carried[COUNT(not_carried_names)], *parsing[COUNT(parsing_names)];
+static config_generic *not_carried[COUNT(not_carried_names)], *parsing[COUNT(parsing_names)];
 
 static bool is_15;
-static bool (*check_seed)(double *value, void **extra, int source);
+static GucRealCheckHook check_seed;
 /* The values of `parsing` that all cached plans were made under, unless `has_mixed_plans`. */
 static struct bytes planned_under;
 static bool has_mixed_plans;
@@ -100,42 +49,41 @@ static Oid roles[8];
 static size_t role_count;
 /* The result of collect(). */
 static struct bytes collected;
-#define COLLECTED ((struct setting **)collected.data)
-#define COLLECTED_COUNT (collected.length / sizeof(struct setting *))
+#define COLLECTED ((config_generic **)collected.data)
+#define COLLECTED_COUNT (collected.length / sizeof(config_generic *))
 /* From 16 on. The names of the session's placeholders are valid while the table has `listed_count` entries. */
 static void *table;
-static struct link *changed_head;
+static dlist_node *changed_head;
 static struct bytes placeholder_names;
 static long listed_count = -1;
 
-static struct setting *find(const char *name)
+static config_generic *find(const char *name)
 {
 	if (!is_15) {
-		struct table_entry *entry = hash_search(table, &name, HASH_FIND, NULL);
-		return entry == NULL ? NULL : entry->setting;
+		GUCHashEntry *entry = hash_search(table, &name, HASH_FIND, NULL);
+		return entry == NULL ? NULL : entry->gucvar;
 	}
-	struct setting **all = get_guc_variables();
+	config_generic **all = get_guc_variables();
 	for (int i = GetNumConfigOptions() - 1; i >= 0; i--)
 		if (strcmp(all[i]->name, name) == 0)
 			return all[i];
 	return NULL;
 }
 
-static struct real_setting *as_real(const struct setting *setting) { return (void *)((char *)(setting + 1) + REST_BYTES); }
-
-static struct link *link_of(struct setting *setting) { return (void *)((char *)setting + LINK_OFFSET); }
-
-static bool is_placeholder(const struct setting *setting) { return (setting->flags & PLACEHOLDER_FLAG) != 0; }
+static bool is_placeholder(const config_generic *setting) { return (setting->flags & GUC_CUSTOM_PLACEHOLDER()) != 0; }
 
 /* Other placeholders come from the startup message, the role, the database or the configuration file. */
-static bool is_own_placeholder(const struct setting *setting) { return is_placeholder(setting) && setting->reset_source == SOURCE_DEFAULT; }
+static bool is_own_placeholder(const config_generic *setting)
+{
+	return is_placeholder(setting) && setting->reset_source == PGC_S_DEFAULT;
+}
 
-static void add(struct setting *setting)
+static void add(config_generic *setting)
 {
 	for (size_t i = 0; i < COUNT(not_carried); i++)
 		if (setting == not_carried[i])
 			return;
-	if (setting->context >= CONTEXT_SUPERUSER)
+	if (setting->context >= PGC_SUSET)
 		bytes_add(&collected, &setting, sizeof setting);
 }
 
@@ -143,7 +91,7 @@ static void add(struct setting *setting)
 static bool add_listed_placeholders(void)
 {
 	for (size_t at = 0; at < placeholder_names.length; at += strlen(placeholder_names.data + at) + 1) {
-		struct setting *setting = find(placeholder_names.data + at);
+		config_generic *setting = find(placeholder_names.data + at);
 		if (setting == NULL || !is_own_placeholder(setting))
 			return false;
 		add(setting);
@@ -155,25 +103,26 @@ static bool add_listed_placeholders(void)
 static void collect_from_lists(void)
 {
 	if (hash_get_num_entries(table) != listed_count || !add_listed_placeholders()) {
-		struct hash_scan scan;
+		HASH_SEQ_STATUS scan;
 		placeholder_names.length = collected.length = 0;
 		hash_seq_init(&scan, table);
-		for (struct table_entry *entry; (entry = hash_seq_search(&scan)) != NULL;)
-			if (is_own_placeholder(entry->setting))
-				bytes_add(&placeholder_names, entry->name, strlen(entry->name) + 1);
+		for (GUCHashEntry *entry; (entry = hash_seq_search(&scan)) != NULL;)
+			if (is_own_placeholder(entry->gucvar))
+				bytes_add(&placeholder_names, entry->gucname, strlen(entry->gucname) + 1);
 		listed_count = hash_get_num_entries(table);
 		add_listed_placeholders();
 	}
-	for (struct link *link = changed_head->next; link != changed_head; link = link->next) {
-		struct setting *setting = (void *)((char *)link - LINK_OFFSET);
-		if (setting->source == SOURCE_SESSION && !is_own_placeholder(setting))
+	for (dlist_node *link = changed_head->next; link != changed_head; link = link->next) {
+		config_generic *setting = (void *)((char *)link - config_generic_nondef_link_offset());
+		if (setting->source == PGC_S_SESSION && !is_own_placeholder(setting))
 			add(setting);
 	}
 }
 
 static int compare(const void *left_pointer, const void *right_pointer)
 {
-	const struct setting *left = *(struct setting *const *)left_pointer, *right = *(struct setting *const *)right_pointer;
+	const config_generic *left = *(config_generic *const *)left_pointer;
+	const config_generic *right = *(config_generic *const *)right_pointer;
 	int order = is_placeholder(left) - is_placeholder(right);
 	return order != 0 ? order : strcmp(left->name, right->name);
 }
@@ -182,15 +131,15 @@ static void collect(void)
 {
 	collected.length = 0;
 	if (is_15) {
-		struct setting **all = get_guc_variables();
+		config_generic **all = get_guc_variables();
 		for (int i = 0, count = GetNumConfigOptions(); i < count; i++)
-			if (all[i]->source == SOURCE_SESSION || is_own_placeholder(all[i]))
+			if (all[i]->source == PGC_S_SESSION || is_own_placeholder(all[i]))
 				add(all[i]);
 	} else {
 		collect_from_lists();
 	}
 	if (COLLECTED_COUNT > 1)
-		qsort(collected.data, COLLECTED_COUNT, sizeof(struct setting *), compare);
+		qsort(collected.data, COLLECTED_COUNT, sizeof(config_generic *), compare);
 }
 
 bool settings_save(struct bytes *to)
@@ -200,19 +149,19 @@ bool settings_save(struct bytes *to)
 	bytes_add(to, &defined_length, sizeof defined_length);
 	collect();
 	for (size_t i = 0; i < COLLECTED_COUNT; i++) {
-		const struct setting *setting = COLLECTED[i];
+		const config_generic *setting = COLLECTED[i];
 		char number[32], header[ENTRY_HEADER_BYTES] = {NAME_ONLY};
 		const char *value = NULL;
-		if (setting->source == SOURCE_SESSION) {
+		if (setting->source == PGC_S_SESSION) {
 			header[0] = is_placeholder(setting) ? PLACEHOLDER : DEFINED;
-			header[1] = (char)setting->set_context;
-			memcpy(header + 2, &setting->set_role, sizeof(Oid));
-			if (setting->type == TYPE_REAL) /* GetConfigOption would round it to six digits */
-				snprintf(number, sizeof number, "%.17g", *as_real(setting)->variable);
-			value = setting->type == TYPE_REAL ? number : GetConfigOption(setting->name, false, false);
+			header[1] = (char)setting->scontext;
+			memcpy(header + 2, &setting->srole, sizeof(Oid));
+			if (setting->vartype == PGC_REAL) /* GetConfigOption would round it to six digits */
+				snprintf(number, sizeof number, "%.17g", **config_real_variable(setting));
+			value = setting->vartype == PGC_REAL ? number : GetConfigOption(setting->name, false, false);
 		}
 		/* Where its library is not loaded, the setting would become a placeholder, which every role can read. */
-		if ((setting->flags & SUPERUSER_ONLY_FLAG) != 0 && strchr(setting->name, '.') != NULL)
+		if ((setting->flags & GUC_SUPERUSER_ONLY()) != 0 && strchr(setting->name, '.') != NULL)
 			return false;
 		value = value == NULL ? "" : value;
 		size_t name_size = strnlen(setting->name, CARRIED_BYTES_MAX) + 1, value_size = strnlen(value, CARRIED_BYTES_MAX) + 1;
@@ -235,7 +184,8 @@ static const char *next_entry(const char *entry) { return strchr(value_of(entry)
 
 static void reset(const char *name, int level)
 {
-	set_config_option_ext(name, NULL, CONTEXT_SUPERUSER, SOURCE_SESSION, BOOTSTRAP_SUPERUSER, ACTION_SET, true, level, false);
+	set_config_option_ext(name, NULL, PGC_SUSET, PGC_S_SESSION, BOOTSTRAP_SUPERUSERID, GUC_ACTION_SET, true, level,
+	                      false);
 }
 
 static void apply(const char *entry)
@@ -247,11 +197,12 @@ static void apply(const char *entry)
 	if (entry[0] == NAME_ONLY)
 		reset(name_of(entry), DEBUG5);
 	else
-		set_config_option_ext(name_of(entry), value_of(entry), entry[1], SOURCE_SESSION, role, ACTION_SET, true, level, false);
+		set_config_option_ext(name_of(entry), value_of(entry), entry[1], PGC_S_SESSION, role, GUC_ACTION_SET, true,
+		                      level, false);
 }
 
 /* Postgres has no function for this. The placeholders are reset and the transaction is over, so no list has them. */
-static void remove_placeholders(struct setting **settings, size_t count)
+static void remove_placeholders(config_generic **settings, size_t count)
 {
 	static int removal_count;
 	for (size_t i = 0; i < count; i++) {
@@ -289,8 +240,8 @@ static void reset_all(const char *first, const char *end)
 		return;
 	begin_own_transaction();
 	for (size_t i = 0; i < COLLECTED_COUNT; i++) {
-		struct setting *setting = COLLECTED[i];
-		if (setting->source == SOURCE_SESSION)
+		config_generic *setting = COLLECTED[i];
+		if (setting->source == PGC_S_SESSION)
 			reset(setting->name, ERROR);
 		if (!is_own_placeholder(setting))
 			continue;
@@ -315,7 +266,7 @@ void settings_restore(const char *saved, size_t length)
 	Oid user;
 	int security;
 	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSER, security | LOCAL_USER_CHANGE);
+	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
 	for (const char *entry = first; entry < end; entry = next_entry(entry)) {
 		if (strcmp(name_of(entry), "session_authorization") == 0)
 			authorization = entry;
@@ -422,11 +373,10 @@ void settings_discard_foreign_plans(void)
 	has_mixed_plans = false;
 }
 
-bool_check *settings_replace_check(const char *name, bool_check *check)
+GucBoolCheckHook settings_replace_check(const char *name, GucBoolCheckHook check)
 {
-	struct bool_setting *setting = (void *)((char *)(find(name) + 1) + REST_BYTES);
-	bool_check *previous = setting->check;
-	setting->check = check;
+	GucBoolCheckHook *hook = config_bool_check_hook(find(name)), previous = *hook;
+	*hook = check;
 	return previous;
 }
 
@@ -438,14 +388,14 @@ static bool on_seed(double *value, void **extra, int source)
 }
 
 /* The head is private to Postgres. It is the only link of the list that is not part of a setting. */
-static struct link *find_changed_head(void)
+static dlist_node *find_changed_head(void)
 {
-	for (struct link *link = link_of(find("config_file"));; link = link->previous) {
-		struct hash_scan scan;
+	for (dlist_node *link = config_generic_nondef_link(find("config_file"));; link = link->prev) {
+		HASH_SEQ_STATUS scan;
 		bool is_setting = false;
 		hash_seq_init(&scan, table);
-		for (struct table_entry *entry; (entry = hash_seq_search(&scan)) != NULL;)
-			is_setting |= link_of(entry->setting) == link;
+		for (GUCHashEntry *entry; (entry = hash_seq_search(&scan)) != NULL;)
+			is_setting |= config_generic_nondef_link(entry->gucvar) == link;
 		if (!is_setting)
 			return link;
 	}
@@ -455,7 +405,7 @@ void settings_open(void)
 {
 	is_15 = server_major() == 15;
 	if (!is_15) {
-		table = require_table("GUC hash table");
+		table = require_table(SETTING_TABLE);
 		changed_head = find_changed_head();
 	}
 	for (size_t i = 0; i < COUNT(not_carried); i++)
@@ -465,7 +415,7 @@ void settings_open(void)
 	save_parsing(&planned_under);
 	save_search_path();
 	note_role();
-	struct real_setting *seed = as_real(find("seed"));
-	check_seed = seed->check;
-	seed->check = on_seed;
+	GucRealCheckHook *hook = config_real_check_hook(find("seed"));
+	check_seed = *hook;
+	*hook = on_seed;
 }

@@ -19,68 +19,14 @@
 
 #include "session.h"
 
-/* The beginnings of PreparedStatement, FmgrBuiltin, FunctionCallInfoBaseData, ReturnSetInfo and TupleTableSlot. */
-struct statement {
-	char name[64];
-	void *plan;
-	bool is_from_sql;
-};
-struct builtin {
-	Oid id;
-	short argument_count;
-	bool is_strict, returns_set;
-	const char *name;
-	sql_function *function;
-};
-struct call {
-	void *function, *context;
-	struct result {
-		int type;
-		void *context, *expected;
-		int allowed_modes, mode, is_done;
-		void *rows;
-		const int *description; /* begins with the number of columns */
-	} *result;
-};
-struct slot {
-	int type;
-	uint16_t flags, valid_count;
-	const void *methods, *description;
-	Datum *values;
-	bool *nulls;
-};
-/* The beginning of DeallocateStmt. */
-struct deallocate_statement {
-	int type;
-	const char *name;
-};
 /* The view has 7 columns in 15, and 8 from 16 on. The last three are from_sql and two counters. */
 #define COLUMNS_MAX 8
 enum { NAME_COLUMN, TEXT_COLUMN, TIME_COLUMN, PARAMETERS_COLUMN, RESULTS_COLUMN };
 #define FROM_SQL_COLUMN(count) ((count) - 3)
-#define ARRAY_IN 750
-#define REGTYPE 2206
-#define POSTGRES_EPOCH_MS 946684800000
-
-extern const struct builtin fmgr_builtins[] __attribute__((weak));
-extern sql_function pg_prepared_statement __attribute__((weak));
-extern void DropPreparedStatement(const char *name, bool must_exist) __attribute__((weak));
-extern void *FetchPreparedStatement(const char *name, bool must_exist) __attribute__((weak));
-extern char *pg_server_to_client(const char *text, int length) __attribute__((weak));
-extern const char TTSOpsMinimalTuple[] __attribute__((weak));
-extern struct slot *MakeSingleTupleTableSlot(const void *description, const void *methods) __attribute__((weak));
-extern void slot_getsomeattrs_int(struct slot *slot, int count) __attribute__((weak));
-extern bool tuplestore_gettupleslot(void *rows, bool forward, bool copy, struct slot *slot) __attribute__((weak));
-extern void tuplestore_clear(void *rows) __attribute__((weak));
-extern void tuplestore_putvalues(void *rows, const void *description, const Datum *values, const bool *nulls) __attribute__((weak));
-extern char *text_to_cstring(Datum text) __attribute__((weak));
-extern Datum cstring_to_text(const char *text) __attribute__((weak));
-extern char *pg_client_to_server(const char *text, int length) __attribute__((weak));
-extern Datum OidInputFunctionCall(Oid function, const char *text, Oid element_type, int32_t modifier) __attribute__((weak));
-extern void *palloc(size_t size) __attribute__((weak));
+#define POSTGRES_EPOCH_MS (POSTGRES_EPOCH_DAYS * 86400000LL)
 
 struct row {
-	struct slot *slot;
+	TupleTableSlot *slot;
 	const char *name;
 	struct row *next;
 };
@@ -88,15 +34,15 @@ struct row {
 static size_t visit_from_sql(bool drops)
 {
 	static void *table;
-	if (table == NULL && (table = find_table("Prepared Queries")) == NULL)
+	if (table == NULL && (table = find_table(STATEMENT_TABLE)) == NULL)
 		return 0;
 	size_t count = 0;
-	struct hash_scan scan;
+	HASH_SEQ_STATUS scan;
 	hash_seq_init(&scan, table);
-	for (const struct statement *statement; (statement = hash_seq_search(&scan)) != NULL;) {
-		count += statement->is_from_sql;
-		if (statement->is_from_sql && drops)
-			DropPreparedStatement(statement->name, false);
+	for (const PreparedStatement *statement; (statement = hash_seq_search(&scan)) != NULL;) {
+		count += statement->from_sql;
+		if (statement->from_sql && drops)
+			DropPreparedStatement(statement->stmt_name, false);
 	}
 	return count;
 }
@@ -108,30 +54,33 @@ void statements_drop_from_sql(void) { visit_from_sql(true); }
 bool statements_deallocate_in_pool(void *planned)
 {
 	static struct bytes answer;
-	const char *name = ((const struct deallocate_statement *)utility_of(planned).statement)->name;
+	const char *name = ((const DeallocateStmt *)utility_of(planned).statement)->name;
 	if (FetchPreparedStatement(name, false) != NULL)
 		return false;
 	channel_ask(DEALLOCATE, pg_server_to_client(name, (int)strlen(name)), &answer);
 	return answer.data[0] == 1;
 }
 
-static struct row *take_rows(const struct result *result)
+static struct row *take_rows(const ReturnSetInfo *result)
 {
 	struct row *first = NULL, **end = &first;
 	for (;;) {
-		struct slot *slot = MakeSingleTupleTableSlot(result->description, TTSOpsMinimalTuple);
-		if (!tuplestore_gettupleslot(result->rows, true, true, slot))
+		TupleTableSlot *slot = MakeSingleTupleTableSlot(result->setDesc, &TTSOpsMinimalTuple);
+		if (!tuplestore_gettupleslot(result->setResult, true, true, slot))
 			break;
-		slot_getsomeattrs_int(slot, *result->description);
+		slot_getsomeattrs_int(slot, result->setDesc->natts);
 		*end = palloc(sizeof **end);
-		**end = (struct row){slot, text_to_cstring(slot->values[NAME_COLUMN]), NULL};
+		**end = (struct row){slot, text_to_cstring((void *)slot->tts_values[NAME_COLUMN]), NULL};
 		end = &(*end)->next;
 	}
-	tuplestore_clear(result->rows);
+	tuplestore_clear(result->setResult);
 	return first;
 }
 
-static Datum client_text(const char *text) { return cstring_to_text(pg_client_to_server(text, (int)strlen(text))); }
+static Datum client_text(const char *text)
+{
+	return (Datum)cstring_to_text(pg_client_to_server(text, (int)strlen(text)));
+}
 
 static const char *take_string(const char **at)
 {
@@ -145,28 +94,28 @@ static Datum list_own_statements(void *call)
 	static struct bytes list;
 	channel_ask(LIST_STATEMENTS, "", &list);
 	pg_prepared_statement(call);
-	const struct result *result = ((struct call *)call)->result;
-	int count = *result->description;
+	const ReturnSetInfo *result = ((FunctionCallInfoBaseData *)call)->resultinfo;
+	int count = result->setDesc->natts;
 	const struct row *rows = take_rows(result);
 	for (const struct row *row = rows; row != NULL; row = row->next)
-		if (row->slot->values[FROM_SQL_COLUMN(count)])
-			tuplestore_putvalues(result->rows, result->description, row->slot->values, row->slot->nulls);
+		if (row->slot->tts_values[FROM_SQL_COLUMN(count)])
+			tuplestore_putvalues(result->setResult, result->setDesc, row->slot->tts_values, row->slot->tts_isnull);
 
 	for (const char *at = list.data; at < list.data + list.length;) {
 		Datum values[COLUMNS_MAX] = {client_text(take_string(&at))};
 		bool nulls[COLUMNS_MAX] = {false};
 		const char *pool_name = take_string(&at);
 		values[TIME_COLUMN] = (Datum)(atoll(take_string(&at)) - POSTGRES_EPOCH_MS) * 1000;
-		values[PARAMETERS_COLUMN] = OidInputFunctionCall(ARRAY_IN, take_string(&at), REGTYPE, -1);
+		values[PARAMETERS_COLUMN] = OidInputFunctionCall(F_ARRAY_IN, take_string(&at), REGTYPEOID, -1);
 		const char *result_types = take_string(&at);
 		if (count == COLUMNS_MAX && !(nulls[RESULTS_COLUMN] = *result_types == '\0'))
-			values[RESULTS_COLUMN] = OidInputFunctionCall(ARRAY_IN, result_types, REGTYPE, -1);
+			values[RESULTS_COLUMN] = OidInputFunctionCall(F_ARRAY_IN, result_types, REGTYPEOID, -1);
 		values[TEXT_COLUMN] = client_text(take_string(&at));
 		/* Plans are counted per backend. */
 		for (const struct row *row = rows; row != NULL; row = row->next)
 			if (strcmp(row->name, pool_name) == 0)
-				memcpy(&values[count - 2], &row->slot->values[count - 2], 2 * sizeof(Datum));
-		tuplestore_putvalues(result->rows, result->description, values, nulls);
+				memcpy(&values[count - 2], &row->slot->tts_values[count - 2], 2 * sizeof(Datum));
+		tuplestore_putvalues(result->setResult, result->setDesc, values, nulls);
 	}
 	return 0;
 }
@@ -202,16 +151,17 @@ void statements_filter_view(void)
 	static bool is_replaced;
 	if (is_replaced)
 		return;
-	const struct builtin *builtin = fmgr_builtins;
-	while (strcmp(builtin->name, "pg_prepared_statement") != 0)
+	const FmgrBuiltin *builtin = fmgr_builtins;
+	while (strcmp(builtin->funcName, "pg_prepared_statement") != 0)
 		builtin++;
-	struct protection protection = {(uintptr_t)&builtin->function, PROT_READ};
+	struct protection protection = {(uintptr_t)&builtin->func, PROT_READ};
 	dl_iterate_phdr(find_protection, &protection);
 	size_t page_size = (size_t)getpagesize();
 	void *page = (void *)(protection.address & ~(page_size - 1));
 	if (mprotect(page, page_size, protection.flags | PROT_WRITE) != 0)
-		raise_error(ERROR, FEATURE_NOT_SUPPORTED, "pg_prepared_statements is not available on this pooled connection: use a direct connection");
-	*(sql_function *volatile *)protection.address = list_own_statements;
+		raise_error(ERROR, ERRCODE_FEATURE_NOT_SUPPORTED,
+		            "pg_prepared_statements is not available on this pooled connection: use a direct connection");
+	*(PGFunction volatile *)protection.address = list_own_statements;
 	mprotect(page, page_size, protection.flags);
 	is_replaced = true;
 }

@@ -21,54 +21,24 @@
 
 #include "session.h"
 
-/* The beginning of MemoryContextData (nodes/memnodes.h). */
-struct memory_context {
-	int type;
-	bool is_reset, is_allowed_in_critical_section;
-	size_t allocated;
-	const void *methods;
-	struct memory_context *parent, *first_child, *previous, *next;
-	const char *name, *identifier;
-};
-extern struct memory_context *TopMemoryContext __attribute__((weak));
-
-/* HASHCTL (utils/hsearch.h). The size of an entry follows that of a key. */
-struct table_options {
-	size_t fields[12];
-};
-#define KEY_SIZE_FIELD (server_major() >= 19 ? 1 : 4)
-#define HASH_ELEM 0x08
-#define HASH_BLOBS 0x20
-extern void *hash_create(const char *name, long size, const struct table_options *options, int flags) __attribute__((weak));
-extern void hash_destroy(void *table) __attribute__((weak));
-
-extern void StartTransactionCommand(void) __attribute__((weak));
-extern void CommitTransactionCommand(void) __attribute__((weak));
-extern volatile uint32_t QueryCancelHoldoffCount __attribute__((weak));
-extern int TransactionTimeout __attribute__((weak)); /* from 17 on */
-extern int XactIsoLevel __attribute__((weak));
-#define READ_COMMITTED 1
-extern bool pg_strong_random(void *to, size_t length) __attribute__((weak));
-extern sql_function setseed __attribute__((weak));
-
 /* `initial_settings` are empty unless a login event trigger has changed some. */
 static struct bytes initial_settings, known_settings, known_sequences, current;
 static void *outer_memory;
 
 void *create_oid_table(const char *name, size_t entry_size)
 {
-	struct table_options options = {0};
-	options.fields[KEY_SIZE_FIELD] = sizeof(Oid);
-	options.fields[KEY_SIZE_FIELD + 1] = entry_size;
+	HASHCTL options = {0};
+	*HASHCTL_keysize(&options) = sizeof(Oid);
+	*HASHCTL_entrysize(&options) = entry_size;
 	return hash_create(name, 16, &options, HASH_ELEM | HASH_BLOBS);
 }
 
 /* Each local hash table has a memory context, whose identifier is the table's name (hash_create in dynahash.c). */
-static const char *find_identifier(const struct memory_context *parent, const char *name, int depth)
+static const char *find_identifier(const MemoryContextData *parent, const char *name, int depth)
 {
-	for (const struct memory_context *child = parent->first_child; child != NULL; child = child->next) {
-		if (child->identifier != NULL && strcmp(child->name, "dynahash") == 0 && strcmp(child->identifier, name) == 0)
-			return child->identifier;
+	for (const MemoryContextData *child = parent->firstchild; child != NULL; child = child->nextchild) {
+		if (child->ident != NULL && strcmp(child->name, HASH_TABLE_CONTEXT) == 0 && strcmp(child->ident, name) == 0)
+			return child->ident;
 		const char *found = depth > 1 ? find_identifier(child, name, depth - 1) : NULL;
 		if (found != NULL)
 			return found;
@@ -95,7 +65,8 @@ void *require_table(const char *name)
 {
 	void *table = find_table_within(name, 2);
 	if (table == NULL)
-		raise_error(FATAL, FEATURE_NOT_SUPPORTED, "this build of Postgres cannot be pooled: use the direct connection string");
+		raise_error(FATAL, ERRCODE_FEATURE_NOT_SUPPORTED,
+		            "this build of Postgres cannot be pooled: use the direct connection string");
 	return table;
 }
 
@@ -110,7 +81,7 @@ void begin_own_transaction(void)
 	StartTransactionCommand();
 	if (timeout != 0)
 		TransactionTimeout = timeout;
-	XactIsoLevel = READ_COMMITTED;
+	XactIsoLevel = XACT_READ_COMMITTED;
 }
 
 void commit_own_transaction(void)
@@ -140,7 +111,7 @@ static void reseed(void)
 	static size_t left;
 	if (left == 0) {
 		if (!pg_strong_random(random, sizeof random))
-			raise_error(FATAL, CONNECTION_FAILURE, "could not generate a random seed for the next client");
+			raise_error(FATAL, ERRCODE_CONNECTION_FAILURE, "could not generate a random seed for the next client");
 		left = sizeof random / sizeof *random;
 	}
 	double seed = (double)(random[--left] >> 11) / (double)(1ull << 53);

@@ -1,4 +1,4 @@
-/* The parts of a pooled session's state (session.c), and what they share of Postgres. It is the same in 15 to 19. */
+/* The parts of a pooled session's state (session.c). */
 #ifndef STRATA_SESSION_H
 #define STRATA_SESSION_H
 
@@ -18,24 +18,6 @@
 
 /* The pool stores at most this much of a client's settings, and of its sequence state. More pins the client. */
 #define CARRIED_BYTES_MAX (64 * 1024)
-
-typedef uintptr_t Datum;
-typedef Datum sql_function(void *call);
-extern Datum DirectFunctionCall1Coll(sql_function *function, Oid collation, Datum argument) __attribute__((weak));
-extern void *CurrentMemoryContext __attribute__((weak));
-extern int client_min_messages __attribute__((weak));
-/* The variable of the client's setting exit_on_error. */
-extern bool ExitOnAnyError __attribute__((weak));
-
-/* utils/hsearch.h. A scan is larger than HASH_SEQ_STATUS. */
-struct hash_scan {
-	void *opaque[8];
-};
-enum { HASH_FIND, HASH_ENTER, HASH_REMOVE };
-extern void *hash_search(void *table, const void *key, int action, bool *found) __attribute__((weak));
-extern long hash_get_num_entries(void *table) __attribute__((weak));
-extern void hash_seq_init(struct hash_scan *scan, void *table) __attribute__((weak));
-extern void *hash_seq_search(struct hash_scan *scan) __attribute__((weak));
 
 /* --- session.c --- */
 
@@ -63,8 +45,7 @@ void settings_note_change(void);
 /* Functions keep literals and types as they were read, for example in the last client's time zone or search path. */
 void settings_discard_foreign_plans(void);
 /* Replaces the check hook of a boolean setting, and returns the previous hook. */
-typedef bool bool_check(bool *value, void **extra, int source);
-bool_check *settings_replace_check(const char *name, bool_check *check);
+GucBoolCheckHook settings_replace_check(const char *name, GucBoolCheckHook check);
 
 /* --- session-functions.c --- */
 

@@ -39,13 +39,8 @@
 #define REQUIRE_ROUTER "LOAD 'strata: require router'"
 
 #define BUCKETS 4096
-#define SLOTS (1 << 18) /* MAX_BACKENDS */
+#define SLOTS (MAX_BACKENDS + 1)
 #define CLOCK_WAIT_MAX_US 10000000
-#define SERIALIZATION_FAILURE (4 | 1 << 24) /* 40001 */
-#define REPEATABLE_READ 2 /* xact.h */
-/* miscadmin.h */
-#define RESTRICTED_OPERATION 2
-#define NO_FORCED_ROW_SECURITY 4
 
 enum { CLOSED, READABLE, OPEN };
 struct fence {
@@ -62,26 +57,6 @@ struct __attribute__((packed)) entry {
 	int64_t started;
 };
 
-/* Postgres' own, the same in 15 to 19. */
-extern void (*ClientAuthentication_hook)(void *port, int status) __attribute__((weak));
-extern void (*ExecutorStart_hook)(void *query, int flags) __attribute__((weak));
-extern void standard_ExecutorStart(void *query, int flags) __attribute__((weak));
-extern int MyProcNumber __attribute__((weak)); /* from 17 on */
-extern int MyProcPid __attribute__((weak));
-extern int MyBackendId __attribute__((weak));
-extern int XactIsoLevel __attribute__((weak));
-extern bool FirstSnapshotSet __attribute__((weak));
-extern Oid MyDatabaseId __attribute__((weak));
-extern Oid GetUserId(void) __attribute__((weak));
-extern bool superuser(void) __attribute__((weak));
-extern bool superuser_arg(Oid role) __attribute__((weak));
-extern Oid get_namespace_oid(const char *name, bool missing_ok) __attribute__((weak));
-extern Oid get_relname_relid(const char *name, Oid schema) __attribute__((weak));
-extern int64_t GetCurrentTimestamp(void) __attribute__((weak));
-extern int64_t GetCurrentTransactionStartTimestamp(void) __attribute__((weak));
-extern void SetParallelStartTimestamps(int64_t transaction, int64_t statement) __attribute__((weak));
-extern void on_shmem_exit(void (*callback)(int code, Datum argument), Datum argument) __attribute__((weak));
-
 static Oid sharded_database;
 static int is_home;
 static char fence_path[PATH_MAX];
@@ -92,10 +67,10 @@ static bool is_entered, is_privileged;
 /* The end of the shard's buckets when the transaction began. Its snapshot may lack the rows that an undo has added since. */
 static uint32_t first_owned_end;
 static bool has_old_snapshot;
-static const struct output_methods *next_output;
+static const PQcommMethods *next_output;
 static void (*next_authentication)(void *port, int status);
 static void (*next_executor)(void *query, int flags);
-static utility_function *next_utility;
+static ProcessUtility_hook_type next_utility;
 
 static void leave(void)
 {
@@ -129,7 +104,7 @@ static void enter(const char *payload)
 	if (is_admitted) {
 		if (!is_entered || !FirstSnapshotSet)
 			first_owned_end = atomic_load(&fence->owned_end);
-		else if (XactIsoLevel >= REPEATABLE_READ && wanted.end > first_owned_end)
+		else if (XactIsoLevel >= XACT_REPEATABLE_READ && wanted.end > first_owned_end)
 			has_old_snapshot = true;
 		entry = wanted;
 		is_entered = true;
@@ -157,7 +132,7 @@ static void pass_time(const char *payload)
 	memcpy(&time, payload, sizeof time);
 	int64_t now = GetCurrentTimestamp();
 	if (time - now > CLOCK_WAIT_MAX_US)
-		raise_error(FATAL, CONNECTION_FAILURE, "the clocks of the shards differ by more than 10 s");
+		raise_error(FATAL, ERRCODE_CONNECTION_FAILURE, "the clocks of the shards differ by more than 10 s");
 	for (; now <= time; now = GetCurrentTimestamp())
 		usleep(100);
 	channel_send(CLOCK, &now, sizeof now);
@@ -167,7 +142,7 @@ static void pass_time(const char *payload)
 void shard_receive(char kind, const char *payload)
 {
 	if (kind == ENTER && fence == NULL)
-		raise_error(FATAL, FEATURE_NOT_SUPPORTED, "the database is no longer sharded: connect again");
+		raise_error(FATAL, ERRCODE_FEATURE_NOT_SUPPORTED, "the database is no longer sharded: connect again");
 	if (kind == ENTER)
 		enter(payload);
 	else if (kind == CLOCK)
@@ -197,14 +172,17 @@ static bool has_schema(uint32_t id)
 static void on_executor(void *query, int flags)
 {
 	static struct bytes answer;
-	if (!is_entered && GetUserId() != BOOTSTRAP_SUPERUSER)
-		raise_error(FATAL, FEATURE_NOT_SUPPORTED, "the database has been sharded since this session began: connect again");
+	if (!is_entered && GetUserId() != BOOTSTRAP_SUPERUSERID)
+		raise_error(FATAL, ERRCODE_FEATURE_NOT_SUPPORTED,
+		            "the database has been sharded since this session began: connect again");
 	if (has_old_snapshot)
-		raise_error(ERROR, SERIALIZATION_FAILURE, "could not serialize access because the rows have moved to another shard");
+		raise_error(ERROR, ERRCODE_T_R_SERIALIZATION_FAILURE,
+		            "could not serialize access because the rows have moved to another shard");
 	if (is_entered && entry.schema_id != 0 && !has_schema(entry.schema_id)) {
 		channel_ask(SCHEMA, "", &answer);
 		if (answer.data[0] != 1)
-			raise_error(ERROR, SERIALIZATION_FAILURE, "could not route the statement because of a concurrent schema change");
+			raise_error(ERROR, ERRCODE_T_R_SERIALIZATION_FAILURE,
+			            "could not route the statement because of a concurrent schema change");
 		entry.schema_id = 0;
 	}
 	if (is_entered && entry.flags & IS_READ)
@@ -217,7 +195,7 @@ static void open_fence(void)
 	int fd = real.open(fence_path, O_RDWR | O_CLOEXEC);
 	fence = fd < 0 ? MAP_FAILED : mmap(NULL, sizeof *fence, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
 	if (fence == MAP_FAILED)
-		raise_error(FATAL, CONNECTION_FAILURE, "could not open the fence of the shard");
+		raise_error(FATAL, ERRCODE_CONNECTION_FAILURE, "could not open the fence of the shard");
 	real.close(fd);
 	uint32_t number = (uint32_t)(&MyProcNumber != NULL ? MyProcNumber : MyBackendId);
 	uint32_t count = atomic_load(&fence->slot_count);
@@ -233,12 +211,12 @@ static void open_fence(void)
 static void check_session(void)
 {
 	bool is_sharded = MyDatabaseId == sharded_database;
-	if (GetSessionUserId() == BOOTSTRAP_SUPERUSER || (is_home && !is_sharded))
+	if (GetSessionUserId() == BOOTSTRAP_SUPERUSERID || (is_home && !is_sharded))
 		return;
 	if (is_sharded && channel_is_pooled() && GetConfigOption(ROUTES, true, false) != NULL)
 		return open_fence();
 	errstart(FATAL, NULL);
-	errcode(FEATURE_NOT_SUPPORTED);
+	errcode(ERRCODE_FEATURE_NOT_SUPPORTED);
 	errmsg("%s", is_home ? "this database is sharded, and this connection would reach only one shard" : "this endpoint is one shard of a branch");
 	errhint("Use the pooled connection string of the branch, which \"strata connection-string\" prints.");
 	errfinish(__FILE__, __LINE__, __func__);
@@ -247,22 +225,22 @@ static void check_session(void)
 /* The first ParameterStatus follows the choice of the database, and precedes the login event triggers. */
 static int put_first_messages(char type, const char *body, size_t length)
 {
-	const struct output_methods *output = next_output;
+	const PQcommMethods *output = next_output;
 	if (type == 'S' || type == 'K' || type == 'Z') {
 		PqCommMethods = output;
 		check_session();
 	}
-	return output->put_message(type, body, length);
+	return output->putmessage(type, body, length);
 }
 
 static void on_authentication(void *port, int status)
 {
-	static struct output_methods methods;
+	static PQcommMethods methods;
 	if (next_authentication != NULL)
 		next_authentication(port, status);
 	next_output = PqCommMethods;
 	methods = *next_output;
-	methods.put_message = put_first_messages;
+	methods.putmessage = put_first_messages;
 	PqCommMethods = &methods;
 }
 
@@ -273,10 +251,10 @@ static void become(Oid role)
 	int security;
 	GetUserIdAndSecContext(&user, &security);
 	if (!superuser() || superuser_arg(role))
-		raise_error(ERROR, INSUFFICIENT_PRIVILEGE, "cannot maintain a table of a superuser on shards");
+		raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE, "cannot maintain a table of a superuser on shards");
 	/* Deferred triggers would run as the session's user. */
-	int restriction = superuser_arg(GetSessionUserId()) ? RESTRICTED_OPERATION : 0;
-	SetUserIdAndSecContext(role, security | LOCAL_USER_CHANGE | NO_FORCED_ROW_SECURITY | restriction);
+	int restriction = superuser_arg(GetSessionUserId()) ? SECURITY_RESTRICTED_OPERATION : 0;
+	SetUserIdAndSecContext(role, security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS | restriction);
 }
 
 static bool begins_with(const char *text, const char *prefix) { return strncmp(text, prefix, strlen(prefix)) == 0; }
@@ -284,13 +262,13 @@ static bool begins_with(const char *text, const char *prefix) { return strncmp(t
 static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
                        void *completion)
 {
-	if (context != TOP_LEVEL && begins_with(query, BECOME))
+	if (context != PROCESS_UTILITY_TOPLEVEL && begins_with(query, BECOME))
 		return become((Oid)strtoul(query + strlen(BECOME), NULL, 10));
 	bool was_privileged = is_privileged;
 	is_privileged = false;
 	if (strcmp(query, REQUIRE_ROUTER) == 0) {
 		if (!was_privileged)
-			raise_error(ERROR, INSUFFICIENT_PRIVILEGE, "only the router can call this function");
+			raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE, "only the router can call this function");
 		return;
 	}
 	/* The transaction may have been prepared under SET LOCAL ROLE. An error restores the user too. */
@@ -299,7 +277,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	int security;
 	GetUserIdAndSecContext(&user, &security);
 	if (ends_prepared)
-		SetUserIdAndSecContext(BOOTSTRAP_SUPERUSER, security | LOCAL_USER_CHANGE);
+		SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
 	if (ends_prepared)
 		SetUserIdAndSecContext(user, security);

@@ -26,11 +26,6 @@
 
 #define COMES_AGAIN_MS 10
 
-/* Postgres' own (miscadmin.h, access/xact.h); without an address in other programs. */
-extern volatile sig_atomic_t QueryCancelPending __attribute__((weak));
-extern volatile uint32_t InterruptHoldoffCount __attribute__((weak));
-extern int GetCurrentTransactionNestLevel(void) __attribute__((weak));
-
 static struct sigaction postgres_action;
 static volatile sig_atomic_t is_kept;
 /* Of this process, as timers are not inherited; by the kernel's number, since libc's timer_create may not be called by a signal handler. */

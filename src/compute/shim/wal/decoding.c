@@ -32,29 +32,7 @@
 #define MAPPINGS "pg_logical/mappings/"
 #define PREFIX "strata.file"
 
-/* ReplicationSlotOnDisk in replication/slot.c: a slot of logical replication has a database. Those that end with their session are kept by nobody. */
-#define SLOT_DATABASE_OFFSET 80
-#define SLOT_PERSISTENCY_OFFSET 84
-#define SLOT_PERSISTENT 0
-#define SLOT_EPHEMERAL 1 /* becomes persistent when its creation completes */
-#define SLOT_BYTES_LEAST 104
-
-#define RM_LOGICALMSG 21
-/* Such records alone make no checkpoint necessary, nor another snapshot. */
-#define XLOG_MARK_UNIMPORTANT 2
-
 #define ANSWER_POLL_MS 100
-
-/* Postgres' own (access/xloginsert.h, access/xlog.h, miscadmin.h); without an address in other programs. */
-extern void XLogBeginInsert(void) __attribute__((weak));
-extern void XLogSetRecordFlags(uint8_t flags) __attribute__((weak));
-extern void XLogRegisterData(const void *bytes, uint32_t length) __attribute__((weak));
-extern uint64_t XLogInsert(uint8_t manager, uint8_t info) __attribute__((weak));
-extern uint64_t GetFlushRecPtr(uint32_t *timeline) __attribute__((weak));
-extern bool IsUnderPostmaster __attribute__((weak));
-extern bool ExitOnAnyError __attribute__((weak));
-extern uint32_t MyDatabaseId __attribute__((weak));
-extern volatile sig_atomic_t ProcDiePending __attribute__((weak));
 
 /* The segment that this process decodes. */
 static struct {
@@ -84,10 +62,10 @@ static bool ends_with(const char *text, const char *end)
 /* Where the record ends. */
 static uint64_t log_file(const char *path, const void *bytes, size_t length)
 {
-	struct {
-		uint32_t database, transactional;
-		uint64_t prefix_length, message_length;
-	} header = {.prefix_length = sizeof PREFIX, .message_length = TIMELINE_HEX_LENGTH + strlen(path) + 1 + length};
+	xl_logical_message header;
+	memset(&header, 0, sizeof header); /* including the padding */
+	header.prefix_size = sizeof PREFIX;
+	header.message_size = TIMELINE_HEX_LENGTH + strlen(path) + 1 + length;
 	XLogBeginInsert();
 	XLogSetRecordFlags(XLOG_MARK_UNIMPORTANT);
 	XLogRegisterData(&header, sizeof header);
@@ -96,9 +74,10 @@ static uint64_t log_file(const char *path, const void *bytes, size_t length)
 	XLogRegisterData(path, (uint32_t)strlen(path) + 1);
 	if (length > 0)
 		XLogRegisterData(bytes, (uint32_t)length);
-	return XLogInsert(RM_LOGICALMSG, 0);
+	return XLogInsert(RM_LOGICALMSG_ID, XLOG_LOGICAL_MESSAGE);
 }
 
+/* A logical slot has a database. */
 static bool is_logical_slot(const unsigned char *bytes, size_t length, uint32_t wanted_persistency)
 {
 	uint32_t database, persistency;
@@ -120,8 +99,8 @@ static void check_new_slot(const char *path)
 		return;
 	ssize_t length = real.pread(fd, bytes, sizeof bytes, 0);
 	real.close(fd);
-	if (length > 0 && is_logical_slot(bytes, (size_t)length, SLOT_EPHEMERAL))
-		raise_error(ERROR, NOT_IN_PREREQUISITE_STATE,
+	if (length > 0 && is_logical_slot(bytes, (size_t)length, RS_EPHEMERAL))
+		raise_error(ERROR, ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
 		            "logical replication slots need a read-write endpoint with \"wal_level\" = \"logical\": "
 		            "run \"strata projects update --enable-logical-replication\"");
 }
@@ -145,7 +124,7 @@ int decoding_before_rename(const char *from, const char *to)
 	if (bytes == MAP_FAILED)
 		return -1;
 	size_t length = (size_t)status.st_size;
-	if (!is_slot || is_logical_slot(bytes, length, SLOT_PERSISTENT)) {
+	if (!is_slot || is_logical_slot(bytes, length, RS_PERSISTENT)) {
 		uint64_t end = log_file(to, bytes, length);
 		if (is_slot && MyDatabaseId != 0)
 			quorum_await(end);

@@ -28,28 +28,13 @@
 #define CHECK_INTERVAL_MS 10
 /* TRUNCATE writes the first pages of new indexes. */
 #define SMALL_FILE_BYTES (64 << 10)
-#define DISK_FULL (5 | 3 << 6 | 1 << 12 | 0 << 18 | 0 << 24) /* 53100 */
-
-/* access/xact.h, nodes/nodes.h and executor/executor.h; the same in 15 to 19. A QueryDesc begins with its CmdType. */
-#define XACT_EVENT_PRE_COMMIT 5 /* Lower values report the end of a transaction. */
-#define XACT_EVENT_PRE_PREPARE 7
-#define CMD_SELECT 1
-#define EXEC_FLAG_EXPLAIN_ONLY 1
-typedef void executor_start_function(void *query, int flags);
-extern executor_start_function *ExecutorStart_hook __attribute__((weak));
-extern executor_start_function standard_ExecutorStart __attribute__((weak));
-extern void RegisterXactCallback(void (*callback)(int event, void *argument), void *argument) __attribute__((weak));
-extern uint32_t GetTopTransactionIdIfAny(void) __attribute__((weak));
-extern int smgrGetPendingDeletes(bool for_commit, void **relations) __attribute__((weak));
-extern const char *GetCommandTagName(int tag) __attribute__((weak));
-extern bool proc_exit_inprogress __attribute__((weak));
 
 enum level { OK, LOW, EXHAUSTED };
 
 /* The platform's data directory, which can be on another file system than the compute's. */
 static char storage_dir[PATH_MAX];
-static executor_start_function *next_start;
-static utility_function *next_utility;
+static ExecutorStart_hook_type next_start;
+static ProcessUtility_hook_type next_utility;
 static bool runs_statements;
 /* The current transaction has done something that a rollback does not undo. */
 static bool must_commit;
@@ -91,10 +76,10 @@ static void reject_unless_allowed(bool frees_space)
 	enum level found = level();
 	if (found == OK || proc_exit_inprogress)
 		return;
-	if (found == LOW && (GetSessionUserId() == BOOTSTRAP_SUPERUSER || frees_space))
+	if (found == LOW && (GetSessionUserId() == BOOTSTRAP_SUPERUSERID || frees_space))
 		return;
 	if (errstart(ERROR, NULL)) {
-		errcode(DISK_FULL);
+		errcode(ERRCODE_DISK_FULL);
 		errmsg("cannot write because the disk is full");
 		errhint("Free some space, or delete unused branches with \"strata branches delete --now\". Writes resume automatically.");
 		errfinish(__FILE__, __LINE__, __func__); /* does not return */
@@ -123,7 +108,7 @@ static void note_statement(void)
 static void on_executor_start(void *query, int flags)
 {
 	note_statement();
-	if (*(const int *)query != CMD_SELECT && (flags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
+	if (((const QueryDesc *)query)->operation != CMD_SELECT && (flags & EXEC_FLAG_EXPLAIN_ONLY) == 0)
 		reject_unless_allowed(false);
 	next_start(query, flags);
 }

@@ -19,48 +19,30 @@
 
 #include "../shim.h"
 
-#define WAL_PAGE_BYTES 8192
-#define WAL_SEGMENT_BYTES (16u << 20)
-#define PAGE_HEADER_BYTES 24
-#define SEGMENT_HEADER_BYTES 40
-
 #define FIRST_WAIT_NS 50000L
 #define MOST_WAIT_NS 5000000L
-
-/* The beginning of WalSndCtlData (replication/walsender_private.h, the same in 15 to 19). For each kind of wait, write, flush and apply: a list of who waits,
- * and how far the synchronous standby is, which is the proposer. */
-struct walsender_control {
-	void *waiting[3][2];
-	volatile uint64_t lsn[3];
-};
-#define WAIT_FLUSH 1
-
-/* Postgres' own; without an address in other programs. */
-extern bool IsLogicalWorker(void) __attribute__((weak));
-extern uint64_t GetXLogInsertRecPtr(void) __attribute__((weak));
-extern void XLogFlush(uint64_t lsn) __attribute__((weak));
-extern struct walsender_control *WalSndCtl __attribute__((weak));
-extern volatile sig_atomic_t ProcDiePending __attribute__((weak));
-extern pid_t PostmasterPid __attribute__((weak));
 
 /* Where the last record ends. At a page's start Postgres says where the next one begins: after the page's header. */
 static uint64_t wal_end(void)
 {
 	uint64_t next = GetXLogInsertRecPtr();
-	if (next % WAL_SEGMENT_BYTES == SEGMENT_HEADER_BYTES)
-		return next - SEGMENT_HEADER_BYTES;
-	return next % WAL_PAGE_BYTES == PAGE_HEADER_BYTES ? next - PAGE_HEADER_BYTES : next;
+	if (next % DEFAULT_XLOG_SEG_SIZE == SizeOfXLogLongPHD)
+		return next - SizeOfXLogLongPHD;
+	return next % XLOG_BLCKSZ == SizeOfXLogShortPHD ? next - SizeOfXLogShortPHD : next;
 }
+
+/* The synchronous standby is the proposer. */
+static uint64_t quorum_lsn(void) { return (*WalSndCtlData_lsn(WalSndCtl))[SYNC_REP_WAIT_FLUSH]; }
 
 int quorum_await(uint64_t end)
 {
-	if (WalSndCtl->lsn[WAIT_FLUSH] >= end)
+	if (quorum_lsn() >= end)
 		return 0;
 	XLogFlush(wal_end()); /* a quorum has whole records: the one in which `end` may lie has to be complete */
 	if (config.own_wal)
 		return 0;
 	struct timespec wait = {.tv_nsec = FIRST_WAIT_NS};
-	while (WalSndCtl->lsn[WAIT_FLUSH] < end) {
+	while (quorum_lsn() < end) {
 		if (ProcDiePending || getppid() != PostmasterPid) {
 			errno = EPIPE;
 			return -1;

@@ -15,12 +15,9 @@
 
 #include "../shim.h"
 
-#define SEGMENT_BYTES (16ull << 20)
+#define SEGMENT_BYTES ((uint64_t)DEFAULT_XLOG_SEG_SIZE)
 #define SEGMENTS_PER_NAME (0x100000000ull / SEGMENT_BYTES)
 #define LOOK_AGAIN_MS 10
-
-/* Postgres' own (access/xlog.h); without an address in other programs. */
-extern uint64_t GetXLogInsertRecPtr(void) __attribute__((weak));
 
 bool wal_is_segment(const char *path, uint64_t *start)
 {

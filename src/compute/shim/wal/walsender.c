@@ -39,10 +39,6 @@
 #define STATUS_BYTES 39
 #define FLUSHED_OFFSET 14
 
-/* Postgres' own (replication/walsender.c); without an address in other programs. */
-extern bool am_walsender __attribute__((weak));
-extern bool am_db_walsender __attribute__((weak));
-
 static int client_fd = -1;
 /* End of the last message of WAL, and what is not waited for any more. */
 static uint64_t sent_lsn, answered_lsn;

@@ -1,0 +1,551 @@
+/*
+ * The types, constants and structures that the shim copies from Postgres, under Postgres' names. symbols.h has the
+ * functions and variables. One build of the shim serves every major, so it cannot include Postgres' headers.
+ *
+ * This file is a table, and contains only the entries below. server.h expands them to declarations. check/check.c
+ * expands them to assertions against the real headers. See docs/internals/postgres-dependencies.md.
+ *
+ *   TYPE(name, type)                     a typedef
+ *   CALLBACK(result, name, parameters)   a typedef of a function pointer
+ *   CONSTANT(name, value)                a macro or an enum value
+ *   DERIVED(name, value, expression)     a constant that Postgres has no name for
+ *   VARYING(name, value)                 a constant that depends on the major; the shim reads it as name()
+ *   STRUCT(name, fields)                 the first fields of a structure, each a FIELD or a METHOD
+ *   WHOLE_STRUCT(name, fields)           all fields, for a structure that the shim allocates, copies or indexes
+ *   STORAGE(name, bytes)                 enough room for a structure, without its fields
+ *   OFFSET(struct, type, field, offset)  one field; declares struct_field(pointer) and struct_field_offset()
+ *   ASSUME(condition)                    any other fact that the code relies on
+ *   PRIVATE_NAME(name, text)             a string in Postgres' source
+ *   SINCE(major, entries)                entries that apply only from this major on
+ *   BEFORE(major, entries)               entries that apply only to earlier majors
+ *   UNCHECKED(entries)                   entries that cannot be compared with a header
+ *
+ * BY_MAJOR lists one value for each major, from 15 to 19. `void *` stands for any pointer, and `int` for any enum.
+ */
+
+/* --- Basic types and limits: c.h, postgres.h, pg_config.h, nodes/pg_list.h, lib/ilist.h --- */
+
+TYPE(Oid, uint32_t)
+TYPE(Datum, uintptr_t)
+CONSTANT(STATUS_OK, 0)
+CONSTANT(STATUS_ERROR, -1)
+CONSTANT(MAXPGPATH, 1024)
+CONSTANT(FUNC_MAX_ARGS, 100)
+DERIVED(POSTGRES_EPOCH_DAYS, 10957, POSTGRES_EPOCH_JDATE - UNIX_EPOCH_JDATE)
+/* session.c passes a double as a Datum. */
+ASSUME(FLOAT8PASSBYVAL)
+
+STRUCT(Node,
+	FIELD(int, type))
+WHOLE_STRUCT(ListCell,
+	FIELD(void *, ptr_value))
+STRUCT(List,
+	FIELD(int, type)
+	FIELD(int, length)
+	FIELD(int, max_length)
+	FIELD(ListCell *, elements))
+STRUCT(dlist_node,
+	FIELD(dlist_node *, prev)
+	FIELD(dlist_node *, next))
+
+/* --- Errors: utils/elog.h, utils/errcodes.h --- */
+
+CONSTANT(DEBUG5, 10)
+CONSTANT(WARNING, 19)
+CONSTANT(ERROR, 21)
+CONSTANT(FATAL, 22)
+CONSTANT(ERRCODE_CONNECTION_FAILURE, SQLSTATE('0', '8', '0', '0', '6'))
+CONSTANT(ERRCODE_FEATURE_NOT_SUPPORTED, SQLSTATE('0', 'A', '0', '0', '0'))
+CONSTANT(ERRCODE_READ_ONLY_SQL_TRANSACTION, SQLSTATE('2', '5', '0', '0', '6'))
+CONSTANT(ERRCODE_E_R_E_PROHIBITED_SQL_STATEMENT_ATTEMPTED, SQLSTATE('3', '8', '0', '0', '3'))
+CONSTANT(ERRCODE_T_R_SERIALIZATION_FAILURE, SQLSTATE('4', '0', '0', '0', '1'))
+CONSTANT(ERRCODE_INSUFFICIENT_PRIVILEGE, SQLSTATE('4', '2', '5', '0', '1'))
+CONSTANT(ERRCODE_DISK_FULL, SQLSTATE('5', '3', '1', '0', '0'))
+CONSTANT(ERRCODE_OUT_OF_MEMORY, SQLSTATE('5', '3', '2', '0', '0'))
+CONSTANT(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE, SQLSTATE('5', '5', '0', '0', '0'))
+CONSTANT(ERRCODE_QUERY_CANCELED, SQLSTATE('5', '7', '0', '1', '4'))
+CONSTANT(ERRCODE_INTERNAL_ERROR, SQLSTATE('X', 'X', '0', '0', '0'))
+
+STRUCT(ErrorData,
+	FIELD(int, elevel)
+	FIELD(bool, output_to_server)
+	FIELD(bool, output_to_client)
+	FIELD(bool, hide_stmt)
+	FIELD(bool, hide_ctx)
+	FIELD(const char *, filename)
+	FIELD(int, lineno)
+	FIELD(const char *, funcname)
+	FIELD(const char *, domain)
+	FIELD(const char *, context_domain)
+	FIELD(int, sqlerrcode)
+	FIELD(char *, message)
+	FIELD(char *, detail)
+	FIELD(char *, detail_log)
+	FIELD(char *, hint)
+	FIELD(char *, context)
+	FIELD(char *, backtrace)
+	FIELD(const char *, message_id))
+WHOLE_STRUCT(ErrorContextCallback,
+	FIELD(ErrorContextCallback *, previous)
+	METHOD(void, callback, (void *argument))
+	FIELD(void *, arg))
+CALLBACK(void, emit_log_hook_type, (ErrorData *error))
+
+/* --- Catalogs and privileges: catalog/, utils/fmgroids.h, miscadmin.h --- */
+
+CONSTANT(FirstNormalObjectId, 16384)
+CONSTANT(BOOTSTRAP_SUPERUSERID, 10)
+CONSTANT(ROLE_PG_READ_ALL_DATA, 6181)
+CONSTANT(PG_PUBLIC_NAMESPACE, 2200)
+CONSTANT(DEFAULTTABLESPACE_OID, 1663)
+CONSTANT(GLOBALTABLESPACE_OID, 1664)
+CONSTANT(EVENT_TRIGGEROID, 3838)
+CONSTANT(REGTYPEOID, 2206)
+
+CONSTANT(DatabaseRelationId, 1262)
+CONSTANT(EventTriggerRelationId, 3466)
+CONSTANT(LargeObjectRelationId, 2613)
+CONSTANT(ProcedureRelationId, 1255)
+CONSTANT(PublicationRelationId, 6104)
+/* The SQL text in owner.c and session-pins.c contains these OIDs. */
+ASSUME(RelationRelationId == 1259 && AuthIdRelationId == 1260 && ForeignDataWrapperRelationId == 2328)
+ASSUME(NamespaceRelationId == 2615 && ExtensionRelationId == 3079)
+
+CONSTANT(F_ARRAY_IN, 750)
+CONSTANT(F_SETSEED, 1599)
+CONSTANT(F_SET_CONFIG, 2078)
+CONSTANT(F_PG_PREPARED_STATEMENT, 2510)
+CONSTANT(F_PG_CREATE_PHYSICAL_REPLICATION_SLOT, 3779)
+CONSTANT(F_PG_CREATE_LOGICAL_REPLICATION_SLOT, 3786)
+CONSTANT(F_PG_SHOW_REPLICATION_ORIGIN_STATUS, 6014)
+/* The five functions that copy a replication slot. */
+DERIVED(FIRST_COPY_SLOT, 4220, F_PG_COPY_PHYSICAL_REPLICATION_SLOT_NAME_NAME_BOOL)
+DERIVED(LAST_COPY_SLOT, 4224, F_PG_COPY_LOGICAL_REPLICATION_SLOT_NAME_NAME)
+CONSTANT(PROVOLATILE_IMMUTABLE, 'i')
+
+CONSTANT(ACL_EXECUTE, 1 << 7)
+CONSTANT(ACL_CREATE, 1 << 9)
+CONSTANT(ACLCHECK_OK, 0)
+CONSTANT(SECURITY_LOCAL_USERID_CHANGE, 1)
+CONSTANT(SECURITY_RESTRICTED_OPERATION, 2)
+CONSTANT(SECURITY_NOFORCE_RLS, 4)
+
+CONSTANT(OAT_POST_CREATE, 0)
+CONSTANT(OAT_DROP, 1)
+CONSTANT(OAT_NAMESPACE_SEARCH, 3)
+CONSTANT(OAT_FUNCTION_EXECUTE, 4)
+STRUCT(ObjectAccessNamespaceSearch,
+	FIELD(bool, ereport_on_violation)
+	FIELD(bool, result))
+CALLBACK(void, object_access_hook_type, (int access, Oid catalog, Oid object, int part, void *argument))
+
+/* --- Parse nodes: nodes/parsenodes.h. They decide which statements run as the superuser (owner.c). --- */
+
+STRUCT(RawStmt,
+	FIELD(int, type)
+	FIELD(Node *, stmt))
+STRUCT(String,
+	FIELD(int, type)
+	FIELD(const char *, sval))
+STRUCT(DefElem,
+	FIELD(int, type)
+	FIELD(const char *, defnamespace)
+	FIELD(const char *, defname)
+	FIELD(void *, arg))
+
+STRUCT(PublicationTable,
+	FIELD(int, type)
+	FIELD(void *, relation)
+	FIELD(void *, whereClause))
+CONSTANT(PUBLICATIONOBJ_TABLE, 0)
+STRUCT(PublicationObjSpec,
+	FIELD(int, type)
+	FIELD(int, pubobjtype)
+	FIELD(const char *, name)
+	FIELD(PublicationTable *, pubtable))
+STRUCT(CreatePublicationStmt,
+	FIELD(int, type)
+	FIELD(const char *, pubname)
+	FIELD(List *, options)
+	FIELD(List *, pubobjects)
+	FIELD(bool, for_all_tables)
+	SINCE(19, FIELD(bool, for_all_sequences)))
+STRUCT(AlterPublicationStmt,
+	FIELD(int, type)
+	FIELD(const char *, pubname)
+	FIELD(List *, options)
+	FIELD(List *, pubobjects)
+	SINCE(19,
+		FIELD(int, action)
+		FIELD(bool, for_all_tables)
+		FIELD(bool, for_all_sequences)))
+STRUCT(CreateEventTrigStmt,
+	FIELD(int, type)
+	FIELD(const char *, trigname))
+STRUCT(LoadStmt,
+	FIELD(int, type)
+	FIELD(const char *, filename))
+STRUCT(AlterOwnerStmt,
+	FIELD(int, type)
+	FIELD(int, objectType)
+	FIELD(void *, relation)
+	FIELD(void *, object)
+	FIELD(void *, newowner))
+STRUCT(ReassignOwnedStmt,
+	FIELD(int, type)
+	FIELD(List *, roles)
+	FIELD(void *, newrole))
+STRUCT(RenameStmt,
+	FIELD(int, type)
+	FIELD(int, renameType)
+	FIELD(int, relationType)
+	FIELD(void *, relation)
+	FIELD(void *, object)
+	FIELD(const char *, subname))
+
+STRUCT(CreateExtensionStmt,
+	FIELD(int, type)
+	FIELD(const char *, extname))
+/* owner.c reads each form of ALTER EXTENSION as a CreateExtensionStmt. SET SCHEMA has NULL in place of the name. */
+ASSUME(offsetof(AlterExtensionStmt, extname) == offsetof(CreateExtensionStmt, extname))
+ASSUME(offsetof(AlterExtensionContentsStmt, extname) == offsetof(CreateExtensionStmt, extname))
+ASSUME(offsetof(AlterObjectSchemaStmt, relation) == offsetof(CreateExtensionStmt, extname))
+
+STRUCT(CreatedbStmt,
+	FIELD(int, type)
+	FIELD(const char *, dbname)
+	FIELD(List *, options))
+/* catalog.c reads DROP DATABASE and ALTER DATABASE as a CreatedbStmt. */
+ASSUME(offsetof(DropdbStmt, dbname) == offsetof(CreatedbStmt, dbname))
+ASSUME(offsetof(AlterDatabaseStmt, dbname) == offsetof(CreatedbStmt, dbname))
+ASSUME(offsetof(AlterDatabaseStmt, options) == offsetof(CreatedbStmt, options))
+
+STRUCT(DeallocateStmt,
+	FIELD(int, type)
+	FIELD(const char *, name))
+CONSTANT(TRANS_STMT_ROLLBACK_TO, 6)
+STRUCT(TransactionStmt,
+	FIELD(int, type)
+	FIELD(int, kind)
+	FIELD(List *, options)
+	FIELD(const char *, savepoint_name)
+	FIELD(const char *, gid)
+	FIELD(bool, chain))
+
+/* --- Running statements: nodes/plannodes.h, tcop/, executor/ --- */
+
+OFFSET(PlannedStmt, void *, utilityStmt, BY_MAJOR(112, 120, 120, 144, 160))
+OFFSET(PlannedStmt, int, stmt_location, BY_MAJOR(120, 128, 128, 152, 184))
+OFFSET(PlannedStmt, int, stmt_len, BY_MAJOR(124, 132, 132, 156, 188))
+
+CONSTANT(PROCESS_UTILITY_TOPLEVEL, 0)
+CONSTANT(PROCESS_UTILITY_QUERY, 1)
+CONSTANT(PROCESS_UTILITY_QUERY_NONATOMIC, 2)
+CONSTANT(LOGSTMT_DDL, 1)
+CALLBACK(void, ProcessUtility_hook_type, (void *planned, const char *query, bool read_only, int context,
+                                          void *parameters, void *environment, void *receiver, void *completion))
+
+CONSTANT(CMD_SELECT, 1)
+CONSTANT(EXEC_FLAG_EXPLAIN_ONLY, 1)
+STRUCT(QueryDesc,
+	FIELD(int, operation))
+CALLBACK(void, ExecutorStart_hook_type, (void *query, int flags))
+
+STRUCT(PreparedStatement,
+	FIELD(char[64], stmt_name)
+	FIELD(void *, plansource)
+	FIELD(bool, from_sql))
+
+/* --- Functions and rows: fmgr.h, utils/fmgrtab.h, nodes/execnodes.h, executor/tuptable.h --- */
+
+CALLBACK(Datum, PGFunction, (void *call))
+CALLBACK(bool, needs_fmgr_hook_type, (Oid function))
+CALLBACK(void, fmgr_hook_type, (int event, void *function, Datum *argument))
+CONSTANT(FHET_START, 0)
+STRUCT(FmgrInfo,
+	FIELD(PGFunction, fn_addr)
+	FIELD(Oid, fn_oid))
+WHOLE_STRUCT(FmgrBuiltin,
+	FIELD(Oid, foid)
+	FIELD(short, nargs)
+	FIELD(bool, strict)
+	FIELD(bool, retset)
+	FIELD(const char *, funcName)
+	FIELD(PGFunction, func))
+STRUCT(FunctionCallInfoBaseData,
+	FIELD(FmgrInfo *, flinfo)
+	FIELD(void *, context)
+	FIELD(void *, resultinfo))
+
+STRUCT(TupleDescData,
+	FIELD(int, natts))
+STRUCT(ReturnSetInfo,
+	FIELD(int, type)
+	FIELD(void *, econtext)
+	FIELD(void *, expectedDesc)
+	FIELD(int, allowedModes)
+	FIELD(int, returnMode)
+	FIELD(int, isDone)
+	FIELD(void *, setResult)
+	FIELD(const TupleDescData *, setDesc))
+STRUCT(TupleTableSlotOps,
+	FIELD(size_t, base_slot_size))
+STRUCT(TupleTableSlot,
+	FIELD(int, type)
+	FIELD(uint16_t, tts_flags)
+	FIELD(int16_t, tts_nvalid)
+	FIELD(const TupleTableSlotOps *, tts_ops)
+	FIELD(const TupleDescData *, tts_tupleDescriptor)
+	FIELD(Datum *, tts_values)
+	FIELD(bool *, tts_isnull))
+
+/* Compiled functions: plpgsql.h, utils/funccache.h. The two types of entries are private, but their keys are not. */
+BEFORE(18,
+	PRIVATE_NAME(PLPGSQL_FUNCTION_TABLE, "PLpgSQL function hash")
+	STRUCT(PLpgSQL_function,
+		FIELD(const char *, fn_signature)
+		FIELD(Oid, fn_oid)
+		FIELD(uint32_t, fn_xmin))
+	OFFSET(PLpgSQL_function, void *, fn_hashkey, 32)
+	OFFSET(plpgsql_HashEnt, PLpgSQL_function *, function, 4 * (4 + FUNC_MAX_ARGS)))
+SINCE(18,
+	PRIVATE_NAME(CACHED_FUNCTION_TABLE, "Cached function hash")
+	STRUCT(CachedFunction,
+		FIELD(void *, fn_hashkey)
+		FIELD(uint32_t, fn_xmin))
+	OFFSET(CachedFunctionHashEntry, CachedFunction *, function, 4 * (10 + FUNC_MAX_ARGS)))
+
+/* --- Transactions and locks: access/xact.h, utils/resowner.h, storage/lock.h --- */
+
+CONSTANT(XACT_READ_COMMITTED, 1)
+CONSTANT(XACT_REPEATABLE_READ, 2)
+/* forward.c indexes the names of the isolation levels. */
+ASSUME(XACT_READ_UNCOMMITTED == 0 && XACT_SERIALIZABLE == 3)
+
+CONSTANT(XACT_EVENT_COMMIT, 0)
+CONSTANT(XACT_EVENT_ABORT, 2)
+CONSTANT(XACT_EVENT_PRE_COMMIT, 5)
+CONSTANT(XACT_EVENT_PRE_PREPARE, 7)
+/* disk.c treats every event below XACT_EVENT_PRE_COMMIT as the end of a transaction. */
+ASSUME(XACT_EVENT_PARALLEL_COMMIT == 1 && XACT_EVENT_PARALLEL_ABORT == 3 && XACT_EVENT_PREPARE == 4)
+CONSTANT(SUBXACT_EVENT_COMMIT_SUB, 1)
+CONSTANT(SUBXACT_EVENT_ABORT_SUB, 2)
+CALLBACK(void, XactCallback, (int event, void *argument))
+CALLBACK(void, SubXactCallback, (int event, uint32_t id, uint32_t parent, void *argument))
+
+/* RESOURCE_RELEASE_AFTER_LOCKS before 17, RESOURCE_RELEASE_LOCKS since. Both follow the cache invalidations. */
+DERIVED(AFTER_INVALIDATIONS, 2, server_major() < 17 ? RESOURCE_RELEASE_AFTER_LOCKS : RESOURCE_RELEASE_LOCKS)
+CALLBACK(void, ResourceReleaseCallback, (int phase, bool is_commit, bool is_top_level, void *argument))
+CONSTANT(USER_LOCKMETHOD, 2)
+
+/* --- Memory contexts and hash tables: nodes/memnodes.h, utils/hsearch.h --- */
+
+STRUCT(MemoryContextData,
+	FIELD(int, type)
+	FIELD(bool, isReset)
+	FIELD(bool, allowInCritSection)
+	FIELD(size_t, mem_allocated)
+	FIELD(const void *, methods)
+	FIELD(MemoryContextData *, parent)
+	FIELD(MemoryContextData *, firstchild)
+	FIELD(MemoryContextData *, prevchild)
+	FIELD(MemoryContextData *, nextchild)
+	FIELD(const char *, name)
+	FIELD(const char *, ident))
+
+CONSTANT(HASH_FIND, 0)
+CONSTANT(HASH_ENTER, 1)
+CONSTANT(HASH_REMOVE, 2)
+CONSTANT(HASH_ELEM, 0x08)
+CONSTANT(HASH_BLOBS, 0x20)
+STORAGE(HASH_SEQ_STATUS, 64)
+STORAGE(HASHCTL, 96)
+OFFSET(HASHCTL, size_t, keysize, BY_MAJOR(32, 32, 32, 32, 8))
+OFFSET(HASHCTL, size_t, entrysize, BY_MAJOR(40, 40, 40, 40, 16))
+
+/* The name of each table's memory context, and the private tables that session.c finds by their names. */
+PRIVATE_NAME(HASH_TABLE_CONTEXT, "dynahash")
+PRIVATE_NAME(LOCK_TABLE, "LOCALLOCK hash")
+PRIVATE_NAME(PORTAL_TABLE, "Portal hash")
+PRIVATE_NAME(STATEMENT_TABLE, "Prepared Queries")
+PRIVATE_NAME(SEQUENCE_TABLE, "Sequence values")
+SINCE(16, PRIVATE_NAME(SETTING_TABLE, "GUC hash table"))
+
+/* Private to commands/sequence.c. */
+UNCHECKED(WHOLE_STRUCT(SeqTableData,
+	FIELD(Oid, relid)
+	FIELD(Oid, filenumber)
+	FIELD(uint32_t, lxid)
+	FIELD(bool, last_valid)
+	FIELD(int64_t, last)
+	FIELD(int64_t, cached)
+	FIELD(int64_t, increment)))
+
+/* --- Settings: utils/guc.h, utils/guc_tables.h --- */
+
+CONSTANT(PGC_REAL, 2)
+CONSTANT(PGC_SUSET, 5)
+/* session-settings.c takes every context from PGC_SUSET on as one that a session can set. */
+ASSUME(PGC_BACKEND == 4 && PGC_USERSET == 6)
+CONSTANT(PGC_S_DEFAULT, 0)
+CONSTANT(PGC_S_SESSION, 13)
+CONSTANT(GUC_ACTION_SET, 0)
+VARYING(GUC_CUSTOM_PLACEHOLDER, BY_MAJOR(0x80, 0x200, 0x200, 0x200, 0x200))
+VARYING(GUC_SUPERUSER_ONLY, BY_MAJOR(0x100, 0x400, 0x400, 0x400, 0x400))
+CALLBACK(bool, GucBoolCheckHook, (bool *value, void **extra, int source))
+CALLBACK(bool, GucRealCheckHook, (double *value, void **extra, int source))
+
+STRUCT(config_generic,
+	FIELD(const char *, name)
+	FIELD(int, context)
+	FIELD(int, group)
+	FIELD(const char *, short_desc)
+	FIELD(const char *, long_desc)
+	FIELD(int, flags)
+	FIELD(int, vartype)
+	FIELD(int, status)
+	FIELD(int, source)
+	FIELD(int, reset_source)
+	FIELD(int, scontext)
+	FIELD(int, reset_scontext)
+	FIELD(Oid, srole)
+	FIELD(Oid, reset_srole)
+	FIELD(void *, stack))
+/* Links the settings whose source is not the default. */
+SINCE(16, OFFSET(config_generic, dlist_node, nondef_link, BY_MAJOR(0, 88, 88, 88, 96)))
+/* These offsets count from the start of the setting's config_generic. */
+OFFSET(config_bool, GucBoolCheckHook, check_hook, BY_MAJOR(128, 160, 160, 160, 168))
+OFFSET(config_real, double *, variable, BY_MAJOR(112, 144, 144, 144, 152))
+OFFSET(config_real, GucRealCheckHook, check_hook, BY_MAJOR(144, 176, 176, 176, 184))
+
+/* Private to utils/misc/guc.c, from 16 on. */
+UNCHECKED(STRUCT(GUCHashEntry,
+	FIELD(const char *, gucname)
+	FIELD(config_generic *, gucvar)))
+
+/* --- Processes and connections: miscadmin.h, storage/ipc.h, libpq/ --- */
+
+/* Results of GetBackendTypeDesc. */
+PRIVATE_NAME(BACKGROUND_WORKER, "background worker")
+PRIVATE_NAME(WAL_RECEIVER, "walreceiver")
+CALLBACK(void, shmem_startup_hook_type, (void))
+CALLBACK(void, pg_on_exit_callback, (int code, Datum argument))
+/* The fence of a shard has a slot for each backend (shard.c). */
+CONSTANT(MAX_BACKENDS, (1 << 18) - 1)
+CONSTANT(POSTMASTER_FD_WATCH, 0)
+
+CONSTANT(MAX_STARTUP_PACKET_LENGTH, 10000)
+CONSTANT(CANCEL_REQUEST_CODE, 1234 << 16 | 5678)
+SINCE(18, CONSTANT(MAX_CANCEL_KEY_LENGTH, 32))
+STRUCT(Port,
+	FIELD(int, sock))
+SINCE(19, OFFSET(Port, char *, cmdline_options, 400))
+CALLBACK(void, ClientAuthentication_hook_type, (void *port, int status))
+WHOLE_STRUCT(PQcommMethods,
+	FIELD(void *, comm_reset)
+	METHOD(int, flush, (void))
+	FIELD(void *, flush_if_writable)
+	FIELD(void *, is_send_pending)
+	METHOD(int, putmessage, (char type, const char *body, size_t length))
+	FIELD(void *, putmessage_noblock))
+
+/* --- WAL and replication: access/xlog_internal.h, replication/ --- */
+
+CONSTANT(XLOG_BLCKSZ, 8192)
+CONSTANT(DEFAULT_XLOG_SEG_SIZE, 16 << 20)
+CONSTANT(SizeOfXLogShortPHD, 24)
+CONSTANT(SizeOfXLogLongPHD, 40)
+CONSTANT(RM_XACT_ID, 1)
+CONSTANT(RM_LOGICALMSG_ID, 21)
+CONSTANT(XLOG_LOGICAL_MESSAGE, 0)
+/* Such records alone do not cause a checkpoint or another snapshot. */
+CONSTANT(XLOG_MARK_UNIMPORTANT, 2)
+WHOLE_STRUCT(RmgrData,
+	FIELD(const char *, rm_name)
+	METHOD(void, rm_redo, (void *record))
+	FIELD(void *, rm_desc)
+	FIELD(void *, rm_identify)
+	FIELD(void *, rm_startup)
+	FIELD(void *, rm_cleanup)
+	FIELD(void *, rm_mask)
+	FIELD(void *, rm_decode))
+WHOLE_STRUCT(xl_logical_message,
+	FIELD(Oid, dbId)
+	FIELD(bool, transactional)
+	FIELD(size_t, prefix_size)
+	FIELD(size_t, message_size))
+
+/* For each kind of wait (write, flush, apply), the position of the synchronous standby. */
+CONSTANT(SYNC_REP_WAIT_FLUSH, 1)
+OFFSET(WalSndCtlData, volatile uint64_t[3], lsn, 48)
+
+/* The state file of a slot. ReplicationSlotOnDisk is private, but its `slotdata` is not. */
+DERIVED(SLOT_DATABASE_OFFSET, 80, offsetof(ReplicationSlotOnDisk, slotdata.database))
+DERIVED(SLOT_PERSISTENCY_OFFSET, 84, offsetof(ReplicationSlotOnDisk, slotdata.persistency))
+DERIVED(SLOT_BYTES_LEAST, 104, offsetof(ReplicationSlotOnDisk, slotdata.restart_lsn) + sizeof(XLogRecPtr))
+CONSTANT(RS_PERSISTENT, 0)
+/* Becomes persistent when its creation completes. */
+CONSTANT(RS_EPHEMERAL, 1)
+SINCE(19, STRUCT(ReplOriginXactState,
+	FIELD(uint16_t, origin)))
+
+/* --- Shared buffers and files: storage/buf_internals.h, common/relpath.h, access/slru.h --- */
+
+/* Strata's own formats use these numbers too (format.h). */
+ASSUME(BLCKSZ == 8192 && MAIN_FORKNUM == 0 && FSM_FORKNUM == 1 && VISIBILITYMAP_FORKNUM == 2 && INIT_FORKNUM == 3)
+CONSTANT(SLRU_PAGES_PER_SEGMENT, 32)
+
+/* A buffer's header begins with five u32: the tablespace, database, relation, fork and block. */
+ASSUME(offsetof(BufferDesc, tag) == 0 && offsetof(BufferTag, forkNum) == 12 && offsetof(BufferTag, blockNum) == 16)
+BEFORE(16, ASSUME(offsetof(BufferTag, rnode.dbNode) == 4 && offsetof(BufferTag, rnode.relNode) == 8))
+SINCE(16, ASSUME(offsetof(BufferTag, dbOid) == 4 && offsetof(BufferTag, relNumber) == 8))
+DERIVED(BUFFER_HEADER_BYTES, 64, sizeof(BufferDescPadded))
+/* A u32. From 19 on, it is the low half of a u64. */
+DERIVED(BUFFER_STATE_OFFSET, 24, offsetof(BufferDesc, state))
+CONSTANT(BUF_USAGECOUNT_SHIFT, 18)
+CONSTANT(BUF_USAGECOUNT_MASK, 15 << 18)
+CONSTANT(BM_TAG_VALID, 1 << 25)
+
+/* --- Pages, for hints.c: bufpage.h, htup_details.h, nbtree.h, hash.h, gist.h --- */
+
+/* page_lsn() in shim.h reads the LSN. */
+ASSUME(offsetof(PageHeaderData, pd_lsn) == 0)
+DERIVED(PD_CHECKSUM, 8, offsetof(PageHeaderData, pd_checksum))
+DERIVED(PD_FLAGS, 10, offsetof(PageHeaderData, pd_flags))
+DERIVED(PD_LOWER, 12, offsetof(PageHeaderData, pd_lower))
+DERIVED(PD_UPPER, 14, offsetof(PageHeaderData, pd_upper))
+DERIVED(PD_SPECIAL, 16, offsetof(PageHeaderData, pd_special))
+DERIVED(PD_VERSION, 18, offsetof(PageHeaderData, pd_pagesize_version))
+DERIVED(PD_PRUNE_XID, 20, offsetof(PageHeaderData, pd_prune_xid))
+DERIVED(PAGE_HEADER_BYTES, 24, SizeOfPageHeaderData)
+DERIVED(PAGE_VERSION, 8192 | 4, BLCKSZ | PG_PAGE_LAYOUT_VERSION)
+CONSTANT(PD_PAGE_FULL, 0x0002)
+ASSUME(sizeof(ItemIdData) == 4)
+CONSTANT(LP_NORMAL, 1)
+CONSTANT(LP_DEAD, 3)
+
+DERIVED(T_INFOMASK, 20, offsetof(HeapTupleHeaderData, t_infomask))
+DERIVED(TUPLE_HEADER_BYTES, 23, SizeofHeapTupleHeader)
+DERIVED(XMIN_HINTS, 0x0300, HEAP_XMIN_COMMITTED | HEAP_XMIN_INVALID)
+DERIVED(XMAX_HINTS, 0x0c00, HEAP_XMAX_COMMITTED | HEAP_XMAX_INVALID)
+
+/* The special space of all three index types has 16 bytes, and ends with the flags and a page ID. */
+DERIVED(INDEX_SPECIAL, 8192 - 16, BLCKSZ - sizeof(BTPageOpaqueData))
+DERIVED(INDEX_FLAGS, 8192 - 4, BLCKSZ - 16 + offsetof(BTPageOpaqueData, btpo_flags))
+DERIVED(INDEX_PAGE_ID, 8192 - 2, BLCKSZ - 16 + offsetof(BTPageOpaqueData, btpo_cycleid))
+ASSUME(sizeof(HashPageOpaqueData) == 16 && sizeof(GISTPageOpaqueData) == 16)
+ASSUME(offsetof(HashPageOpaqueData, hasho_flag) == 12 && offsetof(HashPageOpaqueData, hasho_page_id) == 14)
+ASSUME(offsetof(GISTPageOpaqueData, flags) == 12 && offsetof(GISTPageOpaqueData, gist_page_id) == 14)
+CONSTANT(MAX_BT_CYCLE_ID, 0xff7f)
+CONSTANT(BTP_LEAF, 0x01)
+CONSTANT(BTP_DELETED, 0x04)
+CONSTANT(BTP_META, 0x08)
+CONSTANT(BTP_HAS_GARBAGE, 0x40)
+CONSTANT(HASHO_PAGE_ID, 0xff80)
+CONSTANT(LH_OVERFLOW_PAGE, 0x01)
+CONSTANT(LH_BUCKET_PAGE, 0x02)
+CONSTANT(LH_PAGE_HAS_DEAD_TUPLES, 0x80)
+CONSTANT(GIST_PAGE_ID, 0xff81)
+CONSTANT(F_LEAF, 0x01)
+CONSTANT(F_DELETED, 0x02)
+CONSTANT(F_HAS_GARBAGE, 0x10)

@@ -1,0 +1,261 @@
+/*
+ * The functions, variables and hooks of Postgres that the shim uses. This file is a table like layouts.h, with three
+ * more kinds of entries:
+ *
+ *   FUNCTION(result, name, parameters)
+ *   VARIABLE(type, name)
+ *   ARRAY(element type, name)
+ *
+ * All symbols are weak. The address of a symbol is NULL in other programs, and in a major that does not have it.
+ */
+
+/* --- Errors and interrupts --- */
+
+FUNCTION(bool, errstart, (int level, const char *domain))
+FUNCTION(int, errcode, (int code))
+FUNCTION(int, errmsg, (const char *format, ...))
+FUNCTION(int, errhint, (const char *format, ...))
+FUNCTION(void, errfinish, (const char *file, int line, const char *function))
+FUNCTION(int, geterrcode, (void))
+FUNCTION(ErrorData *, CopyErrorData, (void))
+FUNCTION(void, FreeErrorData, (ErrorData *error))
+FUNCTION(void, FlushErrorState, (void))
+VARIABLE(ErrorContextCallback *, error_context_stack)
+VARIABLE(sigjmp_buf *, PG_exception_stack)
+VARIABLE(emit_log_hook_type, emit_log_hook)
+/* The variable of the setting exit_on_error. */
+VARIABLE(bool, ExitOnAnyError)
+
+FUNCTION(void, ProcessInterrupts, (void))
+VARIABLE(volatile sig_atomic_t, InterruptPending)
+VARIABLE(volatile sig_atomic_t, QueryCancelPending)
+VARIABLE(volatile sig_atomic_t, ProcDiePending)
+VARIABLE(volatile uint32_t, InterruptHoldoffCount)
+VARIABLE(volatile uint32_t, QueryCancelHoldoffCount)
+
+/* --- Memory, hash tables and text --- */
+
+VARIABLE(MemoryContextData *, CurrentMemoryContext)
+VARIABLE(MemoryContextData *, TopMemoryContext)
+VARIABLE(MemoryContextData *, ErrorContext)
+FUNCTION(void *, palloc, (size_t size))
+FUNCTION(void *, palloc0, (size_t size))
+FUNCTION(void, pfree, (void *pointer))
+FUNCTION(char *, MemoryContextStrdup, (MemoryContextData *context, const char *text))
+
+FUNCTION(void *, hash_create, (const char *name, long size, const HASHCTL *options, int flags))
+FUNCTION(void, hash_destroy, (void *table))
+FUNCTION(void *, hash_search, (void *table, const void *key, int action, bool *found))
+FUNCTION(long, hash_get_num_entries, (void *table))
+FUNCTION(void, hash_seq_init, (HASH_SEQ_STATUS *scan, void *table))
+FUNCTION(void *, hash_seq_search, (HASH_SEQ_STATUS *scan))
+
+FUNCTION(char *, psprintf, (const char *format, ...))
+FUNCTION(int, pg_mbcliplen, (const char *text, int length, int limit))
+FUNCTION(char *, pg_server_to_client, (const char *text, int length))
+FUNCTION(char *, pg_client_to_server, (const char *text, int length))
+FUNCTION(char *, text_to_cstring, (const void *text))
+FUNCTION(void *, cstring_to_text, (const char *text))
+FUNCTION(bool, pg_strong_random, (void *to, size_t length))
+
+/* --- Users and privileges --- */
+
+FUNCTION(Oid, GetUserId, (void))
+FUNCTION(Oid, GetOuterUserId, (void))
+FUNCTION(Oid, GetSessionUserId, (void))
+FUNCTION(void, GetUserIdAndSecContext, (Oid *user, int *context))
+FUNCTION(void, SetUserIdAndSecContext, (Oid user, int context))
+FUNCTION(char *, GetUserNameFromId, (Oid role, bool missing_ok))
+FUNCTION(bool, superuser, (void))
+FUNCTION(bool, superuser_arg, (Oid role))
+FUNCTION(bool, has_privs_of_role, (Oid member, Oid role))
+FUNCTION(void, changeDependencyOnOwner, (Oid catalog, Oid object, Oid owner))
+VARIABLE(object_access_hook_type, object_access_hook)
+BEFORE(16,
+	FUNCTION(bool, pg_event_trigger_ownercheck, (Oid object, Oid role))
+	FUNCTION(bool, pg_publication_ownercheck, (Oid object, Oid role))
+	FUNCTION(int, pg_database_aclcheck, (Oid database, Oid role, uint32_t right))
+	FUNCTION(int, pg_proc_aclcheck, (Oid function, Oid role, uint32_t right)))
+SINCE(16,
+	FUNCTION(bool, object_ownercheck, (Oid catalog, Oid object, Oid role))
+	FUNCTION(int, object_aclcheck, (Oid catalog, Oid object, Oid role, uint64_t right)))
+
+/* --- Catalogs --- */
+
+VARIABLE(Oid, MyDatabaseId)
+FUNCTION(Oid, get_database_oid, (const char *name, bool missing_ok))
+FUNCTION(Oid, get_event_trigger_oid, (const char *name, bool missing_ok))
+FUNCTION(Oid, get_extension_oid, (const char *name, bool missing_ok))
+FUNCTION(Oid, get_namespace_oid, (const char *name, bool missing_ok))
+FUNCTION(Oid, get_publication_oid, (const char *name, bool missing_ok))
+FUNCTION(Oid, get_relname_relid, (const char *name, Oid schema))
+FUNCTION(Oid, get_role_oid, (const char *name, bool missing_ok))
+FUNCTION(Oid, get_rolespec_oid, (const void *role, bool missing_ok))
+FUNCTION(char *, get_func_name, (Oid function))
+FUNCTION(Oid, get_func_rettype, (Oid function))
+FUNCTION(char, func_volatile, (Oid function))
+VARIABLE(bool, creating_extension)
+VARIABLE(Oid, binary_upgrade_next_heap_pg_class_oid)
+/* Only some releases have it. The shim only compares it with NULL. */
+UNCHECKED(VARIABLE(void *, binary_upgrade_next_attribute_versions))
+
+/* --- Statements --- */
+
+FUNCTION(List *, pg_parse_query, (const char *query))
+FUNCTION(char *, defGetString, (DefElem *option))
+/* A command tag has a different number in each major, so the shim looks it up by name. */
+FUNCTION(int, CreateCommandTag, (void *statement))
+FUNCTION(int, GetCommandTagEnum, (const char *name))
+FUNCTION(const char *, GetCommandTagName, (int tag))
+FUNCTION(int, GetCommandLogLevel, (void *statement))
+VARIABLE(const char *, debug_query_string)
+
+VARIABLE(ProcessUtility_hook_type, ProcessUtility_hook)
+FUNCTION(void, standard_ProcessUtility, (void *planned, const char *query, bool read_only, int context,
+                                         void *parameters, void *environment, void *receiver, void *completion))
+VARIABLE(ExecutorStart_hook_type, ExecutorStart_hook)
+FUNCTION(void, standard_ExecutorStart, (void *query, int flags))
+
+FUNCTION(int, SPI_connect, (void))
+FUNCTION(int, SPI_execute, (const char *query, bool read_only, long count))
+FUNCTION(int, SPI_finish, (void))
+VARIABLE(uint64_t, SPI_processed)
+
+/* --- Functions and rows --- */
+
+VARIABLE(needs_fmgr_hook_type, needs_fmgr_hook)
+VARIABLE(fmgr_hook_type, fmgr_hook)
+ARRAY(const FmgrBuiltin, fmgr_builtins)
+FUNCTION(Datum, DirectFunctionCall1Coll, (PGFunction function, Oid collation, Datum argument))
+FUNCTION(Datum, OidInputFunctionCall, (Oid function, const char *text, Oid element_type, int32_t modifier))
+FUNCTION(void *, load_external_function, (const char *file, const char *name, bool must_exist, void **handle))
+FUNCTION(Datum, currval_oid, (void *call))
+FUNCTION(Datum, pg_prepared_statement, (void *call))
+FUNCTION(Datum, setseed, (void *call))
+
+VARIABLE(const TupleTableSlotOps, TTSOpsMinimalTuple)
+FUNCTION(TupleTableSlot *, MakeSingleTupleTableSlot, (const TupleDescData *columns, const TupleTableSlotOps *methods))
+FUNCTION(void, slot_getsomeattrs_int, (TupleTableSlot *slot, int count))
+FUNCTION(bool, tuplestore_gettupleslot, (void *rows, bool forward, bool copy, TupleTableSlot *slot))
+FUNCTION(void, tuplestore_putvalues, (void *rows, const TupleDescData *columns, const Datum *values, const bool *nulls))
+FUNCTION(void, tuplestore_clear, (void *rows))
+
+/* --- Transactions --- */
+
+FUNCTION(void, StartTransactionCommand, (void))
+FUNCTION(void, CommitTransactionCommand, (void))
+FUNCTION(void, BeginInternalSubTransaction, (const char *name))
+FUNCTION(void, RollbackAndReleaseCurrentSubTransaction, (void))
+FUNCTION(bool, IsTransactionState, (void))
+FUNCTION(bool, IsAbortedTransactionBlockState, (void))
+FUNCTION(int, GetCurrentTransactionNestLevel, (void))
+FUNCTION(uint32_t, GetTopTransactionIdIfAny, (void))
+FUNCTION(int64_t, GetCurrentTimestamp, (void))
+FUNCTION(int64_t, GetCurrentTransactionStartTimestamp, (void))
+FUNCTION(void, SetParallelStartTimestamps, (int64_t transaction, int64_t statement))
+FUNCTION(void, RegisterXactCallback, (XactCallback callback, void *argument))
+FUNCTION(void, RegisterSubXactCallback, (SubXactCallback callback, void *argument))
+FUNCTION(void, RegisterResourceReleaseCallback, (ResourceReleaseCallback callback, void *argument))
+FUNCTION(void *, GetTransactionSnapshot, (void))
+FUNCTION(void, PushActiveSnapshot, (void *snapshot))
+FUNCTION(void, PopActiveSnapshot, (void))
+FUNCTION(int, smgrGetPendingDeletes, (bool for_commit, void **relations))
+VARIABLE(int, XactIsoLevel)
+VARIABLE(bool, XactDeferrable)
+VARIABLE(bool, DefaultXactReadOnly)
+VARIABLE(bool, FirstSnapshotSet)
+
+/* --- Settings --- */
+
+FUNCTION(const char *, GetConfigOption, (const char *name, bool missing_ok, bool restricted))
+FUNCTION(int, set_config_option_ext, (const char *name, const char *value, int context, int source, Oid role,
+                                      int action, bool changes, int level, bool is_reload))
+FUNCTION(int, NewGUCNestLevel, (void))
+FUNCTION(void, AtEOXact_GUC, (bool is_commit, int level))
+VARIABLE(int, client_min_messages)
+VARIABLE(int, LockTimeout)
+SINCE(17, VARIABLE(int, TransactionTimeout))
+BEFORE(16,
+	FUNCTION(config_generic **, get_guc_variables, (void))
+	FUNCTION(int, GetNumConfigOptions, (void))
+	FUNCTION(void, MarkGUCPrefixReserved, (const char *prefix))
+	VARIABLE(int, log_min_messages))
+
+/* --- Other state of a session --- */
+
+FUNCTION(PreparedStatement *, FetchPreparedStatement, (const char *name, bool must_exist))
+FUNCTION(void, DropPreparedStatement, (const char *name, bool must_exist))
+FUNCTION(void, ResetPlanCache, (void))
+FUNCTION(void, ResetSequenceCaches, (void))
+FUNCTION(void, LockReleaseAll, (uint16_t method, bool all))
+FUNCTION(void, PortalHashTableDeleteAll, (void))
+FUNCTION(void, Async_UnlistenAll, (void))
+FUNCTION(void, GetTempNamespaceState, (Oid *schema, Oid *toast_schema))
+FUNCTION(int, get_backup_status, (void))
+FUNCTION(size_t, EstimateLibraryStateSpace, (void))
+FUNCTION(void, SerializeLibraryState, (size_t size, char *to))
+VARIABLE(int, NLocBuffer)
+SINCE(17, VARIABLE(bool, MyDatabaseHasLoginEventTriggers))
+BEFORE(19, VARIABLE(uint16_t, replorigin_session_origin))
+SINCE(19, VARIABLE(ReplOriginXactState, replorigin_xact_state))
+
+/* --- Processes --- */
+
+VARIABLE(shmem_startup_hook_type, shmem_startup_hook)
+FUNCTION(void, on_shmem_exit, (pg_on_exit_callback callback, Datum argument))
+VARIABLE(bool, proc_exit_inprogress)
+VARIABLE(bool, IsPostmasterEnvironment)
+VARIABLE(bool, IsUnderPostmaster)
+VARIABLE(pid_t, PostmasterPid)
+VARIABLE(int64_t, PgStartTime)
+/* The descriptor at POSTMASTER_FD_WATCH becomes readable when the postmaster has died. */
+ARRAY(int, postmaster_alive_fds)
+VARIABLE(int, MyProcPid)
+BEFORE(17, VARIABLE(int, MyBackendId))
+SINCE(17, VARIABLE(int, MyProcNumber))
+VARIABLE(int, MyBackendType)
+FUNCTION(const char *, GetBackendTypeDesc, (int type))
+VARIABLE(int, ParallelWorkerNumber)
+
+ARRAY(char, my_exec_path)
+ARRAY(char, pkglib_path)
+FUNCTION(void, get_share_path, (const char *exec_path, char *result))
+
+/* --- Connections --- */
+
+VARIABLE(Port *, MyProcPort)
+VARIABLE(const PQcommMethods *, PqCommMethods)
+VARIABLE(char *, Unix_socket_directories)
+VARIABLE(int, PostPortNumber)
+VARIABLE(bool, ClientAuthInProgress)
+/* Called after the password check, before the client gets the result. */
+VARIABLE(ClientAuthentication_hook_type, ClientAuthentication_hook)
+FUNCTION(void, pg_split_opts, (char **arguments, int *count, const char *options))
+/* Before 18, the key is an int32, which the shim reads through the same declaration. */
+BEFORE(18, ASSUME(sizeof MyCancelKey == 4))
+SINCE(18,
+	ARRAY(uint8_t, MyCancelKey)
+	VARIABLE(int, MyCancelKeyLength))
+
+/* --- WAL, replication and shared buffers --- */
+
+FUNCTION(bool, RecoveryInProgress, (void))
+VARIABLE(bool, InRecovery)
+ARRAY(RmgrData, RmgrTable)
+FUNCTION(void, XLogBeginInsert, (void))
+FUNCTION(void, XLogSetRecordFlags, (uint8_t flags))
+FUNCTION(void, XLogRegisterData, (const void *bytes, uint32_t length))
+FUNCTION(uint64_t, XLogInsert, (uint8_t manager, uint8_t info))
+FUNCTION(void, XLogFlush, (uint64_t lsn))
+FUNCTION(uint64_t, GetXLogInsertRecPtr, (void))
+FUNCTION(uint64_t, GetFlushRecPtr, (uint32_t *timeline))
+FUNCTION(uint64_t, GetXLogReplayRecPtr, (uint32_t *timeline))
+VARIABLE(uint64_t, XactLastCommitEnd)
+
+VARIABLE(bool, am_walsender)
+VARIABLE(bool, am_db_walsender)
+VARIABLE(void *, WalSndCtl)
+FUNCTION(bool, IsLogicalWorker, (void))
+
+VARIABLE(const void *, BufferDescriptors)
+VARIABLE(int, NBuffers)
