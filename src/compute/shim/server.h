@@ -86,6 +86,15 @@ static inline struct planned_utility utility_of(void *planned)
 static inline void *list_nth(const List *list, int index) { return list->elements[index].ptr_value; }
 
 /* The parse node of a statement. Node types are numbered per major, so the shim compares with examples. */
-static inline Node *parse_example(const char *query) { return ((RawStmt *)list_nth(pg_parse_query(query), 0))->stmt; }
+static inline void *parse_example(const char *query) { return ((RawStmt *)list_nth(pg_parse_query(query), 0))->stmt; }
+
+/* NULL if Postgres has no such built-in function. */
+static inline const FmgrBuiltin *find_builtin(Oid function)
+{
+	for (int i = 0; i < fmgr_nbuiltins; i++)
+		if (fmgr_builtins[i].foid == function)
+			return &fmgr_builtins[i];
+	return NULL;
+}
 
 #endif

@@ -405,6 +405,11 @@ bool handover_is_tls(int *client, int *proxy);
 void handover_sleep(void);
 void handover_closed(int fd);
 
+/* --- probe.c --- */
+
+/* Before any other hook is installed. Ends a server that the shim does not support. */
+void probe_load(void);
+
 /* --- owner.c --- */
 
 void owner_load(void);

@@ -7,6 +7,7 @@
  *   ARRAY(element type, name)
  *
  * All symbols are weak. The address of a symbol is NULL in other programs, and in a major that does not have it.
+ * probe.c stops a server that lacks a symbol of its major.
  */
 
 /* --- Errors and interrupts --- */
@@ -102,6 +103,9 @@ UNCHECKED(VARIABLE(void *, binary_upgrade_next_attribute_versions))
 /* --- Statements --- */
 
 FUNCTION(List *, pg_parse_query, (const char *query))
+FUNCTION(void *, make_parsestate, (void *parent))
+FUNCTION(void *, transformTopLevelStmt, (void *state, RawStmt *statement))
+FUNCTION(List *, pg_plan_queries, (List *queries, const char *query, int options, void *parameters))
 FUNCTION(char *, defGetString, (DefElem *option))
 /* A command tag has a different number in each major, so the shim looks it up by name. */
 FUNCTION(int, CreateCommandTag, (void *statement))
@@ -126,6 +130,7 @@ VARIABLE(uint64_t, SPI_processed)
 VARIABLE(needs_fmgr_hook_type, needs_fmgr_hook)
 VARIABLE(fmgr_hook_type, fmgr_hook)
 ARRAY(const FmgrBuiltin, fmgr_builtins)
+VARIABLE(const int, fmgr_nbuiltins)
 FUNCTION(Datum, DirectFunctionCall1Coll, (PGFunction function, Oid collation, Datum argument))
 FUNCTION(Datum, OidInputFunctionCall, (Oid function, const char *text, Oid element_type, int32_t modifier))
 FUNCTION(void *, load_external_function, (const char *file, const char *name, bool must_exist, void **handle))
@@ -172,6 +177,9 @@ FUNCTION(int, set_config_option_ext, (const char *name, const char *value, int c
                                       int action, bool changes, int level, bool is_reload))
 FUNCTION(int, NewGUCNestLevel, (void))
 FUNCTION(void, AtEOXact_GUC, (bool is_commit, int level))
+FUNCTION(bool, check_random_seed, (double *value, void **extra, int source))
+FUNCTION(bool, check_transaction_read_only, (bool *value, void **extra, int source))
+SINCE(16, FUNCTION(config_generic *, find_option, (const char *name, bool creates, bool skips_errors, int level)))
 VARIABLE(int, client_min_messages)
 VARIABLE(int, LockTimeout)
 SINCE(17, VARIABLE(int, TransactionTimeout))

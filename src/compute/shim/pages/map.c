@@ -600,8 +600,10 @@ __attribute__((constructor)) static void load(void)
 	memory_load();
 	installed_load();
 	bool server = is_postgres();
-	if (server)
+	if (server) {
 		die_with_parent();
+		probe_load();
+	}
 	const char *map_path = getenv("STRATA_PAGE_MAP");
 	if (map_path == NULL || *map_path == '\0') {
 		if (server) {

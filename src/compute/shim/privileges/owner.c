@@ -30,7 +30,7 @@ static bool is_change_of_owner(const Node *statement)
 {
 	static int type;
 	if (type == 0)
-		type = parse_example("ALTER PUBLICATION p OWNER TO r")->type;
+		type = ((const Node *)parse_example("ALTER PUBLICATION p OWNER TO r"))->type;
 	return statement->type == type;
 }
 
@@ -328,9 +328,12 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 		search->result = false;
 }
 
+static shmem_startup_hook_type next_start;
+
 /* The libraries are loaded. Without workers of theirs the hook would only cost: with it, Postgres works out each search path anew. */
 static void on_start(void)
 {
+	next_start();
 	const char *libraries = GetConfigOption("shared_preload_libraries", false, false);
 	if (object_access_hook == NULL && libraries[0] != '\0' && strcmp(libraries, "pg_stat_statements") != 0)
 		object_access_hook = on_access;
@@ -342,5 +345,6 @@ void owner_load(void)
 		return;
 	needs_fmgr_hook = is_event_trigger;
 	fmgr_hook = on_function;
+	next_start = shmem_startup_hook;
 	shmem_startup_hook = on_start;
 }

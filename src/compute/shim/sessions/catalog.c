@@ -67,7 +67,7 @@ static const char *option_of(const CreatedbStmt *statement, const char *name)
 
 static bool is_like(const void *statement, const char *example)
 {
-	return parse_example(example)->type == ((const Node *)statement)->type;
+	return ((const Node *)parse_example(example))->type == ((const Node *)statement)->type;
 }
 
 /* The database in which the statement allows no other session, or NULL. */

@@ -151,9 +151,7 @@ void statements_filter_view(void)
 	static bool is_replaced;
 	if (is_replaced)
 		return;
-	const FmgrBuiltin *builtin = fmgr_builtins;
-	while (strcmp(builtin->funcName, "pg_prepared_statement") != 0)
-		builtin++;
+	const FmgrBuiltin *builtin = find_builtin(F_PG_PREPARED_STATEMENT); /* probe.c has found it at start */
 	struct protection protection = {(uintptr_t)&builtin->func, PROT_READ};
 	dl_iterate_phdr(find_protection, &protection);
 	size_t page_size = (size_t)getpagesize();

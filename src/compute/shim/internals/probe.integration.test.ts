@@ -1,0 +1,64 @@
+/** Starts a real Postgres with shims whose tables are wrong. To the shim, that is a Postgres that it does not know. */
+import assert from 'node:assert/strict';
+import { chmodSync, cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, before, test } from 'node:test';
+import { buildNativeLibrary } from '../../../base/native-library.ts';
+import { buildShim, SHIM_SOURCES } from '../build.ts';
+import {
+  type Cluster,
+  connectTo,
+  initCluster,
+  logFileOf,
+  startCluster,
+} from '../../../../test/harness/shim-cluster.ts';
+
+const root = mkdtempSync(join(tmpdir(), 'strata-probe-'));
+chmodSync(root, 0o755);
+after(() => rmSync(root, { recursive: true, force: true }));
+let cluster: Cluster;
+before(() => {
+  cluster = initCluster(root);
+});
+
+async function assertRejected(file: string, correct: string | RegExp, wrong: string, reason: string): Promise<void> {
+  const directory = join(root, 'sources');
+  cpSync(SHIM_SOURCES.directory, directory, { recursive: true });
+  const path = join(directory, 'internals', file);
+  const text = readFileSync(path, 'utf8');
+  assert.notEqual(text.replace(correct, wrong), text);
+  writeFileSync(path, text.replace(correct, wrong));
+  const sources = { ...SHIM_SOURCES, directory, flags: [...SHIM_SOURCES.flags!, '-O0'] };
+  const LD_PRELOAD = await buildNativeLibrary(sources, join(root, 'wrong'));
+
+  rmSync(logFileOf(cluster), { force: true });
+  const start = startCluster(cluster, { LD_PRELOAD }).then((postgres) => postgres.stop('immediate', 30_000));
+  await assert.rejects(start, {
+    code: 'unavailable',
+    message: new RegExp(`exit code 1.*this Postgres is not supported: ${reason}: use an unmodified build`, 's'),
+  });
+}
+
+test('a server of an unknown major does not start, and the error names its version', () =>
+  assertRejected('macros.h', /LAST_MAJOR \d+/, 'LAST_MAJOR 14', `its version is ${cluster.installation.pgVersion}.*`));
+
+test('a server that lacks a symbol of its major does not start', () =>
+  assertRejected('symbols.h', /$/, 'SINCE(15, VARIABLE(int, Invented))', 'it does not export Invented'));
+
+test('a server with another PlannedStmt does not start', () =>
+  assertRejected('layouts.h', /(?<=utilityStmt, )BY_MAJOR\(.*?\)/, '104', 'its PlannedStmt has an unknown layout'));
+
+test('a probe that follows an invalid pointer reports the layout instead of crashing', () =>
+  assertRejected('layouts.h', 'FIELD(const char *, name)\n', '', 'its PublicationObjSpec has an unknown layout'));
+
+test('the search for a built-in function ends with the table', () =>
+  assertRejected('layouts.h', /(?<=F_PG_PREPARED_STATEMENT, )\d+/, '0', 'its fmgr_builtins has an unknown layout'));
+
+test('the same server starts with the real shim', async (t) => {
+  const postgres = await startCluster(cluster, { LD_PRELOAD: await buildShim(join(root, 'real')) });
+  t.after(() => postgres.stop('immediate', 30_000));
+  const client = await connectTo(cluster);
+  assert.deepEqual((await client.query('SELECT 1 AS one')).rows, [{ one: 1 }]);
+  await client.end();
+});

@@ -1,0 +1,51 @@
+/** A build of Postgres that the shim does not support (compute/shim/internals/probe.c), as its user sees it. */
+import assert from 'node:assert/strict';
+import { chmodSync, cpSync, mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, test } from 'node:test';
+import { findPackage } from '../../../src/compute/process/installation-packages.ts';
+import { TestPlatform } from '../../harness/platform.ts';
+
+const build = mkdtempSync(join(tmpdir(), 'strata-unsupported-'));
+chmodSync(build, 0o755);
+after(() => rmSync(build, { recursive: true, force: true }));
+cpSync(join(findPackage(17)!, 'native'), build, { recursive: true, verbatimSymlinks: true });
+const program = join(build, 'bin/postgres');
+const original = readFileSync(program);
+const args = ['--pg-version', '17', '--pg-bin-dir', join(build, 'bin')];
+
+function install(bytes: Buffer): void {
+  writeFileSync(`${program}.new`, bytes, { mode: 0o755 });
+  renameSync(`${program}.new`, program);
+}
+
+/** The program with one string changed to upper case. It still runs without the shim. */
+function withRenamed(name: string): Buffer {
+  return Buffer.from(original.toString('latin1').replaceAll(`${name}\0`, `${name.toUpperCase()}\0`), 'latin1');
+}
+
+test('the first start with a build that lacks a symbol fails with the reason and the next step', async (t) => {
+  install(withRenamed('fmgr_nbuiltins'));
+  const dataDir = mkdtempSync(join(tmpdir(), 'strata-test-'));
+  t.after(() => rmSync(dataDir, { recursive: true, force: true }));
+  const start = TestPlatform.start({ dataDir, args }).then((platform) => platform.destroy());
+  await assert.rejects(start, /this Postgres is not supported: it does not export fmgr_nbuiltins: use an unmodified/);
+});
+
+test('a client gets the reason of a failed probe, and its data is intact with a supported build', async (t) => {
+  install(original);
+  const platform = await TestPlatform.start({ args });
+  t.after(() => platform.destroy());
+  await platform.psql('CREATE TABLE kept AS SELECT 42');
+  await platform.cli(['endpoints', 'suspend', 'main']);
+
+  install(withRenamed('dynahash'));
+  await assert.rejects(
+    platform.psql('TABLE kept'),
+    /this Postgres is not supported: its HTAB or MemoryContextData has an unknown layout: use an unmodified build/,
+  );
+
+  install(original);
+  assert.equal(await platform.psql('TABLE kept'), '42');
+});
