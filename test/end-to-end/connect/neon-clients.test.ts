@@ -1,7 +1,7 @@
 /** Neon's published clients, unmodified, with a platform of Strata in Neon's place. Each has a project of its own. */
 import { after, before, describe } from 'node:test';
 import { testApiClient } from '../neon-clients/api-client.ts';
-import { testNeonctl, testOlderNeonctl } from '../neon-clients/neonctl.ts';
+import { testOlderNeonctl } from '../neon-clients/neonctl.ts';
 import { testSdk } from '../neon-clients/sdk.ts';
 import { testToolkit } from '../neon-clients/toolkit.ts';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -13,7 +13,6 @@ describe("Neon's clients", { concurrency: 2 }, () => {
   });
   after(() => platform?.destroy());
 
-  testNeonctl(() => platform);
   testOlderNeonctl(2, () => platform);
   testApiClient(() => platform);
   testSdk(() => platform);

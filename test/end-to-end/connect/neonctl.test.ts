@@ -1,0 +1,56 @@
+/** The newest neonctl manages a project, its keys and its allowlist. */
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { describe, test } from 'node:test';
+import { parseEnv } from 'node:util';
+import { type Named, startLinkedProject } from '../neon-clients/neonctl.ts';
+
+const { platform, neonctl, project, mainUri, ask } = await startLinkedProject();
+await ask(mainUri, 'CREATE TABLE items AS SELECT 1 AS n');
+
+describe('neonctl', () => {
+  test('knows who it is, and has a project of its own', async () => {
+    assert.equal(await ask(mainUri, 'SELECT current_user'), 'ann');
+    await neonctl.text(`projects update ${project.id} --name store`);
+    const [me, organizations, { name }, projects] = await Promise.all([
+      neonctl.json<{ login: string }>('me'),
+      neonctl.json<unknown[]>('orgs list'),
+      neonctl.json<Named>(`projects get ${project.id}`),
+      neonctl.json<Named[]>('projects list'),
+    ]);
+    assert.deepEqual([me.login, organizations.length, name], ['strata', 1, 'store']);
+    assert(projects.some(({ id }) => id === project.id));
+  });
+
+  test('makes, lists and revokes keys', async () => {
+    const { id, key } = await neonctl.json<{ id: number; key: string }>('api-keys create --name deploy');
+    const url = `http://127.0.0.1:${platform.httpPort}/api/v2/projects`;
+    const status = async () => (await fetch(url, { headers: { authorization: `Bearer ${key}` } })).status;
+    assert.equal(await status(), 200);
+    assert((await neonctl.json<Named[]>('api-keys list')).some(({ name }) => name === 'deploy'));
+    await neonctl.text(`api-keys revoke ${id}`);
+    assert.equal(await status(), 401);
+  });
+
+  test('shows the state of the linked branch, and writes its environment', async () => {
+    assert.match(await neonctl.text('status'), new RegExp(project.id));
+    await neonctl.text('env pull');
+    const env = parseEnv(readFileSync(join(neonctl.directory, '.env.local'), 'utf8'));
+    assert.equal(await ask(env['DATABASE_URL_UNPOOLED']!, 'SELECT n FROM items'), '1');
+    assert.match(await ask(env['DATABASE_URL']!, 'SHOW strata.pool'), /^free/); // Only the pool knows it.
+  });
+
+  test('lets in the addresses that it is told, deletes the project and recovers it', async () => {
+    await neonctl.text('ip-allow add 10.1.2.3');
+    await assert.rejects(ask(mainUri, 'SELECT 1'), /allowed_ips/);
+    await neonctl.text('ip-allow reset');
+    assert.equal(await ask(mainUri, 'SELECT 1'), '1');
+    const operations = await neonctl.json<{ action: string }[]>('operations list');
+    assert(operations.some(({ action }) => action === 'create_branch'));
+    await neonctl.text(`projects delete ${project.id}`);
+    await assert.rejects(neonctl.text(`projects get ${project.id}`), new RegExp(project.id));
+    await neonctl.text(`projects recover ${project.id}`);
+    assert.equal(await ask(mainUri, 'SELECT n FROM items'), '1');
+  });
+});

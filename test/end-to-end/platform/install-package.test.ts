@@ -1,0 +1,29 @@
+/** The npm package, in a project of its own. */
+import assert from 'node:assert/strict';
+import { mkdirSync, readdirSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { describe, test } from 'node:test';
+import { newMachine, run } from './new-machine.ts';
+
+/** The newest that runs on the Node of most machines; it takes no install scripts that nobody has allowed, as npm 11 does. */
+const NPM_12 = 'npm@12';
+
+const { folder, env, use, pack } = await newMachine();
+
+describe('on a machine with Node, npm, git and a C compiler', () => {
+  test('npm 12 installs the package into an empty project, and npx runs it', async () => {
+    const tarball = await pack();
+    const project = join(folder, 'project');
+    mkdirSync(project);
+    await run('npx', ['--yes', NPM_12, 'install', tarball], { cwd: project, env });
+    assert.deepEqual(readdirSync(join(project, 'node_modules', 'strata')).sort(), [
+      ...['LICENSE', 'README.md', 'bin', 'dist', 'package.json'],
+    ]);
+    // Of what is bundled into the command line, into the services and into the console.
+    const licenses = readFileSync(join(project, 'node_modules/strata/dist/THIRD-PARTY-LICENSES'), 'utf8');
+    for (const name of ['commander', 'fastify', 'preact']) {
+      assert.match(licenses, new RegExp(`^${name} [\\d.]+ \\(MIT\\)\n\n.*MIT.*\n\nCopyright`, 'im'));
+    }
+    await use(project, ['npx', 'strata', 'start'], ['npx', 'strata']);
+  });
+});

@@ -1,0 +1,101 @@
+/**
+ * A machine that has only what the README asks for: the repository's files in a new directory and then npm's package of it, with an empty HOME and a PATH of
+ * Node, npm, git, a C compiler and the shell's own programs. npm's cache is this machine's.
+ */
+import assert from 'node:assert/strict';
+import { execFile, execFileSync, spawn } from 'node:child_process';
+import { cpSync, existsSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { dirname, join, resolve } from 'node:path';
+import { createInterface } from 'node:readline';
+import { after } from 'node:test';
+import { promisify } from 'node:util';
+import { Client } from 'pg';
+import { freePort } from '../../../src/base/net/free-port.ts';
+
+export const run = promisify(execFile);
+const repository = resolve(import.meta.dirname, '../../..');
+const PROGRAMS = [
+  'node',
+  'npm',
+  'npx',
+  'git',
+  'gcc',
+  'as',
+  'ld',
+  'sh',
+  'env',
+  'uname',
+  'dirname',
+  'readlink',
+  'basename',
+  'sed',
+];
+
+/** Its files last until the tests of the file have ended. */
+export async function newMachine() {
+  const folder = mkdtempSync(join(tmpdir(), 'strata-install-'));
+  after(() => rmSync(folder, { recursive: true, force: true }));
+  const clone = join(folder, 'clone');
+  // Without the programs of packages: npm has put this repository's in front.
+  const path = (process.env['PATH'] ?? '').split(':').filter((each) => !each.includes('node_modules'));
+  const bin = join(folder, 'bin');
+  mkdirSync(bin);
+  for (const program of PROGRAMS) {
+    const found = path.map((each) => join(each, program)).find((each) => existsSync(each));
+    assert(found !== undefined, `${program} is in none of ${path.join(', ')}`);
+    symlinkSync(found, join(bin, program));
+  }
+  const home = join(folder, 'home');
+  mkdirSync(home);
+  const { stdout } = await run('npm', ['config', 'get', 'cache'], { cwd: folder });
+  const env: NodeJS.ProcessEnv = {
+    PATH: bin,
+    HOME: home,
+    npm_config_cache: stdout.trim(),
+    npm_config_update_notifier: 'false',
+  };
+  const files = execFileSync('git', ['ls-files', '-z'], { cwd: repository, encoding: 'utf8' }).split('\0');
+  for (const file of files) {
+    if (file === '' || !existsSync(join(repository, file))) continue;
+    mkdirSync(dirname(join(clone, file)), { recursive: true });
+    cpSync(join(repository, file), join(clone, file));
+  }
+  return { folder, clone, env, use, pack };
+
+  /** Runs `npm pack` in the clone, with the dependencies of this repository. Returns the path of the tarball. */
+  async function pack(): Promise<string> {
+    symlinkSync(join(repository, 'node_modules'), join(clone, 'node_modules'));
+    await run('npm', ['pack'], { cwd: clone, env });
+    const tarball = readdirSync(clone).find((name) => name.endsWith('.tgz'))!;
+    return join(clone, tarball);
+  }
+
+  /** Starts the platform with `command`, has SQL and the command line do something, and stops it. */
+  async function use(directory: string, command: readonly string[], strata: readonly string[]): Promise<void> {
+    const ports = ['--pg-port', String(await freePort()), '--http-port', String(await freePort())];
+    const [program = '', ...args] = [...command, ...ports];
+    const child = spawn(program, args, { cwd: directory, env, stdio: ['ignore', 'pipe', 'inherit'] });
+    const ended = new Promise((done) => child.once('close', done)); // the platform, which has the same output, too
+    try {
+      const lines: string[] = [];
+      for await (const line of createInterface(child.stdout)) {
+        lines.push(line);
+        if (line === 'ready') break;
+      }
+      assert.equal(lines.at(-1), 'ready', lines.join('\n'));
+      const cli = async (...rest: string[]): Promise<string> => {
+        const [name = '', ...before] = strata;
+        return (await run(name, [...before, ...rest], { cwd: directory, env })).stdout.trim();
+      };
+      await cli('branches', 'create', '--name', 'dev');
+      const client = new Client({ connectionString: await cli('connection-string', 'dev') });
+      await client.connect();
+      assert.deepEqual((await client.query('SELECT 1 AS one')).rows, [{ one: 1 }]);
+      await client.end();
+    } finally {
+      child.kill('SIGTERM');
+      await ended;
+    }
+  }
+}

@@ -1,0 +1,168 @@
+/** Scrub finds and names corrupt and missing files, orphans and wrong pages, and repairs what it can. */
+import assert from 'node:assert/strict';
+import { existsSync, mkdtempSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import type { Key } from '../../../src/pageserver/key.ts';
+import { LayerCache, LayerFile } from '../../../src/pageserver/layers/layer-file.ts';
+import { layerFileName } from '../../../src/pageserver/layers/layer-format.ts';
+import { LayerWriter } from '../../../src/pageserver/layers/layer-writer.ts';
+import { decodeTimelineIndex, encodeTimelineIndex } from '../../../src/pageserver/timeline/timeline-index.ts';
+import { waitUntil } from '../../harness/platform.ts';
+import { startScrubbedPlatform } from './scrubbed-platform.ts';
+
+const { platform, pageserver, timelineId, folder, scrub } = await startScrubbedPlatform();
+await platform.cli(['branches', 'create', '--name', 'side']);
+
+/** As a file of its own: it may be one with an object. */
+function replace(path: string, bytes: Buffer): void {
+  writeFileSync(`${path}.partial`, bytes);
+  renameSync(`${path}.partial`, path);
+}
+
+/** The largest delta layer, once no merge is under way. */
+async function settledLayer(): Promise<string> {
+  for (let before = ''; ;) {
+    const names = readdirSync(folder).filter((name) => /__[0-9A-F]{16}-/.test(name));
+    const size = (name: string): number => readFileSync(join(folder, name)).length;
+    if (names.join() === before) return join(folder, names.sort((a, b) => size(b) - size(a))[0]!);
+    before = names.join();
+    await new Promise((done) => setTimeout(done, 2_000));
+  }
+}
+
+test('a layer that is damaged or gone here is named, and repaired when that is asked for', async () => {
+  const path = await settledLayer();
+  const bytes = readFileSync(path);
+  const damaged = Buffer.from(bytes);
+  damaged[Math.floor(bytes.length / 2)]! ^= 255;
+  replace(path, damaged);
+  const found = await scrub('--sample', '0');
+  assert.equal(found.code, 1);
+  assert.deepEqual([...new Set(found.report.findings.map(({ name }) => name))], [path]);
+  assert.match(found.report.findings[0]!.reason, /checksum/);
+  assert.match(found.error, /scrub --repair/);
+  const repaired = await scrub('--sample', '0', '--repair');
+  assert.equal(repaired.code, 0, JSON.stringify(repaired.report));
+  assert(repaired.report.repaired.length > 0);
+  assert.deepEqual((await scrub('--sample', '50')).report.findings, []);
+  assert(!existsSync(path) || readFileSync(path).equals(bytes));
+});
+
+test('damaged and missing objects are named, and orphans are deleted when that is asked for', async () => {
+  const root = join(platform.dataDir, 'object-store');
+  const name = readdirSync(join(root, 'layers'))
+    .flatMap((tenant) => readdirSync(join(root, 'layers', tenant)).map((id) => join('layers', tenant, id)))
+    .filter((each) => each.endsWith(timelineId))
+    .flatMap((each) => readdirSync(join(root, each)).map((layer) => join(each, layer)))
+    .sort((a, b) => readFileSync(join(root, b)).length - readFileSync(join(root, a)).length)[0]!;
+  const bytes = readFileSync(join(root, name));
+  const damaged = Buffer.from(bytes);
+  damaged[50]! ^= 1;
+  replace(join(root, name), damaged);
+  const flipped = await scrub('--sample', '0');
+  rmSync(join(root, name));
+  const missing = await scrub('--sample', '0');
+  const repaired = await scrub('--sample', '0', '--repair');
+  assert.equal(repaired.code, 0, JSON.stringify(repaired.report));
+  assert.deepEqual(repaired.report.repaired, repaired.report.findings);
+  assert.deepEqual((await scrub('--sample', '0')).report.findings, []);
+  assert.equal(flipped.code, 1);
+  assert(flipped.report.findings.every((finding) => finding.name === name && finding.where === 'object store'));
+  assert.equal(missing.code, 1);
+  assert.deepEqual(
+    missing.report.findings.map(({ reason }) => reason),
+    ['the object is missing'],
+  );
+
+  const orphan = name.replace(/-[0-9a-f]{8}$/, '-00000000');
+  writeFileSync(join(root, orphan), 'nobody names it');
+  const found = await scrub('--sample', '0');
+  assert.equal(found.code, 0, JSON.stringify(found.report));
+  assert(found.report.orphans.some((each) => each.name === orphan));
+  const gone = await scrub('--sample', '0', '--delete-orphans');
+  assert.equal(gone.report.orphans_deleted, gone.report.orphans.length);
+  assert(!existsSync(join(root, orphan)));
+});
+
+test('damaged and missing objects of WAL are named, and come again from the safekeepers’ disks when that is asked for', async () => {
+  const root = join(platform.dataDir, 'object-store');
+  const list = (): string[] =>
+    readdirSync(join(root, 'wal'), { recursive: true, encoding: 'utf8' })
+      .filter((name) => name.includes(timelineId) && /[0-9A-F]{16}-[0-9A-F]{16}$/.test(name))
+      .map((name) => join('wal', name))
+      .sort();
+  await waitUntil(() => list().length > 0, 'WAL is offloaded', 90_000);
+  const clean = await scrub('--sample', '0');
+  assert.equal(clean.code, 0, JSON.stringify(clean.report));
+  assert(clean.report.wal_objects > 0);
+  const [name] = list() as [string];
+  const bytes = readFileSync(join(root, name));
+  const damaged = Buffer.from(bytes);
+  damaged[Math.floor(bytes.length / 2)]! ^= 4;
+  replace(join(root, name), damaged);
+  const flipped = await scrub('--sample', '0');
+  assert.deepEqual([flipped.code, flipped.report.findings.map((each) => each.name)], [1, [name]]);
+  assert.match(flipped.report.findings[0]!.reason, /CRC/);
+  rmSync(join(root, name));
+  const missing = await scrub('--sample', '0');
+  assert.equal(missing.code, 1);
+  assert.match(missing.report.findings[0]!.reason, /no object contains the WAL from/);
+  replace(join(root, name), damaged);
+  const repaired = await scrub('--sample', '0', '--repair');
+  assert.equal(repaired.code, 0, JSON.stringify(repaired.report));
+  assert.deepEqual((await scrub('--sample', '0')).report.findings, []);
+});
+
+test('a wrong page in a layer whose checksums are right is found by replaying WAL', async () => {
+  // Nothing more is written: the pageserver would write its index anew, and scrub have it flush.
+  const endpoints = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
+  for (const { id } of endpoints) await platform.cli(['endpoints', 'suspend', id]);
+  await platform.cli(['branches', 'at']);
+  await pageserver.flush(timelineId);
+  await settledLayer();
+  const indexPath = join(folder, 'index');
+  const index = decodeTimelineIndex(readFileSync(indexPath), indexPath);
+  const scratch = mkdtempSync(join(tmpdir(), 'strata-scrub-e2e-'));
+  const cache = new LayerCache({ blockBytesMax: 1 << 24, openFilesMax: 8 });
+  let altered = 0;
+  for (const layer of index.layers) {
+    if (layer.kind === 'image') continue;
+    const path = join(folder, layerFileName(layer));
+    const file = new LayerFile(path, layer, cache);
+    const entries: { key: Key; lsn: number; value: Buffer }[] = [];
+    file.forEachValue((key, lsn, value) => entries.push({ key, lsn, value }));
+    if (!entries.some(({ value }) => value.includes('MARKER'))) continue;
+    const writer = await LayerWriter.create(scratch, { ...layer, timelineId });
+    for (const { key, lsn, value } of entries) {
+      const bytes = Buffer.from(value);
+      for (let at = bytes.indexOf('MARKER'); at >= 0; at = bytes.indexOf('MARKER', at)) {
+        bytes.write('WRONG!', at);
+        altered++;
+      }
+      writer.add(key, lsn, bytes);
+      if (writer.isBusy) await writer.drain();
+    }
+    const written = await writer.finish();
+    const whole = { layer: readFileSync(path), index: readFileSync(indexPath) };
+    replace(path, readFileSync(join(scratch, layerFileName(written))));
+    const layers = index.layers.map((each) => (each === layer ? { ...layer, sizeBytes: written.sizeBytes } : each));
+    replace(indexPath, encodeTimelineIndex({ ...index, layers }));
+    const { code, report } = await scrub('--sample', '5000', '--seed', '1', '--branch', 'main');
+    replace(path, whole.layer);
+    replace(indexPath, whole.index);
+    assert.equal(code, 1);
+    assert.deepEqual(
+      report.findings.filter(({ where }) => where === 'local'),
+      [],
+      'its checksums are right',
+    );
+    assert(report.differences.length >= 1, JSON.stringify(report));
+    assert(report.differences.every(({ reason }) => /bytes differ/.test(reason)));
+  }
+  rmSync(scratch, { recursive: true });
+  assert(altered > 0, 'the record is in a layer');
+  const { code } = await scrub('--sample', '500', '--branch', 'main');
+  assert.equal(code, 0);
+});
