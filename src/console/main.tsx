@@ -5,6 +5,7 @@ import { Suspense } from 'preact/compat';
 import { useEffect, useState } from 'preact/hooks';
 import { Link, Redirect, Router, useLocation } from 'wouter-preact';
 import { useHashLocation } from 'wouter-preact/use-hash-location';
+import type { Release } from '../api/v2/monitoring.ts';
 import type { Project, ProjectList } from '../api/v2/projects.ts';
 import { followChanges, queries, useApi } from './api.ts';
 import { BranchesPage } from './branches/branches-page.tsx';
@@ -46,6 +47,7 @@ function Console() {
   const [isConnected, setIsConnected] = useState(true);
   useEffect(() => void followChanges(setIsConnected), []);
   const { data, error } = useApi<ProjectList>('/projects?limit=400');
+  const version = useApi<Release>('/version').data?.version;
   const [location, navigate] = useLocation();
   const [, projectId, page, branchId, moment] = location.split('/');
   const isReview = page === 'merge' || page === 'undo';
@@ -121,6 +123,7 @@ function Console() {
             </nav>
           </>
         )}
+        {version !== undefined && <span class="release quiet">Version {version}</span>}
       </header>
       {!isConnected && (
         <p class="banner" role="status">

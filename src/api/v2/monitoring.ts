@@ -55,6 +55,9 @@ export type Service = Static<typeof service>;
 const serviceList = record({ services: list(service) });
 export type ServiceList = Static<typeof serviceList>;
 
+const release = record({ version: text });
+export type Release = Static<typeof release>;
+
 const logList = record({ logs: list(text) });
 export type LogList = Static<typeof logList>;
 
@@ -102,6 +105,7 @@ export const monitoringRoutes = {
     summary: 'Get the memory and the disk space that all computes use, and their limits',
     response: computeResources,
   },
+  'GET /version': { summary: 'Get the version number of Strata', access: { reach: 'own' }, response: release },
   'GET /services': {
     summary: 'List Strata’s processes, with advice for those that are not responding',
     response: serviceList,

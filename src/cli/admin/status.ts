@@ -16,6 +16,7 @@ import { formatBytes, formatCount, formatDuration, formatFields } from '../../ba
 import { formatLsn } from '../../postgres/lsn.ts';
 import { describeCaches, describeMemory, readComputeResources } from './compute-resources.ts';
 import { describeVersions, postgresVersions } from './postgres-versions.ts';
+import type { Release } from '../../api/v2/monitoring.ts';
 import type { NodeList } from '../../api/v2/nodes.ts';
 
 const PAGESERVER = 'pageserver';
@@ -151,9 +152,11 @@ async function showRemoteStatus(context: CliContext, options: CommonOptions, api
   const [health, { nodes }] = await Promise.all([api.health(), api.get<NodeList>('/nodes')]);
   const [projects, store] = health === 'starting' ? [[]] : await Promise.all([listProjects(api), readObjectStore(api)]);
   const endpoints = (await Promise.all(projects.map((project) => listEndpoints(api, project)))).flat();
+  const version = await readVersion(api);
   const status = {
     ready: health === 'ready',
     state: health,
+    version,
     api_url: `${api.origin}/api/v2`,
     services: nodes.map(({ name, address, state }) => ({ name, address, up: state === 'up' })),
     ...(typeof store === 'object' ? { object_store: store } : {}),
@@ -166,6 +169,7 @@ async function showRemoteStatus(context: CliContext, options: CommonOptions, api
   show(context, options, status, () =>
     formatFields([
       ['state', HEALTH_LABELS[health]],
+      ['version', version ?? 'unknown'],
       ['API', status.api_url],
       ...(nodes.length === 0 ? [] : [['nodes', nodeSummary] as const]),
       ['object store', typeof store === 'object' ? describeObjectStore(store, undefined) : 'unknown'],
@@ -173,6 +177,16 @@ async function showRemoteStatus(context: CliContext, options: CommonOptions, api
       ['endpoints', `${endpoints.length}, ${status.active_endpoint_count} active`],
     ]),
   );
+}
+
+/** Null while the platform is starting, and for releases before 0.4.0, which lack the route. */
+async function readVersion(api: ApiClient): Promise<string | null> {
+  try {
+    return (await api.get<Release>('/version')).version;
+  } catch (error) {
+    if (error instanceof CliError) return null;
+    throw error;
+  }
 }
 
 type WalState = 'ok' | 'slowed' | 'stopped' | 'not offloaded' | 'refused' | 'damaged';

@@ -41,7 +41,7 @@ test('every route is described, by Neon or by us, and answers as it says', async
   for (const path of ['head', 'shards']) await api.ok(200, 'GET', `/backup_source/${path}?timeline_id=${timeline}`);
   await api.ok(200, 'GET', '/backup_source/indexes?prefix=indexes/');
 
-  for (const path of ['/services', '/services/metrics']) await api.ok(200, 'GET', path);
+  for (const path of ['/version', '/services', '/services/metrics']) await api.ok(200, 'GET', path);
   mkdirSync(join(api.world.dataDirectory, 'logs'));
   await api.ok(200, 'GET', '/logs');
 

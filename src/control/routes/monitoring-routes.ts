@@ -3,6 +3,7 @@ import type { FastifyInstance } from 'fastify';
 import type { EndpointSample, MetricsQuery, ProcessSample, Service } from '../../api/v2/monitoring.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Metric } from '../../base/metrics.ts';
+import { packageVersion } from '../../base/process/package-version.ts';
 import type { Consumption } from '../usage/consumption.ts';
 import type { Control } from '../control.ts';
 import { type HistoryRow, type MetricHistory, type Period, PERIODS } from '../usage/metric-history.ts';
@@ -28,6 +29,8 @@ export function registerMonitoring(
     const { period, fromMs } = windowOf(query);
     return { ...shownPeriod(period), samples: history.ofEndpoint(id, period, fromMs).map(ofEndpoint) };
   });
+  const version = packageVersion(); // Read once, because an upgrade replaces the file before the restart.
+  serve(api, 'GET /version', () => ({ version }));
   const isCluster = control.context.config.hasStandbys === true;
   serve(api, 'GET /services', async () => ({ services: servicesOf(await history.latest(), isCluster) }));
   serve(api, 'GET /services/metrics', ({ query }) => {

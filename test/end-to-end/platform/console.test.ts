@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
+import { packageVersion } from '../../../src/base/process/package-version.ts';
 import { noChromium } from '../../clients/programs.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { assertReadable, launchBrowser, openPage } from './console-browser.ts';
@@ -54,6 +55,10 @@ describe('the console', { skip: noChromium }, () => {
     await stranger.getByText('this sign-in link was already used').waitFor();
     await stranger.getByText('strata console').first().waitFor();
     await stranger.context().close();
+  });
+
+  test('the header shows the version of Strata', async () => {
+    await page.getByRole('banner').getByText(`Version ${packageVersion()}`).waitFor();
   });
 
   test('deleted rows are found at the moment before, and brought back', async () => {

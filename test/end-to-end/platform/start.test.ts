@@ -12,6 +12,7 @@ import { createInterface } from 'node:readline';
 import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
 import { freePort } from '../../../src/base/net/free-port.ts';
+import { packageVersion } from '../../../src/base/process/package-version.ts';
 import { stagedByGit } from '../../clients/git.ts';
 import { noGit, noPsql } from '../../clients/programs.ts';
 import { type CommandResult, runCommand } from '../../harness/cli.ts';
@@ -127,6 +128,19 @@ describe('a running platform', () => {
     const main = wal.find(({ branch }) => branch === 'first/main');
     assert.equal(main?.state, 'ok');
     assert(main.kept_size > 0);
+  });
+
+  test('--version and status show the version of the package, also through STRATA_API_URL', async () => {
+    const version = packageVersion();
+    assert.equal((await platform.cli(['--version'])).stdout.trim(), version);
+    const local = { STRATA_DATA_DIR: platform.dataDir };
+    const remote = { STRATA_API_URL: `http://127.0.0.1:${platform.httpPort}`, STRATA_API_KEY: platform.apiKey };
+    for (const env of [local, remote]) {
+      const status = async (...args: string[]) =>
+        (await runCommand(['status', ...args], { ...process.env, ...env })).stdout;
+      assert.equal(/^version +(.*)$/m.exec(await status())?.[1], version);
+      assert.equal(JSON.parse(await status('--output', 'json')).version, version);
+    }
   });
 
   test('status and doctor show the minor version in use', async () => {
