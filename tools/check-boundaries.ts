@@ -1,10 +1,13 @@
 /**
  * Checks the layout of the repository: the direction of imports between folders (layout.ts), import cycles, folder
- * sizes, meaningless names, default exports and links between Markdown pages.
+ * sizes, meaningless names, default exports, links between Markdown pages, and the tables that select tests.
  * Prints each violation and exits with code 1 if there is one. Tests may import anything.
  */
 import { globSync, readFileSync } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
+import { tableViolations } from '../test/runner/affected.ts';
+import { quickSuiteViolations } from '../test/runner/quick-suite.ts';
+import { allFiles } from '../test/runner/tiers.ts';
 import { ALLOWED, MAX_FILES_PER_FOLDER, SUBFOLDERS } from './layout.ts';
 import { brokenLinks } from './links.ts';
 
@@ -25,6 +28,8 @@ const modules = paths.filter((path) => /\.tsx?$/.test(path) && !/\.test\.tsx?$/.
 const linesOf = new Map(modules.map((path) => [path, readFileSync(join(source, path), 'utf8').split('\n')]));
 const importsOf = new Map(modules.map((path) => [path, readImports(path)]));
 
+process.chdir(root); // The test runner's paths are relative to it.
+const testFiles = allFiles();
 const forbidden = modules.flatMap(forbiddenImports);
 const violations = [
   ...brokenLinks(root),
@@ -32,6 +37,8 @@ const violations = [
   ...modules.flatMap(defaultExports),
   ...forbidden,
   ...crowdedFolders(),
+  ...tableViolations(testFiles),
+  ...quickSuiteViolations(testFiles),
   ...(forbidden.length > 0 ? [] : cycles()), // One forbidden import can close dozens of cycles.
 ];
 if (violations.length > 0) {

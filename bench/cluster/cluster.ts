@@ -6,7 +6,7 @@ import type { Row } from '../harness/measure.ts';
 
 export async function cluster({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   if (process.geteuid?.() !== 0 || noMinio || noCondaPostgres) {
-    console.error('skipped: the cluster benchmark needs root, and the MinIO and Postgres that .ci/run installs');
+    console.error('skipped: the cluster benchmark needs root, and the MinIO and Postgres that .ci/install installs');
     return [];
   }
   const args = [process.execPath, join(import.meta.dirname, 'measure-cluster.ts'), ...(quick ? ['--quick'] : [])];

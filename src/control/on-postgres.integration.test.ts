@@ -29,5 +29,5 @@ test('with its state in Postgres the control plane does the same', async () => {
   });
   const [output, [exitCode]] = await Promise.all([text(tests.stdout), once(tests, 'exit')]);
   assert.equal(exitCode, 0, output);
-  assert.match(output, /pass [1-9]/);
+  assert.match(output, /^[1-9]\d* passed/m);
 });

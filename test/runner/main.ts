@@ -1,26 +1,42 @@
-/** The test runner behind `npm test`. */
+/** The test runner behind `npm test`, `npm run test:all` and `npm run test:changed`. */
 import { execFileSync } from 'node:child_process';
-import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { availableParallelism, constants, setPriority } from 'node:os';
 import { join } from 'node:path';
 import { run } from 'node:test';
 import { parseArgs } from 'node:util';
+import { forEachLimited } from '../../src/base/all-done.ts';
 import { buildShim } from '../../src/compute/shim/build.ts';
 import { writeBatches } from './batch.ts';
+import { cleanCommit, saveTestedCommit, TESTED_COMMIT_FILE } from './changes.ts';
+import { readDurations, saveDurations } from './durations.ts';
+import { type Job, nameOf, planRun } from './plan.ts';
 import { Report } from './report.ts';
 import { scratchParent } from './scratch.ts';
-import { selectFiles, TIERS, tierOf } from './tiers.ts';
+import { TIERS, tierOf } from './tiers.ts';
 
 const USAGE = `Usage: npm test -- [OPTION]... [AREA]...
-An area is any part of a test file's path.
+Runs the quick suite, or all test files whose path contains an AREA.
 
-  --tier TIER        run only this tier (${TIERS.join(', ')}); can be repeated
+  --all              run all tests
+  --changed          run the quick suite, and the tests for the changes since ${TESTED_COMMIT_FILE}
+  --since COMMIT     run the quick suite, and the tests for the changes since COMMIT
+  --tier TIER        run all files of this tier (${TIERS.join(', ')}); can be repeated
+  --list             print the selected files instead of running them
+  --verbose          print each test, the output of files that pass, and the slowest files
+  --save-commit      run all tests and, if they pass, write the current commit to ${TESTED_COMMIT_FILE}
   --save-durations   update durations.json, which makes the longest files start first
   --save-names FILE  write the names of the tests to FILE`;
 const OPTIONS = {
   help: { type: 'boolean', short: 'h' },
+  all: { type: 'boolean' },
+  changed: { type: 'boolean' },
+  since: { type: 'string' },
   tier: { type: 'string', multiple: true },
+  list: { type: 'boolean' },
+  verbose: { type: 'boolean' },
   'no-retries': { type: 'boolean' }, // Accepted for existing scripts. The runner never retries.
+  'save-commit': { type: 'boolean' },
   'save-durations': { type: 'boolean' },
   'save-names': { type: 'string' },
 } as const;
@@ -32,67 +48,83 @@ const ALONE = new Set([
   // A compute grows when it exceeds its CPU quota, which it cannot reach while other tests take the CPUs.
   'test/end-to-end/compute/compute-size.test.ts',
 ]);
-const DURATIONS_FILE = join(import.meta.dirname, 'durations.json');
-/** The order of shorter files makes no difference. */
-const SAVED_SECONDS_MIN = 5;
 
-const { options, files } = parseOrExit();
-const durations = JSON.parse(readFileSync(DURATIONS_FILE, 'utf8')) as Record<string, number>;
-
-// `strata scrub` lowers its own priority, and would get almost no CPU beside other tests with a higher one.
-setPriority(constants.priority.PRIORITY_LOW);
-
-const scratch = mkdtempSync(join(scratchParent(), 'strata-'));
-chmodSync(scratch, 0o1777); // Like /tmp: Postgres may run as another user.
-process.once('exit', () => rmSync(scratch, { recursive: true, force: true }));
-process.env['STRATA_TEST_SCRATCH'] = scratch;
-process.env['STRATA_TEST_SEED'] ??= '1';
-if (files.some((file) => tierOf(file) === 'end-to-end')) {
-  // After a change to the shim, several platforms would compile it at once, and miss their deadline for starting.
-  await buildShim(scratch);
-  // The package starts faster than the sources.
-  execFileSync(process.execPath, ['tools/build-package.ts'], { stdio: 'inherit' });
-  process.env['STRATA_MAIN'] = 'dist/main.js';
-}
-
-const report = new Report();
-const {
-  unit = [],
-  together = [],
-  alone = [],
-} = Object.groupBy(files, (file) => (tierOf(file) === 'unit' ? 'unit' : ALONE.has(file) ? 'alone' : 'together'));
-together.sort((a, b) => (durations[b] ?? 0) - (durations[a] ?? 0));
-await runFiles([...writeBatches(unit, scratch), ...together], CONCURRENCY);
-await runFiles(alone, 1);
-report.printSummary();
-if (options['save-durations']) saveDurations();
-if (options['save-names'] !== undefined) writeFileSync(options['save-names'], `${report.names.sort().join('\n')}\n`);
-const exitCode = report.failedFiles.size === 0 ? 0 : 1;
+const { options, plan, commit } = parseOrExit();
+console.error(`Selected ${plan.jobs.length} test ${plan.jobs.length === 1 ? 'file' : 'files'}: ${plan.description}`);
+if (options.list) console.log(plan.jobs.map(nameOf).join('\n'));
+const exitCode = options.list || (await runTests(plan.jobs)) ? 0 : 1;
 // A process that a failed test has left behind may hold a pipe of the runner open.
 process.stdout.write('', () => process.exit(exitCode));
 
 function parseOrExit() {
   try {
     const { values, positionals } = parseArgs({ allowPositionals: true, options: OPTIONS });
-    if (!values.help) return { options: values, files: selectFiles(values.tier ?? [], positionals) };
-    console.log(USAGE);
-    return process.exit(0);
+    if (values.help) {
+      console.log(USAGE);
+      return process.exit(0);
+    }
+    const plan = planRun({ ...values, areas: positionals });
+    return { options: values, plan, commit: values['save-commit'] ? cleanCommit() : undefined };
   } catch (error) {
     console.error(`${(error as Error).message}\n\n${USAGE}`);
     return process.exit(2);
   }
 }
 
-async function runFiles(selected: readonly string[], concurrency: number): Promise<void> {
-  if (selected.length === 0) return;
-  const execArgv = ['--import', './test/runner/preload.ts', `--test-timeout=${TEST_TIMEOUT_MS}`, '--test-force-exit'];
-  await report.print(run({ files: selected, concurrency, execArgv }));
+/** True if all of them pass. */
+async function runTests(jobs: readonly Job[]): Promise<boolean> {
+  const scratch = await prepare(jobs.some(({ file }) => tierOf(file) === 'end-to-end'));
+  const {
+    unit = [],
+    together = [],
+    alone = [],
+  } = Object.groupBy(jobs, ({ file }) => (tierOf(file) === 'unit' ? 'unit' : ALONE.has(file) ? 'alone' : 'together'));
+  const durations = readDurations();
+  together.sort((a, b) => (durations.get(b.file) ?? 0) - (durations.get(a.file) ?? 0));
+  const unitFiles = unit.map(({ file }) => file);
+  const batches = writeBatches(unitFiles, scratch).map((file) => ({ file }));
+
+  const report = new Report(batches.length + together.length + alone.length, options.verbose === true);
+  await forEachLimited([...batches, ...together], CONCURRENCY, (job) => runJob(job, report));
+  for (const job of alone) await runJob(job, report);
+  report.printSummary();
+
+  if (options['save-durations']) saveDurations(report.seconds);
+  if (options['save-names'] !== undefined) writeFileSync(options['save-names'], `${report.names.sort().join('\n')}\n`);
+  if (report.failures.length > 0) return false;
+  if (commit === undefined) return true;
+  if (report.skipReasons.some((reason) => reason.startsWith('there is no '))) {
+    console.error(`${TESTED_COMMIT_FILE} is unchanged, because programs are missing: run .ci/install`);
+    return false;
+  }
+  saveTestedCommit(commit);
+  console.log(`Wrote ${commit} to ${TESTED_COMMIT_FILE}`);
+  return true;
 }
 
-function saveDurations(): void {
-  const rows = [...new Map([...Object.entries(durations), ...report.seconds])]
-    .filter(([file, seconds]) => seconds >= SAVED_SECONDS_MIN && existsSync(file))
-    .map(([file, seconds]) => [file, Math.round(seconds)] as const)
-    .sort(([a], [b]) => a.localeCompare(b));
-  writeFileSync(DURATIONS_FILE, `${JSON.stringify(Object.fromEntries(rows), undefined, 2)}\n`);
+/** Sets up what the processes of the tests inherit, and returns their temporary directory. */
+async function prepare(needsPackage: boolean): Promise<string> {
+  // `strata scrub` lowers its own priority, and would get almost no CPU beside other tests with a higher one.
+  setPriority(constants.priority.PRIORITY_LOW);
+  const scratch = mkdtempSync(join(scratchParent(), 'strata-'));
+  chmodSync(scratch, 0o1777); // Like /tmp: Postgres may run as another user.
+  process.once('exit', () => rmSync(scratch, { recursive: true, force: true, maxRetries: 20 }));
+  process.once('SIGINT', () => process.exit(130)); // The default action would skip the line above.
+  process.env['STRATA_TEST_SCRATCH'] = scratch;
+  process.env['STRATA_TEST_SEED'] ??= '1';
+  if (needsPackage) {
+    // After a change to the shim, several platforms would compile it at once, and miss their deadline for starting.
+    await buildShim(scratch);
+    // The package starts faster than the sources.
+    execFileSync(process.execPath, ['tools/build-package.ts'], { stdio: 'inherit' });
+    process.env['STRATA_MAIN'] = 'dist/main.js';
+  }
+  return scratch;
+}
+
+/** Each job is a run of its own, because one run holds back the events of a file until all earlier files have ended. */
+async function runJob(job: Job, report: Report): Promise<void> {
+  const execArgv = ['--import', './test/runner/preload.ts', `--test-timeout=${TEST_TIMEOUT_MS}`, '--test-force-exit'];
+  const env = { ...process.env, ...(job.major !== undefined && { STRATA_TEST_PG_VERSION: String(job.major) }) };
+  await report.follow(job, run({ files: [job.file], execArgv, env }));
 }

@@ -1,60 +1,94 @@
-/** The `spec` report of node:test, followed by the skipped tests, the slowest files and the failed files. */
-import { relative } from 'node:path';
-import { Readable } from 'node:stream';
-import { pipeline } from 'node:stream/promises';
+/** Prints a line for each test file that ends, each failure when it occurs, and a summary. */
+import { basename, isAbsolute, relative } from 'node:path';
+import type { TestEvent } from 'node:test/reporters';
 import { inspect } from 'node:util';
-import { spec, type TestEvent } from 'node:test/reporters';
+import { type Job, nameOf } from './plan.ts';
 
 const SLOWEST_COUNT = 10;
 
 export class Report {
   /** By file. */
   readonly seconds = new Map<string, number>();
-  readonly failedFiles = new Set<string>();
   /** Of all tests and suites, skipped ones included. */
   readonly names: string[] = [];
-  readonly #skipped: string[] = [];
+  readonly failures: string[] = [];
+  readonly skipReasons: string[] = [];
+  readonly #jobCount: number;
+  readonly #isVerbose: boolean;
+  #endedCount = 0;
+  #passedCount = 0;
 
-  async print(events: AsyncIterable<TestEvent>): Promise<void> {
-    await pipeline(Readable.from(this.#noted(events)), new spec(), process.stdout, { end: false });
+  constructor(jobCount: number, isVerbose: boolean) {
+    this.#jobCount = jobCount;
+    this.#isVerbose = isVerbose;
+  }
+
+  /** Reads the events of one job. Its output is printed only if it fails, or if the report is verbose. */
+  async follow(job: Job, events: AsyncIterable<TestEvent>): Promise<void> {
+    const startMs = performance.now();
+    const isBatch = isAbsolute(job.file); // batch.ts
+    const jobName = isBatch ? basename(job.file, '.mjs') : nameOf(job);
+    const output: string[] = [];
+    let hasFailed = false;
+    for await (const { type, data } of events) {
+      if (type === 'test:stdout' || type === 'test:stderr') output.push(data.message.trimEnd());
+      if (type === 'test:diagnostic' && data.file !== undefined) output.push(`ℹ ${data.message}`);
+      if (type !== 'test:pass' && type !== 'test:fail') continue;
+      const { name, details, skip } = data;
+      const seconds = details.duration_ms / 1000;
+      if (job.major === undefined) this.names.push(name);
+      if (isBatch && data.nesting === 0 && name.endsWith('.test.ts')) this.seconds.set(name, seconds);
+      if (type === 'test:fail') {
+        const { error } = data.details;
+        // A suite fails when one of its tests does, and that test has been reported.
+        if (hasFailed && 'failureType' in error && error.failureType === 'subtestsFailed') continue;
+        hasFailed = true;
+        this.#fail(`${isBatch ? relative('', data.file ?? job.file) : jobName}: ${name}`, error);
+      } else if (skip !== undefined) {
+        this.skipReasons.push(typeof skip === 'string' ? skip : 'no reason given');
+        if (this.#isVerbose) output.push(`- ${name}: skipped`);
+      } else if (details.type !== 'suite') {
+        this.#passedCount++;
+        if (this.#isVerbose) output.push(`✔ ${name} (${seconds.toFixed(1)} s)`);
+      }
+    }
+    const seconds = (performance.now() - startMs) / 1000;
+    if (job.major === undefined && !isBatch) this.seconds.set(job.file, seconds);
+    const position = `${++this.#endedCount}`.padStart(`${this.#jobCount}`.length);
+    const mark = hasFailed ? '✖' : '✔';
+    console.log(`[${position}/${this.#jobCount}] ${formatClock()} ${mark} ${jobName} (${seconds.toFixed(0)} s)`);
+    if (output.length > 0 && (hasFailed || this.#isVerbose)) console.log(indent(output.join('\n')));
   }
 
   printSummary(): void {
-    const slowest = [...this.seconds].sort(([, a], [, b]) => b - a).slice(0, SLOWEST_COUNT);
-    printList('Skipped tests', this.#skipped);
-    printList(
-      'Slowest files',
-      slowest.map(([file, seconds]) => `${seconds.toFixed(1).padStart(6)} s  ${file}`),
-    );
-    printList('Failed files', [...this.failedFiles]);
-  }
-
-  async *#noted(events: AsyncIterable<TestEvent>): AsyncGenerator<TestEvent> {
-    for await (const event of events) {
-      const { type, data } = event;
-      if (type === 'test:pass' || type === 'test:fail') this.names.push(data.name);
-      if (type === 'test:pass' && data.skip !== undefined) this.#skipped.push(`${data.name}: ${data.skip}`);
-      if (type === 'test:fail') this.failedFiles.add(fileOf(data));
-      if (type === 'test:complete' && data.nesting === 0 && data.name.endsWith('.test.ts')) {
-        this.seconds.set(data.name, data.details.duration_ms / 1000);
-      }
-      yield event;
-      if (type === 'test:fail' && !isSuiteFailure(data.details.error)) {
-        // The spec reporter shows errors only at the end of the run.
-        const message = inspect(data.details.error.cause ?? data.details.error);
-        yield { type: 'test:diagnostic', data: { nesting: data.nesting, message, level: 'error' } };
-      }
+    if (this.#isVerbose) {
+      const slowest = [...this.seconds].sort(([, a], [, b]) => b - a).slice(0, SLOWEST_COUNT);
+      printList(
+        'Slowest files',
+        slowest.map(([file, seconds]) => `${seconds.toFixed(1).padStart(6)} s  ${file}`),
+      );
     }
+    const skipped = [...Map.groupBy(this.skipReasons, String)];
+    printList('Skipped', skipped.map(([reason, { length }]) => `${`${length}`.padStart(3)}  ${reason}`).sort());
+    printList('Failed', this.failures);
+    const counts = `${this.#passedCount} passed, ${this.failures.length} failed, ${this.skipReasons.length} skipped`;
+    console.log(`\n${counts} in ${formatClock().trim()}`);
+  }
+
+  #fail(test: string, error: Error): void {
+    this.failures.push(test);
+    console.log(`✖ ${test}\n${indent(inspect(typeof error.cause === 'object' ? error.cause : error))}`);
   }
 }
 
-/** A test may be defined in a shared file, and run by a test file or by a batch (batch.ts). */
-function fileOf({ name, entryFile, file }: { name: string; entryFile?: string; file?: string }): string {
-  return relative('', [entryFile, name].find((path) => path?.endsWith('.test.ts')) ?? file ?? '');
+/** Minutes and seconds since the runner started. */
+function formatClock(): string {
+  const seconds = Math.round(process.uptime());
+  return `${Math.floor(seconds / 60)}:${`${seconds % 60}`.padStart(2, '0')}`.padStart(5);
 }
 
-function isSuiteFailure(error: Error): boolean {
-  return 'failureType' in error && error.failureType === 'subtestsFailed';
+function indent(text: string): string {
+  return text.replaceAll(/^/gm, '    ');
 }
 
 function printList(title: string, lines: readonly string[]): void {

@@ -11,14 +11,17 @@ export function tierOf(file: string): Tier {
   return file.endsWith('.integration.test.ts') ? 'integration' : 'unit';
 }
 
+/** The files of `npm run test:all`. The Kubernetes tests have their own command. */
+export function allFiles(): string[] {
+  return globSync('{src,test,tools,bench}/**/*.test.ts', { exclude: ['test/node_modules', 'test/kubernetes'] }).sort();
+}
+
 /** The files of these tiers whose path contains one of `areas`. An empty list selects all. */
-export function selectFiles(tiers: readonly string[], areas: readonly string[]): string[] {
+export function filterFiles(files: readonly string[], tiers: readonly string[], areas: readonly string[]): string[] {
   const unknown = tiers.find((tier) => !TIERS.includes(tier as Tier));
   if (unknown !== undefined) throw new Error(`unknown tier "${unknown}": use one of ${TIERS.join(', ')}`);
-  const all = globSync(['{src,tools}/**/*.test.ts', 'test/{simulation,end-to-end}/**/*.test.ts'])
-    .filter((file) => tiers.length === 0 || tiers.includes(tierOf(file)))
-    .sort();
-  const unmatched = areas.find((area) => !all.some((file) => file.includes(area)));
+  const ofTiers = files.filter((file) => tiers.length === 0 || tiers.includes(tierOf(file)));
+  const unmatched = areas.find((area) => !ofTiers.some((file) => file.includes(area)));
   if (unmatched !== undefined) throw new Error(`no test file has "${unmatched}" in its path`);
-  return all.filter((file) => areas.length === 0 || areas.some((area) => file.includes(area)));
+  return ofTiers.filter((file) => areas.length === 0 || areas.some((area) => file.includes(area)));
 }

@@ -1,0 +1,71 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { affectedBy, tableViolations } from './affected.ts';
+import { ROWS } from './areas.ts';
+import { isQuick, quickSuiteViolations } from './quick-suite.ts';
+import { allFiles } from './tiers.ts';
+
+const files = allFiles();
+const endToEnd = (name: string) => `test/end-to-end/${name}.test.ts`;
+const addedBy = (...paths: string[]) => affectedBy(paths, files).files.filter((file) => !isQuick(file));
+
+test('a change to the docs selects the quick suite and nothing else', () => {
+  const expected = { files: files.filter(isQuick), onEveryMajor: [], unlisted: [] };
+  assert.deepEqual(affectedBy(['docs/concepts.md', 'CHANGELOG.md'], files), expected);
+  assert.deepEqual(affectedBy([], files), expected);
+});
+
+test('a path without a row selects every test file', () => {
+  for (const path of ['src/base/errors.ts', 'src/new/file.ts', 'package-lock.json', 'test/harness/platform.ts']) {
+    const { files: selected, unlisted } = affectedBy(['docs/concepts.md', path], files);
+    assert.deepEqual([selected, unlisted], [files, [path]]);
+  }
+});
+
+test('a change to several areas selects the tests of each', () => {
+  const [ofConsole, ofStorage] = [addedBy('src/console/main.tsx'), addedBy('src/pageserver/main.ts')];
+  assert(ofConsole.length > 0 && ofConsole.every((file) => file.includes('/console')), ofConsole.join());
+  assert(ofStorage.includes(endToEnd('storage/scrub')) && !ofStorage.includes(endToEnd('pool/pool-wake')));
+  const ofBoth = addedBy('src/console/main.tsx', 'src/pageserver/main.ts');
+  assert.deepEqual(ofBoth, [...new Set([...ofConsole, ...ofStorage])].sort());
+});
+
+test('a changed test file selects itself, and a deleted one selects nothing', () => {
+  assert.deepEqual(addedBy(endToEnd('storage/scrub')), [endToEnd('storage/scrub')]);
+  assert.deepEqual(addedBy(endToEnd('storage/deleted')), []);
+});
+
+test('a module selects the tests that import it, also through other test code', () => {
+  const importersOf = (path: string) => affectedBy([path], files, [{ paths: [path], tests: [] }]).files;
+  assert(importersOf('test/harness/run-cache.ts').includes(endToEnd('storage/scrub')));
+  assert(importersOf('src/merge/commit-point.ts').includes(endToEnd('merge/merge-concurrent')));
+  assert(!importersOf('src/merge/commit-point.ts').includes(endToEnd('storage/scrub')));
+});
+
+test('a change to the shim selects the owner and pool tests on every major, even if it selects all files', () => {
+  for (const others of [[], ['package.json']]) {
+    const { onEveryMajor } = affectedBy(['src/compute/shim/shim.h', ...others], files);
+    for (const name of ['compute/owner', 'pool/pool', 'pool/pool-sessions'])
+      assert(onEveryMajor.includes(endToEnd(name)));
+  }
+  assert.deepEqual(affectedBy(['src/compute/compute.ts'], files).onEveryMajor, []);
+});
+
+test('a test file that no row selects is a violation, and so is an entry that matches nothing', () => {
+  assert.deepEqual(tableViolations(files), []);
+  assert.match(tableViolations([...files, endToEnd('new/area')]).join('\n'), /^\S+new\/area.test.ts: no row .*$/);
+  assert.deepEqual(tableViolations(files, [...ROWS, { paths: ['src/moved/'], tests: ['test/gone/'] }]), [
+    'test/runner/areas.ts: no file matches src/moved/',
+    'test/runner/areas.ts: no file matches test/gone/',
+  ]);
+});
+
+test('a quick suite that lacks a file or exceeds its time is a violation', () => {
+  const tour = endToEnd('platform/tour');
+  assert.match(quickSuiteViolations(files.filter((file) => file !== tour)).join(), /no file matches \S+tour.test.ts/);
+  const durations = new Map([
+    [tour, 50],
+    [endToEnd('storage/scrub'), 50],
+  ]);
+  assert.match(quickSuiteViolations(files, durations).join(), /the files take 50 s, at most \d+ s allowed/);
+});

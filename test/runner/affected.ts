@@ -1,0 +1,64 @@
+/** Applies the table of areas.ts to changed paths, and checks that the table covers every test file. */
+import { globSync, readFileSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import { type Row, ROWS } from './areas.ts';
+import { isQuick } from './quick-suite.ts';
+
+export interface Affected {
+  readonly files: readonly string[];
+  readonly onEveryMajor: readonly string[];
+  /** The changed paths that have no row, and therefore select all files. */
+  readonly unlisted: readonly string[];
+}
+
+const IMPORT = /(?:\bfrom |\bimport ?\(?)'(\.[^']+)'/g;
+
+/** Those of `files` that `npm test` runs, and those that the changed `paths` can affect. */
+export function affectedBy(paths: readonly string[], files: readonly string[], table = ROWS): Affected {
+  const sources = paths.filter((path) => !isTestFile(path));
+  const rows = table.filter((row) => sources.some((path) => matches(path, row.paths)));
+  const unlisted = sources.filter((path) => !rows.some((row) => matches(path, row.paths)));
+  const users = withImporters(paths);
+  const isSelected = (file: string): boolean =>
+    unlisted.length > 0 || isQuick(file) || users.has(file) || rows.some((row) => matches(file, row.tests));
+  // A changed test must also pass on the other majors, before the next change to the shim runs it there.
+  const runsOnEveryMajor = (file: string): boolean =>
+    (paths.includes(file) ? table : rows).some((row) => matches(file, row.onEveryMajor ?? []));
+  return { files: files.filter(isSelected), onEveryMajor: files.filter(runsOnEveryMajor), unlisted };
+}
+
+/** One line for each test file that no change to the product selects, and for each entry that matches no file. */
+export function tableViolations(files: readonly string[], table = ROWS): string[] {
+  const isAboutProduct = (row: Row): boolean => !row.paths.every((path) => path.startsWith('test/'));
+  const selected = table.filter(isAboutProduct).flatMap((row) => row.tests);
+  const unselected = files.filter((file) => !isQuick(file) && !matches(file, selected));
+  const tests = new Set(table.flatMap((row) => [...row.tests, ...(row.onEveryMajor ?? [])]));
+  const stale = [
+    ...table.flatMap((row) => row.paths).filter((path) => globSync(`${path}*`).length === 0),
+    ...[...tests].filter((prefix) => !files.some((file) => file.startsWith(prefix))),
+  ];
+  return [
+    ...unselected.map((file) => `${file}: no row of test/runner/areas.ts selects this test file`),
+    ...stale.map((prefix) => `test/runner/areas.ts: no file matches ${prefix}`),
+  ];
+}
+
+function matches(path: string, prefixes: readonly string[]): boolean {
+  return prefixes.some((prefix) => path.startsWith(prefix));
+}
+
+function isTestFile(path: string): boolean {
+  return path.endsWith('.test.ts') && !path.startsWith('examples/');
+}
+
+/** `paths`, and the test code that imports one of them, directly or through other test code. */
+function withImporters(paths: readonly string[]): Set<string> {
+  const patterns = ['test/**/*.ts', '{src,tools}/**/*.{test,test-data,contract}.ts', 'src/**/testing/*.ts'];
+  const imports = globSync(patterns, { exclude: ['test/node_modules'] }).flatMap((file) =>
+    [...readFileSync(file, 'utf8').matchAll(IMPORT)].map(([, name]) => ({ file, target: join(dirname(file), name!) })),
+  );
+  const importersOf = Map.groupBy(imports, ({ target }) => target);
+  const found = new Set(paths);
+  for (const path of found) for (const { file } of importersOf.get(path) ?? []) found.add(file);
+  return found;
+}

@@ -1,0 +1,97 @@
+/**
+ * Which tests a change can affect, beyond those of `npm test`. End-to-end tests start the whole package, so imports
+ * cannot tell. All entries are prefixes of paths. Every row that matches a changed path applies.
+ *
+ * A path without a row selects every test. That is intended for what all areas depend on: `src/base/`, `src/postgres/`,
+ * `src/api/`, the test harness, the runner and the dependencies. `npm run boundaries` checks this table (affected.ts).
+ */
+export interface Row {
+  readonly paths: readonly string[];
+  readonly tests: readonly string[];
+  /** These tests also run on each of OTHER_MAJORS. */
+  readonly onEveryMajor?: readonly string[];
+}
+
+export const OTHER_MAJORS = [15, 16, 18, 19];
+
+const endToEnd = (...names: string[]): string[] => names.map((name) => `test/end-to-end/${name}`);
+
+const CONSOLE = endToEnd('platform/console', 'shards/console');
+const PACKAGE = endToEnd('platform/install', 'platform/start');
+/** Tests of what is stored, and of what reads it back. */
+const STORAGE = [
+  ...['src/pageserver/', 'src/platform/', 'src/compute/', 'src/cluster/'],
+  ...endToEnd('storage/', 'branches/', 'compute/', 'data/', 'cluster/', 'shards/backup', 'shards/moves'),
+  ...endToEnd('connect/wake', 'connect/suspend', 'platform/doctor', 'platform/metrics', 'platform/stop'),
+  ...endToEnd('platform/consumption', 'platform/tokens'),
+];
+/** Tests that run a platform. The areas are listed by name, so that a new area needs a decision. */
+const PLATFORM = [
+  ...['src/platform/', 'src/cluster/'],
+  ...endToEnd('branches/', 'cluster/', 'compute/', 'connect/', 'data/', 'library/', 'merge/', 'platform/'),
+  ...endToEnd('pool/', 'shards/', 'storage/'),
+];
+const OWNER_AND_POOL = endToEnd('compute/owner', 'pool/pool');
+
+export const ROWS: readonly Row[] = [
+  // Documents, and files that only their own commands use.
+  { paths: ['docs/', 'ARCHITECTURE.md', 'CHANGELOG.md', 'CONTRIBUTING.md', 'SECURITY.md'], tests: [] },
+  { paths: ['bench/', 'test/kubernetes/', 'test/hosts', 'test/majors', 'test/runner/durations.json'], tests: [] },
+  { paths: ['.ci/tested-commit', '.oxfmtrc.json', '.oxlintrc.json'], tests: [] },
+  { paths: ['tools/layout.ts', 'tools/links.ts', 'tools/check-boundaries.ts', 'tools/cli-reference.ts'], tests: [] },
+
+  // Files that tests read or run.
+  { paths: ['README.md', 'docs/quickstart.md', 'docs/guides/merging.md'], tests: endToEnd('platform/tour') },
+  { paths: ['docs/reference/sharding.md'], tests: ['src/sharding/check'] },
+  { paths: ['deploy/', 'docs/reference/helm-values.md'], tests: ['tools/chart'] },
+  { paths: ['deploy/'], tests: ['src/compute/process/', ...endToEnd('platform/start', 'platform/metrics')] },
+  { paths: ['examples/', 'LICENSE'], tests: PACKAGE },
+
+  // Features.
+  { paths: ['src/console/', 'tools/build-console.ts'], tests: CONSOLE },
+  { paths: ['src/library/', 'tools/build-library.ts'], tests: [...endToEnd('library/'), ...PACKAGE] },
+  {
+    paths: ['src/merge/'],
+    tests: ['src/merge/', ...CONSOLE, ...endToEnd('merge/', 'library/', 'branches/schema', 'cluster/tools')],
+  },
+  {
+    paths: ['src/sharding/'],
+    tests: ['src/sharding/', 'src/proxy/', ...endToEnd('shards/', 'cluster/shards')],
+  },
+  {
+    paths: ['src/pg-tools/'],
+    tests: [
+      ...['src/pg-tools/', 'src/merge/', ...CONSOLE],
+      ...endToEnd('data/', 'branches/', 'merge/', 'shards/', 'compute/', 'cluster/tools', 'connect/neon-clients'),
+    ],
+  },
+  {
+    paths: ['src/proxy/'],
+    tests: [
+      ...['src/proxy/', ...CONSOLE],
+      ...endToEnd('connect/', 'pool/', 'shards/', 'cluster/', 'compute/', 'branches/time-travel'),
+      ...endToEnd('platform/stop', 'platform/metrics', 'platform/sql-counts', 'storage/survival'),
+    ],
+  },
+  { paths: ['src/proxy/pool/'], tests: [], onEveryMajor: OWNER_AND_POOL },
+  { paths: ['src/cluster/'], tests: ['src/cluster/', 'src/platform/', 'tools/chart', ...endToEnd('cluster/')] },
+
+  // Storage. Diffs and merges ask the pageserver which pages have changed.
+  { paths: ['src/pageserver/'], tests: [...STORAGE, ...endToEnd('merge/', 'library/')] },
+  {
+    paths: ['src/consensus/', 'src/proposer/', 'src/safekeeper/', 'src/object-store/'],
+    tests: [...STORAGE, 'src/consensus/', 'src/proposer/', 'src/safekeeper/', 'src/object-store/', 'test/simulation/'],
+  },
+
+  // What every platform runs.
+  { paths: ['src/compute/', 'src/agent/'], tests: [...PLATFORM, 'src/compute/', 'src/agent/'] },
+  { paths: ['src/compute/shim/'], tests: [], onEveryMajor: OWNER_AND_POOL },
+  { paths: ['src/control/'], tests: [...PLATFORM, 'src/control/'] },
+  { paths: ['src/platform/', 'src/cli/'], tests: [...PLATFORM, 'src/cli/'] },
+
+  // Data and scripts of tests. A module also selects the tests that import it.
+  ...endToEnd('branches/', 'cluster/', 'compute/', 'connect/', 'library/', 'merge/', 'platform/', 'pool/', 'shards/')
+    .concat(endToEnd('storage/'), 'test/simulation/')
+    .map((area) => ({ paths: [area], tests: [area] })),
+  { paths: endToEnd('drivers/', 'neon-clients/'), tests: endToEnd('connect/', 'compute/publications') },
+];

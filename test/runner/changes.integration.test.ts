@@ -1,0 +1,56 @@
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, before, describe, test } from 'node:test';
+import { noGit } from '../clients/programs.ts';
+import { changedPaths } from './changes.ts';
+
+describe('changed paths', { skip: noGit }, () => {
+  let directory: string;
+  let repository: string;
+  let base: string;
+  const git = (...args: string[]) =>
+    execFileSync('git', ['-c', 'user.name=test', '-c', 'user.email=test@localhost', ...args], {
+      cwd: repository,
+      encoding: 'utf8',
+      env: { PATH: process.env['PATH'] },
+    }).trim();
+  const write = (name: string, text = name) => writeFileSync(join(repository, name), text);
+  const commit = () => {
+    git('add', '--all');
+    git('commit', '--quiet', '--message', 'Change');
+    return git('rev-parse', 'HEAD');
+  };
+
+  before(() => {
+    directory = mkdtempSync(join(tmpdir(), 'strata-changes-'));
+    repository = join(directory, 'repository');
+    mkdirSync(repository);
+    git('init', '--quiet', '--initial-branch', 'main');
+    for (const name of ['same', 'moved', 'deleted', 'edited', 'staged']) write(name);
+    write('.gitignore', 'ignored\n');
+    base = commit();
+    renameSync(join(repository, 'moved'), join(repository, 'größe "2"'));
+    rmSync(join(repository, 'deleted'));
+    commit();
+  });
+  after(() => rmSync(directory, { recursive: true, force: true }));
+
+  test('include both names of a moved file, deleted files and uncommitted work', () => {
+    assert.deepEqual(changedPaths('HEAD', repository), []);
+    for (const name of ['edited', 'staged', 'untracked', 'ignored']) write(name, 'new');
+    git('add', 'staged');
+    const expected = ['deleted', 'edited', 'größe "2"', 'moved', 'staged', 'untracked'];
+    assert.deepEqual(changedPaths(base, repository), expected);
+  });
+
+  test('are unknown, and not empty, if the commit or the repository is missing', () => {
+    git('clone', '--quiet', '--depth', '1', `file://${repository}`, '../shallow');
+    assert.equal(changedPaths(base, join(directory, 'shallow')), undefined);
+    assert.equal(changedPaths(base, directory), undefined);
+    for (const text of ['', 'same', '--cached', '<<<<<<< HEAD'])
+      assert.equal(changedPaths(text, repository), undefined);
+  });
+});

@@ -1,0 +1,42 @@
+/**
+ * Which files have changed since all tests last passed. CI's clone has no base branch, so a checked-in file names that
+ * commit. The comparison is between two trees, and is therefore valid even if the commit is not an ancestor.
+ */
+import { execFileSync } from 'node:child_process';
+import { readFileSync, writeFileSync } from 'node:fs';
+
+export const TESTED_COMMIT_FILE = '.ci/tested-commit';
+
+export function readTestedCommit(): string {
+  return readFileSync(TESTED_COMMIT_FILE, 'utf8').trim();
+}
+
+export function saveTestedCommit(commit: string): void {
+  writeFileSync(TESTED_COMMIT_FILE, `${commit}\n`);
+}
+
+/**
+ * The paths that differ between a commit and the working tree, untracked files included. A moved file counts under
+ * both names. Undefined if git cannot compare them, as in a shallow clone or a source archive.
+ */
+export function changedPaths(commit: string, cwd = '.'): string[] | undefined {
+  try {
+    const tree = git(cwd, 'rev-parse', '--verify', '--end-of-options', `${commit}^{tree}`).trim();
+    const tracked = git(cwd, 'diff', '--name-only', '--no-renames', '--relative', '-z', tree, '--');
+    const untracked = git(cwd, 'ls-files', '--others', '--exclude-standard', '-z');
+    return [...new Set((tracked + untracked).split('\0'))].filter((path) => path !== '').sort();
+  } catch {
+    return undefined;
+  }
+}
+
+/** The commit that the working tree equals. Throws if there is none. */
+export function cleanCommit(): string {
+  const [first] = changedPaths('HEAD') ?? [];
+  if (first !== undefined) throw new Error(`cannot save a tested commit while ${first} has uncommitted changes`);
+  return git('.', 'rev-parse', 'HEAD').trim();
+}
+
+function git(cwd: string, ...args: string[]): string {
+  return execFileSync('git', args, { cwd, encoding: 'utf8', stdio: 'pipe', maxBuffer: Infinity });
+}

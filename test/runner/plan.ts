@@ -1,0 +1,78 @@
+/** Turns the runner's arguments into the test files to run. */
+import { testsAll } from '../extent.ts';
+import { type Affected, affectedBy } from './affected.ts';
+import { OTHER_MAJORS, ROWS } from './areas.ts';
+import { changedPaths, readTestedCommit } from './changes.ts';
+import { isQuick } from './quick-suite.ts';
+import { allFiles, filterFiles } from './tiers.ts';
+
+/** One process. */
+export interface Job {
+  readonly file: string;
+  /** The Postgres version, unless it is that of the environment. */
+  readonly major?: number;
+}
+
+export interface Plan {
+  readonly jobs: readonly Job[];
+  /** What was selected, and why. */
+  readonly description: string;
+}
+
+export interface Request {
+  readonly areas: readonly string[];
+  readonly tier?: readonly string[];
+  readonly all?: boolean;
+  readonly changed?: boolean;
+  readonly since?: string;
+  readonly 'save-commit'?: boolean;
+}
+
+export function planRun(request: Request): Plan {
+  const { areas, tier: tiers = [], since } = request;
+  const isFiltered = areas.length > 0 || tiers.length > 0;
+  const files = filterFiles(allFiles(), tiers, areas);
+  if (request['save-commit']) {
+    if (isFiltered) throw new Error('--save-commit runs all tests: omit the areas and tiers');
+    // CI will no longer see the changes up to this commit, so this run includes the majors that they select.
+    const { onEveryMajor } = affectedSince(readTestedCommit(), files);
+    return { jobs: jobsOf(files, onEveryMajor), description: 'all tests' };
+  }
+  if (!request.all && (request.changed || since !== undefined)) {
+    if (since !== undefined && changedPaths(since) === undefined) throw new Error(`git has no commit "${since}"`);
+    const affected = affectedSince(since ?? readTestedCommit(), files);
+    return { jobs: jobsOf(affected.files, affected.onEveryMajor), description: affected.description };
+  }
+  if (isFiltered) return { jobs: jobsOf(files), description: [...tiers, ...areas].join(', ') };
+  if (request.all || testsAll) return { jobs: jobsOf(files), description: 'all tests' };
+  return { jobs: jobsOf(files.filter(isQuick)), description: 'the quick suite ("npm run test:all" runs all tests)' };
+}
+
+export function nameOf({ file, major }: Job): string {
+  return major === undefined ? file : `${file} on Postgres ${major}`;
+}
+
+function affectedSince(commit: string, files: readonly string[]): Affected & { readonly description: string } {
+  const paths = changedPaths(commit);
+  if (paths === undefined) {
+    const { onEveryMajor } = affectedBy(
+      ROWS.flatMap((row) => row.paths),
+      files,
+    );
+    return { files, onEveryMajor, unlisted: [], description: `all tests, because git cannot compare with ${commit}` };
+  }
+  const affected = affectedBy(paths, files);
+  const count = `${paths.length} changed ${paths.length === 1 ? 'file' : 'files'}`;
+  const description =
+    affected.unlisted.length > 0
+      ? `all tests, because ${affected.unlisted[0]} has changed and has no row in test/runner/areas.ts`
+      : `the quick suite, and the tests for ${count} since ${commit.replace(/^([0-9a-f]{8})[0-9a-f]{32}$/, '$1')}`;
+  return { ...affected, description };
+}
+
+function jobsOf(files: readonly string[], onEveryMajor: readonly string[] = []): Job[] {
+  return [
+    ...files.map((file) => ({ file })),
+    ...OTHER_MAJORS.flatMap((major) => onEveryMajor.map((file) => ({ file, major }))),
+  ];
+}

@@ -1,0 +1,86 @@
+/**
+ * The tests of `npm test`: all unit tests, the integration tests that are not in SLOW, and the files of HEADLINES.
+ * They must pass on a machine that has only what the README requires.
+ */
+import { readDurations } from './durations.ts';
+import { tierOf } from './tiers.ts';
+
+/** One end-to-end file for each feature of the README. */
+const HEADLINES: Readonly<Record<string, string>> = {
+  'the README and the quickstart, with diff and merge': 'platform/tour',
+  branching: 'branches/branches',
+  'point-in-time restore': 'branches/restore',
+  'scale to zero': 'connect/wake',
+  autoscaling: 'compute/compute-size',
+  'read replicas': 'compute/read-replicas',
+  sharding: 'shards/router',
+  'major upgrades': 'branches/upgrade',
+  'extensions and privileges': 'compute/owner',
+  'durable commits, with a crash of each process': 'storage/survival',
+  'a cluster, if MinIO is installed': 'cluster/cluster',
+  'passwords and TLS': 'connect/access',
+  'transaction pooling': 'pool/pool-service',
+  'SQL over HTTP and WebSocket': 'connect/serverless',
+  'logical replication': 'compute/publications',
+  'the web console, if Chromium is installed': 'shards/console',
+  metrics: 'platform/metrics',
+  'import and export': 'data/dumps',
+  'a database for each test': 'library/shared-platform',
+};
+
+/** Prefixes of the integration and simulation files that take too long. Each needs a row in areas.ts. */
+const SLOW: readonly string[] = [
+  'src/compute/packages/install',
+  'src/compute/process/installation-packages',
+  'src/compute/shim/build',
+  'src/compute/shim/postgres',
+  'src/compute/shim/stress/stress',
+  'src/compute/wal/shutdown-state',
+  'src/compute/wal/wal-push',
+  'src/control/on-postgres',
+  'src/control/state/postgres-database',
+  'src/merge/',
+  'src/object-store/s3-',
+  'src/pageserver/ingest/workload',
+  'src/pageserver/pageserver',
+  'src/pageserver/redo/heap',
+  'src/pageserver/redo/record-type',
+  'src/pageserver/redo/standby',
+  'src/pageserver/remote/',
+  'src/pageserver/scrub/scrub',
+  'src/pageserver/serve/repair',
+  'src/pageserver/store/',
+  'src/pageserver/verify/wal-verify',
+  'src/pg-tools/database-properties',
+  'src/platform/host/child-service',
+  'src/platform/host/state-location',
+  'src/platform/quorum/wal-healer',
+  'src/safekeeper/fuzz',
+  'src/safekeeper/main',
+  'src/safekeeper/offloader',
+  'src/safekeeper/replication',
+  'src/safekeeper/unread-answers',
+  'src/sharding/plan/random-statements',
+  'test/simulation/explore',
+];
+
+/** The quick suite may take this part of the time of all tests. A ratio holds on any machine. */
+const TIME_SHARE_MAX = 0.2;
+
+const HEADLINE_FILES = Object.values(HEADLINES).map((name) => `test/end-to-end/${name}.test.ts`);
+
+export function isQuick(file: string): boolean {
+  const tier = tierOf(file);
+  if (tier === 'end-to-end') return HEADLINE_FILES.includes(file);
+  return tier === 'unit' || !SLOW.some((prefix) => file.startsWith(prefix));
+}
+
+/** One line for each entry that matches no file, and one if the suite exceeds its time. */
+export function quickSuiteViolations(files: readonly string[], durations = readDurations()): string[] {
+  const stale = [...HEADLINE_FILES, ...SLOW].filter((prefix) => !files.some((file) => file.startsWith(prefix)));
+  const problems = stale.map((prefix) => `no file matches ${prefix}`);
+  const secondsOf = (some: readonly string[]) => some.reduce((sum, file) => sum + (durations.get(file) ?? 0), 0);
+  const [seconds, secondsMax] = [secondsOf(files.filter(isQuick)), Math.round(secondsOf(files) * TIME_SHARE_MAX)];
+  if (seconds > secondsMax) problems.push(`the files take ${seconds} s, at most ${secondsMax} s allowed: add to SLOW`);
+  return problems.map((problem) => `test/runner/quick-suite.ts: ${problem}`);
+}

@@ -1,0 +1,40 @@
+/** The exit status of the runner follows the report's failures, so no kind of failure may be missing from them. */
+import assert from 'node:assert/strict';
+import { execFile } from 'node:child_process';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test, type TestContext } from 'node:test';
+import { promisify } from 'node:util';
+
+async function reportOn(t: TestContext, code: string): Promise<string> {
+  const cwd = mkdtempSync(join(tmpdir(), 'strata-report-'));
+  t.after(() => rmSync(cwd, { recursive: true }));
+  writeFileSync(join(cwd, 'sample.mjs'), `import { after, describe, test } from 'node:test';\n${code}`);
+  const runner = `import { run } from 'node:test';
+    import { Report } from '${new URL('report.ts', import.meta.url).href}';
+    const report = new Report(1, false);
+    await report.follow({ file: 'sample.mjs' }, run({ files: ['sample.mjs'] }));
+    report.printSummary();`;
+  writeFileSync(join(cwd, 'runner.mjs'), runner);
+  return (await promisify(execFile)(process.execPath, ['runner.mjs'], { cwd, env: {} })).stdout;
+}
+
+test('a file that passes gets one line, and skipped tests are counted by reason', async (t) => {
+  const code = `describe('s', () => { test('a', () => console.log('noise')); test('b', { skip: 'no psql' }) })`;
+  const expected = /^\[1\/1\] +0:\d\d ✔ sample.mjs \(\d+ s\)\s+Skipped:\s+1 {2}no psql\s+1 passed, 0 failed, 1 skipped/;
+  assert.match(await reportOn(t, code), expected);
+});
+
+for (const [kind, code, expected] of [
+  ['a failed test', `describe('s', () => test('a', () => { console.log('clue'); throw Error('why') }))`, /why[^]*clue/],
+  ['a failed hook', `describe('s', () => { test('a'); after(() => { throw Error('why') }) })`, /why/],
+  ['a file that does not load', `throw Error('why')`, /why/],
+  ['a killed process', `test('a'); setTimeout(() => process.kill(process.pid, 'SIGKILL'), 50)`, /SIGKILL/],
+] as const) {
+  test(`${kind} is a failure, and the report shows its cause`, async (t) => {
+    const output = await reportOn(t, code);
+    assert.match(output, expected);
+    assert.match(output, /✖ sample.mjs \([^]*Failed:\n {2}sample.mjs: .*\s+\d+ passed, 1 failed/);
+  });
+}
