@@ -69,6 +69,8 @@ export interface Table extends Key {
   readonly isReferenced: boolean;
   /** Some of its rows are in other servers. */
   readonly has_foreign_parts: boolean;
+  /** For a configuration table of an extension: its version, and the WHERE clause that leaves out its own rows. */
+  readonly extension: { readonly version: string; readonly filter: string } | null;
 }
 
 /** Also where an extension says that its table's rows are the users'. */
@@ -119,13 +121,16 @@ const IS_REFERENCED = `EXISTS (SELECT FROM pg_catalog.pg_depend
   WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)))
     AND classid = 'pg_constraint'::regclass AND refobjid = (SELECT confrelid FROM pg_catalog.pg_constraint WHERE oid = objid))`;
 
+const EXTENSION = `SELECT json_build_object('version', extversion, 'filter', extcondition[array_position(extconfig, c.oid)])
+  FROM pg_extension WHERE c.oid = ANY (extconfig)`;
+
 /** One JSON text for each table. */
 const tablesWhere = (
   condition: string,
 ): string => `SELECT json_build_object('oid', c.oid::int8, 'schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p', 'lastNumber', c.relnatts,
     'generated', ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped AND attgenerated <> ''),
     'constrained', COALESCE((${CONSTRAINED}), '[]'), 'references', COALESCE((${REFERENCES}), '[]'), 'columns', COALESCE((${COLUMNS}), '[]'), 'keys', COALESCE((${KEYS}), '[]'),
-    'parts', COALESCE((${PARTS}), '[]'),
+    'parts', COALESCE((${PARTS}), '[]'), 'extension', (${EXTENSION}),
     'isReferenced', ${IS_REFERENCED}, 'has_foreign_parts', c.relkind = 'p' AND EXISTS (
       SELECT FROM pg_partition_tree(c.oid) t JOIN pg_class f ON f.oid = t.relid WHERE f.relkind = 'f'))::text
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace

@@ -30,8 +30,10 @@ export async function scansOf({ columns, read, parts }: Side): Promise<Scans> {
   };
 }
 
-async function scan(cells: string, { part, changed }: ReadPart): Promise<Scans> {
-  const select = `SELECT ${cells} FROM ${ownRows({ ...part, isPartitioned: false })}`;
+async function scan(cells: string, { part, changed, filter }: ReadPart): Promise<Scans> {
+  const table = ownRows({ ...part, isPartitioned: false });
+  const rows = filter === undefined ? table : `(SELECT ctid, * FROM ${table} ${filter}\n) AS filtered`;
+  const select = `SELECT ${cells} FROM ${rows}`;
   if (changed === undefined) return { isWhole: true, texts: [select], blocks: [] };
   const found = await changed();
   const ranges = joinRanges(found.whole, RANGES_MAX, GAP_BLOCKS);

@@ -9,6 +9,8 @@ export interface ReadPart {
   readonly part: Part;
   /** Where rows are that can differ, and fileKey() of their file; undefined: everywhere. */
   readonly changed: (() => Promise<ChangedRows & { readonly file: string }>) | undefined;
+  /** A WHERE clause for the rows to compare. */
+  readonly filter: string | undefined;
 }
 
 /** What is to be read of one side; names are quoted, in the order of ComparedTable. */
@@ -112,7 +114,7 @@ function newTable(table: Table, target: Table | undefined): TablePair {
       alwaysGenerated: alwaysGenerated(table),
     },
     before: { ...side, parts: [] },
-    after: { ...side, parts: parts.map((part) => ({ part, changed: undefined })) },
+    after: { ...side, parts: parts.map((part) => ({ part, changed: undefined, filter: filterFor(undefined, table) })) },
   };
 }
 
@@ -255,6 +257,15 @@ function pairColumns(before: Table, after: Table, isBase: boolean): ColumnPairs 
   return { columns, added, notes, isAnyOther };
 }
 
+/**
+ * An extension's script writes the extension's own rows, in each database that runs it. If no script ran, a user has
+ * changed such a row.
+ */
+function filterFor(before: Table | undefined, { extension }: Table): string | undefined {
+  const hasScriptRun = extension !== null && extension.version !== before?.extension?.version;
+  return hasScriptRun && extension.filter !== '' ? extension.filter : undefined;
+}
+
 interface PartPairs {
   readonly parts: { readonly before: readonly ReadPart[]; readonly after: readonly ReadPart[] };
   readonly readWhole: string | undefined;
@@ -268,15 +279,17 @@ function pairParts(before: Table, after: Table, { databaseOids, changed }: PairO
   const [beforeOid, afterOid] = databaseOids;
   const isKnown = typeof changed !== 'string' && beforeOid === afterOid;
   const filesOf = (table: Table): Set<number> => new Set(table.parts.map(({ relfilenode }) => relfilenode));
+  const filter = filterFor(before, after);
   let isWhole = false;
   const read = (table: Table, others: Set<number>): ReadPart[] =>
     table.parts.flatMap((part): ReadPart[] => {
       if (!isKnown || !others.has(part.relfilenode)) {
         isWhole = true;
-        return [{ part, changed: undefined }];
+        return [{ part, changed: undefined, filter }];
       }
       const file = fileKey(afterOid, part.relfilenode);
-      return changed.files.has(file) ? [{ part, changed: async () => ({ file, ...(await changed.rows(file)) }) }] : [];
+      const places = async () => ({ file, ...(await changed.rows(file)) });
+      return changed.files.has(file) ? [{ part, changed: places, filter }] : [];
     });
   const parts = { before: read(before, filesOf(after)), after: read(after, filesOf(before)) };
   return { parts, readWhole: isWhole ? (typeof changed === 'string' ? changed : NEW_FILE) : undefined };

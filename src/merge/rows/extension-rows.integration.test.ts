@@ -1,0 +1,81 @@
+/** The rows that an extension's script writes are no changes of the user. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { DEBIAN_BIN_DIR, noDebianPostgis } from '../../../test/clients/programs.ts';
+import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
+import { OWN_PATH } from '../core/owners-path.ts';
+import { readCells } from '../core/tables.ts';
+import { mergeDatabases } from '../merge-databases.ts';
+import { compareDatabases } from '../diff/compare-databases.ts';
+
+const COMPARISON = { changed: 'unknown', isBase: true };
+const EDIT = `UPDATE public.spatial_ref_sys SET auth_name = 'edited' WHERE srid = 4326`;
+const insert = (srid: number): string => `INSERT INTO public.spatial_ref_sys (srid) VALUES (${srid})`;
+
+test(
+  'only the rows that users write to spatial_ref_sys are compared and merged',
+  { skip: noDebianPostgis },
+  async () => {
+    await using postgres = new VanillaPostgres(15, undefined, DEBIAN_BIN_DIR);
+    await postgres.initdb();
+    await postgres.start({ fsync: 'off', jit: 'off' });
+    const side = (database: string) => ({
+      databases: ['all'],
+      open: async () => {
+        const client = await postgres.connect(database);
+        await client.query(OWN_PATH);
+        return client;
+      },
+    });
+    const run = async (database: string, ...statements: string[]) => {
+      const client = await side(database).open();
+      const results = [];
+      for (const text of statements) results.push(await readCells(client, text));
+      await client.end();
+      return results.at(-1)!.flat();
+    };
+    const branch = async (name: string, parent: string, ...statements: string[]) => {
+      await run('postgres', `CREATE DATABASE ${name} TEMPLATE ${parent}`);
+      await run(name, ...statements, 'ANALYZE pg_proc, pg_depend, pg_type');
+    };
+    const diff = async (before: string, after: string) => {
+      const changes: string[] = [];
+      const ignore = async () => {};
+      await compareDatabases(side(before), side(after), COMPARISON, {
+        ...{ database: ignore, table: ignore, sequence: ignore },
+        change: async (change) =>
+          void changes.push(`${change.kind} ${('after' in change ? change.after : change.before)[0]}`),
+      });
+      return changes;
+    };
+
+    await branch('base', 'template0');
+    await branch('created', 'base', 'CREATE EXTENSION postgis SCHEMA public', insert(990_000));
+    assert.deepEqual(await diff('base', 'created'), ['insert 990000']);
+
+    // The target has created the extension too, and has changed one of its rows.
+    await branch('target', 'created', 'DELETE FROM public.spatial_ref_sys WHERE srid = 990000', EDIT);
+    const merge = {
+      ...{ database: 'all', comparison: COMPARISON, isTargetOfBase: true, settled: new Map(), rules: new Map() },
+      ...{ base: side('base'), theirs: side('created') },
+    };
+    const [outcome] = await mergeDatabases(side('target'), [merge], { isPreview: false, willCommit: () => {} });
+    assert.deepEqual(outcome!.conflicts, []);
+    assert.deepEqual(outcome!.tables, [
+      { schema: 'public', name: 'spatial_ref_sys', inserted: 1, updated: 0, deleted: 0 },
+    ]);
+
+    // No script has run between these two, so a user has changed that row.
+    assert.deepEqual(await diff('created', 'target'), ['update 4326']);
+
+    // Debian has one version of PostGIS. This is what an update does.
+    await branch(
+      'updated',
+      'created',
+      `UPDATE pg_extension SET extversion = 'next' WHERE extname = 'postgis'`,
+      EDIT,
+      insert(990_001),
+    );
+    assert.deepEqual(await diff('created', 'updated'), ['insert 990001']);
+  },
+);
