@@ -90,7 +90,7 @@ export const SUBFOLDERS: Readonly<Record<string, readonly string[]>> = {
     ...['scaling', 'endpoints', 'admission', 'usage', 'core', 'state'],
   ],
   library: ['.', 'broker'],
-  merge: ['.', 'verify', 'rows', 'schema', 'scope', 'diff', 'core', 'testing'],
+  merge: ['.', 'verify', 'rows', 'schema', 'derived', 'scope', 'diff', 'core', 'testing'],
   pageserver: [
     ...['main.ts', 'tenants', 'scrub', 'serve', 'verify', 'import', 'ingest', 'store'],
     ...['upkeep', 'remote', 'timeline', 'redo', 'layers', '.'],

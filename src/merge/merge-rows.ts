@@ -9,17 +9,17 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { Client, DatabaseError } from 'pg';
-import { type Counterparts, fileKey, type MergeEnd, type RowMerge } from '../api/row-comparison.ts';
+import { type Counterparts, fileKey, type MergedTable, type MergeEnd, type RowMerge } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import type { MergedSides, OpenMerge } from './core/open-merge.ts';
 import { literal, quoteName } from '../postgres/sql-text.ts';
-import { type AlignedNames, alignNames, readNamed } from './diff/align-names.ts';
+import { type AlignedNames, alignNames, readNamed, type Renaming } from './diff/align-names.ts';
 import { type AlignedPartitions, alignPartitions } from './schema/align-partitions.ts';
 import { AS_REPLICA, COMPARING, isNamed, readDatabase } from './diff/compare-databases.ts';
 import { conflictMessage } from './core/conflict-messages.ts';
 import { Conflicts } from './core/conflicts.ts';
 import { Conversions } from './rows/altered/conversions.ts';
-import { findBroken } from './rows/constraints.ts';
+import { findBroken, findBrokenInTables } from './rows/constraints.ts';
 import { counterpartsOf } from './diff/counterparts.ts';
 import { findLargeObjects, type Oids } from './diff/large-objects.ts';
 import { ChangeMerge } from './rows/merge-changes.ts';
@@ -30,7 +30,9 @@ import { mergeSchema, NO_STEP, ownedIn } from './schema/merge-schema.ts';
 import type { SchemaStep } from './schema/schema-step.ts';
 import { isTypeChange } from './schema/type-changes.ts';
 import { mergeSequences, placeSequences, readNumbered, withRestarts } from './rows/merge-sequences.ts';
-import { VIOLATIONS } from './rows/merge-table.ts';
+import { attempt, VIOLATIONS } from './core/attempt.ts';
+import { DerivedData } from './derived/derived-data.ts';
+import { namePendingLabels, withPendingLabels } from './schema/pending-labels.ts';
 import { withColumnsBack } from './core/old-cells.ts';
 import { withOwnersPath, type WithPath } from './core/owners-path.ts';
 import { checkRetyped, NO_CAST, type RetypedColumns } from './rows/retyped-columns.ts';
@@ -51,8 +53,6 @@ const MERGING = `BEGIN ISOLATION LEVEL READ COMMITTED; ${WAITING}; ${GIVING_WAY}
 /** Some rows of a table are found by its index, whatever its statistics say. */
 const BY_INDEX = 'SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off';
 const BY_ANY_WAY = 'SET LOCAL enable_hashjoin TO DEFAULT; SET LOCAL enable_mergejoin TO DEFAULT';
-/** lock_not_available, deadlock_detected */
-export const WAITED_IN_VAIN: ReadonlySet<string> = new Set(['55P03', '40P01']);
 const UNDEFINED_OBJECT = '42704';
 const OF_SCHEMA: ReadonlySet<string> = new Set(['schema', 'cast', 'column_missing']);
 const BASE_UNSURE =
@@ -86,6 +86,8 @@ class Merger {
   #role: MergeRole | undefined;
   readonly #conflicts: Conflicts;
   #renames: Omit<AlignedNames, 'conflicts'> = { statements: [], reverse: [], replaced: [] };
+  #pendingLabels: readonly Renaming[] = [];
+  #derived!: DerivedData;
   #partitions: AlignedPartitions = { detached: [], attaching: [], isAnyMoved: false };
   #scope: MergeScope | undefined;
   #step: SchemaStep = NO_STEP;
@@ -134,6 +136,8 @@ class Merger {
     this.#scope = await findMergeScope(sides, this.#merge, databaseOids);
     const roles = await Promise.all(clients.map(async (client) => this.#rights?.forAll(client)));
     this.#role = roles[2];
+    const target = { client: this.#ours, role: this.#role };
+    this.#derived = await DerivedData.of({ ...target, rights: this.#rights, conflicts: this.#conflicts });
     const [tablesBefore, tablesAfter] = await this.#mergeSchema(databaseOids, roles);
     const after = [...this.#step.after, ...this.#partitions.attaching];
     if (this.#step.alone.length > 0 && this.#isClean) {
@@ -151,6 +155,7 @@ class Merger {
       this.#step = { ...this.#step, before: await withRestarts(sides, numbered, this.#step.before) };
     if (this.#isClean) await this.#execute(this.#step.before, true);
     this.#step = { ...this.#step, before: this.#conversions.executed(this.#step.before) };
+    if (this.#isClean && this.#statements([]).length > 0) await this.#derived.invalidate();
     after.unshift(...this.#conversions.restoring);
     if (numbered !== undefined && this.#isClean && [...this.#merge.rules.values()].includes('renumber')) {
       await placeSequences(sides, numbered, this.#merge.sequenceSteps, this.#role);
@@ -165,7 +170,7 @@ class Merger {
       await rows.run(tablesBefore, tablesAfter, databaseOids);
       if (objects !== undefined) await this.#mergeLargeObjects(rows, objects);
       await this.#ours.query(BY_ANY_WAY);
-      if (this.#isClean) await this.#execute(after, false);
+      await this.#executeAfterRows(after, rows.tables);
       const done = [...this.#step.before, ...after];
       const mayLackProperties = this.#isClean && !this.#isVerified(after);
       const last = mayLackProperties ? await propertyStatements(this.#ours, this.#step.properties, done) : [];
@@ -175,9 +180,9 @@ class Merger {
       if (this.#conflicts.all.every(({ kind }) => !OF_SCHEMA.has(kind))) {
         await findBroken(this.#ours, rows.written, this.#role, this.#conflicts);
       }
+      if (this.#isClean) await findBrokenInTables(target, this.#derived.repairedTables, this.#conflicts);
       if (this.#isClean) await this.#role?.actForAll();
       if (this.#isClean && !this.#isVerified(after)) {
-        const target = { client: this.#ours, role: this.#role };
         await verifySchema(target, this.#step, this.#partitions.attaching, this.#conflicts);
       }
     }
@@ -209,13 +214,24 @@ class Merger {
       outcome,
       idleRules: rows.idleRules,
       emptyViews: this.#step.emptyViews,
+      staleRelations: this.#derived.staleRelations,
       complete: () => this.#complete(sequences?.statements ?? []),
     };
   }
 
   #statements(after: readonly string[]): string[] {
     const { detached } = this.#partitions;
-    return [...this.#renames.statements, ...this.#alone.statements, ...detached, ...this.#step.before, ...after];
+    const first = [...this.#renames.statements, ...this.#alone.statements, ...detached];
+    return [...first, ...this.#step.before, ...after, ...this.#derived.statements];
+  }
+
+  /** The statements expect the indexes that were dropped for the rows, and can make derived data stale again. */
+  async #executeAfterRows(statements: readonly string[], tables: readonly MergedTable[]): Promise<void> {
+    if (this.#isClean) await this.#derived.rebuild(tables);
+    if (this.#isClean) await this.#execute(statements, false);
+    if (statements.length > 0 && this.#isClean) await this.#derived.invalidate();
+    if (statements.length > 0 && this.#isClean) await this.#derived.rebuild();
+    if (this.#derived.statements.length > 0) await this.#scope?.refresh();
   }
 
   /** Whether exactly these statements gave the expected schema on a copy of the target. */
@@ -230,20 +246,24 @@ class Merger {
 
   /** New roles and labels of enums, which harm nobody when the merge stops after all; then everything from the beginning. They are written for the names that things get. */
   async #runAlone(statements: readonly string[]): Promise<OpenMerge> {
-    const { statements: renames, reverse } = this.#renames;
+    const renames = [...this.#renames.statements, ...this.#pendingLabels.map(({ statement }) => statement)];
+    const reverse = [...this.#pendingLabels.map(({ reverse }) => reverse), ...this.#renames.reverse];
     this.#alone.notes.push(...this.#step.notes);
-    for (const statement of statements) {
-      const all = ['BEGIN', AS_REPLICA, WAITING, ...renames, statement, ...reverse, 'COMMIT'];
-      try {
-        await this.#ours.query(all.join('; '));
-        this.#alone.statements.push(statement);
-      } catch (error) {
-        await this.#ours.query('ROLLBACK');
-        const why = conflictMessage('statementFailed', (error as Error).message, statement);
-        this.#conflicts.add({ kind: 'schema', schema: '', table: '', ...why });
-        const outcome = { statements: [], tables: [], conflicts: this.#conflicts.all, notes: [] };
-        return { outcome, emptyViews: [], complete: async () => {} };
-      }
+    let running = statements[0]!;
+    try {
+      await this.#ours.query(['BEGIN', AS_REPLICA, WAITING].join('; '));
+      await withPendingLabels(this.#ours, async () => {
+        await this.#ours.query(renames.join('; '));
+        for (running of statements) await this.#ours.query(running);
+      });
+      await this.#ours.query([...reverse, 'COMMIT'].join('; '));
+      this.#alone.statements.push(...statements);
+    } catch (error) {
+      await this.#ours.query('ROLLBACK');
+      const why = conflictMessage('statementFailed', (error as Error).message, running);
+      this.#conflicts.add({ kind: 'schema', schema: '', table: '', ...why });
+      const outcome = { statements: [], tables: [], conflicts: this.#conflicts.all, notes: [] };
+      return { outcome, emptyViews: [], staleRelations: new Map(), complete: async () => {} };
     }
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     return mergeRows(sides, this.#merge, this.#rights, this.#alone);
@@ -275,6 +295,7 @@ class Merger {
     this.#renames = renames;
     // Each of the other sides may have told the same.
     for (const conflict of conflicts) this.#conflicts.addOnce(conflict);
+    if (this.#isClean && !isSame) this.#pendingLabels = await namePendingLabels(sides);
     if (this.#isClean && !isPicked) this.#partitions = await alignPartitions(sides, roles);
     if (this.#partitions.isAnyMoved) {
       // A table by itself names its own columns.
@@ -318,8 +339,8 @@ class Merger {
     for (const statement of statements) {
       const error = await this.#attempt(statement);
       if (error === undefined) continue;
-      const attempt = (sql: string) => this.#attempt(sql);
-      const target = { client: this.#ours, role: this.#role, retyped: this.#retyped, attempt };
+      const retry = (sql: string) => this.#attempt(sql);
+      const target = { client: this.#ours, role: this.#role, retyped: this.#retyped, attempt: retry };
       if (isFirstLast && (await this.#conversions.retry({ statement, error }, target))) continue;
       const about = ownedIn(statement);
       const { code = '', message, detail, schema = about?.schema ?? '', table = about?.name ?? '' } = error;
@@ -349,17 +370,9 @@ class Merger {
   }
 
   /** Undefined: it is done. */
-  async #refusalOf(statement: string, withPath: WithPath = (work) => work()): Promise<DatabaseError | undefined> {
-    await this.#ours.query('SAVEPOINT changing');
-    try {
-      await withPath(() => this.#ours.query(this.#step.withSecrets.get(statement) ?? statement));
-      await this.#ours.query('RELEASE changing');
-      return undefined;
-    } catch (error) {
-      if (WAITED_IN_VAIN.has((error as DatabaseError).code ?? '')) throw error;
-      await this.#ours.query('ROLLBACK TO changing; RELEASE changing');
-      return error as DatabaseError;
-    }
+  #refusalOf(statement: string, withPath: WithPath = (work) => work()): Promise<DatabaseError | undefined> {
+    const text = this.#step.withSecrets.get(statement) ?? statement;
+    return attempt(this.#ours, () => withPath(() => this.#ours.query(text)));
   }
 
   /** Of a merge that is to be recorded as the base of the next. */

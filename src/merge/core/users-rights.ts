@@ -91,6 +91,8 @@ export interface MergeRole {
   actForAll(): Promise<void>;
   /** The same, for statements that change the schema: one that wants to run a function ends with FUNCTION_REFUSED. */
   actForAllAlone(): Promise<void>;
+  /** After `actForAll()`, has the effect of `actForAllAlone()` but keeps the search path. */
+  refuseFunctions(): Promise<void>;
   /** Before the commit: what was made belongs to the project's owner, and what users have left for the commit runs with users' rights. */
   takeBack(): Promise<void>;
 }
@@ -186,6 +188,10 @@ class Acting implements MergeRole {
   async actForAllAlone(): Promise<void> {
     await this.#free();
     await actAs(this.#client, this.#role, KEEP_ALONE);
+  }
+
+  async refuseFunctions(): Promise<void> {
+    await this.#client.query(KEEP_ALONE);
   }
 
   async takeBack(): Promise<void> {

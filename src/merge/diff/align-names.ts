@@ -205,7 +205,7 @@ function subjectOf(
   return { kind: 'schema', schema: nameOf(whole?.parent ?? ''), table: whole?.name ?? '', column: object.name };
 }
 
-interface Renaming {
+export interface Renaming {
   readonly statement: string;
   readonly reverse: string;
 }

@@ -7,7 +7,7 @@ import { hasKeyIn, isTrueOfAny, keyColumns, OWN_EQUALS } from '../core/by-keys.t
 import { conflictMessage } from '../core/conflict-messages.ts';
 import type { Conflicts, FoundConflict } from '../core/conflicts.ts';
 import { lockTables } from '../core/lock-tables.ts';
-import { bareTypeOf, readCells, readJson, type Column, type Table } from '../core/tables.ts';
+import { bareTypeOf, readCells, readJson, readNamed, type Column, type Table } from '../core/tables.ts';
 import type { MergeRole } from '../core/users-rights.ts';
 
 export interface WrittenTable {
@@ -152,6 +152,20 @@ export async function findBroken(
     await role?.actAsOwnerOf(exclusion.table);
     tell(exclusion.name, await excluded(client, exclusion, byOid.get(exclusion.table.root)!));
   }
+}
+
+/** The same for tables whose written rows are known only by their transaction. */
+export async function findBrokenInTables(
+  { client, role }: { readonly client: Client; readonly role: MergeRole | undefined },
+  names: readonly Pick<Table, 'schema' | 'name'>[],
+  conflicts: Conflicts,
+): Promise<void> {
+  if (names.length === 0) return;
+  await role?.actForAll();
+  const tables = await readNamed(client, names);
+  const unknown = { key: [], written: [], updated: new Map(), gone: [], heldBack: [] };
+  const written = tables.map((table) => ({ table, ...unknown }));
+  await findBroken(client, written, role, conflicts);
 }
 
 /** New and changed rows, of a table that is called `c`. */

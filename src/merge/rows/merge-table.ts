@@ -13,6 +13,7 @@ import type {
 } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
+import { VIOLATIONS } from '../core/attempt.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import { type ConflictMessage, conflictMessage, verbatimMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflicts.ts';
@@ -47,16 +48,6 @@ import { updateUntouched } from './untouched-rows.ts';
 const BATCH_ROWS = 500;
 /** Rows in which the same columns have changed are written together; where these are few, with all others. */
 const GROUPS_MAX = 16;
-export const VIOLATIONS: Readonly<Record<string, MergeConflictKind>> = {
-  // Too long for its type, or, of bits, too short.
-  22001: 'check',
-  22026: 'check',
-  23502: 'not_null',
-  23503: 'foreign_key',
-  23505: 'unique',
-  23514: 'check',
-  '23P01': 'exclusion',
-};
 
 const NO_KEY = conflictMessage('noKey');
 const ALREADY_GONE =

@@ -1,13 +1,14 @@
 /**
  * Materialized views that theirs has refreshed since the base, or that were made anew, are refreshed in ours, where they show what was merged. Postgres does so as their owner.
  *
- * Others are named if their tables have changed. When a view shows something new is its owner's decision, as after any other write, and a refresh keeps its readers waiting.
+ * Others are named if anything that they are computed from has changed. When a view shows something new is its owner's decision, as after any other write, and a refresh keeps its readers waiting.
  */
 import type { Client } from 'pg';
 import { fileKey, type RowComparison } from '../../api/row-comparison.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
-import type { MergedSides, OpenMerge } from '../core/open-merge.ts';
+import type { MergedSides, OpenMerge, StaleReason } from '../core/open-merge.ts';
 import { type Owned, withOwnersPath } from '../core/owners-path.ts';
+import { Dependents, readRelations } from '../derived/dependents.ts';
 import { writersOf } from '../diff/same-schema.ts';
 import { inScope } from '../core/scope.ts';
 
@@ -23,33 +24,33 @@ interface View {
 const VIEWS = `SELECT nspname AS schema, relname AS name, d.oid AS "databaseOid", pg_relation_filenode(c.oid) AS file,
     has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') AS "isReadable"
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_database d ON datname = current_database()
-  WHERE relkind = 'm' AND relispopulated ORDER BY c.oid`;
+  WHERE relkind = 'm' AND relispopulated ORDER BY file`;
 
-/** That read one of the tables (`$1`: schemas, `$2`: names) or a partition of it, by way of other views too. */
-const READERS = `WITH RECURSIVE readers (reader) AS (
-    SELECT COALESCE(relid::oid, c.oid) FROM unnest($1::name[], $2::name[]) AS written (nspname, relname) JOIN pg_namespace n USING (nspname)
-      JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = written.relname LEFT JOIN pg_partition_tree(c.oid) ON true
-    UNION SELECT ev_class FROM readers JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = reader
-      JOIN pg_rewrite r ON classid = 'pg_rewrite'::regclass AND r.oid = objid AND ev_type = '1')
-  SELECT nspname AS schema, relname AS name FROM readers JOIN pg_class c ON c.oid = reader JOIN pg_namespace n ON n.oid = relnamespace
-  WHERE relkind = 'm' AND relispopulated ORDER BY c.oid`;
+const POPULATED = `SELECT c.oid, nspname AS schema, relname AS name FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+  WHERE c.oid = ANY ($1) AND relkind = 'm' AND relispopulated ORDER BY c.oid`;
 
-/** In the order of their refresh, as `quoteName()` writes them. */
+const REASONS: Readonly<Record<StaleReason, string>> = {
+  rows: 'rows that it depends on have changed',
+  definition: 'the definition of an object that it depends on has changed',
+};
+
+/** As `quoteName()` writes them. Each comes after those that it reads in the target. */
 export async function viewsToRefresh(
   sides: MergedSides,
   { changed }: RowComparison,
   { emptyViews }: OpenMerge,
 ): Promise<readonly string[]> {
   const refreshed = await refreshedInTheirs(sides, changed);
-  // What was there already reads none that is new.
-  return [...refreshed.filter((name) => !emptyViews.includes(name)), ...emptyViews];
+  const objects = await readRelations(sides.ours, [...refreshed, ...emptyViews]);
+  const readers = await Dependents.find(sides.ours, { objects });
+  return readers.sorted(objects).map(({ schema, name }) => quoteName(schema!, name!));
 }
 
 /** Resolves to what is to be said of those that were not. */
 export async function refreshViews(
   ours: Client,
   views: readonly string[],
-  { outcome }: OpenMerge,
+  { staleRelations }: OpenMerge,
 ): Promise<readonly string[]> {
   const notes: string[] = [];
   for (const view of views) {
@@ -69,13 +70,13 @@ export async function refreshViews(
       notes.push(`${view} needs a refresh: ${(error as Error).message}`);
     }
   }
-  const written = outcome.tables.filter(({ inserted, updated, deleted }) => inserted + updated + deleted > 0);
-  const { rows } = await ours.query<{ schema: string; name: string }>(inScope(ours, READERS), [
-    written.map(({ schema }) => schema),
-    written.map(({ name }) => name),
-  ]);
-  const stale = rows.map(({ schema, name }) => quoteName(schema, name)).filter((name) => !views.includes(name));
-  return [...notes, ...stale.map((view) => `${view} needs a refresh: rows that it depends on have changed`)];
+  const readers = await Dependents.find(ours, { objects: await readRelations(ours, views) });
+  const oids = [...staleRelations.keys(), ...readers.oidsOf('relation')];
+  for (const { oid, schema, name } of (await ours.query<Owned & { oid: number }>(POPULATED, [oids])).rows) {
+    const view = quoteName(schema, name);
+    if (!views.includes(view)) notes.push(`${view} needs a refresh: ${REASONS[staleRelations.get(oid) ?? 'rows']}`);
+  }
+  return notes;
 }
 
 async function refreshedInTheirs({ base, theirs }: MergedSides, changed: RowComparison['changed']): Promise<string[]> {
@@ -101,7 +102,7 @@ async function refreshedInTheirs({ base, theirs }: MergedSides, changed: RowComp
   return refreshed;
 }
 
-/** Those that have been filled, in the order in which they were made: one may read another. */
+/** The populated views, in the order of their refreshes. That order also suits dependencies that only dynamic SQL has. */
 export async function readViews(client: Client): Promise<View[]> {
   const { rows } = await client.query<View & { schema: string }>(inScope(client, VIEWS));
   return rows.map(({ schema, name, ...view }) => ({ ...view, name: quoteName(schema, name) }));

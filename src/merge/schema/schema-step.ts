@@ -33,7 +33,7 @@ export interface SchemaStep {
   readonly withSecrets: ReadonlyMap<string, string>;
   /** What ours gets in tables that it has, as `columnKey()` has them. */
   readonly newColumns: ReadonlySet<string>;
-  /** Materialized views that it makes without rows, and that had some: as `quoteName()` has them, in the order in which they read each other. */
+  /** Materialized views that it makes without rows, and that had some: as `quoteName()` has them. */
   readonly emptyViews: readonly string[];
   readonly notes: readonly string[];
 }

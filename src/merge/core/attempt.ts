@@ -1,0 +1,32 @@
+/** Runs statements that Postgres may reject, without losing the merge's transaction. */
+import type { Client, DatabaseError } from 'pg';
+import type { MergeConflictKind } from '../../api/row-comparison.ts';
+
+/** lock_not_available, deadlock_detected */
+export const WAITED_IN_VAIN: ReadonlySet<string> = new Set(['55P03', '40P01']);
+
+/** The kind of conflict for each SQLSTATE that rows can cause. */
+export const VIOLATIONS: Readonly<Record<string, MergeConflictKind>> = {
+  // A value is too long for its type, or a bit string is too short.
+  22001: 'check',
+  22026: 'check',
+  23502: 'not_null',
+  23503: 'foreign_key',
+  23505: 'unique',
+  23514: 'check',
+  '23P01': 'exclusion',
+};
+
+/** Returns the error of `work`, after rolling it back. A lock timeout or a deadlock is thrown instead. */
+export async function attempt(client: Client, work: () => Promise<unknown>): Promise<DatabaseError | undefined> {
+  await client.query('SAVEPOINT changing');
+  try {
+    await work();
+    await client.query('RELEASE changing');
+    return undefined;
+  } catch (error) {
+    if (WAITED_IN_VAIN.has((error as DatabaseError).code ?? '')) throw error;
+    await client.query('ROLLBACK TO changing; RELEASE changing');
+    return error as DatabaseError;
+  }
+}

@@ -1,0 +1,61 @@
+/**
+ * Finds what a merge's statements have changed about the results of expressions, by reading the target's catalogs before
+ * and after them. Postgres protects stored data when an object is dropped, but not when it is redefined in place, and not
+ * when a name in a function's body comes to mean another object.
+ */
+import type { Client } from 'pg';
+import { inScope } from '../core/scope.ts';
+import type { Changes } from './dependents.ts';
+import type { Name } from './function-bodies.ts';
+
+export interface Definition extends Name {
+  readonly oid: number;
+  /** Covers only what can change a result. */
+  readonly hash: string | null;
+  /** Such a type has the name of its table. */
+  readonly isRowType: boolean;
+}
+
+/** No expression calls a trigger function. The text of an enum or a composite value has its labels or attributes. */
+const DEFINITIONS = `SELECT kind, object AS oid, nspname AS schema, name, hashtextextended(definition COLLATE "C", 0) AS hash,
+    is_row_type AS "isRowType"
+  FROM (
+    SELECT 'function', oid, pronamespace, proname, false,
+        ROW(prolang, prosrc, probin, prosqlbody, proargdefaults, proisstrict, prosecdef, proconfig)::text
+      FROM pg_proc WHERE oid >= 16384 AND prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype)
+    UNION ALL SELECT 'relation', c.oid, relnamespace, relname, false,
+        (SELECT ev_action::text FROM pg_catalog.pg_rewrite WHERE ev_class = c.oid AND ev_type = '1' AND relkind = 'v')
+      FROM pg_class c WHERE c.oid >= 16384 AND relkind IN ('r', 'p', 'v', 'm', 'f')
+    UNION ALL SELECT 'type', t.oid, typnamespace, typname,
+        EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid = typrelid AND relkind <> 'c' OFFSET 0),
+        concat(ARRAY(SELECT enumlabel FROM pg_catalog.pg_enum WHERE enumtypid = t.oid ORDER BY oid),
+          ARRAY(SELECT ROW(attnum, attname, atttypid) FROM pg_catalog.pg_attribute WHERE attrelid = typrelid AND attnum > 0 ORDER BY attnum))
+      FROM pg_type t WHERE t.oid >= 16384 AND typtype IN ('c', 'd', 'e', 'r')
+    UNION ALL SELECT 'collation', oid, collnamespace, collname, false, NULL FROM pg_collation WHERE oid >= 16384
+  ) AS found (kind, object, namespace, name, is_row_type, definition)
+  JOIN pg_namespace n ON n.oid = namespace WHERE nspname !~ '^pg_(toast|temp)'`;
+
+/** A merge changes only objects in its scope. */
+export async function readDefinitions(client: Client): Promise<Definition[]> {
+  return (await client.query<Definition>(inScope(client, DEFINITIONS))).rows;
+}
+
+export function changesBetween(before: readonly Definition[], after: readonly Definition[]): Changes {
+  const keyOf = ({ kind, oid }: Definition): string => `${kind} ${oid}`;
+  const placeOf = (each: Definition): string => JSON.stringify([keyOf(each), each.schema, each.name]);
+  const notIn = (all: readonly Definition[], others: readonly Definition[]): Definition[] => {
+    const places = new Set(others.map(placeOf));
+    return all.filter((each) => !places.has(placeOf(each)) && !each.isRowType);
+  };
+  const hashes = new Map(before.map((each) => [keyOf(each), each.hash]));
+  const redefined = after.filter((each) => hashes.has(keyOf(each)) && hashes.get(keyOf(each)) !== each.hash);
+  const gone = notIn(before, after);
+  return {
+    objects: redefined.map(({ kind, oid, schema, name, isRowType }) => ({
+      ...{ kind, oid, part: 0, schema },
+      name: isRowType ? null : name,
+    })),
+    names: [...gone, ...notIn(after, before)],
+    affectsDynamicSql: [...redefined, ...gone].some(({ kind }) => kind === 'function'),
+  };
+}

@@ -1,0 +1,190 @@
+/**
+ * Finds everything in a database that is computed from some objects, directly or through other objects. It follows
+ * pg_depend, and the names in function bodies for which Postgres records no dependencies (function-bodies.ts).
+ *
+ * It ignores the merge's scope, which follows only pg_depend.
+ */
+import type { Client } from 'pg';
+import { bodiesUsing, type Name, readBodies, readDynamicBodies, type StringBody } from './function-bodies.ts';
+
+/** The last four kinds are stored data, or conditions that stored data must meet. */
+export type Kind = Name['kind'] | 'operatorClass' | 'column' | 'index' | 'check' | 'generated' | 'partitionKey';
+
+export interface DatabaseObject {
+  readonly kind: Kind;
+  /** For a column or a partition key, its table. For a generated column, its row in pg_attrdef. */
+  readonly oid: number;
+  /** The number of a column, otherwise 0. */
+  readonly part: number;
+  /** Null if no function body can use the object by its name. */
+  readonly schema: string | null;
+  readonly name: string | null;
+}
+
+export interface Changes {
+  readonly objects: readonly DatabaseObject[];
+  /** Names that may now mean another object, or none. */
+  readonly names?: readonly Name[];
+  readonly affectsDynamicSql?: boolean;
+}
+
+const UNNAMED = 'NULL::oid, NULL::name';
+const isIn = (catalog: string, oid = 'oid'): string => `classid = '${catalog}'::regclass AND ${oid} = objid`;
+
+/** An immutable built-in function gives the same result after a change to a label or an attribute name. */
+const CALLS_USER_CODE = `EXISTS (SELECT FROM pg_depend WHERE classid = d.classid AND objid = d.objid
+  AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass))`;
+
+/** Each of these queries describes the dependent object in the row `d` of pg_depend, if it is of its kind. */
+const READERS = [
+  `SELECT 'function', oid, 0, pronamespace, proname FROM pg_proc WHERE ${isIn('pg_proc')}`,
+  `SELECT 'relation', c.oid, 0, relnamespace, relname FROM pg_rewrite r JOIN pg_class c ON c.oid = ev_class
+    WHERE ${isIn('pg_rewrite', 'r.oid')} AND ev_type = '1'`,
+];
+const indexesAndKeys = (condition: string): string =>
+  `SELECT CASE relkind WHEN 'p' THEN 'partitionKey' ELSE 'index' END, oid, 0, ${UNNAMED} FROM pg_class
+    WHERE ${isIn('pg_class')} AND objsubid = 0 AND relkind IN ('i', 'I', 'p') AND ${condition}`;
+const EXPRESSIONS = [
+  ...READERS,
+  indexesAndKeys(CALLS_USER_CODE),
+  `SELECT 'check', oid, 0, ${UNNAMED} FROM pg_constraint WHERE ${isIn('pg_constraint')} AND contype = 'c'`,
+  `SELECT 'generated', a.oid, 0, ${UNNAMED} FROM pg_attrdef a JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum
+    WHERE ${isIn('pg_attrdef', 'a.oid')} AND attgenerated = 's' AND ${CALLS_USER_CODE}`,
+];
+const OPERATORS = `SELECT 'operator', oid, 0, oprnamespace, oprname FROM pg_operator WHERE ${isIn('pg_operator')}`;
+const operatorClasses = (catalog: string, family: string): string =>
+  `SELECT 'operatorClass', c.oid, 0, ${UNNAMED} FROM ${catalog} m JOIN pg_opclass c ON opcfamily = ${family}
+    WHERE ${isIn(catalog, 'm.oid')}`;
+/** A body can use a cast without naming its function, so the types count as changed. */
+const CAST_TYPES = `SELECT 'type', t.oid, 0, typnamespace, typname FROM pg_cast c JOIN pg_type t ON t.oid IN (castsource, casttarget)
+  WHERE ${isIn('pg_cast', 'c.oid')} AND t.oid >= 16384`;
+/** Arrays, domains and ranges. */
+const TYPES = `SELECT 'type', oid, 0, typnamespace, typname FROM pg_type WHERE ${isIn('pg_type')}`;
+const COLUMNS = `SELECT 'column', objid, objsubid, ${UNNAMED} WHERE classid = 'pg_class'::regclass AND objsubid > 0`;
+
+/** These queries start from `object` itself, because pg_depend has the relationship the other way round. */
+const PARENTS = `SELECT 'relation', oid, 0, relnamespace, relname FROM pg_inherits JOIN pg_class ON oid = inhparent
+  WHERE inhrelid = object`;
+const ROW_TYPE = `SELECT 'type', reltype, 0, relnamespace, CASE relkind WHEN 'c' THEN relname END FROM pg_class
+  WHERE oid = object AND reltype <> 0`;
+const OWN_PARTITION_KEY = `SELECT 'partitionKey', partrelid, 0, ${UNNAMED} FROM pg_partitioned_table
+  WHERE partrelid = object AND partexprs IS NOT NULL`;
+
+/** `$1` and `$2` are the OIDs and parts of the objects. `at` is an index into them. */
+function dependentsQuery(catalog: string, recorded: readonly string[], implied: readonly string[] = []): string {
+  const fromDependencies = `SELECT dependent.* FROM pg_depend d, LATERAL (${recorded.join(' UNION ALL ')} OFFSET 0) AS dependent
+    WHERE refclassid = '${catalog}'::regclass AND refobjid = object AND object_part IN (0, refobjsubid)`;
+  return `SELECT at::int - 1 AS at, kind, dependent_oid AS oid, part, name, (SELECT nspname FROM pg_namespace WHERE oid = namespace) AS schema
+    FROM unnest($1::oid[], $2::int[]) WITH ORDINALITY AS used (object, object_part, at),
+      LATERAL (${[fromDependencies, ...implied].join(' UNION ALL ')} OFFSET 0) AS found (kind, dependent_oid, part, namespace, name)`;
+}
+
+const DEPENDENTS: Readonly<Partial<Record<Kind, string>>> = {
+  function: dependentsQuery('pg_proc', [
+    ...EXPRESSIONS,
+    ...[OPERATORS, CAST_TYPES, operatorClasses('pg_amproc', 'amprocfamily')],
+  ]),
+  operator: dependentsQuery('pg_operator', [...EXPRESSIONS, operatorClasses('pg_amop', 'amopfamily')]),
+  operatorClass: dependentsQuery('pg_opclass', [indexesAndKeys('true')]),
+  type: dependentsQuery('pg_type', [...EXPRESSIONS, TYPES, COLUMNS]),
+  column: dependentsQuery('pg_class', EXPRESSIONS, [ROW_TYPE, OWN_PARTITION_KEY]),
+  relation: dependentsQuery('pg_class', READERS, [PARENTS]),
+};
+
+const RELATIONS = `SELECT 'relation' AS kind, member.oid, 0 AS part, member.relname AS name,
+    (SELECT nspname FROM pg_namespace WHERE oid = member.relnamespace) AS schema
+  FROM unnest($1::text[]) WITH ORDINALITY AS given (quoted, at) CROSS JOIN parse_ident(quoted) AS parts
+    JOIN pg_namespace n ON nspname = parts[1]::name JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = parts[2]::name,
+    LATERAL (SELECT oid, relname, relnamespace FROM pg_class
+      WHERE oid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid))) OFFSET 0) AS member
+  ORDER BY at`;
+
+/** The relations that exist, each with its partitions. The names are as `quoteName()` writes them. */
+export async function readRelations(client: Client, names: readonly string[]): Promise<DatabaseObject[]> {
+  return names.length === 0 ? [] : (await client.query<DatabaseObject>(RELATIONS, [names])).rows;
+}
+
+/** The changed objects and their dependents. */
+export class Dependents {
+  readonly #objects = new Map<string, DatabaseObject>();
+  /** For each object, the objects here that it uses. */
+  readonly #inputs = new Map<string, string[]>();
+
+  static async find(client: Client, { objects, names = [], affectsDynamicSql = false }: Changes): Promise<Dependents> {
+    const found = new Dependents();
+    const bodies = await readBodies(client, wordsOf(names));
+    const callers = [
+      ...names.flatMap((name) => bodiesUsing(bodies, name)),
+      ...(affectsDynamicSql ? await readDynamicBodies(client) : []),
+    ];
+    let next = [...objects, ...callers.map(asFunction)].filter((object) => found.#add(object));
+    while (next.length > 0) {
+      const uses = [...(await recordedUses(client, next)), ...(await usesByName(client, next))];
+      next = uses.filter(({ user, used }) => found.#add(user, used)).map(({ user }) => user);
+    }
+    return found;
+  }
+
+  oidsOf(kind: Kind): number[] {
+    return [...this.#objects.values()].filter((object) => object.kind === kind).map(({ oid }) => oid);
+  }
+
+  /** Puts each of the objects after those that it is computed from, and otherwise keeps their order. */
+  sorted(objects: readonly DatabaseObject[]): DatabaseObject[] {
+    const given = new Map(objects.map((object) => [keyOf(object), object]));
+    const visited = new Set<string>();
+    const visit = (key: string): DatabaseObject[] => {
+      if (visited.has(key)) return [];
+      visited.add(key);
+      return [...this.#inputs.get(key)!.flatMap(visit), ...(given.has(key) ? [given.get(key)!] : [])];
+    };
+    return [...given.keys()].flatMap(visit);
+  }
+
+  /** Returns whether the object is new. */
+  #add(object: DatabaseObject, input?: DatabaseObject): boolean {
+    const key = keyOf(object);
+    const isNew = !this.#objects.has(key);
+    if (isNew) {
+      this.#objects.set(key, object);
+      this.#inputs.set(key, []);
+    }
+    if (input !== undefined) this.#inputs.get(key)!.push(keyOf(input));
+    return isNew;
+  }
+}
+
+interface Use {
+  readonly user: DatabaseObject;
+  readonly used: DatabaseObject;
+}
+
+async function recordedUses(client: Client, objects: readonly DatabaseObject[]): Promise<Use[]> {
+  const uses: Use[] = [];
+  for (const [kind, used] of Map.groupBy(objects, ({ kind }) => kind)) {
+    const query = DEPENDENTS[kind];
+    if (query === undefined) continue;
+    const values = [used.map(({ oid }) => oid), used.map(({ part }) => part)];
+    const { rows } = await client.query<DatabaseObject & { at: number }>(query, values);
+    for (const { at, ...user } of rows) uses.push({ user, used: used[at]! });
+  }
+  return uses;
+}
+
+async function usesByName(client: Client, objects: readonly DatabaseObject[]): Promise<Use[]> {
+  const named = objects.filter((object): object is DatabaseObject & Name => object.name !== null);
+  const bodies = await readBodies(client, wordsOf(named));
+  return named.flatMap((used) => bodiesUsing(bodies, used).map((body) => ({ user: asFunction(body), used })));
+}
+
+function wordsOf(names: readonly Name[]): string[] {
+  return names.map(({ name }) => name);
+}
+
+function asFunction({ oid, schema, name }: StringBody): DatabaseObject {
+  return { kind: 'function', oid, part: 0, schema, name };
+}
+
+function keyOf({ kind, oid, part }: DatabaseObject): string {
+  return `${kind} ${oid} ${part}`;
+}

@@ -1,0 +1,333 @@
+/** Changes that make derived data stale. Each case has its own schema, for which `$s` stands. */
+
+export interface DerivedCase {
+  /** Runs after `START`. */
+  readonly base?: string;
+  /** Each is a transaction. By default, the source replaces `key()`. */
+  readonly theirs?: string | readonly string[];
+  readonly ours?: string;
+}
+
+export interface MergedCase extends DerivedCase {
+  /** A query, and its rows after the merge, with `|` between columns and a space between rows. */
+  readonly sees?: readonly [query: string, rows: string];
+  /** The case's notes, one on each line. By default, it has none. */
+  readonly notes?: RegExp;
+  /** The merge locks no table of the case. */
+  readonly isUnaffected?: true;
+}
+
+export interface RejectedCase extends DerivedCase {
+  /** The kind, the table and the message of the only conflict. */
+  readonly conflict: RegExp;
+}
+
+const sql = (signature: string, body: string, returns = 'text'): string =>
+  `CREATE OR REPLACE FUNCTION ${signature} RETURNS ${returns} IMMUTABLE LANGUAGE sql AS $$ SELECT ${body} $$`;
+const plpgsql = (signature: string, body: string): string =>
+  `CREATE OR REPLACE FUNCTION ${signature} RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ DECLARE result text; BEGIN ${body}; END $$`;
+
+export const START = `${sql('key(text)', 'lower($1)')};
+  CREATE TABLE t (id int PRIMARY KEY, a text); INSERT INTO t VALUES (1, 'A.a'), (2, 'B.b')`;
+export const REPLACE = sql('key(text)', `replace(lower($1), '.', '')`);
+
+const INDEX = 'CREATE UNIQUE INDEX i ON t (key(a))';
+const OUTER_INDEX = 'CREATE INDEX i ON t (outer_key(a))';
+const GENERATED = 'ALTER TABLE t ADD k text GENERATED ALWAYS AS (key(a)) STORED';
+const RECOMPUTED = /^\$s\.t\.k: recomputed in 2 rows, because .*$/;
+const DOTTED = `CHECK (key(VALUE) LIKE '%.%')`;
+const ENUM = `CREATE TYPE tier AS ENUM ('basic', 'pro'); ALTER TABLE t ADD tier tier DEFAULT 'pro'`;
+const RENAME = `ALTER TYPE tier RENAME VALUE 'pro' TO 'old_pro'`;
+const LABELS = 'SELECT enum_range(NULL::tier), array_agg(tier ORDER BY id) FROM t';
+const PARTITIONS = `CREATE TABLE p (id int GENERATED ALWAYS AS IDENTITY, a text) PARTITION BY LIST (key(a));
+  CREATE TABLE p_old PARTITION OF p FOR VALUES IN ('a.a'); INSERT INTO p (a) VALUES ('A.a')`;
+const LOOKUP = `CREATE TABLE words (word text PRIMARY KEY, stem text); INSERT INTO words VALUES ('A.a', 'old');
+  ${sql('outer_key(text)', 'stem FROM $s.words WHERE word = $1')}`;
+const INDEX_PROPERTIES = `SELECT relname, reloptions, indisclustered, obj_description(c.oid, 'pg_class'),
+    (SELECT NULLIF(attstattarget, -1) FROM pg_attribute WHERE attrelid = c.oid), (SELECT obj_description(oid, 'pg_constraint') FROM pg_constraint WHERE conindid = c.oid)
+  FROM pg_class c JOIN pg_index ON indexrelid = c.oid WHERE relnamespace = '$s'::regnamespace AND NOT indisprimary AND indisvalid ORDER BY 1`;
+
+/** The first view is the older one, and reads the second through `link`. */
+const views = (link: (source: string) => string, query: string): Pick<MergedCase, 'base' | 'theirs' | 'sees'> => ({
+  base: `${link('t')}; CREATE MATERIALIZED VIEW report AS ${query}; CREATE MATERIALIZED VIEW stored AS TABLE t; ${link('stored')};
+    CREATE UNIQUE INDEX ON report (n); CREATE UNIQUE INDEX ON stored (id)`,
+  theirs: `INSERT INTO t VALUES (3, 'c'); REFRESH MATERIALIZED VIEW CONCURRENTLY stored; REFRESH MATERIALIZED VIEW CONCURRENTLY report`,
+  sees: ['TABLE report', '3'],
+});
+
+export const MERGED: Readonly<Record<string, MergedCase>> = {
+  'an expression index that the source recreated': {
+    base: INDEX,
+    theirs: `DROP INDEX i; ${REPLACE}; ${INDEX}`,
+    ours: `INSERT INTO t VALUES (3, 'C.c')`,
+    sees: [`SELECT id FROM t WHERE key(a) IN ('aa', 'cc') ORDER BY 1`, '1 3'],
+  },
+  'an index that only the target has': { ours: INDEX },
+  'a partial index': { base: `CREATE INDEX i ON t (id) WHERE key(a) = 'aa'` },
+  'a GIN index': {
+    base: `CREATE INDEX i ON t USING gin (to_tsvector('simple', key(a)))`,
+    sees: [`SELECT id FROM t WHERE to_tsvector('simple', key(a)) @@ 'aa'`, '1'],
+  },
+  'an index on a materialized view': {
+    base: 'CREATE MATERIALIZED VIEW m AS TABLE t; CREATE INDEX i ON m (key(a))',
+  },
+  'a unique index whose duplicates the source deleted': {
+    base: `${INDEX}; INSERT INTO t VALUES (3, 'aa')`,
+    theirs: `DROP INDEX i; ${REPLACE}; DELETE FROM t WHERE id = 3; ${INDEX}`,
+  },
+  'a unique index in which a new row has an old key': {
+    base: INDEX,
+    theirs: `DROP INDEX i; ${sql('key(text)', `$1 || ''`)}; INSERT INTO t VALUES (3, 'a.a'); ${INDEX}`,
+  },
+  'an index whose table the merge also rewrites': {
+    base: INDEX,
+    theirs: `ALTER TABLE t ALTER id TYPE bigint; ${REPLACE}`,
+  },
+  'an index keeps its properties': {
+    base: `${INDEX} WITH (fillfactor = 50); ALTER TABLE t CLUSTER ON i; COMMENT ON INDEX i IS 'it''s'; ALTER INDEX i ALTER 1 SET STATISTICS 7`,
+    sees: [INDEX_PROPERTIES, `i|{fillfactor=50}|t|it's|7|`],
+  },
+  'the indexes of partitions keep their names': {
+    base: `CREATE TABLE p (id int, a text) PARTITION BY LIST (id); CREATE TABLE p1 PARTITION OF p DEFAULT; INSERT INTO p TABLE t;
+      CREATE INDEX own ON p1 (key(a)); CREATE INDEX whole ON p (key(a))`,
+    sees: [INDEX_PROPERTIES, 'own||f||| whole||f|||'],
+  },
+  'an exclusion constraint': {
+    base: `ALTER TABLE t ADD CONSTRAINT x EXCLUDE (key(a) WITH =) DEFERRABLE; COMMENT ON CONSTRAINT x ON t IS 'kept'`,
+    sees: [INDEX_PROPERTIES, 'x||f|||kept'],
+  },
+  'a function that becomes strict': {
+    base: `${plpgsql('outer_key(text)', `RETURN COALESCE($1, '')`)}; INSERT INTO t VALUES (3, NULL); ${OUTER_INDEX}`,
+    theirs: 'ALTER FUNCTION outer_key STRICT',
+  },
+  'a call in an SQL-standard body': {
+    base: `CREATE FUNCTION outer_key(text) RETURNS text IMMUTABLE RETURN key($1); ${OUTER_INDEX}`,
+  },
+  'calls in string bodies': {
+    base: `${sql('"Middle key"(text)', '$s.KEY ($1)')}; ${plpgsql('outer_key(text)', 'RETURN $s."Middle key"($1)')}; ${OUTER_INDEX}`,
+  },
+  'a call in dynamic SQL': {
+    base: `${plpgsql('outer_key(text)', `EXECUTE 'SELECT $s.k' || 'ey($1)' INTO result USING $1; RETURN result`)}; ${OUTER_INDEX}`,
+  },
+  'a function that takes the name of another': {
+    base: `${plpgsql('outer_key(text)', 'RETURN $s.key($1)')}; ${OUTER_INDEX}`,
+    theirs: `ALTER FUNCTION key RENAME TO old_key; ${REPLACE}`,
+  },
+  'a new overload': {
+    base: `${sql('outer_key(text)', '$s.key($1::varchar)')}; ${OUTER_INDEX}`,
+    theirs: sql('key(varchar)', 'upper($1)'),
+  },
+  'the function of an operator': {
+    base: 'CREATE OPERATOR @# (RIGHTARG = text, FUNCTION = key); CREATE INDEX i ON t ((@# a))',
+  },
+  'the function of an operator in a string body': {
+    base: `CREATE OPERATOR @# (RIGHTARG = text, FUNCTION = key); ${sql('outer_key(text)', 'OPERATOR($s.@#) $1')}; ${OUTER_INDEX}`,
+  },
+  'the function of a cast in a string body': {
+    base: `${ENUM}; ${sql('price(tier)', '1', 'int')}; CREATE CAST (tier AS int) WITH FUNCTION price;
+      ${sql('outer_key(tier)', '$1::int', 'int')}; CREATE INDEX i ON t (outer_key(tier))`,
+    theirs: sql('price(tier)', '2', 'int'),
+  },
+  'the function of an operator class': {
+    base: `${sql('compare(int, int)', 'btint4cmp($1, $2)', 'int')};
+      CREATE OPERATOR CLASS own FOR TYPE int USING btree AS OPERATOR 3 =, FUNCTION 1 compare(int, int); CREATE INDEX i ON t (id own)`,
+    theirs: sql('compare(int, int)', 'btint4cmp($2, $1)', 'int'),
+  },
+  'a collation in a string body': {
+    base: `CREATE COLLATION own (PROVIDER = icu, LOCALE = 'en'); INSERT INTO t VALUES (3, 'I');
+      ${sql('outer_key(text)', 'lower($1 COLLATE $s.own)')}; ${OUTER_INDEX}`,
+    theirs: `DROP COLLATION own; CREATE COLLATION own (PROVIDER = icu, LOCALE = 'tr')`,
+  },
+  'a text search configuration, which is not merged': {
+    base: `CREATE TEXT SEARCH CONFIGURATION own (COPY = simple); CREATE INDEX i ON t (to_tsvector('own', a))`,
+    theirs: 'ALTER TEXT SEARCH CONFIGURATION own DROP MAPPING FOR host; REINDEX INDEX i',
+    notes: /^the mapping of text search configuration \$s\.own changed .* is not merged.*$/,
+    isUnaffected: true,
+  },
+  'a renamed label in an index': {
+    base: `${ENUM}; ${sql('label(anyenum)', '$1::text')}; CREATE INDEX i ON t (label(tier))`,
+    theirs: RENAME,
+  },
+  'a renamed attribute in an index': {
+    base: `CREATE TYPE pair AS (x int); ALTER TABLE t ADD pairs pair[] DEFAULT '{(1)}';
+      ${sql('as_json(pair[])', 'to_json($1)::text')}; CREATE INDEX i ON t (as_json(pairs))`,
+    theirs: 'ALTER TYPE pair RENAME ATTRIBUTE x TO y',
+  },
+  'a new column in an index on the whole row': {
+    base: `${sql('as_text(t)', '$1::text')}; CREATE INDEX i ON t (as_text(t))`,
+    theirs: 'ALTER TABLE t ADD b int',
+  },
+  'an index whose function reads merged rows': {
+    base: `${LOOKUP}; ${OUTER_INDEX}`,
+    theirs: `UPDATE words SET stem = 'new'; REINDEX INDEX i`,
+  },
+  'an index whose function reads a replaced view': {
+    base: `CREATE VIEW suffix AS SELECT 'old' AS s; ${sql('outer_key(text)', '$1 || s FROM $s.suffix')}; ${OUTER_INDEX}`,
+    theirs: `CREATE OR REPLACE VIEW suffix AS SELECT 'new' AS s`,
+  },
+  'a function that is only renamed, or gets a new cost': {
+    base: INDEX,
+    theirs: 'ALTER FUNCTION key COST 3; ALTER FUNCTION key RENAME TO other_key',
+    isUnaffected: true,
+  },
+  'a renamed label in the predicate of an index': {
+    base: `${ENUM}; CREATE INDEX i ON t (tier) WHERE tier = 'pro'`,
+    theirs: RENAME,
+    isUnaffected: true,
+  },
+  'a variable with the name of a merged table': {
+    base: `${sql('outer_key(t text)', 'min(x) FROM unnest(ARRAY[t]) AS x')}; ${OUTER_INDEX}`,
+    theirs: `INSERT INTO t VALUES (3, 'c')`,
+    isUnaffected: true,
+  },
+
+  'a generated column': {
+    base: `${GENERATED}; ALTER TABLE t ADD last int; CREATE INDEX ON t (k)`,
+    theirs: `${REPLACE}; INSERT INTO t VALUES (3, 'C.c')`,
+    sees: ['TABLE t ORDER BY id', '1|A.a|aa| 2|B.b|bb| 3|C.c|cc|'],
+    notes: RECOMPUTED,
+  },
+  'a unique generated column of an identity, whose values shift': {
+    base: `${sql('code(int)', '$1', 'int')}; ALTER TABLE t ALTER id ADD GENERATED ALWAYS AS IDENTITY,
+      ADD k int GENERATED ALWAYS AS (code(id)) STORED UNIQUE WITH (fillfactor = 50)`,
+    theirs: sql('code(int)', '$1 + 1', 'int'),
+    sees: [
+      `SELECT k, reloptions FROM t, pg_class WHERE oid = 't_k_key'::regclass ORDER BY id`,
+      '2|{fillfactor=50} 3|{fillfactor=50}',
+    ],
+    notes: RECOMPUTED,
+  },
+  'a generated column of a partition': {
+    base: `CREATE TABLE p (id int, a text, k text GENERATED ALWAYS AS (key(a)) STORED, UNIQUE (id, k)) PARTITION BY LIST (id);
+      CREATE TABLE p1 PARTITION OF p DEFAULT; INSERT INTO p TABLE t`,
+    sees: ['SELECT k FROM p ORDER BY id', 'aa bb'],
+    notes: /^\$s\.p1\.k: recomputed in 2 rows.*$/,
+  },
+  'a generated column whose function reads merged rows': {
+    base: `${LOOKUP}; ALTER TABLE t ADD k text GENERATED ALWAYS AS (outer_key(a)) STORED`,
+    theirs: `UPDATE words SET stem = 'new'`,
+    sees: ['SELECT k FROM t WHERE id = 1', 'old'],
+    notes: /^\$s\.t\.k: its generation expression reads a table whose rows were merged.*$/,
+  },
+  'a partition key': {
+    base: `${PARTITIONS}; CREATE TABLE p_new PARTITION OF p FOR VALUES IN ('aa')`,
+    sees: [`SELECT tableoid::regclass FROM p WHERE key(a) = 'aa'`, 'p_new'],
+    notes: /^\$s\.p: changed the partition of 1 row, because .*$/,
+  },
+  'a hash partition key': {
+    base: `CREATE TABLE p (a text) PARTITION BY HASH (key(a));
+      CREATE TABLE p0 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 0); CREATE TABLE p1 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+      INSERT INTO p SELECT 'A.' || generate_series(1, 20)`,
+    sees: [`SELECT sum((SELECT count(*) FROM p WHERE key(a) = 'a' || n)) FROM generate_series(1, 20) AS n`, '20'],
+    notes: /^\$s\.p: changed the partition of \d+ rows.*$/,
+  },
+  'check constraints that the merged rows satisfy, or that are not valid': {
+    base: `ALTER TABLE t ADD CHECK (key(a) <> 'aa'), ADD CHECK (key(a) <> 'bb') NOT VALID;
+      CREATE DOMAIN d AS text CHECK (key(VALUE) IS NOT NULL); CREATE TYPE c AS (x d); ALTER TABLE t ADD c c`,
+    theirs: `${REPLACE}; DELETE FROM t WHERE id = 1`,
+  },
+
+  'materialized views that are linked by a view': views(
+    (source) => `CREATE OR REPLACE VIEW link AS SELECT count(*) AS n FROM ${source}`,
+    'TABLE link',
+  ),
+  'materialized views that are linked by a string body': views(
+    (source) => sql('link()', `count(*) FROM $s.${source}`, 'bigint'),
+    'SELECT link() AS n',
+  ),
+  'an old materialized view that reads a new one': {
+    base: `${sql('link()', '0::bigint', 'bigint')}; CREATE MATERIALIZED VIEW report AS SELECT link()`,
+    theirs: `CREATE MATERIALIZED VIEW stored AS TABLE t; ${sql('link()', 'count(*) FROM $s.stored', 'bigint')}; REFRESH MATERIALIZED VIEW report`,
+    ours: `INSERT INTO t VALUES (3, 'c')`,
+    sees: ['TABLE report', '3'],
+  },
+  'a materialized view whose function changed': {
+    ours: 'CREATE MATERIALIZED VIEW m AS SELECT key(a) FROM t',
+    notes: /^"\$s"\."m" needs a refresh: the definition of an object that it depends on has changed$/,
+  },
+  'a materialized view that reads a refreshed one': {
+    base: 'CREATE MATERIALIZED VIEW stored AS SELECT random()',
+    theirs: 'REFRESH MATERIALIZED VIEW stored',
+    ours: 'CREATE MATERIALIZED VIEW m AS TABLE stored',
+    notes: /^"\$s"\."m" needs a refresh: rows that it depends on have changed$/,
+  },
+  'a materialized view that reads the parent of a merged table': {
+    base: 'CREATE TABLE child () INHERITS (t); CREATE MATERIALIZED VIEW m AS TABLE t',
+    theirs: `INSERT INTO child VALUES (3, 'c')`,
+    notes: /^"\$s"\."m" needs a refresh: rows that it depends on have changed$/,
+  },
+
+  'a new label with the former name of another': {
+    base: ENUM,
+    theirs: [
+      `${RENAME}; ALTER TYPE tier ADD VALUE 'pro'; ALTER TYPE tier ADD VALUE 'plus' BEFORE 'pro'`,
+      `INSERT INTO t VALUES (3, 'c', 'pro')`,
+    ],
+    ours: `INSERT INTO t VALUES (4, 'd', 'pro')`,
+    sees: [LABELS, '{basic,old_pro,plus,pro}|{old_pro,old_pro,pro,old_pro}'],
+  },
+  'the same in the target': {
+    base: ENUM,
+    theirs: `INSERT INTO t VALUES (3, 'c', 'pro')`,
+    ours: `${RENAME}; ALTER TYPE tier ADD VALUE 'pro'`,
+    sees: [LABELS, '{basic,old_pro,pro}|{old_pro,old_pro,old_pro}'],
+  },
+};
+
+const inDomain = (type: string, value: string): RejectedCase => ({
+  base: `CREATE DOMAIN d AS text ${DOTTED}; CREATE DOMAIN dd AS d; CREATE TYPE c AS (x int, y dd[]); CREATE TYPE r AS RANGE (SUBTYPE = d);
+    ALTER TABLE t ADD v ${type}`,
+  ours: `UPDATE t SET v = '${value}' WHERE id = 1`,
+  conflict: /^check t check constraint d_check is violated by 1 row/,
+});
+
+export const REJECTED: Readonly<Record<string, RejectedCase>> = {
+  'a unique index': {
+    base: INDEX,
+    ours: `INSERT INTO t VALUES (3, 'aa')`,
+    conflict: /^unique t could not create unique index "i": Key .*=\(aa\) is duplicated/,
+  },
+  'an exclusion constraint': {
+    base: 'ALTER TABLE t ADD CONSTRAINT x EXCLUDE (key(a) WITH =)',
+    ours: `INSERT INTO t VALUES (3, 'aa')`,
+    conflict: /^exclusion t could not create exclusion constraint "x"/,
+  },
+  'a check constraint': {
+    base: `ALTER TABLE t ADD CHECK (key(a) <> 'cc')`,
+    ours: `INSERT INTO t VALUES (3, 'C.c')`,
+    conflict: /^check t check constraint t_a_check is violated by 1 row/,
+  },
+  'a check constraint on the text of a label': {
+    base: `${ENUM}; ALTER TABLE t ADD CHECK (tier::text IN ('basic', 'pro'))`,
+    theirs: RENAME,
+    conflict: /^check t check constraint t_tier_check is violated by 2 rows/,
+  },
+  'a domain': inDomain('d', 'a.b'),
+  'a domain in a domain, in an array, in a composite': inDomain('c', '(1,{a.b})'),
+  'a domain in a multirange': inDomain('r_multirange', '{[a.b,)}'),
+  'a check constraint on a generated column': {
+    base: `${GENERATED} CHECK (k <> 'aa')`,
+    conflict: /^check t new row for relation "t" violates check constraint/,
+  },
+  'a partition key without a partition for a row': {
+    base: PARTITIONS,
+    conflict: /^check p no partition of relation "p" found for row/,
+  },
+  'a partition key that would move a referenced row': {
+    base: `${PARTITIONS}; CREATE TABLE p_new PARTITION OF p DEFAULT;
+      ALTER TABLE p_old ADD UNIQUE (id); CREATE TABLE child (id int REFERENCES p_old (id))`,
+    conflict: /^check p the partition constraint is violated by 1 row/,
+  },
+};
+
+/** Foreign keys are checked only if all else succeeds. */
+export const ORPHANED: Readonly<Record<string, RejectedCase>> = {
+  'a foreign key from a generated column': {
+    base: `CREATE TABLE keys (k text PRIMARY KEY); INSERT INTO keys VALUES ('a.a'), ('b.b'), ('aa'); ${GENERATED} REFERENCES keys`,
+    conflict: /^foreign_key t .* has no row with \(k\) = \(bb\)/,
+  },
+  'a foreign key to a generated column': {
+    base: `${GENERATED} UNIQUE; CREATE TABLE child (k text REFERENCES t (k)); INSERT INTO child VALUES ('a.a')`,
+    conflict: /^foreign_key child .* has no row with \(k\) = \(a\.a\)/,
+  },
+};

@@ -1,0 +1,123 @@
+/** After a merge, derived data agrees with what it is computed from. Three databases of a stock Postgres are the sides. */
+import assert from 'node:assert/strict';
+import { after, before, describe, test } from 'node:test';
+import { corruptIndexesOf } from '../../../test/harness/schema-contents.ts';
+import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
+import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
+import { OWN_PATH } from '../core/owners-path.ts';
+import { readCells } from '../core/tables.ts';
+import { mergeDatabases } from '../merge-databases.ts';
+import { type DerivedCase, MERGED, ORPHANED, REJECTED, REPLACE, START } from './derived-cases.test-data.ts';
+
+const postgres = new VanillaPostgres(Number(process.env['STRATA_TEST_PG_VERSION'] || 17));
+before(async () => {
+  await postgres.initdb();
+  await postgres.start({ fsync: 'off', autovacuum: 'off', jit: 'off', max_locks_per_transaction: '256' });
+});
+after(() => postgres[Symbol.asyncDispose]());
+
+/** Returns the rows of the last statement, which must be a single one. */
+async function run(database: string, ...statements: readonly string[]): Promise<string> {
+  const client = await postgres.connect(database);
+  try {
+    for (const text of statements.slice(0, -1))
+      await client.query(text).catch((error: Error) => assert.fail(`${error.message}: ${text}`));
+    return (await readCells(client, statements.at(-1)!)).map((row) => row.join('|')).join(' ');
+  } finally {
+    await client.end();
+  }
+}
+
+const inSchema = (at: number, text: string): string => `SET search_path = s${at}; ${text.replaceAll('$s', `s${at}`)}`;
+
+async function createSides(name: string, cases: readonly DerivedCase[]): Promise<void> {
+  const runEach = (side: string, textsOf: (each: DerivedCase) => string | readonly string[]) =>
+    run(
+      `${name}_${side}`,
+      ...cases.flatMap((each, at) => [textsOf(each)].flat().map((text) => inSchema(at, text))),
+      'ANALYZE pg_class, pg_attribute, pg_depend, pg_type, pg_proc, pg_namespace',
+    );
+  await run('postgres', `CREATE DATABASE ${name}_base`);
+  await runEach('base', ({ base = '' }) => `CREATE SCHEMA $s; ${START}; ${base}`);
+  for (const side of ['theirs', 'ours']) await run('postgres', `CREATE DATABASE ${name}_${side} TEMPLATE ${name}_base`);
+  await runEach('theirs', ({ theirs = REPLACE }) => theirs);
+  await runEach('ours', ({ ours = '' }) => ours);
+}
+
+async function merge(name: string, options: Partial<RowMerge> = {}): Promise<MergeOutcome> {
+  const side = (which: string) => ({
+    databases: [name],
+    open: async () => {
+      const client = await postgres.connect(`${name}_${which}`);
+      await client.query(OWN_PATH);
+      return client;
+    },
+  });
+  const merged = {
+    ...{ database: name, comparison: { changed: 'unknown', isBase: true }, isTargetOfBase: true },
+    ...{ settled: new Map(), rules: new Map(), base: side('base'), theirs: side('theirs'), ...options },
+  };
+  return (await mergeDatabases(side('ours'), [merged], { isPreview: false, willCommit: () => {} }))[0]!;
+}
+
+describe('a merge leaves nothing stale', () => {
+  let outcome: MergeOutcome;
+  let corrupt: readonly string[];
+  before(async () => {
+    await createSides('merged', Object.values(MERGED));
+    outcome = await merge('merged');
+    assert.deepEqual(outcome.conflicts, []);
+    corrupt = await corruptIndexesOf(await postgres.connect('merged_ours'));
+  });
+
+  for (const [at, [name, { sees, notes = /^$/, isUnaffected }]] of Object.entries(MERGED).entries()) {
+    test(name, async () => {
+      const schema = new RegExp(`\\bs${at}\\b`, 'g');
+      const own = (lines: readonly string[]): string =>
+        lines
+          .filter((line) => line.match(schema))
+          .join('\n')
+          .replaceAll(schema, '$$s');
+      assert.equal(own(corrupt), '');
+      assert.match(own(outcome.notes), notes);
+      if (isUnaffected) assert.equal(own(outcome.warnings!.map(({ message }) => message)), '');
+      if (sees === undefined) return;
+      const query = sees[0].replaceAll('$s', `s${at}`);
+      assert.equal(await run('merged_ours', inSchema(at, 'SET enable_seqscan = off'), query), sees[1]);
+    });
+  }
+});
+
+for (const [database, cases] of Object.entries({ rejected: REJECTED, orphaned: ORPHANED })) {
+  describe(`rows that a changed object leaves ${database} are conflicts`, () => {
+    let outcome: MergeOutcome;
+    before(async () => {
+      await createSides(database, Object.values(cases));
+      outcome = await merge(database, { prefer: 'ours' });
+    });
+
+    for (const [at, [name, { conflict }]] of Object.entries(cases).entries()) {
+      test(name, () => {
+        const own = outcome.conflicts.filter(({ schema }) => schema === `s${at}`);
+        assert.equal(own.length, 1, JSON.stringify(own));
+        assert.match(`${own[0]!.kind} ${own[0]!.table} ${own[0]!.message}`, conflict);
+      });
+    }
+  });
+}
+
+test('a failed merge renames no label, and the next one can accept rows that violate a check', async () => {
+  await createSides('retried', [
+    REJECTED['a check constraint']!,
+    MERGED['a new label with the former name of another']!,
+  ]);
+  const labels = () => run('retried_ours', 'SELECT enum_range(NULL::s1.tier)');
+  const { conflicts } = await merge('retried');
+  assert.equal(conflicts.length, 1);
+  assert.match(await labels(), /^\{basic,pro,plus,strata_pending_\w+\}$/);
+
+  const outcome = await merge('retried', { settled: new Map([[conflicts[0]!.id, { take: 'ours' }]]) });
+  assert.deepEqual(outcome.conflicts, []);
+  assert.match(outcome.notes.join('\n'), /s0\.t: check constraint t_a_check is violated by 1 row/);
+  assert.equal(await labels(), '{basic,old_pro,plus,pro}');
+});

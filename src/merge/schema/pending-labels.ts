@@ -1,0 +1,47 @@
+/**
+ * New enum labels are committed before the rest of the merge, and renames are not. So a new label cannot have its name
+ * yet if the source freed that name by a rename. It is committed under a pending name that derives from its own, and the
+ * merge renames it. After a failed merge, the next one finds it by that name.
+ */
+import type { Client } from 'pg';
+import type { MergedSides } from '../core/open-merge.ts';
+import { readCells } from '../core/tables.ts';
+import type { Renaming } from '../diff/align-names.ts';
+
+const PREFIX = 'strata_pending_';
+const PENDING_NAME = `'${PREFIX}' || left(encode(sha256(convert_to(enumlabel, 'UTF8')), 'hex'), 16)`;
+const WITH_TYPES = `pg_enum e JOIN pg_type t ON t.oid = enumtypid JOIN pg_namespace n ON n.oid = typnamespace`;
+const TYPE_NAME = `format('%I.%I', nspname, typname)`;
+const renaming = (from: string, to: string): string =>
+  `format('ALTER TYPE %s RENAME VALUE %L TO %L', ${TYPE_NAME}, ${from}, ${to})`;
+
+const PENDING = `SELECT ${TYPE_NAME}, enumlabel FROM ${WITH_TYPES} WHERE starts_with(enumlabel::text, '${PREFIX}')`;
+/** `$1` and `$2` are the types and the pending names. */
+const WANTED = `SELECT ${TYPE_NAME}, enumlabel, ${renaming(PENDING_NAME, 'enumlabel')}, ${renaming('enumlabel', PENDING_NAME)}
+  FROM ${WITH_TYPES} WHERE (${TYPE_NAME}, ${PENDING_NAME}) IN (SELECT * FROM unnest($1::text[], $2::text[]))`;
+const IS_TAKEN = `SELECT FROM ${WITH_TYPES} WHERE ${TYPE_NAME} = $1 AND enumlabel = $2`;
+const LABELS = `SELECT e.oid, enumtypid || ' ' || enumlabel, ${renaming('enumlabel', PENDING_NAME)} FROM ${WITH_TYPES}`;
+
+/** Gives the target's pending labels the names that they have in the source. Call it when names are aligned. */
+export async function namePendingLabels({ theirs, ours }: MergedSides): Promise<Renaming[]> {
+  const pending = await readCells(ours, PENDING);
+  if (pending.length === 0) return [];
+  const wanted = await readCells(theirs, WANTED, [pending.map(([type]) => type), pending.map(([, label]) => label)]);
+  const done: Renaming[] = [];
+  for (const [type, label, statement, reverse] of wanted) {
+    if ((await ours.query(IS_TAKEN, [type, label])).rowCount !== 0) continue;
+    await ours.query(statement!);
+    done.push({ statement: statement!, reverse: reverse! });
+  }
+  return done;
+}
+
+/** Runs `work`, which renames and adds labels. Then each new label that has taken the name of another gets its pending name. */
+export async function withPendingLabels(client: Client, work: () => Promise<unknown>): Promise<void> {
+  const before = new Map((await readCells(client, LABELS)).map(([oid, place]) => [oid, place]));
+  await work();
+  const taken = new Set(before.values());
+  for (const [oid, place, statement] of await readCells(client, LABELS)) {
+    if (!before.has(oid) && taken.has(place)) await client.query(statement!);
+  }
+}
