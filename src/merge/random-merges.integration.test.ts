@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
-import { contentsOf, differenceOf } from '../../test/harness/schema-contents.ts';
+import { contentsOf, corruptIndexesOf, differenceOf } from '../../test/harness/schema-contents.ts';
 import { amcheck, VanillaPostgres } from '../../test/harness/vanilla.ts';
 import { rounds } from '../../test/extent.ts';
 import type { MergeOutcome, RowMerge, Settlement } from '../api/row-comparison.ts';
@@ -76,7 +76,10 @@ async function merge(
     ...{ database: 'all', comparison: { changed: 'nobody knows', isBase: true }, isTargetOfBase: true },
     ...{ settled: new Map<string, Settlement>(), rules: new Map(), base: side(base), theirs: side(theirs), ...options },
   };
-  return (await mergeDatabases(side(ours), [merged], { isPreview, willCommit: () => {} }))[0]!;
+  const [outcome] = await mergeDatabases(side(ours), [merged], { isPreview, willCommit: () => {} });
+  const client = await postgres.connect(ours);
+  assert.deepEqual(await corruptIndexesOf(client).finally(() => client.end()), [], `${theirs} into ${ours}`);
+  return outcome!;
 }
 
 /** Without a conflict. */

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import { rounds } from '../../test/extent.ts';
-import { contentsOf, differenceOf } from '../../test/harness/schema-contents.ts';
+import { contentsOf, corruptIndexesOf, differenceOf } from '../../test/harness/schema-contents.ts';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
 import { mergeDatabases } from './merge-databases.ts';
 import type { RandomSchema } from './testing/random-schemas.test-data.ts';
@@ -62,6 +62,7 @@ async function migrate(
 
 async function read(database: string): Promise<Map<string, string[]>> {
   const client = await postgres.connect(database);
+  assert.deepEqual(await corruptIndexesOf(client), [], database);
   const contents = await contentsOf(client).finally(() => client.end());
   return new Map(Array.from(contents, ([name, lines]) => [name, withoutLinkIds(lines)]));
 }

@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import type { Client } from 'pg';
 import { rounds, unlessAll } from '../../../test/extent.ts';
 import { changedPagesOf, ClusterCopies } from '../../../test/harness/cluster-copies.ts';
-import { contentsOf } from '../../../test/harness/schema-contents.ts';
+import { contentsOf, corruptIndexesOf } from '../../../test/harness/schema-contents.ts';
 import type { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import type { ChangedPages, MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
 import { mergeDatabases } from '../merge-databases.ts';
@@ -72,6 +72,7 @@ async function merge({ database, prefer }: History, { base, theirs, ours }: Side
   const end = { isPreview: false, willCommit: () => {} };
   const [outcome] = await mergeDatabases(side(ours), [{ ...asked, base: side(base), theirs: side(theirs) }], end);
   const client = await ours.connect(database);
+  assert.deepEqual(await corruptIndexesOf(client), [], database);
   return { outcome: outcome!, contents: await contentsOf(client).finally(() => client.end()) };
 }
 

@@ -84,11 +84,27 @@ export function randomSchema(seed: number): RandomSchema {
       const table = dice.one(tables);
       return !hasOnlyRows && dice.roll(3) === 0 ? schemaChange(dice, table, side) : rowChange(dice, table, side);
     }).flat();
-  return {
-    name,
-    base: [`CREATE SCHEMA ${name}`, ...tables.flatMap((table, at) => makeTable(dice, table, tables.slice(0, at)))],
-    changes: [change(0), change(1)],
-  };
+  const base = [`CREATE SCHEMA ${name}`, ...tables.flatMap((table, at) => makeTable(dice, table, tables.slice(0, at)))];
+  const changes = [change(0), change(1)];
+  if (dice.roll(4) === 0) {
+    base.push(...derivedIndex(dice, name, tables[0]!));
+    for (const side of changes) if (dice.roll(2) === 0) side.push(`${innerFunction(dice)}; REINDEX TABLE t0`);
+  }
+  return { name, base, changes };
+}
+
+/** An index that depends on `inner_key()` through a string body. */
+function derivedIndex(dice: Dice, schema: string, { name, key, columns }: RandomTable): string[] {
+  const value = `outer_key(${(key[0] ?? columns[0]!).name}::text)`;
+  return [
+    innerFunction(dice),
+    `CREATE FUNCTION outer_key(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN ${schema}.inner_key($1); END'`,
+    `CREATE INDEX derived ON ${name} ${dice.one([`(${value})`, `((1)) WHERE ${value} < '8'`])}`,
+  ];
+}
+
+function innerFunction(dice: Dice): string {
+  return `CREATE OR REPLACE FUNCTION inner_key(text) RETURNS text IMMUTABLE RETURN md5($1 || '${dice.roll(9)}')`;
 }
 
 function randomTable(dice: Dice, name: string): RandomTable {

@@ -20,7 +20,7 @@ import { rounds, testsAll, unlessAll } from '../../extent.ts';
 import { discardingSchemas, type StoredValues, storedValuesOf } from './discarded-values.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 import { TestPlatform } from '../../harness/platform.ts';
-import { contentsOf, differenceOf } from '../../harness/schema-contents.ts';
+import { contentsOf, corruptIndexesOf, differenceOf } from '../../harness/schema-contents.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const SCHEMAS = rounds(0, 200);
@@ -131,6 +131,7 @@ class Batch {
 /** Without what only ever goes on: where sequences are, and new labels of the enum. */
 async function read(branch: string): Promise<Map<string, string[]>> {
   const client = await platform.connect(await branches.uri(branch));
+  assert.deepEqual(await corruptIndexesOf(client), [], branch);
   const contents = await contentsOf(client).finally(() => client.end());
   const steady = (line: string) =>
     line.startsWith('e ') ? line.replaceAll(/ 1\d/g, '') : line.replace(/ at( \d+)?/, '');
