@@ -23,6 +23,7 @@
 
 static struct {
 	int reassign_owned, create_event_trigger, alter_event_trigger, create_publication, alter_publication, load, create_extension, alter_extension;
+	int alter_wrapper;
 } tags;
 
 /* ALTER … OWNER TO is a kind of statement of its own, whose number each major has anew. */
@@ -100,20 +101,26 @@ static void open_extension(const char *name)
 	Oid group = is_one ? get_role_oid(OWNER_GROUP, true) : 0, extension = group == 0 ? 0 : get_extension_oid(name, true);
 	if (extension == 0)
 		return;
-	char query[4096];
+	char query[8192];
 	snprintf(query, sizeof query,
 	         "WITH opened AS (UPDATE pg_catalog.pg_proc SET proacl = " ADDED("proacl", "f", "proowner", "EXECUTE", "false") /* */
 	         " WHERE NOT pg_catalog.has_function_privilege(%1$u::pg_catalog.oid, oid, 'EXECUTE') AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1255") /* */
-	         " RETURNING oid, proacl) UPDATE pg_catalog.pg_init_privs SET initprivs = proacl FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid"
+	         " RETURNING oid, proowner) UPDATE pg_catalog.pg_init_privs SET initprivs = " /* */
+	         ADDED("initprivs", "f", "proowner", "EXECUTE", "false") /* */
+	         " FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid"
 	         " AND classoid OPERATOR(pg_catalog.=) 1255::pg_catalog.oid;"
 	         "WITH opened AS (UPDATE pg_catalog.pg_foreign_data_wrapper SET fdwacl = " ADDED("fdwacl", "F", "fdwowner", "USAGE", "false") /* */
 	         " WHERE NOT pg_catalog.has_foreign_data_wrapper_privilege(%1$u::pg_catalog.oid, oid, 'USAGE') AND oid OPERATOR(pg_catalog.=) ANY " /* */
-	         OF_EXTENSION("2328") " RETURNING oid, fdwacl) INSERT INTO pg_catalog.pg_init_privs SELECT oid, 2328, 0, 'e', fdwacl FROM opened;"
+	         OF_EXTENSION("2328") " RETURNING oid, fdwowner)"
+	         " INSERT INTO pg_catalog.pg_init_privs SELECT oid, 2328, 0, 'e', " /* */
+	         ADDED("NULL", "F", "fdwowner", "USAGE", "false") " FROM opened;"
 	         "WITH opened AS (UPDATE pg_catalog.pg_class SET relacl = pg_catalog.array_append(relacl,"
 	         " pg_catalog.format('" OWNER_GROUP "=awd/%%s', relowner::pg_catalog.regrole)::pg_catalog.aclitem)"
 	         " WHERE relname OPERATOR(pg_catalog.=) 'spatial_ref_sys' AND NOT pg_catalog.aclcontains(relacl, pg_catalog.makeaclitem(%1$u, relowner, 'INSERT', false))"
 	         " AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1259") /* */
-	         " RETURNING oid, relacl) UPDATE pg_catalog.pg_init_privs SET initprivs = relacl FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid"
+	         " RETURNING oid, relacl[pg_catalog.cardinality(relacl)] AS added)"
+	         " UPDATE pg_catalog.pg_init_privs SET initprivs = pg_catalog.array_append(initprivs, added)"
+	         " FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid"
 	         " AND classoid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid;"
 	         "WITH opened AS (UPDATE pg_catalog.pg_namespace SET nspacl = " ADDED("nspacl", "n", "nspowner", "USAGE", "true") /* */
 	         " WHERE nspacl IS NULL AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("2615") /* */
@@ -233,6 +240,27 @@ static void reassign(const ReassignOwnedStmt *statement, Oid user, int context)
 	}
 }
 
+static void set_superuser(Oid role, bool is_superuser)
+{
+	char query[160];
+	snprintf(query, sizeof query,
+	         "UPDATE pg_catalog.pg_authid SET rolsuper = %s WHERE oid OPERATOR(pg_catalog.=) %u::pg_catalog.oid",
+	         is_superuser ? "true" : "false", role);
+	execute(query);
+}
+
+/*
+ * Postgres gives a foreign-data wrapper only to a superuser. After an import, a project owner can have one, and
+ * pg_upgrade has to restore that. Returns the role that must be a superuser during the statement, or 0.
+ */
+static Oid restored_wrapper_owner(const void *statement)
+{
+	if (GetSessionUserId() != BOOTSTRAP_SUPERUSERID || !superuser() || !is_change_of_owner(statement))
+		return 0;
+	Oid owner = get_rolespec_oid(((const AlterOwnerStmt *)statement)->newowner, true);
+	return owner != 0 && is_owner(owner) ? owner : 0;
+}
+
 static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters, void *environment, void *receiver,
                        void *completion)
 {
@@ -244,12 +272,20 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		tags.create_extension = GetCommandTagEnum("CREATE EXTENSION");
 		tags.alter_extension = GetCommandTagEnum("ALTER EXTENSION");
 		tags.reassign_owned = GetCommandTagEnum("REASSIGN OWNED");
+		tags.alter_wrapper = GetCommandTagEnum("ALTER FOREIGN DATA WRAPPER");
 		tags.load = GetCommandTagEnum("LOAD");
 	}
 	int tag = CreateCommandTag(planned);
 	if (tag == tags.create_extension || tag == tags.alter_extension) {
 		standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
 		open_extension(((CreateExtensionStmt *)utility_of(planned).statement)->extname);
+		return;
+	}
+	Oid wrapper_owner = tag == tags.alter_wrapper ? restored_wrapper_owner(utility_of(planned).statement) : 0;
+	if (wrapper_owner != 0) {
+		set_superuser(wrapper_owner, true);
+		standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
+		set_superuser(wrapper_owner, false);
 		return;
 	}
 	if (tag != tags.create_event_trigger && tag != tags.alter_event_trigger && tag != tags.create_publication && tag != tags.alter_publication &&
