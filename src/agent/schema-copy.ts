@@ -15,13 +15,16 @@ import type { DumpEntry } from '../pg-tools/restore-item.ts';
 import { readScript } from '../pg-tools/restore/sql-script.ts';
 import { ADMIN_DATABASE, OWNER_GROUP } from '../compute/admin/admin.ts';
 import { withAdminSession } from '../compute/admin/admin-sessions.ts';
-import { readExtensionOwners, restoreExtensionOwners } from '../compute/admin/extension-owners.ts';
+import { readExtensionOwners, restoreOwners } from '../compute/admin/extension-owners.ts';
+import { copyDatabasePrivileges, copyMemberships, copyParameterPrivileges } from '../compute/admin/grant-copy.ts';
 import type { Compute } from '../compute/compute.ts';
 import { actAs, type UsersRights } from '../merge/core/users-rights.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 import { dumpDatabase, dumpSchema } from './database-schema.ts';
 
 const BEGINNING_MAX = 200;
+/** pg_dump writes this for every server, although Postgres before 17 lacks the setting. */
+const NO_TRANSACTION_TIMEOUT = Buffer.from('SET transaction_timeout = 0');
 /** Runs nothing of users', and may need more rights than they have today: whoever owns a table may have lost the right to make one there. */
 const IS_FOR_SUPERUSER =
   /^(?:(?:RE)?SET SESSION AUTHORIZATION|GRANT|REVOKE|COMMENT|ALTER DEFAULT PRIVILEGES|(?:CREATE|ALTER) (?:PUBLICATION|SUBSCRIPTION|EVENT TRIGGER)|CREATE (?:EXTENSION|SCHEMA|SERVER|USER MAPPING)|ALTER [^]* OWNER TO (?:\w+|"(?:[^"]|"")+")$)(?!\w)/;
@@ -33,7 +36,7 @@ export async function copySchema(from: Compute, to: Compute, rights: UsersRights
       await copyRoles(there, here);
       const role = await rights.makeRole(here);
       for (const database of await databasesOf(there, withData)) {
-        await copyDatabase(from, to, here, database, role, withData);
+        await copyDatabase(from, to, there, here, database, role, withData);
       }
       await rights.dropRoles((database = ADMIN_DATABASE) => to.openSession(database));
     }),
@@ -70,13 +73,12 @@ async function copyRoles(there: Client, here: Client): Promise<void> {
        FROM pg_authid AS a WHERE oid >= $1 AND rolname <> $2 ORDER BY oid`,
     [FIRST_NORMAL_OID, OWNER_GROUP],
   );
-  for (const { name, attributes, verifier, valid_until: validUntil, comment, settings } of roles) {
+  for (const { name, attributes, verifier, valid_until: validUntil, comment } of roles) {
     const role = `ROLE ${escapeIdentifier(name)}`;
     const until = validUntil === null ? '' : ` VALID UNTIL ${escapeLiteral(validUntil)}`;
     await here.query(`CREATE ${role} ${attributes}${until}`);
     if (verifier !== null) await here.query(`ALTER ${role} PASSWORD ${escapeLiteral(verifier)}`);
     if (comment !== null) await here.query(`COMMENT ON ${role} IS ${escapeLiteral(comment)}`);
-    for (const config of settings) await here.query(settingStatement(role, config).sql);
   }
   // It marks an imported cluster as adopted.
   const group = await there.query<{ sql: string }>(
@@ -84,26 +86,18 @@ async function copyRoles(there: Client, here: Client): Promise<void> {
     [OWNER_GROUP],
   );
   for (const { sql } of group.rows) await here.query(sql);
-  for (const grant of await membershipsOf(there)) await here.query(grant);
-}
-
-/** As statements. Who granted them is the platform's role here. */
-async function membershipsOf(client: Client): Promise<string[]> {
-  // From 16 on a membership has three options; before, it has one.
-  const { rows } = await client.query<{ role: string; member: string; options: Readonly<Record<string, boolean>> }>(
-    `SELECT role.rolname AS role, member.rolname AS member, json_object_agg(key, value::boolean ORDER BY value::boolean) AS options
-       FROM pg_auth_members AS m JOIN pg_roles AS role ON role.oid = roleid JOIN pg_roles AS member ON member.oid = m.member,
-            json_each_text(row_to_json(m)) WHERE key LIKE '%\\_option' AND member.oid >= $1 AND (member.rolname <> $2 OR role.oid >= $1) GROUP BY 1, 2 ORDER BY 1, 2`,
-    [FIRST_NORMAL_OID, OWNER_GROUP],
-  );
-  return rows.map(({ role, member, options }) => {
-    const said = Object.entries(options).map(
-      ([name, value]) => `${name.replace('_option', '').toUpperCase()} ${value}`,
-    );
-    const grant = `GRANT ${escapeIdentifier(role)} TO ${escapeIdentifier(member)}`;
-    if (said.length > 1) return `${grant} WITH ${said.join(', ')}`;
-    return options['admin_option'] ? `${grant} WITH ADMIN OPTION` : grant;
-  });
+  await copyMemberships(there, here);
+  await copyParameterPrivileges(there, here);
+  // A setting can name another role.
+  for (const { name, settings } of roles) {
+    for (const config of settings) {
+      const setting = settingStatement(`ROLE ${escapeIdentifier(name)}`, config);
+      await here.query(setting.sql).catch((error: Error) => {
+        const message = `could not copy the setting ${setting.name} of role ${name}: ${error.message}`;
+        throw new StrataError('conflict', message, { cause: error });
+      });
+    }
+  }
 }
 
 interface Database {
@@ -124,6 +118,7 @@ async function databasesOf(client: Client, withTemplate: boolean): Promise<reado
 async function copyDatabase(
   from: Compute,
   to: Compute,
+  sourceAdmin: Client,
   admin: Client,
   { name, owner }: Database,
   role: string,
@@ -140,6 +135,7 @@ async function copyDatabase(
     for await (const item of readScript((withData ? dumpDatabase : dumpSchema)(from, name))) {
       if (item.kind === 'entry') ({ entry } = item);
       if (item.kind !== 'statement' && item.kind !== 'copy') continue;
+      if (to.spec.pgVersion < 17 && item.sql.equals(NO_TRANSACTION_TIMEOUT)) continue;
       await make(client, item.sql, role, item.kind === 'copy' ? item.data : undefined).catch((error: Error) => {
         const what = entry === undefined ? item.sql.toString('utf8', 0, BEGINNING_MAX) : `${entry.kind} ${entry.name}`;
         const kind = from.spec.pgVersion === to.spec.pgVersion ? 'schema-only' : `Postgres ${to.spec.pgVersion}`;
@@ -149,7 +145,8 @@ async function copyDatabase(
     }
   });
   const extensions = await withSession(from, name, readExtensionOwners);
-  if (extensions.length > 0) await withSession(to, name, (client) => restoreExtensionOwners(client, extensions));
+  await withSession(to, name, (client) => restoreOwners(client, extensions));
+  await copyDatabasePrivileges(sourceAdmin, admin, name);
   // At the end, as settings might keep us out.
   const made = await withSession(to, name, propertiesOf);
   const [refused] = await execute(admin, differentStatements(properties, made, name));

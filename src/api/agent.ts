@@ -195,6 +195,12 @@ export interface UpgradeInventory extends Pick<
   readonly closedDatabases: readonly string[];
   readonly extensions: readonly { readonly name: string; readonly database: string; readonly owner: string }[];
   readonly unloggedTables: readonly string[];
+  /** The settings of roles and databases. An agent of an earlier release omits this field and the following ones. */
+  readonly settings?: readonly { readonly name: string; readonly value: string; readonly holders: readonly string[] }[];
+  /** Each as `member in owner`. */
+  readonly membersOfOwners?: readonly string[];
+  /** Roles that are not project owners, but have CREATEROLE, or ADMIN on a role that has other members. */
+  readonly otherRoleManagers?: readonly string[];
 }
 
 export interface UncomparedRows {

@@ -8,7 +8,7 @@
  *
  * Then, over connections of the platform's role (adoptCluster):
  * - Every other superuser ceases to be one. They and the heir get an owner's rights (OWNER_GROUP), and so does the project's owner, who also becomes a
- *   member of all roles there are.
+ *   member of all roles there are. Owners can revoke the memberships that superusers granted (role-administration.ts).
  * - Nobody is left a member of the roles that reach the server's files and programs, nor with rights on built-in functions beyond the usual ones.
  * - What users made and the bootstrap superuser owned becomes the heir's, in each database.
  *
@@ -22,7 +22,9 @@ import { StrataError } from '../../base/errors.ts';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { ADMIN_DATABASE, createOwner, createOwnerGroup, OWNER_GROUP, SERVER_ROLES, setPassword } from './admin.ts';
+import { restoreDependentOwners } from './extension-owners.ts';
 import { reassignOwned } from './reassign-owned.ts';
+import { grantUnlessCircular, letOwnersManageRoles } from './role-administration.ts';
 import { ADMIN_ROLE } from '../process/settings.ts';
 import { runSingleUser, type SingleUserOptions } from '../process/single-user.ts';
 
@@ -114,16 +116,24 @@ export async function adoptCluster(options: AdoptOptions): Promise<AdoptionRepor
     const owners = await demoteSuperusers(client, heir);
     if (owners.length > 0)
       notes.push(`these roles are no longer superusers and have the privileges of a project owner: ${list(owners)}`);
+    if (pgVersion >= 16) notes.push(...(await revokeLimitedMemberships(client, owners)));
     if (!(await setPassword(client, owner))) await createOwner(client, owner);
     await grantOwnersRights(client, [...new Set([...owners, ownerName])]);
+    if (pgVersion >= 16) await letOwnersManageRoles(client);
     notes.push(...(await checkRoles(client, ownerName)));
     const databases = await listDatabases(client);
     const taken = databases.filter(({ ownerOid, name }) => ownerOid === '10' && name !== ADMIN_DATABASE);
     for (const { name } of taken) {
       await client.query(`ALTER DATABASE ${escapeIdentifier(name)} OWNER TO ${escapeIdentifier(heir ?? ownerName)}`);
     }
-    for (const { name } of databases) {
-      notes.push(...(await adoptDatabase(options, name, heir ?? ownerName)).map((note) => `database ${name}: ${note}`));
+    for (const { name, isClosed } of databases) {
+      // An owner could open a closed database later, and call the superuser's functions in it.
+      const allow = `ALTER DATABASE ${escapeIdentifier(name)} ALLOW_CONNECTIONS`;
+      if (isClosed) await client.query(`${allow} true`);
+      const found = await adoptDatabase(options, name, heir ?? ownerName).finally(async () => {
+        if (isClosed) await client.query(`${allow} false`);
+      });
+      notes.push(...found.map((note) => `database ${name}: ${note}`));
     }
     await client.query(`COMMENT ON ROLE ${OWNER_GROUP} IS '${ADOPTED}'`);
     return { notes };
@@ -166,7 +176,29 @@ async function demoteSuperusers(client: Client, heir: string | undefined): Promi
   return heir === undefined ? names : [heir, ...names];
 }
 
-/** Before 16 CREATEROLE is power over all other roles; from then on it must be given for each. */
+/**
+ * Without the SET option, a member of a superuser had none of a superuser's powers. An owner's privileges are
+ * inherited, and ADMIN on an owner can be used, so such a member would gain them.
+ */
+async function revokeLimitedMemberships(client: Client, superusers: readonly string[]): Promise<string[]> {
+  const { rows } = await client.query<{ role: string; member: string; grantor: string }>(
+    `WITH former AS (SELECT oid FROM pg_roles WHERE rolname = ANY ($1))
+     SELECT roleid::regrole::text AS role, member::regrole::text AS member, grantor::regrole::text AS grantor
+       FROM pg_auth_members
+      WHERE EXISTS (SELECT FROM former WHERE inherit_option AND pg_has_role(roleid, former.oid, 'USAGE')
+                                          OR admin_option AND roleid = former.oid)
+        AND NOT EXISTS (SELECT FROM former WHERE pg_has_role(member, former.oid, 'SET'))`,
+    [superusers],
+  );
+  for (const { role, member, grantor } of rows) {
+    await client.query(`REVOKE ${role} FROM ${member} GRANTED BY ${grantor} CASCADE`);
+  }
+  return rows.map(
+    ({ role, member }) =>
+      `${member} is no longer a member of ${role}, because it would gain the privileges of a project owner`,
+  );
+}
+
 async function grantOwnersRights(client: Client, owners: readonly string[]): Promise<void> {
   for (const owner of owners) {
     const name = escapeIdentifier(owner);
@@ -179,22 +211,11 @@ async function grantOwnersRights(client: Client, owners: readonly string[]): Pro
   );
   // Membership goes one way only. So first among owners, each a member of those before it, and the last of them, the project's, of all; then the rest.
   for (const [i, owner] of owners.entries()) {
-    for (const earlier of owners.slice(0, i)) await grantMembership(client, earlier, owner);
+    for (const earlier of owners.slice(0, i)) await grantUnlessCircular(client, earlier, owner);
   }
   for (const { rolname } of rows.filter((role) => !owners.includes(role.rolname))) {
-    for (const owner of owners) await grantMembership(client, rolname, owner);
+    for (const owner of owners) await grantUnlessCircular(client, rolname, owner);
   }
-}
-
-async function grantMembership(client: Client, role: string, member: string): Promise<void> {
-  const grant = `GRANT ${escapeIdentifier(role)} TO ${escapeIdentifier(member)} WITH ADMIN OPTION`;
-  await client.query(grant).catch(ignoreCycle);
-}
-
-/** `role "a" is a member of role "b"`: the other way round it cannot be. */
-function ignoreCycle(error: unknown): void {
-  const { code } = error as { code?: string };
-  if (code !== '0LP01' && code !== '42P17') throw error;
 }
 
 async function checkRoles(client: Client, ownerName: string): Promise<string[]> {
@@ -249,13 +270,16 @@ async function checkLocaleSettings(client: Client): Promise<string[]> {
 interface DatabaseFound {
   readonly name: string;
   readonly ownerOid: string;
+  readonly isClosed: boolean;
 }
 
+/** A connection limit of -2 marks an interrupted DROP DATABASE. */
 async function listDatabases(client: Client): Promise<DatabaseFound[]> {
-  const { rows } = await client.query<{ datname: string; datdba: string }>(
-    `SELECT datname, datdba::text FROM pg_database WHERE datallowconn AND datname <> 'template0' ORDER BY oid`,
+  const { rows } = await client.query<DatabaseFound>(
+    `SELECT datname AS name, datdba::text AS "ownerOid", NOT datallowconn AS "isClosed" FROM pg_database
+      WHERE datname <> 'template0' AND datconnlimit <> -2 ORDER BY oid`,
   );
-  return rows.map((row) => ({ name: row.datname, ownerOid: row.datdba }));
+  return rows;
 }
 
 async function adoptDatabase({ connect }: AdoptOptions, database: string, heir: string): Promise<string[]> {
@@ -268,6 +292,8 @@ async function adoptDatabase({ connect }: AdoptOptions, database: string, heir: 
   try {
     const notes = await restoreBuiltInRights(client);
     notes.push(...(await reassignOwned(client, heir)));
+    await restoreDependentOwners(client);
+    await openExtensions(client);
     if (database === ADMIN_DATABASE) {
       // It stays the platform's, but who kept tables there goes on.
       const name = escapeIdentifier(heir);
@@ -281,6 +307,12 @@ async function adoptDatabase({ connect }: AdoptOptions, database: string, heir: 
   } finally {
     await client.end();
   }
+}
+
+/** After CREATE EXTENSION, the shim grants owners what some extensions reserve for superusers (privileges/owner.c). */
+async function openExtensions(client: Client): Promise<void> {
+  const { rows } = await client.query<{ name: string }>('SELECT extname AS name FROM pg_extension');
+  for (const { name } of rows) await client.query(`CREATE EXTENSION IF NOT EXISTS ${escapeIdentifier(name)}`);
 }
 
 /** Somebody may have been let at pg_read_file and its like. */

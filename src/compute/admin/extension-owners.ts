@@ -1,9 +1,11 @@
 /**
  * No statement sets the owner of an extension, so dumps and pg_upgrade leave all extensions to the superuser that
- * restores them. Project owners could then neither update nor drop them.
+ * restores them. Project owners could then neither update nor drop them. The same holds for the trusted language of an
+ * extension, for a shell operator and, before Postgres 17, for the multirange type of a range type.
  */
 import type { Client } from 'pg';
 import type { UpgradeInventory } from '../../api/agent.ts';
+import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 
 type ExtensionOwners = UpgradeInventory['extensions'];
 
@@ -26,12 +28,31 @@ const RESTORE_EXTENSION_OWNERS = `
   INSERT INTO pg_shdepend (dbid, classid, objid, objsubid, refclassid, refobjid, deptype)
   SELECT database, 'pg_extension'::regclass, oid, 0, 'pg_authid'::regclass, owner, 'o' FROM restored`;
 
+const DEPENDENT_OWNERS = `
+  SELECT format('ALTER LANGUAGE %I OWNER TO %s', lanname, extowner::regrole) AS sql
+    FROM pg_language AS l JOIN pg_depend ON classid = l.tableoid AND objid = l.oid AND deptype = 'e'
+    JOIN pg_extension AS e ON e.oid = refobjid WHERE lanpltrusted AND lanowner = 10 AND extowner <> 10
+  UNION ALL
+  SELECT format('ALTER TYPE %s OWNER TO %s', multi.oid::regtype, single.typowner::regrole)
+    FROM pg_range JOIN pg_type AS single ON single.oid = rngtypid JOIN pg_type AS multi ON multi.oid = rngmultitypid
+   WHERE multi.typowner <> single.typowner AND current_setting('server_version_num')::int < 170000
+  UNION ALL
+  SELECT format('ALTER OPERATOR %s OWNER TO %s', shell.oid::regoperator, defined.oprowner::regrole)
+    FROM pg_operator AS defined JOIN pg_operator AS shell ON shell.oid IN (defined.oprcom, defined.oprnegate)
+   WHERE defined.oid >= ${FIRST_NORMAL_OID} AND shell.oprcode = 0 AND shell.oprowner <> defined.oprowner`;
+
 /** Of the client's database. */
 export async function readExtensionOwners(client: Client): Promise<ExtensionOwners> {
   return (await client.query<ExtensionOwners[number]>(EXTENSION_OWNERS)).rows;
 }
 
 /** In the client's database. A trusted extension that was created after `owners` was read goes to the database's owner. */
-export async function restoreExtensionOwners(client: Client, owners: ExtensionOwners): Promise<void> {
+export async function restoreOwners(client: Client, owners: ExtensionOwners): Promise<void> {
   await client.query(RESTORE_EXTENSION_OWNERS, [JSON.stringify(owners)]);
+  await restoreDependentOwners(client);
+}
+
+/** Gives each of those objects to the owner of the extension, operator or range type that created it. */
+export async function restoreDependentOwners(client: Client): Promise<void> {
+  for (const { sql } of (await client.query<{ sql: string }>(DEPENDENT_OWNERS)).rows) await client.query(sql);
 }

@@ -5,13 +5,35 @@ import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { openAdminSession, withAdminSession } from './admin-sessions.ts';
 import { ADMIN_DATABASE, type AdminAddress, OWNER_GROUP } from './admin.ts';
-import { readExtensionOwners, restoreExtensionOwners } from './extension-owners.ts';
+import { readExtensionOwners, restoreOwners } from './extension-owners.ts';
 import { renewOwnerRights } from './owner-rights.ts';
+import { letOwnersManageRoles, OWNERS } from './role-administration.ts';
 
 /** -2 marks an interrupted DROP DATABASE. */
 const IS_OPEN = 'datallowconn AND datconnlimit <> -2';
 
+/** Each role can have its own value of a string setting, so one value stands for all. */
+const SETTINGS = `
+  SELECT name, min(value) AS value, array_agg(holder ORDER BY holder) AS holders
+    FROM pg_db_role_setting LEFT JOIN pg_roles AS r ON r.oid = setrole
+         LEFT JOIN pg_database AS d ON d.oid = setdatabase,
+         concat_ws(' in ', 'role ' || rolname, 'database ' || datname) AS holder,
+         unnest(setconfig) AS config, substr(config, strpos(config, '=') + 1) AS value, pg_settings
+   WHERE lower(name) = lower(split_part(config, '=', 1))
+   GROUP BY name, CASE WHEN vartype <> 'string' THEN value END ORDER BY 1, 2`;
+
+const MEMBERS_OF_OWNERS = `SELECT format('%I in %I', r.rolname, owner.rolname) FROM pg_roles AS r, (${OWNERS}) AS owner
+  WHERE r.oid <> owner.oid AND NOT rolsuper AND pg_has_role(r.oid, owner.oid, 'MEMBER') ORDER BY 1`;
+
+const OTHER_ROLE_MANAGERS = `SELECT rolname::text FROM pg_roles AS r
+  WHERE NOT rolsuper AND rolname <> '${OWNER_GROUP}' AND oid NOT IN (SELECT oid FROM (${OWNERS}) AS owners)
+    AND (rolcreaterole OR EXISTS (SELECT FROM pg_auth_members AS own JOIN pg_auth_members AS other USING (roleid)
+      WHERE own.member = r.oid AND own.admin_option AND other.member <> r.oid)) ORDER BY 1`;
+
 const CLUSTER = `SELECT
+  (SELECT coalesce(json_agg(settings), '[]') FROM (${SETTINGS}) AS settings) AS settings,
+  ARRAY(${MEMBERS_OF_OWNERS}) AS "membersOfOwners",
+  ARRAY(${OTHER_ROLE_MANAGERS}) AS "otherRoleManagers",
   ARRAY(SELECT datname::text FROM pg_database WHERE NOT (${IS_OPEN}) AND datname <> 'template0' ORDER BY 1) AS "closedDatabases",
   ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'logical' ORDER BY 1) AS "logicalSlots",
   ARRAY(SELECT subname::text FROM pg_subscription WHERE subenabled ORDER BY 1) AS "enabledSubscriptions",
@@ -20,23 +42,18 @@ const CLUSTER = `SELECT
 const UNLOGGED_TABLES = `SELECT format('%I.%s', current_database(), oid::regclass) AS name FROM pg_class
   WHERE relkind = 'r' AND relpersistence = 'u' ORDER BY 1`;
 
-/** The oldest owner comes first, because a membership can go only one way. An existing one keeps its other options. */
-const ADMIN_GRANTS = `
-  SELECT format('GRANT %I TO %I WITH ADMIN TRUE', role.rolname, owner.rolname)
-      || CASE WHEN EXISTS (SELECT FROM pg_auth_members WHERE roleid = role.oid AND member = owner.oid)
-           THEN '' ELSE ', INHERIT FALSE, SET FALSE' END AS sql
-    FROM pg_roles AS owner, pg_roles AS role
-   WHERE owner.rolcreaterole AND NOT owner.rolsuper AND pg_has_role(owner.oid, '${OWNER_GROUP}', 'MEMBER')
-     AND role.oid >= ${FIRST_NORMAL_OID} AND NOT role.rolsuper AND role.rolname NOT IN (owner.rolname, '${OWNER_GROUP}')
-   ORDER BY owner.oid, role.oid`;
-const MEMBERSHIP_CYCLE = '0LP01';
-
-/** Even pg_upgrade 18 keeps no extended statistics. */
+/**
+ * pg_upgrade 18 keeps neither extended statistics nor those that an extension's type collects, as PostGIS' types do.
+ * The catalogs do not show the type of an index expression.
+ */
 const WITHOUT_STATISTICS = `
+  WITH custom AS (SELECT oid FROM pg_type WHERE typanalyze::oid >= ${FIRST_NORMAL_OID})
   SELECT c.oid::regclass::text AS name FROM pg_class AS c
    WHERE relkind IN ('r', 'm', 'p') AND relpersistence = 'p' AND c.oid >= ${FIRST_NORMAL_OID}
      AND (NOT EXISTS (SELECT FROM pg_statistic WHERE starelid = c.oid)
-       OR EXISTS (SELECT FROM pg_statistic_ext WHERE stxrelid = c.oid))`;
+       OR c.oid IN (SELECT stxrelid FROM pg_statistic_ext)
+       OR c.oid IN (SELECT attrelid FROM pg_attribute WHERE atttypid IN (TABLE custom))
+       OR c.oid IN (SELECT indrelid FROM pg_index WHERE indexprs IS NOT NULL AND EXISTS (TABLE custom)))`;
 
 type OfDatabase = Pick<UpgradeInventory, 'extensions' | 'unloggedTables'>;
 
@@ -65,17 +82,12 @@ export async function finishUpgrade(
   extensions: UpgradeInventory['extensions'],
 ): Promise<void> {
   await inEachDatabase(address, async (client) => {
-    await restoreExtensionOwners(client, extensions);
+    await restoreOwners(client, extensions);
     return [];
   });
   await withAdminSession(address, ADMIN_DATABASE, async (client) => {
-    // Before 16, CREATEROLE allows a role to manage all others. From 16 on, it also needs ADMIN on each.
-    for (const { sql } of from < 16 ? (await client.query<{ sql: string }>(ADMIN_GRANTS)).rows : []) {
-      await client.query(sql).catch((error: unknown) => {
-        if (!(error instanceof DatabaseError && error.code === MEMBERSHIP_CYCLE)) throw error;
-      });
-    }
     await renewOwnerRights(client, (database) => openAdminSession(address, database), to);
+    if (from < 16) await letOwnersManageRoles(client);
   });
 }
 

@@ -1,90 +1,143 @@
 /**
- * REASSIGN OWNED for the one role that Postgres refuses it for: the bootstrap superuser, whose objects it does not write down. What users made (oid
- * 16384 and above) in one database and that role owns becomes another role's; members of extensions, indexes, TOAST, row types and sequences of columns
- * follow what they belong to.
+ * Gives another role what the bootstrap superuser had in one database of an imported cluster: its objects, privileges,
+ * default privileges, policies and user mappings.
+ *
+ * REASSIGN OWNED rejects that role, because Postgres records no dependencies on it. So each object is recorded as a
+ * temporary role's, and that role's objects are reassigned. The catalogs say which kinds of objects have an owner, and
+ * Postgres changes each kind in its own way. Members of extensions remain the platform's, as they do in any project.
  */
-import { type Client, escapeIdentifier } from 'pg';
+import { randomBytes } from 'node:crypto';
+import { type Client, DatabaseError, escapeIdentifier } from 'pg';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
+import { ADMIN_ROLE } from '../process/settings.ts';
 
 const BATCH = 200;
 const LOCK_TIMEOUT_MS = 2_000;
 const LOCK_NOT_AVAILABLE = '55P03';
+const THIS_DATABASE = '(SELECT oid FROM pg_database WHERE datname = current_database())';
+const IS_USER_OBJECT = `oid >= ${FIRST_NORMAL_OID}`;
+/** Matches the grantee and the grantor of `grantee=privileges/grantor`. */
+const ADMIN_IN_ACL = `^${ADMIN_ROLE}(?==)|(?<=/)${ADMIN_ROLE}$`;
 
-/** Objects as ALTER names them: `<kind> <identity>`. */
-const OWNED = `
-  WITH owned AS (
-    SELECT 'TABLE' AS kind, 'pg_class'::regclass AS classid, c.oid FROM pg_class AS c
-     WHERE relowner = 10 AND relkind IN ('r', 'p', 'v', 'm', 'f', 'S')
-       AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid
-                          AND refclassid = 'pg_class'::regclass AND deptype IN ('a', 'i') AND relkind = 'S')
-    UNION ALL SELECT 'TYPE', 'pg_type'::regclass, t.oid FROM pg_type AS t LEFT JOIN pg_class AS c ON c.oid = typrelid
-     WHERE typowner = 10 AND typtype IN ('b', 'd', 'e', 'r', 'c') AND (typrelid = 0 OR c.relkind = 'c')
-       AND NOT EXISTS (SELECT FROM pg_type AS element WHERE element.typarray = t.oid)
-    UNION ALL SELECT 'ROUTINE', 'pg_proc'::regclass, oid FROM pg_proc AS p WHERE proowner = 10
-       AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'i')
-    UNION ALL SELECT 'SCHEMA', 'pg_namespace'::regclass, oid FROM pg_namespace WHERE nspowner = 10 AND nspname !~ '^pg_(toast_)?temp_'
-    UNION ALL SELECT 'OPERATOR', 'pg_operator'::regclass, oid FROM pg_operator WHERE oprowner = 10
-    UNION ALL SELECT 'OPERATOR CLASS', 'pg_opclass'::regclass, oid FROM pg_opclass WHERE opcowner = 10
-    UNION ALL SELECT 'OPERATOR FAMILY', 'pg_opfamily'::regclass, oid FROM pg_opfamily WHERE opfowner = 10
-    UNION ALL SELECT 'COLLATION', 'pg_collation'::regclass, oid FROM pg_collation WHERE collowner = 10
-    UNION ALL SELECT 'CONVERSION', 'pg_conversion'::regclass, oid FROM pg_conversion WHERE conowner = 10
-    UNION ALL SELECT 'TEXT SEARCH DICTIONARY', 'pg_ts_dict'::regclass, oid FROM pg_ts_dict WHERE dictowner = 10
-    UNION ALL SELECT 'TEXT SEARCH CONFIGURATION', 'pg_ts_config'::regclass, oid FROM pg_ts_config WHERE cfgowner = 10
-    UNION ALL SELECT 'STATISTICS', 'pg_statistic_ext'::regclass, oid FROM pg_statistic_ext WHERE stxowner = 10
-    UNION ALL SELECT 'SERVER', 'pg_foreign_server'::regclass, oid FROM pg_foreign_server WHERE srvowner = 10
-    UNION ALL SELECT 'PUBLICATION', 'pg_publication'::regclass, oid FROM pg_publication WHERE pubowner = 10
-    UNION ALL SELECT 'EVENT TRIGGER', 'pg_event_trigger'::regclass, oid FROM pg_event_trigger WHERE evtowner = 10
-    UNION ALL SELECT 'LARGE OBJECT', 'pg_largeobject'::regclass, oid FROM pg_largeobject_metadata WHERE lomowner = 10
-  )
-  SELECT kind || ' ' || identity AS object FROM owned, pg_identify_object(classid, owned.oid, 0)
-   WHERE owned.oid >= ${FIRST_NORMAL_OID} AND identity IS NOT NULL
-     AND NOT EXISTS (SELECT FROM pg_depend AS d WHERE d.classid = owned.classid AND d.objid = owned.oid AND d.deptype = 'e')`;
+/** Subscriptions are in a shared catalog, but each belongs to one database. */
+const OWNER_COLUMNS = `
+  SELECT fktable::text AS catalog, fkcols[1] AS column FROM pg_get_catalog_foreign_keys() JOIN pg_class ON oid = fktable
+   WHERE pktable = 'pg_authid'::regclass AND fkcols[1] LIKE '%owner'
+     AND (NOT relisshared OR relname = 'pg_subscription')`;
 
-/** Trusted extensions may be changed and dropped by who owns them; there is no ALTER for it. */
-const OWN_EXTENSIONS = `
-  WITH taken AS (
-    UPDATE pg_extension SET extowner = $1::regrole
-     WHERE extowner = 10 AND oid >= ${FIRST_NORMAL_OID}
-       AND extname IN (SELECT name FROM pg_available_extension_versions WHERE trusted)
-    RETURNING oid
-  )
-  INSERT INTO pg_shdepend (dbid, classid, objid, objsubid, refclassid, refobjid, deptype)
-  SELECT (SELECT oid FROM pg_database WHERE datname = current_database()), 'pg_extension'::regclass, oid, 0,
-         'pg_authid'::regclass, $1::regrole, 'o' FROM taken`;
+const ACL_COLUMNS = `
+  SELECT relname AS catalog, attname AS column, relisshared AS "isShared"
+    FROM pg_attribute JOIN pg_class AS c ON c.oid = attrelid
+   WHERE atttypid = 'aclitem[]'::regtype AND relkind = 'r' AND relnamespace = 'pg_catalog'::regnamespace
+     AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname = 'oid')`;
 
-/** Gives what could not be handed over, and why. */
+/** Which rows to reassign, where that is not IS_USER_OBJECT. Indexes and serial sequences follow their table. */
+const CONDITIONS: Readonly<Record<string, string>> = {
+  pg_class: `${IS_USER_OBJECT} AND relkind NOT IN ('i', 'I') AND NOT (relkind = 'S' AND EXISTS (SELECT FROM pg_depend
+    WHERE classid = o.tableoid AND objid = o.oid AND refclassid = o.tableoid AND deptype = 'a'))`,
+  pg_extension: `extname <> 'plpgsql'`,
+  pg_largeobject_metadata: 'true', // Users can choose any OID.
+  pg_namespace: `nspname = 'public' OR ${IS_USER_OBJECT} AND nspname !~ '^pg_'`,
+  pg_subscription: `subdbid = ${THIS_DATABASE}`,
+};
+
+interface CatalogColumn {
+  readonly catalog: string;
+  readonly column: string;
+}
+
+/** As in pg_shdepend. */
+interface OwnedObject {
+  readonly dbid: number;
+  readonly classid: number;
+  readonly objid: number;
+}
+
+/** Resolves to a note for each object that could not be reassigned. */
 export async function reassignOwned(client: Client, heir: string): Promise<string[]> {
-  // Nobody else is here, but prepared transactions keep their locks.
+  // No client is connected, but prepared transactions keep their locks.
   await client.query(`SET lock_timeout = '${LOCK_TIMEOUT_MS}ms'`);
-  const { rows } = await client.query<{ object: string }>(OWNED);
-  const statements = rows.map(({ object }) => `ALTER ${object} OWNER TO ${escapeIdentifier(heir)}`);
   const notes: string[] = [];
-  for (let at = 0; at < statements.length; at += BATCH) {
-    const batch = statements.slice(at, at + BATCH);
-    try {
-      // One string is one transaction.
-      await client.query(batch.join('; '));
-    } catch {
-      notes.push(...(await oneByOne(client, batch)));
+  for (const column of (await client.query<CatalogColumn>(OWNER_COLUMNS)).rows) {
+    const { rows } = await client.query<OwnedObject>(ownedObjects(column));
+    for (let at = 0; at < rows.length; at += BATCH) {
+      const batch = rows.slice(at, at + BATCH);
+      if ((await reassign(client, batch, heir)) === undefined) continue;
+      for (const object of batch) {
+        const error = await reassign(client, [object], heir);
+        if (error !== undefined) notes.push(await describeFailure(client, object, heir, error));
+      }
     }
   }
-  const schema = await client.query(`SELECT FROM pg_namespace WHERE nspname = 'public' AND nspowner = 10`);
-  if (schema.rowCount === 1) await client.query('ALTER SCHEMA public OWNER TO pg_database_owner');
-  await client.query(OWN_EXTENSIONS, [escapeIdentifier(heir)]);
+  await replaceReferences(client, heir);
   return notes;
 }
 
-async function oneByOne(client: Client, statements: readonly string[]): Promise<string[]> {
-  const notes: string[] = [];
-  for (const statement of statements) {
-    await client.query(statement).catch((error: unknown) => {
-      const { code, message } = error as { code?: string; message: string };
-      const held =
-        'a prepared transaction holds a lock on the object; finish the transaction (COMMIT PREPARED) before the import';
-      notes.push(
-        `an object is still owned by the platform (${statement}): ${code === LOCK_NOT_AVAILABLE ? held : message}`,
-      );
-    });
+/** An internal part of another object, such as a row type or a TOAST table, follows that object. */
+function ownedObjects({ catalog, column }: CatalogColumn): string {
+  const classid = `'${catalog === 'pg_largeobject_metadata' ? 'pg_largeobject' : catalog}'::regclass::oid`;
+  return `SELECT ${catalog === 'pg_subscription' ? 0 : THIS_DATABASE} AS dbid, ${classid} AS classid, oid AS objid
+      FROM ${catalog} AS o
+     WHERE ${column} = 10 AND (${CONDITIONS[catalog] ?? IS_USER_OBJECT}) AND NOT EXISTS (SELECT FROM pg_depend
+       WHERE classid = ${classid} AND objid = o.oid AND objsubid = 0 AND deptype IN ('e', 'i'))`;
+}
+
+/** Only a superuser can receive a foreign-data wrapper or an event trigger, so the heir is one until the commit. */
+async function reassign(client: Client, objects: readonly OwnedObject[], heir: string) {
+  const [holder, name] = [`strata_import_${randomBytes(8).toString('hex')}`, escapeIdentifier(heir)];
+  const dependencies = objects.map(
+    ({ dbid, classid, objid }) =>
+      `(${dbid}, ${classid}, ${objid}, 0, 'pg_authid'::regclass, to_regrole('${holder}'), 'o')`,
+  );
+  try {
+    // One string is one transaction.
+    await client.query(`CREATE ROLE ${holder};
+      INSERT INTO pg_shdepend (dbid, classid, objid, objsubid, refclassid, refobjid, deptype)
+        VALUES ${dependencies.join()};
+      ALTER ROLE ${name} SUPERUSER; REASSIGN OWNED BY ${holder} TO ${name}; ALTER ROLE ${name} NOSUPERUSER;
+      DROP ROLE ${holder}`);
+    return undefined;
+  } catch (error) {
+    if (error instanceof DatabaseError) return error;
+    throw error;
   }
-  return notes;
+}
+
+async function describeFailure(client: Client, object: OwnedObject, heir: string, error: DatabaseError) {
+  const { rows } = await client.query<{ name: string }>(
+    `SELECT upper(type) || ' ' || identity AS name FROM pg_identify_object($1, $2, 0)`,
+    [object.classid, object.objid],
+  );
+  const statement = `ALTER ${rows[0]!.name} OWNER TO ${escapeIdentifier(heir)}`;
+  const held =
+    'a prepared transaction holds a lock on the object; finish the transaction (COMMIT PREPARED) before the import';
+  const reason = error.code === LOCK_NOT_AVAILABLE ? held : error.message;
+  return `an object is still owned by the platform (${statement}): ${reason}`;
+}
+
+/** Replaces the bootstrap superuser where it is not an owner. No statement does that. */
+async function replaceReferences(client: Client, heir: string): Promise<void> {
+  const update = (catalog: string, change: string, deptype: string, dbid = THIS_DATABASE) =>
+    client.query(
+      `WITH heir (name, id) AS (SELECT $1::text, $1::text::regrole::oid),
+       updated AS (UPDATE ${catalog} AS o SET ${change} RETURNING tableoid AS catalog, oid)
+       INSERT INTO pg_shdepend (dbid, classid, objid, objsubid, refclassid, refobjid, deptype)
+       SELECT ${dbid}, CASE catalog WHEN 'pg_largeobject_metadata'::regclass THEN 'pg_largeobject'::regclass::oid
+         ELSE catalog END, oid, 0, 'pg_authid'::regclass, id, '${deptype}' FROM updated, heir`,
+      [escapeIdentifier(heir)],
+    );
+  // ARRAY() of no rows has no dimensions, so it is not a valid ACL.
+  const withHeir = (acl: string) => `${acl} = CASE cardinality(${acl}) WHEN 0 THEN ${acl} ELSE ARRAY(
+    SELECT regexp_replace(item::text, '${ADMIN_IN_ACL}', replace(name, chr(92), repeat(chr(92), 2)), 'g')::aclitem
+      FROM unnest(${acl}) AS item) END`;
+  await update('pg_policy', 'polroles = array_replace(polroles, 10::oid, id) FROM heir WHERE 10 = ANY (polroles)', 'r');
+  await update('pg_user_mapping', 'umuser = id FROM heir WHERE umuser = 10', 'o');
+  await update('pg_default_acl', `defaclrole = id, ${withHeir('defaclacl')} FROM heir WHERE defaclrole = 10`, 'o');
+  const { rows } = await client.query<CatalogColumn & { isShared: boolean }>(ACL_COLUMNS);
+  for (const { catalog, column, isShared } of rows) {
+    const isGrantee = `EXISTS (SELECT FROM aclexplode(${column}) WHERE grantee = 10)`;
+    const isOwner = `EXISTS (SELECT FROM aclexplode(${column}) WHERE grantor = 10)`;
+    const change = `${withHeir(column)} FROM heir WHERE ${isGrantee} AND NOT ${isOwner}`;
+    await update(catalog, change, 'a', isShared ? '0' : THIS_DATABASE);
+  }
 }

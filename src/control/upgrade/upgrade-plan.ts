@@ -1,8 +1,8 @@
 /** Decides how a major upgrade is done, rejects what would make it fail, and says what it does not keep. */
-import type { UpgradeInventory } from '../../api/agent.ts';
+import type { ComputeAdmin, UpgradeInventory } from '../../api/agent.ts';
 import { describeMissingBuild, installCommandOf, type PackageBuild } from '../../api/settings/extensions.ts';
 import type { UpgradeMethod } from '../../api/v2/branches.ts';
-import { StrataError } from '../../base/errors.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import { preloadLibrariesOf } from '../endpoints/compute-specs.ts';
 import { refusePgVersion } from '../projects/projects.ts';
@@ -90,6 +90,10 @@ export async function rejectObstacles(
         `Postgres ${to} lacks preloaded libraries (${names}): remove them with "strata projects update --preload"`,
     ),
     ...naming(
+      await rejectedSettings(computeAdmin, upgrade, inventory),
+      (names) => `Postgres ${to} rejects settings (${names}): RESET them with ALTER ROLE or ALTER DATABASE`,
+    ),
+    ...naming(
       inventory.preparedTransactions,
       (names) => `it has prepared transactions (${names}): run COMMIT PREPARED or ROLLBACK PREPARED`,
     ),
@@ -99,6 +103,24 @@ export async function rejectObstacles(
     ),
   ];
   if (obstacles.length > 0) throw rejection(upgrade, obstacles.join('; '));
+}
+
+/** A value that the old version rejects too is valid only in a session, so the rehearsal has to decide. */
+async function rejectedSettings(
+  computeAdmin: ComputeAdmin,
+  { from, to }: Upgrade,
+  { settings = [] }: UpgradeInventory,
+): Promise<string[]> {
+  const rejected: string[] = [];
+  for (const { name, value, holders } of settings) {
+    const accepts = (pgVersion: number): Promise<boolean> =>
+      computeAdmin.checkSettings(pgVersion, { [name]: value }).then(
+        () => true,
+        (error: unknown) => (toStrataError(error).code === 'bad-request' ? false : Promise.reject(error)),
+      );
+    if (!(await accepts(to)) && (await accepts(from))) rejected.push(...holders.map((each) => `${name} of ${each}`));
+  }
+  return rejected;
 }
 
 function adviceForMissing(extension: string, pgVersion: number, builds: readonly PackageBuild[]): string {
@@ -112,7 +134,8 @@ function adviceForMissing(extension: string, pgVersion: number, builds: readonly
 }
 
 /** `inventory` is absent for a new branch, which takes nothing away from its parent. */
-export function warningsOf({ method }: Upgrade, inventory?: UpgradeInventory): string[] {
+export function warningsOf(upgrade: Upgrade, inventory?: UpgradeInventory): string[] {
+  const { method } = upgrade;
   const dump = 'the upgrade uses dump and restore, which copies all data and takes longer than pg_upgrade';
   if (inventory === undefined) return method === 'dump' ? [dump] : [];
   return [
@@ -129,6 +152,26 @@ export function warningsOf({ method }: Upgrade, inventory?: UpgradeInventory): s
       inventory.enabledSubscriptions,
       (names) =>
         `subscriptions are disabled, and may lose their position (${names}); synchronize them again afterwards`,
+    ),
+    ...roleWarningsOf(upgrade, inventory),
+  ];
+}
+
+/** What Postgres 16 and later cannot express (compute/admin/role-administration.ts). */
+export function roleWarningsOf({ from }: Upgrade, inventory: UpgradeInventory): string[] {
+  if (from >= 16) return [];
+  return [
+    ...naming(
+      inventory.membersOfOwners ?? [],
+      (names) =>
+        `an owner can no longer alter, drop or revoke the roles that are its members (${names}); ` +
+        'to keep control of them, revoke these memberships before the upgrade',
+    ),
+    ...naming(
+      inventory.otherRoleManagers ?? [],
+      (names) =>
+        `roles that are not project owners (${names}) can no longer revoke existing memberships, ` +
+        'and need ADMIN on each role that they manage; an owner can revoke the memberships and grant ADMIN',
     ),
   ];
 }

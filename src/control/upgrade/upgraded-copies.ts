@@ -13,7 +13,7 @@ import type { ControlContext } from '../core/context.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { type BranchRow, PAST_BRANCH } from '../state/state.ts';
-import { rejectObstacles, type Upgrade } from './upgrade-plan.ts';
+import { rejectObstacles, roleWarningsOf, type Upgrade } from './upgrade-plan.ts';
 
 export interface CopyParts {
   readonly context: ControlContext;
@@ -32,10 +32,16 @@ export class UpgradedCopies implements Disposable {
   readonly #upgrade: Upgrade;
   readonly #hiddenIds: string[] = [];
   #extensions: UpgradeInventory['extensions'] = [];
+  #roleWarnings: readonly string[] = [];
 
   constructor(parts: CopyParts, upgrade: Upgrade) {
     this.#parts = parts;
     this.#upgrade = upgrade;
+  }
+
+  /** Of the latest inventory. */
+  get roleWarnings(): readonly string[] {
+    return this.#roleWarnings;
   }
 
   /** Throws if the point has an obstacle. The point is then retained until disposal. */
@@ -47,6 +53,7 @@ export class UpgradedCopies implements Disposable {
   async accept(inventory: UpgradeInventory): Promise<void> {
     await rejectObstacles(this.#parts.context, this.#upgrade, inventory);
     this.#extensions = inventory.extensions;
+    this.#roleWarnings = roleWarningsOf(this.#upgrade, inventory);
   }
 
   /** Tries the upgrade without the rows, to find errors while the branch is still running. */

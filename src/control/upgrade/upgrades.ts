@@ -126,7 +126,10 @@ export class Upgrades {
       };
     });
     const analyzed = await this.#analyze(created.branch);
-    return { ...created, upgrade: reportOf(upgrade, warningsOf(upgrade), [...notes, ...analyzed]) };
+    return {
+      ...created,
+      upgrade: reportOf(upgrade, warningsOf(upgrade), [...copies.roleWarnings, ...notes, ...analyzed]),
+    };
   }
 
   #ofHead(branch: BranchRow, { pg_version: to, upgrade_method: method }: UpgradeOptions): Upgrade {

@@ -1,0 +1,134 @@
+/**
+ * Lets project owners manage the roles of a cluster that was imported, or upgraded from Postgres 15.
+ *
+ * From 16 on, a role needs ADMIN on each role that it manages, and REVOKE removes only the grants of one grantor: the
+ * nearest role with ADMIN whose privileges the current role has. Memberships that a superuser or an upgrade granted
+ * have the platform's role as their grantor, so no owner could revoke them. They are granted again by the role that an
+ * owner's REVOKE will use.
+ *
+ * That role is the owner group wherever possible, because then every owner can revoke. Otherwise each owner gets ADMIN
+ * itself, and the first one is the grantor. Memberships cannot be circular, so no owner can manage its own members.
+ */
+import { type Client, DatabaseError, escapeIdentifier } from 'pg';
+import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
+import { OWNER_GROUP, SERVER_ROLES } from './admin.ts';
+
+/** A query for the roles that are project owners. */
+export const OWNERS = `SELECT oid, rolname FROM pg_roles
+  WHERE rolcreaterole AND NOT rolsuper AND pg_has_role(oid, '${OWNER_GROUP}', 'MEMBER')`;
+
+const GROUP = `'${OWNER_GROUP}'::regrole`;
+const MEMBERSHIP_CYCLE = '0LP01';
+
+/** An owner that is a member of other owners can manage the most roles. */
+const RANKED_OWNERS = `WITH owners AS (${OWNERS}) SELECT rolname AS name FROM owners AS owner
+  ORDER BY (SELECT count(*) FROM owners WHERE pg_has_role(owner.oid, owners.oid, 'MEMBER')) DESC, oid`;
+
+/** The memberships that make a role an owner, and those of the group in predefined roles, remain the platform's. */
+const PLATFORM_GRANTS = `SELECT * FROM pg_auth_members
+  WHERE grantor = 10 AND member >= ${FIRST_NORMAL_OID}
+    AND NOT (roleid = ${GROUP} AND member IN (SELECT oid FROM (${OWNERS}) AS owners))
+    AND NOT (member = ${GROUP} AND roleid < ${FIRST_NORMAL_OID})`;
+
+/**
+ * The group cannot be the grantor if another role with ADMIN might be nearer to an owner. It gets no ADMIN at all if
+ * that would reach a role that cannot act as an owner.
+ */
+const MANAGED_ROLES = `
+  SELECT rolname AS name,
+         NOT EXISTS (SELECT FROM pg_auth_members WHERE roleid = role.oid AND admin_option AND member <> ${GROUP})
+         AND NOT EXISTS (SELECT FROM pg_roles AS other
+           WHERE other.oid <> ${GROUP} AND pg_has_role(other.oid, ${GROUP}, 'USAGE')
+             AND NOT other.rolsuper
+             AND NOT EXISTS (SELECT FROM (${OWNERS}) AS owner WHERE pg_has_role(other.oid, owner.oid, 'SET'))
+         ) AS "suitsGroup"
+    FROM pg_roles AS role
+   WHERE NOT rolsuper AND rolname <> ALL ($1)
+     AND (oid IN (SELECT roleid FROM (${PLATFORM_GRANTS}) AS grants)
+       OR oid <> ${GROUP} AND (oid >= ${FIRST_NORMAL_OID} OR pg_has_role(${GROUP}, oid, 'USAGE')))
+   ORDER BY oid`;
+
+interface Membership {
+  readonly role: string;
+  readonly member: string;
+  readonly admin: boolean;
+  readonly inherit: boolean;
+  readonly set: boolean;
+}
+
+/** For Postgres 16 or later. It can be repeated after a crash. */
+export async function letOwnersManageRoles(client: Client): Promise<void> {
+  const { rows: memberships } = await client.query<Membership>(
+    `SELECT pg_get_userbyid(roleid) AS role, pg_get_userbyid(member) AS member,
+            admin_option AS admin, inherit_option AS inherit, set_option AS set
+       FROM (${PLATFORM_GRANTS}) AS grants ORDER BY oid`,
+  );
+  const adminsByRole = await grantAdmin(client);
+  for (const membership of memberships) {
+    const admins = adminsByRole.get(membership.role) ?? [];
+    if (admins.length > 0) await grantAgain(client, membership, admins);
+  }
+}
+
+/** Resolves to the roles that got ADMIN on each role. */
+async function grantAdmin(client: Client): Promise<Map<string, string[]>> {
+  const { rows: owners } = await client.query<{ name: string }>(RANKED_OWNERS);
+  const { rows: roles } = await client.query<{ name: string; suitsGroup: boolean }>(MANAGED_ROLES, [
+    [...SERVER_ROLES, 'pg_database_owner'],
+  ]);
+  const adminsByRole = new Map(roles.map(({ name }) => [name, [] as string[]]));
+  for (const admin of [OWNER_GROUP, ...owners.map(({ name }) => name)]) {
+    for (const { name, suitsGroup } of roles) {
+      const admins = adminsByRole.get(name)!;
+      const isWanted = admin === OWNER_GROUP ? suitsGroup : !admins.includes(OWNER_GROUP);
+      if (!isWanted) continue;
+      // An existing membership keeps its other options.
+      const others = (await findGrant(client, name, admin)) === undefined ? ', INHERIT FALSE, SET FALSE' : '';
+      if (await grantUnlessCircular(client, name, admin, `WITH ADMIN TRUE${others}`)) admins.push(admin);
+    }
+  }
+  return adminsByRole;
+}
+
+/** Resolves to false if `role` is a member of `member`. */
+export async function grantUnlessCircular(
+  client: Client,
+  role: string,
+  member: string,
+  options = '',
+): Promise<boolean> {
+  try {
+    await client.query(`GRANT ${escapeIdentifier(role)} TO ${escapeIdentifier(member)} ${options}`);
+    return true;
+  } catch (error) {
+    if (error instanceof DatabaseError && error.code === MEMBERSHIP_CYCLE) return false;
+    throw error;
+  }
+}
+
+/** One of `admins` keeps ADMIN from the platform, and grants itself the rest. */
+async function grantAgain(client: Client, membership: Membership, admins: readonly string[]): Promise<void> {
+  const isAdmin = admins.includes(membership.member);
+  if (isAdmin && !membership.inherit && !membership.set) return;
+  const grantor = isAdmin ? membership.member : admins[0]!;
+  const existing = await findGrant(client, membership.role, membership.member, grantor);
+  const options = (isAdmin ? (['inherit', 'set'] as const) : (['admin', 'inherit', 'set'] as const))
+    .map((option) => `${option} ${membership[option] || existing?.[option] === true}`)
+    .join(', ');
+  const [role, member] = [escapeIdentifier(membership.role), escapeIdentifier(membership.member)];
+  // One string is one transaction.
+  await client.query(
+    `GRANT ${role} TO ${member} WITH ${options} GRANTED BY ${escapeIdentifier(grantor)};
+     ${isAdmin ? `GRANT ${role} TO ${member} WITH INHERIT FALSE, SET FALSE` : `REVOKE ${role} FROM ${member}`}`,
+  );
+}
+
+/** The default grantor is the platform's role. */
+async function findGrant(client: Client, role: string, member: string, grantor?: string) {
+  const { rows } = await client.query<Omit<Membership, 'role' | 'member'>>(
+    `SELECT admin_option AS admin, inherit_option AS inherit, set_option AS set FROM pg_auth_members
+      WHERE roleid = $1::regrole AND member = $2::regrole AND grantor = coalesce($3::regrole::oid, 10)`,
+    [escapeIdentifier(role), escapeIdentifier(member), grantor === undefined ? null : escapeIdentifier(grantor)],
+  );
+  return rows[0];
+}

@@ -1,0 +1,137 @@
+/** After `strata import --pgdata`, owners have what the bootstrap superuser had, and other roles gain nothing. */
+import assert from 'node:assert/strict';
+import { after, before, describe, test } from 'node:test';
+import { unlessAll } from '../../extent.ts';
+import { TestPlatform } from '../../harness/platform.ts';
+import { testsVersion, VanillaPostgres } from '../../harness/vanilla.ts';
+
+const OBJECTS = `
+  CREATE ROLE app; CREATE ROLE team; CREATE ROLE lead; CREATE ROLE leaver; CREATE ROLE boss SUPERUSER;
+  GRANT team TO lead WITH ADMIN OPTION; GRANT team, app, boss, pg_monitor, pg_read_all_stats TO leaver;
+  ALTER DATABASE shop OWNER TO app; ALTER SCHEMA public OWNER TO postgres;
+  CREATE EXTENSION pageinspect; CREATE EXTENSION postgres_fdw; GRANT USAGE ON FOREIGN DATA WRAPPER postgres_fdw TO app;
+  CREATE TYPE shell; CREATE TYPE span AS RANGE (subtype = float8); CREATE TYPE pair AS (a int, b text);
+  CREATE TABLE items (id serial PRIMARY KEY, n int GENERATED ALWAYS AS IDENTITY, body text);
+  CREATE TABLE parts (k int PRIMARY KEY) PARTITION BY LIST (k); CREATE TABLE part PARTITION OF parts DEFAULT;
+  CREATE STATISTICS pairs ON id, n FROM items; CREATE POLICY own ON items TO postgres, app USING (true);
+  CREATE FOREIGN DATA WRAPPER wrapper; GRANT USAGE ON FOREIGN DATA WRAPPER wrapper TO app;
+  CREATE SERVER remote FOREIGN DATA WRAPPER wrapper; CREATE USER MAPPING FOR postgres SERVER remote;
+  CREATE FUNCTION run_dialect() RETURNS language_handler LANGUAGE c AS '$libdir/plpgsql', 'plpgsql_call_handler';
+  CREATE TRUSTED LANGUAGE dialect HANDLER run_dialect;
+  CREATE OPERATOR === (FUNCTION = int4eq, LEFTARG = int, RIGHTARG = int, NEGATOR = !==);
+  CREATE OPERATOR FAMILY family USING btree; CREATE COLLATION plain FROM "C";
+  CREATE TEXT SEARCH CONFIGURATION words (COPY = simple); CREATE PUBLICATION everything FOR ALL TABLES;
+  CREATE SUBSCRIPTION feed CONNECTION 'password=x' PUBLICATION feed WITH (connect = false, slot_name = NONE);
+  SELECT lo_create(7), lo_create(4000000000); GRANT SELECT ON LARGE OBJECT 7 TO app;
+  CREATE TABLE of_boss (); ALTER TABLE of_boss OWNER TO boss; GRANT TRUNCATE ON of_boss TO postgres;
+  GRANT SET ON PARAMETER log_connections TO app;
+  ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO app;
+  ALTER DEFAULT PRIVILEGES REVOKE ALL ON TYPES FROM PUBLIC, postgres`;
+
+/** Every column that refers to a role, with the rows in which it refers to the platform's role. */
+const REFERENCES = `
+  SELECT string_agg(format($$
+    SELECT %1$L, pg_describe_object(classid, oid, 0)
+      FROM %1$s AS o, LATERAL (SELECT %3$L::regclass AS classid) AS c
+     WHERE 10 = ANY (%2$s) AND (oid >= 16384 OR classid = 'pg_largeobject'::regclass) AND NOT EXISTS (
+       SELECT FROM pg_depend AS d WHERE d.classid = c.classid AND objid = o.oid AND deptype = 'e')$$,
+    fktable, format(CASE WHEN is_array THEN '%s' ELSE 'ARRAY[%s]' END, fkcols[1]),
+    replace(fktable::text, '_metadata', '')
+  ), ' UNION ALL ')
+    FROM pg_get_catalog_foreign_keys()
+   WHERE pktable = 'pg_authid'::regclass AND fktable::text NOT IN ('pg_auth_members', 'pg_db_role_setting')`;
+
+/** The constructors of a range type are the bootstrap superuser's in any cluster. The view is the platform's own. */
+const EXPECTED = /^pg_proc\|function span|^pg_type\|type neon_local_pg\./;
+
+let platform: TestPlatform;
+before(async () => (platform = await TestPlatform.start({ args: ['--pg-version', '17'] })));
+after(() => platform?.destroy());
+
+for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
+  describe(`an imported cluster of Postgres ${version}`, () => {
+    let imported: { project_id: string; connection_uri: string; notes: string[] };
+    const rolledBack = (sql: string, uri = imported.connection_uri) => platform.psql(`BEGIN; ${sql}; ROLLBACK`, uri);
+    const createBranch = async (name: string, ...options: string[]): Promise<string> => {
+      const project = ['--project', imported.project_id];
+      await platform.cli(['branches', 'create', name, ...options, ...project]);
+      return (await platform.cli(['connection-string', name, '--database', 'shop', ...project])).stdout.trim();
+    };
+
+    async function assertNothingIsLeft(uri: string): Promise<void> {
+      const left = await platform.psql(await platform.psql(REFERENCES, uri), uri);
+      assert.deepEqual(
+        left.split('\n').filter((line) => line !== '' && !EXPECTED.test(line)),
+        [],
+      );
+    }
+
+    async function assertOwnerRevokes(uri: string): Promise<void> {
+      const revoke = `REVOKE team, app, boss, pg_monitor, pg_read_all_stats FROM leaver; REVOKE team FROM lead;
+        SELECT roleid::regrole FROM pg_auth_members WHERE member IN ('leaver'::regrole, 'lead'::regrole)`;
+      assert.equal(await rolledBack(revoke, uri), '');
+    }
+
+    before(async () => {
+      await using server = new VanillaPostgres(version);
+      await server.initdb();
+      await server.start({ fsync: 'off' });
+      const admin = await server.connect();
+      for (const name of ['shop', 'closed']) await admin.query(`CREATE DATABASE ${name}`);
+      await (await server.connect('shop')).query(OBJECTS);
+      await (await server.connect('closed')).query('CREATE TABLE archive ()');
+      await admin.query('ALTER DATABASE closed ALLOW_CONNECTIONS false');
+      if (version >= 16) await admin.query('CREATE ROLE limited; GRANT boss TO limited WITH SET FALSE');
+      await server.stop();
+      imported = await platform.cliJson(['import', '--pgdata', server.dataDir, '--name', `from-${version}`]);
+    });
+
+    test("leaves no object to the platform's role, even in a closed database", async () => {
+      assert.doesNotMatch(imported.notes.join('\n'), /still owned/);
+      await assertNothingIsLeft(imported.connection_uri);
+      const closed = imported.connection_uri.replace('/shop', '/closed');
+      await assert.rejects(platform.connect(closed), /not currently accepting connections/);
+      await platform.psql('ALTER DATABASE closed ALLOW_CONNECTIONS true', imported.connection_uri);
+      await assertNothingIsLeft(closed);
+    });
+
+    test('lets the former superuser use and drop what it had', async () => {
+      const use = `SET ROLE postgres; TRUNCATE of_boss; CREATE SERVER other FOREIGN DATA WRAPPER postgres_fdw;
+        CREATE TABLE later (); SELECT has_table_privilege('app', 'later', 'SELECT');
+        REVOKE SELECT ON LARGE OBJECT 7 FROM app; SELECT lomacl FROM pg_largeobject_metadata WHERE oid = 7;
+        CREATE TYPE mood AS ENUM ();
+        DROP TYPE shell; DROP FOREIGN DATA WRAPPER wrapper CASCADE; DROP LANGUAGE dialect; DROP EXTENSION pageinspect;
+        ALTER SUBSCRIPTION feed DISABLE; DROP SCHEMA public CASCADE`;
+      assert.equal(await rolledBack(use), 't\n{postgres=rw/postgres}');
+    });
+
+    test('lets the owner revoke the memberships that a superuser granted', () =>
+      assertOwnerRevokes(imported.connection_uri));
+
+    test('gives other roles nothing', async () => {
+      await assert.rejects(rolledBack('SET ROLE app; DROP SCHEMA public CASCADE'), /must be owner/);
+      assert.equal(await rolledBack(`SELECT rolname FROM pg_roles WHERE rolsuper AND oid >= 16384`), '');
+      if (version < 16) return;
+      assert.match(imported.notes.join('\n'), /limited is no longer a member of boss/);
+      assert.equal(await rolledBack(`SELECT pg_has_role('limited', 'strata_owner', 'USAGE')`), 'f');
+    });
+
+    test('keeps all of that in an upgrade', { skip: version === 19 || unlessAll }, async () => {
+      const uri = await createBranch('next', '--pg-version', '18');
+      await assertNothingIsLeft(uri);
+      await assertOwnerRevokes(uri);
+    });
+
+    test('keeps its grants in a schema-only copy', async () => {
+      // Only a superuser can create these.
+      const drop = `DROP TYPE shell; DROP FOREIGN DATA WRAPPER wrapper CASCADE; DROP FUNCTION run_dialect CASCADE;
+        DROP OPERATOR FAMILY family USING btree`;
+      await platform.psql(drop, imported.connection_uri);
+      const uri = await createBranch('empty', '--schema-only');
+      await assertOwnerRevokes(uri);
+      const privileges = `SELECT has_parameter_privilege('app', 'log_connections', 'SET'),
+        has_foreign_data_wrapper_privilege('app', 'postgres_fdw', 'USAGE')`;
+      assert.equal(await rolledBack(privileges, uri), 't|t');
+    });
+  });
+}
