@@ -34,11 +34,12 @@ FROM tools AS dependencies
 RUN --mount=type=cache,target=/var/cache/mamba micromamba create -y -q --always-copy -p /opt/npm nodejs=24
 WORKDIR /build
 COPY package.json package-lock.json ./
+COPY runtime/package.json runtime/
 ARG NPM_CONFIG_REGISTRY
-# The package bundles all libraries except pg-delta and libpg-query (tools/build-package.ts).
+# The package bundles all libraries except libpg-query (tools/build-package.ts).
 RUN --mount=type=cache,target=/root/.npm export PATH=/opt/npm/bin:$PATH \
  && npm ci --ignore-scripts --no-audit --no-fund && mkdir /runtime \
- && npm query '#@supabase/pg-delta, #@supabase/pg-delta *, #libpg-query, #libpg-query *' > /tmp/packages.json \
+ && npm query '#libpg-query, #libpg-query *' > /tmp/packages.json \
  && cp -r --parents $(node -p 'require("/tmp/packages.json").map((each) => each.location).join(" ")') \
       node_modules/node-linux-*/bin/node node_modules/node-linux-*/LICENSE /runtime \
  && find /runtime \( -name '*.ts' -o -name '*.map' \) -type f -delete \

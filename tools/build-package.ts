@@ -9,6 +9,7 @@ import { build, type Metafile, type Plugin } from 'esbuild';
 import { sourceFilesOf } from '../src/base/native-library.ts';
 import { buildConsole } from './build-console.ts';
 import { buildLibrary } from './build-library.ts';
+import { bundleNode } from './bundle-node.ts';
 import { licensesOf } from './licenses.ts';
 import { NATIVE_LIBRARIES } from './native-libraries.ts';
 
@@ -58,7 +59,7 @@ async function bundle(script: string): Promise<Metafile> {
     sourcemap: 'linked',
     sourcesContent: false,
     plugins: [places],
-    external: ['@supabase/pg-delta', 'libpg-query'], // They read files of their own.
+    external: ['libpg-query'], // It reads a file of its own.
     metafile: true,
     logLevel: 'warning',
   });
@@ -82,3 +83,5 @@ for (const library of NATIVE_LIBRARIES) {
 bundles.push(await buildLibrary(), await buildConsole());
 cpSync(join(SOURCE, 'console/build'), join(TARGET, 'console/build'), { recursive: true });
 writeFileSync(join(TARGET, 'THIRD-PARTY-LICENSES'), licensesOf(bundles));
+// Tests and the image use the Node in node_modules.
+if (process.env['npm_lifecycle_event'] === 'prepare') bundleNode(join(TARGET, 'runtime'));

@@ -8,4 +8,3 @@ import { resolve } from 'node:path';
 for (const file of globSync(resolve(import.meta.dirname, '../dist/*.js'))) {
   if (!file.endsWith('/main.js')) await import(file); // main.js would run the command
 }
-for (const part of ['core', 'extract', 'plan']) await import(`@supabase/pg-delta/${part}`);
