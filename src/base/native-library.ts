@@ -7,10 +7,11 @@
  */
 import { execFile } from 'node:child_process';
 import { createHash, type Hash, randomUUID } from 'node:crypto';
-import { chmodSync, copyFileSync, existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync } from 'node:fs';
+import { chmodSync, copyFileSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { arch } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import { promisify } from 'node:util';
+import { renameDurablySync } from './disk/durable-file.ts';
 import { StrataError } from './errors.ts';
 
 const COMPILERS = ['cc', 'gcc', 'clang'];
@@ -102,7 +103,7 @@ async function add(directory: string, prefix: string, make: (output: string) => 
     await make(output);
     chmodSync(output, 0o755); // Postgres runs as another user
     const path = join(directory, nameOf(prefix, output));
-    renameSync(output, path);
+    renameDurablySync(output, path);
     return path;
   } finally {
     rmSync(output, { force: true });

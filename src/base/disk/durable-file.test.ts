@@ -1,9 +1,22 @@
 import assert from 'node:assert/strict';
-import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import fs, {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  readlinkSync,
+  realpathSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
+import { type FileHandle, open } from 'node:fs/promises';
+import { syncBuiltinESMExports } from 'node:module';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { join, relative } from 'node:path';
 import { test } from 'node:test';
-import { writeFileDurably } from './durable-file.ts';
+import { renameDurably, renameDurablySync, writeFileDurably } from './durable-file.ts';
 
 test('a file that cannot be put in its place leaves nothing beside it', () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-durable-file-'));
@@ -15,3 +28,31 @@ test('a file that cannot be put in its place leaves nothing beside it', () => {
   assert.deepEqual(readdirSync(directory).sort(), ['file', 'folder']);
   rmSync(directory, { recursive: true });
 });
+
+for (const rename of [renameDurably, renameDurablySync]) {
+  test(`${rename.name} flushes every file and directory before the rename, and the parent after it`, async (t) => {
+    const parent = realpathSync(mkdtempSync(join(tmpdir(), 'strata-durable-file-')));
+    t.after(() => rmSync(parent, { recursive: true }));
+    mkdirSync(join(parent, 'partial/bin'), { recursive: true });
+    writeFileSync(join(parent, 'partial/bin/program'), 'bytes');
+    symlinkSync('missing', join(parent, 'partial/link'));
+    const flushed: string[] = [];
+    const note = (descriptor: number): void => {
+      const state = existsSync(join(parent, 'whole')) ? 'after' : 'before';
+      flushed.push(`${state} ./${relative(parent, readlinkSync(`/proc/self/fd/${descriptor}`))}`);
+    };
+    await using handle = await open(parent);
+    t.mock.method(Object.getPrototypeOf(handle) as FileHandle, 'sync', async function (this: FileHandle) {
+      note(this.fd);
+    });
+    t.mock.method(fs, 'fsyncSync', note);
+    syncBuiltinESMExports();
+    try {
+      await rename(join(parent, 'partial'), join(parent, 'whole'));
+    } finally {
+      t.mock.restoreAll();
+      syncBuiltinESMExports();
+    }
+    assert.deepEqual(flushed, ['before ./partial/bin/program', 'before ./partial/bin', 'before ./partial', 'after ./']);
+  });
+}

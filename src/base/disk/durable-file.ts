@@ -1,9 +1,9 @@
 /**
  * Files that are whole or not there: write to a temporary name, fsync, rename, fsync the folder. At once, or without holding up the process.
  */
-import { closeSync, fsyncSync, openSync, renameSync, rmSync, writeSync } from 'node:fs';
+import { closeSync, fsyncSync, lstatSync, openSync, readdirSync, renameSync, rmSync, writeSync } from 'node:fs';
 import { open, readFile, rename } from 'node:fs/promises';
-import { dirname } from 'node:path';
+import { dirname, join } from 'node:path';
 
 /** Replaces `path` atomically and durably; when this returns the content survives a power cut. When it throws nothing is left beside it. */
 export function writeFileDurably(path: string, content: string | Uint8Array, mode: number): void {
@@ -59,6 +59,20 @@ export async function syncDirectory(directory: string): Promise<void> {
   }
 }
 
+/** Renames a file or a directory so that, after a power cut, `to` is either complete or absent. */
+export async function renameDurably(from: string, to: string): Promise<void> {
+  for (const path of pathsIn(from)) await syncDirectory(path);
+  await rename(from, to);
+  await syncDirectory(dirname(to));
+}
+
+/** As `renameDurably`, but synchronous. */
+export function renameDurablySync(from: string, to: string): void {
+  for (const path of pathsIn(from)) fsyncDirectory(path);
+  renameSync(from, to);
+  fsyncDirectory(dirname(to));
+}
+
 /** What `decode` makes of the file; undefined when there is none. What `decode` throws is thrown with the path. */
 export async function readDecoded<T>(path: string, decode: (bytes: Buffer) => T): Promise<T | undefined> {
   let bytes: Buffer;
@@ -73,4 +87,12 @@ export async function readDecoded<T>(path: string, decode: (bytes: Buffer) => T)
   } catch (error) {
     throw new Error(`${path}: ${(error as Error).message}`, { cause: error });
   }
+}
+
+/** `root` and all that it contains. A symbolic link is flushed with its directory. */
+function pathsIn(root: string): string[] {
+  const status = lstatSync(root);
+  if (status.isSymbolicLink()) return [];
+  const names = status.isDirectory() ? readdirSync(root) : [];
+  return [...names.flatMap((name) => pathsIn(join(root, name))), root];
 }

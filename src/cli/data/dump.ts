@@ -1,9 +1,10 @@
 /** `strata dump`: a branch as pg_dump writes it, with a pg_dump that reads it whatever the machine has. */
-import { createWriteStream, renameSync, rmSync } from 'node:fs';
+import { createWriteStream, rmSync } from 'node:fs';
 import { pipeline } from 'node:stream/promises';
 import type { Command } from 'commander';
 import type { Branch, BranchResponse } from '../../api/v2/branches.ts';
 import type { ShardList } from '../../api/v2/shards.ts';
+import { renameDurably } from '../../base/disk/durable-file.ts';
 import { withBranchAt, withTemporaryBranch } from '../client/branch-at.ts';
 import { connectionUri, openClient, withTarget } from '../projects/connect.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand } from '../client/context.ts';
@@ -104,7 +105,7 @@ async function writeFile(file: string, dump: AsyncIterable<Buffer>): Promise<voi
   const partial = `${file}.partial`;
   try {
     await pipeline(dump, createWriteStream(partial, { mode: 0o600 }));
-    renameSync(partial, file);
+    await renameDurably(partial, file);
   } catch (error) {
     rmSync(partial, { force: true });
     throw error;

@@ -1,7 +1,8 @@
 /** Writes the file for an offline installation: a tar file of conda archives, in the layout of a channel. */
-import { mkdir, mkdtemp, rename, rm, writeFile } from 'node:fs/promises';
+import { mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { create } from 'tar';
+import { renameDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Build } from './catalog.ts';
 import { readArchives, type TransferOptions } from './install.ts';
@@ -20,7 +21,7 @@ export async function writeBundle(builds: readonly Build[], file: string, option
       });
     }
     await create({ cwd: partial, file: join(partial, 'bundle'), portable: true }, [...paths]);
-    await rename(join(partial, 'bundle'), file);
+    await renameDurably(join(partial, 'bundle'), file);
   } finally {
     await rm(partial, { recursive: true, force: true });
   }

@@ -4,11 +4,11 @@
  */
 import { createHash } from 'node:crypto';
 import { existsSync, realpathSync } from 'node:fs';
-import { chmod, mkdir, open, readdir, rename, rm, symlink } from 'node:fs/promises';
+import { chmod, mkdir, open, readdir, rm, symlink } from 'node:fs/promises';
 import { dirname, join, relative } from 'node:path';
 import { describeBuild } from '../../api/settings/extensions.ts';
 import { type DirectoryLock, lockDirectory } from '../../base/disk/directory-lock.ts';
-import { syncDirectory } from '../../base/disk/durable-file.ts';
+import { renameDurably, syncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatBytes } from '../../base/format.ts';
 import type { Archive, Build } from './catalog.ts';
@@ -116,7 +116,7 @@ async function createPublicDirectory(path: string): Promise<void> {
   await syncDirectory(dirname(path));
 }
 
-/** Makes all files durable, readable by every user, and writable only by their owner. */
+/** Makes all files readable by every user, and writable only by their owner. */
 async function sealTree(path: string, signal: AbortSignal | undefined): Promise<void> {
   signal?.throwIfAborted();
   await using handle = await open(path, 'r');
@@ -125,10 +125,4 @@ async function sealTree(path: string, signal: AbortSignal | undefined): Promise<
     if (!entry.isSymbolicLink()) await sealTree(join(path, entry.name), signal);
   }
   await handle.chmod((status.mode & 0o100) === 0 ? 0o644 : 0o755);
-  await handle.sync();
-}
-
-async function renameDurably(from: string, to: string): Promise<void> {
-  await rename(from, to);
-  await syncDirectory(dirname(to));
 }

@@ -290,7 +290,9 @@ export function reachableInstallation(
 ): PostgresInstallation {
   if (user === undefined || isReachableBy(user, join(installation.binDir, 'postgres'))) return installation;
   const origin = createHash('sha256').update(installation.binDir).digest('hex').slice(0, 8);
-  const staged = join(stagingDir, `postgres-${installation.fullVersion}-${origin}`);
+  // The copy is not flushed, so it is valid only until the machine restarts.
+  const boot = readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').slice(0, 8);
+  const staged = join(stagingDir, `postgres-${installation.fullVersion}-${boot}-${origin}`);
   if (!existsSync(staged)) {
     const partial = `${staged}.partial`;
     rmSync(partial, { recursive: true, force: true });
