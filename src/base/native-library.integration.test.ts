@@ -67,6 +67,25 @@ test('what was compiled for one directory is there for others, if it is whole', 
   }
 });
 
+test('the systemd units need no compiler for what npm has compiled', async () => {
+  const { PATH } = process.env;
+  const compiled = await build(join(root, 'opt/strata/node_modules/.cache/strata'));
+  try {
+    for (const unit of ['strata.service', 'strata@.service']) {
+      const text = readFileSync(join(import.meta.dirname, '../../deploy', unit), 'utf8');
+      for (const name of ['NODE_COMPILE_CACHE', 'STRATA_NATIVE_LIBRARY_DIR']) {
+        process.env[name] = join(root, new RegExp(`^Environment=.*${name}=(\\S+)`, 'm').exec(text)![1]!);
+      }
+      process.env['PATH'] = '/nowhere';
+      assert.deepEqual(readFileSync(await build(join(root, unit))), readFileSync(compiled));
+    }
+  } finally {
+    process.env['PATH'] = PATH;
+    delete process.env['NODE_COMPILE_CACHE'];
+    delete process.env['STRATA_NATIVE_LIBRARY_DIR'];
+  }
+});
+
 test('without a C compiler the error says what to install', async () => {
   const path = process.env['PATH'];
   process.env['PATH'] = '/nowhere';

@@ -50,7 +50,9 @@ export async function buildNativeLibrary(sources: NativeSources, directory: stri
   const present = findWhole(directory, prefix);
   if (present !== undefined) return present;
   const shared = process.env['NODE_COMPILE_CACHE']; // of all data directories (bin/node)
-  const known = shared === undefined ? undefined : findWhole(shared, prefix);
+  const known = [shared, process.env['STRATA_NATIVE_LIBRARY_DIR']]
+    .map((each) => (each === undefined ? undefined : findWhole(each, prefix)))
+    .find((path) => path !== undefined);
   if (known !== undefined) return add(directory, prefix, (output) => copyFileSync(known, output));
 
   const inputs = names.filter((name) => name.endsWith('.c')).map((name) => join(sources.directory, name));
