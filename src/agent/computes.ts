@@ -76,7 +76,7 @@ const STOP_TIMEOUT_MS = 15_000;
 const STOP_STALL_MS = 4_000;
 /** After which whoever waits for the end is told what it waits for. */
 const STOP_NOTICE_MS = 1_500;
-const HEAD_TIMEOUT_MS = 30_000;
+const INGEST_STALL_MS = 30_000;
 /** Whoever speaks with a Postgres that dies may notice it first. */
 const DEATH_NOTICE_MS = 1_000;
 /** More than a replica should have to replay at its start, when a checkpoint can spare it. */
@@ -245,8 +245,8 @@ export class LocalComputes implements ComputeLifecycle {
   async #prepareForReplica(writer: Compute): Promise<void> {
     const { timelineId, pageserver } = writer;
     const ingested = async (): Promise<void> => {
-      const lsn = await writer.writtenLsn(AbortSignal.timeout(HEAD_TIMEOUT_MS));
-      await pageserver.waitLsn(timelineId, lsn, HEAD_TIMEOUT_MS);
+      const lsn = await writer.writtenLsn();
+      await pageserver.waitLsn(timelineId, lsn, INGEST_STALL_MS);
     };
     await ingested(); // Its first record at least, which is a checkpoint: the log may not have an earlier one.
     const start = await pageserver.standbyStart(timelineId);
@@ -349,7 +349,7 @@ export class LocalComputes implements ComputeLifecycle {
   }
 
   async sendWal(endpointId: string): Promise<void> {
-    await this.requireWriter(endpointId).headLsn(AbortSignal.timeout(HEAD_TIMEOUT_MS));
+    await this.requireWriter(endpointId).headLsn();
   }
 
   async activity(endpointId: string): Promise<ActivitySample> {
@@ -387,7 +387,7 @@ export class LocalComputes implements ComputeLifecycle {
     for (const compute of this.#computes.values()) {
       if (compute.timelineId !== timelineId || compute instanceof Replica) continue;
       try {
-        return await compute.headLsn(AbortSignal.timeout(HEAD_TIMEOUT_MS));
+        return await compute.headLsn();
       } catch (error) {
         const isGone = await Promise.race([compute.exited.then(() => true), sleep(DEATH_NOTICE_MS, false)]);
         // A suspend ends the sessions first, and its shutdown checkpoint can take much longer.

@@ -335,9 +335,9 @@ export class PageserverClient {
     return (await this.#rpc.call('listTimelines', {})).result as ListedTimeline[];
   }
 
-  /** Resolves when `lsn` is ingested; rejects with `timeout`, or `unavailable` when ingest of the timeline has stopped. */
+  /** Resolves when `lsn` is ingested. Rejects with `timeout` if ingest stalls, or `unavailable` if it has stopped. */
   async waitLsn(timelineId: string, lsn: Lsn, timeoutMs: number, signal?: AbortSignal): Promise<void> {
-    const options = { timeoutMs: timeoutMs + WAIT_MARGIN_MS, ...(signal === undefined ? {} : { signal }) };
+    const options = { timeoutMs: timeoutMs + WAIT_MARGIN_MS, hasOwnLimit: true, signal };
     await this.#rpc.call('waitLsn', { timelineId, lsn, timeoutMs }, options);
   }
 
@@ -381,7 +381,7 @@ export class PageserverClient {
     signal?: AbortSignal,
     isWhole = false,
   ): Promise<Basebackup> {
-    const options = { timeoutMs: timeoutMs + WAIT_MARGIN_MS, ...(signal === undefined ? {} : { signal }) };
+    const options = { timeoutMs: timeoutMs + WAIT_MARGIN_MS, hasOwnLimit: true, signal };
     const { result, attachment } = await this.#rpc.call('basebackup', { timelineId, lsn, timeoutMs, isWhole }, options);
     return decodeBasebackup(result as BasebackupHeader, attachment ?? Buffer.alloc(0));
   }

@@ -13,6 +13,7 @@ import { errorTable, type ErrorCode, StrataError } from '../base/errors.ts';
 import { encodeFrame, type Frame, FrameReader } from '../base/net/frames.ts';
 import { DEFAULT_PINGS, keepPinging, type PingOptions } from '../base/net/pings.ts';
 import { certificateProblem, dial } from '../base/net/transport.ts';
+import { startTimeLimit } from '../base/time-limit.ts';
 import { currentToken, type Token } from '../base/trust/credentials.ts';
 import type { AcceptorState } from '../consensus/acceptor.ts';
 import type { Configuration } from '../consensus/configuration.ts';
@@ -258,17 +259,21 @@ export class SafekeeperClient {
     const connection = this.#connection;
     const id = this.#nextId++;
     return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => {
-        this.#pending.delete(id);
-        reject(new StrataError('timeout', `safekeeper request ${method} timed out after ${timeoutMs} ms`));
-      }, timeoutMs);
+      const outcome = 'it may still complete; run "strata doctor"';
+      const endLimit = startTimeLimit(
+        { step: `the safekeeper request ${method}`, limitMs: timeoutMs, outcome },
+        (error) => {
+          this.#pending.delete(id);
+          reject(error);
+        },
+      );
       this.#pending.set(id, {
         resolve: (result) => {
-          clearTimeout(timer);
+          endLimit();
           resolve(result);
         },
         reject: (error) => {
-          clearTimeout(timer);
+          endLimit();
           reject(error);
         },
       });

@@ -11,13 +11,15 @@ import { chmodSync, copyFileSync, existsSync, mkdirSync, readdirSync, readFileSy
 import { arch } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import { promisify } from 'node:util';
+import { isBusy } from './busy-process.ts';
 import { renameDurablySync } from './disk/durable-file.ts';
 import { StrataError } from './errors.ts';
+import { withTimeLimit } from './time-limit.ts';
 
 const COMPILERS = ['cc', 'gcc', 'clang'];
 /** Warnings differ between compilers and must not stop an installation. The tests treat them as errors. */
 const FLAGS = ['-std=gnu11', '-O2', '-fPIC', '-shared', '-fvisibility=hidden', '-Werror=implicit-function-declaration'];
-const COMPILE_TIMEOUT_MS = 120_000;
+const COMPILE_STALL_MS = 120_000;
 /** For addons; they come with every Node. */
 export const NODE_HEADERS = join(dirname(dirname(process.execPath)), 'include/node');
 
@@ -140,9 +142,10 @@ async function compile(args: readonly string[], title: string): Promise<void> {
   const compilers = preferred ? [preferred, ...COMPILERS] : COMPILERS;
   for (const compiler of compilers) {
     try {
-      await promisify(execFile)(compiler, [...args], { timeout: COMPILE_TIMEOUT_MS });
+      await runCompiler(compiler, args, title);
       return;
     } catch (error) {
+      if (error instanceof StrataError) throw error;
       if ((error as NodeJS.ErrnoException).code === 'ENOENT') continue;
       const words = (error as { stderr?: string }).stderr?.trim() || String(error);
       throw new StrataError('internal', `${compiler} could not compile ${title}: ${words}`, { cause: error });
@@ -152,4 +155,19 @@ async function compile(args: readonly string[], title: string): Promise<void> {
     'bad-request',
     `no C compiler was found (tried ${compilers.join(', ')}), and ${title} needs one: install gcc or clang (for example apt-get install gcc libc6-dev), or set CC`,
   );
+}
+
+async function runCompiler(compiler: string, args: readonly string[], title: string): Promise<void> {
+  let pid: number | undefined;
+  const limit = {
+    step: `compiling ${title} with ${compiler}`,
+    limitMs: COMPILE_STALL_MS,
+    outcome: 'the compiler was stopped; try again, or set CC to another compiler',
+    isProgressing: () => isBusy(pid),
+  };
+  await withTimeLimit(limit, (signal) => {
+    const running = promisify(execFile)(compiler, [...args], { signal });
+    pid = running.child.pid;
+    return running;
+  });
 }

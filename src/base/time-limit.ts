@@ -1,11 +1,68 @@
-/** Ends the wait for an answer, not the work. */
+/**
+ * Time limits for steps that a user may be waiting for. The error names the step, the limit and what has become of the
+ * operation, and a step that is making progress has no limit.
+ *
+ * A limit is counted in checks, not on the clock. A timer fires only once after a pause of this process or machine, so
+ * a pause costs the step at most one check.
+ */
+import timers from 'node:timers';
 import { StrataError } from './errors.ts';
 
-/** Rejects with `unavailable` when it takes longer. */
-export async function within<T>(timeoutMs: number, work: Promise<T>): Promise<T> {
+export interface TimeLimit {
+  /** The subject of the message, for example `starting Postgres`. */
+  readonly step: string;
+  readonly limitMs: number;
+  /** Whether the operation continues, and the next step. */
+  readonly outcome: string;
+  /** Called at each check. True restarts the limit. No further call is made while a promise is pending. */
+  readonly isProgressing?: () => boolean | Promise<boolean>;
+}
+
+const CHECKS_MIN = 4;
+const PROGRESS_CHECK_MS = 2_000;
+/** The library runs in users' tests, which may install fake timers later. */
+const { setInterval, clearInterval } = timers;
+
+/** Calls `onExpired` at most once, with a `timeout` error. Returns the function that ends the limit. */
+export function startTimeLimit(limit: TimeLimit, onExpired: (error: StrataError) => void): () => void {
+  const timer = startChecks(limit, onExpired);
+  return () => clearInterval(timer);
+}
+
+/** `work` must end when its signal is aborted. If it then fails, this rejects with the `timeout` error. */
+export async function withTimeLimit<T>(limit: TimeLimit, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  const expiry = new AbortController();
+  const end = startTimeLimit(limit, (error) => expiry.abort(error));
+  try {
+    return await work(expiry.signal);
+  } catch (error) {
+    throw expiry.signal.aborted ? expiry.signal.reason : error;
+  } finally {
+    end();
+  }
+}
+
+/** As `AbortSignal.timeout`, with the `timeout` error as its reason. */
+export function timeLimitSignal(limit: Omit<TimeLimit, 'isProgressing'>): AbortSignal {
+  const expiry = new AbortController();
+  startChecks(limit, (error) => expiry.abort(error)).unref();
+  return expiry.signal;
+}
+
+/** For `isProgressing`: whether `read` returns another value than the last time. */
+export function hasChanged(read: () => unknown): () => boolean {
+  let last = read();
+  return () => last !== (last = read());
+}
+
+/** For an answer that the caller can do without. Rejects with `unavailable` when it is late. The work continues. */
+export async function within<T>(timeoutMs: number, work: Promise<T>, step = 'the request'): Promise<T> {
   const late = Promise.withResolvers<never>();
   const timer = setTimeout(
-    () => late.reject(new StrataError('unavailable', `timed out after ${timeoutMs / 1000} s`)),
+    () =>
+      late.reject(
+        new StrataError('unavailable', `${step} timed out after ${timeoutMs / 1000} s: it may still complete`),
+      ),
     timeoutMs,
   );
   try {
@@ -13,4 +70,30 @@ export async function within<T>(timeoutMs: number, work: Promise<T>): Promise<T>
   } finally {
     clearTimeout(timer);
   }
+}
+
+function startChecks(limit: TimeLimit, onExpired: (error: StrataError) => void): NodeJS.Timeout {
+  const { step, limitMs, outcome, isProgressing } = limit;
+  const checkCount = Math.max(CHECKS_MIN, isProgressing === undefined ? 0 : Math.ceil(limitMs / PROGRESS_CHECK_MS));
+  let idleCount = 0;
+  let isAsking = false;
+  const note = (hasProgressed: boolean): void => {
+    isAsking = false;
+    if (hasProgressed) idleCount = 0;
+  };
+  const check = (): void => {
+    idleCount++;
+    if (isProgressing !== undefined && !isAsking) {
+      isAsking = true;
+      const answer = isProgressing();
+      if (typeof answer === 'boolean') note(answer);
+      else answer.then(note, () => note(false));
+    }
+    if (idleCount < checkCount) return;
+    clearInterval(timer);
+    const what = isProgressing === undefined ? 'timed out after' : 'made no progress for';
+    onExpired(new StrataError('timeout', `${step} ${what} ${limitMs / 1000} s: ${outcome}`));
+  };
+  const timer = setInterval(check, Math.ceil(limitMs / checkCount));
+  return timer;
 }

@@ -7,6 +7,7 @@ import { Cleanup } from '../base/process/cleanup.ts';
 import { exitIfLingering, onceAskedToStop } from '../base/process/foreground.ts';
 import { restWhenIdle } from '../base/process/resting.ts';
 import { notifyReady } from '../base/process/systemd.ts';
+import { reportProgress } from '../base/request-progress.ts';
 import { serveHealth } from './health.ts';
 import type { RoleContext, RunningRole } from './roles/role.ts';
 
@@ -20,12 +21,11 @@ export async function runRole(options: RunOptions, version: string): Promise<voi
   const cleanup = new Cleanup();
   const { signal } = stopping;
   let isReady = (): boolean => false;
-  const progress = (text: string): void => console.error(`${text} …`);
   const standsBy = (): void => void (isReady = () => true);
   try {
     const { listenHost: host, healthPort: port } = options;
     if (port !== undefined) cleanup.add(await serveHealth({ host, port }, () => !signal.aborted && isReady()));
-    const role = await startRole(options, { version, cleanup, signal, progress, standsBy });
+    const role = await startRole(options, { version, cleanup, signal, progress: reportProgress, standsBy });
     isReady = role.isReady ?? (() => true);
     console.log('ready');
     await notifyReady();

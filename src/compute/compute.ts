@@ -19,10 +19,12 @@ import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import { STATEMENT_STATISTICS } from '../api/settings/preload-libraries.ts';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
 import { toStrataError } from '../base/errors.ts';
+import { hasChanged, withTimeLimit } from '../base/time-limit.ts';
 import { endJointCommits } from '../postgres/joint-commit.ts';
 import { formatLsn, type Lsn, parseLsn } from '../postgres/lsn.ts';
 import { moveSequences } from '../postgres/sequence-steps.ts';
-import { type AdminAddress, applyCatalog } from './admin/admin.ts';
+import { ADMIN_DATABASE, type AdminAddress, applyCatalog } from './admin/admin.ts';
+import { withAdminSession } from './admin/admin-sessions.ts';
 import { adoptCluster, prepareAdoption } from './admin/adoption.ts';
 import { changeCatalog } from './admin/catalog-changes.ts';
 import { Maintenance } from './admin/maintenance.ts';
@@ -44,7 +46,7 @@ import { grantOwnerRights } from './admin/owner-rights.ts';
 import { relationBytes } from './pgdata/page-map.ts';
 import { writtenEnd } from './pgdata/page-cleaning.ts';
 import { PostgresProcess, type PostgresProcessOptions } from './process/postgres-process.ts';
-import { electProposer, type Proposer } from '../proposer/proposer.ts';
+import { electionLimit, electProposer, type Proposer } from '../proposer/proposer.ts';
 import { outputPluginSettings } from './admin/output-plugins.ts';
 import { createStatementStatistics, preloadSettings } from './admin/preload-libraries.ts';
 import { allowReplication } from './admin/replication-rights.ts';
@@ -56,13 +58,15 @@ import { WalPush } from './wal/wal-push.ts';
 import { boundWal } from './wal/wal-room.ts';
 
 const ELECTION_TIMEOUT_MS = 60_000;
+const HEAD_STALL_MS = 30_000;
 const SUSPEND_TIMEOUT_MS = 60_000;
 /** Unlogged tables can leave no other way: a cache that is so many times larger than its limit is not kept. */
 const KEPT_SHARE = 1.25;
 /** Who has woken the endpoint logs in meanwhile. */
 const FIRST_CLIENT_MS = 10;
 const STALL_CHECK_MS = 250;
-const QUERY_CANCELED = '57014';
+/** query_canceled and lock_not_available. */
+const TIMEOUT_STATES = ['57014', '55P03'];
 
 export class Compute extends BaseCompute {
   readonly maintenance: Maintenance;
@@ -204,16 +208,25 @@ export class Compute extends BaseCompute {
   }
 
   /** Everything acknowledged before the call is below it, and in the log. Rejects when the compute goes meanwhile. */
-  async headLsn(signal: AbortSignal): Promise<Lsn> {
-    return this.options.environment.ownWal === undefined ? this.commitLsn : this.writtenLsn(signal);
+  async headLsn(): Promise<Lsn> {
+    return this.options.environment.ownWal === undefined ? this.commitLsn : this.writtenLsn();
   }
 
   /** Every record that Postgres has written before the call is below it, and in the log. */
-  async writtenLsn(signal: AbortSignal): Promise<Lsn> {
-    const flushLsn = await this.#flushLsn(signal);
-    if (flushLsn > this.#proposer.endLsn) this.#walPush.tell();
-    await this.#proposer.waitTaken(flushLsn, signal);
-    return this.commitLsn;
+  async writtenLsn(stopping?: AbortSignal): Promise<Lsn> {
+    const limit = {
+      step: `sending the WAL of endpoint ${this.spec.endpointId} to the safekeepers`,
+      limitMs: HEAD_STALL_MS,
+      outcome: 'the request was cancelled, and the endpoint keeps trying; run "strata doctor"',
+      isProgressing: hasChanged(() => this.commitLsn),
+    };
+    return withTimeLimit(limit, async (expiry) => {
+      const signal = AbortSignal.any([expiry, stopping ?? expiry]);
+      const flushLsn = await this.#flushLsn(signal);
+      if (flushLsn > this.#proposer.endLsn) this.#walPush.tell();
+      await this.#proposer.waitTaken(flushLsn, signal);
+      return this.commitLsn;
+    });
   }
 
   /** Postgres may need pages to answer, and the pageserver may be away for longer than a statement of this session may take. */
@@ -224,7 +237,7 @@ export class Compute extends BaseCompute {
         const { rows } = await client.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn');
         return parseLsn(rows[0]!.lsn);
       } catch (error) {
-        const isTimeout = error instanceof DatabaseError && error.code === QUERY_CANCELED;
+        const isTimeout = error instanceof DatabaseError && TIMEOUT_STATES.includes(error.code ?? '');
         if (!isTimeout || signal.aborted) throw error;
       }
     }
@@ -232,12 +245,7 @@ export class Compute extends BaseCompute {
 
   /** What a hot standby that starts now has to replay begins here. */
   async checkpoint(): Promise<void> {
-    const client = await this.sessions.open();
-    try {
-      await client.query('CHECKPOINT');
-    } finally {
-      await client.end();
-    }
+    await withAdminSession(this.sessions.address, ADMIN_DATABASE, (client) => client.query('CHECKPOINT'));
   }
 
   async applyCatalog(catalog: CatalogSpec): Promise<ClusterCatalog> {
@@ -431,7 +439,7 @@ async function elect(
   return electProposer({
     ...{ safekeepers, token: access.write, timeline: identity, mayCreate: !identity.hasWal },
     ...(backpressure === undefined ? {} : { backpressure }),
-    signal: AbortSignal.any([signal, AbortSignal.timeout(ELECTION_TIMEOUT_MS)]),
+    signal: AbortSignal.any([signal, electionLimit(ELECTION_TIMEOUT_MS)]),
     log,
   });
 }

@@ -7,6 +7,7 @@ import { ignoreOutputErrors } from '../base/log-writer.ts';
 import { exitIfLingering, onceAskedToStop } from '../base/process/foreground.ts';
 import { notifyReady } from '../base/process/systemd.ts';
 import type { StartOptions } from '../api/start-options.ts';
+import { reportProgress } from '../base/request-progress.ts';
 import { findReader, readyOutput } from './ready-output.ts';
 
 export async function runPlatform(options: StartOptions, version: string): Promise<void> {
@@ -16,7 +17,7 @@ export async function runPlatform(options: StartOptions, version: string): Promi
   void stopping.then(() => console.error(isStarted ? 'stopping …' : 'stopping as soon as startup has finished …'));
   // Loading takes time, so the signal handlers come first.
   const { startPlatform } = await import('./platform.ts');
-  const platform = await startPlatform(options, version, (text) => console.error(`${text} …`));
+  const platform = await startPlatform(options, version, reportProgress);
   const forget = noteForCommandLine(options.dataDir);
   const { stdout, stderr } = readyOutput(platform, findReader(process.env), options.printsJson === true);
   console.error(stderr);

@@ -1,4 +1,6 @@
 import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { type AddressInfo, createServer } from 'node:net';
 import { test } from 'node:test';
 import { ExplicitClient } from './explicit-client.ts';
 
@@ -20,4 +22,22 @@ test('a client takes no parameter from the PG* variables, and leaves them set', 
 
 test('without a password a client fails instead of reading ~/.pgpass', () => {
   assert.throws(new ExplicitClient({}).password as unknown as () => string, /requires a password/);
+});
+
+test('a connection that times out names its database and its limit', async (context) => {
+  const silent = createServer((socket) => socket.on('error', () => {}).resume()).listen(0, '127.0.0.1');
+  context.after(() => silent.close());
+  await once(silent, 'listening');
+  const { port } = silent.address() as AddressInfo;
+  const client = new ExplicitClient({
+    host: '127.0.0.1',
+    port,
+    user: 'ada',
+    database: 'shop',
+    connectionTimeoutMillis: 50,
+  });
+  await assert.rejects(client.connect(), {
+    code: 'timeout',
+    message: 'connecting to database shop at 127.0.0.1 timed out after 0.05 s: the attempt was cancelled; try again',
+  });
 });

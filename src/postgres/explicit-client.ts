@@ -9,22 +9,39 @@ import { isAscii } from 'node:buffer';
 import type { EventEmitter } from 'node:events';
 import type { TLSSocket } from 'node:tls';
 import { Client, type ClientConfig } from 'pg';
+import { startTimeLimit } from '../base/time-limit.ts';
 import { certificateHash } from './auth/channel-binding.ts';
 import { withoutPgVariables } from './pg-variables.ts';
 import { ScramClient } from './scram.ts';
 
 export class ExplicitClient extends Client {
+  readonly #connectTimeoutMs: number;
+
   constructor(config: ClientConfig) {
     // `pg` has no option for this. It reads the variables only in its constructor, which is synchronous.
     const environment = process.env;
     process.env = withoutPgVariables(environment);
     try {
-      super({ ...config, password: config.password || noPassword });
+      super({ ...config, connectionTimeoutMillis: 0, password: config.password || noPassword });
     } finally {
       process.env = environment;
     }
     usePostgresSaslprep(this);
+    this.#connectTimeoutMs = config.connectionTimeoutMillis ?? 0;
   }
+
+  /** At `connectionTimeoutMillis`, `pg` would say only "timeout expired". */
+  override connect = ((callback?: (error: Error) => void): Promise<Client> | void => {
+    if (callback !== undefined) return super.connect(callback);
+    if (this.#connectTimeoutMs === 0) return super.connect();
+    const limit = {
+      step: `connecting to database ${this.database} at ${this.host}`,
+      limitMs: this.#connectTimeoutMs,
+      outcome: 'the attempt was cancelled; try again',
+    };
+    const { connection } = this as unknown as PgInternals;
+    return super.connect().finally(startTimeLimit(limit, (error) => connection.stream.destroy(error)));
+  }) as Client['connect'];
 }
 
 function noPassword(): never {

@@ -8,8 +8,12 @@ import { errorMonitor } from 'node:events';
 import type { Client, ClientConfig } from 'pg';
 import { ExplicitClient } from './explicit-client.ts';
 
+const READ_TIMEOUT = 'Query read timeout';
+const STATEMENT_TIMEOUT = 'canceling statement due to statement timeout';
+
 export class SerialClient extends ExplicitClient {
   readonly #timeoutMs: number | undefined;
+  readonly #statementTimeoutMs: number | false | undefined;
   /** Each sends one query. */
   readonly #waiting = new Set<() => void>();
   #isBusy = false;
@@ -18,6 +22,7 @@ export class SerialClient extends ExplicitClient {
   constructor(config: ClientConfig) {
     super(config);
     this.#timeoutMs = config.query_timeout;
+    this.#statementTimeoutMs = config.statement_timeout;
     // Only `drain` shows that the server is ready: a failed or timed-out query rejects earlier.
     this.on('drain', () => this.#sendNext());
     for (const event of [errorMonitor, 'end'] as const) this.once(event as 'end', () => this.#failWaiting());
@@ -33,7 +38,8 @@ export class SerialClient extends ExplicitClient {
   #send(args: readonly unknown[]): unknown {
     const result: unknown = (super.query as (...args: readonly unknown[]) => unknown)(...args);
     this.#isBusy = true;
-    return result;
+    if (!this.#timeoutMs || !(result instanceof Promise)) return result;
+    return result.catch((error: Error) => Promise.reject(this.#withLimit(error)));
   }
 
   /** As in `pg`, `query_timeout` includes the wait, and a query that times out while it waits is never sent. */
@@ -44,9 +50,20 @@ export class SerialClient extends ExplicitClient {
     if (!this.#timeoutMs) return promise;
     const timer = setTimeout(() => {
       this.#waiting.delete(send);
-      reject(new Error('Query read timeout'));
+      reject(this.#withLimit(new Error(READ_TIMEOUT)));
     }, this.#timeoutMs);
     return promise.finally(() => clearTimeout(timer));
+  }
+
+  /** The timeout errors of `pg` and of Postgres name neither the session nor the limit. */
+  #withLimit(error: Error): Error {
+    const subject = `a statement of Strata in database ${this.database}`;
+    if (error.message === READ_TIMEOUT) {
+      error.message += ` (${subject} had no response within ${this.#timeoutMs! / 1000} s, and may still complete)`;
+    } else if (error.message === STATEMENT_TIMEOUT && this.#statementTimeoutMs) {
+      error.message += ` (${subject} took more than ${this.#statementTimeoutMs / 1000} s, and was rolled back)`;
+    }
+    return error;
   }
 
   #sendNext(): void {

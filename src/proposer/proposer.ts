@@ -11,6 +11,7 @@ import { EventEmitter } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Logger } from '../base/log.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
+import { timeLimitSignal } from '../base/time-limit.ts';
 import type { Token } from '../base/trust/credentials.ts';
 import type { SafekeeperAddress, TimelineIdentity } from '../api/safekeeper.ts';
 import { fixedSafekeepers, type SafekeeperDirectory } from '../api/safekeeper-set.ts';
@@ -88,6 +89,12 @@ export async function electProposer(options: ProposerOptions): Promise<Proposer>
   const proposer = new Proposer(options);
   await proposer.elected();
   return proposer;
+}
+
+/** A signal for `electProposer`. */
+export function electionLimit(limitMs: number): AbortSignal {
+  const outcome = 'it was cancelled; check with "strata status" that a majority of them is running';
+  return timeLimitSignal({ step: 'the election among the safekeepers', limitMs, outcome });
 }
 
 interface Waiter {
@@ -278,7 +285,9 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     await Promise.all(this.#peers.map((peer) => peer.close(CLOSE_TIMEOUT_MS)));
     const why = this.#peers.map((peer) => peer.lastError?.message).filter((text) => text !== undefined);
     const error = closedError(why.length > 0 ? `: ${why.join('; ')}` : '');
-    this.#settleElection?.reject(error);
+    const reason: unknown = this.#options.signal?.reason;
+    const isLate = reason instanceof StrataError && reason.code === 'timeout';
+    this.#settleElection?.reject(isLate ? new StrataError('unavailable', [reason.message, ...why].join('; ')) : error);
     for (const waiter of this.#waiters) waiter.reject(error);
   }
 

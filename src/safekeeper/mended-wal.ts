@@ -14,6 +14,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { readWal, type WalSource } from '../api/safekeeper.ts';
 import { syncDirectory } from '../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
+import { timeLimitSignal } from '../base/time-limit.ts';
 import type { Token } from '../base/trust/credentials.ts';
 import { formatLsn, type Lsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
 import { toPgVersion } from '../postgres/version.ts';
@@ -141,7 +142,14 @@ async function mend(
   const { timeline, sources, token } = options;
   const { identity, offloadedWal } = timeline;
   const gone = new AbortController();
-  const signal = AbortSignal.any([gone.signal, AbortSignal.timeout(MEND_TIMEOUT_MS)]);
+  const signal = AbortSignal.any([
+    gone.signal,
+    timeLimitSignal({
+      step: `repairing the WAL of timeline ${identity.timelineId}`,
+      limitMs: MEND_TIMEOUT_MS,
+      outcome: 'it was cancelled; try again',
+    }),
+  ]);
   const origins = sources.map((source) => committedOrigin(timeline, source, token, signal));
   if (offloadedWal !== undefined) origins.push(offloadedOrigin(identity, offloadedWal));
   let lsn = fromLsn;

@@ -5,6 +5,7 @@
 import type { TimelineIdentity, WalSource } from '../api/safekeeper.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
+import { timeLimitSignal } from '../base/time-limit.ts';
 import type { Token } from '../base/trust/credentials.ts';
 import type { LogPosition } from '../consensus/term-history.ts';
 import { formatLsn, type Lsn, segmentStart } from '../postgres/lsn.ts';
@@ -57,7 +58,11 @@ export async function copyWal(
   log: Logger,
 ): Promise<WalExtent> {
   const { safekeepers, token, wal } = sources;
-  const signal = AbortSignal.timeout(COPY_TIMEOUT_MS);
+  const signal = timeLimitSignal({
+    step: `copying the WAL of timeline ${identity.timelineId}`,
+    limitMs: COPY_TIMEOUT_MS,
+    outcome: 'it was cancelled; try again',
+  });
   const origins = safekeepers.map(({ nodeId, address, endLsn }) =>
     safekeeperOrigin(`safekeeper ${nodeId}`, identity, { address, token }, endLsn, signal),
   );

@@ -58,6 +58,9 @@ export type ServiceList = Static<typeof serviceList>;
 const release = record({ version: text });
 export type Release = Static<typeof release>;
 
+const requestProgress = record({ progress: orNull(text) });
+export type RequestProgress = Static<typeof requestProgress>;
+
 const logList = record({ logs: list(text) });
 export type LogList = Static<typeof logList>;
 
@@ -106,6 +109,11 @@ export const monitoringRoutes = {
     response: computeResources,
   },
   'GET /version': { summary: 'Get the version number of Strata', access: { reach: 'own' }, response: release },
+  'GET /requests/:request/progress': {
+    summary: 'Get the latest progress message of the request with this x-request-id, such as a download',
+    access: { reach: 'own' },
+    response: requestProgress,
+  },
   'GET /services': {
     summary: 'List Strata’s processes, with advice for those that are not responding',
     response: serviceList,

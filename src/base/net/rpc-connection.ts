@@ -18,6 +18,7 @@
 import type { Socket } from 'node:net';
 import { type ErrorCode, errorTable, StrataError, toStrataError } from '../errors.ts';
 import { currentRequestId, inRequest } from '../request-id.ts';
+import { startTimeLimit } from '../time-limit.ts';
 import { currentToken, type Token } from '../trust/credentials.ts';
 import type { Identity } from '../trust/identity.ts';
 import { authorize, type Claims, isRole, type Role, type Scopes, type Target } from '../trust/scopes.ts';
@@ -64,6 +65,8 @@ export interface RpcMethod {
 export interface CallOptions {
   readonly attachment?: Uint8Array;
   readonly timeoutMs?: number;
+  /** The method has its own time limit, so `timeoutMs` limits only connecting. Pings notice a callee that hangs. */
+  readonly hasOwnLimit?: boolean;
   readonly signal?: AbortSignal;
   /** Authorizes this call in place of the connection's token. Only for calls from the client to the server. */
   readonly token?: Token;
@@ -194,16 +197,18 @@ export class RpcConnection {
     return new Promise<RpcReply>((resolve, reject) => {
       const settle = (outcome: RpcReply | StrataError): void => {
         this.#pending.delete(id);
-        clearTimeout(timer);
+        endLimit?.();
         signal?.removeEventListener('abort', onAbort);
         if (outcome instanceof StrataError) reject(outcome);
         else resolve(outcome);
       };
       const onAbort = (): void => settle(new StrataError('unavailable', `${this.#peer}.${method} was aborted`));
-      const timer = setTimeout(
-        () => settle(new StrataError('timeout', `${this.#peer}.${method} timed out after ${timeoutMs} ms`)),
-        deadlineMs === undefined ? timeoutMs : Math.max(1, deadlineMs - performance.now()),
-      );
+      const limit = {
+        step: `the request ${this.#peer}.${method}`,
+        limitMs: deadlineMs === undefined ? timeoutMs : Math.max(1, Math.round(deadlineMs - performance.now())),
+        outcome: 'it may still complete; run "strata doctor"',
+      };
+      const endLimit = options.hasOwnLimit === true ? undefined : startTimeLimit(limit, settle);
       signal?.addEventListener('abort', onAbort, { once: true });
       this.#pending.set(id, settle);
       this.#socket.write(request);

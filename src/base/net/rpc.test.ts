@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { connect, type Socket } from 'node:net';
 import { test, type TestContext } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { encodeFrame } from './frames.ts';
 import { allow, RpcClient, serveRpc } from './rpc.ts';
 import { identityOf, signToken } from '../trust/identity.test-data.ts';
@@ -17,6 +18,8 @@ async function serve(context: TestContext): Promise<number> {
     port: 0,
     identity: await identityOf(SECRET, 'control'),
     methods: {
+      never: allow(['control'], () => new Promise<never>(() => {})),
+      slow: allow(['control'], () => sleep(200, { result: 'done' })),
       echo: allow(['control'], (params: unknown, { attachment }) => ({
         result: params,
         attachment: Buffer.from(attachment),
@@ -79,4 +82,14 @@ test('a request that cannot be read ends its connection and nothing else', async
     await once(await raw(port, hello, encodeFrame(REQUEST, Buffer.from(payload, 'latin1'))), 'close');
   }
   assert.deepEqual((await (await client(context, port)).call('echo', [1])).result, [1]);
+});
+
+test('a call that times out says so, unless its method has its own limit', async (context) => {
+  const caller = await client(context, await serve(context));
+  await caller.call('echo', {});
+  assert.equal((await caller.call('slow', {}, { timeoutMs: 10, hasOwnLimit: true })).result, 'done');
+  await assert.rejects(caller.call('never', {}, { timeoutMs: 10 }), {
+    code: 'timeout',
+    message: /^the request control.never timed out after [\d.]+ s: it may still complete/,
+  });
 });

@@ -17,8 +17,6 @@ import { wholeNumber } from '../client/numbers.ts';
 import type { RunningPlatform } from '../client/platform.ts';
 
 const POLL_INTERVAL_MS = 200;
-/** What the pageserver has is made durable for each branch before. */
-const REBUILD_TIMEOUT_MS = 280_000;
 
 export function safekeepersCommand(context: CliContext): Command {
   const list = platformCommand(
@@ -103,7 +101,7 @@ async function rebuildWithout(
 ): Promise<void> {
   const { api, dataDirectory = 'DATA_DIR' } = openPlatform(context, options);
   const body = { ids, accept_loss: acceptsLoss };
-  const found = await api.post<RebuildReport>('/safekeepers/rebuild', body, REBUILD_TIMEOUT_MS);
+  const found = await api.post<RebuildReport>('/safekeepers/rebuild', body);
   const names = await branchNames(api);
   const logs = found.logs.map((log) => ({ ...log, branch: names.get(log.timeline_id) ?? null }));
   const failed = found.failed.map((log) => ({ ...log, branch: names.get(log.timeline_id) ?? null }));

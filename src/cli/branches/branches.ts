@@ -22,14 +22,7 @@ import { rowDiffCommand } from './row-diff.ts';
 import { schemaDiffCommand } from './schema-diff.ts';
 import { resetCommand, restoreCommand } from './restore-branch.ts';
 import { majorVersion } from '../client/numbers.ts';
-import {
-  announceUpgrade,
-  reportStart,
-  UPGRADE_TIMEOUT_MS,
-  upgradeCommand,
-  upgradeFields,
-  upgradeMethodOption,
-} from './upgrade.ts';
+import { announceUpgrade, reportStart, upgradeCommand, upgradeFields, upgradeMethodOption } from './upgrade.ts';
 
 interface CreateOptions extends ProjectOptions, ExpiryOptions {
   readonly name?: string;
@@ -85,8 +78,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
         },
         endpoints: options.endpoint ? [{ type: 'read_write' }] : [],
       };
-      const timeoutMs = pgVersion === undefined ? undefined : UPGRADE_TIMEOUT_MS;
-      const created = await api.post<BranchCreated>(`/projects/${project.id}/branches`, body, timeoutMs);
+      const created = await api.post<BranchCreated>(`/projects/${project.id}/branches`, body);
       const { branch } = created;
       // A point of before the parent began is one of the parent's parent.
       const owner = branches.find(({ id }) => id === branch.parent_id) ?? parent;

@@ -37,8 +37,6 @@ interface PickOptions extends SharedOptions {
   readonly where?: string;
 }
 
-const TIMEOUT_MS = 24 * 3600 * 1000;
-
 const MERGE_HELP: CommandHelp = {
   notes: `
 Schema and row changes that only the source branch made are applied to the
@@ -221,7 +219,7 @@ async function merge(context: CliContext, wanted: string, options: SharedOptions
   const told = { from: branch.name, into: target.name, verb, ...options } as const;
   const fileNotes =
     file === undefined ? [] : [`read ${formatCount(Object.keys(file.rules).length, 'rule')} from ${file.path}`];
-  const merged = await api.post<MergeAnswer>(path, { merge: body }, TIMEOUT_MS).catch((error: unknown) => {
+  const merged = await api.post<MergeAnswer>(path, { merge: body }).catch((error: unknown) => {
     if (!(error instanceof CliError)) throw error;
     // The answer to a merge that did not happen has its conflicts.
     const refused = error.answer as Partial<MergeAnswer> | undefined;

@@ -19,7 +19,6 @@ interface RowDiffOptions extends ProjectOptions {
 }
 
 const SHOWN_ROWS = 100;
-const TIMEOUT_MS = 24 * 3600 * 1000;
 
 const HELP: CommandHelp = {
   notes: `
@@ -76,7 +75,7 @@ export function rowDiffCommand(context: CliContext): Command {
       }
       if (options.database !== undefined) query.set('db_name', options.database);
       query.set('rows', String(rows));
-      const difference = await api.get<RowDifference>(`${path}/compare_rows?${query.toString()}`, TIMEOUT_MS);
+      const difference = await api.get<RowDifference>(`${path}/compare_rows?${query.toString()}`);
       show(context, options, difference, () => diffText(difference));
     });
 }

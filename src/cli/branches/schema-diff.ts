@@ -15,8 +15,6 @@ interface SchemaDiffOptions extends ProjectOptions {
   readonly byObject: boolean;
 }
 
-const TIMEOUT_MS = 3600 * 1000;
-
 const HELP: CommandHelp = {
   notes: `
 The default base is the parent branch or, with --at, the branch itself. Lines
@@ -59,7 +57,7 @@ export function schemaDiffCommand(context: CliContext): Command {
       if (point !== undefined) base.set(`base_${point.kind}`, point.value);
       if (options.byObject) {
         if (options.database !== undefined) base.set('db_name', options.database);
-        const difference = await api.get<SchemaDifference>(`${path}/compare_objects?${base.toString()}`, TIMEOUT_MS);
+        const difference = await api.get<SchemaDifference>(`${path}/compare_objects?${base.toString()}`);
         return show(context, options, difference, () => objectsText(difference));
       }
       const names =

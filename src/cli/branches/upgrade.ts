@@ -17,8 +17,6 @@ import type { CommandHelp } from '../client/help.ts';
 import { majorVersion } from '../client/numbers.ts';
 import { withBackupName } from './restore-branch.ts';
 
-export const UPGRADE_TIMEOUT_MS = 7 * 24 * 3600 * 1000;
-
 interface UpgradeOptions extends ProjectOptions {
   readonly to: number;
   readonly upgradeMethod?: UpgradeMethod;
@@ -58,11 +56,11 @@ export function upgradeCommand(context: CliContext, ask: () => Ask): Command {
         await confirm(`Upgrade branch ${branch.name}?`, [branch.name], ask(), 'upgraded');
       }
       reportStart(context, options, plan);
-      const upgraded = await scope.api.post<BranchUpgraded>(
-        pathOf(branch),
-        { pg_version: options.to, upgrade_method: plan.upgrade_method, preserve_under_name: options.preserveUnderName },
-        UPGRADE_TIMEOUT_MS,
-      );
+      const upgraded = await scope.api.post<BranchUpgraded>(pathOf(branch), {
+        pg_version: options.to,
+        upgrade_method: plan.upgrade_method,
+        preserve_under_name: options.preserveUnderName,
+      });
       const { name: backup } = upgraded.backup;
       show(context, options, upgraded, () =>
         formatFields([
@@ -91,12 +89,11 @@ export async function announceUpgrade(
 ): Promise<UpgradeReport> {
   const query = new URLSearchParams({ pg_version: String(to), new_branch: String(isNewBranch) });
   if (upgradeMethod !== undefined) query.set('upgrade_method', upgradeMethod);
-  const { upgrade } = await api.get<UpgradePlan>(`${pathOf(branch)}?${query.toString()}`, UPGRADE_TIMEOUT_MS);
+  const { upgrade } = await api.get<UpgradePlan>(`${pathOf(branch)}?${query.toString()}`);
   for (const warning of upgrade.warnings) context.printError(`warning: ${warning}`);
   return upgrade;
 }
 
-/** The platform reports no progress, and its download can take a minute. */
 export function reportStart(context: CliContext, { output }: CommonOptions, plan: UpgradeReport): void {
   if (output === 'json') return;
   const download = plan.upgrade_method === 'pg_upgrade' ? '; the first upgrade may download pg_upgrade' : '';

@@ -60,7 +60,9 @@ export function projectCommand(name: string, description: string, help: string |
 }
 
 export function openPlatform(context: CliContext, options: CommonOptions): SelectedPlatform {
-  return selectPlatform(options.dataDir, context);
+  const platform = selectPlatform(options.dataDir, context);
+  if (options.output !== 'json') platform.api.onProgress = (text) => context.printError(`${text} …`);
+  return platform;
 }
 
 export async function openProject(context: CliContext, options: ProjectOptions): Promise<ProjectScope> {

@@ -7,13 +7,18 @@ import { text } from 'node:stream/consumers';
 import { API_KEY_FILE_NAME, NODE_FILE_NAME, PLATFORM_FILE_NAME, type PlatformFile } from '../../api/control.ts';
 import { notedPlatforms } from '../../api/files/running-platforms.ts';
 import type { ErrorResponse } from '../../api/v2/values.ts';
-import type { Health } from '../../api/v2/monitoring.ts';
+import type { Health, RequestProgress } from '../../api/v2/monitoring.ts';
 import { CliError } from '../../base/cli-error.ts';
+import { StrataError } from '../../base/errors.ts';
 import { isLoopback } from '../../base/net/addresses.ts';
+import { withTimeLimit } from '../../base/time-limit.ts';
 import { findUpwards } from './find-upwards.ts';
 import { type HttpAnswer, openRequest, sendRequest } from './http-request.ts';
 
-const REQUEST_TIMEOUT_MS = 60_000;
+/** Without a `timeoutMs`, a request waits for as long as the platform answers questions about its progress. */
+const SILENCE_MS = 60_000;
+/** Between two notices that a request without progress messages is still running. */
+const NOTICE_INTERVAL_MS = 30_000;
 const DEFAULT_DATA_DIRECTORY = '.strata';
 
 /** What a command finds its platform and its project by, when no option names them. */
@@ -122,6 +127,8 @@ export function refuseClusterRole(dataDirectory: string, nextStep: string): void
 
 export class ApiClient {
   readonly origin: string;
+  /** Receives the progress of slow requests. */
+  onProgress: (text: string) => void = () => {};
   readonly #key: string;
   /** Undefined: the platform was selected by URL. */
   readonly #dataDirectory: string | undefined;
@@ -249,24 +256,51 @@ export class ApiClient {
     );
   }
 
-  async #send(method: string, path: string, body?: unknown, timeoutMs = REQUEST_TIMEOUT_MS): Promise<HttpAnswer> {
+  async #send(method: string, path: string, body?: unknown, timeoutMs?: number): Promise<HttpAnswer> {
+    const id = crypto.randomUUID();
     const headers = {
       authorization: `Bearer ${this.#key}`,
+      'x-request-id': id,
       ...(body === undefined ? {} : { 'content-type': 'application/json' }),
     };
-    const signal = AbortSignal.timeout(timeoutMs);
+    const content = body === undefined ? {} : { body: JSON.stringify(body) };
+    const name = `${method} ${path.replace(/\?.*/, '')}`;
+    const ended = new AbortController();
+    const next = method === 'GET' ? 'nothing was changed' : 'the operation may still complete';
+    const limit = {
+      step: `the request ${name} to ${this.origin}`,
+      limitMs: timeoutMs ?? SILENCE_MS,
+      outcome: `the platform does not respond, and ${next}; check "strata status" before you try again`,
+      ...(timeoutMs === undefined ? { isProgressing: this.#follow(id, name, ended.signal) } : {}),
+    };
     try {
-      const content = body === undefined ? {} : { body: JSON.stringify(body) };
-      return await sendRequest(`${this.origin}${path}`, { method, headers, signal, ...content });
+      return await withTimeLimit(limit, (signal) =>
+        sendRequest(`${this.origin}${path}`, { method, headers, signal, ...content }),
+      );
     } catch (error) {
-      if (signal.aborted) {
-        throw new CliError(`${this.origin} did not respond within ${timeoutMs / 1000} s`, 1, {
-          cause: error,
-          code: 'TIMEOUT',
-        });
-      }
+      if (error instanceof StrataError) throw new CliError(error.message, 1, { cause: error, code: 'TIMEOUT' });
       throw this.#unreachable(error);
+    } finally {
+      ended.abort();
     }
+  }
+
+  /** Any response shows that the platform is at work: a release without the route answers 404. */
+  #follow(id: string, name: string, signal: AbortSignal): () => Promise<boolean> {
+    const startedMs = performance.now();
+    let shownMs = startedMs;
+    let shown: string | undefined;
+    return async () => {
+      const request = { method: 'GET', headers: { authorization: `Bearer ${this.#key}` }, signal };
+      const answer = await sendRequest(`${this.origin}/api/v2/requests/${id}/progress`, request);
+      const progress = parsed<RequestProgress>(answer.text)?.progress ?? shown;
+      const nowMs = performance.now();
+      if (progress === shown && nowMs - shownMs < NOTICE_INTERVAL_MS) return true;
+      const seconds = Math.round((nowMs - startedMs) / 1000);
+      this.onProgress(progress === shown ? `the platform is still working on ${name} (${seconds} s)` : progress!);
+      [shown, shownMs] = [progress, nowMs];
+      return true;
+    };
   }
 }
 

@@ -22,7 +22,8 @@ import { parsePoint, POINT_FORMS } from '../client/point.ts';
 import { parameterOfVariable } from '../../pg-tools/source/connection-parameters.ts';
 
 /** A branch may have to wake first. */
-const CONNECT_TIMEOUT_MS = 60_000;
+/** As long as the proxy waits for a wake. */
+const CONNECT_TIMEOUT_MS = 600_000;
 const LOOPBACK = '127.0.0.1';
 
 interface ConnectOptions extends ProjectOptions {

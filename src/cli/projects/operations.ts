@@ -17,7 +17,7 @@ import { formatAgo, formatDuration, formatTable } from '../../base/format.ts';
 
 const MAX_LIMIT = 1000;
 const POLL_INTERVAL_MS = 50;
-const OPERATION_DEADLINE_MS = 120_000;
+const NOTICE_INTERVAL_MS = 30_000;
 
 export function operationsCommand(context: CliContext): Command {
   return projectCommand('operations', 'list the operations of a project, newest first', 'operations --limit 50')
@@ -49,14 +49,15 @@ export function operationsCommand(context: CliContext): Command {
     });
 }
 
-/** Resolves when the operation has finished, and rejects when it failed. */
+/** Resolves when the operation has finished, and rejects when it failed. Its steps have their own time limits. */
 export async function waitFor(scope: ProjectScope, operation: Operation, context: CliContext): Promise<void> {
   const path = `/projects/${scope.project.id}/operations/${operation.id}`;
-  for (const deadline = context.now() + OPERATION_DEADLINE_MS; ; await sleep(POLL_INTERVAL_MS)) {
+  for (let noticeMs = context.now() + NOTICE_INTERVAL_MS; ; await sleep(POLL_INTERVAL_MS)) {
     const now = (await scope.api.get<OperationResponse>(path)).operation;
     if (now.status === 'finished') return;
     if (now.status === 'failed') throw new CliError(now.error ?? `operation ${operation.id} failed`);
-    if (context.now() > deadline)
-      throw new CliError(`operation ${operation.id} is still ${now.status} after ${OPERATION_DEADLINE_MS / 1000} s`);
+    if (context.now() < noticeMs) continue;
+    scope.api.onProgress(`operation ${operation.id} is still ${now.status}`);
+    noticeMs = context.now() + NOTICE_INTERVAL_MS;
   }
 }

@@ -30,7 +30,6 @@ const LOGICAL_REPLICATION = 'enable logical replication, so that other servers c
 const PRELOAD = 'comma-separated libraries that Postgres loads at startup, such as pg_cron';
 const RETENTION = 'history retention period for point-in-time restore, from 6h to 30d';
 const HOUR_SECONDS = 3600;
-const MOVE_TIMEOUT_MS = 280_000;
 
 interface CreateOptions extends CommonOptions {
   readonly name?: string;
@@ -200,7 +199,7 @@ function moveCommand(context: CliContext): Command {
     .action(async (wanted: string, { to, ...options }: CommonOptions & { readonly to: string }) => {
       const { api } = openPlatform(context, options);
       const { id, name } = await findProject(api, wanted);
-      const moved = await api.post<ProjectMoved>(`/projects/${id}/move`, { pageserver: to }, MOVE_TIMEOUT_MS);
+      const moved = await api.post<ProjectMoved>(`/projects/${id}/move`, { pageserver: to });
       show(context, options, moved, () => `project ${name} is on ${moved.pageserver}`);
     });
 }

@@ -15,7 +15,7 @@ import {
   withDeclaration,
   withObjects,
 } from './declaration-options.ts';
-import { BRANCH_ARGUMENT, LONG_TIMEOUT_MS, openSharded } from './layout.ts';
+import { BRANCH_ARGUMENT, openSharded } from './layout.ts';
 
 export function initCommand(context: CliContext): Command {
   const help = {
@@ -34,7 +34,7 @@ export function initCommand(context: CliContext): Command {
   return withDeclaration(command).action(async (wanted: string | undefined, options: Options) => {
     const body = { ...declarationOf(options), database: options.database };
     const { api, branch, path } = await openBranch(context, { ...options, branch: wanted });
-    const list = await api.post<ShardList>(`${path}/shards`, body, LONG_TIMEOUT_MS);
+    const list = await api.post<ShardList>(`${path}/shards`, body);
     const lines = [
       `database ${list.database} of branch ${branch.name} is sharded by ${options.key}, and has one shard`,
       'its connection string is now the pooled one: print it with "strata connection-string"',

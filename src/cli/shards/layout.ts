@@ -7,8 +7,6 @@ import { branchCommand, type BranchOptions, type BranchScope, openBranch } from 
 import { type CliContext, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 
 export const BRANCH_ARGUMENT = ['[branch]', 'name or ID of the branch (default: the default branch)'] as const;
-/** For requests whose duration depends on the number of rows. */
-export const LONG_TIMEOUT_MS = 24 * 3600 * 1000;
 
 interface ChangeOptions extends BranchOptions {
   readonly timeout?: number;
@@ -58,7 +56,7 @@ export function cleanupCommand(context: CliContext): Command {
   return branchCommand('cleanup', 'delete the rows that a split has left on the other shard', help).action(
     async (options: BranchOptions) => {
       const { api, path } = await openBranch(context, options);
-      const list = await api.post<ShardList>(`${path}/shards/cleanup`, undefined, LONG_TIMEOUT_MS);
+      const list = await api.post<ShardList>(`${path}/shards/cleanup`);
       show(context, options, list, () => shardTable(list));
     },
   );
@@ -88,7 +86,7 @@ function withChange(
       const name = wanted ?? list.shards.toSorted((a, b) => rank(b) - rank(a))[0]!.name;
       const body = options.timeout === undefined ? {} : { timeout_ms: Math.round(options.timeout * 1000) };
       const path = `${scope.path}/shards/${encodeURIComponent(name)}/${kind}`;
-      const change = await scope.api.post<ShardChange>(path, body, LONG_TIMEOUT_MS);
+      const change = await scope.api.post<ShardChange>(path, body);
       const times = `in ${(change.duration_ms / 1000).toFixed(1)} s; writes paused for ${change.pause_ms} ms`;
       const done = `${kind === 'split' ? 'split' : 'removed'} shard ${name} ${times}`;
       show(context, options, change, () => `${done}\n\n${shardTable(change)}`);

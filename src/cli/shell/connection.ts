@@ -18,7 +18,8 @@ export interface ConnectionTarget {
 }
 
 /** A branch may have to wake first. */
-const CONNECT_TIMEOUT_MS = 60_000;
+/** As long as the proxy waits for a wake. */
+const CONNECT_TIMEOUT_MS = 600_000;
 const CANCEL_TIMEOUT_MS = 5_000;
 const NO_SSL = 'The server does not support SSL connections';
 

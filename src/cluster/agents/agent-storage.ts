@@ -6,6 +6,7 @@ import type { ComputeSpec } from '../../api/control.ts';
 import { PageserverClient } from '../../api/pageserver.ts';
 import { addressesOf } from '../../api/safekeeper-set.ts';
 import { StrataError } from '../../base/errors.ts';
+import { withTimeLimit } from '../../base/time-limit.ts';
 import type { StorageRelay } from '../../compute/relay/storage-relay.ts';
 import type { ControlLink } from '../link/control-link.ts';
 import { secondAddress } from '../link/protocol.ts';
@@ -49,7 +50,12 @@ export class AgentStorage {
     const { safekeeperGroups } = this.#link;
     while (safekeeperGroups.length < route.safekeeperGroup) {
       this.#link.sendHeartbeat(); // Its reply has the new group.
-      await once(this.#link, 'safekeepers', { signal: AbortSignal.timeout(NEW_GROUP_TIMEOUT_MS) });
+      const limit = {
+        step: `waiting for the addresses of safekeeper group ${route.safekeeperGroup}`,
+        limitMs: NEW_GROUP_TIMEOUT_MS,
+        outcome: 'the request was cancelled; check that the control plane is running',
+      };
+      await withTimeLimit(limit, (signal) => once(this.#link, 'safekeepers', { signal }));
     }
     this.follow(route);
     const used = this.#timelines.get(timelineId) ?? { tenantId, userCount: 0 };

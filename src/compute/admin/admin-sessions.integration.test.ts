@@ -93,7 +93,11 @@ test('a query that times out while it waits for its session is never sent', asyn
   await observer.query('SELECT pg_advisory_lock(1)');
   const sent = context.mock.method(Client.prototype, 'query');
   const blocked = ['SELECT pg_advisory_lock(1)', 'CREATE TABLE too_late ()'].map((sql) => client.query(sql));
-  await Promise.all(blocked.map((query) => assert.rejects(query, /Query read timeout/)));
+  await Promise.all(
+    blocked.map((query) =>
+      assert.rejects(query, /Query read timeout .*database postgres had no response within 0.05 s, and may still/),
+    ),
+  );
   const drained = new Promise<void>((resolve) => client.once('drain', resolve));
   await observer.query('SELECT pg_advisory_unlock(1)');
   await drained;

@@ -39,7 +39,7 @@ export function openAdminSession(
   return connectAdmin(address, database, { ...options, options: OWN_SETTINGS });
 }
 
-/** Only the session's `statement_timeout` limits its statements. */
+/** Only `lock_timeout` limits its statements. */
 export async function withAdminSession<T>(
   address: AdminAddress,
   database: string,

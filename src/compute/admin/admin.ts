@@ -19,7 +19,8 @@ export const OWNER_GROUP = 'strata_owner';
 export const ADMIN_DATABASE = 'postgres';
 /** application_name of the platform's own sessions. */
 const ADMIN_APPLICATION = 'strata_admin';
-const CONNECT_TIMEOUT_MS = 10_000;
+/** Postgres' authentication_timeout. A new backend may have to fetch its catalogs from a busy pageserver. */
+const CONNECT_TIMEOUT_MS = 60_000;
 /**
  * A user may hold a lock on a catalog that our queries need (LOCK TABLE pg_authid is an owner's right by pg_maintain): Postgres gives up first, and
  * when it does not answer at all, we do.
@@ -27,13 +28,13 @@ const CONNECT_TIMEOUT_MS = 10_000;
 const STATEMENT_TIMEOUT_MS = 20_000;
 /** Beyond what was to be Postgres' own timeout. */
 const ANSWER_MARGIN_MS = 2_000;
-/** Of a sample of the activity. */
-const SAMPLE_TIMEOUT_MS = 3_000;
+/** Of the session that samples the activity. Logins and reads of the catalog share it, and may be slow. */
+const SAMPLE_LOCK_TIMEOUT_MS = 3_000;
 
 export interface AdminSessionOptions {
   /** Settings of the session, as on a command line. */
   readonly options?: string;
-  /** An answer may take as long as Postgres lets it: where it reads and writes users' rows. */
+  /** For work that grows with the user's data: only its waits for locks have a time limit. */
   readonly isUnhurried?: boolean;
 }
 
@@ -41,7 +42,7 @@ export interface AdminSessionOptions {
 export async function connectAdmin(
   address: AdminAddress,
   database = ADMIN_DATABASE,
-  { options, isUnhurried = false }: AdminSessionOptions = {},
+  { options = '', isUnhurried = false }: AdminSessionOptions = {},
 ): Promise<Client> {
   const client = new SerialClient({
     host: address.socketDir,
@@ -49,10 +50,10 @@ export async function connectAdmin(
     password: address.password,
     database,
     application_name: ADMIN_APPLICATION,
-    ...(options === undefined ? {} : { options }),
     connectionTimeoutMillis: CONNECT_TIMEOUT_MS,
-    statement_timeout: STATEMENT_TIMEOUT_MS,
-    ...(isUnhurried ? {} : { query_timeout: STATEMENT_TIMEOUT_MS + ANSWER_MARGIN_MS }),
+    ...(isUnhurried
+      ? { options: `${options} -c statement_timeout=0`, lock_timeout: STATEMENT_TIMEOUT_MS }
+      : { options, statement_timeout: STATEMENT_TIMEOUT_MS, query_timeout: STATEMENT_TIMEOUT_MS + ANSWER_MARGIN_MS }),
   });
   client.on('error', () => {}); // the next query on it reports the loss
   try {
@@ -253,7 +254,7 @@ export class ActivityMonitor {
   }
 
   async sample(): Promise<ActivitySample> {
-    if (!this.#isPrepared) await this.#client.query(`SET statement_timeout = ${SAMPLE_TIMEOUT_MS}`);
+    if (!this.#isPrepared) await this.#client.query(`SET lock_timeout = ${SAMPLE_LOCK_TIMEOUT_MS}`);
     this.#isPrepared = true;
     const { rows } = await this.#client.query<{
       clients: number;

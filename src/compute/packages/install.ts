@@ -77,9 +77,8 @@ export async function readArchives(
   let currentBytes = 0;
   const timer = setInterval(() => {
     const doneBytes = finishedBytes + currentBytes;
-    progress(
-      `${Math.floor((100 * doneBytes) / totalBytes)} %, ${formatBytes(doneBytes)} of ${formatBytes(totalBytes)}`,
-    );
+    const percent = Math.floor((100 * doneBytes) / totalBytes);
+    progress(`${describeBuild(build)}: ${percent} %, ${formatBytes(doneBytes)} of ${formatBytes(totalBytes)}`);
   }, PROGRESS_INTERVAL_MS);
   try {
     for (const archive of build.archives) {

@@ -124,7 +124,10 @@ async function download(
   onProgress: (doneBytes: number) => void,
 ): Promise<Buffer> {
   const stalled = new AbortController();
-  const timer = setTimeout(() => stalled.abort(new Error('the server stopped responding')), STALL_TIMEOUT_MS);
+  const timer = setTimeout(
+    () => stalled.abort(new Error(`the server stopped responding for ${STALL_TIMEOUT_MS / 1000} s`)),
+    STALL_TIMEOUT_MS,
+  );
   try {
     const response = await fetch(url, {
       headers,

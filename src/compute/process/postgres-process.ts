@@ -5,8 +5,10 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { closeSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { childrenOf, isBusy } from '../../base/busy-process.ts';
 import { StrataError } from '../../base/errors.ts';
 import { openLogFile } from '../../base/log-file.ts';
+import { withTimeLimit } from '../../base/time-limit.ts';
 import { installationEnvironment, type PostgresInstallation, type UnixUser } from './installation.ts';
 import { lendSharedMemory } from './shared-memory.ts';
 
@@ -24,7 +26,8 @@ export interface PostgresProcessOptions {
 export type ShutdownMode = 'fast' | 'immediate';
 
 const READY_POLL_MS = 2;
-const READY_TIMEOUT_MS = 60_000;
+const SLOW_READY_POLL_MS = 50;
+const READY_STALL_MS = 60_000;
 const LOG_TAIL_BYTES = 2_000;
 
 /**
@@ -123,28 +126,35 @@ export class PostgresProcess {
   kill(): void {
     const pid = this.#child.pid;
     if (pid === undefined || this.hasExited) return;
+    // Backends are in process groups of their own; those that are missed notice the postmaster's death themselves.
     const children = childrenOf(pid); // read first: they are orphans afterwards
     this.#child.kill('SIGKILL');
     for (const child of children) killQuietly(child);
   }
 
   async #waitUntilReady(signal: AbortSignal | undefined): Promise<void> {
-    const pidFile = join(this.#options.dataDir, 'postmaster.pid');
-    const deadline = performance.now() + READY_TIMEOUT_MS;
-    for (;;) {
-      signal?.throwIfAborted();
-      if (this.#exit !== undefined) {
-        throw new StrataError('unavailable', `Postgres did not start (${this.#describeExit()}): ${this.#logTail()}`);
+    const limit = {
+      step: 'starting Postgres',
+      limitMs: READY_STALL_MS,
+      outcome: 'Postgres was stopped',
+      isProgressing: () => isBusy(this.pid),
+    };
+    const startedMs = performance.now();
+    await withTimeLimit(limit, async (expiry) => {
+      for (;;) {
+        expiry.throwIfAborted();
+        signal?.throwIfAborted();
+        if (this.#exit !== undefined) {
+          throw new StrataError('unavailable', `Postgres did not start (${this.#describeExit()}): ${this.#logTail()}`);
+        }
+        if (isReady(this.#options.dataDir, this.#child.pid)) return;
+        // On a slow machine, frequent polls would take the CPU from Postgres.
+        await sleep(performance.now() - startedMs < 1_000 ? READY_POLL_MS : SLOW_READY_POLL_MS);
       }
-      if (isReady(pidFile, this.#child.pid)) return;
-      if (performance.now() > deadline) {
-        throw new StrataError(
-          'timeout',
-          `Postgres was not ready after ${READY_TIMEOUT_MS / 1000} s: ${this.#logTail()}`,
-        );
-      }
-      await sleep(READY_POLL_MS);
-    }
+    }).catch((error: unknown) => {
+      if (error instanceof StrataError && error.code === 'timeout') error.message += `; its log: ${this.#logTail()}`;
+      throw error;
+    });
   }
 
   #describeExit(): string {
@@ -161,22 +171,20 @@ export class PostgresProcess {
   }
 }
 
+/** The process ID in a data directory's postmaster.pid, if it has one. */
+export function postmasterOf(dataDir: string): number | undefined {
+  return Number(pidFileLines(dataDir)[0]) || undefined;
+}
+
 /** Line 8 of postmaster.pid is the postmaster's state (src/include/utils/pidfile.h). */
-function isReady(pidFile: string, pid: number | undefined): boolean {
-  let lines: string[];
-  try {
-    lines = readFileSync(pidFile, 'utf8').split('\n');
-  } catch {
-    return false;
-  }
+function isReady(dataDir: string, pid: number | undefined): boolean {
+  const lines = pidFileLines(dataDir);
   return Number(lines[0]) === pid && lines[7]?.trim() === 'ready';
 }
 
-/** Backends are in process groups of their own; those that are missed notice the postmaster's death themselves. */
-function childrenOf(parentPid: number): readonly number[] {
+function pidFileLines(dataDir: string): readonly string[] {
   try {
-    const text = readFileSync(`/proc/${parentPid}/task/${parentPid}/children`, 'utf8');
-    return text.trim().split(/\s+/).filter(Boolean).map(Number);
+    return readFileSync(join(dataDir, 'postmaster.pid'), 'utf8').split('\n');
   } catch {
     return [];
   }

@@ -7,7 +7,9 @@
  */
 import { spawn } from 'node:child_process';
 import { join } from 'node:path';
+import { isBusy } from '../../base/busy-process.ts';
 import { StrataError } from '../../base/errors.ts';
+import { startTimeLimit } from '../../base/time-limit.ts';
 import { installationEnvironment, type PostgresInstallation, type UnixUser } from './installation.ts';
 import { lendSharedMemory } from './shared-memory.ts';
 
@@ -32,7 +34,7 @@ export interface SingleUserOutput {
   readonly complaints: readonly string[];
 }
 
-const TIMEOUT_MS = 10 * 60_000;
+const STALL_MS = 10 * 60_000;
 const VALUE_LINE = /^\t\s*\d+: (\S+) = "(.*)"\t\(typeid/gm;
 const COMPLAINT_LINE = /^.*\b(?:WARNING|ERROR|FATAL|PANIC): .*$/gm;
 
@@ -53,7 +55,6 @@ export async function runSingleUser(
     cwd: dataDir,
     stdio: ['pipe', 'pipe', 'pipe'],
     env: { ...installationEnvironment(installation), LC_ALL: 'C.UTF-8', ...memory.env, ...env },
-    timeout: TIMEOUT_MS,
     killSignal: 'SIGKILL',
     ...(signal === undefined ? {} : { signal }),
     ...(user === undefined ? {} : { uid: user.uid, gid: user.gid }),
@@ -65,10 +66,24 @@ export async function runSingleUser(
   child.stdin.on('error', () => {}); // it ended early: its exit says why
   // With -j a statement ends where a semicolon and an empty line stand.
   child.stdin.end(statements.map((statement) => `${statement.trim().replace(/;$/, '')};\n\n`).join(''));
+  let stall: StrataError | undefined;
+  const limit = {
+    step: `preparing database ${database} in single-user mode`,
+    limitMs: STALL_MS,
+    outcome: 'Postgres was stopped; try again',
+    isProgressing: () => isBusy(child.pid),
+  };
+  const endLimit = startTimeLimit(limit, (error) => {
+    stall = error;
+    child.kill('SIGKILL');
+  });
   const code = await new Promise<number | null>((resolve, reject) => {
     child.once('error', reject);
     child.once('close', resolve);
-  }).finally(memory.release);
+  })
+    .finally(endLimit)
+    .finally(memory.release);
+  if (stall !== undefined) throw stall;
   if (code !== 0) {
     const said = complaints.trim().slice(-2_000) || `exit code ${code ?? 'none'}`;
     throw new StrataError('internal', `Postgres ${installation.fullVersion} could not open ${dataDir}: ${said}`);

@@ -27,7 +27,7 @@ import { readWal, type SafekeeperAddress, SafekeeperClient, type TimelineIdentit
 import { addressesOf, type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { within } from '../../base/time-limit.ts';
+import { timeLimitSignal, within } from '../../base/time-limit.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import { decodeControlFile } from '../../postgres/control-file.ts';
 import {
@@ -248,7 +248,14 @@ export function slotsOf(dataDir: string): BasebackupFile[] {
 }
 
 function withReadTimeout(signal: AbortSignal): AbortSignal {
-  return AbortSignal.any([signal, AbortSignal.timeout(READ_TIMEOUT_MS)]);
+  return AbortSignal.any([
+    signal,
+    timeLimitSignal({
+      step: 'reading earlier WAL from the safekeepers',
+      limitMs: READ_TIMEOUT_MS,
+      outcome: 'it was cancelled; run "strata doctor"',
+    }),
+  ]);
 }
 
 /** Leaves what else is in the file. */

@@ -17,6 +17,7 @@ import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import { replaceFile, syncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
+import { hasChanged, withTimeLimit } from '../../base/time-limit.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import { nextStep } from '../../consensus/own-copy.ts';
 import { formatLsn, type Lsn, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
@@ -47,7 +48,7 @@ interface Mark {
 
 const TIMELINE_ID = /^[0-9a-f]{32}$/;
 const READ_BYTES = 1024 * 1024;
-const BRING_TIMEOUT_MS = 60_000;
+const BRING_STALL_MS = 60_000;
 /** For a compute that ends: without a safekeeper it is not waited for, and the next start brings the rest. */
 const LAST_BRING_TIMEOUT_MS = 5_000;
 const DEATH_CHECK_MS = 10;
@@ -204,14 +205,19 @@ export class OwnWal {
         `the latest commits of this branch are only in ${mark.instanceDir}, which is missing: restore that directory, or remove ${this.#pathOf(timelineId)} to continue without them`,
       );
     }
-    const signal = AbortSignal.any([this.#closing.signal, AbortSignal.timeout(BRING_TIMEOUT_MS)]);
-    const timeline = { safekeepers, token, timeline: identity, mayCreate: !identity.hasWal, signal, log };
-    const proposer = await electProposer(timeline);
-    try {
-      await this.bringBy(proposer, timelineId, signal);
-    } finally {
-      await proposer.close();
-    }
+    let proposer: Proposer | undefined;
+    const limit = {
+      step: `sending the last WAL of timeline ${timelineId} to the safekeepers`,
+      limitMs: BRING_STALL_MS,
+      outcome: 'the WAL is kept, and the next use of the branch tries again; run "strata doctor"',
+      isProgressing: hasChanged(() => proposer?.commitLsn),
+    };
+    await withTimeLimit(limit, async (expiry) => {
+      const signal = AbortSignal.any([this.#closing.signal, expiry]);
+      const election = { safekeepers, token, timeline: identity, mayCreate: !identity.hasWal, signal, log };
+      const elected = (proposer = await electProposer(election));
+      await this.bringBy(elected, timelineId, signal).finally(() => elected.close());
+    });
   }
 
   #timelines(): readonly string[] {

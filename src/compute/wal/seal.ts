@@ -14,6 +14,7 @@
  */
 import type { Basebackup } from '../../api/basebackup.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
+import { timeLimitSignal } from '../../base/time-limit.ts';
 import { decodeControlFile } from '../../postgres/control-file.ts';
 import { forgeShutdownCheckpoint } from '../../postgres/forge-checkpoint.ts';
 import { RM_STANDBY, RM_XACT } from '../../postgres/rmgr.ts';
@@ -40,7 +41,14 @@ export interface SealOptions extends Pick<ProposerOptions, 'safekeepers' | 'toke
  */
 export async function sealWal(options: SealOptions, timelineId: string, stop: AbortSignal): Promise<void> {
   const { pageserver, ...election } = options;
-  const signal = AbortSignal.any([stop, AbortSignal.timeout(TIMEOUT_MS)]);
+  const signal = AbortSignal.any([
+    stop,
+    timeLimitSignal({
+      step: `sealing the WAL of timeline ${timelineId}`,
+      limitMs: TIMEOUT_MS,
+      outcome: 'it was cancelled',
+    }),
+  ]);
   const timeline = await pageserver.timelineIdentity(timelineId, signal);
   if (!timeline.hasWal) return;
   const proposer = await electProposer({ ...election, timeline, mayCreate: false, yieldsToLeader: true, signal });

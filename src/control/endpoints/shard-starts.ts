@@ -67,7 +67,11 @@ export class ShardStarts {
       return undecided;
     };
     // The home shard's lane may be waiting for that of this endpoint.
-    return within(DECISION_TIMEOUT_MS, this.#withCompute(home, finishAll));
+    return within(
+      DECISION_TIMEOUT_MS,
+      this.#withCompute(home, finishAll),
+      'asking the home shard about prepared transactions',
+    );
   }
 
   async #prepare({ endpointId, branchId, readOnly, shard }: ComputeSpec): Promise<void> {

@@ -42,6 +42,7 @@ test('every route is described, by Neon or by us, and answers as it says', async
   await api.ok(200, 'GET', '/backup_source/indexes?prefix=indexes/');
 
   for (const path of ['/version', '/services', '/services/metrics']) await api.ok(200, 'GET', path);
+  await api.ok(200, 'GET', '/requests/1/progress');
   mkdirSync(join(api.world.dataDirectory, 'logs'));
   await api.ok(200, 'GET', '/logs');
 

@@ -4,6 +4,7 @@ import type { EndpointSample, MetricsQuery, ProcessSample, Service } from '../..
 import { StrataError } from '../../base/errors.ts';
 import type { Metric } from '../../base/metrics.ts';
 import { packageVersion } from '../../base/process/package-version.ts';
+import { progressOf } from '../../base/request-progress.ts';
 import type { Consumption } from '../usage/consumption.ts';
 import type { Control } from '../control.ts';
 import { type HistoryRow, type MetricHistory, type Period, PERIODS } from '../usage/metric-history.ts';
@@ -31,6 +32,7 @@ export function registerMonitoring(
   });
   const version = packageVersion(); // Read once, because an upgrade replaces the file before the restart.
   serve(api, 'GET /version', () => ({ version }));
+  serve(api, 'GET /requests/:request/progress', ({ params }) => ({ progress: progressOf(params.request) ?? null }));
   const isCluster = control.context.config.hasStandbys === true;
   serve(api, 'GET /services', async () => ({ services: servicesOf(await history.latest(), isCluster) }));
   serve(api, 'GET /services/metrics', ({ query }) => {

@@ -3,6 +3,7 @@ import { type IncomingMessage, request as httpRequest } from 'node:http';
 import { request as httpsRequest } from 'node:https';
 import { text } from 'node:stream/consumers';
 import { type ErrorCode, errorTable, publicCode, StrataError } from '../../base/errors.ts';
+import { withTimeLimit } from '../../base/time-limit.ts';
 import { PlatformClock } from './clock.ts';
 
 /** Paths are below /api/v2. The command line's client has the request methods too. */
@@ -15,17 +16,28 @@ export interface Api {
   nowMs?(): number;
 }
 
-/** A request may have to download and initialise a Postgres version. */
-const TIMEOUT_MS = 300_000;
+/** A request may have to download a Postgres version, so it waits for as long as the platform answers at all. */
+const SILENCE_MS = 60_000;
 
 export function httpApi(origin: string, key: string): Api {
   const clock = new PlatformClock();
   const call =
     (method: string) =>
     async <T>(path: string, body?: unknown): Promise<T> => {
-      const response = await send(`${origin}/api/v2${path}`, method, key, body).catch((error: Error) => {
-        throw unreachable(origin, error);
-      });
+      const limit = {
+        step: `the request ${method} ${path} to ${origin}`,
+        limitMs: SILENCE_MS,
+        outcome: 'the platform does not respond, and the operation may still complete',
+        isProgressing: () =>
+          send(`${origin}/health`, 'GET', key, undefined, AbortSignal.timeout(SILENCE_MS))
+            .then(text)
+            .then(() => true),
+      };
+      const response = await withTimeLimit(limit, (signal) =>
+        send(`${origin}/api/v2${path}`, method, key, body, signal).catch((error: Error) => {
+          throw unreachable(origin, error);
+        }),
+      );
       clock.observe(response.headers.date);
       return resultOf(origin, response.statusCode!, await text(response)) as T;
     };
@@ -46,16 +58,15 @@ export function ignoring(...codes: readonly ErrorCode[]): (error: unknown) => un
   };
 }
 
-function send(url: string, method: string, key: string, body: unknown): Promise<IncomingMessage> {
+function send(url: string, method: string, key: string, body: unknown, signal: AbortSignal): Promise<IncomingMessage> {
   const headers = { authorization: `Bearer ${key}`, ...(body !== undefined && { 'content-type': 'application/json' }) };
   return new Promise((resolve, reject) => {
     const open = url.startsWith('https:') ? httpsRequest : httpRequest;
-    const request = open(url, { method, headers, timeout: TIMEOUT_MS }, resolve);
-    request.on('timeout', () => request.destroy(new Error(`no response within ${TIMEOUT_MS / 1000} s`)));
+    const request = open(url, { method, headers, signal }, resolve);
     request.on('error', (error: NodeJS.ErrnoException) => {
       // The server may have closed an idle connection while a synchronous setup was blocking this process.
       const isStale = request.reusedSocket && ['ECONNRESET', 'EPIPE'].includes(error.code ?? '');
-      if (isStale) resolve(send(url, method, key, body));
+      if (isStale) resolve(send(url, method, key, body, signal));
       else reject(error);
     });
     request.end(JSON.stringify(body));

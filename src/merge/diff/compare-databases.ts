@@ -126,7 +126,7 @@ export async function readDatabase(
   client: Client,
   mode: 'read only' | 'read write' = 'read only',
 ): Promise<{ readonly oid: number; readonly encoding: string }> {
-  await client.query(`BEGIN ISOLATION LEVEL REPEATABLE READ ${mode}; ${COMPARING}`);
+  await client.query(`BEGIN ISOLATION LEVEL REPEATABLE READ ${mode}; SET LOCAL lock_timeout = 0; ${COMPARING}`);
   const { rows } = await client.query<[string]>({ text: DATABASE, rowMode: 'array' });
   return JSON.parse(rows[0]![0]) as { oid: number; encoding: string };
 }

@@ -14,6 +14,7 @@ import { rename, rm } from 'node:fs/promises';
 import { basename, dirname } from 'node:path';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
+import { timeLimitSignal } from '../../base/time-limit.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { WalReader } from '../../postgres/wal/reader.ts';
@@ -125,7 +126,11 @@ export class Repairs {
     if (await this.#fetch(timeline, damage, fetchWanted)) return;
     if (isAbsent) log.error({ timelineId, file }, 'a layer is missing from both the local disk and the object store');
     try {
-      const stopped = AbortSignal.timeout(REPAIR_TIMEOUT_MS);
+      const stopped = timeLimitSignal({
+        step: `rebuilding layer ${file}`,
+        limitMs: REPAIR_TIMEOUT_MS,
+        outcome: 'it was cancelled; try again',
+      });
       await timelines.compaction.exclusively(async () => {
         const giveUp = new AbortController();
         const signal = AbortSignal.any([stopped, giveUp.signal]);

@@ -1,6 +1,7 @@
 /** Those who wait until a timeline has reached an LSN. */
 
 import { StrataError } from '../../base/errors.ts';
+import { hasChanged, startTimeLimit } from '../../base/time-limit.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 
@@ -15,6 +16,7 @@ export class LsnWaiters {
   readonly #name: string;
   readonly #waiters = new Set<Waiter>();
   #lowestLsn: Lsn = Infinity;
+  #reachedLsn: Lsn = 0;
   /** Called with the LSN when somebody begins to wait. */
   onWait: ((lsn: Lsn) => void) | undefined;
 
@@ -22,11 +24,11 @@ export class LsnWaiters {
     this.#name = name;
   }
 
-  /** Resolves by `reached`; rejects with `timeout`, `unavailable` on abort, or what `fail` gives. */
+  /** Resolves by `reached`; rejects with `timeout` after a stall, `unavailable` on abort, or what `fail` gives. */
   wait(lsn: Lsn, timeoutMs: number, signal: AbortSignal | undefined): Promise<void> {
     return new Promise((resolve, reject) => {
       const finish = (): void => {
-        clearTimeout(timer);
+        endLimit();
         signal?.removeEventListener('abort', onAbort);
         this.#waiters.delete(waiter);
       };
@@ -43,9 +45,13 @@ export class LsnWaiters {
       };
       const what = `${formatLsn(lsn)} of ${this.#name}`;
       const onAbort = (): void => waiter.reject(new StrataError('unavailable', `the wait for ${what} was cancelled`));
-      const onTimeout = (): void =>
-        waiter.reject(new StrataError('timeout', `${what} was not ingested within ${Math.round(timeoutMs)} ms`));
-      const timer = setTimeout(onTimeout, Math.max(0, timeoutMs));
+      const limit = {
+        step: `ingesting WAL up to ${what}`,
+        limitMs: timeoutMs,
+        outcome: 'the request was cancelled, and the pageserver keeps trying; run "strata doctor"',
+        isProgressing: hasChanged(() => this.#reachedLsn),
+      };
+      const endLimit = startTimeLimit(limit, (error) => waiter.reject(error));
       this.#waiters.add(waiter);
       this.#lowestLsn = Math.min(this.#lowestLsn, lsn);
       this.onWait?.(lsn);
@@ -63,6 +69,7 @@ export class LsnWaiters {
 
   /** To be called with every new LSN; costs nothing while nobody waits for it. */
   reached(lsn: Lsn): void {
+    this.#reachedLsn = lsn;
     if (lsn < this.#lowestLsn) return;
     this.#lowestLsn = Infinity;
     for (const waiter of this.#waiters) {

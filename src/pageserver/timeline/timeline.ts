@@ -437,13 +437,12 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   async waitLsn(lsn: Lsn, timeoutMs: number, signal?: AbortSignal): Promise<void> {
-    const deadline = performance.now() + timeoutMs;
     for (;;) {
       const ancestor = this.#invisibleAncestor(lsn);
       if (ancestor === undefined) break;
-      await ancestor.timeline.#waitOwn(ancestor.lsn, deadline - performance.now(), signal);
+      await ancestor.timeline.#waitOwn(ancestor.lsn, timeoutMs, signal);
     }
-    await this.#waitOwn(lsn, deadline - performance.now(), signal);
+    await this.#waitOwn(lsn, timeoutMs, signal);
   }
 
   /** This timeline's history and what it inherits. */

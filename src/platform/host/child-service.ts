@@ -9,11 +9,13 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { closeSync } from 'node:fs';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { isBusy } from '../../base/busy-process.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { openLogFile } from '../../base/log-file.ts';
 import type { Metric } from '../../base/metrics.ts';
 import { ALIVE, ASKED, CREDENTIALS, METRICS, PING } from '../../base/process/service-process.ts';
+import { startTimeLimit } from '../../base/time-limit.ts';
 import type { Credentials } from '../../base/trust/credentials.ts';
 import { withoutPgVariables } from '../../postgres/pg-variables.ts';
 
@@ -35,7 +37,7 @@ export interface ChildServiceOptions {
   readonly pingIntervalMs?: number;
 }
 
-const READY_TIMEOUT_MS = 60_000;
+const READY_STALL_MS = 60_000;
 const STOP_TIMEOUT_MS = 10_000;
 /** Together generous: a service that is merely busy answers within this time. */
 const PING_INTERVAL_MS = 5_000;
@@ -147,19 +149,23 @@ export class ChildService {
     });
     child.stdin?.on('error', () => {});
     child.stdin?.write(`${JSON.stringify(config())}\n`); // and stays open: its end tells the service that we are gone
-    const timeout = new AbortController();
+    const stalled = Promise.withResolvers<StrataError>();
+    const limit = {
+      step: `starting ${name}`,
+      limitMs: READY_STALL_MS,
+      outcome: `the process was stopped; see ${logFile}`,
+      isProgressing: () => isBusy(child.pid),
+    };
+    const endLimit = startTimeLimit(limit, stalled.resolve);
     const lines = createInterface({ input: child.stdout! });
     const ready = await Promise.race([
       new Promise<string>((resolve) => lines.once('line', resolve)),
       exited.then(
         (reason) => new StrataError('unavailable', `${name} stopped while starting (${reason}): see ${logFile}`),
       ),
-      sleep(READY_TIMEOUT_MS, undefined, { signal: timeout.signal }).then(
-        () => new StrataError('timeout', `${name} was not ready after ${READY_TIMEOUT_MS / 1000} s: see ${logFile}`),
-        () => undefined,
-      ),
+      stalled.promise,
     ]);
-    timeout.abort();
+    endLimit();
     if (ready instanceof StrataError) {
       child.kill('SIGKILL');
       throw ready;

@@ -32,6 +32,7 @@ import {
 } from '../../api/safekeeper.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
+import { timeLimitSignal } from '../../base/time-limit.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import type { TermHistory } from '../../consensus/messages.ts';
 import { contradiction, highestCommonPoint } from '../../consensus/term-history.ts';
@@ -230,7 +231,11 @@ export class LogRebuild {
     const best = first.copied === undefined ? undefined : views[first.copied]!;
     if (best?.kind !== 'present') return { plan: first, offloaded, sources: [], damage: [], lastCommitMs: undefined };
 
-    const signal = AbortSignal.timeout(CHECK_TIMEOUT_MS);
+    const signal = timeLimitSignal({
+      step: `checking the WAL of timeline ${timeline.timelineId}`,
+      limitMs: CHECK_TIMEOUT_MS,
+      outcome: 'it was cancelled; try again',
+    });
     const sources = sourcesOf(views, members, first.copied!);
     const { tenantId, timelineId } = timeline;
     const check = await checkSurvivor({

@@ -23,7 +23,7 @@ import { forEachLimited } from '../../base/all-done.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import type { Token } from '../../base/trust/credentials.ts';
-import { electProposer } from '../../proposer/proposer.ts';
+import { electionLimit, electProposer } from '../../proposer/proposer.ts';
 import { type AcceptorState, blankState } from '../../consensus/acceptor.ts';
 import {
   type Configuration,
@@ -178,7 +178,7 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
       const deadlineMs = performance.now() + LEADER_CHECK_MS;
       if (await caughtUp(clients, timeline, move, () => performance.now() < deadlineMs, signal)) return;
     }
-    const electionSignal = AbortSignal.any([signal, AbortSignal.timeout(ELECTION_TIMEOUT_MS)]);
+    const electionSignal = AbortSignal.any([signal, electionLimit(ELECTION_TIMEOUT_MS)]);
     const { directory: safekeepers, token, log } = world;
     const election = { safekeepers, token, timeline, mayCreate: !hasWal, yieldsToLeader: true, log };
     try {

@@ -30,7 +30,7 @@ import type { DiskReserve } from '../../base/disk/disk-reserve.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import type { Token } from '../../base/trust/credentials.ts';
-import { electProposer } from '../../proposer/proposer.ts';
+import { electionLimit, electProposer } from '../../proposer/proposer.ts';
 import { acknowledgedBound } from '../../consensus/term-history.ts';
 import { commitsIn } from '../../merge/commit-point.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -236,7 +236,7 @@ export class ClusterStorage implements Storage {
     const { pageserver, token, log } = this.#options;
     const identity = await pageserver.timelineIdentity(timelineId);
     const safekeepers = this.#options.safekeepers.of(timelineId);
-    const signal = AbortSignal.timeout(ELECTION_TIMEOUT_MS);
+    const signal = electionLimit(ELECTION_TIMEOUT_MS);
     let bound: Lsn | undefined;
     for (;;) {
       // Whatever was acknowledged under this configuration, or the one before it, a majority of these has.

@@ -165,7 +165,7 @@ async function prepareCatalog(options: TemplateOptions, workDir: string, dataDir
   });
   try {
     const connect = (database: string) =>
-      connectAdmin({ socketDir: workDir, password: options.adminPassword }, database);
+      connectAdmin({ socketDir: workDir, password: options.adminPassword }, database, { isUnhurried: true });
     const client = await connect(ADMIN_DATABASE);
     try {
       await grantOwnerRights(client, connect, installation.pgVersion);

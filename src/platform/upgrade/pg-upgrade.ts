@@ -22,13 +22,16 @@ import {
 } from 'node:fs';
 import { availableParallelism } from 'node:os';
 import { join } from 'node:path';
+import { isBusy } from '../../base/busy-process.ts';
 import { StrataError } from '../../base/errors.ts';
+import { withTimeLimit } from '../../base/time-limit.ts';
 import {
   installationEnvironment,
   makeFolderFor,
   type PostgresInstallation,
   type UnixUser,
 } from '../../compute/process/installation.ts';
+import { postmasterOf } from '../../compute/process/postgres-process.ts';
 import { ADMIN_ROLE } from '../../compute/process/settings.ts';
 
 export interface UpgradePrograms {
@@ -64,6 +67,7 @@ const SESSION_SETTINGS = [
   'temp_file_limit=-1',
   'log_statement=none',
 ];
+const STALL_MS = 60 * 60_000;
 const JOBS_MAX = 4;
 const FINDING_LENGTH_MAX = 2_000;
 
@@ -91,13 +95,21 @@ export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
     env: {
       PATH: '/usr/bin:/bin',
       LC_ALL: 'C',
+      PGCTLTIMEOUT: String(STALL_MS / 1000),
       PGPASSWORD: adminPassword,
       PGOPTIONS: SESSION_SETTINGS.map((setting) => `-c ${setting}`).join(' '),
     },
     ...(user === undefined ? {} : { uid: user.uid, gid: user.gid }),
   });
   closeSync(output);
-  await once(child, 'exit', { signal });
+  const limit = {
+    step: 'pg_upgrade',
+    limitMs: STALL_MS,
+    outcome: 'the upgrade was cancelled, and the branch is unchanged',
+    isProgressing: () =>
+      [child.pid, postmasterOf(join(workDir, 'old')), postmasterOf(join(workDir, 'new'))].some(isBusy),
+  };
+  await withTimeLimit(limit, (expiry) => once(child, 'exit', { signal: AbortSignal.any([signal, expiry]) }));
   if (child.exitCode === 0) return;
   const failed = `could not upgrade from Postgres ${options.old.server.pgVersion} to ${options.new.server.pgVersion}`;
   if (child.signalCode === null) throw new StrataError('bad-request', `${failed}: ${findingsOf(workDir)}`);

@@ -63,7 +63,6 @@ export interface LocalUpgradesOptions {
 /** From 19 on, pg_upgrade also links pg_largeobject_metadata and rewrites multixacts. No build was available to test it. */
 const TARGET_MAX = 18;
 const BASEBACKUP_TIMEOUT_MS = 60_000;
-const UPGRADE_TIMEOUT_MINUTES = 60;
 
 export class LocalUpgrades implements TimelineUpgrades {
   readonly #options: LocalUpgradesOptions;
@@ -139,7 +138,7 @@ export class LocalUpgrades implements TimelineUpgrades {
 
   async #prepare({ ancestor, pgVersion }: UpgradeRequest, from: number, cleanup: Cleanup): Promise<PgUpgradeOptions> {
     const { pageserver, shim, runDir, user, adminPassword, sharedMemoryDir, log } = this.#options;
-    const signal = AbortSignal.any([this.#closing.signal, AbortSignal.timeout(UPGRADE_TIMEOUT_MINUTES * 60_000)]);
+    const { signal } = this.#closing;
     const lease = await LsnLease.take(pageserver, ancestor.timelineId, ancestor.lsn, { signal, log, kind: 'export' });
     cleanup.add(() => lease.release());
     const [old, target] = await Promise.all([this.#programs(from), this.#programs(pgVersion)]);

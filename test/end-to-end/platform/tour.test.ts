@@ -9,6 +9,7 @@ import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { test } from 'node:test';
 import { TestPlatform } from '../../harness/platform.ts';
+import { shellBlocks } from '../../harness/shell-blocks.ts';
 
 const root = resolve(import.meta.dirname, '../../..');
 /** What bin/strata and the commands need of the system. */
@@ -58,11 +59,3 @@ test('the README, the tour and the merge of two people’s changes run word for 
   const products = ok('bin/strata psql main -- -At -c "SELECT * FROM products ORDER BY id"');
   assert.equal(products, '1|tea|3|10|f\n2|coffee|6|8|t\n3|cocoa|5|10|f\n');
 });
-
-/** The `sh` code blocks of a page, or of one of its second-level sections. */
-function shellBlocks(page: string, heading?: string): string[] {
-  const whole = readFileSync(join(root, page), 'utf8');
-  const text = heading === undefined ? whole : whole.split(/^## /m).find((part) => part.startsWith(`${heading}\n`));
-  assert(text !== undefined, `${page} has no section "${heading}"`);
-  return Array.from(text.matchAll(/^```sh\n([^]*?)^```$/gm), ([, block]) => block!);
-}

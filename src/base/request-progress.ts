@@ -1,0 +1,21 @@
+/** The latest progress message of recent requests (request-id.ts), which a waiting client reads through the API. */
+import { currentRequestId } from './request-id.ts';
+
+const REQUESTS_MAX = 100;
+
+/** Oldest first. */
+const latest = new Map<string, string>();
+
+/** Prints progress for the operator, and keeps it for the client of the current request. */
+export function reportProgress(text: string): void {
+  console.error(`${text} …`);
+  const id = currentRequestId();
+  if (id === undefined) return;
+  latest.delete(id);
+  latest.set(id, text);
+  if (latest.size > REQUESTS_MAX) latest.delete(latest.keys().next().value!);
+}
+
+export function progressOf(requestId: string): string | undefined {
+  return latest.get(requestId);
+}

@@ -1,0 +1,53 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { hasChanged, timeLimitSignal, withTimeLimit } from './time-limit.ts';
+
+const LIMIT = { step: 'counting', limitMs: 20, outcome: 'it was cancelled' };
+const forever = (signal: AbortSignal): Promise<void> => sleep(2 ** 30, undefined, { signal });
+
+test('an expired limit names its step, its duration and the outcome', async () => {
+  const expected = { code: 'timeout', message: 'counting timed out after 0.02 s: it was cancelled' };
+  await assert.rejects(withTimeLimit(LIMIT, forever), expected);
+  const signal = timeLimitSignal(LIMIT);
+  await assert.rejects(forever(signal));
+  assert.throws(() => signal.throwIfAborted(), expected);
+});
+
+for (const [kind, answer] of [
+  ['at once', (value: boolean) => value],
+  ['later', (value: boolean) => Promise.resolve(value)],
+] as const) {
+  test(`a step goes on until its progress stops, if progress is reported ${kind}`, async () => {
+    let checkCount = 0;
+    const isProgressing = () => answer(++checkCount <= 20);
+    const message = 'counting made no progress for 0.02 s: it was cancelled';
+    await assert.rejects(withTimeLimit({ ...LIMIT, isProgressing }, forever), { code: 'timeout', message });
+    assert.equal(checkCount, 24);
+  });
+}
+
+test('a question about progress that hangs or fails is no progress', async () => {
+  for (const isProgressing of [() => new Promise<boolean>(() => {}), () => Promise.reject(new Error('refused'))]) {
+    await assert.rejects(withTimeLimit({ ...LIMIT, isProgressing }, forever), { code: 'timeout' });
+  }
+});
+
+test('a pause of the waiting process does not use up the limit', async () => {
+  await withTimeLimit(LIMIT, async (signal) => {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5 * LIMIT.limitMs);
+    await sleep(0);
+    signal.throwIfAborted();
+  });
+});
+
+test('an error of the work itself is kept', async () => {
+  const work = () => Promise.reject(new Error('its own'));
+  await assert.rejects(withTimeLimit(LIMIT, work), { message: 'its own' });
+});
+
+test('hasChanged compares with the previous call', () => {
+  const values = [1, 1, 2, 2];
+  const isProgressing = hasChanged(() => values.shift());
+  assert.deepEqual([isProgressing(), isProgressing(), isProgressing()], [false, true, false]);
+});

@@ -1,0 +1,14 @@
+/** The commands of the documentation, for tests that run them verbatim. */
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import { join, resolve } from 'node:path';
+
+export const REPOSITORY = resolve(import.meta.dirname, '../..');
+
+/** The `sh` code blocks of a page, or of one of its second-level sections. */
+export function shellBlocks(page: string, heading?: string): string[] {
+  const whole = readFileSync(join(REPOSITORY, page), 'utf8');
+  const text = heading === undefined ? whole : whole.split(/^## /m).find((part) => part.startsWith(`${heading}\n`));
+  assert(text !== undefined, `${page} has no section "${heading}"`);
+  return Array.from(text.matchAll(/^```sh\n([^]*?)^```$/gm), ([, block]) => block!);
+}
