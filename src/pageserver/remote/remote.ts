@@ -11,10 +11,11 @@
  * When a later generation was given out, another pageserver has taken over: nothing is written any more.
  */
 
-import { rename, rm, stat } from 'node:fs/promises';
+import { rm, stat } from 'node:fs/promises';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Generations } from '../../api/generations.ts';
 import type { ObjectStoreStatus } from '../../api/pageserver.ts';
+import { renameDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { SingleRun } from '../../base/single-run.ts';
@@ -541,7 +542,7 @@ export class Remote implements Remotes {
         const message = `object ${name} has ${found}, but the index specifies ${sizeBytes} with ${crc32.toString(16)}`;
         throw new ObjectStoreError('damaged', message);
       }
-      await rename(partial, path);
+      await renameDurably(partial, path);
       onStep?.('layer fetched');
     } finally {
       await rm(partial, { force: true });
