@@ -1,6 +1,6 @@
 /** The npm package, in a project of its own. */
 import assert from 'node:assert/strict';
-import { mkdirSync, readdirSync, readFileSync } from 'node:fs';
+import { mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, test } from 'node:test';
 import { newMachine, run } from './new-machine.ts';
@@ -25,5 +25,25 @@ describe('on a machine with Node, npm, git and a C compiler', () => {
       assert.match(licenses, new RegExp(`^${name} [\\d.]+ \\(MIT\\)\n\n.*MIT.*\n\nCopyright`, 'im'));
     }
     await use(project, ['npx', 'strata', 'start'], ['npx', 'strata']);
+    // Without its addon, the proxy would still start.
+    assert.match(readdirSync(join(project, '.strata')).join(), /strata-proxy-[\w-]+\.so/);
+  });
+
+  test('the package adds no program but strata, so the project’s scripts keep their Node', async () => {
+    const options = { cwd: join(folder, 'project'), env };
+    assert.deepEqual(readdirSync(join(options.cwd, 'node_modules/.bin')), ['strata']);
+    const inScript = await run('npm', ['exec', '--call', 'node -p process.execPath'], options);
+    assert.equal(inScript.stdout, (await run('node', ['-p', 'process.execPath'], options)).stdout);
+  });
+
+  test('a package that was built on another architecture downloads its Node once', async () => {
+    const root = join(folder, 'project/node_modules/strata');
+    rmSync(join(root, `dist/runtime/node-linux-${process.arch}`), { recursive: true });
+    const version = () =>
+      run(join(root, 'bin/strata'), ['--version'], { env: { ...env, PATH: `${env['PATH']}:/usr/bin:/bin` } });
+    const first = await version();
+    assert.match(first.stderr, /^downloading node-linux-/);
+    assert.match(first.stdout, /^\d+\.\d+\.\d+/);
+    assert.deepEqual(await version(), { stdout: first.stdout, stderr: '' });
   });
 });
