@@ -29,7 +29,8 @@ test('a file that cannot be put in its place leaves nothing beside it', () => {
   rmSync(directory, { recursive: true });
 });
 
-for (const rename of [renameDurably, renameDurablySync]) {
+const renames: ((from: string, to: string) => Promise<void> | void)[] = [renameDurably, renameDurablySync];
+for (const rename of renames) {
   test(`${rename.name} flushes every file and directory before the rename, and the parent after it`, async (t) => {
     const parent = realpathSync(mkdtempSync(join(tmpdir(), 'strata-durable-file-')));
     t.after(() => rmSync(parent, { recursive: true }));
