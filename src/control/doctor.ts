@@ -14,6 +14,7 @@ import { MEMORY_ADVICE } from './admission/wake-queue.ts';
 import type { Branches } from './branches/branches.ts';
 import type { ControlContext } from './core/context.ts';
 import type { Endpoints } from './endpoints/endpoints.ts';
+import { examineReferenceCopies } from './shards/reference-copies.ts';
 import { labelOf } from './state/branch-labels.ts';
 import { db, lit } from './state/query.ts';
 import type { BranchRow, OperationRow } from './state/state.ts';
@@ -62,6 +63,7 @@ export async function examine(parts: DoctorParts, mend: boolean): Promise<readon
     ...examineSizes(parts),
     ...examineOperations(parts),
     ...ofObjectStore,
+    ...(await examineReferenceCopies(parts, nameOf)),
   ];
 }
 

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { setImmediate as turn } from 'node:timers/promises';
 import type { CatalogChange, ComputeSpec } from '../../src/api/control.ts';
 import type { Declaration, ShardSpec, ShardState } from '../../src/api/shards/layout.ts';
-import type { ComputeShards, Drain, ShardSteps, ShardUsage } from '../../src/api/shards/service.ts';
+import type { ComputeShards, Drain, ReferenceCopies, ShardSteps, ShardUsage } from '../../src/api/shards/service.ts';
 import { StrataError } from '../../src/base/errors.ts';
 
 type Decision = Awaited<ReturnType<ComputeShards['decision']>>;
@@ -45,6 +45,12 @@ export class FakeShards implements ComputeShards {
 
   async firstFreeNumber(): Promise<number> {
     return 2;
+  }
+
+  async finishStart(): Promise<void> {}
+
+  async referenceCopies(): Promise<ReferenceCopies> {
+    return { turn: '0', checksums: {} };
   }
 
   async uninstall(endpointId: string): Promise<void> {

@@ -4,13 +4,13 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { type Client, DatabaseError } from 'pg';
 import type { CatalogChange } from '../../api/control.ts';
 import type { Declaration, ShardSpec, ShardState } from '../../api/shards/layout.ts';
-import type { ComputeShards, Drain, ShardSteps, ShardUsage } from '../../api/shards/service.ts';
+import type { ComputeShards, Drain, ReferenceCopies, ShardSteps, ShardUsage } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ShardFence } from '../../compute/pgdata/shard-fence.ts';
 import { literal } from '../../postgres/sql-text.ts';
-import { DECISION_LOCK } from '../../sharding/database/global-transactions.ts';
-import { install, uninstall } from '../../sharding/database/install.ts';
-import { firstFreeNumber } from '../../sharding/database/used-blocks.ts';
+import { DECISION_LOCK, GLOBAL_LOCK } from '../../sharding/database/global-transactions.ts';
+import { install, revisionOf, uninstall, upgrade } from '../../sharding/database/install.ts';
+import { firstFreeNumber } from '../../sharding/database/sequences.ts';
 import type { AnyCompute, LocalComputes } from '../computes.ts';
 import { clockAfter, commitChange, flushCommits, prepareChange, prepared } from './commits.ts';
 import { pauseForTest } from './pauses.ts';
@@ -50,10 +50,30 @@ export class LocalComputeShards implements ComputeShards {
     return this.#inSession(endpointId, database, uninstall);
   }
 
+  async finishStart(endpointId: string): Promise<void> {
+    const { fence, session } = this.#shard(endpointId);
+    const client = await session();
+    await upgrade(client);
+    await continueSequences(client, fence.spec);
+  }
+
+  referenceCopies(endpointId: string): Promise<ReferenceCopies> {
+    return this.#inSession(endpointId, this.#shard(endpointId).fence.spec.database.name, async (client) => {
+      // A prepared transaction still holds this lock.
+      await client.query(`SET search_path = pg_catalog, pg_temp; SET lock_timeout = '5s';
+        SET default_transaction_isolation = 'read committed'; SELECT pg_advisory_xact_lock_shared(${GLOBAL_LOCK})`);
+      const text = 'SELECT turn::text, strata_shards.checksums(false) FROM strata_shards.schema';
+      return (await client.query<ReferenceCopies>(text)).rows[0]!;
+    });
+  }
+
   async assign(endpointId: string, spec: ShardSpec): Promise<void> {
     await pauseForTest('assign');
     if (this.#computes.running(endpointId) === undefined) return;
-    const { fence, work } = this.#shard(endpointId);
+    const { fence, session, work } = this.#shard(endpointId);
+    const { end } = fence.spec.buckets;
+    const endsUndo = spec.version > fence.spec.version && end > 0 && spec.buckets.end > end;
+    if (endsUndo) await continueSequences(await session(), spec);
     // A delayed call would open buckets that another shard owns by now.
     if (spec.version < fence.spec.version) return;
     fence.assign(spec);
@@ -208,6 +228,12 @@ function keptSession(compute: AnyCompute, fence: ShardFence): () => Promise<Clie
     }
   };
   return () => (kept ??= open());
+}
+
+async function continueSequences(client: Client, { buckets }: ShardSpec): Promise<void> {
+  if ((await revisionOf(client)) !== 2) return;
+  const text = 'SELECT strata_shards.continue_sequences($1) WHERE NOT pg_catalog.pg_is_in_recovery()';
+  await client.query(text, [buckets.end]);
 }
 
 function hasCode(error: unknown, code: string): boolean {

@@ -6,6 +6,7 @@ import type { BucketRange } from '../../api/shards/layout.ts';
 import type { MovedRows, ShardSteps } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
 import { DECISION_LOCK } from '../../sharding/database/global-transactions.ts';
+import { DRAWN_SEQUENCES } from '../../sharding/database/sequences.ts';
 import { clockAfter, flushCommits, prepared } from './commits.ts';
 
 type Asynchronous<Steps extends Record<keyof Steps, (...args: never[]) => unknown>> = {
@@ -101,13 +102,15 @@ export class ShardWork implements Asynchronous<ShardSteps> {
     }
     const [table] = move.tables;
     if (table === undefined) {
-      const { rows } = await move.client.query<MovedRows>(
-        `SELECT (SELECT pg_catalog.count(*) OPERATOR(pg_catalog.<=) ${BATCH_CHANGES / 2} FROM (
-           SELECT FROM strata_shards.changes LIMIT ${BATCH_CHANGES}) c) AS "isLast",
-         strata_shards.take_changes(${BATCH_CHANGES})::pg_catalog.text AS rows`,
+      const changes = await this.#query<MovedRows>(
+        `SET LOCAL search_path = pg_catalog, pg_temp;
+         SELECT json_build_object(
+           'isLast', (SELECT count(*) <= ${BATCH_CHANGES / 2} FROM (
+             SELECT FROM strata_shards.changes LIMIT ${BATCH_CHANGES}) c),
+           'rows', (strata_shards.take_changes(${BATCH_CHANGES})::jsonb || (${DRAWN_SEQUENCES}))::text) AS value`,
       );
       // The target's own check is not enough: it may still have the DDL as a prepared transaction.
-      if ((await this.#query<number>(SCHEMA_ID)) === move.schemaId) return rows[0]!;
+      if ((await this.#query<number>(SCHEMA_ID)) === move.schemaId) return changes!;
       throw new StrataError('conflict', 'the schema has changed while the rows were moved: try again');
     }
     const end = move.page + move.batchPages;

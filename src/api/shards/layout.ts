@@ -44,6 +44,6 @@ export interface Declaration {
   readonly sharded: readonly { readonly table: string; readonly key: string }[];
   readonly reference: readonly string[];
   readonly unsharded: readonly string[];
-  /** Functions for which the user promises that they use no rows of other keys. */
+  /** Functions for which the user promises that they read no rows of other keys. */
   readonly functions: readonly string[];
 }

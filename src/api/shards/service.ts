@@ -15,6 +15,13 @@ export interface ComputeShards {
   /** On a shard: the lowest shard number whose sequence values are above the existing IDs. */
   firstFreeNumber(endpointId: string, database: string): Promise<number>;
   /**
+   * On a primary without prepared transactions, before its first client: upgrades what an earlier release has
+   * installed, and completes an undo into this shard.
+   */
+  finishStart(endpointId: string): Promise<void>;
+  /** On a primary: reads all reference tables, after the commits that the home shard has decided. */
+  referenceCopies(endpointId: string): Promise<ReferenceCopies>;
+  /**
    * Gives a primary or a replica its current layout, and opens all its buckets. This ends a `drain`, and rolls back a
    * transaction that `run` has left open. A compute that is not running is success.
    */
@@ -72,6 +79,13 @@ export interface Drain {
   readonly first: number;
   readonly allowsReads: boolean;
   readonly timeoutMs: number;
+}
+
+export interface ReferenceCopies {
+  /** Changes with each transaction that may have written a reference table. It is read before the tables. */
+  readonly turn: string;
+  /** By the qualified name of the table. */
+  readonly checksums: Readonly<Record<string, string>>;
 }
 
 export interface ShardUsage {

@@ -75,16 +75,24 @@ export class ShardStarts {
   }
 
   async #prepare({ endpointId, branchId, readOnly, shard }: ComputeSpec): Promise<void> {
-    const { state, computeShards } = this.#context;
+    const { state, computeShards, log } = this.#context;
     const branch = state.byId('branches', branchId)!;
     // A change of the layout has skipped this compute if it was still starting.
     const current = this.#shards.specOf(branch);
     if (current !== undefined && !isDeepStrictEqual(current, shard)) await computeShards.assign(endpointId, current);
     // A split creates its shard from a state without prepared transactions.
-    if (!isShard(branch) || readOnly === true || current!.buckets.end === 0) return;
+    if (current === undefined || readOnly === true || current.buckets.end === 0) return;
+    if (isShard(branch)) await this.#finishAllPrepared(homeOf(state, branch)!, endpointId);
+    // The agent of the previous release lacks this step. The shard works without it, and the next start repeats it.
+    await computeShards
+      .finishStart(endpointId)
+      .catch((error: unknown) => log.warn({ endpointId, err: error }, 'could not upgrade the schema of a shard'));
+  }
+
+  async #finishAllPrepared(home: BranchRow, endpointId: string): Promise<void> {
     const deadlineMs = performance.now() + DECISION_TIMEOUT_MS;
     for (;;) {
-      const [undecided] = await this.finishPrepared(homeOf(state, branch)!, endpointId, 0);
+      const [undecided] = await this.finishPrepared(home, endpointId, 0);
       if (undecided === undefined) return;
       if (performance.now() > deadlineMs) {
         const message = `could not start endpoint ${endpointId} because the home shard has not decided transaction ${undecided}: connect again`;

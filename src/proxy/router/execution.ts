@@ -11,6 +11,7 @@ import type { ScatterPlan } from '../../sharding/scatter/scatter.ts';
 import type { ClientStatements } from '../pool/client-statements.ts';
 import { FROM_CLIENT, FROM_SERVER, NO_DATA, STATEMENT } from '../pool/messages.ts';
 import { SessionError } from '../pool/session-error.ts';
+import { accessOf, accessOfKey, NO_KEY } from './access.ts';
 import { type Command, Commands, type Route, type Session } from './commands.ts';
 import { runCopyIn } from './copy-in.ts';
 import { asUntouched } from './errors.ts';
@@ -65,6 +66,15 @@ export class Execution implements Session {
 
   get hasLocalSettings(): boolean {
     return this.#transaction?.hasSettings === true;
+  }
+
+  /** COMMIT, SET CONSTRAINTS and FETCH run the deferred triggers and the functions of earlier statements. */
+  get access(): Buffer | undefined {
+    const { command } = this;
+    if (command !== undefined && command.verdict.route !== 'session') return accessOf(command.verdict, command.key);
+    const transaction = this.#global === undefined ? this.#transaction : undefined;
+    if (transaction?.key !== undefined) return accessOfKey(transaction.key.value);
+    return transaction?.writesHome === true ? NO_KEY : undefined;
   }
 
   async ask<Result>(work: (link: Link) => Promise<Result>): Promise<Result> {
@@ -295,6 +305,8 @@ export class Execution implements Session {
     command.hasRun = true;
     if (verdict.route === 'session') return this.#control(transaction, step, command, verdict, link);
     if (transaction.hasFailed) return void (await link.forward(step.messages, this.#out));
+    if (verdict.route === 'all' && verdict.switchesTriggers !== undefined)
+      await this.#global!.clean(verdict.switchesTriggers);
     if (verdict.route === 'scatter') {
       await this.#scatter(transaction, step, command, verdict.plan);
     } else if ('readsData' in verdict && verdict.readsData === true) {
@@ -308,6 +320,7 @@ export class Execution implements Session {
     if (verdict.route === 'all') {
       await onEach(this.#global!.others, (other) => run(other, ownStatement(command.text)));
       if (verdict.changesSchema) await this.#global!.publish(verdict.declared);
+      if (verdict.computesReference === true) await this.#global!.equalizeReferences();
     }
     if ('declares' in verdict) transaction.keep(link);
     this.#noteRun(command, link);

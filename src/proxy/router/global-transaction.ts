@@ -2,6 +2,7 @@
 import { randomUUID } from 'node:crypto';
 import { COMMIT_PREFIX } from '../../api/shards/layout.ts';
 import { literal } from '../../postgres/sql-text.ts';
+import { type Checksums, differingTables } from '../../sharding/database/references.ts';
 import { Rejection } from '../../sharding/rejection.ts';
 import { schemaProblems } from '../../sharding/schema/problems.ts';
 import {
@@ -66,9 +67,9 @@ export class GlobalTransaction {
     await this.lock(this.#wasExclusive);
   }
 
-  /** Deletes the rows that the shards do not own. */
-  async clean(): Promise<void> {
-    const places = new Map(this.places.map(({ link, first, end }) => [link, { first, end }]));
+  /** Deletes the rows that the shards do not own. Until `publish`, DDL can then switch the guards of `exposed`. */
+  async clean(exposed?: string): Promise<void> {
+    const places = new Map(this.places.map(({ link, first, end }) => [link, { first, end, exposed }]));
     await onEach([...places.keys()], (link) => call(link, 'clean', places.get(link)));
   }
 
@@ -78,6 +79,18 @@ export class GlobalTransaction {
     if (batch.length <= '[]'.length) return;
     const request = Buffer.concat([Buffer.from('{"action":"copy","batch":'), batch, Buffer.from('}')]);
     await onEach(this.others, (link) => callWithJson(link, request));
+  }
+
+  /** After each shard has computed a column of a reference table: gives all of them the home shard's values. */
+  async equalizeReferences(): Promise<void> {
+    const tables = await this.#differingReferences();
+    if (tables.length === 0) return;
+    await call(this.#shards.home, 'record', { tables });
+    await this.copyReferences();
+    const [table] = await this.#differingReferences();
+    if (table === undefined) return;
+    const steps = 'add the column without values and then update the rows, or run "strata doctor"';
+    throw new Rejection('ST-S011', `the copies of reference table ${table} would differ between the shards: ${steps}`);
   }
 
   /** Stores the schema that a DDL statement has left on all shards. */
@@ -143,6 +156,16 @@ export class GlobalTransaction {
       throw error;
     }
     await finish('COMMIT', await clockAfter(home, 0n));
+  }
+
+  /** A shard that still has the functions of the previous release returns no checksums. */
+  async #differingReferences(): Promise<string[]> {
+    if (this.others.length === 0) return [];
+    const described = await onEach([this.#shards.home, ...this.others], (link) =>
+      call<{ checksums?: Checksums }>(link, 'describe', { only: 'checksums' }),
+    );
+    const [home, ...others] = described.map(({ checksums }) => checksums);
+    return differingTables(home ?? {}, ...others.filter((other) => other !== undefined));
   }
 
   #checkSchema(): void {

@@ -27,6 +27,8 @@ export interface LinkOwner {
   readonly address: string;
   readonly isIdle: boolean;
   readonly statements: ClientStatements;
+  /** For the statement that is running (access.ts). */
+  readonly access: Buffer | undefined;
   cancel(): Promise<void>;
   tell(message: Buffer, link: Link): void;
   /** A link has lost its connection between exchanges. */
@@ -151,7 +153,7 @@ export class Link implements Borrower, Served {
 
   /** Sends a private message after what is already queued, and waits for its reply. */
   async askShim(message: Buffer): Promise<Buffer> {
-    const server = this.begin(NO_SINK);
+    const server = this.#reset(NO_SINK);
     server.sendData(message);
     server.flush();
     try {
@@ -198,9 +200,9 @@ export class Link implements Borrower, Served {
 
   /** Begins an exchange. The caller sends messages on the connection, and calls `finish`. */
   begin(sink: Sink = NO_SINK): ServerConnection {
-    const server = this.#required();
-    this.#sink = sink;
-    this.#error = this.#reply = undefined;
+    const server = this.#reset(sink);
+    const { access } = this.#owner;
+    if (access !== undefined) server.sendData(access);
     return server;
   }
 
@@ -323,6 +325,13 @@ export class Link implements Borrower, Served {
 
   get #mayContinue(): boolean {
     return this.#error === undefined && this.#reply === undefined;
+  }
+
+  #reset(sink: Sink): ServerConnection {
+    const server = this.#required();
+    this.#sink = sink;
+    this.#error = this.#reply = undefined;
+    return server;
   }
 
   #required(): ServerConnection {

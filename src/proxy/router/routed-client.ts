@@ -56,6 +56,10 @@ export class RoutedClient implements LinkOwner {
     stream.once('close', () => (this.#shards.hasLeft = true));
   }
 
+  get access(): Buffer | undefined {
+    return this.#execution.access;
+  }
+
   /** Resolves when the session has ended. Never rejects. */
   async serve(): Promise<void> {
     let fatal: unknown;

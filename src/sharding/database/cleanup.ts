@@ -8,7 +8,8 @@ export const CLEANUP = `
   CREATE FUNCTION strata_shards.foreign_rows(owned int4range) RETURNS TABLE (place bigint, relation regclass, statement text)
   LANGUAGE sql ${SAFE_PATH} AS $$
     SELECT place, relation, format('DELETE FROM ONLY %s t WHERE %s', relation,
-      CASE class WHEN 'sharded' THEN format('NOT %s <@ %L::int4range', bucket, owned) ELSE 'true' END)
+      CASE class WHEN 'sharded' THEN format('NOT %s OPERATOR(pg_catalog.<@) %L::int4range', bucket, owned)
+      ELSE 'true' END)
     FROM strata_shards.user_tables() WHERE class = 'sharded' OR class = 'unsharded' AND lower(owned) > 0 $$;
 
   CREATE FUNCTION strata_shards.clean_all(owned int4range) RETURNS void LANGUAGE plpgsql ${SAFE_PATH} AS $$

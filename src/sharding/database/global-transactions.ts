@@ -4,23 +4,11 @@ import { SAFE_PATH } from './tables.ts';
 
 /** The first key of the advisory locks: "Shrd" in ASCII. */
 const LOCKS = 0x53687264;
-const GLOBAL_LOCK = `${LOCKS}, 1`;
+export const GLOBAL_LOCK = `${LOCKS}, 1`;
 /** Held in shared mode while a commit is being decided. */
 export const DECISION_LOCK = `${LOCKS}, 2`;
-/** Each shard has 2^43 values of each sequence, so 1,024 shards stay below 2^53. */
-export const SEQUENCE_BLOCK = 2 ** 43;
 
 export const GLOBAL_TRANSACTIONS = `
-  -- A sequence that has no room for the shard's block is exhausted, so that it cannot repeat the home shard's values.
-  CREATE FUNCTION strata_shards.move_sequences() RETURNS void LANGUAGE sql ${SAFE_PATH} AS $$
-    SELECT setval(seqrelid, CASE WHEN has_room THEN first WHEN seqincrement > 0 THEN seqmax ELSE seqmin END)
-    FROM strata_shards.shard, pg_sequence JOIN pg_class c ON c.oid = seqrelid,
-      LATERAL (SELECT (number - 1) * ${SEQUENCE_BLOCK} AS first) AS block,
-      LATERAL (SELECT seqincrement > 0 AND first BETWEEN seqmin AND seqmax AS has_room) AS room
-    WHERE number > 1 AND NOT seqcycle AND relpersistence <> 't' AND relnamespace <> 'strata_shards'::regnamespace
-      AND CASE WHEN relpersistence <> 't' THEN
-        coalesce(pg_sequence_last_value(seqrelid), 0) NOT BETWEEN first AND first + ${SEQUENCE_BLOCK - 1} END $$;
-
   CREATE FUNCTION strata_shards.oids() RETURNS TABLE (name text, id bigint) LANGUAGE sql ${SAFE_PATH} AS $$
     SELECT format('type %s.%I', typnamespace::regnamespace, typname), oid::bigint FROM pg_type WHERE oid >= 16384
     UNION ALL
@@ -44,6 +32,7 @@ export const GLOBAL_TRANSACTIONS = `
         FROM strata_shards.oids() JOIN json_each_text(new -> 'oids') ON key = name WHERE id <> value::bigint;
       UPDATE strata_shards.schema
         SET id = (new ->> 'id')::int, content = new -> 'content', tables = (new -> 'tables')::jsonb, oids = pairs;
+      PERFORM strata_shards.guard_tables();
       -- These would act again when rows are moved, copied or cleaned up.
       FOR t IN SELECT relation, name FROM strata_shards.user_tables() JOIN (
           SELECT tgrelid, tgname FROM pg_trigger WHERE tgenabled IN ('A', 'R') AND NOT tgisinternal
@@ -60,7 +49,7 @@ export const GLOBAL_TRANSACTIONS = `
         ELSE EXECUTE format('DROP TRIGGER strata_reference ON %s', t.relation);
         END IF;
       END LOOP;
-      PERFORM strata_shards.move_sequences();
+      PERFORM strata_shards.move_sequences(false);
       RETURN pairs;
     END $$;
 
@@ -93,7 +82,13 @@ export const GLOBAL_TRANSACTIONS = `
     END $$;
 
   -- The router's only entrance. It calls this in the client's session. JSON in UTF-8 avoids the client's encoding.
-  CREATE FUNCTION strata_shards.call(request bytea) RETURNS bytea LANGUAGE plpgsql SECURITY DEFINER ${SAFE_PATH} AS $$
+  CREATE FUNCTION strata_shards.call(request bytea) RETURNS bytea LANGUAGE plpgsql SECURITY DEFINER AS $$
+    BEGIN
+      RETURN strata_shards.dispatch(request, pg_catalog.current_setting('search_path'));
+    END $$;
+
+  CREATE FUNCTION strata_shards.dispatch(request bytea, client_path text) RETURNS bytea
+  LANGUAGE plpgsql ${SAFE_PATH} AS $$
     DECLARE argument json; result json;
     BEGIN
       EXECUTE 'LOAD ''strata: require router''';
@@ -102,11 +97,15 @@ export const GLOBAL_TRANSACTIONS = `
         WHEN 'begin' THEN result := to_json(strata_shards.begin_global(
           (argument ->> 'isExclusive')::boolean, (argument ->> 'isHome')::boolean));
         WHEN 'clean' THEN PERFORM strata_shards.clean_all(int4range((argument ->> 'first')::int, (argument ->> 'end')::int));
-        WHEN 'describe' THEN result := strata_shards.describe();
+          PERFORM strata_shards.expose_guards(to_regclass(argument ->> 'exposed'));
+        WHEN 'describe' THEN result := CASE argument ->> 'only'
+          WHEN 'checksums' THEN json_build_object('checksums', strata_shards.checksums(true))
+          ELSE strata_shards.describe() END;
         WHEN 'publish' THEN result := strata_shards.publish(argument);
         WHEN 'schema' THEN result := strata_shards.stored_schema();
         WHEN 'take' THEN result := strata_shards.take_changes(NULL);
-        WHEN 'copy' THEN PERFORM strata_shards.copy_references(argument -> 'batch');
+        WHEN 'copy' THEN PERFORM strata_shards.copy_references(argument -> 'batch', client_path);
+        WHEN 'record' THEN PERFORM strata_shards.record_rows(argument -> 'tables');
         WHEN 'decide' THEN result := to_json(strata_shards.decide(argument ->> 'name'));
       END CASE;
       RETURN convert_to(coalesce(result::text, 'null'), 'UTF8');
@@ -114,7 +113,7 @@ export const GLOBAL_TRANSACTIONS = `
 
   -- The router changes the declaration when this has succeeded on all shards.
   CREATE PROCEDURE strata_shards.declare(class text, name text, key text DEFAULT NULL) LANGUAGE plpgsql ${SAFE_PATH}
-  SET row_security = off AS $$
+  SET row_security = off SET max_parallel_workers_per_gather = 0 AS $$
     DECLARE relation regclass; has_rows boolean;
     BEGIN
       IF NOT pg_has_role('strata_owner', 'USAGE') THEN

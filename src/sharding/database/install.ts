@@ -1,4 +1,4 @@
-/** Creates and removes the `strata_shards` schema. The client is a session of the platform's superuser. */
+/** Creates, upgrades and removes the `strata_shards` schema. The client is a session of the platform's superuser. */
 import type { Client } from 'pg';
 import type { Declaration } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -7,10 +7,14 @@ import { schemaProblems } from '../schema/problems.ts';
 import { type Described, publication } from '../schema/stored-schema.ts';
 import { CLEANUP } from './cleanup.ts';
 import { GLOBAL_TRANSACTIONS } from './global-transactions.ts';
+import { GUARDS } from './guards.ts';
+import { REFERENCES } from './references.ts';
 import { ROW_CHANGES } from './row-changes.ts';
-import { TABLES } from './tables.ts';
+import { SEQUENCES } from './sequences.ts';
+import { ADDED_TABLES, TABLE_ACCESS, TABLES } from './tables.ts';
 
 const PROBLEMS_SHOWN = 10;
+const FUNCTIONS = [TABLE_ACCESS, ROW_CHANGES, REFERENCES, CLEANUP, GUARDS, SEQUENCES, GLOBAL_TRANSACTIONS].join(';\n');
 
 const OBJECTS = `
   SELECT classid, objid FROM pg_depend
@@ -26,10 +30,14 @@ const setPredicateCost = (cost: number): string => `
   UPDATE pg_proc SET procost = ${cost} WHERE oid < 16384 AND prorettype = 'bool'::regtype AND procost < 2
     AND prosrc ~ 'regex|like|^jsonb_(bool|path_)'`;
 
-/** Dropping a member would drop the extension, with all functions of users. The DO block would then fail. */
-const DROP = `
+/** Dropping a member would drop the extension, with all functions of users. */
+const LEAVE_EXTENSION = `
   DELETE FROM pg_depend WHERE deptype = 'e' AND refobjid = (SELECT oid FROM pg_extension WHERE extname = 'plpgsql')
-    AND (SELECT coalesce(schema, identity) FROM pg_identify_object(classid, objid, 0)) = 'strata_shards';
+    AND (SELECT coalesce(schema, identity) FROM pg_identify_object(classid, objid, 0)) = 'strata_shards'`;
+
+/** The DO block fails if the extension was dropped. */
+const DROP = `
+  ${LEAVE_EXTENSION};
   DROP SCHEMA IF EXISTS strata_shards CASCADE;
   ${setPredicateCost(1)};
   DO $$ BEGIN END $$`;
@@ -42,6 +50,17 @@ const RIGHTS = `
       EXECUTE format('ALTER EXTENSION plpgsql ADD %s %s', o.type, o.identity);
     END LOOP;
   END $$`;
+
+/** One transaction. The function of the triggers is replaced in place. */
+const UPGRADE = `
+  SET LOCAL lock_timeout = '5s'; SET LOCAL search_path = pg_catalog, pg_temp;
+  ${LEAVE_EXTENSION};
+  DO $$ DECLARE f regprocedure; BEGIN
+    FOR f IN SELECT oid FROM pg_proc WHERE pronamespace = 'strata_shards'::regnamespace AND proname <> 'record_change'
+    LOOP EXECUTE format('DROP ROUTINE %s', f); END LOOP;
+  END $$;
+  ${ADDED_TABLES}; ${FUNCTIONS}; ${RIGHTS};
+  SELECT strata_shards.guard_tables()`;
 
 const OBSTACLES = `
   SELECT 'publication ' || quote_ident(pubname) || ' would publish only one shard: drop it' AS message FROM pg_publication
@@ -56,9 +75,7 @@ const OBSTACLES = `
 export function install(client: Client, declaration: Declaration): Promise<number> {
   return inTransaction(client, async () => {
     reject((await client.query<{ message: string }>(OBSTACLES)).rows.map(({ message }) => message));
-    await client.query(
-      [DROP, TABLES, ROW_CHANGES, CLEANUP, GLOBAL_TRANSACTIONS, RIGHTS, setPredicateCost(1.01)].join(';\n'),
-    );
+    await client.query([DROP, TABLES, ADDED_TABLES, FUNCTIONS, RIGHTS, setPredicateCost(1.01)].join(';\n'));
     const { rows } = await client.query<{ described: Described; oid: number }>(
       'SELECT strata_shards.describe() AS described, oid FROM pg_database WHERE datname = current_database()',
     );
@@ -68,6 +85,22 @@ export function install(client: Client, declaration: Declaration): Promise<numbe
     await client.query('SELECT strata_shards.publish($1)', [JSON.stringify(publication(schema, described))]);
     return oid;
   });
+}
+
+/**
+ * Gives a database that an earlier release has sharded the functions and guards of this one. Each shard does this by
+ * itself, so the functions must keep serving the routers and agents of that release.
+ */
+export async function upgrade(client: Client): Promise<void> {
+  if ((await revisionOf(client)) === 1) await client.query(UPGRADE);
+}
+
+/** Undefined without the schema. */
+export async function revisionOf(client: Client): Promise<1 | 2 | undefined> {
+  const { rows } = await client.query<{ revision: 1 | 2 | null }>(`SELECT CASE
+    WHEN pg_catalog.to_regclass('strata_shards.revision_2') IS NOT NULL THEN 2
+    WHEN pg_catalog.to_regclass('strata_shards.shard') IS NOT NULL THEN 1 END AS revision`);
+  return rows[0]!.revision ?? undefined;
 }
 
 export async function uninstall(client: Client): Promise<void> {

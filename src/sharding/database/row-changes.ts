@@ -1,12 +1,14 @@
 /**
  * SQL functions that record row changes on one shard and apply them on another: for reference tables, and for an undo.
  * A batch is a JSON array with the `table`, and its `removed` and `added` rows as array literals. Changes that cancel
- * each other are left out, so the order within a batch does not matter.
+ * each other are left out, so the order within a batch does not matter. In an undo, one more item has the `sequences`
+ * that the source has drawn from (sequences.ts).
  */
 import { EXACT_TEXT, SAFE_PATH } from './tables.ts';
 
 export const ROW_CHANGES = `
-  CREATE FUNCTION strata_shards.record_change() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER ${EXACT_TEXT} AS $$
+  CREATE OR REPLACE FUNCTION strata_shards.record_change() RETURNS trigger
+  LANGUAGE plpgsql SECURITY DEFINER ${EXACT_TEXT} AS $$
     DECLARE part text := current_setting('strata.reference_part', true);
     BEGIN
       IF current_setting('strata.sharded', true) IS DISTINCT FROM 'on' THEN RETURN NULL; END IF;
@@ -45,49 +47,38 @@ export const ROW_CHANGES = `
       FROM net, generate_series(1, abs(count)) GROUP BY relation ORDER BY min(id)
     ) SELECT coalesce(json_agg(tables), '[]') FROM tables $$;
 
+  -- Compares the primary keys of t and r with the equality of their index. NULL without a primary key.
+  CREATE FUNCTION strata_shards.same_key(relation regclass) RETURNS text LANGUAGE sql ${SAFE_PATH} AS $$
+    SELECT string_agg(format('t.%1$I OPERATOR(%2$s) r.%1$I', attname, coalesce(equality, 'pg_catalog.=')), ' AND ')
+    FROM pg_index CROSS JOIN generate_series(0, indnkeyatts - 1) AS k
+    JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[k]
+    LEFT JOIN LATERAL (
+      SELECT format('%s.%s', oprnamespace::regnamespace, oprname) AS equality
+      FROM pg_opclass c JOIN pg_am m ON m.oid = opcmethod AND amname = 'btree'
+      JOIN pg_amop ON (amopfamily, amoplefttype, amoprighttype) = (opcfamily, opcintype, opcintype) AND amopstrategy = 3
+      JOIN pg_operator o ON o.oid = amopopr WHERE c.oid = indclass[k]) AS e ON true
+    WHERE indrelid = relation AND indisprimary $$;
+
   -- Parts of statements. The stored rows have the alias t, and the rows of the batch the alias r.
   CREATE FUNCTION strata_shards.batch_tables(batch json, wanted text)
   RETURNS TABLE (relation regclass, removed text, added text, columns text, assignments text, same_key text)
   LANGUAGE sql ${SAFE_PATH} AS $$
     SELECT u.relation,
-      format('unnest(%L::%s)', coalesce(b.removed, '{}'), typarray::regtype),
-      format('unnest(%L::%s)', coalesce(b.added, '{}'), typarray::regtype),
+      format('pg_catalog.unnest(%L::%s)', coalesce(b.removed, '{}'), typarray::regtype),
+      format('pg_catalog.unnest(%L::%s)', coalesce(b.added, '{}'), typarray::regtype),
       (SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute
        WHERE attrelid = u.relation AND attnum > 0 AND NOT attisdropped AND attgenerated = ''),
       (SELECT string_agg(format('%1$I = r.%1$I', attname), ', ') FROM pg_attribute
        WHERE attrelid = u.relation AND attnum > 0 AND NOT attisdropped AND attgenerated = '' AND attidentity <> 'a'),
-      (SELECT string_agg(format('t.%1$I = r.%1$I', attname), ' AND ') FROM pg_constraint
-       JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey) WHERE conrelid = u.relation AND contype = 'p')
+      strata_shards.same_key(u.relation)
     FROM json_to_recordset(batch) AS b ("table" text, removed text, added text)
     JOIN strata_shards.user_tables() u ON u.relation = b.table::regclass AND class = wanted
     JOIN pg_type ON typrelid = u.relation $$;
 
-  -- A changed row is updated in place, because rows of this shard may refer to it. For the same reason, foreign keys
-  -- act on a deleted row.
-  CREATE FUNCTION strata_shards.copy_references(batch json) RETURNS void LANGUAGE plpgsql ${SAFE_PATH} AS $$
-    DECLARE b record;
-    BEGIN
-      PERFORM set_config('strata.reference_part', 'copy', true);
-      FOR b IN SELECT * FROM strata_shards.batch_tables(batch, 'reference') LOOP
-        PERFORM strata_shards.change(b.relation, format(
-          'DELETE FROM ONLY %1$s t USING (SELECT * FROM %2$s t WHERE NOT EXISTS (SELECT FROM %3$s r WHERE %4$s)) r WHERE %4$s',
-          b.relation, b.removed, b.added, b.same_key));
-      END LOOP;
-      FOR b IN SELECT * FROM strata_shards.batch_tables(batch, 'reference') LOOP
-        IF b.assignments IS NOT NULL THEN
-          PERFORM strata_shards.change_quietly(b.relation, format(
-            'UPDATE ONLY %s t SET %s FROM %s r WHERE %s', b.relation, b.assignments, b.added, b.same_key));
-        END IF;
-        PERFORM strata_shards.change_quietly(b.relation, format(
-          'INSERT INTO %1$s (%2$s) OVERRIDING SYSTEM VALUE SELECT %2$s FROM %3$s r
-           WHERE NOT EXISTS (SELECT FROM ONLY %1$s t WHERE %4$s)', b.relation, b.columns, b.added, b.same_key));
-      END LOOP;
-      PERFORM set_config('strata.reference_part', '', true);
-    END $$;
-
   -- An expression for the text of a row. Triggers do not see the values of virtual generated columns.
   CREATE FUNCTION strata_shards.line(relation regclass, alias text) RETURNS text LANGUAGE sql ${SAFE_PATH} AS $$
-    SELECT format('format(''%%s'', ROW(%s))', string_agg(format('%I.%I', alias, attname), ', ' ORDER BY attnum))
+    SELECT format('pg_catalog.format(''%%s'', ROW(%s))',
+      string_agg(format('%I.%I', alias, attname), ', ' ORDER BY attnum))
     FROM pg_attribute WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped AND attgenerated = '' $$;
 
   -- No client sees these rows yet, so a changed row can be deleted and inserted. Whole rows are compared, because a
@@ -121,12 +112,15 @@ export const ROW_CHANGES = `
         PERFORM strata_shards.change_quietly(b.relation, format(
           'INSERT INTO %1$s (%2$s) OVERRIDING SYSTEM VALUE SELECT %2$s FROM %3$s', b.relation, b.columns, b.added));
       END LOOP;
+      UPDATE strata_shards.shard SET sequences = jsonb_build_object('end', upper(held), 'values', item.sequences)
+        FROM json_to_recordset(batch) AS item (sequences jsonb) WHERE item.sequences IS NOT NULL;
     END $$;
 
   -- A batch with the rows of some buckets in some pages of a table.
   CREATE FUNCTION strata_shards.read_pages(wanted regclass, buckets int4range, first bigint, last bigint) RETURNS json
   LANGUAGE sql ${SAFE_PATH} AS $$
     SELECT json_build_array(json_build_object('table', relation::text, 'added', strata_shards.as_owner(relation, format(
-      $q$SELECT array_agg(format('%%s', t.*)) FROM ONLY %s t WHERE ctid >= '(%s,0)' AND ctid < '(%s,0)' AND %s <@ %L::int4range$q$,
+      $q$SELECT pg_catalog.array_agg(pg_catalog.format('%%s', t.*)) FROM ONLY %s t
+      WHERE ctid >= '(%s,0)' AND ctid < '(%s,0)' AND %s OPERATOR(pg_catalog.<@) %L::int4range$q$,
       relation, first, last, bucket, buckets))))
     FROM strata_shards.user_tables() WHERE relation = wanted $$`;

@@ -3,6 +3,7 @@
  * (schema/stored-schema.ts), so this rejects only what that schema would not show.
  */
 import type { AlterTableCmd, AlterTableStmt, CallStmt, ColumnDef, IndexStmt, Node } from 'libpg-query';
+import { quoteName } from '../../postgres/sql-text.ts';
 import { contains, names } from '../parse.ts';
 import { Rejection } from '../rejection.ts';
 import { qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
@@ -21,6 +22,12 @@ export interface AllShardsPlan {
   /** It is an error outside a transaction block. */
   readonly needsBlock?: true;
   readonly declared?: Declared;
+  /** A function of a user computes a column of sharded rows, so it must not use unsharded tables. */
+  readonly access?: 'ownKeys';
+  /** Each shard computes a column of a reference table, and the results may differ. */
+  readonly computesReference?: true;
+  /** The quoted name of the table on which it enables or disables all triggers. */
+  readonly switchesTriggers?: string;
 }
 
 const DEFINITIONS =
@@ -38,10 +45,10 @@ export function planDefinition(statement: Node, schema: ShardedSchema): AllShard
   if (isTemporary(statement)) throw new Rejection('ST-S011', 'temporary objects are not supported');
   if ('RenameStmt' in statement && statement.RenameStmt.renameType === 'OBJECT_DATABASE') return undefined;
   if ('IndexStmt' in statement) return planIndex(statement.IndexStmt, schema);
-  if ('AlterTableStmt' in statement) checkAlterTable(statement.AlterTableStmt, schema);
+  if ('AlterTableStmt' in statement) return planAlterTable(statement.AlterTableStmt, schema);
   if ('DropStmt' in statement) return { ...DEFINITION, isSeparate: statement.DropStmt.concurrent === true };
   // A new partition is checked against the rows of the default partition.
-  const readsRows = kind === 'AlterTableStmt' || kind === 'AlterDomainStmt' || contains(statement, 'partbound');
+  const readsRows = kind === 'AlterDomainStmt' || contains(statement, 'partbound');
   return { ...DEFINITION, needsClean: readsRows };
 }
 
@@ -86,16 +93,18 @@ function planIndex(
   return { ...DEFINITION, isSeparate: concurrent === true, needsClean: true };
 }
 
-function checkAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: ShardedSchema): void {
+function planAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: ShardedSchema): AllShardsPlan {
+  let plan: AllShardsPlan = { ...DEFINITION, needsClean: true };
   for (const node of cmds) {
     const { subtype, name, def } = (node as { AlterTableCmd: AlterTableCmd }).AlterTableCmd;
     if (def !== undefined && 'PartitionCmd' in def && def.PartitionCmd.concurrent === true) {
       throw new Rejection('ST-S011', 'DETACH PARTITION CONCURRENTLY is not supported: omit CONCURRENTLY');
     }
-    if (subtype !== 'AT_AddColumn' && subtype !== 'AT_AlterColumnType' && subtype !== 'AT_DropColumn') continue;
+    if (!/^AT_(?:AddColumn|AlterColumnType|DropColumn|(?:En|Dis)ableTrigAll)$/.test(subtype!)) continue;
     const table = schema.findRelation(relation!.schemaname, relation!.relname!);
     const tableClass = table && schema.classOf(table);
-    if (tableClass?.kind !== 'sharded' && tableClass?.kind !== 'reference') return;
+    if (tableClass?.kind !== 'sharded' && tableClass?.kind !== 'reference') return plan;
+    if (subtype!.endsWith('TrigAll')) plan = { ...plan, switchesTriggers: quoteName(table!.schema, table!.name) };
     const column = def !== undefined && 'ColumnDef' in def ? def.ColumnDef : undefined;
     if (tableClass.kind === 'sharded' && name === tableClass.key && !keepsValues(column, name)) {
       throw new Rejection('ST-S015', `the statement would change shard key ${name} of ${qualifiedName(table!)}`);
@@ -105,7 +114,8 @@ function checkAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: Sharde
     const usage = new Usage(schema);
     new Statements(usage).queries.expressions(column, { from: NO_FROM });
     const isNumbered = subtype === 'AT_AddColumn' && hasOwnSequence(column);
-    const differs = tableClass.kind === 'reference' && (usage.callsVolatile || usage.confirmed !== undefined);
+    const isReference = tableClass.kind === 'reference';
+    const differs = isReference ? usage.callsVolatile || usage.confirmed !== undefined : usage.readsStatementTime;
     if (isNumbered || differs || usage.home !== undefined) {
       const steps = 'add the column without values, set its default, and then update the rows';
       throw new Rejection(
@@ -113,7 +123,10 @@ function checkAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: Sharde
         `the shards would compute different values for ${qualifiedName(table!)}: ${steps}`,
       );
     }
+    if (isReference) plan = { ...plan, computesReference: true };
+    else if (usage.confirmed !== undefined) plan = { ...plan, access: 'ownKeys' };
   }
+  return plan;
 }
 
 /** A change of type without USING, or with only the cast that ORMs write. The new type is checked afterwards. */

@@ -9,7 +9,8 @@ import { type CopyFormat, copyFormat } from '../copy/format.ts';
 import type { KeySource } from '../keys.ts';
 import { contains, names } from '../parse.ts';
 import { Rejection } from '../rejection.ts';
-import { qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
+import type { Relation } from '../schema/catalog.ts';
+import { isOpaque, qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
 import { Slot } from './bindings.ts';
 import { type AllShardsPlan, planDefinition } from './definitions.ts';
 import { unbound } from './queries.ts';
@@ -34,12 +35,19 @@ export type Plan = {
     /** Uses unsharded tables, system catalogs or the state of one server. */
     | { readonly route: 'home'; readonly writes: boolean }
     /** Writes a reference table, whose copies must all change. */
-    | { readonly route: 'reference'; readonly deletes: boolean }
+    | ReferencePlan
     /** COPY FROM, whose rows go to the shards of their keys. */
     | { readonly route: 'copy'; readonly format: CopyFormat }
     | AllShardsPlan
     | SessionPlan
   );
+
+interface ReferencePlan {
+  readonly route: 'reference';
+  readonly deletes: boolean;
+  /** What its triggers may use: the rows of each shard's keys, or no sharded table. Absent if they need both. */
+  readonly access?: 'ownKeys' | 'noKey';
+}
 
 const HOME_READ: Plan = { route: 'home', writes: false };
 const ACCESS_SHARE_LOCK = 1;
@@ -81,7 +89,7 @@ function routeOf(usage: Usage, statement: Node): Plan {
     if (confirmed !== undefined) {
       throw new Rejection('ST-S009', `${confirmed.what} is called without a shard key`, confirmed.location);
     }
-    if (writtenReference !== undefined) return { route: 'reference', deletes: contains(statement, 'DeleteStmt') };
+    if (writtenReference !== undefined) return planReferenceWrite(usage);
     // Row locks exclude each other only on the same copy of a reference table.
     return home !== undefined || locksRows ? { route: 'home', writes: usage.writes } : { route: 'any' };
   }
@@ -97,6 +105,26 @@ function routeOf(usage: Usage, statement: Node): Plan {
   for (const { slot, rejection } of keys) if (!slot.isBound) throw rejection();
   const isRead = !usage.writes && !usage.callsVolatile && !locksRows && confirmed === undefined;
   return { route: 'shard', key: Slot.sourcesOf(keys.map(({ slot }) => slot)), isRead };
+}
+
+/** A delete runs on each shard, and its foreign keys can change sharded rows there. */
+function planReferenceWrite({ schema, home, insertedInto, deletedFrom }: Usage): ReferencePlan {
+  const plan = { route: 'reference', deletes: deletedFrom.length > 0 } as const;
+  const hasClass = (table: Relation, kind: string): boolean => schema.classOf(table).kind === kind;
+  const reachesShards = (table: Relation) => schema.changedWith(table).some((each) => hasClass(each, 'sharded'));
+  const changed = deletedFrom.filter(reachesShards).flatMap((table) => schema.changedWith(table));
+  if (changed.length === 0) return { ...plan, access: 'noKey' };
+  // The other shards would see a replaced row as an update.
+  const replaced = insertedInto
+    .flatMap((table) => schema.withDescendants(table))
+    .find((table) => changed.includes(table) && reachesShards(table));
+  if (replaced !== undefined) {
+    const what = `reference table ${qualifiedName(replaced)}, whose foreign keys change sharded rows`;
+    throw new Rejection('ST-S011', `one statement cannot both delete from and insert into ${what}`);
+  }
+  const runsAtHome = (table: Relation): boolean =>
+    hasClass(table, 'unsharded') && table.writeRoutines.some((oid) => isOpaque(schema.routine(oid)));
+  return home !== undefined || changed.some(runsAtHome) ? plan : { ...plan, access: 'ownKeys' };
 }
 
 /** pg_dump prepares its catalog queries. Their route cannot change before EXECUTE. */

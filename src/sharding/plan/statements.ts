@@ -39,6 +39,7 @@ export class Statements {
     const parent = this.queries.with(insert.withClause, outer);
     const target = this.#target(insert.relation!, insert.onConflictClause?.action !== 'ONCONFLICT_UPDATE');
     const { table, key, location } = target;
+    this.#usage.insertedInto.push(table);
     const values = insert.selectStmt === undefined ? [] : this.analyze(insert.selectStmt, parent);
     this.queries.expressions(insert.cols, parent);
     if (key !== undefined) {
@@ -125,7 +126,8 @@ export class Statements {
 
   /** Each shard deletes its copy of the row, so that its foreign keys act. Triggers would fire on each too. */
   #checkReferenceDelete({ table, location }: Target): void {
-    const { schema } = this.#usage;
+    const { schema, deletedFrom } = this.#usage;
+    deletedFrom.push(table);
     if (schema.classOf(table).kind !== 'reference') return;
     const triggered = schema
       .changedWith(table)

@@ -35,6 +35,9 @@ export class Usage {
   /** An unsharded table, or a function about one server. */
   home: Use | undefined;
   writtenReference: Use | undefined;
+  /** The targets of INSERT and of DELETE. */
+  readonly insertedInto: Relation[] = [];
+  readonly deletedFrom: Relation[] = [];
   /** A confirmed function, which is right only on the shard of the statement's key. */
   confirmed: Use | undefined;
   setsConfig: Use | undefined;
@@ -44,6 +47,8 @@ export class Usage {
   writes = false;
   /** A function other than set_config. */
   callsVolatile = false;
+  /** Unlike the time of the transaction, it differs between the shards that run a statement. */
+  readsStatementTime = false;
   readonly schema: ShardedSchema;
   #expansions = 0;
   #nodes = 0;
@@ -102,6 +107,7 @@ export class Usage {
       if (RUNS_SQL.test(routine.name)) throw new Rejection('ST-S011', `${use.what} runs SQL from a string`, location);
       if (SEQUENCE_STATE.test(routine.name)) throw new Rejection('ST-S014', `${use.what} is not supported`, location);
       this.callsVolatile ||= routine.volatility === 'v' && routine.name !== 'set_config';
+      this.readsStatementTime ||= routine.name === 'statement_timestamp';
       this.writes ||= routine.volatility === 'v' && LARGE_OBJECTS.test(routine.name);
       if (routine.name === 'set_config') this.setsConfig ??= use;
       const usesServer = routine.volatility === 'v' || SERVER_STATE.test(routine.name);

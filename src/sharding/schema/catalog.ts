@@ -77,6 +77,8 @@ export interface Routine {
   readonly volatility: 'i' | 's' | 'v';
   /** Part of Postgres, or written in C. */
   readonly isSystem: boolean;
+  /** Absent from the catalogs that earlier releases have stored. */
+  readonly isOfExtension?: boolean;
 }
 
 export async function readCatalog(client: Client): Promise<Catalog> {
@@ -89,6 +91,8 @@ export async function readCatalog(client: Client): Promise<Catalog> {
 export const OWN_QUERY = '/* strata shards */';
 
 const FIRST_USER_OID = 16384;
+/** The guards are not internal while DDL switches all triggers (database/guards.ts). */
+const USER_TRIGGERS = `pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgname !~ '^strata_guard_'`;
 const IS_SMALL_SEQUENCE = `(seqmax < ${Number.MAX_SAFE_INTEGER} OR seqincrement < 0 OR seqcycle)`;
 
 const columnNames = (relation: string, numbers: string): string => `ARRAY(
@@ -127,7 +131,7 @@ const RELATIONS = `
     EXISTS (SELECT FROM pg_sequence WHERE seqrelid = c.oid AND NOT ${IS_SMALL_SEQUENCE}) AS "isLargeSequence",
     coalesce((SELECT ${columnNames('conrelid', 'conkey')} FROM pg_constraint
       WHERE conrelid = c.oid AND c.oid >= ${FIRST_USER_OID} AND contype = 'p'), '{}') AS "primaryKey",
-    EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgtype & 8 <> 0) AS "hasDeleteTriggers",
+    EXISTS (SELECT FROM ${USER_TRIGGERS} AND tgtype & 8 <> 0) AS "hasDeleteTriggers",
     ARRAY(SELECT inhparent::int8 FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno) AS parents,
     CASE WHEN c.relkind = 'v' AND c.oid >= ${FIRST_USER_OID} THEN pg_get_viewdef(c.oid) END AS query,
     ARRAY(
@@ -135,8 +139,8 @@ const RELATIONS = `
       WHERE polrelid = c.oid AND c.relrowsecurity AND e IS NOT NULL) AS policies,
     EXISTS (SELECT FROM pg_rewrite WHERE ev_class = c.oid AND ev_type <> '1') AS "hasRules",
     ARRAY(
-      SELECT tgfoid::int8 FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal
-      UNION ${routinesOf('pg_trigger', 'SELECT oid FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal')}
+      SELECT tgfoid::int8 FROM ${USER_TRIGGERS}
+      UNION ${routinesOf('pg_trigger', `SELECT oid FROM ${USER_TRIGGERS}`)}
       UNION ${routinesOf('pg_attrdef', 'SELECT oid FROM pg_attrdef WHERE adrelid = c.oid')}
       UNION ${routinesOf('pg_constraint', 'SELECT oid FROM pg_constraint WHERE conrelid = c.oid')}) AS "writeRoutines",
     ARRAY(
@@ -162,7 +166,9 @@ const RELATIONS = `
 
 const ROUTINES = `
   SELECT p.oid::int8, nspname AS schema, proname AS name, provolatile AS volatility,
-    p.oid < ${FIRST_USER_OID} OR lanname IN ('c', 'internal') AS "isSystem"
+    p.oid < ${FIRST_USER_OID} OR lanname IN ('c', 'internal') AS "isSystem",
+    EXISTS (
+      SELECT FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e') AS "isOfExtension"
   FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang
   WHERE (provolatile <> 'i' OR p.oid >= ${FIRST_USER_OID} OR nspname <> 'pg_catalog') AND nspname <> 'strata_shards'`;
 

@@ -39,6 +39,7 @@ STRUCT(Node,
 	FIELD(int, type))
 WHOLE_STRUCT(ListCell,
 	FIELD(void *, ptr_value))
+OFFSET(ListCell, Oid, oid_value, 0)
 STRUCT(List,
 	FIELD(int, type)
 	FIELD(int, length)
@@ -107,6 +108,7 @@ CONSTANT(EventTriggerRelationId, 3466)
 CONSTANT(LargeObjectRelationId, 2613)
 CONSTANT(ProcedureRelationId, 1255)
 CONSTANT(PublicationRelationId, 6104)
+CONSTANT(RelationRelationId, 1259)
 /* The SQL text in owner.c and session-pins.c contains these OIDs. */
 ASSUME(RelationRelationId == 1259 && AuthIdRelationId == 1260 && ForeignDataWrapperRelationId == 2328)
 ASSUME(NamespaceRelationId == 2615 && ExtensionRelationId == 3079)
@@ -122,6 +124,9 @@ CONSTANT(F_PG_SHOW_REPLICATION_ORIGIN_STATUS, 6014)
 DERIVED(FIRST_COPY_SLOT, 4220, F_PG_COPY_PHYSICAL_REPLICATION_SLOT_NAME_NAME_BOOL)
 DERIVED(LAST_COPY_SLOT, 4224, F_PG_COPY_LOGICAL_REPLICATION_SLOT_NAME_NAME)
 CONSTANT(PROVOLATILE_IMMUTABLE, 'i')
+CONSTANT(RELKIND_RELATION, 'r')
+CONSTANT(RELKIND_MATVIEW, 'm')
+CONSTANT(RELKIND_PARTITIONED_TABLE, 'p')
 
 CONSTANT(ACL_EXECUTE, 1 << 7)
 CONSTANT(ACL_CREATE, 1 << 9)
@@ -246,10 +251,25 @@ CALLBACK(void, ProcessUtility_hook_type, (void *planned, const char *query, bool
                                           void *parameters, void *environment, void *receiver, void *completion))
 
 CONSTANT(CMD_SELECT, 1)
+CONSTANT(CMD_DELETE, 4)
 CONSTANT(EXEC_FLAG_EXPLAIN_ONLY, 1)
 STRUCT(QueryDesc,
 	FIELD(int, operation))
 CALLBACK(void, ExecutorStart_hook_type, (void *query, int flags))
+CALLBACK(void, ExecutorFinish_hook_type, (void *query))
+
+/* shard-guard.c reads the tables of a plan, and recognizes the queries of foreign keys. */
+CONSTANT(RTE_RELATION, 0)
+OFFSET(RangeTblEntry, int, rtekind, BY_MAJOR(4, 4, 24, 24, 24))
+OFFSET(RangeTblEntry, Oid, relid, BY_MAJOR(8, 8, 28, 28, 28))
+OFFSET(RangeTblEntry, int, rellockmode, BY_MAJOR(16, 16, 36, 36, 36))
+BEFORE(16, ASSUME(__builtin_types_compatible_p(ExecutorCheckPerms_hook_type, bool (*)(List *, bool))))
+SINCE(16, ASSUME(__builtin_types_compatible_p(ExecutorCheckPerms_hook_type, bool (*)(List *, List *, bool))))
+VARYING(EXEC_FLAG_SKIP_TRIGGERS, BY_MAJOR(0x10, 0x20, 0x20, 0x20, 0x20))
+OFFSET(QueryDesc, void *, dest, 40)
+OFFSET(DestReceiver, int, mydest, 32)
+CONSTANT(DestSPI, 5)
+CONSTANT(SESSION_REPLICATION_ROLE_REPLICA, 1)
 
 STRUCT(PreparedStatement,
 	FIELD(char[64], stmt_name)
@@ -337,6 +357,8 @@ CALLBACK(void, SubXactCallback, (int event, uint32_t id, uint32_t parent, void *
 DERIVED(AFTER_INVALIDATIONS, 2, server_major() < 17 ? RESOURCE_RELEASE_AFTER_LOCKS : RESOURCE_RELEASE_LOCKS)
 CALLBACK(void, ResourceReleaseCallback, (int phase, bool is_commit, bool is_top_level, void *argument))
 CONSTANT(USER_LOCKMETHOD, 2)
+CONSTANT(NoLock, 0)
+CONSTANT(RowExclusiveLock, 3)
 
 /* --- Memory contexts and hash tables: nodes/memnodes.h, utils/hsearch.h --- */
 
@@ -384,12 +406,14 @@ UNCHECKED(WHOLE_STRUCT(SeqTableData,
 /* --- Settings: utils/guc.h, utils/guc_tables.h --- */
 
 CONSTANT(PGC_REAL, 2)
+CONSTANT(PGC_INTERNAL, 0)
 CONSTANT(PGC_SUSET, 5)
 /* session-settings.c takes every context from PGC_SUSET on as one that a session can set. */
 ASSUME(PGC_BACKEND == 4 && PGC_USERSET == 6)
 CONSTANT(PGC_S_DEFAULT, 0)
 CONSTANT(PGC_S_SESSION, 13)
 CONSTANT(GUC_ACTION_SET, 0)
+CONSTANT(GUC_NO_SHOW_ALL, 4)
 VARYING(GUC_CUSTOM_PLACEHOLDER, BY_MAJOR(0x80, 0x200, 0x200, 0x200, 0x200))
 VARYING(GUC_SUPERUSER_ONLY, BY_MAJOR(0x100, 0x400, 0x400, 0x400, 0x400))
 CALLBACK(bool, GucBoolCheckHook, (bool *value, void **extra, int source))

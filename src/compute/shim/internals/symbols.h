@@ -95,6 +95,14 @@ FUNCTION(Oid, get_rolespec_oid, (const void *role, bool missing_ok))
 FUNCTION(char *, get_func_name, (Oid function))
 FUNCTION(Oid, get_func_rettype, (Oid function))
 FUNCTION(char, func_volatile, (Oid function))
+FUNCTION(char *, get_namespace_name, (Oid schema))
+FUNCTION(char *, get_rel_name, (Oid relation))
+FUNCTION(Oid, get_rel_namespace, (Oid relation))
+FUNCTION(char, get_rel_relkind, (Oid relation))
+FUNCTION(Oid, get_trigger_oid, (Oid relation, const char *name, bool missing_ok))
+FUNCTION(Oid, getExtensionOfObject, (Oid catalog, Oid object))
+FUNCTION(List *, find_all_inheritors, (Oid parent, int lock_mode, void *parent_counts))
+FUNCTION(void, CacheRegisterRelcacheCallback, (void *callback, Datum argument))
 VARIABLE(bool, creating_extension)
 VARIABLE(Oid, binary_upgrade_next_heap_pg_class_oid)
 /* Only some releases have it. The shim only compares it with NULL. */
@@ -119,6 +127,11 @@ FUNCTION(void, standard_ProcessUtility, (void *planned, const char *query, bool 
                                          void *parameters, void *environment, void *receiver, void *completion))
 VARIABLE(ExecutorStart_hook_type, ExecutorStart_hook)
 FUNCTION(void, standard_ExecutorStart, (void *query, int flags))
+VARIABLE(ExecutorFinish_hook_type, ExecutorFinish_hook)
+FUNCTION(void, standard_ExecutorFinish, (void *query))
+/* Its parameters depend on the major (layouts.h). */
+VARIABLE(void *, ExecutorCheckPerms_hook)
+VARIABLE(int, SessionReplicationRole)
 
 FUNCTION(int, SPI_connect, (void))
 FUNCTION(int, SPI_execute, (const char *query, bool read_only, long count))
@@ -136,6 +149,7 @@ FUNCTION(Datum, OidInputFunctionCall, (Oid function, const char *text, Oid eleme
 FUNCTION(void *, load_external_function, (const char *file, const char *name, bool must_exist, void **handle))
 FUNCTION(Datum, currval_oid, (void *call))
 FUNCTION(Datum, pg_prepared_statement, (void *call))
+FUNCTION(Datum, pg_trigger_depth, (void *call))
 FUNCTION(Datum, setseed, (void *call))
 
 VARIABLE(const TupleTableSlotOps, TTSOpsMinimalTuple)
@@ -175,6 +189,9 @@ VARIABLE(bool, FirstSnapshotSet)
 FUNCTION(const char *, GetConfigOption, (const char *name, bool missing_ok, bool restricted))
 FUNCTION(int, set_config_option_ext, (const char *name, const char *value, int context, int source, Oid role,
                                       int action, bool changes, int level, bool is_reload))
+FUNCTION(void, DefineCustomStringVariable, (const char *name, const char *summary, const char *details, char **variable,
+                                            const char *initial, int context, int flags, void *check, void *assign,
+                                            void *show))
 FUNCTION(int, NewGUCNestLevel, (void))
 FUNCTION(void, AtEOXact_GUC, (bool is_commit, int level))
 FUNCTION(bool, check_random_seed, (double *value, void **extra, int source))

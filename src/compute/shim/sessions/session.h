@@ -102,6 +102,17 @@ void statements_filter_view(void);
 void shard_receive(char kind, const char *payload);
 void shard_before_message(char type, const char *body);
 
+/* --- shard-guard.c --- */
+
+void guard_load(bool is_home_shard);
+/* For every session of a shard. It must precede the settings of the role and the client. */
+void guard_define_setting(void);
+/* For the sessions of the router. */
+void guard_open(void);
+void guard_set_buckets(int first, int end);
+void guard_set_access(const char *payload);
+void guard_end_exchange(void);
+
 /* --- forward.c --- */
 
 void forward_open(void);

@@ -11,6 +11,7 @@
  *   ENTER       u8 flags, u16 first bucket, u16 end bucket, u32 schema ID or 0, i64 transaction start time or 0.
  *               The reply is u8 admitted, i64 transaction start time. With AHEAD, the client's messages follow at once:
  *               there is a reply only if they are not admitted, and they are discarded up to the next private message.
+ *   ACCESS      What the next exchange may use (shard-guard.c).
  *   CLOCK       i64 time. Waits until the clock is past it, and replies with the clock.
  *   PRIVILEGED  The next statement is the router's own.
  *   SCHEMA      Answers the shim's question of the same kind: u8, 1 if the statement may run under the changed schema.
@@ -27,6 +28,7 @@
 #include "../shim.h"
 
 #define ENTER 'N'
+#define ACCESS 'A'
 #define CLOCK 'W'
 #define PRIVILEGED 'V'
 #define SCHEMA 'C'
@@ -36,6 +38,7 @@
 #define ROUTES "strata.pool_routes"
 /* Statements of the functions in sharding/database/. */
 #define BECOME "LOAD 'strata: become "
+#define UNTIL_TRIGGERS " until triggers'"
 #define REQUIRE_ROUTER "LOAD 'strata: require router'"
 
 #define BUCKETS 4096
@@ -63,18 +66,20 @@ static char fence_path[PATH_MAX];
 static struct fence *fence;
 static _Atomic uint64_t *slot;
 static struct entry entry;
-static bool is_entered, is_privileged;
+static bool is_entered, is_privileged, fires_as_client;
 /* The end of the shard's buckets when the transaction began. Its snapshot may lack the rows that an undo has added since. */
 static uint32_t first_owned_end;
 static bool has_old_snapshot;
 static const PQcommMethods *next_output;
 static void (*next_authentication)(void *port, int status);
 static void (*next_executor)(void *query, int flags);
+static ExecutorFinish_hook_type next_finish;
 static ProcessUtility_hook_type next_utility;
 
 static void leave(void)
 {
 	is_entered = has_old_snapshot = false;
+	guard_set_buckets(0, 0);
 	atomic_store(slot, 0);
 }
 
@@ -108,6 +113,7 @@ static void enter(const char *payload)
 			has_old_snapshot = true;
 		entry = wanted;
 		is_entered = true;
+		guard_set_buckets(wanted.first, wanted.flags & IS_READ ? wanted.first : wanted.end);
 		/* now() is the same on all shards of a transaction. */
 		if (wanted.started != 0)
 			SetParallelStartTimestamps(wanted.started, wanted.started);
@@ -115,6 +121,7 @@ static void enter(const char *payload)
 			return;
 	} else {
 		atomic_store(slot, before);
+		guard_end_exchange();
 		if (wanted.flags & AHEAD)
 			channel_discard();
 	}
@@ -145,6 +152,8 @@ void shard_receive(char kind, const char *payload)
 		raise_error(FATAL, ERRCODE_FEATURE_NOT_SUPPORTED, "the database is no longer sharded: connect again");
 	if (kind == ENTER)
 		enter(payload);
+	else if (kind == ACCESS)
+		guard_set_access(payload);
 	else if (kind == CLOCK)
 		pass_time(payload);
 	else if (kind == PRIVILEGED)
@@ -153,8 +162,10 @@ void shard_receive(char kind, const char *payload)
 
 void shard_before_message(char type, const char *body)
 {
-	if (type == 'Z' || type == 'E')
-		is_privileged = false;
+	if (type == 'Z' || type == 'E') {
+		is_privileged = fires_as_client = false;
+		guard_end_exchange();
+	}
 	if (type == 'Z' && body[0] == 'I' && is_entered)
 		leave();
 }
@@ -190,6 +201,19 @@ static void on_executor(void *query, int flags)
 	next_executor(query, flags);
 }
 
+/* A delete from a reference table fires its AFTER triggers for the client's role, as it has on the home shard. */
+static void on_finish(void *query)
+{
+	if (fires_as_client && ((QueryDesc *)query)->operation == CMD_DELETE) {
+		Oid user;
+		int security;
+		fires_as_client = false;
+		GetUserIdAndSecContext(&user, &security);
+		SetUserIdAndSecContext(GetOuterUserId(), security & ~SECURITY_NOFORCE_RLS);
+	}
+	next_finish(query);
+}
+
 static void open_fence(void)
 {
 	int fd = real.open(fence_path, O_RDWR | O_CLOEXEC);
@@ -205,6 +229,9 @@ static void open_fence(void)
 	on_shmem_exit(on_backend_exit, 0);
 	next_executor = ExecutorStart_hook != NULL ? ExecutorStart_hook : standard_ExecutorStart;
 	ExecutorStart_hook = on_executor;
+	next_finish = ExecutorFinish_hook != NULL ? ExecutorFinish_hook : standard_ExecutorFinish;
+	ExecutorFinish_hook = on_finish;
+	guard_open();
 }
 
 /* The other shards do not ask for a password (pg_hba.conf), so this must reject everybody but the router. */
@@ -238,6 +265,7 @@ static void on_authentication(void *port, int status)
 	static PQcommMethods methods;
 	if (next_authentication != NULL)
 		next_authentication(port, status);
+	guard_define_setting();
 	next_output = PqCommMethods;
 	methods = *next_output;
 	methods.putmessage = put_first_messages;
@@ -245,9 +273,10 @@ static void on_authentication(void *port, int status)
 }
 
 /* Only the end of the calling SECURITY DEFINER function restores the user, so the code of that role cannot. */
-static void become(Oid role)
+static void become(const char *arguments)
 {
-	Oid user;
+	char *rest;
+	Oid user, role = (Oid)strtoul(arguments, &rest, 10);
 	int security;
 	GetUserIdAndSecContext(&user, &security);
 	if (!superuser() || superuser_arg(role))
@@ -255,6 +284,7 @@ static void become(Oid role)
 	/* Deferred triggers would run as the session's user. */
 	int restriction = superuser_arg(GetSessionUserId()) ? SECURITY_RESTRICTED_OPERATION : 0;
 	SetUserIdAndSecContext(role, security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS | restriction);
+	fires_as_client = strcmp(rest, UNTIL_TRIGGERS) == 0;
 }
 
 static bool begins_with(const char *text, const char *prefix) { return strncmp(text, prefix, strlen(prefix)) == 0; }
@@ -263,7 +293,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
                        void *completion)
 {
 	if (context != PROCESS_UTILITY_TOPLEVEL && begins_with(query, BECOME))
-		return become((Oid)strtoul(query + strlen(BECOME), NULL, 10));
+		return become(query + strlen(BECOME));
 	bool was_privileged = is_privileged;
 	is_privileged = false;
 	if (strcmp(query, REQUIRE_ROUTER) == 0) {
@@ -296,6 +326,7 @@ void shard_load(void)
 		_exit(1);
 	}
 	strcpy(fence_path, value + path_at);
+	guard_load(is_home);
 	next_authentication = ClientAuthentication_hook;
 	ClientAuthentication_hook = on_authentication;
 }

@@ -28,6 +28,7 @@ export const REPORT = {
   position: 0x77, // w
   // These concern only the router (compute/shim/sessions/shard.c).
   entered: 0x4e, // N
+  access: 0x41, // A
   clock: 0x57, // W
   privileged: 0x56, // V
   schemaChanged: 0x43, // C

@@ -1,0 +1,234 @@
+/*
+ * Keeps functions and triggers, which the router cannot see into, away from data that the shard does not have
+ * (docs/internals/sharding.md).
+ *
+ * By default, a statement may write the rows of its transaction's buckets, and use unsharded tables on the home shard.
+ * The router narrows that for one exchange, so that a statement has the same outcome on every layout:
+ *
+ *   ACCESS  u8 enum access, u16 the bucket of ONE_KEY, little-endian
+ *
+ * This file checks tables and DDL. The triggers of sharding/database/guards.ts check rows against the read-only setting
+ * strata.buckets, and their names show the class of a table.
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "session.h"
+
+enum access { ANY_DATA, ONE_KEY, OWN_KEYS, NO_KEY };
+enum table_class { UNGUARDED, SHARDED, REFERENCE, UNSHARDED, OF_EXTENSION };
+
+struct classified {
+	Oid relation;
+	enum table_class class;
+	uint64_t generation;
+};
+
+/* Postgres 15 passes the range table and whether to report a violation. Later majors pass a list between the two. */
+typedef bool (*permission_check)(List *range_table, uintptr_t second, uintptr_t third);
+
+static bool is_home, is_open;
+/* The buckets whose rows the transaction may write. */
+static int first_bucket, end_bucket;
+static enum access allowed;
+static int key_bucket;
+/* The client's statement is DDL, which runs on all shards. */
+static bool is_defining;
+static bool is_foreign_key_query;
+static void *classes;
+/* Any change of a relation outdates all classes, because that of a partitioned table depends on its partitions. */
+static uint64_t generation = 1;
+static permission_check next_check;
+static ExecutorStart_hook_type next_executor;
+static object_access_hook_type next_object;
+static ProcessUtility_hook_type next_utility;
+
+/* strata_shards.change_quietly, which moves and deletes the rows of other shards. */
+static bool is_maintaining(void)
+{
+	Oid user;
+	int security;
+	GetUserIdAndSecContext(&user, &security);
+	return SessionReplicationRole == SESSION_REPLICATION_ROLE_REPLICA && (security & SECURITY_NOFORCE_RLS) != 0;
+}
+
+/* An int4range, or nothing if all rows may be written. */
+static const char *show_buckets(void)
+{
+	static char text[16];
+	if (!is_open || is_maintaining())
+		return "";
+	bool has_key = key_bucket >= first_bucket && key_bucket < end_bucket;
+	if (allowed == NO_KEY || (allowed == ONE_KEY && !has_key))
+		return "empty";
+	snprintf(text, sizeof text, "[%hu,%hu)", (uint16_t)(allowed == ONE_KEY ? key_bucket : first_bucket),
+	         (uint16_t)(allowed == ONE_KEY ? key_bucket + 1 : end_bucket));
+	return text;
+}
+
+static enum table_class find_class(Oid relation)
+{
+	Oid own_schema = get_namespace_oid("strata_shards", true);
+	/* Without this table, the database still lacks the triggers. */
+	if (own_schema == 0 || get_relname_relid("revision_2", own_schema) == 0 || get_rel_namespace(relation) == own_schema)
+		return UNGUARDED;
+	char kind = get_rel_relkind(relation);
+	if (kind == RELKIND_PARTITIONED_TABLE) {
+		List *members = find_all_inheritors(relation, NoLock, NULL);
+		for (int i = 0; i < members->length; i++)
+			if (get_rel_relkind(*ListCell_oid_value(&members->elements[i])) == RELKIND_RELATION)
+				return find_class(*ListCell_oid_value(&members->elements[i]));
+	}
+	if (kind != RELKIND_RELATION && kind != RELKIND_MATVIEW)
+		return UNGUARDED;
+	if (get_trigger_oid(relation, "strata_guard_insert", true) != 0)
+		return SHARDED;
+	if (get_trigger_oid(relation, "strata_reference", true) != 0)
+		return REFERENCE;
+	return getExtensionOfObject(RelationRelationId, relation) != 0 ? OF_EXTENSION : UNSHARDED;
+}
+
+static void on_invalidation(Datum argument, Oid relation)
+{
+	(void)argument, (void)relation;
+	generation++;
+}
+
+static enum table_class class_of(Oid relation)
+{
+	if (classes == NULL) {
+		classes = create_oid_table("strata table classes", sizeof(struct classified));
+		CacheRegisterRelcacheCallback(on_invalidation, 0);
+	}
+	struct classified *known = hash_search(classes, &relation, HASH_FIND, NULL);
+	if (known != NULL && known->generation == generation)
+		return known->class;
+	/* The lookup itself can receive invalidations. */
+	struct classified found = {.relation = relation, .generation = generation};
+	found.class = find_class(relation);
+	*(struct classified *)hash_search(classes, &relation, HASH_ENTER, NULL) = found;
+	return found.class;
+}
+
+static bool has_home_data(void) { return is_home && allowed != ONE_KEY && allowed != OWN_KEYS; }
+
+/* With a relation, `format` takes its schema and its name. */
+static void reject(const char *format, Oid relation, const char *hint)
+{
+	const char *schema = get_namespace_name(get_rel_namespace(relation)), *name = get_rel_name(relation);
+	errstart(ERROR, NULL);
+	errcode(ERRCODE_FEATURE_NOT_SUPPORTED);
+	errmsg(format, schema, name);
+	errhint("%s", hint);
+	errfinish(__FILE__, __LINE__, __func__);
+}
+
+/* The rules of the schema keep the queries of foreign keys within the shard. */
+static void check_table(Oid relation, bool writes, bool is_of_foreign_key)
+{
+	enum table_class class = class_of(relation);
+	if (class == SHARDED && allowed == NO_KEY && (writes || !is_of_foreign_key))
+		reject("ST-S009: a function uses sharded table %s.%s in a statement without a shard key", relation,
+		       "Use the sharded table in a statement of its own.");
+	if (is_of_foreign_key || has_home_data())
+		return;
+	/* Each shard has the rows that the script of an extension has inserted. */
+	if (class == UNSHARDED || (class == OF_EXTENSION && writes))
+		reject("ST-S006: a function uses table %s.%s, which belongs to the home shard, in a statement on sharded rows",
+		       relation, "Shard the table, or use it in a statement of its own.");
+	/* Outside triggers, this is the write that the router repeats on each shard. */
+	if (class == REFERENCE && writes && (allowed == ONE_KEY || (int)pg_trigger_depth(NULL) > 0))
+		reject("ST-S007: a function writes reference table %s.%s on only one shard", relation,
+		       "Write the reference table in a statement of its own.");
+}
+
+/* Postgres calls this for each execution of a plan and for COPY, with views and inlined functions expanded. */
+static bool on_permission_check(List *range_table, uintptr_t second, uintptr_t third)
+{
+	bool is_of_foreign_key = is_foreign_key_query, reports = (uint8_t)(server_major() >= 16 ? third : second) != 0;
+	is_foreign_key_query = false;
+	/* A parallel worker knows only the defaults. */
+	bool is_guarded = (is_open || ParallelWorkerNumber >= 0) && !(is_defining && allowed == ANY_DATA) && !is_maintaining();
+	for (int i = 0; is_guarded && reports && range_table != NULL && i < range_table->length; i++) {
+		const void *entry = list_nth(range_table, i);
+		Oid relation = *RangeTblEntry_rtekind(entry) == RTE_RELATION ? *RangeTblEntry_relid(entry) : 0;
+		if (relation >= FirstNormalObjectId)
+			check_table(relation, *RangeTblEntry_rellockmode(entry) >= RowExclusiveLock, is_of_foreign_key);
+	}
+	return next_check == NULL || next_check(range_table, second, third);
+}
+
+/* Only foreign keys run a query through SPI without its triggers (utils/adt/ri_triggers.c). */
+static void on_executor(void *query, int flags)
+{
+	bool skips_triggers = (flags & EXEC_FLAG_SKIP_TRIGGERS()) != 0;
+	is_foreign_key_query = skips_triggers && *DestReceiver_mydest(*QueryDesc_dest(query)) == DestSPI;
+	next_executor(query, flags);
+}
+
+/* The only CALL that the router accepts is that of strata_shards.declare. */
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
+                       void *environment, void *receiver, void *completion)
+{
+	int tag = CreateCommandTag(planned);
+	bool defines = GetCommandLogLevel(planned) == LOGSTMT_DDL || tag == GetCommandTagEnum("TRUNCATE TABLE");
+	if (context == PROCESS_UTILITY_TOPLEVEL)
+		is_defining = defines || tag == GetCommandTagEnum("CALL");
+	else if (defines && !is_defining && GetUserId() != BOOTSTRAP_SUPERUSERID)
+		reject("ST-S011: a function runs DDL or TRUNCATE on only one shard", 0, "Run it as a statement of its own.");
+	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
+}
+
+/* Postgres reports only the creation and the removal of a large object. */
+static void on_object(int event, Oid catalog, Oid object, int part, void *argument)
+{
+	if (catalog == LargeObjectRelationId && !is_defining && !has_home_data())
+		reject("ST-S006: a function uses large objects, which belong to the home shard, in a statement on sharded rows",
+		       0, "Store the data in a column of type bytea.");
+	if (next_object != NULL)
+		next_object(event, catalog, object, part, argument);
+}
+
+void guard_load(bool is_home_shard)
+{
+	is_home = is_home_shard;
+	next_check = ExecutorCheckPerms_hook;
+	ExecutorCheckPerms_hook = on_permission_check;
+}
+
+void guard_define_setting(void)
+{
+	static char *unused;
+	DefineCustomStringVariable("strata.buckets", "The buckets whose rows the statement may write.", NULL, &unused, "",
+	                           PGC_INTERNAL, GUC_NO_SHOW_ALL, NULL, NULL, show_buckets);
+}
+
+void guard_open(void)
+{
+	is_open = true;
+	next_executor = ExecutorStart_hook != NULL ? ExecutorStart_hook : standard_ExecutorStart;
+	ExecutorStart_hook = on_executor;
+	next_object = object_access_hook;
+	object_access_hook = on_object;
+	next_utility = hook_utility(on_utility);
+}
+
+void guard_set_buckets(int first, int end)
+{
+	first_bucket = first;
+	end_bucket = end;
+}
+
+void guard_set_access(const char *payload)
+{
+	uint16_t bucket;
+	memcpy(&bucket, payload + 1, sizeof bucket);
+	allowed = (enum access)payload[0];
+	key_bucket = bucket;
+}
+
+void guard_end_exchange(void)
+{
+	allowed = ANY_DATA;
+	is_defining = is_foreign_key_query = false;
+}

@@ -1,0 +1,47 @@
+/** Compares the copies of reference tables for `strata doctor`. It wakes no compute. */
+import type { Finding } from '../../api/v2/monitoring.ts';
+import { toStrataError } from '../../base/errors.ts';
+import { differingTables } from '../../sharding/database/references.ts';
+import { branchesWithLayouts, branchOfShard, currentLayout, HOME_SHARD } from '../state/shard-layouts.ts';
+import type { BranchRow } from '../state/state.ts';
+import type { ShardParts } from './shard-parts.ts';
+
+type Parts = Pick<ShardParts, 'context' | 'endpoints'>;
+
+/** A write during the comparison makes it start again. */
+const ATTEMPTS = 3;
+
+export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchRow) => string): Promise<Finding[]> {
+  const findings: Finding[] = [];
+  for (const home of branchesWithLayouts(parts.context.state)) {
+    const problems = await compareCopies(parts, home).catch((error: unknown) => {
+      // The other errors come from a compute that has stopped meanwhile, or from a migration that is running.
+      const { code, message } = toStrataError(error);
+      return code === 'conflict' ? [{ problem: `could not compare its reference tables: ${message}` }] : [];
+    });
+    findings.push(...problems.map((problem) => ({ about: nameOf(home), ...problem, is_mended: false })));
+  }
+  return findings;
+}
+
+async function compareCopies(parts: Parts, home: BranchRow): Promise<Pick<Finding, 'problem' | 'next_step'>[]> {
+  const { state, computes, computeShards } = parts.context;
+  const running = (currentLayout(state, home)?.shards ?? []).flatMap((shard) => {
+    const id = parts.endpoints.records.writerOf(branchOfShard(state, home, shard).id)?.id;
+    return id !== undefined && computes.running(id) !== undefined ? [{ name: shard.name, id }] : [];
+  });
+  const [first, ...others] = running;
+  if (first === undefined || others.length === 0) return [];
+  for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
+    const { turn, checksums } = await computeShards.referenceCopies(first.id);
+    const copies = await Promise.all(others.map(({ id }) => computeShards.referenceCopies(id)));
+    const problems = others.flatMap(({ name }, index) =>
+      differingTables(checksums, copies[index]!.checksums).map((table) => ({
+        problem: `reference table ${table} differs between shards ${first.name} and ${name}`,
+        next_step: `update or delete the rows that differ, or undo the splits, which keeps the copy of ${HOME_SHARD}`,
+      })),
+    );
+    if (problems.length === 0 || (await computeShards.referenceCopies(first.id)).turn === turn) return problems;
+  }
+  return [];
+}

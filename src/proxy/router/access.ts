@@ -1,0 +1,28 @@
+/**
+ * The messages that tell a shard which data the functions and triggers of a statement may use
+ * (compute/shim/sessions/shard-guard.c). Without one, they may use all data that the shard has.
+ */
+import { BUCKET_COUNT, bucketOf } from '../../sharding/buckets.ts';
+import type { Verdict } from '../../sharding/route.ts';
+import { encodeForShim, REPORT } from '../pool/session/channel.ts';
+
+const KINDS = { oneKey: 1, ownKeys: 2, noKey: 3 } as const;
+
+export const NO_KEY = encodeAccess('noKey');
+
+export function accessOf(verdict: Verdict, key: string | undefined): Buffer | undefined {
+  const { route } = verdict;
+  if (route === 'shard') return accessOfKey(key);
+  if (route === 'copy' || route === 'scatter') return encodeAccess('ownKeys');
+  if (route === 'home' || route === 'any') return NO_KEY;
+  return route === 'reference' || route === 'all' ? verdict.access && encodeAccess(verdict.access) : undefined;
+}
+
+/** A key that is NULL has no bucket. */
+export function accessOfKey(key: string | undefined): Buffer {
+  return encodeAccess('oneKey', key === undefined ? BUCKET_COUNT : bucketOf(key));
+}
+
+function encodeAccess(kind: keyof typeof KINDS, bucket = 0): Buffer {
+  return encodeForShim(REPORT.access, Buffer.of(KINDS[kind], bucket & 0xff, bucket >> 8));
+}
