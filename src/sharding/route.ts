@@ -3,12 +3,11 @@ import { parseStatements, statementRanges } from './parse.ts';
 import { type Plan, planStatement } from './plan/plan.ts';
 import { Rejection, type RejectionCode } from './rejection.ts';
 import { planScatter, type ScatterPlan } from './scatter/scatter.ts';
-import { AmbiguousName, type ShardedSchema } from './schema/declaration.ts';
+import { AmbiguousName, type SessionView, type ShardedSchema } from './schema/declaration.ts';
 
-export interface Question {
+/** The search path is needed only after the verdict `ambiguous`. */
+export interface Question extends SessionView {
   readonly sql: string;
-  /** Needed only after the verdict `ambiguous`. */
-  readonly searchPath?: readonly string[] | undefined;
   /** Plan it as a scatter read. */
   readonly isScatter?: boolean;
 }
@@ -26,13 +25,13 @@ export type Verdict =
       readonly location: number | undefined;
     };
 
-export function routeText(schema: ShardedSchema, { sql, searchPath, isScatter }: Question): Verdict {
+export function routeText(schema: ShardedSchema, { sql, isScatter, ...session }: Question): Verdict {
   try {
     const statements = parseStatements(sql);
     if (statements.length > 1) return { route: 'several', ranges: statementRanges(sql) };
     const [statement] = statements;
     if (statement === undefined) return { route: 'any' };
-    return schema.under(searchPath, () =>
+    return schema.under(session, () =>
       isScatter === true
         ? { route: 'scatter', plan: planScatter(statement, schema) }
         : planStatement(statement, schema),

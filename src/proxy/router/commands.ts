@@ -68,6 +68,14 @@ const READ_SETTINGS = {
   parameters: { encoded: Buffer.alloc(4), resultFormats: Buffer.from([0, 1, 0, 1]) },
 };
 
+const READ_EXEMPT = {
+  ...ownStatement(`SELECT pg_catalog.convert_to(pg_catalog.concat(nspname, '.', relname), 'UTF8')
+    FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid OPERATOR(pg_catalog.=) relnamespace
+    WHERE relrowsecurity AND NOT pg_catalog.row_security_active(c.oid)`),
+  parameters: READ_SETTINGS.parameters,
+};
+const MAY_BE_OF_POLICY = new Set(['ST-S001', 'ST-S002', 'ST-S006', 'ST-S008', 'ST-S009', 'ST-S014', 'ST-S017']);
+
 /** The verdicts on prepared statements, which spares the lookup by text. */
 const prepared = new WeakMap<Statement, Judged>();
 
@@ -227,21 +235,46 @@ export class Commands {
       if (bound.statement !== undefined) prepared.set(bound.statement, known);
       else if (bound.definition.length <= FOREGROUND_BYTES_MAX) schema.parsed.set(textOf(bound), known);
     } catch (error) {
-      const mayScatter = error instanceof Rejection && (error.code === 'ST-S001' || error.code === 'ST-S002');
-      if (!mayScatter || !(await this.settings()).scatter) throw error;
-      command.verdict = await this.#verdict(command, true).catch((other: unknown) => {
-        // The first rejection explains a write better.
-        throw other instanceof Rejection && other.message.includes('other than SELECT') ? error : other;
-      });
+      command.verdict = await this.#asScatter(command, error).catch((other: unknown) =>
+        this.#withoutPolicies(command, other),
+      );
     }
   }
 
-  async #verdict(command: Command, isScatter: boolean): Promise<Route> {
+  /** Throws `error` unless the command may be a scatter read. */
+  async #asScatter(command: Command, error: unknown, exempt?: readonly string[]): Promise<Route> {
+    const mayScatter = error instanceof Rejection && (error.code === 'ST-S001' || error.code === 'ST-S002');
+    if (!mayScatter || !(await this.settings()).scatter) throw error;
+    return this.#verdict(command, true, exempt).catch((other: unknown) => {
+      // The first rejection explains a write better.
+      throw other instanceof Rejection && other.message.includes('other than SELECT') ? error : other;
+    });
+  }
+
+  /** For dumps and reports, which read without a key: leaves out the policies that Postgres would not apply. */
+  async #withoutPolicies(command: Command, error: unknown): Promise<Route> {
+    const mayHelp =
+      error instanceof Rejection &&
+      MAY_BE_OF_POLICY.has(error.code) &&
+      command.schema.schema.catalog.relations.some(({ policies }) => policies.length > 0);
+    if (!mayHelp || !(await this.settings()).scatter) throw error;
+    const rows = new HeldRows();
+    await this.#session.ask((link) => run(link, READ_EXEMPT, rows));
+    const exempt = rows.take().map(([name]) => name!);
+    const verdict = await this.#verdict(command, false, exempt).catch((other: unknown) =>
+      this.#asScatter(command, other, exempt),
+    );
+    const { route } = verdict;
+    if (route === 'scatter' || route === 'any' || (route === 'home' && !verdict.writes)) return verdict;
+    throw error;
+  }
+
+  async #verdict(command: Command, isScatter: boolean, exempt?: readonly string[]): Promise<Route> {
     const { schema, text } = command;
-    let verdict = await schema.verdict(text, isScatter ? { isScatter } : undefined);
+    let verdict = await schema.verdict(text, isScatter || exempt ? { isScatter, exempt } : undefined);
     if (verdict.route === 'ambiguous') {
       command.searchPath = (await this.settings()).searchPath;
-      verdict = await schema.verdict(text, { searchPath: command.searchPath, isScatter });
+      verdict = await schema.verdict(text, { searchPath: command.searchPath, isScatter, exempt });
     }
     if (verdict.route === 'rejected') throw new Rejection(verdict.code, verdict.message, verdict.location);
     return verdict as Route;

@@ -8,6 +8,7 @@ import { FROM_SERVER } from '../pool/messages.ts';
 import { JOBS } from './background-jobs.ts';
 import { FOREGROUND_BYTES_MAX, inBackground } from './background.ts';
 import type { Command } from './commands.ts';
+import { ShardError } from './errors.ts';
 import type { Link, Sink } from './link.ts';
 import { ALL_TEXT, describe, HeldRows, onEach, type OwnStatement, ownStatement, run } from './own-statements.ts';
 import { parametersOf } from './parameters.ts';
@@ -15,6 +16,7 @@ import type { Responses } from './responses.ts';
 import type { Place } from './shards.ts';
 
 const COPY_DONE = encodeMessage('c');
+const UNDEFINED_FUNCTION = '\0C42883\0';
 
 /**
  * The first place is the home shard. The client's own Bind has described the result of a portal. With `held`, the rows go
@@ -70,7 +72,11 @@ async function gather(
   statement: (sql: string | Uint8Array) => OwnStatement,
 ): Promise<OwnStatement> {
   const home = places[0]!.link;
-  const { resultOids } = await describe(home, statement(shardQuery(plan, places[0]!)));
+  const { resultOids } = await describe(home, statement(shardQuery(plan, places[0]!))).catch((error: unknown) => {
+    // The statement itself is valid, so Postgres lacks the sum into which its avg was split.
+    const lacksSum = error instanceof ShardError && error.response.includes(UNDEFINED_FUNCTION);
+    throw lacksSum ? notScatterable('avg of a type of an extension') : error;
+  });
   const names = new HeldRows();
   await run(
     home,

@@ -135,7 +135,7 @@ export class Queries {
   /** New slots for one occurrence of a table, with its row security policies analyzed. */
   tableRows(table: Relation, location: number | undefined): NamedRows {
     const rows = { name: table.name, schema: table.schema, columns: tableColumns(table) };
-    for (const policy of table.policies) {
+    for (const policy of this.#within === undefined ? this.#usage.schema.policiesOf(table) : table.policies) {
       this.#definition(table, `SELECT ${policy}`, location, (select) => this.select(select, { from: fromRows(rows) }));
     }
     return rows;

@@ -20,6 +20,8 @@ export type TextRow = readonly (string | null)[];
 /** Postgres cannot read these back from their text, or not on another server. */
 const NOT_PORTABLE = /^(?:record|reg(?:class|collation|namespace|oper|operator|proc|procedure|role|type))(?:\[\])?$/;
 
+const EXACT_SUMS = ['bigint', 'numeric', 'money', 'interval'];
+
 export function combinationSql(
   combination: Combination,
   typeNames: readonly string[],
@@ -47,5 +49,6 @@ function mergeSql(merge: Merge, column: string, type: string): string {
   // Float addition is not associative, so the result would depend on where the rows are.
   if (type === 'real' || type === 'double precision')
     throw notScatterable(`sum or avg of type ${type}; cast to numeric`);
+  if (!EXACT_SUMS.includes(type)) throw notScatterable(`sum of type ${type}`);
   return `pg_catalog.sum(${column})::${type}`;
 }

@@ -29,6 +29,8 @@ interface Place {
   readonly isInSubquery: boolean;
   /** In a clause of the statement itself that may have aggregates. */
   readonly isInOutput: boolean;
+  /** In a view or a policy. */
+  readonly isInDefinition?: boolean;
 }
 
 export function checkExpressions(select: SelectStmt, schema: ShardedSchema): void {
@@ -58,7 +60,7 @@ function check(tree: unknown, place: Place): void {
   if ('A_Const' in node && /^\s*now\s*$/i.test(node.A_Const.sval?.sval ?? '')) {
     throw notScatterable(`the string 'now'; pass a parameter`, location);
   }
-  if ('RangeVar' in node) checkDefinitions(node.RangeVar, place.schema);
+  if ('RangeVar' in node) checkDefinitions(node.RangeVar, place);
   if ('ColumnRef' in node && SYSTEM_COLUMN.test(names(node.ColumnRef.fields).at(-1)!)) {
     throw notScatterable('system columns', location);
   }
@@ -86,7 +88,11 @@ function checkCall(call: FuncCall, { schema, isInSubquery, isInOutput }: Place):
   const what = `function ${name.join('.')}`;
   if (call.over !== undefined) throw notScatterable('window functions', location);
   if (aggregate === undefined && !isPlainFunction(call)) throw notScatterable(what, location);
-  const schemas = [name.at(-2), ...schema.findRoutines(name.at(-2), name.at(-1)!).map((routine) => routine.schema)];
+  // An extension overloads a name for its own types, and keeps its meaning.
+  const overloads = schema
+    .findRoutines(name.at(-2), name.at(-1)!)
+    .filter(({ isOfExtension, volatility }) => isOfExtension !== true || volatility !== 'i');
+  const schemas = [name.at(-2), ...overloads.map((routine) => routine.schema)];
   const other = schemas.find((each) => each !== undefined && each !== 'pg_catalog');
   if (other !== undefined) throw notScatterable(`function ${other}.${name.at(-1)}`, location);
   if (aggregate === undefined || !isInSubquery) return;
@@ -105,11 +111,13 @@ function checkCast({ arg, typeName, location }: TypeCast): void {
   }
 }
 
-function checkDefinitions({ schemaname, relname, location }: RangeVar, schema: ShardedSchema): void {
-  const { query, policies } = schema.findRelation(schemaname, relname!)!;
+function checkDefinitions({ schemaname, relname, location }: RangeVar, { schema, isInDefinition }: Place): void {
+  const relation = schema.findRelation(schemaname, relname!)!;
+  const { query } = relation;
+  const policies = isInDefinition === true ? relation.policies : schema.policiesOf(relation);
   const definitions = query === null ? policies.map((policy) => `SELECT ${policy}`) : [query];
   try {
-    check(definitions.map(parseStatements), { schema, isInSubquery: true, isInOutput: false });
+    check(definitions.map(parseStatements), { schema, isInSubquery: true, isInOutput: false, isInDefinition: true });
   } catch (error) {
     if (!(error instanceof Rejection)) throw error;
     const within = query === null ? `a policy of table ${relname}` : `view ${relname}`;

@@ -36,7 +36,7 @@ export function analyzeSource(select: SelectStmt, schema: ShardedSchema): Source
   checkExpressions(select, schema);
   if (field !== undefined) throw field;
   const implicit = schema.catalog.implicitRoutines.map((oid) => schema.routine(oid)).find(isOpaque);
-  if (implicit !== undefined) {
+  if (implicit !== undefined && !readsOnlyColumns(select, schema)) {
     throw notScatterable(`function ${qualifiedName(implicit)}, which an operator, cast or domain may call`);
   }
   if (keys.length > 1) throw notScatterable('more than one use of a sharded table', keys[1]!.rejection().location);
@@ -52,13 +52,24 @@ export function analyzeSource(select: SelectStmt, schema: ShardedSchema): Source
     return {
       table: item,
       bucket: bucketExpression(schema.keyType, quoteName(...qualifiers, tableClass.key)),
-      unsafePolicyTable: table.policies.some(policyCanFail) ? quoteName(table.schema, table.name) : undefined,
+      unsafePolicyTable: schema.policiesOf(table).some(policyCanFail) ? quoteName(table.schema, table.name) : undefined,
       scope: { from: queries.from(select.fromClause, { from: NO_FROM }) },
       queries,
     };
   }
   const what = 'a sharded table in a subquery, a view, an aliased join or the nullable side of an outer join';
   throw notScatterable(what, sharded?.location);
+}
+
+/** As a dump does. Such a query evaluates no operator, cast or domain. */
+function readsOnlyColumns(select: SelectStmt, schema: ShardedSchema): boolean {
+  const { targetList = [], fromClause: [item, ...joined] = [], whereClause, sortClause } = select;
+  const { groupClause, havingClause, limitCount, limitOffset } = select;
+  if (whereClause ?? sortClause ?? groupClause ?? havingClause ?? limitCount ?? limitOffset) return false;
+  if (item === undefined || joined.length > 0 || !('RangeVar' in item)) return false;
+  const table = schema.findRelation(item.RangeVar.schemaname, item.RangeVar.relname!)!;
+  const isColumn = (target: Node): boolean => 'ResTarget' in target && 'ColumnRef' in target.ResTarget.val!;
+  return schema.policiesOf(table).length === 0 && targetList.every(isColumn);
 }
 
 class ScatterUsage extends Usage {

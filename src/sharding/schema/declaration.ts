@@ -20,6 +20,13 @@ export function isUserTable({ kind, isSystem }: Relation): boolean {
 /** Several schemas have a relation of this name, and the search path is not known. */
 export class AmbiguousName extends Error {}
 
+/** What a verdict may depend on besides the schema. */
+export interface SessionView {
+  readonly searchPath?: readonly string[] | undefined;
+  /** The qualified names of the tables whose row security policies do not apply to the session's role. */
+  readonly exempt?: readonly string[] | undefined;
+}
+
 export class ShardedSchema {
   readonly catalog: Catalog;
   readonly declaration: Declaration;
@@ -36,6 +43,7 @@ export class ShardedSchema {
   readonly #declared = new Map<number, TableClass>();
   readonly #confirmed = new Set<number>();
   #searchPath: readonly string[] | undefined;
+  #exempt: readonly string[] = [];
 
   /** `keyType` is that of a branch that is already sharded. */
   constructor(catalog: Catalog, declaration: Declaration, keyType?: KeyType) {
@@ -76,14 +84,21 @@ export class ShardedSchema {
     return candidates[0];
   }
 
-  /** Runs `work`, which is synchronous, with the search path of a session. */
-  under<T>(searchPath: readonly string[] | undefined, work: () => T): T {
+  /** Runs `work`, which is synchronous, for a session. */
+  under<T>({ searchPath, exempt = [] }: SessionView, work: () => T): T {
     this.#searchPath = searchPath;
+    this.#exempt = exempt;
     try {
       return work();
     } finally {
       this.#searchPath = this.catalog.searchPath;
+      this.#exempt = [];
     }
+  }
+
+  /** For a table that the statement names itself. Within a view, the policies apply to the view's owner. */
+  policiesOf(table: Relation): readonly string[] {
+    return this.#exempt.includes(qualifiedName(table)) ? [] : table.policies;
   }
 
   get confirmedNames(): string[] {
