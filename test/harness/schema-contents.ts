@@ -50,14 +50,16 @@ export function differenceOf(actual: readonly string[] = [], expected: readonly 
   return `has\n${only(actual, expected)}\nand lacks\n${only(expected, actual)}`;
 }
 
-const BTREES = `SELECT c.oid, c.oid::regclass::text AS name FROM pg_class c JOIN pg_index ON indexrelid = c.oid ${OF} relnamespace
+const BTREES = `SELECT c.oid, c.oid::regclass::text AS name FROM pg_class c
+  JOIN pg_index ON indexrelid = c.oid ${OF} relnamespace
   WHERE relkind = 'i' AND indisvalid AND relam = (SELECT oid FROM pg_am WHERE amname = 'btree')`;
 
 /** What amcheck finds in the indexes of those schemas, including rows that an index lacks. It changes nothing. */
 export async function corruptIndexesOf(client: Client): Promise<string[]> {
   const found: string[] = [];
   await client.query(
-    'BEGIN; CREATE EXTENSION IF NOT EXISTS amcheck SCHEMA public; SET LOCAL maintenance_work_mem = 1024; SAVEPOINT checked',
+    `BEGIN; CREATE EXTENSION IF NOT EXISTS amcheck SCHEMA public;
+     SET LOCAL maintenance_work_mem = 1024; SAVEPOINT checked`,
   );
   for (const { oid, name } of (await client.query<{ oid: number; name: string }>(BTREES)).rows) {
     await client.query(`SELECT public.bt_index_check(${oid}::regclass, true)`).catch(async (error: Error) => {

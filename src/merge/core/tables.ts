@@ -121,7 +121,8 @@ const IS_REFERENCED = `EXISTS (SELECT FROM pg_catalog.pg_depend
   WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)))
     AND classid = 'pg_constraint'::regclass AND refobjid = (SELECT confrelid FROM pg_catalog.pg_constraint WHERE oid = objid))`;
 
-const EXTENSION = `SELECT json_build_object('version', extversion, 'filter', extcondition[array_position(extconfig, c.oid)])
+const EXTENSION = `SELECT json_build_object('version', extversion, 'filter',
+  extcondition[array_position(extconfig, c.oid)])
   FROM pg_extension WHERE c.oid = ANY (extconfig)`;
 
 /** One JSON text for each table. */

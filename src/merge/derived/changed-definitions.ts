@@ -1,7 +1,7 @@
 /**
- * Finds what a merge's statements have changed about the results of expressions, by reading the target's catalogs before
- * and after them. Postgres protects stored data when an object is dropped, but not when it is redefined in place, and not
- * when a name in a function's body comes to mean another object.
+ * Finds what a merge's statements have changed about the results of expressions, by reading the target's catalogs
+ * before and after them. Postgres protects stored data when an object is dropped, but not when it is redefined in
+ * place, and not when a name in a function's body comes to mean another object.
  */
 import type { Client } from 'pg';
 import { inScope } from '../core/scope.ts';
@@ -17,7 +17,8 @@ export interface Definition extends Name {
 }
 
 /** No expression calls a trigger function. The text of an enum or a composite value has its labels or attributes. */
-const DEFINITIONS = `SELECT kind, object AS oid, nspname AS schema, name, hashtextextended(definition COLLATE "C", 0) AS hash,
+const DEFINITIONS = `SELECT kind, object AS oid, nspname AS schema, name,
+  hashtextextended(definition COLLATE "C", 0) AS hash,
     is_row_type AS "isRowType"
   FROM (
     SELECT 'function', oid, pronamespace, proname, false,
@@ -29,7 +30,8 @@ const DEFINITIONS = `SELECT kind, object AS oid, nspname AS schema, name, hashte
     UNION ALL SELECT 'type', t.oid, typnamespace, typname,
         EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid = typrelid AND relkind <> 'c' OFFSET 0),
         concat(ARRAY(SELECT enumlabel FROM pg_catalog.pg_enum WHERE enumtypid = t.oid ORDER BY oid),
-          ARRAY(SELECT ROW(attnum, attname, atttypid) FROM pg_catalog.pg_attribute WHERE attrelid = typrelid AND attnum > 0 ORDER BY attnum))
+          ARRAY(SELECT ROW(attnum, attname, atttypid) FROM pg_catalog.pg_attribute WHERE attrelid = typrelid
+            AND attnum > 0 ORDER BY attnum))
       FROM pg_type t WHERE t.oid >= 16384 AND typtype IN ('c', 'd', 'e', 'r')
     UNION ALL SELECT 'collation', oid, collnamespace, collname, false, NULL FROM pg_collation WHERE oid >= 16384
   ) AS found (kind, object, namespace, name, is_row_type, definition)

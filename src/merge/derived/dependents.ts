@@ -56,7 +56,8 @@ const operatorClasses = (catalog: string, family: string): string =>
   `SELECT 'operatorClass', c.oid, 0, ${UNNAMED} FROM ${catalog} m JOIN pg_opclass c ON opcfamily = ${family}
     WHERE ${isIn(catalog, 'm.oid')}`;
 /** A body can use a cast without naming its function, so the types count as changed. */
-const CAST_TYPES = `SELECT 'type', t.oid, 0, typnamespace, typname FROM pg_cast c JOIN pg_type t ON t.oid IN (castsource, casttarget)
+const CAST_TYPES = `SELECT 'type', t.oid, 0, typnamespace, typname FROM pg_cast c
+  JOIN pg_type t ON t.oid IN (castsource, casttarget)
   WHERE ${isIn('pg_cast', 'c.oid')} AND t.oid >= 16384`;
 /** Arrays, domains and ranges. */
 const TYPES = `SELECT 'type', oid, 0, typnamespace, typname FROM pg_type WHERE ${isIn('pg_type')}`;
@@ -72,11 +73,14 @@ const OWN_PARTITION_KEY = `SELECT 'partitionKey', partrelid, 0, ${UNNAMED} FROM 
 
 /** `$1` and `$2` are the OIDs and parts of the objects. `at` is an index into them. */
 function dependentsQuery(catalog: string, recorded: readonly string[], implied: readonly string[] = []): string {
-  const fromDependencies = `SELECT dependent.* FROM pg_depend d, LATERAL (${recorded.join(' UNION ALL ')} OFFSET 0) AS dependent
+  const fromDependencies = `SELECT dependent.* FROM pg_depend d,
+    LATERAL (${recorded.join(' UNION ALL ')} OFFSET 0) AS dependent
     WHERE refclassid = '${catalog}'::regclass AND refobjid = object AND object_part IN (0, refobjsubid)`;
-  return `SELECT at::int - 1 AS at, kind, dependent_oid AS oid, part, name, (SELECT nspname FROM pg_namespace WHERE oid = namespace) AS schema
+  return `SELECT at::int - 1 AS at, kind, dependent_oid AS oid, part, name,
+    (SELECT nspname FROM pg_namespace WHERE oid = namespace) AS schema
     FROM unnest($1::oid[], $2::int[]) WITH ORDINALITY AS used (object, object_part, at),
-      LATERAL (${[fromDependencies, ...implied].join(' UNION ALL ')} OFFSET 0) AS found (kind, dependent_oid, part, namespace, name)`;
+      LATERAL (${[fromDependencies, ...implied].join(' UNION ALL ')} OFFSET 0)
+        AS found (kind, dependent_oid, part, namespace, name)`;
 }
 
 const DEPENDENTS: Readonly<Partial<Record<Kind, string>>> = {
@@ -94,7 +98,8 @@ const DEPENDENTS: Readonly<Partial<Record<Kind, string>>> = {
 const RELATIONS = `SELECT 'relation' AS kind, member.oid, 0 AS part, member.relname AS name,
     (SELECT nspname FROM pg_namespace WHERE oid = member.relnamespace) AS schema
   FROM unnest($1::text[]) WITH ORDINALITY AS given (quoted, at) CROSS JOIN parse_ident(quoted) AS parts
-    JOIN pg_namespace n ON nspname = parts[1]::name JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = parts[2]::name,
+    JOIN pg_namespace n ON nspname = parts[1]::name JOIN pg_class c ON c.relnamespace = n.oid
+      AND c.relname = parts[2]::name,
     LATERAL (SELECT oid, relname, relnamespace FROM pg_class
       WHERE oid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid))) OFFSET 0) AS member
   ORDER BY at`;

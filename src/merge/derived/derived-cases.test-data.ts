@@ -25,7 +25,8 @@ export interface RejectedCase extends DerivedCase {
 const sql = (signature: string, body: string, returns = 'text'): string =>
   `CREATE OR REPLACE FUNCTION ${signature} RETURNS ${returns} IMMUTABLE LANGUAGE sql AS $$ SELECT ${body} $$`;
 const plpgsql = (signature: string, body: string): string =>
-  `CREATE OR REPLACE FUNCTION ${signature} RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ DECLARE result text; BEGIN ${body}; END $$`;
+  `CREATE OR REPLACE FUNCTION ${signature} RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ DECLARE result text;
+    BEGIN ${body}; END $$`;
 
 export const START = `${sql('key(text)', 'lower($1)')};
   CREATE TABLE t (id int PRIMARY KEY, a text); INSERT INTO t VALUES (1, 'A.a'), (2, 'B.b')`;
@@ -44,14 +45,18 @@ const PARTITIONS = `CREATE TABLE p (id int GENERATED ALWAYS AS IDENTITY, a text)
 const LOOKUP = `CREATE TABLE words (word text PRIMARY KEY, stem text); INSERT INTO words VALUES ('A.a', 'old');
   ${sql('outer_key(text)', 'stem FROM $s.words WHERE word = $1')}`;
 const INDEX_PROPERTIES = `SELECT relname, reloptions, indisclustered, obj_description(c.oid, 'pg_class'),
-    (SELECT NULLIF(attstattarget, -1) FROM pg_attribute WHERE attrelid = c.oid), (SELECT obj_description(oid, 'pg_constraint') FROM pg_constraint WHERE conindid = c.oid)
-  FROM pg_class c JOIN pg_index ON indexrelid = c.oid WHERE relnamespace = '$s'::regnamespace AND NOT indisprimary AND indisvalid ORDER BY 1`;
+    (SELECT NULLIF(attstattarget, -1) FROM pg_attribute WHERE attrelid = c.oid),
+      (SELECT obj_description(oid, 'pg_constraint') FROM pg_constraint WHERE conindid = c.oid)
+  FROM pg_class c JOIN pg_index ON indexrelid = c.oid WHERE relnamespace = '$s'::regnamespace AND NOT indisprimary
+    AND indisvalid ORDER BY 1`;
 
 /** The first view is the older one, and reads the second through `link`. */
 const views = (link: (source: string) => string, query: string): Pick<MergedCase, 'base' | 'theirs' | 'sees'> => ({
-  base: `${link('t')}; CREATE MATERIALIZED VIEW report AS ${query}; CREATE MATERIALIZED VIEW stored AS TABLE t; ${link('stored')};
+  base: `${link('t')}; CREATE MATERIALIZED VIEW report AS ${query}; CREATE MATERIALIZED VIEW stored AS TABLE t;
+    ${link('stored')};
     CREATE UNIQUE INDEX ON report (n); CREATE UNIQUE INDEX ON stored (id)`,
-  theirs: `INSERT INTO t VALUES (3, 'c'); REFRESH MATERIALIZED VIEW CONCURRENTLY stored; REFRESH MATERIALIZED VIEW CONCURRENTLY report`,
+  theirs: `INSERT INTO t VALUES (3, 'c'); REFRESH MATERIALIZED VIEW CONCURRENTLY stored;
+    REFRESH MATERIALIZED VIEW CONCURRENTLY report`,
   sees: ['TABLE report', '3'],
 });
 
@@ -84,11 +89,13 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
     theirs: `ALTER TABLE t ALTER id TYPE bigint; ${REPLACE}`,
   },
   'an index keeps its properties': {
-    base: `${INDEX} WITH (fillfactor = 50); ALTER TABLE t CLUSTER ON i; COMMENT ON INDEX i IS 'it''s'; ALTER INDEX i ALTER 1 SET STATISTICS 7`,
+    base: `${INDEX} WITH (fillfactor = 50); ALTER TABLE t CLUSTER ON i; COMMENT ON INDEX i IS 'it''s';
+      ALTER INDEX i ALTER 1 SET STATISTICS 7`,
     sees: [INDEX_PROPERTIES, `i|{fillfactor=50}|t|it's|7|`],
   },
   'the indexes of partitions keep their names': {
-    base: `CREATE TABLE p (id int, a text) PARTITION BY LIST (id); CREATE TABLE p1 PARTITION OF p DEFAULT; INSERT INTO p TABLE t;
+    base: `CREATE TABLE p (id int, a text) PARTITION BY LIST (id); CREATE TABLE p1 PARTITION OF p DEFAULT;
+      INSERT INTO p TABLE t;
       CREATE INDEX own ON p1 (key(a)); CREATE INDEX whole ON p (key(a))`,
     sees: [INDEX_PROPERTIES, 'own||f||| whole||f|||'],
   },
@@ -104,10 +111,12 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
     base: `CREATE FUNCTION outer_key(text) RETURNS text IMMUTABLE RETURN key($1); ${OUTER_INDEX}`,
   },
   'calls in string bodies': {
-    base: `${sql('"Middle key"(text)', '$s.KEY ($1)')}; ${plpgsql('outer_key(text)', 'RETURN $s."Middle key"($1)')}; ${OUTER_INDEX}`,
+    base: `${sql('"Middle key"(text)', '$s.KEY ($1)')}; ${plpgsql('outer_key(text)', 'RETURN $s."Middle key"($1)')};
+      ${OUTER_INDEX}`,
   },
   'a call in dynamic SQL': {
-    base: `${plpgsql('outer_key(text)', `EXECUTE 'SELECT $s.k' || 'ey($1)' INTO result USING $1; RETURN result`)}; ${OUTER_INDEX}`,
+    base: `${plpgsql('outer_key(text)', `EXECUTE 'SELECT $s.k' || 'ey($1)' INTO result USING $1; RETURN result`)};
+      ${OUTER_INDEX}`,
   },
   'a function that takes the name of another': {
     base: `${plpgsql('outer_key(text)', 'RETURN $s.key($1)')}; ${OUTER_INDEX}`,
@@ -121,7 +130,8 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
     base: 'CREATE OPERATOR @# (RIGHTARG = text, FUNCTION = key); CREATE INDEX i ON t ((@# a))',
   },
   'the function of an operator in a string body': {
-    base: `CREATE OPERATOR @# (RIGHTARG = text, FUNCTION = key); ${sql('outer_key(text)', 'OPERATOR($s.@#) $1')}; ${OUTER_INDEX}`,
+    base: `CREATE OPERATOR @# (RIGHTARG = text, FUNCTION = key); ${sql('outer_key(text)', 'OPERATOR($s.@#) $1')};
+      ${OUTER_INDEX}`,
   },
   'the function of a cast in a string body': {
     base: `${ENUM}; ${sql('price(tier)', '1', 'int')}; CREATE CAST (tier AS int) WITH FUNCTION price;
@@ -130,7 +140,8 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
   },
   'the function of an operator class': {
     base: `${sql('compare(int, int)', 'btint4cmp($1, $2)', 'int')};
-      CREATE OPERATOR CLASS own FOR TYPE int USING btree AS OPERATOR 3 =, FUNCTION 1 compare(int, int); CREATE INDEX i ON t (id own)`,
+      CREATE OPERATOR CLASS own FOR TYPE int USING btree AS OPERATOR 3 =, FUNCTION 1 compare(int, int);
+      CREATE INDEX i ON t (id own)`,
     theirs: sql('compare(int, int)', 'btint4cmp($2, $1)', 'int'),
   },
   'a collation in a string body': {
@@ -162,7 +173,8 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
     theirs: `UPDATE words SET stem = 'new'; REINDEX INDEX i`,
   },
   'an index whose function reads a replaced view': {
-    base: `CREATE VIEW suffix AS SELECT 'old' AS s; ${sql('outer_key(text)', '$1 || s FROM $s.suffix')}; ${OUTER_INDEX}`,
+    base: `CREATE VIEW suffix AS SELECT 'old' AS s; ${sql('outer_key(text)', '$1 || s FROM $s.suffix')};
+      ${OUTER_INDEX}`,
     theirs: `CREATE OR REPLACE VIEW suffix AS SELECT 'new' AS s`,
   },
   'a function that is only renamed, or gets a new cost': {
@@ -198,7 +210,8 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
     notes: RECOMPUTED,
   },
   'a generated column of a partition': {
-    base: `CREATE TABLE p (id int, a text, k text GENERATED ALWAYS AS (key(a)) STORED, UNIQUE (id, k)) PARTITION BY LIST (id);
+    base: `CREATE TABLE p (id int, a text, k text GENERATED ALWAYS AS (key(a)) STORED,
+      UNIQUE (id, k)) PARTITION BY LIST (id);
       CREATE TABLE p1 PARTITION OF p DEFAULT; INSERT INTO p TABLE t`,
     sees: ['SELECT k FROM p ORDER BY id', 'aa bb'],
     notes: /^\$s\.p1\.k: recomputed in 2 rows.*$/,
@@ -216,7 +229,8 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
   },
   'a hash partition key': {
     base: `CREATE TABLE p (a text) PARTITION BY HASH (key(a));
-      CREATE TABLE p0 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 0); CREATE TABLE p1 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+      CREATE TABLE p0 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+      CREATE TABLE p1 PARTITION OF p FOR VALUES WITH (MODULUS 2, REMAINDER 1);
       INSERT INTO p SELECT 'A.' || generate_series(1, 20)`,
     sees: [`SELECT sum((SELECT count(*) FROM p WHERE key(a) = 'a' || n)) FROM generate_series(1, 20) AS n`, '20'],
     notes: /^\$s\.p: changed the partition of \d+ rows.*$/,
@@ -237,7 +251,8 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
   ),
   'an old materialized view that reads a new one': {
     base: `${sql('link()', '0::bigint', 'bigint')}; CREATE MATERIALIZED VIEW report AS SELECT link()`,
-    theirs: `CREATE MATERIALIZED VIEW stored AS TABLE t; ${sql('link()', 'count(*) FROM $s.stored', 'bigint')}; REFRESH MATERIALIZED VIEW report`,
+    theirs: `CREATE MATERIALIZED VIEW stored AS TABLE t; ${sql('link()', 'count(*) FROM $s.stored', 'bigint')};
+      REFRESH MATERIALIZED VIEW report`,
     ours: `INSERT INTO t VALUES (3, 'c')`,
     sees: ['TABLE report', '3'],
   },
@@ -275,7 +290,8 @@ export const MERGED: Readonly<Record<string, MergedCase>> = {
 };
 
 const inDomain = (type: string, value: string): RejectedCase => ({
-  base: `CREATE DOMAIN d AS text ${DOTTED}; CREATE DOMAIN dd AS d; CREATE TYPE c AS (x int, y dd[]); CREATE TYPE r AS RANGE (SUBTYPE = d);
+  base: `CREATE DOMAIN d AS text ${DOTTED}; CREATE DOMAIN dd AS d; CREATE TYPE c AS (x int, y dd[]);
+    CREATE TYPE r AS RANGE (SUBTYPE = d);
     ALTER TABLE t ADD v ${type}`,
   ours: `UPDATE t SET v = '${value}' WHERE id = 1`,
   conflict: /^check t check constraint d_check is violated by 1 row/,
@@ -323,7 +339,8 @@ export const REJECTED: Readonly<Record<string, RejectedCase>> = {
 /** Foreign keys are checked only if all else succeeds. */
 export const ORPHANED: Readonly<Record<string, RejectedCase>> = {
   'a foreign key from a generated column': {
-    base: `CREATE TABLE keys (k text PRIMARY KEY); INSERT INTO keys VALUES ('a.a'), ('b.b'), ('aa'); ${GENERATED} REFERENCES keys`,
+    base: `CREATE TABLE keys (k text PRIMARY KEY); INSERT INTO keys VALUES ('a.a'), ('b.b'), ('aa');
+      ${GENERATED} REFERENCES keys`,
     conflict: /^foreign_key t .* has no row with \(k\) = \(bb\)/,
   },
   'a foreign key to a generated column': {

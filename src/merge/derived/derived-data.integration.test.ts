@@ -1,4 +1,6 @@
-/** After a merge, derived data agrees with what it is computed from. Three databases of a stock Postgres are the sides. */
+/**
+ * After a merge, derived data agrees with what it is computed from. Three databases of a stock Postgres are the sides.
+ */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { corruptIndexesOf } from '../../../test/harness/schema-contents.ts';

@@ -40,6 +40,10 @@ const FORGET_PARTITION_KEYS = `UPDATE pg_class SET relname = relname
   WHERE oid IN (SELECT relid FROM unnest($1::oid[]) AS key, pg_partition_tree(pg_partition_root(key)))`;
 const FORGET_DOMAIN_CHECKS = 'UPDATE pg_constraint SET conname = conname WHERE oid = ANY ($1) AND contypid <> 0';
 
+const CAUSE = 'the merge changes an object that its expression uses';
+const FIX_OR_ACCEPT = 'update or delete those rows, or resolve this conflict individually with ours to keep them';
+const NOT_RECOMPUTED = 'its generation expression reads a table whose rows were merged: recompute it if needed';
+
 export class DerivedData {
   /** Those that rebuilt indexes. */
   readonly statements: string[] = [];
@@ -105,9 +109,7 @@ export class DerivedData {
     await this.#dropIndexes(stale.oidsOf('index'), []);
     const kept = stale.oidsOf('generated').filter((oid) => !this.#unchecked.generated.includes(oid));
     for (const { table, name } of await readStaleRows(client, 'generated', kept)) {
-      conflicts.notes.push(
-        `${table.schema}.${table.name}.${name}: its generation expression reads a table whose rows were merged: update the rows to recompute it, if needed`,
-      );
+      conflicts.notes.push(`${table.schema}.${table.name}.${name}: ${NOT_RECOMPUTED}`);
     }
   }
 
@@ -178,7 +180,7 @@ export class DerivedData {
       // Postgres allows such rows, so the user can accept them. --ours says nothing about them.
       conflicts.notes.push(`${table.schema}.${table.name}: ${problem}`);
     } else {
-      const message = `${problem}: update or delete those rows, or resolve this conflict individually with ours to keep them`;
+      const message = `${problem}: ${FIX_OR_ACCEPT}`;
       conflicts.addOnce({ ...conflict, message }, ['ours']);
     }
   }
@@ -211,8 +213,6 @@ export class DerivedData {
     });
   }
 }
-
-const CAUSE = 'the merge changes an object that its expression uses';
 
 function rowCount(count: number): string {
   return count === 1 ? '1 row' : `${count.toLocaleString('en')} rows`;

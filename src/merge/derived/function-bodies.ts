@@ -2,7 +2,8 @@
  * Finds the functions whose bodies may use a name. Postgres records no dependencies for a body that is a string, and
  * resolves its names only when it runs. So the text is searched, including its string constants and comments.
  *
- * A false match costs a rebuild, and a missed one leaves wrong data. So a name without a schema matches in every schema.
+ * A false match costs a rebuild, and a missed one leaves wrong data. So a name without a schema matches in every
+ * schema.
  */
 import type { Client } from 'pg';
 
@@ -23,7 +24,8 @@ export interface StringBody {
 const BODIES = `SELECT p.oid, proname AS name, prosrc AS body,
     (SELECT nspname FROM pg_namespace WHERE oid = pronamespace) AS schema
   FROM pg_proc p WHERE p.oid >= 16384 AND prosqlbody IS NULL AND lower(prosrc) LIKE ANY ($1)
-    AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e' OFFSET 0)
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid
+      AND deptype = 'e' OFFSET 0)
   ORDER BY p.oid`;
 
 const COMMENT = String.raw`--.*\n|/\*(?:[^*]|\*(?!/))*\*/`;

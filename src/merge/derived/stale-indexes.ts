@@ -20,7 +20,8 @@ export const IS_MAINTAINED = `c.relpersistence <> 't' AND NOT EXISTS (
 
 /** The old values of a generated column must not conflict with the new ones. */
 const UNIQUE_ON_GENERATED = `SELECT indexrelid FROM pg_attrdef a JOIN pg_index ON indrelid = adrelid
-  WHERE a.oid = ANY ($2) AND (indisunique OR indisexclusion) AND (adnum = ANY (indkey::int2[]) OR indexprs IS NOT NULL)`;
+  WHERE a.oid = ANY ($2) AND (indisunique OR indisexclusion)
+    AND (adnum = ANY (indkey::int2[]) OR indexprs IS NOT NULL)`;
 
 /** Rows are found by such an index, or other objects need it. */
 const MUST_STAY = `SELECT bool_or(indisprimary OR indisreplident OR NOT indisvalid
@@ -53,7 +54,8 @@ const STALE_INDEXES = `WITH on_generated AS (${UNIQUE_ON_GENERATED})
       'COMMENT ON CONSTRAINT ' || quote_ident(conname) || ' ON ' || table_name
         || ' IS ' || quote_literal(obj_description(k.oid, 'pg_constraint'))
     ], NULL) || ARRAY(${STATISTICS}) END AS after
-  FROM pg_index JOIN pg_class i ON i.oid = indexrelid JOIN pg_class c ON c.oid = indrelid JOIN pg_namespace n ON n.oid = c.relnamespace
+  FROM pg_index JOIN pg_class i ON i.oid = indexrelid JOIN pg_class c ON c.oid = indrelid
+    JOIN pg_namespace n ON n.oid = c.relnamespace
     LEFT JOIN pg_constraint k ON conrelid = c.oid AND conindid = i.oid AND contype IN ('p', 'u', 'x'),
     format('%I.%I', nspname, c.relname) AS table_name, format('%I.%I', nspname, i.relname) AS index_name,
     COALESCE(pg_partition_root(i.oid)::oid, i.oid) AS root, LATERAL (${MUST_STAY}) AS tree (must_stay)

@@ -1,4 +1,6 @@
-/** SQL that finds the rows which no longer agree with a generation expression, a partition key or a check constraint. */
+/**
+ * SQL that finds the rows which no longer agree with a generation expression, a partition key or a check constraint.
+ */
 import type { Client } from 'pg';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import type { Owned } from '../core/owners-path.ts';
@@ -30,13 +32,15 @@ const named = (oid: string): string =>
 
 /** `query` gives the table, the name, the condition, the assignment and the path. */
 const inTables = (query: string): string =>
-  `SELECT ${named('c.oid')} AS "table", ${named('COALESCE(pg_partition_root(c.oid)::oid, c.oid)')} AS root, name, condition, assignment, path
+  `SELECT ${named('c.oid')} AS "table", ${named('COALESCE(pg_partition_root(c.oid)::oid, c.oid)')} AS root, name,
+    condition, assignment, path
     FROM (${query}) AS found (relation, name, condition, assignment, path) JOIN pg_class c ON c.oid = relation
     WHERE (c.relkind = 'r' OR name IS NULL) AND ${IS_MAINTAINED} ORDER BY c.oid::regclass::text, name`;
 
 /** Values are compared as text, because not every type has an equality operator. */
 const GENERATED = inTables(`SELECT adrelid, attname,
-    format('ROW(%I)::text COLLATE "C" <> ROW((%s)::%s)::text COLLATE "C"', attname, pg_get_expr(adbin, adrelid), format_type(atttypid, atttypmod)),
+    format('ROW(%I)::text COLLATE "C" <> ROW((%s)::%s)::text COLLATE "C"', attname, pg_get_expr(adbin, adrelid),
+      format_type(atttypid, atttypmod)),
     format('%I = DEFAULT', attname), NULL::text[]
   FROM pg_attrdef a JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum WHERE a.oid = ANY ($1)`);
 
@@ -45,7 +49,8 @@ const PARTITIONS = inTables(`SELECT root, NULL::name,
     'CASE tableoid ' || string_agg(format('WHEN %L THEN NOT (%s)', relid::oid, bound), ' ') || ' END',
     CASE WHEN NOT bool_or(EXISTS (SELECT FROM pg_constraint WHERE confrelid = relid)) THEN (
       SELECT format('%1$I = %1$I', attname) FROM pg_attribute
-      WHERE attrelid = root AND attnum > 0 AND NOT attisdropped AND attgenerated = '' AND attidentity <> 'a' ORDER BY attnum LIMIT 1) END,
+      WHERE attrelid = root AND attnum > 0 AND NOT attisdropped AND attgenerated = '' AND attidentity <> 'a'
+        ORDER BY attnum LIMIT 1) END,
     NULL::text[]
   FROM (SELECT DISTINCT pg_partition_root(key)::oid FROM unnest($1::oid[]) AS key) AS roots (root),
     pg_partition_tree(root), pg_get_partition_constraintdef(relid) AS bound
@@ -55,18 +60,24 @@ const columnsOf = (type: string): string =>
   `pg_depend JOIN pg_attribute ON classid = 'pg_class'::regclass AND attrelid = objid AND attnum = objsubid
     AND refclassid = 'pg_type'::regclass AND refobjid = ${type}`;
 
-/** VALIDATE CONSTRAINT skips a valid constraint, and rejects a domain that is inside an array, a composite or a range. */
+/**
+ * VALIDATE CONSTRAINT skips a valid constraint, and rejects a domain that is inside an array, a composite or a range.
+ */
 const CHECKS = inTables(`WITH RECURSIVE checks AS (
     SELECT conrelid, contypid, conname, 'NOT (' || pg_get_expr(conbin, conrelid) || ')' AS condition
     FROM pg_constraint WHERE oid = ANY ($1) AND convalidated),
   containers (conname, condition, container, path) AS (
-    SELECT conname, condition, contypid, ARRAY['value::' || format_type(typbasetype, -1)] COLLATE "C" FROM checks JOIN pg_type ON oid = contypid
+    SELECT conname, condition, contypid, ARRAY['value::' || format_type(typbasetype, -1)] COLLATE "C" FROM checks
+      JOIN pg_type ON oid = contypid
     UNION ALL SELECT conname, condition, outer_type, steps || path FROM containers, LATERAL (
-      SELECT oid, CASE typtype WHEN 'd' THEN '{}'::text[] WHEN 'r' THEN ARRAY['unnest(array_remove(ARRAY[lower(value), upper(value)], NULL))']
+      SELECT oid, CASE typtype WHEN 'd' THEN '{}'::text[]
+        WHEN 'r' THEN ARRAY['unnest(array_remove(ARRAY[lower(value), upper(value)], NULL))']
           ELSE ARRAY['unnest(value)'] END
         FROM pg_depend JOIN pg_type ON classid = 'pg_type'::regclass AND oid = objid
-        WHERE refclassid = classid AND refobjid = container AND (container IN (typbasetype, typelem) OR typtype IN ('r', 'm'))
-      UNION ALL SELECT reltype, ARRAY[format('(value).%I', attname)] FROM ${columnsOf('container')} JOIN pg_class ON oid = attrelid WHERE reltype <> 0
+        WHERE refclassid = classid AND refobjid = container
+          AND (container IN (typbasetype, typelem) OR typtype IN ('r', 'm'))
+      UNION ALL SELECT reltype, ARRAY[format('(value).%I', attname)] FROM ${columnsOf('container')}
+        JOIN pg_class ON oid = attrelid WHERE reltype <> 0
     ) AS next (outer_type, steps))
   SELECT conrelid, conname, condition, NULL::text, NULL::text[] FROM checks
   UNION ALL SELECT attrelid, conname, condition, NULL, quote_ident(attname) || path FROM containers, LATERAL (
@@ -93,13 +104,14 @@ export async function readStaleRows(client: Client, kind: RowCondition, oids: re
 }
 
 /**
- * The statements around the UPDATE that recomputes generated columns. An UPDATE recomputes only the columns whose inputs
- * it assigns, and an identity cannot be assigned. With a BEFORE trigger, it recomputes all of them.
+ * The statements around the UPDATE that recomputes generated columns. An UPDATE recomputes only the columns whose
+ * inputs it assigns, and an identity cannot be assigned. With a BEFORE trigger, it recomputes all of them.
  */
 export function recomputingTrigger({ schema, name }: Owned): readonly [create: string, drop: string] {
   const table = quoteName(schema, name);
   return [
-    `CREATE TRIGGER strata_recompute BEFORE UPDATE ON ${table} FOR EACH ROW WHEN (false) EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
+    `CREATE TRIGGER strata_recompute BEFORE UPDATE ON ${table} FOR EACH ROW WHEN (false)
+      EXECUTE FUNCTION suppress_redundant_updates_trigger()`,
     `DROP TRIGGER strata_recompute ON ${table}`,
   ];
 }

@@ -1,7 +1,7 @@
 /**
  * New enum labels are committed before the rest of the merge, and renames are not. So a new label cannot have its name
- * yet if the source freed that name by a rename. It is committed under a pending name that derives from its own, and the
- * merge renames it. After a failed merge, the next one finds it by that name.
+ * yet if the source freed that name by a rename. It is committed under a pending name that derives from its own, and
+ * the merge renames it. After a failed merge, the next one finds it by that name.
  */
 import type { Client } from 'pg';
 import type { MergedSides } from '../core/open-merge.ts';
@@ -17,7 +17,8 @@ const renaming = (from: string, to: string): string =>
 
 const PENDING = `SELECT ${TYPE_NAME}, enumlabel FROM ${WITH_TYPES} WHERE starts_with(enumlabel::text, '${PREFIX}')`;
 /** `$1` and `$2` are the types and the pending names. */
-const WANTED = `SELECT ${TYPE_NAME}, enumlabel, ${renaming(PENDING_NAME, 'enumlabel')}, ${renaming('enumlabel', PENDING_NAME)}
+const WANTED = `SELECT ${TYPE_NAME}, enumlabel, ${renaming(PENDING_NAME, 'enumlabel')},
+  ${renaming('enumlabel', PENDING_NAME)}
   FROM ${WITH_TYPES} WHERE (${TYPE_NAME}, ${PENDING_NAME}) IN (SELECT * FROM unnest($1::text[], $2::text[]))`;
 const IS_TAKEN = `SELECT FROM ${WITH_TYPES} WHERE ${TYPE_NAME} = $1 AND enumlabel = $2`;
 const LABELS = `SELECT e.oid, enumtypid || ' ' || enumlabel, ${renaming('enumlabel', PENDING_NAME)} FROM ${WITH_TYPES}`;
@@ -36,7 +37,10 @@ export async function namePendingLabels({ theirs, ours }: MergedSides): Promise<
   return done;
 }
 
-/** Runs `work`, which renames and adds labels. Then each new label that has taken the name of another gets its pending name. */
+/**
+ * Runs `work`, which renames and adds labels. Then each new label that has taken the name of another gets its pending
+ * name.
+ */
 export async function withPendingLabels(client: Client, work: () => Promise<unknown>): Promise<void> {
   const before = new Map((await readCells(client, LABELS)).map(([oid, place]) => [oid, place]));
   await work();

@@ -1,7 +1,9 @@
 /**
- * Materialized views that theirs has refreshed since the base, or that were made anew, are refreshed in ours, where they show what was merged. Postgres does so as their owner.
+ * Materialized views that theirs has refreshed since the base, or that were made anew, are refreshed in ours, where
+ * they show what was merged. Postgres does so as their owner.
  *
- * Others are named if anything that they are computed from has changed. When a view shows something new is its owner's decision, as after any other write, and a refresh keeps its readers waiting.
+ * Others are named if anything that they are computed from has changed. When a view shows something new is its owner's
+ * decision, as after any other write, and a refresh keeps its readers waiting.
  */
 import type { Client } from 'pg';
 import { fileKey, type RowComparison } from '../../api/row-comparison.ts';
@@ -26,7 +28,8 @@ const VIEWS = `SELECT nspname AS schema, relname AS name, d.oid AS "databaseOid"
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_database d ON datname = current_database()
   WHERE relkind = 'm' AND relispopulated ORDER BY file`;
 
-const POPULATED = `SELECT c.oid, nspname AS schema, relname AS name FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+const POPULATED = `SELECT c.oid, nspname AS schema, relname AS name FROM pg_class c
+  JOIN pg_namespace n ON n.oid = relnamespace
   WHERE c.oid = ANY ($1) AND relkind = 'm' AND relispopulated ORDER BY c.oid`;
 
 const REASONS: Readonly<Record<StaleReason, string>> = {
@@ -102,7 +105,9 @@ async function refreshedInTheirs({ base, theirs }: MergedSides, changed: RowComp
   return refreshed;
 }
 
-/** The populated views, in the order of their refreshes. That order also suits dependencies that only dynamic SQL has. */
+/**
+ * The populated views, in the order of their refreshes. That order also suits dependencies that only dynamic SQL has.
+ */
 export async function readViews(client: Client): Promise<View[]> {
   const { rows } = await client.query<View & { schema: string }>(inScope(client, VIEWS));
   return rows.map(({ schema, name, ...view }) => ({ ...view, name: quoteName(schema, name) }));

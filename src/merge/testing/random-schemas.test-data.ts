@@ -98,7 +98,8 @@ function derivedIndex(dice: Dice, schema: string, { name, key, columns }: Random
   const value = `outer_key(${(key[0] ?? columns[0]!).name}::text)`;
   return [
     innerFunction(dice),
-    `CREATE FUNCTION outer_key(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN ${schema}.inner_key($1); END'`,
+    `CREATE FUNCTION outer_key(text) RETURNS text IMMUTABLE LANGUAGE plpgsql
+      AS 'BEGIN RETURN ${schema}.inner_key($1); END'`,
     `CREATE INDEX derived ON ${name} ${dice.one([`(${value})`, `((1)) WHERE ${value} < '8'`])}`,
   ];
 }

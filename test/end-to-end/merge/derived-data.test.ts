@@ -22,7 +22,8 @@ const SCHEMA = `CREATE SCHEMA s1; CREATE ROLE clerk; GRANT clerk TO current_user
   CREATE INDEX ON members (as_clerk(name)); INSERT INTO members VALUES (1, 'A.a');
   CREATE DOMAIN allowed AS text CHECK (key(VALUE) <> 'bb');
   CREATE TABLE parts (name allowed) PARTITION BY LIST (key(name));
-  CREATE TABLE dotted PARTITION OF parts FOR VALUES IN ('a.a'); CREATE TABLE plain PARTITION OF parts FOR VALUES IN ('aa');
+  CREATE TABLE dotted PARTITION OF parts FOR VALUES IN ('a.a');
+  CREATE TABLE plain PARTITION OF parts FOR VALUES IN ('aa');
   RESET ROLE; REVOKE CREATE ON SCHEMA s1 FROM clerk`;
 
 test('a merge and its undo rebuild derived data, and open sessions use the new function', async (t) => {
@@ -33,7 +34,8 @@ test('a merge and its undo rebuild derived data, and open sessions use the new f
   await branches.create('dev');
   await branches.run(
     'dev',
-    `${key(`replace(lower($1), '.', '')`)}; ALTER TYPE s1.tier RENAME VALUE 'pro' TO 'old'; ALTER TYPE s1.tier ADD VALUE 'pro'`,
+    `${key(`replace(lower($1), '.', '')`)}; ALTER TYPE s1.tier RENAME VALUE 'pro' TO 'old';
+      ALTER TYPE s1.tier ADD VALUE 'pro'`,
   );
   const session = await platform.connect();
   const insert = (name: string) => session.query('INSERT INTO s1.parts VALUES ($1)', [name]);
