@@ -14,7 +14,7 @@ const HEADLINES: Readonly<Record<string, string>> = {
   autoscaling: 'compute/compute-size',
   'read replicas': 'compute/read-replicas',
   sharding: 'shards/router',
-  'major upgrades': 'branches/upgrade',
+  'major upgrades': 'branches/upgrade-by-dump',
   'extensions and privileges': 'compute/owner',
   'durable commits, with a crash of each process': 'storage/survival',
   'a cluster, if MinIO is installed': 'cluster/cluster',
