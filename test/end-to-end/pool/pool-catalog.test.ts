@@ -3,9 +3,12 @@ import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import { Client } from 'pg';
 import { waitUntil } from '../../harness/platform.ts';
-import { PooledPostgres } from './pooled-postgres.ts';
+import { MAJOR, PooledPostgres } from './pooled-postgres.ts';
 
-const pooled = await PooledPostgres.start({ scram_iterations: '1', max_prepared_transactions: '1' });
+const pooled = await PooledPostgres.start({
+  ...(MAJOR >= 16 && { scram_iterations: '1' }),
+  max_prepared_transactions: '1',
+});
 after(async () => pooled[Symbol.asyncDispose]());
 const { admin } = pooled;
 

@@ -13,6 +13,8 @@ import type { PoolOptions } from '../../../src/proxy/pool/pool.ts';
 import { type Proxy, startProxy } from '../../../src/proxy/proxy.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 
+export const MAJOR = Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17);
+
 const HBA = 'local all postgres trust\nlocal all all scram-sha-256\nhost all all 127.0.0.1/32 scram-sha-256\n';
 
 export class PooledPostgres implements AsyncDisposable {
@@ -35,11 +37,7 @@ export class PooledPostgres implements AsyncDisposable {
     settings: Readonly<Record<string, string>> = {},
     { serverCount, ...poolOptions }: Pick<PoolOptions, 'waitMaxMs'> & { readonly serverCount?: number } = {},
   ): Promise<PooledPostgres> {
-    const postgres = new VanillaPostgres(
-      Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17),
-      undefined,
-      process.env['STRATA_TEST_PG_BIN_DIR'],
-    );
+    const postgres = new VanillaPostgres(MAJOR, undefined, process.env['STRATA_TEST_PG_BIN_DIR']);
     await postgres.initdb();
     postgres.write('pg_hba.conf', HBA);
     await postgres.start(settings, { LD_PRELOAD: await buildShim(postgres.socketDir) });

@@ -15,6 +15,13 @@ import {
   query,
   SYNC,
 } from './client-messages.ts';
+import { MAJOR } from './pooled-postgres.ts';
+
+/**
+ * After Execute, Query and Sync, Postgres 18 and later leave the transaction open, and fail the next statement with
+ * "unexpected state STARTED". A direct connection is then no oracle.
+ */
+const CAN_QUERY_BEFORE_SYNC = MAJOR < 18;
 
 export const SCHEMA = `
   DROP SCHEMA IF EXISTS public, other CASCADE; CREATE SCHEMA public; CREATE SCHEMA other;
@@ -170,7 +177,7 @@ export class RandomSteps {
 
   #statement(text: string): Buffer[] {
     if (this.random(2) === 0) return [query(text)];
-    return [...extended(text), this.random(10) === 0 ? query('SELECT 1') : FLUSH, SYNC];
+    return [...extended(text), this.random(10) === 0 && CAN_QUERY_BEFORE_SYNC ? query('SELECT 1') : FLUSH, SYNC];
   }
 
   #setting(): string {
