@@ -5,6 +5,9 @@
  * A path without a row selects every test. That is intended for what all areas depend on: `src/base/`, `src/postgres/`,
  * `src/api/`, the test harness, the runner and the dependencies. `npm run boundaries` checks this table (affected.ts).
  */
+import { DEFAULT_PG_VERSION } from '../../src/compute/process/installation.ts';
+import { PG_VERSIONS } from '../../src/postgres/version.ts';
+
 export interface Row {
   readonly paths: readonly string[];
   readonly tests: readonly string[];
@@ -12,7 +15,7 @@ export interface Row {
   readonly onEveryMajor?: readonly string[];
 }
 
-export const OTHER_MAJORS = [15, 16, 18, 19];
+export const OTHER_MAJORS = PG_VERSIONS.filter((major) => major !== DEFAULT_PG_VERSION);
 
 const endToEnd = (...names: string[]): string[] => names.map((name) => `test/end-to-end/${name}`);
 
@@ -45,6 +48,7 @@ export const ROWS: readonly Row[] = [
   { paths: ['docs/reference/sharding.md'], tests: ['src/sharding/check'] },
   { paths: ['deploy/', 'docs/reference/helm-values.md'], tests: ['tools/chart'] },
   { paths: ['deploy/'], tests: ['src/compute/process/', ...endToEnd('platform/start', 'platform/metrics')] },
+  { paths: ['test/postgres-headers'], tests: ['src/compute/shim/internals/'] },
   { paths: ['examples/', 'LICENSE'], tests: PACKAGE },
 
   // Features.

@@ -92,13 +92,10 @@ async function runTests(jobs: readonly Job[]): Promise<boolean> {
   if (options['save-durations']) saveDurations(report.seconds);
   if (options['save-names'] !== undefined) writeFileSync(options['save-names'], `${report.names.sort().join('\n')}\n`);
   if (report.failures.length > 0) return false;
-  if (commit === undefined) return true;
-  if (report.skipReasons.some((reason) => reason.startsWith('there is no '))) {
-    console.error(`${TESTED_COMMIT_FILE} is unchanged, because programs are missing: run .ci/install`);
-    return false;
+  if (commit !== undefined) {
+    saveTestedCommit(commit);
+    console.log(`Wrote ${commit} to ${TESTED_COMMIT_FILE}`);
   }
-  saveTestedCommit(commit);
-  console.log(`Wrote ${commit} to ${TESTED_COMMIT_FILE}`);
   return true;
 }
 

@@ -1,4 +1,5 @@
 /** Turns the runner's arguments into the test files to run. */
+import * as programs from '../clients/programs.ts';
 import { testsAll } from '../extent.ts';
 import { type Affected, affectedBy } from './affected.ts';
 import { OTHER_MAJORS, ROWS } from './areas.ts';
@@ -34,6 +35,8 @@ export function planRun(request: Request): Plan {
   const files = filterFiles(allFiles(), tiers, areas);
   if (request['save-commit']) {
     if (isFiltered) throw new Error('--save-commit runs all tests: omit the areas and tiers');
+    const missing = Object.entries(programs).find(([name, reason]) => name.startsWith('no') && reason !== false);
+    if (missing !== undefined) throw new Error(`--save-commit needs the programs of .ci/install, but ${missing[1]}`);
     // CI will no longer see the changes up to this commit, so this run includes the majors that they select.
     const { onEveryMajor } = affectedSince(readTestedCommit(), files);
     return { jobs: jobsOf(files, onEveryMajor), description: 'all tests' };

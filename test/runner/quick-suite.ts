@@ -33,6 +33,7 @@ const SLOW: readonly string[] = [
   'src/compute/packages/install',
   'src/compute/process/installation-packages',
   'src/compute/shim/build',
+  'src/compute/shim/internals/probe',
   'src/compute/shim/postgres',
   'src/compute/shim/stress/stress',
   'src/compute/wal/shutdown-state',

@@ -12,7 +12,7 @@ export class Report {
   /** Of all tests and suites, skipped ones included. */
   readonly names: string[] = [];
   readonly failures: string[] = [];
-  readonly skipReasons: string[] = [];
+  readonly #skipReasons: string[] = [];
   readonly #jobCount: number;
   readonly #isVerbose: boolean;
   #endedCount = 0;
@@ -45,7 +45,7 @@ export class Report {
         hasFailed = true;
         this.#fail(`${isBatch ? relative('', data.file ?? job.file) : jobName}: ${name}`, error);
       } else if (skip !== undefined) {
-        this.skipReasons.push(typeof skip === 'string' ? skip : 'no reason given');
+        this.#skipReasons.push(typeof skip === 'string' ? skip : 'no reason given');
         if (this.#isVerbose) output.push(`- ${name}: skipped`);
       } else if (details.type !== 'suite') {
         this.#passedCount++;
@@ -68,10 +68,10 @@ export class Report {
         slowest.map(([file, seconds]) => `${seconds.toFixed(1).padStart(6)} s  ${file}`),
       );
     }
-    const skipped = [...Map.groupBy(this.skipReasons, String)];
+    const skipped = [...Map.groupBy(this.#skipReasons, String)];
     printList('Skipped', skipped.map(([reason, { length }]) => `${`${length}`.padStart(3)}  ${reason}`).sort());
     printList('Failed', this.failures);
-    const counts = `${this.#passedCount} passed, ${this.failures.length} failed, ${this.skipReasons.length} skipped`;
+    const counts = `${this.#passedCount} passed, ${this.failures.length} failed, ${this.#skipReasons.length} skipped`;
     console.log(`\n${counts} in ${formatClock().trim()}`);
   }
 
