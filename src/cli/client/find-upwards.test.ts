@@ -1,5 +1,5 @@
 import assert from 'node:assert/strict';
-import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
+import { chmodSync, mkdtempSync, rmdirSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
@@ -9,7 +9,7 @@ const NOBODY = 65534;
 
 test('nothing is found in a folder that this user may not enter, as after runuser in the home of root', (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-cli-'));
-  context.after(() => rmSync(folder, { recursive: true }));
+  context.after(() => rmdirSync(folder));
   chmodSync(folder, 0);
   const isRoot = process.geteuid?.() === 0;
   if (isRoot) process.seteuid?.(NOBODY);
