@@ -58,7 +58,7 @@ export type ServiceList = Static<typeof serviceList>;
 const release = record({ version: text });
 export type Release = Static<typeof release>;
 
-const requestProgress = record({ progress: orNull(text) });
+const requestProgress = record({ progress: text });
 export type RequestProgress = Static<typeof requestProgress>;
 
 const logList = record({ logs: list(text) });

@@ -285,7 +285,7 @@ export class ApiClient {
     }
   }
 
-  /** Any response shows that the platform is at work: a release without the route answers 404. */
+  /** Any response shows that the platform is at work: 404 means only that it has no message. */
   #follow(id: string, name: string, signal: AbortSignal): () => Promise<boolean> {
     const startedMs = performance.now();
     let shownMs = startedMs;

@@ -2,6 +2,8 @@ import assert from 'node:assert/strict';
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { inRequest } from '../../base/request-id.ts';
+import { reportProgress } from '../../base/request-progress.ts';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { isNeonRoute } from '../../../test/clients/neon-openapi.ts';
 
@@ -42,7 +44,8 @@ test('every route is described, by Neon or by us, and answers as it says', async
   await api.ok(200, 'GET', '/backup_source/indexes?prefix=indexes/');
 
   for (const path of ['/version', '/services', '/services/metrics']) await api.ok(200, 'GET', path);
-  await api.ok(200, 'GET', '/requests/1/progress');
+  inRequest('slow', () => reportProgress('downloading'));
+  assert.deepEqual(await api.ok(200, 'GET', '/requests/slow/progress'), { progress: 'downloading' });
   mkdirSync(join(api.world.dataDirectory, 'logs'));
   await api.ok(200, 'GET', '/logs');
 

@@ -33,6 +33,7 @@ const OTHERS: Readonly<Record<string, string>> = {
   key: '1',
   log: 'platform',
   node: 'agent-1',
+  request: 'none',
   shard: 's1',
   timeline: 'a'.repeat(32),
 };

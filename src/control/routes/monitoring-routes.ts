@@ -32,7 +32,12 @@ export function registerMonitoring(
   });
   const version = packageVersion(); // Read once, because an upgrade replaces the file before the restart.
   serve(api, 'GET /version', () => ({ version }));
-  serve(api, 'GET /requests/:request/progress', ({ params }) => ({ progress: progressOf(params.request) ?? null }));
+  serve(api, 'GET /requests/:request/progress', ({ params }) => {
+    const progress = progressOf(params.request);
+    if (progress === undefined)
+      throw new StrataError('not-found', `request ${params.request} has reported no progress`);
+    return { progress };
+  });
   const isCluster = control.context.config.hasStandbys === true;
   serve(api, 'GET /services', async () => ({ services: servicesOf(await history.latest(), isCluster) }));
   serve(api, 'GET /services/metrics', ({ query }) => {
