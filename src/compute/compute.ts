@@ -14,6 +14,7 @@ import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { DatabaseError } from 'pg';
+import type { Basebackup } from '../api/basebackup.ts';
 import type { AdoptionReport, CatalogChange, CatalogSpec, ClusterCatalog, RoleSpec } from '../api/control.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import { STATEMENT_STATISTICS } from '../api/settings/preload-libraries.ts';
@@ -30,8 +31,10 @@ import { changeCatalog } from './admin/catalog-changes.ts';
 import { Maintenance } from './admin/maintenance.ts';
 import { BaseCompute, type RunningPostgres } from './base-compute.ts';
 import { BASEBACKUP_TIMEOUT_MS, type ComputeOptions, shimEnvironment, SOCKET_NAME } from './compute-options.ts';
-import { keepCache, newInstance, takeCache } from './pgdata/cache.ts';
+import { discardInstance, keepCache, newInstance, takeCache } from './pgdata/cache.ts';
+import { checkManifest, writeManifest } from './pgdata/cache-manifest.ts';
 import {
+  type InstanceTarget,
   placeCheckpoint,
   refreshDataDirectory,
   renewToken,
@@ -45,6 +48,7 @@ import { LsnLease } from './pgdata/lsn-lease.ts';
 import { grantOwnerRights } from './admin/owner-rights.ts';
 import { relationBytes } from './pgdata/page-map.ts';
 import { writtenEnd } from './pgdata/page-cleaning.ts';
+import { moveUnloggedRelations, type UnusableCache } from './pgdata/unlogged-relations.ts';
 import { PostgresProcess, type PostgresProcessOptions } from './process/postgres-process.ts';
 import { electionLimit, electProposer, type Proposer } from '../proposer/proposer.ts';
 import { outputPluginSettings } from './admin/output-plugins.ts';
@@ -67,6 +71,7 @@ const FIRST_CLIENT_MS = 10;
 const STALL_CHECK_MS = 250;
 /** query_canceled and lock_not_available. */
 const TIMEOUT_STATES = ['57014', '55P03'];
+const LOGGED_PATHS_MAX = 10;
 
 export class Compute extends BaseCompute {
   readonly maintenance: Maintenance;
@@ -345,7 +350,9 @@ export class Compute extends BaseCompute {
       const { cacheBytes } = environment;
       isTooLarge = cacheBytes !== undefined && relationBytes(join(this.instanceDir, 'data')) > cacheBytes * KEPT_SHARE;
       try {
-        if (keptLsn !== undefined && !isTooLarge) keepCache(cacheDir, this.instanceDir, { ...key, endLsn: keptLsn });
+        if (keptLsn !== undefined && !isTooLarge) {
+          keepCache(cacheDir, this.instanceDir, { ...key, endLsn: keptLsn }, await writeManifest(this.instanceDir));
+        }
       } catch (error) {
         log.warn({ err: error }, 'could not keep the compute cache');
       }
@@ -468,7 +475,7 @@ async function startInstance(
 ): Promise<Instance> {
   const { installation, user, shim, sharedMemoryDir, safekeepers, access } = options.environment;
   const shimFile = await shim.file();
-  const directory = await times.lap('directory', prepareDirectory(options, access.read.token, lsn, signal));
+  const directory = await times.lap('directory', prepareDirectory({ options, election }, lsn, signal));
   directory.lease.catch(() => {}); // awaited below
   const startedAtMs = Date.now();
   const walSocket = options.spec.hasLogicalReplication ? join(options.socketDir, 'wal') : undefined;
@@ -573,15 +580,15 @@ interface PreparedDirectory extends Pick<Instance, 'lsn' | 'instanceDir' | 'isKe
   readonly mayHaveSubscriptions: boolean;
 }
 
-/** The kept folder when the branch is exactly where it was left, else a new one. */
+/** The kept directory if it is intact and the branch is exactly where it was left, and otherwise a new one. */
 async function prepareDirectory(
-  options: ComputeOptions,
-  token: string,
+  { options, election }: Pick<BranchToStart, 'options' | 'election'>,
   lsn: Lsn | undefined,
   signal: AbortSignal,
 ): Promise<PreparedDirectory> {
   const { spec, cacheDir, socketDir, environment } = options;
   const { installation, user, pageserver } = environment;
+  const { token } = environment.access.read;
   const { timelineId } = spec;
   const kept = takeCache(cacheDir, { timelineId, endLsn: lsn, fullVersion: installation.fullVersion });
   const settings = {
@@ -601,31 +608,52 @@ async function prepareDirectory(
   const common = { timelineId, user, token, settings, hasCacheLimit, pgSettings: spec.pgSettings };
   const leaseAt = (fetchLsn: Lsn): Promise<LsnLease> =>
     LsnLease.take(pageserver, timelineId, fetchLsn, { signal, log: options.log });
-  if (kept !== undefined) {
-    const map = refreshDataDirectory({
-      ...common,
-      certificate: await options.certificate,
-      instanceDir: kept.instanceDir,
-    });
+  const checked = kept && { ...kept, condition: await checkManifest(kept.instanceDir, kept.manifestCrc) };
+  if (checked?.condition.kind === 'intact') {
+    const { endLsn, instanceDir } = checked;
+    const map = refreshDataDirectory({ ...common, certificate: await options.certificate, instanceDir }, endLsn);
     if (map !== undefined) {
-      const { endLsn, instanceDir } = kept;
       const mayHave = mayHaveSubscriptionsIn(join(instanceDir, 'data'));
       const lease = yieldToOthers().then(() => leaseAt(map.startLsn));
       const base = reattachBase(options, map);
       return { lsn: endLsn, instanceDir, isKept: true, lease, base, mayHaveSubscriptions: mayHave };
     }
   }
-  const basebackup = await pageserver.basebackup(timelineId, lsn, BASEBACKUP_TIMEOUT_MS, signal);
+  const unusable = checked?.condition.kind === 'intact' ? undefined : checked;
+  // Its unlogged relations can be moved only now, so this start must not guess where the branch ends.
+  const startLsn = unusable === undefined ? lsn : (await election).startLsn;
+  const replaced = unusable?.endLsn === startLsn ? unusable : undefined;
+  const basebackup = await pageserver.basebackup(timelineId, startLsn, BASEBACKUP_TIMEOUT_MS, signal);
   const certificate = await options.certificate;
   signal.throwIfAborted();
-  const instanceDir = newInstance(cacheDir);
+  const instanceDir = newInstance(cacheDir, replaced?.instanceDir);
   const target = { ...common, certificate, instanceDir };
   const mayHave = mayHaveSubscriptions(basebackup);
   const base = await writeSharedInstance(options, { target, basebackup, signal }, () =>
     writeDataDirectory(target, basebackup),
   );
+  try {
+    if (replaced !== undefined) await replaceCache(options, replaced, target, basebackup);
+  } catch (error) {
+    base?.release();
+    throw error;
+  }
   const lease = leaseAt(basebackup.lsn);
   return { lsn: basebackup.lsn, instanceDir, isKept: false, lease, base, mayHaveSubscriptions: mayHave };
+}
+
+async function replaceCache(
+  { log }: ComputeOptions,
+  cache: UnusableCache,
+  target: InstanceTarget,
+  { relations }: Basebackup,
+): Promise<void> {
+  const hasLostUnlogged = !(await moveUnloggedRelations(cache, target, relations));
+  discardInstance(cache.instanceDir);
+  if (cache.condition.kind !== 'corrupt') return;
+  const outcome = hasLostUnlogged ? 'was rebuilt with empty unlogged tables' : 'was rebuilt';
+  const paths = cache.condition.paths.slice(0, LOGGED_PATHS_MAX);
+  log.warn({ paths }, `the kept compute cache is corrupt, and ${outcome}: check the disk`);
 }
 
 /** A transaction that a crash has left prepared. */

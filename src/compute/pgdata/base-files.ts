@@ -3,8 +3,8 @@
  * synced, so a base is not used after a reboot. Nor is a copy, which may have been made while the base was being
  * filled.
  *
- *   base.json  version (1), projectId, point (api/bases.ts), forksCrc, bootId, and pagesInode, the inode of `pages`. It is
- *              written last. Its modification time is the last use.
+ *   base.json  version (2), projectId, point (api/bases.ts), forksCrc, bootId, pagesInode (the inode of `pages`), and
+ *              crc, the CRC-32 of the JSON of these fields. It is written last. Its modification time is the last use.
  *   forks      20 bytes per relation fork, in ascending order: tablespace, database, relation, fork and blocks, u32 each.
  *              The forks follow each other in `pages` in this order.
  *   pages      A sparse file of 8192-byte pages, each as the pageserver returns it at the base's LSN.
@@ -12,21 +12,24 @@
  *
  *     offset  size  field
  *          0     8  magic "STRPBASE"
- *          8     4  version, 1
+ *          8     4  version, 2
  *         12     4  number of pages, n
  *         16     8  LSN
  *         24    16  id, which is the name of the directory. Page maps refer to the base by this id.
  *         40     4  pages that may be filled; 0: no limit
  *         44     4  1: the base is closed, and gets no more pages
  *         48     8  incremented by each eviction
+ *         56     4  CRC-32 of bytes [0, 40)
  *         64     4  pages that are filled
  *         68     4  the page at which eviction continues; all other bytes of the header are zero
  *        128     n  one byte per page: 0 empty, 1 filled and not read since eviction last passed it, 2 filled
+ *          ·    4n  at the next multiple of 4, per filled page: its checksum (shim/pages/page-checksum.c), XOR the sum
+ *                   of the header's CRC and the page's number
  *
  * The forks have the sizes that the base's first compute saw, which may differ from their sizes at the base's LSN. That
  * is safe, because a block that was added after that LSN counts as changed.
  */
-import { closeSync, fchownSync, ftruncateSync, mkdirSync, openSync, readFileSync, statSync } from 'node:fs';
+import { closeSync, fchownSync, fstatSync, ftruncateSync, mkdirSync, openSync, readFileSync, statSync } from 'node:fs';
 import { readSync, writeFileSync, writeSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { crc32 } from 'node:zlib';
@@ -49,9 +52,10 @@ interface Place {
 
 export const DESCRIPTION_FILE = 'base.json';
 export const BASE_HEADER_BYTES = 128;
-const VERSION = 1;
+const VERSION = 2;
 const LIMIT_OFFSET = 40;
 const CLOSED_OFFSET = 44;
+const CRC_OFFSET = 56;
 const FORK_WORDS = 5;
 /** 8 TB. ext4 has no files of 16 TB. */
 const PAGES_MAX = 2 ** 30;
@@ -78,21 +82,24 @@ export function createBaseFiles(
   header.writeUInt32LE(pageCount, 12);
   writeLsn(header, point.lsn, 16);
   header.write(basename(directory), 24, 'hex');
+  header.writeUInt32LE(headerCrc(header), CRC_OFFSET);
   mkdirSync(directory, { recursive: true, mode: 0o711 });
   writeFileSync(join(directory, 'forks'), forks, { mode: 0o600 });
-  createSparseFile(join(directory, 'states'), header, BASE_HEADER_BYTES + pageCount, owner);
+  createSparseFile(join(directory, 'states'), header, statesBytes(pageCount), owner);
   createSparseFile(join(directory, 'pages'), Buffer.alloc(0), pageCount * BLOCK_SIZE, owner);
   const description = { projectId, point, forksCrc: crc32(forks) };
-  const text = JSON.stringify({ version: VERSION, ...description, ...placeOf(directory) });
+  const fields = { version: VERSION, ...description, ...placeOf(directory) };
+  const text = JSON.stringify({ ...fields, crc: crc32(JSON.stringify(fields)) });
   writeFileSync(join(directory, DESCRIPTION_FILE), `${text}\n`, { mode: 0o600 });
   return description;
 }
 
-/** Undefined if the base is incomplete or a copy, has another version, or is from before the last reboot. */
+/** Undefined if the base is incomplete, corrupt or a copy, has another version, or is from before the last reboot. */
 export function readBaseDescription(directory: string): BaseDescription | undefined {
   try {
     const text = readFileSync(join(directory, DESCRIPTION_FILE), 'utf8');
-    const found = JSON.parse(text) as BaseDescription & Place & { readonly version: number };
+    const { crc, ...found } = JSON.parse(text) as BaseDescription & Place & { version: number; crc: number };
+    if (crc !== crc32(JSON.stringify(found))) return undefined;
     const { bootId, pagesInode } = placeOf(directory);
     return found.version === VERSION && found.bootId === bootId && found.pagesInode === pagesInode ? found : undefined;
   } catch {
@@ -139,14 +146,20 @@ export function shareForks(
   });
 }
 
-/** False if the base is closed, or if one of its files has been deleted. */
+/** False if the base is closed, if its header is corrupt, or if one of its files has been deleted or truncated. */
 export function isBaseOpen(directory: string): boolean {
   try {
-    statSync(join(directory, 'pages'));
     return withStates(directory, (file) => {
-      const flag = Buffer.alloc(1, 1);
-      readSync(file, flag, 0, 1, CLOSED_OFFSET);
-      return flag[0] === 0;
+      const header = Buffer.alloc(BASE_HEADER_BYTES);
+      readSync(file, header, 0, header.length, 0);
+      const pageCount = header.readUInt32LE(12);
+      return (
+        header.readUInt32LE(CLOSED_OFFSET) === 0 &&
+        header.readUInt32LE(CRC_OFFSET) === headerCrc(header) &&
+        header.toString('hex', 24, 40) === basename(directory) &&
+        fstatSync(file).size === statesBytes(pageCount) &&
+        statSync(join(directory, 'pages')).size === pageCount * BLOCK_SIZE
+      );
     });
   } catch {
     return false;
@@ -165,6 +178,14 @@ export function limitBase(directory: string, pages: number | undefined): void {
 export function allocatedBaseBytes(directory: string): number {
   const blocksOf = (name: string): number => statSync(join(directory, name), { throwIfNoEntry: false })?.blocks ?? 0;
   return (blocksOf('pages') + blocksOf('states')) * STAT_BLOCK_BYTES;
+}
+
+function headerCrc(header: Buffer): number {
+  return crc32(header.subarray(0, LIMIT_OFFSET));
+}
+
+function statesBytes(pageCount: number): number {
+  return BASE_HEADER_BYTES + Math.ceil(pageCount / 4) * 4 + pageCount * 4;
 }
 
 function placeOf(directory: string): Place {

@@ -3,6 +3,7 @@ import { cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, wri
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
+import { crc32 } from 'node:zlib';
 import { waitUntil } from '../../../test/harness/platform.ts';
 import { StrataError } from '../../base/errors.ts';
 import { createLog } from '../../base/log.ts';
@@ -100,7 +101,8 @@ test('a base outlives a restart of the agent but not a copy or a reboot, and is 
   assert.deepEqual(open('copy').list(), []);
 
   const file = join(base!.directory, 'base.json');
-  writeFileSync(file, readFileSync(file, 'utf8').replace(/"bootId":"\w+"/, '"bootId":"earlier"'));
+  const fields = { ...(JSON.parse(readFileSync(file, 'utf8')) as object), bootId: 'earlier', crc: undefined };
+  writeFileSync(file, JSON.stringify({ ...fields, crc: crc32(JSON.stringify(fields)) }));
   assert.deepEqual(open('restart').list(), []);
   await waitUntil(() => !existsSync(base!.directory), 'the base is removed');
 });
@@ -113,6 +115,23 @@ test('a base that was deleted behind the agent is replaced by one with another i
   const next = await bases.attach(USER, 100, [fork(1, 10)], signal);
   assert.deepEqual(readdirSync(join(root, 'deleted')), [next.base!.id]);
   assert.equal(bases.reattach(USER, base!.id), undefined);
+});
+
+test('a base with a corrupt description, header or file size gets no more computes', async () => {
+  const changes: [name: string, change: (bytes: Buffer) => Buffer | string][] = [
+    ['base.json', (bytes) => bytes.toString().replace('"lsn":100', '"lsn":101')],
+    ['states', (bytes) => bytes.fill(99, 16, 17)],
+    ['states', (bytes) => bytes.subarray(0, -4)],
+    ['pages', (bytes) => bytes.subarray(0, 8192)],
+  ];
+  for (const [name, change] of changes) {
+    const { base } = await open('corrupt').attach(USER, 100, [fork(1, 10)], signal);
+    base!.release();
+    const path = join(base!.directory, name);
+    writeFileSync(path, change(readFileSync(path)));
+    assert.equal(open('corrupt').reattach(USER, base!.id), undefined, name);
+    await waitUntil(() => !existsSync(base!.directory), 'the base is removed');
+  }
 });
 
 test('a base that cannot be leased gets no more pages or computes, and is removed after its last use', async () => {

@@ -13,7 +13,7 @@ const key = { timelineId: '0'.repeat(32), endLsn: 8, fullVersion: '17.5' };
 function keep(name: string): string {
   const folder = join(root, name);
   mkdirSync(folder, { recursive: true });
-  keepCache(folder, newInstance(folder), key);
+  keepCache(folder, newInstance(folder), key, 0);
   return folder;
 }
 

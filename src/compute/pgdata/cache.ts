@@ -4,7 +4,8 @@
  *
  * `<cache dir>/cache.json` is written after a clean shutdown and taken away before the next start, so that a start that fails leaves nothing behind to be
  * trusted. Its content: instance (the folder of data directory, page map and token), timelineId, endLsn (end of the shutdown checkpoint's record),
- * fullVersion (of Postgres), bootId (a machine that went down may have lost what was not synced, and the compute syncs nothing).
+ * fullVersion (of Postgres), bootId (a machine that went down may have lost what was not synced, and the compute syncs nothing),
+ * and manifestCrc (cache-manifest.ts).
  */
 import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
@@ -21,6 +22,8 @@ export interface CacheMark extends CacheKey {
   /** The name of the instance's directory. */
   readonly instance: string;
   readonly keptAtMs: number;
+  /** Earlier releases wrote no manifest. */
+  readonly manifestCrc?: number;
 }
 
 export const CACHE_FILE = 'cache.json';
@@ -38,6 +41,7 @@ function bootId(): string {
 export interface KeptCache {
   readonly instanceDir: string;
   readonly endLsn: Lsn;
+  readonly manifestCrc: number | undefined;
 }
 
 /**
@@ -56,7 +60,8 @@ export function takeCache(
     (key.endLsn === undefined || kept.endLsn === key.endLsn) &&
     kept.fullVersion === key.fullVersion &&
     existsSync(join(cacheDir, kept.instance));
-  return isSame ? { instanceDir: join(cacheDir, kept.instance), endLsn: kept.endLsn } : undefined;
+  if (!isSame) return undefined;
+  return { instanceDir: join(cacheDir, kept.instance), endLsn: kept.endLsn, manifestCrc: kept.manifestCrc };
 }
 
 /** Undefined when the mark is missing, unreadable or from before the last reboot. */
@@ -71,23 +76,27 @@ export function readCacheMark(cacheDir: string): CacheMark | undefined {
 }
 
 /** Marks a cleanly stopped instance as a cache. Not durably: after a reboot it is not trusted, and a sync could take long, as this disk is never synced. */
-export function keepCache(cacheDir: string, instanceDir: string, key: CacheKey): void {
+export function keepCache(cacheDir: string, instanceDir: string, key: CacheKey, manifestCrc: number): void {
   const instance = instanceDir.slice(cacheDir.length + 1);
-  const mark = { instance, ...key, bootId: bootId() };
+  const mark = { instance, ...key, manifestCrc, bootId: bootId() };
   const file = join(cacheDir, CACHE_FILE);
   writeFileSync(`${file}.new`, `${JSON.stringify(mark)}\n`, { mode: 0o600 });
   renameSync(`${file}.new`, file);
 }
 
-/** An empty instance folder. Those of earlier starts are put aside and removed while the new one is already in use. */
-export function newInstance(cacheDir: string): string {
+/** An empty instance directory. Those of earlier starts are removed, except `sparedDir`. */
+export function newInstance(cacheDir: string, sparedDir?: string): string {
   for (const name of readdirSync(cacheDir)) {
-    if (!name.startsWith(INSTANCE_PREFIX)) continue;
-    void rm(putAside(join(cacheDir, name)), { recursive: true, force: true, maxRetries: 3 }).catch(() => {});
+    if (name.startsWith(INSTANCE_PREFIX) && join(cacheDir, name) !== sparedDir) discardInstance(join(cacheDir, name));
   }
   const instance = join(cacheDir, `${INSTANCE_PREFIX}${process.pid}-${Date.now()}`);
   mkdirSync(instance, { mode: 0o700 });
   return instance;
+}
+
+/** Removes an instance in the background. */
+export function discardInstance(instanceDir: string): void {
+  void rm(putAside(instanceDir), { recursive: true, force: true, maxRetries: 3 }).catch(() => {});
 }
 
 /** No start can take the cache once this is called. Resolves to false if there is none. */

@@ -7,6 +7,8 @@
  *   <instance>/data/       the data directory, without its control file
  *   <instance>/pg_control  the control file, which only a Postgres with the shim finds (shim/pages/control.c)
  *   <instance>/pages.map   which pages are here (page-map.ts)
+ *   <instance>/pages.map.checksums/  their checksums (page-checksums.ts)
+ *   <instance>/manifest.json  the files at the last suspend (cache-manifest.ts)
  *   <instance>/compute-nodes.json  the project's computes, for clients (compute-nodes.ts)
  *   <instance>/token       the compute's token for the pageserver, 0600
  *   <instance>/wal-password  a hot standby's, for the safekeepers, 0600
@@ -33,7 +35,7 @@ import type { Basebackup } from '../../api/basebackup.ts';
 import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
 import { isSlot, WARM_PAGES_PATH } from '../../api/files/decoding-files.ts';
 import type { Certificate } from '../../base/trust/certificate.ts';
-import { CONTROL_FILE_PATH, DB_SHUTDOWNED, decodeControlFile, encodeControlFile } from '../../postgres/control-file.ts';
+import { DB_SHUTDOWNED, decodeControlFile, encodeControlFile } from '../../postgres/control-file.ts';
 import { type ForgedCheckpoint, forgeShutdownCheckpoint } from '../../postgres/forge-checkpoint.ts';
 import { type Lsn, segmentOffset, WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
 import { decodeOriginsFile, ORIGINS_FILE_PATH } from '../../postgres/replication-origin.ts';
@@ -237,15 +239,13 @@ export function placeCheckpoint(instanceDir: string, checkpoint: ForgedCheckpoin
  * Makes a kept instance ready for another start: configuration and token anew, claims on pages that were cut short released. Gives its
  * page map; undefined when it cannot be used.
  */
-export function refreshDataDirectory(target: InstanceTarget): PageMap | undefined {
+export function refreshDataDirectory(target: InstanceTarget, lsn: Lsn): PageMap | undefined {
   const reuse = reusePageMap(join(target.instanceDir, 'pages.map'), {
     timelineId: target.timelineId,
     grows: target.hasCacheLimit,
+    lsn,
   });
   if (reuse.kind === 'unusable') return undefined;
-  // Instances of earlier versions have it in its usual place.
-  const usual = join(target.instanceDir, 'data', CONTROL_FILE_PATH);
-  if (existsSync(usual)) renameSync(usual, controlFileOf(target.instanceDir));
   writeConfiguration(target, new OwnedFiles(target.user));
   return reuse.map;
 }

@@ -40,6 +40,7 @@
  *        ·   128  use, at a multiple of 64: u64 each
  *                   0 pages that may be here (0: any number; the shim has it from its environment), 8 pages that were evicted,
  *                  16 the LSN at which absent pages are fetched by now (0: still the start LSN),
+ *                  24 the LSN at which a kept cache was started (0: it is new),
  *                  64 pages that are here, 72 pages that were read, 80 of these not here,
  *                 112 pages that were written where the map has no states, since it grew last; the rest is the shim's
  *        ·     ·  page states, one byte per block, each entry's at a multiple of 64:
@@ -78,6 +79,7 @@ import {
   relationSegmentPath,
 } from '../../postgres/relation.ts';
 import type { PgVersion } from '../../postgres/version.ts';
+import { createChecksumDirectory } from './page-checksums.ts';
 
 const MAGIC = 'STRPGMAP';
 const VERSION = 1;
@@ -110,6 +112,7 @@ const NO_BASE = '0'.repeat(32);
 const USE_OFFSET = 104;
 const USE_BYTES = 128;
 const FETCH_LSN_OFFSET = 16;
+const KEPT_LSN_OFFSET = 24;
 const WRITTEN_BEYOND_OFFSET = 112;
 const SCAN_CHUNK_BYTES = 1 << 20;
 
@@ -184,7 +187,7 @@ export type PageMapReuse =
   | { readonly kind: 'ready'; readonly map: PageMap }
   | { readonly kind: 'unusable'; readonly reason: string };
 
-/** Writes the page map of a compute that starts with no page of its own. A file that is there is replaced. */
+/** Writes the page map of a compute that starts with no page of its own, and so no checksums. Replaces any files. */
 export function createPageMap(path: string, options: PageMapOptions): void {
   const segments = segmentsOf(options.relations, options.filesOnFirstUse ? 1 : 0);
   const table = encodeTable(options, segments);
@@ -198,6 +201,7 @@ export function createPageMap(path: string, options: PageMapOptions): void {
   } finally {
     closeSync(file);
   }
+  createChecksumDirectory(path, options.owner);
   renameSync(temporary, path);
 }
 
@@ -214,8 +218,12 @@ export function readPageMap(path: string, rels?: ReadonlySet<number>): PageMap {
 /**
  * Makes the page map of a cleanly stopped compute fit for the next start with the same local files: claims that were cut short go back to
  * absent. Unusable when it is damaged, another timeline's, from before a reboot, or has little room where it is to grow; then the cache is to be thrown away.
+ * `lsn` is where the next run starts. Storage has all logged pages there, so the shim can fetch corrupt ones again.
  */
-export function reusePageMap(path: string, expected: Pick<PageMapOptions, 'timelineId' | 'grows'>): PageMapReuse {
+export function reusePageMap(
+  path: string,
+  expected: Pick<PageMapOptions, 'timelineId' | 'grows'> & { readonly lsn?: Lsn },
+): PageMapReuse {
   let file: number;
   try {
     file = openSync(path, 'r+');
@@ -232,10 +240,43 @@ export function reusePageMap(path: string, expected: Pick<PageMapOptions, 'timel
       return { kind: 'unusable', reason: 'it has too little room to grow' };
     resetNames(file, map);
     const pages = resetClaims(file, map);
-    if (map.useOffset !== undefined) writeUse(file, map.useOffset, pages);
+    if (map.useOffset !== undefined) writeUse(file, map.useOffset, pages, expected.lsn);
     return { kind: 'ready', map };
   } catch (error) {
     return { kind: 'unusable', reason: (error as Error).message };
+  } finally {
+    closeSync(file);
+  }
+}
+
+/** The CRC-32 of a stopped compute's map, including the parts that change while it runs. Throws like `readPageMap`. */
+export function pageMapCrc(path: string): number {
+  const file = openSync(path, 'r');
+  try {
+    const { namesOffset, useOffset, entries } = readOpenPageMap(file);
+    let crc = crc32(readAt(file, 0, HEADER_BYTES)); // The header has the CRC of the table.
+    crc = crc32(readAt(file, namesOffset, entries.length * 4), crc);
+    if (useOffset !== undefined) crc = crc32(readAt(file, useOffset, USE_BYTES), crc);
+    for (const run of runsOfStates(entries)) scanStates(file, run, (states) => (crc = crc32(states, crc)));
+    return crc;
+  } finally {
+    closeSync(file);
+  }
+}
+
+/** Marks the pages of a new map that are in the compute's files already. They are neither counted nor evicted. */
+export function markLocalPages(
+  path: string,
+  rels: ReadonlySet<number>,
+  isLocal: (file: RelationFile, block: number) => boolean,
+): void {
+  const file = openSync(path, 'r+');
+  try {
+    for (const entry of readOpenPageMap(file, rels).entries) {
+      const states = readAt(file, entry.statesOffset, entry.blocks);
+      for (let block = 0; block < entry.blocks; block++) if (isLocal(entry, block)) states[block] = CUT;
+      writeAt(file, states, entry.statesOffset);
+    }
   } finally {
     closeSync(file);
   }
@@ -510,9 +551,11 @@ function encodeTable(
 }
 
 /** What is counted begins anew; the LSN stays, and so does what the map has yet to grow by. */
-function writeUse(file: number, offset: number, pages: number): void {
+function writeUse(file: number, offset: number, pages: number, keptLsn: Lsn | undefined): void {
   const bytes = Buffer.alloc(USE_BYTES);
-  for (const kept of [FETCH_LSN_OFFSET, WRITTEN_BEYOND_OFFSET]) readAt(file, offset + kept, 8).copy(bytes, kept);
+  for (const kept of [FETCH_LSN_OFFSET, KEPT_LSN_OFFSET, WRITTEN_BEYOND_OFFSET])
+    readAt(file, offset + kept, 8).copy(bytes, kept);
+  if (keptLsn !== undefined) writeLsn(bytes, keptLsn, KEPT_LSN_OFFSET);
   writeU64(bytes, pages, 64);
   writeSync(file, bytes, 0, bytes.length, offset);
 }

@@ -104,7 +104,9 @@ struct map_use {
 	uint64_t limit;             /* pages that may be here; 0: as many as there are */
 	_Atomic uint64_t evictions; /* pages that were evicted */
 	_Atomic uint64_t fetch_lsn; /* the LSN at which absent pages are fetched by now; 0: still the start LSN */
-	uint8_t zero[40];
+	uint64_t kept_lsn;          /* the LSN at which a kept cache was started; 0: it is new */
+	_Atomic uint64_t written_lsn; /* the highest LSN of a page that was written since then */
+	uint8_t zero[24];
 	_Atomic uint64_t pages;    /* of the entries' files, that are here */
 	_Atomic uint64_t reads;    /* pages that were read */
 	_Atomic uint64_t misses;   /* of these, that were not here */
@@ -122,9 +124,9 @@ _Static_assert(sizeof(struct map_header) == 128, "the header of the page map is 
 _Static_assert(sizeof(struct map_entry) == 48, "an entry of the page map is 48 bytes");
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "the formats are little-endian");
 
-/* The `states` file of a base: this header, then one byte per page. compute/pgdata/base-files.ts has the table. */
+/* The `states` file of a base: this header, the states and the checksums. See compute/pgdata/base-files.ts. */
 #define BASE_MAGIC "STRPBASE"
-#define BASE_VERSION 1u
+#define BASE_VERSION 2u
 
 enum { BASE_EMPTY = 0, BASE_UNUSED = 1, BASE_USED = 2 };
 
@@ -137,7 +139,8 @@ struct base_header {
 	_Atomic uint32_t limit;
 	_Atomic uint32_t is_closed;
 	_Atomic uint64_t evictions;
-	uint8_t zero[8];
+	uint32_t crc;
+	uint8_t zero[4];
 	_Atomic uint32_t pages;
 	uint32_t next_page;
 	uint8_t zeroes[56];

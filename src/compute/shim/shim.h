@@ -119,13 +119,15 @@ static inline void ready(void)
 /* --- map.c --- */
 
 extern const struct map_header *map;
-extern struct map_use *map_use; /* NULL in maps of earlier versions */
+extern struct map_use *map_use; /* NULL without a map */
 
 struct file_key {
 	uint32_t spc, db, rel, fork, segment;
 };
 
 const struct map_entry *map_find(const struct file_key *key);
+/* True when the path is that of a relation file in the data directory, and its key. */
+bool map_key_of(const char *path, struct file_key *key);
 /* The entry that a path names, or NULL. Paths that are not the data directory's are NULL. */
 const struct map_entry *map_find_path(const char *path);
 _Atomic uint8_t *map_states(const struct map_entry *entry);
@@ -153,8 +155,11 @@ static inline uint32_t map_within(const struct map_entry *entry, uint32_t end)
 static inline uint8_t map_absent_state(const struct map_entry *entry) { return entry->base_blocks > 0 ? PAGE_UNSHARED : PAGE_ABSENT; }
 
 static inline bool map_grows(void) { return map != NULL && (map->flags & MAP_GROWS) != 0; }
-/* True when the map may grow by the file that the path names, and its key. */
-bool map_may_get(const char *path, struct file_key *key);
+/* True when the map may grow by the file. */
+static inline bool map_may_get(const struct file_key *key)
+{
+	return map_grows() && key->spc == DEFAULTTABLESPACE_OID && key->fork == 0;
+}
 /* The file's entry, which is made if there is none, gets so many blocks; the new ones are present. By one process at a time, which seals the map afterwards. -1 and errno. */
 int map_extend(const struct file_key *key, uint32_t blocks);
 void map_seal(void);
@@ -167,6 +172,9 @@ bool map_find_folder(const char *path, uint32_t *spc, uint32_t *db);
 bool map_is_file(const char *path, const char *name);
 /* NULL past the last. */
 const struct map_entry *map_entry_at(uint32_t number);
+
+/* zlib's CRC-32, continued from `crc`. */
+uint32_t crc32_of(uint32_t crc, const uint8_t *bytes, size_t length);
 
 /* What may happen again and again is logged by a process at most this often. */
 #define LOG_INTERVAL_MS 10000
@@ -203,7 +211,7 @@ bool files_forgo(const struct map_entry *entry);
 
 /* --- grow.c --- */
 
-/* Of a file that may get an entry. It has no blocks. */
+/* Of a relation file that has no entry. It has no blocks. */
 extern const struct map_entry no_entry;
 
 /* By how many blocks; -1 and errno. */
@@ -212,7 +220,7 @@ int64_t grow_map(void);
 void grow_hold(void);
 void grow_resume(void);
 /* Blocks [first, end) are about to be written. */
-void grow_count_write(const struct map_entry *entry, uint32_t first, uint32_t end);
+void grow_count_write(int fd, uint32_t first, uint32_t end);
 /* Gives the descriptor the entry that its file may have got. */
 void grow_find_entry(int fd);
 /* Of a relation in the default tablespace; true too when that cannot be told. An index shows it only when it is built. */
@@ -224,7 +232,7 @@ bool grow_is_unlogged(uint32_t db, uint32_t rel);
 void block_signals(sigset_t *before);
 void restore_signals(const sigset_t *before);
 
-/* What is remembered of a descriptor of a mapped file. */
+/* What is remembered of a descriptor of a relation file. */
 struct open_file {
 	const struct map_entry *entry; /* NULL: not one */
 	int flags;                     /* of open */
@@ -232,8 +240,11 @@ struct open_file {
 	uint32_t streak;               /* blocks that were read consecutively up to read_end */
 	uint32_t miss_end;             /* the block after the last fetch that a read caused */
 	uint32_t run;                  /* pages of that fetch */
-	struct file_key key;           /* with no_entry: which file it is */
+	struct file_key key;           /* which file it is */
+	bool may_get_entry;            /* with no_entry: the map may grow by the file */
 	uint32_t seen_entries;         /* and how many entries there were when it had none */
+	uint32_t slot_count;           /* of its checksum file (checksums.c) */
+	_Atomic uint64_t *slots;       /* NULL until they are first needed */
 };
 
 extern struct open_file open_files[MAX_TRACKED_FD];
@@ -242,7 +253,7 @@ static inline struct open_file *tracked(int fd)
 {
 	if ((unsigned)fd >= MAX_TRACKED_FD || open_files[fd].entry == NULL)
 		return NULL;
-	if (open_files[fd].entry == &no_entry && open_files[fd].seen_entries != map->entry_count)
+	if (open_files[fd].may_get_entry && open_files[fd].seen_entries != map->entry_count)
 		grow_find_entry(fd);
 	return &open_files[fd];
 }
@@ -261,8 +272,6 @@ enum page_place { IN_FILE, IN_BASE, MISSING_FROM_FILE, MISSING_FROM_BASE, IN_TRA
 enum page_place pages_place(const struct map_entry *entry, uint32_t block);
 /* Absent blocks of [first, end) are no longer read from the base. */
 void pages_unshare(const struct map_entry *entry, uint32_t first, uint32_t end);
-/* Writes whole pages. 0, or -1 and errno. */
-int pages_write(int fd, uint32_t first, uint32_t count, const uint8_t *pages);
 
 /* Makes blocks [first, end) readable, in the file or in the base. -1 and errno (EIO, or what the local write failed with) when it cannot. */
 int pages_ensure(int fd, uint32_t first, uint32_t end);
@@ -323,7 +332,7 @@ bool base_has_spare_room(uint32_t count);
 void base_evict(uint32_t most);
 /* True when pages from this offset on may be in the base. The next two functions require it. */
 bool base_covers(int fd, off_t offset);
-/* Like preadv, after pages_ensure; `length` is the sum of the parts. READ_AGAIN when a page has moved meanwhile. */
+/* Like checksums_read. `length` is the sum of the parts, and is not 0. */
 ssize_t base_read(int fd, const struct iovec *parts, int count, off_t offset, size_t length);
 /* Like posix_fadvise with POSIX_FADV_WILLNEED. */
 int base_advise(int fd, off_t offset, size_t length);
@@ -486,6 +495,8 @@ enum wire_result { WIRE_OK, WIRE_LOST, WIRE_REFUSED };
 enum wire_result wire_connect(int64_t deadline_ms);
 enum wire_result wire_send(const void *bytes, size_t length, int64_t deadline_ms);
 enum wire_result wire_receive(void *bytes, size_t length, int64_t deadline_ms);
+/* Connects, sends the request and receives its pages. Sets the request's op. No other request may be under way. */
+enum wire_result wire_get_pages(struct page_request request, uint8_t *pages, int64_t deadline_ms);
 void wire_drop(void);
 /* What to add to the op of a request for relation pages at this LSN, on the current connection. */
 uint32_t wire_hints(uint64_t lsn);

@@ -1,5 +1,5 @@
 import assert from 'node:assert/strict';
-import { copyFileSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { copyFileSync, globSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import type { Client } from 'pg';
@@ -13,11 +13,12 @@ import {
   encodeControlFile,
 } from '../../postgres/control-file.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
-import { FORK_FSM } from '../../postgres/relation.ts';
+import { FORK_FSM, parseRelationPath } from '../../postgres/relation.ts';
 import { decodeWalRecord } from '../../postgres/wal/record.ts';
 import { encodeRecordAt } from '../../postgres/wal/writer.ts';
 import { restoreImage } from '../../pageserver/redo/image.ts';
 import { controlFileOf } from '../pgdata/data-directory.ts';
+import { writeChecksums } from '../pgdata/page-checksums.ts';
 import { createPageMap } from '../pgdata/page-map.ts';
 import { encodeShutdownState, readShutdownState } from './shutdown-state.ts';
 
@@ -34,12 +35,18 @@ for (const version of [15, 18, 19]) {
     await client.query('VACUUM room');
     const expected = await answers(client);
     assert(expected.room > 100_000 && expected.log_cnt === '32', JSON.stringify(expected));
-    const { rows } = await client.query<{ path: string }>("SELECT pg_relation_filepath('room') AS path");
+    const { rows } = await client.query<{ path: string; sequence: string }>(
+      "SELECT pg_relation_filepath('room') AS path, pg_relation_filepath('numbers') AS sequence",
+    );
     await postgres.stop();
 
     // As a compute's folder: no page is missing, and the control file lies beside the data directory.
     const instanceDir = dirname(postgres.dataDir);
-    createPageMap(join(instanceDir, 'pages.map'), { startLsn: 0, timelineId: '0'.repeat(32), relations: [] });
+    const pageMap = join(instanceDir, 'pages.map');
+    createPageMap(pageMap, { startLsn: 0, timelineId: '0'.repeat(32), relations: [] });
+    for (const path of [rows[0]!.sequence, ...globSync('**/*_fsm', { cwd: postgres.dataDir })]) {
+      await writeChecksums(pageMap, parseRelationPath(path)!, join(postgres.dataDir, path));
+    }
     copyFileSync(join(postgres.dataDir, CONTROL_FILE_PATH), controlFileOf(instanceDir));
     const controlFile = decodeControlFile(readFileSync(controlFileOf(instanceDir)));
     const state = readShutdownState(instanceDir, '0'.repeat(32), 0);

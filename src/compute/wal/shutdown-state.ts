@@ -19,6 +19,7 @@ import { RM_LOGICALMSG, RM_XLOG } from '../../postgres/rmgr.ts';
 import { encodeRecordAt, IMAGES_PER_RECORD, type PageImage } from '../../postgres/wal/writer.ts';
 import { controlFileOf } from '../pgdata/data-directory.ts';
 import { slotsOf } from './earlier-wal.ts';
+import { pageVerifier } from '../pgdata/page-checksums.ts';
 import { LocalPages } from '../pgdata/page-map.ts';
 import { warmPagesOf } from '../pgdata/warm-pages.ts';
 
@@ -41,11 +42,12 @@ export function readShutdownState(instanceDir: string, timelineId: string, since
   const dataDir = join(instanceDir, 'data');
   const files = relationFiles(dataDir);
   const written = files.filter(({ file, path }) => mayHaveState(file) && statSync(path).mtimeMs >= sinceMs);
-  const local = new LocalPages(join(instanceDir, 'pages.map'), new Set(written.map(({ file }) => file.rel)));
+  const pageMap = join(instanceDir, 'pages.map');
+  const local = new LocalPages(pageMap, new Set(written.map(({ file }) => file.rel)));
   const unlogged = new Set(files.filter(({ file }) => file.fork === FORK_INIT).map(({ file }) => nameOf(file)));
   const pages = written
     .filter(({ file }) => !unlogged.has(nameOf(file)) && !local.has({ ...file, fork: FORK_INIT, segment: 0 }))
-    .flatMap(({ file, path }) => pagesOf(file, path, local));
+    .flatMap(({ file, path }) => pagesOf(file, path, pageMap, local));
   const kept = [...slotsOf(dataDir), ...warmPagesOf(dataDir)].map((file) => ({ timelineId, ...file }));
   return { pages, statistics: readIfThere(join(dataDir, STATISTICS_PATH)), files: kept };
 }
@@ -109,16 +111,17 @@ function mayHaveState({ fork, segment }: RelationFile): boolean {
   return fork === FORK_FSM || (fork === FORK_MAIN && segment === 0);
 }
 
-/** Of a main fork only the page of a sequence. */
-function pagesOf(file: RelationFile, path: string, local: LocalPages): PageImage[] {
+/** Of a main fork only the page of a sequence. A corrupt page is left out, so storage keeps what WAL has recorded. */
+function pagesOf(file: RelationFile, path: string, pageMap: string, local: LocalPages): PageImage[] {
   const { spc, db, rel, fork, segment } = file;
   if (fork === FORK_MAIN && statSync(path).size !== BLOCK_SIZE) return [];
   const bytes = readFileSync(path);
+  const isIntact = pageVerifier(pageMap, file);
   const pages: PageImage[] = [];
   for (let block = 0; (block + 1) * BLOCK_SIZE <= bytes.length; block++) {
     const page = bytes.subarray(block * BLOCK_SIZE, (block + 1) * BLOCK_SIZE);
     if (fork === FORK_MAIN && page.readUInt32LE(SEQUENCE_MAGIC_OFFSET) !== SEQUENCE_MAGIC) continue;
-    if (local.isAbsent(file, block)) continue;
+    if (local.isAbsent(file, block) || !isIntact(block, page)) continue;
     pages.push({ spc, db, rel, fork, blk: segment * BLOCKS_PER_SEGMENT + block, page });
   }
   return pages;

@@ -142,15 +142,18 @@ suite('a wake', () => {
     assert.equal(await platform.psql('SELECT n FROM later'), '7');
   });
 
-  test('makes the page shim anew when somebody has removed it, and takes over a cache of the time when control files lay in their usual place', async () => {
+  test('rebuilds a removed shim, and keeps the unlogged tables of a cache with the control file in its usual place', async () => {
+    await platform.psql('CREATE UNLOGGED TABLE scratch AS SELECT 7');
     await suspend();
     for (const folder of [platform.dataDir, platform.runDir]) {
       for (const name of readdirSync(folder)) if (name.startsWith('strata-shim-')) rmSync(join(folder, name));
     }
-    const { instance } = JSON.parse(readFileSync(join(cacheDir, 'cache.json'), 'utf8')) as { instance: string };
+    const mark = JSON.parse(readFileSync(join(cacheDir, 'cache.json'), 'utf8')) as { instance: string };
+    const { instance } = mark;
+    writeFileSync(join(cacheDir, 'cache.json'), JSON.stringify({ ...mark, manifestCrc: undefined }));
     renameSync(join(cacheDir, instance, 'pg_control'), join(cacheDir, instance, 'data/global/pg_control'));
     assert.equal(await rows(), '1002|502503');
-    assert.equal(starts().at(-1), true);
+    assert.equal(await platform.psql('TABLE scratch'), '7');
     assert.equal(existsSync(join(cacheDir, instance, 'data/global/pg_control')), false);
   });
 

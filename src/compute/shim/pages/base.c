@@ -9,7 +9,9 @@
  *   evict  Lock, mark the pages as empty, increment `evictions`, punch a hole, unlock.
  *   read   Without a lock: note `evictions`, check the marks, read, and start again if `evictions` has changed.
  *
- * A base is only a cache. After any failure, the compute fetches the pages into its own files instead.
+ * A fill records each page's checksum, and every read verifies it. A base is only a cache. After any failure, the
+ * compute fetches the pages into its own files instead. After a corrupt page, it also closes the base, which the agent
+ * then replaces.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -21,7 +23,9 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "checksums.h"
 #include "hints.h"
+#include "page-checksum.h"
 #include "../shim.h"
 
 #define LOCK_WAIT_MS 100
@@ -30,11 +34,24 @@
 #define MAX_HOLE 1024
 
 static struct base_header *base;
+/* Verified when the base is opened, and never read from the file again. */
+static struct base_header fixed;
 static _Atomic uint8_t *states;
+static _Atomic uint32_t *checksums;
 static int pages_fd = -1;
 static bool is_inherited;
 
 static off_t offset_of(uint32_t page) { return (off_t)page * PAGE_SIZE_BYTES; }
+
+static size_t checksums_offset(uint32_t blocks) { return sizeof *base + ((size_t)blocks + 3) / 4 * 4; }
+
+/* It depends on the base and on the position, so that a page is not valid elsewhere, even with its checksum. */
+static uint32_t checksum_at(uint32_t page, const void *bytes) { return page_checksum(bytes) ^ (fixed.crc + page); }
+
+static bool is_intact(uint32_t page, const void *bytes)
+{
+	return atomic_load_explicit(&checksums[page], memory_order_relaxed) == checksum_at(page, bytes);
+}
 
 static void complain(const char *what)
 {
@@ -58,7 +75,8 @@ static bool belongs_to_map(const struct base_header *header, off_t length)
 {
 	if (memcmp(header->magic, BASE_MAGIC, 8) != 0 || header->version != BASE_VERSION ||
 	    memcmp(header->id, map->base_id, sizeof header->id) != 0 || header->lsn > map->start_lsn ||
-	    length != (off_t)sizeof *header + header->blocks)
+	    header->crc != crc32_of(0, (const uint8_t *)header, offsetof(struct base_header, limit)) ||
+	    length != (off_t)checksums_offset(header->blocks) + (off_t)header->blocks * 4)
 		return false;
 	const struct map_entry *entry;
 	for (uint32_t number = 0; (entry = map_entry_at(number)) != NULL; number++)
@@ -77,7 +95,8 @@ static struct base_header *map_states_file(int fd)
 	void *bytes = mmap(NULL, (size_t)status.st_size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
 	if (bytes == MAP_FAILED)
 		return NULL;
-	if (belongs_to_map(bytes, status.st_size))
+	memcpy(&fixed, bytes, sizeof fixed);
+	if (belongs_to_map(&fixed, status.st_size))
 		return bytes;
 	munmap(bytes, (size_t)status.st_size);
 	errno = EINVAL;
@@ -102,6 +121,7 @@ void base_load(void)
 		return;
 	}
 	states = (_Atomic uint8_t *)(base + 1);
+	checksums = (_Atomic uint32_t *)((uint8_t *)base + checksums_offset(fixed.blocks));
 	pages_fd = fd;
 	pthread_atfork(NULL, NULL, on_fork);
 }
@@ -137,7 +157,7 @@ void base_leave_fd(int fd)
 
 /* --- states --- */
 
-uint64_t base_lsn(void) { return base->lsn; }
+uint64_t base_lsn(void) { return fixed.lsn; }
 
 enum page_place base_place(const struct map_entry *entry, uint32_t block)
 {
@@ -203,8 +223,11 @@ bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, c
 		run = run_of(BASE_EMPTY, first + done, count - done);
 		if (run == 0)
 			continue;
-		stored = pages_write(pages_fd, first + done, run, pages + (size_t)done * PAGE_SIZE_BYTES) == 0;
+		const uint8_t *bytes = pages + (size_t)done * PAGE_SIZE_BYTES;
+		stored = write_fully(pages_fd, bytes, (size_t)offset_of(run), offset_of(first + done)) == (size_t)offset_of(run);
 		if (stored) {
+			for (uint32_t page = first + done; page < first + done + run; page++, bytes += PAGE_SIZE_BYTES)
+				atomic_store_explicit(&checksums[page], checksum_at(page, bytes), memory_order_relaxed);
 			atomic_fetch_add(&base->pages, run); /* first: after a kill, the count is too high and not too low */
 			set_states(first + done, run, BASE_USED);
 		} else {
@@ -247,12 +270,12 @@ void base_evict(uint32_t most)
 		return;
 	int saved = errno;
 	/* The lock behind the last page belongs to the one process that evicts. */
-	if (set_lock(F_WRLCK, base->blocks, 1)) {
+	if (set_lock(F_WRLCK, fixed.blocks, 1)) {
 		uint32_t target = limit - (limit / 4 < ROOM_PAGES ? limit / 4 : ROOM_PAGES), page = base->next_page;
-		for (uint32_t seen = 0, freed = 0, step; seen < base->blocks && freed < most && atomic_load(&base->pages) > target; seen += step, page += step) {
-			if (page >= base->blocks)
+		for (uint32_t seen = 0, freed = 0, step; seen < fixed.blocks && freed < most && atomic_load(&base->pages) > target; seen += step, page += step) {
+			if (page >= fixed.blocks)
 				page = 0;
-			uint32_t left = base->blocks - page < MAX_HOLE ? base->blocks - page : MAX_HOLE;
+			uint32_t left = fixed.blocks - page < MAX_HOLE ? fixed.blocks - page : MAX_HOLE;
 			if ((step = run_of(BASE_EMPTY, page, left)) > 0)
 				continue;
 			if ((step = run_of(BASE_UNUSED, page, left)) > 0) {
@@ -263,7 +286,7 @@ void base_evict(uint32_t most)
 			step = 1;
 		}
 		base->next_page = page;
-		set_lock(F_UNLCK, base->blocks, 1);
+		set_lock(F_UNLCK, fixed.blocks, 1);
 	}
 	errno = saved;
 }
@@ -288,27 +311,46 @@ static size_t find_run(const struct map_entry *entry, off_t offset, size_t lengt
 	return same >= length || (*place == IN_FILE && block >= entry->base_blocks) ? length : same;
 }
 
-static ssize_t read_parts(int fd, const struct iovec *parts, int count, off_t offset)
+/* The base's eviction counter before the current read. */
+static uint64_t seen_evictions;
+
+static bool has_evicted(void)
 {
-	return count == 1 ? real.pread(fd, parts->iov_base, parts->iov_len, offset) : real.preadv(fd, parts, count, offset);
+	atomic_thread_fence(memory_order_acquire);
+	return atomic_load(&base->evictions) != seen_evictions;
+}
+
+static bool are_intact(uint32_t page, const struct iovec *parts, int count)
+{
+	for (int i = 0; i < count; i++)
+		for (size_t at = 0; at < parts[i].iov_len; at += PAGE_SIZE_BYTES)
+			if (!is_intact(page++, (const uint8_t *)parts[i].iov_base + at))
+				return false;
+	return true;
 }
 
 /* Reads `length` bytes that are all in one place. */
 static ssize_t read_run(int fd, enum page_place place, const struct iovec *parts, int count, off_t offset, size_t length)
 {
 	if (place == IN_FILE)
-		return read_parts(fd, parts, count, offset);
+		return checksums_read(fd, parts, count, offset);
 	if (place != IN_BASE)
 		return READ_AGAIN;
 	const struct map_entry *entry = open_files[fd].entry;
 	uint32_t first = (uint32_t)(offset / PAGE_SIZE_BYTES), end = (uint32_t)((offset + (off_t)length + PAGE_SIZE_BYTES - 1) / PAGE_SIZE_BYTES);
+	__builtin_prefetch((const void *)&checksums[entry->base_first + first]);
 	mark_used(entry->base_first + first, end - first);
 	ssize_t got = read_parts(own_fd(), parts, count, offset_of(entry->base_first) + offset);
-	if (got == (ssize_t)length)
+	if (got == (ssize_t)length && are_intact(entry->base_first + first, parts, count))
 		return got;
-	if (got >= 0)
-		errno = EIO;
-	complain("read");
+	if (has_evicted())
+		return READ_AGAIN;
+	static int64_t logged_ms;
+	if (got < 0)
+		complain("read");
+	else if (log_is_due(&logged_ms))
+		shim_log("the shared page cache has a corrupt page of relation %u/%u/%u, and is being replaced: check the disk",
+			 entry->spc, entry->db, entry->rel);
 	atomic_store(&base->is_closed, 1);
 	pages_unshare(entry, first, end);
 	return READ_AGAIN;
@@ -336,14 +378,11 @@ static ssize_t read_mixed(int fd, const struct iovec *parts, int count, off_t of
 
 ssize_t base_read(int fd, const struct iovec *parts, int count, off_t offset, size_t length)
 {
-	if (length == 0)
-		return read_parts(fd, parts, count, offset);
-	uint64_t evictions = atomic_load(&base->evictions);
+	seen_evictions = atomic_load(&base->evictions);
 	enum page_place place;
 	bool is_uniform = find_run(open_files[fd].entry, offset, length, &place) == length;
 	ssize_t got = is_uniform ? read_run(fd, place, parts, count, offset, length) : read_mixed(fd, parts, count, offset);
-	atomic_thread_fence(memory_order_acquire);
-	return atomic_load(&base->evictions) == evictions ? got : READ_AGAIN;
+	return has_evicted() ? READ_AGAIN : got;
 }
 
 int base_advise(int fd, off_t offset, size_t length)
@@ -367,15 +406,14 @@ bool base_absorbs_write(int fd, const void *page, size_t length, off_t offset)
 {
 	static uint8_t stored[PAGE_SIZE_BYTES];
 	if (length != PAGE_SIZE_BYTES || offset % PAGE_SIZE_BYTES != 0 || !base_covers(fd, offset) ||
-	    (open_files[fd].flags & (O_ACCMODE | O_APPEND)) != O_RDWR || page_lsn(page) > base->lsn)
+	    (open_files[fd].flags & (O_ACCMODE | O_APPEND)) != O_RDWR || page_lsn(page) > fixed.lsn)
 		return false;
 	const struct map_entry *entry = open_files[fd].entry;
-	uint64_t evictions = atomic_load(&base->evictions);
-	if (pages_place(entry, (uint32_t)(offset / PAGE_SIZE_BYTES)) != IN_BASE)
+	uint32_t block = (uint32_t)(offset / PAGE_SIZE_BYTES);
+	if (pages_place(entry, block) != IN_BASE)
 		return false;
 	int saved = errno;
 	bool is_read = real.pread(own_fd(), stored, sizeof stored, offset_of(entry->base_first) + offset) == sizeof stored;
 	errno = saved;
-	atomic_thread_fence(memory_order_acquire);
-	return is_read && atomic_load(&base->evictions) == evictions && hints_only(stored, page, entry->fork);
+	return is_read && is_intact(entry->base_first + block, stored) && hints_only(stored, page, entry->fork);
 }

@@ -39,10 +39,11 @@ void grow_resume(void)
 		atomic_fetch_sub(&map_use->cutting, 1);
 }
 
-void grow_count_write(const struct map_entry *entry, uint32_t first, uint32_t end)
+void grow_count_write(int fd, uint32_t first, uint32_t end)
 {
+	const struct map_entry *entry = open_files[fd].entry;
 	uint32_t known = map_within(entry, end);
-	if (known < end && map_grows() && (entry == &no_entry || map_has_room(map, entry)))
+	if (known < end && map_grows() && (open_files[fd].may_get_entry || map_has_room(map, entry)))
 		atomic_fetch_add_explicit(&map_use->written_beyond, end - (first > known ? first : known), memory_order_relaxed);
 }
 
@@ -52,8 +53,10 @@ void grow_find_entry(int fd)
 	file->seen_entries = map->entry_count;
 	const struct map_entry *entry = map_find(&file->key);
 	struct stat status;
-	if (entry != NULL && !map_is_gone(entry) && (fstat(fd, &status) != 0 || status.st_nlink > 0))
+	if (entry != NULL && !map_is_gone(entry) && (fstat(fd, &status) != 0 || status.st_nlink > 0)) {
 		file->entry = entry;
+		file->may_get_entry = false;
+	}
 }
 
 bool grow_is_unlogged(uint32_t db, uint32_t rel)
@@ -75,7 +78,7 @@ static int64_t grow_file(const char *path)
 {
 	struct file_key key;
 	struct stat status;
-	if (!map_may_get(path, &key))
+	if (!map_key_of(path, &key) || !map_may_get(&key))
 		return 0;
 	const struct map_entry *entry = map_find(&key);
 	if (entry != NULL && (map_is_gone(entry) || !map_has_room(map, entry)))

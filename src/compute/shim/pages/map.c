@@ -42,6 +42,7 @@
 #include <unistd.h>
 
 #include "../shim.h"
+#include "page-checksum.h"
 #include "warm.h"
 
 /* Of the page map's room on disk, taken at load; one byte per 8 KiB of relations. */
@@ -253,19 +254,16 @@ static bool take_key(const char *path, bool *relative, struct file_key *key)
 	return *at == '\0';
 }
 
-const struct map_entry *map_find_path(const char *path)
+bool map_key_of(const char *path, struct file_key *key)
 {
 	bool relative;
-	struct file_key key;
-	const struct map_entry *entry = take_key(path, &relative, &key) ? map_find(&key) : NULL;
-	return entry != NULL && relative && !is_in_data_dir() ? NULL : entry;
+	return config.active && take_key(path, &relative, key) && (!relative || is_in_data_dir());
 }
 
-bool map_may_get(const char *path, struct file_key *key)
+const struct map_entry *map_find_path(const char *path)
 {
-	bool relative;
-	return map_grows() && take_key(path, &relative, key) && key->spc == DEFAULTTABLESPACE_OID && key->fork == 0 &&
-	       (!relative || is_in_data_dir());
+	struct file_key key;
+	return map_key_of(path, &key) ? map_find(&key) : NULL;
 }
 
 bool map_find_folder(const char *path, uint32_t *spc, uint32_t *db)
@@ -294,7 +292,7 @@ const struct map_entry *map_entry_at(uint32_t number) { return number < map->ent
 
 /* --- changing --- */
 
-static uint32_t crc32_of(uint32_t crc, const uint8_t *bytes, size_t length)
+uint32_t crc32_of(uint32_t crc, const uint8_t *bytes, size_t length)
 {
 	static uint32_t table[256];
 	if (table[1] == 0)
@@ -387,7 +385,7 @@ static const char *check_map(uint64_t length)
 	    (room - header->entry_count) * header->blocks_per_segment > length - header->states_offset)
 		return "its parts overlap";
 	uint64_t use = header->use_offset;
-	if ((use != 0 || grows) && (use % 64 != 0 || use < header->names_offset + room * 4 || use + sizeof(struct map_use) > header->states_offset))
+	if (use % 64 != 0 || use < header->names_offset + room * 4 || use + sizeof(struct map_use) > header->states_offset)
 		return "its parts overlap";
 	if (table_crc(header) != header->crc)
 		return "its checksum is wrong";
@@ -404,7 +402,7 @@ static const char *check_map(uint64_t length)
 		if (index[i] > header->entry_count)
 			return "its index is out of bounds";
 	map = header;
-	map_use = use == 0 ? NULL : (struct map_use *)(map_bytes + use);
+	map_use = (struct map_use *)(map_bytes + use);
 	map_entries = entries;
 	map_index = index;
 	return NULL;
@@ -508,6 +506,7 @@ static const char *load_config(const char *map_path)
 	if (problem == NULL && !is_our_timeline())
 		return "the page map belongs to another timeline";
 	if (problem == NULL) {
+		page_checksum_load();
 		evict_load();
 		base_load();
 	}

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "../shim.h"
+#include "checksums.h"
 
 /* The entry of a path whose file may still have absent pages. */
 static const struct map_entry *live_entry(const char *path)
@@ -18,11 +19,10 @@ static const struct map_entry *live_entry(const char *path)
 	return entry != NULL && !map_is_gone(entry) ? entry : NULL;
 }
 
-/* True when the map may grow by the file, at any moment. */
-static bool may_grow(const char *path)
+static bool is_relation(const char *path)
 {
 	struct file_key key;
-	return config.active && map_may_get(path, &key);
+	return map_key_of(path, &key);
 }
 
 /* --- cutting --- */
@@ -30,7 +30,7 @@ static bool may_grow(const char *path)
 EXPORT int truncate(const char *path, off_t length)
 {
 	ready();
-	if (length < 0 || (live_entry(path) == NULL && !may_grow(path)))
+	if (length < 0 || !is_relation(path))
 		return real.truncate(path, length);
 	int fd = open(path, O_RDWR | O_CLOEXEC);
 	if (fd < 0)
@@ -82,10 +82,13 @@ static int remove_name(const char *path)
 EXPORT int unlink(const char *path)
 {
 	ready();
-	if (!may_grow(path))
+	struct file_key key;
+	if (!map_key_of(path, &key))
 		return remove_name(path);
 	grow_hold();
 	int result = remove_name(path);
+	if (result == 0)
+		checksums_move(&key, NULL);
 	grow_resume();
 	return result;
 }
@@ -98,13 +101,16 @@ EXPORT int unlinkat(int directory, const char *path, int flags)
 	return real.unlinkat(directory, path, flags);
 }
 
-/* Makes the whole file present, for good; without one (ENOENT) there is nothing to do. */
+/* Makes the whole file present permanently, and verifies it. Without a file (ENOENT), there is nothing to do. */
 static int ensure_whole(const char *path)
 {
 	int fd = open(path, O_RDONLY | O_CLOEXEC);
 	if (fd < 0)
 		return errno == ENOENT ? 0 : -1;
 	int result = tracked(fd) == NULL ? 0 : pages_keep(fd, 0, UINT32_MAX);
+	uint8_t page[PAGE_SIZE_BYTES];
+	for (ssize_t got; result == 0 && (got = read(fd, page, sizeof page)) != 0;)
+		result = got < 0 ? -1 : 0;
 	int error = errno;
 	close(fd);
 	errno = error;
@@ -135,10 +141,18 @@ static int move_name(const char *from, const char *to)
 EXPORT int rename(const char *from, const char *to)
 {
 	ready();
-	if (!may_grow(from) && !may_grow(to))
+	struct file_key source, target;
+	bool is_from_relation = map_key_of(from, &source), is_to_relation = map_key_of(to, &target);
+	if (!is_from_relation && !is_to_relation)
 		return move_name(from, to);
+	if (!is_from_relation) { /* The file has no checksums. A caller that copies it instead creates them. */
+		errno = EXDEV;
+		return -1;
+	}
 	grow_hold();
 	int result = move_name(from, to);
+	if (result == 0)
+		checksums_move(&source, is_to_relation ? &target : NULL);
 	grow_resume();
 	return result;
 }
@@ -151,7 +165,7 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 		return question_open(path);
 	if (clean_is_command(path))
 		return clean_open(path);
-	if (live_entry(path) != NULL || may_grow(path)) {
+	if (is_relation(path)) {
 		evict_hold(); /* for good: nobody tells when it was read */
 		bool cuts = mode != NULL && mode[0] == 'w';
 		if (cuts ? truncate(path, 0) != 0 && errno != ENOENT : ensure_whole(path) != 0)

@@ -25,6 +25,7 @@
 #include <unistd.h>
 
 #include "../shim.h"
+#include "checksums.h"
 
 #define REFUSED_PATIENCE_MS 3000
 #define MAX_BACKOFF_MS 500
@@ -212,49 +213,6 @@ bool pages_all_kept(const struct map_entry *entry, uint32_t first, uint32_t end)
 
 /* --- storing pages in the local file --- */
 
-/* The descriptor itself, or another of the same file that pages can be written through at an offset; that one is to be closed. */
-static int writable_fd(int fd)
-{
-	int flags = open_files[fd].flags;
-	if ((flags & O_ACCMODE) != O_RDONLY && (flags & O_APPEND) == 0)
-		return fd;
-	char path[40];
-	snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
-	return real.open(path, O_RDWR | O_CLOEXEC);
-}
-
-int pages_write(int fd, uint32_t first, uint32_t count, const uint8_t *pages)
-{
-	off_t offset = (off_t)first * PAGE_SIZE_BYTES;
-	size_t left = (size_t)count * PAGE_SIZE_BYTES;
-	while (left > 0) {
-		ssize_t written = real.pwrite(fd, pages, left, offset);
-		if (written <= 0 && !(written < 0 && errno == EINTR)) {
-			errno = written == 0 ? ENOSPC : errno;
-			return -1;
-		}
-		if (written > 0) {
-			pages += written;
-			offset += written;
-			left -= (size_t)written;
-		}
-	}
-	return 0;
-}
-
-/* 0, or -1 and errno. */
-static int store(int fd, uint32_t first, uint32_t count, const uint8_t *pages)
-{
-	int target = writable_fd(fd);
-	if (target < 0)
-		return -1;
-	int result = pages_write(target, first, count, pages), error = errno;
-	if (target != fd)
-		real.close(target);
-	errno = error;
-	return result;
-}
-
 /* Stores those of the pages that are still absent. */
 static void store_unclaimed(const struct asked *asked)
 {
@@ -276,7 +234,7 @@ static void store_unclaimed(const struct asked *asked)
 			return;
 		}
 		const uint8_t *pages = buffer + (size_t)(block - asked->block) * PAGE_SIZE_BYTES;
-		bool stored = store(asked->fd, block, count, pages) == 0;
+		bool stored = checksums_store(asked->fd, block, count, pages) == 0;
 		pages_set_states(asked->entry, block, block + count, stored ? PAGE_CLEAN : map_absent_state(asked->entry));
 		if (stored)
 			evict_count(count);
@@ -430,7 +388,7 @@ static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uin
 	}
 	if (missing == MISSING_FROM_BASE)
 		return store_in_base(entry, block, count, result);
-	if (result == WIRE_OK && store(fd, block, count, buffer) != 0)
+	if (result == WIRE_OK && checksums_store(fd, block, count, buffer) != 0)
 		*error = errno;
 	bool stored = result == WIRE_OK && *error == 0;
 	pages_set_states(entry, block, block + count, stored ? PAGE_CLEAN : map_absent_state(entry));

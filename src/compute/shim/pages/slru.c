@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "../shim.h"
+#include "checksums.h"
 #include "slru.h"
 
 #define MAX_PAUSE_MS 500
@@ -51,34 +52,13 @@ static bool is_marked(int fd, uint32_t *count)
 
 static enum wire_result fetch(uint32_t slru, uint32_t segment, uint32_t count, int64_t deadline_ms)
 {
-	struct page_request request = {.op = OP_GET_PAGES, .lsn = clean_lsn(), .db = slru, .rel = segment, .count = count};
-	struct page_response response;
+	struct page_request request = {.lsn = clean_lsn(), .db = slru, .rel = segment, .count = count};
 	wire_drop(); /* answers to other requests may be under way on it */
-	enum wire_result result = wire_connect(deadline_ms);
-	if (result == WIRE_OK)
-		result = wire_send(&request, sizeof request, deadline_ms);
-	if (result == WIRE_OK)
-		result = wire_receive(&response, sizeof response, deadline_ms);
-	if (result == WIRE_OK && (response.status != 0 || response.length != count * PAGE_SIZE_BYTES)) {
-		wire_drop();
-		return WIRE_REFUSED;
-	}
-	return result == WIRE_OK ? wire_receive(pages, response.length, deadline_ms) : result;
+	return wire_get_pages(request, pages, deadline_ms);
 }
 
 /* 0, or -1 and errno. */
-static int store(int fd, size_t length)
-{
-	for (size_t done = 0; done < length;) {
-		ssize_t written = real.pwrite(fd, pages + done, length - done, (off_t)done);
-		if (written <= 0 && !(written < 0 && errno == EINTR)) {
-			errno = written == 0 ? ENOSPC : errno;
-			return -1;
-		}
-		done += written > 0 ? (size_t)written : 0;
-	}
-	return fchmod(fd, 0600);
-}
+static int store(int fd, size_t length) { return write_fully(fd, pages, length, 0) == length ? fchmod(fd, 0600) : -1; }
 
 /* One attempt; *error is set when storing failed. */
 static enum wire_result fill(int fd, uint32_t slru, uint32_t segment, int64_t deadline_ms, int *error)

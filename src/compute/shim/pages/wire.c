@@ -265,3 +265,21 @@ enum wire_result wire_connect(int64_t deadline_ms)
 	log_refusal(message);
 	return WIRE_REFUSED;
 }
+
+enum wire_result wire_get_pages(struct page_request request, uint8_t *pages, int64_t deadline_ms)
+{
+	struct page_response response;
+	request.op = OP_GET_PAGES;
+	enum wire_result result = wire_connect(deadline_ms);
+	if (result == WIRE_OK)
+		result = wire_send(&request, sizeof request, deadline_ms);
+	if (result == WIRE_OK)
+		result = wire_receive(&response, sizeof response, deadline_ms);
+	if (result != WIRE_OK)
+		return result;
+	if (response.request_id == request.request_id && response.status == 0 &&
+	    response.length == request.count * PAGE_SIZE_BYTES)
+		return wire_receive(pages, response.length, deadline_ms);
+	wire_drop();
+	return WIRE_REFUSED;
+}

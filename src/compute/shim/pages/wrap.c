@@ -1,7 +1,8 @@
 /*
  * The libc calls by which Postgres opens relation files and reaches them by descriptor (by name: names.c). Each asks first whether the file is
  * one of the page map's; if it is, it makes the pages it needs present, or holds the claims it needs, and then lets the call proceed.
- * Everything else goes straight to libc.
+ * The pages of all relation files are written with a checksum and verified when read (checksums.c). Everything else
+ * goes straight to libc.
  *
  * Which calls: those that `nm -D` shows in Postgres 15 to 19 and that can reach a relation file, the forms that other compilers' settings make
  * of them (…64, __…_chk, __open_2), and their neighbours, so that an extension or another libc version does not slip past.
@@ -19,9 +20,10 @@
 #include <unistd.h>
 
 #include "../shim.h"
+#include "checksums.h"
 
-/* Copies between descriptors are cut to this, so that no more is made present than is soon copied. */
-#define MAX_COPY_BYTES (8u << 20)
+/* A copy between descriptors transfers at most this much per call. */
+#define COPY_BYTES (32 * PAGE_SIZE_BYTES)
 
 struct real_calls real;
 
@@ -77,19 +79,20 @@ static void forget(int fd)
 	decoding_forget(fd);
 	if (tracked(fd) != NULL) {
 		pages_forget_fd(fd);
+		checksums_forget(fd);
 		open_files[fd].entry = NULL;
 	}
 }
 
 /* The descriptor, or -1 with EMFILE. */
-static int remember(int fd, const struct map_entry *entry, struct file_key key, int flags)
+static int remember(int fd, const struct map_entry *entry, struct file_key key, int flags, bool may_get_entry)
 {
 	if (fd >= MAX_TRACKED_FD) {
 		real.close(fd);
 		errno = EMFILE;
 		return -1;
 	}
-	open_files[fd] = (struct open_file){.entry = entry, .flags = flags, .key = key};
+	open_files[fd] = (struct open_file){.entry = entry, .flags = flags, .key = key, .may_get_entry = may_get_entry};
 	return fd;
 }
 
@@ -99,7 +102,7 @@ static int remember_duplicate(int from, int to)
 		return to;
 	forget(to);
 	struct open_file *file = tracked(from);
-	return file == NULL ? to : remember(to, file->entry, file->key, file->flags);
+	return file == NULL ? to : remember(to, file->entry, file->key, file->flags, file->may_get_entry);
 }
 
 /* The name belongs to a file that this compute made: nothing of the old one may ever come back. */
@@ -124,7 +127,7 @@ static int open_at(int directory, const char *path, int flags, mode_t mode)
 		path = control_path(path);
 	const struct map_entry *entry = NULL;
 	struct file_key key = {0};
-	bool may_get_entry = false;
+	bool is_relation = false;
 	char full[PATH_MAX];
 	if (config.active && path != NULL) {
 		wal_await_room(path, flags);
@@ -141,11 +144,11 @@ static int open_at(int directory, const char *path, int flags, mode_t mode)
 				named = full;
 			}
 		}
-		entry = map_find_path(named);
+		is_relation = map_key_of(named, &key);
+		entry = is_relation ? map_find(&key) : NULL;
 		if (entry != NULL && files_make(entry, named) != 0)
 			return -1;
-		may_get_entry = entry == NULL && map_may_get(named, &key);
-		if ((flags & O_TRUNC) != 0 && (entry == NULL ? may_get_entry : !map_is_gone(entry)) && truncate(named, 0) != 0 && errno != ENOENT)
+		if ((flags & O_TRUNC) != 0 && is_relation && truncate(named, 0) != 0 && errno != ENOENT)
 			return -1;
 	}
 	int fd = directory == AT_FDCWD ? real.open(path, flags, mode) : real.openat(directory, path, flags, mode);
@@ -153,17 +156,13 @@ static int open_at(int directory, const char *path, int flags, mode_t mode)
 		forget(fd);
 	if (config.active && path != NULL && directory == AT_FDCWD)
 		fd = decoding_opened(path, flags, fd);
-	if (fd < 0)
+	if (fd < 0 || !is_relation || (flags & O_PATH) != 0)
 		return fd;
-	if (may_get_entry && (flags & O_PATH) == 0)
-		return remember(fd, &no_entry, key, flags);
-	if (entry == NULL || map_is_gone(entry) || (flags & O_PATH) != 0)
-		return fd;
-	if ((flags & (O_CREAT | O_EXCL)) == (O_CREAT | O_EXCL)) {
+	if (entry == NULL)
+		return remember(fd, &no_entry, key, flags, map_may_get(&key));
+	if (!map_is_gone(entry) && (flags & (O_CREAT | O_EXCL)) == (O_CREAT | O_EXCL))
 		leave_to_local(entry);
-		return fd;
-	}
-	return remember(fd, entry, key, flags);
+	return remember(fd, map_is_gone(entry) ? &no_entry : entry, key, flags, false);
 }
 
 static mode_t mode_argument(int flags, va_list args) { return has_mode(flags) ? va_arg(args, mode_t) : 0; }
@@ -268,20 +267,6 @@ static uint32_t end_block(off_t offset, size_t length)
 	return block_limit(end + PAGE_SIZE_BYTES - 1);
 }
 
-/* The bytes are about to be read. -1 and errno when they cannot be had. */
-static int before_read(int fd, off_t offset, size_t length)
-{
-	struct open_file *file = tracked(fd);
-	if (file == NULL || offset < 0 || length == 0)
-		return 0;
-	uint32_t first = first_block(offset), end = end_block(offset, length);
-	if (pages_ensure(fd, first, end) != 0)
-		return -1;
-	file->streak = (first == file->read_end ? file->streak : 0) + (end - first);
-	file->read_end = end;
-	return 0;
-}
-
 static size_t total_of(const struct iovec *parts, int count)
 {
 	size_t total = 0;
@@ -292,33 +277,73 @@ static size_t total_of(const struct iovec *parts, int count)
 
 static off_t position_of(int fd) { return lseek(fd, 0, SEEK_CUR); }
 
-EXPORT ssize_t pread(int fd, void *to, size_t length, off_t offset)
+/* Reads whole pages, from wherever they are. */
+static ssize_t read_pages(int fd, const struct iovec *parts, int count, off_t offset, size_t length)
 {
-	ready();
+	uint32_t first = first_block(offset), end = end_block(offset, length);
 	for (;;) {
-		if (before_read(fd, offset, length) != 0 || decoding_before_read(fd, offset, length) != 0)
+		struct open_file *file = tracked(fd);
+		if (pages_ensure(fd, first, end) != 0)
 			return -1;
-		ssize_t got = base_covers(fd, offset) ? base_read(fd, &(struct iovec){to, length}, 1, offset, length) : real.pread(fd, to, length, offset);
+		file->streak = (first == file->read_end ? file->streak : 0) + (end - first);
+		file->read_end = end;
+		ssize_t got = base_covers(fd, offset) ? base_read(fd, parts, count, offset, length)
+		                                      : checksums_read(fd, parts, count, offset);
 		if (got != READ_AGAIN && (got <= 0 || pages_stayed(fd)))
 			return got;
 	}
+}
+
+/* Only whole pages can be verified, so parts of pages are read through a buffer. */
+static ssize_t read_unaligned(int fd, const struct iovec *parts, int count, off_t offset)
+{
+	uint8_t page[PAGE_SIZE_BYTES] __attribute__((aligned(4096)));
+	ssize_t total = 0;
+	for (int i = 0; i < count; i++)
+		for (size_t done = 0; done < parts[i].iov_len;) {
+			ssize_t skipped = (offset + total) % PAGE_SIZE_BYTES;
+			ssize_t got = read_pages(fd, &(struct iovec){page, sizeof page}, 1, offset + total - skipped, sizeof page);
+			if (got <= skipped)
+				return got < 0 && total == 0 ? -1 : total;
+			size_t piece = parts[i].iov_len - done;
+			if (piece > (size_t)(got - skipped))
+				piece = (size_t)(got - skipped);
+			memcpy((uint8_t *)parts[i].iov_base + done, page + skipped, piece);
+			done += piece;
+			total += (ssize_t)piece;
+		}
+	return total;
+}
+
+static ssize_t read_relation(int fd, const struct iovec *parts, int count, off_t offset)
+{
+	size_t length = 0, remainders = (size_t)offset % PAGE_SIZE_BYTES;
+	for (int i = 0; i < count; i++) {
+		length += parts[i].iov_len;
+		remainders |= parts[i].iov_len % PAGE_SIZE_BYTES;
+	}
+	if (offset < 0 || length == 0)
+		return read_parts(fd, parts, count, offset);
+	return remainders == 0 ? read_pages(fd, parts, count, offset, length) : read_unaligned(fd, parts, count, offset);
+}
+
+EXPORT ssize_t pread(int fd, void *to, size_t length, off_t offset)
+{
+	ready();
+	if (tracked(fd) != NULL)
+		return read_relation(fd, &(struct iovec){to, length}, 1, offset);
+	return decoding_before_read(fd, offset, length) != 0 ? -1 : real.pread(fd, to, length, offset);
 }
 ssize_t pread64(int fd, void *to, size_t length, off_t offset) EXPORT_ALIAS("pread");
 
 EXPORT ssize_t preadv(int fd, const struct iovec *parts, int count, off_t offset)
 {
 	ready();
-	for (;;) {
-		if (tracked(fd) != NULL && before_read(fd, offset, total_of(parts, count)) != 0)
-			return -1;
-		ssize_t got = base_covers(fd, offset) ? base_read(fd, parts, count, offset, total_of(parts, count)) : real.preadv(fd, parts, count, offset);
-		if (got != READ_AGAIN && (got <= 0 || pages_stayed(fd)))
-			return got;
-	}
+	return tracked(fd) != NULL ? read_relation(fd, parts, count, offset) : real.preadv(fd, parts, count, offset);
 }
 ssize_t preadv64(int fd, const struct iovec *parts, int count, off_t offset) EXPORT_ALIAS("preadv");
 
-/* What was read at the descriptor's position has moved it. */
+/* What was read or written at the descriptor's position has moved it. */
 static ssize_t moved(int fd, off_t position, ssize_t got)
 {
 	if (got > 0)
@@ -364,95 +389,80 @@ ssize_t __pread64_chk(int fd, void *to, size_t length, off_t offset, size_t size
 
 /* --- writing --- */
 
-/* Claims over one write; `claim.entry` is NULL when nothing had to be claimed. */
-struct write_guard {
-	struct claim claim;
-	uint64_t offset;
-};
-
-/* Blocks that the write covers wholly are claimed; those it covers in part are made present, as their other bytes stay. */
-static int before_write(struct write_guard *guard, int fd, off_t offset, size_t length)
+/* Claims the blocks that the write covers wholly. Those that it covers in part are made present. -1 and errno. */
+static int claim_for_write(struct claim *claim, int fd, off_t offset, size_t length)
 {
-	guard->claim.entry = NULL;
-	struct open_file *file = tracked(fd);
-	if (file == NULL || length == 0)
-		return 0;
-	struct stat status;
-	if ((file->flags & O_APPEND) != 0)
-		offset = fstat(fd, &status) == 0 ? status.st_size : -1;
-	if (offset < 0)
-		return 0;
 	uint32_t first = first_block(offset), end = end_block(offset, length);
-	grow_count_write(file->entry, first, end);
-	if (pages_all_kept(file->entry, first, end))
-		return 0;
-	uint64_t stop = (uint64_t)offset + length;
-	guard->offset = (uint64_t)offset;
 	evict_hold();
 	bool claimed = (offset % PAGE_SIZE_BYTES == 0 || pages_keep(fd, first, first + 1) == 0) &&
-	               (stop % PAGE_SIZE_BYTES == 0 || pages_keep(fd, end - 1, end) == 0) &&
-	               pages_claim(&guard->claim, file->entry, first, end) == 0;
+	               (((uint64_t)offset + length) % PAGE_SIZE_BYTES == 0 || pages_keep(fd, end - 1, end) == 0) &&
+	               pages_claim(claim, open_files[fd].entry, first, end) == 0;
 	evict_resume();
-	if (claimed)
-		return 0;
-	guard->claim.entry = NULL;
-	return -1;
+	return claimed ? 0 : -1;
 }
 
-static ssize_t after_write(struct write_guard *guard, ssize_t written)
+static ssize_t write_relation(int fd, const struct iovec *parts, int count, off_t offset)
 {
-	if (guard->claim.entry != NULL)
-		pages_release(&guard->claim, written <= 0 ? 0 : block_limit(guard->offset + (uint64_t)written));
-	return written;
-}
-
-EXPORT ssize_t write(int fd, const void *from, size_t length)
-{
-	ready();
-	struct write_guard guard;
-	if (tracked(fd) == NULL)
-		return real.write(fd, from, length);
-	if (before_write(&guard, fd, position_of(fd), length) != 0)
+	const struct open_file *file = tracked(fd);
+	size_t length = total_of(parts, count);
+	struct stat status;
+	if (offset < 0 || length == 0 || (file->flags & O_ACCMODE) == O_RDONLY)
+		return real.pwritev(fd, parts, count, offset);
+	if ((file->flags & O_APPEND) != 0) {
+		if (fstat(fd, &status) != 0)
+			return -1;
+		offset = status.st_size;
+	}
+	uint32_t first = first_block(offset), end = end_block(offset, length);
+	grow_count_write(fd, first, end);
+	if (pages_all_kept(file->entry, first, end))
+		return checksums_write(fd, parts, count, offset);
+	struct claim claim;
+	if (claim_for_write(&claim, fd, offset, length) != 0)
 		return -1;
-	return after_write(&guard, real.write(fd, from, length));
+	ssize_t written = checksums_write(fd, parts, count, offset);
+	pages_release(&claim, written <= 0 ? 0 : block_limit((uint64_t)offset + (uint64_t)written));
+	return written;
 }
 
 EXPORT ssize_t writev(int fd, const struct iovec *parts, int count)
 {
 	ready();
-	struct write_guard guard;
 	if (tracked(fd) == NULL)
 		return real.writev(fd, parts, count);
-	if (before_write(&guard, fd, position_of(fd), total_of(parts, count)) != 0)
-		return -1;
-	return after_write(&guard, real.writev(fd, parts, count));
+	off_t position = (open_files[fd].flags & O_APPEND) != 0 ? lseek(fd, 0, SEEK_END) : position_of(fd);
+	return moved(fd, position, write_relation(fd, parts, count, position));
+}
+
+EXPORT ssize_t write(int fd, const void *from, size_t length)
+{
+	ready();
+	return tracked(fd) == NULL ? real.write(fd, from, length) : writev(fd, &(struct iovec){(void *)from, length}, 1);
 }
 
 EXPORT ssize_t pwrite(int fd, const void *from, size_t length, off_t offset)
 {
 	ready();
-	struct write_guard guard;
 	if (base_absorbs_write(fd, from, length, offset))
 		return (ssize_t)length;
-	if (!disk_may_write(fd, offset) || before_write(&guard, fd, offset, length) != 0)
+	if (!disk_may_write(fd, offset))
 		return -1;
-	return after_write(&guard, real.pwrite(fd, from, length, offset));
+	if (tracked(fd) == NULL)
+		return real.pwrite(fd, from, length, offset);
+	return write_relation(fd, &(struct iovec){(void *)from, length}, 1, offset);
 }
 ssize_t pwrite64(int fd, const void *from, size_t length, off_t offset) EXPORT_ALIAS("pwrite");
 
 EXPORT ssize_t pwritev(int fd, const struct iovec *parts, int count, off_t offset)
 {
 	ready();
-	struct write_guard guard;
 	if (!disk_may_write(fd, offset))
 		return -1;
 	if (tracked(fd) == NULL)
 		return real.pwritev(fd, parts, count, offset);
 	if (count == 1 && base_absorbs_write(fd, parts->iov_base, parts->iov_len, offset))
 		return (ssize_t)parts->iov_len;
-	if (before_write(&guard, fd, offset, total_of(parts, count)) != 0)
-		return -1;
-	return after_write(&guard, real.pwritev(fd, parts, count, offset));
+	return write_relation(fd, parts, count, offset);
 }
 ssize_t pwritev64(int fd, const struct iovec *parts, int count, off_t offset) EXPORT_ALIAS("pwritev");
 
@@ -470,7 +480,7 @@ static int cut(int fd, off_t length)
 	evict_resume();
 	if (!claimed)
 		return -1;
-	int result = real.ftruncate(fd, length);
+	int result = checksums_truncate(fd, length);
 	if (result == 0)
 		pages_release_cut(&claim);
 	else
@@ -498,7 +508,9 @@ EXPORT int posix_fallocate(int fd, off_t offset, off_t length)
 	if (!disk_may_write(fd, offset))
 		return errno;
 	/* libc's own way, where the file system cannot, reads and writes a byte of each page. */
-	if (tracked(fd) != NULL && offset >= 0 && length > 0 && pages_keep(fd, first_block(offset), end_block(offset, (size_t)length)) != 0)
+	if (tracked(fd) != NULL && offset >= 0 && length > 0 &&
+	    (pages_keep(fd, first_block(offset), end_block(offset, (size_t)length)) != 0 ||
+	     checksums_extend(fd, offset + length) != 0))
 		return errno;
 	return real.posix_fallocate(fd, offset, length);
 }
@@ -507,7 +519,11 @@ int posix_fallocate64(int fd, off_t offset, off_t length) EXPORT_ALIAS("posix_fa
 EXPORT int fallocate(int fd, int mode, off_t offset, off_t length)
 {
 	ready();
-	if (tracked(fd) != NULL && (mode & ~FALLOC_FL_KEEP_SIZE) != 0 && offset >= 0 && pages_keep(fd, first_block(offset), UINT32_MAX) != 0)
+	if (tracked(fd) != NULL && (mode & ~FALLOC_FL_KEEP_SIZE) != 0) { /* These modes change pages. */
+		errno = EOPNOTSUPP;
+		return -1;
+	}
+	if (tracked(fd) != NULL && mode == 0 && offset >= 0 && length > 0 && checksums_extend(fd, offset + length) != 0)
 		return -1;
 	return real.fallocate(fd, mode, offset, length);
 }
@@ -529,47 +545,35 @@ EXPORT int posix_fadvise(int fd, off_t offset, off_t length, int advice)
 }
 int posix_fadvise64(int fd, off_t offset, off_t length, int advice) EXPORT_ALIAS("posix_fadvise");
 
-/* Both ends of a copy are made present, for good; how much of `length` may be copied, or 0 and errno. */
-static size_t before_copy(int from, const off_t *from_offset, int to, const off_t *to_offset, size_t length)
+/* A copy inside the kernel would neither verify pages nor record their checksums. */
+static ssize_t copy_relation(int from, off_t *from_offset, int to, off_t *to_offset, size_t length)
 {
-	bool reads = tracked(from) != NULL, writes = tracked(to) != NULL;
-	if ((reads || writes) && length > MAX_COPY_BYTES)
-		length = MAX_COPY_BYTES;
-	if (reads) {
-		off_t at = from_offset == NULL ? position_of(from) : *from_offset;
-		if (at >= 0 && length > 0) {
-			if (pages_keep(from, first_block(at), end_block(at, length)) != 0)
-				return 0;
-			open_files[from].read_end = end_block(at, length);
-		}
-	}
-	if (writes) {
-		off_t at = to_offset == NULL ? position_of(to) : *to_offset;
-		if (at >= 0 && pages_keep(to, first_block(at), end_block(at, length)) != 0)
-			return 0;
-		if (at >= 0)
-			grow_count_write(open_files[to].entry, first_block(at), end_block(at, length));
-	}
-	return length;
+	static uint8_t bytes[COPY_BYTES] __attribute__((aligned(4096)));
+	off_t position = from_offset == NULL ? position_of(from) : *from_offset;
+	ssize_t got = pread(from, bytes, length < sizeof bytes ? length : sizeof bytes, position);
+	if (got <= 0)
+		return got;
+	ssize_t copied = to_offset == NULL ? write(to, bytes, (size_t)got) : pwrite(to, bytes, (size_t)got, *to_offset);
+	if (copied > 0 && to_offset != NULL)
+		*to_offset += copied;
+	if (copied > 0 && from_offset != NULL)
+		*from_offset += copied;
+	return from_offset == NULL ? moved(from, position, copied) : copied;
 }
 
 EXPORT ssize_t copy_file_range(int from, off_t *from_offset, int to, off_t *to_offset, size_t length, unsigned flags)
 {
 	ready();
-	evict_hold();
-	size_t allowed = before_copy(from, from_offset, to, to_offset, length);
-	ssize_t copied = allowed == 0 && length > 0 ? -1 : real.copy_file_range(from, from_offset, to, to_offset, allowed, flags);
-	evict_resume();
-	return copied;
+	if (tracked(from) == NULL && tracked(to) == NULL)
+		return real.copy_file_range(from, from_offset, to, to_offset, length, flags);
+	return copy_relation(from, from_offset, to, to_offset, length);
 }
 
 EXPORT ssize_t sendfile(int to, int from, off_t *offset, size_t length)
 {
 	ready();
-	evict_hold();
-	size_t allowed = before_copy(from, offset, to, NULL, length);
-	ssize_t copied = allowed == 0 && length > 0 ? -1 : real.sendfile(to, from, offset, allowed);
-	evict_resume();
-	return copied;
+	if (tracked(from) == NULL && tracked(to) == NULL)
+		return real.sendfile(to, from, offset, length);
+	return copy_relation(from, offset, to, NULL, length);
 }
 ssize_t sendfile64(int to, int from, off_t *offset, size_t length) EXPORT_ALIAS("sendfile");

@@ -1,5 +1,6 @@
 /*
  * Loaded behind the shim: now and then a read comes so late that another process has read the whole file meanwhile, twice. What the shim had seen to be here has left by then.
+ * preadv is never late, because the shim calls it while it holds the lock of a checksum.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -17,6 +17,7 @@ import {
   limitBase,
   shareForks,
 } from '../../pgdata/base-files.ts';
+import { writeChecksums } from '../../pgdata/page-checksums.ts';
 import {
   createPageMap,
   createRelationFolders,
@@ -208,7 +209,10 @@ async function stress(options: StressOptions): Promise<string> {
       const filesOnFirstUse = round % 2 === 1;
       createPageMap(pageMap, { startLsn: 100, timelineId: TEST_TIMELINE, relations, baseId, filesOnFirstUse, grows });
       (filesOnFirstUse ? createRelationFolders : createSparseRelationFiles)(dataDir, 17, relations);
-      if (isNew) writeFileSync(join(dataDir, PATH), pages());
+      if (isNew) {
+        writeFileSync(join(dataDir, PATH), pages());
+        await writeChecksums(pageMap, { ...RELATION, segment: 0 }, join(dataDir, PATH));
+      }
       const env = shimEnvironment({
         shim: options.limit === undefined ? shim : `${shim} ${lateReads}`,
         dataDir,
@@ -249,6 +253,7 @@ async function run(args: readonly string[], cwd: string, env: Record<string, str
   const code = await new Promise<number | null>((resolve) => child.once('close', resolve));
   clearTimeout(timeout);
   assert.equal(code, 0, `arguments ${args.join(' ')}: ${output.slice(0, 2000)}`);
+  assert.doesNotMatch(output, /corrupt/, 'no concurrent write or eviction is taken for corruption');
   return output.trim().split('\n').at(-1) ?? '';
 }
 
@@ -333,7 +338,10 @@ describe('computes that share a base', () => {
       const args = [`if=${PATH}`, 'of=/dev/null', `bs=${BLOCK_SIZE}`, `skip=${block}`, 'count=1'];
       await promisify(execFile)('dd', args, { cwd: compute.dataDir, env: compute.env });
     }
-    const states = readFileSync(join(directory, 'states')).subarray(BASE_HEADER_BYTES);
+    const states = readFileSync(join(directory, 'states')).subarray(
+      BASE_HEADER_BYTES,
+      BASE_HEADER_BYTES + baseBlocks + 100,
+    );
     const filled = [...states].flatMap((state, page) => (state === 0 ? [] : page));
     assert.deepEqual([filled[0], filled.at(-1), filled.length], [384, baseBlocks - 1, baseBlocks - 384]);
   });

@@ -1,0 +1,79 @@
+/**
+ * Unlogged relations exist only in a compute's cache. When a kept cache cannot be used although its branch has not
+ * moved, they are moved into the new data directory. That happens to all of them or to none, because a table must
+ * match its indexes. None are moved if the manifest shows a change to one of their files, to the page map or to the
+ * control file.
+ */
+import { existsSync, readdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { CONTROL_FILE_PATH, decodeControlFile, encodeControlFile } from '../../postgres/control-file.ts';
+import {
+  databasePath,
+  FORK_INIT,
+  parseRelationPath,
+  type RelationFile,
+  type RelationForkKey,
+  type RelationKey,
+  relationSegmentPath,
+} from '../../postgres/relation.ts';
+import { type CacheCondition, CONTROL_FILE, MANIFEST_FILE, PAGE_MAP_FILE, relationFileAt } from './cache-manifest.ts';
+import { controlFileOf, type InstanceTarget } from './data-directory.ts';
+import { checksumFileOf, writeChecksums } from './page-checksums.ts';
+import { LocalPages, markLocalPages } from './page-map.ts';
+
+export interface UnusableCache {
+  readonly instanceDir: string;
+  readonly condition: CacheCondition;
+}
+
+/** `target` is a new instance at the cache's LSN, with these forks. Resolves to false if the relations are lost. */
+export async function moveUnloggedRelations(
+  { instanceDir, condition }: UnusableCache,
+  target: InstanceTarget,
+  forks: readonly RelationForkKey[],
+): Promise<boolean> {
+  const unlogged = forks.filter(({ fork }) => fork === FORK_INIT);
+  if (unlogged.length === 0) return true;
+  const names = new Set(unlogged.map(nameOf));
+  const isUnlogged = (file: RelationFile | undefined): file is RelationFile =>
+    file !== undefined && file.fork !== FORK_INIT && names.has(nameOf(file));
+  const isNeeded = (path: string): boolean =>
+    [MANIFEST_FILE, CONTROL_FILE].includes(path) || path.startsWith(PAGE_MAP_FILE) || isUnlogged(relationFileAt(path));
+  if (condition.kind === 'corrupt' && condition.paths.some(isNeeded)) return false;
+
+  const { pgVersion } = target.settings;
+  const [oldMap, newMap] = [join(instanceDir, PAGE_MAP_FILE), join(target.instanceDir, PAGE_MAP_FILE)];
+  const rels = new Set(unlogged.map(({ rel }) => rel));
+  const local = new LocalPages(oldMap, rels);
+  const moved = new Set<string>();
+  for (const directory of new Set(unlogged.map(({ spc, db }) => databasePath(spc, db, pgVersion)))) {
+    for (const path of readdirSync(join(instanceDir, 'data', directory)).map((name) => `${directory}/${name}`)) {
+      const file = parseRelationPath(path);
+      if (!isUnlogged(file)) continue;
+      const newPath = join(target.instanceDir, 'data', path);
+      renameSync(join(instanceDir, 'data', path), newPath);
+      moved.add(path);
+      const checksums = checksumFileOf(oldMap, file);
+      if (condition.kind === 'unverifiable') await writeChecksums(newMap, file, newPath, target.user);
+      else if (existsSync(checksums)) renameSync(checksums, checksumFileOf(newMap, file));
+    }
+  }
+  const isLocal = (file: RelationFile, block: number): boolean =>
+    moved.has(relationSegmentPath(file, pgVersion)) && !local.isAbsent(file, block);
+  markLocalPages(newMap, rels, isLocal);
+  copyUnloggedLsn(instanceDir, target.instanceDir);
+  return true;
+}
+
+/** Unlogged GiST indexes order their page splits by a counter in the control file, which must not go back. */
+function copyUnloggedLsn(fromDir: string, toDir: string): void {
+  // The earliest releases kept the control file in the data directory.
+  const from = existsSync(controlFileOf(fromDir)) ? controlFileOf(fromDir) : join(fromDir, 'data', CONTROL_FILE_PATH);
+  const { unloggedLsn } = decodeControlFile(readFileSync(from));
+  const to = controlFileOf(toDir);
+  writeFileSync(to, encodeControlFile({ ...decodeControlFile(readFileSync(to)), unloggedLsn }));
+}
+
+function nameOf({ spc, db, rel }: RelationKey): string {
+  return `${spc}/${db}/${rel}`;
+}

@@ -1,0 +1,209 @@
+/** Corruption in a base or in a kept cache never returns wrong rows, and never reaches storage. */
+import assert from 'node:assert/strict';
+import { closeSync, openSync, readFileSync, rmSync, truncateSync, writeFileSync, writeSync } from 'node:fs';
+import { basename, dirname, join } from 'node:path';
+import { after, before, suite, test } from 'node:test';
+import { CACHE_FILE, readCacheMark } from '../../../src/compute/pgdata/cache.ts';
+import { controlFileOf } from '../../../src/compute/pgdata/data-directory.ts';
+import { readPageMap } from '../../../src/compute/pgdata/page-map.ts';
+import { decodeControlFile } from '../../../src/postgres/control-file.ts';
+import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+
+const NOTES = `SELECT count(*), sum(n), sum(version), (SELECT count(*) FROM generate_series(1, 5000, 50) AS wanted
+  WHERE (SELECT body FROM note WHERE n = wanted) LIKE 'needle%') FROM note WHERE n > 0`;
+const SCRATCH = `SET enable_seqscan = off; SELECT count(*) FROM scratch WHERE n > 0
+  UNION ALL SELECT count(*) FROM scratch WHERE place <@ box '(0,0),(9999,9999)'`;
+
+suite('a corrupt cache', () => {
+  let platform: TestPlatform;
+  let project: string;
+  let cacheDir: string;
+  let notes: string;
+
+  before(async () => {
+    platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
+    await platform.psql(`CREATE TABLE note (n int PRIMARY KEY, version int, body text);
+      INSERT INTO note SELECT n, 0, 'needle' || repeat('x', 100) FROM generate_series(1, 5000) AS n;
+      CREATE UNLOGGED TABLE scratch (n int PRIMARY KEY, place point); CREATE INDEX ON scratch USING gist (place);
+      CREATE SEQUENCE numbers`);
+    notes = await platform.psql(NOTES);
+    cacheDir = dirname(dirname(platform.postmasters()[0]!.dataDir));
+    project = `/projects/${(await platform.cliJson<[{ id: string }]>(['projects', 'list']))[0].id}`;
+  });
+  after(() => platform.destroy());
+
+  /** Returns the directory of the kept instance. */
+  async function suspend(): Promise<string> {
+    await platform.api('POST', `${project}/endpoints/${basename(cacheDir)}/suspend`);
+    await waitUntil(() => readCacheMark(cacheDir) !== undefined, 'the cache is kept');
+    return join(cacheDir, readCacheMark(cacheDir)!.instance);
+  }
+
+  async function dropCaches(): Promise<void> {
+    await suspend();
+    rmSync(join(cacheDir, CACHE_FILE));
+    rmSync(join(cacheDir, '../bases'), { recursive: true, force: true, maxRetries: 3 });
+  }
+
+  /** Relative to the instance. */
+  const pathOf = async (name: string) => `data/${await platform.psql(`SELECT pg_relation_filepath('${name}')`)}`;
+  const runningInstance = (): string =>
+    dirname(platform.postmasters().find(({ dataDir }) => dataDir.startsWith(cacheDir))!.dataDir);
+  const fillScratch = () =>
+    platform.psql('TRUNCATE scratch; INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(1, 2000) AS n');
+
+  async function updateNotes(): Promise<void> {
+    await platform.psql('UPDATE note SET version = version + 1 WHERE n % 20 = 0');
+    notes = await platform.psql(NOTES);
+  }
+
+  /** These writes would make a loss permanent. */
+  async function assertStorageIsIntact(): Promise<void> {
+    await platform.psql('VACUUM note');
+    await platform.psql('INSERT INTO note SELECT (SELECT min(n) FROM note) - 1 - n FROM generate_series(1, 500) AS n');
+    await dropCaches();
+    assert.equal(await platform.psql(NOTES), notes);
+  }
+
+  test('that branches and replicas share is replaced', async () => {
+    // A new base can be placed up to 8 MB of WAL back, and must already have the table there.
+    const admin = await platform.connectAdmin(basename(cacheDir));
+    await admin.query("SELECT pg_logical_emit_message(true, '', repeat('x', 9 << 20))").finally(() => admin.end());
+    await dropCaches();
+    await platform.psql(NOTES);
+    const { baseId } = readPageMap(join(await suspend(), 'pages.map'));
+    const request = { branch: { name: 'reader' }, endpoints: [{ type: 'read_write' }, { type: 'read_only' }] };
+    const created = (await platform.api('POST', `${project}/branches`, request)).body as {
+      endpoints: { id: string }[];
+    };
+    const uris = [platform.connectionString];
+    for (const { id } of created.endpoints) {
+      uris.push((await platform.cli(['connection-string', id])).stdout.trim());
+    }
+    for (const uri of uris) await platform.psql('SELECT 1', uri);
+    change(join(cacheDir, '../bases', baseId!, 'pages'), (bytes) => {
+      const first = Math.floor(bytes.indexOf('needlexxx') / BLOCK_SIZE);
+      assert(first >= 0, 'the table is in the base');
+      bytes.fill(0, first * BLOCK_SIZE, (first + 10) * BLOCK_SIZE);
+    });
+    for (const uri of uris) assert.equal(await platform.psql(NOTES, uri), notes);
+    assert.match(platform.logs(), /the shared page cache has a corrupt page/);
+    for (const { id } of created.endpoints) await platform.api('POST', `${project}/endpoints/${id}/suspend`);
+    await assertStorageIsIntact();
+  });
+
+  test('is kept when only pages are corrupt, and those are fetched again', async () => {
+    await fillScratch();
+    await platform.psql('VACUUM FULL note'); // These files have no entry in the page map.
+    const [table, index] = [await pathOf('note'), await pathOf('note_pkey')];
+    const instance = await suspend();
+    const earlier = readFileSync(join(instance, table));
+    await updateNotes();
+    await suspend();
+    change(join(instance, table), (bytes) => {
+      earlier.copy(bytes, 0, 0, 20 * BLOCK_SIZE);
+      bytes.fill(0, 20 * BLOCK_SIZE, 30 * BLOCK_SIZE).copy(bytes, 30 * BLOCK_SIZE, 40 * BLOCK_SIZE, 41 * BLOCK_SIZE);
+      bytes[bytes.lastIndexOf('needle')]! ^= 1;
+    });
+    change(join(instance, index), (bytes) => bytes.fill(0, BLOCK_SIZE));
+    assert.equal(await platform.psql(NOTES), notes);
+    assert.equal(await platform.psql(SCRATCH), '2000\n2000');
+    assert.equal(runningInstance(), instance);
+    await assertStorageIsIntact();
+  });
+
+  test('is rebuilt with its unlogged tables when a file is truncated, missing, added or changed', async () => {
+    await fillScratch();
+    const table = await pathOf('note');
+    const corruptions: ((instance: string) => void)[] = [
+      (instance) => truncateSync(join(instance, table), 10 * BLOCK_SIZE),
+      (instance) => rmSync(join(instance, table)),
+      (instance) => writeFileSync(join(instance, 'data/standby.signal'), ''),
+      (instance) => change(join(instance, 'data/pg_xact/0000'), (bytes) => bytes.fill(0)),
+    ];
+    for (const corrupt of corruptions) {
+      await updateNotes();
+      corrupt(await suspend());
+      assert.equal(await platform.psql(NOTES), notes, String(corrupt));
+      assert.equal(await platform.psql(SCRATCH), '2000\n2000', String(corrupt));
+    }
+    assert.match(platform.logs(), /the kept compute cache is corrupt, and was rebuilt: check the disk/);
+    await assertStorageIsIntact();
+  });
+
+  test('is rebuilt with empty unlogged tables when they cannot be trusted', async () => {
+    const corruptions: ((instance: string, scratch: string) => void)[] = [
+      (instance, scratch) => truncateSync(join(instance, scratch), BLOCK_SIZE),
+      (instance) => truncateSync(join(instance, 'manifest.json'), 100),
+      (instance) => {
+        const path = join(instance, 'pages.map');
+        const { statesOffset, blocks } = readPageMap(path).entries.findLast((entry) => entry.blocks > 50)!;
+        const file = openSync(path, 'r+');
+        writeSync(file, Buffer.alloc(blocks, 4), 0, blocks, statesOffset); // Changed pages become absent.
+        closeSync(file);
+      },
+    ];
+    for (const corrupt of corruptions) {
+      await fillScratch();
+      await updateNotes();
+      const scratch = await pathOf('scratch');
+      corrupt(await suspend(), scratch);
+      assert.equal(await platform.psql(NOTES), notes, String(corrupt));
+      assert.equal(await platform.psql(SCRATCH), '0\n0', String(corrupt));
+    }
+  });
+
+  test('fails the read of a corrupt unlogged table until it is truncated', async () => {
+    await fillScratch();
+    const scratch = await pathOf('scratch');
+    change(join(await suspend(), scratch), (bytes) => bytes.fill(0, 0, BLOCK_SIZE));
+    await assert.rejects(platform.psql('SELECT sum(place[0]) FROM scratch'), /Input\/output error/);
+    await fillScratch();
+    assert.equal(await platform.psql(SCRATCH), '2000\n2000');
+  });
+
+  test('does not get a corrupt sequence into storage at a suspend', async () => {
+    const last = Number(await platform.psql("SELECT max(nextval('numbers')) FROM generate_series(1, 100)"));
+    const admin = await platform.connectAdmin(basename(cacheDir));
+    await admin.query('CHECKPOINT').finally(() => admin.end());
+    change(join(runningInstance(), await pathOf('numbers')), (bytes) => {
+      const tuple = bytes.readUInt16LE(24) & 0x7fff;
+      bytes.writeBigInt64LE(1n, tuple + 24);
+    });
+    await suspend();
+    assert(Number(await platform.psql("SELECT nextval('numbers')")) > last);
+  });
+
+  test('that an earlier release left gives only its unlogged tables to the next start', async () => {
+    await platform.psql('TRUNCATE scratch');
+    await dropCaches(); // The indexes now begin as copies of their init forks.
+    await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(1, 2000) AS n');
+    await updateNotes();
+    const table = await pathOf('note');
+    const instance = await suspend();
+    const unloggedLsnOf = (directory: string) => decodeControlFile(readFileSync(controlFileOf(directory))).unloggedLsn;
+    const unloggedLsn = unloggedLsnOf(instance);
+    writeFileSync(join(cacheDir, CACHE_FILE), JSON.stringify({ ...readCacheMark(cacheDir), manifestCrc: undefined }));
+    for (const name of ['manifest.json', 'pages.map.checksums']) rmSync(join(instance, name), { recursive: true });
+    change(join(instance, table), (bytes) => bytes.fill(0));
+    assert.equal(await platform.psql(NOTES), notes);
+    await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(2001, 3000) AS n');
+    assert(unloggedLsnOf(await suspend()) >= unloggedLsn + 1000);
+    assert.equal(await platform.psql(SCRATCH), '3000\n3000');
+  });
+
+  test('is not used after a reboot, which may have lost any of its writes', async () => {
+    const instance = await suspend();
+    writeFileSync(join(cacheDir, CACHE_FILE), JSON.stringify({ ...readCacheMark(cacheDir), bootId: 'earlier' }));
+    assert.equal(await platform.psql(NOTES), notes);
+    assert.notEqual(runningInstance(), instance);
+  });
+});
+
+/** Changes the bytes in place, because running computes have the file open. */
+function change(path: string, corrupt: (bytes: Buffer) => void): void {
+  const bytes = readFileSync(path);
+  corrupt(bytes);
+  writeFileSync(path, bytes, { flag: 'r+' });
+}
