@@ -460,6 +460,8 @@ void refusal_load(void);
 bool forward_is_open(void);
 /* Whether the current statement must fail because it belongs on the primary. */
 bool forward_is_refusing(void);
+/* Postgres or one of its libraries connects this socket, or sends on it. The shim's own connections do not count. */
+void forward_note_socket_use(int fd);
 
 /* --- extension.c --- */
 

@@ -15,6 +15,13 @@ const UNAVAILABLE = JSON.stringify({
   code: '57P03',
   message: 'the proxy is starting: try again in a moment',
 });
+/** Its status is 400, like that of any SQL error, because HTTP clients may repeat a request after a 503. */
+const LOST = JSON.stringify({
+  severity: 'FATAL',
+  code: '08006',
+  message: 'the connection to the proxy was lost',
+  hint: 'A statement that was in progress may have committed. Check its effects before you run it again.',
+});
 
 /** Has `server`, which serves the API, pass on what is the proxy's. */
 export function forwardSql(server: Server, socketPath: string): void {
@@ -43,9 +50,10 @@ function forward(request: IncomingMessage, response: ServerResponse, socketPath:
     response.writeHead(answer.statusCode ?? 502, answerHeaders);
     pipeline(answer, response, () => {});
   });
-  onward.on('error', () => {
-    if (response.headersSent) response.destroy();
-    else response.writeHead(503, { 'content-type': 'application/json' }).end(UNAVAILABLE);
+  onward.on('error', ({ syscall }: NodeJS.ErrnoException) => {
+    if (response.headersSent) return void response.destroy();
+    const isUnsent = syscall === 'connect';
+    response.writeHead(isUnsent ? 503 : 400, { 'content-type': 'application/json' }).end(isUnsent ? UNAVAILABLE : LOST);
   });
   response.once('close', () => onward.destroy());
   onward.once(

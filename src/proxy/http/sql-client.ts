@@ -5,8 +5,8 @@
  */
 import type { Duplex } from 'node:stream';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { StrataError } from '../../base/errors.ts';
 import { cstring, encodeMessage, MessageReader, type WireMessage } from '../../postgres/wire.ts';
+import { MAY_HAVE_RUN } from '../pool/session-error.ts';
 import { JsonBuffer } from './json-buffer.ts';
 import { ResultWriter } from './result-writer.ts';
 import { runSliced, type Sliced } from './slices.ts';
@@ -31,7 +31,7 @@ const MESSAGE_BYTES_MAX = 0x7fff_ffff;
 const NOT_SUPPORTED = '0A000';
 
 /**
- * Resolves with the JSON of the answer, of `maxBytes` at most; rejects with a SqlError or `unavailable`. The session has ended then. When `signal` is aborted, and when more comes
+ * Resolves with the JSON of the answer, of `maxBytes` at most; rejects with a SqlError. The session has ended then. When `signal` is aborted, and when more comes
  * than may be answered, the statement that runs is cancelled.
  */
 export async function runSql(
@@ -155,7 +155,8 @@ class Answer {
       // A session that is refused, or ended by somebody, says why before.
       const ended = (): void => {
         if (this.isComplete) return;
-        reject(this.#error ?? new StrataError('unavailable', 'Postgres closed the connection before it sent a result'));
+        const message = 'Postgres closed the connection before it sent a result';
+        reject(this.#error ?? new SqlError(400, { severity: 'FATAL', code: '08006', message, ...MAY_HAVE_RUN }));
       };
       stream.once('end', ended);
       stream.once('close', ended);

@@ -12,6 +12,8 @@ import { canBeHandedOver, handleOf, readWhatCame } from '../../base/net/socket-h
 export interface Connection {
   readonly destroyed: boolean;
   readonly writableEnded: boolean;
+  /** How many bytes the kernel has accepted. Node's streams do not tell. */
+  readonly sentBytes?: number;
   on(event: 'data', listener: (bytes: Buffer) => void): unknown;
   on(event: 'error', listener: () => void): unknown;
   once(event: 'end' | 'close' | 'drain', listener: () => void): unknown;
@@ -108,6 +110,7 @@ class PolledConnection extends EventEmitter implements Connection {
   readonly #watch: Watch;
   destroyed = false;
   writableEnded = false;
+  sentBytes = 0;
   #isPaused = true;
   #isOtherEnded = false;
   /** Came while it was paused. */
@@ -200,6 +203,7 @@ class PolledConnection extends EventEmitter implements Connection {
     if (this.destroyed) return;
     const sent = this.isWriting ? 0 : this.#sockets.sendToConnection(this.#fd, bytes);
     if (sent < 0) return this.destroy();
+    this.sentBytes += sent;
     if (sent < bytes.length) this.#unsent.push(isKept ? bytes.subarray(sent) : Buffer.from(bytes.subarray(sent)));
   }
 

@@ -1,7 +1,9 @@
 /**
- * What a client has sent since its transaction began, for as long as it has had no answer: it can then be sent again, to another server connection too, and the client notices
- * nothing but a delay.
+ * The messages that a client has sent since it took its server connection, until the first response. The pool sends
+ * them again only with proof that Postgres has not begun to execute them. Neither the text of a statement nor the code
+ * of an error is proof: a SELECT can write, and a procedure can commit before its backend is terminated.
  */
+import { decodeErrorResponse } from '../../postgres/wire.ts';
 import { FROM_CLIENT, FROM_SERVER } from './messages.ts';
 import type { Statement } from './statements.ts';
 
@@ -9,8 +11,8 @@ const KEPT_BYTES_MAX = 64 * 1024;
 const NO_BYTES = Buffer.alloc(0);
 /** "prepared statement does not exist": SQL has deallocated it on this server connection. */
 const OUTDATED = '26000';
-/** Postgres ends the session, and has rolled back what was under way. */
-const GOODBYE = new Set(['57P01', '57P03']);
+/** The context field of an ErrorResponse. An error has it if a function has raised it. */
+const CONTEXT_FIELD = '\0W';
 const REPEATS_MAX = 5;
 const OUTDATED_MAX = 1;
 
@@ -26,15 +28,12 @@ export class Attempt {
   #isWhole = true;
   #repeats = 0;
   isAnswered = false;
-  /** It changes nothing, so it does no harm twice. */
-  isRead = true;
   /** The client has asked for its end. */
   isCancelled = false;
   /** Prepared statements that it uses. */
   bound: Statement[] = [];
   /** An error that the client does not get to see when another attempt is made. */
   heldError: Buffer | undefined;
-  #saidGoodbye = false;
 
   constructor(isKeptLonger: boolean) {
     this.#isKeptLonger = isKeptLonger;
@@ -65,15 +64,14 @@ export class Attempt {
     if (statement !== undefined && !this.isAnswered) this.bound.push(statement);
   }
 
-  /** True when the error is kept from the client for now. */
-  holds(severity: string, code: string, isLast: boolean, bytes: Buffer): boolean {
+  /** Whether to withhold the first response, an error, until it is known whether the messages are sent again. */
+  holds(error: Buffer, isLastBatch: boolean): boolean {
     if (!this.#isWhole || this.#repeats >= REPEATS_MAX) return false;
-    const isGoodbye = severity === 'FATAL' && GOODBYE.has(code);
-    // What is on its way behind it would be executed before it.
-    if (!isGoodbye && (code !== OUTDATED || this.bound.length === 0 || !isLast || this.#repeats >= OUTDATED_MAX))
-      return false;
-    this.#saidGoodbye = isGoodbye;
-    this.heldError = bytes;
+    const { severity, code } = decodeErrorResponse(error.subarray(5));
+    const isOutdated = code === OUTDATED && this.bound.length > 0 && !error.includes(CONTEXT_FIELD, 5);
+    // A later batch would be executed before the repeated one.
+    if (severity !== 'FATAL' && !(isOutdated && isLastBatch && this.#repeats < OUTDATED_MAX)) return false;
+    this.heldError = error;
     return true;
   }
 
@@ -97,10 +95,10 @@ export class Attempt {
     return this.#isSeen || !this.#isWhole ? undefined : this.#kept;
   }
 
-  /** What is to be sent again; undefined when that cannot be done, or could do twice what was asked for once. */
-  takeBack(isUntouched = false): Buffer | undefined {
-    const isHarmless = isUntouched || this.isRead || this.#saidGoodbye || this.heldError !== undefined;
-    if (this.isAnswered || !this.#isWhole || !isHarmless || this.#repeats >= REPEATS_MAX) return undefined;
+  /** The messages to send again, or undefined. `isUntouched`: Postgres has provably executed none of them. */
+  takeBack(isUntouched: boolean): Buffer | undefined {
+    if (this.isAnswered || !this.#isWhole || this.#repeats >= REPEATS_MAX) return undefined;
+    if (!isUntouched && this.#kept.length > 0) return undefined;
     const messages = this.#kept.length === 0 ? NO_BYTES : Buffer.concat(this.#kept);
     const repeats = this.#repeats + 1;
     this.#clear();
@@ -115,9 +113,7 @@ export class Attempt {
     if (this.bound.length > 0) this.bound = [];
     this.isAnswered = false;
     this.#isSeen = false;
-    this.isRead = true;
     this.isCancelled = false;
     this.heldError = undefined;
-    this.#saidGoodbye = false;
   }
 }

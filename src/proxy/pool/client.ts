@@ -2,7 +2,7 @@
  * A client's session. It has a server connection only while something is to be done: from its first message until Postgres says that the transaction is over. What it leaves in the
  * session then decides whether it keeps that one (it is *pinned*), or which settings it takes along to the next.
  */
-import { decodeErrorResponse, ProtocolError, type WireError } from '../../postgres/wire.ts';
+import { ProtocolError, type WireError } from '../../postgres/wire.ts';
 import type { Connection } from '../native/connections.ts';
 import { Attempt } from './attempt.ts';
 import { ClientStatements } from './client-statements.ts';
@@ -25,7 +25,7 @@ import type { Served, ServerConnection } from './server-connection.ts';
 import type { Borrower, ServerSource } from './server-source.ts';
 import { LeftBehind, type Pin } from './session/left-behind.ts';
 import type { SessionState } from './session/session-state.ts';
-import { encodeSessionError, SessionError } from './session-error.ts';
+import { encodeSessionError, MAY_HAVE_RUN, SessionError } from './session-error.ts';
 
 /**
  * Why the client's next message cannot be sent yet. A wait begins only when the client is not waiting, or when it gets the connection that it waited
@@ -219,9 +219,8 @@ export class PooledClient implements Borrower, Served {
       if (!this.#server!.isInTransaction) return this.#repeat();
       this.#attempt.heldError = undefined;
       this.#out.add(error);
-    } else if (type === FROM_SERVER.error && !this.#attempt.isAnswered) {
-      const { severity, code } = decodeErrorResponse(message.bytes.subarray(5));
-      if (this.#attempt.holds(severity, code, this.#server!.isAtLastBatch, message.bytes)) return;
+    } else if (type === FROM_SERVER.error && !this.#attempt.isAnswered && !this.#server!.isQuiet) {
+      if (this.#attempt.holds(message.bytes, this.#server!.isAtLastBatch)) return;
     }
     this.#attempt.noteAnswer(type);
     this.#out.add(message.chunk, message.from, message.to);
@@ -334,10 +333,11 @@ export class PooledClient implements Borrower, Served {
     const { isCancelled } = this.#attempt;
     // What a transaction has done before is lost with it.
     const canMove = isKept && (cause === undefined || this.#left.noteFailedRestore(cause.code));
-    const messages = canMove && !server.isInTransaction ? this.#attempt.takeBack(isUntouched) : undefined;
+    const isUnread = isUntouched || server.hasEndedUnread;
+    const messages = canMove && !server.isInTransaction ? this.#attempt.takeBack(isUnread) : undefined;
     if (messages !== undefined) {
       this.#incoming.putBack(messages);
-      if (isUntouched && isCancelled) this.#refuseWaiting(CANCELLED);
+      if (isUnread && isCancelled) this.#refuseWaiting(CANCELLED);
       this.#process();
     } else {
       const response = this.#attempt.heldError;
@@ -345,8 +345,7 @@ export class PooledClient implements Borrower, Served {
         cause === undefined
           ? 'the connection to Postgres was lost'
           : `could not continue the session on another connection to Postgres: ${cause.message}`;
-      const lost = new SessionError('08006', message, response && { response });
-      this.refuse(lost);
+      this.refuse(new SessionError('08006', message, response ? { response } : isUnread ? {} : MAY_HAVE_RUN));
     }
   }
 
@@ -520,7 +519,7 @@ export class PooledClient implements Borrower, Served {
     if (forwarding.refused !== undefined) return true;
     if (message.type !== FROM_SERVER.error || !forwarding.noteError()) return false;
     const server = this.#server!;
-    if (!this.#canMove(forwarding, server)) {
+    if (forwarding.hasOutsideEffects || !this.#canMove(forwarding, server)) {
       this.#attempt.noteAnswer(message.type);
       this.#out.add(withHint(message.bytes, this.pins));
       return true;
@@ -573,7 +572,7 @@ export class PooledClient implements Borrower, Served {
   #take(server: ServerConnection): void {
     this.#server = server;
     server.served = this;
-    server.servedSinceMs = Date.now();
+    server.noteTaken();
     this.#attempt.begin();
     const forwarding = this.#forwarding;
     this.#isProbing = forwarding?.writtenLsn !== undefined && this.#lender === this.#source;
@@ -608,7 +607,7 @@ export class PooledClient implements Borrower, Served {
   /** The failed messages once more, on the same connection, which forgets what it had prepared. */
   #repeat(): void {
     const { bound } = this.#attempt;
-    const messages = this.#attempt.takeBack();
+    const messages = this.#attempt.takeBack(true);
     if (messages === undefined) return;
     for (const statement of bound) this.#server?.statements.forget(statement);
     this.#endWait('results'); // What is held up comes behind them.

@@ -5,7 +5,8 @@
  * writes.
  *
  * A refused transaction is executed again as a whole, if the client has seen nothing that it read. What a transaction
- * has read is valid only on the compute where it was read, so otherwise the client gets the refusal.
+ * has read is valid only on the compute where it was read, so otherwise the client gets the refusal. It also gets the
+ * refusal if the backend has contacted another server, because no rollback undoes that.
  *
  * After a transaction on the primary, the client's next read waits until the replica has replayed that transaction.
  */
@@ -49,6 +50,8 @@ export class Forwarding {
   begin: readonly Buffer[] | undefined;
   /** What the client has written is below it. Undefined: the replica has replayed all of that. */
   writtenLsn: Lsn | undefined;
+  /** Of the last refusal: the backend had contacted another server, so the messages must not run again. */
+  hasOutsideEffects = false;
   #isRefusal = false;
   #replayDeadlineMs: number | undefined;
   #withholding: NodeJS.Timeout | undefined;
@@ -61,6 +64,7 @@ export class Forwarding {
   noteReport(kind: number, payload: Buffer, isFromReplica: boolean): void {
     if (this.refused !== undefined) return;
     this.#isRefusal = kind === REPORT.refused;
+    if (this.#isRefusal) this.hasOutsideEffects = payload[0] === 1;
     if (kind === REPORT.begun) this.begin = decodeBegun(payload);
     if (kind !== REPORT.position) return;
     const lsn = readLsn(payload, 0);
@@ -135,7 +139,7 @@ export function withHint(message: Buffer, pins: readonly Pin[]): Buffer {
 }
 
 const HINT =
-  'A write cannot be forwarded after its transaction has read from the read replica, after part of the result was sent, or from a function call larger than 64 kB. Start the transaction with BEGIN READ WRITE to run all of it on the read-write endpoint.';
+  'A write cannot be forwarded after its transaction has read from the read replica, after part of the result was sent, after the statement has contacted another server, or from a function call larger than 64 kB. Start the transaction with BEGIN READ WRITE to run all of it on the read-write endpoint.';
 
 function decodeBegun(payload: Buffer): Buffer[] | undefined {
   const queries: Buffer[] = [];

@@ -51,7 +51,6 @@ export class Sending {
         server.sendSync(bytes);
         break;
       case FROM_CLIENT.functionCall:
-        this.#note(CALL);
         server.sendQuery(bytes);
         break;
       case FROM_CLIENT.flush:
@@ -94,7 +93,6 @@ export class Sending {
 
   /** It is executed. */
   #note(traits: StatementTraits): void {
-    this.#attempt.isRead &&= traits.isRead;
     if (traits.deallocates) this.#statements.expectDeallocate();
   }
 }
@@ -106,7 +104,6 @@ function isHeldUp(server: ServerConnection, traits: StatementTraits, bytes: Buff
 
 /** SQL made it, or there is none. */
 const SQL_PREPARED = traitsOf(Buffer.from('EXECUTE'));
-const CALL = traitsOf(Buffer.from('CALL'));
 
 /** Where the text of a Query or Parse lies. */
 function textIn(type: number, bytes: Buffer): [from: number, to: number] {

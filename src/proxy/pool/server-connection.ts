@@ -115,6 +115,8 @@ export class ServerConnection implements Sender {
   /** From the response to a Describe of the pool's own, until its second message arrives. */
   #parameterTypes = '';
   #isClosed = false;
+  #hasEndedIdle = false;
+  #sentBytesWhenTaken: number | undefined;
   /** Defined while the socket is full. */
   #drainWaiters: Set<() => void> | undefined;
   served: Served | undefined;
@@ -165,6 +167,20 @@ export class ServerConnection implements Sender {
 
   get isClosed(): boolean {
     return this.#isClosed || this.#socket.destroyed;
+  }
+
+  noteTaken(): void {
+    this.servedSinceMs = Date.now();
+    this.#sentBytesWhenTaken = this.#socket.sentBytes;
+  }
+
+  /**
+   * For a lost connection: whether Postgres has provably not read the messages that have no response. Either the
+   * backend has reported that it ended while it waited for them, or the socket has accepted nothing since `noteTaken`.
+   */
+  get hasEndedUnread(): boolean {
+    const { sentBytes } = this.#socket;
+    return this.#hasEndedIdle || (sentBytes !== undefined && sentBytes === this.#sentBytesWhenTaken);
   }
 
   /** Everything that was sent is answered. */
@@ -481,6 +497,9 @@ export class ServerConnection implements Sender {
       case REPORT.pins:
         this.isRetired = retiresBackend(payload);
         return this.#noteSession(withPins(this.session, payload));
+      case REPORT.endsIdle:
+        this.#hasEndedIdle = true;
+        return;
       case REPORT.parsedLocally:
         this.#isParsingLocally = true;
         return;

@@ -3,6 +3,11 @@ import { errorTable, StrataError } from '../../base/errors.ts';
 import { FROM_SERVER } from './messages.ts';
 import { encodeErrorResponse } from '../../postgres/wire.ts';
 
+/** For the error of a connection that was lost while Postgres may have been executing the client's messages. */
+export const MAY_HAVE_RUN = {
+  hint: 'A statement that was in progress may have committed. Check its effects before you run it again.',
+} as const;
+
 export class SessionError extends Error {
   override readonly name = 'SessionError';
   readonly sqlState: string;

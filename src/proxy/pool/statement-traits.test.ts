@@ -9,26 +9,18 @@ test('numbers say nothing, wherever the text lies, but in names they do', () => 
   assert.equal(of('SELECT abalance FROM accounts WHERE aid = 23456'), first);
   const message = Buffer.from('Q....SELECT abalance FROM accounts WHERE aid = 789\0');
   assert.equal(traitsOf(message, 5, message.length - 1), first);
-  assert.equal(of('SELECT md5(name) FROM t').isRead, true);
-  assert.equal(of('SELECT md6(name) FROM t').isRead, false);
+  assert.notEqual(of('SELECT md5(name) FROM t'), of('SELECT md6(name) FROM t'));
   assert.notEqual(of('SELECT a FROM t1'), of('SELECT a FROM t2'));
 });
 
 test('a statement is seen behind whatever stands before it, but not in a literal', () => {
-  assert.equal(of(`SELECT 1; SET work_mem = '7MB'`).isRead, false);
-  assert.equal(of(`SELECT 'set x = 1' AS text`).isRead, true);
-});
-
-test('a text of which only the beginning is looked at is not sent again', () => {
-  const long = (character: string, count: number): string => `SELECT '${character.repeat(count)}'`;
-  assert.equal(of(long('x', 10_000)).isRead, true);
-  assert.equal(of(long('x', 20_000)).isRead, false);
-  assert.equal(of(long('é', 10_000)).isRead, false);
+  assert.equal(of('SELECT 1; COMMIT').endsTransaction, true);
+  assert.equal(of(`SELECT '; COMMIT' AS text`).endsTransaction, false);
 });
 
 test('a comment ends where Postgres ends it', () => {
-  assert.equal(of('SELECT 1 -- one\r; INSERT INTO t VALUES (1)').isRead, false);
-  assert.equal(of('SELECT 1 -- one; INSERT INTO t VALUES (1)').isRead, true);
+  assert.equal(of('SELECT 1 -- one\r; INSERT INTO t VALUES (1)').writes, true);
+  assert.equal(of('SELECT 1 -- one; INSERT INTO t VALUES (1)').writes, false);
 });
 
 test('what surely writes is told from what reads, whatever stands around it', () => {

@@ -1,12 +1,10 @@
-/** What a statement's text says about where it can run, and whether it can be sent again. It is a cheap scan. */
+/** What a statement's text says about where and when to send it. It is a cheap scan. */
 
 export interface StatementTraits {
   /** Can end a transaction block that is there already. */
   readonly endsTransaction: boolean;
   /** Obviously needs the primary, so the attempt on a replica can be saved. Postgres decides for all other statements. */
   readonly writes: boolean;
-  /** Can be sent again when nobody knows whether it was executed. */
-  readonly isRead: boolean;
   /** Contains a DEALLOCATE, so later messages may not find their statement. */
   readonly deallocates: boolean;
   /** May say something about things of the pool's own (own-commands.ts). */
@@ -27,9 +25,6 @@ const READ = /^\(*\s*(?:select|values|table|show)\b/i;
 const WRITE =
   /^(?:insert|update|delete|merge|truncate|create|alter|drop|grant|revoke|comment|refresh|reindex|vacuum|analyze|cluster|repack|listen|notify)\b|^with\b.*\b(?:insert\s+into|delete\s+from|merge\s+into|update)\b|^copy\b.*\bfrom\b|^(?:begin|start|set\s+transaction)\b.*\b(?:read\s+write|serializable)\b/is;
 const LOCKING = /\bfor\s+(?:no\s+key\s+)?(?:update|share|key)\b|\binto\b/i;
-/** A name before a parenthesis, and what says that it is none of a function. */
-const CALL = /(?:\b(into|as|with|recursive|table|join|on)\s+)?(?<![\w$."])([\w$."]+)\s*\(/gi;
-const LOCAL_SET_CONFIG = /\bset_config\s*\([^()]*,\s*true\s*\)/gi;
 
 const ZERO = 0x30;
 const NINE = 0x39;
@@ -96,45 +91,7 @@ function scan(bytes: Buffer, from: number, to: number): StatementTraits {
   return {
     endsTransaction: statements.some((statement) => ENDS_TRANSACTION.test(statement)),
     writes: statements.some((statement) => WRITE.test(statement) || isLocking(statement)),
-    isRead:
-      isWhole &&
-      statements.length > 0 &&
-      statements.every((statement) => READ.test(statement) && !isLocking(statement) && callsOnlyHarmless(statement)),
     deallocates: statements.some((statement) => DEALLOCATE.test(statement)),
     concernsPool: isWhole && CONCERNS_POOL.test(text),
   };
 }
-
-function callsOnlyHarmless(statement: string): boolean {
-  const calling = statement.includes('set_config') ? statement.replace(LOCAL_SET_CONFIG, '') : statement;
-  for (const [, before, name = ''] of calling.matchAll(CALL)) {
-    if (before !== undefined && before.toLowerCase() !== 'on') continue;
-    if (!HARMLESS.has(name.toLowerCase().replace(/^pg_catalog\./, ''))) return false;
-  }
-  return true;
-}
-
-/** Functions of Postgres that are safe to call again after a lost connection, and words that may stand before a parenthesis. */
-const HARMLESS = new Set(
-  `select values in any all some exists and or not where from then else when case by having union except intersect set returning distinct filter over within group
-  materialized using conflict row rows array between like ilike is interval numeric decimal varchar char bit timestamp timestamptz time timetz lateral only rollup cube sets
-  limit offset partition order key do nothing default check constraint unique references index include begin end copy explain analyze vacuum
-  count sum avg min max coalesce nullif greatest least now clock_timestamp statement_timestamp transaction_timestamp timeofday age date_trunc date_part date_bin extract
-  make_date make_interval make_timestamp make_timestamptz to_char to_date to_number to_timestamp lower upper length char_length octet_length trim btrim ltrim rtrim
-  substring substr position strpos replace translate left right lpad rpad repeat reverse split_part concat concat_ws format initcap md5 sha256 encode decode
-  string_agg array_agg json_agg jsonb_agg json_object_agg jsonb_object_agg json_build_object jsonb_build_object json_build_array jsonb_build_array to_json to_jsonb
-  row_to_json json_strip_nulls jsonb_strip_nulls jsonb_set jsonb_insert json_array_elements jsonb_array_elements json_array_elements_text jsonb_array_elements_text
-  json_each jsonb_each json_each_text jsonb_each_text jsonb_path_query jsonb_path_exists json_to_recordset jsonb_to_recordset json_to_record jsonb_to_record
-  json_typeof jsonb_typeof json_array_length jsonb_array_length jsonb_pretty json_extract_path json_extract_path_text jsonb_extract_path jsonb_extract_path_text
-  jsonb_object_keys json_object_keys unnest array_length array_position array_remove array_append array_prepend array_cat array_to_string string_to_array cardinality
-  generate_series abs ceil ceiling floor round trunc mod power sqrt sign random gen_random_uuid uuidv7 uuid_generate_v4 bool_and bool_or every
-  row_number rank dense_rank percent_rank cume_dist ntile lag lead first_value last_value nth_value percentile_cont percentile_disc mode stddev variance corr
-  regexp_replace regexp_match regexp_matches regexp_split_to_table regexp_split_to_array cast overlay grouping
-  nextval currval lastval setval pg_advisory_xact_lock pg_try_advisory_xact_lock pg_advisory_xact_lock_shared pg_try_advisory_xact_lock_shared pg_sleep pg_notify
-  to_tsvector to_tsquery plainto_tsquery websearch_to_tsquery phraseto_tsquery ts_rank ts_rank_cd ts_headline setweight similarity unaccent
-  current_setting version current_database current_schema current_schemas pg_backend_pid pg_typeof format_type pg_get_expr pg_get_constraintdef pg_get_indexdef
-  pg_get_serial_sequence pg_table_is_visible pg_get_userbyid obj_description col_description pg_size_pretty pg_total_relation_size pg_relation_size pg_database_size
-  has_table_privilege has_schema_privilege to_regclass quote_ident quote_literal txid_current pg_current_xact_id pg_is_in_recovery`.split(
-    /\s+/,
-  ),
-);

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { encodeErrorResponse } from '../../postgres/wire.ts';
 import type { MessageCutter } from '../pool/message-cutter.ts';
-import { FROM_SERVER } from '../pool/messages.ts';
+import { encodeQuery, FROM_SERVER } from '../pool/messages.ts';
 import type { ServerSource } from '../pool/server-source.ts';
 import { REPORT } from '../pool/session/channel.ts';
 import { NEW_SESSION } from '../pool/session/session-state.ts';
@@ -28,4 +28,18 @@ test('a shard that stops right after it has refused a transaction counts as a lo
   await nextTurn();
   link.serverLost();
   await entering;
+});
+
+test('only the reply to an entry makes the router send a statement again', async () => {
+  const ignore = (): void => {};
+  const server = { isQuiet: false, restore: ignore, sendQuery: ignore, flush: ignore, takeBack: ignore };
+  const source = { acquire: () => server } as unknown as ServerSource;
+  const link = new Link('s2', false, {} as LinkOwner, () => Promise.resolve(source));
+  await link.acquire(NEW_SESSION);
+
+  const forwarding = link.forward([encodeQuery('CALL pay()')], { receive: ignore });
+  link.reported(REPORT.position, Buffer.alloc(8));
+  server.isQuiet = true;
+  link.responded();
+  assert.equal(await forwarding, true);
 });

@@ -301,6 +301,8 @@ export class Link implements Borrower, Served {
       this.#owner.schemaChanged(this).then(answer, () => answer(false));
       return;
     }
+    // A reply to forwarded messages makes the router send them again, so no other report may count as one.
+    if (kind !== REPORT.entered && kind !== REPORT.clock) return;
     this.#reply = Buffer.from(payload);
     // The shim discards the messages that were sent ahead of its reply.
     if (server?.isQuiet === false) server.takeBack(encodeForShim(REPORT.resume));

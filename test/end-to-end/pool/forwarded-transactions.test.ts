@@ -312,3 +312,14 @@ test('a commit that a function has made asynchronous is visible to the next read
     }
   });
 });
+
+test('a statement that has contacted another server is not executed again on the primary', async () => {
+  await platform.psql('CREATE EXTENSION dblink; CREATE TABLE calls (n int)');
+  const call = `dblink_exec('${platform.connectionString}', 'INSERT INTO calls VALUES (1)')`;
+  await withClient(async (client) => {
+    await client.query('BEGIN READ WRITE; COMMIT'); // The next read waits for the extension.
+    await assert.rejects(client.query(`SELECT ${call}, mark()`), { code: '25006', hint: /another server|dblink/ });
+  });
+  assert.equal(await platform.psql('SELECT count(*) FROM calls'), '1');
+  await withClient(async (client) => assert.equal(await outcome(client, ['SELECT mark()']), 'done, 1 written'));
+});

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
-import { kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 describe('pooled clients', () => {
   let platform: TestPlatform;
@@ -30,27 +30,19 @@ describe('pooled clients', () => {
     await Promise.all(clients.map((client) => client.end()));
   });
 
-  test('hear of a compute that is killed only if it was in their transaction, or may have written', async () => {
+  test('hear of a compute that is killed only if it was in their transaction, or may have begun their statement', async () => {
     const readers = await Promise.all(Array.from({ length: 10 }, () => platform.connect(uri)));
     const writer = await platform.connect(uri);
     const [idle, inTransaction] = [await platform.connect(uri), await platform.connect(uri)];
     await writer.query('CREATE TABLE written (n int PRIMARY KEY)');
     let isOver = false;
-    const reading = Promise.all(
-      readers.map(async (reader) => {
-        for (let count = 0; !isOver; count++) {
-          const text = count % 2 === 0 ? 'SELECT count(*) FROM written' : { name: 'w', text: 'TABLE written LIMIT 1' };
-          await reader.query(text);
-        }
-      }),
-    );
-    const writing = (async () => {
-      let client: Client = writer;
+    /** Resolves to the number of sessions that were lost. */
+    const repeat = async (first: Client, work: (client: Client, n: number) => Promise<unknown>): Promise<number> => {
+      let client = first;
       let errors = 0;
       for (let n = 0; !isOver; n++) {
         try {
-          await client.query('INSERT INTO written VALUES ($1) ON CONFLICT DO NOTHING', [n--]);
-          n++;
+          await work(client, n);
         } catch (error) {
           assert.match(String((error as { code?: string }).code), /^(08006|57P01|57P02)$/, String(error));
           errors++;
@@ -59,18 +51,26 @@ describe('pooled clients', () => {
       }
       await client.end();
       return errors;
-    })();
+    };
+    const read = (client: Client, n: number): Promise<unknown> =>
+      client.query(n % 2 === 0 ? 'SELECT count(*) FROM written' : { name: 'w', text: 'TABLE written LIMIT 1' });
+    const reading = Promise.all(readers.map((reader) => repeat(reader, read)));
+    const writing = repeat(writer, (client, n) =>
+      client.query('INSERT INTO written VALUES ($1) ON CONFLICT DO NOTHING', [n]),
+    );
     for (let round = 0; round < 3; round++) {
       await inTransaction.query('BEGIN').catch(() => {});
       await new Promise((resolve) => setTimeout(resolve, 300));
+      const backends = (await idle.query<{ pid: number }>('SELECT pid FROM pg_stat_activity')).rows;
+      const killed = [...platform.postmasters(), ...backends];
       for (const { pid } of platform.postmasters()) kill(pid);
-      await waitUntil(() => platform.postmasters().length === 0, 'Postgres is gone');
+      await waitUntil(() => killed.every(({ pid }) => !isAlive(pid)), 'Postgres is gone');
       assert.equal((await idle.query('SELECT 1 AS n')).rowCount, 1);
     }
     isOver = true;
     await reading;
     assert((await writing) <= 3);
     await assert.rejects(inTransaction.query('SELECT 1'));
-    await Promise.all([...readers, idle].map((client) => client.end()));
+    await idle.end();
   });
 });

@@ -250,6 +250,7 @@ FUNCTION(void, get_share_path, (const char *exec_path, char *result))
 
 VARIABLE(Port *, MyProcPort)
 VARIABLE(const PQcommMethods *, PqCommMethods)
+FUNCTION(bool, pq_is_reading_msg, (void))
 VARIABLE(char *, Unix_socket_directories)
 VARIABLE(int, PostPortNumber)
 VARIABLE(bool, ClientAuthInProgress)

@@ -104,6 +104,7 @@ EXPORT int connect(int fd, const struct sockaddr *address, socklen_t length)
 			return -1;
 		}
 	}
+	forward_note_socket_use(fd);
 	return outgoing_connect(fd, address, length);
 }
 

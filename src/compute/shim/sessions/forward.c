@@ -10,7 +10,8 @@
  *
  * Reports (channel.c):
  *
- *   REFUSED   before the ErrorResponse of a refusal; empty
+ *   REFUSED   before the ErrorResponse of a refusal: u8, 1 if the backend has contacted another server since its last
+ *             ReadyForQuery. No rollback undoes that, so the statement must not run again.
  *   BEGUN     on a standby, before ReadyForQuery in a transaction: its statements, each ending in a zero byte, in the
  *             client's encoding; empty if it is not movable
  *   POSITION  before ReadyForQuery outside a transaction: u64 LSN, little-endian. On a primary, everything that the
@@ -47,6 +48,7 @@ static struct {
 } refusal;
 /* The error that Postgres raises next is a refusal. */
 static bool expects_refusal;
+static bool has_outside_effects;
 
 /*
  * A standby makes every transaction read-only, so Postgres does not record whether the user asked for that. The mode is
@@ -266,7 +268,7 @@ void forward_before_message(char type, const char *body)
 		return;
 	if (type == 'E') {
 		if (refusal.code != 0)
-			channel_send(REFUSED, NULL, 0);
+			channel_send(REFUSED, &has_outside_effects, 1);
 		refusal.code = 0;
 		is_setting = false;
 		chained = (struct transaction){0};
@@ -280,9 +282,17 @@ void forward_before_message(char type, const char *body)
 	} else if (type == 'Z' && is_standby) {
 		report_begun(body[0] == 'E');
 	}
+	if (type == 'Z')
+		has_outside_effects = false;
 	/* Postgres empties this stack after each error. */
 	if (type == 'Z' && is_standby)
 		error_context_stack = &callback;
+}
+
+void forward_note_socket_use(int fd)
+{
+	if (is_standby && fd != MyProcPort->sock)
+		has_outside_effects = true;
 }
 
 bool forward_is_open(void) { return is_forwarding; }

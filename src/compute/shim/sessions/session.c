@@ -16,6 +16,9 @@
  * If anything fails, the backend exits without executing what follows.
  *
  * RESTORE_SETTINGS is the same for a pinned client that has changed its settings on another shard. All other state stays.
+ *
+ * ENDS_IDLE precedes the error of a backend that exits while it waits for input outside a transaction. It proves that
+ * Postgres has executed nothing since its last ReadyForQuery, so the pool can send the unanswered messages elsewhere.
  */
 #include <string.h>
 
@@ -159,9 +162,20 @@ void session_open(void)
 	forward_open();
 }
 
+/* Postgres responds to each message that it executes before it reads the next. Any error during a read is fatal. */
+static void report_idle_end(char type, const char *body)
+{
+	static bool is_idle = true;
+	if (type == 'E' && is_idle && pq_is_reading_msg())
+		channel_send(ENDS_IDLE, NULL, 0);
+	if (type != 'N' && type != 'A' && type != 'S')
+		is_idle = type == 'Z' && body[0] == 'I';
+}
+
 void session_before_message(char type, const char *body)
 {
 	static bool is_parsing_locally;
+	report_idle_end(type, body);
 	shard_before_message(type, body);
 	/* CommandComplete tells the pool early. ParseComplete covers whatever sends no CommandComplete. */
 	if ((type == 'C' || type == '1') && settings_affect_parsing() && !is_parsing_locally) {

@@ -15,6 +15,7 @@
 #define LIST_STATEMENTS 'L'
 #define DEALLOCATE 'X'
 #define RESTORE_SETTINGS 'G'
+#define ENDS_IDLE 'I'
 
 /* The pool stores at most this much of a client's settings, and of its sequence state. More pins the client. */
 #define CARRIED_BYTES_MAX (64 * 1024)

@@ -84,6 +84,7 @@ EXPORT ssize_t send(int fd, const void *bytes, size_t length, int flags)
 	ready();
 	if (subscriber_settle() != 0)
 		return -1;
+	forward_note_socket_use(fd);
 	if (handover_is_sent(fd, length))
 		return 1;
 	if (!is_physical_walsender())

@@ -14,6 +14,8 @@ export const REPORT = {
   settings: 0x53, // S
   sequences: 0x51, // Q
   pins: 0x50, // P
+  /** The backend is exiting, and has executed nothing since its last ReadyForQuery. */
+  endsIdle: 0x49, // I
   /** The transaction has changed a setting that affects parsing. */
   parsedLocally: 0x54, // T
   /** DEALLOCATE ALL or DISCARD ALL has run, possibly inside a function. */
