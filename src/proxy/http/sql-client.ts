@@ -31,8 +31,8 @@ const MESSAGE_BYTES_MAX = 0x7fff_ffff;
 const NOT_SUPPORTED = '0A000';
 
 /**
- * Resolves with the JSON of the answer, of `maxBytes` at most; rejects with a SqlError. The session has ended then. When `signal` is aborted, and when more comes
- * than may be answered, the statement that runs is cancelled.
+ * Resolves with the JSON of the response, of at most `maxBytes`, or rejects with a SqlError. The session has ended
+ * then. The running statement is canceled if `signal` is aborted, or if the response becomes too large.
  */
 export async function runSql(
   session: SqlSession,

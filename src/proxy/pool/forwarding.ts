@@ -139,7 +139,9 @@ export function withHint(message: Buffer, pins: readonly Pin[]): Buffer {
 }
 
 const HINT =
-  'A write cannot be forwarded after its transaction has read from the read replica, after part of the result was sent, after the statement has contacted another server, or from a function call larger than 64 kB. Start the transaction with BEGIN READ WRITE to run all of it on the read-write endpoint.';
+  'A write cannot be forwarded after its transaction has read from the read replica, after part of the result was ' +
+  'sent, after the statement has contacted another server, or from a function call larger than 64 kB. Start the ' +
+  'transaction with BEGIN READ WRITE to run all of it on the read-write endpoint.';
 
 function decodeBegun(payload: Buffer): Buffer[] | undefined {
   const queries: Buffer[] = [];

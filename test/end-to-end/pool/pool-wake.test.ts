@@ -30,7 +30,7 @@ describe('pooled clients', () => {
     await Promise.all(clients.map((client) => client.end()));
   });
 
-  test('hear of a compute that is killed only if it was in their transaction, or may have begun their statement', async () => {
+  test('hear of a compute that is killed only if they were in a transaction or a statement', async () => {
     const readers = await Promise.all(Array.from({ length: 10 }, () => platform.connect(uri)));
     const writer = await platform.connect(uri);
     const [idle, inTransaction] = [await platform.connect(uri), await platform.connect(uri)];

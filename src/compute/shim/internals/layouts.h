@@ -127,6 +127,8 @@ CONSTANT(PROVOLATILE_IMMUTABLE, 'i')
 CONSTANT(RELKIND_RELATION, 'r')
 CONSTANT(RELKIND_MATVIEW, 'm')
 CONSTANT(RELKIND_PARTITIONED_TABLE, 'p')
+/* The system cache of constraints. */
+CONSTANT(CONSTROID, 19)
 
 CONSTANT(ACL_EXECUTE, 1 << 7)
 CONSTANT(ACL_CREATE, 1 << 9)
@@ -249,6 +251,13 @@ CONSTANT(PROCESS_UTILITY_QUERY_NONATOMIC, 2)
 CONSTANT(LOGSTMT_DDL, 1)
 CALLBACK(void, ProcessUtility_hook_type, (void *planned, const char *query, bool read_only, int context,
                                           void *parameters, void *environment, void *receiver, void *completion))
+
+CALLBACK(void, post_parse_analyze_hook_type, (void *parser, void *query, void *jumble))
+/* Before 19, the planner has no fifth parameter. The shim only passes that argument on, and the callee ignores it. */
+BEFORE(19, ASSUME(__builtin_types_compatible_p(planner_hook_type,
+                                               PlannedStmt *(*)(Query *, const char *, int, ParamListInfo))))
+SINCE(19, CALLBACK(void *, planner_hook_type, (void *query, const char *text, int options, void *parameters,
+                                               void *explain)))
 
 CONSTANT(CMD_SELECT, 1)
 CONSTANT(CMD_DELETE, 4)
@@ -419,6 +428,11 @@ VARYING(GUC_SUPERUSER_ONLY, BY_MAJOR(0x100, 0x400, 0x400, 0x400, 0x400))
 CALLBACK(bool, GucBoolCheckHook, (bool *value, void **extra, int source))
 CALLBACK(bool, GucRealCheckHook, (double *value, void **extra, int source))
 
+CONSTANT(GUC_SAVE, 0)
+STRUCT(GucStack,
+	FIELD(void *, prev)
+	FIELD(int, nest_level)
+	FIELD(int, state))
 STRUCT(config_generic,
 	FIELD(const char *, name)
 	FIELD(int, context)
@@ -452,6 +466,7 @@ UNCHECKED(STRUCT(GUCHashEntry,
 /* Results of GetBackendTypeDesc. */
 PRIVATE_NAME(BACKGROUND_WORKER, "background worker")
 PRIVATE_NAME(WAL_RECEIVER, "walreceiver")
+VARYING(IDLE_SESSION_TIMEOUT, BY_MAJOR(8, 8, 9, 9, 9))
 CALLBACK(void, shmem_startup_hook_type, (void))
 CALLBACK(void, pg_on_exit_callback, (int code, Datum argument))
 /* The fence of a shard has a slot for each backend (shard.c). */

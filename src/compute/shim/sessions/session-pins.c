@@ -28,19 +28,21 @@ static const char *const reasons[PIN_COUNT] = {
     [PIN_SEQUENCES] = "sequence values",
     [PIN_LOAD] = "LOAD",
     [PIN_LIBRARY] = library_reason,
+    [PIN_ISN] = "the weak mode of isn",
     [PIN_SLOTS] = "temporary replication slots",
     [PIN_ORIGIN] = "a replication origin",
     [PIN_BACKUP] = "a backup in progress",
 };
 /* Prefixes of libraries that keep variables or connections for the session. "pl" stands for procedural languages. */
-static const char *const stateful_libraries[] = {"pl", "dblink", "orafce", "pg_variables", "pg_session_jwt", "pgtt", "session_variable", "set_user"};
+static const char *const stateful_libraries[] = {"pl", "dblink", "hypopg", "orafce", "pg_variables", "pg_session_jwt",
+                                                 "pgtt", "session_variable", "set_user"};
 
 static unsigned pins, reported_pins;
 /* The pins that must be checked again. */
 static unsigned stale;
 static void *locks, *portals;
 static size_t libraries_size;
-static PGFunction disconnect_foreign_servers;
+static PGFunction disconnect_foreign_servers, read_isn_mode;
 static ProcessUtility_hook_type next_utility;
 static object_access_hook_type next_access;
 static struct {
@@ -107,6 +109,9 @@ static void check_libraries(void)
 		const char *slash = strrchr(path, '/'), *name = slash == NULL ? path : slash + 1;
 		if (starts_with(name, "postgres_fdw."))
 			disconnect_foreign_servers = load_external_function(path, "postgres_fdw_disconnect_all", false, NULL);
+		/* From 18 on, the mode is a setting. */
+		if (starts_with(name, "isn.") && server_major() < 18)
+			read_isn_mode = load_external_function(path, "weak_input_status", false, NULL);
 		for (size_t i = 0; i < sizeof stateful_libraries / sizeof *stateful_libraries; i++) {
 			if (!starts_with(name, stateful_libraries[i]) || starts_with(name, "plpgsql"))
 				continue;
@@ -117,6 +122,8 @@ static void check_libraries(void)
 	pfree(paths);
 }
 
+static bool is_isn_weak(void) { return read_isn_mode != NULL && DirectFunctionCall1Coll(read_isn_mode, 0, 0) != 0; }
+
 static void check(void)
 {
 	/* Outside a transaction, only session-level locks and held cursors remain. */
@@ -125,6 +132,7 @@ static void check(void)
 	pins_set(PIN_ORIGIN, (server_major() >= 19 ? replorigin_xact_state.origin : replorigin_session_origin) != 0);
 	pins_set(PIN_BACKUP, get_backup_status() != 0);
 	check_libraries();
+	pins_set(PIN_ISN, is_isn_weak());
 	Oid schema, toast_schema;
 	GetTempNamespaceState(&schema, &toast_schema);
 	if (schema != 0 || NLocBuffer != 0)
@@ -142,12 +150,13 @@ static void check(void)
 	stale = 0;
 }
 
-void pins_report(void)
+bool pins_report(void)
 {
 	static struct bytes report;
 	check();
+	bool is_pinned = (pins & ~RETIRED) != 0;
 	if (pins == reported_pins)
-		return;
+		return is_pinned;
 	reported_pins = pins;
 	char is_retired = (pins & RETIRED) != 0;
 	report.length = 0;
@@ -156,12 +165,13 @@ void pins_report(void)
 		if (pins & BIT(pin))
 			bytes_add(&report, reasons[pin], strlen(reasons[pin]) + 1);
 	channel_send(PINS, report.data, report.length);
+	return is_pinned;
 }
 
 bool pins_may_have_changed(void)
 {
 	return pins != reported_pins || stale != 0 || hash_get_num_entries(locks) > 0 || hash_get_num_entries(portals) > 0 ||
-	       get_backup_status() != 0 || EstimateLibraryStateSpace() != libraries_size;
+	       get_backup_status() != 0 || EstimateLibraryStateSpace() != libraries_size || is_isn_weak();
 }
 
 bool pins_clear(void)

@@ -29,24 +29,21 @@ enum entry_kind { DEFINED, PLACEHOLDER, NAME_ONLY };
 
 /* These describe one transaction, or are handled as a pin. */
 static const char *const not_carried_names[] = {"seed", "transaction_isolation", "transaction_read_only", "transaction_deferrable"};
-/* These decide what a statement means. Postgres parses a cached statement again only if the first one changes. */
+/* These decide what a statement means. */
 static const char *const parsing_names[] = {"search_path", "TimeZone", "timezone_abbreviations", "DateStyle", "IntervalStyle", "lc_monetary",
                                             "client_encoding", "standard_conforming_strings", "backslash_quote", "array_nulls",
                                             "transform_null_equals", "xmloption"};
+/* Clients often differ in these, and Postgres keeps none of them in a plan. It may keep any other setting. */
+static const char *const unplanned_names[] = {
+    "application_name", "client_min_messages", "default_transaction_deferrable", "default_transaction_isolation",
+    "default_transaction_read_only", "idle_in_transaction_session_timeout", "idle_session_timeout", "lock_timeout",
+    "role", "session_authorization", "statement_timeout", "synchronous_commit", "transaction_timeout"};
 #define COUNT(array) (sizeof(array) / sizeof *(array))
 static config_generic *not_carried[COUNT(not_carried_names)], *parsing[COUNT(parsing_names)];
+static config_generic *unplanned[COUNT(unplanned_names)], *search_path;
 
 static bool is_15;
 static GucRealCheckHook check_seed;
-/* The values of `parsing` that all cached plans were made under, unless `has_mixed_plans`. */
-static struct bytes planned_under;
-static bool has_mixed_plans;
-/* The search path that all functions were compiled under, unless `has_mixed_functions`. */
-static struct bytes compiled_under;
-static bool has_mixed_functions;
-/* The roles that functions may have been compiled under. Each can give "$user" in the search path another meaning. */
-static Oid roles[8];
-static size_t role_count;
 /* The result of collect(). */
 static struct bytes collected;
 #define COLLECTED ((config_generic **)collected.data)
@@ -78,12 +75,17 @@ static bool is_own_placeholder(const config_generic *setting)
 	return is_placeholder(setting) && setting->reset_source == PGC_S_DEFAULT;
 }
 
+static bool is_among(const config_generic *setting, config_generic *const *settings, size_t count)
+{
+	for (size_t i = 0; i < count; i++)
+		if (setting == settings[i])
+			return true;
+	return false;
+}
+
 static void add(config_generic *setting)
 {
-	for (size_t i = 0; i < COUNT(not_carried); i++)
-		if (setting == not_carried[i])
-			return;
-	if (setting->context >= PGC_SUSET)
+	if (setting->context >= PGC_SUSET && !is_among(setting, not_carried, COUNT(not_carried)))
 		bytes_add(&collected, &setting, sizeof setting);
 }
 
@@ -284,93 +286,33 @@ void settings_restore(const char *saved, size_t length)
 	commit_own_transaction();
 }
 
-static void save_parsing(struct bytes *to)
+void settings_describe(struct bytes *to, bool is_all)
 {
-	to->length = 0;
-	for (size_t i = 1; i < COUNT(parsing); i++) {
-		const char *value = GetConfigOption(parsing_names[i], false, false);
+	collect();
+	for (size_t i = 0; i < COLLECTED_COUNT; i++) {
+		const config_generic *setting = COLLECTED[i];
+		bool is_unplanned = is_placeholder(setting) || is_among(setting, unplanned, COUNT(unplanned));
+		if (setting == search_path || (is_unplanned && !is_all))
+			continue;
+		const char *value = GetConfigOption(setting->name, false, false);
+		value = value == NULL ? "" : value;
+		bytes_add(to, setting->name, strlen(setting->name) + 1);
 		bytes_add(to, value, strlen(value) + 1);
 	}
 }
 
-static const char *search_path(void) { return GetConfigOption(parsing_names[0], false, false); }
-
-static void save_search_path(void)
+const char *settings_client_search_path(void)
 {
-	const char *path = search_path();
-	compiled_under.length = 0;
-	bytes_add(&compiled_under, path, strlen(path) + 1);
-}
-
-static void note_search_path(void) { has_mixed_functions = has_mixed_functions || strcmp(compiled_under.data, search_path()) != 0; }
-
-static void note_role(void)
-{
-	Oid role = GetOuterUserId();
-	for (size_t i = 0; i < role_count; i++)
-		if (roles[i] == role)
-			return;
-	if (role_count == COUNT(roles))
-		has_mixed_functions = true;
-	else
-		roles[role_count++] = role;
-}
-
-/* Most roles have no schema of their name, so changing between them does not change the search path. */
-static bool has_role_with_schema(void)
-{
-	bool is_found = false;
-	begin_own_transaction();
-	for (size_t i = 0; i < role_count && !is_found; i++) {
-		const char *name = GetUserNameFromId(roles[i], true);
-		is_found = name == NULL || get_namespace_oid(name, true) != 0;
-	}
-	commit_own_transaction();
-	return is_found;
-}
-
-void settings_note_change(void)
-{
-	static struct bytes current;
-	note_role();
-	note_search_path();
-	if (has_mixed_plans)
-		return;
-	save_parsing(&current);
-	has_mixed_plans = !bytes_equal(&planned_under, current.data, current.length);
+	const GucStack *stack = search_path->stack;
+	return stack != NULL && stack->state == GUC_SAVE ? NULL : GetConfigOption(search_path->name, false, false);
 }
 
 bool settings_affect_parsing(void)
 {
-	note_role();
-	for (size_t i = 1; i < COUNT(parsing); i++)
-		if (parsing[i]->stack != NULL) {
-			settings_note_change();
+	for (size_t i = 0; i < COUNT(parsing); i++)
+		if (parsing[i]->stack != NULL)
 			return true;
-		}
-	if (parsing[0]->stack == NULL)
-		return false;
-	note_search_path();
-	return true;
-}
-
-void settings_discard_foreign_plans(void)
-{
-	if (role_count > 1) {
-		has_mixed_functions = has_mixed_functions || (strstr(search_path(), "$user") != NULL && has_role_with_schema());
-		role_count = 0;
-		note_role();
-	}
-	if (has_mixed_functions) {
-		functions_discard();
-		save_search_path();
-		has_mixed_functions = false;
-	}
-	if (!has_mixed_plans)
-		return;
-	ResetPlanCache();
-	save_parsing(&planned_under);
-	has_mixed_plans = false;
+	return false;
 }
 
 GucBoolCheckHook settings_replace_check(const char *name, GucBoolCheckHook check)
@@ -412,9 +354,9 @@ void settings_open(void)
 		not_carried[i] = find(not_carried_names[i]);
 	for (size_t i = 0; i < COUNT(parsing); i++)
 		parsing[i] = find(parsing_names[i]);
-	save_parsing(&planned_under);
-	save_search_path();
-	note_role();
+	for (size_t i = 0; i < COUNT(unplanned); i++)
+		unplanned[i] = find(unplanned_names[i]);
+	search_path = find("search_path");
 	GucRealCheckHook *hook = config_real_check_hook(find("seed"));
 	check_seed = *hook;
 	*hook = on_seed;

@@ -94,17 +94,26 @@ void commit_own_transaction(void)
 	CurrentMemoryContext = outer_memory;
 }
 
-/* Returns whether the part may have changed. */
-static bool report_part(char kind, bool (*save)(struct bytes *), struct bytes *known, enum pin pin)
+static void report_part(char kind, bool (*save)(struct bytes *), struct bytes *known, enum pin pin)
 {
 	bool is_carried = save(&current);
 	pins_set(pin, !is_carried);
 	if (!is_carried || bytes_equal(known, current.data, current.length))
-		return !is_carried;
+		return;
 	channel_send(kind, current.data, current.length);
 	known->length = 0;
 	bytes_add(known, current.data, current.length);
-	return true;
+}
+
+/*
+ * Postgres starts the timer of idle_session_timeout before ReadyForQuery, and stops it after the next message. That may
+ * be another client's, so the timer runs only for a pinned client. All other timers end with their transaction.
+ */
+static void stop_idle_timer(void)
+{
+	if (get_timeout_active(IDLE_SESSION_TIMEOUT()))
+		disable_timeout(IDLE_SESSION_TIMEOUT(), false);
+	IdleSessionTimeoutPending = false;
 }
 
 /* Random numbers are fetched in advance: one at a time, they would cost more than the rest of a restore. */
@@ -130,13 +139,14 @@ static void restore(const char *payload, size_t length, bool is_whole)
 	memcpy(&sent_length, payload, sizeof sent_length);
 	const char *settings = sent_length == 0 ? initial_settings.data : payload + sizeof sent_length;
 	size_t settings_length = sent_length == 0 ? initial_settings.length : sent_length;
+	if (is_whole)
+		stop_idle_timer();
 	/* The settings of a pinned client may have been too large to report. */
 	if ((is_whole && pins_clear()) || !bytes_equal(&known_settings, settings, settings_length)) {
 		settings_restore(settings, settings_length);
 		settings_save(&known_settings);
-		settings_note_change();
 	}
-	settings_discard_foreign_plans();
+	caches_change_client();
 	if (is_whole) {
 		sequences_restore(payload + sizeof sent_length + sent_length, length - sizeof sent_length - sent_length);
 		sequences_save(&known_sequences);
@@ -153,7 +163,9 @@ bool session_has_unreported_state(void)
 
 void session_open(void)
 {
+	stop_idle_timer();
 	settings_open();
+	caches_open();
 	sequences_open();
 	pins_open();
 	if (!settings_save(&initial_settings))
@@ -177,16 +189,18 @@ void session_before_message(char type, const char *body)
 	static bool is_parsing_locally;
 	report_idle_end(type, body);
 	shard_before_message(type, body);
+	caches_before_message(type);
 	/* CommandComplete tells the pool early. ParseComplete covers whatever sends no CommandComplete. */
 	if ((type == 'C' || type == '1') && settings_affect_parsing() && !is_parsing_locally) {
 		is_parsing_locally = true;
 		channel_send(PARSED_LOCALLY, NULL, 0);
 	} else if (type == 'Z' && body[0] == 'I') {
 		is_parsing_locally = false;
-		if (report_part(SETTINGS, settings_save, &known_settings, PIN_SETTINGS))
-			settings_note_change();
+		stop_idle_timer();
+		report_part(SETTINGS, settings_save, &known_settings, PIN_SETTINGS);
 		report_part(SEQUENCES, sequences_save, &known_sequences, PIN_SEQUENCES);
-		pins_report();
+		if (pins_report() && IdleSessionTimeout > 0)
+			enable_timeout_after(IDLE_SESSION_TIMEOUT(), IdleSessionTimeout);
 	}
 	forward_before_message(type, body);
 }

@@ -42,11 +42,22 @@ bool settings_save(struct bytes *to);
 void settings_restore(const char *saved, size_t length);
 /* Whether the current transaction has changed a setting that affects how statements are parsed. */
 bool settings_affect_parsing(void);
-void settings_note_change(void);
-/* Functions keep literals and types as they were read, for example in the last client's time zone or search path. */
-void settings_discard_foreign_plans(void);
+/*
+ * Appends the names and values of the session's settings, except for the search path. Unless `is_all`, it omits those
+ * that only a user's function can put into a plan.
+ */
+void settings_describe(struct bytes *to, bool is_all);
+/* Returns NULL while the SET clause of a function replaces the search path. */
+const char *settings_client_search_path(void);
 /* Replaces the check hook of a boolean setting, and returns the previous hook. */
 GucBoolCheckHook settings_replace_check(const char *name, GucBoolCheckHook check);
+
+/* --- session-caches.c --- */
+
+void caches_open(void);
+void caches_before_message(char type);
+/* Called when the settings of the next client are in place. */
+void caches_change_client(void);
 
 /* --- session-functions.c --- */
 
@@ -74,6 +85,7 @@ enum pin {
 	/* From here on, the backend cannot serve another client afterwards. */
 	PIN_LOAD,
 	PIN_LIBRARY,
+	PIN_ISN,
 	PIN_SLOTS,
 	PIN_ORIGIN,
 	PIN_BACKUP,
@@ -83,7 +95,8 @@ void pins_open(void);
 void pins_set(enum pin pin, bool is_set);
 /* The backend will serve no other client. */
 void pins_retire(void);
-void pins_report(void);
+/* Returns whether the client is pinned. */
+bool pins_report(void);
 /* Unlike pins_report(), this runs no query, so it works inside a transaction. */
 bool pins_may_have_changed(void);
 /* Releases everything that the last client left. Returns whether that client was pinned. */

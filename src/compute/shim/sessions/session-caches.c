@@ -1,0 +1,185 @@
+/*
+ * The cached plans and compiled functions of a pooled backend. They outlive a client, and keep whatever its settings
+ * meant when they were made: literals, folded constants, the types of variables, and the choices of the planner.
+ *
+ * The shim records the *conditions* under which Postgres analyzes and plans, and maintains this invariant: a client
+ * uses the caches of an earlier client only while its own conditions are the same. Otherwise the caches are discarded.
+ * After that, the client's further changes discard nothing, as on a direct connection.
+ */
+#include <string.h>
+
+#include "session.h"
+
+#define SCHEMAS_MAX 64
+
+static enum {
+	/* The caches were made by the current client, under the recorded conditions. */
+	OWN,
+	/* Some were made by earlier clients, all under the recorded conditions. */
+	INHERITED,
+	/* The current client has made them under several conditions, so no other client may use them. */
+	MIXED
+} state;
+/* The planner has replaced a call of a user's function with its result, which can depend on any setting. */
+static bool has_folded_function;
+/* After an error that a function catches, this is too high until the next ReadyForQuery. That only discards more. */
+static int planner_depth;
+
+static post_parse_analyze_hook_type next_analyze;
+static planner_hook_type next_planner;
+static object_access_hook_type next_access;
+
+/* Each of these returns false if its condition does not apply at the moment. `is_making`: a plan is being made. */
+static bool describe_settings(struct bytes *to, bool is_making)
+{
+	(void)is_making;
+	settings_describe(to, false);
+	return true;
+}
+
+static bool describe_all_settings(struct bytes *to, bool is_making)
+{
+	(void)is_making;
+	if (has_folded_function)
+		settings_describe(to, true);
+	return has_folded_function;
+}
+
+static bool describe_search_path(struct bytes *to, bool is_making)
+{
+	(void)is_making;
+	const char *path = settings_client_search_path();
+	if (path != NULL)
+		bytes_add(to, path, strlen(path));
+	return path != NULL;
+}
+
+/* The schemas also depend on the role. Postgres analyzes each statement again after they have changed. */
+static bool describe_schemas(struct bytes *to, bool is_making)
+{
+	Oid schemas[SCHEMAS_MAX];
+	if (!is_making || settings_client_search_path() == NULL)
+		return false;
+	int count = fetch_search_path_array(schemas, SCHEMAS_MAX);
+	bytes_add(to, schemas, (size_t)(count < SCHEMAS_MAX ? count : SCHEMAS_MAX) * sizeof(Oid));
+	return true;
+}
+
+static struct condition {
+	bool (*describe)(struct bytes *to, bool is_making);
+	bool is_recorded;
+	struct bytes recorded;
+} conditions[] = {{.describe = describe_settings},
+                  {.describe = describe_all_settings},
+                  {.describe = describe_search_path},
+                  {.describe = describe_schemas}};
+#define CONDITIONS_END (conditions + sizeof conditions / sizeof *conditions)
+
+/* With `is_making`, this also records the conditions that have no record yet. */
+static bool have_conditions_changed(bool is_making)
+{
+	static struct bytes current;
+	for (struct condition *condition = conditions; condition < CONDITIONS_END; condition++) {
+		current.length = 0;
+		if (!(is_making || condition->is_recorded) || !condition->describe(&current, is_making))
+			continue;
+		if (!condition->is_recorded) {
+			condition->recorded.length = 0;
+			bytes_add(&condition->recorded, current.data, current.length);
+			condition->is_recorded = true;
+		} else if (!bytes_equal(&condition->recorded, current.data, current.length)) {
+			return true;
+		}
+	}
+	return false;
+}
+
+/* This only marks entries as invalid, as concurrent DDL does, so it is safe while a statement runs. */
+static void discard(void)
+{
+	ResetPlanCache();
+	functions_discard();
+	CallSyscacheCallbacks(CONSTROID, 0); /* The type cache has the planned constraints of domains. */
+	for (struct condition *condition = conditions; condition < CONDITIONS_END; condition++)
+		condition->is_recorded = false;
+	has_folded_function = false;
+	state = OWN;
+}
+
+static void discard_if_foreign(void)
+{
+	if (state == INHERITED && have_conditions_changed(false))
+		discard();
+}
+
+static void note_making(void)
+{
+	if (state == MIXED || !IsTransactionState() || !have_conditions_changed(true))
+		return;
+	if (state == INHERITED)
+		discard();
+	/* An enclosing statement may still be making its plan under the old conditions. */
+	state = MIXED;
+}
+
+static void on_analyze(void *parser, void *query, void *jumble)
+{
+	note_making();
+	if (next_analyze != NULL)
+		next_analyze(parser, query, jumble);
+}
+
+static void *on_planner(void *query, const char *text, int options, void *parameters, void *explain)
+{
+	note_making();
+	planner_depth++;
+	void *plan = next_planner(query, text, options, parameters, explain);
+	planner_depth--;
+	return plan;
+}
+
+/* The functions of a C library are trusted to read only the settings that the library defines. */
+static bool is_in_library(Oid function)
+{
+	char *library, *symbol;
+	fmgr_symbol(function, &library, &symbol);
+	return library != NULL;
+}
+
+static void on_access(int access, Oid catalog, Oid object, int part, void *argument)
+{
+	if (next_access != NULL)
+		next_access(access, catalog, object, part, argument);
+	if (access != OAT_FUNCTION_EXECUTE || planner_depth == 0 || object < FirstNormalObjectId || has_folded_function)
+		return;
+	/* The planner also calls stable functions, but only for its estimates. */
+	has_folded_function = func_volatile(object) == PROVOLATILE_IMMUTABLE && !is_in_library(object);
+	if (has_folded_function)
+		note_making();
+}
+
+void caches_before_message(char type)
+{
+	if (type == 'C')
+		discard_if_foreign();
+	else if (type == 'Z')
+		planner_depth = 0;
+}
+
+void caches_change_client(void)
+{
+	if (state == MIXED)
+		return discard();
+	state = INHERITED;
+	discard_if_foreign();
+}
+
+void caches_open(void)
+{
+	next_analyze = post_parse_analyze_hook;
+	post_parse_analyze_hook = on_analyze;
+	next_planner = planner_hook != NULL ? planner_hook : standard_planner;
+	planner_hook = on_planner;
+	next_access = object_access_hook;
+	object_access_hook = on_access;
+}

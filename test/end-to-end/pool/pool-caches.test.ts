@@ -1,0 +1,177 @@
+/**
+ * The settings of one client reach the next neither through the caches of their backend nor through its timers. The
+ * pool has one server connection. A new direct connection is the oracle.
+ */
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { after, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { Client, escapeLiteral, type QueryConfig } from 'pg';
+import { PooledPostgres } from './pooled-postgres.ts';
+
+const pooled = await PooledPostgres.start({ fsync: 'off' }, { serverCount: 1 });
+after(async () => pooled[Symbol.asyncDispose]());
+const { postgres } = pooled;
+const admin = await postgres.connect('alice');
+await admin.query(String.raw`CREATE EXTENSION isn; CREATE ROLE fine ROLE alice;
+  GRANT SET ON PARAMETER plpgsql.variable_conflict, app.tenant TO alice;
+  SET ROLE alice; SET check_function_bodies = off;
+  CREATE TABLE prices (amount numeric(9, 0)); INSERT INTO prices VALUES (1);
+  CREATE SCHEMA fine CREATE TABLE prices (amount numeric(9, 2)); GRANT USAGE ON SCHEMA fine TO fine;
+  CREATE FUNCTION tenant() RETURNS text IMMUTABLE RETURN coalesce(current_setting('app.tenant', true), '');
+  CREATE FUNCTION who() RETURNS text IMMUTABLE RETURN current_user;
+  CREATE DOMAIN hex AS text CHECK (VALUE = decode('41', 'hex')::text)`);
+
+type Step = string | QueryConfig;
+
+async function connect(): Promise<Client> {
+  const client = new Client(pooled.connectionString());
+  client.on('error', () => {});
+  await client.connect();
+  return client;
+}
+
+/** The last value, or the code of the first error. Ends the session. */
+async function play(client: Client, steps: readonly Step[]): Promise<unknown> {
+  let last: unknown;
+  try {
+    for (const step of steps) {
+      for (const { rows } of [await client.query<Record<string, unknown>>(step)].flat())
+        last = Object.values(rows[0] ?? {}).at(-1) ?? last;
+    }
+    return last;
+  } catch (error) {
+    return `error ${(error as { code: string }).code}`;
+  } finally {
+    await client.end();
+  }
+}
+
+const playPooled = async (steps: readonly Step[]): Promise<unknown> => play(await connect(), steps);
+
+async function playDirect(steps: readonly Step[]): Promise<unknown> {
+  const client = new Client({ host: postgres.socketDir, user: 'alice', password: 'secret', port: 5432 });
+  await client.connect();
+  return play(client, steps);
+}
+
+/** A setting, a value that is not its default, and a function body that depends on it. */
+const CASES: readonly (readonly [name: string, value: string, body: string])[] = [
+  ['bytea_output', 'escape', `BEGIN RETURN decode('41ff', 'hex')::text; END`],
+  ['bytea_output', 'escape', `BEGIN RETURN 'A'::hex; EXCEPTION WHEN check_violation THEN RETURN 'rejected'; END`],
+  ['extra_float_digits', '-10', 'BEGIN RETURN (1 / 3::float8)::text; END'],
+  ['quote_all_identifiers', 'on', `BEGIN RETURN quote_ident('a'); END`],
+  ['TimeZone', 'Asia/Tokyo', `BEGIN RETURN extract(epoch FROM '1970-01-02'::timestamptz); END`],
+  ['DateStyle', 'ISO, DMY', `BEGIN RETURN '01/02/2000'::date; END`],
+  ['array_nulls', 'off', `BEGIN RETURN ('{NULL}'::text[])[1] IS NULL; END`],
+  ['standard_conforming_strings', 'off', String.raw`BEGIN RETURN length('\\'); END`],
+  [
+    'plpgsql.variable_conflict',
+    'use_variable',
+    `DECLARE amount int = 7; BEGIN RETURN (SELECT amount FROM prices);
+      EXCEPTION WHEN ambiguous_column THEN RETURN 'ambiguous'; END`,
+  ],
+  ['search_path', 'fine', 'DECLARE amount prices.amount%TYPE = 1.25; BEGIN RETURN amount; END'],
+  ['role', 'fine', 'DECLARE amount prices.amount%TYPE = 1.25; BEGIN RETURN amount; END'],
+  ['role', 'fine', 'BEGIN RETURN public.who(); END'],
+  ['app.tenant', 'seven', 'BEGIN RETURN tenant(); END'],
+];
+
+for (const [index, [name, value, body]] of CASES.entries()) {
+  // Postgres 19 cannot turn it off.
+  const skip = name === 'standard_conforming_strings' && postgres.installation.pgVersion >= 19;
+  test(`a function does not keep the ${name} of another client (case ${index})`, { skip }, async () => {
+    const call = `public.case_${index}()`;
+    const assignment = `${name} = '${value}'`;
+    await admin.query(`CREATE FUNCTION ${call} RETURNS text LANGUAGE plpgsql AS ${escapeLiteral(body)}`);
+    const ways: Step[][] = [
+      [`SET ${assignment}`, `SELECT ${call}`],
+      [`SET ${assignment}`, { name: 'prepared', text: `SELECT ${call}` }],
+      [`BEGIN; SET LOCAL ${assignment}; SELECT ${call}; ROLLBACK`],
+      [`SELECT set_config('${name}', '${value}', false)`, `SELECT ${call}`, 'DISCARD ALL'],
+      [
+        `DO $$ BEGIN SET LOCAL ${assignment}; PERFORM set_config('app.result', ${call}, false); END $$`,
+        'SHOW app.result',
+      ],
+    ];
+    // A function's own search path is the same for all clients.
+    if (name !== 'search_path') {
+      await admin.query(`CREATE FUNCTION with_${index}() RETURNS text SET ${assignment} RETURN ${call}`);
+      ways.push([`SELECT with_${index}()`]);
+    }
+    const plain = [{ name: 'prepared', text: `SELECT ${call}` }];
+    const [expectedPlain, expected] = [await playDirect(plain), await playDirect(ways[0]!)];
+    assert.notEqual(expected, expectedPlain);
+    assert.equal(await playPooled(plain), expectedPlain);
+    for (const way of ways) {
+      assert.equal(await playPooled(way), expected, JSON.stringify(way));
+      assert.equal(await playPooled(plain), expectedPlain, `after ${JSON.stringify(way)}`);
+    }
+  });
+}
+
+test('a prepared statement does not keep the custom setting of another client', async () => {
+  const read = { name: 'read', text: 'SELECT tenant()' };
+  const [one, other] = [await connect(), await connect()];
+  for (let round = 0; round < 3; round++) {
+    for (const [tenant, client] of [one, other].entries()) {
+      await client.query(`BEGIN; SET LOCAL app.tenant = ${tenant}`);
+      assert.deepEqual((await client.query(read)).rows, [{ tenant: String(tenant) }]);
+      await client.query('COMMIT');
+    }
+  }
+  await Promise.all([one.end(), other.end()]);
+});
+
+test('clients share their plans if only their timeouts, names and custom settings differ', async () => {
+  // The literal shows when the plan was made.
+  await admin.query(`CREATE FUNCTION first() RETURNS timestamptz LANGUAGE plpgsql SET search_path = public
+      AS $$ BEGIN RETURN 'now'::timestamptz; END $$`);
+  const planTimes: unknown[] = [];
+  for (const n of [1, 2, 3, 4, 5, 6]) {
+    const settings = `SET app.tenant = ${n}; SET statement_timeout = '${n}h'; SET application_name = 'app${n}'`;
+    planTimes.push(await playPooled([settings, 'SELECT first()::text']));
+  }
+  // The first client may have found the plans of an earlier test.
+  assert.equal(new Set(planTimes.slice(1)).size, 1);
+});
+
+test('the weak mode of isn stays with its client', async () => {
+  const [one, other] = [await connect(), await connect()];
+  await one.query('SELECT isn_weak(true)');
+  assert.equal(await play(one, ['SELECT isn_weak()']), true);
+  assert.equal(await play(other, ['SELECT isn_weak()']), false);
+});
+
+test(`no timeout of a client ends the next client's session or statement`, async () => {
+  const { rows } = await admin.query<{ name: string }>(
+    `SELECT name FROM pg_settings WHERE name ~ 'timeout|interval' AND context = 'user' AND unit = 'ms'`,
+  );
+  assert.ok(rows.some(({ name }) => name === 'idle_session_timeout'));
+  const other = await connect();
+  for (const { name } of rows) {
+    const one = await connect();
+    await one.query(`SET ${name} = 50`).catch(() => {}); // On a slow machine, it can expire at once.
+    await other.query('BEGIN; SELECT pg_sleep(0.1)');
+    await sleep(100);
+    assert.equal((await other.query('COMMIT')).command, 'COMMIT', name);
+    await one.end();
+  }
+  await other.end();
+});
+
+test('idle_session_timeout does not end a backend that other clients can use', async () => {
+  const [one, other] = [await connect(), await connect()];
+  const { rows } = await other.query('SELECT pg_backend_pid()');
+  await one.query('SET idle_session_timeout = 1');
+  await sleep(200);
+  assert.deepEqual((await other.query('SELECT pg_backend_pid()')).rows, rows);
+  await Promise.all([one.end(), other.end()]);
+});
+
+test('idle_session_timeout ends the session of a pinned client', async () => {
+  const client = await connect();
+  const ended = once(client, 'error');
+  await client.query('SET idle_session_timeout = 100; SELECT pg_advisory_lock(1)');
+  assert.equal(((await ended) as { code: string }[])[0]!.code, '57P05');
+});
