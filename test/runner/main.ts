@@ -6,14 +6,16 @@ import { join } from 'node:path';
 import { run } from 'node:test';
 import { parseArgs } from 'node:util';
 import { forEachLimited } from '../../src/base/all-done.ts';
+import { provideInstallation } from '../../src/compute/process/installation.ts';
 import { buildShim } from '../../src/compute/shim/build.ts';
+import { PG_VERSIONS } from '../../src/postgres/version.ts';
 import { writeBatches } from './batch.ts';
 import { cleanCommit, saveTestedCommit, TESTED_COMMIT_FILE } from './changes.ts';
 import { readDurations, saveDurations } from './durations.ts';
 import { type Job, nameOf, planRun } from './plan.ts';
 import { Report } from './report.ts';
 import { scratchParent } from './scratch.ts';
-import { TIERS, tierOf } from './tiers.ts';
+import { type Tier, TIERS, tierOf } from './tiers.ts';
 
 const USAGE = `Usage: npm test -- [OPTION]... [AREA]...
 Runs the quick suite, or all test files whose path contains an AREA.
@@ -73,7 +75,7 @@ function parseOrExit() {
 
 /** True if all of them pass. */
 async function runTests(jobs: readonly Job[]): Promise<boolean> {
-  const scratch = await prepare(jobs.some(({ file }) => tierOf(file) === 'end-to-end'));
+  const scratch = await prepare(new Set(jobs.map(({ file }) => tierOf(file))));
   const {
     unit = [],
     together = [],
@@ -100,7 +102,7 @@ async function runTests(jobs: readonly Job[]): Promise<boolean> {
 }
 
 /** Sets up what the processes of the tests inherit, and returns their temporary directory. */
-async function prepare(needsPackage: boolean): Promise<string> {
+async function prepare(tiers: ReadonlySet<Tier>): Promise<string> {
   // `strata scrub` lowers its own priority, and would get almost no CPU beside other tests with a higher one.
   setPriority(constants.priority.PRIORITY_LOW);
   const scratch = mkdtempSync(join(scratchParent(), 'strata-'));
@@ -109,7 +111,11 @@ async function prepare(needsPackage: boolean): Promise<string> {
   process.once('SIGINT', () => process.exit(130)); // The default action would skip the line above.
   process.env['STRATA_TEST_SCRATCH'] = scratch;
   process.env['STRATA_TEST_SEED'] ??= '1';
-  if (needsPackage) {
+  if (tiers.has('integration') || tiers.has('end-to-end')) {
+    // On a new machine, each of the first files would download them.
+    await Promise.all(PG_VERSIONS.map((pgVersion) => provideInstallation({ pgVersion }, console.error)));
+  }
+  if (tiers.has('end-to-end')) {
     // After a change to the shim, several platforms would compile it at once, and miss their deadline for starting.
     await buildShim(scratch);
     // The package starts faster than the sources.

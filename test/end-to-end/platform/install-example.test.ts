@@ -7,13 +7,13 @@ import { runDirectoryOf } from '../../../src/platform/host/platform-directory.ts
 import { newMachine, run } from './new-machine.ts';
 
 const { folder, clone, env, pack } = await newMachine();
+const tarball = await pack();
 
 describe('on a machine with Node, npm, git and a C compiler', () => {
   test('the testing example runs on the package, type-checks, and reports the rows of failed tests', async (t) => {
     const cwd = join(folder, 'project');
     const dataDir = join(cwd, 'node_modules/.cache/strata-tests');
     const npm = (...args: string[]) => run('npm', args, { cwd, env: { ...env, NO_COLOR: '1' } });
-    const tarball = await pack();
     cpSync(join(clone, 'examples/testing'), cwd, { recursive: true });
     await npm('install', '--no-audit', tarball);
     t.after(async () => {

@@ -9,10 +9,10 @@ import { newMachine, run } from './new-machine.ts';
 const NPM_12 = 'npm@12';
 
 const { folder, env, use, pack } = await newMachine();
+const tarball = await pack();
 
 describe('on a machine with Node, npm, git and a C compiler', () => {
   test('npm 12 installs the package into an empty project, and npx runs it', async () => {
-    const tarball = await pack();
     const project = join(folder, 'project');
     mkdirSync(project);
     await run('npx', ['--yes', NPM_12, 'install', tarball], { cwd: project, env });

@@ -12,6 +12,7 @@ import { after } from 'node:test';
 import { promisify } from 'node:util';
 import { Client } from 'pg';
 import { freePort } from '../../../src/base/net/free-port.ts';
+import { cachePath } from '../../harness/run-cache.ts';
 
 export const run = promisify(execFile);
 const repository = resolve(import.meta.dirname, '../../..');
@@ -37,15 +38,9 @@ export async function newMachine() {
   const folder = mkdtempSync(join(tmpdir(), 'strata-install-'));
   after(() => rmSync(folder, { recursive: true, force: true }));
   const clone = join(folder, 'clone');
-  // Without the programs of packages: npm has put this repository's in front.
-  const path = (process.env['PATH'] ?? '').split(':').filter((each) => !each.includes('node_modules'));
   const bin = join(folder, 'bin');
   mkdirSync(bin);
-  for (const program of PROGRAMS) {
-    const found = path.map((each) => join(each, program)).find((each) => existsSync(each));
-    assert(found !== undefined, `${program} is in none of ${path.join(', ')}`);
-    symlinkSync(found, join(bin, program));
-  }
+  for (const program of PROGRAMS) symlinkSync(onPath(program), join(bin, program));
   const home = join(folder, 'home');
   mkdirSync(home);
   const { stdout } = await run('npm', ['config', 'get', 'cache'], { cwd: folder });
@@ -63,12 +58,15 @@ export async function newMachine() {
   }
   return { folder, clone, env, use, pack };
 
-  /** Runs `npm pack` in the clone, with the dependencies of this repository. Returns the path of the tarball. */
+  /** The path of the tarball that `npm pack` builds in the clone. The test files of one run share it. */
   async function pack(): Promise<string> {
+    const directory = cachePath(['package']) ?? join(folder, 'package');
+    mkdirSync(directory, { recursive: true });
     symlinkSync(join(repository, 'node_modules'), join(clone, 'node_modules'));
-    await run('npm', ['pack'], { cwd: clone, env });
-    const tarball = readdirSync(clone).find((name) => name.endsWith('.tgz'))!;
-    return join(clone, tarball);
+    const script = '[ -e "$0/complete" ] || { npm pack --pack-destination "$0" && : >"$0/complete"; }';
+    await run(onPath('flock'), [directory, 'sh', '-c', script, directory], { cwd: clone, env });
+    const tarball = readdirSync(directory).find((name) => name.endsWith('.tgz'))!;
+    return join(directory, tarball);
   }
 
   /** Starts the platform with `command`, has SQL and the command line do something, and stops it. */
@@ -98,4 +96,12 @@ export async function newMachine() {
       await ended;
     }
   }
+}
+
+/** Ignores the programs of packages, which npm has put in front. */
+function onPath(program: string): string {
+  const path = (process.env['PATH'] ?? '').split(':').filter((each) => !each.includes('node_modules'));
+  const found = path.map((each) => join(each, program)).find((each) => existsSync(each));
+  assert(found !== undefined, `${program} is in none of ${path.join(', ')}`);
+  return found;
 }
