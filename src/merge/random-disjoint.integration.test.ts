@@ -1,0 +1,31 @@
+/** Random changes that touch different objects merge in any order. SQL compares the whole databases. */
+import { test } from 'node:test';
+import { apartSchema } from './testing/random-apart.test-data.ts';
+import { assertSame, assertSound, copy, inBatches, make, mergeAll, SEED } from './testing/random-merges.test-data.ts';
+
+test(`three sides that keep apart come together in any order, without a conflict (seeds from ${SEED})`, () =>
+  inBatches(apartSchema, async (schemas) => {
+    await make(['template0', 'base'], schemas, ({ base }) => base);
+    for (const [side, name] of ['a', 'b', 'c'].entries())
+      await make(['base', name], schemas, ({ changes }) => changes[side]!);
+    await make(['b', 'b_later'], schemas, ({ later }) => later);
+    await make(['base', 'expected'], schemas, ({ all }) => all);
+
+    const { counterparts } = await mergeAll(schemas, { base: 'base', theirs: 'b', ours: await copy('a', 'merged') });
+    await mergeAll(schemas, { base: 'base', theirs: 'c', ours: 'merged' });
+    // What was merged is the base of the next merge.
+    await mergeAll(
+      schemas,
+      { base: 'b', theirs: 'b_later', ours: 'merged' },
+      { isTargetOfBase: false, counterparts: { ours: [counterparts!] } },
+    );
+    await assertSame(schemas, ['merged', 'expected'], 'b, c and b again into a');
+    await assertSound('merged');
+
+    await mergeAll(schemas, { base: 'base', theirs: 'a', ours: 'c' });
+    await mergeAll(schemas, { base: 'base', theirs: 'c', ours: 'b_later' });
+    await assertSame(schemas, ['b_later', 'expected'], 'a into c, and that into b');
+    // The same changes once more, as when the first merge is no base any more.
+    await mergeAll(schemas, { base: 'base', theirs: 'a', ours: 'merged' }, { hasPartlyCome: true });
+    await assertSame(schemas, ['merged', 'expected'], 'merged twice');
+  }));
