@@ -1,7 +1,7 @@
 /** Random changes that touch different objects merge in any order. SQL compares the whole databases. */
 import { test } from 'node:test';
 import { apartSchema } from './testing/random-apart.test-data.ts';
-import { assertSame, assertSound, copy, inBatches, make, mergeAll, SEED } from './testing/random-merges.test-data.ts';
+import { assertSame, assertSound, copy, inBatches, make, mergeAll, SEED } from '../../test/harness/random-merges.ts';
 
 test(`three sides that keep apart come together in any order, without a conflict (seeds from ${SEED})`, () =>
   inBatches(apartSchema, async (schemas) => {

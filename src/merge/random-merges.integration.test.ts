@@ -11,7 +11,7 @@ import {
   mergeAll,
   mergeSettled,
   SEED,
-} from './testing/random-merges.test-data.ts';
+} from '../../test/harness/random-merges.ts';
 
 test(`two sides that do what they like come together alike in both directions, and apart again (seeds from ${SEED})`, (t) =>
   inBatches(randomSchema, async (all) => {

@@ -6,13 +6,13 @@
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before } from 'node:test';
-import { contentsOf, corruptIndexesOf, differenceOf } from '../../../test/harness/schema-contents.ts';
-import { amcheck, VanillaPostgres } from '../../../test/harness/vanilla.ts';
-import { rounds } from '../../../test/extent.ts';
-import type { MergeOutcome, RowMerge, Settlement } from '../../api/row-comparison.ts';
-import { mergeDatabases } from '../merge-databases.ts';
-import type { ApartSchema } from './random-apart.test-data.ts';
-import type { RandomSchema } from './random-schemas.test-data.ts';
+import { contentsOf, corruptIndexesOf, differenceOf } from './schema-contents.ts';
+import { amcheck, VanillaPostgres } from './vanilla.ts';
+import { rounds } from '../extent.ts';
+import type { MergeOutcome, RowMerge, Settlement } from '../../src/api/row-comparison.ts';
+import { mergeDatabases } from '../../src/merge/merge-databases.ts';
+import type { ApartSchema } from '../../src/merge/testing/random-apart.test-data.ts';
+import type { RandomSchema } from '../../src/merge/testing/random-schemas.test-data.ts';
 
 export const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 /** Of each of the two kinds. */
