@@ -34,6 +34,7 @@ const forbidden = modules.flatMap(forbiddenImports);
 const violations = [
   ...brokenLinks(root),
   ...paths.filter((path) => EMPTY_NAMES.has(basename(path))).map((path) => `src/${path}: a name that says nothing`),
+  ...paths.filter((path) => path.endsWith('.test.tsx')).map((path) => `src/${path}: the runner finds only *.test.ts`),
   ...modules.flatMap(defaultExports),
   ...forbidden,
   ...crowdedFolders(),

@@ -44,7 +44,10 @@ export const ROWS: readonly Row[] = [
   { paths: ['tools/layout.ts', 'tools/links.ts', 'tools/check-boundaries.ts', 'tools/cli-reference.ts'], tests: [] },
 
   // Files that tests read or run.
-  { paths: ['README.md', 'docs/quickstart.md', 'docs/guides/merging.md'], tests: endToEnd('platform/tour') },
+  {
+    paths: ['README.md', 'docs/quickstart.md', 'docs/guides/merging.md'],
+    tests: endToEnd('platform/tour', 'platform/slow-machine'),
+  },
   { paths: ['docs/reference/sharding.md'], tests: ['src/sharding/check'] },
   { paths: ['deploy/', 'docs/reference/helm-values.md'], tests: ['tools/chart'] },
   { paths: ['deploy/'], tests: ['src/compute/process/', ...endToEnd('platform/start', 'platform/metrics')] },
@@ -56,25 +59,32 @@ export const ROWS: readonly Row[] = [
   { paths: ['src/library/', 'tools/build-library.ts'], tests: [...endToEnd('library/'), ...PACKAGE] },
   {
     paths: ['src/merge/'],
-    tests: ['src/merge/', ...CONSOLE, ...endToEnd('merge/', 'library/', 'branches/schema', 'cluster/tools')],
+    tests: [
+      ...['src/merge/', ...CONSOLE],
+      ...endToEnd('merge/', 'library/', 'branches/schema', 'branches/upgrade', 'branches/snapshots', 'data/backup'),
+      ...endToEnd('compute/extensions', 'compute/installed-extensions', 'compute/host-resources', 'cluster/tools'),
+    ],
   },
+  // Schema-only branches and imports use it too.
+  { paths: ['src/merge/core/'], tests: endToEnd('branches/', 'data/', 'connect/neonctl') },
   {
     paths: ['src/sharding/'],
-    tests: ['src/sharding/', 'src/proxy/', ...endToEnd('shards/', 'cluster/shards')],
+    tests: ['src/sharding/', 'src/proxy/', ...endToEnd('shards/', 'cluster/', 'branches/upgrade', 'platform/doctor')],
   },
   {
     paths: ['src/pg-tools/'],
     tests: [
       ...['src/pg-tools/', 'src/merge/', ...CONSOLE],
-      ...endToEnd('data/', 'branches/', 'merge/', 'shards/', 'compute/', 'cluster/tools', 'connect/neon-clients'),
+      ...endToEnd('data/', 'branches/', 'merge/', 'shards/', 'compute/', 'cluster/tools', 'connect/neon'),
+      ...endToEnd('platform/start'),
     ],
   },
   {
     paths: ['src/proxy/'],
     tests: [
       ...['src/proxy/', ...CONSOLE],
-      ...endToEnd('connect/', 'pool/', 'shards/', 'cluster/', 'compute/', 'branches/time-travel'),
-      ...endToEnd('platform/stop', 'platform/metrics', 'platform/sql-counts', 'storage/survival'),
+      ...endToEnd('connect/', 'pool/', 'shards/', 'cluster/', 'compute/', 'branches/'),
+      ...endToEnd('platform/stop', 'platform/metrics', 'platform/sql-counts', 'platform/request-ids'),
     ],
   },
   { paths: ['src/proxy/pool/'], tests: [], onEveryMajor: OWNER_AND_POOL },

@@ -8,7 +8,10 @@ import { readFileSync, writeFileSync } from 'node:fs';
 export const TESTED_COMMIT_FILE = '.ci/tested-commit';
 
 export function readTestedCommit(): string {
-  return readFileSync(TESTED_COMMIT_FILE, 'utf8').trim();
+  const commit = readFileSync(TESTED_COMMIT_FILE, 'utf8').trim();
+  // A name such as HEAD would move with each commit, and hide its changes.
+  if (/^[0-9a-f]{40,64}$/.test(commit)) return commit;
+  throw new Error(`${TESTED_COMMIT_FILE} contains "${commit}": it must contain the full hash of a commit`);
 }
 
 export function saveTestedCommit(commit: string): void {

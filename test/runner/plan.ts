@@ -31,7 +31,8 @@ export interface Request {
 
 export function planRun(request: Request): Plan {
   const { areas, tier: tiers = [], since } = request;
-  const isFiltered = areas.length > 0 || tiers.length > 0;
+  const filter = [...tiers, ...areas].join(', ');
+  const isFiltered = filter !== '';
   const files = filterFiles(allFiles(), tiers, areas);
   if (request['save-commit']) {
     if (isFiltered) throw new Error('--save-commit runs all tests: omit the areas and tiers');
@@ -44,9 +45,10 @@ export function planRun(request: Request): Plan {
   if (!request.all && (request.changed || since !== undefined)) {
     if (since !== undefined && changedPaths(since) === undefined) throw new Error(`git has no commit "${since}"`);
     const affected = affectedSince(since ?? readTestedCommit(), files);
-    return { jobs: jobsOf(affected.files, affected.onEveryMajor), description: affected.description };
+    const description = affected.description + (isFiltered ? `, limited to ${filter}` : '');
+    return { jobs: jobsOf(affected.files, affected.onEveryMajor), description };
   }
-  if (isFiltered) return { jobs: jobsOf(files), description: [...tiers, ...areas].join(', ') };
+  if (isFiltered) return { jobs: jobsOf(files), description: filter };
   if (request.all || testsAll) return { jobs: jobsOf(files), description: 'all tests' };
   return { jobs: jobsOf(files.filter(isQuick)), description: 'the quick suite ("npm run test:all" runs all tests)' };
 }

@@ -35,7 +35,7 @@ const SLOW: readonly string[] = [
   'src/compute/shim/build',
   'src/compute/shim/internals/probe',
   'src/compute/shim/postgres',
-  'src/compute/shim/stress/stress',
+  'src/compute/shim/stress/',
   'src/compute/wal/shutdown-state',
   'src/compute/wal/wal-push',
   'src/control/on-postgres',

@@ -68,7 +68,9 @@ export class Report {
         slowest.map(([file, seconds]) => `${seconds.toFixed(1).padStart(6)} s  ${file}`),
       );
     }
-    const skipped = [...Map.groupBy(this.#skipReasons, String)];
+    const shorten = (reason: string): string =>
+      !this.#isVerbose && /^there (is|are) no /.test(reason) ? 'a program is missing: --verbose names it' : reason;
+    const skipped = [...Map.groupBy(this.#skipReasons, shorten)];
     printList('Skipped', skipped.map(([reason, { length }]) => `${`${length}`.padStart(3)}  ${reason}`).sort());
     printList('Failed', this.failures);
     const counts = `${this.#passedCount} passed, ${this.failures.length} failed, ${this.#skipReasons.length} skipped`;
