@@ -154,7 +154,9 @@ test('idle sessions of earlier logins do not use up a connection limit', async (
   await waitUntil(async () => (await sessionsOf('dave')) === 0, 'no session is left');
 });
 
-test('a login trigger runs once for each pooled client', async () => {
+const noLoginTriggers = MAJOR < 17 && 'login triggers need Postgres 17';
+
+test('a login trigger runs once for each pooled client', { skip: noLoginTriggers }, async () => {
   await admin.query('CREATE DATABASE guarded');
   assert.equal(await visit('SELECT 1', 'alice', 'guarded'), 1);
   const owner = await pooled.postgres.connect('guarded', 'postgres');
