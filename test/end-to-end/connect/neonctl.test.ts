@@ -46,6 +46,7 @@ describe('neonctl', () => {
     await assert.rejects(ask(mainUri, 'SELECT 1'), /allowed_ips/);
     await neonctl.text('ip-allow reset');
     assert.equal(await ask(mainUri, 'SELECT 1'), '1');
+    await platform.cli(['branches', 'create', 'dev', '--project', project.id]);
     const operations = await neonctl.json<{ action: string }[]>('operations list');
     assert(operations.some(({ action }) => action === 'create_branch'));
     await neonctl.text(`projects delete ${project.id}`);
