@@ -115,6 +115,8 @@ void statements_filter_view(void);
 
 void shard_receive(char kind, const char *payload);
 void shard_before_message(char type, const char *body);
+/* Raises a serialization failure if a schema change has made the statement's route wrong. */
+void shard_check_schema(void);
 
 /* --- shard-guard.c --- */
 

@@ -115,6 +115,8 @@ static bool has_home_data(void) { return is_home && allowed != ONE_KEY && allowe
 /* With a relation, `format` takes its schema and its name. */
 static void reject(const char *format, Oid relation, const char *hint)
 {
+	/* The router may have chosen the access under an earlier schema. COPY gets here without the executor's check. */
+	shard_check_schema();
 	const char *schema = get_namespace_name(get_rel_namespace(relation)), *name = get_rel_name(relation);
 	errstart(ERROR, NULL);
 	errcode(ERRCODE_FEATURE_NOT_SUPPORTED);

@@ -179,16 +179,9 @@ static bool has_schema(uint32_t id)
 	return schema != 0 && get_relname_relid(name, schema) != 0;
 }
 
-/* The statement has its locks and its snapshot. */
-static void on_executor(void *query, int flags)
+void shard_check_schema(void)
 {
 	static struct bytes answer;
-	if (!is_entered && GetUserId() != BOOTSTRAP_SUPERUSERID)
-		raise_error(FATAL, ERRCODE_FEATURE_NOT_SUPPORTED,
-		            "the database has been sharded since this session began: connect again");
-	if (has_old_snapshot)
-		raise_error(ERROR, ERRCODE_T_R_SERIALIZATION_FAILURE,
-		            "could not serialize access because the rows have moved to another shard");
 	if (is_entered && entry.schema_id != 0 && !has_schema(entry.schema_id)) {
 		channel_ask(SCHEMA, "", &answer);
 		if (answer.data[0] != 1)
@@ -196,6 +189,18 @@ static void on_executor(void *query, int flags)
 			            "could not route the statement because of a concurrent schema change");
 		entry.schema_id = 0;
 	}
+}
+
+/* The statement has its locks and its snapshot. */
+static void on_executor(void *query, int flags)
+{
+	if (!is_entered && GetUserId() != BOOTSTRAP_SUPERUSERID)
+		raise_error(FATAL, ERRCODE_FEATURE_NOT_SUPPORTED,
+		            "the database has been sharded since this session began: connect again");
+	if (has_old_snapshot)
+		raise_error(ERROR, ERRCODE_T_R_SERIALIZATION_FAILURE,
+		            "could not serialize access because the rows have moved to another shard");
+	shard_check_schema();
 	if (is_entered && entry.flags & IS_READ)
 		atomic_store(slot, 0);
 	next_executor(query, flags);
