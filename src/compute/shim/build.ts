@@ -6,10 +6,11 @@ export const SHIM_SOURCES: NativeSources = {
   prefix: 'strata-shim-',
   directory: import.meta.dirname,
   subdirectories: ['internals', 'pages', 'privileges', 'sessions', 'wal'],
-  flags: ['-U_FORTIFY_SOURCE'], // with fortified headers `read` and others would be inline functions, which cannot be defined anew
+  // Fortified headers define `read` and others as inline functions, which the shim cannot redefine.
+  flags: ['-U_FORTIFY_SOURCE'],
 };
 
-/** The path of the shim in `directory` (base/native-library.ts). */
+/** Builds the shim in `directory` if necessary (base/native-library.ts), and returns the library's path. */
 export function buildShim(directory: string): Promise<string> {
   return buildNativeLibrary(SHIM_SOURCES, directory);
 }

@@ -1,15 +1,15 @@
 /*
- * The bytes that the shim shares with others: the page map file (written by src/compute/pgdata/page-map.ts, which repeats this table) and the page
- * protocol (src/api/pages.ts). All integers are little-endian; the shim runs on little-endian machines only, as Postgres' own files
- * in this system do.
+ * The binary formats that the shim shares with other components: the page map file (written by
+ * src/compute/pgdata/page-map.ts, which repeats this table) and the page protocol (src/api/pages.ts). All integers are
+ * little-endian. The shim supports only little-endian machines, as do Strata's copies of Postgres' files.
  *
- * Page map: one file per compute, outside its data directory, mapped shared by every process of that compute.
+ * Page map: one file per compute, outside its data directory. Every process of the compute maps it shared.
  *
  *   offset  size  field
  *        0     8  magic "STRPGMAP"
  *        8     4  version, 1
  *       12     4  CRC-32 (zlib's) of bytes [0, table end), with this field taken as zero
- *       16     8  start LSN: the LSN at which absent pages are fetched, until the use names a later one
+ *       16     8  start LSN: absent pages are fetched at this LSN, until map_use.fetch_lsn sets a later one
  *       24     8  length of the file in bytes
  *       32     4  entry count
  *       36     4  index slot count: a power of two, larger than the entry count
@@ -17,42 +17,47 @@
  *       44     4  block size in bytes (8192)
  *       48     8  offset of the name words
  *       56     8  offset of the page states
- *       64    16  boot id of the machine: after a reboot the local files cannot be trusted, nothing was synced
- *       80    16  timeline id
- *       96     4  flags: 1 = the files are made on first use, 2 = the map grows, 4 = but not its system catalogs
- *      100     4  entries for which there is room, with flag 2; else zero
- *      104     8  offset of the use, 128 bytes; 0 in maps of earlier versions, of whose pages none leaves
- *      112    16  id of the base (base.c); zero without one
- *      128   48n  entries, one per segment file that had blocks at the start (with flag 1 also one per file without):
+ *       64    16  boot ID of the machine: local files are never synced, so they are invalid after a reboot
+ *       80    16  timeline ID
+ *       96     4  flags: 1 = files are created on first use, 2 = the map grows, 4 = system catalogs do not grow
+ *      100     4  entry capacity with flag 2; otherwise zero
+ *      104     8  offset of the usage block (128 bytes); 0 in maps of earlier versions, which never evict pages
+ *      112    16  ID of the base (base.c); zero if there is no base
+ *      128   48n  entries, one per segment file that had blocks at the start (with flag 1, also per empty file):
  *                   0 spc, 4 db, 8 rel, 12 fork, 16 segment: the key, u32 each
- *                  20 rel, 24 fork: from where its pages are fetched (another fork for unlogged tables, else the same), u32 each
- *                  28 blocks of this segment at the start, or when the map grew last, u32
- *                  32 offset in this file of its page states, u64
+ *                  20 rel, 24 fork: the fork to fetch pages from (differs only for unlogged tables), u32 each
+ *                  28 blocks in this segment at the start, or when the map last grew, u32
+ *                  32 offset in this file of the entry's page states, u64
  *                  40 the page of the base that holds block 0, u32
- *                  44 blocks for which the base has a page, u32
- *                 with flag 2 zeroes follow, for the further entries
- *        ·    4m  index: open addressing with linear probing; entry number + 1, or 0 for an empty slot; begins at hash(key) & (m - 1)
- *                 table end; zeroes up to the name words, which begin at a multiple of 64
- *        ·    4n  name words, one per entry (with flag 2: per entry for which there is room): what is under the name of its file
- *                   0 the file of the start; with flag 1 it is not made yet, and whoever uses the name first makes it
- *                   1 nothing, or a file that this compute made after dropping the other: wholly local from then on
- *                   2 the file of the start, made on first use (with flag 1 only)
- *                   3 somebody is making it (with flag 1 only; waited for by a futex)
- *        ·   128  use: what is counted, and how many pages may be here (struct map_use, evict.c); begins at a multiple of 64
- *        ·     ·  page states, one byte per block, each entry's at a multiple of 64 (so that a state's aligned 4 bytes can be waited on):
- *                   0 absent    the local file does not have the page, the pageserver does; a page of the base is the same
- *                   4 unshared  absent, and the page of the base must not be used: it has changed since the base's LSN
- *                   1 claimed   one process is fetching, writing or evicting it; it, and only it, moves the state on
- *                   2 present   the local file has it, and it alone
- *                   3 claimed, and somebody waits for it (a futex on the aligned 4 bytes)
- *                  10 settling  present, and not written since somebody began to make pages clean (clean.c)
- *                   6 clean     present, and what the pageserver gives for it is the same
- *                  14 clean, and nobody has read it since it was last looked at
- *                  18 present, and not counted: the file was cut before it, or has turned out to be unlogged; not written since
+ *                  44 number of blocks for which the base has a page, u32
+ *                 with flag 2, zeros follow as space for later entries
+ *        ·    4m  index: open addressing with linear probing, starting at hash(key) & (m - 1); each slot holds
+ *                 the entry number + 1, or 0 if empty
+ *                 table end; zeros up to the name words, which begin at a multiple of 64
+ *        ·    4n  name words, one per entry (with flag 2: per entry of the capacity); each says which file has
+ *                 the entry's path:
+ *                   0 the original file; with flag 1 it does not exist yet, and its first user creates it
+ *                   1 no file, or a new and entirely local file, created after the original was dropped
+ *                   2 the original file, created on first use (flag 1 only)
+ *                   3 a process is creating the file (flag 1 only); other processes wait on a futex
+ *        ·   128  usage block: counters and the cache limit (struct map_use, evict.c); begins at a multiple of 64
+ *        ·     ·  page states, one byte per block. Each entry's states begin at a multiple of 64, so that a futex
+ *                 can wait on the aligned 4 bytes around a state:
+ *                   0 absent    the pageserver has the page and the local file does not; the base's copy is valid
+ *                   4 unshared  absent, and the base's copy is invalid: the page has changed since the base's LSN
+ *                   1 claimed   one process is fetching, writing or evicting the page; only it changes the state
+ *                   2 present   only the local file has this version of the page
+ *                   3 claimed, and another process is waiting (a futex on the aligned 4 bytes)
+ *                  10 settling  present, and not written since the current cleaning pass began (clean.c)
+ *                   6 clean     present, and equal to the pageserver's version
+ *                  14 clean, and not read since the eviction clock last passed it
+ *                  18 present but not counted: truncated away or found to be unlogged, and not written since
  *
- * Blocks past an entry's count are always local. Without flag 2, nothing before the table end changes after the file is written. With it, entries are added and their
- * blocks become more (grow.c): those of logged main forks have room for the states of a whole segment, as have all further ones, in their order at the end of the file, which is sparse.
- * With flag 4, entries whose rel is below 16384 keep their block count and have no such room, except that of pg_largeobject.
+ * Blocks past an entry's count are always local. Without flag 2, the bytes before the table end never change. With flag
+ * 2, entries are added and their block counts increase (grow.c). Entries of logged main forks then have space for the
+ * states of a whole segment. So do all later entries, whose states are stored in entry order at the sparse end of the
+ * file. With flag 4, entries whose rel is below 16384 keep their block count and have no such space, except for
+ * pg_largeobject.
  */
 #ifndef STRATA_SHIM_FORMAT_H
 #define STRATA_SHIM_FORMAT_H
@@ -99,23 +104,23 @@ struct map_entry {
 	uint32_t base_first, base_blocks;
 };
 
-/* The first half is read with each read of a page, the second is written with each miss. */
+/* The cache's limit and counters. Every page read reads the first 64 bytes, and every miss writes the last 64. */
 struct map_use {
-	uint64_t limit;             /* pages that may be here; 0: as many as there are */
-	_Atomic uint64_t evictions; /* pages that were evicted */
-	_Atomic uint64_t fetch_lsn; /* the LSN at which absent pages are fetched by now; 0: still the start LSN */
-	uint64_t kept_lsn;          /* the LSN at which a kept cache was started; 0: it is new */
-	_Atomic uint64_t written_lsn; /* the highest LSN of a page that was written since then */
+	uint64_t limit;             /* maximum number of local pages; 0 means unlimited */
+	_Atomic uint64_t evictions; /* number of pages evicted so far */
+	_Atomic uint64_t fetch_lsn; /* LSN at which absent pages are now fetched; 0 means the start LSN */
+	uint64_t kept_lsn;          /* LSN at which the kept cache was restarted; 0 for a new cache */
+	_Atomic uint64_t written_lsn; /* highest LSN of a page written since `kept_lsn` */
 	uint8_t zero[24];
-	_Atomic uint64_t pages;    /* of the entries' files, that are here */
-	_Atomic uint64_t reads;    /* pages that were read */
-	_Atomic uint64_t misses;   /* of these, that were not here */
-	_Atomic uint64_t evict_at; /* pages beyond which somebody is to evict */
-	_Atomic uint32_t evicting; /* 1: somebody is at it, who alone uses what follows */
+	_Atomic uint64_t pages;    /* number of local pages in the entries' files */
+	_Atomic uint64_t reads;    /* number of page reads */
+	_Atomic uint64_t misses;   /* number of page reads that missed the cache */
+	_Atomic uint64_t evict_at; /* page count above which eviction starts */
+	_Atomic uint32_t evicting; /* 1 while a process is evicting; it owns the next two fields */
 	uint32_t next_entry, next_block;
-	_Atomic uint32_t holds; /* as long as there are any, no page becomes clean */
-	_Atomic uint64_t written_beyond; /* pages that were written where the map has no states, since it grew last */
-	_Atomic uint32_t cutting;        /* how many keep the map from growing; the highest bit: it grows */
+	_Atomic uint32_t holds; /* while nonzero, no page is marked clean */
+	_Atomic uint64_t written_beyond; /* pages written outside the map since it last grew */
+	_Atomic uint32_t cutting;        /* number of processes that block map growth; the top bit is set during growth */
 	uint8_t zeroes[4];
 };
 
@@ -158,7 +163,7 @@ _Static_assert(sizeof(struct base_header) == 128, "the header of a base is 128 b
 #define MAX_MESSAGE_BYTES 65536u
 
 struct hello_reply {
-	uint32_t status; /* 0 welcome, else refused with a message */
+	uint32_t status; /* 0 if the connection is accepted; otherwise an error message follows */
 	uint32_t message_length;
 };
 
@@ -170,7 +175,7 @@ struct page_request {
 
 struct page_response {
 	uint32_t request_id;
-	uint32_t status; /* 0: length is count pages; else the message of an error */
+	uint32_t status; /* 0 if the requested pages follow; otherwise an error message follows */
 	uint32_t length;
 	uint32_t reserved;
 };

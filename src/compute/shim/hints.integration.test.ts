@@ -1,4 +1,4 @@
-/** hints.c, on the pages that a real Postgres writes. */
+/** Tests hints.c on pages that a real Postgres writes. */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -36,7 +36,7 @@ async function run(...statements: string[]): Promise<void> {
   for (const statement of statements) await client.query(statement);
 }
 
-/** The fork as it is on disk after a checkpoint. */
+/** Returns the fork's file as it is on disk after a checkpoint. */
 async function fileOf(relation: string, fork = FORK_MAIN): Promise<Buffer> {
   await run('CHECKPOINT');
   const { rows } = await client.query<{ path: string }>('SELECT pg_relation_filepath($1) AS path', [relation]);
@@ -49,7 +49,7 @@ function compare(fork: number, ...files: Buffer[]): string {
   return execFileSync(program, [String(fork), ...paths], { encoding: 'utf8' });
 }
 
-/** What the statements do to each page: `=` nothing, `h` only hints, `X` a real change. */
+/** Returns the statements' effect on each page: `=` for none, `h` for hints only, `X` for a real change. */
 async function effect(relation: string, ...statements: string[]): Promise<string> {
   const stored = await fileOf(relation);
   await run(...statements);

@@ -11,7 +11,7 @@ const root = mkdtempSync(join(tmpdir(), 'strata-library-'));
 chmodSync(root, 0o755);
 after(() => rmSync(root, { recursive: true, force: true }));
 const postgres = installationForTests(root);
-const [unusable, usable] = [join(root, 'of two words'), join(root, 'usable')]; // LD_PRELOAD ends a name at a space
+const [unusable, usable] = [join(root, 'of two words'), join(root, 'usable')]; // LD_PRELOAD splits paths at spaces
 
 before(async () => {
   const built = await buildShim(unusable);

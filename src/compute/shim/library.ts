@@ -1,10 +1,12 @@
 /**
- * The page shim as a library that Postgres does load: where it lies, that it is whole before each start, and why a Postgres did not load it.
+ * Manages the shim's library file: chooses its directory, checks it before each start, and explains why a Postgres
+ * failed to load it.
  *
- * It lies in the platform's own directory, which nobody cleans, unless Postgres could not load it from there: its user may not enter the directory, the
- * file system is mounted noexec, the path has a space or a colon, which LD_PRELOAD cannot have. Then it lies in the run directory.
+ * The library is normally in the platform's own directory, which no system job cleans up. It is in the run directory
+ * instead if Postgres cannot load it from there: the Postgres user cannot enter the directory, the file system is
+ * mounted noexec, or the path contains a space or a colon, which LD_PRELOAD does not allow.
  *
- * Nothing here keeps a Postgres without the shim from running: control.c does.
+ * This module does not prevent a Postgres without the shim from running. control.c does that.
  */
 import { execFile } from 'node:child_process';
 import { statSync } from 'node:fs';
@@ -15,7 +17,7 @@ import { removeOtherBuilds } from '../../base/native-library.ts';
 import { installationEnvironment, type PostgresInstallation, type UnixUser } from '../process/installation.ts';
 import { buildShim, SHIM_SOURCES } from './build.ts';
 
-/** A Postgres that is to load the shim. */
+/** A Postgres installation that must load the shim, and the Unix user that runs it. */
 export interface ShimUser {
   readonly installation: PostgresInstallation;
   readonly user: UnixUser | undefined;
@@ -33,7 +35,10 @@ export class ShimLibrary {
     this.#state = stateOf(path);
   }
 
-  /** In the first of the directories from which this Postgres loads it. Throws `bad-request` when there is none. No other process uses the directories. */
+  /**
+   * Builds the shim in the first of `directories` from which this Postgres can load it. Throws `bad-request` if there
+   * is no such directory. No other process may use the directories.
+   */
   static async open(directories: readonly string[], postgres: ShimUser): Promise<ShimLibrary> {
     let refusal: StrataError | undefined;
     for (const directory of directories) {
@@ -45,7 +50,7 @@ export class ShimLibrary {
     throw refusal ?? new TypeError('no directory was given');
   }
 
-  /** Its path. When somebody has removed or changed the file, it is made anew. */
+  /** Returns the library's path. Rebuilds the library first if the file was deleted or modified. */
   async file(): Promise<string> {
     if (stateOf(this.#path) !== this.#state) await (this.#building ??= this.#build());
     return this.#path;
@@ -60,19 +65,22 @@ export class ShimLibrary {
     }
   }
 
-  /** Why a Postgres that did not start could not load the shim; undefined when it can. */
+  /** Explains why a Postgres that failed to start cannot load the shim. Returns undefined if it can load the shim. */
   refusal(postgres: ShimUser): Promise<StrataError | undefined> {
     return refusalOf(this.#path, postgres);
   }
 }
 
-/** Changes whenever the file does. */
+/** Returns a fingerprint that changes whenever the file changes. */
 function stateOf(path: string): string {
   const status = statSync(path, { throwIfNoEntry: false });
   return status === undefined ? 'missing' : `${status.ino} ${status.size} ${status.ctimeMs}`;
 }
 
-/** Asks the dynamic linker, which lists what it loads for the program and does not run it (ld.so(8), LD_TRACE_LOADED_OBJECTS). */
+/**
+ * Returns an error if Postgres cannot load the library. With LD_TRACE_LOADED_OBJECTS, the dynamic linker lists a
+ * program's libraries without running the program (see ld.so(8)).
+ */
 async function refusalOf(path: string, { installation, user }: ShimUser): Promise<StrataError | undefined> {
   const program = join(installation.binDir, 'postgres');
   const { stdout, stderr, signal, code } = await promisify(execFile)(program, [], {
@@ -82,7 +90,7 @@ async function refusalOf(path: string, { installation, user }: ShimUser): Promis
     (said) => ({ ...said, signal: undefined, code: 0 }),
     (error: unknown) => error as { stdout: string; stderr: string; signal?: string | null; code?: unknown },
   );
-  // It cannot be run at all, which its start says better.
+  // A string code means that the program cannot be executed at all. Starting Postgres reports that more clearly.
   if (typeof code === 'string' || stdout.includes(`\t${path} (`)) return undefined;
   let reason = /cannot be preloaded \((.*)\)/.exec(stderr)?.[1] ?? stderr.trim();
   let next =

@@ -1,13 +1,15 @@
 /*
- * Shared memory that ends with the server. Postgres gives its segments back when it is shut down, or, after it was killed, at the next start on the same
- * directory. A compute's directory is not used again after a death, so what was left would stay until the machine is started anew.
+ * Makes Postgres' shared memory end with the server. Postgres frees its segments at shutdown or, after a kill, at the
+ * next start in the same directory. A compute's directory is never reused after a crash, so its segments would leak
+ * until the next reboot.
  *
- *   POSIX segments     (PostgreSQL.N, those of parallel queries and of statistics) are files of the folder STRATA_SHARED_MEMORY, which is in memory and this
- *                      server's own. Whoever started the server removes it afterwards (compute/process/shared-memory.ts).
- *   System V segment   (the small one by which another postmaster would notice backends that outlive theirs, in a directory that is used again) is memory that
- *                      only the server's processes have. The kernel frees it with the last of them.
+ * - POSIX segments (PostgreSQL.N, for parallel queries and statistics) become files in STRATA_SHARED_MEMORY, an
+ *   in-memory directory for this server alone. The process that started the server removes the directory afterwards
+ *   (compute/process/shared-memory.ts).
+ * - The small System V segment, with which a new postmaster would detect orphaned backends in a reused directory,
+ *   becomes anonymous shared memory. The kernel frees it when the server's last process exits.
  *
- * Without that variable both are libc's.
+ * Without STRATA_SHARED_MEMORY, both kinds of calls go to libc.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -21,10 +23,10 @@
 
 #include "shim.h"
 
-/* A System V id that the kernel gives to nobody. */
+/* A System V segment ID that the kernel never assigns. */
 #define OUR_SEGMENT INT_MAX
 
-/* libc's own. */
+/* Looks up libc's implementation of the function. */
 #define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
 
 static char folder[PATH_MAX];
@@ -38,7 +40,7 @@ void memory_load(void)
 		strcpy(folder, value);
 }
 
-/* Where the segment of this name lies; false when it is not ours to place. */
+/* Stores the path of the named segment in `path`. Returns false if libc should handle the segment. */
 static bool place(const char *name, char *path)
 {
 	const char *file = name[0] == '/' ? name + 1 : name;
@@ -99,7 +101,7 @@ EXPORT int shmctl(int id, int command, struct shmid_ds *buffer)
 	if (id == OUR_SEGMENT) {
 		if (command == IPC_RMID)
 			return 0;
-		errno = EINVAL; /* of another server, which is gone */
+		errno = EINVAL; /* the segment belongs to another server, which has exited */
 		return -1;
 	}
 	return NEXT(shmctl)(id, command, buffer);

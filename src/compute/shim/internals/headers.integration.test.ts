@@ -12,7 +12,7 @@ import { SHIM_SOURCES } from '../build.ts';
 const HEADERS_ROOT = process.env['STRATA_TEST_PG_HEADERS'] ?? '/opt/postgres-headers';
 const TABLES = ['layouts.h', 'symbols.h'];
 
-/** A table, a text in it, a wrong replacement, and the compiler's complaint. */
+/** Each case has a table file, a text in that file, a wrong replacement, and the expected compiler error. */
 const MISTAKES: readonly (readonly [string, string, string, RegExp])[] = [
   ['layouts.h', 'BY_MAJOR(112, 120, 120, 144, 160)', '104', /offset of PlannedStmt.utilityStmt/],
   ['layouts.h', 'FIELD(int, pubobjtype)', 'FIELD(int64_t, pubobjtype)', /offset of pubobjtype/],
@@ -95,7 +95,7 @@ test('the tables cover the majors that Strata supports', () => {
   assert.deepEqual(range?.map(Number), [PG_VERSIONS[0], PG_VERSIONS.at(-1)]);
 });
 
-/** The compiler's complaints about the tables in `directory`. */
+/** Returns the compiler's errors for the layouts.h and symbols.h in `directory`. */
 function compare(directory: string, major: number): string {
   const conditions = PG_VERSIONS.flatMap((each) => {
     const [kept, dropped] = major >= each ? ['SINCE', 'BEFORE'] : ['BEFORE', 'SINCE'];

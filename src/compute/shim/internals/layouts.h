@@ -402,7 +402,7 @@ PRIVATE_NAME(STATEMENT_TABLE, "Prepared Queries")
 PRIVATE_NAME(SEQUENCE_TABLE, "Sequence values")
 SINCE(16, PRIVATE_NAME(SETTING_TABLE, "GUC hash table"))
 
-/* Private to commands/sequence.c. */
+/* This structure is private to Postgres' commands/sequence.c. */
 UNCHECKED(WHOLE_STRUCT(SeqTableData,
 	FIELD(Oid, relid)
 	FIELD(Oid, filenumber)
@@ -456,7 +456,7 @@ OFFSET(config_bool, GucBoolCheckHook, check_hook, BY_MAJOR(128, 160, 160, 160, 1
 OFFSET(config_real, double *, variable, BY_MAJOR(112, 144, 144, 144, 152))
 OFFSET(config_real, GucRealCheckHook, check_hook, BY_MAJOR(144, 176, 176, 176, 184))
 
-/* Private to utils/misc/guc.c, from 16 on. */
+/* This structure is private to Postgres' utils/misc/guc.c, from 16 on. */
 UNCHECKED(STRUCT(GUCHashEntry,
 	FIELD(const char *, gucname)
 	FIELD(config_generic *, gucvar)))
@@ -497,7 +497,7 @@ CONSTANT(SizeOfXLogLongPHD, 40)
 CONSTANT(RM_XACT_ID, 1)
 CONSTANT(RM_LOGICALMSG_ID, 21)
 CONSTANT(XLOG_LOGICAL_MESSAGE, 0)
-/* Such records alone do not cause a checkpoint or another snapshot. */
+/* WAL records with this flag do not by themselves cause a checkpoint or another snapshot. */
 CONSTANT(XLOG_MARK_UNIMPORTANT, 2)
 WHOLE_STRUCT(RmgrData,
 	FIELD(const char *, rm_name)
@@ -523,7 +523,7 @@ DERIVED(SLOT_DATABASE_OFFSET, 80, offsetof(ReplicationSlotOnDisk, slotdata.datab
 DERIVED(SLOT_PERSISTENCY_OFFSET, 84, offsetof(ReplicationSlotOnDisk, slotdata.persistency))
 DERIVED(SLOT_BYTES_LEAST, 104, offsetof(ReplicationSlotOnDisk, slotdata.restart_lsn) + sizeof(XLogRecPtr))
 CONSTANT(RS_PERSISTENT, 0)
-/* Becomes persistent when its creation completes. */
+/* An ephemeral slot becomes persistent when its creation completes. */
 CONSTANT(RS_EPHEMERAL, 1)
 SINCE(19, STRUCT(ReplOriginXactState,
 	FIELD(uint16_t, origin)))
@@ -539,7 +539,7 @@ ASSUME(offsetof(BufferDesc, tag) == 0 && offsetof(BufferTag, forkNum) == 12 && o
 BEFORE(16, ASSUME(offsetof(BufferTag, rnode.dbNode) == 4 && offsetof(BufferTag, rnode.relNode) == 8))
 SINCE(16, ASSUME(offsetof(BufferTag, dbOid) == 4 && offsetof(BufferTag, relNumber) == 8))
 DERIVED(BUFFER_HEADER_BYTES, 64, sizeof(BufferDescPadded))
-/* A u32. From 19 on, it is the low half of a u64. */
+/* The buffer's state is a u32. From Postgres 19 on, it is the low half of a u64. */
 DERIVED(BUFFER_STATE_OFFSET, 24, offsetof(BufferDesc, state))
 CONSTANT(BUF_USAGECOUNT_SHIFT, 18)
 CONSTANT(BUF_USAGECOUNT_MASK, 15 << 18)

@@ -50,7 +50,7 @@ static bool probe_planned_statement(void)
 	const char *query = ";LOAD 'l';";
 	List *statements = pg_parse_query(query);
 	RawStmt *raw = list_nth(statements, 0);
-	/* Neither step reads a catalog for a utility statement. */
+	/* For a utility statement, neither analysis nor planning reads a catalog. */
 	statements->elements[0].ptr_value = transformTopLevelStmt(make_parsestate(NULL), raw);
 	struct planned_utility utility = utility_of(list_nth(pg_plan_queries(statements, query, 0, NULL), 0));
 	return utility.statement == raw->stmt && utility.location == 1 && utility.length == 8;

@@ -111,7 +111,7 @@ FUNCTION(int, fetch_search_path_array, (Oid *schemas, int count))
 FUNCTION(void, CallSyscacheCallbacks, (int cache, uint32_t hash))
 VARIABLE(bool, creating_extension)
 VARIABLE(Oid, binary_upgrade_next_heap_pg_class_oid)
-/* Only some releases have it. The shim only compares it with NULL. */
+/* Only some Postgres releases have this symbol. The shim only compares its address with NULL. */
 UNCHECKED(VARIABLE(void *, binary_upgrade_next_attribute_versions))
 
 /* --- Statements --- */
@@ -140,7 +140,7 @@ VARIABLE(ExecutorStart_hook_type, ExecutorStart_hook)
 FUNCTION(void, standard_ExecutorStart, (void *query, int flags))
 VARIABLE(ExecutorFinish_hook_type, ExecutorFinish_hook)
 FUNCTION(void, standard_ExecutorFinish, (void *query))
-/* Its parameters depend on the major (layouts.h). */
+/* The parameters of this function depend on the Postgres major (layouts.h). */
 VARIABLE(void *, ExecutorCheckPerms_hook)
 VARIABLE(int, SessionReplicationRole)
 

@@ -1,17 +1,19 @@
 /*
- * The compute's base: pages of one timeline at one LSN, which the computes of a project on this host share. The files
- * are described in compute/pgdata/base-files.ts. The page map says which pages of this compute equal those of the base.
+ * The compute's base: pages of one timeline at one LSN, shared by a project's computes on this host.
+ * compute/pgdata/base-files.ts describes the files. The page map records which of this compute's pages equal those of
+ * the base.
  *
- * Computes are killed independently, so a base has no claims. Whoever changes a range of pages holds a POSIX record lock
- * on it, which ends with its process. No lock is held during a fetch, and the wait for a lock is bounded.
+ * Computes are killed independently, so a base has no page claims. A process that changes a range of pages holds a
+ * POSIX record lock on the range, which the kernel releases if the process dies. No lock is held during a fetch, and
+ * lock waits are bounded.
  *
  *   fill   Lock, write the pages that are empty, mark them, unlock. A filled page is never written again.
  *   evict  Lock, mark the pages as empty, increment `evictions`, punch a hole, unlock.
- *   read   Without a lock: note `evictions`, check the marks, read, and start again if `evictions` has changed.
+ *   read   Without a lock: note `evictions`, check the marks, read, and retry if `evictions` has changed.
  *
  * A fill records each page's checksum, and every read verifies it. A base is only a cache. After any failure, the
- * compute fetches the pages into its own files instead. After a corrupt page, it also closes the base, which the agent
- * then replaces.
+ * compute fetches the pages into its own files instead. After finding a corrupt page, the compute also closes the base,
+ * which the agent then replaces.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -34,7 +36,7 @@
 #define MAX_HOLE 1024
 
 static struct base_header *base;
-/* Verified when the base is opened, and never read from the file again. */
+/* A private copy of the base's header, verified when the base is opened and never read from the file again. */
 static struct base_header fixed;
 static _Atomic uint8_t *states;
 static _Atomic uint32_t *checksums;
@@ -45,7 +47,7 @@ static off_t offset_of(uint32_t page) { return (off_t)page * PAGE_SIZE_BYTES; }
 
 static size_t checksums_offset(uint32_t blocks) { return sizeof *base + ((size_t)blocks + 3) / 4 * 4; }
 
-/* It depends on the base and on the position, so that a page is not valid elsewhere, even with its checksum. */
+/* The checksum includes the base's identity and the page's position, so a misplaced page fails verification. */
 static uint32_t checksum_at(uint32_t page, const void *bytes) { return page_checksum(bytes) ^ (fixed.crc + page); }
 
 static bool is_intact(uint32_t page, const void *bytes)
@@ -85,7 +87,10 @@ static bool belongs_to_map(const struct base_header *header, off_t length)
 	return true;
 }
 
-/* NULL if the file is unusable. Its space is reserved, because a full disk would kill whoever marks a page. */
+/*
+ * Maps the base's `states` file, or returns NULL if it is unusable. Reserves the file's disk space, because on a full
+ * disk a write through the mapping would kill the process.
+ */
 static struct base_header *map_states_file(int fd)
 {
 	struct stat status;
@@ -183,7 +188,7 @@ static void mark_used(uint32_t first, uint32_t count)
 	}
 }
 
-/* The number of consecutive pages in this state, at most `limit`. */
+/* Returns the number of consecutive pages from `first` that are in `state`, at most `limit`. */
 static uint32_t run_of(uint8_t state, uint32_t first, uint32_t limit)
 {
 	uint32_t count = 0;
@@ -228,7 +233,8 @@ bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, c
 		if (stored) {
 			for (uint32_t page = first + done; page < first + done + run; page++, bytes += PAGE_SIZE_BYTES)
 				atomic_store_explicit(&checksums[page], checksum_at(page, bytes), memory_order_relaxed);
-			atomic_fetch_add(&base->pages, run); /* first: after a kill, the count is too high and not too low */
+			/* Count the pages before marking them, so that a kill leaves the count too high rather than too low. */
+			atomic_fetch_add(&base->pages, run);
 			set_states(first + done, run, BASE_USED);
 		} else {
 			complain("write to");
@@ -246,7 +252,10 @@ bool base_has_spare_room(uint32_t count)
 	return limit == 0 || (atomic_load(&base->evictions) == 0 && atomic_load(&base->pages) + count <= limit);
 }
 
-/* Only the evicting process empties pages, so the pages are still filled. Returns how many were freed. */
+/*
+ * Frees a range of the base, and returns the number of pages freed. Only the evicting process empties pages, so the
+ * range is still filled.
+ */
 static uint32_t punch(uint32_t first, uint32_t count)
 {
 	if (!set_lock(F_WRLCK, first, count))
@@ -262,14 +271,17 @@ static uint32_t punch(uint32_t first, uint32_t count)
 	return count;
 }
 
-/* The clock of evict.c. One call makes at most one round, so that pages which were just fetched stay. */
+/*
+ * Evicts from the base with the clock algorithm of evict.c. One call makes at most one round, so that newly fetched
+ * pages stay.
+ */
 void base_evict(uint32_t most)
 {
 	uint32_t limit = base == NULL ? 0 : atomic_load_explicit(&base->limit, memory_order_relaxed);
 	if (limit == 0 || atomic_load_explicit(&base->pages, memory_order_relaxed) <= limit)
 		return;
 	int saved = errno;
-	/* The lock behind the last page belongs to the one process that evicts. */
+	/* A lock on the position after the last page ensures that only one process evicts. */
 	if (set_lock(F_WRLCK, fixed.blocks, 1)) {
 		uint32_t target = limit - (limit / 4 < ROOM_PAGES ? limit / 4 : ROOM_PAGES), page = base->next_page;
 		for (uint32_t seen = 0, freed = 0, step; seen < fixed.blocks && freed < most && atomic_load(&base->pages) > target; seen += step, page += step) {
@@ -299,7 +311,10 @@ bool base_covers(int fd, off_t offset)
 	return base != NULL && file != NULL && offset >= 0 && offset < offset_of(file->entry->base_blocks) && (file->flags & O_ACCMODE) != O_WRONLY;
 }
 
-/* Finds where the byte at `offset` is, and returns how many of `length` bytes are in the same place. */
+/*
+ * Finds whether the byte at `offset` is in the base or in the compute's file. Returns how many of the `length` bytes
+ * are in the same place.
+ */
 static size_t find_run(const struct map_entry *entry, off_t offset, size_t length, enum page_place *place)
 {
 	uint32_t block = (uint32_t)(offset / PAGE_SIZE_BYTES);
@@ -329,7 +344,7 @@ static bool are_intact(uint32_t page, const struct iovec *parts, int count)
 	return true;
 }
 
-/* Reads `length` bytes that are all in one place. */
+/* Reads `length` bytes that are either all in the base or all in the compute's file. */
 static ssize_t read_run(int fd, enum page_place place, const struct iovec *parts, int count, off_t offset, size_t length)
 {
 	if (place == IN_FILE)
@@ -356,7 +371,7 @@ static ssize_t read_run(int fd, enum page_place place, const struct iovec *parts
 	return READ_AGAIN;
 }
 
-/* Some of the pages are in the base, and some in the compute's file. */
+/* Reads a range whose pages are partly in the base and partly in the compute's file. */
 static ssize_t read_mixed(int fd, const struct iovec *parts, int count, off_t offset)
 {
 	ssize_t total = 0;

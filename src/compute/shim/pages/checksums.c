@@ -28,7 +28,7 @@
 #define RETRY_MS 100
 #define INIT_FORK 3
 
-/* Aligned for descriptors opened with O_DIRECT. */
+/* A page buffer, aligned for descriptors opened with O_DIRECT. */
 static uint8_t scratch[PAGE_SIZE_BYTES] __attribute__((aligned(4096)));
 
 static off_t offset_of(uint32_t block) { return (off_t)block * PAGE_SIZE_BYTES; }
@@ -37,7 +37,10 @@ static uint64_t blocks_in(off_t length) { return ((uint64_t)length + PAGE_SIZE_B
 
 /* --- slots --- */
 
-/* Never 0. If two runs get the same number, some pages are merely not repaired. */
+/*
+ * Returns the current run's number, which is never 0. If two runs get the same number, the only effect is that some
+ * corrupt pages are not repaired.
+ */
 static uint32_t current_run(void) { return (uint32_t)(map_use->kept_lsn / 4) | 1; }
 
 static uint64_t make_slot(uint32_t run, uint32_t checksum) { return (uint64_t)run << 32 | checksum; }
@@ -46,7 +49,7 @@ static uint32_t run_of(uint64_t slot) { return (uint32_t)(slot >> 32); }
 
 static uint64_t locked_slot(void) { return make_slot(current_run(), 0); }
 
-/* The slot's value once it is not locked, or after the timeout. */
+/* Waits until the slot is unlocked or the timeout expires, and returns the slot's value. */
 static uint64_t await_slot(_Atomic uint64_t *slot)
 {
 	uint64_t seen;
@@ -55,7 +58,7 @@ static uint64_t await_slot(_Atomic uint64_t *slot)
 	return seen;
 }
 
-/* Returns the slot's previous value. */
+/* Locks the checksum slot, and returns its previous value. */
 static uint64_t lock_slot(_Atomic uint64_t *slot)
 {
 	for (;;) {
@@ -80,7 +83,10 @@ static const char *path_of(const struct file_key *key, struct checksum_path *pat
 
 static size_t mapped_bytes(void) { return (size_t)map->blocks_per_segment * SLOT_BYTES; }
 
-/* The space is allocated, because a full disk would kill a process that writes to a hole through a mapping. */
+/*
+ * Extends the checksum file. Allocates the space, because on a full disk a write to a hole through a mapping would kill
+ * the process.
+ */
 static int grow_file(int fd, uint32_t count)
 {
 	off_t length = (off_t)(count + SLOTS_PER_STEP - 1) / SLOTS_PER_STEP * SLOTS_PER_STEP * SLOT_BYTES;
@@ -108,7 +114,7 @@ static int map_file(struct open_file *file, int fd, uint32_t count)
 	return 0;
 }
 
-/* Maps all slots that the file has, and creates at least `count`. 0, or -1 and errno. */
+/* Maps all slots of the checksum file, after creating at least `count`. Returns 0, or -1 with errno set. */
 static int map_slots(struct open_file *file, uint32_t count)
 {
 	struct checksum_path path;
@@ -122,7 +128,7 @@ static int map_slots(struct open_file *file, uint32_t count)
 	return result;
 }
 
-/* Makes the slots for the file's first `length` bytes accessible. 0, or -1 and errno. */
+/* Maps the checksum slots for the file's first `length` bytes. Returns 0, or -1 with errno set. */
 static int need_slots(struct open_file *file, off_t length)
 {
 	if (blocks_in(length) <= file->slot_count)
@@ -154,7 +160,10 @@ void checksums_move(const struct file_key *from, const struct file_key *to)
 
 /* --- relation files --- */
 
-/* The descriptor, or another one that can read and write the file at any offset. -1 and errno. */
+/*
+ * Returns `fd` if it can read and write at any offset, and otherwise a new descriptor that can. Returns -1 with errno
+ * set on failure.
+ */
 static int open_for_update(int fd)
 {
 	if ((open_files[fd].flags & (O_ACCMODE | O_APPEND)) == O_RDWR)
@@ -187,7 +196,7 @@ size_t write_fully(int fd, const uint8_t *bytes, size_t length, off_t offset)
 	return done;
 }
 
-/* Reads the block into `scratch`, padded with zeros, and returns its checksum. 0 and errno on failure. */
+/* Reads the block into `scratch`, padded with zeros, and returns its checksum. Returns 0 with errno set on failure. */
 static uint32_t read_checksum(int fd, uint32_t block)
 {
 	ssize_t got = real.preadv(fd, &(struct iovec){scratch, sizeof scratch}, 1, offset_of(block));
@@ -214,7 +223,7 @@ static void note_written_lsn(uint64_t lsn)
 		continue;
 }
 
-/* Like write_fully, within at most MAX_RUN pages. */
+/* Like `write_fully`, but also updates the checksums. The range must cover at most MAX_RUN pages. */
 static size_t write_pages(int fd, const uint8_t *bytes, size_t length, off_t offset, bool is_change)
 {
 	struct open_file *file = &open_files[fd];
@@ -250,7 +259,10 @@ int checksums_store(int fd, uint32_t first, uint32_t count, const uint8_t *pages
 	return write_pages(fd, pages, length, offset_of(first), false) == length ? 0 : -1;
 }
 
-/* A write after the end of the file leaves zeros before it. If the previous block has a checksum, it leaves none. */
+/*
+ * Returns whether a write at `offset` may leave a gap of zeros after the end of the file. There is no gap if the
+ * previous block has a checksum.
+ */
 static bool may_leave_gap(const struct open_file *file, off_t offset)
 {
 	uint64_t block = (uint64_t)offset / PAGE_SIZE_BYTES;
@@ -323,7 +335,7 @@ static uint32_t block_of_fork(const struct file_key *key, uint32_t block)
 	return key->segment * map->blocks_per_segment + block;
 }
 
-/* `outcome` completes the sentence. */
+/* Logs a corrupt page. `outcome` is appended to the message. */
 static void log_corrupt(const struct file_key *key, uint32_t block, const char *outcome)
 {
 	shim_log("block %u of relation %u/%u/%u fork %u is corrupt in the compute's cache%s", block_of_fork(key, block),
@@ -359,7 +371,7 @@ static bool fetch_page(const struct file_key *key, uint32_t block, uint64_t lsn,
 	}
 }
 
-/* Replaces the corrupt page, unless its slot has changed since it was `seen`. 0, or -1 and errno. */
+/* Replaces the corrupt page, unless its slot no longer equals `seen`. Returns 0, or -1 with errno set. */
 static int replace_page(int fd, uint32_t block, uint64_t seen, const uint8_t *page)
 {
 	static int64_t logged_ms;
@@ -381,7 +393,10 @@ static int replace_page(int fd, uint32_t block, uint64_t seen, const uint8_t *pa
 	return 0;
 }
 
-/* `found_lsn` is that of the corrupt page. 0, or -1 and errno. */
+/*
+ * Fetches a corrupt page again if storage has its current version. `found_lsn` is the LSN in the corrupt page. Returns
+ * 0, or -1 with errno set.
+ */
 static int repair(int fd, uint32_t block, uint64_t slot, uint64_t found_lsn)
 {
 	static uint8_t page[PAGE_SIZE_BYTES] __attribute__((aligned(4096)));
@@ -389,7 +404,7 @@ static int repair(int fd, uint32_t block, uint64_t slot, uint64_t found_lsn)
 	if (key->db != 0 && key->fork != INIT_FORK && grow_is_unlogged(key->db, key->rel))
 		return fail_read(key, block, ", and storage has no copy of an unlogged relation: truncate or reindex it");
 	uint64_t lsn = clean_lsn() > map_use->kept_lsn ? clean_lsn() : map_use->kept_lsn;
-	/* The page's LSN reveals a change if it is the slot that is corrupt. */
+	/* If the checksum slot is what is corrupt, the page's LSN still shows that this run has changed the page. */
 	if (run_of(slot) == current_run() || (found_lsn > lsn && found_lsn <= atomic_load(&map_use->written_lsn)))
 		return fail_read(key, block, ", and has changed since the start: restart the endpoint to fetch it again");
 	if (!fetch_page(key, block, lsn, page))
@@ -397,7 +412,10 @@ static int repair(int fd, uint32_t block, uint64_t slot, uint64_t found_lsn)
 	return replace_page(fd, block, slot, page);
 }
 
-/* After a mismatch, which a concurrent write or eviction can also cause. 0 if the read can be repeated. */
+/*
+ * Checks a block again after a checksum mismatch, which a concurrent write or eviction can also cause. Returns 0 if the
+ * caller can retry the read.
+ */
 static int recheck(int fd, uint32_t block)
 {
 	_Atomic uint64_t *slot = &open_files[fd].slots[block];

@@ -1,22 +1,31 @@
-/* Verified reads and writes of the compute's own relation files (checksums.c). Descriptors are tracked ones. */
+/*
+ * Checksummed reads and writes of the compute's own relation files (checksums.c). Every descriptor must be one that the
+ * shim tracks.
+ */
 #ifndef STRATA_SHIM_CHECKSUMS_H
 #define STRATA_SHIM_CHECKSUMS_H
 
 #include "../shim.h"
 
-/* Like preadv of whole pages, after pages_ensure. READ_AGAIN when a page has changed meanwhile, or was repaired. */
+/*
+ * Like preadv, for whole pages. Call `pages_ensure` first. Returns READ_AGAIN if a page changed during the read or was
+ * repaired.
+ */
 ssize_t checksums_read(int fd, const struct iovec *parts, int count, off_t offset);
-/* Like pwritev. */
+/* Like pwritev, but also updates the pages' checksums. */
 ssize_t checksums_write(int fd, const struct iovec *parts, int count, off_t offset);
-/* Writes at most MAX_RUN pages that came from the pageserver. 0, or -1 and errno. */
+/* Writes at most MAX_RUN pages that were fetched from the pageserver. Returns 0, or -1 with errno set. */
 int checksums_store(int fd, uint32_t first, uint32_t count, const uint8_t *pages);
-/* The file is about to be extended with zeros to this length, unless it is longer. 0, or -1 and errno. */
+/*
+ * Call before extending the file with zeros to this length. Does nothing if the file is longer. Returns 0, or -1 with
+ * errno set.
+ */
 int checksums_extend(int fd, off_t length);
-/* Like ftruncate. */
+/* Like ftruncate, but also updates the checksums. */
 int checksums_truncate(int fd, off_t length);
-/* The descriptor is about to be closed. */
+/* Call before closing the descriptor. */
 void checksums_forget(int fd);
-/* The file has been deleted or, unless `to` is NULL, renamed. */
+/* Call after a relation file has been renamed to `to`, or deleted if `to` is NULL. */
 void checksums_move(const struct file_key *from, const struct file_key *to);
 
 /* Like preadv, but uses pread for a single part, which is faster. */
@@ -27,7 +36,7 @@ static inline ssize_t read_parts(int fd, const struct iovec *parts, int count, o
 	return real.preadv(fd, parts, count, offset);
 }
 
-/* Returns how many bytes were written, and sets errno if those are not all. */
+/* Returns the number of bytes written. Sets errno if the write is incomplete. */
 size_t write_fully(int fd, const uint8_t *bytes, size_t length, off_t offset);
 
 #endif

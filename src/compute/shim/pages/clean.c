@@ -1,15 +1,20 @@
 /*
- * Pages that were written become clean when storage has them as they are here. The compute's agent sees to that (compute/pgdata/page-cleaning.ts), in three steps:
+ * Marks written pages as clean, and therefore evictable, once storage has the same version. The compute agent drives
+ * this in three steps (compute/pgdata/page-cleaning.ts):
  *
- *   settle        all written pages are marked as settling; whoever writes one takes the mark away
- *   (the agent)   waits until all WAL from before is in pages, and until whoever was changing pages then has ended
- *   clean LSN     from now on absent pages are fetched at this LSN, before which that WAL ends; then what is still settling becomes clean
+ * - Settle: all written pages are marked as settling. A later write removes the mark.
+ * - Wait: the agent waits until the pageserver has ingested all earlier WAL, and until all operations that were
+ *   changing pages have ended.
+ * - Clean: from now on, absent pages are fetched at the clean LSN, which is after that WAL. Pages that are still
+ *   settling then become clean.
  *
- * Both are files that a superuser's function reads: `strata-pages/settle`, and `strata-pages/clean/` with the LSN in hexadecimal digits. They hold the number of pages that were marked.
- * So is `strata-pages/grow` (grow.c). `strata-pages/trim` evicts what exceeds the limits of the cache and of its base.
- * `strata-pages/trim/BYTES` first changes the limit of the cache; 0 removes it.
+ * Each command is a virtual file that a superuser function reads. `strata-pages/settle`, `strata-pages/clean/LSN` (with
+ * the LSN in hexadecimal) and `strata-pages/grow` (grow.c) contain the number of pages marked. `strata-pages/trim`
+ * evicts pages that exceed the limits of the cache and of its base. `strata-pages/trim/BYTES` first changes the cache's
+ * limit, where 0 means unlimited.
  *
- * Never clean are pages whose WAL does not say all: free space maps and visibility maps, unlogged tables, and the first page of a relation, which may be all of a sequence.
+ * Pages that WAL does not fully describe never become clean: free space maps, visibility maps, unlogged tables, and the
+ * first page of each relation, which may be a sequence.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -33,14 +38,14 @@ uint64_t clean_lsn(void)
 
 bool clean_is_command(const char *path) { return map_use != NULL && path != NULL && strncmp(path, PREFIX, sizeof PREFIX - 1) == 0; }
 
-/* A file with the number, or NULL for -1. */
+/* Returns a stream that contains the number, or NULL if the number is -1. */
 static FILE *answer_with(int64_t pages)
 {
 	static char answer[24];
 	return pages < 0 ? NULL : fmemopen(answer, (size_t)snprintf(answer, sizeof answer, "%lld", (long long)pages), "r");
 }
 
-/* How many pages were changed. */
+/* Moves the pages of logged relations from state `from` to state `to`, and returns how many it moved. */
 static int64_t change_all(uint8_t from, uint8_t to)
 {
 	int64_t count = 0;
@@ -51,7 +56,10 @@ static int64_t change_all(uint8_t from, uint8_t to)
 		_Atomic uint8_t *states = map_states(entry);
 		if (memchr((const void *)states, from, entry->blocks) == NULL)
 			continue;
-		/* An index that was being built when it got its entry. Like all that is unlogged, it stays, and takes nothing of the limit. */
+		/*
+		 * An unlogged index can get an entry while it is being built. Like all unlogged relations, it is never evicted and
+		 * does not count towards the limit.
+		 */
 		bool stays = from == PAGE_SETTLING && map_grows() && grow_is_unlogged(entry->db, entry->rel);
 		int64_t changed = 0;
 		for (uint32_t block = entry->segment == 0; block < entry->blocks; block++) {
@@ -66,7 +74,10 @@ static int64_t change_all(uint8_t from, uint8_t to)
 	return count;
 }
 
-/* What was kept before a hold began may be settling; what is kept during one begins to settle later, and is not clean before the hold has ended. */
+/*
+ * Waits until no hold remains (`evict_hold`), and returns false on timeout. Pages written before a hold began may be
+ * settling. Pages written during a hold start settling later, and do not become clean before the hold ends.
+ */
 static bool await_holds(void)
 {
 	for (int waits = 0; atomic_load(&map_use->holds) != 0; waits++) {
@@ -77,7 +88,7 @@ static bool await_holds(void)
 	return true;
 }
 
-/* The first round of a clock may only mark pages as unused. */
+/* Evicts down to the limits. The clock's first round may only mark pages as unused. */
 static void trim(void)
 {
 	sigset_t signals;

@@ -1,11 +1,12 @@
 /*
- * The control file, global/pg_control. A data directory that lacks pages lacks this file too: it lies elsewhere, and the shim shows it to Postgres under its
- * own name.
+ * Redirects the control file, global/pg_control. A data directory with absent pages has no control file. The file is
+ * stored elsewhere, and the shim shows it to Postgres under the usual name.
  *
- * So no Postgres runs there without the shim. Its tables would read as zeroes, and what it wrote would take the place of rows that were committed; but
- * the first thing that every Postgres looks for, before it writes anything, is its control file (checkControlFile in postmaster.c; in single-user mode, with
- * no more than its lock file written, ReadControlFile in xlog.c). Nothing can race with that, and it does not matter why the shim is not there:
- * the dynamic linker passes over a library that it cannot load, and over all of them when the program has more rights than its user.
+ * This prevents Postgres from running without the shim, in which case it would read tables as zeros and overwrite
+ * committed rows. Postgres looks for its control file before it writes anything (checkControlFile in postmaster.c). In
+ * single-user mode, it writes only its lock file first (ReadControlFile in xlog.c). The protection has no race, and
+ * does not depend on why the shim is missing. For example, the dynamic linker skips a library that it cannot load, and
+ * ignores LD_PRELOAD for a program with elevated privileges.
  */
 #include <string.h>
 

@@ -1,12 +1,17 @@
 /*
- * Pages leave that nobody uses, so that the local files hold no more than the limit. Only a clean page may: one that was fetched and not written since, or that storage has
- * by now as it is here (clean.c). So the pageserver has the same for every absent page.
+ * Evicts unused pages to keep the local files within the cache limit. Only clean pages are evicted: those not written
+ * since they were fetched, and those whose current version storage has (clean.c). The pageserver therefore has the
+ * current version of every absent page.
  *
- * Who brings pages beyond the limit makes room, one process at a time. It goes round all pages as a clock does: a clean page is marked as unused, and leaves when the mark is
- * still there the next time. A read takes the mark away, which costs it nothing when there is none. One look goes round once at most, so that what has just come is still there for who wants it.
+ * The process that exceeds the limit evicts, and only one process evicts at a time. It uses the clock algorithm: a
+ * clean page is marked as unused, and is evicted if it still has the mark in the next round. A read clears the mark,
+ * and costs nothing extra if the page is unmarked. One call makes at most one round, so that newly fetched pages stay
+ * until they are read.
  *
- * To leave, a page is claimed, `evictions` grows, then a hole is made in the file, then the page is absent. Whoever read it meanwhile, having seen it present, may have got zeroes: so each read
- * looks at `evictions` before it looks at the states, and again at its end (pages_stayed). Who writes makes the page `present` first, and that is never claimed.
+ * Eviction claims the page, increments `evictions`, punches a hole in the file, and marks the page absent. A concurrent
+ * reader that saw the page as present may read zeros. Each read therefore checks `evictions` before it checks the page
+ * states, and again at the end (`pages_stayed`). A writer first marks the page `present`, and eviction never claims a
+ * page in that state.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -16,12 +21,15 @@
 
 #include "../shim.h"
 
-/* Room is made for so many more at once (in a small cache for a quarter of it), several times what one process has under way. */
+/*
+ * Eviction frees this many pages below the limit, or a quarter of a small cache. This is several times what one process
+ * can have in flight.
+ */
 #define ROOM_PAGES 1024
 #define MAX_HOLE 1024
 /* A read evicts at most this many pages from the base, however far its limit was lowered. */
 #define MAX_BASE_EVICTIONS 16384
-/* Reads are counted together only now and then: the counter is everybody's. */
+/* A process adds its reads to the shared counter in batches of this size, to avoid contention. */
 #define COUNTED_READS 256
 
 static uint32_t reads, misses;
@@ -29,7 +37,10 @@ static uint32_t reads, misses;
 void evict_load(void)
 {
 	const char *size = getenv("STRATA_CACHE_SIZE");
-	/* The process that prefetches (warm.c) starts later than Postgres, and the agent may have changed the limit by then. */
+	/*
+	 * The prefetch process (warm.c) must not set the limit. It starts after Postgres, when the agent may already have
+	 * changed the limit.
+	 */
 	if (map_use != NULL && getenv("STRATA_WARM_PAGES") == NULL)
 		map_use->limit = map_use->evict_at = size == NULL ? 0 : strtoull(size, NULL, 10) / PAGE_SIZE_BYTES;
 }
@@ -78,7 +89,7 @@ void evict_count_reads(uint32_t pages, uint32_t missed)
 		bring_reads();
 }
 
-/* Of claimed pages of one file: they are absent afterwards, or clean as they were. */
+/* Evicts claimed pages of one file. The pages become absent, or clean again if the hole cannot be punched. */
 static bool make_hole(int fd, const struct map_entry *entry, uint32_t first, uint32_t count)
 {
 	atomic_fetch_add(&map_use->evictions, count);
@@ -89,7 +100,7 @@ static bool make_hole(int fd, const struct map_entry *entry, uint32_t first, uin
 	return made;
 }
 
-/* Claims clean pages from `first` on that nobody has used; how many. */
+/* Claims consecutive unused clean pages from `first` on, and returns their number. */
 static uint32_t claim_unused(_Atomic uint8_t *states, uint32_t first, uint32_t end)
 {
 	uint32_t count = 0;
@@ -101,7 +112,10 @@ static uint32_t claim_unused(_Atomic uint8_t *states, uint32_t first, uint32_t e
 	return count;
 }
 
-/* The file of an entry with a page that is claimed, so that nobody can take its name away. -1: it cannot be opened. */
+/*
+ * Opens the entry's file, or returns -1. The caller must have claimed one of its pages, which prevents a concurrent
+ * unlink or rename.
+ */
 static int open_file(const struct map_entry *entry)
 {
 	char folder[PATH_MAX], path[PATH_MAX];
@@ -112,7 +126,7 @@ static int open_file(const struct map_entry *entry)
 	return real.open(path, O_RDWR | O_CLOEXEC);
 }
 
-/* Goes on in one file until no more than `target` pages are here. False when its pages cannot leave. */
+/* Continues the clock in one file until at most `target` pages are cached. Returns false if eviction fails. */
 static bool evict_from(const struct map_entry *entry, uint64_t target)
 {
 	_Atomic uint8_t *states = map_states(entry);
@@ -121,7 +135,7 @@ static bool evict_from(const struct map_entry *entry, uint64_t target)
 	uint32_t block = map_use->next_block;
 	while (works && block < entry->blocks && atomic_load(&map_use->pages) > target) {
 		if (block % 8 == 0 && atomic_load_explicit((_Atomic uint64_t *)&states[block], memory_order_relaxed) == 0) {
-			block += 8; /* of all that were never here, in one step */
+			block += 8; /* skip eight absent pages at once */
 			continue;
 		}
 		uint8_t state = atomic_load_explicit(&states[block], memory_order_relaxed);
@@ -175,7 +189,7 @@ void evict_surplus(void)
 			looked_at++;
 		}
 	}
-	/* When what is here has to stay, it is not looked through again for each page that comes. */
+	/* If the remaining pages cannot be evicted, raise the threshold, so that not every fetch scans them again. */
 	uint64_t pages = atomic_load(&map_use->pages);
 	atomic_store(&map_use->evict_at, pages <= limit ? limit : pages + ROOM_PAGES);
 	atomic_store(&map_use->evicting, 0);

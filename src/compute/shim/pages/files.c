@@ -1,11 +1,11 @@
 /*
- * Files that are made on first use. To make a thousand sparse files before each start can cost more than the start itself, and a session
- * uses few of them; so with flag 1 of the page map a relation file is made, at its full length, when its name is first used: opened, looked
- * at, renamed, or listed with its folder.
+ * Creates relation files on first use. Creating a thousand sparse files can take longer than the start itself, and a
+ * session uses few of them. With flag 1 of the page map, a relation file is therefore created at its full length when
+ * its path is first used: by open, stat, rename, or a listing of its directory.
  *
- * Whoever uses the name comes past files_make, and waits there while another process makes the file; so nobody ever sees it half made. Only
- * the postmaster itself lists folders as they are: at each start it looks through all of them for temporary files that a crash left, which no
- * mapped file is.
+ * Every use of the path goes through `files_make`, which waits while another process creates the file. No process can
+ * see a partly created file. Only the postmaster lists directories without creating their files. At each start, it
+ * searches all of them for temporary files left by a crash, and no mapped file is temporary.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -20,7 +20,7 @@
 
 static const char *const fork_suffixes[] = {"", "_fsm", "_vm", "_init"};
 
-/* 0, or -1 and errno. */
+/* Creates the entry's sparse file. Returns 0, or -1 with errno set. */
 static int make(const struct map_entry *entry, const char *path)
 {
 	if (map_reserve(entry, entry->blocks) != 0)
@@ -88,13 +88,13 @@ int files_make_all(const char *folder)
 	for (uint32_t number = 0; (entry = map_entry_at(number)) != NULL; number++) {
 		uint32_t name = atomic_load(map_name(entry));
 		if (entry->spc != spc || entry->db != db || name == NAME_MADE || name == NAME_GONE)
-			continue; /* one that is being made is waited for */
+			continue; /* `files_make` waits for a file that is still being created */
 		char path[PATH_MAX];
 		if (!files_path(entry, folder, path, sizeof path)) {
 			errno = ENAMETOOLONG;
 			return -1;
 		}
-		if (files_make(entry, path) != 0 && errno != ENOENT) /* ENOENT: the folder itself is gone */
+		if (files_make(entry, path) != 0 && errno != ENOENT) /* ENOENT means that the directory was removed */
 			return -1;
 	}
 	return 0;

@@ -1,12 +1,18 @@
 /*
- * What was added since the start comes into the page map, so that it can leave like any page (clean.c, evict.c). Only a map with flag 2 has room for that.
+ * Adds data created since the start to the page map, so that it can be evicted like other pages (clean.c, evict.c).
+ * Only a map with flag 2 has space for this.
  *
- * Blocks past an entry's count, and files without an entry, are local and nobody keeps their states. Their writers only count them; when these are many, the compute's agent has
- * a superuser's function read `strata-pages/grow`. That goes through the files of all databases: entries get the blocks that their files have by now, as present ones, and new files get entries.
+ * Blocks past an entry's count, and files without an entry, are local and have no page states. Writers only count them.
+ * When the count is high, the compute agent reads `strata-pages/grow` through a superuser function. That scans the
+ * files of all databases, adds their new blocks to the entries as present, and creates entries for new files.
  *
- *   who reads    may have looked before the map grew, and looks again afterwards (pages_stayed). A descriptor of a file without an entry has `no_entry`, until there is one.
- *   who writes   may have looked before, too, and marks nothing then. What he writes was changed before the map grew, so storage has the same when the page is clean.
- *   who cuts     or removes a file keeps the map from growing meanwhile: an absent page past a file's end would come back with the next fetch.
+ * Growth can race with other operations:
+ * - A reader may have checked the map before it grew, and checks again afterwards (`pages_stayed`). The descriptor of a
+ *   file without an entry points to `no_entry` until the file has an entry.
+ * - A writer may also have checked before, and then marks nothing. Its page was modified before the map grew, so
+ *   storage has that version by the time the page is clean.
+ * - Truncating or deleting a file blocks growth until it is done. Otherwise, the next fetch would restore an absent
+ *   page past the end of the file.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -16,7 +22,7 @@
 
 #include "../shim.h"
 
-/* Smaller files get no entry: there are only so many, and most files that come and go are small. */
+/* Files with fewer blocks get no entry. Entries are limited, and most short-lived files are small. */
 #define MIN_BLOCKS 32
 #define GROWING (1u << 31)
 #define LOCK_WAITS 1000
@@ -73,7 +79,7 @@ static void complain(void)
 		shim_log("too many files were created since the start: new files cannot be evicted from the cache until the endpoint starts with an empty one");
 }
 
-/* By how many blocks its entry has grown; -1 and errno. */
+/* Extends or creates the file's entry. Returns the number of blocks added, or -1 with errno set. */
 static int64_t grow_file(const char *path)
 {
 	struct file_key key;
@@ -101,7 +107,7 @@ static int64_t grow_file(const char *path)
 	return (int64_t)blocks - before;
 }
 
-/* The sum of `visit` over what is in the folder; -1 and errno. */
+/* Returns the sum of `visit` over the directory's entries, or -1 with errno set. */
 static int64_t sum_over(const char *folder, int64_t (*visit)(const char *))
 {
 	DIR *list = real.opendir(folder);

@@ -37,7 +37,10 @@ static unsigned item_offset(const uint8_t *page, unsigned item) { return read16(
 
 static unsigned item_state(const uint8_t *page, unsigned item) { return read16(page, item + 1) >> 7 & 3; }
 
-/* The bit of the pair that was added, if the stored tuple has neither bit and the written tuple has exactly one. */
+/*
+ * Returns the hint bit of the pair that was added, if the stored tuple has neither bit and the written tuple has
+ * exactly one.
+ */
 static unsigned added_hint(unsigned stored, unsigned written, unsigned pair)
 {
 	return (stored & pair) == 0 && (written & pair) != pair ? written & pair : 0;

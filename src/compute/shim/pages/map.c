@@ -1,31 +1,35 @@
 /*
- * The configuration, taken from the environment once at load (Postgres overwrites its environment with process titles), and the page map.
+ * Loads the shim's configuration and the page map. The configuration is read from the environment once, at load time,
+ * because Postgres overwrites its environment with process titles.
  *
- *   STRATA_PAGE_MAP          path of the page map; without it the shim does nothing but what STRATA_PARENT_DEATH and STRATA_SHARED_MEMORY say
- *   STRATA_DATA_DIR          the data directory, absolute
- *   STRATA_CONTROL_FILE      where its control file lies, absolute (control.c)
+ *   STRATA_PAGE_MAP          path of the page map; without it, only STRATA_PARENT_DEATH and STRATA_SHARED_MEMORY
+ *                            take effect
+ *   STRATA_DATA_DIR          absolute path of the data directory
+ *   STRATA_CONTROL_FILE      absolute path of the control file (control.c)
  *   STRATA_PAGESERVER        host:port
- *   STRATA_TOKEN_FILE        file with the token, read anew at each connection
- *   STRATA_TIMELINE          32 hex digits; must be the page map's
- *   STRATA_FETCH_TIMEOUT_MS  how long a call waits for a page before it fails with EIO (60000)
- *   STRATA_CACHE_SIZE        bytes of pages that may be here (evict.c); without it as many as there are
+ *   STRATA_TOKEN_FILE        file with the token, read again for each connection
+ *   STRATA_TIMELINE          32 hex digits; must match the page map
+ *   STRATA_FETCH_TIMEOUT_MS  how long a call waits for a page before it fails with EIO (default 60000)
+ *   STRATA_CACHE_SIZE        cache limit in bytes (evict.c); unlimited if unset
  *   STRATA_BASE              directory of the page map's base (base.c); without it, no page is shared
- *   STRATA_PARENT_DEATH      1 or the parent's pid: the first process gets SIGQUIT when its parent dies
- *   STRATA_SHARED_MEMORY     a folder in memory (memory.c)
- *   STRATA_UPGRADE           1: a server that pg_upgrade has started, without a page map (upgrade.c)
- *   STRATA_OWN_WAL           1: what Postgres flushes of its WAL is a copy of the log (flush.c, walsender.c, subscriber.c)
- *   STRATA_WAL_SOCKET        present where wal_level is logical: whom to ask for WAL of before this server (decoding.c)
- *   STRATA_PROCESSORS        a list such as 0-1,4: the server runs on these, to whichever its parent is kept
- *   STRATA_EXTENSIONS, STRATA_EXTENSION_REFUSALS  what an owner may create besides, and why not the rest (extension.c)
- *   STRATA_SOCKETS           the folder with the sockets of all computes (outgoing.c)
- *   STRATA_PORTS             of the platform's services, with commas between them (outgoing.c)
+ *   STRATA_PARENT_DEATH      1 or the parent's PID: the first process gets SIGQUIT when its parent dies
+ *   STRATA_SHARED_MEMORY     an in-memory directory for shared memory segments (memory.c)
+ *   STRATA_UPGRADE           1: pg_upgrade started this server, without a page map (upgrade.c)
+ *   STRATA_OWN_WAL           1: the WAL that Postgres flushes locally counts as a durable copy (flush.c,
+ *                            walsender.c, subscriber.c)
+ *   STRATA_WAL_SOCKET        set if wal_level is logical: serves WAL from before this server's start (decoding.c)
+ *   STRATA_PROCESSORS        the server's CPU affinity, such as 0-1,4; overrides the affinity of its parent
+ *   STRATA_EXTENSIONS        additional extensions that a project owner may create (extension.c)
+ *   STRATA_EXTENSION_REFUSALS  the reasons why other extensions are rejected (extension.c)
+ *   STRATA_SOCKETS           the directory with the sockets of all computes (outgoing.c)
+ *   STRATA_PORTS             comma-separated ports of the platform's services (outgoing.c)
  *
- * In the Postgres server these variables, and the shim in LD_PRELOAD, are removed from the environment once taken, so that programs that it
- * starts (archive_command, COPY TO PROGRAM) run without the shim and never see the token's place. Any other program (a shell or a wrapper that is
- * about to run the server) keeps them.
+ * The Postgres server then removes these variables from its environment, and the shim from LD_PRELOAD. Programs that it
+ * starts (archive_command, COPY TO PROGRAM) therefore run without the shim and never see the token's path. Any other
+ * program, such as a shell or a wrapper that is about to run the server, keeps the variables.
  *
- * A server whose map cannot be used must not run at all: without the shim its tables would read as zeroes. One that does not even load the shim finds no
- * control file (control.c).
+ * A server whose page map is unusable must not run, because it would read its tables as zeros. A server that does not
+ * load the shim at all finds no control file (control.c).
  */
 #define _GNU_SOURCE
 #include <ctype.h>
@@ -45,7 +49,7 @@
 #include "page-checksum.h"
 #include "warm.h"
 
-/* Of the page map's room on disk, taken at load; one byte per 8 KiB of relations. */
+/* Disk space for the page map is reserved at load only up to this size. The map has one byte per 8 KiB of relations. */
 #define MAX_RESERVED_BYTES (256 << 20)
 
 struct shim_config config;
@@ -93,9 +97,9 @@ _Atomic uint32_t *map_name(const struct map_entry *entry)
 	return (_Atomic uint32_t *)(map_bytes + map->names_offset) + (entry - map_entries);
 }
 
-/* --- finding --- */
+/* --- lookup --- */
 
-/* The same in page-map.ts. */
+/* Must match the hash function in page-map.ts. */
 static uint32_t hash_key(const struct file_key *key)
 {
 	uint32_t fields[5] = {key->spc, key->db, key->rel, key->fork, key->segment};
@@ -107,7 +111,7 @@ static uint32_t hash_key(const struct file_key *key)
 	return hash;
 }
 
-/* The key's entry, or NULL; and the slot of the index that has it, or would. */
+/* Returns the key's entry, or NULL. Sets `slot` to the index slot that holds the entry, or would hold it. */
 static struct map_entry *find(const struct file_key *key, uint32_t *slot)
 {
 	uint32_t mask = map->slot_count - 1;
@@ -127,7 +131,7 @@ const struct map_entry *map_find(const struct file_key *key)
 	return find(key, &slot);
 }
 
-/* A decimal number without leading zeroes; moves *text past it. */
+/* Parses a decimal number without leading zeros, and advances `*text` past it. */
 static bool take_number(const char **text, uint32_t *number)
 {
 	const char *at = *text;
@@ -153,7 +157,7 @@ static bool take(const char **text, const char *prefix)
 	return true;
 }
 
-/* Copies the path with `//` and `/./` made single; false when it does not fit or holds `..`. */
+/* Copies the path, replacing `//` and `/./` with `/`. Returns false if the path is too long or contains `..`. */
 static bool tidy(const char *path, char *to)
 {
 	char *at = to, *limit = to + PATH_MAX - 1;
@@ -187,7 +191,10 @@ static bool cut_data_dir(const char **path, const char *directory)
 	return true;
 }
 
-/* What follows the data directory in the path, in the buffer; NULL: it is elsewhere. A relative one is of the working directory, whichever that is. */
+/*
+ * Returns the part of the path after the data directory, stored in `buffer`, or NULL if the path is outside it. A
+ * relative path is returned as is, without checking the working directory.
+ */
 static const char *take_data_dir(const char *path, char *buffer, bool *relative)
 {
 	const char *at = buffer;
@@ -197,7 +204,7 @@ static const char *take_data_dir(const char *path, char *buffer, bool *relative)
 	return *relative || cut_data_dir(&at, config.data_dir) || cut_data_dir(&at, config.data_dir_real) ? at : NULL;
 }
 
-/* The folder of a database that the path begins with: what follows it in the buffer, or NULL. */
+/* Parses the database directory at the start of the path. Returns the rest of the path, stored in `buffer`, or NULL. */
 static const char *take_folder(const char *path, char *buffer, bool *relative, uint32_t *spc, uint32_t *db)
 {
 	const char *at = take_data_dir(path, buffer, relative);
@@ -226,7 +233,7 @@ static bool is_in_data_dir(void)
 	return stat(".", &here) == 0 && here.st_ino == config.data_dir_ino && here.st_dev == config.data_dir_dev;
 }
 
-/* True when the path is that of a relation file. */
+/* Parses the path of a relation file into `key`. Returns false for any other path. */
 static bool take_key(const char *path, bool *relative, struct file_key *key)
 {
 	if (path == NULL)
@@ -234,7 +241,7 @@ static bool take_key(const char *path, bool *relative, struct file_key *key)
 	size_t length = strnlen(path, PATH_MAX);
 	if (length < 5 || length >= PATH_MAX)
 		return false;
-	char last = path[length - 1]; /* of a number, _fsm, _vm or _init: most other files are refused here */
+	char last = path[length - 1]; /* Fast path: the name of a relation file ends in a digit, _fsm, _vm or _init. */
 	if (!(last >= '0' && last <= '9') && last != 'm' && last != 't')
 		return false;
 
@@ -324,12 +331,12 @@ void map_seal(void) { ((struct map_header *)map_bytes)->crc = table_crc(map); }
 
 int map_reserve(const struct map_entry *entry, uint32_t blocks)
 {
-	if (!map_grows() || blocks == 0) /* any other was given its room at once */
+	if (!map_grows() || blocks == 0) /* a fixed-size map reserved all its space at load */
 		return 0;
 	int fd = real.open(config.page_map, O_RDWR | O_CLOEXEC);
 	if (fd < 0)
 		return -1;
-	/* A page of memory is written whole, and may be larger than a block of the disk. */
+	/* The kernel writes whole memory pages, which may be larger than disk blocks. */
 	uint64_t page = (uint64_t)getpagesize(), first = entry->states_offset / page * page, end = (entry->states_offset + blocks + page - 1) / page * page;
 	bool is_full = real.fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)first, (off_t)(end - first)) != 0 && errno == ENOSPC;
 	real.close(fd);
@@ -361,7 +368,7 @@ int map_extend(const struct file_key *key, uint32_t blocks)
 
 /* --- loading --- */
 
-/* NULL, or what is wrong with the file. */
+/* Validates the mapped page map. Returns NULL, or a description of the problem. */
 static const char *check_map(uint64_t length)
 {
 	const struct map_header *header = (const struct map_header *)map_bytes;
@@ -408,7 +415,7 @@ static const char *check_map(uint64_t length)
 	return NULL;
 }
 
-/* NULL, or what is wrong. */
+/* Maps and validates the page map. Returns NULL, or a description of the problem. */
 static const char *load_map(const char *path)
 {
 	int fd = real.open(path, O_RDWR | O_CLOEXEC);
@@ -419,7 +426,9 @@ static const char *load_map(const char *path)
 		real.close(fd);
 		return "it is empty";
 	}
-	/* As map_reserve does, for all at once; in a map that grows, for all but the states. */
+	/*
+	 * Reserve disk space for the whole map, as `map_reserve` does for one entry. A growing map excludes the page states.
+	 */
 	struct map_header header;
 	bool grows = real.pread(fd, &header, sizeof header, 0) == sizeof header && (header.flags & MAP_GROWS) != 0;
 	off_t reserved = grows && header.states_offset < (uint64_t)status.st_size ? (off_t)header.states_offset : status.st_size;
@@ -437,7 +446,8 @@ static const char *load_map(const char *path)
 		munmap(bytes, (size_t)status.st_size);
 		map_bytes = NULL;
 	} else if (grows) {
-		madvise(bytes, (size_t)status.st_size, MADV_RANDOM); /* reading ahead would fill memory with the room between states */
+		/* Read-ahead would fill memory with the unused space between the entries' states. */
+		madvise(bytes, (size_t)status.st_size, MADV_RANDOM);
 	}
 	return problem;
 }
@@ -462,7 +472,9 @@ static bool is_our_timeline(void)
 	return true;
 }
 
-/* NULL, or what is wrong. */
+/*
+ * Reads the configuration from the environment and loads the page map. Returns NULL, or a description of the problem.
+ */
 static const char *load_config(const char *map_path)
 {
 	char address[300];
@@ -488,7 +500,7 @@ static const char *load_config(const char *map_path)
 	char *colon = strrchr(address, ':');
 	if (colon == NULL || colon == address || (size_t)(colon - address) >= sizeof config.host || strlen(colon + 1) >= sizeof config.port)
 		return "STRATA_PAGESERVER is not host:port";
-	bool bracketed = address[0] == '[' && colon[-1] == ']'; /* [::1]:6400 */
+	bool bracketed = address[0] == '[' && colon[-1] == ']'; /* an IPv6 address, such as [::1]:6400 */
 	memcpy(config.host, address + bracketed, (size_t)(colon - address) - 2 * bracketed);
 	strcpy(config.port, colon + 1);
 	struct stat status;
@@ -525,7 +537,7 @@ static bool is_postgres(void)
 	return strncmp(name, "postgres", 8) == 0 || strncmp(name, "postmaster", 10) == 0;
 }
 
-/* Takes the shim out of LD_PRELOAD and leaves what else is there. */
+/* Removes the shim from LD_PRELOAD, and keeps any other libraries. */
 static void leave_preload(void)
 {
 	const char *preload = getenv("LD_PRELOAD");
@@ -570,13 +582,16 @@ static void die_with_parent(void)
 	if (parent <= 0)
 		return;
 	prctl(PR_SET_PDEATHSIG, SIGQUIT);
-	if (parent > 1 && getppid() != (pid_t)parent) { /* it died before we asked */
+	if (parent > 1 && getppid() != (pid_t)parent) { /* the parent died before the death signal was requested */
 		shim_log("the parent process %ld has exited", parent);
 		_exit(1);
 	}
 }
 
-/* Those that there are, if any, are used; it is no matter of right or wrong. */
+/*
+ * Sets the CPU affinity from STRATA_PROCESSORS. CPUs that do not exist and errors are ignored, because affinity does
+ * not affect correctness.
+ */
 static void take_processors(void)
 {
 	const char *at = getenv("STRATA_PROCESSORS");

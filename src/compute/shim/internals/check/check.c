@@ -6,7 +6,7 @@
  */
 #include "postgres.h"
 
-/* These would need the headers of other libraries. The shim uses nothing that depends on them. */
+/* These features would need the headers of other libraries. The shim uses nothing that depends on them. */
 #undef ENABLE_GSS
 #undef USE_ICU
 #undef USE_OPENSSL
@@ -101,7 +101,10 @@ typedef struct TupleDescData TupleDescData;
 typedef struct config_bool config_bool;
 typedef struct config_real config_real;
 #else
-/* These are now members of a union at the end of config_generic. No headers of 19 have confirmed this yet. */
+/*
+ * In Postgres 19, the type-specific settings are members of a union at the end of config_generic. This has not yet been
+ * confirmed against the headers of 19.
+ */
 typedef struct {
 	char generic[offsetof(config_generic, _bool.check_hook)];
 	__typeof__(((config_generic *)NULL)->_bool.check_hook) check_hook;
