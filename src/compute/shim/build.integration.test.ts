@@ -6,7 +6,7 @@ import { test } from 'node:test';
 import { buildNativeLibrary } from '../../base/native-library.ts';
 import { SHIM_SOURCES } from './build.ts';
 
-test('the shim compiles with the headers of a libc before 2.33, which declare __xstat in place of stat', async (context) => {
+test('the shim compiles against glibc headers before 2.33, which declare __xstat', async (context) => {
   const root = mkdtempSync(join(tmpdir(), 'strata-build-'));
   context.after(() => rmSync(root, { recursive: true, force: true }));
   const header = join(root, 'older-libc.h');

@@ -19,7 +19,7 @@ before(async () => {
   copyFileSync(built, join(usable, basename(built)));
 });
 
-test('the library lies in the first directory from which Postgres loads it, and is made anew when somebody takes it away', async () => {
+test('the shim is built in the first directory that works, and is rebuilt if deleted', async () => {
   const library = await ShimLibrary.open([unusable, usable], postgres);
   const path = await library.file();
   assert.equal(dirname(path), usable);
@@ -31,7 +31,7 @@ test('the library lies in the first directory from which Postgres loads it, and 
   assert.equal(await library.refusal(postgres), undefined);
 });
 
-test('when no directory will do, the error names the file, the reason and what to do', async () => {
+test("if no directory works, the error gives the shim's path, the reason and a hint", async () => {
   await assert.rejects(ShimLibrary.open([unusable], postgres), {
     code: 'bad-request',
     message:
@@ -39,7 +39,7 @@ test('when no directory will do, the error names the file, the reason and what t
   });
 });
 
-test('a Postgres that has more rights than its user is refused, as the system gives it no shim', async (t) => {
+test('a set-group-ID Postgres is rejected, because the linker ignores LD_PRELOAD for it', async (t) => {
   if (postgres.user === undefined) return t.skip('only root can give it a group');
   const binDir = join(root, 'entitled');
   mkdirSync(binDir);

@@ -46,7 +46,7 @@ for (const major of PG_VERSIONS) {
 
 const newest = PG_VERSIONS.findLast((major) => headersOf(major) !== undefined) ?? PG_VERSIONS[0]!;
 
-test('the comparison detects a wrong offset, field, value or signature', { skip: noGcc || noHeaders(newest) }, (t) => {
+test('the header check detects a wrong offset, field, value or signature', { skip: noGcc || noHeaders(newest) }, (t) => {
   const copy = mkdtempSync(join(tmpdir(), 'strata-headers-'));
   t.after(() => rmSync(copy, { recursive: true, force: true }));
   cpSync(import.meta.dirname, copy, { recursive: true });
@@ -59,7 +59,7 @@ test('the comparison detects a wrong offset, field, value or signature', { skip:
   }
 });
 
-test('the tables contain nothing but entries, and only the known entries are unchecked', { skip: noGcc }, () => {
+test('layouts.h and symbols.h contain only entries, and only known entries are unchecked', { skip: noGcc }, () => {
   const tables = TABLES.map(read).join('');
   assert.doesNotMatch(tables, /^\s*#/m);
   const containers = ['SINCE', 'BEFORE', 'STRUCT', 'WHOLE_STRUCT'];
@@ -76,7 +76,7 @@ test('the tables contain nothing but entries, and only the known entries are unc
   ]);
 });
 
-test('no other file of the shim declares a symbol, a node or an offset of Postgres', () => {
+test('only layouts.h and symbols.h declare symbols, nodes or offsets of Postgres', () => {
   const patterns = {
     'a weak symbol': /^(?!#define|.*\b(SSL_|i2d_)).*__attribute__\(\(weak\)\).*/m,
     'a node': /\{\s*int type\b.*/,
@@ -90,7 +90,7 @@ test('no other file of the shim declares a symbol, a node or an offset of Postgr
   }
 });
 
-test('the tables cover the majors that Strata supports', () => {
+test("the shim's tables cover every Postgres major that Strata supports", () => {
   const range = read('macros.h').match(/(?<=#define (FIRST|LAST)_MAJOR )\d+/g);
   assert.deepEqual(range?.map(Number), [PG_VERSIONS[0], PG_VERSIONS.at(-1)]);
 });

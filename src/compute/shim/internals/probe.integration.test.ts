@@ -46,16 +46,16 @@ test('a server of an unknown major does not start, and the error names its versi
 test('a server that lacks a symbol of its major does not start', () =>
   assertRejected('symbols.h', /$/, 'SINCE(15, VARIABLE(int, Invented))', 'it does not export Invented'));
 
-test('a server with another PlannedStmt does not start', () =>
+test('a server with a different PlannedStmt layout does not start', () =>
   assertRejected('layouts.h', /(?<=utilityStmt, )BY_MAJOR\(.*?\)/, '104', 'its PlannedStmt has an unknown layout'));
 
 test('a probe that follows an invalid pointer reports the layout instead of crashing', () =>
   assertRejected('layouts.h', 'FIELD(const char *, name)\n', '', 'its PublicationObjSpec has an unknown layout'));
 
-test('the search for a built-in function ends with the table', () =>
+test('the search for a built-in function stops at the end of the function table', () =>
   assertRejected('layouts.h', /(?<=F_PG_PREPARED_STATEMENT, )\d+/, '0', 'its fmgr_builtins has an unknown layout'));
 
-test('the same server starts with the real shim', async (t) => {
+test('a server starts with the unmodified shim', async (t) => {
   const postgres = await startCluster(cluster, { LD_PRELOAD: await buildShim(join(root, 'real')) });
   t.after(() => postgres.stop('immediate', 30_000));
   const client = await connectTo(cluster);
