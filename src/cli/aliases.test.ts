@@ -5,7 +5,7 @@ import { inertProgram } from '../../tools/cli-reference.ts';
 import { FORMER_NAMES, fullName } from './aliases.ts';
 import { moveOptions } from './option-order.ts';
 
-/** Command lines of earlier releases, and what they are equivalent to. */
+/** Pairs of a command line from an earlier release and its current equivalent. */
 const EQUIVALENTS = [
   ['branches pick dev --table t', 'branches cherry-pick dev --table t'],
   ['branches pick pick --table pick --settle a=ours', 'branches cherry-pick pick --table pick --resolve a=ours'],
@@ -22,7 +22,7 @@ function descendants(command: Command): Command[] {
   return command.commands.flatMap((child) => [child, ...descendants(child)]);
 }
 
-/** What the action of the command would receive. */
+/** Parses a command line and returns the arguments that the command's action would receive. */
 async function parse(commandLine: string): Promise<{ command: string; operands: string[]; options: object }> {
   const program = await inertProgram();
   const reached: Command[] = [];

@@ -1,7 +1,7 @@
 /** Alternative names of commands and options: short forms, which help shows, and former names, which it hides. */
 import { type Command, Option } from 'commander';
 
-/** By command name, at any level of the command tree. */
+/** Short aliases, keyed by command name. They apply at any level of the command tree. */
 export const SHORT_NAMES: Readonly<Record<string, string>> = {
   branches: 'branch',
   snapshots: 'snapshot',

@@ -27,7 +27,7 @@ interface Program {
   readonly environment: NodeJS.ProcessEnv;
 }
 
-/** Commands as a person would type them, without a platform. */
+/** Runs CLI commands in-process and captures their output. No platform is running. */
 class Terminal {
   readonly environment: NodeJS.ProcessEnv = {};
   directory = '/';
@@ -63,7 +63,7 @@ class Terminal {
     return { code, out: out.join('\n'), error: errors.join('\n') };
   }
 
-  /** The output of a command that must succeed. */
+  /** Runs a command, asserts that it succeeds, and returns its output. */
   async ok(...commandLine: string[]): Promise<string> {
     const { code, out, error } = await this.run(...commandLine);
     assert.equal(code, 0, error);
@@ -75,7 +75,7 @@ class Terminal {
     return JSON.parse(await this.ok(...commandLine, '--output', 'json')) as T;
   }
 
-  /** A command that must fail with the code, and say the words. */
+  /** Asserts that a command exits with `code` and that its error output contains all of `words`. */
   async fails(code: number, words: string[], ...commandLine: string[]): Promise<void> {
     const result = await this.run(...commandLine);
     assert.equal(result.code, code, `${result.out}${result.error}`);
@@ -84,7 +84,7 @@ class Terminal {
   }
 }
 
-/** A control plane behind a real HTTP server, found through its data directory. */
+/** A terminal with a control plane behind a real HTTP server. The CLI finds the server through the data directory. */
 class RunningTerminal extends Terminal implements AsyncDisposable {
   readonly world = new World();
   readonly server: FastifyInstance = createApiServer({
@@ -114,7 +114,7 @@ class RunningTerminal extends Terminal implements AsyncDisposable {
     const file = {
       host: '127.0.0.1',
       pgPort: 55432,
-      // Of the two services one listens: the API's own server.
+      // The pageserver address points at the API server, so it appears up. The safekeeper appears down.
       pageserver: { host: '127.0.0.1', port: values.httpPort },
       safekeepers: [{ host: '127.0.0.1', port: 1 }],
       startedAtMs: Date.now() - 65_000,
@@ -147,7 +147,7 @@ test('a platform that is not there, or not running, is said with what to do', as
   rmSync(directory, { recursive: true });
 
   await using running = await RunningTerminal.open();
-  running.writePlatformFile({ pid: 2 ** 22 + 1, httpPort: 1 }); // Above the largest pid: nobody's.
+  running.writePlatformFile({ pid: 2 ** 22 + 1, httpPort: 1 }); // Above the maximum pid, so no such process exists.
   await running.fails(1, ['not running'], 'status');
   running.writePlatformFile({ pid: process.pid, httpPort: 1 });
   await running.fails(1, ['not running'], 'status');

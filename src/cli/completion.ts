@@ -1,6 +1,6 @@
 /**
- * `strata completion bash | zsh | fish`: what a shell runs to complete command lines. It asks `strata complete -- WORDS`, the last of which is being typed, and gets a
- * candidate a line.
+ * `strata completion bash | zsh | fish`: prints a shell completion script. The script runs `strata complete -- WORDS`,
+ * where the last word is the one being typed, and reads one candidate per line.
  */
 import { Argument, Command, type Option } from 'commander';
 import type { CliContext } from './client/context.ts';
@@ -32,7 +32,7 @@ export function completionCommand(context: CliContext): Command {
     .action((shell: Shell) => context.print(SCRIPTS[shell]));
 }
 
-/** Not shown in help. */
+/** The hidden `strata complete` command, which the completion scripts call. */
 export function completeCommand(context: CliContext, words: readonly string[]): Command {
   return new Command('complete').action(async (_options: unknown, command: Command) => {
     const typed = words.at(-1) ?? '';
@@ -70,7 +70,10 @@ async function candidatesFor(
   return argument === undefined ? [] : (argument.argChoices ?? namesFor(context, argument.name()));
 }
 
-/** Those of the running platform, for an option or argument of that name. Where none runs there is nothing to offer. */
+/**
+ * Returns the project or branch names that can complete an option or argument called `kind`. Returns none if no
+ * platform is running.
+ */
 async function namesFor(context: CliContext, kind: string): Promise<readonly string[]> {
   try {
     const { api } = selectPlatform(undefined, context);

@@ -1,4 +1,7 @@
-/** Options may stand before a subcommand as well as after it. Commander takes those of a subcommand only after its name: they are moved there. */
+/**
+ * Lets options appear before a subcommand as well as after it. Commander accepts a subcommand's options only after its
+ * name, so they are moved there.
+ */
 import type { Command, Option } from 'commander';
 
 /** `strata --project shop branch list` becomes `strata branches list --project shop`. */
@@ -25,7 +28,7 @@ export function moveOptions(program: Command, commandLine: readonly string[]): r
   return [...names, ...(command === program ? [] : options), ...commandLine.slice(index)];
 }
 
-/** That of any command below. */
+/** Finds the option with this flag in any descendant of `command`. */
 function findOption(command: Command, flag: string): Option | undefined {
   for (const child of command.commands) {
     const found =

@@ -1,7 +1,8 @@
 /**
- * The command line: `strata start` runs the platform, every other command talks to a running one over its API.
+ * The CLI. `strata start` runs the platform, and the other commands call a running platform through its API.
  *
- * Results go to standard output, errors to standard error. Exit codes: 0 done, 1 could not be done, 2 the command line is wrong; `psql` and `exec` give their program's.
+ * Results go to standard output and errors to standard error. The exit code is 0 for success, 1 for failure and 2 for
+ * invalid usage. `psql` and `exec` return their program's exit code.
  */
 import { spawn } from 'node:child_process';
 import { constants } from 'node:os';
@@ -23,36 +24,39 @@ import type { WalTools } from './admin/wal.ts';
 
 export interface CliOptions {
   readonly version: string;
-  /** Runs the platform until it is asked to stop. An error with a `code` of its own is shown by its message. */
+  /** Runs the platform until it is asked to stop. An error that has a `code` is printed without a stack trace. */
   readonly start: (options: StartOptions) => Promise<void>;
-  /** Without them there are no commands `run` and `cluster`. */
+  /** Enables the `run` and `cluster` commands. */
   readonly cluster?: ClusterTools;
-  /** Without it `backup` does not work with a cluster. */
+  /** Enables `backup` for clusters. */
   readonly pullBackup?: PullBackup;
-  /** Without them there is no command `wal`. */
+  /** Enables the `wal` command. */
   readonly wal?: WalTools;
-  /** Without it `status` says nothing of WAL. */
+  /** Enables WAL lag reporting in `status`. */
   readonly walLags?: WalLagTool;
-  /** Without it there is no command `export`. */
+  /** Enables the `export` command. */
   readonly export?: ExportTool;
-  /** Without it there is no command `scrub`. */
+  /** Enables the `scrub` command. */
   readonly scrub?: ScrubTool;
-  /** Without it `extensions` only lists. */
+  /** Enables `extensions install` and `extensions download`. */
   readonly packages?: LoadInstaller;
-  /** The terminal by default. */
+  /** Defaults to the real terminal. */
   readonly context?: CliContext;
 }
 
 interface Given {
   readonly context: CliContext;
   readonly options: CliOptions;
-  /** What stands after `--`. */
+  /** The arguments after `--`. */
   readonly passedOn: readonly string[];
-  /** Where the command was done and yet it is not 0. */
+  /** Sets a nonzero exit code for a command that completes without throwing. */
   readonly exit: (code: number) => void;
 }
 
-/** In the order of the help. Each is loaded when it is asked for: the code of all takes longer than what most of them do. */
+/**
+ * Command loaders, in the order shown in help. Commands are imported on demand, because loading all of them takes
+ * longer than most take to run.
+ */
 const COMMANDS: Readonly<Record<string, (given: Given) => Promise<Command | undefined>>> = {
   start: async ({ context, options }) =>
     (await import('./admin/start.ts')).startCommand(context.environment, options.start),
@@ -99,10 +103,10 @@ const COMMANDS: Readonly<Record<string, (given: Given) => Promise<Command | unde
     cluster && (await import('./admin/run.ts')).runCommand(context.environment, cluster.run),
 };
 
-/** Runs one command; `commandLine` is without the executable's name. Resolves to the exit code. */
+/** Runs one command and resolves to the exit code. `commandLine` excludes the executable's name. */
 export async function runCli(commandLine: readonly string[], options: CliOptions): Promise<number> {
   const context = options.context ?? terminal();
-  // What stands after `--` is for another program, and commander would take it for operands of ours.
+  // Split off the arguments after `--`. They belong to another program, but commander would treat them as operands.
   const separator = commandLine.indexOf('--');
   const ours = separator < 0 ? commandLine : commandLine.slice(0, separator);
   const passedOn = separator < 0 ? [] : commandLine.slice(separator + 1);
@@ -114,7 +118,7 @@ export async function runCli(commandLine: readonly string[], options: CliOptions
     prepare(program, isJson ? { ...context, printError: () => {} } : context);
     return program;
   };
-  // An option's value may be a command's name too.
+  // Load every command whose name appears on the command line. A match may be only an option's value.
   const named = Object.keys(COMMANDS).filter((name) => ours.includes(name) || ours.includes(SHORT_NAMES[name] ?? name));
   try {
     let program = await build(named);
@@ -136,7 +140,7 @@ export async function runCli(commandLine: readonly string[], options: CliOptions
   }
 }
 
-/** All commands with their help and aliases, for tools that inspect the tree. */
+/** Builds all commands with their help and aliases, for tools that inspect the command tree. */
 export async function commandTree(options: CliOptions & { readonly context: CliContext }): Promise<Command> {
   const { context } = options;
   const program = await buildProgram(Object.keys(COMMANDS), { context, options, passedOn: [], exit: () => {} });
@@ -160,12 +164,12 @@ async function buildProgram(names: readonly string[], given: Given): Promise<Com
   return program;
 }
 
-/** Settings that commander does not hand down to commands that were built elsewhere. */
+/** Applies settings recursively, because commander does not propagate them to commands added with `addCommand`. */
 function prepare(command: Command, context: CliContext): void {
   command
     .exitOverride()
     .configureHelp({
-      // A flag that is off and an empty list are not defaults worth showing.
+      // Hide `(default: false)` and `(default: [])` in help.
       optionDescription: (option) => new Help().optionDescription(option).replace(/ ?\(default: (false|\[\])\)$/, ''),
       subcommandTerm: (child) => withoutFormerName(new Help().subcommandTerm(child), child),
       commandUsage: (each) => withoutFormerName(new Help().commandUsage(each), each),
@@ -181,7 +185,7 @@ function prepare(command: Command, context: CliContext): void {
 }
 
 function report(error: unknown, context: CliContext): number {
-  // Commander has printed its own errors; help and version are no errors.
+  // Commander has already printed its own errors. It also throws for `--help` and `--version`, with exit code 0.
   if (error instanceof CommanderError) return error.exitCode === 0 ? 0 : 2;
   context.printError(`strata: ${error instanceof Error ? error.message : String(error)}`);
   if (error instanceof CliError) return error.exitCode;
@@ -190,7 +194,7 @@ function report(error: unknown, context: CliContext): number {
   return 1;
 }
 
-/** As the API says it. */
+/** Prints an error as JSON in the API's format, and returns the exit code. */
 function reportAsJson(error: unknown, context: CliContext): number {
   if (error instanceof CommanderError && error.exitCode === 0) return 0;
   context.printError(JSON.stringify({ code: codeOf(error), message: messageOf(error) }));
@@ -200,7 +204,7 @@ function reportAsJson(error: unknown, context: CliContext): number {
 function codeOf(error: unknown): string {
   if (error instanceof CommanderError) return 'INVALID_USAGE';
   if (error instanceof StrataError) return publicCode(error.code);
-  // Errors of the operating system and of Postgres have a code, and bugs have none.
+  // Operating system and Postgres errors have a `code`. An error without one is a bug.
   if (!(error instanceof CliError)) return error instanceof Error && 'code' in error ? 'FAILED' : 'INTERNAL';
   if (error.code) return error.code;
   if (error.exitCode === 2) return 'INVALID_USAGE';
@@ -232,10 +236,10 @@ function runProgram(
   environment: NodeJS.ProcessEnv,
 ): Promise<number | undefined> {
   return new Promise((resolve, reject) => {
-    // Ctrl-C is for the program on the terminal: psql cancels its query by it.
+    // Leave Ctrl-C to the child program: psql uses it to cancel a query.
     const ignore = () => {};
     process.on('SIGINT', ignore);
-    // What ends this command ends the program first, so that what was made for it is removed.
+    // Forward termination signals to the child and wait for it to exit, so that its temporary resources are cleaned up.
     const end = (signal: NodeJS.Signals) => child.kill(signal);
     for (const signal of ENDING) process.on(signal, end);
     const child = spawn(name, programArguments, { stdio: 'inherit', env: environment });

@@ -1,11 +1,17 @@
-/** A line of a log as one JSON object, as `strata logs --output json` prints it. */
+/** Converts a log line to a JSON object for `strata logs --output json`. */
 import { parseLogLine } from '../../base/log-line.ts';
 
-/** `log_line_prefix` of compute/process/settings.ts, in UTC, and what follows it. Names may have spaces. */
+/**
+ * Matches a Postgres log line: the `log_line_prefix` of compute/process/settings.ts (in UTC), the severity and the
+ * message. User and database names may contain spaces.
+ */
 const POSTGRES_LINE =
   /^(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d\.\d{3}) UTC \[(\d+)\] (?:(.*?)@(.*?) )??([A-Z]+\d?): {2}(.*)$/s;
 
-/** Those of the platform's processes are one already. One of Postgres gets the same `time` and `msg`; of a message's further lines there is only `msg`. */
+/**
+ * Lines from Strata's processes are already JSON. A Postgres line is converted to use the same `time` and `msg` fields.
+ * A continuation line gets only `msg`.
+ */
 export function jsonLogLine(line: string): string {
   if (parseLogLine(line) !== undefined) return line;
   const match = POSTGRES_LINE.exec(line);

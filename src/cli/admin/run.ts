@@ -1,4 +1,7 @@
-/** `strata run ROLE`: the options of each role of a cluster, checked. Each option can also come from the environment. */
+/**
+ * `strata run ROLE`: defines and validates the options of each cluster role. Each option can also be set in the
+ * environment.
+ */
 import { readFileSync } from 'node:fs';
 import { Command, InvalidArgumentError, Option } from 'commander';
 import {
@@ -59,7 +62,7 @@ interface NodeOptions extends RoleOptions {
 
 /** A role also uses up to two ports after its own. */
 const PORT_MAX = 65_533;
-/** Longer than the reboot of a host. */
+/** Default delay before an unreachable safekeeper is replaced. It is longer than a host reboot takes. */
 const DEFAULT_REPLACE_AFTER_SECONDS = 600;
 const DEFAULT_POD_LINGER_SECONDS = 120;
 const DAY_SECONDS = 86_400;
@@ -305,7 +308,7 @@ function readToken(path: string): string {
   try {
     return readFileSync(path, 'utf8');
   } catch (error) {
-    // The token itself may have been passed by mistake.
+    // The user may have passed the token instead of a path, so do not print a value that looks like a token.
     const shown = path.startsWith('strata-join-') ? 'the file of --join-token-file' : path;
     throw new CliError(`could not read the join token from ${shown} (${(error as NodeJS.ErrnoException).code})`, 2);
   }

@@ -1,5 +1,6 @@
 /**
- * `strata scrub`: whether everything that is stored is whole. The work is the caller's of the program; here are the command's options and output.
+ * Options and output of `strata scrub`, which checks stored data for corruption. The entry point injects the
+ * implementation.
  */
 import { randomInt } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';

@@ -1,5 +1,5 @@
 /**
- * `strata start`: its options, checked. What starting is, the caller of the program says.
+ * Defines and validates the options of `strata start`. The entry point injects the function that starts the platform.
  */
 import { Command, InvalidArgumentError } from 'commander';
 import { MIN_WAL_LIMIT_BYTES } from '../../api/settings/backpressure-limits.ts';
@@ -158,7 +158,7 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
     });
 }
 
-/** `ports`: by option. */
+/** Throws if two options specify the same port. `ports` is keyed by option name. */
 function assertDifferent(ports: Readonly<Record<string, number | undefined>>): void {
   const options = new Map<number, string>();
   for (const [option, port] of Object.entries(ports)) {
@@ -177,7 +177,7 @@ export function oneOf(values: readonly number[]): (text: string) => number {
   };
 }
 
-/** Everybody on the machine can read arguments. */
+/** Rejects a password in `--state`, because every user of the machine can read a process's arguments. */
 export function refusePassword(state: string): void {
   if (state === 'file' || readConnectionString(state)['password'] === undefined) return;
   throw new CliError(

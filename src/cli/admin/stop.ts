@@ -2,7 +2,8 @@
  * `strata stop`: sends SIGTERM to the platform of a data directory, and waits until the process has exited.
  *
  * A killed platform leaves its process ID in `platform.json`, and another process may have that ID by now. The lock of
- * the data directory therefore decides whether a platform runs, and only a process with the lock file open is signalled.
+ * the data directory therefore decides whether a platform runs, and only a process with the lock file open is
+ * signalled.
  */
 import { accessSync, constants, readdirSync, readFileSync, statSync } from 'node:fs';
 import { join, resolve } from 'node:path';
@@ -116,7 +117,10 @@ function hasOpen(pid: number, path: string): boolean {
   });
 }
 
-/** Tells a process from a later one with the same ID. Undefined once the process has exited. See proc_pid_stat(5). */
+/**
+ * Returns the process's start time, which distinguishes it from a later process with the same ID. Returns undefined
+ * once the process has exited. See proc_pid_stat(5).
+ */
 function startTimeOf(pid: number): string | undefined {
   const stat = ifVisible(() => readFileSync(`/proc/${pid}/stat`, 'latin1'));
   const fields = stat?.slice(stat.lastIndexOf(')') + 2).split(' ');

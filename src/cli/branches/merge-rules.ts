@@ -12,7 +12,7 @@ import { findUpwards } from '../client/find-upwards.ts';
 export const RULES_FILE = '.strata-merge-rules';
 
 export interface RulesFile {
-  /** For messages. */
+  /** Identifies the source in error messages. */
   readonly path: string;
   readonly rules: Readonly<Record<string, MergeRule>>;
 }
@@ -29,7 +29,7 @@ export function parseRule(text: string): [string, MergeRule] {
   throw new CliError(`invalid --rule ${JSON.stringify(text)}: ${USAGE}`, 2);
 }
 
-/** The named file, or else the nearest rules file in `directory` or above it. */
+/** Reads the named rules file, or else the nearest one in `directory` or its ancestors. */
 export function readRulesFile(directory: string, named: string | undefined): RulesFile | undefined {
   const found = named === undefined ? findUpwards(directory, RULES_FILE) : resolve(directory, named);
   if (found === undefined) return undefined;

@@ -30,7 +30,7 @@ export function fastForwardHint(into: string): string {
   return `use --fast-forward, which restarts the compute of ${into}`;
 }
 
-/** `cherry-pick` has no --rule. */
+/** Suggests ways to resolve the conflicts. The hint omits `--rule` for `cherry-pick`, which lacks that option. */
 export function resolutionHint(answer: Partial<MergeAnswer>, { verb, into }: Told): string {
   const sides = new Set(answer.conflicts?.flatMap((conflict) => conflict.sides));
   const byRule = verb === 'pick' ? '' : 'a column with --rule, ';
@@ -98,7 +98,7 @@ function headingOf(answer: MergeAnswer, { from, into, verb, preview }: Told): st
   return `${preview ? 'would fast-forward' : 'fast-forwarded'} ${into} to ${from}`;
 }
 
-/** Each with what settles it. */
+/** Formats the conflicts, one per line, and notes any limit on how each can be resolved. */
 export function conflictsText({ conflicts, db_name: database }: Pick<MergeAnswer, 'conflicts' | 'db_name'>): string {
   return conflicts
     .map((conflict) => {

@@ -1,10 +1,13 @@
-/** How the schemas of two branches differ, object by object, for people: one line each. What came or went with its table is counted there. */
+/**
+ * Formats the schema differences between two branches, one line per object. Objects that were added or removed together
+ * with their table are only counted, on the table's line.
+ */
 import type { Attributes, DatabaseObjects, ObjectDifference, SchemaDifference } from '../../api/v2/diffs.ts';
 import { formatTable } from '../../base/format.ts';
 
 const BY_NAME =
   'the branches have no common history: objects are compared by name, so a renamed object appears as removed and added';
-/** Of what is new, or gone, the one that says most. */
+/** Attributes to show for an added or removed object, most informative first. Only the first one present is shown. */
 const TELLING = ['type', 'definition', 'privileges', 'values', 'version'];
 const VALUE_LENGTH_MAX = 60;
 
@@ -69,7 +72,7 @@ function tellingOf(attributes: Attributes): string {
   return (name && valueText(attributes[name])) ?? '';
 }
 
-/** Undefined: too much for a line. */
+/** Formats an attribute value. Returns undefined if the text does not fit on one line. */
 function valueText(value: unknown): string | undefined {
   const text =
     value === null

@@ -1,16 +1,16 @@
-/** A question to the person at the terminal. */
+/** Interactive confirmation prompts. */
 import { createInterface } from 'node:readline/promises';
 import { CliError } from '../../base/cli-error.ts';
 
-/** Undefined when nobody is there to be asked: a script goes on as it was told. */
+/** Asks the user a question. Undefined if there is no terminal, in which case commands proceed without confirmation. */
 export type Ask = ((question: string) => Promise<string>) | undefined;
 
-/** Standard output is for results. */
+/** Prompts on standard error, because standard output is reserved for results. */
 export function terminalAsk(): Ask {
   if (!process.stdin.isTTY || !process.stderr.isTTY) return undefined;
   return async (question) => {
     const terminal = createInterface({ input: process.stdin, output: process.stderr });
-    // Ctrl-C and Ctrl-D are no answer.
+    // Ctrl-C and Ctrl-D count as an empty answer.
     const closed = new Promise<string>((resolve) => terminal.once('close', () => resolve('\n')));
     const answer = await Promise.race([terminal.question(question), closed]);
     terminal.close();
@@ -19,7 +19,10 @@ export function terminalAsk(): Ask {
   };
 }
 
-/** Goes on when the person at the terminal types one of the names, or yes; a script is not asked. `done`: what is not, otherwise. */
+/**
+ * Throws unless the user types one of `names`, "y" or "yes". Does not prompt without a terminal. `done` is the verb in
+ * the error message "nothing was deleted".
+ */
 export async function confirm(question: string, names: readonly string[], ask: Ask, done = 'deleted'): Promise<void> {
   const answer = await ask?.(`${question} Type its name or y to confirm: `);
   if (answer !== undefined && ![...names, 'y', 'yes'].includes(answer.trim()))

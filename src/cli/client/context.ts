@@ -1,5 +1,6 @@
 /**
- * What every command is given: the terminal, the environment, the clock; and what every command does: options, output, finding its project.
+ * The context that every command receives (terminal, environment, clock), and shared helpers for options, output and
+ * project lookup.
  */
 import { Command, Option } from 'commander';
 import type { Project } from '../../api/v2/projects.ts';
@@ -8,10 +9,10 @@ import { type SelectedPlatform, selectPlatform, type Surroundings } from './plat
 import { type CommandHelp, helpText } from './help.ts';
 
 export interface CliContext extends Surroundings {
-  /** One or more whole lines, without the last line's end. */
+  /** Prints one or more complete lines. `text` has no trailing newline. */
   readonly print: (text: string) => void;
   readonly printError: (text: string) => void;
-  /** Milliseconds since 1970. */
+  /** Returns the current time in milliseconds since the Unix epoch. */
   readonly now: () => number;
   /** Runs a program on this terminal; resolves to its exit code, or undefined when it is not on PATH. */
   readonly runProgram: (
@@ -34,7 +35,7 @@ export interface ProjectScope extends SelectedPlatform {
   readonly project: Project;
 }
 
-/** A command that talks to a running platform. */
+/** Creates a command that calls a running platform, with `--data-dir` and `--output`. */
 export function platformCommand(name: string, description: string, help: string | CommandHelp): Command {
   return new Command(name)
     .description(description)
@@ -50,7 +51,7 @@ export function outputOption(): Option {
   return new Option('-o, --output <format>', 'output format').choices(['table', 'json']).default('table');
 }
 
-/** A command about one project. */
+/** Creates a platform command that also has `--project`. */
 export function projectCommand(name: string, description: string, help: string | CommandHelp): Command {
   const option = '--project <project>';
   return platformCommand(name, description, help).option(
@@ -71,7 +72,7 @@ export async function openProject(context: CliContext, options: ProjectOptions):
   return { ...platform, project };
 }
 
-/** `value` as JSON, or what `table` makes for people. */
+/** Prints `value` as JSON with `--output json`, and otherwise the text that `table` returns. */
 export function show(context: CliContext, options: CommonOptions, value: unknown, table: () => string): void {
   context.print(options.output === 'json' ? JSON.stringify(value, undefined, 2) : table());
 }

@@ -1,10 +1,10 @@
-/** Which endpoint a command means. */
+/** Resolves a command's endpoint argument. */
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { ProjectScope } from './context.ts';
 import { findBranch, listBranches, listEndpoints } from './entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 
-/** By its id, or by the name or id of its branch; without either, that of the default branch. */
+/** Finds an endpoint by its ID, or by its branch's name or ID. Defaults to the default branch's endpoint. */
 export async function findEndpoint(scope: ProjectScope, wanted: string | undefined): Promise<Endpoint> {
   const [endpoints, branches] = await Promise.all([
     listEndpoints(scope.api, scope.project),

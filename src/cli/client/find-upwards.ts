@@ -1,9 +1,10 @@
-/** Finds what belongs to a folder from the folders below it too, as git does with `.git`. */
+/** Searches a directory and its ancestors for a file, as git does for `.git`. */
 import { type Stats, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 
 /**
- * The nearest `name` in `directory` or above it. Above it only what belongs to this user: in a folder such as /tmp anybody may have put one.
+ * Returns the path of the nearest `name` in `directory` or an ancestor. In an ancestor, only an entry owned by the
+ * current user counts, because any user can create files in a directory such as /tmp.
  */
 export function findUpwards(directory: string, name: string): string | undefined {
   for (let folder = directory; ; folder = dirname(folder)) {
@@ -14,7 +15,7 @@ export function findUpwards(directory: string, name: string): string | undefined
   }
 }
 
-/** A folder that this user may not enter has nothing for them. */
+/** Treats a path in an inaccessible directory as missing. */
 function statIfVisible(path: string): Stats | undefined {
   try {
     return statSync(path, { throwIfNoEntry: false });

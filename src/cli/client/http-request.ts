@@ -1,4 +1,4 @@
-/** A request to the API, without `fetch`, which takes long to load (base/net/http.ts). */
+/** Sends HTTP requests to the API. Avoids `fetch`, which is slow to load (see base/net/http.ts). */
 import type { IncomingMessage } from 'node:http';
 import { buffer, text } from 'node:stream/consumers';
 import { request } from '../../base/net/http.ts';
@@ -25,7 +25,7 @@ export async function sendRequest(url: string, options: HttpRequest): Promise<Ht
   return { ...head, text: await text(answer) };
 }
 
-/** Resolves when the answer begins. */
+/** Sends a request and resolves when the response headers arrive. */
 export function openRequest(url: string, { method, headers, body, signal }: HttpRequest): Promise<IncomingMessage> {
   return new Promise((resolve, reject) => {
     const send = url.startsWith('https:') ? process.getBuiltinModule('node:https').request : request;

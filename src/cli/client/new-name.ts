@@ -1,8 +1,11 @@
-/** The name of what a command makes: an argument, as people type it, or `--name`. */
+/** Lets create commands take the new object's name as an argument or with `--name`. */
 import type { Command } from 'commander';
 import { CliError } from '../../base/cli-error.ts';
 
-/** After the command's other arguments. Its action finds it in `options.name`, either way; where one is needed it is there. */
+/**
+ * Adds the name argument and `--name`. Call this after adding the command's other arguments. The action receives either
+ * form as `options.name`, which is always set if `isNeeded` is true.
+ */
 export function withNewName(command: Command, description: string, isNeeded = false): Command {
   return command
     .argument('[name]', description)

@@ -1,7 +1,7 @@
-/** Numbers in options, as commander wants them parsed: what is wrong with one is told in one way. */
+/** Commander parsers for numeric options, with consistent error messages. */
 import { InvalidArgumentError } from 'commander';
 
-/** Digits only: no 1e3, no 0x10, nothing empty. */
+/** Returns a parser for decimal integers in a range. It rejects forms such as `1e3`, `0x10` and the empty string. */
 export function wholeNumber(minimum: number, maximum = Number.MAX_SAFE_INTEGER): (text: string) => number {
   return (text) => {
     const value = Number(text);
@@ -11,7 +11,7 @@ export function wholeNumber(minimum: number, maximum = Number.MAX_SAFE_INTEGER):
   };
 }
 
-/** The platform decides which majors exist, because it may be of a later release. */
+/** Checks only the syntax. The platform decides which major versions exist, because it may be newer than the CLI. */
 export function majorVersion(text: string): number {
   if (/^[1-9]\d?$/.test(text)) return Number(text);
   throw new InvalidArgumentError('It must be the number of a major version, such as 18.');

@@ -20,7 +20,7 @@ test('a platform that runs is found from any folder; .strata in the folder or ab
     return { path, stop: noteRunningPlatform(path, environment) };
   };
   assert.equal(find(), join(directory, '.strata'));
-  const killed = start('killed', 2 ** 22 + 1); // above the largest pid: nobody's
+  const killed = start('killed', 2 ** 22 + 1); // Above the maximum pid, so no such process exists.
   const first = start('first', process.pid);
   assert.equal(find(), first.path);
 

@@ -1,24 +1,27 @@
-/** Points in a branch's history, as people write them: an LSN, or a time. */
+/** Parses a point in a branch's history from user input. A point is an LSN or a time. */
 import { StrataError } from '../../base/errors.ts';
 import { formatWithOffset, formatWrittenTime, readerHere, readTime, TIME_FORMS } from '../../base/written-time.ts';
 import type { CliContext } from './context.ts';
 import { CliError } from '../../base/cli-error.ts';
 
-/** What a point may be, for help. */
+/** Help text that lists the accepted forms of a point. */
 export const POINT_FORMS = `an LSN (0/16B3748) or a time (${TIME_FORMS})`;
 
 export interface AskedPoint {
-  /** The API's parameters are called so, some with a prefix. */
+  /** Also the name of the API parameter, sometimes after a prefix such as `parent_`. */
   readonly kind: 'lsn' | 'timestamp';
-  /** As the API takes it. */
+  /** The LSN or timestamp in the API's format. */
   readonly value: string;
-  /** The time as it was understood, with its zone: every answer to a person repeats it. */
+  /**
+   * The time as parsed, with its time zone. Text output always echoes it, so that the user can check the
+   * interpretation.
+   */
   readonly shownTime?: string;
 }
 
 const LSN = /^[\s'"]*([0-9A-F]{1,8}\/[0-9A-F]{1,8})[\s'"]*$/i;
 
-/** `what` names the text in errors. */
+/** Parses an LSN or a time. `what` names the option or argument in error messages. */
 export function parsePoint(text: string, { now }: Pick<CliContext, 'now'>, what = '--at'): AskedPoint {
   const lsn = LSN.exec(text)?.[1];
   if (lsn !== undefined) return { kind: 'lsn', value: lsn };
@@ -31,7 +34,10 @@ export function parsePoint(text: string, { now }: Pick<CliContext, 'now'>, what 
   }
 }
 
-/** A time that is no point in history, as the API takes it. `what` names the text in errors. */
+/**
+ * Parses a time, such as an expiration time, into the API's format. Does not accept an LSN. `what` names the option in
+ * error messages.
+ */
 export function parseTime(text: string, { now }: Pick<CliContext, 'now'>, what: string): string {
   try {
     return formatWithOffset(readTime(text, readerHere(now())));
@@ -41,7 +47,7 @@ export function parseTime(text: string, { now }: Pick<CliContext, 'now'>, what: 
   }
 }
 
-/** The line of an answer that repeats a time; none for an LSN. */
+/** Returns the output field that echoes a parsed time, or no field for an LSN. */
 export function timeFields(point: AskedPoint | undefined, name = 'time'): (readonly [name: string, value: string])[] {
   return point?.shownTime === undefined ? [] : [[name, point.shownTime]];
 }

@@ -1,4 +1,4 @@
-/** Progress of long work, for people: a line on standard error every few seconds. */
+/** Progress reports for long operations: one line on standard error every few seconds. */
 import type { CliContext } from './context.ts';
 import { formatBytes } from '../../base/format.ts';
 
@@ -9,7 +9,7 @@ export interface ByteProgress {
   readonly totalBytes: number;
 }
 
-/** Calls `print` with what `describe` makes of it, unless it was called a moment ago. */
+/** Returns a callback that prints `describe(progress)` at most once per `PROGRESS_INTERVAL_MS`. */
 export function occasionally<T>(
   context: CliContext,
   describe: (progress: T, elapsedMs: number) => string,
@@ -24,7 +24,7 @@ export function occasionally<T>(
   };
 }
 
-/** `45 %, 1.20 GB of 2.70 GB, 310 MB/s`. */
+/** Returns a callback that prints progress such as `45 %, 1.20 GB of 2.70 GB, 310 MB/s`. */
 export function byteProgressPrinter(context: CliContext): (progress: ByteProgress) => void {
   return occasionally<ByteProgress>(context, ({ doneBytes, totalBytes }, elapsedMs) => {
     const percent = Math.floor((100 * doneBytes) / Math.max(totalBytes, 1));

@@ -2,7 +2,7 @@
 import { Writable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 
-/** From now on, the process exits with status 0 when its reader stops. */
+/** Makes the process exit with status 0 when the reader of standard output closes the pipe. */
 export function exitWhenReaderStops(): void {
   process.stdout.on('error', onError);
 }

@@ -1,4 +1,4 @@
-/** What `strata import` is given, for both of its ways. */
+/** Options of `strata import`, for both `--from` and `--pgdata`. */
 import type { CommonOptions } from '../client/context.ts';
 
 export interface ImportOptions extends CommonOptions {

@@ -1,4 +1,4 @@
-/** What `strata import --from` says at the end. */
+/** The final report of `strata import --from`. */
 import { type CliContext, show } from '../client/context.ts';
 import type { Restored } from '../../pg-tools/restore/restore.ts';
 import { subjectOf } from '../../pg-tools/restore-errors.ts';

@@ -1,6 +1,6 @@
 /**
- * `strata import`: a new project from a data directory of a stopped Postgres (import-pgdata.ts); or a database of a running one, or a dump, into a new project or a branch
- * (import-from.ts).
+ * `strata import`: creates a project from the data directory of a stopped Postgres (import-pgdata.ts), or restores a
+ * running server's database or a dump into a new project or a branch (import-from.ts).
  */
 import type { Command } from 'commander';
 import { type CliContext, platformCommand } from '../client/context.ts';
@@ -39,7 +39,7 @@ is the only superuser. The final report lists the differences from the source.`,
   ],
 };
 
-/** Longer than any connection string. */
+/** Maximum length of a connection string read from standard input. */
 const STRING_MAX = 10_000;
 
 export function importCommand(context: CliContext): Command {

@@ -1,4 +1,6 @@
-/** `strata test-platform`: uses the private test platform as a test process does, which keeps it running. */
+/**
+ * `strata test-platform`: attaches to the private test platform like a test process, which keeps that platform running.
+ */
 import { Command } from 'commander';
 import { onceAskedToStop } from '../../base/process/foreground.ts';
 import type { StartOptions } from '../../library/contract.ts';

@@ -1,4 +1,4 @@
-/** Sizes of computes in compute units (CU), as people write and read them: `1`, `0.5-2`, or `none` for as large as the machine. */
+/** Parses and formats compute sizes in compute units (CU): `1`, `0.5-2`, or `none` for no limit. */
 import { InvalidArgumentError, Option } from 'commander';
 import type { Endpoint, RequestedSizeLimits } from '../../api/v2/endpoints.ts';
 
@@ -12,7 +12,7 @@ export function sizeOption(of: string): Option {
   ).argParser(parse);
 }
 
-/** The API takes the next size that there is for any number: whoever types one is to know. */
+/** Rejects sizes that are not multiples of 0.25 CU, which the API would silently round. */
 function parse(text: string): RequestedSizeLimits {
   if (text === 'none') return { autoscaling_limit_min_cu: null, autoscaling_limit_max_cu: null };
   const [, least, greatest = least] = RANGE.exec(text) ?? [];
@@ -30,7 +30,7 @@ export function formatComputeSize(endpoint: Endpoint): string {
   return `${least === greatest ? '' : `${least}-`}${greatest} CU`;
 }
 
-/** For formatFields. */
+/** Returns the endpoint's size as rows for `formatFields`. */
 export function describeSize(endpoint: Endpoint): [string, string][] {
   const { size_cu: size, size_reason: reason, size_refusal: refusal } = endpoint;
   const isRange = endpoint.autoscaling_limit_min_cu < endpoint.autoscaling_limit_max_cu;

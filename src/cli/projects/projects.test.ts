@@ -44,7 +44,7 @@ test('projects delete asks on a terminal, recover brings back what was deleted, 
   await run('projects delete shop --yes', () => assert.fail('it asked'));
 
   await world.control.projects.create({ name: 'shop' });
-  await fails('projects delete shop --now', /several projects/); // the new one, or the deleted one?
+  await fails('projects delete shop --now', /several projects/); // ambiguous: the new project or the deleted one
   assert.match(await run(`projects delete ${project.id} --now`), /deleted project shop .* permanently/);
   await fails(`projects recover ${project.id}`, /no deleted project/);
   assert.deepEqual(names(), ['other', 'shop']);

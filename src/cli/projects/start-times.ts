@@ -1,10 +1,12 @@
-/** `strata endpoints start --timing`: where the time of a start went. The platform logs it of each. */
+/**
+ * `strata endpoints start --timing`: shows the duration of each startup phase, which the platform logs for every start.
+ */
 import { join } from 'node:path';
 import { lastLines } from '../../base/disk/last-lines.ts';
 
 const LINES = 1_000;
 
-/** Of the endpoint's last start, in words; undefined when the log does not have it. */
+/** Describes the phases of the endpoint's last start. Returns undefined if the recent log has no entry for it. */
 export async function startTimes(dataDirectory: string, endpointId: string): Promise<string | undefined> {
   let last: Record<string, unknown> | undefined;
   for await (const line of lastLines(join(dataDirectory, 'logs', 'platform.log'), LINES)) {
@@ -20,7 +22,7 @@ export async function startTimes(dataDirectory: string, endpointId: string): Pro
   return `started in ${String(totalMs)} ms; phases in ms (some overlap): ${parts.join(', ')}`;
 }
 
-/** `walPush` is `wal push`. */
+/** Splits a camelCase name into words: `walPush` becomes `wal push`. */
 function wordsOf(name: string): string {
   return name.replaceAll(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
 }

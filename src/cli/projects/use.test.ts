@@ -7,7 +7,7 @@ import { World } from '../../../test/harness/fake-world.ts';
 import { createApiServer } from '../../control/http/server.ts';
 import { runCli } from '../program.ts';
 
-/** Commands that a person types in a folder, and a control plane behind a real HTTP server. */
+/** Runs CLI commands in a chosen working directory, against a control plane behind a real HTTP server. */
 class Terminal implements AsyncDisposable {
   readonly environment: NodeJS.ProcessEnv = {};
   readonly psqlArguments: (readonly string[])[] = [];

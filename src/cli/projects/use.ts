@@ -1,4 +1,4 @@
-/** `strata use`: chooses the project that commands are about when they name none. */
+/** `strata use`: sets the default project for commands in this directory and its subdirectories. */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Command } from 'commander';
