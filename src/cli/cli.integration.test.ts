@@ -130,7 +130,7 @@ class RunningTerminal extends Terminal implements AsyncDisposable {
   }
 }
 
-test('a platform that is not there, or not running, is said with what to do', async () => {
+test('a missing or stopped platform is reported with a hint', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-cli-'));
   const terminal = new Terminal();
   await terminal.fails(
@@ -153,7 +153,7 @@ test('a platform that is not there, or not running, is said with what to do', as
   await running.fails(1, ['not running'], 'status');
 });
 
-test('a key that the platform does not know is said, and never printed', async () => {
+test('a rejected API key is reported without printing the key', async () => {
   await using terminal = await RunningTerminal.open();
   writeFileSync(join(terminal.world.dataDirectory, 'api-key'), 'strata_wrong\n');
   const { code, error } = await terminal.run('projects', 'list');
@@ -164,7 +164,7 @@ test('a key that the platform does not know is said, and never printed', async (
   await terminal.fails(1, ['no api-key'], 'projects', 'list');
 });
 
-test('API keys are made, listed and revoked; the command line goes on when its own is', async () => {
+test('API keys can be created, listed and revoked, and the CLI survives revoking its own', async () => {
   await using terminal = await RunningTerminal.open();
   const { code, out: key, error } = await terminal.run('api-keys', 'create', '--name', 'deploy');
   assert.deepEqual([code, /^strata_\w+$/.test(key), error.includes(key)], [0, true, false], error);
@@ -190,7 +190,7 @@ test('API keys are made, listed and revoked; the command line goes on when its o
   await terminal.fails(2, ['"deploy"', 'strata api-keys'], 'api-keys', 'revoke', 'deploy');
 });
 
-test('another program that listens on the port is not taken for the platform, whatever it answers', async (context) => {
+test('another program on the API port is not mistaken for the platform', async (context) => {
   await using terminal = await RunningTerminal.open();
   const answers = ['<html>Welcome</html>', '', 'null', '"ready"', '[', '{}'];
   const server = createServer((_request, response) => void response.end(answers[0]));
@@ -200,7 +200,7 @@ test('another program that listens on the port is not taken for the platform, wh
   for (; answers.length > 0; answers.shift()) await terminal.fails(1, ['another program'], 'status');
 });
 
-test('status shows how much WAL waits, of how much may', async () => {
+test('status shows the WAL backlog and its limit', async () => {
   await using terminal = await RunningTerminal.open();
   const GB = 1024 ** 3;
   const lag = {
@@ -233,7 +233,7 @@ test('status shows how much WAL waits, of how much may', async () => {
   assert.deepEqual([status.wal_limit_size, status.wal.map(({ state }) => state)], [4 * GB, ['slowed', 'stopped']]);
 });
 
-test('status shows a damaged log, how, and what to do', async () => {
+test('status reports corrupt WAL with the cause and the next step', async () => {
   await using terminal = await RunningTerminal.open();
   const timelineId = 'a'.repeat(32);
   const sizes = { commitLsn: 10, notOffloadedBytes: 0, keptBytes: 10, isOffloadFailing: false };
@@ -252,7 +252,7 @@ test('status shows a damaged log, how, and what to do', async () => {
   assert.match(await terminal.ok('status'), /too few other safekeepers have this WAL/);
 });
 
-test('status shows what the object store’s server can do', async () => {
+test('status shows the capabilities of the S3 server', async () => {
   await using terminal = await RunningTerminal.open();
   const objectStore = 's3://b/p?endpoint=http://127.0.0.1:1&checksums=crc32&conditional-puts=false';
   terminal.writePlatformFile({ pid: process.pid, httpPort: terminal.httpPort, objectStore });
@@ -261,7 +261,7 @@ test('status shows what the object store’s server can do', async () => {
   assert.deepEqual([store['checksums'], store['conditional_puts']], ['crc32', false]);
 });
 
-test('status shows what runs', async () => {
+test('status shows the uptime, endpoints, object store and services', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   await terminal.world.control.operations.idle();
@@ -277,7 +277,7 @@ test('status shows what runs', async () => {
   );
 });
 
-test('status names a safekeeper that takes connections and does not answer', async () => {
+test('status reports a safekeeper that accepts connections but does not respond', async () => {
   await using terminal = await RunningTerminal.open();
   const address = { host: '127.0.0.1', port: terminal.httpPort };
   const safekeepers = [3, 4, 5].map((id) => ({ id, ...address }));
@@ -295,7 +295,7 @@ test('status names a safekeeper that takes connections and does not answer', asy
   );
 });
 
-test('projects are created, listed and deleted, by name too', async () => {
+test('projects can be created, listed and deleted by ID or name', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.fails(1, ['no project', 'projects create'], 'branches', 'list');
   const text = await terminal.ok('projects', 'create', '--name', 'shop', '--role', 'alice', '--database', 'books');
@@ -334,7 +334,7 @@ test('projects are created, listed and deleted, by name too', async () => {
   await terminal.fails(2, ['"other"', created.project.id], 'projects', 'delete', 'other');
 });
 
-test('a project can be named by the environment, and a name that is nearly right is suggested', async () => {
+test('STRATA_PROJECT selects a project, and a misspelled name gets a suggestion', async () => {
   await using terminal = await RunningTerminal.open();
   for (const name of ['shop', 'blog']) await terminal.ok('projects', 'create', '--name', name);
   await terminal.fails(2, ['--project or STRATA_PROJECT', 'shop', 'blog'], 'branches', 'list');
@@ -346,7 +346,7 @@ test('a project can be named by the environment, and a name that is nearly right
   await terminal.fails(1, ['"blgo"', 'did you mean "blog"?'], 'branches', 'list');
 });
 
-test('a data directory is found from the folders below it', async (context) => {
+test('the data directory is found from a subdirectory', async (context) => {
   await using terminal = await RunningTerminal.open();
   const folder = mkdtempSync(join(tmpdir(), 'strata-cli-'));
   context.after(() => rmSync(folder, { recursive: true }));
@@ -376,7 +376,7 @@ test('a branch is restored from its history, from its backup and from its parent
   await terminal.fails(1, ['F/0', 'future'], 'branches', 'restore', 'main', '--at', 'F/0');
 });
 
-test('what is made is called as its argument says, or --name', async () => {
+test('create commands accept the new name as an argument or with --name', async () => {
   await using terminal = await RunningTerminal.open();
   assert.match(await terminal.ok('projects', 'create', 'shop'), /^project +shop$/m);
   assert.match(await terminal.ok('branches', 'create', 'dev', '--no-endpoint'), /^branch +dev$/m);
@@ -388,7 +388,7 @@ test('what is made is called as its argument says, or --name', async () => {
   await terminal.fails(2, ['dev3', 'dev4'], 'branches', 'create', 'dev3', '--name', 'dev4');
 });
 
-test('branches are created from the head, an LSN or a time of any branch, listed and deleted', async () => {
+test('branches can be created at the head, an LSN or a time, then listed and deleted', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   const text = await terminal.ok('branches', 'create', '--name', 'dev');
@@ -429,7 +429,7 @@ test('branches are created from the head, an LSN or a time of any branch, listed
   assert.match(await terminal.ok('branches', 'delete', 'leaf'), /deleted branch leaf \(br-/);
 });
 
-test('endpoints are started and suspended by id or branch, and the command waits', async () => {
+test('endpoints start and suspend accept an ID or a branch, and wait for completion', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   await terminal.ok('branches', 'create', '--name', 'dev');
@@ -453,7 +453,7 @@ test('endpoints are started and suspended by id or branch, and the command waits
   await terminal.fails(1, ['no room for Postgres'], 'endpoints', 'start');
 });
 
-test('read-only endpoints are made, listed with how far they are behind, connected to by their ids, and deleted', async () => {
+test('read-only endpoints can be created, listed with their lag, addressed by ID and deleted', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   const made = await terminal.json<{ id: string; connection_uri: string }>('endpoints', 'create', '--read-only');
@@ -467,7 +467,7 @@ test('read-only endpoints are made, listed with how far they are behind, connect
   await terminal.fails(1, [made.id], 'endpoints', 'delete', made.id);
 });
 
-test('changes are of a branch since it began, or of two since they parted, by numbers where nobody is awake', async () => {
+test('branches changes covers one or two branches, with file numbers if they are suspended', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   const timelineOf = async (name: string): Promise<string> =>
@@ -515,7 +515,7 @@ test('changes are of a branch since it began, or of two since they parted, by nu
   await terminal.fails(1, ['FFFF/0', 'in the future'], 'branches', 'changes', 'dev', '--from', 'FFFF/0');
 });
 
-test('help says of no flag that it is off, and where what is for psql comes', async () => {
+test('help omits "default: false", and psql explains how to pass its own options', async () => {
   const terminal = new Terminal();
   for (const command of [['import'], ['branches', 'changes'], ['start']]) {
     assert.doesNotMatch(await terminal.ok(...command, '--help'), /default:\s+false/);
@@ -523,7 +523,7 @@ test('help says of no flag that it is off, and where what is for psql comes', as
   await terminal.fails(2, ["unknown option '-c'", "strata psql main -- -c 'SELECT 1'"], 'psql', '-c', 'SELECT 1');
 });
 
-test('a connection string is for the default branch or a named one', async () => {
+test('connection-string prints the URI of the default branch or a named branch', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   await terminal.ok('branches', 'create', '--name', 'dev');
@@ -538,7 +538,7 @@ test('a connection string is for the default branch or a named one', async () =>
   await terminal.fails(1, ['"nope"', 'created with SQL'], 'connection-string', '--database', 'nope');
 });
 
-test('operations are listed with what came of them', async () => {
+test('the operations command lists operations with their status', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   await terminal.ok('branches', 'create', '--name', 'dev');
@@ -549,7 +549,7 @@ test('operations are listed with what came of them', async () => {
   await terminal.fails(2, ['--limit', '"0"'], 'operations', '--limit', '0');
 });
 
-test('who changed what is listed, of all projects and of one', async () => {
+test('audit lists the changes in all projects or in one project', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create', '--name', 'shop');
   await terminal.ok('projects', 'create', '--name', 'blog');
@@ -563,7 +563,7 @@ test('who changed what is listed, of all projects and of one', async () => {
   await terminal.fails(2, ['--limit', 'from 1 to 1000'], 'audit', '--limit', '0');
 });
 
-test('logs are printed for people, by process, endpoint or branch', async () => {
+test('logs prints readable lines for a process, an endpoint or a branch', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   const [endpoint] = await terminal.json<{ id: string }[]>('endpoints', 'list');
@@ -598,7 +598,7 @@ test('logs are printed for people, by process, endpoint or branch', async () => 
   await terminal.fails(2, ['--lines', '"x"'], 'logs', '--lines', 'x');
 });
 
-test('doctor mends what it can, and tells the rest with the next step', async () => {
+test('doctor fixes what it can, and reports other problems with a next step', async () => {
   await using terminal = await RunningTerminal.open();
   const { storage, control } = terminal.world;
   terminal.writePlatformFile({ pid: process.pid, httpPort: terminal.httpPort, safekeepers: [] });
@@ -639,7 +639,7 @@ test('doctor mends what it can, and tells the rest with the next step', async ()
   assert.match((await terminal.run('doctor')).out, /^safekeeper 2: not responding .*\n.*\nplatform: .*no memory/);
 });
 
-test('a shell completes commands, options and the names of what there is', async () => {
+test('shell completion offers commands, options, and project and branch names', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create', '--name', 'shop');
   await terminal.ok('branches', 'create', '--name', 'dev');
@@ -657,7 +657,7 @@ test('a shell completes commands, options and the names of what there is', async
   await terminal.fails(2, ['bash', 'zsh', 'fish'], 'completion', 'tcsh');
 });
 
-test('where output is JSON, errors are', async () => {
+test('errors are printed as JSON with --output json', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   const errorOf = async (...commandLine: string[]): Promise<unknown> => {
@@ -693,7 +693,7 @@ test('where output is JSON, errors are', async () => {
   }
 });
 
-test('stop never signals a process that only has the ID of a killed platform', async () => {
+test("stop never signals an unrelated process that reuses a killed platform's pid", async () => {
   await using terminal = await RunningTerminal.open(); // platform.json names this process
   const { dataDirectory } = terminal.world;
   const stopped = { state: 'stopped', was_running: false, data_directory: dataDirectory };
@@ -716,7 +716,7 @@ test('stop never signals a process that only has the ID of a killed platform', a
   assert.deepEqual(await exited, [null, 'SIGKILL']);
 });
 
-test('psql gets its arguments, and the password through the environment only', async () => {
+test('psql receives its arguments, and gets the password only through the environment', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   await terminal.ok('branches', 'create', '--name', 'dev');
@@ -754,7 +754,7 @@ test('a real psql is found on PATH', { skip: process.platform === 'win32' }, asy
   }
 });
 
-test('start has the documented defaults and checks what it is given', async () => {
+test('start uses the documented defaults and validates its options', async () => {
   const terminal = new Terminal();
   await terminal.ok('start');
   assert.deepEqual(terminal.started, {
@@ -812,7 +812,7 @@ test('start has the documented defaults and checks what it is given', async () =
   await terminal.fails(2, ['9999999999TB', 'too large'], 'start', '--wal-limit', '9999999999TB');
 });
 
-test('safekeepers that are named wrongly or twice are told before anything is asked for', async () => {
+test('invalid or duplicate safekeeper IDs are rejected before any API request', async () => {
   const terminal = new Terminal();
   for (const verb of ['replace', 'remove', 'rebuild']) {
     await terminal.fails(2, ['"1x" is not a safekeeper ID'], 'safekeepers', verb, '1x');
@@ -821,7 +821,7 @@ test('safekeepers that are named wrongly or twice are told before anything is as
   await terminal.fails(2, ['--count', '1 to 99'], 'safekeepers', 'add', '--count', '-2');
 });
 
-test('errors of starting are shown by their message, with the stack only for bugs', async () => {
+test('a startup error prints its message, with a stack trace only for bugs', async () => {
   const errors: string[] = [];
   const context = {
     print: () => {},
@@ -837,7 +837,7 @@ test('errors of starting are shown by their message, with the stack only for bug
   assert.match(errors.at(-1)!, /at /);
 });
 
-test('every command has help with an example, and wrong ones point to it', async () => {
+test('every command has help with an example, and usage errors point to the help', async () => {
   const terminal = new Terminal();
   const commands = [
     [],
@@ -869,7 +869,7 @@ test('every command has help with an example, and wrong ones point to it', async
   assert.equal((await terminal.run()).code, 2);
 });
 
-test('a point is an LSN or a time, which the API is given with its offset', () => {
+test('a point parses as an LSN or as a time with an explicit UTC offset', () => {
   const point = (text: string) => parsePoint(text, { now: () => Date.UTC(2026, 11, 18) });
   assert.deepEqual(point('0/16b3748'), { kind: 'lsn', value: '0/16b3748' });
   assert.deepEqual(point(" '0/16B3748'\u00a0"), { kind: 'lsn', value: '0/16B3748' });
@@ -881,7 +881,7 @@ test('a point is an LSN or a time, which the API is given with its offset', () =
   for (const wrong of ['', '0/', '123', '2026-01']) assert.throws(() => point(wrong), /--at .* LSN/, wrong);
 });
 
-test('connection strings become libpq’s environment, without what was there for another server', () => {
+test('a connection string becomes libpq variables, replacing those for another server', () => {
   const kept = { HOME: '/home/me', PGTZ: 'UTC', PGAPPNAME: 'shown' };
   const uri = 'postgresql://a%20b:p%40@[::1]:5/d%2Fb?sslmode=require&options=endpoint%3Dep-x';
   const others = { PGHOSTADDR: '192.0.2.1', PGSERVICE: 'production', PGSSLROOTCERT: '/ca.crt', PGREQUIREPEER: 'me' };
@@ -897,7 +897,7 @@ test('connection strings become libpq’s environment, without what was there fo
   });
 });
 
-test('tables line up, times are for people', () => {
+test('tables are aligned, and sizes and times are human-readable', () => {
   assert.equal(formatTable(['A', 'BB'], [['xxx', 'y']]), 'A    BB\nxxx  y');
   assert.deepEqual([512, 1234, 45_600_000, 999_999].map(formatBytes), ['512 B', '1.21 kB', '43.5 MB', '977 kB']);
   assert.equal(formatDuration(999), 'less than a second');

@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { ServedWorld } from '../../../test/clients/served-world.ts';
 import { branchesCommand } from './branches.ts';
 
-test('a branch expires when its maker, or somebody later, says so', async () => {
+test("a branch's expiration can be set at creation, changed later and removed", async () => {
   await using served = await ServedWorld.open();
   const run = async (...words: string[]): Promise<string> => {
     await branchesCommand(served.context).parseAsync(words, { from: 'user' });

@@ -5,7 +5,7 @@ import type { Ask } from '../client/ask.ts';
 import { branchesCommand } from './branches.ts';
 import { storageCommand } from '../admin/storage.ts';
 
-test('branches delete asks on a terminal, recover brings back what was deleted, and --now frees its space', async () => {
+test('branches delete confirms on a terminal, recover undoes it, and --now is permanent', async () => {
   await using served = await ServedWorld.open();
   const run = async (commandLine: string, ask?: Ask): Promise<string> => {
     await branchesCommand(served.context, () => ask).parseAsync(commandLine.split(' '), { from: 'user' });

@@ -12,7 +12,7 @@ function directoryWith(context: TestContext, contents: string | Buffer): string 
   return directory;
 }
 
-test('a rules file is read in the encodings and line ends that editors write', (context) => {
+test('a rules file is read in all common encodings and line endings', (context) => {
   const text = '# counters\nposts.likes = SUM  # both add\n\n\t"Bücher #1"."a=""b"=greatest\npublic.log=once';
   const rules = { 'posts.likes': 'sum', '"Bücher #1"."a=""b"': 'greatest', 'public.log': 'once' };
   const utf16 = (each: string) => Buffer.from(each, 'utf16le');
@@ -22,14 +22,14 @@ test('a rules file is read in the encodings and line ends that editors write', (
   }
 });
 
-test('the rules file of a parent directory is found, and a named file must exist', (context) => {
+test('a rules file is found in a parent directory, and an explicitly named file must exist', (context) => {
   const below = join(directoryWith(context, Buffer.from('a.b=sum # größer', 'latin1')), 'app');
   mkdirSync(below);
   assert.deepEqual(readRulesFile(below, undefined), { path: `../${RULES_FILE}`, rules: { 'a.b': 'sum' } });
   assert.throws(() => readRulesFile(below, 'rules.txt'), /rules\.txt: it does not exist/);
 });
 
-test('an invalid line is reported with the file, its number and the next step', (context) => {
+test('an invalid rule is reported with its file, its line number and a hint', (context) => {
   for (const [line, message] of [
     ['a.b=add', /:2: invalid rule "a\.b=add": use TABLE=once/],
     ['likes=sum', /:2: invalid rule/],

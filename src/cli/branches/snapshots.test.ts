@@ -4,7 +4,7 @@ import { ServedWorld } from '../../../test/clients/served-world.ts';
 import type { Ask } from '../client/ask.ts';
 import { snapshotsCommand } from './snapshots.ts';
 
-test('snapshots are made, listed, renamed, restored, scheduled and deleted', async () => {
+test('snapshots can be created, listed, renamed, restored, scheduled and deleted', async () => {
   await using served = await ServedWorld.open();
   const run = async (commandLine: string, ask?: Ask): Promise<string> => {
     await snapshotsCommand(served.context, () => ask).parseAsync(commandLine.split(' '), { from: 'user' });

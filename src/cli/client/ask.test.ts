@@ -6,7 +6,7 @@ import { apiKeysCommand } from '../admin/api-keys.ts';
 import type { Ask } from './ask.ts';
 import { endpointsCommand } from '../projects/endpoints.ts';
 
-test('a person is asked before an endpoint is deleted or a key revoked; a script is not', async () => {
+test('deleting an endpoint or revoking a key asks for confirmation only on a terminal', async () => {
   await using served = await ServedWorld.open();
   const { world, context } = served;
   const { project, branch } = await world.control.projects.create({});

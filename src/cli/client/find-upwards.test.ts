@@ -7,7 +7,7 @@ import { findUpwards } from './find-upwards.ts';
 
 const NOBODY = 65534;
 
-test('nothing is found in a folder that this user may not enter, as after runuser in the home of root', (context) => {
+test('findUpwards finds nothing in a directory that the user has no permission to enter', (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-cli-'));
   context.after(() => rmdirSync(folder));
   chmodSync(folder, 0);

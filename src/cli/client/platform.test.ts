@@ -6,7 +6,7 @@ import { test } from 'node:test';
 import { noteRunningPlatform } from '../../api/files/running-platforms.ts';
 import { findDataDirectory } from './platform.ts';
 
-test('a platform that runs is found from any folder; .strata in the folder or above it comes first', (context) => {
+test('a running platform is found from any directory, but a nearby .strata takes precedence', (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-cli-'));
   context.after(() => rmSync(folder, { recursive: true }));
   const directory = join(folder, 'work', 'below');

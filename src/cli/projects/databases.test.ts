@@ -7,7 +7,7 @@ import { rolesCommand } from './roles.ts';
 import { schemaDiffCommand } from '../branches/schema-diff.ts';
 import { ServedWorld } from '../../../test/clients/served-world.ts';
 
-test('databases and roles are made, listed, renamed and, after a question, deleted; schemas are compared', async () => {
+test('database and role commands list, create, rename and delete, and schema-diff compares', async () => {
   await using served = await ServedWorld.open();
   const { world, context } = served;
   const run = async (words: readonly string[], ask?: Ask): Promise<string> => {

@@ -7,7 +7,7 @@ import { projectsCommand } from './projects.ts';
 import { storageCommand } from '../admin/storage.ts';
 import { ServedWorld } from '../../../test/clients/served-world.ts';
 
-test('projects delete asks on a terminal, recover brings back what was deleted, and --now frees its space; where no passwords are stored, a new one is printed', async () => {
+test('projects can be deleted, recovered and purged, and reset-password prints a password', async () => {
   await using served = await ServedWorld.open();
   const { world, context } = served;
   const run = async (commandLine: string, ask?: Ask): Promise<string> => {

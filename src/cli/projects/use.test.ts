@@ -69,7 +69,7 @@ class Terminal implements AsyncDisposable {
   }
 }
 
-test('a current project is chosen for a folder and those below it, and nothing is guessed', async (context) => {
+test('strata use selects a project for a directory and its subdirectories', async (context) => {
   await using terminal = await Terminal.open();
   const folder = mkdtempSync(join(tmpdir(), 'strata-cli-'));
   context.after(() => rmSync(folder, { recursive: true }));
@@ -109,7 +109,7 @@ test('a current project is chosen for a folder and those below it, and nothing i
   await terminal.fails(1, [`${folder}/.strata-project`, 'strata use PROJECT'], 'psql');
 });
 
-test('options stand before or after a command’s name, and commands have the names that people type', async () => {
+test('options can precede or follow a command name, and short aliases work', async () => {
   await using terminal = await Terminal.open();
   for (const name of ['shop', 'blog']) await terminal.ok('projects', 'create', '--name', name);
   const data = terminal.environment['STRATA_DATA_DIR']!;
