@@ -44,7 +44,7 @@ chmodSync(root, 0o755);
 let shim: string;
 let full: Cluster;
 let server: TestPageServer;
-/** Digest of each table of the full cluster, catalogs included. */
+/** The digest of each table in the source cluster, including catalogs. */
 let digests: ReadonlyMap<string, string>;
 
 before(async () => {
@@ -104,7 +104,7 @@ interface Running {
   readonly client: Client;
 }
 
-/** A compute with no page of its own, running. */
+/** Starts a compute whose pages are all absent. */
 async function startCold(extra: Record<string, string> = {}, filesOnFirstUse = true): Promise<Running> {
   const cluster = makeColdCluster(full, join(root, `cold-${coldCount++}`), filesOnFirstUse);
   const postgres = await startCluster(cluster, environmentOf(cluster, extra));
@@ -122,7 +122,7 @@ function environmentOf(cluster: ColdCluster, extra: Record<string, string> = {})
   });
 }
 
-/** Stops it cleanly and looks for what should never be in a log. */
+/** Shuts the compute down cleanly, and asserts that its log has no crashes or page errors. */
 async function stop(running: Running): Promise<void> {
   await running.client.end();
   assert.equal(await running.postgres.stop('fast', 20_000), true);
@@ -167,7 +167,7 @@ test('pages that the platform asks for ahead are there when it reads them; other
       `select sum(aid) from accounts where ctid = any ('{${blocks.map((block) => `"(${block},1)"`).join()}}')`,
     );
   const blocks = Array.from({ length: 100 }, (_, at) => 5 + at * 9);
-  await rowsIn(blocks.map((_, at) => blocks[at % 3]! + 4)); // with all that the statement needs of the catalogs
+  await rowsIn(blocks.map((_, at) => blocks[at % 3]! + 4)); // loads the catalog pages that the statement needs
   const asked = server.requestCount + blocks.length;
   await client.query(`LOAD 'strata: fetch ${file} ${blocks.flatMap((block) => [block, block + 1]).join(' ')}'`);
   assert.equal(server.requestCount, asked);
@@ -195,7 +195,7 @@ test('random reads fetch single pages, and their whole chunk once they are dense
       assert.equal(Math.floor((Number(aid) - 1) / 61), block);
       return server.pageCount - before;
     };
-    // Each session first reads what it needs of the catalogs. Falling block numbers never look like a scan.
+    // Each session first loads the catalog pages that it needs. Descending block numbers never look like a scan.
     for (const client of [running.client, other]) await pagesFetchedFor(client, 900);
     for (const block of [380, 360, 340]) assert.equal(await pagesFetchedFor(running.client, block), 1);
     for (const block of [320, 300, 280]) assert.equal(await pagesFetchedFor(other, block), 1);
@@ -309,7 +309,8 @@ test('a database copied file by file, and the files as functions and base backup
 test('rows that are new since the start are read while pages of others leave', async () => {
   const running = await startCold({ STRATA_CACHE_SIZE: String(1024 ** 2) });
   const { client, cluster } = running;
-  await client.query('insert into history (tid) select generate_series(1, 200000)'); // more than shared buffers hold
+  // more rows than fit in shared buffers
+  await client.query('insert into history (tid) select generate_series(1, 200000)');
   const count = (): Promise<string> => one(client, 'select count(*) from history');
   assert.equal(await count(), '200000');
   const other = await connectTo(cluster);
@@ -360,7 +361,7 @@ test('while the pageserver is away what is here goes on, what is not waits, and 
   await server.start();
   const { rows } = await cold;
   assert.equal(`500:${String((rows[0] as unknown[])[0])}`, digests.get('wide'));
-  // And again in the midst of a scan, more than once.
+  // Restart the pageserver several times during a scan.
   const scan = digestTables(client);
   for (let i = 0; i < 4; i++) {
     await sleep(30);
@@ -489,7 +490,10 @@ test('without the shim no Postgres takes a directory that lacks pages, and none 
   await stop({ cluster, postgres, client });
 });
 
-/** Names, lengths and times of all files but the lock, which single-user mode leaves behind when it is refused. */
+/**
+ * Returns the name, size and modification time of every file except the lock file, which a failed single-user start
+ * leaves behind.
+ */
 function stateOf(directory: string): readonly string[] {
   const names = readdirSync(directory, { recursive: true, encoding: 'utf8' });
   return names
@@ -562,7 +566,7 @@ test('a walsender gathers WAL while its last small message is not answered, and 
   }
   answers = 'all';
   await insert();
-  // Much WAL, in large messages.
+  // Generate enough WAL to fill large messages.
   await client.query('insert into counted select generate_series(1, 100000)');
   const end = await flushLsn();
   await until(() => lsn >= end);

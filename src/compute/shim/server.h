@@ -42,7 +42,7 @@ static inline int server_major(void);
 #include "internals/symbols.h"
 #include "internals/undefine.h"
 
-/* Available once Postgres has initialized its settings. */
+/* Returns the server's major version. Available once Postgres has initialized its settings. */
 static inline int server_major(void)
 {
 	static int major;
@@ -51,7 +51,7 @@ static inline int server_major(void)
 	return major;
 }
 
-/* `level` is ERROR or FATAL. */
+/* Raises a Postgres error. `level` is ERROR or FATAL. */
 __attribute__((noreturn)) static inline void raise_error(int level, int code, const char *message)
 {
 	errstart(level, NULL);
@@ -61,7 +61,10 @@ __attribute__((noreturn)) static inline void raise_error(int level, int code, co
 	__builtin_unreachable();
 }
 
-/* Installs `hook` before the existing hooks, and returns the function that it must call. NULL in other programs. */
+/*
+ * Installs `hook` before the existing hooks, and returns the function that `hook` must call next. Returns NULL if this
+ * program is not Postgres.
+ */
 static inline ProcessUtility_hook_type hook_utility(ProcessUtility_hook_type hook)
 {
 	if (&ProcessUtility_hook == NULL || standard_ProcessUtility == NULL)
@@ -71,7 +74,9 @@ static inline ProcessUtility_hook_type hook_utility(ProcessUtility_hook_type hoo
 	return next;
 }
 
-/* The location is in the query's text, or -1. A length of 0 means the rest. */
+/*
+ * A utility statement. `location` is its offset in the query text, or -1. A `length` of 0 means the rest of the text.
+ */
 struct planned_utility {
 	void *statement;
 	int location, length;
@@ -85,10 +90,13 @@ static inline struct planned_utility utility_of(void *planned)
 
 static inline void *list_nth(const List *list, int index) { return list->elements[index].ptr_value; }
 
-/* The parse node of a statement. Node types are numbered per major, so the shim compares with examples. */
+/*
+ * Parses an example statement and returns its node. Node type numbers differ between majors, so the shim learns them
+ * from examples.
+ */
 static inline void *parse_example(const char *query) { return ((RawStmt *)list_nth(pg_parse_query(query), 0))->stmt; }
 
-/* NULL if Postgres has no such built-in function. */
+/* Returns NULL if Postgres has no such built-in function. */
 static inline const FmgrBuiltin *find_builtin(Oid function)
 {
 	for (int i = 0; i < fmgr_nbuiltins; i++)

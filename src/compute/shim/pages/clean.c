@@ -75,8 +75,9 @@ static int64_t change_all(uint8_t from, uint8_t to)
 }
 
 /*
- * Waits until no hold remains (`evict_hold`), and returns false on timeout. Pages written before a hold began may be
- * settling. Pages written during a hold start settling later, and do not become clean before the hold ends.
+ * Waits until no hold remains (`evict_hold`), and returns false on timeout. A page that `pages_keep` pinned before a
+ * hold began may be settling. A page pinned during a hold starts settling later, and does not become clean before the
+ * hold ends.
  */
 static bool await_holds(void)
 {

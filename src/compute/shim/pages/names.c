@@ -1,6 +1,6 @@
 /*
- * The libc calls by which Postgres reaches relation files by name, besides open: cutting, removing, renaming, looking at them, and listing
- * their folders.
+ * Wraps the libc calls, other than open, that reach relation files by path: truncate, unlink, rename, stat, and
+ * directory listings.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -10,7 +10,7 @@
 #include "../shim.h"
 #include "checksums.h"
 
-/* The entry of a path whose file may still have absent pages. */
+/* Returns the path's map entry if its file may still have absent pages, and otherwise NULL. */
 static const struct map_entry *live_entry(const char *path)
 {
 	if (!config.active)
@@ -25,7 +25,7 @@ static bool is_relation(const char *path)
 	return map_key_of(path, &key);
 }
 
-/* --- cutting --- */
+/* --- truncating --- */
 
 EXPORT int truncate(const char *path, off_t length)
 {
@@ -46,8 +46,8 @@ int truncate64(const char *path, off_t length) EXPORT_ALIAS("truncate");
 /* --- removing and renaming --- */
 
 /*
- * Takes the name away from the entry's file: by unlink, or by renaming another file over it. When that is done the name is wholly
- * local. When it is not, the file and what it lacks stay as they were.
+ * Unlinks the entry's file, or renames another file over it. On success, the path is entirely local from then on. On
+ * failure, the file and its page states are unchanged.
  */
 static int replace_name(const struct map_entry *entry, const char *path, const char *renamed_from)
 {
@@ -101,7 +101,7 @@ EXPORT int unlinkat(int directory, const char *path, int flags)
 	return real.unlinkat(directory, path, flags);
 }
 
-/* Makes the whole file present permanently, and verifies it. Without a file (ENOENT), there is nothing to do. */
+/* Fetches and verifies every page of the file, and keeps the pages present. A missing file (ENOENT) is not an error. */
 static int ensure_whole(const char *path)
 {
 	int fd = open(path, O_RDONLY | O_CLOEXEC);
@@ -126,7 +126,8 @@ static int move_name(const char *from, const char *to)
 		return -1;
 	if (source != NULL)
 		evict_hold();
-	int result = source == NULL ? 0 : ensure_whole(from); /* under its new name nobody would know what it lacks */
+	/* The page map does not track absent pages under the new name, so fetch them first. */
+	int result = source == NULL ? 0 : ensure_whole(from);
 	if (result == 0)
 		result = target == NULL ? real.rename(from, to) : replace_name(target, to, from);
 	if (result == 0 && source != NULL)
@@ -145,7 +146,7 @@ EXPORT int rename(const char *from, const char *to)
 	bool is_from_relation = map_key_of(from, &source), is_to_relation = map_key_of(to, &target);
 	if (!is_from_relation && !is_to_relation)
 		return move_name(from, to);
-	if (!is_from_relation) { /* The file has no checksums. A caller that copies it instead creates them. */
+	if (!is_from_relation) { /* The source has no checksums. EXDEV makes the caller copy the file, which creates them. */
 		errno = EXDEV;
 		return -1;
 	}
@@ -157,7 +158,7 @@ EXPORT int rename(const char *from, const char *to)
 	return result;
 }
 
-/* Stdio reads past the shim, so a file that is opened by it is made whole first. */
+/* Stdio reads bypass the shim, so all pages of a relation file are fetched before it is opened. */
 EXPORT FILE *fopen(const char *path, const char *mode)
 {
 	ready();
@@ -166,7 +167,7 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 	if (clean_is_command(path))
 		return clean_open(path);
 	if (is_relation(path)) {
-		evict_hold(); /* for good: nobody tells when it was read */
+		evict_hold(); /* never released, because the shim cannot tell when stdio has finished reading */
 		bool cuts = mode != NULL && mode[0] == 'w';
 		if (cuts ? truncate(path, 0) != 0 && errno != ENOENT : ensure_whole(path) != 0)
 			return NULL;
@@ -179,9 +180,9 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 }
 FILE *fopen64(const char *path, const char *mode) EXPORT_ALIAS("fopen");
 
-/* --- looking at files and folders --- */
+/* --- stat and directory listings --- */
 
-/* True when the file may be looked at: it is none of ours, or it is there now. */
+/* Creates the path's file if it is a mapped file that does not exist yet. Returns false if that fails. */
 static bool may_look(const char *path)
 {
 	ready();
@@ -191,7 +192,10 @@ static bool may_look(const char *path)
 
 EXPORT int access(const char *path, int mode) { return may_look(path) ? real.access(control_path(path), mode) : -1; }
 
-/* Older libc versions have __xstat and __lxstat in place of stat and lstat. Which version they take depends on the processor, and their headers say it. */
+/*
+ * Older libc versions have __xstat and __lxstat in place of stat and lstat. Their version argument depends on the CPU
+ * architecture, and their headers define it.
+ */
 #ifndef _STAT_VER
 #define _STAT_VER 0
 #endif

@@ -4,9 +4,9 @@
 
 #include <stdint.h>
 
-/* Must precede page_checksum. */
+/* Must be called before `page_checksum`. */
 void page_checksum_load(void);
-/* Never 0. The page needs no alignment. */
+/* Returns the page's checksum, which is never 0. The page needs no alignment. */
 uint32_t page_checksum(const void *page);
 
 #endif

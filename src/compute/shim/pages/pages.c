@@ -1,19 +1,22 @@
 /*
- * The states of pages: who may touch an absent page, and how it becomes present.
+ * The page state machine: which process may access an absent page, and how the page becomes present.
  *
- *   read      absent pages of the range are claimed as one run (with pages after it when reads are sequential), asked for, written to
- *             the local file and made present; then pages that others have claimed are waited for.
- *   write     absent pages are claimed and held over the write; pages claimed by others are waited for first. Clean ones are made present, as the
- *             pageserver has them no more.
- *   prefetch  pages are asked for without a claim, for a claim held by an idle process would stop everybody. When the answer is taken
- *             from the socket (by the next fetch of this process, or by a read of one of its pages), the pages still absent are claimed,
- *             stored and made present; the others are thrown away. So is all of it when pages are fetched at a later LSN by now: one of them may have been
- *             here, changed, and left again.
+ * - Read: the absent pages of the range are claimed as one run, with read-ahead if reads are sequential. They are
+ *   fetched, written to the local file and marked present. The reader then waits for pages that other processes have
+ *   claimed.
+ * - Write: the writer waits for other processes' claims, and holds claims on absent pages during the write. Clean pages
+ *   become present, because the pageserver's version is now outdated.
+ * - Prefetch: pages are requested without a claim, because a claim held by an idle process would block all others. The
+ *   response is consumed by this process's next fetch, or by a read of one of the pages. Pages that are still absent
+ *   are then claimed, stored and marked present, and the rest are discarded. The whole response is discarded if the
+ *   fetch LSN has advanced, because a page may have been fetched, modified and evicted in the meantime.
  *
- * A page that equals the base's (base.c) is fetched at the base's LSN and stored there, and its state stays `absent`. Its claim only keeps the
- * processes of this compute from fetching it twice. One request is either for the base or for the local file.
+ * A page that equals the base's copy (base.c) is fetched at the base's LSN and stored in the base, and its state stays
+ * `absent`. Its claim only prevents this compute's processes from fetching it twice. Each request is either for the
+ * base or for the local file.
  *
- * A call fails with EIO when no page came for config.fetch_timeout_ms, or the pageserver answered with errors for REFUSED_PATIENCE_MS.
+ * A call fails with EIO if no page arrives for `config.fetch_timeout_ms`, or if the pageserver returns errors for
+ * REFUSED_PATIENCE_MS.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -34,17 +37,20 @@
 #define MAX_SKIP 4096
 #define SMALL_STEP 32
 #define SMALL_FILE 16
-/* A chunk is MAX_RUN aligned blocks. Fetching one costs about as much as twice this many single pages. */
+/*
+ * A chunk (MAX_RUN aligned blocks) with this many separate runs of cached pages is fetched whole. That costs about as
+ * much as fetching twice this many single pages.
+ */
 #define DENSE_RUNS 6
 #define MAX_ASKED_PAGES (2 * MAX_RUN)
 
 struct open_file open_files[MAX_TRACKED_FD];
 
-/* Requests under way on this process' connection, oldest first: a ring. */
+/* A request in flight on this process's pageserver connection. `ring` holds these requests, oldest first. */
 struct asked {
 	uint32_t id;
 	const struct map_entry *entry;
-	int fd; /* -1: closed since, the answer is thrown away */
+	int fd; /* -1 if the file has been closed; the response is then discarded */
 	uint32_t block, count;
 	uint64_t lsn;
 	bool for_base;
@@ -59,7 +65,7 @@ static int64_t no_prefetch_before_ms;
 static char refusal[256];
 bool fetches_exactly;
 
-/* Aligned for descriptors opened with O_DIRECT. */
+/* Receives fetched pages. Aligned for descriptors opened with O_DIRECT. */
 static uint8_t buffer[MAX_RUN * PAGE_SIZE_BYTES] __attribute__((aligned(4096)));
 
 /* --- signals --- */
@@ -80,7 +86,10 @@ void restore_signals(const sigset_t *before) { sigprocmask(SIG_SETMASK, before, 
 
 static _Atomic uint32_t *word_of(_Atomic uint8_t *state) { return (_Atomic uint32_t *)((uintptr_t)state & ~(uintptr_t)3); }
 
-/* By the claimer only, or of a page that is kept; what it was. */
+/*
+ * Sets a page's state, wakes any waiters, and returns the previous state. The caller must have claimed or pinned the
+ * page.
+ */
 static uint8_t set_state(_Atomic uint8_t *state, uint8_t to)
 {
 	uint8_t before = atomic_exchange(state, to);
@@ -124,7 +133,10 @@ static bool claim_one(_Atomic uint8_t *state)
 	return is_absent(seen) && atomic_compare_exchange_strong(state, &seen, PAGE_CLAIMED);
 }
 
-/* Claims blocks from `first` on while they are missing from the same place; how many. */
+/*
+ * Claims consecutive blocks from `first` on that are missing from the same place (base or local file), and returns
+ * their number.
+ */
 static uint32_t claim_run(const struct map_entry *entry, uint32_t first, uint32_t limit, enum page_place missing)
 {
 	_Atomic uint8_t *states = map_states(entry);
@@ -137,7 +149,7 @@ static uint32_t claim_run(const struct map_entry *entry, uint32_t first, uint32_
 	return count;
 }
 
-/* Waits while the page is claimed; false at the deadline. */
+/* Waits until the page is no longer claimed. Returns false if the deadline passes first. */
 static bool wait_for_claim(_Atomic uint8_t *state, int64_t deadline_ms)
 {
 	_Atomic uint32_t *word = word_of(state);
@@ -156,7 +168,10 @@ static bool wait_for_claim(_Atomic uint8_t *state, int64_t deadline_ms)
 	}
 }
 
-/* When pages were last seen to be present; and the blocks of their entry, past which nothing was looked at. */
+/*
+ * The eviction counter and the entry's block count when this process last checked that pages were present. Blocks past
+ * that count were not checked.
+ */
 static uint64_t seen_evictions;
 static uint32_t seen_blocks;
 
@@ -184,7 +199,10 @@ bool pages_stayed(int fd)
 	return atomic_load(&map_use->evictions) == seen_evictions && file->entry->blocks == seen_blocks;
 }
 
-/* True when the page is present, and the local file alone has it from now on. */
+/*
+ * Pins a cached page by marking it PAGE_PRESENT, which prevents eviction. Returns false if the page is absent or
+ * claimed.
+ */
 static bool keep(_Atomic uint8_t *state)
 {
 	uint8_t seen = atomic_load_explicit(state, memory_order_acquire);
@@ -213,7 +231,7 @@ bool pages_all_kept(const struct map_entry *entry, uint32_t first, uint32_t end)
 
 /* --- storing pages in the local file --- */
 
-/* Stores those of the pages that are still absent. */
+/* Stores the pages of a prefetch response that are still absent. */
 static void store_unclaimed(const struct asked *asked)
 {
 	if (asked->for_base) {
@@ -242,7 +260,7 @@ static void store_unclaimed(const struct asked *asked)
 	}
 }
 
-/* --- asking and receiving; signals are blocked --- */
+/* --- requests and responses; signals are blocked --- */
 
 static void sync_ring(void)
 {
@@ -255,7 +273,7 @@ static void sync_ring(void)
 
 static struct asked *ring_at(unsigned index) { return &ring[(ring_start + index) % MAX_ASKED]; }
 
-/* The request under way that covers the block, or NULL. */
+/* Returns the in-flight request that covers the block, or NULL. */
 static const struct asked *find_asked(const struct map_entry *entry, uint32_t block)
 {
 	sync_ring();
@@ -305,7 +323,7 @@ static enum wire_result ask(int fd, const struct map_entry *entry, uint32_t bloc
 	return WIRE_OK;
 }
 
-/* No page of this timeline can be newer than the LSN that it was asked at. */
+/* A page's LSN cannot be later than the LSN at which it was requested. */
 static bool is_plausible(const uint8_t *page, uint64_t asked_lsn) { return page_lsn(page) <= asked_lsn; }
 
 static enum wire_result receive_refusal(uint32_t length, int64_t deadline_ms)
@@ -319,7 +337,7 @@ static enum wire_result receive_refusal(uint32_t length, int64_t deadline_ms)
 	return WIRE_REFUSED;
 }
 
-/* Takes the oldest answer off the socket into the buffer and tells to which request it belongs. */
+/* Reads the oldest response into `buffer`, and copies its request to `*asked`. */
 static enum wire_result receive(struct asked *asked, int64_t deadline_ms)
 {
 	*asked = *ring_at(0);
@@ -349,7 +367,7 @@ static enum wire_result receive(struct asked *asked, int64_t deadline_ms)
 	return result;
 }
 
-/* Takes the oldest answer, which nobody holds claims for. */
+/* Reads and stores the oldest response, which belongs to a prefetch and so has no claims. */
 static enum wire_result receive_prefetched(int64_t deadline_ms)
 {
 	struct asked asked;
@@ -359,7 +377,10 @@ static enum wire_result receive_prefetched(int64_t deadline_ms)
 	return result == WIRE_LOST ? WIRE_LOST : WIRE_OK;
 }
 
-/* Ends the claims of a fetch for the base. Pages that the base cannot get are fetched into the local file next. */
+/*
+ * Stores fetched pages in the base and releases their claims. Pages that the base cannot take are marked unshared, so
+ * the next attempt fetches them into the local file.
+ */
 static enum wire_result store_in_base(const struct map_entry *entry, uint32_t block, uint32_t count, enum wire_result result)
 {
 	bool stays_shared = result == WIRE_LOST || (result == WIRE_OK && base_store(entry, block, count, buffer));
@@ -367,7 +388,10 @@ static enum wire_result store_in_base(const struct map_entry *entry, uint32_t bl
 	return result == WIRE_LOST ? WIRE_LOST : WIRE_OK;
 }
 
-/* Fetches blocks that we have claimed and makes them present; or returns the claims. *error is set when storing failed. */
+/*
+ * Fetches blocks that this process has claimed, and marks them present. Releases the claims on failure. Sets `*error`
+ * if the local write fails.
+ */
 static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uint32_t block, uint32_t count, enum page_place missing,
                                       int64_t deadline_ms, int *error)
 {
@@ -384,7 +408,7 @@ static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uin
 		if (result == WIRE_OK)
 			store_unclaimed(&asked);
 		else if (result == WIRE_REFUSED)
-			result = WIRE_OK; /* only a prefetch */
+			result = WIRE_OK; /* a rejected prefetch is not an error */
 	}
 	if (missing == MISSING_FROM_BASE)
 		return store_in_base(entry, block, count, result);
@@ -397,7 +421,10 @@ static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uin
 	return result;
 }
 
-/* Blocks from `first` on that are missing from one place, at most `limit`; and that place. */
+/*
+ * Returns the number of consecutive blocks from `first` on that are missing from the same place, at most `limit`. Sets
+ * `*missing` to that place.
+ */
 static uint32_t missing_run(const struct map_entry *entry, uint32_t first, uint32_t limit, enum page_place *missing)
 {
 	*missing = first < entry->blocks ? pages_place(entry, first) : IN_FILE;
@@ -408,8 +435,8 @@ static uint32_t missing_run(const struct map_entry *entry, uint32_t first, uint3
 }
 
 /*
- * Asks for the blocks after the last fetch, so that they travel while the caller works on what it has. As many runs as may be under way: while one
- * travels, the pageserver makes the next.
+ * Requests the blocks after the last fetch, so that they arrive while the caller processes the current ones. Keeps as
+ * many runs in flight as allowed, so that the pageserver builds one run while another is in transit.
  */
 static void read_ahead(int fd, struct open_file *file, int64_t deadline_ms)
 {
@@ -431,7 +458,7 @@ static void read_ahead(int fd, struct open_file *file, int64_t deadline_ms)
 
 /* --- reading --- */
 
-/* The first missing block of the range, else the first claimed one, else `end`. */
+/* Returns the range's first missing block, or else its first claimed block, or else `end`. */
 static uint32_t first_wanted(const struct map_entry *entry, uint32_t first, uint32_t end, bool *absent)
 {
 	uint32_t claimed = end;
@@ -449,10 +476,10 @@ static uint32_t first_wanted(const struct map_entry *entry, uint32_t first, uint
 }
 
 /*
- * How many pages from this miss on are worth fetching. A miss that goes on where the last fetch of this descriptor ended doubles its length;
- * so does one after blocks that are all here or coming (in shared buffers, or fetched by others). A small step forward keeps the
- * length: parallel workers share out one scan in small pieces. After a larger step, the length of the last piece predicts
- * that of the next. Anything else begins anew with what is needed.
+ * Returns how many pages to fetch from this miss on. The length doubles if the miss continues this descriptor's last
+ * fetch, or if all blocks in between are cached or in transit (in shared buffers, or fetched by other processes). A
+ * small step forward keeps the length, because parallel workers divide a scan into small pieces. After a larger step,
+ * the length of the last piece predicts that of the next. Any other miss restarts with only the pages needed.
  */
 static uint32_t next_run(const struct open_file *file, uint32_t block, bool continues_read)
 {
@@ -467,7 +494,10 @@ static uint32_t next_run(const struct open_file *file, uint32_t block, bool cont
 			return block - file->miss_end <= SMALL_STEP ? file->run : 1;
 		doubles = true;
 	}
-	/* A small file, as most catalogs and their indexes are, comes at once: its other pages take less than another round trip. */
+	/*
+	 * A small file, such as most catalogs and their indexes, is fetched whole. Its other pages cost less than another
+	 * round trip.
+	 */
 	uint32_t least = file->entry->blocks <= SMALL_FILE ? SMALL_FILE : 1;
 	if (!doubles || file->run < least)
 		return least;
@@ -475,10 +505,10 @@ static uint32_t next_run(const struct open_file *file, uint32_t block, bool cont
 }
 
 /*
- * True when so many separate runs of the block's chunk are here that its other pages will probably be read too. A scan
- * leaves only one or two runs. The page states record what all backends have read, and the base what other computes
- * have. Small files, such as catalogs, have no chunks, so that a wake fetches no more. Nor does a cache that is short
- * of room, where the pages would evict others.
+ * Returns true if the block's chunk has so many separate runs of cached pages that its other pages will probably be
+ * read too. A scan leaves only one or two runs. The page states show what all backends have read, and the base shows
+ * what other computes have read. Chunks are not fetched for small files, such as catalogs, so that a wake fetches no
+ * extra pages. Nor are they fetched into a nearly full cache, where they would evict other pages.
  */
 static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum page_place missing)
 {
@@ -496,7 +526,10 @@ static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum p
 	return runs >= DENSE_RUNS && gained >= MAX_RUN / 4;
 }
 
-/* One request for the whole chunk is cheaper than one per gap. It is not claimed, so nobody else waits for it. */
+/*
+ * One request for the whole chunk is cheaper than one per gap. The chunk is not claimed, so no other process waits for
+ * it.
+ */
 static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint32_t block, enum page_place missing, int64_t deadline_ms)
 {
 	uint32_t first = block - block % MAX_RUN, end = map_within(entry, first + MAX_RUN);
@@ -512,7 +545,7 @@ static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint3
 	return result;
 }
 
-/* One attempt at the absent block `block` and those after it. */
+/* Makes one attempt to fetch the absent block `block` and the blocks after it. */
 static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t block, uint32_t end, bool continues_read, int64_t deadline_ms, int *error)
 {
 	const struct map_entry *entry = file->entry;
@@ -589,7 +622,7 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 		uint32_t block = first_wanted(entry, first, end, &absent);
 		if (block == end) {
 			if (!pages_all_readable(entry, first, end))
-				continue; /* some have left again */
+				continue; /* some of the pages have been evicted again */
 			errno = saved;
 			return 0;
 		}
@@ -657,7 +690,7 @@ void pages_prefetch(int fd, uint32_t first, uint32_t end)
 		block += count;
 	}
 	if (result != WIRE_OK)
-		no_prefetch_before_ms = now_ms() + 1000; /* advice is not worth waiting for */
+		no_prefetch_before_ms = now_ms() + 1000; /* after a failure, skip prefetching for a second rather than block on it */
 	evict_surplus();
 	restore_signals(&signals);
 	errno = saved;
@@ -685,7 +718,7 @@ int pages_keep(int fd, uint32_t first, uint32_t end)
 	return 0;
 }
 
-/* --- writing, cutting and removing --- */
+/* --- writing, truncating and removing --- */
 
 int pages_claim(struct claim *claim, const struct map_entry *entry, uint32_t first, uint32_t end)
 {

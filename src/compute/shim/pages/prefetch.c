@@ -1,10 +1,12 @@
 /*
- * Pages that a session of the platform is about to need (merge/diff/prefetch.ts). Postgres asks ahead for those of sequential and bitmap scans only; for each other it waits a round trip.
+ * Prefetches pages that one of the platform's sessions is about to read (merge/diff/prefetch.ts). Postgres prefetches
+ * only for sequential and bitmap scans, and waits a round trip for every other page.
  *
- *   LOAD 'strata: fetch DATABASE/FILE FIRST END FIRST END …'   blocks [FIRST, END) of a main fork, rising
- *   LOAD 'strata: list buffers'                                lists the pages that a new branch should prefetch (warm.c)
+ *   LOAD 'strata: fetch DATABASE/FILE FIRST END FIRST END …'   ascending block ranges [FIRST, END) of a main fork
+ *   LOAD 'strata: list buffers'                                lists the pages for a new branch to prefetch (warm.c)
  *
- * It is advice: what is not there or does not come is no error. It counts only as a whole statement of the platform's superuser.
+ * Prefetching is advisory: a missing file or a failed fetch is not an error. The commands are recognized only as
+ * top-level statements of the platform's superuser.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -79,7 +81,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		next(planned, query, read_only, context, parameters, environment, receiver, completion);
 }
 
-/* After owner_load. */
+/* Must be called after `owner_load`. */
 void prefetch_load(void)
 {
 	next = hook_utility(on_utility);

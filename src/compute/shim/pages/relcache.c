@@ -1,8 +1,11 @@
 /*
- * What a backend knows of the system catalogs at its start, it reads from pg_internal.init, and whoever changes that removes the file (utils/cache/relcache.c). Each start of
- * Postgres removes it as well, which is needed only when WAL is replayed (StartupXLOG in access/transam/xlog.c), and the first client waits until it is made again: a tenth of a wake.
+ * Preserves the relation cache file across a wake. A new backend reads its initial catalog information from
+ * pg_internal.init, and any change to that information deletes the file (utils/cache/relcache.c). Postgres also deletes
+ * the file at every start (StartupXLOG in access/transam/xlog.c), although that is only necessary when it replays WAL.
+ * The first client then waits for the file to be rebuilt, which takes a tenth of a wake.
  *
- * A directory that has the file at a start is a cache that a clean shutdown of the same version has left (cache.ts). There it stays.
+ * A data directory that has the file at startup is a kept cache from a clean shutdown of the same version (cache.ts).
+ * The shim therefore skips the deletion.
  */
 #include <string.h>
 
@@ -13,7 +16,10 @@
 
 bool relcache_stays(const char *path)
 {
-	/* Who removes it for a change is in a database, or replays, and holds a lock. */
+	/*
+	 * A process that deletes the file because of a catalog change is connected to a database or replaying WAL, and holds a
+	 * lock.
+	 */
 	if (!config.active || &InRecovery == NULL || InRecovery || MyDatabaseId != 0 || InterruptHoldoffCount > 0)
 		return false;
 	const char *name = strrchr(path, '/');

@@ -1,9 +1,12 @@
 /*
- * Transaction statuses, multixacts and commit timestamps (what Postgres calls SLRUs) that are fetched when they are first read. A cluster can have a thousand of their files, of 256 KB each,
- * and a session looks into few. So a new data directory has those that a start needs (compute/pgdata/data-directory.ts). Each of the others is a hole of the right length, marked by the sticky bit,
- * which means nothing for files otherwise. Whoever opens one fills it first, and then takes the mark away.
+ * Fetches SLRU files (transaction statuses, multixacts and commit timestamps) on first use. A cluster can have a
+ * thousand such files of 256 KB each, and a session reads few of them. A new data directory therefore has only the ones
+ * that startup needs (compute/pgdata/data-directory.ts). Each of the others is a sparse placeholder of the right
+ * length, marked with the sticky bit, which has no other meaning for files. The first process to open a placeholder
+ * fills it, and then clears the bit.
  *
- * A marked file was never changed by this compute, so its pages are fetched as those of relations are. Who fills it has it locked; when he dies the lock goes, and the next begins anew.
+ * This compute has never changed a marked file, so its pages can be fetched like relation pages. The filling process
+ * holds a lock on the file. If that process dies, the lock is released and the next process starts over.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -20,12 +23,12 @@
 #define MAX_PAUSE_MS 500
 #define REFUSED_PATIENCE_MS 3000
 
-/* In the order of their numbers in the page store. */
+/* The SLRU directories, indexed by their numbers in the pageserver. */
 static const char *const folders[] = {"pg_xact/", "pg_multixact/offsets/", "pg_multixact/members/", "pg_commit_ts/"};
 
 static uint8_t pages[SLRU_PAGES_PER_SEGMENT * PAGE_SIZE_BYTES];
 
-/* True when the path may be a segment's, and which. */
+/* Returns true if the path looks like an SLRU segment, and sets `*slru` and `*segment`. */
 static bool find(const char *path, uint32_t *slru, uint32_t *segment)
 {
 	const char *name = strrchr(path, '/');
@@ -53,14 +56,14 @@ static bool is_marked(int fd, uint32_t *count)
 static enum wire_result fetch(uint32_t slru, uint32_t segment, uint32_t count, int64_t deadline_ms)
 {
 	struct page_request request = {.lsn = clean_lsn(), .db = slru, .rel = segment, .count = count};
-	wire_drop(); /* answers to other requests may be under way on it */
+	wire_drop(); /* responses to other requests may still be in flight on the connection */
 	return wire_get_pages(request, pages, deadline_ms);
 }
 
-/* 0, or -1 and errno. */
+/* Writes the fetched pages and clears the sticky bit. Returns 0, or -1 with errno set. */
 static int store(int fd, size_t length) { return write_fully(fd, pages, length, 0) == length ? fchmod(fd, 0600) : -1; }
 
-/* One attempt; *error is set when storing failed. */
+/* Makes one attempt to fill the placeholder file. Sets `*error` if the local write fails. */
 static enum wire_result fill(int fd, uint32_t slru, uint32_t segment, int64_t deadline_ms, int *error)
 {
 	char path[40];
@@ -72,7 +75,7 @@ static enum wire_result fill(int fd, uint32_t slru, uint32_t segment, int64_t de
 		;
 	if (target < 0)
 		*error = errno;
-	else if (is_marked(target, &count)) /* else somebody was faster */
+	else if (is_marked(target, &count)) /* otherwise another process has already filled the file */
 		result = count > SLRU_PAGES_PER_SEGMENT ? WIRE_REFUSED : fetch(slru, segment, count, deadline_ms);
 	else
 		count = 0;

@@ -1,8 +1,10 @@
-/* Transaction statuses and their like, which are fetched when they are first read (slru.c). */
+/* Fetches SLRU files, such as transaction statuses, on first use (slru.c). */
 #ifndef STRATA_SHIM_SLRU_H
 #define STRATA_SHIM_SLRU_H
 
-/* The file was opened: fills it when it is one of these. The descriptor, or -1 and errno. */
+/*
+ * Call after opening a file. Fills the file if it is an SLRU placeholder. Returns the descriptor, or -1 with errno set.
+ */
 int slru_opened(const char *path, int fd);
 
 #endif

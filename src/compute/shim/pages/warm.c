@@ -1,11 +1,15 @@
 /*
- * The pages that were in use when a server stopped, which the next one that starts with none is given before anybody asks for them.
+ * Cache warming: records the pages in use when a server stops, and prefetches them when the next server starts with an
+ * empty cache.
  *
- *   save    Postgres' last act is to give the file of its statistics its name. All sessions are gone by then, and the headers of its buffers tell what each has, and how much it was used of late.
- *           `warm-pages` in the data directory gets a line for each run of pages, the most used first: the file, the first block in it and how many.
- *           A running server writes the list on request (prefetch.c). It locks no header, because a wrong line only fetches an unneeded page.
- *   fetch   In a process of its own (compute/pgdata/warm-pages.ts), in which this library reads such lines, has the pages come as if it read them, and ends before the program begins. A claim must not be
- *           left behind, so it is asked to end by a signal that waits while there is one.
+ * Saving: Postgres' last action at shutdown is to rename its statistics file. All sessions have ended by then, and the
+ * buffer headers show each buffer's page and recent usage. `warm-pages` in the data directory gets one line for each
+ * run of pages, most used first: the file, the first block and the block count. A running server also writes the list
+ * on request (prefetch.c). It locks no buffer header, because a wrong line only fetches an unneeded page.
+ *
+ * Fetching: this runs in a separate process (compute/pgdata/warm-pages.ts). The shim reads the list, fetches the pages
+ * as a read would, and exits before the program's main function. The process must not leave a claim behind, so it is
+ * stopped with a signal that is blocked while it holds a claim.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -20,9 +24,9 @@
 
 #define LIST "warm-pages"
 #define MAX_RUNS 4096
-/* Pages between two that were used come along: they cost less than another request. */
+/* Gaps of up to this many pages between used pages are fetched too, which costs less than another request. */
 #define MAX_GAP 3
-/* Asked for at once: who waits for another page meanwhile does not wait long. */
+/* Pages per request. It is small, so that sessions that need other pages do not wait long. */
 #define SLICE 16
 #define QUIET_MS 20
 

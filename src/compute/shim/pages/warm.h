@@ -1,12 +1,12 @@
-/* The pages that the next server is given beforehand (warm.c). */
+/* Cache warming: the pages that the next server prefetches (warm.c). */
 #ifndef STRATA_SHIM_WARM_H
 #define STRATA_SHIM_WARM_H
 
 /* Writes the list of the pages in shared buffers. */
 void warm_save(void);
-/* A file is about to get this name. */
+/* Call before renaming a file to `to`. Saves the page list if this is the last rename of a shutdown. */
 void warm_before_rename(const char *to);
-/* Where this process is only to fetch pages: does that, and ends. */
+/* If this process was started only to prefetch pages, fetches them and exits. */
 void warm_load(void);
 
 #endif

@@ -1,13 +1,13 @@
 /*
- * The connection to the pageserver: one TCP connection per process, made on the first miss. A socket does not survive fork: a child that finds
- * its parent's makes its own.
+ * The connection to the pageserver: one TCP connection per process, opened on the first miss. A forked child closes its
+ * parent's socket and opens its own.
  *
  *   client: {u32 magic "STRP", u16 version, u16 token length, token, 32 bytes of timeline id in hex}
  *   server: {u32 status, u32 message length, message}
  *   then requests and responses as in format.h, responses in the order of requests
  *
- * The socket blocks, with a receive timeout of one tick so that deadlines are looked at. Any surprise drops the connection: what
- * was asked on it is asked again on another.
+ * The socket is blocking, with a receive timeout of one tick so that deadlines are checked. Any error or unexpected
+ * response drops the connection, and its outstanding requests are retried on a new one.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -25,7 +25,7 @@
 
 #include "../shim.h"
 
-/* A peer that is gone without a word is noticed after this long with bytes under way. */
+/* TCP_USER_TIMEOUT: a dead peer is detected when sent data stays unacknowledged for this long. */
 #define USER_TIMEOUT_MS 10000
 #define TICK_MS 500
 #define CONNECT_TIMEOUT_MS 5000
@@ -34,7 +34,7 @@
 static struct {
 	int fd;
 	pid_t pid;
-	ino_t inode; /* of the socket: the number may have become something else in a child */
+	ino_t inode; /* identifies the socket, because a child may have reused the descriptor number */
 	uint64_t generation;
 	int64_t refusal_logged_ms;
 } connection = {.fd = -1};
@@ -52,7 +52,7 @@ int64_t now_ms(void)
 	return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
 }
 
-/* Closes the socket, unless somebody did that behind our back and its number is something else by now. */
+/* Closes the socket, unless other code has already closed it and reused its descriptor number. */
 static void forget_connection(void)
 {
 	struct stat status;
@@ -62,7 +62,7 @@ static void forget_connection(void)
 	connection.generation++;
 }
 
-/* After a fork the parent's connection is here too. */
+/* Drops a connection that this process inherited through fork. */
 static void leave_parents_connection(void)
 {
 	if (connection.fd >= 0 && connection.pid != getpid())
@@ -123,7 +123,7 @@ enum wire_result wire_receive(void *bytes, size_t length, int64_t deadline_ms)
 	return WIRE_OK;
 }
 
-/* A connected socket, or -1. */
+/* Returns a connected socket, or -1. */
 static int connect_to(const struct sockaddr *address, socklen_t length, int64_t deadline_ms)
 {
 	int fd = socket(address->sa_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
@@ -178,7 +178,7 @@ static int connect_to_host(int64_t deadline_ms)
 	return fd;
 }
 
-/* Length of the hello, or 0 when the token cannot be read. */
+/* Builds the hello message and returns its length. Returns 0 if the token cannot be read. */
 static size_t make_hello(uint8_t *hello)
 {
 	uint8_t *token = hello + 8;
@@ -208,7 +208,7 @@ static void log_refusal(const char *reason)
 
 static bool server_has_hints;
 
-/* `features` is a list that is separated by spaces. */
+/* `features` is a space-separated list. */
 static bool has_feature(const char *features, const char *name)
 {
 	size_t length = strlen(name);
@@ -218,7 +218,10 @@ static bool has_feature(const char *features, const char *name)
 	return false;
 }
 
-/* After the start, a transaction whose commit is in storage may still count as running here, as in COMMIT PREPARED. */
+/*
+ * Chooses which hint bits the pageserver may set. After the start LSN, a transaction whose commit is in storage may
+ * still count as running in this compute, as during COMMIT PREPARED.
+ */
 uint32_t wire_hints(uint64_t lsn) { return !server_has_hints ? 0 : lsn <= map->start_lsn ? OP_HINTS_ALL : OP_HINTS_OLD; }
 
 enum wire_result wire_connect(int64_t deadline_ms)

@@ -1,13 +1,14 @@
 /*
- * The libc calls by which Postgres opens relation files and reaches them by descriptor (by name: names.c). Each asks first whether the file is
- * one of the page map's; if it is, it makes the pages it needs present, or holds the claims it needs, and then lets the call proceed.
- * The pages of all relation files are written with a checksum and verified when read (checksums.c). Everything else
- * goes straight to libc.
+ * Wraps the libc calls that open relation files and access them by descriptor. names.c wraps the calls that take a
+ * path. For a file in the page map, each wrapper first fetches or claims the pages that it needs, and then performs the
+ * call. The pages of all relation files are written with a checksum and verified when read (checksums.c). Calls on
+ * other files go straight to libc.
  *
- * Which calls: those that `nm -D` shows in Postgres 15 to 19 and that can reach a relation file, the forms that other compilers' settings make
- * of them (…64, __…_chk, __open_2), and their neighbours, so that an extension or another libc version does not slip past.
- * Not covered, as no Postgres does it with relation files: mmap, io_uring (io_method must be worker or sync), splice, and libc's own stdio on
- * descriptors; fopen makes the whole file present first.
+ * The wrappers cover every call that `nm -D` shows in Postgres 15 to 19 and that can reach a relation file. They also
+ * cover the variants that other compiler settings produce (…64, __…_chk, __open_2) and related calls, so that
+ * extensions and other libc versions cannot bypass the shim. Postgres does not use mmap, io_uring (io_method must be
+ * worker or sync), splice or stdio descriptors on relation files, so these are not wrapped. fopen fetches the whole
+ * file first.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -84,7 +85,7 @@ static void forget(int fd)
 	}
 }
 
-/* The descriptor, or -1 with EMFILE. */
+/* Starts tracking the descriptor and returns it. Closes it and returns -1 with EMFILE if its number is too high. */
 static int remember(int fd, const struct map_entry *entry, struct file_key key, int flags, bool may_get_entry)
 {
 	if (fd >= MAX_TRACKED_FD) {
@@ -105,7 +106,7 @@ static int remember_duplicate(int from, int to)
 	return file == NULL ? to : remember(to, file->entry, file->key, file->flags, file->may_get_entry);
 }
 
-/* The name belongs to a file that this compute made: nothing of the old one may ever come back. */
+/* The path now belongs to a new file that this compute created. No page of the old file may ever be fetched into it. */
 static void leave_to_local(const struct map_entry *entry)
 {
 	struct claim claim;
@@ -200,7 +201,8 @@ int creat64(const char *path, mode_t mode) EXPORT_ALIAS("creat");
 EXPORT int close(int fd)
 {
 	ready();
-	if ((fd >= 0 && fd == wire_fd()) || base_owns_fd(fd)) { /* whoever closes every number in sight does not mean ours */
+	/* Protect the shim's own descriptors from code that closes every descriptor number. */
+	if ((fd >= 0 && fd == wire_fd()) || base_owns_fd(fd)) {
 		errno = EBADF;
 		return -1;
 	}
@@ -277,7 +279,7 @@ static size_t total_of(const struct iovec *parts, int count)
 
 static off_t position_of(int fd) { return lseek(fd, 0, SEEK_CUR); }
 
-/* Reads whole pages, from wherever they are. */
+/* Reads whole pages from the local file or the base, and fetches the absent ones first. */
 static ssize_t read_pages(int fd, const struct iovec *parts, int count, off_t offset, size_t length)
 {
 	uint32_t first = first_block(offset), end = end_block(offset, length);
@@ -343,7 +345,7 @@ EXPORT ssize_t preadv(int fd, const struct iovec *parts, int count, off_t offset
 }
 ssize_t preadv64(int fd, const struct iovec *parts, int count, off_t offset) EXPORT_ALIAS("preadv");
 
-/* What was read or written at the descriptor's position has moved it. */
+/* Advances the descriptor's position by the bytes that were read or written. */
 static ssize_t moved(int fd, off_t position, ssize_t got)
 {
 	if (got > 0)
@@ -369,7 +371,7 @@ EXPORT ssize_t readv(int fd, const struct iovec *parts, int count)
 	return moved(fd, position, preadv(fd, parts, count, position));
 }
 
-/* What compilers make of read and pread when they know the buffer's size. */
+/* The fortified variants of read and pread, which compilers emit when they know the buffer's size. */
 extern void __chk_fail(void) __attribute__((noreturn));
 ssize_t __read_chk(int fd, void *to, size_t length, size_t size);
 EXPORT ssize_t __read_chk(int fd, void *to, size_t length, size_t size)
@@ -389,7 +391,10 @@ ssize_t __pread64_chk(int fd, void *to, size_t length, off_t offset, size_t size
 
 /* --- writing --- */
 
-/* Claims the blocks that the write covers wholly. Those that it covers in part are made present. -1 and errno. */
+/*
+ * Claims the blocks that the write covers completely, and fetches those that it covers in part. Returns -1 with errno
+ * set on failure.
+ */
 static int claim_for_write(struct claim *claim, int fd, off_t offset, size_t length)
 {
 	uint32_t first = first_block(offset), end = end_block(offset, length);
@@ -466,7 +471,7 @@ EXPORT ssize_t pwritev(int fd, const struct iovec *parts, int count, off_t offse
 }
 ssize_t pwritev64(int fd, const struct iovec *parts, int count, off_t offset) EXPORT_ALIAS("pwritev");
 
-/* --- cutting --- */
+/* --- truncating --- */
 
 static uint32_t first_cut_block(off_t length) { return block_limit((uint64_t)length + PAGE_SIZE_BYTES - 1); }
 
@@ -500,14 +505,17 @@ EXPORT int ftruncate(int fd, off_t length)
 }
 int ftruncate64(int fd, off_t length) EXPORT_ALIAS("ftruncate");
 
-/* --- space, advice and copies inside the kernel --- */
+/* --- allocation, advice and in-kernel copies --- */
 
 EXPORT int posix_fallocate(int fd, off_t offset, off_t length)
 {
 	ready();
 	if (!disk_may_write(fd, offset))
 		return errno;
-	/* libc's own way, where the file system cannot, reads and writes a byte of each page. */
+	/*
+	 * If the file system lacks fallocate, libc emulates it by reading and writing a byte of each page. Fetch the pages
+	 * first.
+	 */
 	if (tracked(fd) != NULL && offset >= 0 && length > 0 &&
 	    (pages_keep(fd, first_block(offset), end_block(offset, (size_t)length)) != 0 ||
 	     checksums_extend(fd, offset + length) != 0))
@@ -519,7 +527,7 @@ int posix_fallocate64(int fd, off_t offset, off_t length) EXPORT_ALIAS("posix_fa
 EXPORT int fallocate(int fd, int mode, off_t offset, off_t length)
 {
 	ready();
-	if (tracked(fd) != NULL && (mode & ~FALLOC_FL_KEEP_SIZE) != 0) { /* These modes change pages. */
+	if (tracked(fd) != NULL && (mode & ~FALLOC_FL_KEEP_SIZE) != 0) { /* These modes would change page contents. */
 		errno = EOPNOTSUPP;
 		return -1;
 	}

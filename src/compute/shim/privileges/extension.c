@@ -1,6 +1,8 @@
 /*
- * Extensions that an owner may create though their control files, which belong to the installation, do not say so. Postgres has a word for it, `trusted`: the script runs as the
- * bootstrap superuser, and the extension belongs to who has created it. The shim adds it to what Postgres reads of the control files of those that compute/admin/extensions.ts names.
+ * Lets project owners create selected extensions that the installation's control files do not mark as `trusted`. The
+ * script of a trusted extension runs as the bootstrap superuser, and the extension belongs to its creator. When
+ * Postgres reads the control file of an extension that compute/admin/extensions.ts lists, the shim appends `trusted =
+ * true`.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -10,8 +12,8 @@
 #define SUFFIX ".control"
 #define MAX_CONTROL_BYTES 16384
 
-static char trusted[4096];  /* names, each between colons */
-static char refusals[4096]; /* lines of name=reason; the last one, without a name, is for all others */
+static char trusted[4096];  /* extension names, each enclosed in colons */
+static char refusals[4096]; /* lines of name=reason; the last line has no name and is the default */
 
 static void take(const char *name, char *to, size_t size)
 {
@@ -26,7 +28,7 @@ void extension_load(void)
 	take("STRATA_EXTENSION_REFUSALS", refusals, sizeof refusals);
 }
 
-/* The first name in quotes is the extension's. */
+/* Looks up why an extension is rejected. The first quoted name in `message` is taken as the extension's name. */
 bool extension_refusal(const char *message, char *reason, size_t size)
 {
 	char line[300] = "\n=";
@@ -68,7 +70,7 @@ FILE *extension_open(const char *path)
 	char text[MAX_CONTROL_BYTES];
 	size_t length = fread(text, 1, sizeof text, file);
 	fclose(file);
-	static const char addition[] = "\ntrusted = true\n"; /* the last word counts */
+	static const char addition[] = "\ntrusted = true\n"; /* the last setting in a control file wins */
 	FILE *shown = length == sizeof text ? NULL : fmemopen(NULL, length + sizeof addition, "w+");
 	if (shown == NULL)
 		return NULL;

@@ -1,11 +1,13 @@
 /*
- * Shows Postgres the extensions of "strata extensions install" as if they were part of its build, which may be read-only. A file that is
- * missing in the build's library or extension directory is looked up in each package, and a listing of the extension directory continues in
- * the packages. Nothing is cached, so a running server sees a package as soon as it is installed. A build's own extension hides the package
- * of that name. This also works without a page map, as under pg_upgrade.
+ * Shows Postgres the extensions of "strata extensions install" as if they were part of its build, which may be
+ * read-only. A file that is missing from the build's library or extension directory is looked up in each package, and a
+ * listing of the extension directory continues in the packages. Nothing is cached, so a running server sees a package
+ * as soon as it is installed. A build's own extension hides the package of that name. This also works without a page
+ * map, as under pg_upgrade.
  *
- * STRATA_PACKAGES_DIR is the directory of this major (packages/directories.ts). STRATA_PACKAGES has a line NAME=HINT for each package,
- * with the hint for a statement that misses it.
+ * STRATA_PACKAGES_DIR is the package directory of this major (packages/directories.ts). STRATA_PACKAGES has a line
+ * NAME=HINT for each package. The hint is added to the error of a statement that needs the package when it is not
+ * installed.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -18,7 +20,7 @@
 #include "../shim.h"
 
 #define MAX_PACKAGES 16
-#define MAX_LISTINGS 8 /* Postgres nests two. */
+#define MAX_LISTINGS 8 /* Postgres has at most two listings open at once. */
 #define CONTROL_DIRECTORY "share/extension"
 
 static const char *root;
@@ -45,7 +47,7 @@ void installed_load(void)
 	}
 }
 
-/* False until Postgres has located its build. */
+/* Returns false until Postgres has located its installation directories. */
 static bool knows_directories(void)
 {
 	if (package_count == 0 || pkglib_path[0] == '\0')
@@ -72,7 +74,7 @@ static bool is_in_build(const char *name, const char *suffix)
 	return exists(path);
 }
 
-/* Writes the file's path to `path`, which has PATH_MAX bytes. */
+/* Returns whether the package has the file, and stores the file's path in `path`, which has PATH_MAX bytes. */
 static bool find_in_package(const char *package, const char *directory, const char *name, char *path)
 {
 	return snprintf(path, PATH_MAX, "%s/%s/%s/%s", root, package, directory, name) < PATH_MAX && exists(path) && !is_in_build(package, ".control");
@@ -176,7 +178,10 @@ EXPORT int closedir(DIR *directory)
 
 /* --- hints --- */
 
-/* The index of the package of the first quoted name, such as "vector", "postgis_raster" or "$libdir/postgis-3", or -1. */
+/*
+ * Returns the index of the package that the message's first quoted name belongs to, or -1. Examples of such names are
+ * "vector", "postgis_raster" and "$libdir/postgis-3".
+ */
 static int package_named_in(const char *message)
 {
 	const char *name = strchr(message, '"');
@@ -193,7 +198,7 @@ static int package_named_in(const char *message)
 	return -1;
 }
 
-/* The package that the first quoted name misspells, such as "pgvector" or "PostGIS". */
+/* Returns the package whose name the message's first quoted name misspells, such as "pgvector" or "PostGIS". */
 static const char *package_meant_in(const char *message)
 {
 	const char *name = strchr(message, '"');

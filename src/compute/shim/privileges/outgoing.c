@@ -1,13 +1,16 @@
 /*
- * Where a Postgres may connect to, and what it may write on the way. `dblink`, `postgres_fdw` and subscriptions open connections from within Postgres, to whatever their user names and
- * with any parameter of libpq. They reach other servers, and other branches by the addresses that every client has; they do not reach what stands behind those:
+ * Restricts where Postgres may connect, and which files those connections may write. `dblink`, `postgres_fdw` and
+ * subscriptions open connections from within Postgres, to any address and with any libpq parameter. They may reach
+ * other servers, and other branches through the public addresses. They may not reach:
  *
- *   - the sockets of computes, by which nobody's password guard and allowed_ips are passed, and at which the platform's own role may log in,
- *   - the ports of safekeepers and the pageserver,
- *   - files: libpq 18 appends the secrets of a TLS connection to any that `sslkeylogfile` names. Nothing else in a session appends to a file that it makes, but logical decoding to its own.
+ * - The Unix sockets of computes, which bypass password rate limiting and `allowed_ips`, and which accept the
+ *   platform's own role.
+ * - The ports of the safekeepers and the pageserver.
+ * - Files. libpq 18 appends a connection's TLS secrets to any file that `sslkeylogfile` names. The only legitimate use
+ *   of O_APPEND with O_CREAT in a session is logical decoding, for its own files.
  *
- * That holds for every process of the server, as users' functions run in sessions, in parallel workers, and wherever a library starts one. All but one: a standby's own connection, which
- * runs nobody's functions, goes to a safekeeper.
+ * The restrictions apply to every server process, because user functions run in sessions, parallel workers and
+ * background workers. The exception is a standby's WAL receiver, which runs no user code and connects to a safekeeper.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -58,7 +61,7 @@ static bool is_platforms_socket(const struct sockaddr_un *address)
 	return realpath(directory, real_path) != NULL && strncmp(real_path, sockets_dir, length) == 0 && (real_path[length] == '/' || real_path[length] == '\0');
 }
 
-/* Of this machine's own addresses the services have 127.0.0.1, which "any address" means too. */
+/* The platform's services listen on 127.0.0.1. A connection to 0.0.0.0 reaches that address too. */
 static bool is_this_machine(const struct in_addr *address)
 {
 	uint32_t value = ntohl(address->s_addr);
@@ -112,6 +115,6 @@ bool outgoing_may_open(const char *path, int flags)
 {
 	if ((flags & (O_APPEND | O_CREAT)) != (O_APPEND | O_CREAT) || !is_bound())
 		return true;
-	/* What logical decoding puts aside of a large transaction. */
+	/* Allow the files to which logical decoding spills large transactions. */
 	return path != NULL && strncmp(path, "pg_replslot/", 12) == 0 && strstr(path, "..") == NULL;
 }

@@ -1,15 +1,21 @@
 /*
- * What the owner of a project may do that Postgres keeps for superusers, though it reaches nothing but the project's own databases: event triggers, publications of all
- * tables, all sequences or whole schemas, loading a library that only logs or guides the planner. Other managed services patch Postgres for it; here its hook for utility statements does it.
+ * Lets project owners run statements that Postgres reserves for superusers but that affect only the project's own
+ * databases: event triggers, publications of all tables, all sequences or whole schemas, and loading libraries that
+ * only log or guide the planner. Other managed services patch Postgres for this. The shim uses the utility statement
+ * hook.
  *
- * Such a statement runs as the bootstrap superuser and nothing else does: none of them runs a function of anybody. What it has made becomes its owner's, whom Postgres would not
- * give it to. An error ends the change of user with the transaction (AbortTransaction in access/transam/xact.c).
+ * Only the statement itself runs as the bootstrap superuser, and none of these statements executes user code. The shim
+ * then transfers the new object to the project owner, which Postgres would not allow. After an error, the transaction's
+ * abort restores the user (AbortTransaction in access/transam/xact.c).
  *
- * An event trigger runs as whoever does what it waits for, and that may be a superuser: the platform's own sessions, and the script of every extension that an owner
- * creates. Its function would have all rights there. So for a superuser, and in an extension's script, it is passed over.
+ * An event trigger runs as the role that fires it. That role may be a superuser: in the platform's own sessions, and in
+ * the script of any extension that an owner creates. The trigger's function would then have all privileges. Event
+ * triggers are therefore skipped for superusers and in extension scripts.
  *
- * Workers of a preloaded library, such as the scheduler of pg_cron, may run as a superuser too, in a database whose owner says what a name without a schema means (ALTER DATABASE ... SET search_path):
- * their statements would find his operators and functions. They find nothing in his schemas but what they name with its schema, by the hook with which Postgres lets schemas be hidden.
+ * Background workers of a preloaded library, such as pg_cron's scheduler, may also run as a superuser. A database's
+ * owner controls their search path (ALTER DATABASE ... SET search_path), so their statements could resolve to the
+ * owner's operators and functions. The shim uses Postgres' namespace search hook to hide user schemas from their
+ * unqualified names.
  */
 #include <stdint.h>
 #include <stdio.h>
@@ -19,14 +25,17 @@
 #include "../server.h"
 #include "../shim.h"
 
-#define OWNER_GROUP "strata_owner" /* compute/admin/admin.ts */
+#define OWNER_GROUP "strata_owner" /* must match compute/admin/admin.ts */
 
 static struct {
 	int reassign_owned, create_event_trigger, alter_event_trigger, create_publication, alter_publication, load, create_extension, alter_extension;
 	int alter_wrapper;
 } tags;
 
-/* ALTER … OWNER TO is a kind of statement of its own, whose number each major has anew. */
+/*
+ * Returns whether the statement is ALTER … OWNER TO. That statement has its own node type, whose number differs between
+ * majors.
+ */
 static bool is_change_of_owner(const Node *statement)
 {
 	static int type;
@@ -49,7 +58,10 @@ static bool owns(Oid role, Oid catalog, Oid object)
 	                                        : pg_event_trigger_ownercheck(object, role);
 }
 
-/* In this database, as for extensions: it may be the platform's own. */
+/*
+ * Returns whether the role has CREATE on the current database, as extensions require. The database may be the
+ * platform's own.
+ */
 static bool may_create(Oid role)
 {
 	if (object_aclcheck != NULL)
@@ -69,7 +81,10 @@ static void execute(const char *query)
 	SetUserIdAndSecContext(user, security);
 }
 
-/* Who calls is a superuser for the moment: nothing here may be found by a search path. */
+/*
+ * Changes the owner of a publication or event trigger. The caller is temporarily a superuser, so the query must not
+ * depend on the search path.
+ */
 static void give(Oid catalog, Oid object, Oid owner)
 {
 	char query[160];
@@ -82,8 +97,10 @@ static void give(Oid catalog, Oid object, Oid owner)
 }
 
 /*
- * The functions of these are for superusers alone until somebody is given them, and so are the servers of postgres_fdw and the schema of pg_cron, which owners may open to others. Owners are, as
- * if the extension's script said it (pg_init_privs): a dump does not repeat it. Owners may also write PostGIS' spatial_ref_sys, which every restore of a dump does.
+ * Extensions that project owners get extra privileges on. By default, only superusers can use their functions, the
+ * foreign-data wrapper of postgres_fdw and the schema of pg_cron. Owners get the schema with the grant option. The
+ * grants are recorded in pg_init_privs, as if the extension's script had made them, so dumps omit them. Owners may also
+ * write PostGIS' spatial_ref_sys, as every restore of a dump does.
  */
 static const char *const opened[] = {"amcheck", "pg_cron", "pg_stat_statements", "pg_walinspect", "postgis", "postgres_fdw"};
 
@@ -95,7 +112,7 @@ static const char *const opened[] = {"amcheck", "pg_cron", "pg_stat_statements",
 
 static void open_extension(const char *name)
 {
-	bool is_one = false; /* ALTER EXTENSION … SET SCHEMA has no name there */
+	bool is_one = false; /* `name` is NULL for ALTER EXTENSION … SET SCHEMA */
 	for (size_t i = 0; name != NULL && i < sizeof opened / sizeof *opened; i++)
 		is_one |= strcmp(name, opened[i]) == 0;
 	Oid group = is_one ? get_role_oid(OWNER_GROUP, true) : 0, extension = group == 0 ? 0 : get_extension_oid(name, true);
@@ -103,27 +120,27 @@ static void open_extension(const char *name)
 		return;
 	char query[8192];
 	snprintf(query, sizeof query,
-	         "WITH opened AS (UPDATE pg_catalog.pg_proc SET proacl = " ADDED("proacl", "f", "proowner", "EXECUTE", "false") /* */
-	         " WHERE NOT pg_catalog.has_function_privilege(%1$u::pg_catalog.oid, oid, 'EXECUTE') AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1255") /* */
-	         " RETURNING oid, proowner) UPDATE pg_catalog.pg_init_privs SET initprivs = " /* */
-	         ADDED("initprivs", "f", "proowner", "EXECUTE", "false") /* */
+	         "WITH opened AS (UPDATE pg_catalog.pg_proc SET proacl = " ADDED("proacl", "f", "proowner", "EXECUTE", "false")
+	         " WHERE NOT pg_catalog.has_function_privilege(%1$u::pg_catalog.oid, oid, 'EXECUTE') AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1255")
+	         " RETURNING oid, proowner) UPDATE pg_catalog.pg_init_privs SET initprivs = "
+	         ADDED("initprivs", "f", "proowner", "EXECUTE", "false")
 	         " FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid"
 	         " AND classoid OPERATOR(pg_catalog.=) 1255::pg_catalog.oid;"
-	         "WITH opened AS (UPDATE pg_catalog.pg_foreign_data_wrapper SET fdwacl = " ADDED("fdwacl", "F", "fdwowner", "USAGE", "false") /* */
-	         " WHERE NOT pg_catalog.has_foreign_data_wrapper_privilege(%1$u::pg_catalog.oid, oid, 'USAGE') AND oid OPERATOR(pg_catalog.=) ANY " /* */
+	         "WITH opened AS (UPDATE pg_catalog.pg_foreign_data_wrapper SET fdwacl = " ADDED("fdwacl", "F", "fdwowner", "USAGE", "false")
+	         " WHERE NOT pg_catalog.has_foreign_data_wrapper_privilege(%1$u::pg_catalog.oid, oid, 'USAGE') AND oid OPERATOR(pg_catalog.=) ANY "
 	         OF_EXTENSION("2328") " RETURNING oid, fdwowner)"
-	         " INSERT INTO pg_catalog.pg_init_privs SELECT oid, 2328, 0, 'e', " /* */
+	         " INSERT INTO pg_catalog.pg_init_privs SELECT oid, 2328, 0, 'e', "
 	         ADDED("NULL", "F", "fdwowner", "USAGE", "false") " FROM opened;"
 	         "WITH opened AS (UPDATE pg_catalog.pg_class SET relacl = pg_catalog.array_append(relacl,"
 	         " pg_catalog.format('" OWNER_GROUP "=awd/%%s', relowner::pg_catalog.regrole)::pg_catalog.aclitem)"
 	         " WHERE relname OPERATOR(pg_catalog.=) 'spatial_ref_sys' AND NOT pg_catalog.aclcontains(relacl, pg_catalog.makeaclitem(%1$u, relowner, 'INSERT', false))"
-	         " AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1259") /* */
+	         " AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1259")
 	         " RETURNING oid, relacl[pg_catalog.cardinality(relacl)] AS added)"
 	         " UPDATE pg_catalog.pg_init_privs SET initprivs = pg_catalog.array_append(initprivs, added)"
 	         " FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid"
 	         " AND classoid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid;"
-	         "WITH opened AS (UPDATE pg_catalog.pg_namespace SET nspacl = " ADDED("nspacl", "n", "nspowner", "USAGE", "true") /* */
-	         " WHERE nspacl IS NULL AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("2615") /* */
+	         "WITH opened AS (UPDATE pg_catalog.pg_namespace SET nspacl = " ADDED("nspacl", "n", "nspowner", "USAGE", "true")
+	         " WHERE nspacl IS NULL AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("2615")
 	         " RETURNING oid, nspacl) INSERT INTO pg_catalog.pg_init_privs SELECT oid, 2615, 0, 'e', nspacl FROM opened",
 	         group, extension);
 	Oid user;
@@ -134,7 +151,10 @@ static void open_extension(const char *name)
 	SetUserIdAndSecContext(user, security);
 }
 
-/* Not with a condition beside them: to read one may run functions, as a constant does that is an array of a domain with checks. */
+/*
+ * Returns whether the list names a schema and has no WHERE clause. Analyzing a WHERE clause can run user functions, for
+ * example for an array constant of a domain with checks.
+ */
 static bool names_schemas(const List *objects)
 {
 	bool has_schema = false;
@@ -163,7 +183,10 @@ static bool may_alter_publication(const AlterPublicationStmt *statement, Oid use
 	return publication != 0 && owns(user, PublicationRelationId, publication);
 }
 
-/* Names are to be found as the user finds them, whatever "$user" in his search path means for another. Until AtEOXact_GUC. */
+/*
+ * Fixes the search path to the current user's schemas until AtEOXact_GUC, so that "$user" keeps its meaning after the
+ * switch to the superuser.
+ */
 static int keep_search_path(void)
 {
 	int level = NewGUCNestLevel();
@@ -178,7 +201,7 @@ static bool is_loadable(const char *library)
 	return strcmp(name, "auto_explain") == 0 || (server_major() >= 19 && strcmp(name, "pg_plan_advice") == 0);
 }
 
-/* An owner's own, which Postgres would refuse. */
+/* Returns whether this is a superuser-only statement that the shim runs for a project owner. */
 static bool is_allowed(int tag, const void *statement, Oid user)
 {
 	if (tag == tags.load)
@@ -193,8 +216,9 @@ static bool is_allowed(int tag, const void *statement, Oid user)
 }
 
 /*
- * What belongs to an owner may be given to another, as a dump does when it is restored. Postgres would let an event trigger be given to a superuser, and nobody could drop it
- * then. False: Postgres is to decide.
+ * Transfers a publication or event trigger between project owners, as restoring a dump does. Rejects a transfer of an
+ * event trigger to a superuser, which Postgres allows, because no user could drop the trigger afterwards. Returns false
+ * if Postgres should handle the statement.
  */
 static bool change_owner(Oid catalog, const AlterOwnerStmt *statement, Oid user, int context)
 {
@@ -215,7 +239,10 @@ static bool change_owner(Oid catalog, const AlterOwnerStmt *statement, Oid user,
 	return true;
 }
 
-/* REASSIGN OWNED would refuse these. What it refuses otherwise ends this too. */
+/*
+ * Reassigns event triggers and publications, which REASSIGN OWNED would reject. If Postgres then rejects the statement
+ * for another reason, these changes roll back too.
+ */
 static void reassign(const ReassignOwnedStmt *statement, Oid user, int context)
 {
 	Oid owner = get_rolespec_oid(statement->newrole, true);
@@ -329,7 +356,10 @@ static uintptr_t pass_over(void *call)
 	return 0;
 }
 
-/* Only on a test platform can another superuser log in. Event triggers fire for that one, as they do in any Postgres. */
+/*
+ * Returns whether the session runs with the platform's privileges. Another superuser can log in only on a test
+ * platform, and event triggers fire for that superuser as in stock Postgres.
+ */
 static bool has_platform_rights(void)
 {
 	Oid session = GetSessionUserId();
@@ -358,7 +388,7 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 	(void)catalog;
 	(void)part;
 	ObjectAccessNamespaceSearch *search = argument;
-	/* A search that reports no violation is one for a name without a schema. */
+	/* `ereport_on_violation` is false when Postgres resolves an unqualified name. */
 	if (access == OAT_NAMESPACE_SEARCH && !search->ereport_on_violation &&
 	    (object >= FirstNormalObjectId || object == PG_PUBLIC_NAMESPACE) && is_librarys_superuser())
 		search->result = false;
@@ -366,7 +396,10 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 
 static shmem_startup_hook_type next_start;
 
-/* The libraries are loaded. Without workers of theirs the hook would only cost: with it, Postgres works out each search path anew. */
+/*
+ * Runs after the preloaded libraries are loaded. Installs the object access hook only if a library may have workers,
+ * because the hook makes Postgres recompute the search path every time.
+ */
 static void on_start(void)
 {
 	next_start();

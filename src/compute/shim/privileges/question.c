@@ -1,9 +1,11 @@
 /*
- * What SQL functions ask the platform (compute/admin/questions.ts). They read a file that is not there: its name behind PREFIX is the question, and what they read is the answer. Only a superuser's
- * functions may name any file.
+ * Lets SQL functions send requests ("questions") to the platform (compute/admin/questions.ts). A function reads a
+ * virtual file: the name after PREFIX is the request, and the contents are the response. Only superuser functions may
+ * read arbitrary paths.
  *
- * Each question has a connection to STRATA_QUESTIONS, which brings it with a line feed and ends with the answer. Who waits can be cancelled: the connection ends then, and the platform works for
- * nobody.
+ * Each request opens a connection to the socket STRATA_QUESTIONS and sends one line. The response ends when the
+ * platform closes the connection. The waiting statement can be canceled. That closes the connection, so the platform
+ * does not keep working on the request.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -18,11 +20,14 @@
 #include "../shim.h"
 
 #define PREFIX "strata-question/"
-#define LOOK_MS 100 /* a signal may come just before the wait */
+#define LOOK_MS 100 /* poll interval, because a signal can arrive just before the wait begins */
 
 static struct sockaddr_un address = {.sun_family = AF_UNIX};
 
-/* An error of Postgres may end a wait by a jump: the next question closes what that left open. */
+/*
+ * The descriptors of the current request. A Postgres error can longjmp out of the wait, so the next request closes any
+ * that are still open.
+ */
 static struct {
 	int platform, answer;
 } waiting = {-1, -1};
@@ -67,7 +72,7 @@ static bool receive(void)
 		if (InterruptPending) {
 			if (QueryCancelPending || ProcDiePending)
 				leave();
-			ProcessInterrupts(); /* mostly does not return */
+			ProcessInterrupts(); /* usually does not return */
 		}
 		if (waiting.platform < 0) {
 			errno = EINTR;

@@ -1,6 +1,7 @@
 /*
- * What to do instead of what Postgres keeps for superusers: its own hints say "Must be superuser", which nobody can become here. Or they name files that nobody can change. Added as an
- * error is reported, to the client and to the log alike.
+ * Replaces the hints of errors about superuser-only operations with the Strata alternative. Postgres' own hints say
+ * "Must be superuser", which no user can be, or refer to files that users cannot change. The hint is added when the
+ * error is reported, so both the client and the log get it.
  */
 #include <string.h>
 
@@ -9,7 +10,10 @@
 
 #define SCHEMAS_HINT "A project owner can do this if the statement has no WHERE clause. Add tables with a WHERE clause in a separate ALTER PUBLICATION ... ADD TABLE."
 
-/* The first that fits counts: how the message begins, in whatever language it is, and what stands somewhere in it. */
+/*
+ * The first matching entry applies. `beginning` matches the start of the message, translated or not, and `part` matches
+ * anywhere in the message.
+ */
 static const struct {
 	const char *beginning, *part, *hint;
 } hints[] = {

@@ -1,16 +1,20 @@
 /*
- * A session of the platform's superuser that gives up its rights until it takes them back. Who reads or writes users' tables runs what users have put there: functions in constraints, defaults and
- * indexes. After SET ROLE alone any of them could take the superuser's rights again, by set_config() for example. The session that compares or merges branches says KEEP, and no role is changed until it
- * says FREE (merge/core/users-rights.ts).
+ * Lets a session of the platform's superuser drop its privileges safely. Reading or writing users' tables runs user
+ * code: functions in constraints, defaults and indexes. After a plain SET ROLE, such code could regain superuser
+ * privileges, for example through set_config(). A session that compares or merges branches therefore sends KEEP, which
+ * blocks all role changes until it sends FREE (merge/core/users-rights.ts).
  *
- * Such a role has the rights of many users. So that nobody gains some of them by what he has put into a table, functions may only read and write rows meanwhile: they make nothing, and grant nothing. The
- * client's own statements may, and the scripts of extensions that they create.
+ * The locked role has the privileges of many users. To prevent privilege escalation through code attached to a table,
+ * functions may only read and write rows while the role is locked. They cannot create objects or grant privileges. The
+ * client's own statements can, and so can the scripts of extensions that those statements create.
  *
- * Statements that change the schema are brought by a role that has the rights of all. KEEP_ALONE lets that one run no function but those of Postgres that give the same for the same values: any other may be a
- * user's, or read for him what he may not. The session then brings the statement again, as the owner of what it is about.
+ * Schema changes are applied by a role that has the privileges of all users. KEEP_ALONE lets that role run only
+ * built-in immutable functions, because any other function may be user code, or may read data that its user is not
+ * allowed to read. After such an error, the session retries the statement as the owner of the affected object.
  *
- * They count only as a whole statement of the client, which nothing that runs in the session can send. The end of the transaction frees the role too, after the last that users have left for it: deferred
- * triggers and held cursors. One that is prepared is the superuser's, so that nobody else ends it.
+ * The commands are recognized only as top-level statements of the client, which code inside the session cannot send.
+ * The end of the transaction also unlocks the role, after the last user code has run: deferred triggers and held
+ * cursors. A prepared transaction belongs to the superuser, so that no other role can finish it.
  */
 #include <string.h>
 
@@ -25,7 +29,7 @@
 static ProcessUtility_hook_type next;
 static object_access_hook_type next_access;
 static bool is_kept;
-/* 0: all run functions. */
+/* The role that may run only built-in immutable functions, or 0 if no role is restricted. */
 static Oid role_without_functions;
 
 static void on_access(int access, Oid catalog, Oid object, int part, void *argument)
@@ -45,7 +49,10 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 	}
 }
 
-/* 0: for all. The hook is there only as long, as with one Postgres works out each search path anew. */
+/*
+ * Restricts the functions that `role` may run; 0 lifts the restriction. The object access hook is installed only while
+ * needed, because it makes Postgres recompute the search path every time.
+ */
 static void keep_functions_from(Oid role)
 {
 	if (role != 0 && role_without_functions == 0) {
@@ -57,7 +64,10 @@ static void keep_functions_from(Oid role)
 	role_without_functions = role;
 }
 
-/* The commit event follows the commit. The prepare event follows users' code, and precedes the choice of an owner. */
+/*
+ * Unlocks the role when the transaction ends. The commit event fires after the commit. The pre-prepare event fires
+ * after all user code, and before Postgres records the prepared transaction's owner.
+ */
 static void on_transaction(int event, void *argument)
 {
 	(void)argument;
@@ -107,7 +117,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	                       keeps ? security | SECURITY_LOCAL_USERID_CHANGE : security & ~SECURITY_LOCAL_USERID_CHANGE);
 }
 
-/* After owner_load. */
+/* Must be called after `owner_load`. */
 void role_load(void)
 {
 	if (RegisterXactCallback != NULL)

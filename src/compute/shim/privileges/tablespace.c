@@ -1,9 +1,11 @@
 /*
- * No tablespaces. A branch has one store, and a pageserver that meets the WAL record of a tablespace can take no more of that branch. So the statement is
- * refused where it would write it.
+ * Rejects CREATE TABLESPACE. A branch has a single store, and a pageserver that meets a tablespace's WAL record can
+ * ingest no more of that branch. The statement must therefore fail before it writes the record.
  *
- * Before the record CREATE TABLESPACE makes directories (create_tablespace_directories in commands/tablespace.c): pg_tblspc/OID for a tablespace in place, PG_... in the
- * location of any other. Nothing else makes such ones. Users may not create tablespaces; whoever may is the platform's own superuser.
+ * CREATE TABLESPACE first creates directories (create_tablespace_directories in commands/tablespace.c): pg_tblspc/OID
+ * for an in-place tablespace, and PG_... in the location of any other. Nothing else creates such directories, so the
+ * shim raises the error in mkdir. Only the platform's superuser can get this far, because users may not create
+ * tablespaces.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -72,7 +72,7 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 	errfinish(__FILE__, __LINE__, __func__);
 }
 
-/* The rest of the relation's line in this database's file, or NULL. */
+/* Returns the rest of the relation's line in this database's column versions file, or NULL. */
 static const char *column_versions_of(Oid relation)
 {
 	static char *lines;

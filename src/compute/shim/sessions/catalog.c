@@ -54,7 +54,7 @@ static void claim(const char *name)
 	}
 }
 
-/* NULL if the option is missing or DEFAULT. */
+/* Returns the option's value, or NULL if the option is missing or DEFAULT. */
 static const char *option_of(const CreatedbStmt *statement, const char *name)
 {
 	for (int i = 0; statement->options != NULL && i < statement->options->length; i++) {
@@ -70,7 +70,7 @@ static bool is_like(const void *statement, const char *example)
 	return ((const Node *)parse_example(example))->type == ((const Node *)statement)->type;
 }
 
-/* The database in which the statement allows no other session, or NULL. */
+/* Returns the database that the statement needs without other sessions, or NULL. */
 static const char *needed_database(int tag, void *planned)
 {
 	if (tag != tags.create_database && tag != tags.alter_database && tag != tags.drop_database)
@@ -129,7 +129,10 @@ static void on_redo(void *record)
 	atomic_fetch_add(&signals->version, 1);
 }
 
-/* Without the file, the pool caches no logins and closes idle sessions only after its timeout. */
+/*
+ * Maps the catalog signals file. Without that file, the pool caches no logins and closes idle sessions only after its
+ * timeout.
+ */
 static void on_start(void)
 {
 	if (next_start != NULL)
@@ -160,7 +163,7 @@ static void on_start(void)
 		real.close(fd);
 }
 
-/* After owner_load. */
+/* Must be called after `owner_load`. */
 void catalog_load(void)
 {
 	next = hook_utility(on_utility);

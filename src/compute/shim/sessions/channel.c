@@ -31,7 +31,7 @@
 #define PRIVATE '~'
 #define HEADER_BYTES 5
 #define READ_BYTES 8192
-/* The input that channel_ask() buffers while it looks for the answer. */
+/* Limit on the input that channel_ask() buffers while it waits for the pool's response. */
 #define READ_AHEAD_BYTES_MAX (64 << 20)
 #define INTERRUPT_CHECK_MS 100
 
@@ -217,7 +217,7 @@ void channel_ask(char kind, const char *question, struct bytes *answer)
 {
 	channel_send(kind, question, strlen(question));
 	postgres_output->flush();
-	/* The client's pipelined messages may precede the answer. They stay in the input. */
+	/* The client's pipelined messages may precede the pool's response. They stay in the input buffer. */
 	for (size_t skipped = message_left;;) {
 		size_t at = input_at + skipped, size = message_size(at);
 		if (size == 0 || at + size > input.length) {

@@ -18,7 +18,7 @@ bool bytes_equal(const struct bytes *bytes, const void *data, size_t length);
 bool channel_is_pooled(void);
 /* Whether this backend belongs to the pool. */
 bool channel_is_open(void);
-/* Queues a report in order with Postgres' own output. Does nothing in other backends. */
+/* Queues a report for the pool, in order with Postgres' own output. Does nothing in a backend that is not pooled. */
 void channel_send(char kind, const void *payload, size_t length);
 void channel_flush(void);
 /* Drops the client's messages up to the next private message. */
@@ -26,7 +26,7 @@ void channel_discard(void);
 /* Sends an empty report, and waits for the pool's message of the same kind. The wait can be canceled. */
 void channel_ask(char kind, const char *question, struct bytes *answer);
 
-/* For recv(): whether the channel must read from `fd`, and the read itself. */
+/* For the recv() wrapper: one function tests whether the channel handles `fd`, and the other performs the read. */
 bool channel_reads(int fd, bool is_handed_over);
 ssize_t channel_read(int fd, void *bytes, size_t length, int flags);
 

@@ -1,19 +1,21 @@
 /*
- * What the pool needs to know to forward writes from a read replica to the primary (proxy/pool/forwarding.ts). This runs
- * only in the pooled backends of forwarding clients, so any other session on a replica is a stock standby session.
+ * Reports what the pool needs in order to forward writes from a read replica to the primary (proxy/pool/forwarding.ts).
+ * This runs only in the pooled backends of forwarding clients, so any other session on a replica is a stock standby
+ * session.
  *
- * A *refusal* is an error that only a standby raises. The statement then belongs on the primary, so no handler may
- * recover from it: the shim cancels whatever catches it, until the error reaches the client.
+ * A *refusal* is an error that only a standby raises. The statement then belongs on the primary, so no exception
+ * handler may recover from the error. The shim cancels each handler that catches it, until the error reaches the
+ * client.
  *
  * A transaction is *movable* while it has done nothing but set its characteristics, settings and savepoints. The pool
- * can then begin it again on the primary, from the statements that Postgres has executed.
+ * can then restart it on the primary, by replaying the statements that Postgres has executed.
  *
  * Reports (channel.c):
  *
- *   REFUSED   before the ErrorResponse of a refusal: u8, 1 if the backend has contacted another server since its last
- *             ReadyForQuery. No rollback undoes that, so the statement must not run again.
- *   BEGUN     on a standby, before ReadyForQuery in a transaction: its statements, each ending in a zero byte, in the
- *             client's encoding; empty if it is not movable
+ *   REFUSED   before the ErrorResponse of a refusal: u8, 1 if the backend has contacted another server since its
+ *             last ReadyForQuery. No rollback undoes that, so the statement must not run again.
+ *   BEGUN     on a standby, before ReadyForQuery in a transaction: its statements, each ending in a zero byte, in
+ *             the client's encoding; empty if it is not movable
  *   POSITION  before ReadyForQuery outside a transaction: u64 LSN, little-endian. On a primary, everything that the
  *             session has written or seen durably is below it. On a standby, it is the end of the replayed WAL.
  */
@@ -27,7 +29,7 @@
 #define REFUSED 'r'
 #define BEGUN 'b'
 #define POSITION 'w'
-/* A startup parameter of the pool. */
+/* The startup parameter with which the pool enables write forwarding for a backend. */
 #define FORWARDS "strata.pool_forwards"
 #define STATEMENTS_BYTES_MAX (16 * 1024)
 
@@ -41,12 +43,12 @@ static struct {
 	int begin, start, commit, rollback, savepoint, release, set, reset, set_constraints, show;
 } tags;
 
-/* The refusal that has not reached the client yet. Its code is 0 if there is none. */
+/* The standby-only error that has not reached the client yet. `code` is 0 if there is none. */
 static struct {
 	int code;
 	char message[256];
 } refusal;
-/* The error that Postgres raises next is a refusal. */
+/* True if the next error that Postgres raises is one that only a standby raises. */
 static bool expects_refusal;
 static bool has_outside_effects;
 
@@ -56,17 +58,17 @@ static bool has_outside_effects;
  */
 struct transaction {
 	bool is_started, is_immovable, is_mode_unknown;
-	/* The nesting level at which the user made it read-only, or 0. */
+	/* The nesting level at which the user made the transaction read-only, or 0. */
 	int read_only_level;
 };
 static struct transaction transaction;
 static struct bytes statements;
-/* What COMMIT AND CHAIN or ROLLBACK AND CHAIN is about to start, and an equivalent BEGIN. */
+/* The transaction that COMMIT AND CHAIN or ROLLBACK AND CHAIN is about to start, and an equivalent BEGIN statement. */
 static struct transaction chained;
 static char chained_begin[96];
-/* The client's own BEGIN or SET is running. */
+/* True while the client's own BEGIN or SET is running. */
 static bool is_setting;
-/* A transaction has ended since the pool last received the session's state. */
+/* True if a transaction has ended since the pool last received the session's state. */
 static bool has_ended;
 
 static void start_transaction(void)
@@ -129,7 +131,9 @@ static void on_message(void *argument)
 		note_refusal();
 	}
 	expects_refusal = false;
-	/* A handler is canceled before its first statement. If no handler catches the error, Postgres drops the cancel. */
+	/*
+	 * Cancel any exception handler before its first statement. If no handler catches the error, Postgres drops the cancel.
+	 */
 	if (refusal.code != 0 && geterrcode() == refusal.code)
 		InterruptPending = QueryCancelPending = true;
 }
@@ -140,7 +144,10 @@ static bool on_read_only(bool *value, void **extra, int source)
 		return check_read_only(value, extra, source);
 	int level = GetCurrentTransactionNestLevel();
 	if (!check_read_only(value, extra, source)) {
-		/* A primary rejects READ WRITE only in a read-only transaction, and only after its beginning. */
+		/*
+		 * A primary rejects READ WRITE only in a read-only transaction that has already taken a snapshot or entered a
+		 * subtransaction.
+		 */
 		expects_refusal = !is_read_only() || (level == 1 && !FirstSnapshotSet);
 		return false;
 	}
@@ -154,7 +161,7 @@ static bool on_read_only(bool *value, void **extra, int source)
 static void on_transaction(int event, void *argument)
 {
 	(void)argument;
-	/* For a handler that has ignored the cancel. */
+	/* Prevent the commit if an exception handler has ignored the cancel and swallowed a standby-only error. */
 	if (event == XACT_EVENT_PRE_COMMIT && refusal.code != 0)
 		raise_error(ERROR, refusal.code, refusal.message);
 	if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_ABORT)
@@ -179,7 +186,7 @@ static void on_executor(void *query, int flags)
 
 static void prepare_chain(void)
 {
-	/* An error reverts some of the characteristics. */
+	/* An error reverts some of the transaction's characteristics, so they are unknown in a failed transaction. */
 	bool is_failed = IsAbortedTransactionBlockState();
 	bool is_unknown = is_failed || transaction.is_mode_unknown, was_read_only = !is_failed && is_read_only();
 	chained = (struct transaction){.is_started = true, .is_immovable = is_unknown, .is_mode_unknown = is_unknown, .read_only_level = was_read_only};
@@ -248,7 +255,7 @@ static void report_position(void)
 
 static void report_begun(bool is_failed)
 {
-	/* The primary would lack the session state that an earlier transaction has left. */
+	/* The transaction cannot move if an earlier one left unreported session state, which the primary would lack. */
 	transaction.is_immovable |= is_failed || (has_ended && session_has_unreported_state());
 	has_ended &= transaction.is_immovable;
 	channel_send(BEGUN, statements.data, transaction.is_immovable ? 0 : statements.length);
@@ -284,7 +291,7 @@ void forward_before_message(char type, const char *body)
 	}
 	if (type == 'Z')
 		has_outside_effects = false;
-	/* Postgres empties this stack after each error. */
+	/* Reinstall the callback, because Postgres empties the error context stack after each error. */
 	if (type == 'Z' && is_standby)
 		error_context_stack = &callback;
 }

@@ -35,7 +35,7 @@
 #define SSL_ERROR_WANT_WRITE 3
 #define KNOWN_CALLERS 8
 
-/* The OpenSSL that Postgres is linked with. */
+/* The functions of the OpenSSL library that Postgres is linked with. */
 extern int SSL_write(void *ssl, const void *bytes, int length) __attribute__((weak));
 extern int SSL_get_error(const void *ssl, int result) __attribute__((weak));
 extern int SSL_shutdown(void *ssl) __attribute__((weak));
@@ -50,7 +50,7 @@ struct buffer {
 	unsigned char bytes[16384];
 };
 
-/* The first packet, which is held until it is complete. In a tunnel, everything that the client sends. */
+/* Holds the client's first packet until it is complete. In a tunnel, buffers everything that the client sends. */
 static struct buffer from_client;
 static bool is_inspected;
 
@@ -103,7 +103,10 @@ static bool packet_has(const char *text)
 	return memmem(from_client.bytes, (size_t)from_client.end, text, strlen(text)) != NULL;
 }
 
-/* The proxy parses the packet. If the text is not an option, the proxy relays the client to this Postgres. */
+/*
+ * The proxy parses the packet properly. If the matched text is not really an option, the proxy relays the client back
+ * to this Postgres.
+ */
 static bool is_for_proxy(void)
 {
 	return from_client.end >= MIN_PACKET_BYTES &&
@@ -136,12 +139,12 @@ struct tunnel {
 	ssl_read_function *ssl_read;
 	struct buffer to_client;
 	bool has_client_ended;
-	/* What the two sockets must be polled for. */
+	/* The poll events to wait for on the client's and the proxy's sockets. */
 	short client_events, proxy_events;
 	int client, proxy;
 };
 
-/* One step from the client to the proxy. True if it moved bytes. */
+/* Copies available bytes from the client to the proxy. Returns true if it copied any. */
 static bool forward(struct tunnel *tunnel)
 {
 	struct buffer *buffer = &from_client;
@@ -155,7 +158,7 @@ static bool forward(struct tunnel *tunnel)
 		else if (errno == EAGAIN)
 			tunnel->proxy_events |= POLLOUT;
 		else
-			tunnel->has_client_ended = true; /* The proxy's last message can still be on its way. */
+			tunnel->has_client_ended = true; /* The proxy's last message may still be in transit. */
 		return sent > 0;
 	}
 	int got = tunnel->ssl_read(tunnel->ssl, buffer->bytes, sizeof buffer->bytes);
@@ -173,7 +176,10 @@ static bool forward(struct tunnel *tunnel)
 	return false;
 }
 
-/* One step from the proxy to the client. True if it moved bytes. Ends the process when either side has closed. */
+/*
+ * Copies available bytes from the proxy to the client. Returns true if it copied any. Exits the process when either
+ * side has closed.
+ */
 static bool answer(struct tunnel *tunnel)
 {
 	struct buffer *buffer = &tunnel->to_client;
@@ -206,7 +212,7 @@ static bool answer(struct tunnel *tunnel)
 /* This process has not touched shared memory, so it can exit at any time, as it does on SIGTERM. */
 static _Noreturn void run_tunnel(struct tunnel *tunnel)
 {
-	sigset_t timeouts; /* authentication_timeout */
+	sigset_t timeouts; /* cancels Postgres' authentication_timeout */
 	sigemptyset(&timeouts);
 	sigaddset(&timeouts, SIGALRM);
 	sigprocmask(SIG_BLOCK, &timeouts, NULL);
@@ -225,7 +231,7 @@ static _Noreturn void run_tunnel(struct tunnel *tunnel)
 	}
 }
 
-/* Postgres' first call asks for the first packet of its client. */
+/* Postgres' first read on a TLS connection is for the client's first packet. */
 EXPORT int SSL_read(void *ssl, void *bytes, int length)
 {
 	ssl_read_function *ssl_read = ssl_read_of(__builtin_return_address(0));

@@ -1,23 +1,31 @@
 /*
- * Clients that the proxy hands over. It has read which endpoint they mean, and gives their own socket to the postmaster, which serves them as if they had connected to
- * it: TLS, passwords, cancels and all that follows pass between Postgres and its client alone.
+ * Socket handoff from the proxy. The proxy identifies a client's endpoint, and then passes the client's socket to the
+ * postmaster, which serves it like a direct connection. TLS, authentication, cancel requests and all later traffic pass
+ * only between Postgres and the client.
  *
- * The proxy connects to the server's Unix socket from a socket with a name, which no other client has, and sends one message with the client's descriptor (SCM_RIGHTS):
+ * The proxy connects to the server's Unix socket from a named socket, which no other client uses. It sends one message
+ * that carries the client's descriptor (SCM_RIGHTS):
  *
- *   u32 answered   so many of the bytes that follow, an SSLRequest, the client has the answer to: one byte, which Postgres is not to send again
- *   origin         only if the top bit of `answered` is set: the client's port (u16, big-endian) and its address as text
- *                  (46 bytes, padded with zeros). The door of a cluster's agent sends it, as its socket leads to a proxy.
- *   bytes          what the client had sent by then
+ *   u32 answered   the number of leading bytes (an SSLRequest) that the proxy has already answered; Postgres' own
+ *                  one-byte response is suppressed
+ *   origin         only if the top bit of `answered` is set: the client's port (u16, big-endian) and its address as
+ *                  text (46 bytes, padded with zeros). A cluster agent's gateway sends it, because the socket's
+ *                  peer is a proxy.
+ *   bytes          everything that the client has sent so far
  *
- * `accept` gives the postmaster the client's descriptor for the proxy's, answers the proxy by one byte (0), and keeps that connection open until the client's session has
- * begun, was refused, or is gone: its end tells the proxy. Another byte (1) says before that its password was wrong. What was read from the client is given first to whoever reads from it, packet by packet, as Postgres refuses a
- * client that goes on before it was answered.
+ * `accept` returns the client's descriptor in place of the proxy's, and acknowledges the handoff with one byte (0). The
+ * handoff connection stays open until the client's session has begun, been rejected or disconnected, so closing it
+ * notifies the proxy. Before it closes, a byte (1) reports a wrong password. The bytes that the proxy has read are
+ * returned by the first reads from the socket, one packet at a time, because Postgres rejects a client that sends more
+ * before it has a response.
  *
- * A client with an origin is on another host than the proxy that gets its cancel requests. After its authentication, the
- * handoff connection therefore carries a byte (3), the length of its cancel key (u8), and the key as in BackendKeyData.
+ * A client with an origin is on a different host than the proxy that receives its cancel requests. After
+ * authentication, the handoff connection therefore carries a byte (3), the length of the cancel key (u8), and the key
+ * as in BackendKeyData.
  *
- * What a client writes into `options` for the proxy, `endpoint=ep-…` or `project=ep-…`, reaches Postgres when it came encrypted. Here it becomes a setting that means
- * nothing, when it is this endpoint's; with another's Postgres refuses the client, since it knows no such argument.
+ * With TLS, `options` that are meant for the proxy (`endpoint=ep-…` or `project=ep-…`) reach Postgres. If the option
+ * names this endpoint, the shim rewrites it to a harmless custom setting. If it names another endpoint, Postgres
+ * rejects it as an unknown argument.
  *
  * A TLS client whose first packet needs the proxy is returned on the same connection (handback.c).
  */
@@ -38,8 +46,9 @@
 #include "../shim.h"
 
 #define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
-#define MOST_BYTES 16384 /* the proxy sends no more */
-#define MESSAGE_TIMEOUT_MS 1000 /* the message follows the connection at once, unless the proxy has died between them */
+#define MOST_BYTES 16384 /* the proxy never forwards more bytes than this */
+/* The handoff message immediately follows the connection, unless the proxy dies in between. */
+#define MESSAGE_TIMEOUT_MS 1000
 #define MOST_NAME 100
 #define HAS_ORIGIN 0x80000000u
 
@@ -50,7 +59,7 @@ struct origin {
 
 static void (*others_hook)(void *port, int status);
 
-/* The client that was accepted last; in its backend, the one that is served. */
+/* In the postmaster, the most recently accepted handoff. In a backend, the handoff of its own client. */
 static struct {
 	int client;
 	int proxy;
@@ -63,7 +72,10 @@ static struct {
 	unsigned char bytes[sizeof(struct origin) + MOST_BYTES];
 } handed = {.client = -1, .proxy = -1};
 
-/* The ids under which clients reach this compute, separated by commas: a replica also serves its endpoint's clients. */
+/*
+ * The comma-separated endpoint IDs under which clients reach this compute. A replica also serves the clients of its
+ * load-balanced endpoint.
+ */
 static char endpoint[2 * MOST_NAME];
 
 void handover_load(void)
@@ -110,7 +122,7 @@ static void password_tried(void *port, int status)
 		rewrite_options(Port_cmdline_options(port));
 }
 
-/* The client's descriptor, or -1 when the proxy sent none. */
+/* Receives the handoff message. Returns the client's descriptor, or -1 if the proxy sent none. */
 static int take_client(int proxy)
 {
 	_Alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof(int))];
@@ -138,7 +150,7 @@ static int take_client(int proxy)
 	return client;
 }
 
-/* As getpeername, but the origin takes precedence. */
+/* Like getpeername, but returns the origin from the handoff message if there is one. */
 static int client_address(int client, struct sockaddr *address, socklen_t *length)
 {
 	if (!handed.has_origin)
@@ -162,7 +174,8 @@ EXPORT int accept(int listener, struct sockaddr *restrict address, socklen_t *re
 		return proxy;
 	int client = take_client(proxy);
 	*address_length = room;
-	if (client < 0 || client_address(client, address, address_length) != 0) { /* a client that is gone has no address */
+	/* a disconnected client has no peer address */
+	if (client < 0 || client_address(client, address, address_length) != 0) {
 		if (client >= 0)
 			real.close(client);
 		real.close(proxy);
@@ -232,7 +245,10 @@ static bool is_own_endpoint(const char *name)
 	return false;
 }
 
-/* What Postgres knows for an argument that is for the proxy: a setting of a class that nobody has. NULL for all others. */
+/*
+ * If the argument is a proxy option that names this endpoint, returns a harmless custom setting to replace it.
+ * Otherwise returns NULL.
+ */
 static const char *known_name(const char *argument, const char *before)
 {
 	static char known[3 * MOST_NAME];

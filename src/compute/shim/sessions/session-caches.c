@@ -15,21 +15,27 @@
 static enum {
 	/* The caches were made by the current client, under the recorded conditions. */
 	OWN,
-	/* Some were made by earlier clients, all under the recorded conditions. */
+	/* Some cache entries were made by earlier clients, all under the recorded conditions. */
 	INHERITED,
-	/* The current client has made them under several conditions, so no other client may use them. */
+	/* The current client has made cache entries under several conditions, so no other client may use them. */
 	MIXED
 } state;
-/* The planner has replaced a call of a user's function with its result, which can depend on any setting. */
+/* True if the planner has replaced a call of a user's function with its result, which can depend on any setting. */
 static bool has_folded_function;
-/* After an error that a function catches, this is too high until the next ReadyForQuery. That only discards more. */
+/*
+ * After an error that a function catches, this counter is too high until the next ReadyForQuery. The only effect is
+ * that caches are discarded more often.
+ */
 static int planner_depth;
 
 static post_parse_analyze_hook_type next_analyze;
 static planner_hook_type next_planner;
 static object_access_hook_type next_access;
 
-/* Each of these returns false if its condition does not apply at the moment. `is_making`: a plan is being made. */
+/*
+ * Each function below returns false if its condition does not currently apply. `is_making` is true while Postgres makes
+ * a plan.
+ */
 static bool describe_settings(struct bytes *to, bool is_making)
 {
 	(void)is_making;
@@ -54,7 +60,9 @@ static bool describe_search_path(struct bytes *to, bool is_making)
 	return path != NULL;
 }
 
-/* The schemas also depend on the role. Postgres analyzes each statement again after they have changed. */
+/*
+ * The effective schemas also depend on the role. Postgres analyzes each statement again after the schemas have changed.
+ */
 static bool describe_schemas(struct bytes *to, bool is_making)
 {
 	Oid schemas[SCHEMAS_MAX];
@@ -94,7 +102,7 @@ static bool have_conditions_changed(bool is_making)
 	return false;
 }
 
-/* This only marks entries as invalid, as concurrent DDL does, so it is safe while a statement runs. */
+/* Discarding only marks cache entries as invalid, as concurrent DDL does, so it is safe while a statement runs. */
 static void discard(void)
 {
 	ResetPlanCache();

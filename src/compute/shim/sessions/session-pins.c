@@ -38,7 +38,7 @@ static const char *const stateful_libraries[] = {"pl", "dblink", "hypopg", "oraf
                                                  "pgtt", "session_variable", "set_user"};
 
 static unsigned pins, reported_pins;
-/* The pins that must be checked again. */
+/* The reasons for pinning that must be checked again. */
 static unsigned stale;
 static void *locks, *portals;
 static size_t libraries_size;
@@ -109,7 +109,7 @@ static void check_libraries(void)
 		const char *slash = strrchr(path, '/'), *name = slash == NULL ? path : slash + 1;
 		if (starts_with(name, "postgres_fdw."))
 			disconnect_foreign_servers = load_external_function(path, "postgres_fdw_disconnect_all", false, NULL);
-		/* From 18 on, the mode is a setting. */
+		/* From Postgres 18 on, pgcrypto's mode is an ordinary setting. */
 		if (starts_with(name, "isn.") && server_major() < 18)
 			read_isn_mode = load_external_function(path, "weak_input_status", false, NULL);
 		for (size_t i = 0; i < sizeof stateful_libraries / sizeof *stateful_libraries; i++) {
@@ -143,7 +143,7 @@ static void check(void)
 		pins_set(PIN_PREPARE, statements_exist_from_sql());
 	if (stale & BIT(PIN_LISTEN))
 		pins_set(PIN_LISTEN, has_rows("SELECT FROM pg_catalog.pg_listening_channels()"));
-	/* Any error drops temporary slots, which no hook sees. */
+	/* Any error drops temporary replication slots, without calling a hook. */
 	if ((stale | pins) & BIT(PIN_SLOTS))
 		pins_set(PIN_SLOTS, has_rows("SELECT FROM pg_catalog.pg_get_replication_slots() WHERE temporary"
 		                             " AND active_pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()"));
@@ -207,7 +207,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	if (tag == tags.listen || ((pins & BIT(PIN_LISTEN)) && (tag == tags.unlisten || tag == tags.discard_all)))
 		stale |= BIT(PIN_LISTEN);
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
-	if (tag == tags.load && !starts_with(query, "LOAD 'strata: ")) /* Those are commands of the shim, and load nothing. */
+	if (tag == tags.load && !starts_with(query, "LOAD 'strata: ")) /* A LOAD of a shim command loads no library. */
 		pins_set(PIN_LOAD, true);
 	if (drops_all)
 		channel_send(STATEMENTS_DROPPED, NULL, 0);

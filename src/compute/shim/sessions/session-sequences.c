@@ -17,7 +17,7 @@
 
 #include "session.h"
 
-/* How far apart the linker may place the two variables. */
+/* The maximum distance at which the linker is assumed to place `seqhashtab` and `last_used_seq`. */
 #define DISTANCE_WORDS_MAX 512
 #define CANDIDATES_MAX 8
 
@@ -80,7 +80,10 @@ void sequences_restore(const char *saved, size_t length)
 	}
 }
 
-/* currval() creates the table before it finds that the sequence does not exist. */
+/*
+ * Makes Postgres create its sequence hash table. currval() creates the table before it finds that the sequence does not
+ * exist.
+ */
 static void make_postgres_create_table(void)
 {
 	sigjmp_buf handler, *outer_handler = PG_exception_stack;
@@ -105,7 +108,7 @@ static void make_postgres_create_table(void)
 	ExitOnAnyError = exits_on_error;
 }
 
-/* The zero-initialized data of the first object, which is the executable. */
+/* Finds the zero-initialized data segment of the first loaded object, which is the executable. */
 static int find_static_data(struct dl_phdr_info *object, size_t size, void *result)
 {
 	(void)size;
@@ -121,7 +124,10 @@ static int find_static_data(struct dl_phdr_info *object, size_t size, void *resu
 	return 1;
 }
 
-/* While there is no table, ResetSequenceCaches() touches nothing else. The word keeps its value. */
+/*
+ * Tests whether ResetSequenceCaches() clears this word, and restores the word's value. While there is no sequence
+ * table, that function touches nothing else.
+ */
 static bool is_cleared_by_reset(word *candidate)
 {
 	if (*candidate != NULL)
@@ -152,7 +158,7 @@ void sequences_open(void)
 	if (cleared_count != 1)
 		return;
 
-	/* No signal handler may see a word while it is being tested. */
+	/* Block signals, so that no handler sees a word while the test has overwritten it. */
 	sigset_t all, before;
 	sigfillset(&all);
 	sigprocmask(SIG_SETMASK, &all, &before);

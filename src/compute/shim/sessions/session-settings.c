@@ -24,16 +24,19 @@
 enum entry_kind { DEFINED, PLACEHOLDER, NAME_ONLY };
 #define ENTRY_HEADER_BYTES 6
 
-/* Each removal of placeholders adds to a list of Postgres 15 that never shrinks. */
+/* Limits how often placeholders are removed. In Postgres 15, each removal adds to a list that never shrinks. */
 #define REMOVALS_MAX 1000
 
-/* These describe one transaction, or are handled as a pin. */
+/* Settings that are not saved, because they describe one transaction or are handled by pinning the client. */
 static const char *const not_carried_names[] = {"seed", "transaction_isolation", "transaction_read_only", "transaction_deferrable"};
-/* These decide what a statement means. */
+/* Settings that affect how a statement is parsed. */
 static const char *const parsing_names[] = {"search_path", "TimeZone", "timezone_abbreviations", "DateStyle", "IntervalStyle", "lc_monetary",
                                             "client_encoding", "standard_conforming_strings", "backslash_quote", "array_nulls",
                                             "transform_null_equals", "xmloption"};
-/* Clients often differ in these, and Postgres keeps none of them in a plan. It may keep any other setting. */
+/*
+ * Settings that often differ between clients and that Postgres never builds into a plan. Any other setting may affect a
+ * plan.
+ */
 static const char *const unplanned_names[] = {
     "application_name", "client_min_messages", "default_transaction_deferrable", "default_transaction_isolation",
     "default_transaction_read_only", "idle_in_transaction_session_timeout", "idle_session_timeout", "lock_timeout",
@@ -48,7 +51,10 @@ static GucRealCheckHook check_seed;
 static struct bytes collected;
 #define COLLECTED ((config_generic **)collected.data)
 #define COLLECTED_COUNT (collected.length / sizeof(config_generic *))
-/* From 16 on. The names of the session's placeholders are valid while the table has `listed_count` entries. */
+/*
+ * Used from Postgres 16 on. The cached names of the session's placeholders are valid while the settings table has
+ * `listed_count` entries.
+ */
 static void *table;
 static dlist_node *changed_head;
 static struct bytes placeholder_names;
@@ -158,11 +164,11 @@ bool settings_save(struct bytes *to)
 			header[0] = is_placeholder(setting) ? PLACEHOLDER : DEFINED;
 			header[1] = (char)setting->scontext;
 			memcpy(header + 2, &setting->srole, sizeof(Oid));
-			if (setting->vartype == PGC_REAL) /* GetConfigOption would round it to six digits */
+			if (setting->vartype == PGC_REAL) /* GetConfigOption would round the value to six digits */
 				snprintf(number, sizeof number, "%.17g", **config_real_variable(setting));
 			value = setting->vartype == PGC_REAL ? number : GetConfigOption(setting->name, false, false);
 		}
-		/* Where its library is not loaded, the setting would become a placeholder, which every role can read. */
+		/* In a backend that has not loaded its library, the setting would become a placeholder, which every role can read. */
 		if ((setting->flags & GUC_SUPERUSER_ONLY()) != 0 && strchr(setting->name, '.') != NULL)
 			return false;
 		value = value == NULL ? "" : value;
@@ -194,7 +200,10 @@ static void apply(const char *entry)
 {
 	Oid role;
 	memcpy(&role, entry + 2, sizeof role);
-	/* If this backend has loaded a library that rejects a placeholder's value, it is dropped, as it is by loading. */
+	/*
+	 * If this backend has loaded a library that rejects a placeholder's value, the value is dropped, as it would be when
+	 * the library loads.
+	 */
 	int level = entry[0] == DEFINED ? ERROR : WARNING;
 	if (entry[0] == NAME_ONLY)
 		reset(name_of(entry), DEBUG5);
@@ -203,7 +212,10 @@ static void apply(const char *entry)
 		                      level, false);
 }
 
-/* Postgres has no function for this. The placeholders are reset and the transaction is over, so no list has them. */
+/*
+ * Postgres has no function to remove placeholders. They have been reset and the transaction is over, so none of
+ * Postgres' lists refers to them.
+ */
 static void remove_placeholders(config_generic **settings, size_t count)
 {
 	static int removal_count;
@@ -329,7 +341,7 @@ static bool on_seed(double *value, void **extra, int source)
 	return check_seed(value, extra, source);
 }
 
-/* The head is private to Postgres. It is the only link of the list that is not part of a setting. */
+/* The list's head is private to Postgres. It can be recognized as the only link that is not part of a setting. */
 static dlist_node *find_changed_head(void)
 {
 	for (dlist_node *link = config_generic_nondef_link(find("config_file"));; link = link->prev) {

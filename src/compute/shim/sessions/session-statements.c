@@ -1,14 +1,16 @@
 /*
- * The prepared statements of a pooled session. Those of SQL PREPARE belong to the current client. The others belong to the
- * pool, which shares them among its clients under names of its own.
+ * The prepared statements of a pooled session. Statements from SQL PREPARE belong to the current client. The others
+ * belong to the pool, which shares them among its clients under its own names.
  *
  * pg_prepared_statements must show only the client's statements, under the client's names. Postgres has no hook for a
  * built-in function, so the shim replaces the function's address in this backend when it is first used. The replacement
- * asks the pool with LIST_STATEMENTS. For each statement, the answer has six strings in the client encoding, each ending
- * in a zero byte: the client's name, the pool's name, the time in milliseconds since 1970, the parameter types and the
- * result types as array literals of OIDs, and the text. The result types are empty if the statement returns no rows.
+ * sends LIST_STATEMENTS to the pool. For each statement, the response has six strings in the client encoding, each
+ * ending in a zero byte: the client's name, the pool's name, the time in milliseconds since 1970, the parameter types
+ * and the result types as array literals of OIDs, and the text. The result types are empty if the statement returns no
+ * rows.
  *
- * DEALLOCATE of a name that Postgres does not have goes to the pool. It answers with one byte, 1 if the client had it.
+ * DEALLOCATE of a name that Postgres does not know goes to the pool. The pool responds with one byte, which is 1 if the
+ * client had that statement.
  */
 #define _GNU_SOURCE
 #include <link.h>
@@ -19,7 +21,9 @@
 
 #include "session.h"
 
-/* The view has 7 columns in 15, and 8 from 16 on. The last three are from_sql and two counters. */
+/*
+ * pg_prepared_statements has 7 columns in Postgres 15, and 8 from 16 on. The last three are from_sql and two counters.
+ */
 #define COLUMNS_MAX 8
 enum { NAME_COLUMN, TEXT_COLUMN, TIME_COLUMN, PARAMETERS_COLUMN, RESULTS_COLUMN };
 #define FROM_SQL_COLUMN(count) ((count) - 3)
@@ -111,7 +115,7 @@ static Datum list_own_statements(void *call)
 		if (count == COLUMNS_MAX && !(nulls[RESULTS_COLUMN] = *result_types == '\0'))
 			values[RESULTS_COLUMN] = OidInputFunctionCall(F_ARRAY_IN, result_types, REGTYPEOID, -1);
 		values[TEXT_COLUMN] = client_text(take_string(&at));
-		/* Plans are counted per backend. */
+		/* The two plan counters come from this backend's copy of the pool's statement. */
 		for (const struct row *row = rows; row != NULL; row = row->next)
 			if (strcmp(row->name, pool_name) == 0)
 				memcpy(&values[count - 2], &row->slot->tts_values[count - 2], 2 * sizeof(Datum));
@@ -125,7 +129,10 @@ struct protection {
 	int flags;
 };
 
-/* Finds how the dynamic linker has protected an address of the first object, which is the executable. */
+/*
+ * Finds the memory protection that the dynamic linker set for an address in the first loaded object, which is the
+ * executable.
+ */
 static int find_protection(struct dl_phdr_info *object, size_t size, void *argument)
 {
 	(void)size;
@@ -151,7 +158,7 @@ void statements_filter_view(void)
 	static bool is_replaced;
 	if (is_replaced)
 		return;
-	const FmgrBuiltin *builtin = find_builtin(F_PG_PREPARED_STATEMENT); /* probe.c has found it at start */
+	const FmgrBuiltin *builtin = find_builtin(F_PG_PREPARED_STATEMENT); /* never NULL: probe.c checks this at startup */
 	struct protection protection = {(uintptr_t)&builtin->func, PROT_READ};
 	dl_iterate_phdr(find_protection, &protection);
 	size_t page_size = (size_t)getpagesize();

@@ -2,20 +2,20 @@
  * The state of a pooled session. The shim reads it from Postgres' own data structures, so it does not matter which
  * statement, function or trigger changed it.
  *
- * Before each ReadyForQuery outside a transaction, the shim compares the state with what the pool knows, and reports the
- * parts that differ (channel.c). The pool stores settings and sequence state with the client, without interpreting them.
- * State that cannot be moved pins the client to the backend.
+ * Before each ReadyForQuery outside a transaction, the shim compares the state with what the pool knows, and reports
+ * the parts that differ (channel.c). The pool stores settings and sequence state with the client, without interpreting
+ * them. State that cannot be moved pins the client to the backend.
  *
- * When a backend changes clients, the pool first sends RESTORE:
+ * When a backend switches clients, the pool first sends RESTORE:
  *
  *   u32  length of the settings, little-endian; 0 means those that the backend had after login
  *   ...  settings (session-settings.c)
  *   ...  sequence state (session-sequences.c)
  *
- * The shim replaces the whole state, and acknowledges with an empty RESTORE. Statements that the pool has prepared stay.
- * If anything fails, the backend exits without executing what follows.
+ * The shim replaces the whole state, and acknowledges with an empty RESTORE. Statements that the pool has prepared
+ * stay. If anything fails, the backend exits without executing what follows.
  *
- * RESTORE_SETTINGS is the same for a pinned client that has changed its settings on another shard. All other state stays.
+ * RESTORE_SETTINGS replaces only the settings, for a pinned client that has changed its settings on another shard.
  *
  * ENDS_IDLE precedes the error of a backend that exits while it waits for input outside a transaction. It proves that
  * Postgres has executed nothing since its last ReadyForQuery, so the pool can send the unanswered messages elsewhere.
@@ -51,7 +51,7 @@ static const char *find_identifier(const MemoryContextData *parent, const char *
 
 static void *find_table_within(const char *name, int depth)
 {
-	/* The name is stored directly behind the table. A table of our own shows the distance. */
+	/* A hash table's name is stored directly after the table. Create a probe table to measure the offset. */
 	static ptrdiff_t distance;
 	if (distance == 0) {
 		char *probe = create_oid_table("strata probe", sizeof(Oid));
@@ -77,7 +77,7 @@ void begin_own_transaction(void)
 {
 	outer_memory = CurrentMemoryContext;
 	QueryCancelHoldoffCount++;
-	/* The client's timeout and isolation level do not apply. */
+	/* The client's transaction timeout and isolation level must not apply to the shim's own transaction. */
 	int timeout = &TransactionTimeout == NULL ? 0 : TransactionTimeout;
 	if (timeout != 0)
 		TransactionTimeout = 0;
@@ -116,7 +116,10 @@ static void stop_idle_timer(void)
 	IdleSessionTimeoutPending = false;
 }
 
-/* Random numbers are fetched in advance: one at a time, they would cost more than the rest of a restore. */
+/*
+ * Reseeds random() for the next client. Seeds are fetched in batches, because one system call per seed would cost more
+ * than the rest of a restore.
+ */
 static void reseed(void)
 {
 	static uint64_t random[64];
@@ -132,7 +135,10 @@ static void reseed(void)
 	DirectFunctionCall1Coll(setseed, 0, argument);
 }
 
-/* Postgres is reading a message, so it ends the session after any error (pq_is_reading_msg in PostgresMain). */
+/*
+ * Handles RESTORE and RESTORE_SETTINGS. This runs while Postgres is reading a message, so any error ends the session
+ * (pq_is_reading_msg in PostgresMain).
+ */
 static void restore(const char *payload, size_t length, bool is_whole)
 {
 	uint32_t sent_length;
@@ -174,7 +180,10 @@ void session_open(void)
 	forward_open();
 }
 
-/* Postgres responds to each message that it executes before it reads the next. Any error during a read is fatal. */
+/*
+ * Sends ENDS_IDLE before the error of an idle backend. Postgres responds to each message that it executes before it
+ * reads the next, and any error during a read is fatal.
+ */
 static void report_idle_end(char type, const char *body)
 {
 	static bool is_idle = true;
@@ -190,7 +199,10 @@ void session_before_message(char type, const char *body)
 	report_idle_end(type, body);
 	shard_before_message(type, body);
 	caches_before_message(type);
-	/* CommandComplete tells the pool early. ParseComplete covers whatever sends no CommandComplete. */
+	/*
+	 * Report at CommandComplete, so that the pool learns of the changed parser settings early. ParseComplete covers
+	 * statements that send no CommandComplete.
+	 */
 	if ((type == 'C' || type == '1') && settings_affect_parsing() && !is_parsing_locally) {
 		is_parsing_locally = true;
 		channel_send(PARSED_LOCALLY, NULL, 0);
@@ -205,7 +217,10 @@ void session_before_message(char type, const char *body)
 	forward_before_message(type, body);
 }
 
-/* Any other message is the late answer to a question whose statement was canceled. */
+/*
+ * Handles a private message from the pool. An unexpected kind is the late response to a request whose statement was
+ * canceled, and is ignored.
+ */
 void session_receive(char kind, const char *payload, size_t length)
 {
 	if (kind == RESTORE || kind == RESTORE_SETTINGS)

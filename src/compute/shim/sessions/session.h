@@ -17,7 +17,10 @@
 #define RESTORE_SETTINGS 'G'
 #define ENDS_IDLE 'I'
 
-/* The pool stores at most this much of a client's settings, and of its sequence state. More pins the client. */
+/*
+ * The pool stores at most this many bytes of a client's settings, and of its sequence state. Larger state pins the
+ * client.
+ */
 #define CARRIED_BYTES_MAX (64 * 1024)
 
 /* --- session.c --- */
@@ -26,7 +29,7 @@
 void *create_oid_table(const char *name, size_t entry_size);
 /* Returns Postgres' hash table of this name in TopMemoryContext, or NULL if it does not exist yet. */
 void *find_table(const char *name);
-/* The same for a table that every backend has. It may be one memory context further down. */
+/* Finds a hash table that every backend has. The table may be one memory context below TopMemoryContext. */
 void *require_table(const char *name);
 /* A transaction of the shim, between those of the client. The caller ensures that an error in it ends the backend. */
 void begin_own_transaction(void);
@@ -37,7 +40,7 @@ bool session_has_unreported_state(void);
 /* --- session-settings.c --- */
 
 void settings_open(void);
-/* Returns false if the settings cannot be carried. */
+/* Returns false if the settings cannot be moved to another backend. */
 bool settings_save(struct bytes *to);
 void settings_restore(const char *saved, size_t length);
 /* Whether the current transaction has changed a setting that affects how statements are parsed. */
@@ -56,7 +59,7 @@ GucBoolCheckHook settings_replace_check(const char *name, GucBoolCheckHook check
 
 void caches_open(void);
 void caches_before_message(char type);
-/* Called when the settings of the next client are in place. */
+/* Called after the next client's settings have been restored. */
 void caches_change_client(void);
 
 /* --- session-functions.c --- */
@@ -67,7 +70,7 @@ void functions_discard(void);
 /* --- session-sequences.c --- */
 
 void sequences_open(void);
-/* Returns false if the state cannot be carried. */
+/* Returns false if the sequence state cannot be moved to another backend. */
 bool sequences_save(struct bytes *to);
 void sequences_restore(const char *saved, size_t length);
 
@@ -82,7 +85,7 @@ enum pin {
 	PIN_SEED,
 	PIN_SETTINGS,
 	PIN_SEQUENCES,
-	/* From here on, the backend cannot serve another client afterwards. */
+	/* A pin of this kind or a later one retires the backend, which can then never serve another client. */
 	PIN_LOAD,
 	PIN_LIBRARY,
 	PIN_ISN,
@@ -93,7 +96,7 @@ enum pin {
 };
 void pins_open(void);
 void pins_set(enum pin pin, bool is_set);
-/* The backend will serve no other client. */
+/* Retires the backend, so that it will serve no other client. */
 void pins_retire(void);
 /* Returns whether the client is pinned. */
 bool pins_report(void);
@@ -121,9 +124,9 @@ void shard_check_schema(void);
 /* --- shard-guard.c --- */
 
 void guard_load(bool is_home_shard);
-/* For every session of a shard. It must precede the settings of the role and the client. */
+/* Called for every session of a shard, before the settings of the role and the client are applied. */
 void guard_define_setting(void);
-/* For the sessions of the router. */
+/* Called for the router's sessions only. */
 void guard_open(void);
 void guard_set_buckets(int first, int end);
 void guard_set_access(const char *payload);
@@ -133,7 +136,7 @@ void guard_end_exchange(void);
 
 void forward_open(void);
 void forward_before_message(char type, const char *body);
-/* No transaction is open, and the pool knows the session's state. */
+/* Call when no transaction is open and the pool knows the session's state. */
 void forward_reset(void);
 
 #endif

@@ -32,18 +32,21 @@ static bool is_home, is_open;
 static int first_bucket, end_bucket;
 static enum access allowed;
 static int key_bucket;
-/* The client's statement is DDL, which runs on all shards. */
+/* True if the client's statement is DDL, which runs on all shards. */
 static bool is_defining;
 static bool is_foreign_key_query;
 static void *classes;
-/* Any change of a relation outdates all classes, because that of a partitioned table depends on its partitions. */
+/*
+ * Any change of a relation invalidates the cached classes of all tables, because a partitioned table's class depends on
+ * its partitions.
+ */
 static uint64_t generation = 1;
 static permission_check next_check;
 static ExecutorStart_hook_type next_executor;
 static object_access_hook_type next_object;
 static ProcessUtility_hook_type next_utility;
 
-/* strata_shards.change_quietly, which moves and deletes the rows of other shards. */
+/* The function strata_shards.change_quietly, which moves and deletes the rows of other shards. */
 static bool is_maintaining(void)
 {
 	Oid user;
@@ -52,7 +55,7 @@ static bool is_maintaining(void)
 	return SessionReplicationRole == SESSION_REPLICATION_ROLE_REPLICA && (security & SECURITY_NOFORCE_RLS) != 0;
 }
 
-/* An int4range, or nothing if all rows may be written. */
+/* Shows the writable buckets as an int4range, or as an empty string if all rows may be written. */
 static const char *show_buckets(void)
 {
 	static char text[16];
@@ -69,7 +72,7 @@ static const char *show_buckets(void)
 static enum table_class find_class(Oid relation)
 {
 	Oid own_schema = get_namespace_oid("strata_shards", true);
-	/* Without this table, the database still lacks the triggers. */
+	/* If this table does not exist, the guard triggers have not been installed in the database yet. */
 	if (own_schema == 0 || get_relname_relid("revision_2", own_schema) == 0 || get_rel_namespace(relation) == own_schema)
 		return UNGUARDED;
 	char kind = get_rel_relkind(relation);
@@ -103,7 +106,7 @@ static enum table_class class_of(Oid relation)
 	struct classified *known = hash_search(classes, &relation, HASH_FIND, NULL);
 	if (known != NULL && known->generation == generation)
 		return known->class;
-	/* The lookup itself can receive invalidations. */
+	/* The catalog lookup itself can process cache invalidations. */
 	struct classified found = {.relation = relation, .generation = generation};
 	found.class = find_class(relation);
 	*(struct classified *)hash_search(classes, &relation, HASH_ENTER, NULL) = found;
@@ -112,10 +115,13 @@ static enum table_class class_of(Oid relation)
 
 static bool has_home_data(void) { return is_home && allowed != ONE_KEY && allowed != OWN_KEYS; }
 
-/* With a relation, `format` takes its schema and its name. */
+/* If a relation is given, `format` receives the relation's schema and name as arguments. */
 static void reject(const char *format, Oid relation, const char *hint)
 {
-	/* The router may have chosen the access under an earlier schema. COPY gets here without the executor's check. */
+	/*
+	 * The router may have chosen the access mode under an earlier schema. COPY reaches this point without the executor's
+	 * schema check.
+	 */
 	shard_check_schema();
 	const char *schema = get_namespace_name(get_rel_namespace(relation)), *name = get_rel_name(relation);
 	errstart(ERROR, NULL);
@@ -125,7 +131,7 @@ static void reject(const char *format, Oid relation, const char *hint)
 	errfinish(__FILE__, __LINE__, __func__);
 }
 
-/* The rules of the schema keep the queries of foreign keys within the shard. */
+/* The rules for sharded schemas guarantee that a foreign key's queries stay within the shard. */
 static void check_table(Oid relation, bool writes, bool is_of_foreign_key)
 {
 	enum table_class class = class_of(relation);
@@ -149,7 +155,7 @@ static bool on_permission_check(List *range_table, uintptr_t second, uintptr_t t
 {
 	bool is_of_foreign_key = is_foreign_key_query, reports = (uint8_t)(server_major() >= 16 ? third : second) != 0;
 	is_foreign_key_query = false;
-	/* A parallel worker knows only the defaults. */
+	/* A parallel worker does not receive the router's ACCESS message, so it knows only the default access. */
 	bool is_guarded = (is_open || ParallelWorkerNumber >= 0) && !(is_defining && allowed == ANY_DATA) && !is_maintaining();
 	for (int i = 0; is_guarded && reports && range_table != NULL && i < range_table->length; i++) {
 		const void *entry = list_nth(range_table, i);

@@ -1,20 +1,21 @@
 /*
  * The fence of a shard (docs/internals/sharding.md). The router caches the layout and the schema of a sharded branch.
- * It states what it assumes before each transaction, and this code checks that against the shard's own state.
+ * It states its assumptions before each transaction, and this code checks them against the shard's own state.
  *
  * The fence file (compute/pgdata/shard-fence.ts) has the state of each bucket, and a slot for each backend with the
  * buckets of its transaction. A backend fills its slot and then reads the states. The agent closes buckets and then
- * reads the slots. One of the two therefore always sees the other.
+ * reads the slots. At least one of the two therefore sees the other's write.
  *
  * Private messages of the router (channel.c), little-endian:
  *
  *   ENTER       u8 flags, u16 first bucket, u16 end bucket, u32 schema ID or 0, i64 transaction start time or 0.
- *               The reply is u8 admitted, i64 transaction start time. With AHEAD, the client's messages follow at once:
- *               there is a reply only if they are not admitted, and they are discarded up to the next private message.
- *   ACCESS      What the next exchange may use (shard-guard.c).
- *   CLOCK       i64 time. Waits until the clock is past it, and replies with the clock.
+ *               The reply is u8 admitted, i64 transaction start time. With AHEAD, the client's messages follow at
+ *               once. There is then a reply only if they are not admitted, and in that case they are discarded up
+ *               to the next private message.
+ *   ACCESS      The data that the next exchange may access (shard-guard.c).
+ *   CLOCK       i64 time. Waits until the clock is past that time, and replies with the clock.
  *   PRIVILEGED  The next statement is the router's own.
- *   SCHEMA      Answers the shim's question of the same kind: u8, 1 if the statement may run under the changed schema.
+ *   SCHEMA      Responds to the shim's SCHEMA request: u8, 1 if the statement may run under the changed schema.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -34,9 +35,9 @@
 #define SCHEMA 'C'
 #define IS_READ 1
 #define AHEAD 2
-/* A startup parameter of the pool. */
+/* The startup parameter with which the pool marks a session of the router. */
 #define ROUTES "strata.pool_routes"
-/* Statements of the functions in sharding/database/. */
+/* Shim commands that the SQL functions in sharding/database/ execute. */
 #define BECOME "LOAD 'strata: become "
 #define UNTIL_TRIGGERS " until triggers'"
 #define REQUIRE_ROUTER "LOAD 'strata: require router'"
@@ -49,7 +50,10 @@ enum { CLOSED, READABLE, OPEN };
 struct fence {
 	_Atomic uint8_t states[BUCKETS];
 	_Atomic uint32_t slot_count, owned_end;
-	/* u16 first bucket, u16 end bucket, u32 process ID whose top bit marks a single read; 0 if idle. */
+	/*
+	 * Each slot has u16 first bucket, u16 end bucket, and u32 process ID, whose top bit marks a single read. An idle slot
+	 * is 0.
+	 */
 	_Atomic uint64_t slots[SLOTS];
 };
 
@@ -67,7 +71,10 @@ static struct fence *fence;
 static _Atomic uint64_t *slot;
 static struct entry entry;
 static bool is_entered, is_privileged, fires_as_client;
-/* The end of the shard's buckets when the transaction began. Its snapshot may lack the rows that an undo has added since. */
+/*
+ * The end of the shard's bucket range when the transaction began. The transaction's snapshot may lack the rows of
+ * buckets that an undo has returned since.
+ */
 static uint32_t first_owned_end;
 static bool has_old_snapshot;
 static const PQcommMethods *next_output;
@@ -170,7 +177,10 @@ void shard_before_message(char type, const char *body)
 		leave();
 }
 
-/* Each stored schema names one relation. The catalog cache shows it exactly when it shows the DDL that came with it. */
+/*
+ * Returns whether the shard has this schema version. Each version has a marker relation, which becomes visible in the
+ * catalog cache together with that version's DDL.
+ */
 static bool has_schema(uint32_t id)
 {
 	char name[32];
@@ -191,7 +201,7 @@ void shard_check_schema(void)
 	}
 }
 
-/* The statement has its locks and its snapshot. */
+/* Executor start hook. At this point, the statement has its locks and its snapshot. */
 static void on_executor(void *query, int flags)
 {
 	if (!is_entered && GetUserId() != BOOTSTRAP_SUPERUSERID)
@@ -239,7 +249,10 @@ static void open_fence(void)
 	guard_open();
 }
 
-/* The other shards do not ask for a password (pg_hba.conf), so this must reject everybody but the router. */
+/*
+ * Shards other than the home shard do not ask for a password (pg_hba.conf), so this check must reject every client
+ * except the router.
+ */
 static void check_session(void)
 {
 	bool is_sharded = MyDatabaseId == sharded_database;
@@ -277,7 +290,10 @@ static void on_authentication(void *port, int status)
 	PqCommMethods = &methods;
 }
 
-/* Only the end of the calling SECURITY DEFINER function restores the user, so the code of that role cannot. */
+/*
+ * Switches to the given role. Only the return of the calling SECURITY DEFINER function restores the user, so that
+ * role's code cannot switch back.
+ */
 static void become(const char *arguments)
 {
 	char *rest;
