@@ -141,7 +141,7 @@ const MODES = [
 ];
 
 for (const { mode, filesOnFirstUse } of MODES) {
-  test(`every table of a cold compute reads as in the cluster that it was made from (${mode})`, async () => {
+  test(`a cold compute reads every table as its source cluster does (${mode})`, async () => {
     const running = await startCold({}, filesOnFirstUse);
     assert.deepEqual(await digestTables(running.client), digests);
     assert.equal(await one(running.client, 'select count(*) from passing'), '0', 'an unlogged table comes back empty');
@@ -157,7 +157,7 @@ for (const { mode, filesOnFirstUse } of MODES) {
   });
 }
 
-test('pages that the platform asks for ahead are there when it reads them; others may not ask', async () => {
+test('the platform can prefetch pages, and other roles cannot', async () => {
   const running = await startCold();
   const { client } = running;
   const file = (await one(client, `select pg_relation_filepath('accounts')`)).slice('base/'.length);
@@ -182,7 +182,7 @@ test('pages that the platform asks for ahead are there when it reads them; other
   await stop(running);
 });
 
-test('random reads fetch single pages, and their whole chunk once they are dense, unless the cache lacks room', async () => {
+test('dense random reads fetch their whole chunk, unless the cache is nearly full', async () => {
   for (const [extra, densePages] of [
     [{}, 128],
     [{ STRATA_CACHE_SIZE: String(1024 ** 2) }, 1],
@@ -207,7 +207,7 @@ test('random reads fetch single pages, and their whole chunk once they are dense
   }
 });
 
-test('pages arrive once: a second read asks for nothing, nor does a start on the kept files', async () => {
+test('a page is fetched only once, even across a restart with the kept cache', async () => {
   const running = await startCold();
   await digestTables(running.client);
   const asked = server.requestCount;
@@ -225,7 +225,7 @@ test('pages arrive once: a second read asks for nothing, nor does a start on the
 });
 
 for (const { mode, filesOnFirstUse } of MODES) {
-  test(`tables that are cut, rewritten, dropped and made anew hold what was written, whatever arrives meanwhile (${mode})`, async () => {
+  test(`concurrent fetches do not undo a truncate, rewrite or drop (${mode})`, async () => {
     const running = await startCold({}, filesOnFirstUse);
     const { client, cluster } = running;
     const readers = Array.from({ length: 3 }, async () => {
@@ -265,7 +265,7 @@ for (const { mode, filesOnFirstUse } of MODES) {
   });
 }
 
-test('files that nobody used yet are there for whoever looks, lists and removes', async () => {
+test('relation files that were never opened can be examined, listed and removed', async () => {
   const running = await startCold();
   const { client, cluster } = running;
   const template = join(
@@ -289,7 +289,7 @@ test('files that nobody used yet are there for whoever looks, lists and removes'
   await stop(running);
 });
 
-test('a database copied file by file, and the files as functions and base backups read them, have every page', async () => {
+test('a file-level database copy and pg_read_binary_file both see every page', async () => {
   const running = await startCold();
   await running.client.query('create database copied template postgres strategy file_copy');
   const copy = await connectTo(running.cluster, 'copied');
@@ -306,7 +306,7 @@ test('a database copied file by file, and the files as functions and base backup
   await stop(second);
 });
 
-test('rows that are new since the start are read while pages of others leave', async () => {
+test('rows written after the start stay readable while other pages are evicted', async () => {
   const running = await startCold({ STRATA_CACHE_SIZE: String(1024 ** 2) });
   const { client, cluster } = running;
   // more rows than fit in shared buffers
@@ -321,7 +321,7 @@ test('rows that are new since the start are read while pages of others leave', a
   await stop(running);
 });
 
-test('concurrent clients, many and short, change rows while pages arrive', async () => {
+test('many short concurrent sessions update rows correctly while pages are fetched', async () => {
   const running = await startCold();
   const workers = Array.from({ length: 6 }, async (_, worker) => {
     for (let i = 0; i < 12; i++) {
@@ -345,7 +345,7 @@ test('concurrent clients, many and short, change rows while pages arrive', async
   await stop(running);
 });
 
-test('while the pageserver is away what is here goes on, what is not waits, and comes when it is back', async () => {
+test('during a pageserver outage, cached reads succeed and misses wait for recovery', async () => {
   const running = await startCold();
   const { client, cluster } = running;
   const writer = await connectTo(cluster);
@@ -376,7 +376,7 @@ test('while the pageserver is away what is here goes on, what is not waits, and 
   await stop(running);
 });
 
-test('a page that does not come in time is an I/O error of the statement, and no more', async () => {
+test('a fetch timeout fails only the statement, with an I/O error', async () => {
   const running = await startCold({ STRATA_FETCH_TIMEOUT_MS: '400' });
   const { client } = running;
   await client.query('select count(*) from accounts where aid < 100');
@@ -393,7 +393,7 @@ test('a page that does not come in time is an I/O error of the statement, and no
   );
 });
 
-test('signals that arrive all the time break no fetch', async () => {
+test('page fetches succeed under a constant stream of signals', async () => {
   const running = await startCold();
   const { client, cluster } = running;
   const pid = Number(await one(client, 'select pg_backend_pid()'));
@@ -411,7 +411,7 @@ test('signals that arrive all the time break no fetch', async () => {
   await stop(running);
 });
 
-test('a tablespace, in place or elsewhere, is refused before there is a WAL record of it', async () => {
+test('CREATE TABLESPACE is rejected before it writes WAL, even for an in-place one', async () => {
   const running = await startCold();
   const { client, cluster } = running;
   const elsewhere = join(root, 'elsewhere');
@@ -430,7 +430,7 @@ test('a tablespace, in place or elsewhere, is refused before there is a WAL reco
   await stop(running);
 });
 
-test('programs that the server starts run without the shim, and never learn where the token is', async () => {
+test("programs that the server starts inherit neither the shim nor the token's path", async () => {
   const running = await startCold();
   await running.client.query('create table environment (line text)');
   await running.client.query(`copy environment from program 'env'`);
@@ -441,7 +441,7 @@ test('programs that the server starts run without the shim, and never learn wher
   await stop(running);
 });
 
-test('a server whose page map is damaged, or of another timeline, does not start; other programs do not care', async () => {
+test('a corrupt or foreign page map stops the server, but not other programs', async () => {
   const cluster = makeColdCluster(full, join(root, 'refused'));
   const env = environmentOf(cluster);
   await assert.rejects(
@@ -459,7 +459,7 @@ test('a server whose page map is damaged, or of another timeline, does not start
   );
 });
 
-test('without the shim no Postgres takes a directory that lacks pages, and none changes anything there', async () => {
+test("without the shim, Postgres rejects a compute's data directory and changes nothing", async () => {
   const cluster = makeColdCluster(full, join(root, 'guarded'));
   const { dataDir, installation, user } = cluster;
   const env = environmentOf(cluster);
@@ -504,7 +504,7 @@ function stateOf(directory: string): readonly string[] {
     });
 }
 
-test('the server goes down with the process that started it, and runs on the processors that it is given, when told to', async () => {
+test('the server exits with its parent and uses the given CPUs, if so configured', async () => {
   const cluster = makeColdCluster(full, join(root, 'orphan'));
   const { user, installation, dataDir } = cluster;
   const parent = spawn('/bin/sh', ['-c', `'${join(installation.binDir, 'postgres')}' -D '${dataDir}' & wait`], {
@@ -525,7 +525,7 @@ test('the server goes down with the process that started it, and runs on the pro
   await until(() => !existsSync(`/proc/${pid}`) || readFileSync(`/proc/${pid}/stat`, 'utf8').includes(') Z '));
 });
 
-test('a walsender gathers WAL while its last small message is not answered, and holds nothing back for ever', async () => {
+test('a walsender batches WAL until its last small message is acknowledged or times out', async () => {
   const running = await startCold();
   const { client, cluster } = running;
   const flushLsn = async (): Promise<Lsn> => parseLsn(await one(client, 'select pg_current_wal_flush_lsn()'));
