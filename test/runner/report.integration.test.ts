@@ -35,6 +35,6 @@ for (const [kind, code, expected] of [
   test(`${kind} is a failure, and the report shows its cause`, async (t) => {
     const output = await reportOn(t, code);
     assert.match(output, expected);
-    assert.match(output, /✖ sample.mjs \([^]*Failed:\n {2}sample.mjs: .*\s+\d+ passed, 1 failed/);
+    assert.match(output, /✖ sample.mjs \([^]*Failed:\n {2}sample.mjs: .*\n {4}\S[^]*\d+ passed, 1 failed/);
   });
 }

@@ -5,12 +5,15 @@ import { inspect } from 'node:util';
 import { type Job, nameOf } from './plan.ts';
 
 const SLOWEST_COUNT = 10;
+/** The summary repeats the start of each error, because a CI service may keep only the end of a long log. */
+const SUMMARY_ERROR_LINES = 20;
 
 export class Report {
   /** By file. */
   readonly seconds = new Map<string, number>();
   /** Of all tests and suites, skipped ones included. */
   readonly names: string[] = [];
+  /** Each has the test's name and the first lines of its error. */
   readonly failures: string[] = [];
   readonly #skipReasons: string[] = [];
   readonly #jobCount: number;
@@ -78,8 +81,9 @@ export class Report {
   }
 
   #fail(test: string, error: Error): void {
-    this.failures.push(test);
-    console.log(`✖ ${test}\n${indent(inspect(typeof error.cause === 'object' ? error.cause : error))}`);
+    const details = indent(inspect(typeof error.cause === 'object' ? error.cause : error));
+    this.failures.push([test, ...details.split('\n', SUMMARY_ERROR_LINES)].join('\n'));
+    console.log(`✖ ${test}\n${details}`);
   }
 }
 
