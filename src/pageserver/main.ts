@@ -15,7 +15,7 @@ import { runServiceProcess } from '../base/process/service-process.ts';
 import { ThreadCompactor } from './upkeep/compactor.ts';
 import { Indexed, lsnAtTime } from './timeline/indexed-timeline.ts';
 import { slotLsnsAt } from './ingest/decoding-files.ts';
-import { pageserverMethods } from './serve/methods.ts';
+import { pageserverMethods } from './serve/methods/methods.ts';
 import { PageService } from './serve/page-service.ts';
 import { PageThreads } from './serve/page-threads.ts';
 import { Repairs } from './serve/repair.ts';

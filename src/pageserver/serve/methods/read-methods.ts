@@ -1,0 +1,82 @@
+/** The RPC methods that return pages, and the other data that a compute needs to start. */
+import type { StandbyStart } from '../../../api/pageserver.ts';
+import { encodeBasebackup } from '../../../api/basebackup.ts';
+import type { BaseRequest } from '../../../api/bases.ts';
+import { StrataError } from '../../../base/errors.ts';
+import type { RpcContext, RpcReply } from '../../../base/net/rpc.ts';
+import { formatLsn, segmentStart } from '../../../postgres/lsn.ts';
+import type { Lsn } from '../../../postgres/lsn.ts';
+import { decodeCheckpointState } from '../../ingest/checkpoint-state.ts';
+import { chooseBase } from '../base-choice.ts';
+import { takeBasebackup } from '../basebackup.ts';
+import { ChangedRanges } from '../changed-ranges.ts';
+import { Indexed } from '../../timeline/indexed-timeline.ts';
+import { CHECKPOINT_STATE_KEY } from '../../key.ts';
+
+import { LSN_WAIT_MS, type LsnParams, type MethodContext, resolveRecord, type TimelineParams } from './context.ts';
+
+const PAGES_MAX = 1024;
+
+export function readMethods({ timelines, log, repairing }: MethodContext) {
+  const changedRanges = new ChangedRanges();
+  return {
+    async standbyStart({ timelineId }: TimelineParams): Promise<RpcReply> {
+      const timeline = timelines.get(timelineId);
+      const newestLsn = timeline.lastRecordLsn;
+      const { startLsn } = timeline.index;
+      const result = await repairing((): StandbyStart | null => {
+        const bytes = timeline.getImage(CHECKPOINT_STATE_KEY, newestLsn);
+        if (bytes === undefined) return null;
+        const { checkPoint, checkpointLsn, shutdownLsn } = decodeCheckpointState(bytes);
+        if (checkpointLsn < startLsn) return null; // It is in another timeline's WAL.
+        // A shutdown checkpoint changes nothing: the state after it is that before it. An online one began at its redo point.
+        const lsn = shutdownLsn > 0 ? shutdownLsn : resolveRecord(new Indexed(timeline), checkPoint.redo).endLsn;
+        // The log is kept from the segment on in which readable history begins.
+        const isKept = lsn >= timeline.oldestLsn && segmentStart(checkPoint.redo) >= segmentStart(timeline.oldestLsn);
+        return !isKept ? null : { lsn, checkpointLsn, redoLsn: checkPoint.redo, newestLsn };
+      });
+      return { result };
+    },
+
+    async basebackup(
+      params: TimelineParams & { lsn?: Lsn; timeoutMs: number; isWhole: boolean },
+      { signal }: RpcContext,
+    ): Promise<RpcReply> {
+      const timeline = timelines.get(params.timelineId);
+      const lsn = params.lsn ?? timeline.lastRecordLsn;
+      if (lsn < timeline.versions.fromLsn) {
+        throw new StrataError(
+          'bad-request',
+          `${formatLsn(lsn)} is before the upgrade to Postgres ${timeline.pgVersion}`,
+        );
+      }
+      await timeline.waitLsn(lsn, params.timeoutMs, signal);
+      const startMs = performance.now();
+      const { header, attachment } = encodeBasebackup(
+        await repairing(() => takeBasebackup(new Indexed(timeline), lsn, params)),
+      );
+      const tookMs = Math.round(performance.now() - startMs);
+      log.debug({ timelineId: params.timelineId, bytes: attachment.length, tookMs }, 'basebackup');
+      return { result: header, attachment };
+    },
+
+    async chooseBase(request: BaseRequest, { signal }: RpcContext): Promise<RpcReply> {
+      const timeline = timelines.get(request.timelineId);
+      await timeline.waitLsn(request.lsn, LSN_WAIT_MS, signal);
+      const { changed, ...result } = await repairing(() => chooseBase(timeline, request, changedRanges));
+      return { result, attachment: Buffer.from(changed.buffer, changed.byteOffset, changed.byteLength) };
+    },
+
+    async getPages(
+      params: LsnParams & { spc: number; db: number; rel: number; fork: number; blk: number; count: number },
+      { signal }: RpcContext,
+    ): Promise<RpcReply> {
+      const { timelineId, lsn, blk, count } = params;
+      if (!(count > 0 && count <= PAGES_MAX))
+        throw new StrataError('bad-request', `cannot read ${count} pages in one request`);
+      const timeline = timelines.get(timelineId);
+      await timeline.waitLsn(lsn, LSN_WAIT_MS, signal);
+      return { result: {}, attachment: await repairing(() => timeline.getPages(params, blk, count, lsn)) };
+    },
+  };
+}
