@@ -4,7 +4,7 @@ import { Acceptor, type AcceptorAction, type AcceptorState, blankState, type Bou
 import { NO_CONFIGURATION } from './configuration.ts';
 import type { AcceptorMessage, Elected, Renew, TermHistory, VoteRequest } from './messages.ts';
 
-/** A log whose records are 10 bytes long. */
+/** A boundary tracker for a log whose records are all 10 bytes long. */
 class Tens implements BoundaryTracker {
   boundaryLsn: number;
   #lsn: number;

@@ -1,20 +1,25 @@
 /**
- * The acceptor: one safekeeper's part in one timeline's log. A state machine without clock, socket or disk: it takes messages and completions, and
- * returns actions; the shell (safekeeper/timeline.ts, or the simulation) carries them out in order.
+ * The acceptor: one safekeeper's role in the consensus on one timeline's log. It is a state machine with no clock,
+ * socket or disk. It takes messages and I/O completions and returns actions, which the shell (safekeeper/timeline.ts,
+ * or the simulation) executes in order.
  *
- * At most one I/O action (write, truncate, persist) is out at a time; `completed` tells that it is durable. Appends that come while a
- * write is out make up the next write together: group commit. Votes and elections wait until all that came before them is durable.
- * After an I/O error the machine must not be used again: what the disk holds is then not known.
+ * At most one I/O action (write, truncate, persist) is in flight; `completed` reports that it is durable. Appends that
+ * arrive during a write are batched into the next write (group commit). Votes and elections wait until everything
+ * received before them is durable. After an I/O error the disk's contents are unknown, so the acceptor must not be used
+ * again.
  *
  * Invariants:
- *   - A vote is granted only for a term above every term known, and replied to only once the term is durable and so is all WAL received.
- *   - No vote is given under a configuration older than one that is known here, nor by who is no member. A newer one is durable before it is confirmed.
- *   - A log that was given anew, in place of one that was lost, gives no vote before it has reached `votesFrom`.
- *   - WAL is taken only from the leader whose history this log carries, and only exactly at the write position.
- *   - flushLsn is the end of a whole record and durable. Nothing above it was ever acknowledged.
- *   - commitLsn ≤ flushLsn, never goes back, and nothing below it is ever cut.
- *   - A divergent tail is cut before the history that leaves it out is persisted. A crash between the two leaves a shorter log of the old
- *     history, which is harmless; the other order would pass the tail off as the new leader's.
+ * - A vote is granted only for a term above every known term. The reply is sent only once the term and all received WAL
+ *   are durable.
+ * - No vote is granted under a configuration older than the known one, or by a non-member. A newer configuration is
+ *   durable before it is confirmed.
+ * - An acceptor whose log replaces a lost log does not vote until the log has reached `votesFrom`.
+ * - WAL is accepted only from the leader whose term history this log carries, and only at the write position.
+ * - flushLsn is durable and is the end of a complete record. Nothing above it was ever acknowledged.
+ * - commitLsn ≤ flushLsn. It never decreases, and WAL below it is never truncated.
+ * - A divergent tail is truncated before the new term history is persisted. A crash between the two steps leaves a
+ *   shorter log with the old history, which is harmless. The opposite order would make the tail look like the new
+ *   leader's WAL.
  */
 import assert from 'node:assert/strict';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
@@ -30,52 +35,55 @@ import {
   prunedHistory,
 } from './term-history.ts';
 
-/** What must survive a restart, replaced as a whole. */
+/** The acceptor state that must survive a restart. It is always replaced as a whole. */
 export interface AcceptorState {
   readonly term: number;
   readonly history: TermHistory;
-  /** May lag behind what was announced: it only says from where to look for the end of the log. */
+  /**
+   * The persisted commit LSN may lag behind the announced one. It only tells recovery where to start scanning for the
+   * end of the log.
+   */
   readonly commitLsn: Lsn;
-  /** Raised each time that an acceptor of this log came back empty. */
+  /** Incremented each time an acceptor of this log returns after losing its disk. */
   readonly generation: number;
-  /** The newest that is known here. */
+  /** The newest configuration that this acceptor knows. */
   readonly configuration: Configuration;
-  /** Of a log that was given anew: this acceptor votes once its log has got so far. */
+  /** Set if this log replaces a lost log. The acceptor may vote only once the log has reached this position. */
   readonly votesFrom?: LogPosition;
 }
 
-/** Of a log that nobody has written to yet. */
+/** Returns the state of an acceptor whose log has never been written to. */
 export function blankState(startLsn: Lsn, configuration = NO_CONFIGURATION): AcceptorState {
   return { term: 0, history: [{ term: 0, startLsn }], commitLsn: startLsn, generation: 0, configuration };
 }
 
-/** Finds where records end in a log that goes on from an LSN. Throws on bytes that are no log. */
+/** Finds record boundaries in a log that is fed to it from a start LSN. `push` throws on invalid WAL. */
 export interface BoundaryTracker {
   push(lsn: Lsn, bytes: Buffer): void;
-  /** End of the last whole record; at first where it began. */
+  /** The end of the last complete record, or the start LSN if no record is complete yet. */
   readonly boundaryLsn: Lsn;
 }
 
 export interface AcceptorOptions {
-  /** Its name in configurations. */
+  /** The ID by which configurations refer to this acceptor. */
   readonly nodeId: number;
   readonly state: AcceptorState;
-  /** End of the last whole record found on disk; nothing follows it there. */
+  /** The end of the last complete record on disk. The disk must hold no WAL beyond this LSN. */
   readonly flushLsn: Lsn;
   readonly trackBoundaries: (startLsn: Lsn) => BoundaryTracker;
 }
 
 export type AcceptorAction<Sender> =
-  /** I/O: write the chunks one after the other from beginLsn on, and make them durable. */
+  /** I/O: write the chunks consecutively, starting at `beginLsn`, and make them durable. */
   | { readonly kind: 'write'; readonly beginLsn: Lsn; readonly chunks: readonly Buffer[] }
-  /** I/O: cut the log at the LSN, durably, so that nothing after it can ever be read again. */
+  /** I/O: durably truncate the log at `lsn`, so that no later byte can ever be read again. */
   | { readonly kind: 'truncate'; readonly lsn: Lsn }
   /** I/O: replace the durable state atomically. */
   | { readonly kind: 'persist'; readonly state: AcceptorState }
   | { readonly kind: 'send'; readonly to: Sender; readonly message: AcceptorMessage }
-  /** flushLsn or commitLsn moved. */
+  /** The acceptor's flushLsn or commitLsn has changed. */
   | { readonly kind: 'progress' }
-  /** For every proposer that is connected, other than the one that raised it. */
+  /** Notify every connected proposer of the new term, except the proposer that raised it. */
   | { readonly kind: 'term-raised'; readonly by: Sender; readonly term: number };
 
 interface Waiting<Sender> {
@@ -94,24 +102,24 @@ export class Acceptor<Sender> {
   #votesFrom: LogPosition | undefined;
   #persistedCommitLsn: Lsn;
   #flushLsn: Lsn;
-  /** End of what is durable; may lie inside a record. */
+  /** The end of the durable WAL. May lie inside a record. */
   #durableLsn: Lsn;
-  /** End of what was received, durable or not; may lie inside a record. */
+  /** The end of the received WAL, durable or not. May lie inside a record. */
   #writeLsn: Lsn;
   #tracker: BoundaryTracker;
-  /** End of the last whole record received. */
+  /** The end of the last complete record received. */
   #boundaryLsn: Lsn;
-  /** The leader has introduced itself since the start, so its appends continue this log. */
+  /** True once the current leader's `elected` message has been processed, so that its appends continue this log. */
   #following = false;
-  /** The highest commit LSN that the leader announced; may be past what is flushed here. */
+  /** The highest commit LSN that the leader has announced. May exceed this acceptor's flush LSN. */
   #announcedCommitLsn: Lsn;
 
-  /** What to do when the I/O that is out has ended. */
+  /** Callback to run when the in-flight I/O completes. */
   #afterIo: ((actions: AcceptorAction<Sender>[]) => void) | undefined;
   #queue: Waiting<Sender>[] = [];
-  /** Of the appends in the queue. */
+  /** Total WAL bytes of the appends in `#queue`. */
   #queuedBytes = 0;
-  /** Appends received but not handed to a write yet. */
+  /** WAL that has been received but not yet passed to a write action. */
   #unwritten: Buffer[] = [];
   #unwrittenBytes = 0;
   #toAcknowledge = new Set<Sender>();
@@ -161,7 +169,10 @@ export class Acceptor<Sender> {
     return this.#configuration;
   }
 
-  /** Nobody's log yet: no vote was given and no leader followed here, and it was not given in place of a lost one. */
+  /**
+   * True if the log is unused: this acceptor has never voted or followed a leader, and the log does not replace a lost
+   * log.
+   */
   get isBlank(): boolean {
     const isUnwritten = this.#history.length === 1 && this.#flushLsn === this.#history[0]!.startLsn;
     return this.#term === 0 && isUnwritten && this.#votesFrom === undefined;
@@ -177,13 +188,16 @@ export class Acceptor<Sender> {
     return lastLogTerm(this.#history, this.#flushLsn);
   }
 
-  /** The term of the leader whose log this has become, when no higher term is known: up to flushLsn it is that leader's log. */
+  /**
+   * The term of the leader whose log this log matches up to flushLsn. Undefined if there is no such leader, or if a
+   * higher term is known.
+   */
   get leaderTerm(): number | undefined {
     const last = this.#history[this.#history.length - 1]!;
     return last.term === this.#term && this.lastLogTerm === this.#term ? this.#term : undefined;
   }
 
-  /** Appends of the current term continue this log. */
+  /** True if the acceptor accepts appends of the current term. */
   get isFollowing(): boolean {
     return this.#following;
   }
@@ -193,12 +207,12 @@ export class Acceptor<Sender> {
     return this.#announcedCommitLsn;
   }
 
-  /** WAL held in memory until the disk is free. */
+  /** The number of WAL bytes that are buffered in memory, waiting for the next write. */
   get unwrittenBytes(): number {
     return this.#queuedBytes + this.#unwrittenBytes;
   }
 
-  /** Messages that wait for the I/O that is out. */
+  /** The number of messages that are queued behind the in-flight I/O. */
   get waitingCount(): number {
     return this.#queue.length;
   }
@@ -219,7 +233,7 @@ export class Acceptor<Sender> {
     return actions;
   }
 
-  /** The I/O that was out is done and durable. */
+  /** Reports that the in-flight I/O action has completed and is durable. */
   completed(): AcceptorAction<Sender>[] {
     const actions: AcceptorAction<Sender>[] = [];
     const after = this.#afterIo;
@@ -230,7 +244,7 @@ export class Acceptor<Sender> {
     return actions;
   }
 
-  /** Persists the commit LSN at the next chance if it has moved. */
+  /** Persists the commit LSN at the next opportunity, if it has changed. */
   save(): AcceptorAction<Sender>[] {
     const actions: AcceptorAction<Sender>[] = [];
     this.#saveWanted = true;
@@ -238,7 +252,7 @@ export class Acceptor<Sender> {
     return actions;
   }
 
-  /** An independent machine in the same state, for who looks at more than one future. Idle, and at the end of a record. */
+  /** Returns an independent copy, for state-space exploration. The acceptor must be idle and at a record boundary. */
   clone(): Acceptor<Sender> {
     assert(this.isIdle && this.#writeLsn === this.#flushLsn, 'nothing is under way in what is cloned');
     const copy = new Acceptor<Sender>({
@@ -253,12 +267,14 @@ export class Acceptor<Sender> {
     return copy;
   }
 
-  /** Forgets who wrote the log below the LSN, up to which it is committed; written down with what comes next. */
+  /**
+   * Prunes the term history below `committedLsn`, which must be committed. The next persist action stores the result.
+   */
   prune(committedLsn: Lsn): void {
     this.#history = prunedHistory(this.#history, committedLsn);
   }
 
-  /** A sender that is gone needs no replies. */
+  /** Drops the queued messages and pending acknowledgements of a disconnected sender. */
   forget(sender: Sender): void {
     this.#toAcknowledge.delete(sender);
     this.#queue = this.#queue.filter((waiting) => waiting.sender !== sender);
@@ -266,7 +282,10 @@ export class Acceptor<Sender> {
     for (const { message } of this.#queue) this.#queuedBytes += walBytesOf(message);
   }
 
-  /** No sender is left: lets go of the memory that following a log takes. The next leader introduces itself anyway. */
+  /**
+   * Frees the boundary tracker's memory after the last sender has disconnected. This is safe because a leader sends
+   * `elected` on every new connection.
+   */
   rest(): void {
     this.#following = false;
     this.#tracker = this.#trackBoundaries(this.#flushLsn);
@@ -276,13 +295,13 @@ export class Acceptor<Sender> {
   #advance(actions: AcceptorAction<Sender>[]): void {
     while (this.#afterIo === undefined) {
       if (this.#saveWanted) {
-        // Before what waits to be written: while much comes, something always does.
+        // Save before starting the next write. Under load a write is always pending, and would starve the save.
         this.#saveWanted = false;
         if (this.#commitLsn !== this.#persistedCommitLsn) this.#persist(actions, () => {});
         continue;
       }
       const next = this.#queue[0];
-      // Those that waited for something else together make up one write, too.
+      // Take all consecutive queued appends before writing, so that they also share one write.
       if (this.#unwritten.length > 0 && next?.message.kind !== 'append') {
         this.#startWrite(actions);
         return;
@@ -336,7 +355,7 @@ export class Acceptor<Sender> {
       return;
     }
     if (term > this.#term) {
-      // Known from a vote as a rule. It is made durable by itself, before anything is cut.
+      // Usually a vote request has already raised the term. If not, persist the term on its own, before any truncation.
       this.#raiseTerm(term);
       this.#queue.unshift({ sender, message });
       this.#persist(actions, (later) => later.push({ kind: 'term-raised', by: sender, term }));
@@ -359,7 +378,8 @@ export class Acceptor<Sender> {
     const [flushLsn, commitLsn] = [this.#flushLsn, this.#commitLsn];
     const commonLsn = highestCommonPoint(history, { history: this.#history, flushLsn, commitLsn });
     if (commonLsn !== startLsn) {
-      // This log has moved since the vote, through an older connection of the same leader. It asks again.
+      // The log has changed since the vote, through an older connection of the same leader. The refusal makes the
+      // leader reconnect and ask again.
       const logs = `${formatLsn(commonLsn)}, not ${formatLsn(startLsn)}`;
       this.#refuse(sender, `the logs match up to ${logs}`, actions);
       return;
@@ -436,7 +456,8 @@ export class Acceptor<Sender> {
       try {
         this.#tracker.push(beginLsn, bytes);
       } catch (error) {
-        this.#following = false; // The tracker is not usable: the leader has to begin anew from the last whole record.
+        // The tracker is now unusable, so the leader must restart from the last complete record.
+        this.#following = false;
         this.#refuse(
           sender,
           `append is not valid WAL: ${error instanceof Error ? error.message : String(error)}`,
@@ -479,7 +500,10 @@ export class Acceptor<Sender> {
     return true;
   }
 
-  /** Only as the leader's follower: the history's last term says whose log is acknowledged. */
+  /**
+   * Call only while following a leader: the reply carries the last term of the history, which identifies the leader
+   * whose log is acknowledged.
+   */
   #appendReply(): AcceptorMessage {
     const { term } = this.#history[this.#history.length - 1]!;
     const [flushLsn, writeLsn, commitLsn] = [this.#flushLsn, this.#durableLsn, this.#commitLsn];
@@ -493,7 +517,8 @@ export class Acceptor<Sender> {
   }
 
   #state(): AcceptorState {
-    // Once it was there it has all that it may have helped to commit: it votes from then on, even if a leader with a pruned history cuts it to less.
+    // A log that has reached `votesFrom` holds all WAL that the lost log may have helped to commit. The acceptor then
+    // votes permanently, even if a leader with a pruned history later truncates the log.
     if (this.#votesFrom !== undefined && hasReached(this.#history, this.#flushLsn, this.#votesFrom)) {
       this.#votesFrom = undefined;
     }
@@ -527,7 +552,7 @@ function walBytesOf(message: ProposerMessage): number {
   return message.kind === 'append' ? message.bytes.length : 0;
 }
 
-/** `known` is the leader's history, or what pruning has left of it. */
+/** Returns true if `known` equals the leader's history, or a pruned version of it. */
 function isSameLog(known: TermHistory, leader: TermHistory): boolean {
   const left = leader.length - known.length;
   return (

@@ -40,7 +40,7 @@ test('quorums of configurations that follow each other meet', () => {
       const joint = jointConfiguration(from, after);
       const to = isDone ? finalConfiguration(joint) : abandonedConfiguration(joint);
       const some = new Set(nodesOf(joint).filter(() => coin.next().value));
-      // Whoever has not got `some` of its nodes has no quorum when those are one of the other configuration.
+      // If `some` is a quorum of one configuration, the remaining nodes must not be a quorum of the other.
       for (const [one, other] of [
         [from, joint],
         [joint, to],

@@ -1,50 +1,52 @@
 /**
- * Who keeps a log: a membership configuration, and what is a quorum of it.
+ * Membership configurations: which acceptors store a log, and which sets of them form a quorum.
  *
- * Configurations follow each other by version, one content for each version; whoever assigns versions does so by compare-and-set. From one set of
- * members to another there is always a joint configuration between, in which a quorum is a majority of the old *and* of the new set:
+ * Configurations are ordered by version. Versions are assigned by compare-and-set, so each version has exactly one
+ * content. A membership change always passes through a joint configuration, in which a quorum is a majority of the old
+ * *and* of the new set:
  *
  *   {1, 2, 3}  →  {1, 2, 3} and {1, 2, 4}  →  {1, 2, 4}
  *
- * Any two configurations that follow each other therefore have a set of which both need a majority, so their quorums meet. Ones further apart need not
- * meet. That is why a joint configuration may be followed by its final one only when it is *settled* (proposer.ts): by then a majority of the old set
- * votes under nothing older, and a majority of the new set has all that was ever committed.
+ * Two consecutive configurations therefore need a majority of one common set, so their quorums intersect. Quorums of
+ * configurations further apart need not intersect. For this reason, the final configuration may follow a joint one only
+ * once the joint one is *settled* (proposer.ts). By then, a majority of the old set refuses to vote under older
+ * configurations, and a majority of the new set has all committed WAL.
  *
- * Version 0 is no configuration: who is told nothing else takes part in whatever it is asked to.
+ * Version 0 means "no configuration": an acceptor that knows no later version considers itself a member.
  */
 import type { Lsn } from '../postgres/lsn.ts';
 
 export interface Configuration {
   readonly version: number;
-  /** Node ids, each once. */
+  /** Node IDs, without duplicates. */
   readonly members: readonly number[];
-  /** Of a joint configuration: the members of what follows it. */
+  /** Set only in a joint configuration: the members of the final configuration that will follow. */
   readonly newMembers?: readonly number[];
 }
 
 export const NO_CONFIGURATION: Configuration = { version: 0, members: [] };
 
-/** A joint configuration that leads from `from`, which is none itself, to the new members. */
+/** Returns the joint configuration that leads from `from` to `newMembers`. `from` must not be joint. */
 export function jointConfiguration(from: Configuration, newMembers: readonly number[]): Configuration {
   return { version: from.version + 1, members: from.members, newMembers };
 }
 
-/** The same sets under the next version: what was settled before counts no more. */
+/** Returns the same member sets under the next version, which a leader must settle again. */
 export function renewedConfiguration(from: Configuration): Configuration {
   return { ...from, version: from.version + 1 };
 }
 
-/** What follows a joint configuration that is settled. */
+/** Returns the configuration that completes a membership change. The joint configuration must be settled. */
 export function finalConfiguration(from: Configuration): Configuration {
   return { version: from.version + 1, members: from.newMembers ?? from.members };
 }
 
-/** What may follow a joint configuration at any time. */
+/** Returns the configuration that cancels a membership change. It may follow a joint configuration at any time. */
 export function abandonedConfiguration(from: Configuration): Configuration {
   return { version: from.version + 1, members: from.members };
 }
 
-/** Old members first. */
+/** Returns the IDs of all nodes of the configuration, old members first. */
 export function nodesOf({ members, newMembers }: Configuration): number[] {
   return [...new Set([...members, ...(newMembers ?? [])])];
 }
@@ -53,12 +55,12 @@ export function isMember(configuration: Configuration, nodeId: number): boolean 
   return configuration.version === 0 || nodesOf(configuration).includes(nodeId);
 }
 
-/** Whether those for whom it is true are a quorum. */
+/** Returns true if the nodes that satisfy `has` form a quorum. */
 export function isQuorum(configuration: Configuration, has: (nodeId: number) => boolean): boolean {
   return setsOf(configuration).every((set) => set.filter(has).length > set.length / 2);
 }
 
-/** The highest LSN that a quorum has. */
+/** Returns the highest LSN that a quorum has reached. */
 export function quorumLsn(configuration: Configuration, lsnOf: (nodeId: number) => Lsn): Lsn {
   let least = Infinity;
   for (const set of setsOf(configuration)) {

@@ -1,18 +1,20 @@
 /**
- * What proposers and acceptors say to each other. The rules are in acceptor.ts and proposer.ts, the bytes in api/safekeeper-protocol.ts.
+ * The messages between proposers and acceptors. The rules are in acceptor.ts and proposer.ts, and the wire format is in
+ * api/safekeeper-protocol.ts.
  *
- * A proposer speaks to each acceptor in this order, again on each new connection:
+ * On each new connection, a proposer and an acceptor exchange messages in this order:
  *   greeting → greeting-reply, vote → vote-reply, elected → append-reply, append… → append-reply…
- * Acknowledgements are cumulative. A refusal or a term-notice can come at any time.
+ * Acknowledgements are cumulative. A refusal or a term-notice can arrive at any time.
  *
- * An acceptor that does not have the log says so instead of greeting-reply, and waits to be given one with `create`. Whether it never had it or lost
- * its disk makes no difference: what it had acknowledged and whom it had voted for is forgotten, so it must not count again before
- * two things are true (proposer.ts, "Acceptors that come back empty"):
- *   - a majority without it knows, durably, that what it said before is void: the *generation* was raised there;
- *   - its new log has reached all that may have been committed with its help: `votesFrom`.
+ * An acceptor that lacks the log reports this instead of sending greeting-reply, and waits for a `create` message. It
+ * may never have had the log, or may have lost its disk. Either way it has no record of its acknowledgements and votes,
+ * so it must not count again until both conditions hold (see proposer.ts on acceptors that lost their log):
+ * - A majority that excludes it has persisted a higher *generation*, which voids its earlier votes.
+ * - Its new log has reached `votesFrom`, and so holds all WAL that it may have helped to commit.
  *
- * Who keeps the log is the *configuration* (configuration.ts). A vote is asked for, and given, under one; an acceptor takes over a newer one and gives no
- * vote under an older one. Everybody tells the newest that they know.
+ * The *configuration* (configuration.ts) lists the acceptors of the log. Every vote is requested and granted under a
+ * configuration. An acceptor adopts a newer configuration, and does not vote under an older one. Proposers and
+ * acceptors always report the newest configuration that they know.
  */
 import type { Lsn } from '../postgres/lsn.ts';
 import type { Configuration } from './configuration.ts';
@@ -24,20 +26,25 @@ export interface TermStart {
 }
 
 /**
- * Ascending in term; LSNs never descend. The first entry is term 0 at the timeline's start: the past that a branch begins with. Entries after it may have been
- * left out (term-history.ts).
+ * Entries in ascending order of term; LSNs never decrease. The first entry is term 0 at the timeline's start, and
+ * stands for the history that a branch inherits. Entries after the first may have been pruned (term-history.ts).
  */
 export type TermHistory = readonly TermStart[];
 
 export interface VoteRequest {
   readonly kind: 'vote';
   readonly term: number;
-  /** The highest that the proposer knows. An acceptor that knows a higher one gives no vote: the proposer may hold votes that are void. */
+  /**
+   * The highest generation that the proposer knows. An acceptor that knows a higher generation denies its vote, because
+   * the proposer may hold void votes.
+   */
   readonly generation: number;
   readonly configuration: Configuration;
 }
 
-/** From the leader whose log this is: remember the generation and the configuration. Answered with append-reply. */
+/**
+ * Sent by the leader to make a follower persist the generation and the configuration. The response is an append-reply.
+ */
 export interface Renew {
   readonly kind: 'renew';
   readonly term: number;
@@ -50,20 +57,23 @@ export interface VoteReply {
   /** The acceptor's term after the request. */
   readonly term: number;
   readonly granted: boolean;
-  /** False: it is no member, or its log was given to it anew and is not complete yet. It has raised its term, but cannot vote. */
+  /**
+   * False if the acceptor is not a member, or if its log replaces a lost log and has not caught up yet. Such an
+   * acceptor raises its term, but cannot vote.
+   */
   readonly isVoter: boolean;
   readonly generation: number;
   readonly configuration: Configuration;
   readonly flushLsn: Lsn;
   readonly commitLsn: Lsn;
-  /** Of what is flushed: entries that start past flushLsn are left out. */
+  /** The term history of the flushed WAL. Entries that start beyond flushLsn are omitted. */
   readonly history: TermHistory;
 }
 
 export interface Elected {
   readonly kind: 'elected';
   readonly term: number;
-  /** The highest point that the leader's log and the acceptor's have in common. Appends go on from here. */
+  /** The highest LSN up to which the leader's and the acceptor's logs match. Appends continue from this LSN. */
   readonly startLsn: Lsn;
   /** The leader's whole history; the last entry is its own term. */
   readonly history: TermHistory;
@@ -74,32 +84,32 @@ export interface Append {
   readonly term: number;
   readonly beginLsn: Lsn;
   readonly commitLsn: Lsn;
-  /** May be empty (to carry the commit LSN) and may end inside a record. */
+  /** WAL bytes. May be empty, to carry only the commit LSN, and may end inside a record. */
   readonly bytes: Buffer;
 }
 
 export interface AppendReply {
   readonly kind: 'append-reply';
-  /** The term of the leader whose log this is. */
+  /** The term of the leader whose WAL is acknowledged. */
   readonly term: number;
-  /** End of the last whole record that is durable. */
+  /** The end of the last complete record that is durable. */
   readonly flushLsn: Lsn;
-  /** End of what is durable, records or not: how much the acceptor has taken in. */
+  /** The end of the durable WAL, which may lie inside a record. */
   readonly writeLsn: Lsn;
   readonly commitLsn: Lsn;
   readonly generation: number;
-  /** Of the configuration that the acceptor has written down. */
+  /** The version of the configuration that the acceptor has persisted. */
   readonly configurationVersion: number;
 }
 
-/** The message was not obeyed; the proposer connects anew, or gives up when the term is above its own. */
+/** The acceptor rejected a message. The proposer reconnects, or stops leading if `term` is above its own. */
 export interface Refusal {
   readonly kind: 'refusal';
   readonly term: number;
   readonly message: string;
 }
 
-/** A higher term exists: whoever leads a lower one is a leader no more. */
+/** Announces a higher term, which deposes the leader of any lower term. */
 export interface TermNotice {
   readonly kind: 'term-notice';
   readonly term: number;

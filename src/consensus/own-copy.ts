@@ -1,25 +1,40 @@
 /**
- * A leader whose own disk has a copy of the log that counts: what it has flushed there is acknowledged, and is committed a moment later. Between the two that copy alone has it.
+ * Rules for a leader whose local WAL counts as a durable copy of the log. A commit is acknowledged to the client once
+ * it is flushed locally, and reaches the log shortly afterwards. In between, only the local copy has the commit.
  *
- * A durable *mark* says so: where the copy is, and the term under which it is the log's. The rules:
- *   1. The mark is written before anything is acknowledged by the copy alone.
- *   2. While there is a mark, nobody writes to the log but its leader, or who brings over what the copy has beyond the log, up to its last whole record. Nobody writes to the copy then.
- *   3. Who brings it over is a leader of a later term. It writes this term into the mark first: should it die in the middle, what it has written to the log is from the copy.
- *      Who leads under an earlier term than the mark's has been followed by another, and leaves it alone.
- *   4. A log to which a later term than the mark's has written has gone on without the copy, which has nothing to give.
- *   5. The mark goes when all is committed.
+ * A durable *mark* records the location of the copy, and the term in which it belongs to the log. The rules:
+ *
+ * 1. The mark is written before any commit is acknowledged on the strength of the copy alone.
+ *
+ * 2. While the mark exists, only two parties write to the log: the mark's leader, and a leader that recovers ("brings
+ *    over") the copy's extra WAL, up to its last complete record. The copy is not written to during this recovery.
+ *
+ * 3. The recovering leader has a later term, and first writes that term into the mark. If it crashes midway, all WAL of
+ *    its term is then known to come from the copy. A leader whose term is below the mark's has been superseded, and
+ *    leaves the copy untouched.
+ *
+ * 4. If a term later than the mark's has written to the log, the log has continued without the copy, and the copy is
+ *    obsolete.
+ *
+ * 5. The mark is removed once all WAL of the copy is committed.
  */
 import type { Lsn } from '../postgres/lsn.ts';
 import type { TermHistory } from './messages.ts';
 
-/** Who leads the log, which ended at `startLsn` when it was elected. */
+/** The elected leader of the log. `startLsn` is where the log ended at the election. */
 export interface Leader {
   readonly term: number;
   readonly startLsn: Lsn;
   readonly history: TermHistory;
 }
 
-/** What a leader that finds a mark of the term does next: nothing, remove it, write its own term into it, or bring over what the copy has and remove it then. */
+/**
+ * Returns what a leader must do when it finds a mark with term `markTerm`:
+ * - `leave`: nothing.
+ * - `forget`: remove the mark.
+ * - `claim`: write its own term into the mark.
+ * - `bring`: append the copy's extra WAL to the log, then remove the mark.
+ */
 export function nextStep(
   markTerm: number,
   { term, startLsn, history }: Leader,

@@ -43,7 +43,7 @@ test('the term is above all that a quorum knows, and the log is that of the most
   assert.deepEqual(proposer.greeted(0, at(4)), []);
   assert.deepEqual(kinds(proposer.greeted(2, at(7))), ['vote to 0', 'vote to 2']);
   assert.equal(proposer.term, 8);
-  // The longer log is of an older term.
+  // Voter 0 has the longer log, but its last term is older.
   assert.deepEqual(proposer.receive(0, vote(8, 900, [...START, { term: 3, startLsn: 100 }])), []);
   const history = [...START, { term: 3, startLsn: 100 }, { term: 6, startLsn: 300 }];
   const won = proposer.receive(2, vote(8, 400, history));
@@ -129,35 +129,35 @@ test('logs are compared by their histories', () => {
   assert.deepEqual(historyUpTo(history, 299), history.slice(0, 2));
   assert.equal(lastLogTerm(history, 300), 5);
   assert(compareLogs({ lastLogTerm: 5, flushLsn: 1 }, { lastLogTerm: 4, flushLsn: 9 }) > 0);
-  // The same history: the shorter log is the beginning of the other.
+  // With equal histories, the shorter log is a prefix of the longer one.
   assert.equal(highestCommonPoint(history, log(history, 400)), 400);
-  // The acceptor lags: entries past its end mean nothing.
+  // The acceptor lags, so history entries beyond the end of its log are ignored.
   assert.equal(highestCommonPoint(history, log(history, 200)), 200);
-  // It wrote more in term 2 than the leader of term 5 had.
+  // The acceptor has more WAL of term 2 than the leader of term 5 had.
   assert.equal(highestCommonPoint(history, log(history.slice(0, 2), 500)), 300);
-  // It followed another leader after term 0.
+  // The acceptor followed a different leader after term 0.
   assert.equal(highestCommonPoint(history, log([...START, { term: 3, startLsn: 100 }], 500)), 100);
 });
 
 test('a pruned history tells the same of every log that has what was committed, and cuts others to what they know to be committed', () => {
   const terms = [100, 100, 150, 200, 200, 300, 350].map((startLsn, term) => ({ term, startLsn }));
-  // Committed up to 300: term 4 wrote what is before, and nothing of term 5 is.
+  // The log is committed up to 300. Term 4 wrote the last committed bytes, and no WAL of term 5 is committed.
   const pruned = prunedHistory(terms, 300);
   assert.deepEqual(pruned, [terms[0], terms[4], terms[5], terms[6]]);
   assert.deepEqual(prunedHistory(pruned, 300), pruned);
   assert.deepEqual(prunedHistory(terms, 100), terms);
   for (const leader of [terms, pruned]) {
     for (const history of [terms, pruned]) assert.equal(highestCommonPoint(leader, log(history, 330, 250)), 330);
-    // It wrote more in term 4 than the leader of term 5 had.
+    // The acceptor has more WAL of term 4 than the leader of term 5 had.
     assert.equal(highestCommonPoint(leader, log([terms[0]!, terms[4]!], 340, 200)), 300);
     assert.equal(contradiction(leader, pruned), undefined);
     assert.match(contradiction(leader, [terms[0]!, { term: 5, startLsn: 310 }])!, /term 5 starts/);
   }
-  // An older log that has nothing of term 4: it ends before, or goes on in its own way.
+  // A stale log with no WAL of term 4: it either ends before that term or diverges.
   assert.equal(highestCommonPoint(terms, log(terms.slice(0, 3), 180, 160)), 180);
   assert.equal(highestCommonPoint(pruned, log(terms.slice(0, 3), 180, 160)), 160);
   assert.equal(highestCommonPoint(pruned, log(terms.slice(0, 3), 400, 160)), 160);
-  // It was brought on from a pruned log, not far enough yet; then by a leader that knows more.
+  // The acceptor was partly caught up from a pruned log, and then meets a leader with a fuller history.
   assert.equal(highestCommonPoint(pruned, log(pruned, 180, 160)), 180);
   assert.equal(highestCommonPoint(terms, log(pruned, 180, 160)), 180);
   assert.equal(highestCommonPoint(terms.slice(0, 2).concat({ term: 9, startLsn: 170 }), log(pruned, 180, 160)), 170);
@@ -171,7 +171,7 @@ test('a log that ends where its history is pruned has got as far as all that is 
   assert(hasReached(START, 150, { lastLogTerm: 2, flushLsn: 150 }));
   assert(hasReached(pruned, 320, { lastLogTerm: 5, flushLsn: 320 }));
   assert(!hasReached(pruned, 310, { lastLogTerm: 5, flushLsn: 320 }));
-  // Nobody has led it yet, or it has nothing of a later term.
+  // A log that never had a leader, or lacks the position's term, has not reached the position.
   assert(!hasReached(START, 100, { lastLogTerm: 1, flushLsn: 100 }));
   assert(!hasReached([...START, { term: 1, startLsn: 100 }], 120, { lastLogTerm: 2, flushLsn: 110 }));
 });
@@ -212,7 +212,7 @@ function ackOf(version: number, flushLsn: number): AcceptorMessage {
   return { ...ack(1, flushLsn), configurationVersion: version } as AcceptorMessage;
 }
 
-/** Established under configuration 1, followed by nodes 1 and 2. */
+/** Returns a leader that is established under configuration 1, with nodes 1 and 2 as followers. */
 function leaderOf1(): ProposerState {
   const proposer = new ProposerState(FROM_1, ORIGIN);
   for (const peer of [0, 1]) proposer.greeted(peer, { ...at(0), configuration: FROM_1 });

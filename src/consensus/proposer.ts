@@ -1,37 +1,46 @@
 /**
- * The proposer: the leader of one timeline's log, or who wants to become it. A state machine without clock, socket or memory for WAL: it takes what
- * acceptors say and returns actions; the shell (proposer/proposer.ts, or the simulation) carries them out and sends the WAL itself.
+ * The proposer: the leader of one timeline's log, or a candidate for that role. It is a state machine with no clock,
+ * socket or WAL buffer. It takes acceptor messages and returns actions. The shell (proposer/proposer.ts, or the
+ * simulation) executes them and sends the WAL.
  *
- *   electing     collect the terms of a quorum, ask all for their vote under a higher one, wait for a quorum of votes
- *   leading      term, history and start LSN are fixed: the start is where the most advanced voter's log ends. Each acceptor is told where the
- *                logs part and brought on from there. Nothing is committed until a quorum has the log up to the term's start.
- *   established  a quorum has it: the start LSN is committed, and Postgres may start there
- *   fenced       a higher term was seen after that: for good
+ *   electing     Collect the terms of a quorum, request votes for a higher term, and wait for a quorum of votes.
+ *   leading      Term, history and start LSN are fixed. The term starts where the most advanced voter's log ends.
+ *                Each acceptor is told where its log diverges, and is caught up from there. Nothing is committed
+ *                until a quorum has the log up to the start LSN.
+ *   established  A quorum has reached the start LSN. That LSN is committed, and Postgres may start there.
+ *   fenced       The established leader has seen a higher term. This phase is final.
  *
- * Acceptors that come back empty. What such an acceptor said before is void: its votes, which a slow candidate may still hold, and its
- * acknowledgements. Only an established leader lets it in again:
- *   1. it raises the generation on a majority without it. From then on no candidate that holds one of its old votes gets a quorum.
- *   2. it gives it an empty log that votes once it has come to the leader's commit LSN: all that the old log helped to commit is below.
- * In a joint configuration, a majority of both sets without it must know, under this configuration.
- * A log that no acceptor of a quorum has written to yet is made on all that are there, if the caller knows that it was never used (mayCreate).
+ * Acceptors that lost their log. The earlier votes and acknowledgements of such an acceptor are void, but a slow
+ * candidate may still hold the votes. Only an established leader readmits the acceptor, in two steps:
+ * - It raises the generation on a majority that excludes the acceptor. After that, no candidate that holds one of the
+ *   old votes can win. In a joint configuration, majorities of both sets must confirm the generation, under that
+ *   configuration.
+ * - It gives the acceptor an empty log, which may vote once it reaches the leader's commit LSN. All WAL that the lost
+ *   log helped to commit is below that LSN.
  *
- * Configurations. A proposer takes over a newer one at any time, from its shell or from an acceptor. A candidate then begins anew: votes of one
- * configuration make no quorum of another. A leader goes on, commits by the quorums of the new one, and tells those that follow it. The configuration is
- * *settled* once a quorum of it has confirmed that it wrote it down, and has everything committed up to then. Before that, no other set of members may
- * follow. Terms do the rest: who was elected under an older configuration, by votes given before a majority wrote down the new one, has a lower
- * term than the leader that settled it, and finds no quorum.
+ * If the caller knows that the log was never used (mayCreate), and no acceptor of a quorum has written to it, the log
+ * is created on all connected acceptors.
  *
- * Before it is established a proposer may begin a new election (a higher term was seen, or the voter that alone had the newest log is
- * gone); afterwards never, since its Postgres runs on the log of this term.
+ * Configurations. A proposer adopts a newer configuration at any time, from its shell or from an acceptor. A candidate
+ * then restarts its election, because votes under one configuration form no quorum of another. A leader continues,
+ * commits with quorums of the new configuration, and announces it to its followers. The configuration is *settled* once
+ * a quorum of it has persisted it and has all WAL committed so far. No other member set may follow before then. Terms
+ * make this safe: a leader elected under an older configuration got its votes before a majority persisted the new one.
+ * Its term is thus lower than that of the settling leader, and it cannot reach a quorum.
+ *
+ * Until it is established, a proposer may start a new election: when it sees a higher term, or loses the voter with the
+ * newest log. It never does so afterwards, because its Postgres runs on the log of this term.
  *
  * Invariants:
- *   - A term is used for one election only, and is above every term that the quorum knew.
- *   - Acknowledgements below the term's start count for nothing: what an older term left is committed only together with this term's start.
- *   - Votes count under the configuration under which they were asked for only.
- *   - Acknowledgements count under the configuration that came with them or was confirmed since. (One given earlier may come from an acceptor that has followed a
- *     higher term meanwhile, under which a newer configuration was settled that needs this acceptor alone.)
- *   - An acceptor without the log, or with one that cannot vote yet, counts for no election.
- *   - commitLsn never goes back and is acknowledged by a quorum.
+ * - A term is used for only one election, and is above every term that the quorum knew.
+ * - Acknowledgements below the term's start LSN do not count. WAL of older terms is committed only together with that
+ *   LSN.
+ * - A vote counts only under the configuration under which it was requested.
+ * - An acknowledgement counts only under the configuration that the acceptor reported with it or confirmed later. (An
+ *   earlier one may come from an acceptor that now follows a higher term, which has settled a newer configuration in
+ *   which that acceptor alone is a quorum.)
+ * - An acceptor that lacks the log, or whose log cannot vote yet, counts in no election.
+ * - commitLsn never decreases, and a quorum has acknowledged it.
  */
 import assert from 'node:assert/strict';
 import type { Lsn } from '../postgres/lsn.ts';
@@ -42,38 +51,44 @@ import { compareLogs, contradiction, highestCommonPoint, lastLogTerm } from './t
 
 export type ProposerAction =
   | { readonly kind: 'send'; readonly peer: number; readonly message: VoteRequest | Elected | Renew }
-  /** To an acceptor without the log, as the incarnation that said so; it answers with its greeting. */
+  /**
+   * Create the log on an acceptor that lacks it. `incarnation` identifies the acceptor instance that reported the log
+   * missing. The acceptor responds with its greeting.
+   */
   | {
       readonly kind: 'create';
       readonly peer: number;
       readonly incarnation: string;
       readonly state: AcceptorState;
     }
-  /** WAL from the peer's `sendLsn` on may be sent now. */
+  /** The shell may now send WAL to the peer, starting at its `sendLsn`. */
   | { readonly kind: 'stream'; readonly peer: number }
-  /** Break the connection and make another. */
+  /** Close the connection to the peer and open a new one. */
   | { readonly kind: 'reconnect'; readonly peer: number; readonly reason: string }
-  /** A term was won; its WAL begins at the LSN. */
+  /** The election is won. The WAL of the new term begins at `startLsn`. */
   | { readonly kind: 'leading'; readonly term: number; readonly startLsn: Lsn }
-  /** Call `elect` after a short random pause: another proposer may be at it. */
+  /** Call `elect` after a short random delay, because another proposer may be competing. */
   | { readonly kind: 'retry'; readonly reason: string }
   | { readonly kind: 'committed'; readonly lsn: Lsn }
-  /** A newer configuration has a member more, at a new index or at one that was removed. Connect to it. */
+  /**
+   * Connect to a member that a newer configuration has added. `peer` is a new index, or the index that this node had
+   * before its removal.
+   */
   | { readonly kind: 'added'; readonly peer: number; readonly nodeId: number }
-  /** Disconnect: a newer configuration does not have it. */
+  /** Disconnect from a peer that a newer configuration has removed. */
   | { readonly kind: 'removed'; readonly peer: number }
-  /** The configuration of this version may be followed by the final one of it. */
+  /** The configuration with this version is settled, so its final configuration may follow. */
   | { readonly kind: 'settled'; readonly version: number }
   | { readonly kind: 'fenced'; readonly term: number };
 
-/** Where the log began, for who may make it. */
+/** The start of the log, which a proposer needs to create the log on an acceptor. */
 export interface LogOrigin {
   readonly startLsn: Lsn;
-  /** It is known from elsewhere that nothing was ever committed to it. */
+  /** True if the caller knows from another source that nothing was ever committed to the log. */
   readonly mayCreate: boolean;
 }
 
-/** What an acceptor that has the log answers to a greeting. */
+/** The greeting reply of an acceptor that has the log. */
 export interface AcceptorGreeting {
   readonly term: number;
   readonly generation: number;
@@ -86,27 +101,27 @@ export type ProposerPhase = 'electing' | 'leading' | 'established' | 'fenced';
 
 interface Peer {
   readonly nodeId: number;
-  /** The configuration does not have it any more. */
+  /** True if the peer has been removed from the configuration. */
   isGone: boolean;
   state: 'lost' | 'absent' | 'creating' | 'greeted' | 'voting' | 'voted' | 'joining' | 'streaming';
-  /** The highest term it is known to have. */
+  /** The highest term that the peer has reported. */
   term: number;
-  /** As far as it has confirmed, in this connection. */
+  /** The generation and configuration version that the peer has confirmed on this connection. */
   generation: number;
   configurationVersion: number;
   isBlank: boolean;
-  /** Of one that does not have the log. */
+  /** The incarnation that the peer sent when it reported the log missing. */
   incarnation: string;
-  /** The generation that a majority without it has to know before it gets one. */
+  /** The generation that a majority of the other peers must confirm before this peer gets a new log. */
   admittedBy: number;
-  /** The candidate term that it voted for. */
+  /** The last term in which the peer voted for this proposer. */
   votedTerm: number;
   vote: VoteReply | undefined;
-  /** Durable on this acceptor up to the end of a record, as part of this term's log. */
+  /** The end of the last complete record of this term's log that is durable on the peer. */
   ackedLsn: Lsn;
-  /** Durable on this acceptor, up to wherever it got. */
+  /** The end of the peer's durable WAL, which may lie inside a record. */
   writtenLsn: Lsn;
-  /** Where the next append begins. */
+  /** The LSN at which the next append to this peer begins. */
   sendLsn: Lsn;
   sentCommitLsn: Lsn;
 }
@@ -132,15 +147,15 @@ export class ProposerState {
   #donor = -1;
   #commitLsn: Lsn = 0;
   #retrying = false;
-  /** Until an election is won: then the log is in use. */
+  /** Cleared when an election is won, because the log is then in use. */
   #mayCreate: boolean;
   #generation = 0;
-  /** What the votes of this election were asked under. */
+  /** The generation and configuration version under which the votes of this election were requested. */
   #candidateGeneration = 0;
   #candidateVersion = 0;
   #settledVersion = 0;
 
-  /** Its peers are the configuration's nodes, in this order. */
+  /** Peer indexes follow the order of `nodesOf(configuration)`. */
   constructor(configuration: Configuration, origin: LogOrigin) {
     assert(configuration.members.length > 0, 'a log has at least one acceptor');
     this.#origin = origin;
@@ -153,7 +168,7 @@ export class ProposerState {
     return this.#phase;
   }
 
-  /** An independent machine in the same state, for who looks at more than one future. */
+  /** Returns an independent copy of the state machine, for state-space exploration. */
   clone(): ProposerState {
     const copy = new ProposerState(this.#configuration, this.#origin);
     this.#peers.forEach((peer, index) => {
@@ -174,12 +189,12 @@ export class ProposerState {
     return copy;
   }
 
-  /** Waits for `elect`. */
+  /** True while the proposer waits for the shell to call `elect` after a `retry` action. */
   get isRetrying(): boolean {
     return this.#retrying;
   }
 
-  /** Of the election under way, or won. */
+  /** The term of the election that is in progress or was won. */
   get term(): number {
     return this.#candidateTerm;
   }
@@ -196,12 +211,12 @@ export class ProposerState {
     return this.#history;
   }
 
-  /** What a quorum has taken in, records or not; 0 before the election. */
+  /** The LSN up to which a quorum has written WAL, possibly inside a record. 0 before the election. */
   get quorumWrittenLsn(): Lsn {
     return quorumLsn(this.#configuration, (nodeId) => this.#peerOf(nodeId).writtenLsn);
   }
 
-  /** The voter whose log became this term's past; -1 before the election. */
+  /** The index of the voter whose log this term continues, or -1 before the election is won. */
   get donor(): number {
     return this.#donor;
   }
@@ -210,7 +225,7 @@ export class ProposerState {
     return this.#peers[index]!;
   }
 
-  /** Those that are gone keep their index. */
+  /** The number of peer indexes. Removed peers keep their index and are counted. */
   get peerCount(): number {
     return this.#peers.length;
   }
@@ -219,12 +234,12 @@ export class ProposerState {
     return this.#configuration;
   }
 
-  /** Of the configuration that the votes of this election were asked under. */
+  /** The version of the configuration under which the votes of this election were requested. */
   get candidateVersion(): number {
     return this.#candidateVersion;
   }
 
-  /** The last one that this leader has settled; 0 when none. */
+  /** The version of the last configuration that this leader has settled, or 0. */
   get settledVersion(): number {
     return this.#settledVersion;
   }
@@ -233,17 +248,23 @@ export class ProposerState {
     return this.#generation;
   }
 
-  /** Whether those peers, by index, are a quorum of the configuration. */
+  /** Returns true if the peers whose index satisfies `has` form a quorum. */
   isQuorum(has: (index: number) => boolean): boolean {
     return isQuorum(this.#configuration, (nodeId) => has(this.#peers.indexOf(this.#peerOf(nodeId))));
   }
 
-  /** Joins the next set of members with a joint configuration. Who does that gives it an empty log, if it has none. */
+  /**
+   * Returns true if the peer is only in the new set of a joint configuration. If such a peer lacks the log, the code
+   * that changes the membership creates it.
+   */
   isNewcomer(index: number): boolean {
     return !this.#configuration.members.includes(this.#peers[index]!.nodeId);
   }
 
-  /** It follows, and has not confirmed the newest generation or configuration yet: who waits for long for that connects to it anew. */
+  /**
+   * Returns true if the peer is following but has not confirmed the newest generation or configuration. The shell
+   * reconnects if this lasts too long.
+   */
   isUnconfirmed(index: number): boolean {
     const { state, generation, configurationVersion } = this.#peers[index]!;
     return (
@@ -251,7 +272,7 @@ export class ProposerState {
     );
   }
 
-  /** Takes over a configuration if it is newer. */
+  /** Adopts the configuration if it is newer than the current one. */
   configure(configuration: Configuration): ProposerAction[] {
     const actions: ProposerAction[] = [];
     this.#configure(configuration, actions);
@@ -266,7 +287,7 @@ export class ProposerState {
     this.#configure(configuration, actions);
     if (peer.isGone) return actions;
     peer.state = 'greeted';
-    // What a greeting tells may not be durable yet.
+    // The generation and configuration in a greeting may not be durable yet, so they do not count as confirmed.
     peer.generation = 0;
     peer.configurationVersion = 0;
     peer.isBlank = isBlank;
@@ -307,7 +328,10 @@ export class ProposerState {
     return actions;
   }
 
-  /** After `retry`: a new election under a higher term, unless the old one has been decided meanwhile. */
+  /**
+   * Call after a `retry` action. Starts an election with a higher term, unless the previous one has succeeded
+   * meanwhile.
+   */
   elect(): ProposerAction[] {
     const actions: ProposerAction[] = [];
     if (!this.#retrying) return actions;
@@ -351,14 +375,17 @@ export class ProposerState {
     return actions;
   }
 
-  /** The WAL before the LSN has been handed to the peer's connection. */
+  /** Records that the WAL up to `endLsn` has been passed to the peer's connection. */
   sent(index: number, endLsn: Lsn): void {
     const peer = this.#peers[index]!;
     peer.sendLsn = endLsn;
     peer.sentCommitLsn = this.#commitLsn;
   }
 
-  /** A peer that has the WAL that this one needs next, as part of this term's log; none of `without`. */
+  /**
+   * Returns a peer from which to read the WAL that peer `index` needs next. The source has acknowledged that WAL in
+   * this term, and is not in `without`.
+   */
   recoverySource(index: number, without: Pick<ReadonlySet<number>, 'has'> = new Set()): number | undefined {
     const { sendLsn } = this.#peers[index]!;
     let best: number | undefined;
@@ -369,7 +396,7 @@ export class ProposerState {
     return best;
   }
 
-  /** Notes the peer's term. True when that ends what was going on. */
+  /** Records the peer's term. Returns true if the term fences this leader or aborts its election. */
   #noteTerm(peer: Peer, term: number, actions: ProposerAction[]): boolean {
     if (term > peer.term) peer.term = term;
     if (this.#candidateTerm === 0 || term <= this.#candidateTerm) return false;
@@ -388,7 +415,8 @@ export class ProposerState {
     const nodes = nodesOf(configuration);
     this.#peers.forEach((peer, index) => {
       if (peer.isGone || nodes.includes(peer.nodeId)) return;
-      Object.assign(peer, newPeer(peer.nodeId), { isGone: true }); // Shells hold on to the object.
+      // Mutated in place, because shells hold references to the object.
+      Object.assign(peer, newPeer(peer.nodeId), { isGone: true });
       actions.push({ kind: 'removed', peer: index });
     });
     for (const nodeId of nodes) {
@@ -420,7 +448,7 @@ export class ProposerState {
     return isQuorum(this.#configuration, (nodeId) => has(this.#peerOf(nodeId)));
   }
 
-  /** Notes a generation that a peer knows. True when that ends what was going on. */
+  /** Records a generation that a peer has reported. Returns true if the generation aborts the election. */
   #noteGeneration(generation: number, actions: ProposerAction[]): boolean {
     const isNews = generation > this.#generation;
     if (isNews) this.#generation = generation;
@@ -433,7 +461,10 @@ export class ProposerState {
     return true;
   }
 
-  /** Makes the log where it is missing, when nobody of a quorum has written to it and nobody has elsewhere. */
+  /**
+   * Creates the log on peers that lack it, if `mayCreate` is set, a quorum is connected and no connected peer has used
+   * the log.
+   */
   #createFirst(actions: ProposerAction[]): void {
     if (!this.#mayCreate || this.#phase !== 'electing') return;
     const connected = this.#peers.filter((peer) => peer.state !== 'lost');
@@ -448,7 +479,7 @@ export class ProposerState {
     });
   }
 
-  /** The first step of letting a peer in again that has lost its log. */
+  /** Step 1 of readmitting a peer that lost its log: raises the generation on the followers. */
   #admit(peer: Peer, actions: ProposerAction[]): void {
     this.#generation++;
     peer.admittedBy = this.#generation;
@@ -463,7 +494,9 @@ export class ProposerState {
     actions.push({ kind: 'send', peer: index, message });
   }
 
-  /** The second step, when a majority without it knows. */
+  /**
+   * Step 2 of readmitting a peer: recreates its log once a majority of the other peers has confirmed the generation.
+   */
   #createAgain(actions: ProposerAction[]): void {
     this.#peers.forEach((peer, index) => {
       if (peer.state !== 'absent') return;
@@ -489,7 +522,7 @@ export class ProposerState {
     actions.push({ kind: 'retry', reason });
   }
 
-  /** Some acceptor has a term that this one can never lead. */
+  /** Returns true if an acceptor has a term above this proposer's. */
   #isOutrun(): boolean {
     return this.#peers.some((peer) => peer.term > this.#candidateTerm);
   }
@@ -516,10 +549,11 @@ export class ProposerState {
 
   #voted(index: number, peer: Peer, reply: VoteReply, actions: ProposerAction[]): void {
     if (peer.state !== 'voting' || reply.term !== this.#candidateTerm) return;
-    if (this.#isOutrun()) return; // Winning now would only mean to be fenced later; `elect` asks again.
+    if (this.#isOutrun()) return; // A win would only end in being fenced. `elect` requests votes again.
     const isOther =
       this.#generation !== this.#candidateGeneration || this.#configuration.version !== this.#candidateVersion;
-    if (this.#phase === 'electing' && isOther) return; // A vote may be void, or be no part of a quorum.
+    // Votes requested under an older generation or configuration may be void, or form no quorum.
+    if (this.#phase === 'electing' && isOther) return;
     const origin: TermHistory = [{ term: 0, startLsn: this.#origin.startLsn }];
     const known = this.#phase === 'electing' ? origin : this.#history;
     const contradicts = contradiction(reply.history, known);
@@ -569,7 +603,7 @@ export class ProposerState {
     const startLsn = highestCommonPoint(this.#history, vote);
     peer.state = 'joining';
     peer.sendLsn = startLsn;
-    // Less only for a log that was made anew since, by who gives newcomers theirs.
+    // The acknowledged LSNs decrease only if a membership change has recreated the peer's log since they were reported.
     peer.ackedLsn = Math.min(peer.ackedLsn, startLsn);
     peer.writtenLsn = Math.min(peer.writtenLsn, startLsn);
     peer.sentCommitLsn = 0;

@@ -1,26 +1,29 @@
 /**
- * Whose log is whose: comparing logs by their term histories, without looking at entries.
+ * Compares logs by their term histories, without reading their WAL.
  *
- * Two logs that both have an entry (term, startLsn) are equal up to there, since one leader wrote each term's part and every log of that term
- * begins as its leader's does.
+ * Two logs that share an entry (term, startLsn) are identical up to that LSN. This holds because each term has one
+ * leader, and every log of that term is a prefix of that leader's log.
  *
- * A history is *pruned* at an LSN below which all is committed: of the entries that begin below it only the last is kept, and the first of all, whose
- * term 0 then stands for all that were left out. Nothing is ever written in term 0, so where bytes seem to be of that term, they are of terms that were left
- * out, and committed. Only the last log that has the byte at the kept entry's start counts for that byte's quorum: who has another history there
- * has none of what was committed after it, and may be cut to what it knows to be committed, as no quorum needs it for more.
+ * A history is *pruned* at an LSN below which all WAL is committed. Of the entries that begin below that LSN, only the
+ * first and the last are retained. The first entry, term 0, then stands for all omitted terms. No WAL is ever written
+ * in term 0, so bytes that appear to be of term 0 belong to omitted terms and are committed.
+ *
+ * Every log in the quorum for the byte at the retained entry's start has that entry. A log with a different history at
+ * that point has none of the WAL committed after it. Such a log may be truncated to the position that it knows to be
+ * committed, because no quorum depends on it for more.
  */
 import assert from 'node:assert/strict';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import type { TermHistory } from './messages.ts';
 
-/** The entries of a log that ends at `endLsn`. */
+/** Returns the history entries that apply to a log that ends at `endLsn`. */
 export function historyUpTo(history: TermHistory, endLsn: Lsn): TermHistory {
   let count = history.length;
   while (count > 0 && history[count - 1]!.startLsn > endLsn) count--;
   return count === history.length ? history : history.slice(0, count);
 }
 
-/** The term in which the last of a log that ends at `endLsn` was written. */
+/** Returns the term of the last history entry that starts at or before `endLsn`. */
 export function lastLogTerm(history: TermHistory, endLsn: Lsn): number {
   const known = historyUpTo(history, endLsn);
   assert(known.length > 0, 'a history begins at or before the end of its log');
@@ -32,12 +35,15 @@ export interface LogPosition {
   readonly flushLsn: Lsn;
 }
 
-/** Positive when `a` is the more advanced log: by the last log term first, then by length. */
+/** Returns a positive number if `a` is the more advanced log. Compares the last log term first, then the length. */
 export function compareLogs(a: LogPosition, b: LogPosition): number {
   return a.lastLogTerm - b.lastLogTerm || a.flushLsn - b.flushLsn;
 }
 
-/** Whether a log with this history that ends at `flushLsn` has got as far as the position. Where it ends in what was pruned, all that it has is committed. */
+/**
+ * Returns true if a log with this history that ends at `flushLsn` has reached `position`. If the log ends in the pruned
+ * part of its history, all its WAL is committed, and only the LSNs are compared.
+ */
 export function hasReached(history: TermHistory, flushLsn: Lsn, position: LogPosition): boolean {
   const log = { lastLogTerm: lastLogTerm(history, flushLsn), flushLsn };
   const isPruned = (history[1]?.startLsn ?? flushLsn) > history[0]!.startLsn;
@@ -46,8 +52,9 @@ export function hasReached(history: TermHistory, flushLsn: Lsn, position: LogPos
 }
 
 /**
- * Everything acknowledged before these positions were read ends at or below this LSN: it was durable on a quorum, so on some of those that were asked, however the
- * others stand. `voters` are positions of acceptors that vote. Undefined when they are no quorum.
+ * Returns an upper bound on all WAL that was acknowledged before the positions in `voters` were read. Acknowledged WAL
+ * is durable on a quorum, so some of the responding acceptors have it, whatever the state of the others. `voters` must
+ * include only acceptors that may vote. Returns undefined if they are not a quorum.
  */
 export function acknowledgedBound(
   voters: readonly { readonly flushLsn: Lsn }[],
@@ -59,14 +66,20 @@ export function acknowledgedBound(
   return voters.map((position) => position.flushLsn).sort((a, b) => b - a)[quorum - silent - 1];
 }
 
-/** Of a log that is committed up to the LSN. The last entry that begins *before* it has a committed byte, so that every log that has this byte has the entry. */
+/**
+ * Prunes the history of a log that is committed up to `committedLsn`. Retains the last entry that begins strictly
+ * *before* that LSN: this entry covers a committed byte, so every log with that byte has the entry.
+ */
 export function prunedHistory(history: TermHistory, committedLsn: Lsn): TermHistory {
   let kept = history.length - 1;
   while (kept > 0 && history[kept]!.startLsn >= committedLsn) kept--;
   return kept <= 1 ? history : [history[0]!, ...history.slice(kept)];
 }
 
-/** Why the two are not histories of logs of one timeline; undefined when they may be. Each for itself is sound. */
+/**
+ * Returns the reason why two histories cannot belong to the same timeline, or undefined if they can. Each history must
+ * be valid on its own.
+ */
 export function contradiction(a: TermHistory, b: TermHistory): string | undefined {
   for (let [atA, atB] = [0, 0]; atA < a.length && atB < b.length;) {
     const [one, other] = [a[atA]!, b[atB]!];
@@ -78,14 +91,17 @@ export function contradiction(a: TermHistory, b: TermHistory): string | undefine
   return a[0]?.term === b[0]?.term ? undefined : 'the histories do not begin with the same entry';
 }
 
-/** An acceptor's log, as its leader knows it from the vote. */
+/** An acceptor's log, as described by its vote reply. */
 export interface KnownLog {
   readonly history: TermHistory;
   readonly flushLsn: Lsn;
   readonly commitLsn: Lsn;
 }
 
-/** The highest LSN up to which the leader's log and that of an acceptor are known to be the same; the leader's last term has no end. */
+/**
+ * Returns the highest LSN up to which the leader's log and an acceptor's log are known to match. The leader's last term
+ * is treated as unbounded.
+ */
 export function highestCommonPoint(leader: TermHistory, { history, flushLsn, commitLsn }: KnownLog): Lsn {
   const known = historyUpTo(history, flushLsn);
   let [inLeader, inKnown] = [leader.length - 1, known.length - 1];
@@ -99,6 +115,7 @@ export function highestCommonPoint(leader: TermHistory, { history, flushLsn, com
   const endInKnown = known[inKnown + 1]?.startLsn ?? flushLsn;
   const isPruned = inLeader === 0 && (endInLeader > leader[0]!.startLsn || endInKnown > leader[0]!.startLsn);
   if (!isPruned) return Math.min(endInLeader, endInKnown);
-  // The leader has all that is committed.
+  // The logs share only pruned history. The acceptor's committed WAL still matches, because the leader has all
+  // committed WAL.
   return Math.min(Math.max(endInKnown, commitLsn), leader.at(-1)!.startLsn);
 }
