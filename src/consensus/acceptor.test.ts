@@ -71,7 +71,7 @@ function follower(): Acceptor<string> {
   return acceptor;
 }
 
-test('a vote is replied to once its term is durable, and is granted once in a term', () => {
+test('an acceptor grants one vote per term, and replies only once the term is durable', () => {
   const acceptor = acceptorAt(100);
   const asked = acceptor.receive('a', vote(5, 0));
   assert.deepEqual(asked, [{ kind: 'persist', state: { ...blankState(100), term: 5 } }]);
@@ -86,7 +86,7 @@ test('a vote is replied to once its term is durable, and is granted once in a te
   );
 });
 
-test('a vote waits until all that was received is durable', () => {
+test('an acceptor delays its vote until all received WAL is durable', () => {
   const acceptor = follower();
   acceptor.receive('a', append(1, 100, 10));
   acceptor.receive('a', append(1, 110, 10));
@@ -97,7 +97,7 @@ test('a vote waits until all that was received is durable', () => {
   assert(reply?.kind === 'vote-reply' && reply.granted && reply.flushLsn === 120);
 });
 
-test('appends that come during a write make up the next one, with one acknowledgement', () => {
+test('appends that arrive during a write share the next write and one acknowledgement', () => {
   const acceptor = follower();
   assert.deepEqual(kinds(acceptor.receive('a', append(1, 100, 10))), ['write']);
   for (const lsn of [110, 120, 130]) assert.deepEqual(acceptor.receive('a', append(1, lsn, 10)), []);
@@ -116,7 +116,7 @@ test('appends that come during a write make up the next one, with one acknowledg
   ]);
 });
 
-test('appends behind something else that waits for the disk are counted, and make up one write after it', () => {
+test('appends queued behind other I/O count as unwritten bytes and share one write', () => {
   const acceptor = follower();
   assert.deepEqual(kinds(acceptor.receive('a', append(1, 100, 10))), ['write']);
   assert.deepEqual(acceptor.receive('a', renew(1, 1)), []);
@@ -133,7 +133,7 @@ test('appends behind something else that waits for the disk are counted, and mak
   assert.deepEqual(kinds(acceptor.completed()), ['progress', 'append-reply', 'persist']);
 });
 
-test('the commit LSN is saved between two writes: while much WAL comes the disk is never idle', () => {
+test('the commit LSN is persisted between two writes, even under continuous appends', () => {
   const acceptor = follower();
   acceptor.receive('a', append(1, 100, 10, 110));
   assert.deepEqual(acceptor.save(), []);
@@ -146,7 +146,7 @@ test('the commit LSN is saved between two writes: while much WAL comes the disk 
   assert.deepEqual(acceptor.save(), [], 'it has not moved');
 });
 
-test('the flush LSN is the end of a whole record', () => {
+test('the flush LSN advances only to the end of a complete record', () => {
   const acceptor = follower();
   acceptor.receive('a', append(1, 100, 17));
   assert.deepEqual(sent(acceptor.completed()), [
@@ -165,7 +165,7 @@ test('the flush LSN is the end of a whole record', () => {
   assert.equal(acceptor.flushLsn, 120);
 });
 
-test('the commit LSN follows the leader up to what is durable here', () => {
+test("an acceptor's commit LSN follows the leader's, but never passes its flush LSN", () => {
   const acceptor = follower();
   acceptor.receive('a', append(1, 100, 10, 120));
   assert.equal(acceptor.commitLsn, 100);
@@ -179,7 +179,7 @@ test('the commit LSN follows the leader up to what is durable here', () => {
   assert.deepEqual(acceptor.save(), [], 'nothing new to write down');
 });
 
-test('appends are taken from the leader of the log only, and only at the write position', () => {
+test('appends are accepted only from the current leader and at the write position', () => {
   const acceptor = follower();
   for (const message of [append(1, 110, 10), append(1, 90, 10), append(0, 100, 10), append(2, 100, 10)]) {
     assert.deepEqual(kinds(acceptor.receive('x', message)), ['refusal']);
@@ -190,7 +190,7 @@ test('appends are taken from the leader of the log only, and only at the write p
   assert.deepEqual(kinds(acceptor.receive('b', append(2, 100, 10))), ['refusal'], 'the new one is not elected yet');
 });
 
-test('bytes that are no log are refused, and what came before them is not harmed', () => {
+test('an append of invalid WAL is rejected without affecting earlier appends', () => {
   const acceptor = follower();
   acceptor.receive('a', append(1, 100, 10));
   acceptor.receive('a', append(1, 110, 10));
@@ -203,7 +203,7 @@ test('bytes that are no log are refused, and what came before them is not harmed
   assert.deepEqual(kinds(acceptor.receive('a', elected(1, 120, acceptor.history))), ['append-reply']);
 });
 
-test('a divergent tail is cut before the history that leaves it out is persisted', () => {
+test('a divergent tail is truncated before the new term history is persisted', () => {
   const history = [...START, { term: 1, startLsn: 100 }];
   const acceptor = acceptorAt(200, { term: 3, history, commitLsn: 120 });
   const newer = [...history, { term: 2, startLsn: 150 }, { term: 3, startLsn: 160 }];
@@ -228,7 +228,7 @@ test('a divergent tail is cut before the history that leaves it out is persisted
   assert.equal(acceptor.leaderTerm, 3);
 });
 
-test('a leader that is wrong about the common point, or would cut committed WAL, is refused', () => {
+test('a leader is rejected if its start LSN is wrong or would truncate committed WAL', () => {
   const history = [...START, { term: 1, startLsn: 100 }];
   const acceptor = acceptorAt(200, { term: 3, history, commitLsn: 160 });
   assert.deepEqual(kinds(acceptor.receive('a', elected(3, 200, [...history, { term: 3, startLsn: 180 }]))), [
@@ -243,7 +243,7 @@ test('a leader that is wrong about the common point, or would cut committed WAL,
   assert.equal(acceptor.flushLsn, 200);
 });
 
-test('an election under a term it has not heard of makes the term durable first', () => {
+test('an elected message with an unknown term makes the acceptor persist the term first', () => {
   const acceptor = acceptorAt(100);
   const [persist] = acceptor.receive('a', elected(7, 100, [...START, { term: 7, startLsn: 100 }]));
   assert.deepEqual(persist, { kind: 'persist', state: { ...blankState(100), term: 7 } });
@@ -251,7 +251,7 @@ test('an election under a term it has not heard of makes the term durable first'
   assert.deepEqual(kinds(acceptor.completed()), ['append-reply']);
 });
 
-test('who knows of a newer generation gives no vote to a candidate that does not', () => {
+test('an acceptor denies its vote to a candidate with an older generation', () => {
   const acceptor = follower();
   assert.deepEqual(kinds(acceptor.receive('a', renew(1, 3))), ['persist']);
   assert.deepEqual(kinds(acceptor.completed()), ['append-reply']);
@@ -264,7 +264,7 @@ test('who knows of a newer generation gives no vote to a candidate that does not
   assert(late?.kind === 'refusal', 'only the leader whose log it is renews');
 });
 
-test('a log given anew votes only when it has come to where the lost one may have been', () => {
+test('an acceptor with a replacement log votes only once the log reaches votesFrom', () => {
   const acceptor = acceptorAt(100, { term: 4, generation: 1, votesFrom: { lastLogTerm: 4, flushLsn: 120 } });
   assert(!acceptor.isVoter && !acceptor.isBlank);
   acceptor.receive('a', vote(5, 1));
@@ -277,7 +277,7 @@ test('a log given anew votes only when it has come to where the lost one may hav
   assert(acceptor.isVoter, 'the same term and as long');
 });
 
-test('a newer configuration is taken over and durable before the vote is given; under an older one there is none', () => {
+test('an acceptor persists a newer configuration before voting, and rejects an older one', () => {
   const acceptor = acceptorAt(100);
   const configuration = { version: 3, members: [1, 2, 3] };
   const [persist] = acceptor.receive('a', vote(1, 0, configuration));
@@ -289,7 +289,7 @@ test('a newer configuration is taken over and durable before the vote is given; 
   assert.equal(acceptor.term, 1);
 });
 
-test('who is no member gives no vote and follows nobody', () => {
+test('an acceptor outside the configuration neither votes nor follows a leader', () => {
   const acceptor = acceptorAt(100);
   acceptor.receive('a', vote(1, 0, { version: 2, members: [2, 3, 4] }));
   const [reply] = sent(acceptor.completed());
@@ -298,7 +298,7 @@ test('who is no member gives no vote and follows nobody', () => {
   assert(refusal?.kind === 'refusal', 'removed is removed');
 });
 
-test('a leader tells those that follow it of a newer configuration, and it is confirmed once it is durable', () => {
+test("a follower confirms its leader's new configuration only after persisting it", () => {
   const acceptor = follower();
   const configuration = { version: 1, members: [1], newMembers: [1, 2, 3] };
   assert.deepEqual(kinds(acceptor.receive('a', renew(1, 0, configuration))), ['persist']);

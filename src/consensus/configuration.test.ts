@@ -33,7 +33,7 @@ test('a quorum of a joint configuration is a majority of both sets', () => {
   );
 });
 
-test('quorums of configurations that follow each other meet', () => {
+test('the quorums of consecutive configurations intersect', () => {
   fc.assert(
     fc.property(sets, sets, fc.boolean(), fc.infiniteStream(fc.boolean()), (before, after, isDone, coin) => {
       const from: Configuration = { version: 1, members: before };
@@ -53,7 +53,7 @@ test('quorums of configurations that follow each other meet', () => {
   );
 });
 
-test('what a quorum has is the highest LSN for which a quorum is there', () => {
+test('quorumLsn returns the highest LSN that a quorum has reached', () => {
   fc.assert(
     fc.property(sets, fc.option(sets, { nil: undefined }), fc.array(fc.nat(5), { minLength: 8 }), (a, b, lsns) => {
       const configuration = { version: 1, members: a, ...(b === undefined ? {} : { newMembers: b }) };
@@ -64,7 +64,7 @@ test('what a quorum has is the highest LSN for which a quorum is there', () => {
   );
 });
 
-test('without a configuration everybody takes part', () => {
+test('every node is a member of configuration version 0', () => {
   assert(isMember({ version: 0, members: [] }, 9));
   assert(!isMember({ version: 1, members: [1, 2] }, 9));
 });

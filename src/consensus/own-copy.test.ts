@@ -8,15 +8,15 @@ const history = [
   { term: 5, startLsn: 300 },
 ];
 
-test('the leader whose copy it is brings it over, and one of a later term once it has claimed it', () => {
+test("the leader of the mark's term brings over the copy; a later leader claims it first", () => {
   assert.equal(nextStep(5, { term: 5, startLsn: 300, history }), 'bring');
   assert.equal(nextStep(3, { term: 5, startLsn: 300, history }), 'claim');
 });
 
-test('a copy is of no use when the log has WAL of a later term', () => {
+test("the leader's own WAL copy is discarded if the log has WAL of a later term", () => {
   assert.equal(nextStep(3, { term: 6, startLsn: 400, history: [...history, { term: 6, startLsn: 400 }] }), 'forget');
 });
 
-test('who was followed by another leaves the copy alone', () => {
+test("a leader with a term below the mark's leaves the own WAL copy untouched", () => {
   assert.equal(nextStep(6, { term: 5, startLsn: 300, history }), 'leave');
 });

@@ -38,7 +38,7 @@ function kinds(actions: readonly ProposerAction[]): string[] {
   return actions.map((action) => (action.kind === 'send' ? `${action.message.kind} to ${action.peer}` : action.kind));
 }
 
-test('the term is above all that a quorum knows, and the log is that of the most advanced voter', () => {
+test("a candidate picks a term above the quorum's and adopts the most advanced voter's log", () => {
   const proposer = new ProposerState(THREE, ORIGIN);
   assert.deepEqual(proposer.greeted(0, at(4)), []);
   assert.deepEqual(kinds(proposer.greeted(2, at(7))), ['vote to 0', 'vote to 2']);
@@ -75,7 +75,7 @@ test('nothing is committed before a quorum has the log up to the start of the te
   assert.deepEqual(proposer.receive(1, ack(1, 250)), [{ kind: 'committed', lsn: 250 }]);
 });
 
-test('a leader is fenced by a higher term; a candidate tries again under one still higher', () => {
+test('a higher term fences a leader, but makes a candidate retry with a still higher term', () => {
   const candidate = new ProposerState(THREE, ORIGIN);
   candidate.greeted(0, at(0));
   candidate.greeted(1, at(0));
@@ -101,7 +101,7 @@ test('a vote that may have gone to another proposer is not counted', () => {
   assert.equal(proposer.phase, 'electing');
 });
 
-test('when the only voter with the newest log is gone before a quorum has it, there is a new election', () => {
+test('a leader calls a new election if it loses its donor before a quorum has caught up', () => {
   const proposer = leader();
   proposer.receive(1, ack(1, 150));
   assert.deepEqual(kinds(proposer.lost(0)), ['retry']);
@@ -110,7 +110,7 @@ test('when the only voter with the newest log is gone before a quorum has it, th
   assert.equal(proposer.term, 2);
 });
 
-test('a peer that comes back is brought on from where the logs part', () => {
+test('a reconnected peer is caught up from the LSN at which its log diverges', () => {
   const proposer = leader();
   proposer.receive(0, ack(1, 200));
   proposer.receive(1, ack(1, 200));
@@ -124,7 +124,7 @@ test('a peer that comes back is brought on from where the logs part', () => {
   assert.equal(proposer.recoverySource(2, new Set([0, 1])), undefined);
 });
 
-test('logs are compared by their histories', () => {
+test('term histories determine which log is more advanced and where two logs diverge', () => {
   const history = [...START, { term: 2, startLsn: 150 }, { term: 5, startLsn: 300 }];
   assert.deepEqual(historyUpTo(history, 299), history.slice(0, 2));
   assert.equal(lastLogTerm(history, 300), 5);
@@ -139,7 +139,7 @@ test('logs are compared by their histories', () => {
   assert.equal(highestCommonPoint(history, log([...START, { term: 3, startLsn: 100 }], 500)), 100);
 });
 
-test('a pruned history tells the same of every log that has what was committed, and cuts others to what they know to be committed', () => {
+test('a pruned history matches up-to-date logs, and truncates stale ones to their commit LSN', () => {
   const terms = [100, 100, 150, 200, 200, 300, 350].map((startLsn, term) => ({ term, startLsn }));
   // The log is committed up to 300. Term 4 wrote the last committed bytes, and no WAL of term 5 is committed.
   const pruned = prunedHistory(terms, 300);
@@ -163,7 +163,7 @@ test('a pruned history tells the same of every log that has what was committed, 
   assert.equal(highestCommonPoint(terms.slice(0, 2).concat({ term: 9, startLsn: 170 }), log(pruned, 180, 160)), 170);
 });
 
-test('a log that ends where its history is pruned has got as far as all that is committed before', () => {
+test('hasReached compares only LSNs when a log ends in the pruned part of its history', () => {
   const pruned = [...START, { term: 4, startLsn: 200 }, { term: 5, startLsn: 300 }];
   assert(hasReached(pruned, 150, { lastLogTerm: 2, flushLsn: 150 }));
   assert(!hasReached(pruned, 150, { lastLogTerm: 2, flushLsn: 151 }));
@@ -180,7 +180,7 @@ function log(history: TermHistory, flushLsn: number, commitLsn = 100): KnownLog 
   return { history, flushLsn, commitLsn };
 }
 
-test('a lost log is given anew when a majority without it knows the new generation', () => {
+test('a lost log is recreated once a majority of the other acceptors has the new generation', () => {
   const proposer = leader();
   proposer.receive(0, ack(1, 200));
   proposer.receive(1, ack(1, 200));
@@ -193,7 +193,7 @@ test('a lost log is given anew when a majority without it knows the new generati
   assert.deepEqual(actions, [{ kind: 'create', peer: 2, incarnation: 'aa', state }]);
 });
 
-test('a log is made where it is missing only when it is known to be unused and nobody of a quorum has used it', () => {
+test('a candidate creates missing logs only if mayCreate is set and a quorum is unused', () => {
   const origin = { startLsn: 100, mayCreate: true };
   const fresh = new ProposerState(THREE, origin);
   assert.deepEqual(fresh.absent(0, 'aa'), []);
@@ -222,7 +222,7 @@ function leaderOf1(): ProposerState {
   return proposer;
 }
 
-test('a leader takes a joint configuration over, and commits by a majority of both sets', () => {
+test('a leader adopts a joint configuration and commits with majorities of both sets', () => {
   const proposer = leaderOf1();
   assert.deepEqual(kinds(proposer.configure(TO_4)), ['added', 'renew to 0', 'renew to 1']);
   assert.deepEqual(proposer.configure(FROM_1), [], 'an older one is nothing');
@@ -241,7 +241,7 @@ test('a leader takes a joint configuration over, and commits by a majority of bo
   assert.equal(proposer.phase, 'established');
 });
 
-test('a candidate that hears of a newer configuration begins anew under it, and needs votes of both sets', () => {
+test('a candidate that learns of a newer configuration restarts its election under it', () => {
   const proposer = new ProposerState(FROM_1, ORIGIN);
   proposer.greeted(0, { ...at(0), configuration: FROM_1 });
   proposer.greeted(1, { ...at(0), configuration: FROM_1 });
@@ -258,7 +258,7 @@ test('a candidate that hears of a newer configuration begins anew under it, and 
   ]);
 });
 
-test('what was acknowledged is bounded by reading positions, the closer the more answer', () => {
+test('acknowledgedBound gets tighter as more acceptors report their flush LSN', () => {
   const at3 = [300, 200, 100].map((flushLsn) => ({ flushLsn }));
   assert.equal(acknowledgedBound(at3, 3), 200, 'what is past 200 is on one of three');
   assert.equal(acknowledgedBound(at3.slice(0, 2), 3), 300, 'the third may have 300 too');
