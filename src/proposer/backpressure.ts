@@ -1,10 +1,12 @@
 /**
- * How much a branch is slowed whose WAL comes faster than storage takes it in: the more storage lags, the less WAL per second is taken from Postgres, and
- * commits with it; gently at first, and nothing at all any more at the limit, so that no disk is filled.
+ * Backpressure for a branch that produces WAL faster than storage processes it. The larger the lag, the lower the rate
+ * at which the proposer accepts WAL from Postgres, which slows commits. The rate reaches zero at the hard limit, so
+ * that no disk fills up. Between the soft and the hard limit:
  *
- *   rate = RATE_MAX × (1 − x)² with x = (lag − soft) / (hard − soft), between the two
+ *   rate = RATE_MAX × (1 − x)², where x = (lag − soft) / (hard − soft)
  *
- * Two lags count: what is not in pages yet, and what is not in the object store yet, with its pages: so much the safekeepers keep.
+ * Two lags count: WAL that the pageserver has not ingested, and WAL that the safekeepers must retain because it, or its
+ * layers, are not in the object store yet.
  */
 import { BACKPRESSURE_LIMITS, type BackpressureLimits, type LagLimits } from '../api/settings/backpressure-limits.ts';
 import type { PageserverFeedback } from '../api/safekeeper-protocol.ts';
@@ -12,9 +14,9 @@ import type { Lsn } from '../postgres/lsn.ts';
 
 const MB = 1024 * 1024;
 
-/** Bytes of WAL per second at the soft limit: more than storage takes in anyway. */
+/** The allowed rate at the soft limit, in WAL bytes per second. It is higher than storage can ingest. */
 export const RATE_MAX = 200 * MB;
-/** How long WAL is held back at once; then it is looked at anew. */
+/** The longest single delay of WAL. The lag is checked again after each delay. */
 export const DELAY_MS_MAX = 1_000;
 
 export interface Lag {
@@ -29,12 +31,12 @@ export function lagOf(
   return { ingestBytes: Math.max(0, endLsn - ingestedLsn), keepBytes: Math.max(0, endLsn - remoteLsn) };
 }
 
-/** WAL bytes per second; Infinity when nothing is slowed, 0 when nothing may come. */
+/** Returns the allowed rate in WAL bytes per second: Infinity if unthrottled, and 0 if no WAL may be accepted. */
 export function allowedRate(lag: Lag, limits: BackpressureLimits = BACKPRESSURE_LIMITS): number {
   return Math.min(rateFor(lag.ingestBytes, limits.ingest), rateFor(lag.keepBytes, limits.keep));
 }
 
-/** For how long no more WAL is to be taken after these bytes. */
+/** Returns how long to pause reading WAL after `walBytes` were accepted at `rate`. */
 export function delayMs(walBytes: number, rate: number): number {
   if (rate === Infinity) return 0;
   return Math.min(DELAY_MS_MAX, rate === 0 ? DELAY_MS_MAX : (1_000 * walBytes) / rate);

@@ -16,7 +16,7 @@ test('as many are eager as make a quorum, others for other timelines', () => {
 test('one that owes an answer for several pauses in a row gives its place away, and has it no more when it is back', () => {
   const peers = new EagerPeers(3, 0);
   for (let pause = 0; pause < 3; pause++) peers.choose((index) => index !== 0);
-  peers.choose(() => true); // It was only slow.
+  peers.choose(() => true); // Peer 0 responds again, which resets its count of late pauses.
   for (let pause = 0; pause < 3; pause++) peers.choose((index) => index !== 0);
   assert.deepEqual(eagerOf(peers, 3), [0, 1]);
   peers.choose((index) => index !== 0);

@@ -1,24 +1,31 @@
 /**
- * Which safekeepers get small appends at once: as many as make a quorum. A commit needs no more, and an append costs each safekeeper a message, a write
- * and an answer whatever its size; so the others get the same WAL a few times a second only, in larger appends (proposer.ts).
+ * Chooses the *eager* safekeepers: the quorum that gets small appends immediately. A commit needs only a quorum, and
+ * every append costs a safekeeper a message, a write and a response, whatever its size. The other safekeepers therefore
+ * get the same WAL less often, in larger appends (proposer.ts).
  *
- * A commit that an eager one holds up waits until the next pause of a few milliseconds ends, when the others get what it needs. One that has been silent for
- * several pauses gives its place to one that waits, so a safekeeper that hangs holds up a few commits only.
+ * If an eager safekeeper delays a commit, the other safekeepers get the WAL when the proposer's next pause (a timer of
+ * a few milliseconds) ends. An eager safekeeper that is late for several pauses is replaced, so a hung safekeeper
+ * delays only a few commits.
  *
- * This chooses only when WAL is sent. What is committed is decided by consensus/proposer.ts from what was acknowledged, by whomever.
+ * This class affects only when WAL is sent. consensus/proposer.ts decides what is committed, from the acknowledgements
+ * of all safekeepers.
  */
 
-/** A flush that takes long now and then is no reason to change. */
+/**
+ * Consecutive late pauses after which an eager peer is replaced. An occasional slow flush must not cause a replacement.
+ */
 const LATE_PAUSES_MAX = 4;
 
 export class EagerPeers {
   /** Peers in the order of preference. */
   #order: readonly number[];
   readonly #quorum: number;
-  /** By peer, at how many pauses in a row it owed an answer. */
+  /** For each peer, the number of consecutive pauses at which it had a response outstanding. */
   readonly #latePauses: number[];
 
-  /** `first` is any number; it decides who is preferred to begin with, so that the timelines of a machine spread their load. */
+  /**
+   * `first` can be any number. It selects the initially preferred peers, so that different timelines spread their load.
+   */
   constructor(peerCount: number, first: number) {
     this.#order = Array.from({ length: peerCount }, (_, index) => (first + index) % peerCount);
     this.#quorum = Math.floor(peerCount / 2) + 1;
@@ -29,13 +36,15 @@ export class EagerPeers {
     return this.#order.indexOf(index) < this.#quorum;
   }
 
-  /** To be called when a pause ends; `isPrompt` tells whether a peer has answered all that it was sent before the pause. */
+  /**
+   * Call at the end of each pause. `isPrompt` reports whether a peer has acknowledged everything sent before the pause.
+   */
   choose(isPrompt: (index: number) => boolean): void {
     const late = this.#order.filter((index) => {
       this.#latePauses[index] = isPrompt(index) ? 0 : this.#latePauses[index]! + 1;
       return this.#latePauses[index]! >= LATE_PAUSES_MAX;
     });
-    // Who is eager stays so as long as it answers.
+    // Only late peers move to the back, so an eager peer stays eager while it responds.
     if (late.length > 0) this.#order = [...this.#order.filter((index) => !late.includes(index)), ...late];
   }
 }

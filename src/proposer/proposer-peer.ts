@@ -1,9 +1,10 @@
 /**
- * A proposer's dealings with one safekeeper: connecting for ever, the election's messages, WAL from memory, and recovery from another safekeeper's
- * disk when memory does not reach back far enough.
+ * The proposer's connection to one safekeeper. It reconnects indefinitely, carries the election messages, and sends WAL
+ * from memory. If the safekeeper needs WAL that is no longer in memory, it is recovered from another safekeeper's disk.
  *
- * What comes from a disk is checked on the way, and only whole records with the right CRC are passed on, so that silent damage there does not become what a
- * quorum has. Who has damaged WAL is told of in the log, and the others are asked first.
+ * WAL read from a disk is verified in transit. Only complete records with a correct CRC are forwarded, so silent
+ * corruption on one disk cannot spread to a quorum. A safekeeper with corrupt WAL is logged, and other sources are
+ * tried first.
  */
 import type { Logger } from '../base/log.ts';
 import { errorTable, StrataError, toStrataError } from '../base/errors.ts';
@@ -37,41 +38,52 @@ import { toPgVersion } from '../postgres/version.ts';
 import { WholeRecords } from '../postgres/wal/whole-records.ts';
 import type { WalBuffer } from './wal-buffer.ts';
 
-/** Small appends that are not acknowledged yet. More of them would only be more messages and more writes; what comes meanwhile makes up a larger one. */
+/**
+ * The most small appends that may be unacknowledged. More would only add messages and writes; WAL that arrives
+ * meanwhile is batched.
+ */
 const MAX_SMALL_APPENDS = 1;
 const SMALL_APPEND_BYTES = 64 * 1024;
-/** Bytes that wait in this process for the socket. */
+/** The most bytes that may be buffered in this process for the socket. */
 const MAX_QUEUED_BYTES = 1024 * 1024;
 const RECONNECT_MIN_MS = 20;
 const RECONNECT_MAX_MS = 1_000;
 const RECOVERY_RETRY_MS = 100;
-/** After which who had damaged WAL, or was silent, may be asked for it again: it may have been healed, or the damage was on the way only. */
+/**
+ * How long a recovery source that was corrupt or silent is avoided. It may be repaired by then, or the corruption may
+ * have happened in transit.
+ */
 const SOURCE_RETRY_MS = 10_000;
 const NEWCOMER_RETRY_MS = 50;
-/** When a majority has lost the log nobody can give it, but it may be rebuilt, which is heard of by a new greeting only. */
+/**
+ * The interval for reconnecting to a safekeeper that lacks the log. If a majority has lost the log, no leader can
+ * restore it. It may be rebuilt, however, which the proposer learns only from a new greeting.
+ */
 const ABSENT_RETRY_MS = 2_000;
 const NO_BYTES = Buffer.alloc(0);
 
 export interface ProposerPeerOptions {
   readonly index: number;
-  /** Undefined while only other safekeepers have reported this member, and the directory has not. */
+  /**
+   * Returns undefined if the member is known only from other safekeepers, and is not in the safekeeper directory yet.
+   */
   readonly findAddress: () => SafekeeperAddress | undefined;
   readonly token: Token;
   readonly timeline: TimelineIdentity;
   readonly yieldsToLeader: boolean;
-  /** After which who is silent is given up: a safekeeper that owes an answer, or one that another recovers from. */
+  /** The timeout for a safekeeper that has a response outstanding or is the source of a recovery. */
   readonly stallMs: number;
   readonly state: ProposerState;
   readonly buffer: () => WalBuffer;
-  /** A small append may go to it now; otherwise only by `catchUp`. */
+  /** Returns true if a small append may be sent to this peer now. Otherwise the append waits for `catchUp`. */
   readonly mayBegin: () => boolean;
   readonly perform: (actions: readonly ProposerAction[]) => void;
-  /** Of a peer that is connected. */
+  /** Returns the address of a connected peer. */
   readonly addressOf: (peer: number) => SafekeeperAddress;
   readonly onAcknowledged: () => void;
-  /** How far the pageserver has got. */
+  /** Called with the pageserver's ingest and upload progress. */
   readonly onFeedback: (feedback: PageserverFeedback) => void;
-  /** The safekeeper said something that trying again will not change. */
+  /** Called when the safekeeper returns an error that a retry cannot fix. */
   readonly onRefused: () => void;
   readonly log: Logger | undefined;
 }
@@ -84,17 +96,17 @@ export class ProposerPeer {
   #reconnectTimer: NodeJS.Timeout | undefined;
   #reconnectDelayMs = RECONNECT_MIN_MS;
   #recovery: AbortController | undefined;
-  /** Those that did not give this one the WAL that it needs, as their disk is damaged or they are silent, and when that was seen. */
+  /** Recovery sources that failed to supply WAL because they were corrupt or silent, with the time of each failure. */
   readonly #failedSources = new Map<number, number>();
-  /** Of the recovery under way: whom it reads from, and since when nothing has come from there. */
+  /** The source of the running recovery, and the time since which it has sent nothing. */
   #source = -1;
   #sourceSilentSinceMs = Infinity;
   #waitingForDrain = false;
-  /** Ends of the appends that are not acknowledged. */
+  /** The end LSNs of the unacknowledged appends. */
   #unacknowledged: Lsn[] = [];
   #roomWaiter: (() => void) | undefined;
   #heardAtMs = 0;
-  /** What had been sent when the last pause ended. */
+  /** The LSN up to which WAL had been sent when the last pause ended. */
   #sentLsn: Lsn = 0;
   #wasUnconfirmed = false;
   #lastError: StrataError | undefined;
@@ -103,11 +115,11 @@ export class ProposerPeer {
   constructor(options: ProposerPeerOptions) {
     this.index = options.index;
     this.#options = options;
-    // After the constructor of the proposer, whose callbacks are used.
+    // Connect only after the proposer's constructor has finished, because connecting uses its callbacks.
     queueMicrotask(() => this.#connect());
   }
 
-  /** Defined from the first connection on. */
+  /** The safekeeper's address. Undefined until the first connection attempt. */
   get address(): SafekeeperAddress | undefined {
     return this.#address;
   }
@@ -116,7 +128,7 @@ export class ProposerPeer {
     return this.#address === undefined ? 'without an address' : `${this.#address.host}:${this.#address.port}`;
   }
 
-  /** Why the last connection ended. */
+  /** The error that ended the last connection. */
   get lastError(): StrataError | undefined {
     return this.#lastError;
   }
@@ -136,7 +148,7 @@ export class ProposerPeer {
     this.#connection?.write(encodeProposerMessage(message));
   }
 
-  /** Gives an empty log to the safekeeper, which said in this incarnation that it has none. */
+  /** Creates an empty log on a safekeeper that reported the log missing in the given incarnation. */
   create(incarnation: string, state: AcceptorState): void {
     const connection = this.#connection;
     const give = (given: AcceptorState): void => {
@@ -154,8 +166,9 @@ export class ProposerPeer {
   }
 
   /**
-   * The same log, but beginning where the disk of another safekeeper does: what is before is in the object store, and its pages too, or is not kept any more.
-   * It is committed and the leader's, so a log that had it would have this history there.
+   * Returns `state`, changed so that the new log starts where another safekeeper's disk starts. Earlier WAL and its
+   * layers are in the object store, or are no longer retained. That WAL is committed and part of the leader's log, so
+   * the leader's term history applies to it.
    */
   async #resumed(state: AcceptorState): Promise<AcceptorState> {
     const { state: proposer, index, addressOf, token, timeline } = this.#options;
@@ -183,7 +196,10 @@ export class ProposerPeer {
     this.#connection?.close();
   }
 
-  /** Sends what may be sent now: what belongs to a round that begins, what was held back, or, as nothing will follow, all the rest. */
+  /**
+   * Sends the WAL that may be sent now. `what` selects the WAL of a starting round, the WAL that was held back, or,
+   * when closing, all remaining WAL.
+   */
   pump(what: 'round' | 'held-back' | 'rest' = 'round'): void {
     const { state, index, mayBegin } = this.#options;
     const buffer = this.#options.buffer();
@@ -202,13 +218,16 @@ export class ProposerPeer {
     }
   }
 
-  /** It has answered all that it had been sent when the last pause ended. */
+  /** True if the peer has acknowledged all WAL that had been sent when the last pause ended. */
   get isPrompt(): boolean {
     const peer = this.#options.state.peer(this.index);
     return peer.state === 'streaming' && this.#recovery === undefined && peer.writtenLsn >= this.#sentLsn;
   }
 
-  /** A pause is over: sends what was held back, if it may, and when no WAL came the commit LSN. True when it may have to be told of a commit LSN after another one. */
+  /**
+   * Called when a pause ends. Sends held-back WAL if `maySend`, and the commit LSN if no new WAL has arrived. Returns
+   * true if the peer is still behind, so that another pause is needed.
+   */
   catchUp(maySend: boolean, isQuiet: boolean): boolean {
     this.pump(maySend ? 'held-back' : 'round');
     const { state, index } = this.#options;
@@ -220,14 +239,14 @@ export class ProposerPeer {
     return peer.state === 'streaming' && (isBehind || peer.sentCommitLsn < state.commitLsn);
   }
 
-  /** An append without WAL, if the safekeeper does not know the commit LSN yet. */
+  /** Sends an empty append if the safekeeper does not have the latest commit LSN yet. */
   tellCommit(): void {
     const { state, index } = this.#options;
     const peer = state.peer(index);
     if (peer.state === 'streaming' && peer.sentCommitLsn < state.commitLsn) this.#append(peer.sendLsn, NO_BYTES);
   }
 
-  /** Called now and then: breaks a connection whose safekeeper owes an answer for too long. */
+  /** Called periodically. Reconnects if the safekeeper has had a response outstanding for too long. */
   checkStall(): void {
     const { state, index, stallMs } = this.#options;
     this.#forgetFailures();
@@ -331,7 +350,7 @@ export class ProposerPeer {
       perform(state.absent(index, greeting.incarnation));
       const { timelineId } = this.#options.timeline;
       if (state.peer(index).state !== 'absent') return;
-      const isNewcomer = state.isNewcomer(index); // It is about to be given one, by who changes the members.
+      const isNewcomer = state.isNewcomer(index); // The membership change will create a newcomer's log.
       if (isNewcomer || state.phase !== 'electing') {
         const connection = this.#connection;
         setTimeout(
@@ -393,7 +412,10 @@ export class ProposerPeer {
     return true;
   }
 
-  /** Reads what memory does not have from the disk of a safekeeper that has it, until memory goes on. */
+  /**
+   * Starts copying the WAL that is no longer in memory from another safekeeper's disk, until the peer reaches the
+   * buffer.
+   */
   #startRecovery(): void {
     const recovery = new AbortController();
     this.#recovery = recovery;
@@ -402,7 +424,7 @@ export class ProposerPeer {
     this.#recover(source, recovery.signal)
       .catch((error: unknown) => {
         const { code, message } = toStrataError(error);
-        // It cannot read its disk there.
+        // These errors mean that the source cannot read the requested WAL from its disk.
         const isUnreadable = code === 'internal' || code === 'history-gone';
         if (source !== undefined && isUnreadable && !recovery.signal.aborted) this.#foundDamage(source, message);
         this.#options.log?.info({ safekeeper: this.#name, err: error }, 'recovery must restart');
@@ -420,7 +442,7 @@ export class ProposerPeer {
     const peer = state.peer(index);
     if (source === undefined) throw new StrataError('unavailable', 'no safekeeper with the WAL is connected');
     const { tenantId, timelineId } = timeline;
-    // The end of a record, from which on whole ones can be checked; what is needed begins in a later one perhaps.
+    // Start at a record boundary, so that complete records can be verified. The needed WAL may begin later.
     const fromLsn = peer.ackedLsn;
     const whole = new WholeRecords(fromLsn, toPgVersion(timeline.pgVersion));
     let { sendLsn } = peer;
@@ -439,14 +461,15 @@ export class ProposerPeer {
         lsn += bytes.length;
         if (needed.length === 0) continue;
         while (!this.#hasRoom() && !signal.aborted) {
-          this.#sourceSilentSinceMs = Infinity; // It is not read from now.
+          // The source is not being read during this wait, so it does not count as silent.
+          this.#sourceSilentSinceMs = Infinity;
           await new Promise<void>((resolve) => {
             this.#roomWaiter = resolve;
           });
           this.#roomWaiter = undefined;
           this.#sourceSilentSinceMs = performance.now();
         }
-        // After another election of this proposer the log of that term may be another.
+        // WAL read in one term is invalid after a new election, which may have chosen a different log.
         if (signal.aborted || state.term !== term || peer.state !== 'streaming' || peer.sendLsn !== sendLsn) return;
         this.#append(sendLsn, needed);
         ({ sendLsn } = peer);

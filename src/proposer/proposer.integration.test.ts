@@ -1,4 +1,4 @@
-/** Proposers against real safekeepers, in this process, over real sockets and disks. */
+/** Tests proposers against real in-process safekeepers, with real sockets and disks. */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
@@ -85,13 +85,13 @@ class Cluster {
     this.#safekeepers[index] = undefined;
   }
 
-  /** Its disk is lost. */
+  /** Stops a safekeeper and deletes its data, to simulate a lost disk. */
   async wipeOne(index: number): Promise<void> {
     await this.stopOne(index);
     await rm(join(this.#root, `safekeeper-${index}`), { recursive: true });
   }
 
-  /** Behind the back of the safekeeper. */
+  /** Corrupts one byte of a safekeeper's WAL directly on disk. */
   async flipByte(index: number, lsn: number): Promise<void> {
     const { tenantId, timelineId } = this.timeline;
     const directory = join(this.#root, `safekeeper-${index}`, tenantId, timelineId);
@@ -103,7 +103,7 @@ class Cluster {
     await file.close();
   }
 
-  /** Behind the back of the safekeeper. */
+  /** Deletes one of a safekeeper's WAL segments directly on disk. */
   async removeSegment(index: number, lsn: number): Promise<void> {
     const { tenantId, timelineId } = this.timeline;
     await rm(segmentPath(join(this.#root, `safekeeper-${index}`, tenantId, timelineId), lsn));
@@ -139,7 +139,7 @@ class Cluster {
       const { tenantId, timelineId } = this.timeline;
       const status = await client.status(tenantId, timelineId).catch((error: StrataError) => {
         if (error.code !== 'not-found') throw error;
-        return { flushLsn: 0, commitLsn: 0 }; // It is about to get the timeline.
+        return { flushLsn: 0, commitLsn: 0 }; // The safekeeper has not created the timeline yet.
       });
       const { flushLsn, commitLsn } = status;
       if (flushLsn === lsn && commitLsn === lsn) break;
@@ -159,7 +159,7 @@ class Cluster {
     return (await this.status(index)).flushLsn;
   }
 
-  /** Resolves when the safekeeper has so much. */
+  /** Resolves when the safekeeper has flushed WAL up to `lsn`. */
   async flushes(index: number, lsn: number): Promise<void> {
     while ((await this.flushLsn(index)) < lsn) await sleep(5);
   }
@@ -176,7 +176,10 @@ class Cluster {
   }
 }
 
-/** A way to a safekeeper on which nothing passes any more, and nobody is told, once so much has come back on one connection since `arm` was called. */
+/**
+ * A TCP relay to a safekeeper. After `arm`, it silently stops forwarding once one connection has returned `bytes`
+ * bytes.
+ */
 async function hangAfter(
   context: TestContext,
   port: number,
@@ -210,7 +213,7 @@ async function hangAfter(
   return { host: '127.0.0.1', port: (server.address() as AddressInfo).port, hangs, arm: () => (isArmed = true) };
 }
 
-/** A relay to a safekeeper. Between `hold` and `release`, it keeps back what clients send. */
+/** A relay to a safekeeper. Between `hold` and `release`, it buffers the data that clients send. */
 async function gateTo(context: TestContext, { host, port }: SafekeeperAddress) {
   let held: (() => void)[] | undefined;
   const sockets: Socket[] = [];
@@ -242,7 +245,7 @@ test('what is appended is committed and is then on all safekeepers, the commit L
   const proposer = await cluster.elect();
   assert.equal(proposer.startLsn, MID_SEGMENT_LSN);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 30_000, 5, 1_000_000, 77]);
-  // In pieces that end anywhere.
+  // Append in chunks that ignore record boundaries.
   for (let at = 0; at < wal.bytes.length; at += 9_999) {
     proposer.append(MID_SEGMENT_LSN + at, wal.bytes.subarray(at, at + 9_999));
   }
@@ -263,7 +266,8 @@ test('a proposer that is closed has sent everything to all safekeepers, to those
   let at = MID_SEGMENT_LSN;
   for (let round = 0; round < 10; round++) {
     const proposer = await cluster.elect();
-    await proposer.waitEqual(AbortSignal.timeout(20_000)); // All are connected, also on a busy machine.
+    // Wait until all safekeepers are connected, which can be slow under load.
+    await proposer.waitEqual(AbortSignal.timeout(20_000));
     for (const endLsn of wal.ends.slice(4 * round, 4 * round + 4)) {
       proposer.append(at, wal.bytes.subarray(at - MID_SEGMENT_LSN, endLsn - MID_SEGMENT_LSN));
       at = endLsn;
@@ -398,9 +402,9 @@ test('who hangs while another one recovers from it holds up nothing: what it has
   await append(wal.ends[10]!);
   await cluster.stopOne(0);
   for (let record = 11; record < 300; record++) await append(wal.ends[record]!);
-  // Of both that have it, that with the lower index is asked, as a rule.
+  // Of two sources that have the WAL, recovery normally picks the lower index.
   for (const index of [1, 2]) await cluster.reaches(index, wal.ends[299]!);
-  hanging.arm(); // One of them may have been brought on from the other before.
+  hanging.arm(); // Arm only now, because safekeepers 1 and 2 may have recovered from each other.
   await cluster.startOne(0);
   await Promise.race([hanging.hangs, cluster.flushes(0, wal.ends[299]!)]);
   await append(wal.endLsn);
@@ -441,7 +445,7 @@ test('what no safekeeper would take for WAL is told at once, and not sent: all b
   const proposer = await cluster.elect();
   const { bytes, ends } = makeWal(MID_SEGMENT_LSN, [100, 200]);
   const [firstEnd] = ends as [number];
-  bytes.writeUInt32LE(0x40000000, firstEnd - MID_SEGMENT_LSN); // longer than Postgres itself can read
+  bytes.writeUInt32LE(0x40000000, firstEnd - MID_SEGMENT_LSN); // Longer than any record that Postgres can read.
   proposer.append(MID_SEGMENT_LSN, bytes.subarray(0, firstEnd - MID_SEGMENT_LSN));
   const unfit = once(proposer, 'unfit');
   proposer.append(firstEnd, bytes.subarray(firstEnd - MID_SEGMENT_LSN));
@@ -483,7 +487,7 @@ test('a proposer commits after its second election has dropped the WAL that it w
   await first.close();
   for (const index of [1, 2]) await cluster.startOne(index);
 
-  // Safekeepers 0 and 1 elect it, but its copy of the uncommitted WAL does not reach 1.
+  // Safekeepers 0 and 1 elect the proposer, but its copy of the uncommitted WAL does not reach safekeeper 1.
   for (const index of [0, 2]) gates[index]!.hold();
   const holdCopy = (_: unknown, message: string) => message.startsWith('recovering') && gates[1]!.hold();
   const electing = cluster.elect({
@@ -492,7 +496,7 @@ test('a proposer commits after its second election has dropped the WAL that it w
     signal: AbortSignal.timeout(30_000),
   });
   while (!gates[1]!.isHolding()) await sleep(5);
-  // Safekeepers 1 and 2 elect a rival, which does not have that WAL.
+  // Safekeepers 1 and 2 elect a rival proposer, whose log lacks the uncommitted WAL.
   await cluster.elect({ safekeepers: cluster.addresses.with(0, gates[0]!.address) });
   gates[1]!.release();
 
@@ -549,7 +553,7 @@ test('a safekeeper that has lost its disk is given everything again, and counts 
   await first.waitCommitted(wal.endLsn);
   await first.close();
 
-  // With one disk lost, nobody can know without both others what it had acknowledged.
+  // After a disk is lost, both other safekeepers are needed to tell which WAL was committed.
   await cluster.wipeOne(0);
   await cluster.startOne(0);
   await cluster.stopOne(1);
@@ -592,7 +596,7 @@ test('a leader whose quorum has lost its disks hears of the log that is rebuilt 
     await cluster.wipeOne(index);
     await cluster.startOne(index);
   }
-  await sleep(1_500); // It has been told by both that they do not have it.
+  await sleep(1_500); // Let both safekeepers report the log as missing.
   const { history } = await cluster.status(2);
   const state = { ...blankState(MID_SEGMENT_LSN), term: 1_000, commitLsn: wal.endLsn, history };
   const { endLsn } = wal;
@@ -645,7 +649,7 @@ test('of many leaders the history of a log keeps the last ones, and who was away
   await FileSystemStore.open(objectStore);
   const offload = { quietMs: 20, turnMs: 20, lookMs: 10 };
   const cluster = await Cluster.start(context, 3, { objectStore, offload });
-  // After the cluster's own: the safekeepers write there until they are closed.
+  // Registered after the cluster's cleanup, because the safekeepers write to the store until they are closed.
   context.after(() => rm(objectStore, { recursive: true }));
   const wal = makeWal(MID_SEGMENT_LSN, Array<number>(50).fill(3_000));
   for (const [wake, endLsn] of wal.ends.slice(0, 12).entries()) {
@@ -674,7 +678,7 @@ test('of many leaders the history of a log keeps the last ones, and who was away
   await last.waitCommitted(wal.endLsn);
   await cluster.reaches(2, wal.endLsn);
   assert((await cluster.walOf(2, wal.endLsn)).equals(wal.bytes));
-  // One may still have a leader that another has forgotten.
+  // One safekeeper may still have a history entry that another has pruned.
   const [told, known] = [(await cluster.status(2)).history, (await cluster.status(0)).history];
   const sharedCount = Math.min(told.length, known.length) - 1;
   assert.equal(told.at(-1)?.term, (await cluster.status(0)).term);

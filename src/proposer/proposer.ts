@@ -1,10 +1,11 @@
 /**
- * The proposer: brings a timeline's WAL to a quorum of safekeepers. One per running primary; the rules are in consensus/proposer.ts, this
- * is its network and its memory.
+ * The proposer replicates a timeline's WAL to a quorum of safekeepers. There is one per running primary. The protocol
+ * rules are in consensus/proposer.ts; this file adds networking and buffering.
  *
- * WAL that is not committed stays in memory, up to a bound; beyond it `append` asks the caller to wait, who then stops reading from Postgres. A
- * bounded tail of committed WAL stays too, for safekeepers that are a little behind. One that is further behind, or comes back, is brought
- * on from another safekeeper's disk while the others go on.
+ * Uncommitted WAL stays in memory, up to a limit. Beyond the limit, `append` tells the caller to wait, and the caller
+ * stops reading from Postgres. A bounded tail of committed WAL is also retained, for safekeepers that lag slightly. A
+ * safekeeper that lags further, or returns after an outage, is caught up from another safekeeper's disk while commits
+ * continue.
  */
 import assert from 'node:assert/strict';
 import { EventEmitter } from 'node:events';
@@ -26,54 +27,68 @@ import { ProposerPeer } from './proposer-peer.ts';
 import { WalBuffer } from './wal-buffer.ts';
 
 export interface ProposerOptions {
-  /** A directory is followed as it changes; addresses alone are taken as a set that never does. */
+  /** A `SafekeeperDirectory` is watched for membership changes. A plain list of addresses is a fixed set. */
   readonly safekeepers: SafekeeperDirectory | readonly SafekeeperAddress[];
-  /** Scope `platform`, or `timeline` for this timeline. */
+  /** A token with scope `control`, or with scope `timeline-write` for this timeline. */
   readonly token: Token;
   readonly timeline: TimelineIdentity;
-  /** Aborting ends the election; a proposer that is elected goes on. */
+  /** Cancels the election. Has no effect once the proposer is elected. */
   readonly signal?: AbortSignal;
   readonly log?: Logger;
-  /** WAL that is not committed yet, in memory; beyond it `append` asks the caller to wait. */
+  /** The limit on buffered WAL that a quorum has not written yet. Beyond it, `append` tells the caller to wait. */
   readonly maxPendingBytes?: number;
-  /** Committed WAL that stays in memory for safekeepers that are behind. */
+  /** How much committed WAL to retain in memory for lagging safekeepers. */
   readonly retainedBytes?: number;
   /**
-   * True only when it is known from elsewhere that nothing was ever committed to this timeline: its log is then made where it is missing. A log that
-   * is missing otherwise was lost, and is given anew once it is certain that nothing is lost with it.
+   * Set only if the caller knows from another source that nothing was ever committed to this timeline. The log is then
+   * created on safekeepers that lack it. Otherwise a missing log counts as lost, and is recreated only once that is
+   * certain to lose no commit.
    */
   readonly mayCreate: boolean;
-  /** When storage lags; those of api/settings/backpressure-limits.ts when absent. */
+  /** The storage lag limits for throttling WAL. The defaults are in api/settings/backpressure-limits.ts. */
   readonly backpressure?: BackpressureLimits;
-  /** Rejects with `conflict`, and raises no term, when so many safekeepers have a leader connected that no quorum is free. */
+  /**
+   * If set, the election fails with `conflict` and raises no term unless a quorum of safekeepers has no leader
+   * connected.
+   */
   readonly yieldsToLeader?: boolean;
-  /** How long a safekeeper may be silent while it is waited for. */
+  /** How long a safekeeper may take to respond before the proposer reconnects. */
   readonly stallMs?: number;
 }
 
 export interface ProposerEvents {
   /** A quorum has made everything before the LSN durable. */
   commit: [lsn: Lsn];
-  /** A quorum has taken in everything before the LSN, which may lie within a record. */
+  /** A quorum has written all WAL before the LSN, which may lie inside a record. */
   taken: [lsn: Lsn];
-  /** Another proposer leads under a higher term: nothing will ever be committed by this one again. Its Postgres must be killed. */
+  /**
+   * Another proposer leads with a higher term, so this proposer will never commit again. Its Postgres must be killed.
+   */
   fenced: [term: number];
-  /** What was appended last is no WAL that a safekeeper takes, and was not sent: nothing will ever be committed after it. Its Postgres must be killed. */
+  /**
+   * The last append was invalid WAL and was not sent. No later WAL will ever be committed, so Postgres must be killed.
+   */
   unfit: [reason: string];
-  /** After `append` returned false: there is room again. */
+  /** The buffer has room again, after `append` returned false. */
   drain: [];
 }
 
 const MAX_PENDING_BYTES = 32 * 1024 * 1024;
 const RETAINED_BYTES = 8 * 1024 * 1024;
-/** How often it is looked whether a round of appends is late; and how long a new commit LSN is held back when no WAL follows that would carry it. */
+/**
+ * The length of a pause: the interval for checking whether a round of appends is late. It is also how long a new commit
+ * LSN waits for WAL that could carry it.
+ */
 const PAUSE_MS = 5;
-/** A round that takes so long is not waited for at the end of a pause. */
+/** If a round has taken this long when a pause ends, held-back WAL is sent without waiting for the round. */
 const LATE_ROUND_MS = 2;
-/** How long WAL is held back from safekeepers that are not needed for a quorum, as long as more comes. */
+/** How long WAL is held back from non-eager safekeepers while more WAL keeps arriving. */
 const HOLD_BACK_MS = 20;
 const RETRY_MIN_MS = 20;
-/** Doubled with each election that fails: of several candidates one gets the time to bring the others' logs on. */
+/**
+ * The range of the random retry delay. It doubles with each failed election, so that one of several candidates gets
+ * enough time to catch up a quorum.
+ */
 const RETRY_SPREAD_MS = 180;
 const MAX_RETRY_DOUBLINGS = 5;
 const STALL_MS = 10_000;
@@ -82,8 +97,9 @@ const EQUAL_CHECK_MS = 20;
 const TAKEN_CHECK_MS = 2;
 
 /**
- * Wins an election, among those of `safekeepers` that answer. When it resolves, everything before `startLsn` is committed on a quorum and is all
- * that there is of the log. Connects anew for ever; rejects by the signal, or when a quorum refuses for good (deleted, not allowed).
+ * Wins an election among the reachable safekeepers. When this resolves, the log ends at `startLsn` and is committed up
+ * to there. Reconnects indefinitely. Rejects if the signal aborts, or if a quorum fails permanently (timeline deleted,
+ * access denied).
  */
 export async function electProposer(options: ProposerOptions): Promise<Proposer> {
   const proposer = new Proposer(options);
@@ -91,7 +107,7 @@ export async function electProposer(options: ProposerOptions): Promise<Proposer>
   return proposer;
 }
 
-/** A signal for `electProposer`. */
+/** Returns a timeout signal to pass to `electProposer`. */
 export function electionLimit(limitMs: number): AbortSignal {
   const outcome = 'it was cancelled; check with "strata status" that a majority of them is running';
   return timeLimitSignal({ step: 'the election among the safekeepers', limitMs, outcome });
@@ -103,7 +119,7 @@ interface Waiter {
   reject(error: Error): void;
 }
 
-/** A leader. */
+/** The leader of one timeline's WAL. Create it with `electProposer`. */
 export class Proposer extends EventEmitter<ProposerEvents> {
   readonly #options: ProposerOptions;
   readonly #maxPendingBytes: number;
@@ -111,11 +127,11 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   readonly #state: ProposerState;
   readonly #safekeepers: SafekeeperDirectory;
   readonly #stopWatching: () => void;
-  /** By their index in the state machine, those that are gone too. */
+  /** The peers by their index in the state machine, including removed peers. */
   readonly #peers: ProposerPeer[];
-  /** Indexes of those that are not gone. */
+  /** The indexes of the peers that have not been removed. */
   #active: readonly number[] = [];
-  /** Of those, by their place among them. */
+  /** The eager subset of `#active`. It identifies peers by their position in `#active`. */
   #eager: EagerPeers;
   readonly #waiters = new Set<Waiter>();
   readonly #stallTimer: NodeJS.Timeout;
@@ -128,11 +144,11 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   #pumpScheduled = false;
   #isBeginning = false;
   #roundBeganAtMs = 0;
-  /** What a quorum has to take in before the next round. */
+  /** The LSN that a quorum must write before the next round of appends can begin. */
   #roundEndLsn: Lsn = 0;
-  /** When the last of what was held back was sent. */
+  /** The time at which held-back WAL was last sent. */
   #heldBackAtMs = 0;
-  /** endLsn when the last pause ended. */
+  /** The value of `endLsn` when the last pause ended. */
   #pauseEndLsn: Lsn = 0;
   #full = false;
   #feedback: { readonly ingestedLsn: Lsn; readonly remoteLsn: Lsn } | undefined;
@@ -185,7 +201,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     return this.#state.startLsn;
   }
 
-  /** The log's terms, this one's last. */
+  /** The term history of the log. The last entry is this proposer's term. */
   get history(): TermHistory {
     return this.#state.history;
   }
@@ -194,12 +210,12 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     return this.#state.commitLsn;
   }
 
-  /** End of what was appended: the next append begins here. */
+  /** The end of the appended WAL, where the next append must begin. */
   get endLsn(): Lsn {
     return this.#buffer.endLsn;
   }
 
-  /** WAL bytes per second that storage can be given; Infinity as a rule (backpressure.ts). */
+  /** The WAL rate that backpressure allows, in bytes per second. Normally Infinity (backpressure.ts). */
   get allowedRate(): number {
     const feedback = this.#feedback;
     if (feedback === undefined) return Infinity;
@@ -210,7 +226,10 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     return this.#state.phase === 'fenced';
   }
 
-  /** Copies the bytes, which begin at endLsn. False: wait for 'drain' before appending more (nothing is refused or lost). */
+  /**
+   * Copies `bytes`, which must begin at `endLsn`, into the buffer. Returns false if the caller should wait for 'drain'
+   * before appending more. The bytes are accepted either way.
+   */
   append(lsn: Lsn, bytes: Buffer): boolean {
     assert(
       lsn === this.#buffer.endLsn,
@@ -226,12 +245,15 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     }
     this.#buffer.append(bytes);
     this.#schedulePump();
-    // Not what is committed counts, but what is taken in: one record can be larger than the bound.
+    // The limit counts unwritten WAL rather than uncommitted WAL, because a single record can exceed the limit.
     this.#full = this.#pendingBytes() >= this.#maxPendingBytes;
     return !this.#full;
   }
 
-  /** Resolves when everything before `lsn` is committed; rejects when the proposer is fenced or closed, or the signal aborts. */
+  /**
+   * Resolves when all WAL before `lsn` is committed. Rejects if the proposer is fenced or closed, or if the signal
+   * aborts.
+   */
   async waitCommitted(lsn: Lsn, signal?: AbortSignal): Promise<void> {
     if (this.#state.phase === 'established' && this.commitLsn >= lsn) return;
     signal?.throwIfAborted();
@@ -256,7 +278,10 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     });
   }
 
-  /** Resolves when a quorum has taken in everything before `lsn`, which may lie within a record: all whole records before it are committed then. */
+  /**
+   * Resolves when a quorum has written all WAL before `lsn`, which may lie inside a record. All complete records before
+   * `lsn` are then committed.
+   */
   async waitTaken(lsn: Lsn, signal: AbortSignal): Promise<void> {
     while (this.#state.quorumWrittenLsn < lsn) {
       if (this.fenced) throw this.#fencedError();
@@ -265,7 +290,10 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     }
   }
 
-  /** Resolves when every safekeeper has all that is committed now; rejects by the signal. Without new WAL only: recovery of an idle log. */
+  /**
+   * Resolves when every safekeeper has all WAL that was committed at the time of the call. Rejects if the signal
+   * aborts. Intended for repairing an idle timeline, which gets no new WAL.
+   */
   async waitEqual(signal: AbortSignal): Promise<void> {
     const { commitLsn } = this;
     while (this.#active.some((index) => this.#state.peer(index).ackedLsn < commitLsn)) {
@@ -274,7 +302,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     }
   }
 
-  /** Tells the safekeepers the last commit LSN and disconnects. WAL that is not committed is forgotten. */
+  /** Sends the final commit LSN to the safekeepers and disconnects. Uncommitted WAL is dropped from memory. */
   close(): Promise<void> {
     this.#closing ??= this.#close();
     return this.#closing;
@@ -311,7 +339,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
           this.#peers[action.peer]!.reconnect(action.reason);
           break;
         case 'stream':
-          this.#pump(); // Another one may have waited for this one's WAL.
+          this.#pump(); // Pump all peers, because another peer may have been waiting for this one as a recovery source.
           break;
         case 'leading': {
           const startLsn = formatLsn(action.startLsn);
@@ -367,7 +395,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
       onAcknowledged: () => this.#acknowledged(),
       onFeedback: (told) => {
         const { ingestedLsn, remoteLsn } = this.#feedback ?? told;
-        // Each safekeeper tells what it heard last; the newest is the highest.
+        // Each safekeeper relays the last feedback that it received. The highest LSNs are the newest.
         this.#feedback = {
           ingestedLsn: Math.max(told.ingestedLsn, ingestedLsn),
           remoteLsn: Math.max(told.remoteLsn, remoteLsn),
@@ -384,17 +412,20 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     return new EagerPeers(this.#active.length, Number.parseInt(this.#options.timeline.timelineId.slice(-4), 16));
   }
 
-  /** All of them while the members change. */
+  /** During a membership change, all peers are eager. */
   #isEager(index: number): boolean {
     return this.#state.configuration.newMembers !== undefined || this.#eager.has(this.#active.indexOf(index));
   }
 
-  /** In a round, also when it began while this one was still busy with the last, of which others had made a quorum. */
+  /**
+   * An eager peer may get a small append when a round begins. It may also join the current round late, if it was still
+   * busy with the previous round when other peers completed that round's quorum.
+   */
   #mayBegin(index: number): boolean {
     return this.#isEager(index) && (this.#isBeginning || this.#state.peer(index).sendLsn < this.#roundEndLsn);
   }
 
-  /** Once for all that has come from Postgres and from safekeepers by now. */
+  /** Schedules one pump for all input that arrives from Postgres and the safekeepers in this event loop iteration. */
   #schedulePump(): void {
     if (this.#pumpScheduled) return;
     this.#pumpScheduled = true;
@@ -405,8 +436,9 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   }
 
   /**
-   * Small appends go to the eager safekeepers in rounds: the next one begins when a quorum has the last. A commit needs them all anyway, and one that was
-   * ahead would only make more messages, writes and commits of the same WAL.
+   * Sends WAL to the peers. Small appends go to the eager safekeepers in rounds: the next round begins when a quorum
+   * has written the previous one. A commit needs the whole quorum, so letting one safekeeper run ahead would only split
+   * the same WAL into more messages and writes.
    */
   #pump(): void {
     this.#isBeginning = !this.#isRoundUnderWay;
@@ -430,7 +462,10 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     }, PAUSE_MS);
   }
 
-  /** Who is not eager gets what came since, when it is time, when nothing more comes, or when a commit needs it. */
+  /**
+   * Sends held-back WAL to the non-eager peers if `HOLD_BACK_MS` has passed, no new WAL has arrived, or a round is
+   * late.
+   */
   #pauseOver(): void {
     const nowMs = performance.now();
     const isLate = this.#isRoundUnderWay && nowMs - this.#roundBeganAtMs >= LATE_ROUND_MS;
@@ -458,14 +493,14 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     const keptLsn = Math.max(ackedByAll, lsn - (this.#options.retainedBytes ?? RETAINED_BYTES));
     this.#buffer.trim(Math.min(lsn, keptLsn), ackedByAll);
     this.#startPause();
-    this.#schedulePump(); // One that recovers may find a source now.
+    this.#schedulePump(); // A peer that needs recovery may now have a source.
   }
 
   #pendingBytes(): number {
     return this.#buffer.endLsn - this.#state.quorumWrittenLsn;
   }
 
-  /** A safekeeper has taken WAL in. */
+  /** Called when a safekeeper has acknowledged WAL. */
   #acknowledged(): void {
     this.#schedulePump();
     this.emit('taken', this.#state.quorumWrittenLsn);
@@ -487,7 +522,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     return new StrataError('conflict', `another proposer leads timeline ${this.#options.timeline.timelineId}`);
   }
 
-  /** Trying again cannot help when so many refuse for good that no quorum is left. */
+  /** Fails the election if so many safekeepers have returned permanent errors that no quorum remains. */
   #checkRefusals(): void {
     const refused = this.#peers.find((peer) => peer.isRefused);
     if (this.#settleElection === undefined || refused === undefined) return;

@@ -1,16 +1,21 @@
 /**
- * A window of WAL in memory: bytes are copied in at the end, sent from anywhere, and let go of at the start.
+ * A sliding window of WAL in memory. Bytes are appended at the end, sent from any position, and trimmed at the start.
  *
- * Copied, because Postgres sends a few hundred bytes at a time and keeping those would keep the 64 KiB that each was received in. New blocks all the time, while
- * much WAL comes, would make a third of this process' work that of collecting them; so blocks are used anew.
+ * Appends are copied: Postgres sends a few hundred bytes at a time, and retaining those slices would pin each 64 KiB
+ * receive buffer. Blocks are reused, because under heavy WAL traffic, garbage-collecting them would take a third of
+ * this process's CPU time.
  *
- * Sockets send from these blocks, later. So a block is never written again where it was filled, and used anew only once every safekeeper that is a member has
- * acknowledged all of it, though it is let go of before. No other bytes can leave then in the name of those that were there:
- *   - What a connection was given and is acknowledged on it has left this process. (Acknowledged may also be what came over an earlier connection, while this one
- *     still has it to send. Then the safekeeper writes behind it already, and takes appends only where it writes.)
- *   - A connection is destroyed as it is lost, or as its safekeeper ceases to be a member: what it had queued is never sent.
- *   - Another election has a buffer of its own, and after `close` or the loss of the lead nothing is appended any more.
- * What is acknowledged belongs to one term, and nobody cuts that within its term: a log that begins anew has a new connection.
+ * Sockets send from these blocks asynchronously. The filled part of a block is therefore never overwritten, and a
+ * trimmed block is reused only once every member safekeeper has acknowledged all of it. A socket then cannot send new
+ * bytes in place of the old ones:
+ * - Bytes that were acknowledged on the connection that sent them have left this process. (The acknowledgement may
+ *   instead be for bytes from an earlier connection, while the current one still has them queued. The safekeeper's
+ *   write position is then already past them, and it rejects appends at any other position.)
+ * - A connection is destroyed when it is lost or its safekeeper is removed, so its queued data is never sent.
+ * - Each election has its own buffer, and nothing is appended after `close` or after the proposer is fenced.
+ *
+ * An acknowledgement belongs to one term, and acknowledged WAL is never truncated within that term. A recreated log
+ * always uses a new connection.
  */
 import assert from 'node:assert/strict';
 import type { Lsn } from '../postgres/lsn.ts';
@@ -19,9 +24,9 @@ const BLOCK_BYTES = 256 * 1024;
 const MAX_SPARE_BLOCKS = 16;
 
 export class WalBuffer {
-  /** All of BLOCK_BYTES; the first begins at #baseLsn. */
+  /** Each block has `BLOCK_BYTES` bytes. The first block begins at `#baseLsn`. */
   #blocks: Buffer[] = [];
-  /** To be used anew. */
+  /** Trimmed blocks that are available for reuse. */
   readonly #spare: Buffer[] = [];
   #baseLsn: Lsn;
   #startLsn: Lsn;
@@ -33,7 +38,7 @@ export class WalBuffer {
     this.#endLsn = startLsn;
   }
 
-  /** The first byte that is here. */
+  /** The LSN of the first buffered byte. */
   get startLsn(): Lsn {
     return this.#startLsn;
   }
@@ -54,7 +59,10 @@ export class WalBuffer {
     }
   }
 
-  /** A view of what follows `lsn`, as much as lies in one block and at least one byte. `lsn` is in [startLsn, endLsn). */
+  /**
+   * Returns a view of the WAL from `lsn` to the end of its block or of the buffer. `lsn` must be in [startLsn, endLsn),
+   * so the view is never empty.
+   */
   view(lsn: Lsn): Buffer {
     assert(lsn >= this.#startLsn && lsn < this.#endLsn, 'the WAL asked for is in the buffer');
     const offset = lsn - this.#baseLsn;
@@ -63,7 +71,10 @@ export class WalBuffer {
     return this.#blocks[Math.floor(offset / BLOCK_BYTES)]!.subarray(inBlock, inBlock + length);
   }
 
-  /** Lets go of everything before `lsn`; of what is before `unusedLsn` no view is used any more. */
+  /**
+   * Drops all WAL before `lsn`. The caller guarantees that no view of WAL before `unusedLsn` is in use, so those blocks
+   * can be reused.
+   */
   trim(lsn: Lsn, unusedLsn: Lsn): void {
     if (lsn <= this.#startLsn) return;
     assert(lsn <= this.#endLsn, 'only WAL that is here can be let go of');
