@@ -5,7 +5,7 @@ import { allowedRate, DELAY_MS_MAX, delayMs, lagOf } from './backpressure.ts';
 
 const MB = 1024 * 1024;
 
-test('nothing is slowed up to the soft limit; then the rate falls without a jump, down to nothing at the hard limit', () => {
+test('the WAL rate is unlimited below the soft limit and falls smoothly to 0 at the hard one', () => {
   const { softBytes, hardBytes } = BACKPRESSURE_LIMITS.ingest;
   const rate = (ingestBytes: number): number => allowedRate({ ingestBytes, keepBytes: 0 });
   assert.equal(rate(0), Infinity);
@@ -20,7 +20,7 @@ test('nothing is slowed up to the soft limit; then the rate falls without a jump
   assert.equal(rate(2 * hardBytes), 0);
 });
 
-test('the limit of what safekeepers keep is chosen, and slowing begins at the same share of it', () => {
+test('the soft limit on safekeeper WAL scales with the configured hard limit', () => {
   const limits = backpressureLimits(1024 * MB);
   const rate = (keepBytes: number): number => allowedRate({ ingestBytes: 0, keepBytes }, limits);
   assert.deepEqual(
@@ -31,7 +31,7 @@ test('the limit of what safekeepers keep is chosen, and slowing begins at the sa
   assert.deepEqual(limits.ingest, BACKPRESSURE_LIMITS.ingest);
 });
 
-test('the worse of the two lags counts, and what is unknown or ahead does not slow', () => {
+test('the worse of ingest lag and upload lag sets the rate, and a negative lag counts as 0', () => {
   const { ingest, keep } = BACKPRESSURE_LIMITS;
   const half = { ingestBytes: (ingest.softBytes + ingest.hardBytes) / 2, keepBytes: 0 };
   assert.equal(allowedRate({ ...half, keepBytes: keep.hardBytes }), 0);
@@ -39,7 +39,7 @@ test('the worse of the two lags counts, and what is unknown or ahead does not sl
   assert.deepEqual(lagOf(100, { ingestedLsn: 150, remoteLsn: 40 }), { ingestBytes: 0, keepBytes: 60 });
 });
 
-test('a delay is what the bytes take at the rate, and never so long that a change of the lag goes unseen', () => {
+test('the delay is the byte count divided by the rate, capped at DELAY_MS_MAX', () => {
   assert.equal(delayMs(1_000, Infinity), 0);
   assert.equal(delayMs(1_000, 10_000), 100);
   assert.equal(delayMs(1, 0), DELAY_MS_MAX);

@@ -240,7 +240,7 @@ async function gateTo(context: TestContext, { host, port }: SafekeeperAddress) {
   };
 }
 
-test('what is appended is committed and is then on all safekeepers, the commit LSN too', async (context) => {
+test('appended WAL is committed, and all safekeepers get the WAL and the commit LSN', async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect();
   assert.equal(proposer.startLsn, MID_SEGMENT_LSN);
@@ -257,7 +257,7 @@ test('what is appended is committed and is then on all safekeepers, the commit L
   }
 });
 
-test('a proposer that is closed has sent everything to all safekeepers, to those that get it late too', async (context) => {
+test('closing a proposer sends all WAL to every safekeeper, including non-eager ones', async (context) => {
   const cluster = await Cluster.start(context);
   const wal = makeWal(
     MID_SEGMENT_LSN,
@@ -279,7 +279,7 @@ test('a proposer that is closed has sent everything to all safekeepers, to those
   }
 });
 
-test('only whole records are committed, and a new leader starts after the last of them', async (context) => {
+test('only complete records are committed, and a new leader starts after the last one', async (context) => {
   const cluster = await Cluster.start(context);
   const first = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200, 20_000]);
@@ -313,7 +313,7 @@ test('a proposer is fenced at once when another one is elected, even if it is id
   await assert.rejects(first.waitCommitted(wal.endLsn), { code: 'conflict' });
 });
 
-test('one of three may be away; it catches up from another one while commits go on', async (context) => {
+test('a restarted safekeeper catches up from another one while commits continue', async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect({ retainedBytes: 10_000 });
   const wal = makeWal(MID_SEGMENT_LSN, Array<number>(400).fill(5_000));
@@ -333,7 +333,7 @@ test('one of three may be away; it catches up from another one while commits go 
 });
 
 for (const where of ['in what is read before it is sent', 'in a large record, of which a part is there']) {
-  test(`a flipped byte on one disk, ${where}: another one is asked, and alone it makes no quorum with who has no whole log`, async (context) => {
+  test(`recovery does not copy a flipped byte ${where}`, async (context) => {
     const cluster = await Cluster.start(context);
     const proposer = await cluster.elect({ retainedBytes: 10_000 });
     const wal = makeWal(MID_SEGMENT_LSN, [
@@ -370,7 +370,7 @@ for (const where of ['in what is read before it is sent', 'in a large record, of
   });
 }
 
-test('a segment that is gone from one disk: another one is asked', async (context) => {
+test('recovery tries another safekeeper if the source has lost a segment', async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect({ retainedBytes: 10_000 });
   const wal = makeWal(MID_SEGMENT_LSN, Array<number>(400).fill(50_000));
@@ -389,7 +389,7 @@ test('a segment that is gone from one disk: another one is asked', async (contex
   assert((await cluster.walOf(2, wal.endLsn)).equals(wal.bytes));
 });
 
-test('who hangs while another one recovers from it holds up nothing: what it has not told is asked of the others', async (context) => {
+test('recovery switches to another safekeeper if its source hangs', async (context) => {
   const cluster = await Cluster.start(context);
   const hanging = await hangAfter(context, cluster.addresses[1]!.port, 200_000);
   const safekeepers = cluster.addresses.with(1, hanging);
@@ -411,7 +411,7 @@ test('who hangs while another one recovers from it holds up nothing: what it has
   assert((await cluster.walOf(0, wal.endLsn)).equals(wal.bytes));
 });
 
-test('two of three away: appending is held back, and nothing is lost when one returns', async (context) => {
+test('without a quorum, append applies backpressure and loses no WAL', async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect({ maxPendingBytes: 200_000 });
   await cluster.stopOne(0);
@@ -430,7 +430,7 @@ test('two of three away: appending is held back, and nothing is lost when one re
   assert((await cluster.walOf(0, wal.endLsn)).equals(wal.bytes));
 });
 
-test('one record larger than the bound on what is pending gets through', async (context) => {
+test('a single record larger than maxPendingBytes is committed', async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect({ maxPendingBytes: 100_000 });
   const wal = makeWal(MID_SEGMENT_LSN, [3_000_000]);
@@ -440,7 +440,7 @@ test('one record larger than the bound on what is pending gets through', async (
   await proposer.waitCommitted(wal.endLsn);
 });
 
-test('what no safekeeper would take for WAL is told at once, and not sent: all before it is committed', async (context) => {
+test("invalid WAL emits 'unfit' and is not sent, and earlier WAL is committed", async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect();
   const { bytes, ends } = makeWal(MID_SEGMENT_LSN, [100, 200]);
@@ -454,7 +454,7 @@ test('what no safekeeper would take for WAL is told at once, and not sent: all b
   assert.equal(proposer.endLsn, firstEnd);
 });
 
-test('an election brings the log that only one safekeeper has to a quorum', async (context) => {
+test('an election replicates WAL that only one safekeeper has to a quorum', async (context) => {
   const cluster = await Cluster.start(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200_000]);
   const first = await cluster.elect();
@@ -506,7 +506,7 @@ test('a proposer commits after its second election has dropped the WAL that it w
   await proposer.waitCommitted(wal.ends[0]!, AbortSignal.timeout(8_000));
 });
 
-test('one safekeeper alone is a quorum of one', async (context) => {
+test('a proposer commits with a single safekeeper', async (context) => {
   const cluster = await Cluster.start(context, 1);
   const wal = makeWal(MID_SEGMENT_LSN, [100]);
   const proposer = await cluster.elect();
@@ -514,7 +514,7 @@ test('one safekeeper alone is a quorum of one', async (context) => {
   await proposer.waitCommitted(wal.endLsn);
 });
 
-test('an election ends with the reason when it cannot be won', async (context) => {
+test('an election that cannot be won fails with the reason', async (context) => {
   const cluster = await Cluster.start(context);
   const { tenantId, timelineId } = cluster.timeline;
   await assert.rejects(cluster.elect({ token: 'forged' }), { code: 'unauthorized' });
@@ -535,7 +535,7 @@ test('an election ends with the reason when it cannot be won', async (context) =
   );
 });
 
-test('two proposers at once: one of them leads in the end', async (context) => {
+test('at most one of two concurrent proposers remains the leader', async (context) => {
   const cluster = await Cluster.start(context);
   const [a, b] = await Promise.all([cluster.elect(), cluster.elect()]);
   await sleep(50);
@@ -545,7 +545,7 @@ test('two proposers at once: one of them leads in the end', async (context) => {
   assert(next.term > Math.max(a.term, b.term));
 });
 
-test('a safekeeper that has lost its disk is given everything again, and counts only then', async (context) => {
+test('a safekeeper that lost its disk is refilled, and only then votes again', async (context) => {
   const cluster = await Cluster.start(context);
   const first = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000, 50_000, 1_000]);
@@ -571,7 +571,7 @@ test('a safekeeper that has lost its disk is given everything again, and counts 
   assert.equal(third.startLsn, wal.endLsn, 'it votes again');
 });
 
-test('a safekeeper that loses its disk under a running leader is made whole while commits go on', async (context) => {
+test('a safekeeper that loses its disk under a running leader is refilled', async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000, 50_000, 1_000]);
@@ -584,7 +584,7 @@ test('a safekeeper that loses its disk under a running leader is made whole whil
   assert.deepEqual(await cluster.walOf(1, wal.endLsn), wal.bytes);
 });
 
-test('a leader whose quorum has lost its disks hears of the log that is rebuilt under a higher term, and ends', async (context) => {
+test("a leader is fenced when its quorum's lost log is rebuilt under a higher term", async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000]);
@@ -610,7 +610,7 @@ test('a leader whose quorum has lost its disks hears of the log that is rebuilt 
   assert.deepEqual(await fenced, [1_000]);
 });
 
-test('when a quorum has lost its disks, nothing is made up in its place', async (context) => {
+test('an election does not recreate a log that a quorum has lost', async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000]);
@@ -629,7 +629,7 @@ test('when a quorum has lost its disks, nothing is made up in its place', async 
   third.close();
 });
 
-test('who yields to a leader raises no term while one is connected, and leads when it is gone', async (context) => {
+test('a proposer with yieldsToLeader raises no term until the leader disconnects', async (context) => {
   const cluster = await Cluster.start(context);
   const leader = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000]);
@@ -644,7 +644,7 @@ test('who yields to a leader raises no term while one is connected, and leads wh
   assert.equal(next.term, leader.term + 1);
 });
 
-test('of many leaders the history of a log keeps the last ones, and who was away for all of them follows', async (context) => {
+test('the term history is pruned, and a safekeeper that missed those terms catches up', async (context) => {
   const objectStore = await mkdtemp(join(tmpdir(), 'strata-proposer-store-'));
   await FileSystemStore.open(objectStore);
   const offload = { quietMs: 20, turnMs: 20, lookMs: 10 };
