@@ -1,15 +1,19 @@
 /**
- * A timeline's control file: who it is and what its acceptor must not forget. Small, and replaced as a whole.
+ * A timeline's control file holds its identity and its durable acceptor state. It is small, and is replaced atomically.
  *
  *   offset  size  field
  *        0     8  magic "STRATASK"
- *        8     4  version, u32 little-endian: 3 (1 had no generations and is read as generation 0; 2 had no configurations and is read as version 0)
+ *        8     4  version, u32 little-endian: 3
  *       12     4  length n of the payload, u32
  *       16     n  payload, JSON: ControlFile
  *     16+n     4  CRC32C of bytes 0 to 16+n, u32
  *
- * Written to `control.partial`, fsynced, renamed to `control`, and the folder fsynced. A folder without `control` is a timeline whose creation
- * never finished, unless it has a flush mark. The tombstone of a deleted timeline is a control file too; it stays for ever.
+ * Version 1 had no generation, and is read as generation 0. Version 2 had no configuration, and is read as
+ * configuration version 0.
+ *
+ * The file is written to `control.partial`, fsynced and renamed to `control`, and then the directory is fsynced. A
+ * directory with neither `control` nor a flush mark is a timeline whose creation never finished. The tombstone of a
+ * deleted timeline is also a control file, and is never removed.
  */
 import { join } from 'node:path';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
@@ -21,7 +25,7 @@ import { type Configuration, NO_CONFIGURATION } from '../consensus/configuration
 export type ControlFile =
   | { readonly kind: 'timeline'; readonly identity: TimelineIdentity; readonly acceptor: AcceptorState }
   | { readonly kind: 'deleted'; readonly tenantId: string; readonly timelineId: string }
-  /** Of the safekeeper itself, beside the folders of its tenants: the newest configuration that it was told. */
+  /** The safekeeper's own control file, next to the tenant directories. It holds the newest known configuration. */
   | { readonly kind: 'safekeeper'; readonly configuration: Configuration };
 
 export const CONTROL_FILE_NAME = 'control';
@@ -43,7 +47,7 @@ export function encodeControlFile(control: ControlFile): Buffer {
   return file;
 }
 
-/** Throws an Error that says what is wrong with the bytes. */
+/** Decodes a control file. Throws an Error that describes the defect if the bytes are invalid. */
 export function decodeControlFile(file: Buffer): ControlFile {
   if (file.length < HEADER_BYTES + CRC_BYTES || !file.subarray(0, MAGIC.length).equals(MAGIC)) {
     throw new Error(`file of ${file.length} bytes is not a safekeeper control file`);
@@ -66,12 +70,12 @@ export function decodeControlFile(file: Buffer): ControlFile {
   return { ...control, acceptor: { ...control.acceptor, generation, configuration } };
 }
 
-/** Durable when it resolves. After a rejection it is not known which content the disk holds. */
+/** Replaces the control file durably. If this rejects, the disk may hold either the old or the new content. */
 export async function writeControlFile(directory: string, control: ControlFile): Promise<void> {
   await replaceFile(join(directory, CONTROL_FILE_NAME), encodeControlFile(control));
 }
 
-/** Undefined when there is none. */
+/** Returns undefined if the directory has no control file. */
 export async function readControlFile(directory: string): Promise<ControlFile | undefined> {
   return readDecoded(join(directory, CONTROL_FILE_NAME), decodeControlFile);
 }

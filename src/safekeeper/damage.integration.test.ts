@@ -1,4 +1,7 @@
-/** Damage to what a safekeeper has on its disk: it is found, costs nobody else anything, and others heal it. */
+/**
+ * Tests that a safekeeper detects corruption on its disk, keeps serving other timelines, and is repaired from its
+ * peers.
+ */
 import assert from 'node:assert/strict';
 import { cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { mkdir, open, rm, truncate } from 'node:fs/promises';
@@ -32,7 +35,10 @@ async function overwrite(path: string, at: number, bytes: Buffer): Promise<void>
   await file.close();
 }
 
-/** Greets as a proposer would, and makes the log with the state; who is told no hears why. */
+/**
+ * Greets the safekeeper like a proposer, and creates the log with `state` if it is absent. Returns the reply or the
+ * error.
+ */
 async function offer(
   served: Served,
   timeline: TimelineIdentity,
@@ -164,15 +170,15 @@ test('a log that ends before what it had acknowledged gives no vote until it is 
   const proposer = new RawProposer(served.endpoint, timeline);
   await proposer.lead(1);
   const wal = makeWal(MID_SEGMENT_LSN, [500, 600, 700, 800]);
-  const bytes = wal.bytes.subarray(0, wal.bytes.length - 100); // The last record is not whole.
+  const bytes = wal.bytes.subarray(0, wal.bytes.length - 100); // The last record is incomplete.
   proposer.send({ kind: 'append', term: 1, beginLsn: MID_SEGMENT_LSN, commitLsn: MID_SEGMENT_LSN, bytes });
   const acknowledged = wal.ends[2]!;
   const client = new SafekeeperClient(served.endpoint);
   while ((await client.status(timeline.tenantId, timeline.timelineId)).flushLsn !== acknowledged) await sleep(10);
   client.close();
-  await sleep(500); // The mark is written.
+  await sleep(500); // Wait for the flush mark to be written.
 
-  // What a crash would leave, and the same with a byte of the third record changed.
+  // Restart from a crash image of the data directory: first intact, then with a corrupt byte in the third record.
   for (const isDamaged of [false, true]) {
     const dataDir = `${served.dataDir}-${isDamaged}`;
     cpSync(served.dataDir, dataDir, { recursive: true });
@@ -202,10 +208,10 @@ test('a log that ends before what it had acknowledged gives no vote until it is 
       leader.send({ kind: 'vote', term: 2, generation: 0, configuration: NO_CONFIGURATION });
       const vote = await leader.next();
       assert(vote !== 'greeted' && vote.kind === 'vote-reply' && !vote.granted && !vote.isVoter);
-      // Elected by others, who have it all.
+      // Act as a leader that was elected by other safekeepers, which have the complete WAL.
       const history = [...vote.history, { term: 2, startLsn: acknowledged }];
       leader.send({ kind: 'elected', term: 2, startLsn: wal.ends[1]!, history });
-      assert.notEqual(await leader.next(), 'greeted'); // It follows.
+      assert.notEqual(await leader.next(), 'greeted'); // The safekeeper accepts the new leader.
       const rest = wal.bytes.subarray(wal.ends[1]! - MID_SEGMENT_LSN);
       leader.send({ kind: 'append', term: 2, beginLsn: wal.ends[1]!, commitLsn: 0, bytes: rest });
       while ((await asked.status(timeline.tenantId, timeline.timelineId)).flushLsn !== wal.endLsn) await sleep(10);
@@ -229,7 +235,7 @@ test('a log that is copied ends where it was said to, whatever an attempt that f
   const log = createLog({ name: 'test', level: 'silent' });
   const timelines = await Timelines.load(2, dataDir, log);
   context.after(() => timelines.close());
-  // Segments, and no control file.
+  // Simulate a failed rebuild, which leaves segments but no control file.
   cpSync(join(led.root, 'sk', tenantId, timelineId), join(dataDir, tenantId, timelineId), {
     recursive: true,
     filter: (path) => !path.endsWith(CONTROL_FILE_NAME),
@@ -238,7 +244,7 @@ test('a log that is copied ends where it was said to, whatever an attempt that f
   const copy = { endLsn, sources: [{ nodeId: 1, address: led.endpoint.address, endLsn: wal.endLsn }] };
   const state = blankState(MID_SEGMENT_LSN);
   const request = { timeline: led.timeline, logStartLsn: MID_SEGMENT_LSN, state, copy, replace: false };
-  // Who asks twice, as the first answer took too long, does not have it made twice at the same time.
+  // A retry after a timeout must not run concurrently with the first rebuild.
   const asked = [request, { ...request, replace: true }].map((each) => timelines.rebuild(each, led.endpoint.token));
   const outcomes = await Promise.allSettled(asked);
   assert.deepEqual(

@@ -1,19 +1,23 @@
 /**
- * How far a timeline's log was durable a moment ago: a small record that is written in place, some times a second while WAL comes.
+ * The flush mark records how far a timeline's WAL was recently durable. It is a small record, overwritten in place a
+ * few times per second while WAL arrives.
  *
- * A start finds the end of the log by looking for the first record that is not whole. A write that was torn by a crash looks like that, and had not been
- * acknowledged; but so does damage to WAL that had been. Whoever votes with such a log would help to elect a leader without what he himself had
- * acknowledged. So a log that ends before the mark gives no vote until its leader has brought it back there (`votesFrom`, consensus/acceptor.ts).
+ * At startup, the safekeeper finds the end of the WAL by scanning for the first incomplete record. A write torn by a
+ * crash looks like that, and was never acknowledged. But corruption of acknowledged WAL looks the same. By voting with
+ * such a log, the safekeeper could elect a leader that lacks acknowledged WAL. A log that ends before the mark
+ * therefore does not vote until its leader has refilled it to the mark (`votesFrom` in consensus/acceptor.ts).
  *
- *   two slots, at 0 and 512, of which the one with the higher number counts; written in turn, so that a torn write leaves the other
+ * The file has two slots, at offsets 0 and 512. They are written alternately, so a torn write leaves the other slot
+ * intact. The slot with the higher number is current.
+ *
  *   offset  size  field
  *        0     8  magic "STRATAFM"
  *        8     4  number, u32 little-endian
  *       12     8  end of the log, u64
- *       20     8  term in which what is before that was written, u64
+ *       20     8  last term of the log at that position, u64
  *       28     4  CRC32C of bytes 0 to 28, u32
  *
- * Invariant: a legitimate cut of the log lowers the mark first.
+ * Invariant: the mark is lowered before any legitimate truncation of the log.
  */
 import { constants } from 'node:fs';
 import { type FileHandle, open, readFile } from 'node:fs/promises';
@@ -43,7 +47,7 @@ export class FlushMark {
     this.#onError = onError;
   }
 
-  /** Undefined when there is none. */
+  /** Returns the newest valid mark, or undefined if the file is missing or has no valid slot. */
   async read(): Promise<LogPosition | undefined> {
     let file: Buffer;
     try {
@@ -65,7 +69,7 @@ export class FlushMark {
     return newest;
   }
 
-  /** The log is durable up to there; written soon. */
+  /** Records that the WAL is durable up to `position`. The mark is written within `INTERVAL_MS`. */
   note(position: LogPosition): void {
     this.#wanted = position;
     this.#timer ??= setTimeout(() => {
@@ -74,13 +78,13 @@ export class FlushMark {
     }, INTERVAL_MS);
   }
 
-  /** The log is about to be cut; durable when it resolves. */
+  /** Durably lowers the mark. Call before truncating the WAL. */
   async lower(position: LogPosition): Promise<void> {
     this.#wanted = position;
     await this.#write();
   }
 
-  /** Writes what was noted and closes the file; the next note opens it anew. */
+  /** Writes any pending mark and closes the file. The next write reopens it. */
   async release(): Promise<void> {
     clearTimeout(this.#timer);
     this.#timer = undefined;

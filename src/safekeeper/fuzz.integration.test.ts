@@ -1,8 +1,10 @@
 /**
- * Whatever bytes come to a safekeeper's port, it answers an error or closes, takes no more memory than its bounds, and goes on serving all others.
+ * Fuzzes a safekeeper's port. For any input, the safekeeper must return an error or close the connection, stay within
+ * its memory bounds, and keep serving other clients.
  *
- * Conversations of each kind of client are sent as they are but for one place: bits flipped, bytes left out, put in or repeated, lengths of any size, a
- * message too early, half a message. Some know the platform's token, so that what is behind it is reached too.
+ * The test sends a valid conversation of each client type with one mutation: flipped bits; omitted, inserted or
+ * repeated bytes; arbitrary lengths; a premature message; or a partial message. Some conversations use the platform
+ * token, to reach the code behind authentication.
  */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
@@ -28,12 +30,12 @@ import { newTimeline, RawProposer, SECRET, serve } from './served.test-data.ts';
 
 const CONNECTIONS = Number(process.env['STRATA_TEST_FUZZ_CONNECTIONS'] ?? 1_500);
 const AT_ONCE = 20;
-/** What one that is let be takes; the safekeeper waits much longer for a hello. */
+/** How long the fuzzer leaves a connection open. The safekeeper's own timeout for a hello is much longer. */
 const PATIENCE_MS = 30;
 const MAX_GROWTH_BYTES = 200 * 1024 * 1024;
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomBytes(4).readUInt32LE());
 
-/** mulberry32 */
+/** A seeded pseudo-random generator (mulberry32). */
 function randomOf(seed: number): (below: number) => number {
   let state = seed >>> 0;
   return (below) => {
@@ -52,7 +54,10 @@ interface Tokens {
   readonly reader: string;
 }
 
-/** New timelines each time, as a log that another has led refuses almost everything. */
+/**
+ * Returns valid conversations for a timeline. Use a new timeline each time, because a log that already had a leader
+ * rejects almost every message.
+ */
 function conversations(
   timeline: TimelineIdentity,
   incarnation: string,
@@ -136,7 +141,7 @@ function conversations(
   ];
 }
 
-/** The conversation with one thing wrong. */
+/** Returns the conversation's bytes with one random mutation. */
 function mutate(conversation: Conversation, random: (below: number) => number): Buffer {
   const messages = conversation.map((message) => Buffer.from(message));
   const at = random(messages.length);
@@ -146,7 +151,7 @@ function mutate(conversation: Conversation, random: (below: number) => number): 
     case 0:
       for (let count = 1 + random(8); count > 0; count--) message[random(message.length)]! ^= 1 << random(8);
       break;
-    case 1: // In a length, of ours or of Postgres'.
+    case 1: // Corrupt a length field, in Strata's or in Postgres' framing.
       message.writeUInt32LE(
         random(2) === 0 ? 0xffffffff : random(0x7fffffff),
         random(Math.max(1, Math.min(5, message.length - 4))),
@@ -167,7 +172,7 @@ function mutate(conversation: Conversation, random: (below: number) => number): 
     case 6:
       message.fill(random(2) === 0 ? 0xff : 0, place, Math.min(place + 8, message.length));
       break;
-    case 7: // Of another type.
+    case 7: // Change the message type.
       if (message.length > 4) message[4] = random(50);
       break;
     case 8:
@@ -176,7 +181,7 @@ function mutate(conversation: Conversation, random: (below: number) => number): 
   return Buffer.concat(messages);
 }
 
-/** Sends the bytes, in one piece or several, and waits for the end, or for a little. */
+/** Sends the bytes, whole or split in two. Then waits until the connection closes or `PATIENCE_MS` has passed. */
 async function send(port: number, bytes: Buffer, isSplit: boolean): Promise<void> {
   const socket = connect({ host: '127.0.0.1', port });
   socket.resume();
@@ -217,7 +222,7 @@ test(
     const one = async (): Promise<void> => {
       const isNoise = random(20) === 0;
       const known = conversations(fuzzed, incarnation, tokens);
-      // Proposers have most to say.
+      // Favour the proposer conversation, which has the most messages.
       const conversation = known[random(2) === 0 ? 0 : random(known.length)]!;
       const bytes = isNoise ? randomBytes(1 + random(5_000)) : mutate(conversation, random);
       await send(port, bytes, random(3) === 0);
@@ -231,7 +236,7 @@ test(
     context.diagnostic(`${Math.round(grown / 1_000_000)} MB more`);
     assert(grown < MAX_GROWTH_BYTES, `${grown} bytes more`);
 
-    // The leader of another timeline has not noticed, and what it writes is kept.
+    // The leader of another timeline is unaffected, and its appends are still stored.
     leader.send({ kind: 'append', term: 1, beginLsn: MID_SEGMENT_LSN, commitLsn: wal.endLsn, bytes: wal.bytes });
     const reply = await leader.next();
     assert(reply !== 'greeted' && reply.kind === 'append-reply' && reply.flushLsn === wal.endLsn);

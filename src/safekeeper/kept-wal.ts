@@ -1,11 +1,13 @@
 /**
- * How much of a timeline's log this safekeeper keeps: what is offloaded, what storage has made pages of, who reads here, and the removal of what
- * nobody needs from this disk. What is read from further back comes from the object store (wal-cursor.ts).
+ * Tracks how much of a timeline's WAL this safekeeper must retain, from the offload position, the pageserver's progress
+ * and the connected readers, and deletes the rest from disk. Reads of older WAL go to the object store (wal-cursor.ts).
  *
  * Invariants:
- *   - A segment is removed only when all of it is in the object store, and the pageserver's pages of it are too, so that no loss of one disk makes us need it.
- *   - It lies below the commit LSN as the control file has it, from where a start looks for the end of the log.
- *   - The extent file says that it is gone before it is.
+ * - A segment is deleted only when both the segment and the pageserver's layers for it are in the object store, so that
+ *   losing any one disk cannot make the segment necessary.
+ * - A deleted segment lies below the commit LSN in the control file, where startup begins to scan for the end of the
+ *   WAL.
+ * - The extent file records a deletion before the segment is unlinked.
  */
 import { readdir, unlink } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -17,18 +19,21 @@ import { type WalExtent, writeWalExtent } from './wal-extent.ts';
 export interface RemovalInput {
   readonly localStartLsn: Lsn;
   readonly offloadedLsn: Lsn;
-  /** The pageserver's pages of everything below are in the object store. */
+  /** The pageserver's layers for all WAL below this LSN are in the object store. */
   readonly remoteLsn: Lsn;
-  /** As the control file has it. */
+  /** The commit LSN that is stored in the control file. */
   readonly savedCommitLsn: Lsn;
-  /** Of readers that are connected. */
+  /** The positions of the connected readers. */
   readonly readerLsns: readonly Lsn[];
   readonly keptSegments: number;
-  /** Readers hold back no more than this. */
+  /** A reader that lags by more than this many bytes no longer prevents deletion. */
   readonly readerBytesMax: number;
 }
 
-/** Where the WAL on this disk may begin: a segment's start, or where it begins now. */
+/**
+ * Returns the LSN below which local WAL may be deleted: a segment boundary, or `localStartLsn` if nothing may be
+ * deleted.
+ */
 export function removalHorizon(input: RemovalInput): Lsn {
   const { localStartLsn, offloadedLsn, remoteLsn, savedCommitLsn, readerLsns, keptSegments, readerBytesMax } = input;
   const readers = readerLsns.filter((lsn) => lsn >= savedCommitLsn - readerBytesMax);
@@ -46,16 +51,19 @@ export class KeptWal {
   readonly #onLetGo: () => void;
   readonly #readers = new Set<{ readonly lsn: Lsn }>();
   #extent: WalExtent;
-  /** As the file has it. */
+  /** The extent that is stored in the extent file. */
   #savedExtent: WalExtent;
   #saving: Promise<void> = Promise.resolve();
   #removing: Promise<unknown> = Promise.resolve();
-  /** Nothing below the extent is on the disk: a crash, or a disk that failed, may have left something. */
+  /**
+   * True once no segment below the extent is known to remain on disk. A crash or a disk error may leave such segments
+   * behind.
+   */
   #isTidy = false;
   #isClosed = false;
   #feedback: PageserverFeedback | undefined;
 
-  /** `onLetGo` is called when a reader holds nothing here any more. */
+  /** `onLetGo` is called when a reader releases its hold on the WAL. */
   constructor(directory: string, extent: WalExtent, onLetGo: () => void) {
     this.#directory = directory;
     this.#extent = extent;
@@ -67,7 +75,7 @@ export class KeptWal {
     return this.#extent.logStartLsn;
   }
 
-  /** The first byte that is on this disk. */
+  /** The LSN of the first WAL byte on this disk. */
   get localStartLsn(): Lsn {
     return this.#extent.localStartLsn;
   }
@@ -76,7 +84,7 @@ export class KeptWal {
     return this.#extent.offloadedLsn;
   }
 
-  /** What the pageserver told last. */
+  /** The latest feedback from the pageserver. */
   get feedback(): PageserverFeedback | undefined {
     return this.#feedback;
   }
@@ -89,7 +97,7 @@ export class KeptWal {
     return Array.from(this.#readers, ({ lsn }) => lsn);
   }
 
-  /** The reader's position holds WAL here, until the returned function is called. */
+  /** Prevents deletion of WAL from the reader's current position on, until the returned function is called. */
   hold(reader: { readonly lsn: Lsn }): () => void {
     this.#readers.add(reader);
     return () => {
@@ -97,32 +105,35 @@ export class KeptWal {
     };
   }
 
-  /** `[fromLsn, endLsn)` was seen in the object store; written down by the next `save`. Means nothing when what is before was not. */
+  /**
+   * Records that `[fromLsn, endLsn)` is in the object store; the next `save` persists this. Ignored if the range would
+   * leave a gap after `offloadedLsn`.
+   */
   offloaded(fromLsn: Lsn, endLsn: Lsn): void {
     const { offloadedLsn } = this.#extent;
     if (fromLsn <= offloadedLsn && endLsn > offloadedLsn) this.#extent = { ...this.#extent, offloadedLsn: endLsn };
   }
 
-  /** Nothing of what is on this disk counts as seen in the object store any more. */
+  /** Resets `offloadedLsn`, so that all WAL on this disk is checked against the object store again. */
   forgetOffloaded(): void {
     this.#extent = { ...this.#extent, offloadedLsn: Math.max(this.#extent.logStartLsn, this.#extent.localStartLsn) };
   }
 
-  /** Durable when it resolves. */
+  /** Durably writes the current extent to the extent file. */
   save(): Promise<void> {
     const saved = this.#saving.catch(() => {}).then(() => this.#write());
     this.#saving = saved;
     return saved;
   }
 
-  /** Removes the segments before `horizonLsn`, a segment's start. */
+  /** Deletes the segments before `horizonLsn`, which must be a segment boundary. Returns the number deleted. */
   remove(horizonLsn: Lsn): Promise<number> {
     const removed = this.#removing.catch(() => {}).then(() => this.#remove(horizonLsn));
     this.#removing = removed;
     return removed;
   }
 
-  /** When it resolves, nothing is written or removed in the folder any more: it is another log's from then on. */
+  /** Waits for pending I/O. Afterwards this object no longer touches the directory, so another log may use it. */
   async close(): Promise<void> {
     this.#isClosed = true;
     await Promise.allSettled([this.#saving, this.#removing]);

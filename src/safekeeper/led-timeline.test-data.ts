@@ -1,4 +1,6 @@
-/** A safekeeper in this process with one timeline and a leader that appends made WAL to it, for tests of readers. */
+/**
+ * Test fixture for WAL readers: an in-process safekeeper with one timeline, and a leader that appends synthetic WAL.
+ */
 import { randomBytes } from 'node:crypto';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -28,11 +30,11 @@ export interface LedTimeline {
   readonly secret: Buffer;
   readonly timeline: TimelineIdentity;
   readonly safekeeper: Safekeeper;
-  /** Scope `platform`. */
+  /** The safekeeper's address, with a token of scope `control`. */
   readonly endpoint: { readonly address: { readonly host: string; readonly port: number }; readonly token: string };
-  /** Appends WAL that begins at the timeline's start: its bytes from `from` to `to`, of which what is before `commitLsn` is committed. */
+  /** Appends the range `[from, to)` of `wal`, which begins at the timeline's start, and announces `commitLsn`. */
   readonly append: (wal: Buffer, from: Lsn, to: Lsn, commitLsn: Lsn) => void;
-  /** Resolves when so much is durable. */
+  /** Resolves when the safekeeper has flushed WAL up to `lsn`. */
   readonly flushed: (lsn: Lsn) => Promise<void>;
 }
 
@@ -83,7 +85,7 @@ export async function startLedTimeline(
   proposer.write(encodeJson(FRAME.greeting, greetingOf(timeline)));
   proposer.write(encodeProposerMessage({ kind: 'vote', term: 1, generation: 0, configuration: NO_CONFIGURATION }));
   proposer.write(encodeProposerMessage({ kind: 'elected', term: 1, startLsn: MID_SEGMENT_LSN, history }));
-  // An append that comes while the history is being written down is refused.
+  // Wait until the acceptor has persisted the term history. It would reject an earlier append.
   while (!replies.some(({ kind }) => kind === 'append-reply')) await sleep(5);
   return {
     root,

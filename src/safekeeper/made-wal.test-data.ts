@@ -1,4 +1,4 @@
-/** WAL made for tests: valid records of any size from any LSN on, as Postgres would send them. */
+/** Synthetic WAL for tests: valid records of any size from any LSN, in the form that Postgres streams. */
 import { type Lsn, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
 import { RM_XLOG } from '../postgres/rmgr.ts';
 import type { PgVersion } from '../postgres/version.ts';
@@ -11,11 +11,11 @@ export interface MadeWal {
   readonly startLsn: Lsn;
   readonly endLsn: Lsn;
   readonly bytes: Buffer;
-  /** End of each record. */
+  /** The end LSN of each record. */
   readonly ends: readonly Lsn[];
 }
 
-/** One record for each size, which is that of its content. `salt` makes records of the same sizes differ. */
+/** Builds one record for each entry of `sizes`, which gives its main data length. `salt` varies the contents. */
 export function makeWal(startLsn: Lsn, sizes: readonly number[], salt = 0, version: PgVersion = 17): MadeWal {
   const parts: Buffer[] = [];
   const ends: Lsn[] = [];
@@ -41,5 +41,5 @@ export function makeWal(startLsn: Lsn, sizes: readonly number[], salt = 0, versi
   return { startLsn, endLsn: lsn, bytes: Buffer.concat(parts), ends };
 }
 
-/** In the middle of a page in the middle of a segment. */
+/** An LSN that is aligned to neither a page nor a segment. */
 export const MID_SEGMENT_LSN: Lsn = 5 * WAL_SEGMENT_SIZE + 3 * 8192 + 1000;

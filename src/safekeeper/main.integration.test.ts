@@ -1,4 +1,4 @@
-/** A safekeeper in this process, spoken to as others would. */
+/** Tests an in-process safekeeper through its network protocol. */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
@@ -289,7 +289,7 @@ test('a thousand idle timelines hold no file and no timer each, and are there qu
   const timers = process.getActiveResourcesInfo().filter((name) => name === 'Timeout');
   assert(timers.length < 100, `${timers.length} timers`);
   proposer.close();
-  // One that has WAL is opened by who asks for its status, and is at rest again.
+  // A status request opens a timeline that has WAL, and its files are closed again afterwards.
   await served.restart();
   const asked = new SafekeeperClient(served.endpoint);
   assert.equal((await asked.status(timeline.tenantId, timeline.timelineId)).flushLsn, MID_SEGMENT_LSN + bytes.length);
@@ -306,7 +306,7 @@ test('after a failed write the timeline is not served, others are, and it is aga
   const proposer = new RawProposer(served.endpoint, broken);
   await proposer.lead(1);
   const directory = join(served.dataDir, broken.tenantId, broken.timelineId);
-  // The next segment cannot be made: a folder stands in its place.
+  // A directory at the next segment's path makes creating the segment fail.
   await mkdir(segmentPath(directory, MID_SEGMENT_LSN + 16 * 1024 * 1024));
   const wal = makeWal(MID_SEGMENT_LSN, [18_000_000]);
   const appendAll = (to: RawProposer, term: number): void => {
@@ -340,7 +340,7 @@ function openFiles(directory: string): string[] {
     try {
       files.push(readlinkSync(`/proc/self/fd/${handle}`));
     } catch {
-      // The handle by which the folder was read.
+      // Skip the descriptor that listed the directory, which is already closed.
     }
   }
   return files.filter((file) => file.startsWith(directory));
@@ -352,7 +352,7 @@ test('a vote that cannot be written down is not given, and the log is served aga
   const first = new RawProposer(served.endpoint, timeline);
   await first.lead(1);
   const partial = join(served.dataDir, timeline.tenantId, timeline.timelineId, `${CONTROL_FILE_NAME}.partial`);
-  await mkdir(partial); // Its place is taken, as a full or failing disk refuses it.
+  await mkdir(partial); // A directory at this path makes the write fail, like a full or failing disk.
   const second = new RawProposer(served.endpoint, timeline);
   assert.equal(await second.next(), 'greeted');
   second.send({ kind: 'vote', term: 2, generation: 0, configuration: NO_CONFIGURATION });
@@ -383,7 +383,7 @@ test('a timeline that is deleted while its disk fails stays deleted when the dis
   await leader.lead(1);
   const directory = join(served.dataDir, tenantId, timelineId);
   const partial = join(directory, `${CONTROL_FILE_NAME}.partial`);
-  await mkdir(partial); // Its place is taken, as a full or failing disk refuses it.
+  await mkdir(partial); // A directory at this path makes the write fail, like a full or failing disk.
   const candidate = new RawProposer(served.endpoint, { ...timeline, ...ids });
   assert.equal(await candidate.next(), 'greeted');
   candidate.send({ kind: 'vote', term: 2, generation: 0, configuration: NO_CONFIGURATION });
@@ -392,7 +392,7 @@ test('a timeline that is deleted while its disk fails stays deleted when the dis
   await assert.rejects(client.deleteTimeline(tenantId, timelineId));
   await rmdir(partial);
   await client.deleteTimeline(tenantId, timelineId);
-  await sleep(1_500); // After a second the disk is tried.
+  await sleep(1_500); // The safekeeper retries a failed disk after one second.
   assert.deepEqual(await readControlFile(directory), { kind: 'deleted', ...ids });
   client.close();
 });
@@ -412,7 +412,7 @@ test('a history that no log of the timeline can have is refused, and stops nobod
   for (const history of histories) {
     const proposer = new RawProposer(served.endpoint, newTimeline());
     assert.equal(await proposer.next(), 'greeted');
-    // At once: it is looked at when the vote is durable.
+    // Send both messages together. The acceptor handles `elected` once the vote is durable.
     proposer.send({ kind: 'vote', term: 8, generation: 0, configuration: NO_CONFIGURATION });
     proposer.send({ kind: 'elected', term: 8, startLsn: begin, history });
     const answer = await Promise.race([

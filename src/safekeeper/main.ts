@@ -1,8 +1,9 @@
 /**
- * A safekeeper: keeps WAL of many timelines durable, as one of the quorum.
+ * The safekeeper process. It durably stores the WAL of many timelines, as one member of their quorum.
  *
- * One whose files are removed beneath it, or whose disk is empty when it works again, has lost what it acknowledged and whom it voted for. It must say so and not
- * go on with what is in memory: `onLost` ends the process, and the next one, a new incarnation, finds nothing and is given everything anew.
+ * If its files are deleted while it runs, or a failed disk comes back empty, the safekeeper has lost its acknowledged
+ * WAL and its votes. It must not continue from its in-memory state. `onLost` therefore exits the process. The next
+ * process, a new incarnation, reports the logs as missing, and their leaders recreate them.
  */
 import { chmod, rm, stat } from 'node:fs/promises';
 import { createServer, type Server, type Socket } from 'node:net';
@@ -20,41 +21,44 @@ import { serveConnection } from './server.ts';
 import { type Offloading, Timelines } from './timelines.ts';
 
 export interface SafekeeperConfig {
-  /** Positive, unlike that of any other safekeeper. */
+  /** A positive ID that is unique among the safekeepers. */
   readonly nodeId: number;
   readonly dataDir: string;
   readonly host: string;
-  /** 0: any free port. */
+  /** The TCP port, or 0 for any free port. */
   readonly port: number;
-  /** A Unix socket to listen on too, for who is on the same machine. */
+  /** An additional Unix socket to listen on, for clients on the same host. */
   readonly socketPath?: string;
   readonly identity: Identity;
-  /** Verifies the WAL passwords of earlier releases; without it they are rejected. */
+  /** The service that verifies WAL passwords of earlier releases. If absent, such passwords are rejected. */
   readonly supervisor?: ServiceAddress;
   readonly log: Logger;
-  /** After which a silent reader of the replication protocol is gone; a minute when absent. */
+  /** The inactivity timeout for clients of the Postgres replication protocol. Defaults to one minute. */
   readonly readerTimeoutMs?: number;
-  /** Where WAL is offloaded to (object-store/open-object-store.ts); nowhere when absent, and all WAL stays here. */
+  /** The object store to offload WAL to (object-store/open-object-store.ts). If absent, all WAL stays on this disk. */
   readonly objectStore?: string;
-  /** Node ids are 1 to this, as a rule; 3 when absent. */
+  /** The number of safekeepers, whose node IDs normally run from 1 to this value. Defaults to 3. */
   readonly safekeeperCount?: number;
   readonly offload?: Partial<OffloadLimits>;
-  /** Told once, with the path of what is gone from the disk. */
+  /** Called at most once, with the path of data that has disappeared from the disk. */
   readonly onLost?: (path: string) => void;
 }
 
 export interface Safekeeper {
   readonly port: number;
-  /** Disconnects everybody, writes down what is known and stops. */
+  /** Disconnects all clients, persists the timelines' state and stops. */
   close(): Promise<void>;
 }
 
-/** How long a predecessor that was just killed may take to let go of the data directory. */
+/** How long to wait for a just-killed predecessor to release the data directory lock. */
 const LOCK_WAIT_MS = 5_000;
-/** How often it is looked whether the data directory is still there: a branch that sleeps would not notice. */
+/**
+ * The interval for checking that the data directory still exists. An idle timeline does no I/O that would detect its
+ * loss.
+ */
 const PRESENCE_INTERVAL_MS = 5_000;
 
-/** The entry point of a safekeeper's process. */
+/** The entry point of the safekeeper process. */
 export function runSafekeeperProcess(): Promise<void> {
   return runServiceProcess(async (config: SafekeeperProcessConfig, identity) => {
     const log = createLog({ name: `safekeeper-${config.nodeId}` });
@@ -70,7 +74,9 @@ export function runSafekeeperProcess(): Promise<void> {
   });
 }
 
-/** Resolves when the safekeeper accepts connections. Throws `conflict` when another process has the data directory. */
+/**
+ * Resolves when the safekeeper accepts connections. Throws `conflict` if another process has locked the data directory.
+ */
 export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeeper> {
   const { nodeId, dataDir, host, identity, supervisor, log, readerTimeoutMs } = config;
   const lock = await lockDirectory(dataDir, LOCK_WAIT_MS);
@@ -88,7 +94,7 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
       socket.once('close', () => sockets.delete(socket));
       serveConnection(socket, { nodeId, identity, supervisor, timelines, readerTimeoutMs });
     };
-    // A TLS handshake may end after `close`.
+    // A TLS handshake may complete after `close`.
     const server = createRoleServer(identity, (socket) => (server.listening ? accept(socket) : socket.destroy()));
     await listen(server, host, config.port);
     const local = config.socketPath === undefined ? undefined : createServer(accept);
@@ -125,7 +131,10 @@ function watchPresence(path: string, onLost: (path: string) => void): NodeJS.Tim
   return setInterval(() => void look(), PRESENCE_INTERVAL_MS).unref();
 }
 
-/** Only for the user that we are; the data directory's lock says that a socket that is there is a dead one's. */
+/**
+ * Listens on a Unix socket that only this user can access. An existing socket file must be stale, because this process
+ * holds the data directory lock.
+ */
 async function listenUnix(server: Server, path: string): Promise<void> {
   await rm(path, { force: true });
   await new Promise<void>((resolve, reject) => {

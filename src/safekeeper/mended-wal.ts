@@ -1,12 +1,16 @@
 /**
- * Looks at committed WAL on this disk, record by record, and mends what is damaged or gone: the others have the same bytes, as what is committed never changes.
- * A start looks for the end of a log only, and readers take what is there; so silent damage would stay until the other disks have lost the same record.
+ * Verifies the committed WAL on this disk record by record, and repairs corrupt or missing ranges from other
+ * safekeepers. Committed WAL never changes, so they have identical bytes. Startup scans only the end of the WAL, and
+ * reads are not verified. Without this check, silent corruption would persist until the other disks lost the same
+ * record.
  *
  * Invariants:
- *   - Nothing is written but whole records with the right CRC that follow what is sound here (sound-wal.ts), below the commit LSN.
- *   - Others give only what they know to be committed: above that, their logs may be those of leaders who lost.
+ * - A repair writes only complete records with a correct CRC, which continue the intact local WAL (sound-wal.ts) and
+ *   lie below the commit LSN.
+ * - A source supplies only WAL that it knows to be committed. Its later WAL may come from a deposed leader.
  *
- * What is before the end of the first record on this disk cannot be looked at: that one begins elsewhere. When it is gone, it is taken from the object store.
+ * The first record on this disk cannot be verified if it begins in a deleted segment. If that part of the WAL is
+ * missing, it is restored from the object store.
  */
 import { constants } from 'node:fs';
 import { open, stat } from 'node:fs/promises';
@@ -26,22 +30,25 @@ import { segmentPath, WalFileReader, WalStore } from './wal-store.ts';
 
 export interface MendOptions {
   readonly timeline: Timeline;
-  /** Other safekeepers, each up to where it knows the log to be committed. */
+  /** The other safekeepers, each with its commit LSN. */
   readonly sources: readonly WalSource[];
-  /** Opens them. */
+  /** The token for reading from `sources`. */
   readonly token: Token;
-  /** False: the log is not that of this folder any more. */
+  /** Returns false once the timeline has failed, or its directory belongs to another log. */
   readonly isHere: () => boolean;
-  /** Of each place that was found: what is before it is sound. */
+  /** Called for each corrupt location. The WAL before `lsn` is intact. */
   readonly onDamage: (lsn: Lsn, reason: string) => void;
 }
 
 const CHECK_BYTES = 1024 * 1024;
-/** After each of these, so that commits go on meanwhile. */
+/** The pause after each `CHECK_BYTES` of verified WAL, so that commits are not starved. */
 const REST_MS = 10;
 const MEND_TIMEOUT_MS = 5 * 60_000;
 
-/** How many places were mended. Throws `unavailable` when nobody has a record sound that is damaged here. */
+/**
+ * Verifies and repairs the timeline's committed WAL, and returns the number of repaired locations. Throws `unavailable`
+ * if no source has an intact copy of a corrupt record.
+ */
 export async function mendWal(options: MendOptions): Promise<number> {
   const { timeline, onDamage } = options;
   const { commitLsn, kept, identity } = timeline;
@@ -60,7 +67,7 @@ export async function mendWal(options: MendOptions): Promise<number> {
     for (;;) {
       const sound = await soundPart(timeline, lsn, prevLsn, commitLsn);
       if (sound === undefined) return count;
-      // What begins within what was mended last goes on behind it.
+      // Corruption that starts within the last repaired range is the same corruption, extending beyond that range.
       const isNew = sound.endLsn > mendedLsn;
       if (!isNew && sound.endLsn === lsn && mendBytes > commitLsn - lsn) {
         const { timelineId } = identity;
@@ -76,7 +83,7 @@ export async function mendWal(options: MendOptions): Promise<number> {
   }
 }
 
-/** The end of the first record on this disk, from which on records can be checked. */
+/** Returns the first record boundary on this disk, where verification can start. */
 async function firstBoundary(options: MendOptions, onDamage: MendOptions['onDamage']): Promise<Lsn> {
   const { timeline } = options;
   const { localStartLsn } = timeline.kept;
@@ -99,11 +106,11 @@ async function firstBoundary(options: MendOptions, onDamage: MendOptions['onDama
 interface SoundPart {
   readonly endLsn: Lsn;
   readonly lastRecordStart: Lsn | undefined;
-  /** What is wrong after it. */
+  /** Describes the corruption that follows `endLsn`. */
   readonly reason: string;
 }
 
-/** How far the WAL on this disk is sound; undefined: to the end. */
+/** Returns the intact prefix of the local WAL in the range, or undefined if the whole range is intact. */
 async function soundPart(
   timeline: Timeline,
   fromLsn: Lsn,
@@ -131,7 +138,7 @@ async function soundPart(
   return { endLsn: whole.endLsn, lastRecordStart: whole.lastRecordStart ?? prevLsn, reason };
 }
 
-/** Up to `untilLsn` or a little further; how far. */
+/** Rewrites the WAL from `fromLsn` to `untilLsn` or slightly beyond, from other copies. Returns the LSN reached. */
 async function mend(
   options: MendOptions,
   fromLsn: Lsn,
@@ -183,7 +190,7 @@ function committedOrigin(
   return { name: `safekeeper ${nodeId}`, endLsn, endsWithRecord: true, read };
 }
 
-/** Over what is there; durable when it resolves. */
+/** Durably overwrites the local WAL at `fromLsn` with `bytes`. */
 async function writeWal({ timeline, isHere }: MendOptions, fromLsn: Lsn, bytes: Buffer): Promise<void> {
   const { directory, identity, kept } = timeline;
   for (let lsn = fromLsn; lsn < fromLsn + bytes.length; lsn = segmentStart(lsn) + WAL_SEGMENT_SIZE) {
@@ -194,10 +201,10 @@ async function writeWal({ timeline, isHere }: MendOptions, fromLsn: Lsn, bytes: 
       (found) => found.size,
       () => undefined,
     );
-    // Who writes there has it open, and would go on in what is gone.
+    // Do not recreate the active segment: the writer has the deleted file open, and would continue writing to it.
     if (size === undefined && segmentStart(lsn) + WAL_SEGMENT_SIZE > timeline.commitLsn)
       throw new StrataError('unavailable', `${path} was removed while it was being written`);
-    // With the page headers that are before the log's start.
+    // Recreate the first segment with the page headers that precede the log's start.
     if (size === undefined && segmentStart(lsn) === segmentStart(kept.logStartLsn))
       await new WalStore(directory, identity, kept.logStartLsn).create();
     const file = await open(path, constants.O_RDWR | constants.O_CREAT, 0o600);

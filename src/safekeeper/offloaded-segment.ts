@@ -1,5 +1,6 @@
 /**
- * WAL as it lies in the object store: committed bytes of one timeline, within one segment, from the segment's first byte (or the log's) on.
+ * The format of WAL in the object store. An object holds committed WAL of one timeline within one segment. It starts at
+ * the segment's first byte, or at the start of the log.
  *
  *   wal/<tenant id>/<timeline id>/<first LSN>-<end LSN>        16 hex digits each
  *
@@ -7,14 +8,14 @@
  *        0     8  magic "STRATAWL"
  *        8     4  version, u32 little-endian: 1
  *       12     4  length n of the head, u32
- *       16     4  length m of the WAL, u32
+ *       16     4  uncompressed length m of the WAL, u32
  *       20     n  head, JSON: OffloadedHead
- *     20+n     k  the WAL, zstd; its length is that of the object
- *   20+n+k     4  CRC32C of everything before, u32
+ *     20+n     k  the WAL, zstd-compressed; k follows from the object's length
+ *   20+n+k     4  CRC32C of all preceding bytes, u32
  *
- * Names say all: what is committed never changes, so whoever writes an object of that name writes the same WAL, once or again, early or late; no
- * safekeeper can harm another's. An object that ends inside its segment is superseded by any that begins where it does and ends later, and is
- * removed some time after that is there.
+ * Committed WAL never changes, so a name determines its WAL. Repeated or late puts by any safekeeper are therefore
+ * harmless. An object that ends inside its segment is superseded by any object with the same start and a later end, and
+ * is deleted some time after that object exists.
  */
 import { promisify } from 'node:util';
 import { zstdCompress, zstdDecompress, constants } from 'node:zlib';
@@ -26,7 +27,7 @@ import { formatLsn, type Lsn, lsnFromHex, lsnToHex, segmentStart, WAL_SEGMENT_SI
 export interface OffloadedHead extends TimelineIdentity {
   readonly fromLsn: Lsn;
   readonly endLsn: Lsn;
-  /** Who wrote the log up to endLsn: entries that start before it. */
+  /** The entries of the term history that start before `endLsn`. */
   readonly history: TermHistory;
 }
 
@@ -44,9 +45,9 @@ const MAGIC = Buffer.from('STRATAWL');
 const VERSION = 1;
 const FIXED_BYTES = 20;
 const CRC_BYTES = 4;
-/** Each chunk is a trip to another thread. */
+/** Use large chunks, because each chunk costs a round trip to the thread pool. */
 const ZSTD_OPTIONS = { chunkSize: 1024 * 1024, params: { [constants.ZSTD_c_compressionLevel]: 1 } };
-/** Hex digits of an LSN that all of a segment have in common. */
+/** The number of leading hex digits that all LSNs of one segment share. */
 const SEGMENT_DIGITS = 10;
 
 const compress = promisify(zstdCompress);
@@ -58,7 +59,7 @@ export function offloadedPrefix(tenantId: string, timelineId: string): string {
   return `${OFFLOADED_PREFIX}${tenantId}/${timelineId}/`;
 }
 
-/** The beginning of the names of all objects of the segment that holds `lsn`. */
+/** Returns the common name prefix of all objects of the segment that contains `lsn`. */
 export function segmentPrefix(tenantId: string, timelineId: string, lsn: Lsn): string {
   return offloadedPrefix(tenantId, timelineId) + lsnToHex(segmentStart(lsn)).slice(0, SEGMENT_DIGITS);
 }
@@ -72,7 +73,7 @@ export function offloadedName({
   return `${offloadedPrefix(tenantId, timelineId)}${lsnToHex(fromLsn)}-${lsnToHex(endLsn)}`;
 }
 
-/** Undefined for what is none of ours. */
+/** Returns undefined if `name` is not a valid name of offloaded WAL. */
 export function parseOffloadedName(name: string): OffloadedName | undefined {
   const match = /\/([0-9A-F]{16})-([0-9A-F]{16})$/i.exec(name);
   if (match === null) return undefined;
@@ -94,7 +95,7 @@ export async function encodeOffloaded({ bytes, ...head }: OffloadedSegment): Pro
   return object;
 }
 
-/** Throws an Error that says what is wrong with the object. */
+/** Decodes and verifies an object. Throws an Error that describes the defect if the object is invalid. */
 export async function decodeOffloaded(name: string, object: Buffer): Promise<OffloadedSegment> {
   const expected = parseOffloadedName(name);
   if (object.length < FIXED_BYTES + CRC_BYTES || !object.subarray(0, MAGIC.length).equals(MAGIC)) {

@@ -1,4 +1,6 @@
-/** The WAL of all timelines in the object store, for who reads what is not on the disk any more. A few segments stay in memory. */
+/**
+ * Access to all timelines' WAL in the object store, for WAL that is no longer on disk. Caches a few segments in memory.
+ */
 import { StrataError } from '../base/errors.ts';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
 import { isObjectError, listAll, type ObjectStore } from '../object-store/object-store.ts';
@@ -18,21 +20,24 @@ import {
 type Ids = Pick<TimelineIdentity, 'tenantId' | 'timelineId'>;
 
 const CACHED_SEGMENTS = 3;
-/** Sorts behind all names of a timeline's objects. */
+/** A suffix that sorts after the names of all objects of a timeline. */
 const AFTER_NAMES = '~';
-/** A name that was just listed may be superseded and removed before it is read. */
+/** A listed object may be superseded and deleted before it is read, so `find` retries. */
 const FIND_ATTEMPTS = 3;
 
 export class OffloadedWal {
   readonly #store: ObjectStore;
-  /** By name, the one used last at the end. */
+  /** LRU cache of segments by object name. The most recently used entry is last. */
   readonly #cache = new Map<string, Promise<OffloadedSegment>>();
 
   constructor(store: ObjectStore) {
     this.#store = store;
   }
 
-  /** At least one byte from `lsn` on, at most up to `endLsn`; all within one segment. Throws `history-gone` when it is not there. */
+  /**
+   * Returns at least one byte of WAL from `lsn`, up to `endLsn` or the end of the object. Throws `history-gone` if no
+   * object contains `lsn`.
+   */
   async read(timeline: Ids, lsn: Lsn, endLsn: Lsn): Promise<Buffer> {
     const segment = await this.find(timeline, lsn);
     if (segment === undefined) {
@@ -44,7 +49,7 @@ export class OffloadedWal {
     return segment.bytes.subarray(lsn - segment.fromLsn, Math.min(segment.endLsn, endLsn) - segment.fromLsn);
   }
 
-  /** The object that holds the byte at `lsn` and most of what follows it. */
+  /** Returns an object that contains the byte at `lsn`: a cached object, or else the longest in the store. */
   async find({ tenantId, timelineId }: Ids, lsn: Lsn): Promise<OffloadedSegment | undefined> {
     const cached = [...this.#cache.keys()].find((name) => {
       const known = parseOffloadedName(name)!;
@@ -62,12 +67,15 @@ export class OffloadedWal {
     }
   }
 
-  /** Whether there is any WAL of the timeline. */
+  /** Returns true if the object store has any WAL of the timeline. */
   async hasAny({ tenantId, timelineId }: Ids): Promise<boolean> {
     return (await this.#store.list(offloadedPrefix(tenantId, timelineId), { limit: 1 })).objects.length > 0;
   }
 
-  /** Ids of the timelines of which there is any. A list's page may be of many; one that is larger than a page costs no second. */
+  /**
+   * Returns the IDs of all timelines that have WAL in the store. Each list request skips the remaining objects of the
+   * last timeline seen, so a large timeline costs only one page.
+   */
   async timelineIds(): Promise<Set<string>> {
     const found = new Set<string>();
     for (let after = ''; ;) {
@@ -81,18 +89,18 @@ export class OffloadedWal {
     }
   }
 
-  /** All objects of a timeline, in order. */
+  /** Lists all WAL objects of a timeline, in LSN order. */
   list({ tenantId, timelineId }: Ids): Promise<OffloadedName[]> {
     return this.#list(offloadedPrefix(tenantId, timelineId));
   }
 
-  /** Whether one object has all of `[fromLsn, endLsn)`, which lies in one segment. */
+  /** Returns true if a single object contains all of `[fromLsn, endLsn)`. The range must lie within one segment. */
   async covers({ tenantId, timelineId }: Ids, fromLsn: Lsn, endLsn: Lsn): Promise<boolean> {
     const names = await this.#list(segmentPrefix(tenantId, timelineId, fromLsn));
     return names.some((each) => each.fromLsn <= fromLsn && each.endLsn >= endLsn);
   }
 
-  /** Durable when it resolves; what it supersedes is removed then. */
+  /** Durably uploads a segment, and then deletes the objects that it supersedes. */
   async put(segment: OffloadedSegment): Promise<void> {
     await this.#store.put(offloadedName(segment), await encodeOffloaded(segment));
     await this.removeSuperseded(segment);
@@ -104,7 +112,7 @@ export class OffloadedWal {
     await this.#delete(names.filter((each) => each.fromLsn === fromLsn && each.endLsn < endLsn));
   }
 
-  /** Removes what ends at or below `lsn`. */
+  /** Deletes the objects that end at or below `lsn`, and returns their number. */
   async removeBefore(timeline: Ids, lsn: Lsn): Promise<number> {
     const old = (await this.list(timeline)).filter(({ endLsn }) => endLsn <= lsn);
     await this.#delete(old);

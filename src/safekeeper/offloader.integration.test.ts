@@ -1,4 +1,4 @@
-/** WAL that goes to the object store, leaves the disk, and is read all the same. */
+/** Tests that WAL is offloaded to the object store, deleted from disk, and still readable afterwards. */
 import assert from 'node:assert/strict';
 import {
   existsSync,
@@ -156,7 +156,7 @@ test('committed WAL is offloaded, removed once nobody needs it here, and read by
   reader.write(encodeHello(led.endpoint.token));
   reader.write(encodeJson(FRAME.read, { ...led.timeline, fromLsn: boundaries[1]! }));
   while (reader.bytesRead < 10_000) await once(reader, 'data');
-  reader.pause(); // It gets no further than the system's buffers.
+  reader.pause(); // The reader stalls once the socket buffers are full.
   tell({ ...told, remoteLsn: boundaries[2]! + 5, oldestLsn: 0 });
   tell({ ...told, remoteLsn: boundaries[3]! + 5, oldestLsn: 0 });
   await eventually(() => files().length < allFiles.length, 'something is removed');
@@ -172,7 +172,7 @@ test('committed WAL is offloaded, removed once nobody needs it here, and read by
   assert.equal((await status.status(led.timeline.tenantId, led.timeline.timelineId)).commitLsn, commitLsn);
   status.close();
 
-  // What no history needs leaves the store too; then it is gone, and who asks for it is told so.
+  // WAL older than the retained history is deleted from the store too, and reading it then fails.
   tell({ ...told, remoteLsn: boundaries[3]! + 6, oldestLsn: boundaries[2]! + 100 });
   await eventually(async () => (await names()).length === expected.length - 2, 'two segments leave the store');
   assert.deepEqual(await names(), expected.slice(2));
@@ -255,7 +255,7 @@ test('a record that goes over the end of a segment is looked at with both, whole
     writeFileSync(path, good);
   }
 
-  // The first segment was brought to the store by another one.
+  // Simulate that another safekeeper has already uploaded the first segment.
   const healthy = await runSafekeeper({ ...config, objectStore: store, offload: QUICK });
   await eventually(async () => (await objectsOf(store)).length === count, 'all of it');
   await healthy.close();
@@ -300,7 +300,7 @@ test('whose turn is later passes over what is there, and stands in for who is aw
   assert.deepEqual(timesOf(), before, 'what was there was not put again');
 });
 
-/** A store whose puts after the first wait until they are let go. */
+/** A store that blocks every put after the first until `letGo` resolves. */
 class HeldStore extends FaultyStore {
   readonly isReached = Promise.withResolvers<void>();
   readonly letGo = Promise.withResolvers<void>();
@@ -338,7 +338,10 @@ for (const isDeleted of [false, true]) {
   });
 }
 
-/** More than two segments of committed WAL on the disk of a safekeeper that has stopped; how many, and where they may be offloaded to. */
+/**
+ * Prepares a stopped safekeeper with more than two segments of committed WAL on disk. Also returns the segment count
+ * and a directory for the object store.
+ */
 async function segmentsOnDisk(context: TestContext) {
   const root = mkdtempSync(join(tmpdir(), 'strata-offload-'));
   const store = join(root, 'store');
@@ -375,7 +378,7 @@ async function objectsOf(store: string): Promise<string[]> {
   return (await (await FileSystemStore.open(store)).list('wal/')).objects.map(({ name }) => name);
 }
 
-/** Connects as the pageserver does. */
+/** Connects to the safekeeper as a pageserver, and returns a function that sends feedback. */
 async function pageserver(context: TestContext, led: LedTimeline): Promise<(entry: PageserverFeedback) => void> {
   const aborter = new AbortController();
   context.after(() => aborter.abort());

@@ -1,13 +1,20 @@
 /**
- * Brings committed WAL to the object store, removes it from this disk when nobody needs it here, and from the store when nobody needs it at all.
+ * Uploads committed WAL to the object store. Deletes it from this disk once it is not needed locally, and from the
+ * store once no retained history needs it.
  *
- * Whole segments go when they are complete; the last, unfinished one when its timeline has been quiet for a while, or is never quiet for long enough.
- * Every safekeeper does this for all of its timelines, but each waits longer than those before it in an order that is another for each timeline,
- * and looks first whether the object is there. So one does the work as a rule, and another when that one is away; who is slow or stale only
- * repeats what is there. A wait is for one segment: behind it all that are there are passed over at once, and who had to stand in for another goes on
- * without waiting until it finds that other's work again. So no disk fills because its turn comes last, however fast WAL comes. What is put is checked record by record before (segment-check.ts).
+ * A segment is uploaded when it is complete. The last, partial segment is uploaded when its timeline has been idle for
+ * `quietMs`, or busy for `busyMs`.
  *
- * Only timelines with something to do are looked at: an idle one costs nothing. A failure is told once, and tried again.
+ * Every safekeeper offloads all its timelines, but they take turns, in an order that differs per timeline. Each waits
+ * longer than its predecessor, and first checks whether the object exists. Normally one safekeeper does the work, and
+ * the next takes over if it is down. A slow or stale safekeeper can only rewrite an existing object.
+ *
+ * The wait applies to one segment only. Later segments that exist already are skipped at once, and a safekeeper that
+ * has taken over continues without waiting until it sees its predecessor's uploads again. A late turn therefore cannot
+ * fill a disk, however fast WAL arrives.
+ *
+ * Every record is verified before upload (segment-check.ts). Only timelines with pending work are checked, so idle
+ * timelines cost nothing. A failure is logged once and retried.
  */
 import type { OffloadLimits } from '../api/process-config.ts';
 import type { Logger } from '../base/log.ts';
@@ -23,7 +30,7 @@ import { WalFileReader } from './wal-store.ts';
 export interface OffloaderOptions {
   readonly wal: OffloadedWal;
   readonly nodeId: number;
-  /** Node ids are 1 to this, as a rule: it decides who goes first. */
+  /** The number of safekeepers, whose node IDs normally run from 1 to this value. It determines the order of turns. */
   readonly safekeeperCount: number;
   readonly log: Logger;
   readonly limits?: Partial<OffloadLimits>;
@@ -41,25 +48,25 @@ export const DEFAULT_OFFLOAD_LIMITS: OffloadLimits = {
 const CONCURRENCY = 2;
 const RETRY_MS = 10_000;
 
-/** A timeline with something to offload. */
+/** The offload state of a timeline that has WAL to upload. */
 interface Pending {
   commitLsn: Lsn;
-  /** When its commit LSN was last seen to move, and when what is due now became so. */
+  /** When the commit LSN was last seen to advance. `dueAtMs` is when the upload up to `dueLsn` became due. */
   movedAtMs: number;
   dueLsn: Lsn;
   dueAtMs: number;
   partialAtMs: number;
   notBeforeMs: number;
   isFailing: boolean;
-  /** Whose turn is before ours seems to be away: the last object was ours. */
+  /** True if this safekeeper uploaded the last object for an earlier peer, which is presumably down. */
   isStandIn: boolean;
   readonly check: SegmentCheck;
 }
 
-/** What is to be offloaded next, within one segment. */
+/** The next range to offload. It lies within one segment. */
 interface Due {
   readonly endLsn: Lsn;
-  /** Who has not waited for its turn may look, and no more. */
+  /** If false, this safekeeper may only check whether the object exists, and must not upload it yet. */
   readonly isOurTurn: boolean;
 }
 
@@ -67,10 +74,13 @@ export class Offloader {
   readonly #options: OffloaderOptions;
   readonly #limits: OffloadLimits;
   readonly #pending = new Map<Timeline, Pending>();
-  /** Moved, or told of: their disk is looked at. */
+  /** Timelines to check for deletable WAL, because they have advanced or received pageserver feedback. */
   readonly #toTrim = new Set<Timeline>();
   readonly #trimmedTo = new Map<string, Lsn>();
-  /** For a segment each, kept while there is something to offload: so much that is new each time would have the whole heap collected each time. */
+  /**
+   * Segment-sized buffers, reused while there is WAL to offload. Allocating one per segment would trigger a full
+   * garbage collection each time.
+   */
   #spareMemory: Buffer[] = [];
   readonly #closing = new AbortController();
   #timer: NodeJS.Timeout | undefined;
@@ -81,7 +91,7 @@ export class Offloader {
     this.#limits = { ...DEFAULT_OFFLOAD_LIMITS, ...options.limits };
   }
 
-  /** To be called when the timeline was loaded, has moved, or the pageserver told of it. */
+  /** Schedules a check of the timeline. Call when it is loaded, advances, or receives pageserver feedback. */
   notice(timeline: Timeline): void {
     if (timeline.commitLsn > timeline.kept.offloadedLsn && !this.#pending.has(timeline)) {
       const nowMs = performance.now();
@@ -107,7 +117,7 @@ export class Offloader {
     this.#trimmedTo.delete(timeline.identity.timelineId);
   }
 
-  /** Whether what is committed cannot be brought to the store now; for who shows it. */
+  /** Returns true if uploads of the timeline's WAL are currently failing. Used for status reports. */
   isFailing(timeline: Timeline): boolean {
     return this.#pending.get(timeline)?.isFailing ?? false;
   }
@@ -129,7 +139,7 @@ export class Offloader {
     this.#timer.unref();
   }
 
-  /** Never rejects. */
+  /** Runs one pass over the timelines with pending work. Never rejects. */
   async #look(): Promise<void> {
     const queue = [...this.#pending];
     const work = async (): Promise<void> => {
@@ -204,7 +214,10 @@ export class Offloader {
     return (nodeId + parseInt(timeline.identity.timelineId.slice(-6), 16)) % safekeeperCount;
   }
 
-  /** False when it is not there, and not ours to bring there yet. */
+  /**
+   * Ensures that the due range is in the store. Returns false if it is missing and it is not yet this safekeeper's
+   * turn.
+   */
   async #offload(timeline: Timeline, { endLsn, isOurTurn }: Due, pending: Pending): Promise<boolean> {
     const { identity, kept } = timeline;
     const { wal, log } = this.#options;

@@ -1,10 +1,12 @@
-/** Who may do what on a safekeeper. A timeline's token must also match the timeline of the operation. */
+/**
+ * The token scopes that each safekeeper operation requires. A timeline token must also match the operation's timeline.
+ */
 import { authorize, type Claims, type Scopes, type Target, TIMELINE_READERS } from '../base/trust/scopes.ts';
 
 const CONTROL = ['control'] as const;
 const WRITERS = ['control', 'timeline-write'] as const;
 
-/** The uses of a connection other than calls. */
+/** The scopes for streaming uses of a connection, as opposed to RPC calls. */
 export const STREAM_SCOPES = {
   propose: WRITERS,
   read: [...TIMELINE_READERS, 'pageserver', 'safekeeper'],
@@ -12,9 +14,9 @@ export const STREAM_SCOPES = {
   readUncommitted: WRITERS,
   readForRebuild: ['control', 'safekeeper'],
   watch: ['control', 'pageserver'],
-  /** It allows the safekeeper to delete WAL. */
+  /** Feedback allows the safekeeper to delete WAL, so only a pageserver may send it. */
   feedback: ['pageserver'],
-  /** Postgres' own protocol. */
+  /** Postgres' streaming replication protocol. */
   replication: TIMELINE_READERS,
 } as const satisfies Record<string, Scopes>;
 
@@ -40,7 +42,7 @@ export function isMethod(name: string): name is SafekeeperMethod {
   return Object.hasOwn(METHOD_SCOPES, name);
 }
 
-/** Throws `forbidden`. */
+/** Throws `forbidden` unless the claims permit this stream. */
 export function authorizeStream(claims: Claims, stream: SafekeeperStream, target?: Target): void {
   authorize(claims, STREAM_SCOPES[stream], stream, target);
 }

@@ -1,6 +1,6 @@
 /**
- * The WAL of a log that is made anew after a quorum has lost it: from the object store, or from other safekeepers, whose every record is checked on the way
- * (sound-wal.ts). Durable when it is there.
+ * Writes the WAL of a log that is rebuilt after a quorum has lost it. The WAL comes from the object store or from other
+ * safekeepers, whose records are verified in transit (sound-wal.ts). It is durable when these functions resolve.
  */
 import type { TimelineIdentity, WalSource } from '../api/safekeeper.ts';
 import { StrataError } from '../base/errors.ts';
@@ -17,7 +17,10 @@ import { WalStore } from './wal-store.ts';
 
 const COPY_TIMEOUT_MS = 10 * 60_000;
 
-/** The WAL of a log that ends at `endLsn`: nothing when it begins there, else its last segment, from the object store. */
+/**
+ * Creates the local WAL of a log that ends at `endLsn`. Only the last segment is downloaded from the object store, and
+ * nothing if the log is empty.
+ */
 export async function fetchWal(
   directory: string,
   identity: TimelineIdentity,
@@ -41,14 +44,19 @@ export async function fetchWal(
   return { logStartLsn, localStartLsn, offloadedLsn: endLsn };
 }
 
-/** Who has the WAL of a log that is copied, the one that has most first; the store is asked after all of them. */
+/**
+ * The sources for copying a log. Safekeepers are tried in descending order of WAL length, and the object store last.
+ */
 export interface CopySources {
   readonly safekeepers: readonly WalSource[];
   readonly token: Token;
   readonly wal: OffloadedWal | undefined;
 }
 
-/** All of a log from `logStartLsn` to `endLsn`, both ends of records, as others have it sound. Throws `unavailable` when they have not: nothing is left out in silence. */
+/**
+ * Copies and verifies all WAL from `logStartLsn` to `end`, which must be record boundaries. Throws `unavailable` if the
+ * sources lack an intact copy of any part, rather than leaving a gap.
+ */
 export async function copyWal(
   directory: string,
   identity: TimelineIdentity,
@@ -88,7 +96,7 @@ export async function copyWal(
       `the WAL of timeline ${identity.timelineId} is intact only up to ${formatLsn(lsn)}, not ${formatLsn(end.flushLsn)} (${found.join('; ')})`,
     );
   }
-  // Who ends before this one day is damaged, and says so.
+  // Write the flush mark, so that a later loss of this WAL is detected as corruption.
   const mark = new FlushMark(directory, () => {});
   await mark.lower(end);
   await mark.release();

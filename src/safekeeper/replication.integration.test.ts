@@ -1,4 +1,4 @@
-/** A safekeeper read by Postgres' own client, where one is installed. */
+/** Tests the safekeeper's replication protocol, with Postgres' own client if it is installed. */
 import assert from 'node:assert/strict';
 import { type ChildProcess, execFileSync, spawn } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -32,7 +32,7 @@ test(
   'pg_receivewal reads what is committed, from the start of the segment on and as it comes',
   { skip: noDebianPostgres },
   async (context) => {
-    // Of the major of pg_receivewal, which refuses newer servers.
+    // Match the major version of pg_receivewal, which rejects newer servers.
     const led = await startLedTimeline(context, { pgVersion: 15 });
     const { root, secret, safekeeper, append } = led;
     const { tenantId, timelineId } = led.timeline;
@@ -81,7 +81,7 @@ test(
     receiver.stderr!.on('data', (chunk: Buffer) => (said += chunk.toString()));
     const closed = once(receiver, 'close');
     await sleep(200);
-    append(wal.bytes, half, wal.endLsn, last); // The rest comes while it streams, and not all of it is committed.
+    append(wal.bytes, half, wal.endLsn, last); // The rest arrives during streaming, and is only partly committed.
     const [code] = (await closed) as [number];
     assert.equal(code, 0, said);
 
@@ -115,7 +115,7 @@ function liveBufferBytes(): number {
   return process.memoryUsage().arrayBuffers;
 }
 
-/** A client of the protocol that says what no real one would. */
+/** A replication protocol client that can send invalid messages. */
 class RawClient {
   readonly socket: Socket;
   readonly #messages = new MessageReader();
@@ -169,7 +169,7 @@ class RawClient {
     this.socket.write(encodeMessage('Q', cstring(text)));
   }
 
-  /** Resolves when it is; it may be already. */
+  /** Resolves when the connection is closed, or at once if it already is. */
   async closed(): Promise<void> {
     while ((await this.next()) !== undefined);
   }
@@ -179,7 +179,10 @@ class RawClient {
   }
 }
 
-/** Another signature: the last digit of a token has two bits that mean nothing, so it is not that one. */
+/**
+ * Returns the token with an invalid signature. Changes the signature's first character, because two bits of the last
+ * one are padding.
+ */
 function altered(token: string): string {
   const at = token.lastIndexOf('.') + 1;
   return `${token.slice(0, at)}${token[at] === 'A' ? 'B' : 'A'}${token.slice(at + 1)}`;
@@ -307,7 +310,7 @@ test('a reader that does not read is sent little, one that is silent is let go, 
   led.append(wal.bytes, MID_SEGMENT_LSN, wal.endLsn, wal.endLsn);
   await led.flushed(wal.endLsn);
   let grown = Infinity;
-  // Memory is given back a little after its collection.
+  // Buffers are freed shortly after garbage collection, so poll.
   for (let look = 0; grown >= 4_000_000 && look < 10; look++) {
     await sleep(50);
     grown = liveBufferBytes() - before;

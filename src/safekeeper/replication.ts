@@ -1,24 +1,28 @@
 /**
- * A safekeeper as Postgres' own clients see it: the streaming replication protocol, for pg_receivewal and hot standbys. (Commands and formats: the
- * chapter "Streaming Replication Protocol" of Postgres' documentation.)
+ * Serves Postgres' streaming replication protocol from a safekeeper, for pg_receivewal and hot standbys. For commands
+ * and formats, see "Streaming Replication Protocol" in the Postgres manual.
  *
- *   user       the timeline's id
- *   password   a token that may read the timeline (base/trust/). There is no SSLRequest: with TLS, the whole connection is inside it
- *   database   anything
+ *   user       the timeline ID
+ *   password   a token that may read the timeline (base/trust/)
+ *   database   ignored
  *
  *   IDENTIFY_SYSTEM, SHOW, TIMELINE_HISTORY, START_REPLICATION [SLOT s] [PHYSICAL] X/X [TIMELINE 1]
  *
- * What is sent is committed, never more. A timeline is always Postgres' timeline 1, whatever branch it is: a new primary is a new start, not a promotion.
- * The segment in which it begins may be read from the segment's start, as pg_receivewal does: before the timeline's start it holds zeroes and the page
- * headers that say so. There are no slots: nothing is kept for a reader.
+ * SSLRequest is not supported: with TLS, the connection is encrypted from its first byte.
  *
- * A reader that knows several safekeepers is sent to the next one, by an SQLSTATE that says so to libpq, when this one cannot serve it at all. A start beyond
- * what is committed here is waited for a little: this safekeeper may just have begun, and hear of it soon. A reader that has not been
- * heard of for a minute is gone; it is asked for a sign of life before. Whoever does not read is sent no more than a message or two.
+ * Only committed WAL is sent. Every branch is Postgres timeline 1, because a new primary is a fresh start rather than a
+ * promotion. The first segment can be read from its beginning, as pg_receivewal does; before the timeline's start it
+ * contains only zeros and matching page headers. There are no replication slots, so no WAL is retained for a
+ * disconnected reader.
  *
- * Inside CopyData, to the client:    'w' u64 start, u64 end of what is committed, i64 time, WAL bytes
- *                                    'k' u64 end of what is committed, i64 time, u8 reply wanted
- *                  from the client:  'r' … u8 reply wanted at offset 33; 'h' feedback, which nobody here needs
+ * If this safekeeper cannot serve a reader at all, it returns an SQLSTATE that makes libpq try the next host. A start
+ * LSN beyond the local commit LSN is awaited briefly, because a just-started safekeeper may soon learn of the commit. A
+ * silent reader is asked for a reply, and is disconnected after a minute. At most a message or two are buffered for a
+ * reader that does not read.
+ *
+ * Inside CopyData, to the client:    'w' u64 start LSN, u64 commit LSN, i64 time, WAL bytes
+ *                                    'k' u64 commit LSN, i64 time, u8 reply requested
+ *                  from the client:  'r' … u8 reply requested at offset 33; 'h' hot standby feedback (ignored)
  */
 import { once } from 'node:events';
 import type { Socket } from 'node:net';
@@ -47,26 +51,26 @@ import { WalCursor } from './wal-cursor.ts';
 
 export interface ReplicationContext {
   readonly identity: Identity;
-  /** Verifies the passwords of earlier releases. Undefined: they are rejected. */
+  /** The service that verifies passwords of earlier releases. If undefined, such passwords are rejected. */
   readonly supervisor: ServiceAddress | undefined;
   readonly timelines: Timelines;
   readonly readerTimeoutMs: number | undefined;
 }
 
 const LOGIN_TIMEOUT_MS = 10_000;
-/** Shorter than half of Postgres' wal_receiver_timeout. */
+/** The keepalive interval. It must be less than half of Postgres' wal_receiver_timeout. */
 const KEEPALIVE_MS = 10_000;
-/** As Postgres' own walsender has it. */
+/** The most WAL per message, the same as in Postgres' walsender. */
 const MAX_SEND_BYTES = 128 * 1024;
 const MAX_MESSAGE_BYTES = 64 * 1024;
-/** What a client has said and we have not looked at; beyond it we do not listen. */
+/** The limit on unprocessed client input, beyond which the socket is paused. */
 const MAX_INPUT_BYTES = 256 * 1024;
-/** As wal_sender_timeout. */
+/** The inactivity timeout for readers, equal to Postgres' default wal_sender_timeout. */
 const READER_TIMEOUT_MS = 60_000;
-/** One for TLS and one for GSSAPI. */
+/** A client may request encryption twice: once for TLS and once for GSSAPI. */
 const MAX_ENCRYPTION_REQUESTS = 2;
 const AHEAD_WAIT_MS = 5_000;
-/** Between the Unix epoch and that of Postgres' times. */
+/** Microseconds from the Unix epoch to the Postgres epoch. */
 const POSTGRES_EPOCH_US = 946_684_800_000_000n;
 const AUTHENTICATION_OK = 0;
 const AUTHENTICATION_CLEARTEXT = 3;
@@ -79,7 +83,7 @@ const SQLSTATES: Readonly<Record<string, string>> = {
   'not-found': '58P01',
   'bad-request': '42601',
 };
-/** cannot_connect_now: libpq goes on with the next of several hosts. */
+/** SQLSTATE cannot_connect_now, which makes libpq try the next host in its list. */
 const TRY_NEXT_HOST = '57P03';
 
 const START_REPLICATION =
@@ -87,7 +91,7 @@ const START_REPLICATION =
 
 const SETTINGS: Readonly<Record<string, string>> = { wal_segment_size: '16MB', data_directory_mode: '0700' };
 
-/** Serves a connection whose first bytes were Postgres' protocol, until it closes. */
+/** Serves a Postgres protocol connection until it closes. `opening` holds the bytes that were already read. */
 export function serveReplication(socket: Socket, context: ReplicationContext, opening: Buffer): void {
   const connection = new ReplicationConnection(socket, context);
   connection.serve(opening).then(
@@ -122,7 +126,7 @@ class ReplicationConnection {
     return this.#isLoggedIn;
   }
 
-  /** Resolves when the client has ended; rejects with what it is to be told. */
+  /** Resolves when the client ends the session. Rejects with the error to send to the client. */
   async serve(opening: Buffer): Promise<void> {
     const socket = this.#socket;
     socket.setNoDelay(true);
@@ -153,7 +157,7 @@ class ReplicationConnection {
         .trim()
         .replace(/;$/, '');
       await this.#execute(timeline, command);
-      // Who asks without end and reads no answer is not answered any more.
+      // Backpressure: stop executing commands while the client is not reading the responses.
       if (!this.#socket.write(readyForQuery())) await this.#drained();
     }
   }
@@ -172,12 +176,12 @@ class ReplicationConnection {
     return message;
   }
 
-  /** What was written is with the system, or the client is gone. */
+  /** Resolves when the socket's write buffer has drained, or the client has disconnected. */
   async #drained(): Promise<void> {
     await once(this.#socket, 'drain', { signal: this.#gone.signal }).catch(() => {});
   }
 
-  /** Undefined for who only wanted to cancel something: there is nothing to cancel here. */
+  /** Authenticates the client and returns its timeline. Returns undefined for a CancelRequest, which is ignored. */
   async #login(): Promise<Timeline | undefined> {
     const packet = await this.#startupPacket();
     if (packet === undefined) return undefined;
@@ -234,7 +238,7 @@ class ReplicationConnection {
     }
   }
 
-  /** Undefined when the client is gone. */
+  /** Returns the next message, or undefined if the client has disconnected. */
   async #next(): Promise<WireMessage | undefined> {
     for (;;) {
       const message = this.#taken();
@@ -244,7 +248,7 @@ class ReplicationConnection {
     }
   }
 
-  /** Something has come from the client. */
+  /** Resolves when the client sends data or disconnects. */
   async #arrival(): Promise<void> {
     await new Promise<void>((resolve) => {
       this.#wake = resolve;
@@ -318,7 +322,7 @@ class ReplicationConnection {
     this.#socket.write(encodeMessage('C', cstring('START_STREAMING')));
   }
 
-  /** Ends the connection of a reader that is silent for too long, whatever is under way. */
+  /** Starts a timer that disconnects the reader after too long a silence, even in the middle of a send. */
   #watchReader(): NodeJS.Timeout {
     const timeoutMs = this.#context.readerTimeoutMs ?? READER_TIMEOUT_MS;
     const look = (): void => {
@@ -327,7 +331,7 @@ class ReplicationConnection {
     return setInterval(look, timeoutMs / 4);
   }
 
-  /** True when the client has ended the stream, false when it is gone. */
+  /** Streams WAL. Returns true if the client ended the stream with CopyDone, and false if it disconnected. */
   async #stream(timeline: Timeline, cursor: WalCursor): Promise<boolean> {
     const silenceMs = (this.#context.readerTimeoutMs ?? READER_TIMEOUT_MS) / 3;
     const keepaliveMs = Math.min(KEEPALIVE_MS, silenceMs);

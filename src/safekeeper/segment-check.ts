@@ -1,8 +1,8 @@
 /**
- * Looks at WAL that is about to go to the object store, so that a damaged disk does not spread: each record of which any part goes there, with what of it is
- * before and after in the log on this disk. A record that goes over the end of a segment is one of both.
+ * Verifies WAL before it is uploaded, so that disk corruption does not spread to the object store. Every record that
+ * overlaps the uploaded range is verified in full, including its parts in neighbouring segments on this disk.
  *
- * What began before the first byte on this disk cannot be looked at, and is not.
+ * A record that begins before the first byte on this disk cannot be verified, and is skipped.
  */
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { formatLsn, type Lsn, WAL_PAGE_SIZE } from '../postgres/lsn.ts';
@@ -14,7 +14,7 @@ import type { Timeline } from './timeline.ts';
 import { WalFileReader } from './wal-store.ts';
 
 const CHECK_BYTES = 1024 * 1024;
-/** By how much further back is looked each time for where a record began. */
+/** The factor by which each attempt extends the backward search for a record's start. */
 const BACK_FACTOR = 8;
 
 interface Part {
@@ -22,12 +22,18 @@ interface Part {
   readonly bytes: Buffer;
 }
 
-/** Of one timeline. */
+/** Verifies the consecutive segments of one timeline. */
 export class SegmentCheck {
-  /** The record that goes over the end of what was looked at last: it may go over several, and need not be read for each. */
+  /**
+   * The verified record that crosses the end of the last checked range. A record that spans many segments is thus read
+   * only once.
+   */
   #over: { readonly segmentEnd: Lsn; readonly endLsn: Lsn } | undefined;
 
-  /** `bytes` are what is on the disk from `fromLsn` on, within one segment, below the commit LSN. Throws WalError. */
+  /**
+   * Verifies `bytes`, the local WAL from `fromLsn`. They must lie within one segment and below the commit LSN. Throws
+   * WalError if a record is corrupt.
+   */
   async check(timeline: Timeline, fromLsn: Lsn, bytes: Buffer): Promise<void> {
     const { commitLsn, directory, identity } = timeline;
     const endLsn = fromLsn + bytes.length;
@@ -40,7 +46,8 @@ export class SegmentCheck {
       }
       const before = over === undefined ? await rest(timeline, files, fromLsn) : undefined;
       const beginLsn = before?.lsn ?? over ?? firstBoundary(timeline, fromLsn, bytes);
-      if (beginLsn === undefined) return; // All of it is a record that began before this disk does.
+      // The whole range belongs to a record that begins before the WAL on this disk.
+      if (beginLsn === undefined) return;
       const reader = new WalReader(beginLsn, toPgVersion(identity.pgVersion));
       const read = ({ lsn, bytes: part }: Part): void => {
         reader.push(lsn, part);
@@ -64,7 +71,10 @@ export class SegmentCheck {
   }
 }
 
-/** From the last end of a record before `lsn`, a segment's start or the log's, up to there; undefined when that is not on this disk. */
+/**
+ * Returns the WAL from the last record boundary before `lsn` up to `lsn`, which is the start of a segment or of the
+ * log. Returns undefined if that boundary is not on this disk.
+ */
 async function rest({ kept }: Timeline, files: WalFileReader, lsn: Lsn): Promise<Part | undefined> {
   const { localStartLsn, logStartLsn } = kept;
   for (let back = WAL_PAGE_SIZE; lsn > localStartLsn; back *= BACK_FACTOR) {
@@ -77,7 +87,7 @@ async function rest({ kept }: Timeline, files: WalFileReader, lsn: Lsn): Promise
   return undefined;
 }
 
-/** Where a record ends, or none goes on, at or after the beginning of these bytes; early as a rule. */
+/** Returns an early record boundary in `bytes`, or undefined if they contain none. */
 function firstBoundary({ kept }: Timeline, fromLsn: Lsn, bytes: Buffer): Lsn | undefined {
   if (fromLsn === kept.logStartLsn) return fromLsn;
   const tracker = new WalBoundaryTracker(fromLsn);

@@ -1,4 +1,4 @@
-/** A safekeeper in this process for a test, and a proposer that speaks its protocol by hand. */
+/** Test fixtures: an in-process safekeeper, and a proposer that sends individual protocol messages. */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { mkdtemp, rm } from 'node:fs/promises';
@@ -30,7 +30,7 @@ export interface Served {
   safekeeper: Safekeeper;
   endpoint: SafekeeperEndpoint & { readonly token: string };
   readonly dataDir: string;
-  /** Again, once it was closed. */
+  /** Starts the safekeeper again after it was closed. */
   start(): Promise<void>;
   restart(): Promise<void>;
 }
@@ -75,7 +75,7 @@ export function newTimeline(): TimelineIdentity {
   };
 }
 
-/** Speaks the proposer's protocol by hand. */
+/** A proposer for tests, which sends and receives individual protocol messages. */
 export class RawProposer {
   readonly #connection: SafekeeperConnection;
   readonly #replies: (AcceptorMessage | 'greeted')[] = [];
@@ -115,7 +115,7 @@ export class RawProposer {
     return this.#replies.shift()!;
   }
 
-  /** Greeting, vote and election under a term; the log begins where the timeline does. */
+  /** Performs the greeting, vote and election for `term`, continuing the safekeeper's own log. */
   async lead(term: number): Promise<void> {
     assert.equal(await this.next(), 'greeted');
     this.send({ kind: 'vote', term, generation: 0, configuration: NO_CONFIGURATION });

@@ -1,9 +1,10 @@
 /**
- * A safekeeper's connections: proposers, readers, watchers and callers (api/safekeeper-protocol.ts), and Postgres' own replication clients
- * (replication.ts), on one port.
+ * Handles a safekeeper's connections. One port serves proposers, readers, watchers and RPC callers
+ * (api/safekeeper-protocol.ts), as well as Postgres replication clients (replication.ts).
  *
- * Frames of a connection are handled in order. A frame whose handling must wait (checking the token, opening a timeline) holds those
- * behind it; a proposer's appends never wait. Who does not read what is answered is not listened to.
+ * The frames of a connection are handled in order. A frame that must wait, such as for token verification or for
+ * opening a timeline, blocks the frames behind it. A proposer's appends never wait. A connection is paused while its
+ * client does not read the responses.
  */
 import { once } from 'node:events';
 import type { Socket } from 'node:net';
@@ -49,13 +50,19 @@ import { oldestWalLsn, resumePoint } from './wal-cursor.ts';
 import { Hurry, streamWal } from './wal-stream.ts';
 
 const HELLO_TIMEOUT_MS = 10_000;
-/** How often progress is sent to watchers, the first after a silence at once: whoever follows a timeline closely reads its WAL. */
+/**
+ * The minimum interval between progress updates to a watcher. The first update after a quiet period is sent
+ * immediately. A client that needs lower latency streams the WAL instead.
+ */
 const WATCH_INTERVAL_MS = 100;
 const WATCH_BATCH = 1_000;
 const MAX_QUEUED_FRAMES = 64;
-/** Before the hello, and for scopes that only read. */
+/** The frame size limit before authentication, and for read-only scopes. */
 const MAX_STRANGER_FRAME_BYTES = 16 * 1024;
-/** First bytes of the codes in startup packets: versions 3.x, and requests for encryption. */
+/**
+ * The first byte of the code in a Postgres startup packet: 0x00 for protocol 3.x, and 0x04 for encryption and cancel
+ * requests.
+ */
 const POSTGRES_CODES: readonly number[] = [0x00, 0x04];
 const PONG = encodeFrame(FRAME.pong);
 
@@ -63,7 +70,7 @@ export interface ServerContext extends ReplicationContext {
   readonly nodeId: number;
 }
 
-/** Serves one accepted connection until it closes. Its first bytes tell whether it is one of ours or a Postgres client's. */
+/** Serves an accepted connection until it closes. The first bytes distinguish Strata's protocol from Postgres'. */
 export function serveConnection(socket: Socket, context: ServerContext): void {
   let opening = Buffer.alloc(0);
   const timer = setTimeout(() => socket.destroy(), HELLO_TIMEOUT_MS);
@@ -74,7 +81,7 @@ export function serveConnection(socket: Socket, context: ServerContext): void {
     clearTimeout(timer);
     socket.off('data', onData);
     socket.off('error', onError);
-    // A frame's type, or the first byte of a code of Postgres' protocol, all of which are others.
+    // Byte 4 is either a frame type or the first byte of a Postgres startup code. Their values do not overlap.
     if (POSTGRES_CODES.includes(opening[4]!)) serveReplication(socket, context, opening);
     else new Connection(socket, context).start(opening);
   };
@@ -91,15 +98,15 @@ class Connection implements ProposerLink {
   readonly #gone = new AbortController();
   #claims: Claims | undefined;
   #timeline: Timeline | undefined;
-  /** Greeted for, and not there. */
+  /** The timeline that the proposer named in its greeting, if this safekeeper does not have it. */
   #offered: TimelineIdentity | undefined;
-  /** The piece of a large append that was taken last, and how much of it is still to come. */
+  /** The last processed piece of a large append, and the number of its bytes still to arrive. */
   #append: (Append & { readonly leftBytes: number }) | undefined;
   #busy = false;
-  /** Its unwritten WAL is as much as may be in memory. */
+  /** True while the timeline's buffer of unwritten WAL is full. */
   #isTimelineFull = false;
   #use: 'proposer' | 'reader' | 'watcher' | undefined;
-  /** Of a reader. */
+  /** The LSN up to which a reader has asked for WAL to be sent without delay. */
   readonly #hurry = new Hurry();
 
   constructor(socket: Socket, context: ServerContext) {
@@ -133,7 +140,7 @@ class Connection implements ProposerLink {
     onData(opening);
   }
 
-  /** Goes on with what comes, unless there is a reason left not to. */
+  /** Resumes reading from the socket, unless a reason for backpressure remains. */
   #listen(): void {
     if (!this.#isTimelineFull && this.#frames.length === 0 && !this.#socket.writableNeedDrain) this.#socket.resume();
   }
@@ -156,16 +163,16 @@ class Connection implements ProposerLink {
     if (this.#socket.writable && !this.#socket.writableNeedDrain) this.#socket.write(PONG);
   }
 
-  /** The hello is looked at: what comes after it is not, before it is known whose it is. */
+  /** True while the hello's token is being verified. Later frames are not parsed until the client is authenticated. */
   get #isBeingVerified(): boolean {
     return this.#busy && this.#claims === undefined;
   }
 
-  // ProposerLink
+  // Implements `ProposerLink`.
 
   send(message: AcceptorMessage): void {
     if (this.#socket.destroyed || this.#socket.write(encodeAcceptorMessage(message))) return;
-    this.#socket.pause(); // Who does not read what it is answered is not listened to; 'drain' goes on.
+    this.#socket.pause(); // Stop reading until the client has read its responses. 'drain' resumes the socket.
   }
 
   tell(feedback: PageserverFeedback): void {
@@ -178,7 +185,10 @@ class Connection implements ProposerLink {
     this.#socket.destroySoon();
   }
 
-  /** A large append is taken piece by piece, as if it were several: joining its pieces would cost more than all else. */
+  /**
+   * Starts processing a large append piece by piece, as if it were several appends. Concatenating the pieces would cost
+   * more than all other processing.
+   */
   #beginAppend(timeline: Timeline): void {
     const part = this.#reader.nextPartial(FRAME.append, APPEND_FIXED_BYTES);
     if (part === undefined) return;
@@ -187,7 +197,7 @@ class Connection implements ProposerLink {
     this.#take(timeline, append);
   }
 
-  /** The rest of a large append, as much as is here. */
+  /** Processes the further pieces of a large append that have arrived. */
   #readAppend(): void {
     while (this.#append !== undefined) {
       const bytes = this.#reader.rest(this.#append.leftBytes);
@@ -201,7 +211,7 @@ class Connection implements ProposerLink {
   }
 
   #take(timeline: Timeline, message: ProposerMessage): void {
-    if (this.#socket.writableEnded) return; // It has failed.
+    if (this.#socket.writableEnded) return; // The connection has failed.
     if (timeline.receive(this, message)) return;
     this.#isTimelineFull = true;
     this.#socket.pause();
@@ -212,7 +222,7 @@ class Connection implements ProposerLink {
   }
 
   #handle(frame: Frame): void {
-    if (this.#socket.writableEnded) return; // It has failed.
+    if (this.#socket.writableEnded) return; // The connection has failed.
     const pending = this.#dispatch(frame);
     if (pending === undefined) return;
     this.#busy = true;
@@ -277,7 +287,7 @@ class Connection implements ProposerLink {
     this.#socket.write(encodeHelloReply(this.#context.nodeId, version));
   }
 
-  /** A connection has one use. */
+  /** Assigns the connection its role. Throws if it already has one. */
   #begin(use: 'proposer' | 'reader' | 'watcher'): void {
     if (this.#use !== undefined)
       throw new StrataError('bad-request', `a ${this.#use}'s connection cannot be used for anything else`);
@@ -344,7 +354,7 @@ class Connection implements ProposerLink {
     const flush = (): void => {
       timer = undefined;
       flushedAtMs = performance.now();
-      if (this.#socket.destroyed || this.#socket.writableNeedDrain) return; // 'drain' flushes.
+      if (this.#socket.destroyed || this.#socket.writableNeedDrain) return; // 'drain' schedules the next flush.
       const batch = Array.from(moved, progressOf);
       moved.clear();
       if (batch.length > 0) this.#socket.write(encodeProgress(batch));

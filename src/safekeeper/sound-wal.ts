@@ -1,8 +1,9 @@
 /**
- * The WAL of a log that is made anew, from all who have some of it: the one that has most is read, and where a record of it is damaged, or cannot be read,
- * the others are asked for it. Only whole records with the right CRC come out, each linked to the one before (postgres/wal/whole-records.ts).
+ * Assembles verified WAL from several sources, to rebuild or repair a log. It reads from the first source, and falls
+ * back to the others where a record is corrupt or unreadable. It yields only complete records with a correct CRC, each
+ * linked to its predecessor (postgres/wal/whole-records.ts).
  *
- * Where nobody has the next record sound, it ends: what is before is all that can be had without a gap.
+ * The output ends at the first record of which no source has an intact copy, so it never has a gap.
  */
 import { readWal, type SafekeeperEndpoint, type TimelineIdentity } from '../api/safekeeper.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
@@ -13,39 +14,42 @@ import type { WalRecord } from '../postgres/wal/record.ts';
 import { WholeRecords } from '../postgres/wal/whole-records.ts';
 import type { OffloadedWal } from './offloaded-wal.ts';
 
-/** Who has WAL of a log. */
+/** A source of a log's WAL: a safekeeper or the object store. */
 export interface WalOrigin {
   readonly name: string;
-  /** It has nothing from there on. */
+  /** The source has no WAL at or beyond this LSN. */
   readonly endLsn: Lsn;
-  /** What it has ends with a whole record. */
+  /** True if the source's WAL always ends at a record boundary. */
   readonly endsWithRecord: boolean;
-  /** Bytes from the LSN on. Ends before `endLsn` where it has no more. */
+  /** Streams WAL from `fromLsn`. May end before `endLsn` if the source has no more. */
   readonly read: (fromLsn: Lsn) => AsyncIterable<Buffer>;
 }
 
 export interface WalDamage {
   readonly origin: string;
-  /** What is before it is sound. */
+  /** The source's WAL is intact before this LSN. */
   readonly lsn: Lsn;
   readonly reason: string;
 }
 
 export interface SoundWalOptions {
   readonly timeline: TimelineIdentity;
-  /** The end of a record. */
+  /** Where to start. Must be a record boundary. */
   readonly fromLsn: Lsn;
-  /** Where the record before begins, when it is known: the first one must say so. */
+  /** The start of the preceding record, if known. The first record must link back to it. */
   readonly prevLsn?: Lsn | undefined;
-  /** The end of a record too: a record that goes on over it is not sound. */
+  /** Where to stop. Must be a record boundary; a record that crosses it counts as corrupt. */
   readonly endLsn: Lsn;
-  /** Whom to ask, in this order. */
+  /** The sources, in order of preference. */
   readonly origins: readonly WalOrigin[];
   readonly onDamage: (damage: WalDamage) => void;
   readonly onRecord?: (record: WalRecord) => void;
 }
 
-/** Pieces that follow each other, from `fromLsn` on; together they end with a record, at `endLsn` or where nobody has the next one. */
+/**
+ * Yields contiguous verified WAL from `fromLsn`. The output ends at a record boundary: at `endLsn`, or where no source
+ * has the next record.
+ */
 export async function* soundWal(options: SoundWalOptions): AsyncGenerator<Buffer, void, void> {
   const { timeline, fromLsn, endLsn, origins, onDamage, onRecord } = options;
   const version = toPgVersion(timeline.pgVersion);
@@ -82,7 +86,7 @@ export async function* soundWal(options: SoundWalOptions): AsyncGenerator<Buffer
   }
 }
 
-/** What says that it cannot be read, not only now. Throws what is no damage. */
+/** Returns the message of an error that means the WAL is permanently unreadable. Throws for any other error. */
 function whatIsDamaged(error: unknown): string {
   if (error instanceof ObjectStoreError && error.kind !== 'not-found')
     throw new StrataError('unavailable', `object store: ${error.message}`, { cause: error });
@@ -91,7 +95,7 @@ function whatIsDamaged(error: unknown): string {
   return message;
 }
 
-/** What a safekeeper has flushed, up to `endLsn`. */
+/** Returns a source that reads a safekeeper's flushed WAL, up to `endLsn`. */
 export function safekeeperOrigin(
   name: string,
   { tenantId, timelineId }: TimelineIdentity,

@@ -1,4 +1,4 @@
-/** What a safekeeper is told of a timeline that it does not know yet: nothing of it is believed before it was looked at here. */
+/** Validates the identity and initial state that a client supplies for a timeline. */
 import type { TimelineIdentity } from '../api/safekeeper.ts';
 import { StrataError } from '../base/errors.ts';
 import type { AcceptorState } from '../consensus/acceptor.ts';
@@ -22,7 +22,10 @@ export function checkIdentity(identity: TimelineIdentity): void {
   }
 }
 
-/** What a proposer may give to who has nothing: an empty log, from the timeline's start or, when that is gone, a later point of the leader's log. */
+/**
+ * Validates the state with which a proposer creates a missing log. The log must be empty. It begins at the timeline's
+ * start or, if that WAL has been deleted, at a later point of the leader's log.
+ */
 export function checkState(identity: TimelineIdentity, state: AcceptorState): void {
   const { term, history, commitLsn, generation, votesFrom } = state;
   const { startLsn } = identity;

@@ -1,4 +1,4 @@
-/** A timeline's disk: what is under way on it when something else happens, and what fails half-way. */
+/** Tests a timeline's disk I/O under races and partial failures. */
 import assert from 'node:assert/strict';
 import fs from 'node:fs';
 import { mkdir, open, rename, rmdir } from 'node:fs/promises';
@@ -12,10 +12,10 @@ import { makeWal, MID_SEGMENT_LSN } from './made-wal.test-data.ts';
 import { newTimeline, RawProposer, serve } from './served.test-data.ts';
 import { segmentPath } from './wal-store.ts';
 
-/** The flush mark's record, the only small write through a FileHandle. */
+/** The size of a flush mark. It identifies mark writes, which are the only small writes through a FileHandle. */
 const MARK_BYTES = 32;
 
-/** Each write of a flush mark takes `ms`; resolves when the next one begins. */
+/** Delays each flush mark write by `ms`. The returned function resolves when the next such write begins. */
 async function slowFlushMarks(context: TestContext, ms: number): Promise<() => Promise<void>> {
   const handle = await open('/dev/null');
   const prototype = Object.getPrototypeOf(handle) as typeof handle;
@@ -36,7 +36,7 @@ async function slowFlushMarks(context: TestContext, ms: number): Promise<() => P
   return () => new Promise((resolve) => (begun = resolve));
 }
 
-/** Each large write of WAL begins so late. */
+/** Delays the start of each large WAL write by `ms`. */
 function delayLargeWrites(context: TestContext, ms: number): void {
   const { writev } = fs;
   const delayed = (...args: Parameters<typeof writev>): void => void setTimeout(() => writev(...args), ms);
@@ -85,7 +85,7 @@ test('a cut that failed half-way is made whole when the disk works again: nothin
   const startLsn = segmentStart(MID_SEGMENT_LSN) + WAL_SEGMENT_SIZE - 8_192 * 3 + 1_000;
   const timeline = { ...newTimeline(), startLsn };
   const { tenantId, timelineId } = timeline;
-  const wal = makeWal(startLsn, [1_000, 100_000]); // Ends in the second segment.
+  const wal = makeWal(startLsn, [1_000, 100_000]); // The WAL ends in the second segment.
   const first = new RawProposer(served.endpoint, timeline);
   await first.lead(1);
   first.send({ kind: 'append', term: 1, beginLsn: startLsn, commitLsn: startLsn, bytes: wal.bytes });
@@ -96,7 +96,7 @@ test('a cut that failed half-way is made whole when the disk works again: nothin
   second.send({ kind: 'vote', term: 2, generation: 0, configuration: { version: 0, members: [] } });
   const vote = await second.next();
   assert(vote !== 'greeted' && vote.kind === 'vote-reply' && vote.flushLsn === wal.endLsn);
-  // The second segment goes; then the first one cannot be opened.
+  // Make the truncation delete the second segment and then fail to open the first.
   const path = segmentPath(join(served.dataDir, tenantId, timelineId), startLsn);
   await rename(path, `${path}.away`);
   await mkdir(path);
@@ -125,10 +125,10 @@ function diskError(code: string): NodeJS.ErrnoException {
   return Object.assign(new Error(`${code}: the disk's answer, writev`), { code });
 }
 
-/** Until it is called. */
+/** Ends an injected failure. */
 type Restore = () => void;
 
-/** What fails from here on, in this thread and in the thread pool. */
+/** Ways to make WAL writes fail, in the main thread and in the thread pool. */
 const failures: Readonly<
   Record<string, { readonly size: number; readonly fail: (context: TestContext) => Restore[] }>
 > = {

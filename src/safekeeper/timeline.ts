@@ -1,11 +1,13 @@
 /**
- * One timeline of a safekeeper: the acceptor (consensus/acceptor.ts) with its disk and its connections.
+ * One timeline on a safekeeper: the acceptor (consensus/acceptor.ts) together with its files and connections.
  *
- * An idle timeline is this object with its last known control file: no open file, no timer. The first proposer opens it, which finds the end
- * of its WAL; when the last one leaves, its file is closed and its commit LSN saved.
+ * An idle timeline holds only the contents of its control file, with no open file or timer. The first proposer opens
+ * the timeline, which finds the end of its WAL. When the last proposer disconnects, the commit LSN is saved and the
+ * files are closed.
  *
- * After an I/O error nothing more is acknowledged and nobody is served, until the disk works again (#ioFailed), or turns out to be empty (main.ts). WAL that was acknowledged and is damaged at a
- * start costs the timeline its vote until others have healed it (flush-mark.ts).
+ * After an I/O error, the timeline acknowledges and serves nothing until the disk recovers (#ioFailed) or turns out to
+ * be empty (main.ts). If acknowledged WAL is found corrupt at startup, the timeline does not vote until it has been
+ * repaired from other safekeepers (flush-mark.ts).
  */
 import { open, rm, stat } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -25,27 +27,27 @@ import type { OffloadedWal } from './offloaded-wal.ts';
 import { EXTENT_FILE_NAME } from './wal-extent.ts';
 import { WalStore } from './wal-store.ts';
 
-/** A proposer's connection, as the timeline needs it. */
+/** The timeline's interface to a proposer's connection. */
 export interface ProposerLink {
   send(message: AcceptorMessage): void;
   tell(feedback: PageserverFeedback): void;
   fail(error: StrataError): void;
 }
 
-/** WAL that waits for the disk; beyond it connections are paused. */
+/** The limit on WAL that is waiting to be written. Beyond it, connections are paused. */
 const MAX_UNWRITTEN_BYTES = 8 * 1024 * 1024;
-/** Messages that wait for the disk; likewise. */
+/** The limit on messages that are queued behind disk I/O. Beyond it, connections are paused. */
 const MAX_WAITING = 64;
 const REVIVE_MIN_MS = 1_000;
 const REVIVE_MAX_MS = 4_000;
-/** What must be writable before a timeline whose disk was full is served again. */
+/** The free space that must be writable before a timeline is served again after a disk failure. */
 const ROOM_BYTES = 4 * 1024 * 1024;
 
 export class Timeline {
   readonly identity: TimelineIdentity;
   readonly directory: string;
   readonly kept: KeptWal;
-  /** Where WAL is that is not here any more; undefined without an object store. */
+  /** The source of WAL that is no longer on this disk. Undefined if there is no object store. */
   readonly offloadedWal: OffloadedWal | undefined;
   readonly #nodeId: number;
   readonly #store: WalStore;
@@ -55,41 +57,44 @@ export class Timeline {
   readonly #onLost: () => void;
   readonly #links = new Set<ProposerLink>();
   readonly #progressListeners = new Set<() => void>();
-  /** Called when something that was written is durable. */
+  /** Callbacks to run when the next I/O completes. */
   readonly #ioWaiters: (() => void)[] = [];
   readonly #writableWaiters: (() => void)[] = [];
   #state: AcceptorState;
   #savedCommitLsn: Lsn;
   #acceptor: Acceptor<ProposerLink> | undefined;
-  /** Who introduced itself as the leader last. */
+  /** The connection that sent the latest `elected` message. */
   #leader: ProposerLink | undefined;
   #opening: Promise<void> | undefined;
   #failure: StrataError | undefined;
   #isDamaged = false;
   #isDeleted = false;
-  /** Nothing of it touches its folder any more, which may be another log's. */
+  /**
+   * True once the timeline is closed, deleted or retired. It must then not touch its directory, which another log may
+   * own.
+   */
   #isOver = false;
-  /** What was missing of the log when it was opened. */
+  /** Describes the acknowledged WAL that was found missing when the timeline was opened. */
   #loss: string | undefined;
   #reviveTimer: NodeJS.Timeout | undefined;
   #reviving: Promise<void> | undefined;
-  /** Where the log is being cut, or was when that failed. */
+  /** The target LSN of a truncation that is in progress or has failed. */
   #cutLsn: Lsn | undefined;
   #markedLsn: Lsn = 0;
 
   constructor(options: {
-    /** Of the safekeeper. */
+    /** The safekeeper's node ID. */
     readonly nodeId: number;
     readonly directory: string;
     readonly identity: TimelineIdentity;
     readonly state: AcceptorState;
     readonly kept: KeptWal;
     readonly offloadedWal: OffloadedWal | undefined;
-    /** Made just now: there is no WAL to look for. */
+    /** True if the log was just created, so that no scan for the end of the WAL is needed. */
     readonly isNew: boolean;
     readonly log: Logger;
     readonly onProgress: (timeline: Timeline) => void;
-    /** Its files are gone from the disk. */
+    /** Called if the timeline's files have disappeared from the disk. */
     readonly onLost: () => void;
   }) {
     this.#nodeId = options.nodeId;
@@ -117,12 +122,12 @@ export class Timeline {
     return this.#acceptor?.commitLsn ?? this.#state.commitLsn;
   }
 
-  /** Before the timeline was opened: a lower bound. */
+  /** The end of the durable WAL. Until the timeline is opened, this is only a lower bound. */
   get flushLsn(): Lsn {
     return this.#acceptor?.flushLsn ?? this.#state.commitLsn;
   }
 
-  /** As the control file has it: from here a start looks for the end of the log. */
+  /** The commit LSN in the control file, where startup begins to scan for the end of the WAL. */
   get savedCommitLsn(): Lsn {
     return Math.min(this.#savedCommitLsn, this.commitLsn);
   }
@@ -131,7 +136,7 @@ export class Timeline {
     return this.#acceptor?.history ?? this.#state.history;
   }
 
-  /** Why it is not served; undefined as a rule. */
+  /** The error that prevents the timeline from being served, if any. */
   get failure(): StrataError | undefined {
     return this.#failure;
   }
@@ -144,13 +149,13 @@ export class Timeline {
     return this.#isDeleted;
   }
 
-  /** What is wrong with what is on the disk, until others have healed it. */
+  /** Describes corruption on disk, until it has been repaired from other safekeepers. */
   get damage(): string | undefined {
     if (this.#isDamaged) return this.#failure?.message;
     return this.#acceptor?.isVoter === true ? undefined : this.#loss;
   }
 
-  /** What is on the disk is not a log with which it can be opened. */
+  /** True if the timeline cannot be opened because its files are corrupt. */
   get isDamaged(): boolean {
     return this.#isDamaged;
   }
@@ -160,13 +165,13 @@ export class Timeline {
     return this.#acceptor?.leaderTerm;
   }
 
-  /** What a proposer is told. The timeline must be open. */
+  /** The greeting reply for a proposer. The timeline must be open. */
   get greeting(): AcceptorGreeting {
     const { term, generation, configuration, isBlank } = this.#acceptor!;
     return { term, generation, configuration, isBlank };
   }
 
-  /** A proposer whose log this is, is connected. */
+  /** True if the leader that this log follows is connected. */
   get hasLeader(): boolean {
     return this.#leader !== undefined && this.#links.has(this.#leader) && this.leaderTerm !== undefined;
   }
@@ -192,7 +197,7 @@ export class Timeline {
     };
   }
 
-  /** Finds the end of the WAL, once. Rejects for ever after a failure. */
+  /** Opens the timeline. The first call scans for the end of the WAL. Rejects while the timeline is failed. */
   async open(): Promise<void> {
     if (this.#isOver) this.throwIfFailed();
     this.#opening ??= this.#recover();
@@ -204,7 +209,7 @@ export class Timeline {
     if (this.#failure !== undefined) throw this.#failure;
   }
 
-  /** The timeline must be open. */
+  /** Registers a proposer's connection. The timeline must be open. */
   attach(link: ProposerLink): void {
     this.#links.add(link);
   }
@@ -216,7 +221,7 @@ export class Timeline {
       this.#rest().catch((error: unknown) => this.#ioFailed(error));
   }
 
-  /** From an attached link. False: `onWritable` tells when to go on. */
+  /** Handles a message from an attached link. Returns false if the caller should pause until `onWritable` fires. */
   receive(link: ProposerLink, message: ProposerMessage): boolean {
     this.throwIfFailed();
     const acceptor = this.#acceptor!;
@@ -225,7 +230,7 @@ export class Timeline {
     return hasRoom(acceptor);
   }
 
-  /** The pageserver has told how far it has got. */
+  /** Records the pageserver's progress, and forwards it to the connected proposers. */
   told(feedback: PageserverFeedback): void {
     this.kept.feedback = feedback;
     for (const link of this.#links) link.tell(feedback);
@@ -242,8 +247,9 @@ export class Timeline {
   }
 
   /**
-   * Writes the commit LSN down, so that a start need not search from far behind. Resolves when that is durable. Who wrote what is in the object store, which
-   * says it too (offloaded-segment.ts), is forgotten: a branch may wake thousands of times.
+   * Durably saves the commit LSN, to shorten the WAL scan at the next startup. Also prunes the term history below the
+   * offloaded WAL, because a branch may be woken thousands of times. The offloaded objects retain that history
+   * (offloaded-segment.ts).
    */
   async save(): Promise<void> {
     const acceptor = this.#acceptor;
@@ -254,7 +260,7 @@ export class Timeline {
     await this.#when(() => acceptor.isIdle || this.#savedCommitLsn >= commitLsn);
   }
 
-  /** Replaces the timeline by a tombstone; durable when it resolves. Repeatable after a crash. */
+  /** Durably replaces the timeline with a tombstone. Safe to repeat after a crash. */
   async delete(): Promise<void> {
     const { tenantId, timelineId } = this.identity;
     this.#isDeleted = true;
@@ -264,12 +270,12 @@ export class Timeline {
     for (const name of [FLUSH_MARK_NAME, EXTENT_FILE_NAME]) await rm(join(this.directory, name), { force: true });
   }
 
-  /** Ends it as if it were not here; its files stay. */
+  /** Shuts the timeline down for replacement, and leaves its files in place. */
   async retire(): Promise<void> {
     await this.#end(new StrataError('unavailable', `timeline ${this.identity.timelineId} is being rebuilt`));
   }
 
-  /** Nobody is connected any more. */
+  /** Saves the state and closes the files. All clients must have disconnected. */
   async close(): Promise<void> {
     await this.#opening?.catch(() => {});
     await this.save();
@@ -278,7 +284,10 @@ export class Timeline {
     await this.#release();
   }
 
-  /** It is told to all who use it, whatever failed before. When it resolves, its folder is left alone. */
+  /**
+   * Fails all users of the timeline with `reason`, which overrides any earlier failure. Once this resolves, the
+   * timeline no longer touches its directory.
+   */
   async #end(reason: StrataError): Promise<void> {
     await this.#opening?.catch(() => {});
     await this.#whenIdle();
@@ -297,7 +306,7 @@ export class Timeline {
   }
 
   async #releaseMark(): Promise<void> {
-    await this.#mark.release().catch(() => {}); // It only says less than it could.
+    await this.#mark.release().catch(() => {}); // A failed write only leaves the mark too low, which is safe.
   }
 
   async #recover(): Promise<void> {
@@ -307,9 +316,10 @@ export class Timeline {
       const isLoss = (endLsn: Lsn): boolean => mark !== undefined && !hasReached(history, endLsn, mark);
       const flushLsn = await this.#store.recover(commitLsn, isLoss);
       if (mark !== undefined && isLoss(flushLsn)) this.#noteLoss(flushLsn, mark);
-      // A control file that was renamed just before a kill may not be durable yet; what follows relies on it.
+      // Rewrite the control file. A rename just before a kill may not be durable yet, and later steps rely on it.
       await this.#writeControl();
-      await this.#store.release(); // Who only asks for its status writes nothing.
+      // Close the segment, because a status request opens the timeline without writing to it.
+      await this.#store.release();
       this.#opened(flushLsn);
     } catch (error) {
       this.#isDamaged = (error as NodeJS.ErrnoException).code === undefined;
@@ -317,7 +327,10 @@ export class Timeline {
     }
   }
 
-  /** A log that ends before what it had acknowledged is damaged: it gives no vote before others have brought it back there. */
+  /**
+   * Handles WAL that ends before the acknowledged position. The acceptor does not vote until the WAL has been refilled
+   * to that position.
+   */
   #noteLoss(flushLsn: Lsn, mark: LogPosition): void {
     const state = this.#state;
     const [ends, was] = [formatLsn(flushLsn), formatLsn(mark.flushLsn)];
@@ -353,7 +366,7 @@ export class Timeline {
     await this.#whenIdle();
     if (this.#links.size > 0 || this.#acceptor?.isIdle !== true) return;
     this.#acceptor.rest();
-    // The file at once, as nobody writes to it now: a leader that comes back meanwhile opens it anew.
+    // Release the WAL file right now, while no write is in flight. A leader that reconnects meanwhile reopens it.
     await Promise.all([this.#store.release(), this.#releaseMark()]);
   }
 
@@ -382,7 +395,7 @@ export class Timeline {
           for (const link of this.#links) {
             if (link !== action.by) link.send({ kind: 'term-notice', term: action.term });
           }
-          this.#progressed(); // Readers for the old term have to end.
+          this.#progressed(); // Wake the readers of the old term, which must stop.
           break;
       }
     }
@@ -432,15 +445,17 @@ export class Timeline {
   }
 
   /**
-   * After a failed write or fsync nobody knows what the disk holds after what was acknowledged. What was, is there: it was written through. So the timeline
-   * comes back, when the disk works again, as from a restart that ended its log there, or where it was being cut.
+   * Handles an I/O error. After a failed write or fsync, the disk's contents beyond the acknowledged position are
+   * unknown. Acknowledged WAL is intact, because it was written synchronously. When the disk recovers, the timeline
+   * therefore resumes as after a restart, with its WAL cut at that position or at the target of an interrupted
+   * truncation.
    */
   #ioFailed(error: unknown): void {
     const { code } = (error ?? {}) as NodeJS.ErrnoException;
     const reason = error instanceof Error ? error.message : String(error);
     const { timelineId } = this.identity;
     if (code === undefined) {
-      // Not the disk's refusal, but what is on it.
+      // An error without an errno means corrupt data rather than a failing disk.
       this.#log.error(
         { err: error },
         'the timeline is unavailable until other safekeepers have repaired it or this safekeeper restarts',
@@ -476,9 +491,9 @@ export class Timeline {
     if (this.#isOver) return;
     const acceptor = this.#acceptor;
     if (acceptor === undefined) {
-      this.#opening = undefined; // It was the opening that failed: the next one tries again.
+      this.#opening = undefined; // Opening the timeline failed, so let the next `open` retry.
     } else {
-      // A cut that failed may have taken some of what it was to take: it is made whole.
+      // A failed truncation may have removed only part of the tail, so complete it.
       const endLsn = this.#cutLsn ?? acceptor.flushLsn;
       if (this.#cutLsn === undefined) await this.#store.truncate(endLsn);
       else await this.#cut(endLsn);
@@ -509,7 +524,7 @@ export class Timeline {
     return this.#when(() => this.#acceptor?.isIdle ?? true);
   }
 
-  /** Or when it has failed. */
+  /** Resolves when `isSo` returns true or the timeline has failed. */
   async #when(isSo: () => boolean): Promise<void> {
     while (this.#failure === undefined && !isSo()) {
       await new Promise<void>((resolve) => this.#ioWaiters.push(resolve));
@@ -521,12 +536,12 @@ export class Timeline {
   }
 }
 
-/** For more from proposers: what has come and waits for the disk is bounded. */
+/** Returns true if the acceptor's buffers have room for more input from proposers. */
 function hasRoom(acceptor: Acceptor<ProposerLink>): boolean {
   return acceptor.unwrittenBytes < MAX_UNWRITTEN_BYTES && acceptor.waitingCount < MAX_WAITING;
 }
 
-/** Throws the disk's error when a little more than nothing cannot be written. */
+/** Writes and fsyncs a probe file of `ROOM_BYTES`. Throws the disk's error if that fails. */
 async function assertRoom(directory: string): Promise<void> {
   const path = join(directory, 'room.partial');
   try {

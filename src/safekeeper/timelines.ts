@@ -1,11 +1,14 @@
 /**
- * All timelines of a safekeeper: `<data dir>/<tenant id>/<timeline id>/`, each with a control file and WAL segments.
+ * All timelines of a safekeeper. Each has a directory `<data dir>/<tenant id>/<timeline id>/` with a control file and
+ * WAL segments.
  *
- * A timeline exists once its control file does; a folder without one is the rest of an unfinished creation and is removed at start, unless a flush mark says
- * that there was one. A deleted timeline leaves a tombstone, so that a late proposer cannot bring it back empty.
+ * A timeline exists once its control file does. A directory without one is left from an unfinished creation and is
+ * removed at startup, unless a flush mark shows that the control file was lost. A deleted timeline leaves a tombstone,
+ * so that a late proposer cannot recreate it empty.
  *
- * A timeline whose files are damaged (their checksums say so) is not served, and the others are. Its leader finds it absent and gives it anew, as after the loss
- * of a disk; what is here is put aside then. Without a leader, whom others have elected, nothing happens to it: it may hold what nobody else has.
+ * A timeline whose files fail their checksums is not served; other timelines are unaffected. Its leader sees it as
+ * absent and recreates it, as after a disk loss, and the corrupt files are then moved aside. Until the other
+ * safekeepers have elected such a leader, the files stay untouched, because they may hold the only copy of some WAL.
  */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
@@ -34,20 +37,23 @@ import { assertSameIdentity, checkIdentity, checkState, isId } from './timeline-
 import { EXTENT_FILE_NAME, readWalExtent, type WalExtent, wholeExtent, writeWalExtent } from './wal-extent.ts';
 import { WalStore } from './wal-store.ts';
 
-/** How long a commit LSN may be newer than the control file says, while commits go on. */
+/** How long the commit LSN in the control file may lag while commits continue. */
 const SAVE_DELAY_MS = 5_000;
 const LOAD_CONCURRENCY = 16;
-/** Of the folder of a log that is being made in the place of one that is here. */
+/** The suffix of the directory in which the replacement for an existing log is built. */
 const REPLACEMENT_SUFFIX = '.replacement';
 
-/** Where WAL goes beside this disk. */
+/** The WAL in the object store, and the offloader that uploads it. */
 export interface Offloading {
   readonly wal: OffloadedWal;
   readonly offloader: Offloader;
 }
 
 export class Timelines {
-  /** Of this start of the safekeeper, 16 hex digits: who was told that a timeline is not here makes it in this life of it or not at all. */
+  /**
+   * A random ID (16 hex digits) for this run of the safekeeper. A proposer may create a log only in the incarnation
+   * that reported it missing.
+   */
   readonly incarnation = randomBytes(8).toString('hex');
   readonly #nodeId: number;
   readonly #dataDir: string;
@@ -57,12 +63,12 @@ export class Timelines {
   readonly #timelines = new Map<string, Timeline>();
   readonly #byId = new Map<string, Timeline>();
   readonly #tombstones = new Set<string>();
-  /** What is wrong with the files of those that could not be loaded. */
+  /** The reason why each corrupt timeline could not be loaded. */
   readonly #damaged = new Map<string, string>();
   readonly #creations = new Map<string, Promise<Timeline>>();
   readonly #watchers = new Set<(timeline: Timeline) => void>();
   readonly #unsaved = new Set<Timeline>();
-  /** The newest that this safekeeper was told, whichever of its timelines know it. */
+  /** The newest configuration that this safekeeper has received. Individual timelines may have an older one. */
   #configuration = NO_CONFIGURATION;
   #configuring: Promise<void> = Promise.resolve();
   #saveTimer: NodeJS.Timeout | undefined;
@@ -81,7 +87,7 @@ export class Timelines {
     this.#onLost = onLost;
   }
 
-  /** `onLost` is told what was on the disk and is gone from there. */
+  /** Loads all timelines. `onLost` is called with the path of any timeline whose files later disappear. */
   static async load(
     nodeId: number,
     dataDir: string,
@@ -103,7 +109,7 @@ export class Timelines {
     return timelines;
   }
 
-  /** Throws `not-found`. */
+  /** Returns the timeline. Throws `not-found` if it does not exist, and `unavailable` if it failed to load. */
   get(tenantId: string, timelineId: string): Timeline {
     const key = keyOf(tenantId, timelineId);
     const timeline = this.#timelines.get(key);
@@ -112,7 +118,7 @@ export class Timelines {
     throw new StrataError('not-found', `this safekeeper has no timeline ${timelineId} of tenant ${tenantId}`);
   }
 
-  /** Whatever its tenant. Throws `not-found`. */
+  /** Like `get`, but finds the timeline without its tenant ID. */
   getById(timelineId: string): Timeline {
     const timeline = this.#byId.get(timelineId);
     if (timeline !== undefined) return timeline;
@@ -125,7 +131,10 @@ export class Timelines {
     if (damage !== undefined) throw new StrataError('unavailable', `the WAL of timeline ${key} is corrupt: ${damage}`);
   }
 
-  /** Undefined when it is not here, or damaged. Throws `not-found` when it was deleted, `conflict` when it is another than it is said to be. */
+  /**
+   * Returns the timeline, or undefined if it is missing or corrupt. Throws `not-found` if it was deleted, and
+   * `conflict` if its stored identity differs from `identity`.
+   */
   async find(identity: TimelineIdentity): Promise<Timeline | undefined> {
     checkIdentity(identity);
     const key = keyOf(identity.tenantId, identity.timelineId);
@@ -142,7 +151,7 @@ export class Timelines {
     if (this.#tombstones.has(key)) throw new StrataError('not-found', `timeline ${key} was deleted`);
   }
 
-  /** The timeline, made now from `state`, which is that of an unused log as a rule, when it is not here. Throws as `find` does. */
+  /** Returns the timeline, and creates it from `state` if it is missing. Throws the same errors as `find`. */
   async getOrCreate(identity: TimelineIdentity, state = blankState(identity.startLsn)): Promise<Timeline> {
     const known = await this.find(identity);
     if (known !== undefined) return known;
@@ -153,7 +162,7 @@ export class Timelines {
       throw new StrataError('conflict', `this safekeeper has configuration ${version}, which is newer than ${told}`);
     }
     const key = keyOf(identity.tenantId, identity.timelineId);
-    const other = this.#creations.get(key); // made meanwhile
+    const other = this.#creations.get(key); // A concurrent call may have started the creation.
     if (other !== undefined) return other;
     const here = this.#timelines.get(key);
     if (here?.isDamaged === false) return here;
@@ -165,7 +174,7 @@ export class Timelines {
         `the local WAL of timeline ${timelineId} is corrupt; it is discarded only after the other safekeepers have elected a leader without it`,
       );
     }
-    // One that was lost and begins later: nobody needs from it what is before.
+    // The replacement for a lost log starts at its commit LSN, because no earlier WAL is needed from this safekeeper.
     const makeWal = async (directory: string): Promise<WalExtent> => {
       await new WalStore(directory, identity, state.commitLsn).create();
       return wholeExtent(state.commitLsn);
@@ -183,7 +192,7 @@ export class Timelines {
     if (!isId(tenantId) || !isId(timelineId))
       throw new StrataError('bad-request', 'IDs must be 32 lower-case hex digits');
     const key = keyOf(tenantId, timelineId);
-    // From here on none is made of that name.
+    // The in-memory tombstone blocks any further creation of this timeline.
     this.#tombstones.add(key);
     const timeline = this.#timelines.get(key) ?? (await this.#creations.get(key)?.catch(() => undefined));
     this.#timelines.delete(key);
@@ -193,7 +202,7 @@ export class Timelines {
       const directory = join(this.#dataDir, tenantId, timelineId);
       await makeDirectory(directory);
       await writeControlFile(directory, { kind: 'deleted', tenantId, timelineId });
-      // Of a deletion that failed, or of one that was damaged.
+      // Remove files left by a failed deletion, or by a corrupt timeline that was never loaded.
       await removeDeleted(directory);
       await this.#offloading?.wal.removeBefore({ tenantId, timelineId }, Infinity);
       return;
@@ -201,7 +210,7 @@ export class Timelines {
     this.#unsaved.delete(timeline);
     this.#offloading?.offloader.forget(timeline);
     await timeline.delete();
-    // An object that another safekeeper puts after this is found by whoever deletes there.
+    // If another safekeeper uploads an object after this, its own deletion of the timeline removes that object.
     await this.#offloading?.wal.removeBefore({ tenantId, timelineId }, Infinity);
     this.#log.info({ tenantId, timelineId }, 'timeline deleted');
   }
@@ -210,7 +219,9 @@ export class Timelines {
     return this.#configuration;
   }
 
-  /** Durable when it resolves. From then on no timeline is made under an older configuration. */
+  /**
+   * Durably records the configuration if it is newer. No timeline is created under an older configuration afterwards.
+   */
   async configure(configuration: Configuration): Promise<void> {
     this.#configuring = this.#configuring
       .catch(() => {})
@@ -222,7 +233,7 @@ export class Timelines {
     await this.#configuring;
   }
 
-  /** What each timeline's WAL takes here, and what waits. */
+  /** Returns each timeline's WAL positions on this safekeeper, with any offload failure or corruption. */
   walStatus(): TimelineWalStatus[] {
     const known = Array.from(this.#timelines.values(), (timeline): TimelineWalStatus => {
       const { kept, damage, failure } = timeline;
@@ -243,7 +254,7 @@ export class Timelines {
     return [...known, ...lost];
   }
 
-  /** Has what is on this disk brought to the object store again where it is not there any more. */
+  /** Uploads any WAL on this disk that the object store has lost. */
   async offloadAgain(tenantId: string, timelineId: string): Promise<void> {
     const timeline = this.get(tenantId, timelineId);
     await timeline.open();
@@ -252,7 +263,10 @@ export class Timelines {
     this.#offloading?.offloader.notice(timeline);
   }
 
-  /** Looks at the committed WAL on this disk and has the others mend it (mended-wal.ts); how many places were. `token` opens them. */
+  /**
+   * Verifies the timeline's committed WAL, and repairs it from other safekeepers (mended-wal.ts), using `token` to read
+   * from them. Returns the number of repaired locations.
+   */
   async mend({ tenantId, timelineId, sources }: MendRequest, token: Token): Promise<number> {
     const timeline = this.get(tenantId, timelineId);
     timeline.throwIfFailed();
@@ -266,14 +280,14 @@ export class Timelines {
     return mendWal({ timeline, sources, token, isHere, onDamage });
   }
 
-  /** Without those that are damaged. */
+  /** Returns the progress of all timelines except corrupt ones. */
   list(): TimelineProgress[] {
     return Array.from(this.#timelines.values())
       .filter((timeline) => !timeline.isDamaged)
       .map(progressOf);
   }
 
-  /** What a pageserver tells. Timelines that are not here are left out. */
+  /** Records a pageserver's feedback. Entries for unknown timelines are ignored. */
   feedback(entries: readonly PageserverFeedback[]): void {
     for (const entry of entries) {
       const timeline = this.#byId.get(entry.timelineId);
@@ -283,13 +297,13 @@ export class Timelines {
     }
   }
 
-  /** Calls back when a timeline is made or moves, until the returned function is called. */
+  /** Calls `callback` whenever a timeline is created or advances, until the returned function is called. */
   watch(callback: (timeline: Timeline) => void): () => void {
     this.#watchers.add(callback);
     return () => this.#watchers.delete(callback);
   }
 
-  /** Nobody is connected any more. */
+  /** Saves and closes all timelines. All clients must have disconnected. */
   async close(): Promise<void> {
     clearTimeout(this.#saveTimer);
     for (const timeline of this.#timelines.values()) await timeline.close();
@@ -329,7 +343,10 @@ export class Timelines {
     }
   }
 
-  /** Who thinks that a log was never used may be wrong when a majority has lost it and the pageserver had not got far: the store knows better. */
+  /**
+   * Throws if a proposer wants to create a never-used log although the object store has WAL for it. A proposer can
+   * wrongly assume this when a majority has lost the log before the pageserver ingested it.
+   */
   async assertUnused(identity: TimelineIdentity, { votesFrom }: AcceptorState): Promise<void> {
     if (votesFrom !== undefined || !((await this.#offloading?.wal.hasAny(identity)) ?? false)) return;
     throw new StrataError(
@@ -339,9 +356,12 @@ export class Timelines {
   }
 
   /**
-   * Makes a log anew that was lost with a quorum of its disks: its last segment from the object store, and a state from which the others can be elected
-   * with; or all that others, or the log that is here, still have of it. A copy signs for nothing but itself: what it has flushed may have been acknowledged.
-   * What was here under that name stays in a folder beside it. `token` opens the safekeepers.
+   * Rebuilds a log that a quorum has lost. Without `copy`, it downloads the last segment from the object store, and
+   * stores a state with which an election can succeed. With `copy`, it copies the WAL that survives on other
+   * safekeepers or in the existing local log. A copy vouches only for its own WAL, all of which may have been
+   * acknowledged.
+   *
+   * An existing log of the timeline is moved to a sibling directory. `token` authenticates to the source safekeepers.
    */
   async rebuild(
     { timeline: identity, logStartLsn, state, copy, replace }: RebuildRequest,
@@ -372,7 +392,10 @@ export class Timelines {
     this.#log.warn({ timelineId, endLsn: formatLsn(endLsn), term: state.term }, 'the WAL was rebuilt');
   }
 
-  /** What is here serves until the new one is whole: a crash leaves the one or the other (finishReplacements). */
+  /**
+   * Replaces a log. The old log is served until the new one is complete, and a crash leaves one or the other
+   * (`finishReplacements`).
+   */
   async #replace(
     identity: TimelineIdentity,
     acceptor: AcceptorState,
@@ -382,14 +405,15 @@ export class Timelines {
     const directory = join(this.#dataDir, identity.tenantId, identity.timelineId);
     const made = `${directory}${REPLACEMENT_SUFFIX}`;
     const extent = await this.#make(made, identity, acceptor, makeWal);
-    this.#assertNotDeleted(keyOf(identity.tenantId, identity.timelineId)); // Who deletes it from here on waits for this one.
+    // From here on, a concurrent deletion waits for this replacement.
+    this.#assertNotDeleted(keyOf(identity.tenantId, identity.timelineId));
     await this.#putAside(identity);
     await rename(made, directory);
     await syncDirectory(dirname(directory));
     return this.#made(directory, identity, acceptor, extent, isEnd);
   }
 
-  /** Keeps its files, in a folder beside. */
+  /** Shuts the timeline down and moves its files to a sibling directory. */
   async #putAside({ tenantId, timelineId }: TimelineIdentity): Promise<void> {
     const key = keyOf(tenantId, timelineId);
     const timeline = this.#timelines.get(key);
@@ -406,7 +430,7 @@ export class Timelines {
     await syncDirectory(join(this.#dataDir, tenantId));
   }
 
-  /** `isEnd`: the log ends at its commit LSN. Otherwise its end is looked for when it is opened. */
+  /** `isEnd` means that the WAL ends at the commit LSN. Otherwise, opening the timeline scans for the end. */
   async #create(
     identity: TimelineIdentity,
     acceptor: AcceptorState,
@@ -421,14 +445,14 @@ export class Timelines {
     return this.#made(directory, identity, acceptor, extent, isEnd);
   }
 
-  /** All files of a log; the control file, with which it exists, last. */
+  /** Writes all files of a log. The control file comes last, because it marks the log as existing. */
   async #make(
     directory: string,
     identity: TimelineIdentity,
     acceptor: AcceptorState,
     makeWal: (directory: string) => Promise<WalExtent>,
   ): Promise<WalExtent> {
-    // What an attempt that failed has left would follow the end of this log.
+    // Remove leftovers of a failed attempt, which could otherwise be read as WAL beyond the end of this log.
     await rm(directory, { recursive: true, force: true });
     await makeDirectory(directory);
     const extent = await makeWal(directory);
@@ -482,7 +506,7 @@ export class Timelines {
     this.#saveTimer ??= setTimeout(() => void this.#saveAll(), SAVE_DELAY_MS);
   }
 
-  /** Unless it is gone meanwhile. */
+  /** Schedules a check for deletable WAL, unless the timeline has been deleted or replaced meanwhile. */
   #maybeTrim(timeline: Timeline): void {
     if (this.#byId.get(timeline.identity.timelineId) === timeline) this.#offloading?.offloader.notice(timeline);
   }
@@ -492,7 +516,7 @@ export class Timelines {
     this.#unsaved.clear();
     for (const timeline of timelines) {
       await timeline.save();
-      this.#maybeTrim(timeline); // What may be removed from the disk lies below what was saved.
+      this.#maybeTrim(timeline); // Only WAL below the saved commit LSN can be deleted, so more may be deletable now.
     }
     this.#saveTimer = undefined;
     if (this.#unsaved.size > 0) this.#saveTimer = setTimeout(() => void this.#saveAll(), SAVE_DELAY_MS);
@@ -514,7 +538,10 @@ function keyOf(tenantId: string, timelineId: string): string {
   return `${tenantId}/${timelineId}`;
 }
 
-/** A log that was made in the place of another, which has been put aside, takes it; one that is not whole yet, or came too early, goes. */
+/**
+ * Finishes log replacements that a crash interrupted. A complete replacement is installed if the old log was already
+ * moved aside. Any other replacement is deleted.
+ */
 async function finishReplacements(tenantDirectory: string): Promise<void> {
   const names = await readdir(tenantDirectory);
   if (!names.some((name) => name.endsWith(REPLACEMENT_SUFFIX))) return;
@@ -527,7 +554,7 @@ async function finishReplacements(tenantDirectory: string): Promise<void> {
   await syncDirectory(tenantDirectory);
 }
 
-/** What a deletion that did not finish has left beside the tombstone. */
+/** Removes the files that an unfinished deletion has left next to the tombstone. */
 async function removeDeleted(directory: string): Promise<void> {
   for (const name of await readdir(directory)) {
     if (/^[0-9A-F]{24}(\.cut.*)?$/.test(name) || name === FLUSH_MARK_NAME || name.startsWith(EXTENT_FILE_NAME))
@@ -535,7 +562,7 @@ async function removeDeleted(directory: string): Promise<void> {
   }
 }
 
-/** Like mkdir -p, durable when it resolves. */
+/** Like `mkdir -p`, but also fsyncs the parents of the new directories. */
 async function makeDirectory(directory: string): Promise<void> {
   const first = await mkdir(directory, { recursive: true, mode: 0o700 });
   if (first === undefined) return;
