@@ -31,7 +31,7 @@ const control: Extract<ControlFile, { kind: 'timeline' }> = {
   },
 };
 
-test('a control file has the bytes that its header describes', () => {
+test('an encoded control file matches the documented byte layout', () => {
   const bytes = encodeControlFile({ kind: 'deleted', tenantId: '0', timelineId: '1' });
   const payload = '{"kind":"deleted","tenantId":"0","timelineId":"1"}';
   const head = Buffer.from('STRATASK\x03\x00\x00\x00\x32\x00\x00\x00', 'latin1');
@@ -39,11 +39,11 @@ test('a control file has the bytes that its header describes', () => {
   assert.equal(bytes.readUInt32LE(bytes.length - 4), crc32c(bytes, 0, bytes.length - 4));
 });
 
-test('what was encoded is decoded', () => {
+test('a control file survives an encode and decode round trip', () => {
   assert.deepEqual(decodeControlFile(encodeControlFile(control)), control);
 });
 
-test('what older versions did not have is read as nothing', () => {
+test('a version 2 control file is read with an empty configuration', () => {
   const { configuration, ...acceptor } = control.acceptor;
   assert(configuration.version > 0);
   const bytes = encodeControlFile({ ...control, acceptor: acceptor as typeof control.acceptor });
@@ -54,7 +54,7 @@ test('what older versions did not have is read as nothing', () => {
   assert.deepEqual(decoded.acceptor.configuration, { version: 0, members: [] });
 });
 
-test('any flipped byte and any other length is refused', () => {
+test('a control file with a flipped byte or a wrong length is rejected', () => {
   const bytes = encodeControlFile(control);
   for (let at = 0; at < bytes.length; at++) {
     const damaged = Buffer.from(bytes);
@@ -64,7 +64,7 @@ test('any flipped byte and any other length is refused', () => {
   }
 });
 
-test('a file is replaced as a whole; an unfinished replacement changes nothing', async (context) => {
+test('a control file is replaced atomically, and a leftover partial file is ignored', async (context) => {
   const directory = await mkdtemp(join(tmpdir(), 'strata-control-'));
   context.after(() => rm(directory, { recursive: true }));
   assert.equal(await readControlFile(directory), undefined);

@@ -97,7 +97,7 @@ const damages: Readonly<Record<string, { readonly at: (directory: string) => Pro
   };
 
 for (const [what, { at, says }] of Object.entries(damages)) {
-  test(`a log whose ${what} is not served, others are, and only who was elected without it gives it anew`, async (context) => {
+  test(`a log whose ${what} is not served until a leader recreates it`, async (context) => {
     const served = await serve(context);
     const [timeline, sound] = [newTimeline(), newTimeline()];
     for (const each of [timeline, sound]) {
@@ -148,7 +148,7 @@ for (const [what, { at, says }] of Object.entries(damages)) {
   });
 }
 
-test('a log whose files are removed beneath it is told, once, as lost: it goes on neither with what is in memory nor as damaged', async (context) => {
+test('a timeline whose directory is deleted while in use is reported once as lost', async (context) => {
   const lost: string[] = [];
   const led = await startLedTimeline(context, { pgVersion: 17, onLost: (path) => lost.push(path) });
   const { tenantId, timelineId } = led.timeline;
@@ -164,7 +164,7 @@ test('a log whose files are removed beneath it is told, once, as lost: it goes o
   assert.deepEqual(lost, [directory]);
 });
 
-test('a log that ends before what it had acknowledged gives no vote until it is healed; a torn tail costs nothing', async (context) => {
+test('a log that lost acknowledged WAL cannot vote until repaired; a torn tail is harmless', async (context) => {
   const served = await serve(context);
   const timeline = newTimeline();
   const proposer = new RawProposer(served.endpoint, timeline);
@@ -222,7 +222,7 @@ test('a log that ends before what it had acknowledged gives no vote until it is 
   }
 });
 
-test('a log that is copied ends where it was said to, whatever an attempt that failed has left', async (context) => {
+test('a rebuilt log ends at the requested LSN, despite leftovers of a failed attempt', async (context) => {
   const led = await startLedTimeline(context, { pgVersion: 17 });
   const wal = makeWal(
     MID_SEGMENT_LSN,
@@ -256,7 +256,7 @@ test('a log that is copied ends where it was said to, whatever an attempt that f
   assert.equal(timeline.flushLsn, endLsn);
 });
 
-test('a log is replaced by what is copied of it, whole or not at all, whenever the safekeeper dies', async (context) => {
+test('replacing a log with a rebuilt copy is atomic across a safekeeper crash', async (context) => {
   const led = await startLedTimeline(context, { pgVersion: 17 });
   const wal = makeWal(
     MID_SEGMENT_LSN,
@@ -306,7 +306,7 @@ test('a log is replaced by what is copied of it, whole or not at all, whenever t
   }
 });
 
-test('a log that is made and deleted at the same time is deleted', async (context) => {
+test('a timeline that is created and deleted concurrently ends up deleted', async (context) => {
   const dataDir = mkdtempSync(join(tmpdir(), 'strata-made-and-deleted-'));
   const timelines = await Timelines.load(1, dataDir, createLog({ name: 'test', level: 'silent' }));
   context.after(async () => {

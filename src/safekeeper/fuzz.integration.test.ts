@@ -199,7 +199,7 @@ async function send(port: number, bytes: Buffer, isSplit: boolean): Promise<void
 }
 
 test(
-  'no bytes from a client stop a safekeeper, make it forget or make it grow',
+  'fuzzed input never crashes a safekeeper, loses its WAL or exhausts its memory',
   { timeout: 300_000 },
   async (context) => {
     context.diagnostic(`STRATA_TEST_SEED=${SEED}`);

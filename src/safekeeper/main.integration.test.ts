@@ -28,7 +28,7 @@ import { makeWal, MID_SEGMENT_LSN } from './made-wal.test-data.ts';
 import { newTimeline, RawProposer, SECRET, serve } from './served.test-data.ts';
 import { segmentPath } from './wal-store.ts';
 
-test('watchers see all timelines, then each commit', async (context) => {
+test('a watcher gets the state of all timelines, and then each commit', async (context) => {
   const served = await serve(context);
   const client = new SafekeeperClient(served.endpoint);
   const [a, b] = [newTimeline(), newTimeline()];
@@ -56,7 +56,7 @@ test('watchers see all timelines, then each commit', async (context) => {
   client.close();
 });
 
-test('readers get what is committed, then what comes; the leader of the term what is flushed', async (context) => {
+test("readers stream only committed WAL, but the term's leader can read all flushed WAL", async (context) => {
   const served = await serve(context);
   const timeline = newTimeline();
   const { tenantId, timelineId } = timeline;
@@ -94,7 +94,7 @@ test('readers get what is committed, then what comes; the leader of the term wha
   other.close();
 });
 
-test('bytes that are no WAL, gaps and appends without an election are refused', async (context) => {
+test('an append is rejected if it is invalid WAL, leaves a gap or precedes the election', async (context) => {
   const served = await serve(context);
   const timeline = newTimeline();
   const wal = makeWal(MID_SEGMENT_LSN, [100, 100]);
@@ -128,7 +128,7 @@ test('bytes that are no WAL, gaps and appends without an election are refused', 
   leader.close();
 });
 
-test('what was acknowledged is there after a restart, and a torn tail is not', async (context) => {
+test('a restart preserves acknowledged WAL and discards a torn tail', async (context) => {
   const served = await serve(context);
   const timeline = newTimeline();
   const proposer = new RawProposer(served.endpoint, timeline);
@@ -148,7 +148,7 @@ test('what was acknowledged is there after a restart, and a torn tail is not', a
   client.close();
 });
 
-test('a deleted timeline stays deleted, and an unfinished creation is forgotten', async (context) => {
+test('a deleted timeline stays deleted, and an unfinished creation is cleaned up', async (context) => {
   const served = await serve(context);
   const timeline = newTimeline();
   const { tenantId, timelineId } = timeline;
@@ -176,7 +176,7 @@ test('a deleted timeline stays deleted, and an unfinished creation is forgotten'
   again.close();
 });
 
-test('a timeline must be what it was said to be', async (context) => {
+test('createTimeline rejects an invalid or conflicting timeline identity', async (context) => {
   const served = await serve(context);
   const timeline = newTimeline();
   const client = new SafekeeperClient(served.endpoint);
@@ -187,7 +187,7 @@ test('a timeline must be what it was said to be', async (context) => {
   client.close();
 });
 
-test('a token opens what it is for', async (context) => {
+test('a token grants access only to its own timeline and to the operations of its scope', async (context) => {
   const served = await serve(context);
   const timeline = newTimeline();
   const { tenantId, timelineId } = timeline;
@@ -218,7 +218,7 @@ test('a token opens what it is for', async (context) => {
   await assert.rejects(forged.list(), { code: 'unauthorized' });
 });
 
-test('a reader that gets no WAL is kept by pings, and notices a safekeeper that goes silent', async (context) => {
+test('pings keep an idle reader connected, and the reader detects a silent safekeeper', async (context) => {
   const served = await serve(context);
   const timeline = newTimeline();
   const client = new SafekeeperClient(served.endpoint);
@@ -242,7 +242,7 @@ test('a reader that gets no WAL is kept by pings, and notices a safekeeper that 
   assert(answers > 10);
 });
 
-test('strangers are disconnected: no hello, a frame too large, another protocol', async (context) => {
+test('a client is disconnected for a missing hello, an oversized frame or an unknown protocol', async (context) => {
   const served = await serve(context);
   const { address, token } = served.endpoint;
   const openings = [
@@ -258,7 +258,7 @@ test('strangers are disconnected: no hello, a frame too large, another protocol'
   }
 });
 
-test('a thousand idle timelines hold no file and no timer each, and are there quickly after a restart', async (context) => {
+test('1,000 idle timelines load quickly and hold no open files or timers', async (context) => {
   const COUNT = 1_000;
   const served = await serve(context);
   await served.safekeeper.close();
@@ -300,7 +300,7 @@ test('a thousand idle timelines hold no file and no timer each, and are there qu
   client.close();
 });
 
-test('after a failed write the timeline is not served, others are, and it is again when the disk works', async (context) => {
+test('a failed write disables only its timeline, until the disk recovers', async (context) => {
   const served = await serve(context);
   const [broken, sound] = [newTimeline(), newTimeline()];
   const proposer = new RawProposer(served.endpoint, broken);
@@ -346,7 +346,7 @@ function openFiles(directory: string): string[] {
   return files.filter((file) => file.startsWith(directory));
 }
 
-test('a vote that cannot be written down is not given, and the log is served again when it can be', async (context) => {
+test('a vote that cannot be persisted is not granted, and the timeline later recovers', async (context) => {
   const served = await serve(context);
   const timeline = newTimeline();
   const first = new RawProposer(served.endpoint, timeline);
@@ -375,7 +375,7 @@ test('a vote that cannot be written down is not given, and the log is served aga
   client.close();
 });
 
-test('a timeline that is deleted while its disk fails stays deleted when the disk works', async (context) => {
+test('a timeline deleted during a disk failure stays deleted after the disk recovers', async (context) => {
   const served = await serve(context);
   const { tenantId, timelineId, ...timeline } = newTimeline();
   const ids = { tenantId, timelineId };
@@ -397,7 +397,7 @@ test('a timeline that is deleted while its disk fails stays deleted when the dis
   client.close();
 });
 
-test('a history that no log of the timeline can have is refused, and stops nobody', async (context) => {
+test('an impossible term history is rejected without crashing the safekeeper', async (context) => {
   const served = await serve(context);
   const begin = MID_SEGMENT_LSN;
   const histories = [
@@ -427,7 +427,7 @@ test('a history that no log of the timeline can have is refused, and stops nobod
   }
 });
 
-test('a connection has one use', async (context) => {
+test('a connection that is already a watcher rejects a second watch request', async (context) => {
   const served = await serve(context);
   let refused: (error: StrataError) => void = () => {};
   const closed = new Promise<StrataError>((resolve) => (refused = resolve));

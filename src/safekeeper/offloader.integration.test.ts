@@ -46,7 +46,7 @@ const IDENTITY = {
   systemId: '7',
 };
 
-test('an object is what its name says, whole, and any flipped byte is refused', async () => {
+test('an offloaded segment round-trips, and any flipped byte is rejected', async () => {
   const bytes = makeWal(MID_SEGMENT_LSN, [100, 2_000]).bytes;
   const segment = {
     ...IDENTITY,
@@ -70,7 +70,7 @@ test('an object is what its name says, whole, and any flipped byte is refused', 
   await assert.rejects(decodeOffloaded(offloadedName({ ...segment, endLsn: segment.endLsn + 8 }), object), /name/);
 });
 
-test('an extent is encoded as its header says, and damage is refused', () => {
+test('the extent file round-trips, and any flipped byte is rejected', () => {
   const extent = { logStartLsn: 1000, localStartLsn: WAL_SEGMENT_SIZE, offloadedLsn: 3 * WAL_SEGMENT_SIZE };
   const file = encodeWalExtent(extent);
   assert.equal(file.toString('latin1', 0, 8), 'STRATAWX');
@@ -82,7 +82,7 @@ test('an extent is encoded as its header says, and damage is refused', () => {
   }
 });
 
-test('what the object store has lost is offloaded again, from what is still on the disk, when that is asked for', async (context) => {
+test('offloadAgain re-uploads WAL that the object store has lost and the disk still has', async (context) => {
   const store = mkdtempSync(join(tmpdir(), 'strata-store-'));
   context.after(() => rmSync(store, { recursive: true, force: true }));
   const led = await startLedTimeline(context, { pgVersion: 17, objectStore: store, offload: QUICK });
@@ -103,7 +103,7 @@ test('what the object store has lost is offloaded again, from what is still on t
   assert.deepEqual(await objectsOf(store), before);
 });
 
-test('the removal horizon never passes what anybody needs', () => {
+test('the removal horizon never passes WAL that is still needed', () => {
   const lsn = fc.integer({ min: 0, max: 100 * WAL_SEGMENT_SIZE });
   const input = fc.record({
     localStartLsn: lsn,
@@ -128,7 +128,7 @@ test('the removal horizon never passes what anybody needs', () => {
   );
 });
 
-test('committed WAL is offloaded, removed once nobody needs it here, and read by all as if it were here', async (context) => {
+test('committed WAL is offloaded, deleted from disk once unneeded, and stays readable', async (context) => {
   const store = mkdtempSync(join(tmpdir(), 'strata-store-'));
   context.after(() => rmSync(store, { recursive: true, force: true }));
   const led = await startLedTimeline(context, { pgVersion: 17, objectStore: store, offload: QUICK });
@@ -186,7 +186,7 @@ test('committed WAL is offloaded, removed once nobody needs it here, and read by
   assert.deepEqual(await names(), [], 'a deleted timeline leaves nothing');
 });
 
-test('a restart goes on from what was offloaded and removed, and damaged WAL is not spread', async (context) => {
+test('offloading resumes after a restart, and never uploads corrupt WAL', async (context) => {
   const { led, store, log, count } = await segmentsOnDisk(context);
 
   const second = FIRST_SEGMENT + WAL_SEGMENT_SIZE;
@@ -225,7 +225,7 @@ test('a restart goes on from what was offloaded and removed, and damaged WAL is 
   );
 });
 
-test('a record that goes over the end of a segment is looked at with both, whole', async (context) => {
+test('a record that spans two segments is verified in full before either is offloaded', async (context) => {
   const { led, store, log, count } = await segmentsOnDisk(context);
   const config = {
     nodeId: 1,
@@ -273,7 +273,7 @@ test('a record that goes over the end of a segment is looked at with both, whole
   await healed.close();
 });
 
-test('whose turn is later passes over what is there, and stands in for who is away', async (context) => {
+test('a safekeeper with a later turn skips existing objects and covers for an absent peer', async (context) => {
   const { led, store, log, count } = await segmentsOnDisk(context);
 
   const parity = parseInt(led.timeline.timelineId.slice(-6), 16) % 2;
@@ -317,7 +317,7 @@ class HeldStore extends FaultyStore {
 
 for (const isDeleted of [false, true]) {
   const what = isDeleted ? 'is deleted leaves nothing there' : 'fails, or is put aside, takes nothing with it there';
-  test(`WAL that is on its way to the object store when its log ${what}`, async (context) => {
+  test(`during a WAL upload, a log that ${what}`, async (context) => {
     const { led, store, log } = await segmentsOnDisk(context);
     const held = new HeldStore(await FileSystemStore.open(store));
     const wal = new OffloadedWal(held);

@@ -29,7 +29,7 @@ import { type LedTimeline, startLedTimeline } from './led-timeline.test-data.ts'
 import { makeWal, MID_SEGMENT_LSN } from './made-wal.test-data.ts';
 
 test(
-  'pg_receivewal reads what is committed, from the start of the segment on and as it comes',
+  'pg_receivewal streams only committed WAL, from the start of the segment',
   { skip: noDebianPostgres },
   async (context) => {
     // Match the major version of pg_receivewal, which rejects newer servers.
@@ -188,7 +188,7 @@ function altered(token: string): string {
   return `${token.slice(0, at)}${token[at] === 'A' ? 'B' : 'A'}${token.slice(at + 1)}`;
 }
 
-test('who may not read, asks for what is not there, or speaks nonsense is told so and nothing else', async (context) => {
+test('unauthorized, malformed and out-of-range replication requests get only an error', async (context) => {
   const led = await startLedTimeline(context, { pgVersion: 17 });
   const { port } = led.safekeeper;
   const wal = makeWal(MID_SEGMENT_LSN, [400, 500, 600]);
@@ -274,7 +274,7 @@ test('who may not read, asks for what is not there, or speaks nonsense is told s
   assert.equal((await listener.error()).code, '08P01', 'only replies while WAL is streamed');
 });
 
-test('who asks for a protocol or options that are not known here is told which are, and goes on', async (context) => {
+test('an unknown protocol version or option is negotiated down, and the login continues', async (context) => {
   const led = await startLedTimeline(context, { pgVersion: 17 });
   const user = led.timeline.timelineId;
   for (const [protocol, option, answer] of [
@@ -296,7 +296,7 @@ test('who asks for a protocol or options that are not known here is told which a
   }
 });
 
-test('a reader that does not read is sent little, one that is silent is let go, and the leader notices nothing', async (context) => {
+test('a stalled reader uses little memory, and a silent reader is disconnected', async (context) => {
   const led = await startLedTimeline(context, { pgVersion: 17, readerTimeoutMs: 1_000 });
   const sizes = Array.from({ length: 600 }, () => 100_000);
   const wal = makeWal(MID_SEGMENT_LSN, sizes);

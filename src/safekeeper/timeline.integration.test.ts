@@ -48,7 +48,7 @@ function delayLargeWrites(context: TestContext, ms: number): void {
   });
 }
 
-test('a leader that comes back while the log is put to rest writes to files that are open', async (context) => {
+test('a leader that reconnects while the timeline is closing its files can still write', async (context) => {
   const served = await serve(context);
   const timeline = newTimeline();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000, 300_000]);
@@ -80,7 +80,7 @@ test('a leader that comes back while the log is put to rest writes to files that
   }
 });
 
-test('a cut that failed half-way is made whole when the disk works again: nothing that it took is claimed', async (context) => {
+test('a truncation that failed midway is completed when the disk recovers', async (context) => {
   const served = await serve(context);
   const startLsn = segmentStart(MID_SEGMENT_LSN) + WAL_SEGMENT_SIZE - 8_192 * 3 + 1_000;
   const timeline = { ...newTimeline(), startLsn };
@@ -162,7 +162,7 @@ function failPool(context: TestContext): Restore {
 }
 
 for (const [where, { size, fail }] of Object.entries(failures)) {
-  test(`a write that fails ${where} is not acknowledged, and nothing after it, until the disk works again`, async (context) => {
+  test(`a write that fails ${where} stops acknowledgements until the disk recovers`, async (context) => {
     const served = await serve(context);
     const timeline = newTimeline();
     const { tenantId, timelineId } = timeline;
