@@ -12,7 +12,7 @@ import { findUpwards } from '../client/find-upwards.ts';
 export const RULES_FILE = '.strata-merge-rules';
 
 export interface RulesFile {
-  /** Identifies the source in error messages. */
+  /** Path of the file, for error messages. */
   readonly path: string;
   readonly rules: Readonly<Record<string, MergeRule>>;
 }

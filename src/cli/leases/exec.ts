@@ -24,7 +24,7 @@ interface ExecOptions extends ProjectOptions, Pick<StartOptions, 'pgVersion' | '
 
 type Run = (lease: Lease) => Promise<number>;
 
-/** The exit code that shells use for a command that is not found. */
+/** The exit codes that a shell uses for a command that is not found or not executable. */
 const NOT_FOUND_EXIT_CODE = 127;
 const NOT_EXECUTABLE_EXIT_CODE = 126;
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;

@@ -34,7 +34,7 @@ export function checkText(check: ShardCheck, listsAll: boolean): string {
     return some.length === 0 ? [] : [[description, String(some.length), String(sum)]];
   });
   sections.push(formatTable(['ROUTE', 'STATEMENTS', 'CALLS'], rows));
-  // Formats a percentage, rounded down so that 100% means every statement.
+  // Round down, so that 100% means that every call is routable.
   if (calls > 0)
     sections.push(`Routable: ${routable} of ${calls} calls (${Math.floor((1000 * routable) / calls) / 10}%)`);
   const others = statements.filter(({ route }) => listsAll || route === 'rejected' || route === 'shard_if_equal');

@@ -1,14 +1,14 @@
-/** psql's arguments, as far as this shell has them; the others are refused by name. */
+/** Parses the subset of psql's arguments that the built-in shell supports. Other options are rejected by name. */
 import { parseArgs } from 'node:util';
 import { notHere } from './errors.ts';
 
 export interface ShellArguments {
-  /** What `-c`, `-f`, `-l` and `-?` say, in their order. */
+  /** The actions from `-c`, `-f`, `-l` and `-?`, in command-line order. */
   readonly actions: readonly { readonly kind: 'command' | 'file'; readonly text: string }[];
   readonly isSingleTransaction: boolean;
-  /** `NAME=VALUE`, or `NAME` of one that is to be unset. */
+  /** `NAME=VALUE` sets a variable, and `NAME` alone unsets it. */
   readonly variables: readonly string[];
-  /** For `\pset`. */
+  /** Output options, to apply as `\pset` does. */
   readonly printOptions: readonly (readonly [name: string, value: string | undefined])[];
   readonly outputFile?: string | undefined;
   readonly database?: string | undefined;
@@ -39,13 +39,13 @@ const OPTIONS = {
   host: { type: 'string', short: 'h' },
   port: { type: 'string', short: 'p' },
   username: { type: 'string', short: 'U' },
-  // There is no psqlrc here, no readline of psql's own, and passwords come from the environment.
+  // Accepted and ignored: this shell has no psqlrc, does not use psql's readline, and never prompts for a password.
   'no-psqlrc': { type: 'boolean', short: 'X' },
   'no-readline': { type: 'boolean', short: 'n' },
   'no-password': { type: 'boolean', short: 'w' },
 } as const;
 
-/** What an option sets in `\pset`; without a value its own. */
+/** Maps a command-line option to a `\pset` option and value. Without a value here, the option's argument is used. */
 const PRINT_OPTIONS: Readonly<Record<string, readonly [name: string, value?: string]>> = {
   'no-align': ['format', 'unaligned'],
   csv: ['format', 'csv'],
@@ -61,7 +61,7 @@ export function parseShellArguments(args: readonly string[]): ShellArguments {
   const printOptions: [string, string | undefined][] = [];
   const values: Record<string, string> = {};
   const positionals: string[] = [];
-  // Not strict: a statement may begin with a dash.
+  // Parse non-strictly, because the SQL passed to `-c` may begin with a dash.
   const { tokens } = parseArgs({
     args: [...args],
     options: OPTIONS,

@@ -1,29 +1,32 @@
-/** The words after a backslash command, quoted and with variables as in psql (src/bin/psql/psqlscanslash.l). */
+/**
+ * Parses the arguments of a backslash command, with psql's quoting and variable substitution
+ * (src/bin/psql/psqlscanslash.l).
+ */
 import { escapeIdentifier, escapeLiteral } from 'pg';
 
 export interface CommandText {
-  /** Without the backslash. */
+  /** The command's name, without the backslash. */
   readonly name: string;
-  /** All up to the command's end, as it was written. */
+  /** The raw argument text, up to the end of the command. */
   readonly written: string;
-  /** What follows in the line: another command, or SQL. */
+  /** The rest of the line: another command, or SQL. */
   readonly rest: string;
 }
 
-/** These take all of the line. */
+/** Commands that take the rest of the line as their argument. */
 const WHOLE_LINE = new Set(['copy', 'h', 'help', 'sf', 'sf+', 'sv', 'sv+', '!']);
 const ESCAPES: Readonly<Record<string, string>> = { n: '\n', t: '\t', b: '\b', r: '\r', f: '\f' };
 const PART =
   /'(?:[^'\\]|''|\\.)*'|"(?:[^"]|"")*"|:'[\w\u0080-\uffff]+'|:"[\w\u0080-\uffff]+"|:[\w\u0080-\uffff]+|[^\s\\]/y;
 
-/** `text` begins with the backslash. */
+/** Splits the first backslash command off `text`, which must begin with the backslash. */
 export function splitCommand(text: string): CommandText {
   const name = /^\\([^\s\\]*)/.exec(text)![1]!;
   const start = name.length + 1;
   if (WHOLE_LINE.has(name)) return { name, written: text.slice(start).trim(), rest: '' };
   let at = start;
   while (at < text.length && text[at] !== '\\') at += matchPart(text, at)?.length ?? 1;
-  // A doubled backslash ends a command and begins none.
+  // A double backslash ends a command without starting another.
   const rest = text.startsWith('\\\\', at) ? text.slice(at + 2) : text.slice(at);
   return { name, written: text.slice(start, at).trim(), rest };
 }

@@ -1,4 +1,4 @@
-/** Backslash commands. What this shell does not have it refuses by name. */
+/** Backslash commands of the built-in shell. An unsupported command is rejected by name. */
 import { dirname, resolve } from 'node:path';
 import { commandWords, splitCommand } from './command-words.ts';
 import { connectionError, withDatabase } from './connection.ts';
@@ -12,7 +12,7 @@ import type { TableStyle } from './table.ts';
 
 export interface CommandEnd {
   readonly outcome: 'done' | 'failed' | 'quit';
-  /** What of the line is still to be read. */
+  /** The unparsed remainder of the line. */
   readonly rest: string;
 }
 
@@ -21,16 +21,16 @@ interface Call {
   readonly buffer: QueryBuffer;
   readonly words: readonly string[];
   readonly written: string;
-  /** Runs a file's text. */
+  /** Runs a script file and resolves to whether it succeeded. */
   readonly include: (path: string) => Promise<boolean>;
 }
 
-/** False: it failed, and why has been said. */
+/** Implements a backslash command. Returns false if it failed and has already printed the error. */
 type Action = (call: Call) => boolean | Promise<boolean>;
 
 const DESCRIBES = /^(?:d[a-zA-Z]*[S+x]*|l(?:ist)?[x+]*|z[Sx]*|s[fv]\+?|h(?:elp)?)$/;
 
-/** `text` begins with the backslash. */
+/** Runs the backslash command at the start of `text`. */
 export async function runCommand(
   session: ShellSession,
   buffer: QueryBuffer,
@@ -54,7 +54,7 @@ function findAction(name: string): Action {
   if (action !== undefined) return action;
   if (!DESCRIBES.test(name)) throw notHere(`the command \\${name} (\\? lists the supported commands)`);
   return async ({ session, written }) => {
-    const { runDescribe } = await import('./describe.ts'); // large
+    const { runDescribe } = await import('./describe.ts'); // Imported lazily, because the module is large.
     return runDescribe(session, `\\${name === 'help' ? 'h' : name} ${written}`.trim());
   };
 }
@@ -105,7 +105,8 @@ const COMMANDS: Readonly<Record<string, Action>> = {
     buffer.take();
     return session.isQuiet || session.print('Query buffer reset (cleared).');
   },
-  // What pg_dump puts around its text, so that nothing in it can be a command. Its own text has none.
+  // pg_dump wraps its output in `\restrict` and `\unrestrict` to disable backslash commands. Its own output contains
+  // none, so both are no-ops here.
   restrict: () => true,
   set: ({ session, words }) => {
     const [name, ...values] = words;
@@ -177,7 +178,7 @@ function needed([first]: readonly string[], command: string): string {
   return first;
 }
 
-/** `\g` and `\gx`: with a file its rows go there. */
+/** Runs the query buffer for `\g` and `\gx`. If a file is given, the results are written to it. */
 async function send({ session, buffer, words }: Call, style: Partial<TableStyle>): Promise<boolean> {
   const text = buffer.take();
   if (text === '') return true;
@@ -201,7 +202,7 @@ async function reconnect({ session, words }: Call): Promise<boolean> {
     if (session.isInteractive) {
       session.complain(`${why}\nPrevious connection kept`);
     } else {
-      // What follows is not for the database before.
+      // Disconnect, so that the rest of the script does not run against the previous database.
       await session.close();
       session.complain(`\\connect: ${why}`);
     }

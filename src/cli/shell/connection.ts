@@ -1,4 +1,4 @@
-/** Where the shell connects to, by libpq's names: its environment variables, `-d`, `-h`, `-p`, `-U`, and `\c`. */
+/** Connection parameters of the shell, from libpq's environment variables, `-d`, `-h`, `-p`, `-U` and `\c`. */
 import { connect } from 'node:net';
 import type { Client, ClientConfig } from 'pg';
 import { passwordFromFile } from '../../pg-tools/source/connection-defaults.ts';
@@ -17,8 +17,7 @@ export interface ConnectionTarget {
   readonly options: string;
 }
 
-/** A branch may have to wake first. */
-/** As long as the proxy waits for a wake. */
+/** Allows time for a suspended endpoint to wake. Equals the proxy's wake timeout. */
 const CONNECT_TIMEOUT_MS = 600_000;
 const CANCEL_TIMEOUT_MS = 5_000;
 const NO_SSL = 'The server does not support SSL connections';
@@ -38,7 +37,7 @@ export function targetFromEnvironment(environment: NodeJS.ProcessEnv): Connectio
   };
 }
 
-/** `named`: a database, or a connection string that says of the rest what it has. */
+/** Applies `named`, which is a database name or a connection URL. A URL overrides the parameters that it specifies. */
 export function withDatabase(target: ConnectionTarget, named: string): ConnectionTarget {
   if (!/^postgres(?:ql)?:\/\//.test(named)) {
     if (named.includes('=')) throw new Error(`a connection string must be a URL (postgresql://…), not "${named}"`);
@@ -74,7 +73,7 @@ export async function openConnection(target: ConnectionTarget): Promise<Client> 
     connectionTimeoutMillis: CONNECT_TIMEOUT_MS,
     keepAlive: true,
   };
-  // As in libpq, only the modes verify-… check the certificate.
+  // As in libpq, only `verify-ca` and `verify-full` check the certificate.
   const ssl = { rejectUnauthorized: sslMode.startsWith('verify-') };
   if (isLocal || sslMode === 'disable' || sslMode === 'allow') return tryConnection({ ...config, ssl: false });
   try {
@@ -93,19 +92,22 @@ export function passwordOf({ password, passfile, host, port, user, database }: C
 
 async function tryConnection(config: ClientConfig): Promise<Client> {
   const client = new ExplicitClient(config);
-  client.on('error', () => {}); // whoever asks something next is told
+  client.on('error', () => {}); // The next query reports the error.
   await client.connect();
   return client;
 }
 
-/** As libpq tells it. */
+/** Formats a connection error as libpq does. */
 export function connectionError(error: unknown, { host, port }: ConnectionTarget): string {
   const { severity, message } = error as { severity?: string; message: string };
   const where = host.startsWith('/') ? `on socket "${host}/.s.PGSQL.${port}"` : `at "${host}", port ${port}`;
   return `connection to server ${where} failed: ${severity === undefined ? '' : `${severity}:  `}${message}`;
 }
 
-/** Asks the server to cancel what the client runs. Whether there was something to cancel, the statement's end says. */
+/**
+ * Sends a cancel request for the client's running statement. Only the statement's own result shows whether it was
+ * cancelled.
+ */
 export async function cancelStatement(client: Client, { host, port }: ConnectionTarget): Promise<void> {
   const { processID, secretKey } = client as Client & { readonly processID: number; readonly secretKey: number };
   const key = Buffer.alloc(4);

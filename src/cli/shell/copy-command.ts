@@ -1,10 +1,10 @@
-/** `\copy`: COPY whose file is on this machine. */
+/** `\copy`: COPY to or from a file on the client. */
 import { createReadStream } from 'node:fs';
 import { fileError, notHere } from './errors.ts';
 import { openFile, type ShellSession } from './session.ts';
 import { StreamLines } from './source-lines.ts';
 
-/** A query in parentheses, or a table with its columns; the direction; the file; the options. */
+/** Captures the parenthesized query or the table with its columns, then the direction, the file and the options. */
 const FORM = /^(\(.*\)|(?:"[^"]*"|[^\s("])+\s*(?:\([^)]*\))?)\s*\b(from|to)\s+('(?:[^']|'')*'|\S+)(.*)$/is;
 
 export async function copyCommand(session: ShellSession, written: string): Promise<boolean> {

@@ -1,10 +1,13 @@
-/** `\d` and its family, `\l`, `\sf`, `\sv`, `\z` and `\h`: psql's own code, which the package `psql-describe` has as JavaScript. */
+/**
+ * `\d` and its variants, `\l`, `\sf`, `\sv`, `\z` and `\h`. They use the `psql-describe` package, a JavaScript port of
+ * psql's code.
+ */
 import { describe } from 'psql-describe';
 import type { CommandResult } from './statement.ts';
 import { runStatement } from './statement.ts';
 import type { ShellSession } from './session.ts';
 
-/** A table as the package gives it; the cells of all rows one after another. */
+/** A table as `psql-describe` returns it. `cells` is a flat array in row-major order. */
 interface DescribedTable {
   readonly opt: { readonly default_footer?: boolean };
   readonly title: string | null;
@@ -16,11 +19,11 @@ interface DescribedTable {
 }
 
 const PRINTS_TEXT = /^\\(?:s[fv]|h)/;
-/** With `-E` each statement that a command makes is shown. */
+/** Prefix of the output with which `-E` echoes each query that a command runs. */
 const HIDDEN_QUERY = '/******** QUERY';
 const FORGOTTEN = /^Note: expanded output using x is not supported$/;
 
-/** `command`: with its backslash and words. Whether it went well. */
+/** Runs a describe command and resolves to whether it succeeded. `command` includes the backslash and the arguments. */
 export async function runDescribe(session: ShellSession, command: string): Promise<boolean> {
   let isFine = true;
   const show = (item: string | Record<string, unknown>): void => {

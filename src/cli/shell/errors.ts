@@ -1,14 +1,14 @@
-/** Errors that the shell tells in words of its own. */
+/** Errors that the shell itself reports, as opposed to server errors. */
 import { getSystemErrorMessage } from 'node:util';
 
-/** What psql has and this shell does not. */
+/** Returns the error for a psql feature that the built-in shell does not support. */
 export function notHere(what: string): Error {
   return new Error(
     `the built-in shell does not support ${what}: install psql (Debian: "apt install postgresql-client")`,
   );
 }
 
-/** `shop.sql: No such file or directory`, as psql has it. */
+/** Formats a file error as psql does: `shop.sql: No such file or directory`. */
 export function fileError(error: unknown): Error {
   const { path, errno, message } = error as NodeJS.ErrnoException;
   const reason = errno === undefined ? message : getSystemErrorMessage(errno);

@@ -1,4 +1,6 @@
-/** The built-in psql as a process of its own, with the arguments and the environment of psql. */
+/**
+ * Entry point that runs the built-in shell as a separate process. It takes psql's arguments and environment variables.
+ */
 import { exitWhenReaderStops } from '../client/standard-output.ts';
 import { runShell } from './shell.ts';
 

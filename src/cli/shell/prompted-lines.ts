@@ -1,4 +1,4 @@
-/** Lines that a person types at a terminal, with a history that lasts. */
+/** Reads lines interactively from a terminal, with persistent history. */
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { createInterface, type Interface } from 'node:readline';
@@ -51,7 +51,7 @@ export class PromptedLines implements SourceLines {
     if (this.#waiting === undefined) return false;
     this.#output.write('^C');
     this.#waiting.draft.clear();
-    // An empty line takes the place of what was written.
+    // Clear the typed text and submit an empty line.
     this.#reader?.write(null, { ctrl: true, name: 'e' });
     this.#reader?.write(null, { ctrl: true, name: 'u' });
     this.#reader?.write('\n');
@@ -85,21 +85,21 @@ export class PromptedLines implements SourceLines {
     reader.on('line', take);
     reader.on('close', () => {
       this.#reader = undefined;
-      if (this.#waiting !== undefined) this.#output.write('\n'); // Ctrl-D ends no line
+      if (this.#waiting !== undefined) this.#output.write('\n'); // Ctrl-D does not print a newline.
       take(undefined);
     });
     reader.on('history', (lines) => this.#writeHistory(lines));
-    // On a terminal in raw mode Ctrl-C is a key.
+    // In raw mode, Ctrl-C arrives as a key press instead of a signal.
     reader.on('SIGINT', () => process.emit('SIGINT'));
     return reader;
   }
 
-  /** The newest first, as readline has it; in the file it is the last. */
+  /** Returns the history newest first, as readline expects. The file stores it oldest first. */
   #readHistory(): string[] {
     try {
       return readFileSync(this.#historyFile, 'utf8').trimEnd().split('\n').toReversed();
     } catch {
-      return []; // there is none yet
+      return []; // There is no history file yet.
     }
   }
 
@@ -108,7 +108,7 @@ export class PromptedLines implements SourceLines {
       mkdirSync(dirname(this.#historyFile), { recursive: true, mode: 0o700 });
       writeFileSync(this.#historyFile, `${lines.toReversed().join('\n')}\n`, { mode: 0o600 });
     } catch {
-      // The shell works without.
+      // Saving the history is best effort.
     }
   }
 }

@@ -1,4 +1,4 @@
-/** Runs the text of a script or of standard input: statement by statement, with the backslash commands between them. */
+/** Runs a script or standard input, one SQL statement or backslash command at a time. */
 import { createReadStream } from 'node:fs';
 import { QueryBuffer } from '../../postgres/query-buffer.ts';
 import { runCommand } from './commands.ts';
@@ -9,7 +9,10 @@ import { readerOf } from './variables.ts';
 
 const HELP = 'Statements end with a semicolon. Type \\? for shell commands, \\h for help with SQL, or \\q to quit.';
 
-/** To its end, or the first error with ON_ERROR_STOP. `name` is for errors. Resolves to psql's exit code for it. */
+/**
+ * Runs a script to its end, or to the first error if ON_ERROR_STOP is set, and resolves to psql's exit code. `name`
+ * appears in error messages.
+ */
 export async function runScript(session: ShellSession, lines: SourceLines, name?: string): Promise<number> {
   const outer = session.source;
   session.source = { lines, ...(name === undefined ? {} : { name }) };
@@ -62,12 +65,14 @@ async function runLines(session: ShellSession, lines: SourceLines): Promise<numb
   return last.trim() === '' ? EXIT.ok : codeOf(await session.run(last));
 }
 
-/** `-` is standard input. Whether all went well, as far as ON_ERROR_STOP asks. */
+/**
+ * Runs a script file, or standard input for `-`. Resolves to false if the file is unreadable or the script was aborted.
+ */
 export async function runFile(session: ShellSession, path: string): Promise<boolean> {
   return (await runFileForCode(session, path)) === EXIT.ok;
 }
 
-/** `prefix`: before why it cannot be read. */
+/** Like `runFile`, but resolves to the exit code. `prefix` is prepended to the error if the file cannot be read. */
 export async function runFileForCode(session: ShellSession, path: string, prefix = ''): Promise<number> {
   if (path === '-') return runScript(session, session.source.lines, '<stdin>');
   const file = createReadStream(path);

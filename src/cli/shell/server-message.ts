@@ -1,6 +1,6 @@
 /**
- * Errors and notices as libpq writes them for people: severity, text, the line of the statement with a caret below the place, and the rest
- * (src/interfaces/libpq/fe-protocol3.c).
+ * Formats errors and notices as libpq does: the severity, the message, the statement's line with a caret under the
+ * error position, and the other fields (src/interfaces/libpq/fe-protocol3.c).
  */
 import { textWidth } from './text-width.ts';
 
@@ -26,11 +26,11 @@ export interface ServerMessage {
 
 export type Verbosity = 'default' | 'verbose' | 'terse' | 'sqlstate';
 
-/** Of a longer line only so much is shown, in columns. */
+/** A longer statement line is truncated to this many columns. */
 const MAX_LINE_WIDTH = 60;
 const MIN_RIGHT_OF_PLACE = 10;
 
-/** Without the end of the last line. */
+/** Formats an error or notice, without a trailing newline. */
 export function formatMessage(message: ServerMessage, statement: string, verbosity: Verbosity = 'default'): string {
   const code = message.code ?? '';
   const severity = message.severity ?? 'ERROR';
@@ -62,7 +62,10 @@ export function formatMessage(message: ServerMessage, statement: string, verbosi
   return lines.join('\n');
 }
 
-/** The line that holds the character, cut where it is long, and a caret. */
+/**
+ * Returns the statement line that contains character `place`, truncated if it is long, and a line with a caret under
+ * it.
+ */
 function showPlace(text: string, place: number): string[] {
   const chars = Array.from(text);
   if (place < 0 || place > chars.length) return [];

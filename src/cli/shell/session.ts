@@ -1,4 +1,7 @@
-/** What a shell has while it runs: its connection, its variables, how it prints; and the way of one statement from the text to what is printed. */
+/**
+ * The state of a shell session (connection, variables, output settings), and the code that runs a statement and prints
+ * its results.
+ */
 import { closeSync, openSync, writeFileSync } from 'node:fs';
 import type { Client } from 'pg';
 import { type ConnectionTarget, cancelStatement, openConnection } from './connection.ts';
@@ -11,9 +14,9 @@ import { formatResult, type Table, type TableStyle } from './table.ts';
 /** psql's exit codes. */
 export const EXIT = { ok: 0, failed: 1, connectionLost: 2, scriptStopped: 3 } as const;
 
-/** Numbers stand to the right: int2, int4, int8, float4, float8, numeric, oid, xid, cid, money, xid8. */
+/** OIDs of the right-aligned types: int2, int4, int8, float4, float8, numeric, oid, xid, cid, money, xid8. */
 const RIGHT_TYPES = new Set([21, 23, 20, 700, 701, 1700, 26, 28, 29, 790, 5069]);
-/** With rows they say how many there were, too. */
+/** Command tags that are printed even if the statement returned rows. */
 const COUNTING_TAG = /^(?:INSERT|UPDATE|DELETE|MERGE) /;
 const PIECES_AT_ONCE = 10_000;
 const DEFAULT_STYLE: TableStyle = {
@@ -29,33 +32,33 @@ const DEFAULT_STYLE: TableStyle = {
 };
 
 export interface StatementOptions {
-  /** For this statement only. */
+  /** Overrides the output style for this statement only. */
   readonly style?: Partial<TableStyle>;
-  /** Instead of printing them. */
+  /** Receives the result rows, which are then not printed. */
   readonly onRows?: (result: CommandResult) => void;
-  /** Where COPY takes its data from, and where it writes them, when not beside the statement. */
+  /** Source and target of COPY data. They default to the current script and the current output. */
   readonly copySource?: SourceLines;
   readonly copyTarget?: ShellOutput;
 }
 
-/** Comments may stand before it and within. */
+/** Matches COPY FROM STDIN, allowing SQL comments before and inside the statement. */
 const COPY_FROM_STDIN = /^(?:\s|--.*|\/\*[^]*?\*\/)*copy\b[^;]*\bfrom(?:\s|--.*|\/\*[^]*?\*\/)+stdin\b/i;
 
 export class ShellSession {
   readonly variables = new Map<string, string>();
   readonly errors: ShellOutput;
   readonly standardOutput: ShellOutput;
-  /** A person types the statements. */
+  /** True if a user types the statements at a terminal. */
   readonly isInteractive: boolean;
-  /** Where results go: standard output, or what `-o` and `\o` name. */
+  /** Destination of results: standard output, or the file given to `-o` or `\o`. */
   output: ShellOutput;
   style: TableStyle = DEFAULT_STYLE;
   hasTiming = false;
   transaction: TransactionState = 'I';
   target: ConnectionTarget;
-  /** The server has closed the connection. */
+  /** True once the server has closed the connection. */
   isLost = false;
-  /** What is read now: its name, which errors begin with, and where COPY takes its data from. */
+  /** The current input. `name` prefixes error messages, and `lines` also supplies the data for COPY FROM STDIN. */
   source: { readonly name?: string; readonly lines: SourceLines };
   #client: Client | undefined;
   #isRunning = false;
@@ -94,7 +97,7 @@ export class ShellSession {
     return /^(?:on|true|yes|1|t|y|tr|tru|ye)$/i.test(this.variables.get(variable) ?? '');
   }
 
-  /** Takes the place of the connection before it, which stays when this one fails. */
+  /** Opens a connection that replaces the current one. If connecting fails, the current connection stays open. */
   async connect(target = this.target): Promise<void> {
     const client = await openConnection(target);
     await this.close();
@@ -124,13 +127,13 @@ export class ShellSession {
     await client?.end().catch(() => {});
   }
 
-  /** `state`: that of the statement which is being written (scanner.ts). */
+  /** Builds the prompt. `state` is the scanner's state for the statement being typed (scanner.ts). */
   prompt(state: string): string {
     const transaction = { I: '', T: '*', E: '!' }[this.transaction];
     return `${this.target.database}${state}${transaction}${this.#isSuperuser ? '#' : '>'} `;
   }
 
-  /** Whether there is something that Ctrl-C can cancel. */
+  /** True while a statement is running, which Ctrl-C can cancel. */
   get isRunning(): boolean {
     return this.#isRunning;
   }
@@ -143,7 +146,7 @@ export class ShellSession {
     if (this.#client !== undefined) await cancelStatement(this.#client, this.target);
   }
 
-  /** Runs a string of SQL and prints what comes of it. Whether it went well. */
+  /** Runs a string of SQL, prints its results, and resolves to whether it succeeded. */
   async run(text: string, options: StatementOptions = {}): Promise<boolean> {
     if (this.#client === undefined) {
       this.complain('You are currently not connected to a database.');
@@ -165,7 +168,7 @@ export class ShellSession {
         return copySource.copyData(isBinary);
       },
     });
-    // The data of a COPY that was refused follow all the same, and are no statements.
+    // If the server rejected a COPY, skip its inline data, which must not be run as SQL.
     if (error !== undefined && !hasCopiedIn && COPY_FROM_STDIN.test(text) && !this.#readsTerminal) {
       for await (const _ of copySource.copyData(false));
     }
@@ -185,13 +188,13 @@ export class ShellSession {
     return error === undefined;
   }
 
-  /** A line of what is asked for. */
+  /** Prints a line to the current output. */
   print(text: string): true {
     this.output.write(`${text}\n`);
     return true;
   }
 
-  /** `-o` and `\o`: results go to a file; without one to standard output again. */
+  /** Redirects results to a file for `-o` and `\o`, or back to standard output if `path` is undefined. */
   redirect(path: string | undefined): true {
     this.closeOutput();
     if (path?.startsWith('|') === true) throw notHere('output to a program');
@@ -204,7 +207,7 @@ export class ShellSession {
     this.output = this.standardOutput;
   }
 
-  /** For a person, of whatever is not the server's. */
+  /** Prints a client-side error, prefixed with the script position if there is one. */
   complain(text: string): void {
     const place = this.#place();
     const isNamed = place === '' || text.startsWith('ERROR:');
@@ -218,7 +221,7 @@ export class ShellSession {
     }
   }
 
-  /** The server is gone. A person goes on with a new connection: an endpoint that was suspended wakes. */
+  /** Handles a lost connection. An interactive session reconnects, which wakes a suspended endpoint. */
   async #reset(): Promise<void> {
     this.#client = undefined;
     const why = 'This probably means the server terminated abnormally\n\tbefore or while processing the request.';
@@ -241,7 +244,7 @@ export class ShellSession {
       const isShown = rows.map((row) => row.map((value) => value ?? this.style.nullText));
       this.printTable({ columns: columns.map(tableColumn), rows: isShown }, style);
     }
-    // Behind copied data its tag would be taken for one of their lines.
+    // Omit the command tag after inline COPY output, where it would look like a data row.
     if (tag === undefined || (hasCopiedOut && copyTarget === undefined) || this.isQuiet) return;
     if (columns === undefined || COUNTING_TAG.test(tag)) this.output.write(`${tag}\n`);
   }

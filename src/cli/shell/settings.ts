@@ -1,10 +1,10 @@
-/** What can be set: variables (`\set`, `-v`) and how results are printed (`\pset`, `-P`). */
+/** Shell settings: variables (`\set`, `-v`) and output options (`\pset`, `-P`). */
 import { notHere } from './errors.ts';
 import type { ShellSession } from './session.ts';
 
 const ON = /^(?:on|true|yes|1)$/i;
 const OFF = /^(?:off|false|no|0)$/i;
-/** Variables that psql obeys and this shell does not, and the value at which that makes no difference. */
+/** psql variables that this shell does not implement, each with the only value that it accepts. */
 const UNKNOWN_VARIABLES: Readonly<Record<string, RegExp>> = {
   AUTOCOMMIT: ON,
   ECHO: /^none$/,
@@ -36,14 +36,14 @@ export function setVariable(session: ShellSession, name: string, value: string):
   return true;
 }
 
-/** `on`, `off`, or without a word the other one. */
+/** Parses a Boolean option. Without an argument, toggles `value`. */
 export function toggled(word: string | undefined, value: boolean): boolean {
   if (word === undefined) return !value;
   if (ON.test(word) || OFF.test(word)) return ON.test(word);
   throw new Error(`unrecognized value "${word}": Boolean expected`);
 }
 
-/** `\pset`, and what `-P` gives. */
+/** Sets an output option for `\pset` or `-P`. */
 export function setOption(session: ShellSession, given: string, value: string | undefined): true {
   const name = SHORT_NAMES[given] ?? given;
   const { style } = session;
@@ -72,6 +72,6 @@ export function setOption(session: ShellSession, given: string, value: string | 
     if (format === undefined) throw notHere(`\\pset format ${value}`);
     return set({ format }, `Output format is ${format}.`);
   }
-  if (name === 'pager') return true; // there is none
+  if (name === 'pager') return true; // Ignored: this shell has no pager.
   throw notHere(`\\pset ${name}`);
 }

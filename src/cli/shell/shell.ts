@@ -1,6 +1,6 @@
 /**
- * A small psql of our own, for machines that have none: the same arguments, output and exit codes, as far as it goes. What it does not have it
- * refuses by name.
+ * A minimal built-in psql for machines without one. Supported features have psql's arguments, output and exit codes.
+ * Unsupported features are rejected by name.
  */
 import { join } from 'node:path';
 import type { Readable } from 'node:stream';
@@ -27,7 +27,7 @@ export interface ShellStreams {
   readonly errors: ShellOutput;
 }
 
-/** `args` and `environment` are psql's. Resolves to its exit code. */
+/** Runs the shell with psql's arguments and environment variables, and resolves to the exit code. */
 export async function runShell(
   args: readonly string[],
   environment: NodeJS.ProcessEnv,
@@ -80,7 +80,7 @@ function targetOf(given: ShellArguments, environment: NodeJS.ProcessEnv): Connec
 }
 
 function prepare(session: ShellSession, given: ShellArguments): void {
-  session.variables.set('QUIET', 'on'); // options are set without a word
+  session.variables.set('QUIET', 'on'); // Suppress the confirmation message of each option.
   for (const [name, value] of given.printOptions) setOption(session, name, value);
   session.variables.delete('QUIET');
   for (const text of given.variables) {

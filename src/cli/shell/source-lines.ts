@@ -1,19 +1,22 @@
-/** A script's text, or what comes on standard input: line by line for statements, in pieces for the data of COPY between them. */
+/** Reads a script or standard input: line by line for statements, and in chunks for inline COPY data. */
 
-/** What a line is added to, for a person who is asked for it. */
+/** The statement being typed interactively: its prompt, and a way to discard it. */
 export interface Draft {
   readonly prompt: string;
   readonly clear: () => void;
 }
 
 export interface SourceLines {
-  /** Of the line that was returned last, from 1. */
+  /** The 1-based number of the last line returned. */
   readonly lineNumber: number;
-  /** Without the line's end; undefined at the end of the source. */
+  /** Returns the next line without its newline, or undefined at the end of the input. */
   next(draft: Draft): Promise<string | undefined>;
-  /** Up to a line `\.`, which is taken away, or the end of the source. Binary data knows only the end. */
+  /**
+   * Yields COPY data up to a `\.` line, which is consumed, or to the end of the input. Binary data always extends to
+   * the end of the input.
+   */
   copyData(isBinary: boolean): AsyncIterable<Buffer>;
-  /** Ctrl-C: drops the line that is being written, if there is one. */
+  /** Handles Ctrl-C by discarding the line being typed. Returns false if no line is being typed. */
   interrupt(): boolean;
   close(): void;
 }
@@ -36,7 +39,7 @@ export class StreamLines implements SourceLines {
     return false;
   }
 
-  /** Whoever still writes to it keeps no process waiting. */
+  /** Stops reading, so that a writer that keeps the stream open does not prevent this process from exiting. */
   close(): void {
     void this.#chunks.return?.();
   }
@@ -58,7 +61,7 @@ export class StreamLines implements SourceLines {
         await this.next();
         return;
       }
-      // A line that is not whole yet may become the one that ends the data.
+      // Hold back an incomplete line, which may turn out to be the `\.` terminator.
       const length = isBinary ? this.#rest.length : this.#rest.lastIndexOf(NEWLINE) + 1;
       if (length > 0) yield this.#takeCounted(length);
       if (await this.#fill()) continue;
@@ -67,7 +70,7 @@ export class StreamLines implements SourceLines {
     }
   }
 
-  /** Where the line is that ends the data of COPY; -1: not in what is here. */
+  /** Returns the offset of the `\.` line that ends COPY data, or -1 if it is not in the buffer. */
   #endOfData(): number {
     for (let from = 0; ;) {
       const at = this.#rest.indexOf(END_OF_DATA, from);

@@ -1,6 +1,9 @@
 /**
- * Sends one string of SQL over the simple protocol and hands on what comes back, as it comes: values in Postgres' own text, the tag of each command,
- * and data of COPY both ways. (What `pg` makes of results are values of JavaScript, and of several commands in a string it drops what came before an error.)
+ * Sends one SQL string over the simple query protocol and streams back the results: values in Postgres' text format,
+ * each command's tag, and COPY data in both directions.
+ *
+ * The normal query API of `pg` does not fit: it converts values to JavaScript types, and discards the results that
+ * precede an error in a multi-statement string.
  */
 import type { Client, Connection, Submittable } from 'pg';
 import type { ServerMessage } from './server-message.ts';
@@ -10,20 +13,20 @@ export interface ResultColumn {
   readonly dataTypeID: number;
 }
 
-/** Of one command. Without columns: it returned no rows. */
+/** The result of one command. `columns` is absent if the command returns no result set. */
 export interface CommandResult {
   readonly columns?: readonly ResultColumn[];
   readonly rows: readonly (readonly (string | null)[])[];
-  /** `INSERT 0 1`; undefined: there was no command. */
+  /** The command tag, such as `INSERT 0 1`. Undefined for an empty query. */
   readonly tag: string | undefined;
-  /** COPY has written its data already. */
+  /** True if the command was a COPY that has already written its output. */
   readonly hasCopiedOut: boolean;
 }
 
-/** A stream, or what is as good as one. */
+/** The subset of a writable stream that the shell uses. */
 export interface ShellOutput {
   readonly write: (data: string | Buffer) => unknown;
-  /** Of a file only. */
+  /** Closes the output. Present only for files. */
   readonly end?: () => void;
   readonly writableNeedDrain?: boolean;
   readonly once?: (event: 'drain', callback: () => void) => unknown;
@@ -32,7 +35,7 @@ export interface ShellOutput {
 export interface StatementHandlers {
   readonly onResult: (result: CommandResult) => void;
   readonly copyOut: ShellOutput;
-  /** The data for COPY FROM STDIN, in pieces; what it throws ends the COPY. */
+  /** Supplies the data for COPY FROM STDIN in chunks. An exception aborts the COPY. */
   readonly copyIn: (isBinary: boolean) => AsyncIterable<Buffer>;
 }
 
@@ -40,11 +43,11 @@ export type TransactionState = 'I' | 'T' | 'E';
 
 export interface StatementEnd {
   readonly error?: ServerMessage;
-  /** Undefined: the connection is lost. */
+  /** The transaction status, or undefined if the connection was lost. */
   readonly transaction: TransactionState | undefined;
 }
 
-/** What `pg` reads from the server, as far as it is looked at here. */
+/** The backend messages from `pg` that this file handles. */
 type BackendMessage =
   | { readonly name: 'rowDescription'; readonly fields: readonly ResultColumn[] }
   | { readonly name: 'dataRow'; readonly fields: readonly (string | null)[] }
@@ -56,14 +59,14 @@ type BackendMessage =
   | ({ readonly name: 'error' } & ServerMessage)
   | { readonly name: 'readyForQuery'; readonly status: TransactionState };
 
-/** `pg`'s connection has them; its types do not. */
+/** COPY methods that `pg`'s connection has but its type declarations omit. */
 interface CopyConnection extends Connection {
   readonly sendCopyFromChunk: (chunk: Buffer) => void;
   readonly endCopyFrom: () => void;
   readonly sendCopyFail: (reason: string) => void;
 }
 
-/** Resolves when the server is ready for the next one. */
+/** Runs a statement and resolves when the server is ready for the next query. */
 export function runStatement(client: Client, text: string, handlers: StatementHandlers): Promise<StatementEnd> {
   return new Promise((resolve) => {
     client.query(new Statement(text, handlers, resolve));
@@ -79,7 +82,9 @@ class Statement implements Submittable {
   #hasCopiedOut = false;
   #isSubmitted = false;
   #error: ServerMessage | undefined;
-  /** Of COPY, also when the server wants no more of them: what follows them is the next statement. */
+  /**
+   * Resolves once all COPY input is consumed, even after a server error, because the next statement follows that input.
+   */
   #copying: Promise<void> = Promise.resolve();
 
   constructor(text: string, handlers: StatementHandlers, resolve: (end: StatementEnd) => void) {
@@ -146,7 +151,7 @@ class Statement implements Submittable {
   #copyOut({ stream }: Connection, data: Buffer): void {
     const { copyOut } = this.#handlers;
     copyOut.write(data);
-    // What has arrived already comes all the same.
+    // Apply backpressure to the socket. Messages that were already received are still delivered.
     if (copyOut.writableNeedDrain !== true || stream.isPaused()) return;
     stream.pause();
     copyOut.once?.('drain', () => stream.resume());
@@ -156,7 +161,7 @@ class Statement implements Submittable {
     const { stream } = connection;
     try {
       for await (const data of this.#handlers.copyIn(isBinary)) {
-        // The server has refused a line: it wants no more, and the rest of the data is read away.
+        // The server has rejected a row, so read and discard the remaining data.
         if (this.#error !== undefined) continue;
         connection.sendCopyFromChunk(data);
         if (stream.writableNeedDrain) await drained(stream);
@@ -167,12 +172,15 @@ class Statement implements Submittable {
     }
   }
 
-  /** `pg` calls it for errors of the server too, and alone when the connection is known to be lost. */
+  /**
+   * `pg` also calls this for server errors, which `#take` handles. If the connection was already lost, `pg` calls it
+   * without ever calling `submit`.
+   */
   handleError(): void {
     if (!this.#isSubmitted) this.#resolve({ transaction: undefined });
   }
 
-  // What `pg` calls of a query of its own; all is taken from the messages themselves.
+  // No-op callbacks that `pg` requires of a query. `#take` reads the protocol messages directly.
   handleRowDescription(): void {}
   handleDataRow(): void {}
   handleCommandComplete(): void {}

@@ -1,13 +1,11 @@
-/**
- * Tables as psql prints them (src/fe_utils/print.c): aligned, unaligned or CSV, each with rows across or, expanded, one field a line.
- */
+/** Formats tables as psql does (src/fe_utils/print.c): aligned, unaligned or CSV, each in normal or expanded mode. */
 import { type Line, splitLines, textWidth } from './text-width.ts';
 
 export interface Table {
   readonly title?: string | undefined;
   readonly columns: readonly TableColumn[];
   readonly rows: readonly (readonly string[])[];
-  /** Without any the number of rows is said. */
+  /** Footer lines. The default is the row count. */
   readonly footers?: readonly string[] | undefined;
 }
 
@@ -24,14 +22,14 @@ export interface TableStyle {
   readonly fieldSeparator: string;
   readonly recordSeparator: string;
   readonly csvSeparator: string;
-  /** Whether the number of rows is said. */
+  /** Whether to print the row count. */
   readonly footer: boolean;
   readonly nullText: string;
 }
 
-/** In pieces, as all of a large table is more than a string may hold. */
+/** Returns the table in pieces, because a large table can exceed the maximum string length. */
 export function formatResult(table: Table, style: TableStyle): readonly string[] {
-  // A row without fields is counted, and not shown.
+  // Rows without columns are counted but not printed.
   const shown = table.columns.length > 0 ? table : { ...table, rows: [], footers: footersOf(table, style) };
   if (style.format === 'csv') return formatCsv(shown, style);
   if (style.format === 'unaligned') return formatUnaligned(shown, style);
@@ -87,12 +85,12 @@ function formatRecords(table: Table, style: TableStyle): readonly string[] {
   const rows = table.rows.map((row) => row.map(splitLines));
   const hasLongNames = names.some((name) => name.length > 1);
   const nameWidth = Math.max(...names.map(widthOf));
-  // At least as wide as the longest number above a record, when there is a frame.
+  // With border 2, the table must be at least as wide as the longest record header.
   const numberWidth = border === 2 && !tuplesOnly ? `+-[ RECORD ${rows.length} ]-+`.length : 0;
   const leastWidth = numberWidth - nameWidth - '|  |  |'.length;
   const valueWidth = rows.reduce((most, row) => Math.max(most, ...row.map(widthOf)), Math.max(0, leastWidth));
   const line = `${'-'.repeat(nameWidth)}-+-${'-'.repeat(valueWidth)}`;
-  /** Above a record: its number, which may be longer than the line. */
+  /** Builds the header line of a record. The record number may make it longer than the other lines. */
   const rule = (record?: number): string => {
     if (border === 0) return (record === undefined ? '' : `* Record ${record}`).padEnd(nameWidth + valueWidth);
     const number = record === undefined ? '' : `[ RECORD ${record} ]`;

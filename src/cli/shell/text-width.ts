@@ -1,4 +1,4 @@
-/** Text as psql lays it out on a terminal: its lines, and how many columns each takes. */
+/** Splits text into lines and measures their width in terminal columns, as psql does. */
 
 export interface Line {
   readonly text: string;
@@ -7,7 +7,7 @@ export interface Line {
 
 const ASCII = /^[\x20-\x7e]*$/;
 const TAKES_NONE = /^[\p{Mn}\p{Me}\p{Cf}]$/u;
-/** Chinese, Japanese and Korean signs, full-width forms and pictures; not the letters that flags are made of. */
+/** Double-width characters: CJK, full-width forms and emoji, except the regional indicators that form flags. */
 const TAKES_TWO =
   /^(?![\u{1f1e6}-\u{1f1ff}\u303f])[\u1100-\u115f\u2329\u232a\u2e80-\ua4cf\ua960-\ua97f\uac00-\ud7a3\uf900-\ufaff\ufe10-\ufe19\ufe30-\ufe6f\uff01-\uff60\uffe0-\uffe6\u{16fe0}-\u{18dff}\u{1aff0}-\u{1b2ff}\u{1f200}-\u{1f2ff}\u{20000}-\u{3fffd}\p{Emoji_Presentation}]/u;
 // eslint-disable-next-line no-control-regex
@@ -21,7 +21,7 @@ export function textWidth(text: string): number {
   return width;
 }
 
-/** Tabs become spaces, and what a terminal would obey is written out. */
+/** Splits text into lines, expands tabs to spaces, and escapes control characters. */
 export function splitLines(text: string): readonly Line[] {
   if (!CONTROL.test(text)) return [{ text, width: textWidth(text) }];
   return text.split('\n').map((line) => {

@@ -1,4 +1,4 @@
-/** psql's variables as statements take them: `:name`, `:'name'`, `:"name"`. */
+/** Substitution of psql variables in statements: `:name`, `:'name'` and `:"name"`. */
 import { escapeIdentifier, escapeLiteral } from 'pg';
 import type { ReadVariable } from '../../postgres/query-buffer.ts';
 
