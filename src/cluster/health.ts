@@ -1,10 +1,13 @@
-/** The probes of a role, for Kubernetes and load balancers. `/livez` answers whenever the main thread does. */
+/**
+ * Liveness and readiness probes for Kubernetes and load balancers. `/livez` succeeds whenever the main thread is
+ * responsive.
+ */
 import { createServer } from 'node:http';
 import type { ServiceAddress } from '../api/process-config.ts';
 import { listen } from '../base/net/rpc.ts';
 import { assertCanListen } from './roles/role.ts';
 
-/** Resolves to the function that closes the port. */
+/** Starts the probe server, and resolves to a function that stops it. */
 export async function serveHealth(address: ServiceAddress, isReady: () => boolean): Promise<() => void> {
   const statusOf = (path: string | undefined): number => {
     if (path === '/readyz') return isReady() ? 200 : 503;

@@ -1,9 +1,10 @@
 /**
- * Fills the empty data directory of a control plane's pod from the Secret of the cluster's keys. The first control plane
- * creates the keys, and initializes the cluster.
+ * Fills the empty data directory of a control plane's pod from the Secret that holds the cluster's keys. The first
+ * control plane creates the keys and initializes the cluster.
  *
- * The Secret gets the keys before the metadata database does, so a crash leaves no database whose keys are lost. Each
- * write names the version that was read, so two control planes that start together end up with the same keys.
+ * The keys are written to the Secret before the metadata database, so a crash cannot leave a database whose keys are
+ * lost. Each write is conditional on the version that was read, so two control planes that start together end up with
+ * the same keys.
  */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
@@ -32,7 +33,7 @@ export async function provideKeys(
   try {
     for (let attempt = 1; ; attempt++) {
       const failure = await loadOrInitialize(options, kubernetes, api).catch(toStrataError);
-      // A container that has restarted has its files, and needs no Kubernetes API.
+      // A restarted container still has its files, so it can proceed without the Kubernetes API.
       if (failure === undefined || (failure.code === 'unavailable' && isInitialized(options.dataDir))) break;
       if (failure.message !== reported)
         context.progress(`could not set up the cluster yet: ${failure.message}; retrying`);
@@ -75,7 +76,7 @@ function isInitialized(dataDir: string): boolean {
   return existsSync(join(dataDir, 'tls/cert.pem')) && readNodeFile(dataDir, 'control')?.objectStore !== undefined;
 }
 
-/** The recorded URL also says what the server supports. */
+/** Compares only the object store's location, because the recorded URL also lists the server's capabilities. */
 function assertSameStore(recorded: string, given: string): void {
   const [before, now] = [new URL(recorded), URL.parse(given)];
   const placeOf = (url: URL): string =>

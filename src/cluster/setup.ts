@@ -1,4 +1,4 @@
-/** `strata cluster init`, `load` and `token`. They work on control's data directory. */
+/** `strata cluster init`, `load` and `token`, which work on the control plane's data directory. */
 import { existsSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import type { ClusterInitOptions, ClusterTools, NodeRole } from '../api/cluster-options.ts';
@@ -22,7 +22,7 @@ import { claimRoleDirectory, type RoleDirectory } from './roles/role.ts';
 
 const JOIN_TOKEN_LIFETIME_MS = 24 * 3600 * 1000;
 
-/** After a failure it can be run again. The last write of node.json completes it. */
+/** Initializes a cluster. Safe to run again after a failure. The final write of `node.json` marks completion. */
 export async function initCluster(options: ClusterInitOptions): ReturnType<ClusterTools['init']> {
   const { dataDir, objectStore, domain } = options;
   if (!objectStore.startsWith('s3://')) {
@@ -63,7 +63,9 @@ export async function initCluster(options: ClusterInitOptions): ReturnType<Clust
   }
 }
 
-/** The part of `initCluster` that needs neither the metadata database nor the bucket. It keeps the keys that exist. */
+/**
+ * The part of `initCluster` that needs neither the metadata database nor the bucket. Existing keys are not replaced.
+ */
 export async function createClusterKeys(dataDir: string): Promise<void> {
   const cleanup = new Cleanup();
   try {

@@ -17,22 +17,22 @@ export interface ReportedCompute extends Pick<
 }
 
 export interface AgentReport {
-  /** Increases with each report of the process. */
+  /** Sequence number, which increases with each report from this agent process. */
   readonly sequence: number;
-  /** Those that accept connections. */
+  /** The computes that accept connections. */
   readonly computes: readonly ReportedCompute[];
-  /** Why computes have stopped since the last report, by endpoint. */
+  /** Exit reasons of the computes that have stopped since the last report, by endpoint ID. */
   readonly exits: Readonly<Record<string, string>>;
   readonly memory: HostMemory;
   readonly isDiskFull: boolean;
   readonly sizeRefusal?: string | undefined;
 }
 
-/** Reports up to `sequence` were made before the change had finished. */
+/** The result of a start or stop. Reports numbered up to `sequence` predate its completion. */
 export interface Changed<Result> {
   readonly result: Result;
   readonly sequence: number;
-  /** After the change. */
+  /** The host's memory after the change. */
   readonly memory: HostMemory;
 }
 
@@ -40,15 +40,18 @@ export interface AgentServiceOptions {
   readonly agent: LocalAgent;
   readonly directory: ComputeDirectories;
   readonly isDiskFull: () => boolean;
-  /** Sends a report now. */
+  /** Sends a report to the control plane immediately. */
   readonly notify: () => void;
-  /** Called after each start, whether it has succeeded or not. */
+  /** Called after each compute start, whether or not it succeeded. */
   readonly onStart?: ((endpointId: string) => void) | undefined;
 }
 
 export class AgentService {
   readonly #options: AgentServiceOptions;
-  /** A control plane that has restarted, or lost a call, does not know what is still in progress here. */
+  /**
+   * Serializes calls per endpoint. After a restart or a lost call, the control plane does not know which calls are
+   * still running.
+   */
   readonly #lanes = new Lanes();
   #sequence = 0;
   #exits: Record<string, string> = {};
@@ -61,7 +64,7 @@ export class AgentService {
     });
   }
 
-  /** By the names that remote-agent.ts uses. */
+  /** The RPC services, keyed by the names that remote-agent.ts invokes. */
   get services(): Record<string, object> {
     const { agent } = this.#options;
     return { ...agent, merger: mergerService(agent.merger), host: this };
@@ -81,7 +84,10 @@ export class AgentService {
     return { sequence: ++this.#sequence, computes, exits, memory, isDiskFull: isDiskFull(), sizeRefusal };
   }
 
-  /** Control starts only what it does not know to be running, so a compute that runs has an outdated specification. */
+  /**
+   * Starts a compute, replacing any that is running. The control plane did not know of that compute, so its
+   * specification is outdated.
+   */
   start(spec: ComputeSpec): Promise<Changed<StartedCompute>> {
     const { computes } = this.#options.agent;
     return this.#change(spec.endpointId, async () => {
@@ -102,7 +108,7 @@ export class AgentService {
     const { agent, directory } = this.#options;
     const names = [directory.computesDir, directory.runDir, directory.logsDir].flatMap((path) => readdirSync(path));
     const owners = await ownersOf([...new Set(names.flatMap((name) => /^ep-[a-z0-9-]+/.exec(name) ?? []))]);
-    // An endpoint that is not listed has started meanwhile. At worst it loses its cache.
+    // An endpoint missing from the list has started since the list was built. At worst it loses its cache.
     return agent.computeFiles.removeUnused((id) => owners.get(id) ?? { kind: 'live', timelineId: '' });
   }
 

@@ -1,4 +1,4 @@
-/** Leads an agent's calls, and the connections of its computes, to the storage of each project. */
+/** Routes an agent's calls, and its computes' connections, to the storage nodes of each project. */
 import { once } from 'node:events';
 import type { ComputeStorage } from '../../agent/computes.ts';
 import type { StorageRoute } from '../../api/cluster/attachments.ts';
@@ -13,10 +13,10 @@ import { secondAddress } from '../link/protocol.ts';
 import { PageserverRoutes } from '../pageservers/routes.ts';
 
 const NEW_GROUP_TIMEOUT_MS = 30_000;
-/** A compute releases its leases after it has exited. */
+/** How long a route outlives its last use, because a compute releases its leases after it has exited. */
 const LINGER_MS = 60_000;
 
-/** Control invokes `follow` as part of the service `storage`. */
+/** The control plane calls `follow` through the RPC service `storage`. */
 export class AgentStorage {
   readonly pageserver: PageserverClient;
   readonly #link: ControlLink;
@@ -49,7 +49,7 @@ export class AgentStorage {
       throw new StrataError('unavailable', `control has sent no route for timeline ${timelineId}`);
     const { safekeeperGroups } = this.#link;
     while (safekeeperGroups.length < route.safekeeperGroup) {
-      this.#link.sendHeartbeat(); // Its reply has the new group.
+      this.#link.sendHeartbeat(); // The heartbeat's reply has the new safekeeper group.
       const limit = {
         step: `waiting for the addresses of safekeeper group ${route.safekeeperGroup}`,
         limitMs: NEW_GROUP_TIMEOUT_MS,
@@ -73,7 +73,7 @@ export class AgentStorage {
     };
   }
 
-  /** Routes may arrive in any order. The highest generation counts. */
+  /** Applies a project's new storage route. Routes may arrive in any order, and the highest generation wins. */
   follow(route: StorageRoute): void {
     if (!this.#routes.set(route)) return;
     for (const [timelineId, { tenantId }] of this.#timelines)

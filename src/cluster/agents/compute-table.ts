@@ -1,10 +1,10 @@
 /**
- * Control's table of which agent runs which endpoint. Control's own starts and stops change it, and the agents' reports
- * correct it.
+ * The control plane's table of which agent runs each endpoint. Starts and stops update the table, and the agents'
+ * reports correct it.
  *
  * The table is in memory. Only the agent on which each endpoint was last started is stored, in `placements`, before
  * that start. A reported compute that the table lacks is adopted if it is on that agent and still matches its endpoint.
- * Any other is killed. So the table never holds a primary that a later start has fenced.
+ * Any other such compute is killed. The table therefore never holds a primary that a later start has fenced.
  */
 import assert from 'node:assert/strict';
 import type { LocalAgent } from '../../agent/main.ts';
@@ -33,22 +33,25 @@ export interface ComputeTableOptions {
   readonly link: LinkServer;
   readonly state: State;
   readonly sealer: WalSealer;
-  /** Adds what an agent needs to start the compute. */
+  /** Fills in the remaining fields that an agent needs to start the compute. */
   readonly complete: (spec: ComputeSpec) => Promise<ComputeSpec>;
   readonly log: Logger;
 }
 
-/** Agents that each serve one project, and that come and go: the pods of Kubernetes. */
+/** A pool of short-lived agents that each serve one project: the compute pods on Kubernetes. */
 export interface AgentPool {
-  /** Calls `start` with an agent of the project, in the same turn as it chose it. `primary` runs a replica's primary. */
+  /**
+   * Chooses an agent of the project and calls `start` with it, in the same event loop turn. For a replica, `primary` is
+   * the agent that runs its primary.
+   */
   place<T>(spec: ComputeSpec, primary: ClusterNode | undefined, start: (node: ClusterNode) => Promise<T>): Promise<T>;
-  /** An agent that no project has used. */
+  /** Returns an agent that no project has used. */
   spare(): Promise<ClusterNode>;
 }
 
-/** A compute that control has given to an agent, including one that is starting or stopping. */
+/** A compute that the control plane has assigned to an agent, including one that is starting or stopping. */
 export interface Given extends Pick<ComputeSpec, 'endpointId' | 'projectId' | 'tenantId' | 'timelineId'> {
-  /** It has no clients, and serves a diff or merge. */
+  /** True for a compute that has no clients and serves a diff or merge. */
   readonly isHidden: boolean;
 }
 
@@ -57,7 +60,7 @@ export type Adopter = (endpointId: string, timelineId: string) => boolean;
 
 interface Entry extends ReportedCompute {
   readonly node: ClusterNode;
-  /** Undefined for an adopted compute. */
+  /** The specification that the compute was started with. Undefined for an adopted compute. */
   readonly spec?: ComputeSpec;
 }
 
@@ -72,16 +75,16 @@ interface Change extends Pick<ReportedCompute, 'projectId' | 'tenantId' | 'timel
 const AGENT_WAIT_MS = 10_000;
 
 export class ComputeTable {
-  /** Undefined: agents are shared between projects. */
+  /** Undefined if agents are shared between projects. */
   pool: AgentPool | undefined;
   readonly #options: ComputeTableOptions;
-  /** By endpoint. */
+  /** Running computes, by endpoint ID. */
   readonly #entries = new WatchedMap<Entry>(() => this.#forgetViews());
   readonly #changes = new WatchedMap<Change>(() => this.#forgetViews());
   #agentsByTenant: Map<string, Set<ClusterNode>> | undefined;
   #givenByAgent: Map<ClusterNode, Given[]> | undefined;
   readonly #lanes = new Lanes();
-  /** The agent's last answer to a change. A report up to its sequence number is older. */
+  /** Each agent's last response to a start or stop. A report numbered up to that response's `sequence` is stale. */
   readonly #lastChanges = new WeakMap<NodeSession, Changed<unknown>>();
   readonly #exitListeners: ComputeExitListener[] = [];
 
@@ -89,7 +92,7 @@ export class ComputeTable {
     this.#options = options;
   }
 
-  /** Follows the agents' reports from now on, beginning with those that have arrived. */
+  /** Starts processing the agents' reports, beginning with those already received. */
   follow(adopt: Adopter): void {
     const { link } = this.#options;
     const clear = (node: ClusterNode, reason: string): void => {
@@ -148,7 +151,7 @@ export class ComputeTable {
     return (this.#givenByAgent = given);
   }
 
-  /** By tenant, the agents that have one of its computes. The result is shared, and must not be changed. */
+  /** Maps each tenant to the agents that have one of its computes. The result is cached and must not be modified. */
   agentsByTenant(): Map<string, Set<ClusterNode>> {
     if (this.#agentsByTenant !== undefined) return this.#agentsByTenant;
     const agents = new Map<string, Set<ClusterNode>>();
@@ -157,7 +160,7 @@ export class ComputeTable {
     return (this.#agentsByTenant = agents);
   }
 
-  /** Undefined unless the agent is up. */
+  /** Returns the latest known memory usage of an agent, or undefined if the agent is not up. */
   memoryOf(node: ClusterNode): HostMemory | undefined {
     const report = reportOf(node);
     if (report === undefined) return undefined;
@@ -165,7 +168,7 @@ export class ComputeTable {
     return changed !== undefined && changed.sequence >= report.sequence ? changed.memory : report.memory;
   }
 
-  /** The agents that are up. Waits for a moment while there is none. */
+  /** Returns the agents that are up. If there are none, waits up to `AGENT_WAIT_MS` for one. */
   async agents(): Promise<ClusterNode[]> {
     const { link } = this.#options;
     const up = (): ClusterNode[] => link.nodes('agent').filter(({ state }) => state === 'up');
@@ -174,7 +177,7 @@ export class ComputeTable {
     throw noAgent();
   }
 
-  /** `on`: the agent, if the caller has chosen one. */
+  /** Starts a compute. `on` selects the agent, bypassing placement. */
   start(spec: ComputeSpec, on?: ClusterNode): Promise<StartedCompute> {
     return this.#lanes.run(spec.endpointId, async () => {
       const known = this.running(spec.endpointId);
@@ -193,7 +196,7 @@ export class ComputeTable {
     });
   }
 
-  /** For the primary of a shard: the agent of each other primary of its branch. */
+  /** For a shard's primary, returns the agents that run the primaries of the branch's other shards. */
   otherShardAgents({ readOnly, otherShardTimelineIds: timelineIds }: ComputeSpec): ClusterNode[] {
     if (readOnly || timelineIds === undefined) return [];
     return this.#all().flatMap((each) => (!each.readOnly && timelineIds.includes(each.timelineId) ? each.node : []));
@@ -203,7 +206,7 @@ export class ComputeTable {
     return this.#lanes.run(endpointId, () => this.#stop(endpointId, (host) => host.suspend(endpointId)));
   }
 
-  /** An agent that is unreachable kills the compute when it returns, and removes its files in a later pass. */
+  /** Kills a compute. An unreachable agent kills it after reconnecting, and removes its files in a later cleanup. */
   kill(endpointId: string, forget: boolean): Promise<void> {
     const { link, state, log } = this.#options;
     return this.#lanes.run(endpointId, async () => {
@@ -212,7 +215,7 @@ export class ComputeTable {
       await this.#stop(endpointId, (host) => host.kill(endpointId, forget));
       const isAsked = (node: ClusterNode): boolean =>
         node !== owner && node.state === 'up' && node.row.pod_uid === null;
-      const others = forget ? link.nodes('agent').filter(isAsked) : []; // The files of a pod end with it.
+      const others = forget ? link.nodes('agent').filter(isAsked) : []; // A pod's files are deleted with the pod.
       for (const node of others) {
         hostOf(node)
           .kill(endpointId, true)
@@ -230,7 +233,7 @@ export class ComputeTable {
       if (entry.spec?.hasNoClients !== true) {
         throw new StrataError('conflict', `endpoint "${endpointId}" has clients, and cannot move to ${to.name}`);
       }
-      // The first start has done these, and they must not be repeated.
+      // Omit the one-time setup steps. The first start has run them, and they must not be repeated.
       const { catalog: _c, adoption: _a, disableSubscriptions: _d, sequenceSteps: _s, ...spec } = entry.spec;
       this.#options.log.info({ endpointId, from: entry.node.name, to: to.name }, 'moving a compute');
       try {
@@ -251,7 +254,10 @@ export class ComputeTable {
     );
   }
 
-  /** As `LocalComputes.commitLsnOf`. Undefined also when the agent does not answer: the safekeepers know it too. */
+  /**
+   * Like `LocalComputes.commitLsnOf`. Also returns undefined if the agent does not respond, because the safekeepers
+   * know the commit LSN too.
+   */
   async commitLsnOf(timelineId: string): Promise<Lsn | undefined> {
     const changes = [...this.#changes.values()].filter((each) => each.timelineId === timelineId && !each.readOnly);
     await Promise.allSettled(changes.map(({ done }) => done));
@@ -286,7 +292,8 @@ export class ComputeTable {
     try {
       await this.#change(endpointId, entry, stop(hostOf(entry.node)));
     } catch (error) {
-      if (entry.node.state === 'up') throw error; // Otherwise the endpoint has no compute that control would use.
+      // The agent is down, so the endpoint has no compute that the control plane would use.
+      if (entry.node.state === 'up') throw error;
     } finally {
       this.#leaveSealer(entry);
     }
@@ -327,7 +334,8 @@ export class ComputeTable {
     if (readOnly) return { avoidedHost: this.#primaryOf(timelineId)?.node.row.host };
     const shardHosts = this.otherShardAgents(spec).map(({ row }) => row.host);
     if (!hasNoClients) return { preferred: this.lastAgentOf(endpointId)?.name, shardHosts };
-    // A diff or merge needs its computes on one agent, and would otherwise have to move them.
+    // Prefer an agent that runs the project's other computes, because a diff or merge would otherwise have to move
+    // them.
     const ofProject = this.#all().filter((each) => each.projectId === projectId && !each.readOnly);
     return { preferred: (ofProject.find((each) => each.spec?.hasNoClients) ?? ofProject[0])?.node.name };
   }
@@ -359,7 +367,7 @@ export class ComputeTable {
     this.#options.log.info({ endpointId, node: entry.node.name }, 'adopted a running compute');
   }
 
-  /** The next report repeats a kill that has failed. */
+  /** Kills a compute that should not be running. If that fails, the agent's next report triggers a retry. */
   #killStray(endpointId: string, node: ClusterNode): void {
     const { log } = this.#options;
     log.warn({ endpointId, node: node.name }, 'stopping a compute that should no longer run');
@@ -399,7 +407,7 @@ export class ComputeTable {
   }
 }
 
-/** Undefined unless the agent is up. */
+/** Returns the agent's latest report, or undefined if the agent is not up. */
 export function reportOf(node: ClusterNode): AgentReport | undefined {
   return node.session?.heartbeat?.report as AgentReport | undefined;
 }
@@ -416,7 +424,7 @@ export function notRunning(endpointId: string): StrataError {
   return new StrataError('unavailable', `endpoint "${endpointId}" is not running`);
 }
 
-/** Reports each `set` and `delete`. */
+/** A map that calls `onChange` on each `set` and `delete`. */
 class WatchedMap<Value> extends Map<string, Value> {
   readonly #onChange: () => void;
 

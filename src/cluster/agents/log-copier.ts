@@ -1,13 +1,13 @@
-/** Copies the logs of Postgres to standard error. In a container, they would otherwise be lost with it. */
+/** Copies Postgres logs to standard error. In a container, the log files would otherwise be lost when it exits. */
 import { join } from 'node:path';
 import { lastLines } from '../../base/disk/last-lines.ts';
 import { createLog } from '../../base/log.ts';
 import { withoutPassword } from '../../base/log-line.ts';
 
-/** What Postgres has written during its start. */
+/** Number of existing log lines to copy first, which cover Postgres' startup. */
 const EARLIER_LINES = 200;
 
-/** Returns a function that follows an endpoint's log until the signal aborts, unless it already does. */
+/** Returns an idempotent function that follows an endpoint's log until `until` aborts. */
 export function logCopier(logsDir: string, until: AbortSignal): (endpointId: string) => void {
   const log = createLog({ name: 'postgres', level: 'info' });
   const followed = new Set<string>();

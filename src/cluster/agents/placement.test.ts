@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import type { HostMemory } from '../../api/settings/host-resources.ts';
 import { type Candidate, chooseAgent, combinedMemory, freeBytes, type PlacementWishes } from './placement.ts';
 
-/** A compute takes 100 bytes, and one is running. */
+/** Memory report of a host with one running compute. Each compute reserves 100 bytes. */
 function memory(free: number): HostMemory {
   const computes = [{ endpointId: 'ep', usedBytes: 1, reservedBytes: 100 }];
   return { limitBytes: 100 + free, availableBytes: 10_000, wakeBytes: 100, computes };

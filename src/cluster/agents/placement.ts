@@ -1,17 +1,17 @@
-/** Chooses the agent for a compute, and tells the wake queue how much room all agents have. Pure decisions. */
+/** Pure functions that choose the agent for a compute, and compute the cluster's total capacity for the wake queue. */
 import type { HostMemory } from '../../api/settings/host-resources.ts';
 
 export interface Candidate {
   readonly name: string;
   readonly host: string;
   readonly memory: HostMemory;
-  /** Computes that are starting there, which `memory` does not show yet. */
+  /** Number of computes that are starting on the agent, which `memory` does not include yet. */
   readonly startCount: number;
   readonly isDiskFull: boolean;
 }
 
 export interface PlacementWishes {
-  /** The agent that has the endpoint's cache, or the computes that it will be compared with. */
+  /** The agent that has the endpoint's cache or, for a diff or merge, the other computes involved. */
   readonly preferred?: string | undefined;
   /** The host of a replica's primary. */
   readonly avoidedHost?: string | undefined;
@@ -19,7 +19,10 @@ export interface PlacementWishes {
   readonly shardHosts?: readonly string[] | undefined;
 }
 
-/** Wishes count only among the agents that have room. Undefined when there is no candidate. */
+/**
+ * Chooses an agent. Preferences apply only among the agents with enough memory. Returns undefined if there is no
+ * candidate.
+ */
 export function chooseAgent<Agent extends Candidate>(
   agents: readonly Agent[],
   { preferred, avoidedHost, shardHosts = [] }: PlacementWishes,
@@ -34,7 +37,7 @@ export function chooseAgent<Agent extends Candidate>(
   return chosen.toSorted((a, b) => freeOf(b) - freeOf(a))[0];
 }
 
-/** The better candidates, or all of them if none is better. */
+/** Returns the candidates that satisfy `isBetter`, or all candidates if none does. */
 export function narrow<T>(candidates: readonly T[], isBetter: (candidate: T) => boolean): readonly T[] {
   return candidates.some(isBetter) ? candidates.filter(isBetter) : candidates;
 }
@@ -49,12 +52,12 @@ export function withFewestShards<T extends { readonly host: string | undefined }
   return candidates.filter((candidate) => countOf(candidate) === fewest);
 }
 
-/** Can be negative. */
+/** Returns a host's free memory, which is negative if the host is overcommitted. */
 export function freeBytes({ limitBytes, availableBytes, computes }: HostMemory): number {
   return Math.min(limitBytes - sum(computes.map(({ reservedBytes }) => reservedBytes)), availableBytes);
 }
 
-/** All hosts as one. A compute cannot span hosts, so only room for whole computes counts. */
+/** Sums the memory of all hosts. A compute cannot span hosts, so only free space that fits whole computes counts. */
 export function combinedMemory(hosts: readonly HostMemory[]): HostMemory {
   const wakeBytes = Math.max(0, ...hosts.map((host) => host.wakeBytes));
   const total = (rooms: readonly number[]): number =>

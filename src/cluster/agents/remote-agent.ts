@@ -1,4 +1,6 @@
-/** All agents of a cluster as one Agent (api/agent.ts). Each call goes to the agent that has the endpoint. */
+/**
+ * Presents all agents of a cluster as one `Agent` (api/agent.ts). Each call goes to the agent that has the endpoint.
+ */
 import type { Agent, ComputeAdmin, ComputeFiles, ComputeLifecycle, ComputeMerger } from '../../api/agent.ts';
 import type { SqlAnswerer, SqlQuestion } from '../../api/control.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
@@ -49,7 +51,7 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
       ...combinedMemory(link.nodes('agent').flatMap((node) => table.memoryOf(node) ?? [])),
       isElastic: table.pool !== undefined,
     }),
-    computeOf: () => undefined, // Process ids repeat among hosts.
+    computeOf: () => undefined, // A process ID does not identify a compute across hosts.
     configure: async (id, settings) => (await optional(id)?.configure(id, settings)) ?? false,
     maintain: async (id, idleSinceMs) => (await optional(id)?.maintain(id, idleSinceMs)) ?? false,
     replicaLagBytes: async (id) => optional(id)?.replicaLagBytes(id),
@@ -129,7 +131,7 @@ function remoteShards({ table }: RemoteAgentOptions): ComputeShards {
 function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
   const filesOf = (node: ClusterNode) => node.invocations.service<ComputeFiles>('computeFiles');
   const up = (): ClusterNode[] => link.nodes('agent').filter(({ state }) => state === 'up');
-  /** The files of a pod end with it, and it must not learn the IDs of other projects. */
+  /** Exclude pods: their files are deleted with them, and a pod must not learn the IDs of other projects. */
   const shared = (): ClusterNode[] => up().filter(({ row }) => row.pod_uid === null);
   return {
     cacheBytes: async (endpointId) => {
@@ -142,7 +144,7 @@ function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
         answers.reduce((total, answer) => total + (answer.status === 'fulfilled' ? answer.value[field] : 0), 0);
       return { limitBytes: sum('limitBytes'), sharedBytes: sum('sharedBytes'), privateBytes: sum('privateBytes') };
     },
-    // In a cluster these only remove caches, so an agent that is unreachable must not fail them.
+    // In a cluster, these calls only remove caches, so an unreachable agent must not make them fail.
     discardWal: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardWal(id)))),
     discardBases: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardBases(id)))),
     retainBases: async (ids) => void (await Promise.allSettled(shared().map((node) => filesOf(node).retainBases(ids)))),

@@ -18,7 +18,7 @@ type SentMerge = Omit<EndpointMerge, 'comparison'> & { readonly comparison: Sent
 
 export type MergerService = ReturnType<typeof mergerService>;
 
-/** The agent's side. */
+/** The RPC service that exposes an agent's merger. */
 export function mergerService(merger: ComputeMerger) {
   return {
     compareObjects: merger.compareObjects.bind(merger),
@@ -41,12 +41,12 @@ export function mergerService(merger: ComputeMerger) {
 }
 
 export interface MergerPlaces {
-  /** The agent of the first endpoint, after the other endpoints' computes have moved there. */
+  /** Moves the endpoints' computes to the agent of the first endpoint, and returns that agent's merger. */
   readonly together: (endpointIds: readonly string[]) => Promise<{ readonly merger: Remote<MergerService> }>;
   readonly copySchema: ComputeMerger['copySchema'];
 }
 
-/** Control's side. */
+/** The control plane's client for `mergerService`. */
 export function remoteMerger({ together, copySchema }: MergerPlaces): ComputeMerger {
   return {
     copySchema,

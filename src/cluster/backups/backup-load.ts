@@ -1,7 +1,8 @@
 /**
- * The steps that `strata cluster load` adds to `init`. Each can be repeated, and none writes to the backup.
+ * The steps that `strata cluster load` adds to `init`. Each step is idempotent, and none writes to the backup.
  *
- * The cluster gets a new platform secret. So it accepts neither the tokens nor the metadata database of the original.
+ * The new cluster gets a new platform secret, so it accepts neither the tokens nor the metadata database of the
+ * original.
  */
 import { existsSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { join, resolve } from 'node:path';
@@ -31,13 +32,13 @@ const OBJECTS_AT_A_TIME = 4;
 const UPLOAD_TIMEOUT_MS = 60 * 60_000;
 
 export class BackupLoad {
-  /** Differs for each backup, also in the same directory. */
+  /** Identifies the backup. A later backup to the same directory has a different ID. */
   readonly id: string;
   readonly adminPassword: string;
   readonly #path: string;
   readonly #keys: ReadonlyMap<string, Buffer>;
   readonly #progress: (text: string) => void;
-  /** By object name. */
+  /** The backup's timeline indexes, by object name. */
   readonly #indexes = new Map<string, RemoteIndex>();
 
   private constructor(path: string, progress: (text: string) => void) {
@@ -49,7 +50,7 @@ export class BackupLoad {
     this.#progress = progress;
   }
 
-  /** Verifies the checksum of every object. */
+  /** Opens a backup and verifies the checksum of every object. */
   static async open(backup: string, dataDir: string, progress: (text: string) => void): Promise<BackupLoad> {
     const path = resolve(backup);
     const load = new BackupLoad(path, progress);
@@ -62,7 +63,7 @@ export class BackupLoad {
     return load;
   }
 
-  /** Leaves the metadata in a file. Opening the metadata database then moves it there. */
+  /** Copies the metadata as a file. Opening the metadata database later moves its contents into Postgres. */
   copyFiles(dataDirectory: string): void {
     if (isInPostgres(dataDirectory)) return;
     makeDirectories(join(dataDirectory, 'tls'), 0o700);
@@ -83,7 +84,7 @@ export class BackupLoad {
     }
   }
 
-  /** An object is stored whole or not at all, so those of an earlier attempt are skipped. */
+  /** Uploads the backup's objects. Uploads are atomic, so objects from an earlier attempt are skipped. */
   async upload(url: string, settings: Settings): Promise<void> {
     await claimEmptyObjectStore(url, settings);
     this.#progress(`copying ${formatBytes(sizeOf(this.#indexes.values()))} to the object store`);

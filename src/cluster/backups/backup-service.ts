@@ -1,4 +1,4 @@
-/** Control's side of a backup (backup-pull.ts). It keeps no session, and holds back no deletion. */
+/** The control plane's side of a backup (backup-pull.ts). It is stateless, and does not delay any deletion. */
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
@@ -29,7 +29,9 @@ export function serveBackups(options: BackupServiceOptions): ServedBackups {
   return { begin: refuse, get: refuse, cancel: refuse, source: clusterSource(options) };
 }
 
-/** Control starts without access to the bucket, so it connects only when it needs to. */
+/**
+ * Connects to the bucket on demand, because the control plane must be able to start while the bucket is unreachable.
+ */
 export async function openBucket({ url, id }: ClusterObjectStore): Promise<ObjectStore> {
   await verifyObjectStore(url, id).catch((error: StrataError) => {
     throw new StrataError('unavailable', `on the control plane: ${error.message}`, { cause: error });

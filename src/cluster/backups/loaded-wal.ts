@@ -1,8 +1,9 @@
 /**
- * A backup has no WAL. At the first start after `strata cluster load`, control begins each log where its pages end.
+ * A backup has no WAL. At the first start after `strata cluster load`, the control plane starts each timeline's WAL at
+ * the LSN where its pages end.
  *
- * The setting `loaded-backup` permits this once, and no compute starts until that permission has ended. Later, empty
- * safekeepers could have the wrong disks, and a rebuild would lose commits.
+ * The setting `loaded-backup` permits this once, and no compute starts until that permission has ended. At any later
+ * time, empty safekeepers could mean that the wrong disks are mounted, and a rebuild would lose commits.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { RebuiltLog } from '../../api/files/rebuilt-logs.ts';
@@ -33,7 +34,7 @@ export function rebuiltLogsOf(settings: Settings): readonly RebuiltLog[] {
   return JSON.parse(settings.get('rebuilt-logs') ?? '[]') as RebuiltLog[];
 }
 
-/** Retries until it succeeds. Another leader can continue it. */
+/** Initializes the WAL of every loaded timeline, retrying until it succeeds. A new leader can resume the work. */
 export async function beginLoadedWal(options: LoadedWalOptions): Promise<void> {
   const { settings, progress, signal } = options;
   let reported = '';
@@ -51,7 +52,7 @@ export async function beginLoadedWal(options: LoadedWalOptions): Promise<void> {
   }
 }
 
-/** The result includes the logs that an earlier attempt began. */
+/** The result includes the timelines whose WAL an earlier attempt initialized. */
 async function beginLogs(options: LoadedWalOptions): Promise<RebuiltLog[]> {
   const written = (await options.pageserver.listTimelines()).flatMap((timeline) => {
     if (timeline.kind === 'loaded') return timeline.lastRecordLsn > timeline.startLsn ? [timeline] : [];
@@ -62,7 +63,7 @@ async function beginLogs(options: LoadedWalOptions): Promise<RebuiltLog[]> {
     options.signal.throwIfAborted();
     await rebuild.rebuild(timelineId);
   }).finally(() => rebuild.close());
-  // A rebuild does nothing when no safekeeper answers, so its result proves too little.
+  // Ask the safekeepers directly, because a rebuild silently does nothing if no safekeeper responds.
   const members = await listMembers(options);
   return written.map(({ timelineId, lastRecordLsn: keptLsn }) => {
     const safekeepers = members.flatMap(({ id, timelineIds }) => (timelineIds.has(timelineId) ? id : []));

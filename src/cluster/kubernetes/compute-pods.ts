@@ -1,9 +1,9 @@
 /**
- * The pool of compute pods. A Deployment keeps spares, which have joined the cluster and have no project.
+ * The pool of compute pods. A Deployment maintains spares, which have joined the cluster and have no project.
  *
- * A wake claims a spare by writing its project into the table `nodes`, and makes no request to Kubernetes. Afterwards,
- * the reconciler takes the pod out of the Deployment, which creates another spare. It also resizes claimed pods, and
- * deletes them when they are no longer used.
+ * A wake claims a spare by writing its project into the table `nodes`, without any request to Kubernetes. Afterwards,
+ * the reconciler takes the pod out of the Deployment, which creates another spare. The reconciler also resizes claimed
+ * pods, and deletes them when they are no longer used.
  */
 import type { ComputeSpec } from '../../api/control.ts';
 import { toStrataError } from '../../base/errors.ts';
@@ -34,7 +34,7 @@ import { SPARE_WAIT_MS, SpareQueue } from './spare-queue.ts';
 export interface ComputePodsOptions {
   readonly api: KubernetesApi;
   readonly monitor: PodMonitor;
-  /** The prefix of the names of the chart's objects. */
+  /** Name prefix of the Helm chart's objects. */
   readonly name: string;
   readonly lingerSeconds: number;
   readonly link: LinkServer;
@@ -53,9 +53,9 @@ export interface PoolStatus {
 interface Memo {
   usedAtMs: number;
   isRetired?: boolean;
-  /** Until then, its first client is connecting. Infinity during the start. */
+  /** The pod counts as busy with its first client's connection until this time. Infinity while its compute starts. */
   busyUntilMs?: number;
-  /** The API server's answer to the last resize, for example because of a quota. */
+  /** The API server's rejection of the last resize, for example because of a quota. */
   refusal?: { readonly of: string; readonly reason: string; readonly atMs: number } | undefined;
 }
 
@@ -78,7 +78,10 @@ export class ComputePods implements AgentPool {
     this.#options = options;
   }
 
-  /** Call it when the table knows all running computes: a pod without one is deleted. */
+  /**
+   * Starts reconciling pods. Call it only once the compute table is complete, because a pod without a compute is
+   * deleted.
+   */
   manage(): void {
     this.#options.monitor.add((listing) => this.#reconcile(listing));
   }
@@ -119,7 +122,7 @@ export class ComputePods implements AgentPool {
     };
     const deadlineMs = performance.now() + SPARE_WAIT_MS;
     for (;;) {
-      // No await may come between the choice and the start, which marks the pod as used.
+      // There must be no `await` between choosing the pod and starting the compute, which marks the pod as used.
       const node = choose()?.node;
       if (node === undefined) {
         await this.#wait(projectId, `wake endpoint ${endpointId}`, () => choose() !== undefined, deadlineMs);
@@ -160,17 +163,17 @@ export class ComputePods implements AgentPool {
     return this.#queue.wait(projectId, purpose, () => link.until(isOver, timeout));
   }
 
-  /** Fewer than half of the spares are left. */
+  /** Returns true if fewer than half of the spares are left. */
   #isLow(pods: readonly ComputePod[]): boolean {
     return pods.filter(isSpare).length < (this.#options.monitor.listing?.deployment.spec.replicas ?? 0) / 2;
   }
 
-  /** Durable before the pod gets anything of the project. */
+  /** Assigns a spare to a project. The claim is durable before the pod receives any of the project's data. */
   #claim(node: ClusterNode, projectId: string): void {
     if (node.row.project_id !== null) return;
     const { state, log } = this.#options;
     this.#queue.noteClaim(projectId);
-    // First in memory: after an error, the update may still have been committed.
+    // Update the in-memory row first, because the database update may commit even if it reports an error.
     node.row = { ...node.row, project_id: projectId };
     try {
       state.run(db.updateTable('nodes').set({ project_id: projectId }).where('id', '=', node.name));
@@ -194,7 +197,7 @@ export class ComputePods implements AgentPool {
       const computes = given.get(node) ?? [];
       const memo = this.#memoOf(node);
       if (row.project_id === null ? state !== 'down' : computes.length > 0) memo.usedAtMs = nowMs;
-      // The metadata database was restored to a time before the claim.
+      // A mismatch means that the metadata database was restored to a time before the claim.
       if (pod && isClaimed(pod) && pod.metadata.labels![LABELS.project] !== row.project_id) memo.isRetired = true;
       const endpoints = computes.filter(({ isHidden }) => !isHidden);
       const memory = table.memoryOf(node);
@@ -230,7 +233,8 @@ export class ComputePods implements AgentPool {
       if (pod === undefined || pod.metadata.deletionTimestamp !== undefined) return [];
       if (memo.isRetired === true) return api.delete(`pods/${pod.metadata.name}`, pod.metadata.uid);
       if (projectId === null) return [];
-      // The start of the next spare would compete with the wake. But a rollout deletes the old spares that it owns.
+      // Delay the takeover, because starting the next spare would compete with the wake for CPU. An outdated pod cannot
+      // wait: a rollout deletes the old spares that the Deployment still owns.
       if (nowMs < (memo.busyUntilMs ?? 0) && !isLow && !isOutdated) return [];
       const wanted = this.#resourcesOf(endpointId) ?? resourcesOf(deployment.spec.template);
       if (isClaimed(pod)) return this.#resize(memo, pod, wanted);
@@ -239,7 +243,10 @@ export class ComputePods implements AgentPool {
     });
   }
 
-  /** With a controller as its owner, `kubectl drain` evicts the pod, and `helm uninstall` deletes it. */
+  /**
+   * Takes a pod out of the Deployment. The pod gets a new controlling owner, so that `kubectl drain` evicts it and
+   * `helm uninstall` deletes it.
+   */
   #takeOver(pod: Pod, projectId: string, { metadata: { name, uid } }: DataObject): Promise<unknown> {
     const labels = { [LABELS.state]: 'claimed', [LABELS.project]: projectId };
     const ownerReferences = [{ apiVersion: 'v1', kind: 'ConfigMap', name, uid, controller: true }];

@@ -1,4 +1,4 @@
-/** The files of control's data directory that all control planes share. On Kubernetes, a Secret has them. */
+/** The key files that all control planes share. On Kubernetes, they are stored in a Secret. */
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { API_KEY_FILE_NAME, NODE_FILE_NAME } from '../../api/control.ts';
@@ -14,7 +14,7 @@ import type { DataObject } from './objects.ts';
 import { CLUSTER_CA_NAME } from './pod-identity.ts';
 import type { Reconciler } from './pod-monitor.ts';
 
-/** `node.json` is first: a directory that has the others without it looks like that of one machine. */
+/** `node.json` must be written first. Without it, the other files look like a single-machine data directory. */
 const FILES = [
   NODE_FILE_NAME,
   SECRETS_FILE_NAME,
@@ -25,10 +25,13 @@ const FILES = [
   'tls/cert.pem',
   COMMIT_COUNT_FILE_NAME,
 ];
-/** With the count, a new pod rejects a metadata database that has lost commits. */
+/**
+ * How often the metadata commit count is stored in the Secret. A new pod uses the count to reject a metadata database
+ * that has lost commits.
+ */
 const COMMIT_COUNT_INTERVAL_MS = 10_000;
 
-/** As the data of a Secret. */
+/** Reads the key files in the format of a Secret's `data`. */
 export function readKeys(dataDir: string): Record<string, string> {
   const present = FILES.filter((file) => existsSync(join(dataDir, file)));
   return Object.fromEntries(present.map((file) => [keyOf(file), readFileSync(join(dataDir, file), 'base64')]));
@@ -45,12 +48,12 @@ export function writeKeys(dataDir: string, { data = {} }: DataObject): void {
   }
 }
 
-/** Whether `strata cluster init` has finished with the keys in the Secret. */
+/** Returns true if `strata cluster init` has completed with the keys in the Secret. */
 export function hasCluster({ data }: DataObject): boolean {
   return data?.[STATE_LOCATION_FILE_NAME] !== undefined;
 }
 
-/** The root certificates, for the other pods and for clients. */
+/** Publishes the root certificates in a ConfigMap, for the other pods and for clients. */
 export async function publishTrust(api: KubernetesApi, name: string, dataDir: string): Promise<void> {
   const data = {
     [CLUSTER_CA_NAME]: readNodeFile(dataDir, 'control')!.authority.cert,
@@ -59,7 +62,10 @@ export async function publishTrust(api: KubernetesApi, name: string, dataDir: st
   await api.patch(`configmaps/${name}-trust`, { data });
 }
 
-/** The leader's keys are the right ones. It replaces a revoked API key, and `helm upgrade --force` empties the Secret. */
+/**
+ * Returns a reconciler that writes the leader's keys, which are authoritative, back to the Secret. They can differ
+ * because the leader replaces a revoked API key, or because `helm upgrade --force` empties the Secret.
+ */
 export function keepKeysStored(api: KubernetesApi, name: string, dataDir: string): Reconciler {
   let storedAtMs = -Infinity;
   const store = async (): Promise<void> => {

@@ -1,4 +1,7 @@
-/** Requests to the API server, as the service account of control's pod. Control polls, so no watch can stall silently. */
+/**
+ * Client for the Kubernetes API server, authenticated as the service account of the control plane's pod. It polls
+ * instead of watching, because a watch can stall silently.
+ */
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { readFile } from 'node:fs/promises';
@@ -11,7 +14,7 @@ import { type ErrorCode, StrataError } from '../../base/errors.ts';
 const ACCOUNT_DIR = '/var/run/secrets/kubernetes.io/serviceaccount';
 const TIMEOUT_MS = 5_000;
 const SOCKETS_MAX = 16;
-/** Any other status counts as `unavailable`. */
+/** Maps HTTP statuses to error codes. Any other failure is `unavailable`. */
 const CODES: Readonly<Record<number, ErrorCode>> = {
   403: 'forbidden',
   404: 'not-found',
@@ -19,12 +22,12 @@ const CODES: Readonly<Record<number, ErrorCode>> = {
   422: 'bad-request',
 };
 
-/** A path without a leading slash is in the namespace, such as `pods/NAME`. */
+/** Kubernetes API client. A path without a leading slash, such as `pods/NAME`, is relative to the namespace. */
 export class KubernetesApi {
   readonly namespace: string;
   readonly #agent: Agent;
 
-  /** Throws `bad-request` outside a pod. */
+  /** Throws `bad-request` if this process is not running in a pod. */
   constructor() {
     const { KUBERNETES_SERVICE_HOST: host, KUBERNETES_SERVICE_PORT: port } = process.env;
     if (!host) throw new StrataError('bad-request', '--kubernetes-name works only in a pod: install the Helm chart');
@@ -37,12 +40,12 @@ export class KubernetesApi {
     return this.#send('GET', path);
   }
 
-  /** A `merge` patch replaces lists. A `strategic-merge` patch finds the containers of a pod by name. */
+  /** A `merge` patch replaces whole lists. A `strategic-merge` patch matches a pod's containers by name. */
   patch<T>(path: string, change: object, kind: 'merge' | 'strategic-merge' = 'merge'): Promise<T> {
     return this.#send('PATCH', path, change, `application/${kind}-patch+json`);
   }
 
-  /** Leaves a later object with the same name alone. */
+  /** Deletes the object only if it has this UID, so a newer object with the same name is not affected. */
   async delete(path: string, uid: string): Promise<void> {
     await this.#send('DELETE', path, { preconditions: { uid } });
   }
@@ -58,7 +61,8 @@ export class KubernetesApi {
     let status: number;
     let answer: string;
     try {
-      const token = await readFile(join(ACCOUNT_DIR, 'token'), 'utf8'); // The kubelet renews it.
+      // Read the token for each request, because the kubelet rotates it.
+      const token = await readFile(join(ACCOUNT_DIR, 'token'), 'utf8');
       const sent = request({
         ...{ host, port, method, agent: this.#agent, signal: AbortSignal.timeout(TIMEOUT_MS) },
         path: path.startsWith('/') ? path : `${group}/namespaces/${this.namespace}/${path}`,
@@ -68,7 +72,7 @@ export class KubernetesApi {
           'content-length': Buffer.byteLength(content),
         },
       });
-      sent.on('error', () => {}); // After the response has begun, reading it fails too.
+      sent.on('error', () => {}); // An error after the response has begun also fails the read of its body.
       const [response] = (await once(sent.end(content), 'response')) as [IncomingMessage];
       [status, answer] = [response.statusCode!, await text(response)];
     } catch (error) {

@@ -1,17 +1,20 @@
-/** The fields of Kubernetes objects that control uses, and the names that it shares with the chart (deploy/chart/). */
+/**
+ * The fields of Kubernetes objects that the control plane uses, and the names that it shares with the Helm chart
+ * (deploy/chart/).
+ */
 
 export const LABELS = {
   cluster: 'strata/cluster',
   component: 'app.kubernetes.io/component',
-  /** The Services of the API and of the link select the leader by it. */
+  /** The Services of the API and of the link use this label to select the leader. */
   leader: 'strata/leader',
-  /** The Service of the proxies selects `true`. */
+  /** The proxy Service selects the pods where this label is `true`. */
   serving: 'strata/serving',
-  /** The Deployment of compute pods selects `spare`. */
+  /** The Deployment of compute pods selects the pods where this label is `spare`. */
   state: 'strata/state',
   project: 'strata/project',
 } as const;
-/** An annotation of compute pods. It changes when an upgrade needs new ones. */
+/** Annotation of compute pods, whose value changes when an upgrade requires new pods. */
 export const REVISION = 'strata/revision';
 export const CONTAINER = 'strata';
 
@@ -32,7 +35,7 @@ export interface Condition {
   readonly message?: string;
 }
 
-/** The API server returns each quantity in one canonical form. */
+/** Container resources. The API server returns each quantity in canonical form. */
 export interface Resources {
   readonly requests?: { readonly cpu?: string; readonly memory?: string };
   readonly limits?: { readonly cpu?: string; readonly memory?: string };
@@ -70,7 +73,7 @@ export interface VolumeClaim {
   readonly status: { readonly phase: string };
 }
 
-/** A Secret has its data in base64. */
+/** A Secret or ConfigMap. A Secret's data is base64-encoded. */
 export interface DataObject {
   readonly metadata: Metadata;
   readonly data?: Readonly<Record<string, string>>;

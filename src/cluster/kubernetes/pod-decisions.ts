@@ -1,4 +1,4 @@
-/** Which pod runs a compute, which pods are deleted, and how large a pod is. Pure decisions. */
+/** Pure functions that decide which pod runs a compute, which pods are deleted, and how large a pod is. */
 import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
 import { narrow, withFewestShards } from '../agents/placement.ts';
 import type { Resources } from './objects.ts';
@@ -6,23 +6,23 @@ import type { Resources } from './objects.ts';
 /** An agent in a pod. */
 export interface ComputePod {
   readonly name: string;
-  /** The node of Kubernetes, if control has seen the pod in a list. */
+  /** The Kubernetes node, or undefined if the control plane has not listed the pod yet. */
   readonly host: string | undefined;
-  /** Null for a spare. */
+  /** The project that claimed the pod, or null for a spare. */
   readonly projectId: string | null;
   readonly state: 'up' | 'starting' | 'unreachable' | 'down';
-  /** Its disk is full, or it has missed a heartbeat. */
+  /** True if the pod's disk is full or the pod has missed a heartbeat. */
   readonly isUnsound: boolean;
-  /** It is being deleted. */
+  /** True if the pod is being deleted. */
   readonly isRetired: boolean;
-  /** An upgrade has changed the template since. */
+  /** True if an upgrade has changed the pod template since the pod was created. */
   readonly isOutdated: boolean;
-  /** Computes that are starting, running or stopping: for clients, and for diffs and merges. */
+  /** Numbers of computes that are starting, running or stopping: for clients, and hidden ones for diffs and merges. */
   readonly endpointCount: number;
   readonly hiddenCount: number;
-  /** It has the memory for one more compute. */
+  /** True if the pod has enough memory for one more compute. */
   readonly hasRoom: boolean;
-  /** Since it last had a compute or, for a spare, was last up. */
+  /** Time since the pod last had a compute or, for a spare, since it was last up. */
   readonly unusedMs: number;
 }
 
@@ -39,21 +39,26 @@ export interface PodWishes {
 
 export interface DeletionFacts {
   readonly lingerMs: number;
-  /** Wakes are waiting for a spare, which may need the room of the unused pods. */
+  /** True if wakes are waiting for a spare, which may need the resources that unused pods hold. */
   readonly isStarved: boolean;
-  /** Since the last deletion of a pod that was in use. */
+  /** Time since a pod that was in use was last deleted. */
   readonly sinceRestartMs: number;
 }
 
 /** Time for the endpoint of one outdated pod to wake again, before the next one is stopped. */
 const RESTART_PAUSE_MS = 10_000;
-/** A spare is deleted after it has been down so long. Its Deployment would wait minutes for a lost host. */
+/** A spare is deleted after being down for this long. Its Deployment would wait minutes for a lost host. */
 const SPARE_PATIENCE_MS = 10_000;
 
-/** For the agent. It also keeps the limits above the requests: Kubernetes rejects a resize that changes the QoS class. */
+/**
+ * Extra memory for the agent process. It also keeps the limit above the request, because Kubernetes rejects a resize
+ * that changes the QoS class.
+ */
 const AGENT_MEMORY_MB = 128;
 
-/** Undefined if the compute must wait for a spare. A pod of another project is never chosen. */
+/**
+ * Chooses the pod for a compute, never one of another project. Returns undefined if the compute must wait for a spare.
+ */
 export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodWishes): T | undefined {
   const { projectId, isHidden, preferred, avoidedHost, shardHosts = [] } = wishes;
   const isFree = (pod: T): boolean => pod.endpointCount === 0 && (pod.hiddenCount === 0 || (isHidden && pod.hasRoom));
@@ -66,13 +71,13 @@ export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodW
   chosen = narrow(chosen, (pod) => pod.hiddenCount > 0); // A diff needs its computes in one pod.
   chosen = withFewestShards(chosen, shardHosts);
   chosen = narrow(chosen, (pod) => pod.name === preferred);
-  chosen = narrow(chosen, (pod) => pod.projectId !== null); // It has cached pages of the project.
+  chosen = narrow(chosen, (pod) => pod.projectId !== null); // A claimed pod has cached pages of the project.
   const busy = Map.groupBy(pods.filter(isInUse), ({ host }) => host);
   const loadOf = ({ host }: T): number => busy.get(host)?.length ?? 0;
   return chosen.toSorted((a, b) => loadOf(a) - loadOf(b) || b.unusedMs - a.unusedMs)[0];
 }
 
-/** At most one of the pods is in use. */
+/** Returns the pods to delete now. At most one of them is in use. */
 export function podsToDelete<T extends ComputePod>(pods: readonly T[], facts: DeletionFacts): T[] {
   const live = pods.filter(({ isRetired }) => !isRetired);
   const unused = live.filter((pod) => {
@@ -90,7 +95,10 @@ export function isInUse({ endpointCount, hiddenCount }: ComputePod): boolean {
   return endpointCount + hiddenCount > 0;
 }
 
-/** In canonical form. The memory limit kills, so it is that of the greatest size. */
+/**
+ * Returns a pod's resources in canonical form. The memory limit is that of the maximum size, because exceeding it kills
+ * the container.
+ */
 export function resourcesFor(sizeCu: number, greatestCu: number): Resources {
   const cpu = Number.isInteger(sizeCu) ? String(sizeCu) : `${sizeCu * 1000}m`;
   const limitMb = (Math.max(sizeCu, greatestCu) * BYTES_PER_CU) / 2 ** 20 + AGENT_MEMORY_MB;
@@ -100,7 +108,7 @@ export function resourcesFor(sizeCu: number, greatestCu: number): Resources {
   };
 }
 
-/** Only what a resize can change. */
+/** Describes the resource fields that a resize can change. */
 export function describeResources({ requests, limits }: Resources): string {
   return `requests ${requests?.cpu} CPU and ${requests?.memory}, limits ${limits?.cpu} CPU and ${limits?.memory}`;
 }

@@ -1,4 +1,4 @@
-/** What `strata doctor` says about the pods and volumes of a cluster. Pure decisions. */
+/** Pure functions that compute the `strata doctor` findings for a cluster's pods and volumes. */
 import type { Finding } from '../../api/v2/monitoring.ts';
 import { formatCount } from '../../base/format.ts';
 import type { PoolStatus } from './compute-pods.ts';
@@ -8,13 +8,13 @@ import type { PodListing } from './pod-monitor.ts';
 export interface PodFacts {
   readonly namespace: string;
   readonly listing: Omit<PodListing, 'startedAtMs'> | undefined;
-  /** Of control's last requests. */
+  /** Error from the control plane's latest Kubernetes requests, if any. */
   readonly failure: string | undefined;
   readonly pool: PoolStatus;
   readonly nowMs: number;
 }
 
-/** Scheduling a pod and binding its volume take less. */
+/** A pod is reported after being pending for this long. Scheduling and volume binding normally take less. */
 const PENDING_MS = 10_000;
 const CREATING_MS = 60_000;
 const RECENT_MS = 5 * 60_000;
@@ -65,7 +65,7 @@ function examineVolume(pod: Pod, { namespace, listing, nowMs }: PodFacts): Findi
   if (phase === 'Lost') problem = `it has lost its persistent volume, so ${name} has no disk`;
   else if (phase === 'Bound' && unscheduled !== undefined)
     problem = `no node that has this volume can run ${name} (${unscheduled})`;
-  // The timestamp is the end of the grace period.
+  // `deletionTimestamp` is the end of the grace period.
   else if (deletionTimestamp !== undefined && nowMs > Date.parse(deletionTimestamp))
     problem = `${name} does not stop, because the node ${pod.spec.nodeName} does not respond`;
   else return undefined;

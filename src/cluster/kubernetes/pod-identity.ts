@@ -1,16 +1,18 @@
 /**
- * A pod joins with its service account token, which Kubernetes signs. The account gives the role, and the token names the
- * pod. The token's audience is `strata`, so it opens nothing in Kubernetes.
+ * A pod joins the cluster with its service account token, which Kubernetes signs. The account determines the role, and
+ * the token names the pod. The token's audience is `strata`, so it grants no access to the Kubernetes API.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { StrataError } from '../../base/errors.ts';
 
 export const AUDIENCE = 'strata';
-/** In the ConfigMap that control writes, and in the directory of `--pod-identity`. */
+/**
+ * File name of the cluster's root certificate, in the control plane's ConfigMap and in the `--pod-identity` directory.
+ */
 export const CLUSTER_CA_NAME = 'cluster-ca.crt';
 
-/** The kubelet renews the token in place. */
+/** Reads the pod's token and root certificate. Do not cache the result, because the kubelet rotates the token. */
 export function podIdentity(directory: string): { readonly token: string; readonly roots: string } {
   const read = (name: string): string => {
     try {

@@ -1,6 +1,7 @@
 /**
- * The leader's view of the cluster's pods. It lists them every two seconds, and at once on request, and then runs its
- * reconcilers. They compare what should be with what is, so the next pass repeats a request that has failed.
+ * The leader's view of the cluster's pods. The monitor lists them every two seconds, or immediately on request, and
+ * then runs its reconcilers. Reconcilers compare the desired state with the actual state, so the next pass retries any
+ * failed request.
  */
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
@@ -8,17 +9,17 @@ import type { KubernetesApi } from './kubernetes-api.ts';
 import { componentOf, conditionOf, type Deployment, LABELS, type Pod, type VolumeClaim } from './objects.ts';
 
 export interface PodListing {
-  /** By name. */
+  /** Pods by name. */
   readonly pods: ReadonlyMap<string, Pod>;
-  /** Of the spare compute pods. */
+  /** The Deployment of the spare compute pods. */
   readonly deployment: Deployment;
-  /** Empty while all safekeepers are ready. */
+  /** Persistent volume claims. Empty while all safekeepers are ready. */
   readonly claims: readonly VolumeClaim[];
-  /** A pod that existed then, and is not listed, is gone. */
+  /** When the listing began. A pod that existed at that time and is not listed has been deleted. */
   readonly startedAtMs: number;
 }
 
-/** Returns the requests that it has begun. */
+/** Starts the Kubernetes requests that a listing calls for, and returns their promises. */
 export type Reconciler = (listing: PodListing) => readonly Promise<unknown>[];
 
 const INTERVAL_MS = 2_000;
@@ -31,7 +32,7 @@ export class PodMonitor {
   readonly #reconcilers: Reconciler[] = [];
   #listing: PodListing | undefined;
   #failure: StrataError | undefined;
-  /** Undefined during a pass. */
+  /** Timer for the next pass. Undefined while a pass is running. */
   #timer: NodeJS.Timeout | undefined;
   #isDue = false;
   #isClosed = false;
@@ -43,12 +44,12 @@ export class PodMonitor {
     void this.#run();
   }
 
-  /** The last one that succeeded. */
+  /** The latest successful listing. */
   get listing(): PodListing | undefined {
     return this.#listing;
   }
 
-  /** Of the last pass. */
+  /** The error of the latest pass, if it failed. */
   get failure(): StrataError | undefined {
     return this.#failure;
   }
@@ -88,7 +89,7 @@ export class PodMonitor {
     if (this.#isClosed) return undefined;
     const results = await Promise.allSettled(this.#reconcilers.flatMap((reconcile) => reconcile(listing)));
     const errors = results.flatMap((result) => (result.status === 'rejected' ? toStrataError(result.reason) : []));
-    // These two mean that a pod has gone since the list.
+    // `not-found` and `conflict` only mean that a pod was deleted after the listing.
     return errors.find(({ code }) => code !== 'not-found' && code !== 'conflict');
   }
 

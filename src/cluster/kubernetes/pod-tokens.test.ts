@@ -6,7 +6,7 @@ import { StrataError } from '../../base/errors.ts';
 import { Issuer } from '../../base/trust/issuer.ts';
 import { IdentityForPods } from './pod-tokens.ts';
 
-/** `npm run test:kubernetes` uses real tokens. These are the ones that Kubernetes does not give out. */
+/** Covers invalid tokens that Kubernetes would not issue. `npm run test:kubernetes` uses real tokens. */
 test('only a current token of an existing pod with an account of the chart can join', async () => {
   const [keys, otherKeys] = await Promise.all([generateKeyPair('ES256'), generateKeyPair('ES256')]);
   const objects: Record<string, object> = {

@@ -1,4 +1,4 @@
-/** Control's check of the tokens with which pods join (pod-identity.ts). */
+/** Verifies the service account tokens with which pods join the cluster (pod-identity.ts). */
 import { createLocalJWKSet, decodeJwt, errors, type JSONWebKeySet, type JWTPayload, jwtVerify } from 'jose';
 import { NODE_ROLES } from '../../api/cluster-options.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
@@ -9,7 +9,7 @@ import type { KubernetesApi } from './kubernetes-api.ts';
 import type { Pod } from './objects.ts';
 import { AUDIENCE } from './pod-identity.ts';
 
-/** Also limits the requests that invalid tokens can cause. */
+/** How long the API server's public keys are cached. This also limits the requests that invalid tokens can cause. */
 const KEYS_FRESH_MS = 10_000;
 const CLOCK_TOLERANCE_SECONDS = 60;
 
@@ -39,7 +39,7 @@ export class IdentityForPods extends Identity {
     if (role === undefined || pod === undefined) {
       throw new StrataError('forbidden', `${payload.sub} is not the account of a pod of ${this.#name} in ${namespace}`);
     }
-    // Control forgets a pod that is gone, but its token lasts longer.
+    // Check that the pod still exists: its token stays valid after the control plane has forgotten a deleted pod.
     const found = await this.#api.get<Pod>(`pods/${pod.name}`).catch((error: unknown) => {
       if (toStrataError(error).code !== 'not-found') throw retryable(error);
     });

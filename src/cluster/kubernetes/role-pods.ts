@@ -12,7 +12,10 @@ export function labelLeader(api: KubernetesApi, podName: string): Reconciler {
       .flatMap((pod) => setLabel(api, pod, LABELS.leader, pod.metadata.name === podName ? 'true' : undefined));
 }
 
-/** Kubernetes would send clients to the proxy of a lost host for about a minute. The last proxies always stay. */
+/**
+ * Removes unresponsive proxies from their Service, but never all proxies. Kubernetes would keep sending clients to a
+ * lost host for about a minute.
+ */
 export function labelProxies(api: KubernetesApi, link: LinkServer): Reconciler {
   return ({ pods }) => {
     const proxies = link.nodes('proxy');
@@ -27,7 +30,10 @@ export function labelProxies(api: KubernetesApi, link: LinkServer): Reconciler {
   };
 }
 
-/** `isNeeded`: the node has work that no other one has taken over yet. */
+/**
+ * Removes the nodes of deleted pods from the cluster. `isNeeded` is true for a node whose work no other node has taken
+ * over yet.
+ */
 export function forgetDeletedPods(link: LinkServer, isNeeded: (node: ClusterNode) => boolean): Reconciler {
   return ({ pods, startedAtMs }) => {
     const isGone = ({ name, row, state }: ClusterNode): boolean => {
@@ -46,7 +52,10 @@ export function forgetDeletedPods(link: LinkServer, isNeeded: (node: ClusterNode
   };
 }
 
-/** Such a pod can never join again: it was evicted, or the metadata database was restored to before its start. */
+/**
+ * Deletes pods that the cluster does not know and that can never join again: they were removed from the cluster, or the
+ * metadata database was restored to before their start.
+ */
 export function deleteUnknownPods(api: KubernetesApi, link: LinkServer): Reconciler {
   return ({ pods }) => {
     const names = new Set(link.nodes().map(({ name }) => name));

@@ -9,7 +9,7 @@ const rejections = counters('strata_pod_wakes_rejected_total', 'Wakes that faile
 export class SpareQueue {
   lastRejectedAtMs: number | undefined;
   readonly #waiting = new Set<{ readonly projectId: string | undefined }>();
-  /** By project: when it last got a spare while others waited. A higher number is later. */
+  /** Maps a project to the turn in which it last got a spare while other projects waited. A higher number is later. */
   readonly #turns = new Map<string, number>();
   #turnCount = 0;
 

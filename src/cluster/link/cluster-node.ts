@@ -1,4 +1,7 @@
-/** A node as control sees it: its row, its connection and its last heartbeat. link-server.ts updates it. */
+/**
+ * A node as the control plane sees it: its metadata row, its connection and its last heartbeat. link-server.ts updates
+ * it.
+ */
 import type { ClusterNodeStatus } from '../../api/v2/nodes.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { RpcConnection } from '../../base/net/rpc-connection.ts';
@@ -12,12 +15,12 @@ export interface NodeSession {
   readonly connection: RpcConnection;
   readonly incarnation: string;
   readonly versions: VersionRange;
-  /** Of a safekeeper: the only group that it may be a member of. */
+  /** For a safekeeper, the only group that it may join. */
   readonly group?: number | undefined;
   isCaughtUp?: boolean;
   /** When the node last got credentials. */
   issuedAtMs: number;
-  /** The last one on this connection. */
+  /** The last heartbeat received on this connection. */
   heartbeat?: Heartbeat;
 }
 
@@ -42,19 +45,22 @@ export class ClusterNode {
     return this.#session;
   }
 
-  /** `unreachable`: it has no connection, but has not missed enough heartbeats to be down. */
+  /** `unreachable` means that the node has no connection, but has not missed enough heartbeats to be down. */
   get state(): ClusterNodeStatus['state'] {
     if (this.#missCount >= MISSED_HEARTBEATS_MAX) return 'down';
     if (this.#session?.heartbeat === undefined) return 'unreachable';
     return this.#session.heartbeat.isReady ? 'up' : 'starting';
   }
 
-  /** Since the last tick. */
+  /** True if a heartbeat has arrived since the last tick. */
   get wasHeard(): boolean {
     return this.#wasHeard;
   }
 
-  /** Unlike missed heartbeats, these also count while control hears no node at all. */
+  /**
+   * Ticks since the node's last heartbeat. Unlike the miss count, this also grows while the control plane hears from no
+   * node.
+   */
   get silentTicks(): number {
     return this.#silentTicks;
   }
@@ -76,7 +82,7 @@ export class ClusterNode {
     this.#notify();
   }
 
-  /** Returns whether the node is down from this tick on. */
+  /** Advances the heartbeat timer. Returns true if this tick marks the node as down. */
   tick(wasAnyHeard: boolean): boolean {
     this.#silentTicks = this.#wasHeard ? 0 : this.#silentTicks + 1;
     if (this.state === 'down') return false;
@@ -85,7 +91,7 @@ export class ClusterNode {
     return this.#missCount >= MISSED_HEARTBEATS_MAX;
   }
 
-  /** Fails the calls that are in flight or waiting. */
+  /** Marks the node as down, and fails its in-flight and queued calls. */
   declareDown(): void {
     this.#missCount = MISSED_HEARTBEATS_MAX;
     this.#wasHeard = false;

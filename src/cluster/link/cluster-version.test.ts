@@ -4,10 +4,10 @@ import { MIGRATIONS } from '../../control/state/migrations.ts';
 import { emptyDatabase } from '../../control/state/postgres-schema.ts';
 import { LINK_VERSIONS } from './protocol.ts';
 
-/** By cluster version, the schema version of its metadata. Never change a released entry. */
+/** Maps each cluster version to its metadata schema version. Never change a released entry. */
 const SCHEMAS: Readonly<Record<number, number>> = { 1: 31, 2: 32, 3: 33, 4: 33, 5: 34, 6: 35 };
 
-/** The columns that keep the release with the first schema from working with the second. */
+/** Returns the columns that prevent the release with the `older` schema from using the `newer` schema. */
 function obstacles(older: readonly string[], newer: readonly string[]): string[] {
   const [before, after] = [older, newer].map((migrations) => {
     using database = emptyDatabase(migrations);

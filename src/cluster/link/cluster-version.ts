@@ -15,7 +15,7 @@ interface VersionedNode {
   readonly session: { readonly versions: VersionRange } | undefined;
 }
 
-/** A new cluster begins with the newest version. */
+/** Returns the stored cluster version. A new cluster starts at the newest version. */
 export function clusterVersion(state: State): number {
   const settings = new Settings(state);
   const stored = settings.get('cluster-version');
@@ -23,7 +23,10 @@ export function clusterVersion(state: State): number {
   return Number(stored ?? LINK_VERSIONS.newest);
 }
 
-/** For control, before it migrates the metadata. */
+/**
+ * Throws if this release does not support the cluster version. The control plane calls it before migrating the
+ * metadata.
+ */
 export function assertSupported(state: State): void {
   const stored = new Settings(state).get('cluster-version');
   if (stored !== undefined) checkVersion('this control plane', LINK_VERSIONS, Number(stored));
@@ -45,7 +48,10 @@ export function checkVersion(who: string, { oldest, newest }: VersionRange, vers
   }
 }
 
-/** Throws `conflict` unless every node is connected, and has the same newest version as control. */
+/**
+ * Raises the cluster version. Throws `conflict` unless every node is connected and has the same newest version as the
+ * control plane.
+ */
 export function finalize(state: State, nodes: readonly VersionedNode[]): void {
   const { newest } = LINK_VERSIONS;
   const ahead = nodes.find(({ session }) => (session?.versions.newest ?? 0) > newest);

@@ -1,4 +1,7 @@
-/** A node's end of the link (protocol.ts). It reconnects until it is closed, and never stops the node's work. */
+/**
+ * A node's end of the link to the control plane (protocol.ts). It reconnects until it is closed, and a lost link never
+ * stops the node's work.
+ */
 import { randomBytes, randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -32,9 +35,9 @@ export interface ControlLinkOptions extends Pick<
   NodeRunOptions,
   'role' | 'host' | 'port' | 'control' | 'group' | 'podIdentityDir'
 > {
-  /** Locked by the caller. */
+  /** The node's data directory, which the caller has locked. */
   readonly directory: string;
-  /** Undefined: the directory is new. */
+  /** Contents of `node.json`, or undefined for a new directory. */
   readonly file: MemberFile | undefined;
   readonly joinToken: TokenHolder | undefined;
   readonly version: string;
@@ -42,12 +45,12 @@ export interface ControlLinkOptions extends Pick<
   readonly log: Logger;
 }
 
-/** What a role offers to control once it has started. */
+/** What a role exposes to the control plane once it has started. */
 export interface NodeServices {
-  /** For invocations.ts. */
+  /** RPC services that the control plane calls through invocations.ts. */
   readonly services?: Readonly<Record<string, object>>;
   readonly methods?: Readonly<Record<string, RpcMethod>>;
-  /** Part of each heartbeat. */
+  /** Returns the role's report, which is sent with each heartbeat. */
   readonly report?: () => Promise<unknown>;
 }
 
@@ -59,13 +62,16 @@ const PROBE_MS = 500;
 
 interface LinkEvents {
   join: [welcome: Welcome];
-  /** A group is new or has changed. */
+  /** Emitted when a safekeeper group is added or changed. */
   safekeepers: [];
   route: [route: StorageRoute];
 }
 
 export class ControlLink extends EventEmitter<LinkEvents> {
-  /** Of the first join. Rejects when control has rejected the node, though the link keeps trying. */
+  /**
+   * Resolves with the reply to the first join. Rejects if the control plane rejects the node, although the link keeps
+   * retrying.
+   */
   readonly welcome: Promise<Welcome>;
   readonly #options: ControlLinkOptions;
   readonly #first = Promise.withResolvers<Welcome>();
@@ -89,11 +95,11 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     this.setMaxListeners(0);
     this.#options = options;
     this.#file = options.file ?? { role: options.role, secret: randomBytes(32).toString('hex') };
-    // Before control learns the secret, so that a crash cannot lose a name.
+    // Persist the node's secret before sending it, so that a crash cannot lose the name assigned to it.
     if (options.file === undefined) writeNodeFile(options.directory, this.#file);
     if (this.#file.member !== undefined) this.#identity = new Identity(this.#file.member.credentials);
     this.welcome = this.#first.promise;
-    this.welcome.catch(() => {}); // A safekeeper that has joined before does not wait for it.
+    this.welcome.catch(() => {}); // A safekeeper that has joined before never awaits this promise.
     void this.#run();
   }
 
@@ -101,22 +107,22 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     return this.#file;
   }
 
-  /** Available after the first enrollment of this data directory. It is renewed in place. */
+  /** The node's credentials, which are renewed in place. Available once this data directory has enrolled. */
   get identity(): Identity {
     return this.#identity!;
   }
 
-  /** Available to agents and pageservers after the first join. Group 1 comes first. */
+  /** The safekeeper groups, starting with group 1. Available to agents and pageservers after the first join. */
   get safekeeperGroups(): readonly SafekeeperDirectory[] {
     return this.#safekeeperGroups;
   }
 
-  /** Undefined while the node has not joined. */
+  /** The connection to the control plane, or undefined while the node is not joined. */
   get connection(): RpcConnection | undefined {
     return this.#connection;
   }
 
-  /** Of a safekeeper: since its start, it has had all WAL of its group at some time. */
+  /** For a safekeeper, true if it has caught up with its group's WAL at some point since it started. */
   get isCaughtUp(): boolean {
     return this.#isCaughtUp;
   }
@@ -126,16 +132,17 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     writeNodeFile(this.#options.directory, this.#file);
   }
 
-  /** Tells control that the node is ready. */
+  /** Registers the role's services, and tells the control plane that the node is ready. */
   offer(offer: NodeServices): void {
     Object.assign(this.#services, offer.services);
     Object.assign(this.#methods, offer.methods);
     this.#offer = offer;
-    this.#lastFailure = undefined; // A safekeeper that has started without control has not printed a rejection yet.
+    // A safekeeper that started without the control plane has not printed a rejection yet.
+    this.#lastFailure = undefined;
     this.sendHeartbeat();
   }
 
-  /** Tells control that the node is stopping. Calls to control still work. */
+  /** Tells the control plane that the node is stopping. Calls to the control plane still work. */
   withdraw(): void {
     this.#offer = undefined;
     this.sendHeartbeat();
@@ -151,7 +158,10 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     });
   }
 
-  /** Waits for a connection until the timeout. Rejects with `unavailable` when the connection is lost meanwhile. */
+  /**
+   * Calls the control plane, waiting for a connection until the timeout. Rejects with `unavailable` if the connection
+   * is lost during the call.
+   */
   async call(method: string, params: unknown, options: CallOptions = {}): Promise<RpcReply> {
     if (this.#connection === undefined) {
       const timeout = AbortSignal.timeout(options.timeoutMs ?? CALL_TIMEOUT_MS);
@@ -165,7 +175,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   async close(): Promise<void> {
     this.#closing.abort();
     const connection = this.#connection;
-    await connection?.call('leave', {}, { timeoutMs: LEAVE_TIMEOUT_MS }).catch(() => {}); // Control hangs up.
+    // The control plane closes the connection in response.
+    await connection?.call('leave', {}, { timeoutMs: LEAVE_TIMEOUT_MS }).catch(() => {});
     connection?.close();
   }
 
@@ -175,7 +186,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
       try {
         const startMs = performance.now();
         await this.#stayJoined(await this.#connect());
-        if (performance.now() - startMs > RETRY_MS) continue; // A successor may be waiting.
+        if (performance.now() - startMs > RETRY_MS) continue; // Reconnect at once, because a new leader may be waiting.
       } catch (error) {
         if (!signal.aborted) this.#fail(toStrataError(error));
       }
@@ -207,7 +218,10 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     return dialLeader(addresses ?? (await resolveAll(this.#options.control)), token, this.#methods);
   }
 
-  /** A leader that hangs or is cut off closes no connection. A slow one keeps its calls unless it has a successor. */
+  /**
+   * Probes for a new leader while heartbeats go unanswered, because a hung or partitioned leader does not close its
+   * connections. The connection to a slow leader is closed only if a successor is found.
+   */
   async #leaveForSuccessor({ address, connection }: Leader): Promise<void> {
     const isSilent = (): boolean => performance.now() - this.#answeredAtMs >= 2 * HEARTBEAT_MS;
     while (await sleep(PROBE_MS, true, { signal: connection.signal }).catch(() => false)) {
@@ -254,7 +268,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   async #beat(connection: RpcConnection): Promise<void> {
     const offer = this.#offer;
     const report = await offer?.report?.();
-    if (offer !== this.#offer) return; // The change has sent a heartbeat of its own.
+    if (offer !== this.#offer) return; // The change of `#offer` has sent its own heartbeat.
     const settled = this.#safekeeperGroups.flatMap(({ settledVersions }) => [...settledVersions]);
     const heartbeat: Heartbeat = { isReady: offer !== undefined, report, settled };
     const reply = (await connection.call('heartbeat', heartbeat)).result as HeartbeatReply;
@@ -306,7 +320,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     if (text === this.#lastFailure) return;
     this.#lastFailure = text;
     log.warn(text);
-    // A role that waits for the first join prints a rejection as its error.
+    // A role that is waiting for its first join reports a rejection itself, as a fatal error.
     if (!isRejected || this.#offer !== undefined) progress(`${text}; retrying`);
   }
 }

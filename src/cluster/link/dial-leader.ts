@@ -12,13 +12,19 @@ export interface Leader {
   readonly connection: RpcConnection;
 }
 
-/** TCP waits ever longer between its attempts. After a partition, a node must be back before it is declared down. */
+/**
+ * Short connect timeout, because TCP backs off exponentially. After a partition, a node must reconnect before it is
+ * declared down.
+ */
 const CONNECT_TIMEOUT_MS = (MISSED_HEARTBEATS_MAX * HEARTBEAT_MS) / 2;
-/** One slow name must not delay the others. */
+/** DNS timeout. One slow host name must not delay the others. */
 const RESOLVE_TIMEOUT_MS = 500;
 const PINGS = { intervalMs: HEARTBEAT_MS, missesMax: 2 * MISSED_HEARTBEATS_MAX };
 
-/** A name can stand for several control planes. One that does not resolve is kept, so that dialing reports it. */
+/**
+ * Resolves each name to all of its addresses. A name that does not resolve is returned unchanged, so that dialing
+ * reports the error.
+ */
 export async function resolveAll(addresses: readonly ServiceAddress[]): Promise<ServiceAddress[]> {
   const resolve = async ({ host, port }: ServiceAddress): Promise<ServiceAddress[]> => {
     const found = await within(RESOLVE_TIMEOUT_MS, resolveHost(host)).catch(() => [{ address: host }]);
@@ -51,7 +57,10 @@ export async function dialLeader(
   }
 }
 
-/** A peer that shows a wrong certificate is unavailable to other clients, but here it means a wrong option. */
+/**
+ * Returns true if the control plane rejected the node. A wrong certificate, which other clients treat as `unavailable`,
+ * counts too because it means a misconfiguration.
+ */
 export function isRejection({ code, message }: StrataError): boolean {
   return !errorTable[code].retry || message.startsWith('could not verify');
 }

@@ -1,6 +1,6 @@
 /**
- * What `strata cluster token` prints: `strata-join-1.` and base64url of the JSON of a JoinToken. It contains the root
- * certificate of the cluster, so a node shows the token only to that cluster's control plane.
+ * The token that `strata cluster token` prints: `strata-join-1.` followed by a `JoinToken` as base64url-encoded JSON.
+ * It contains the cluster's root certificate, so a node sends the token only to that cluster's control plane.
  */
 import type { NodeRole } from '../../api/cluster-options.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -8,9 +8,9 @@ import { StrataError } from '../../base/errors.ts';
 export interface JoinToken {
   readonly cluster: string;
   readonly role: NodeRole;
-  /** PEM. */
+  /** The cluster's root certificate, in PEM format. */
   readonly roots: string;
-  /** Signed, with the scope `join`. */
+  /** A signed token with the scope `join`. */
   readonly token: string;
 }
 
@@ -20,7 +20,7 @@ export function encodeJoinToken(token: JoinToken): string {
   return PREFIX + Buffer.from(JSON.stringify(token)).toString('base64url');
 }
 
-/** Throws `bad-request` for anything but a join token of that role. */
+/** Throws `bad-request` unless `text` is a join token for `role`. */
 export function decodeJoinToken(text: string, role: NodeRole): JoinToken {
   const next = `create one with "strata cluster token ${role}"`;
   const found = parse(text.trim());

@@ -1,4 +1,7 @@
-/** Control's end of the link (protocol.ts): admits nodes, records them in the table `nodes`, and counts heartbeats. */
+/**
+ * The control plane's end of the link (protocol.ts): admits nodes, records them in the table `nodes`, and counts
+ * heartbeats.
+ */
 import { createHash } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import type { StorageRoute } from '../../api/cluster/attachments.ts';
@@ -33,14 +36,17 @@ export interface LinkServerOptions extends ServiceAddress {
   readonly state: State;
   readonly issuer: Issuer;
   readonly identity: Identity;
-  /** Throws `unavailable` while the cluster lacks nodes that the role needs. */
+  /**
+   * Returns the configuration to send to a joining node. Throws `unavailable` while the cluster lacks nodes that the
+   * role needs.
+   */
   readonly ordersFor: (role: NodeRole) => Orders;
   readonly log: Logger;
 }
 
 interface LinkEvents {
   report: [node: ClusterNode];
-  /** After the first `report` of a connection that says that the node is ready. */
+  /** Emitted after the first heartbeat on a connection that reports the node as ready. */
   up: [node: ClusterNode];
   down: [node: ClusterNode];
   change: [];
@@ -49,7 +55,7 @@ interface LinkEvents {
 const RENEWAL_MS = 24 * 3600 * 1000;
 
 export class LinkServer extends EventEmitter<LinkEvents> {
-  /** Agents and pageservers get them with the reply to each heartbeat. */
+  /** Agents and pageservers receive these groups with the reply to each heartbeat. */
   readonly safekeeperGroups: GroupOrders[] = [];
   routesOf: (agent: ClusterNode) => readonly StorageRoute[] = () => [];
   readonly #options: LinkServerOptions;
@@ -58,7 +64,7 @@ export class LinkServer extends EventEmitter<LinkEvents> {
   #server: RpcServer | undefined;
   #timer: NodeJS.Timeout | undefined;
 
-  /** The recorded nodes count as unreachable, not as down: they get their five heartbeats to reconnect. */
+  /** Known nodes start as unreachable, not as down, so they have five heartbeat intervals to reconnect. */
   constructor(options: LinkServerOptions) {
     super();
     this.setMaxListeners(0);
@@ -91,7 +97,7 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     this.#timer = setInterval(() => this.#tick(), HEARTBEAT_MS);
   }
 
-  /** Fails the calls to nodes, but tells no listener that a node is down. The nodes keep working. */
+  /** Closes the link and fails pending calls, without emitting `down` events. The nodes keep working. */
   async close(): Promise<void> {
     clearInterval(this.#timer);
     this.removeAllListeners();
@@ -99,7 +105,7 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     for (const node of this.#nodes.values()) node.declareDown();
   }
 
-  /** Adds methods for nodes that have joined. */
+  /** Registers RPC methods that joined nodes may call. */
   serve(methods: Readonly<Record<string, RpcMethod>>): void {
     for (const [name, method] of Object.entries(methods)) {
       const handle: RpcMethod['handle'] = (params, context) => {
@@ -110,26 +116,29 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     }
   }
 
-  /** In the order in which they enrolled. */
+  /** Returns the nodes in enrollment order. */
   nodes(role?: NodeRole): ClusterNode[] {
     return [...this.#nodes.values()].filter(({ row }) => role === undefined || row.role === role);
   }
 
-  /** Returns the configuration with the addresses of its nodes. */
+  /** Publishes a safekeeper group's configuration to the nodes, and returns it with the members' addresses. */
   announceGroup(group: number, configuration: Configuration): GroupOrders {
     const nodes = this.nodes('safekeeper').filter(({ row }) => nodesOf(configuration).includes(row.number));
     const addresses = nodes.map(({ row: { number, host, port } }) => [number, { host, port }] as const);
     return (this.safekeeperGroups[group - 1] = { configuration, addresses });
   }
 
-  /** Other roles see a node's token too, so only a connection that has shown the node's secret speaks for it. */
+  /**
+   * Returns the calling node. Other roles can see a node's token, so the connection must also have presented the node's
+   * secret.
+   */
   nodeOf({ claims, connection }: RpcContext): ClusterNode {
     const node = 'node' in claims ? this.#nodes.get(claims.node ?? '') : undefined;
     if (node?.session?.connection === connection) return node;
     throw new StrataError('forbidden', 'this connection has not joined the cluster');
   }
 
-  /** Removes the nodes from the cluster, in one transaction with `change`, unless that returns false. */
+  /** Removes the nodes from the cluster in the same transaction as `change`. Does nothing if `change` returns false. */
   remove(nodes: readonly ClusterNode[], change: () => boolean = () => true): boolean {
     const { state } = this.#options;
     const isChanged = state.transaction(() => {

@@ -1,4 +1,4 @@
-/** Who may be a node of the cluster, and who counts as down. Pure decisions. */
+/** Pure functions that decide which nodes may join the cluster, and when a node counts as down. */
 import { isLoopback } from '../../base/net/addresses.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { NodeRow } from '../../control/state/state.ts';
@@ -9,13 +9,13 @@ const CLOCK_SKEW_MS_MAX = 60_000;
 
 export interface Applicant extends Pick<EnrollRequest, 'role' | 'host' | 'port' | 'version' | 'name' | 'group'> {
   readonly secretHash: string;
-  /** From a token that Kubernetes has signed. */
+  /** The pod's identity, from a token that Kubernetes has signed. */
   readonly pod?: { readonly name: string; readonly uid: string } | undefined;
 }
 
 export interface EnrollmentFacts {
   readonly isConnected: (name: string) => boolean;
-  /** Above every id of a member, and of a safekeeper that was removed. */
+  /** Higher than the ID of every current or removed safekeeper. */
   readonly unusedSafekeeperId: number;
   readonly nowMs: number;
 }
@@ -44,8 +44,9 @@ export function checkCompatible(
 }
 
 /**
- * The row that the applicant has from now on. A name belongs to a disk. Only a role whose disk is a cache may take
- * over the name of the node that had its address. A safekeeper gets a new one: it would have forgotten its votes.
+ * Returns the `nodes` row for an enrolling node. A name belongs to a disk. Only a role whose disk is a cache may take
+ * over the name of the node that had its address. A safekeeper with a new disk gets a new name, because it has lost its
+ * votes.
  */
 export function decideEnrollment(
   rows: readonly NodeRow[],
@@ -68,7 +69,8 @@ export function decideEnrollment(
   if (resident !== undefined && (known !== undefined || resident.role !== role)) {
     throw new StrataError('conflict', `${address} is the address of ${resident.id}: choose another --host or --port`);
   }
-  if (role === 'safekeeper' && applicant.name !== undefined) throw unknownNode(role); // Its WAL belongs to the old id.
+  // The safekeeper's WAL belongs to its old ID.
+  if (role === 'safekeeper' && applicant.name !== undefined) throw unknownNode(role);
   const predecessor = known ?? resident;
   if (predecessor !== undefined) {
     if (isConnected(predecessor.id)) {
@@ -83,7 +85,10 @@ export function decideEnrollment(
   return newRow(applicant, number, nowMs);
 }
 
-/** A pod is one node for life, whatever its disk and address. So it cannot shed its project by enrolling again. */
+/**
+ * A pod stays the same node for its lifetime, whatever its disk and address. It therefore cannot leave its project by
+ * enrolling again.
+ */
 function rowOfPod(rows: readonly NodeRow[], applicant: Applicant, known: NodeRow | undefined, nowMs: number): NodeRow {
   const { role, host, port, version, secretHash, pod } = applicant;
   const own = pod === undefined ? known : rows.find((row) => row.pod_uid === pod.uid);
@@ -112,8 +117,9 @@ export function unknownNode(role: Applicant['role']): StrataError {
 }
 
 /**
- * A node's count of missed heartbeats after one more tick of control's timer. A control plane that was stalled has
- * had only one tick, and one that hears no node at all may be the one that is cut off. Neither declares a node down.
+ * Returns a node's missed heartbeat count after one more timer tick. Ticks are counted, not timed, so a stalled control
+ * plane declares no node down. A tick in which no node was heard does not count, because the control plane itself may
+ * be partitioned.
  */
 export function countMisses(missCount: number, wasHeard: boolean, wasAnyHeard: boolean): number {
   if (wasHeard) return 0;

@@ -14,10 +14,10 @@ import type { ClusterObjectStore, Enrollment } from './protocol.ts';
 
 export interface ControlFile {
   readonly role: 'control';
-  /** Signs the certificates of the roles. Clients have another authority. */
+  /** The CA that signs the roles' certificates. Certificates for clients come from a separate CA. */
   readonly authority: Certificate;
   readonly domain?: string | undefined;
-  /** Identifies the backup of `strata cluster load`. */
+  /** ID of the backup that `strata cluster load` created the cluster from. */
   readonly backup?: string | undefined;
   /** Absent until `strata cluster init` has finished. */
   readonly objectStore?: ClusterObjectStore;
@@ -26,9 +26,9 @@ export interface ControlFile {
 export interface MemberFile {
   readonly role: NodeRole;
   readonly secret: string;
-  /** Absent until control has accepted the node. */
+  /** The node's enrollment. Absent until the control plane has accepted the node. */
   readonly member?: Enrollment & { readonly address: ServiceAddress };
-  /** Present when the node has verified it. */
+  /** The cluster's object store. Present once the node has verified it. */
   readonly objectStore?: ClusterObjectStore;
 }
 
@@ -38,7 +38,10 @@ const VERSION = 1;
 /** Any of these shows that `strata start` has used a directory. */
 const PLATFORM_FILES = ['secrets.json', 'state.db', 'ports.json'];
 
-/** Undefined for an unused directory. Throws `conflict` for that of another role, or of a platform on one machine. */
+/**
+ * Reads `node.json`. Returns undefined for an unused directory. Throws `conflict` if the directory belongs to another
+ * role or to a single-machine platform.
+ */
 export function readNodeFile(directory: string, role: 'control'): ControlFile | undefined;
 export function readNodeFile(directory: string, role: NodeRole): MemberFile | undefined;
 export function readNodeFile(directory: string, role: NodeFile['role']): NodeFile | undefined {
@@ -70,7 +73,7 @@ function parse(path: string): NodeFile & { readonly version: number } {
     const found = JSON.parse(text) as NodeFile & { readonly version: number };
     if (typeof found.version === 'number') return found;
   } catch {
-    // The parser's message could quote a secret.
+    // Discard the JSON parser's message, which could quote a secret.
   }
   throw new StrataError('conflict', `${path} is corrupt: restore it from a backup`);
 }

@@ -20,35 +20,35 @@ import type { Credentials } from '../../base/trust/credentials.ts';
 /** The cluster versions that this release supports (cluster-version.ts). CONTRIBUTING.md says when to raise them. */
 export const LINK_VERSIONS: VersionRange = { oldest: 2, newest: 6 };
 export const HEARTBEAT_MS = 1_000;
-/** After so many in a row, a node is down. Tests on a starved machine need more. */
+/** A node is down after this many consecutive missed heartbeats. Tests on an overloaded machine raise it. */
 export const MISSED_HEARTBEATS_MAX = Number(process.env['STRATA_TEST_MISSED_HEARTBEATS'] || 5);
 export const SAFEKEEPER_COUNT = 3;
 
 export interface EnrollRequest extends ServiceAddress {
   readonly role: NodeRole;
-  /** Random, and kept in the node's data directory. It ties the node's name to its disk. */
+  /** A random secret stored in the node's data directory. It ties the node's name to its disk. */
   readonly secret: string;
-  /** Present when the data directory has enrolled before. */
+  /** The node's name, if this data directory has enrolled before. */
   readonly name?: string | undefined;
-  /** Of the release. */
+  /** The node's release version. */
   readonly version: string;
   readonly linkVersions: VersionRange;
-  /** Of a safekeeper: the only group that it may be a member of. */
+  /** For a safekeeper, the only group that it may join. */
   readonly group?: number | undefined;
-  /** The node's clock. */
+  /** The node's current time, for detecting clock skew. */
   readonly nowMs: number;
 }
 
 export interface Enrollment {
   /** The role and the number, as in `agent-2`. */
   readonly name: string;
-  /** Of a safekeeper, its id in the consensus protocol. */
+  /** The number in the node's name. For a safekeeper, this is its ID in the consensus protocol. */
   readonly number: number;
   readonly credentials: Credentials;
 }
 
 export interface JoinRequest extends EnrollRequest {
-  /** Differs for each process. */
+  /** Identifies one run of the node's process. */
   readonly incarnation: string;
 }
 
@@ -58,11 +58,11 @@ export interface Welcome extends Enrollment {
 
 export interface ClusterObjectStore {
   readonly url: string;
-  /** What its identity object must contain (platform/storage/object-store.ts). */
+  /** The ID that the store's identity object must contain (platform/storage/object-store.ts). */
   readonly id: string;
 }
 
-/** Each role gets only what it needs. */
+/** Configuration that the control plane sends to a node. Each role gets only the fields that it needs. */
 export interface Orders {
   /** For safekeepers and pageservers. */
   readonly objectStore?: ClusterObjectStore;
@@ -71,26 +71,26 @@ export interface Orders {
   readonly agent?: { readonly adminPassword: string; readonly domain: string };
 }
 
-/** A SafekeeperSet as JSON. */
+/** A `SafekeeperSet` in JSON form. */
 export interface GroupOrders {
   readonly configuration: SafekeeperSet['configuration'];
   readonly addresses: readonly (readonly [id: number, address: ServiceAddress])[];
 }
 
 export interface Heartbeat {
-  /** The node serves its role, and answers control's calls. */
+  /** True if the node is serving its role and accepts calls from the control plane. */
   readonly isReady: boolean;
-  /** Depends on the role. */
+  /** Role-specific status. */
   readonly report?: unknown;
   /** During a membership change: the configuration versions that the node's proposers have settled. */
   readonly settled?: readonly (readonly [timelineId: string, version: number])[];
 }
 
-/** The enrollment is present when the credentials are due for renewal. */
+/** The enrollment fields are present when the node's credentials are due for renewal. */
 export interface HeartbeatReply extends Partial<Enrollment>, Pick<Orders, 'safekeeperGroups'> {
   /** For an agent: the routes of its computes' projects, in case it has missed a change. */
   readonly routes?: readonly StorageRoute[];
-  /** For a safekeeper: it has all WAL that its group had when it joined. */
+  /** For a safekeeper: true once it has all WAL that its group had when it joined. */
   readonly isCaughtUp?: boolean;
 }
 
@@ -98,7 +98,9 @@ export function toSafekeeperSet({ configuration, addresses }: GroupOrders): Safe
   return { configuration, addresses: new Map(addresses.map(([nodeId, address]) => [nodeId, { ...address, nodeId }])) };
 }
 
-/** The second port of a role. The port after a proxy's is left for pooled connections. */
+/**
+ * Returns the address of a role's second port. The port directly after a proxy's is reserved for pooled connections.
+ */
 export function secondAddress(role: 'pageserver' | 'agent' | 'proxy', { host, port }: ServiceAddress): ServiceAddress {
   return { host, port: port + (role === 'proxy' ? 2 : 1) };
 }

@@ -8,13 +8,13 @@ import type { AttachmentRow, State } from '../../control/state/state.ts';
 export class AttachmentTable {
   readonly #state: State;
   readonly #rows: Map<string, AttachmentRow>;
-  /** By timeline. */
+  /** Tenant IDs, cached by timeline ID. */
   readonly #tenantIds = new Map<string, string>();
 
   constructor(state: State) {
     this.#state = state;
     this.#rows = new Map(state.all(db.selectFrom('attachments').selectAll()).map((row) => [row.tenant_id, row]));
-    // Such a project comes from a backup or an earlier release, or has no WAL yet.
+    // A project without a row comes from a backup or an earlier release, or has no WAL yet.
     const missing = [...this.projectIds().keys()].filter((tenantId) => !this.#rows.has(tenantId));
     if (missing.length > 0) state.transaction(() => missing.forEach((tenantId) => this.#insert(tenantId, 1)));
   }
@@ -23,14 +23,14 @@ export class AttachmentTable {
     return this.#rows;
   }
 
-  /** By tenant. Deleted projects that can be recovered are included. */
+  /** Maps tenant IDs to project IDs, including deleted projects that can still be recovered. */
   projectIds(): Map<string, string> {
     return new Map(
       this.#state.all(db.selectFrom('projects').select(['id', 'tenant_id'])).map((row) => [row.tenant_id, row.id]),
     );
   }
 
-  /** Throws `not-found`. */
+  /** Returns the tenant of a timeline. Throws `not-found` if the timeline belongs to no project. */
   tenantOf(timelineId: string): string {
     const tenantId = this.findTenant(timelineId);
     if (tenantId !== undefined) return tenantId;
@@ -62,7 +62,7 @@ export class AttachmentTable {
     return row === undefined ? RETENTION_MS.max : row.history_retention_seconds * 1000;
   }
 
-  /** Gives a new project to the group of safekeepers that has the fewest. */
+  /** Assigns a new project to the safekeeper group with the fewest projects. */
   add(tenantId: string, groups: readonly number[]): void {
     const byGroup = Map.groupBy(this.#rows.values(), (row) => row.safekeeper_group);
     const countOf = (group: number): number => byGroup.get(group)?.length ?? 0;
@@ -72,7 +72,10 @@ export class AttachmentTable {
     );
   }
 
-  /** Fences the project's previous attachment. Returns a generation that is higher than all before and than `above`. */
+  /**
+   * Assigns the project to a pageserver and fences its previous attachment. Returns a generation higher than `above`
+   * and than every earlier generation.
+   */
   assign(tenantId: string, nodeId: string, above: number): number {
     const { node_id: previous, is_pinned: isPinned } = this.#rows.get(tenantId)!;
     const generation = new Settings(this.#state).nextGeneration(above);
@@ -90,8 +93,8 @@ export class AttachmentTable {
   }
 
   /**
-   * Reads the database and not the copy, so that a deposed leader confirms nothing. After a restore of older metadata,
-   * another project can have the same generation.
+   * Checks a generation against the database, not the in-memory copy, so that a deposed leader cannot confirm it.
+   * `tenantId` is checked too, because after a metadata restore another project can have the same generation.
    */
   isLatest(generation: number, tenantId?: string): boolean {
     const row = this.#state.get(db.selectFrom('attachments').select('tenant_id').where('generation', '=', generation));

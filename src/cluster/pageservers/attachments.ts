@@ -27,7 +27,7 @@ export interface PageserverNode {
   readonly name: string;
   readonly address: ServiceAddress;
   readonly state: ClusterNode['state'];
-  /** Another object for each connection. */
+  /** Identifies the pageserver's current connection. Each connection has a distinct object. */
   readonly session: object | undefined;
   readonly service: Remote<TenantService>;
 }
@@ -38,14 +38,14 @@ export interface AttachmentsOptions {
   readonly nodes: () => readonly PageserverNode[];
   /** The tenants that have a compute. */
   readonly awake: () => ReadonlySet<string>;
-  /** Tells the agents that run the project's computes. Never rejects. */
+  /** Sends a route to the agents that run the project's computes. Never rejects. */
   readonly announce: (route: StorageRoute) => Promise<void>;
   readonly log: Logger;
 }
 
-/** What is known of a pageserver on one connection. */
+/** The control plane's view of a pageserver during one connection. */
 interface Connection {
-  /** The generation of each tenant that it has; undefined until it has listed them. */
+  /** The generation of each tenant attached to the pageserver. Undefined until the pageserver has listed them. */
   held: Map<string, number> | undefined;
   readonly openedAtTick: number;
   stableAtTick: number;
@@ -63,7 +63,9 @@ interface Failure {
   readonly reason: string;
   readonly count: number;
   readonly retryAtTick: number;
-  /** The project still had a pageserver. Such a failure must not delay a later failover. */
+  /**
+   * True if the project still had a pageserver when the move failed. Such a failure must not delay a later failover.
+   */
   readonly wasServed: boolean;
 }
 
@@ -74,7 +76,7 @@ const RETRY_TICKS_MAX = 30;
 export class Attachments {
   readonly #options: AttachmentsOptions;
   readonly #connections = new WeakMap<object, Connection>();
-  /** By tenant. */
+  /** Moves in progress, by tenant ID. */
   readonly #transfers = new Map<string, Transfer>();
   readonly #failures = new Map<string, Failure>();
   #ticks = 0;
@@ -85,13 +87,13 @@ export class Attachments {
     this.#options = options;
   }
 
-  /** To be called once a second. */
+  /** Runs periodic work. Call it once a second. */
   tick(): void {
     if (++this.#ticks % SWEEP_TICKS === 0) this.#inBackground(this.#sweep());
     this.reconcile();
   }
 
-  /** To be called when a pageserver has come or gone, or a project is new. */
+  /** Schedules a reconciliation. Call it when a pageserver joins or leaves, or a project is created. */
   reconcile(): void {
     if (this.#isScheduled) return;
     this.#isScheduled = true;
@@ -105,13 +107,16 @@ export class Attachments {
     return this.#transfers.has(tenantId);
   }
 
-  /** Why the last move or attachment of the project has failed. */
+  /** Returns why the project's last move or attachment failed, if it did. */
   failureOf(tenantId: string): string | undefined {
     const failure = this.#failures.get(tenantId);
     return failure && `${failure.node}: ${failure.reason}`;
   }
 
-  /** Resolves when the agents use that pageserver. The project stays there until the pageserver stops or fails. */
+  /**
+   * Moves a project, and resolves when the agents use pageserver `to`. The project stays pinned there until that
+   * pageserver stops or fails.
+   */
   async move(tenantId: string, to: string): Promise<void> {
     const { table, nodes } = this.#options;
     while (this.#transfers.has(tenantId)) await this.#transfers.get(tenantId)!.done.catch(() => {});
@@ -129,7 +134,7 @@ export class Attachments {
     table.setPinned(tenantId, true);
   }
 
-  /** Resolves when the pageserver has no project left, or no other one can take them. */
+  /** Moves all projects off a pageserver. Resolves when none is left, or no other pageserver can take them. */
   async drain(name: string): Promise<void> {
     const connection = this.#connectionOf(this.#node(name));
     if (connection === undefined) return;
@@ -149,7 +154,7 @@ export class Attachments {
     const awakeIds = awake();
     const projects = Array.from(table.rows.values(), (row) => this.#placed(row, nodes.get(row.node_id), awakeIds));
     for (const { tenantId, to } of planMoves(pageservers, projects)) {
-      this.#start(tenantId, nodes.get(to)!).catch(() => {}); // It is logged, and planned again.
+      this.#start(tenantId, nodes.get(to)!).catch(() => {}); // A failed move is logged and planned again.
     }
     for (const node of nodes.values()) {
       const connection = node.state === 'up' ? this.#connectionOf(node) : undefined;
@@ -210,7 +215,7 @@ export class Attachments {
     const { table, routes, announce, log } = this.#options;
     const row = table.rows.get(tenantId)!;
     const owner = this.#ownerOf(row);
-    const from = owner?.state === 'up' ? owner : undefined; // One that is stopping accepts no calls.
+    const from = owner?.state === 'up' ? owner : undefined; // A stopping pageserver accepts no calls.
     const handover = await from?.service.handOver({ tenantId, generation: row.generation! });
     const route = await this.#attach(tenantId, to, handover);
     routes.set(route);
@@ -254,7 +259,7 @@ export class Attachments {
     this.#options.log.warn({ tenantId, to: to.name, reason }, 'could not attach a project');
   }
 
-  /** Adopts the attachments that are still current. */
+  /** Lists a pageserver's attachments, and adopts those whose generation is still current. */
   async #list(node: PageserverNode, connection: Connection): Promise<void> {
     if (connection.isListing) return;
     connection.isListing = true;
@@ -268,7 +273,7 @@ export class Attachments {
     this.reconcile();
   }
 
-  /** A fenced attachment keeps serving pages until another pageserver has taken over. */
+  /** Detaches stale attachments. A fenced attachment keeps serving pages until another pageserver has taken over. */
   #detachStrays(
     node: PageserverNode,
     held: Map<string, number>,
@@ -283,7 +288,7 @@ export class Attachments {
     }
   }
 
-  /** Finds attachments that a lost call has left, and releases those of deleted projects. */
+  /** Finds attachments left behind by lost calls, and releases the attachments of deleted projects. */
   async #sweep(): Promise<void> {
     const { table, routes, nodes } = this.#options;
     for (const node of nodes())

@@ -1,4 +1,6 @@
-/** All pageservers of a cluster behind one client, so that control uses them like the pageserver of one machine. */
+/**
+ * Presents all pageservers of a cluster as one client, so that the control plane can use them like a single pageserver.
+ */
 import { type StorageRoute, TEMPLATE_ID_PREFIX, type TenantService } from '../../api/cluster/attachments.ts';
 import { combinedStatus, type ListedTimeline, PageserverClient } from '../../api/pageserver.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -25,7 +27,10 @@ interface Params {
   readonly lsn?: Lsn;
 }
 
-/** These answer from whatever is ingested, and a pageserver that has just attached a project is still replaying. */
+/**
+ * Methods whose result depends on how much WAL is ingested. A pageserver that has just attached a project is still
+ * replaying WAL.
+ */
 const NEEDS_INGEST = new Set([
   'resolveLsn',
   'lsnForTimestamp',
@@ -35,7 +40,7 @@ const NEEDS_INGEST = new Set([
   'flush',
 ]);
 const REPLAY_TIMEOUT_MS = 60_000;
-/** For each step of a move. A pageserver whose disk hangs may still send heartbeats. */
+/** Timeout for each step of a move. A pageserver whose disk hangs may still send heartbeats. */
 const STEP_TIMEOUT_MS = 300_000;
 
 export class ClusterPageservers {
@@ -81,7 +86,10 @@ export class ClusterPageservers {
     throw new StrataError('unavailable', 'no pageserver is up: "strata cluster status" lists the nodes');
   }
 
-  /** It is not fenced, so it must change no project. It need not be closed. */
+  /**
+   * Returns a direct client for one pageserver. Its calls are not fenced, so they must not modify any project. The
+   * client need not be closed.
+   */
   clientOf({ row }: ClusterNode): PageserverClient {
     return new PageserverClient(this.routes.clientOf(row));
   }
@@ -144,11 +152,14 @@ export class ClusterPageservers {
     return (await Promise.all(asked)).flat();
   }
 
-  /** Fails unless each of these projects' pageservers answers: callers take a timeline that is not listed for lost. */
+  /**
+   * Lists the tenants' timelines. Fails unless every pageserver involved responds, because callers treat an unlisted
+   * timeline as lost.
+   */
   async listTimelines(tenantIds: Iterable<string>): Promise<ListedTimeline[]> {
     const { rows } = this.#options.table;
     const listed = new Map<string, ListedTimeline>();
-    // Only the projects that have moved are asked again: during a rebalancing, some project always has.
+    // Retry only the projects that have moved. During rebalancing, a retry of the whole listing might never succeed.
     for (let left = [...tenantIds].filter((id) => rows.has(id)); left.length > 0;) {
       const routes = await Promise.all(left.map((id) => this.routes.route(id)));
       const byPageserver = Map.groupBy(routes, ({ pageserver }) => formatAddress(pageserver));
@@ -159,8 +170,8 @@ export class ClusterPageservers {
   }
 
   /**
-   * The routes all lead to one pageserver. Naming the oldest attachment proves that it has not restarted meanwhile.
-   * Returns the tenants whose timelines it has added to `listed`.
+   * Lists timelines on the one pageserver that all `routes` lead to. The call names the oldest attachment, which proves
+   * that the pageserver has not restarted since. Returns the tenants whose timelines were added to `listed`.
    */
   async #listOn(routes: readonly StorageRoute[], listed: Map<string, ListedTimeline>): Promise<Set<string>> {
     const oldest = routes.reduce((a, b) => (a.generation < b.generation ? a : b));

@@ -1,22 +1,22 @@
-/** Which pageserver gets which project. Pure decisions; generations keep every choice safe. */
+/** Pure functions that place projects on pageservers. Generations make every choice safe. */
 
 export interface PlacedProject {
   readonly tenantId: string;
-  /** The pageserver that has the project, or that a move in progress gives it to. */
+  /** The project's pageserver, or the target of a move in progress. */
   readonly node: string | undefined;
-  /** `waiting`: nothing may be decided now. `detached`: no pageserver has its current generation. */
+  /** `waiting`: no move may be planned yet. `detached`: no pageserver has the project's current generation. */
   readonly state: 'attached' | 'detached' | 'moving' | 'waiting';
   readonly isAwake: boolean;
   readonly isPinned: boolean;
-  /** Where its last attachment has failed. */
+  /** The pageserver on which the project's last attachment failed. */
   readonly failedOn?: string | undefined;
 }
 
 export interface KnownPageserver {
   readonly name: string;
-  /** `unknown`: it may still be serving its projects, but cannot take others. */
+  /** `unknown`: the pageserver may still be serving its projects, but cannot take new ones. */
   readonly state: 'up' | 'draining' | 'unknown' | 'down';
-  /** It has been up for a while, and no attachment has failed there lately. */
+  /** True if the pageserver has been up for a while without a recent attachment failure. */
   readonly isStable: boolean;
 }
 
@@ -25,12 +25,15 @@ export interface Move {
   readonly to: string;
 }
 
-/** For each pageserver that is up. */
+/** Maximum number of concurrent attachments per pageserver that is up. */
 const ATTACHING_MAX = 8;
-/** In the cluster. A move takes bandwidth and CPU from clients. */
+/** Maximum number of concurrent rebalancing moves in the cluster. A move takes bandwidth and CPU from clients. */
 const REBALANCING_MAX = 2;
 
-/** The moves to start now. Projects without a pageserver come first, and among them those that are awake. */
+/**
+ * Returns the moves to start now. Projects without a pageserver come first, starting with those that have a running
+ * compute.
+ */
 export function planMoves(pageservers: readonly KnownPageserver[], projects: readonly PlacedProject[]): Move[] {
   const up = pageservers.filter(({ state }) => state === 'up');
   const states = new Map<string | undefined, KnownPageserver['state']>(
@@ -67,7 +70,7 @@ function rebalance(
   const fewest = loads.of(loads.least(stable));
   if (room <= 0 || stable.every(({ name }) => loads.of(name) <= fewest + 1)) return moves;
   const movable = projects.filter(({ state, isPinned }) => state === 'attached' && !isPinned);
-  // The last one is taken first. A project that cannot move must not block the others.
+  // Candidates are taken from the end. Sort failed projects to the front, so that they do not block the others.
   movable.sort((a, b) => Number(a.failedOn === undefined) - Number(b.failedOn === undefined));
   const byNode = Map.groupBy(movable, ({ node }) => node);
   while (moves.length < room) {
@@ -107,7 +110,7 @@ function awakeFirst(projects: readonly PlacedProject[]): PlacedProject[] {
   return projects.toSorted((a, b) => Number(b.isAwake) - Number(a.isAwake));
 }
 
-/** All, if none is wanted. */
+/** Returns the wanted items, or all items if none is wanted. */
 function narrow<T>(all: readonly T[], isWanted: (each: T) => boolean): readonly T[] {
   return all.some(isWanted) ? all.filter(isWanted) : all;
 }

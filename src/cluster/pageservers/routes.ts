@@ -1,8 +1,8 @@
 /**
- * Sends each call to the pageserver of its project. Control and each agent have such a table.
+ * Routes each call to the pageserver of its project. The control plane and each agent have such a table.
  *
- * When a route changes, its calls in flight are repeated on the new one, and their first results are ignored. So control
- * never records a branch that only a fenced pageserver has created.
+ * When a route changes, its in-flight calls are retried on the new route, and their first results are ignored. The
+ * control plane therefore never records a branch that only a fenced pageserver has created.
  */
 import { once, setMaxListeners } from 'node:events';
 import { isNotAttached, type StorageRoute } from '../../api/cluster/attachments.ts';
@@ -22,7 +22,7 @@ export type RoutedCall = (method: string, params: object, options?: CallOptions)
 
 export class PageserverRoutes {
   readonly #token: Token;
-  /** By tenant. */
+  /** Routes by tenant ID. */
   readonly #entries = new Map<string, Entry>();
   readonly #clients = new Map<string, RpcClient>();
   #isClosed = false;
@@ -35,14 +35,14 @@ export class PageserverRoutes {
     return this.#entries.get(tenantId)?.route;
   }
 
-  /** Returns false, and changes nothing, unless the route is newer than the known one. */
+  /** Stores a route if its generation is newer than the current one. Otherwise returns false. */
   set(route: StorageRoute): boolean {
     if (route.generation <= (this.get(route.tenantId)?.generation ?? 0)) return false;
     this.#replace(route.tenantId, route);
     return true;
   }
 
-  /** Calls wait from now on. */
+  /** Removes a tenant's route. Later calls wait for a new one. */
   clear(tenantId: string): void {
     this.#entries.get(tenantId)?.replaced.abort();
     this.#entries.delete(tenantId);
@@ -57,7 +57,7 @@ export class PageserverRoutes {
     return this.run(tenantId, options, (call) => call(method, params, options));
   }
 
-  /** Repeats `work` until all of its calls have gone to one attachment. */
+  /** Runs `work`, and retries it if the route changes, so that all of its calls go to the same attachment. */
   async run<T>(
     tenantId: string,
     options: Pick<CallOptions, 'signal' | 'timeoutMs'>,
@@ -79,7 +79,7 @@ export class PageserverRoutes {
     throw closed();
   }
 
-  /** For calls that concern no single project. */
+  /** Returns a client for calls that are not specific to a project. */
   clientOf(address: ServiceAddress): RpcClient {
     if (this.#isClosed) throw closed();
     const { host, port } = address;

@@ -1,6 +1,7 @@
 /**
- * The templates of a cluster. Each attempt imports under an id of its own, and the metadata database records the one
- * that succeeded. So a pageserver that was given up cannot replace a template from which projects have branched.
+ * The templates of a cluster. Each import attempt uses its own ID, and the metadata database records the one that
+ * succeeded. A pageserver whose attempt was abandoned therefore cannot replace a template from which projects have
+ * branched.
  */
 import { randomBytes } from 'node:crypto';
 import { TEMPLATE_ID_PREFIX } from '../../api/cluster/attachments.ts';

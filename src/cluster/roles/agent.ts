@@ -1,4 +1,6 @@
-/** `strata run agent`. Its computes keep running, committing and reading pages while control is away. */
+/**
+ * `strata run agent`. Its computes keep running, committing and reading pages while the control plane is unreachable.
+ */
 import { openDoor } from '../../agent/door/door.ts';
 import { type LocalAgent, startAgent } from '../../agent/main.ts';
 import type { CertificateSource } from '../../api/certificates.ts';
@@ -36,14 +38,14 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
   const disk = new DiskMonitor([directory.path, directory.computesDir], new DiskReserve(directory.path), log);
   disk.start();
   cleanup.add(() => disk.close());
-  // It closes after the computes, whose last messages must still reach their clients.
+  // The gateway closes after the computes have stopped, because their last messages must still reach their clients.
   let closeDoor: (() => Promise<void>) | undefined;
   cleanup.add(() => closeDoor?.());
   const relay = await startStorageRelay({ identity: link.identity, log });
   cleanup.add(() => relay.close());
   const storage = new AgentStorage(link, relay);
   cleanup.add(() => storage.pageserver.close());
-  // The first wake then finds their addresses in memory.
+  // Resolve the safekeepers' host names now, so that the first wake finds them cached.
   for (const [, { host }] of orders.safekeeperGroups!.flatMap(({ addresses }) => addresses))
     resolveHost(host).catch(() => {});
   const stopped = new AbortController();
@@ -76,7 +78,7 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
     report: () => service.report(),
     metrics: () => computeMetrics([...agent.computes.all].slice(0, COMPUTES_MAX)),
   });
-  cleanup.add(() => link.withdraw()); // Control starts nothing here while the computes are being suspended.
+  cleanup.add(() => link.withdraw()); // Prevents new starts on this agent while its computes are being suspended.
   return {};
 }
 
@@ -97,7 +99,8 @@ async function startLocalAgent(
   const isInPod = options.podIdentityDir !== undefined;
   const { adminPassword, domain } = orders.agent!;
   const domains = [domain];
-  link.on('join', (welcome) => (domains[0] = welcome.orders.agent!.domain)); // The next leader may have another.
+  // A new leader may have a different domain.
+  link.on('join', (welcome) => (domains[0] = welcome.orders.agent!.domain));
   const chosen = await provideInstallation(pgBinDir === undefined ? {} : { pgBinDir }, progress, signal);
   const installations = new Installations(chosen, user, directory.runDir, progress);
   cleanup.add(() => installations.close());
@@ -112,7 +115,7 @@ async function startLocalAgent(
   const environment = {
     ...{ user, shim, sharedMemoryDir, storageDir: directory.path, adminPassword },
     ...{ pageserver: storage.pageserver, pageAddress: relay.pageAddress, relay },
-    safekeepers: safekeeperGroups[0]!, // Each compute gets the group of its project instead.
+    safekeepers: safekeeperGroups[0]!, // A placeholder: each compute uses its project's group.
     allowedExtensions: options.allowedExtensions,
     backpressure: backpressureLimits(options.walLimitBytes),
     tokens: new TimelineCredentials({ fetch, identity, log }),

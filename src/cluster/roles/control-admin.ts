@@ -1,4 +1,4 @@
-/** What the API serves on behalf of a cluster: its nodes, their logs and metrics, its safekeepers and its backups. */
+/** Cluster-specific parts of the API: nodes, their logs and metrics, safekeepers and backups. */
 import { PassThrough } from 'node:stream';
 import { once } from 'node:events';
 import { logDirectory, type LogSource } from '../../base/disk/log-directory.ts';
@@ -41,13 +41,19 @@ export function clusterAdmin(options: ClusterAdminOptions): Omit<PlatformAdmin, 
   };
 }
 
-/** Abandoned members that are only cut off could still form a quorum with an old primary. */
+/**
+ * A cluster rejects WAL rebuilds: abandoned members that are only partitioned could still form a quorum with an old
+ * primary.
+ */
 function noRebuild(): never {
   const next = 'start two of the three members with their own disks, or create a new cluster from a backup';
   throw new StrataError('not-implemented', `"strata safekeepers rebuild" is not supported in a cluster: ${next}`);
 }
 
-/** Control's own log, one for each node under its name, and each endpoint's on the agent that ran it last. */
+/**
+ * Serves the control plane's log, each node's log under the node's name, and each endpoint's log from the agent that
+ * last ran it.
+ */
 function clusterLogs({ link, table, logsDir }: ClusterAdminOptions): LogSource {
   const own = logDirectory(logsDir);
   return {
@@ -93,7 +99,7 @@ function serviceOf(node: ClusterNode) {
   return node.invocations.service<NodeService>('node');
 }
 
-/** Undefined when the node does not answer. */
+/** Calls a node's service. Returns undefined if the node does not respond. */
 async function askIfUp<T>(node: ClusterNode, ask: (service: NodeService) => Promise<T>): Promise<T | undefined> {
   return node.state === 'up' ? within(NODE_TIMEOUT_MS, ask(serviceOf(node))).catch(() => undefined) : undefined;
 }

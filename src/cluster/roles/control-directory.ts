@@ -1,4 +1,4 @@
-/** The keys in control's data directory, and the metadata database that it names. */
+/** Opens the keys in the control plane's data directory, and the metadata database that the directory points to. */
 import { existsSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { StrataError } from '../../base/errors.ts';
@@ -21,14 +21,18 @@ export interface ClusterKeys {
   readonly domain: string | undefined;
 }
 
-/** Changes nothing. Throws `bad-request` unless `strata cluster init` has finished there. */
+/**
+ * Reads the cluster's keys without writing anything. Throws `bad-request` unless `strata cluster init` has completed in
+ * `dataDir`.
+ */
 export async function openClusterKeys(dataDir: string): Promise<ClusterKeys> {
   const file = readNodeFile(dataDir, 'control');
   if (file?.objectStore === undefined) {
     const next = 'check --data-dir, or run "strata cluster init"';
     throw new StrataError('bad-request', `${resolve(dataDir)} holds no initialized cluster: ${next}`);
   }
-  // A control plane would create new keys, which differ from those of the other control planes.
+  // If these files were missing, this control plane would generate keys that differ from those of the other control
+  // planes.
   const missing = [PASSWORD_KEY_FILE_NAME, 'tls/cert.pem'].find((name) => !existsSync(join(dataDir, name)));
   if (missing !== undefined) {
     const next = 'copy it from another control plane or from a backup';
@@ -42,7 +46,10 @@ export async function openClusterKeys(dataDir: string): Promise<ClusterKeys> {
   return { secrets, issuer, objectStore: file.objectStore, domain: file.domain };
 }
 
-/** `place`: a connection string; undefined: the one that was used last. Throws `bad-request` if there is none. */
+/**
+ * `place` is a connection string, or undefined for the metadata database used last. Throws `bad-request` if neither
+ * exists.
+ */
 export function locateMetadata(
   dataDirectory: string,
   place: string | undefined,
@@ -53,7 +60,7 @@ export function locateMetadata(
   throw new StrataError('bad-request', 'a cluster keeps its metadata in Postgres: set STRATA_STATE to its URL');
 }
 
-/** `lost` rejects when the database can no longer be used. */
+/** Opens the metadata database. The returned `lost` promise rejects when the database becomes unusable. */
 export function openMetadata(
   dataDirectory: string,
   place: string | undefined,
@@ -62,11 +69,11 @@ export function openMetadata(
 ): { readonly state: State; readonly lost: Promise<never> } {
   locateMetadata(dataDirectory, place, { platformSecret });
   const lost = Promise.withResolvers<never>();
-  lost.promise.catch(() => {}); // The caller may not be waiting for it yet.
+  lost.promise.catch(() => {}); // The caller may not be awaiting `lost` yet.
   const state = openState({
     dataDirectory,
     place,
-    // Control sends no WAL, so no commit waits for the metadata database.
+    // No checks are needed: a cluster's control plane sends no WAL, so no commit waits for the metadata database.
     postgresCheck: { assertOptions: () => {}, assertSettings: () => {} },
     checkVersion: assertSupported,
     platformSecret,

@@ -1,4 +1,7 @@
-/** A control plane is a standby until no other one leads (control/state/leadership.ts). A standby opens no port. */
+/**
+ * Leader election for control planes (control/state/leadership.ts). A control plane stays a standby, with no open port,
+ * while another one leads.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { notifyReady } from '../../base/process/systemd.ts';
@@ -11,7 +14,7 @@ import type { RoleContext } from './role.ts';
 
 const SILENCE_MS = (MISSED_HEARTBEATS_MAX - 2) * HEARTBEAT_MS;
 
-/** Calls `open` when no other control plane leads, and again if another standby was faster. */
+/** Waits until there is no leader, then calls `open`. Waits and retries if another standby wins the race. */
 export async function standBy<T>(
   location: PostgresLocation,
   open: () => T,
@@ -33,8 +36,9 @@ export async function standBy<T>(
 }
 
 /**
- * Shows the standbys that this leader works. Rejects when it has lost most safekeepers and a standby may reach them. A
- * leader that has never reached them stays, so that two control planes do not take turns after a real loss.
+ * Signals to the standbys that this leader is alive. Rejects if the leader has lost contact with a majority of
+ * safekeepers and a standby might reach them. A leader that has never reached them does not resign, so that two control
+ * planes do not alternate during a real outage.
  */
 export async function keepLeading(
   location: PostgresLocation,
@@ -53,7 +57,7 @@ export async function keepLeading(
     const decision = decideLeadership({ silentTicks, hadMajority, hasStandby });
     ({ hadMajority } = decision);
     if (decision.resigns) {
-      state.close(); // The standby must not wait for a shutdown that cannot reach storage.
+      state.close(); // Release leadership now: the shutdown may block on unreachable storage.
       const problem = `this control plane reaches only ${decision.reachedCount} of ${members.length} safekeepers`;
       throw new StrataError(
         'unavailable',
@@ -63,7 +67,7 @@ export async function keepLeading(
   }
 }
 
-/** `silentTicks` has an entry for each member safekeeper. */
+/** Decides whether the leader should resign. `silentTicks` has one entry per member safekeeper. */
 export function decideLeadership(facts: {
   readonly silentTicks: readonly number[];
   readonly hadMajority: boolean;

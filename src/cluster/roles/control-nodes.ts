@@ -23,7 +23,7 @@ export interface NodeAdminOptions {
   readonly attachments: AttachmentTable;
   readonly pageservers: ClusterPageservers;
   readonly safekeepers: ClusterSafekeepers;
-  /** On Kubernetes. */
+  /** Findings and metrics for pods. Present only on Kubernetes. */
   readonly pods?: { examine(): readonly Finding[]; metrics(): readonly Metric[] } | undefined;
 }
 
@@ -63,7 +63,7 @@ function listNodes({ link, table, attachments, safekeepers }: NodeAdminOptions):
   });
 }
 
-/** No other pageserver has taken over from it yet. */
+/** Returns true for a pageserver whose projects no other pageserver has taken over yet. */
 export function isNeededPageserver(
   { name, row }: ClusterNode,
   { link, attachments }: Pick<NodeAdminOptions, 'link' | 'attachments'>,

@@ -1,4 +1,4 @@
-/** The part of a leader that runs on Kubernetes (docs/internals/kubernetes.md). */
+/** The Kubernetes-specific part of the leading control plane (docs/internals/kubernetes.md). */
 import type { KubernetesOptions } from '../../api/cluster-options.ts';
 import type { Finding } from '../../api/v2/monitoring.ts';
 import type { Logger } from '../../base/log.ts';
@@ -42,12 +42,12 @@ export class ControlPods {
     link.on('up', ({ row }) => row.role === 'proxy' && this.#monitor.refresh());
   }
 
-  /** From now on, the table starts computes in pods. */
+  /** Makes `table` start its computes in pods. */
   serve(table: ComputeTable): void {
     table.pool = this.#pool = new ComputePods({ ...this.#options, monitor: this.#monitor, table });
   }
 
-  /** Call it when each agent has reported its computes, or is down. */
+  /** Starts managing pods. Call it once every agent has reported its computes or is down. */
   manage(): void {
     const { link, attachments } = this.#options;
     this.#pool!.manage();

@@ -1,4 +1,6 @@
-/** Control's view of the storage and the agents of a cluster, put together from the parts that one machine uses. */
+/**
+ * Connects a cluster's control plane to its storage and agents, reusing the components of the single-machine platform.
+ */
 import { WalSealer } from '../../agent/wal-sealer.ts';
 import type { CertificateSource } from '../../api/certificates.ts';
 import type { ControlRunOptions } from '../../api/cluster-options.ts';
@@ -41,7 +43,7 @@ export interface ControlParts extends Pick<ClusterKeys, 'issuer' | 'secrets' | '
   readonly identity: Identity;
   readonly settings: Settings;
   readonly attachments: AttachmentTable;
-  /** For servers that clients connect to. */
+  /** TLS certificates for the servers that clients connect to. */
   readonly certificates: CertificateSource;
   readonly domain: string;
   readonly disk: DiskMonitor;
@@ -56,16 +58,16 @@ export interface ConnectedStorage {
   /** Finds the safekeepers of a timeline. */
   readonly groups: SafekeeperGroups;
   readonly serveBackups: (holdShards: HoldShards) => ServedBackups;
-  /** Must finish before any compute starts. */
+  /** Initializes the WAL of timelines loaded from a backup. Must finish before any compute starts. */
   readonly beginLoadedWal: () => Promise<void>;
-  /** Copies the WAL that a safekeeper has missed: now, and each time that one returns. */
+  /** Starts WAL repair, which copies missed WAL to lagging safekeepers now and whenever a safekeeper reconnects. */
   readonly startHealing: () => void;
 }
 
-/** An agent that takes longer gets the route with the reply to its next heartbeat. */
+/** Timeout for sending a route to an agent. A slower agent gets the route with the reply to its next heartbeat. */
 const ANNOUNCE_TIMEOUT_MS = 2_000;
 
-/** All member safekeepers must have enrolled. None of them has to be up. */
+/** Connects to storage. All member safekeepers must have enrolled, but none has to be up. */
 export function connectStorage(
   { replaceAfterSeconds }: ControlRunOptions,
   parts: ControlParts,
@@ -91,7 +93,7 @@ export function connectStorage(
   const groups: SafekeeperGroups = {
     all: () => safekeepers.groups,
     of: (timelineId) => {
-      const tenantId = attachments.findTenant(timelineId); // A template has none, and no WAL.
+      const tenantId = attachments.findTenant(timelineId); // A template has no tenant and no WAL.
       return safekeepers.group(tenantId === undefined ? 1 : pageservers.safekeeperGroupOf(tenantId));
     },
   };
@@ -177,7 +179,7 @@ async function announce(table: ComputeTable, route: StorageRoute): Promise<void>
   await Promise.allSettled(agents.map((agent) => within(ANNOUNCE_TIMEOUT_MS, tell(agent))));
 }
 
-/** An agent gets tokens and certificates only for the computes that control has given to it. */
+/** RPC methods for agents. An agent gets tokens and certificates only for the computes assigned to it. */
 function agentMethods(parts: ControlParts, table: ComputeTable): Record<string, RpcMethod> {
   const { link, state, issuer, certificates, domain } = parts;
   return {
@@ -202,7 +204,7 @@ function agentMethods(parts: ControlParts, table: ComputeTable): Record<string, 
   };
 }
 
-/** Endpoints have loopback addresses only on one machine. */
+/** Removes the endpoints' loopback addresses, which exist only on a single machine. */
 function withoutAddresses({ address: _address, replicaOf, ...spec }: ComputeSpec): ComputeSpec {
   return replicaOf === undefined ? spec : { ...spec, replicaOf: { endpointId: replicaOf.endpointId } };
 }

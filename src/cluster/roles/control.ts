@@ -1,6 +1,6 @@
 /**
- * `strata run control`. It starts in this order: leadership, the link, the API, adoption of the agents' computes,
- * recovery of interrupted operations, and then wakes. Its stop leaves every other role running.
+ * `strata run control`. Startup order: leadership, the link, the API, adoption of the agents' computes, recovery of
+ * interrupted operations, and then wakes. Stopping it leaves every other role running.
  */
 import { type ControlRunOptions, DEFAULT_PORTS, type NodeRole } from '../../api/cluster-options.ts';
 import { DiskMonitor } from '../../base/disk/disk-monitor.ts';
@@ -80,10 +80,10 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
     kubernetes && new ControlPods({ ...kubernetes, link, state, attachments, dataDirectory: directory.path, log });
   cleanup.add(() => pods?.close());
   const failed = Promise.race([lost, keepLeading(location, { state, link }, context)]);
-  failed.catch(() => {}); // It is awaited below.
-  // At once: a control plane that is stopping, or was deposed, has an outdated view of the pods.
+  failed.catch(() => {}); // `failed` is awaited below.
+  // Stop managing pods immediately, because a stopping or deposed control plane has a stale view of them.
   unlessAborted(failed, context.signal).catch(() => pods?.close());
-  await notifyReady(); // The other roles can be started now, and this one waits for them.
+  await notifyReady(); // Report readiness now: the other roles must start, and this role waits for them.
 
   const serving = (async () => {
     await waitFor(link, () => missingStorage(link), context);
@@ -114,7 +114,8 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   pods?.serve(table);
   const { sizes, ...agent } = remoteAgent({ link, table, log });
   const control = new ControlRole({ state, dataDirectory, storage, agent, sizes, disk, config, log }, cleanup);
-  cleanup.add(() => link.close()); // First, because the control role waits for its calls to the agents.
+  // Close the link first, because the control plane's shutdown waits for its calls to the agents.
+  cleanup.add(() => link.close());
   table.follow((endpointId, timelineId) => control.adopt(endpointId, timelineId));
   const tools = clusterTools({ ...parts, ...connected, httpPort: options.httpPort });
   const backups = connected.serveBackups(control.holdShards);
@@ -122,7 +123,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const tls = new TlsServer((names) => certificates.for(withLocalNames(names)));
   await listenForApi(api, { host: options.listenHost, port: options.httpPort }, tls);
 
-  // An endpoint whose agent has not reported yet would be taken for idle, and started a second time.
+  // Wait for the agents' reports. Otherwise a running endpoint would look idle, and would be started a second time.
   const absent = (): string[] => [
     ...link.nodes('agent').flatMap(({ name, state: its }) => (its === 'unreachable' ? [name] : [])),
     ...(link.nodes('pageserver').some(({ state: its }) => its === 'up') ? [] : ['a pageserver']),
@@ -139,7 +140,8 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const doors = control.startDoors({ agentOf, issuer: parts.issuer, certificates, maySplice: provided === undefined });
   provided?.watch(() => doors.renew());
   serveDoors(link, doors);
-  cleanup.add(() => link.close()); // The doors and the API wait for such calls too, and a standby waits for them.
+  // Gateways and the API also wait for calls over the link, and a standby waits for their shutdown.
+  cleanup.add(() => link.close());
   cleanup.add(() => tools.databaseImports.close()); // A cancelled import needs the link to remove its project.
   control.start();
   connected.startHealing();
@@ -158,7 +160,7 @@ function serveDoors(link: LinkServer, doors: Doors): void {
   for (const node of [...link.nodes('agent'), ...link.nodes('proxy')]) if (node.state === 'up') add(node);
 }
 
-/** Reports what is missing each time that changes. */
+/** Waits until `missing` returns nothing, and prints its result whenever it changes. */
 async function waitFor(link: LinkServer, missing: () => string[], { progress, signal }: RoleContext): Promise<void> {
   let reported = '';
   await link.until(() => {

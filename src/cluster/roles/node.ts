@@ -1,4 +1,4 @@
-/** The start of every role that joins control: checks the configuration, then opens the link. */
+/** Startup shared by every role that joins the control plane: validates the configuration, then opens the link. */
 import { resolve } from 'node:path';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { logDirectory, type LogSource } from '../../base/disk/log-directory.ts';
@@ -14,9 +14,9 @@ import { assertCanListen, claimRoleDirectory, type RoleContext, type RoleDirecto
 
 export interface Node extends RoleDirectory {
   readonly link: ControlLink;
-  /** Waits for the first join. Rejects when control rejects the node, or the node is asked to stop. */
+  /** Waits for the first join. Rejects if the control plane rejects the node, or if the node is asked to stop. */
   joined(): Promise<Welcome>;
-  /** Tells control that the role is ready. */
+  /** Registers the role's services, and tells the control plane that the role is ready. */
   offer(offer: NodeServices & { readonly metrics?: () => Promise<readonly Metric[]> | readonly Metric[] }): void;
 }
 
@@ -44,7 +44,7 @@ export async function openNode(options: NodeRunOptions, context: RoleContext): P
   await assertCanListen(listening);
   if (role !== 'safekeeper') await assertCanListen(secondAddress(role, listening));
   const { directory, log } = claimed;
-  const file = readNodeFile(dataDir, role); // Again, now that no other process can write it.
+  const file = readNodeFile(dataDir, role); // Read the file again now that the directory is locked.
   const link = new ControlLink({ ...options, directory: directory.path, file, joinToken, version, progress, log });
   cleanup.add(() => link.close());
   return {
@@ -81,7 +81,8 @@ function checkMembership(
       `${dataDir} belongs to cluster ${cluster}, but the join token is for ${other}: check the disk and the token`,
     );
   }
-  // A safekeeper starts without asking control, and a copy of its disk must not serve at another address.
+  // A safekeeper starts without contacting the control plane, so check here that a copy of its disk does not serve at
+  // another address.
   if (role === 'safekeeper' && formatAddress(member.address) !== formatAddress(options)) {
     throw new StrataError(
       'not-implemented',

@@ -1,4 +1,4 @@
-/** `strata run pageserver`. Each start needs control, which attaches its projects. */
+/** `strata run pageserver`. Every start needs the control plane, which attaches the projects. */
 import { join } from 'node:path';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { generationsOver } from '../../api/generations.ts';
@@ -15,7 +15,7 @@ import { uploadService } from '../tools/upload-service.ts';
 import { type Node, openNode } from './node.ts';
 import type { RoleContext, RunningRole } from './role.ts';
 
-/** The projects that are left after this time fail over. */
+/** Time allowed for moving projects away at shutdown. Any projects left afterwards fail over. */
 const DRAIN_TIMEOUT_MS = 60_000;
 
 export async function startPageserver(options: NodeRunOptions, context: RoleContext): Promise<RunningRole> {
@@ -48,7 +48,7 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
   context.cleanup.add(() => pageserver.close());
   const follow = (): void => pageserver.setSafekeepers(safekeepers());
   link.on('safekeepers', follow);
-  follow(); // They may have changed during the start.
+  follow(); // The safekeeper groups may have changed during startup.
   const services = {
     tenants: pageserver.tenants!,
     templates: templateService(node, context),
@@ -66,7 +66,7 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
 }
 
 function templateService({ directory: { runDir }, user }: Node, { progress, signal }: RoleContext): TemplateService {
-  // A control plane that has restarted asks again, and two runs would share a directory.
+  // Serialize the runs: a restarted control plane repeats its request, and two runs would share a directory.
   let previous: Promise<unknown> = Promise.resolve();
   return {
     create: (pgVersion, adminPassword, importTimeline) => {

@@ -1,4 +1,7 @@
-/** `strata run proxy`. It keeps its routes, and so serves awake endpoints, while control is away. */
+/**
+ * `strata run proxy`. It caches its routes, so it keeps serving active endpoints while the control plane is
+ * unreachable.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { allow } from '../../base/net/rpc.ts';
@@ -8,7 +11,7 @@ import { secondAddress } from '../link/protocol.ts';
 import { openNode } from './node.ts';
 import { type RoleContext, type RunningRole, unlessAborted } from './role.ts';
 
-/** A load balancer keeps sending clients for a moment. */
+/** Minimum drain time at shutdown, because a load balancer keeps sending new clients for a moment. */
 const DRAIN_MS_MIN = 5_000;
 const DRAIN_POLL_MS = 250;
 

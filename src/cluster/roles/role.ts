@@ -1,4 +1,4 @@
-/** What all roles of a cluster have in common: a locked data directory, a log, and ports that are checked early. */
+/** Code shared by all cluster roles: a locked data directory, a log, and early checks of ports. */
 import { createServer } from 'node:net';
 import { join } from 'node:path';
 import type { ServiceAddress } from '../../api/process-config.ts';
@@ -18,7 +18,7 @@ export interface RoleContext {
   /** Aborts when the role is asked to stop. */
   readonly signal: AbortSignal;
   readonly progress: (text: string) => void;
-  /** A standby counts as ready, although its start has not finished. */
+  /** Reports that the role is a standby, which counts as ready although its startup has not finished. */
   readonly standsBy: () => void;
 }
 
@@ -26,7 +26,7 @@ export interface RunningRole {
   /** Rejects when the role cannot continue. */
   readonly failed?: Promise<never>;
   readonly resting?: Resting;
-  /** Absent: the role is ready from its start on. */
+  /** If absent, the role is always ready once it has started. */
   readonly isReady?: () => boolean;
   /** Runs when the role is asked to stop, before its cleanup. */
   readonly drain?: () => Promise<void>;
@@ -34,7 +34,7 @@ export interface RunningRole {
 
 export interface RoleDirectory {
   readonly directory: PlatformDirectory;
-  /** The user that runs Postgres; undefined: the current user, or the role runs no Postgres. */
+  /** The user that runs Postgres. Undefined for the current user, or if the role runs no Postgres. */
   readonly user: UnixUser | undefined;
   readonly log: Logger;
 }
@@ -42,12 +42,12 @@ export interface RoleDirectory {
 /** The log of a role's own process, in `logs/` of its data directory. */
 export const OWN_LOG = 'platform';
 
-/** In a container, whose log is its standard error. */
+/** Set in containers, where logs must go to standard error. */
 export const LOGS_TO_STDERR = process.env['STRATA_LOG_STDERR'] === '1';
 
 const LOCK_WAIT_MS = 5_000;
 
-/** Call `readNodeFile` first: this creates files. */
+/** Creates and locks a role's data directory. Call `readNodeFile` first, because this function creates files. */
 export async function claimRoleDirectory(
   dataDir: string,
   role: string,
@@ -61,7 +61,10 @@ export async function claimRoleDirectory(
   return { directory, user, log: createLog({ name: role, file, copiesToStderr: LOGS_TO_STDERR }) };
 }
 
-/** Before a node enrolls, so that the cluster does not record an address that cannot work. */
+/**
+ * Throws if this host cannot listen on `address`. Runs before enrollment, so that the cluster never records an unusable
+ * address.
+ */
 export async function assertCanListen(address: ServiceAddress, options = '--host and --port'): Promise<void> {
   const server = createServer();
   try {
@@ -79,7 +82,7 @@ export async function assertCanListen(address: ServiceAddress, options = '--host
   await new Promise((resolve) => server.close(resolve));
 }
 
-/** Ends the wait, not the work, when the signal aborts. */
+/** Waits for `work`, but rejects as soon as `signal` aborts. Does not cancel `work`. */
 export function unlessAborted<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
   signal.throwIfAborted();
   return new Promise((resolve, reject) => {

@@ -1,6 +1,6 @@
 /**
- * Finds out when a safekeeper that has joined has caught up with its group. Its readiness probe shows the result, so a
- * rolling restart takes no second member away before then. The healer and the proposers do the copying.
+ * Detects when a newly joined safekeeper has caught up with its group. Its readiness probe reports the result, so a
+ * rolling restart does not stop a second member before then. WAL repair and the proposers do the copying.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { SafekeeperClient } from '../../api/safekeeper.ts';
@@ -14,13 +14,13 @@ import type { ClusterSafekeepers } from './cluster-safekeepers.ts';
 export interface CatchUpOptions {
   readonly safekeepers: Pick<ClusterSafekeepers, 'groupWith'>;
   readonly token: Token;
-  /** Nothing copies the WAL of a timeline whose branch is deleted. */
+  /** Filters out the timelines of deleted branches, whose WAL is never copied. */
   readonly isInUse: (timelineId: string) => boolean;
 }
 
 type Progress = Pick<TimelineProgress, 'timelineId' | 'commitLsn' | 'flushLsn'>;
 
-/** Ends with the node's session. Never rejects. */
+/** Watches a safekeeper until it has caught up or its session ends. Never rejects. */
 export async function watchCatchUp(node: ClusterNode, { safekeepers, token, isInUse }: CatchUpOptions): Promise<void> {
   const session = node.session!;
   const { number: id } = node.row;
@@ -43,7 +43,7 @@ export async function watchCatchUp(node: ClusterNode, { safekeepers, token, isIn
   );
 }
 
-/** The highest for each timeline. */
+/** Returns the highest commit LSN of each timeline. */
 export function commitLsnsOf(all: readonly Progress[]): Map<string, Lsn> {
   const ascending = all.toSorted((a, b) => a.commitLsn - b.commitLsn);
   return new Map(ascending.map(({ timelineId, commitLsn }) => [timelineId, commitLsn]));

@@ -19,7 +19,7 @@ export class ClusterSafekeepers {
   readonly #options: ClusterSafekeepersOptions;
   readonly #groups: SafekeeperGroup[] = [];
 
-  /** All members must have enrolled. */
+  /** All members of the stored groups must have enrolled. */
   constructor(options: ClusterSafekeepersOptions) {
     this.#options = options;
     while (this.#nextSettings().safekeepers !== undefined) this.#openNext();
@@ -35,7 +35,7 @@ export class ClusterSafekeepers {
     return this.#groups[number - 1]!;
   }
 
-  /** The groups that can take a new project: those that can commit, or else all. */
+  /** Returns the groups that can take a new project: those with a majority up, or all groups if none has one. */
   openGroups(): number[] {
     const working = this.#groups.filter(({ hasMajority }) => hasMajority);
     return (working.length > 0 ? working : this.#groups).map(({ number }) => number);
@@ -49,7 +49,10 @@ export class ClusterSafekeepers {
     return row.role === 'safekeeper' && this.groupWith(row.number) === undefined;
   }
 
-  /** The version is the sum of the groups' versions. If several groups are changing, the first is shown. */
+  /**
+   * Lists all groups together. The version is the sum of the groups' versions. If several groups are changing, only the
+   * first change is shown.
+   */
   async list(): Promise<SafekeeperListing> {
     const lists = await Promise.all(this.#groups.map((group) => group.list()));
     return {
@@ -89,7 +92,7 @@ export class ClusterSafekeepers {
     }
   }
 
-  /** For safekeepers that were started with the number of the next group. */
+  /** Forms a new group from the spares that were started with the next group's number. */
   #formRequestedGroups(): void {
     while (this.#formGroup((node) => this.isSpare(node) && node.session?.group === this.#groups.length + 1));
   }

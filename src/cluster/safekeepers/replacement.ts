@@ -1,20 +1,26 @@
-/** When a safekeeper is replaced, and by which spare. Pure decisions; the consensus protocol keeps every choice safe. */
+/**
+ * Pure functions that decide when a safekeeper is replaced, and by which spare. The consensus protocol makes every
+ * choice safe.
+ */
 import type { ServiceAddress } from '../../api/process-config.ts';
 import { type Configuration, nodesOf } from '../../consensus/configuration.ts';
 
 export interface KnownSafekeeper extends ServiceAddress {
   readonly id: number;
   readonly isUp: boolean;
-  /** It has been down for so long that it may be replaced. */
+  /** True if the safekeeper has been down long enough to be replaced. */
   readonly isOverdue: boolean;
 }
 
 export type Repair = { readonly kind: 'replace'; readonly members: readonly number[] } | { readonly kind: 'cancel' };
 
-/** `known` has all nodes of the configuration, and the spares. */
+/**
+ * Decides whether to start or cancel a replacement. `known` must include all nodes of the configuration, and the
+ * spares.
+ */
 export function decideRepair(configuration: Configuration, known: readonly KnownSafekeeper[]): Repair | undefined {
   const { members, newMembers } = configuration;
-  // A safekeeper whose address serves another disk is not going to return by itself.
+  // A safekeeper whose address now serves another disk will not return by itself.
   const isLost = (node: KnownSafekeeper): boolean =>
     !node.isUp && (node.isOverdue || known.some((other) => other.isUp && hasSameAddress(other, node)));
   if (newMembers !== undefined) {

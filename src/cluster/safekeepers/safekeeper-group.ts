@@ -1,5 +1,5 @@
 /**
- * Control's view of one group of three safekeepers. Once a second, control applies what replacement.ts decides.
+ * The control plane's view of one group of three safekeepers. Once a second, it applies the decision of replacement.ts.
  *
  * A node that leaves the configuration is removed from the cluster in the same transaction, and cannot join again.
  */
@@ -13,7 +13,7 @@ import { HEARTBEAT_MS, toSafekeeperSet } from '../link/protocol.ts';
 import { decideRepair, type KnownSafekeeper, withoutMember } from './replacement.ts';
 
 export interface SafekeeperGroupOptions extends MembershipOptions {
-  /** From 1. */
+  /** The group's number, starting at 1. */
   readonly number: number;
   /** Whether the safekeeper is in no group, and may join this one. */
   readonly isSpare: (node: ClusterNode) => boolean;
@@ -27,7 +27,9 @@ const START_SPARE = 'run "strata run safekeeper" with an empty data directory on
 export class SafekeeperGroup extends Membership {
   readonly number: number;
   readonly #options: SafekeeperGroupOptions;
-  /** Counted in ticks, like missed heartbeats, so that a stalled control plane replaces no node early. */
+  /**
+   * How long each node has been down. Counted in timer ticks, so that a stalled control plane replaces no node early.
+   */
   readonly #downMs = new WeakMap<ClusterNode, number>();
   readonly #closing = new AbortController();
 
@@ -108,7 +110,8 @@ export class SafekeeperGroup extends Membership {
 
   async #repair(): Promise<void> {
     const { configuration } = this.current;
-    // After a larger outage, the members return seconds apart, and the last one must not be overdue.
+    // Count downtime only while a majority is up. After a larger outage, members return seconds apart, and the last one
+    // must not be replaced.
     const { hasMajority } = this;
     for (const node of this.#options.link.nodes('safekeeper')) {
       const isCounted = hasMajority && node.state !== 'up';

@@ -1,8 +1,8 @@
 /**
- * Scrub of a cluster. Control checks the offloaded WAL, and each pageserver checks its projects, one at a time. A
- * project that moves or fails over meanwhile is checked again on its new pageserver.
+ * Scrub of a cluster. The control plane checks the offloaded WAL, and each pageserver checks its projects, one at a
+ * time. A project that moves or fails over meanwhile is checked again on its new pageserver.
  *
- * A pageserver deletes orphans only if control confirms its generation after it has read the index. Any later
+ * A pageserver deletes orphans only if the control plane confirms its generation after it has read the index. Any later
  * attachment then starts from that index or a newer one, and neither refers to the orphans.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -64,7 +64,9 @@ export async function scrubCluster(options: ClusterScrubOptions, request: ScrubR
   return joinReports({ seed, objectStore: store.description }, [...reports, wal, { unfinishedRemoved }]);
 }
 
-/** Each pageserver checks its copies. Templates have no owner, so none of their objects is an orphan. */
+/**
+ * Each pageserver checks its copies of the templates. Templates have no owner, so none of their objects is an orphan.
+ */
 async function scrubTemplates(options: ClusterScrubOptions, request: ScrubRequest): Promise<ScrubReport[]> {
   const reports: ScrubReport[] = [];
   for (const node of options.pageservers.up()) {
@@ -84,7 +86,8 @@ function scrubProject(options: ClusterScrubOptions, request: ScrubRequest, tenan
     try {
       return await scrubOn(options, request, { tenantId, generation, node, call });
     } finally {
-      // The outcome counts only if the attachment has lasted. Otherwise the router waits for the next one.
+      // The result is valid only if the attachment is still current. If it is not, this call makes the router retry on
+      // the next attachment.
       await call('objectStoreStatus', {}).catch((error: unknown) => {
         throw toStrataError(error).code === 'unavailable' ? notAttached() : error;
       });

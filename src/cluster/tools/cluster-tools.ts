@@ -1,4 +1,4 @@
-/** Control's side of scrub, export, `wal dump` and imports. */
+/** The control plane's side of scrub, export, `wal dump` and imports. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type StorageTools, toStorageReply } from '../../api/cluster/storage-tools.ts';
@@ -20,7 +20,7 @@ export interface ClusterToolsOptions extends ClusterScrubOptions {
 
 const READ_TIMEOUT_MS = 5 * 60_000;
 
-/** The caller closes `databaseImports` before the API. */
+/** The caller must close `databaseImports` before closing the API. */
 export function clusterTools(options: ClusterToolsOptions): { tools: StorageTools; databaseImports: DatabaseImports } {
   const { pageservers, attachments, groups, identity: token, dataDirectory, log } = options;
   const uploads = new Uploads(pageservers, attachments);

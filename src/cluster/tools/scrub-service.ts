@@ -11,9 +11,9 @@ import type { ObjectStore } from '../../object-store/object-store.ts';
 export interface ProjectScrub extends Omit<ScrubRequest, 'onProgress'>, Attachment {
   /** The project's timelines. */
   readonly known: ReadonlySet<string>;
-  /** The token reads only that timeline. */
+  /** Returns the safekeeper addresses of a timeline, and a token that can read only that timeline. */
   readonly walAccess: (timelineId: string) => Promise<{ addresses: SafekeeperAddress[]; token: string }>;
-  /** Only control may flush and repair, so the calls go through it. */
+  /** Relays calls through the control plane, which alone may request flushes and repairs. */
   readonly call: RelayedCall;
   readonly confirmDeletion: () => Promise<void>;
   readonly onProgress: (text: string) => Promise<void>;

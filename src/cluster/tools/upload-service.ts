@@ -6,12 +6,12 @@ import type { UploadEntry } from '../../api/v2/tools.ts';
 import { StrataError } from '../../base/errors.ts';
 
 export interface UploadService {
-  /** The directory exists until `use` ends or the link to control is lost. */
+  /** Creates a scratch directory, which exists until `use` ends or the link to the control plane is lost. */
   hold(id: string, use: (directory: string) => Promise<void>): Promise<void>;
   write(id: string, entries: readonly UploadEntry[]): Promise<void>;
 }
 
-/** By the code of a file system error that an entry can cause. */
+/** Error messages for the file system errors that an uploaded entry can cause, by error code. */
 const REASONS: Readonly<Record<string, string>> = {
   EEXIST: 'it already exists',
   EISDIR: 'it is a directory',
@@ -22,7 +22,7 @@ const REASONS: Readonly<Record<string, string>> = {
 };
 
 export function uploadService(root: string): UploadService {
-  rmSync(root, { recursive: true, force: true }); // An earlier process may have been killed.
+  rmSync(root, { recursive: true, force: true }); // Remove leftovers of a killed process.
   return {
     hold: async (id, use) => {
       const directory = below(root, id);
@@ -55,7 +55,10 @@ function refuse(path: string): (error: NodeJS.ErrnoException) => never {
   };
 }
 
-/** An upload cannot create links, so checking the name is enough. */
+/**
+ * Resolves `path` inside `directory`. An upload cannot create links, so checking the path is enough to prevent an
+ * escape.
+ */
 function below(directory: string, path: string): string {
   if (path.split('/').every((name) => !['', '.', '..'].includes(name))) return join(directory, path);
   throw new StrataError(

@@ -1,6 +1,6 @@
 /**
- * Control's side of `strata import --pgdata`. The directory is uploaded to a pageserver before its project exists. The
- * new project is then pinned to that pageserver until the import ends.
+ * The control plane's side of `strata import --pgdata`. The directory is uploaded to a pageserver before its project
+ * exists. The new project is then pinned to that pageserver until the import ends.
  */
 import { randomUUID } from 'node:crypto';
 import type { Storage } from '../../api/control.ts';
@@ -13,7 +13,7 @@ import type { UploadService } from './upload-service.ts';
 
 interface OpenUpload {
   readonly node: ClusterNode;
-  /** On the node. */
+  /** Path of the upload on the pageserver's host. */
   readonly directory: string;
   readonly expiry: NodeJS.Timeout;
   readonly remove: () => Promise<void>;
@@ -25,7 +25,10 @@ const IDLE_MS = 10 * 60_000;
 export class Uploads {
   readonly #pageservers: ClusterPageservers;
   readonly #attachments: AttachmentTable;
-  /** By `data_directory`. An import takes its upload out, so that nothing changes the files. */
+  /**
+   * Open uploads, by `data_directory`. An import removes its upload from this map, so that its files can no longer
+   * change.
+   */
   readonly #open = new Map<string, OpenUpload>();
 
   constructor(pageservers: ClusterPageservers, attachments: AttachmentTable) {
@@ -68,7 +71,7 @@ export class Uploads {
     await upload?.remove();
   }
 
-  /** Makes `storage` import uploads, and no other directory of a pageserver's host. */
+  /** Restricts `storage` to importing uploads, so that no other directory of a pageserver's host can be read. */
   redirectImports(storage: Storage): void {
     const importTimeline = storage.importTimeline.bind(storage);
     storage.inspectImport = async (name) => {
