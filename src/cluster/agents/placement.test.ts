@@ -15,33 +15,33 @@ function agent(name: string, free: number, others: Partial<Candidate> = {}): Can
 
 const choose = (wishes: PlacementWishes, ...agents: Candidate[]) => chooseAgent(agents, wishes)?.name;
 
-test('the agent with most free memory is chosen, counting the computes that are starting', () => {
+test('the agent with the most free memory is chosen, counting starting computes', () => {
   assert.equal(choose({}), undefined);
   assert.equal(choose({}, agent('a', 300), agent('b', 500)), 'b');
   assert.equal(choose({}, agent('a', 300), agent('b', 500, { startCount: 3 })), 'a');
   assert.equal(choose({}, agent('a', 300), agent('b', 500, { isDiskFull: true })), 'a');
 });
 
-test('the agent with the cache is preferred while it has room', () => {
+test("the agent with the endpoint's cache is preferred if it has enough memory", () => {
   assert.equal(choose({ preferred: 'a' }, agent('a', 100), agent('b', 500)), 'a');
   assert.equal(choose({ preferred: 'a' }, agent('a', 99), agent('b', 500)), 'b');
   assert.equal(choose({ preferred: 'a' }, agent('a', -50), agent('b', 50)), 'b');
 });
 
-test('a replica avoids the host of its primary, unless no other has room', () => {
+test("a replica avoids its primary's host unless no other host has enough memory", () => {
   const sameHost = [agent('a', 900), agent('b', 800, { host: 'a' })];
   assert.equal(choose({ avoidedHost: 'a' }, ...sameHost, agent('c', 100)), 'c');
   assert.equal(choose({ avoidedHost: 'a' }, ...sameHost, agent('c', 99)), 'a');
 });
 
-test('a shard goes to the host with the fewest shards of its branch, among those with room', () => {
+test('a shard goes to the host with enough memory and the fewest shards of its branch', () => {
   const agents = [agent('a', 900), agent('b', 500), agent('c', 99)];
   assert.equal(choose({ shardHosts: ['a'], preferred: 'a' }, ...agents), 'b');
   assert.equal(choose({ shardHosts: ['a', 'b'], preferred: 'b' }, ...agents), 'b');
   assert.equal(choose({ shardHosts: ['a', 'b', 'b'] }, ...agents), 'a');
 });
 
-test('the cluster has room only for whole computes, and a full host takes none from another', () => {
+test('cluster capacity counts whole computes, and an overcommitted host does not reduce it', () => {
   const free = (...hosts: number[]): number => freeBytes(combinedMemory(hosts.map(memory)));
   assert.deepEqual([free(), free(90, 90), free(250, 190), free(-300, 100), free(-30, 50)], [0, 0, 300, 100, -30]);
 });

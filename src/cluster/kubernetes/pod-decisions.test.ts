@@ -14,7 +14,7 @@ const choose = (pods: ComputePod[], wishes: Partial<PodWishes> = {}) =>
   choosePod(pods, { projectId: 'shop', isHidden: false, ...wishes })?.name;
 const own = (name: string, fields: Partial<ComputePod> = {}) => pod(name, { projectId: 'shop', ...fields });
 
-test('a wake waits rather than use a pod of another project, a busy one or one that is going', () => {
+test("a wake waits rather than use a busy pod, a terminating pod or another project's pod", () => {
   const pods = [
     pod('other', { projectId: 'blog' }),
     own('busy', { endpointCount: 1 }),
@@ -26,7 +26,7 @@ test('a wake waits rather than use a pod of another project, a busy one or one t
   assert.equal(choose([...pods, pod('spare')], { preferred: 'other' }), 'spare');
 });
 
-test('a wake prefers its cache, then that of its project, but not on a silent host or an old image', () => {
+test('a wake prefers a pod with its cache or its project, unless unhealthy or outdated', () => {
   const pods = [pod('spare'), own('sibling'), own('last')];
   assert.equal(choose(pods, { preferred: 'last' }), 'last');
   assert.equal(choose(pods), 'sibling');
@@ -34,13 +34,13 @@ test('a wake prefers its cache, then that of its project, but not on a silent ho
   assert.equal(choose([pod('spare'), own('last', { isOutdated: true })], { preferred: 'last' }), 'spare');
 });
 
-test("spares on the least busy host go first, and a replica avoids its primary's host", () => {
+test("spares on the least busy host are chosen first, and a replica avoids its primary's host", () => {
   const pods = [own('primary', { endpointCount: 1 }), pod('near'), pod('far', { host: 'b' })];
   assert.equal(choose(pods), 'far');
   assert.equal(choose(pods, { avoidedHost: 'b' }), 'near');
 });
 
-test('a shard takes the host with the fewest shards of its branch, even a busy one without its cache', () => {
+test('a shard prefers the host with the fewest shards of its branch, over load and cache', () => {
   const pods = [
     own('last'),
     pod('far', { host: 'b' }),
@@ -52,7 +52,7 @@ test('a shard takes the host with the fewest shards of its branch, even a busy o
   assert.equal(choose([pod('near'), pod('far', { host: 'b', isUnsound: true })], { shardHosts: ['a'] }), 'near');
 });
 
-test('the hidden computes of a diff share a pod while it has room', () => {
+test('the hidden computes of a diff share a pod while it has enough memory', () => {
   assert.equal(choose([own('idle'), own('diff', { hiddenCount: 1 })], { isHidden: true }), 'diff');
   assert.equal(choose([pod('spare'), own('diff', { hiddenCount: 1, hasRoom: false })], { isHidden: true }), 'spare');
 });
@@ -62,7 +62,7 @@ const deleted = (pods: ComputePod[], facts = {}) =>
     ({ name }) => name,
   );
 
-test('an unused pod is deleted after its time, or at once when wakes need its room', () => {
+test('an unused pod is deleted after the linger time, or at once if wakes need a spare', () => {
   const pods = [
     own('recent', { unusedMs: 119_000 }),
     own('old', { unusedMs: 120_000 }),
@@ -84,7 +84,7 @@ test('an upgrade stops one busy pod at a time, and only while a new spare is up'
   assert.deepEqual(deleted([...pods, pod('spare')], { sinceRestartMs: 5_000 }), []);
 });
 
-test('resources follow the size, but the memory limit is that of the greatest size', () => {
+test('pod resources follow the current size, but the memory limit follows the maximum size', () => {
   assert.deepEqual(resourcesFor(0.25, 2), {
     requests: { cpu: '250m', memory: '1Gi' },
     limits: { cpu: '250m', memory: '8320Mi' },

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { SpareQueue } from './spare-queue.ts';
 
-test('a project that has just got a spare lets the other waiting projects go first', async () => {
+test('a project that just received a spare pod yields to the other waiting projects', async () => {
   const queue = new SpareQueue();
   const deadline = Promise.withResolvers<void>();
   const waits = ['busy', 'busy', 'quiet'].map((projectId) => queue.wait(projectId, 'wake it', () => deadline.promise));

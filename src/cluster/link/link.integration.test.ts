@@ -21,7 +21,7 @@ const service = {
   },
 };
 
-test('control invokes a service with values that JSON lacks, callbacks and signals', async () => {
+test('service calls over the link support non-JSON values, callbacks and abort signals', async () => {
   await using cluster = await startLinkServer();
   const up = once(cluster.server, 'up');
   (await cluster.dial('agent')).offer({ services: { service } });
@@ -49,7 +49,7 @@ test('control invokes a service with values that JSON lacks, callbacks and signa
   assert.equal(await remote.echo(1), 1);
 });
 
-test("another cluster's token, an expired one and another role's are rejected, and record no node", async () => {
+test('a join token that is expired, or for another cluster or role, enrolls no node', async () => {
   await using cluster = await startLinkServer();
   await using other = await startLinkServer();
   const rejects = async (joinToken: Awaited<ReturnType<typeof cluster.joinToken>>, message: RegExp) =>
@@ -63,7 +63,7 @@ test("another cluster's token, an expired one and another role's are rejected, a
   assert.throws(() => decodeJoinToken(text.slice(0, -9), 'proxy'), /incomplete or invalid/);
 });
 
-test("a node's token does not speak for the node without its secret, and its secret renews its token", async () => {
+test("a node's token is rejected without its secret, and the secret renews the token", async () => {
   await using cluster = await startLinkServer();
   const link = await cluster.dial('agent');
   await link.welcome;
@@ -81,7 +81,7 @@ test("a node's token does not speak for the node without its secret, and its sec
   assert.equal((await (await cluster.dial('agent', { file })).welcome).name, member.name);
 });
 
-test('the data directory of another role, or of one machine, is rejected and left as it is', (context) => {
+test("another role's or a single machine's data directory is rejected and left unchanged", (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-node-'));
   context.after(() => rmSync(directory, { recursive: true }));
   assert.equal(readNodeFile(directory, 'agent'), undefined);

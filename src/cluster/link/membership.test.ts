@@ -14,7 +14,7 @@ const enroll = (each: Applicant, isConnected = false, unusedSafekeeperId = 4) =>
 for (const host of [1, 2, 3]) rows.push(enroll(applicant('safekeeper', host)));
 rows.push(enroll(applicant('agent', 1)), enroll({ ...applicant('pageserver', 4), port: 1 }));
 
-test('a disk keeps its name, and each role has its own numbers', () => {
+test("a node's name follows its disk, and each role is numbered separately", () => {
   const names = ['safekeeper-1', 'safekeeper-2', 'safekeeper-3', 'agent-1', 'pageserver-1'];
   assert.deepEqual(
     rows.map(({ id }) => id),
@@ -25,7 +25,7 @@ test('a disk keeps its name, and each role has its own numbers', () => {
   assert.equal(enroll(applicant('agent', 2, 'agent 1')).id, 'agent-1');
 });
 
-test('a safekeeper gets a new id with an empty disk, and its disk serves at one address', () => {
+test('a safekeeper with an empty disk gets a new id, and a disk is tied to one address', () => {
   assert.equal(enroll(applicant('safekeeper', 2, 'empty')).id, 'safekeeper-4');
   assert.throws(() => enroll(applicant('safekeeper', 2, 'empty'), true), /safekeeper-2 is still connected/);
   assert.equal(enroll(applicant('safekeeper', 9), false, 7).id, 'safekeeper-7');
@@ -34,7 +34,7 @@ test('a safekeeper gets a new id with an empty disk, and its disk serves at one 
   assert.throws(() => enroll(applicant('safekeeper', 3, 'safekeeper 2')), /cannot move to 10.0.0.3/);
 });
 
-test('an empty pageserver replaces the one at its address, unless that is connected', () => {
+test('an empty pageserver replaces the node at its address, unless that node is connected', () => {
   const empty = { ...applicant('pageserver', 4, 'empty'), port: 1 };
   assert.deepEqual(enroll(empty), { ...rows[4], secret_hash: 'empty' });
   assert.throws(() => enroll(empty, true), /pageserver-1 is still connected/);
@@ -49,7 +49,7 @@ test('a safekeeper of a later group waits until the first group is complete', ()
   assert.equal(enroll(later).id, 'safekeeper-4');
 });
 
-test('a pod is one node for life, and keeps its project with an empty disk or another address', () => {
+test('a pod keeps its node and project after its disk is emptied or its address changes', () => {
   const facts = { isConnected: () => false, unusedSafekeeperId: 4, nowMs: 0 };
   const first = { ...applicant('agent', 7), pod: { name: 'compute-a', uid: '1' } };
   const claimed = { ...decideEnrollment([], first, facts), project_id: 'shop' };
@@ -63,7 +63,7 @@ test('a pod is one node for life, and keeps its project with an empty disk or an
   assert.throws(() => again({ pod: { name: 'compute-a', uid: '2' }, secretHash: 'other' }), { code: 'unavailable' });
 });
 
-test('an incompatible release, a wrong clock and an unreachable address are named', () => {
+test('an incompatible release, clock skew and an unreachable address get specific errors', () => {
   const control = { host: '10.0.0.1', clusterVersion: LINK_VERSIONS.newest, nowMs: 1e9 };
   const request = { ...applicant('agent', 2), linkVersions: LINK_VERSIONS, nowMs: 1e9 + 59_000 };
   checkCompatible(request, control);
@@ -78,6 +78,6 @@ test('an incompatible release, a wrong clock and an unreachable address are name
   rejects({ host: '127.0.0.1' }, /other hosts cannot reach/);
 });
 
-test('a control plane that hears no node counts no missed heartbeat', () => {
+test('no missed heartbeats are counted while the control plane hears from no node', () => {
   assert.deepEqual([countMisses(4, true, true), countMisses(4, false, true), countMisses(4, false, false)], [0, 5, 4]);
 });

@@ -34,7 +34,7 @@ test('a spare must be up, and must not put two members on one host', () => {
   assert.deepEqual(decideRepair(STABLE, [up(1, 3, 2), up(2, 3, 3), overdue(3), up(4, 3, 4)]), replaced(1, 2, 4));
 });
 
-test('a change is cancelled only when its newcomer is lost', () => {
+test('a membership change is cancelled only if its new member is lost', () => {
   assert.equal(decideRepair(JOINT, [up(1), up(2), overdue(3), down(4), up(5)]), undefined);
   assert.deepEqual(decideRepair(JOINT, [up(1), up(2), overdue(3), overdue(4)]), { kind: 'cancel' });
   assert.deepEqual(decideRepair(JOINT, [up(1), up(2), up(3), down(4), up(5, 4)]), { kind: 'cancel' });
