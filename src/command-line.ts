@@ -1,4 +1,4 @@
-/** The command line with the tools that need the code of other roles. Each tool is loaded when its command runs. */
+/** Connects the CLI to the tools that need the code of other roles. Each tool is loaded only when its command runs. */
 import { StrataError } from './base/errors.ts';
 import { packageVersion } from './base/process/package-version.ts';
 import type { ExportTool } from './cli/data/export.ts';
@@ -11,7 +11,7 @@ import { WalError } from './postgres/wal/error.ts';
 
 const remoteStorage = () => import('./cli/client/remote-storage.ts');
 
-/** Resolves to the exit code. Without a `context` the command uses the terminal. */
+/** Runs a command and resolves to its exit code. `context` defaults to the terminal. */
 export function runCommandLine(args: readonly string[], context?: CliContext): Promise<number> {
   const version = packageVersion();
   return runCli(args, {
@@ -81,7 +81,7 @@ async function dump(...[place, filter, onRecords]: Parameters<WalTools['dump']>)
   });
 }
 
-/** `strata export`. Ctrl-C ends it, and nothing is left. */
+/** `strata export`. Ctrl-C aborts the export and removes its partial output. */
 async function exportDirectory(...[request]: Parameters<ExportTool>): ReturnType<ExportTool> {
   const { platform, ...rest } = request;
   const interrupted = new AbortController();
@@ -97,7 +97,7 @@ async function exportDirectory(...[request]: Parameters<ExportTool>): ReturnType
   return await exportBranch({ ...source, ...rest, signal: interrupted.signal });
 }
 
-/** WAL that is not what it should be is the world's fault, to be told without a stack. */
+/** Converts a `WalError` to a coded error, so that invalid WAL is reported without a stack trace. */
 async function withCodedErrors<T>(work: () => Promise<T>): Promise<T> {
   try {
     return await work();
