@@ -1,4 +1,4 @@
-/** Figures and times as people read them, in the viewer's zone. */
+/** Formats numbers and times for display, in the viewer's time zone. */
 const MINUTE = 60_000;
 const HOUR = 60 * MINUTE;
 const DAY = 24 * HOUR;
@@ -28,7 +28,7 @@ export function formatDuration(ms: number): string {
   return ms < MINUTE ? `${(ms / 1000).toFixed(1)} s` : `${Math.round(ms / MINUTE)} min`;
 }
 
-/** For a shell: in quotes where it needs them. */
+/** Quotes a word for a POSIX shell if necessary. */
 export function quoteForShell(word: string): string {
   return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", String.raw`'\''`)}'`;
 }

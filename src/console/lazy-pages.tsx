@@ -1,4 +1,4 @@
-/** Pages that are loaded when somebody opens them. */
+/** Pages that are loaded on first use. */
 import { lazy } from 'preact/compat';
 import './merge/merge.css';
 import './monitoring/monitoring.css';

@@ -1,4 +1,7 @@
-/** What a branch's Postgres is doing: who is connected, what runs and can be cancelled, and how it did since it started. It is asked when somebody wants to know, as each look keeps it awake. */
+/**
+ * The Activity page: a branch's sessions, its running queries (which can be cancelled) and its statistics since
+ * startup. It refreshes only on request, because each query keeps the compute awake.
+ */
 import { useQuery } from '@tanstack/preact-query';
 import { useState } from 'preact/hooks';
 import type { Project } from '../../api/v2/projects.ts';

@@ -1,4 +1,4 @@
-/** All branches of a project over a time axis: a click on a branch's line is a moment in its life. */
+/** Draws a project's branches along a time axis. Clicking a branch's line selects a point in its history. */
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
@@ -27,13 +27,13 @@ const SPANS = [
   [LIFE, 'Selected branch’s lifetime'],
 ] as const;
 const TICKS = 4;
-/** Of more, only those of the first level are shown at first. */
+/** With more branches than this, the tree starts collapsed to its first level. */
 const SHOWN_AT_FIRST = 50;
 
 interface BranchTreeProps {
   readonly branches: readonly Branch[];
   readonly endpoints: readonly Endpoint[];
-  /** Newest first. */
+  /** Past merges, newest first. */
   readonly merges: readonly PastMerge[];
   readonly selectedId: string | undefined;
   readonly momentMs: number | undefined;
@@ -53,7 +53,8 @@ export function BranchTree({ branches, endpoints, merges, selectedId, momentMs, 
   );
   const { ref, first, end, heightPx } = useVisibleRows(rows.length, ROW_PX);
 
-  // One that was chosen elsewhere or found, or has just been made, is brought into sight.
+  // Expand the tree and scroll to the selected branch, which may have been selected elsewhere, searched for or just
+  // created.
   const sought = useRef<string>();
   useEffect(() => {
     sought.current = selectedId;
@@ -156,7 +157,7 @@ interface TreeLineProps {
   readonly isSelected: boolean;
   readonly onSelect: BranchTreeProps['onSelect'];
   readonly onToggle: (id: string) => void;
-  /** At a moment of its life, or away. */
+  /** Called with the time under the pointer, or with undefined when the pointer leaves the line. */
   readonly onPoint: (timeMs: number | undefined) => void;
 }
 
@@ -199,7 +200,7 @@ function TreeLine({ row, topPx, axis, momentMs, isSelected, onSelect, onToggle, 
           title={isAwake ? 'Active' : 'Suspended: starts on the next connection'}
         />
       </div>
-      {/* The date and time in the panel say the same by keyboard. */}
+      {/* Keyboard users can select a time with the panel's date field. */}
       <div
         class="track"
         onClick={(event) => onSelect(branch, momentAt(event))}
@@ -241,7 +242,7 @@ function Arrow({ arrow: { merge, timeMs, sourceRow, targetRow }, axis, branches 
         height: `${Math.abs(tipPx - tailPx)}px`,
       }}
     >
-      {/* The Merges page has the same list for the keyboard. */}
+      {/* Keyboard users can reach the same merges on the Merges page. */}
       <Link
         href={`/${branches.get(merge.branch_id)!.project_id}/merges/${merge.branch_id}`}
         title={label}

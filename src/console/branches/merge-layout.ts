@@ -1,15 +1,15 @@
-/** Where past merges are drawn among the rows of the branch tree, and what they are called. */
+/** Positions and labels the arrows of past merges in the branch tree. */
 import type { Branch } from '../../api/v2/branches.ts';
 import type { PastMerge } from '../../api/v2/merges.ts';
 import type { TreeRow } from './tree-layout.ts';
 
-/** More arrows than this cannot be told apart. */
+/** Maximum number of merge arrows to draw. More would be unreadable. */
 const DRAWN_MAX = 200;
 
 export interface MergeArrow {
   readonly merge: PastMerge;
   readonly timeMs: number;
-  /** Undefined if the source is deleted or hidden. */
+  /** Row of the source branch, or undefined if it is deleted or hidden. */
   readonly sourceRow: number | undefined;
   readonly targetRow: number;
 }
@@ -21,7 +21,9 @@ export interface TimelineWindow {
   readonly fromMs: number;
 }
 
-/** The newest merges that touch or cross the window. `merges` has the newest first. */
+/**
+ * Returns arrows for the newest merges that touch or cross the visible window. `merges` must be sorted newest first.
+ */
 export function layOutMerges(
   merges: readonly PastMerge[],
   rows: readonly TreeRow[],

@@ -1,4 +1,4 @@
-/** Which branches are shown, in which order and how deep, and their lives on the time axis. */
+/** Lays out the branch tree: which branches are shown, their order and depth, and their extent on the time axis. */
 import type { Branch } from '../../api/v2/branches.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { PastMerge } from '../../api/v2/merges.ts';
@@ -9,18 +9,18 @@ export interface TreeRow {
   readonly childCount: number;
   readonly isFolded: boolean;
   readonly isAwake: boolean;
-  /** On the parent's line. */
+  /** Start of the branch's line: the time of its branch point. */
   readonly beginMs: number;
-  /** Now, for a branch that is awake. */
+  /** End of the branch's line: now if the branch is active, and otherwise its last activity. */
   readonly endMs: number;
-  /** How many rows above the parent is; 0 without one. */
+  /** Number of rows between the branch and its parent above it, or 0 without a parent. */
   readonly rowsToParent: number;
 }
 
 export interface TreeView {
-  /** Ids of branches whose children are hidden. */
+  /** IDs of the collapsed branches, whose children are hidden. */
   readonly folded: ReadonlySet<string>;
-  /** Part of a name or id: those that have it are shown, with all that they come from. */
+  /** Substring of a branch name or ID. Only matching branches and their ancestors are shown. */
   readonly search: string;
   readonly nowMs: number;
 }
@@ -32,12 +32,12 @@ export function layOutTree(
   merges: readonly PastMerge[] = [],
 ): TreeRow[] {
   const byId = new Map(branches.map((branch) => [branch.id, branch]));
-  // Of several the one that is awake, or was last.
+  // For a branch with several endpoints, use an active one, or else the most recently active one.
   const byUse = endpoints.toSorted((a, b) => compare(a.last_active ?? '', b.last_active ?? ''));
   const endpointOf = new Map(
     [...byUse, ...endpoints.filter(isActive)].map((endpoint) => [endpoint.branch_id, endpoint]),
   );
-  // A line reaches the branch's last merge, although a merge does not wake its source.
+  // Extend each line to the branch's last merge, although a merge does not wake its source.
   const mergedMs = new Map(
     merges
       .toReversed()
@@ -49,14 +49,14 @@ export function layOutTree(
   const children = new Map<string | undefined, Branch[]>();
   for (const branch of branches) {
     if (shown?.has(branch.id) === false) continue;
-    // The parent may be deleted, and only there for others.
+    // A branch whose parent was deleted is shown at the root.
     const parentId = byId.has(branch.parent_id ?? '') ? branch.parent_id : undefined;
     const siblings = children.get(parentId);
     if (siblings === undefined) children.set(parentId, [branch]);
     else siblings.push(branch);
   }
   const rows: TreeRow[] = [];
-  // Branches may be thousands deep.
+  // Use an explicit stack, because the tree may be thousands of levels deep.
   const waiting = ordered(children.get(undefined)).map((branch) => ({ branch, depth: 0, parentRow: -1 }));
   for (let next = waiting.pop(); next !== undefined; next = waiting.pop()) {
     const { branch, depth, parentRow } = next;
@@ -83,7 +83,10 @@ export function layOutTree(
   return rows;
 }
 
-/** Ids of all that have children, but for the default branch and those above it: what begins there is what one looks for first. */
+/**
+ * Returns the IDs to collapse initially: every branch with children, except the default branch and its ancestors. The
+ * default branch's children therefore stay visible.
+ */
 export function foldable(branches: readonly Branch[]): Set<string> {
   const ids = new Set(branches.flatMap(({ parent_id: parentId }) => parentId ?? []));
   const first = branches.find((branch) => branch.default)?.id;
@@ -91,7 +94,7 @@ export function foldable(branches: readonly Branch[]): Set<string> {
   return ids;
 }
 
-/** From the parent up. */
+/** Returns the IDs of a branch's ancestors, starting with its parent. */
 export function ancestorsOf(branches: readonly Branch[], id: string | undefined): string[] {
   const byId = new Map(branches.map((branch) => [branch.id, branch]));
   const above: string[] = [];
@@ -99,7 +102,7 @@ export function ancestorsOf(branches: readonly Branch[], id: string | undefined)
   return above;
 }
 
-/** All that begin in a branch, then those that begin in them, and so on. */
+/** Returns a branch's descendants by level: children, then grandchildren, and so on. */
 export function descendantsOf(branches: readonly Branch[], id: string): Branch[][] {
   const children = Map.groupBy(branches, ({ parent_id: parentId }) => parentId);
   const levels: Branch[][] = [];
@@ -110,7 +113,9 @@ export function descendantsOf(branches: readonly Branch[], id: string): Branch[]
   return levels;
 }
 
-/** As a stack takes them: the default branch comes out first, then the oldest. */
+/**
+ * Sorts siblings for a stack, so that the default branch is popped first, followed by the others from oldest to newest.
+ */
 function ordered(branches: readonly Branch[] = []): Branch[] {
   return branches.toSorted(
     (a, b) => Number(a.default) - Number(b.default) || compare(b.created_at, a.created_at) || compare(b.id, a.id),

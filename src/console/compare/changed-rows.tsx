@@ -1,4 +1,4 @@
-/** Which rows differ, when somebody wants to know, and a way to have those back that are missing. */
+/** Compares rows on request, and offers to restore missing or changed rows. */
 import { useQuery } from '@tanstack/preact-query';
 import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';

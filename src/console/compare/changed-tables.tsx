@@ -1,4 +1,4 @@
-/** The tables of one branch that changed, the most changed first. */
+/** Lists the changed tables of one branch, most changed first. */
 import { notesOf, sizeNote, type TableChange } from '../../api/changed-tables.ts';
 import { formatBytes } from '../../base/format.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';

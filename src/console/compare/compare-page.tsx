@@ -1,4 +1,7 @@
-/** How a branch differs from another, or from itself as it was: its schema, and the tables that changed. */
+/**
+ * The Compare page: the schema differences and changed tables between a branch and another branch, or its own past
+ * state.
+ */
 import { useQuery } from '@tanstack/preact-query';
 import { useState } from 'preact/hooks';
 import { Link, useLocation } from 'wouter-preact';
@@ -21,7 +24,7 @@ const HOUR_MS = 3_600_000;
 interface ComparePageProps {
   readonly project: Project;
   readonly branchId: string | undefined;
-  /** Id of a branch, or a moment in milliseconds; without it, the parent. */
+  /** The base to compare with: a branch ID, or a time in milliseconds. Defaults to the parent branch. */
   readonly baseText: string | undefined;
 }
 
@@ -75,7 +78,7 @@ function baseOf(branches: readonly Branch[], branch: Branch, text: string | unde
   return other === undefined ? undefined : { kind: 'branch', branch: other };
 }
 
-/** An hour ago, if there was a branch then. */
+/** Returns the time one hour ago, or just after the branch point if the branch is younger. */
 function defaultMomentMs(project: Project, branch: Branch): number {
   const beganMs = Date.parse(branch.parent_timestamp ?? project.created_at);
   return Math.max(Date.now() - HOUR_MS, Math.min(beganMs + 1000, Date.now()));
@@ -92,7 +95,7 @@ interface ComparisonProps {
 
 function Comparison({ project, branch, branches, base, database, connectionString }: ComparisonProps) {
   const [isRestoring, setIsRestoring] = useState(false);
-  // Both are of the moment at which they were asked for, so they are not kept.
+  // Do not cache either result, because each is only valid for the time of its request.
   const schema = useQuery({
     queryKey: ['compare schemas', branch.id, keyOf(base), database],
     queryFn: ({ signal }) => compareSchemas(project.id, branch, base, database, signal),

@@ -1,14 +1,20 @@
-/** SQL that makes rows of one branch into another's (control/diff/row-patch.ts), of which only a part is wanted. */
+/**
+ * Selects statements from a row patch, the SQL that makes one branch's rows match another's
+ * (control/diff/row-patch.ts).
+ */
 import { statementsOf } from '../sql/statements.ts';
 
-/** What is to be brought back, by the statements that do it. */
+/** Which kinds of statements to apply. */
 export interface Wanted {
   readonly INSERT: boolean;
   readonly UPDATE: boolean;
   readonly DELETE: boolean;
 }
 
-/** Of a patch: settings, and changes of the wanted kinds. Sequences go on as they are, so that no number comes twice. */
+/**
+ * Returns the patch's SET statements and the selected kinds of row changes. Sequence changes are omitted, so that no
+ * value is generated twice.
+ */
 export function chooseStatements(patch: string, wanted: Wanted): string[] {
   return statementsOf(patch).filter((statement) => {
     const [verb = ''] = /^[A-Z]+/.exec(statement.replace(/^(?:--[^\n]*\n|\s)+/, '')) ?? [];

@@ -1,10 +1,10 @@
-/** A unified diff, of which only the lines in sight are in the page. */
+/** Displays a unified diff, rendering only the visible lines. */
 import { useMemo } from 'preact/hooks';
 import { CopyButton } from '../parts/command.tsx';
 import { useVisibleRows } from '../parts/visible-rows.ts';
 
 const LINE_PX = 18;
-/** The names of the two files. */
+/** The diff's header lines, which name the two files and are not shown. */
 const HEAD_LINES = 2;
 const KINDS: Readonly<Record<string, string>> = { '+': 'added', '-': 'removed', '@': 'quiet' };
 

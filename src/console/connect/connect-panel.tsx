@@ -1,4 +1,4 @@
-/** How to connect to a branch: the string in the form that is asked for. The password is shown only when somebody wants to see it. */
+/** Shows a branch's connection string in the selected format. The password is hidden until the user reveals it. */
 import { useState } from 'preact/hooks';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { Project } from '../../api/v2/projects.ts';

@@ -1,4 +1,4 @@
-/** A connection string in the forms in which people paste it. */
+/** Formats a connection string for various drivers and frameworks. */
 export const CONNECTION_FORMS = {
   'Connection string': (uri: string) => uri,
   psql: (uri: string) => `psql '${uri}'`,
@@ -57,7 +57,7 @@ function partsOf(uri: string) {
   };
 }
 
-/** The same string without what nobody looking on should read. */
+/** Masks the password of `uri` in `text`. */
 export function hidePassword(uri: string, text: string): string {
   const { password } = new URL(uri);
   if (password === '') return text;

@@ -1,8 +1,11 @@
-/** How large the databases of a branch are, and who is in them. Asked from Postgres' own database, as one that somebody is connected to cannot be deleted. */
+/**
+ * Reads the size and session count of each database of a branch. The query runs in the `postgres` database, because an
+ * open connection would prevent dropping any other.
+ */
 import { runSql } from '../sql/run-sql.ts';
 
 export interface DatabaseUse {
-  /** Undefined of one that is closed to us. */
+  /** Size of the database, or undefined if the role lacks the CONNECT privilege. */
   readonly sizeBytes: number | undefined;
   readonly sessions: number;
 }
@@ -12,7 +15,7 @@ const USE = `
     (SELECT count(*) FROM pg_stat_activity WHERE datid = pg_database.oid AND backend_type = 'client backend')
     FROM pg_database WHERE NOT datistemplate`;
 
-/** By name. */
+/** Returns each database's usage, keyed by database name. */
 export async function readUse(
   connectionString: string,
   signal: AbortSignal,

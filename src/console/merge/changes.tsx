@@ -1,4 +1,4 @@
-/** The parts of a merge's result. A preview and a completed merge show the same ones. */
+/** Components that display a merge's result. A preview and a completed merge use the same ones. */
 import type { MergeAnswer, WarningAnswer } from '../../api/v2/merges.ts';
 import { countRows, type RowCounts } from '../../api/v2/client-helpers.ts';
 import { CopyButton } from '../parts/command.tsx';
@@ -16,7 +16,7 @@ const WARNING_TAGS: Readonly<Record<string, string>> = {
   lock: 'Blocking',
 };
 
-/** A kind that a later release adds counts as destructive. */
+/** Classifies a merge warning. An unknown kind, from a later release, counts as destructive. */
 export function isDestructive({ kind }: WarningAnswer): boolean {
   return kind !== 'lock' && kind !== 'rewrite';
 }

@@ -6,7 +6,7 @@ import { cellOf, differingColumns, parseRow } from './differences.ts';
 import type { Review } from './merge-request.ts';
 import { Value } from './value.tsx';
 
-/** The other kinds always have a message. */
+/** Default explanations by conflict kind. Conflicts of the other kinds always carry their own message. */
 const EXPLANATIONS: Partial<Record<MergeConflictKind, string>> = {
   update_update: 'Both sides changed this value.',
   insert_exists: 'Both sides inserted a row with this key.',
@@ -19,7 +19,10 @@ export function isAboutSchema({ kind }: Pick<ConflictAnswer, 'kind'>): boolean {
   return ABOUT_SCHEMA.has(kind);
 }
 
-/** An undo merges the state before the merge into the current state. Their base is the state after the merge. */
+/**
+ * Labels the three versions of a conflict. An undo merges the pre-merge state into the current state, with the
+ * post-merge state as the base.
+ */
 export function versionNames({ source, target, isUndo }: Review): Record<'base' | MergeSide, string> {
   return isUndo
     ? { base: 'After the merge', ours: `${target.name} now (ours)`, theirs: 'Before the merge (theirs)' }
@@ -31,9 +34,9 @@ interface ConflictProps {
   readonly conflict: ConflictAnswer;
   readonly tableName: string;
   readonly resolution: Settlement | undefined;
-  /** The resolution comes from the side chosen for all remaining conflicts. */
+  /** True if the resolution comes from the side chosen for all remaining conflicts. */
   readonly isPreferred: boolean;
-  /** No preview has accepted the resolution yet. */
+  /** True if no preview has applied the resolution yet. */
   readonly isPending: boolean;
   readonly onResolve: (resolution: Settlement | null) => void;
 }
@@ -108,7 +111,7 @@ export function Conflict(props: ConflictProps) {
   );
 }
 
-/** Of a whole row, only the columns that differ are shown, if any do. */
+/** Shows one version of a conflict. For a whole row, shows only the differing columns, if there are any. */
 function Version({ conflict, side }: { readonly conflict: ConflictAnswer; readonly side: 'base' | MergeSide }) {
   const text = conflict[side];
   if (text === undefined) return <i class="quiet">{isAboutSchema(conflict) ? 'not present' : 'no row'}</i>;

@@ -87,8 +87,9 @@ export function Conflicts({ review, preview, answer }: ConflictsProps) {
 }
 
 /**
- * All conflicts of this review in the order in which they appeared, so that none moves when it is resolved. A conflict
- * that was never seen open offers both sides. If a side cannot be taken, the next preview reports it as open.
+ * Returns all conflicts of this review in order of first appearance, so that none moves when it is resolved. A conflict
+ * that was never seen unresolved offers both sides. If the chosen side is not allowed, the next preview reports the
+ * conflict again.
  */
 function useSeenConflicts({ conflicts, resolved_conflicts: resolved = [] }: MergeAnswer): ConflictAnswer[] {
   const { current: seen } = useRef(new Map<string, ConflictAnswer>());
@@ -130,7 +131,7 @@ function ColumnRules({ conflicts, preview }: ColumnRulesProps) {
   );
 }
 
-/** The column whose rule would resolve the conflict, and the rules that it can have. */
+/** Returns the column whose merge rule would resolve the conflict, and the rules available for that column. */
 function rulesFor(conflict: ConflictAnswer): [column: string, rules: readonly MergeRule[]][] {
   const { kind, schema_name: schema, table_name: table, column } = conflict;
   const key = Object.keys(conflict.key ?? {});

@@ -1,7 +1,7 @@
 /** Finds what differs between the versions of a conflicting row or value. */
 import type { NamedCells } from '../../api/v2/diffs.ts';
 
-/** The API sends a whole row as JSON. Returns undefined for any other text. */
+/** Parses a whole row, which the API sends as JSON. Returns undefined for any other text. */
 export function parseRow(text: string | null | undefined): NamedCells | undefined {
   if (!text?.startsWith('{')) return undefined;
   try {
@@ -14,7 +14,7 @@ export function parseRow(text: string | null | undefined): NamedCells | undefine
   }
 }
 
-/** A column can have the name of an inherited property, such as `constructor`. */
+/** Reads only own properties, because a column can be named like an inherited one, such as `constructor`. */
 export function cellOf(row: NamedCells | undefined, column: string): string | null | undefined {
   return row !== undefined && Object.hasOwn(row, column) ? row[column] : undefined;
 }

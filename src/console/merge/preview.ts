@@ -9,31 +9,33 @@ import type { Settlement } from '../../api/row-comparison.ts';
 import type { MergeAnswer } from '../../api/v2/merges.ts';
 import { type Choices, findSourceChange, requestMerge, type Review, type SourceChange } from './merge-request.ts';
 
-/** Null clears a resolution. */
+/** A conflict's resolution. Null clears it. */
 type Resolution = Settlement | null;
 
 interface Decisions {
   readonly choices: Choices;
-  /** In the order in which they were made. */
+  /** Conflict resolutions, in the order in which the reviewer made them. */
   readonly resolutions: readonly (readonly [conflictId: string, Resolution])[];
   readonly failure?: unknown;
 }
 
 interface Loaded {
-  /** Of the last request. */
+  /** The decisions sent with the latest request. */
   readonly decisions?: Decisions;
   readonly error?: unknown;
   readonly isSourceChanged?: boolean;
-  /** Of the last request that succeeded. */
+  /** The decisions and response of the latest successful request. */
   readonly last?: { readonly decisions: Decisions; readonly answer: MergeAnswer } | undefined;
 }
 
 export interface Preview {
   readonly choices: Choices;
-  /** While a preview loads, and after one failed, this is the previous result. */
+  /** The preview's result. While a new preview loads, or after it fails, this is the previous result. */
   readonly answer: MergeAnswer | undefined;
   readonly error: unknown;
-  /** Of an attempt to merge. It is kept until the next decision, unless a change of the source explains it. */
+  /**
+   * The error of a failed merge attempt. It remains until the next decision, unless a change of the source explains it.
+   */
   readonly failure: unknown;
   readonly isLoading: boolean;
   /** The resolutions that `answer` does not reflect yet, keyed by conflict ID. */

@@ -1,12 +1,12 @@
 /** A value from a database. NULL and the empty string look different from any text. */
 import { splitAtDifference } from './differences.ts';
 
-/** Longer values scroll. */
+/** A value with more characters than this is shown in a scrolling box. */
 const SHORT_CHARACTERS = 200;
 
 interface ValueProps {
   readonly value: string | null;
-  /** Highlights what differs from this value. */
+  /** If given, the parts that differ from this other value are highlighted. */
   readonly other?: string | null | undefined;
 }
 
@@ -22,7 +22,7 @@ export function Value({ value, other }: ValueProps) {
   );
 }
 
-/** Scrolls only the value, not the page. */
+/** Scrolls the value's box to the highlighted difference, without scrolling the page. */
 function scrollToDifference(mark: HTMLElement | null): void {
   const long = mark?.closest('.long');
   if (long) long.scrollTop = mark!.offsetTop - long.clientHeight / 2;

@@ -1,4 +1,7 @@
-/** Lines over time. A moment is chosen by pointing at it, or with the arrow keys, and all charts of a page tell of the same; screen readers read it as a slider's value. */
+/**
+ * A time series chart. The pointer or the arrow keys select a time, which all charts on the page share. Screen readers
+ * announce the values as those of a slider.
+ */
 import { useMemo } from 'preact/hooks';
 import { formatMoment } from '../format.ts';
 import { HEIGHT, type Line, pathOf, type TimeSpan, type Unit, UNITS, valueAt, WIDTH } from './plot.ts';
@@ -8,7 +11,7 @@ const clock = new Intl.DateTimeFormat(undefined, { timeStyle: 'short' });
 const day = new Intl.DateTimeFormat(undefined, { weekday: 'short', day: 'numeric', month: 'short' });
 
 export interface ChosenMoment {
-  /** Undefined: the newest. */
+  /** The selected time, or undefined for the latest sample. */
   readonly momentMs: number | undefined;
   readonly choose: (momentMs: number | undefined) => void;
 }

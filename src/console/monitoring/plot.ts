@@ -1,28 +1,28 @@
-/** Where a chart's lines go, and what its numbers look like. */
+/** Chart geometry and number formatting. */
 import { formatBytes } from '../../base/format.ts';
 
 export type Point = readonly [atMs: number, value: number | null];
 
 export interface Line {
   readonly name: string;
-  /** By time. */
+  /** Data points, sorted by time. */
   readonly points: readonly Point[];
 }
 
 export interface TimeSpan {
   readonly fromMs: number;
   readonly toMs: number;
-  /** Between two points; where much more is missing the line has a gap. */
+  /** Expected interval between two points. A much longer interval is drawn as a gap. */
   readonly stepMs: number;
 }
 
-/** Of the drawing, whatever its size on the page. */
+/** Size of the SVG viewBox, independent of the chart's size on the page. */
 export const WIDTH = 1000;
 export const HEIGHT = 100;
 
 const number = new Intl.NumberFormat(undefined, { maximumFractionDigits: 2 });
 
-/** `top`: what the highest value is rounded up to. */
+/** Value formatting per unit. `top` rounds the highest value up to the top of the scale. */
 export const UNITS = {
   count: { format: (value: number) => number.format(value), top: decimalTop },
   perSecond: { format: (value: number) => `${number.format(value)}/s`, top: decimalTop },
@@ -32,7 +32,7 @@ export const UNITS = {
 } as const;
 export type Unit = keyof typeof UNITS;
 
-/** For an SVG path; a point without neighbours is a dot. */
+/** Builds the SVG path of a line. An isolated point is drawn as a dot. */
 export function pathOf(points: readonly Point[], { fromMs, toMs, stepMs }: TimeSpan, top: number): string {
   let path = '';
   let lastMs = -Infinity;
@@ -47,7 +47,7 @@ export function pathOf(points: readonly Point[], { fromMs, toMs, stepMs }: TimeS
   return path;
 }
 
-/** At a moment, or nothing when there is nothing near it. */
+/** Returns the latest value at or before `momentMs`, or undefined if that time falls in a gap. */
 export function valueAt(points: readonly Point[], momentMs: number, stepMs: number): number | undefined {
   const last = points.findLast(([atMs, value]) => atMs <= momentMs && value !== null);
   return last === undefined || isGap(last[0], momentMs, stepMs) ? undefined : last[1]!;
@@ -57,7 +57,7 @@ function isGap(fromMs: number, toMs: number, stepMs: number): boolean {
   return toMs - fromMs > 2.5 * stepMs;
 }
 
-/** 1, 2 or 5 with zeroes, and never less than what format() shows. */
+/** Rounds up to 1, 2 or 5 times a power of ten, and to at least 0.01, the precision of the labels. */
 function decimalTop(value: number): number {
   if (value <= 0) return 1;
   const unit = 10 ** Math.max(-2, Math.floor(Math.log10(value)));

@@ -1,4 +1,4 @@
-/** A question with fields, in front of the page: it shows the command that does the same, and stays until what was asked for is done. */
+/** A modal form dialog. It shows the equivalent CLI command, and stays open until the action has completed. */
 import type { ComponentChildren } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { Command } from './command.tsx';
@@ -6,7 +6,7 @@ import { Failure } from './notice.tsx';
 
 export interface DialogProps {
   readonly title: string;
-  /** On the button. */
+  /** Label of the confirm button. */
   readonly verb: string;
   readonly isDangerous?: boolean;
   readonly command?: readonly string[];

@@ -1,4 +1,4 @@
-/** One line of a form. */
+/** Labelled form fields. */
 import type { ComponentChildren } from 'preact';
 import { useId } from 'preact/hooks';
 import { zoneName } from '../format.ts';
@@ -10,7 +10,7 @@ interface TextFieldProps {
   readonly hint?: ComponentChildren;
   readonly placeholder?: string;
   readonly isRequired?: boolean;
-  /** What may be meant: as many as help are offered. */
+  /** Autocomplete values. At most `SUGGESTED` matches are offered. */
   readonly suggestions?: readonly string[];
 }
 
@@ -70,7 +70,7 @@ export function MomentField({ label, momentMs, onChange, hint }: MomentFieldProp
   );
 }
 
-/** As a field for date and time has it: in the viewer's zone, without naming it. */
+/** Formats a time for a `datetime-local` input: in the viewer's time zone, without an offset. */
 function localText(timeMs: number): string {
   const offsetMs = new Date(timeMs).getTimezoneOffset() * 60_000;
   return new Date(timeMs - offsetMs).toISOString().slice(0, 19);

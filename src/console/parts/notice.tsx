@@ -1,4 +1,4 @@
-/** What is said when there is nothing to show yet, nothing at all, or an error. */
+/** Components for error, empty and loading states. */
 import type { ComponentChildren } from 'preact';
 
 export function Failure({ error }: { readonly error: unknown }) {

@@ -1,15 +1,15 @@
-/** Of a long list only the rows that are in sight are in the page. */
+/** List virtualization: renders only the visible rows of a long list. */
 import type { RefObject } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
-/** Above and below, so that scrolling does not show gaps. */
+/** Extra rows rendered above and below the viewport, so that scrolling shows no gaps. */
 const SPARE_ROWS = 10;
 
 export interface VisibleRows {
-  /** For the element that scrolls. */
+  /** Ref to attach to the scrolling element. */
   readonly ref: RefObject<HTMLDivElement>;
   readonly first: number;
-  /** Not in sight any more. */
+  /** Index after the last rendered row. */
   readonly end: number;
   readonly heightPx: number;
 }
