@@ -29,17 +29,17 @@ function shown(view: Partial<typeof VIEW>): string[] {
   );
 }
 
-test('children are below their parent, the default branch is first, and one whose parent is deleted is at the top', () => {
+test('the tree nests children, lists the default branch first, and puts orphans at the root', () => {
   assert.deepEqual(shown({}), ['m', '-x1', '-bb2', '--ccc1', 'lost']);
 });
 
-test('what is folded hides all below it; a search shows what it finds and where that comes from, folded or not', () => {
+test('collapsing hides descendants, but a search shows its matches and their ancestors', () => {
   assert.deepEqual(shown({ folded: new Set(['bb']) }), ['m', '-x1', '-bb2', 'lost']);
   assert.deepEqual(shown({ folded: new Set(['m']), search: 'CCC' }), ['m', '-bb1', '--ccc1']);
   assert.deepEqual(shown({ search: 'nothing' }), []);
 });
 
-test('a life goes from where the branch begins in its parent to now, or to when it was last used', () => {
+test("a branch's line runs from its branch point to now, or to its last activity", () => {
   const size = { autoscaling_limit_min_cu: 1, autoscaling_limit_max_cu: 1 };
   const shape = {
     id: 'ep',
@@ -60,12 +60,12 @@ test('a life goes from where the branch begins in its parent to now, or to when 
   assert.deepEqual(lifeOf('idle', '2026-12-01T00:00:00Z'), ['2026-12-01', '2026-12-17']);
 });
 
-test('ten thousand branches, each in the one before, are laid out', () => {
+test('a chain of ten thousand nested branches is laid out', () => {
   const deep = Array.from({ length: 10_000 }, (_, n) => branch(`b${n}`, n === 0 ? undefined : `b${n - 1}`));
   assert.equal(layOutTree(deep, [], VIEW).at(-1)!.depth, 9_999);
 });
 
-test('what has children can be folded, and what a branch comes from is found', () => {
+test('collapsible branches, ancestors and descendants are computed from parent links', () => {
   assert.deepEqual(foldable(branches), new Set(['bb', 'gone']));
   assert.deepEqual(ancestorsOf(branches, 'ccc'), ['bb', 'm']);
   assert.deepEqual(ancestorsOf(branches, 'lost'), ['gone']);
@@ -77,7 +77,7 @@ test('what has children can be folded, and what a branch comes from is found', (
   assert.deepEqual(descendantsOf(branches, 'ccc'), []);
 });
 
-test('a merge is drawn while it crosses the visible rows and times, and the lines of its branches reach it', () => {
+test('a merge arrow is drawn if it crosses the visible area, and branch lines extend to it', () => {
   const merge = (source: string, target: string, day: number) =>
     ({
       id: `${source}>${target}`,

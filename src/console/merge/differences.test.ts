@@ -10,12 +10,12 @@ test('a value is split around the whole words that differ', () => {
   assert.deepEqual(splitAtDifference('', 'other'), ['', '', '']);
 });
 
-test('only a JSON object of texts and nulls is a row', () => {
+test('only a JSON object of strings and nulls is parsed as a row', () => {
   assert.deepEqual(parseRow('{"id":"1","name":null}'), { id: '1', name: null });
   for (const text of ['{1,2}', '{"a":1}', 'text', '', null, undefined]) assert.equal(parseRow(text), undefined);
 });
 
-test('a row has no cell for a column that it lacks, whatever its name', () => {
+test('a missing column has no cell, even if it is named like an inherited property', () => {
   const row = parseRow('{"id":"1","valueOf":null}');
   assert.deepEqual(
     ['id', 'valueOf', 'constructor'].map((column) => cellOf(row, column)),

@@ -12,14 +12,14 @@ const points: readonly Point[] = [
 ];
 const span = { fromMs: 0, toMs: 100, stepMs: 10 };
 
-test('a line has a gap where nothing is known for long', () => {
+test('a chart line has a gap where samples are missing', () => {
   assert.equal(pathOf(points, span, 10), 'M0.0 0.0h0L100.0 50.0M600.0 100.0h0M1000.0 0.0h0L1100.0 0.0');
   assert.equal(valueAt(points, 15, 10), 5);
   assert.equal(valueAt(points, 50, 10), undefined);
   assert.equal(valueAt(points, -1, 10), undefined);
 });
 
-test('a scale ends at a round number', () => {
+test("a chart's scale ends at a round number", () => {
   assert.deepEqual([0, 0.3, 1, 1.1, 5, 7, 5001].map(UNITS.count.top), [1, 0.5, 1, 2, 5, 10, 10_000]);
   assert.deepEqual([0, 1025, 5e6].map(UNITS.bytes.top), [1024, 2048, 2 ** 23]);
 });
