@@ -15,7 +15,7 @@ import type { CreatedProject } from './projects/projects.ts';
 import type { BranchRow } from './state/state.ts';
 
 const never = new AbortController().signal;
-/** A client that names no endpoint. */
+/** A connection request that specifies no endpoint. */
 const anybody: EndpointRequest = {
   endpointId: undefined,
   serverAddress: '127.0.0.1',
@@ -459,7 +459,7 @@ test('a client goes to the endpoint that it names, by id or by address, or to th
 
   const { branch, endpoint } = await newBranch(world, first);
   assert.equal(await idOf({}), one);
-  // Debian gives a machine's own name such an address.
+  // Debian maps a machine's own host name to 127.0.1.1.
   for (const serverAddress of ['127.0.1.1', '::1']) assert.equal(await idOf({ serverAddress }), one);
   assert.equal(await idOf({ endpointId: branch.id }), endpoint.id);
   assert.equal(await idOf({ serverAddress: endpoint.address! }), endpoint.id);
@@ -557,7 +557,7 @@ test('what SQL did is followed on its branch and on new ones, and nothing is ask
     const databases = control.catalog.databases(id).map((row) => [row.name, row.owner_name, row.login_role]);
     assert.deepEqual(databases, [
       ['shop', 'stratadb_owner', 'stratadb_owner'],
-      ['notes', 'ann', 'stratadb_owner'], // whose password is known
+      ['notes', 'ann', 'stratadb_owner'], // the role with a stored password
     ]);
     assert.throws(() => control.knownPassword(id, 'ann'), fails('conflict', '"ann"', 'reset-password'));
   }
@@ -623,7 +623,7 @@ test('an endpoint suspends when nobody was connected for its timeout', async () 
   assert.equal(await stateAfter(299), 'active');
   assert.equal(await stateAfter(1), 'idle');
 
-  // A wake before the next poll gets the whole timeout again.
+  // A wake before the next idle poll restarts the suspend timeout.
   await world.control.endpoints.lifecycle.wake(endpoint.id);
   assert.equal(await stateAfter(299), 'active');
   assert.equal(await stateAfter(1), 'idle');
@@ -646,7 +646,7 @@ test('an endpoint with enabled subscriptions is not suspended, and started again
   world.computes.crash(endpoint.id);
   await look();
   assert(running());
-  // One that dies again and again is given more and more time.
+  // A compute that crashes repeatedly is restarted with increasing backoff.
   world.computes.crash(endpoint.id);
   world.nowMs += 1_000;
   await look();
@@ -730,6 +730,6 @@ test('with a thousand branches, one more is quick', async () => {
     times.push(performance.now() - start);
   }
   times.sort((a, b) => a - b);
-  // The budget is 10 ms with the real storage; this leaves room for a busy machine.
+  // The target is 10 ms with real storage. The 100 ms limit allows for a busy machine.
   assert(times[10]! < 100, `median ${times[10]!.toFixed(1)} ms`);
 });

@@ -1,7 +1,9 @@
 /**
- * The control plane, put together: state and world in, projects, branches, endpoints and the wake service out.
+ * Assembles the control plane. It takes the metadata database, storage and the compute agent, and provides projects,
+ * branches, endpoints and the wake service.
  *
- * Life: open → recover (when storage can be asked) → startMonitors → … → close. Before `recover` resolved, nothing else may be called.
+ * Lifecycle: `open`, then `recover` once storage is reachable, then `startMonitors`, and finally `close`. No other
+ * method may be called before `recover` resolves.
  */
 import { join } from 'node:path';
 import type { Agent } from '../api/agent.ts';
@@ -57,16 +59,16 @@ import type { EndpointRow, OperationRow, RoleRow, State } from './state/state.ts
 import { Upgrades } from './upgrade/upgrades.ts';
 import { noteOwnChange, projectRemoval } from './usage/own-changes.ts';
 
-/** The directory may have changed meanwhile, and whoever asked is gone. */
+/** An interrupted import is not resumed: its source directory may have changed, and its client has disconnected. */
 const IMPORT_GIVEN_UP = new StrataError(
   'unavailable',
   'the platform stopped before the import finished, and the import was rolled back: run it again',
 );
 
 export interface ControlOptions {
-  /** Stays open when the control plane is closed. */
+  /** The metadata database. Closing the control plane does not close it. */
   readonly state: State;
-  /** So does this. */
+  /** Closing the control plane does not close the audit log. */
   readonly audit: AuditLog;
   readonly dataDirectory: string;
   readonly storage: Storage;
@@ -74,7 +76,7 @@ export interface ControlOptions {
   readonly disk?: DiskMonitor;
   readonly config: ControlConfig;
   readonly log: Logger;
-  /** Milliseconds since 1970; the system's clock by default. */
+  /** Returns the time in milliseconds since 1970. Defaults to the system clock. */
   readonly now?: () => number;
 }
 
@@ -104,9 +106,9 @@ export class Control implements WakeService {
   readonly apiKeys: ApiKeys;
   readonly context: ControlContext;
   readonly dueWork: DueWork;
-  /** By the branch that gets something. */
+  /** Serializes merges, keyed by target branch. */
   readonly merges = new Lanes();
-  /** By project. */
+  /** Serializes the requests of the SQL diff functions, keyed by project. */
   readonly questions = new Lanes();
   readonly pastBranches: PastBranches;
   readonly #idleMonitor: IdleMonitor;
@@ -152,7 +154,7 @@ export class Control implements WakeService {
     this.#idleMonitor = new IdleMonitor(context, this.endpoints);
   }
 
-  /** Makes the files that are missing in the data directory: the key for passwords, an API key. */
+  /** Opens the control plane, and creates the password key file and the API key file if they are missing. */
   static open(options: ControlOptions): Control {
     const { state, audit, dataDirectory, storage, agent, disk, config, log } = options;
     const now = options.now ?? Date.now;
@@ -167,8 +169,9 @@ export class Control implements WakeService {
   }
 
   /**
-   * Takes up what a crash interrupted. Creations are brought to their end and waited for (imports are given up); deletions go on in the background; a compute's
-   * start is given up (the next connection starts it).
+   * Recovers the operations that a crash interrupted. Creations are finished before this resolves, except that imports
+   * are abandoned. Deletions continue in the background. A compute start is abandoned, and the next connection retries
+   * it.
    */
   async recover(): Promise<void> {
     const { state, operations, log } = this.context;
@@ -178,13 +181,13 @@ export class Control implements WakeService {
     for (const operation of unfinished) if (!isCreation(operation)) this.#closeInterrupted(operation);
     for (const operation of unfinished) {
       if (!isCreation(operation)) continue;
-      // What fails here is removed again and logged; the platform starts all the same.
+      // A creation that fails here is removed and logged, and does not prevent the platform from starting.
       await this.#resumeCreation(operation).catch((error: unknown) =>
         log.error({ err: error, operation: operation.id }, 'could not resume an interrupted create operation'),
       );
     }
-    // A crash may have come between a change of a project's history window and storage's knowing of it.
-    // Nothing waits for this, because the call for a project without a pageserver takes until its timeout.
+    // Resend each project's retention period, because a crash may have prevented storage from receiving a change. This
+    // runs in the background, because the call for a project without a pageserver blocks until its timeout.
     const projectIds = state.all(db.selectFrom('projects').select('id')).map(({ id }) => id);
     const sent = forEachLimited(projectIds, RETENTION_CONCURRENCY, (projectId) =>
       this.sendRetention(projectId).catch((error: unknown) =>
@@ -203,7 +206,10 @@ export class Control implements WakeService {
       purgeProject(state, row.id);
   }
 
-  /** Repeats the call if the period has changed meanwhile, because the older call may have arrived last. */
+  /**
+   * Sends the project's retention period to storage. Repeats the call if the period changed meanwhile, because the
+   * older call may have arrived last.
+   */
   async sendRetention(projectId: string): Promise<void> {
     const { state, storage } = this.context;
     for (let sentSeconds: number | undefined; !this.#isClosed;) {
@@ -215,7 +221,7 @@ export class Control implements WakeService {
     }
   }
 
-  /** What is done without being asked: idle endpoints are suspended, and what has had its time is removed. */
+  /** Starts the background jobs, such as suspending idle endpoints and removing expired branches. */
   startMonitors(intervalMs?: number): void {
     this.#idleMonitor.start(intervalMs);
     this.dueWork.start();
@@ -223,12 +229,12 @@ export class Control implements WakeService {
     this.#reclaimer.start();
   }
 
-  /** One look for idle endpoints, for tests. */
+  /** Runs one check for idle endpoints. For tests. */
   pollIdle(): Promise<void> {
     return this.#idleMonitor.poll();
   }
 
-  /** Waits for work in the background; the computes are the caller's to stop. */
+  /** Stops the monitors and waits for background work. The caller must stop the computes. */
   async close(): Promise<void> {
     this.#isClosed = true;
     this.dueWork.close();
@@ -251,7 +257,7 @@ export class Control implements WakeService {
     const { at, lastEndpointId: lastId } = request;
     if (at !== undefined)
       return this.endpoints.lifecycle.admit(await this.#pastEndpoints.find(endpoint, at, lastId), signal);
-    // A client of the pool stays with one compute.
+    // A pooled client stays on the same compute, so only its first wake may fall back to another endpoint.
     return lastId === undefined
       ? this.#fallback.admit(endpoint, signal)
       : this.endpoints.lifecycle.admit(endpoint.id, signal);
@@ -273,7 +279,7 @@ export class Control implements WakeService {
     return Promise.resolve(this.context.computes.computeOf(processId));
   }
 
-  /** A new random password for the role, in force on a running compute when the operation has finished. */
+  /** Gives the role a new random password. A running compute accepts it once the returned operation has finished. */
   async resetPassword(
     projectId: string,
     branchId: string,
@@ -296,7 +302,10 @@ export class Control implements WakeService {
     return { role: this.catalog.role(branchId, roleName), password: renewed.password, operationId };
   }
 
-  /** Without a password when the platform does not know it. `host`: by which clients elsewhere reach the proxy. */
+  /**
+   * Returns a connection string, which omits the password if Strata does not know it. `host` is the name by which
+   * remote clients reach the proxy.
+   */
   connectionUri(
     endpoint: EndpointRow,
     roleName: string,
@@ -306,7 +315,7 @@ export class Control implements WakeService {
     const role = this.catalog.loginRole(endpoint.branch_id, roleName);
     const database = this.catalog.database(endpoint.branch_id, databaseName);
     const { state } = this.context;
-    // Only the pool routes by shard key.
+    // Only the connection pool routes by shard key, so a sharded database needs a pooled connection string.
     const isSharded =
       currentLayout(state, state.byId('branches', endpoint.branch_id)!)?.database.name === database.name;
     return connectionUri({
@@ -317,7 +326,7 @@ export class Control implements WakeService {
     });
   }
 
-  /** By its id, or a branch's; without either, the default branch's. */
+  /** Returns the endpoint with the given ID, or else the endpoint of the given branch or of the default branch. */
   endpointFor(projectId: string, branchId?: string, endpointId?: string): EndpointRow {
     if (endpointId !== undefined) {
       const endpoint = this.endpoints.records.get(projectId, endpointId);
@@ -343,12 +352,13 @@ export class Control implements WakeService {
     const own = host === undefined ? ownPlace(endpoint, isPooled, config) : undefined;
     if (own !== undefined) return { ...own, endpointName: undefined };
     const endpointName = isPooled ? `${endpoint.id}${POOLER_SUFFIX}` : endpoint.id;
-    // The option stays beside the name, because a client that sends no server name would reach the default branch.
+    // The endpoint option is included along with the host name, because a client that sends no TLS server name would
+    // otherwise reach the default branch.
     const named = config.hasEndpointNames === true ? `${endpointName}.${config.domain}` : undefined;
     return { host: host ?? named ?? config.proxyHost, port: config.proxyPort, endpointName };
   }
 
-  /** The role's password, or `conflict` that says how to come by one. */
+  /** Returns the role's password. If it is not stored, throws `conflict` with a hint on how to get one. */
   knownPassword(branchId: string, roleName: string): string {
     const role = this.catalog.loginRole(branchId, roleName);
     const password = this.catalog.password(role);
@@ -364,7 +374,10 @@ export class Control implements WakeService {
     );
   }
 
-  /** Of the oldest project's default branch, for its first database and that database's owner. */
+  /**
+   * Returns the connection string for the first database of the oldest project's default branch, as the database's
+   * owner.
+   */
   async defaultConnectionUri(): Promise<string> {
     const { state } = this.context;
     const project = state.get(
@@ -405,9 +418,10 @@ export class Control implements WakeService {
           'the platform stopped during the merge, which was applied either completely or not at all: merge again',
         );
         break;
-      case 'suspend_compute': // Nothing runs any more (see reconcile), or the endpoint's deletion goes on below.
-      case 'apply_config': // Written; applied by the next start.
-      case 'delete_timeline': // Goes on below, under a new operation.
+      // No compute runs any more (see `reconcile`), and an endpoint deletion is resumed separately.
+      case 'suspend_compute':
+      case 'apply_config': // The change is stored, and the compute's next start applies it.
+      case 'delete_timeline': // The deletion is resumed under a new operation.
         operations.finish(operation.id);
         break;
       case 'create_timeline':
@@ -421,13 +435,15 @@ export class Control implements WakeService {
     const restore = this.restores.underWay(branchId!);
     if (restore !== undefined) return this.restores.finish(id, restore);
     if (this.schemaBranches.isUnderWay(branchId!)) {
-      // It takes computes, and their time.
+      // A schema copy starts computes and can be slow, so recovery does not wait for it.
       return this.context.operations.inBackground('schema copy', this.schemaBranches.finish(id, branchId!, true));
     }
     await this.branches.finishCreate(id, branchId!, action === 'import_data' ? IMPORT_GIVEN_UP : undefined);
   }
 
-  /** Who was filling them lost his connection when the platform ended. */
+  /**
+   * Removes projects whose import was unfinished. The importing client lost its connection when the platform stopped.
+   */
   #removeIncomplete(): void {
     const { state, log } = this.context;
     const incomplete = db

@@ -1,9 +1,11 @@
 /**
- * Compares what the state says with what there is: timelines in the pageserver, their logs on the safekeepers, computes, deletions, the object store. What can be mended without losing anything is mended when
- * that is asked for. All else is told with the next step.
+ * Implements `strata doctor`. Compares the metadata with the actual timelines in the pageserver, their WAL on the
+ * safekeepers, computes, deletions and the object store. On request, it repairs the problems that can be repaired
+ * without data loss. Other problems are reported with a next step.
  *
- * A timeline is made after its branch's row, and the row goes after the timeline. So one is unknown by the state as it is after storage was asked, and one is missed of
- * a branch that was there before too. Whoever does not answer is a finding, and all else is looked at.
+ * A timeline is created after its branch's row, and removed before that row. To avoid races, a timeline counts as
+ * unknown only if the metadata lacks it after storage was listed. It counts as missing only if its branch also existed
+ * before the listing. An unresponsive service is reported as a finding, and the other checks still run.
  */
 import type { LogFault, Storage, StoredTimeline } from '../api/control.ts';
 import type { Finding } from '../api/v2/monitoring.ts';
@@ -27,7 +29,10 @@ export interface DoctorParts {
 
 const PAGESERVER = 'pageserver';
 const LOG_FAULTS = { missing: 'missing', damaged: 'corrupt', refused: 'not writable' } as const;
-/** A compute starts in less, and so does a branch. */
+/**
+ * An operation or a state mismatch is reported only after this long. Starting a compute or creating a branch takes
+ * less.
+ */
 const PATIENCE_MS = 5 * 60_000;
 
 export async function examine(parts: DoctorParts, mend: boolean): Promise<readonly Finding[]> {
@@ -94,7 +99,7 @@ function silentFinding(place: string, reason: string, { config }: ControlContext
   };
 }
 
-/** Only the pageserver knows: that it does not answer is a finding of its own. */
+/** Gets the object store's status from the pageserver. An unresponsive pageserver is reported as a separate finding. */
 async function examineObjectStore(storage: Storage): Promise<readonly Finding[]> {
   const status = await storage.objectStore().catch(() => undefined);
   if (status?.failure === undefined) return [];
@@ -127,7 +132,10 @@ function examineLog(about: string, faults: readonly LogFault[], safekeeperCount:
   }));
 }
 
-/** Never removed by itself: an older state.db, put back, does not know the newest branches either. */
+/**
+ * Reports timelines that belong to no branch. They are never removed automatically, because a restored older state.db
+ * would also lack the newest branches.
+ */
 function examineUnknown(timelines: readonly StoredTimeline[], known: ReadonlySet<string>): readonly Finding[] {
   return timelines
     .filter(({ timelineId, isTemplate }) => !isTemplate && !known.has(timelineId))

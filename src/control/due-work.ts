@@ -1,4 +1,4 @@
-/** What is done without being asked, when its time has come: each job looks every few seconds whether there is something. */
+/** Runs the scheduled jobs, such as branch expiration. Every few seconds, each job checks whether it has work to do. */
 import type { Logger } from '../base/log.ts';
 
 const CHECK_INTERVAL_MS = 5_000;
@@ -8,7 +8,7 @@ export class DueWork {
   readonly #jobs: Readonly<Record<string, () => void>>;
   #timer: NodeJS.Timeout | undefined;
 
-  /** By what the log calls them. */
+  /** `jobs` is keyed by the name that appears in log messages. */
   constructor(log: Logger, jobs: Readonly<Record<string, () => void>>) {
     this.#log = log;
     this.#jobs = jobs;

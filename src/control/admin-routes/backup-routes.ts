@@ -1,4 +1,4 @@
-/** The API's part about backups, which Neon's has not: begin one, follow it, end it. */
+/** API routes that start a backup, report its progress and cancel it. Neon's API has no equivalent. */
 import type { FastifyInstance } from 'fastify';
 import type { BackupStatus } from '../../api/backups.ts';
 import type { ClusterBackupSource, ServedBackups } from '../../api/cluster/backups.ts';

@@ -1,11 +1,11 @@
-/** The nodes of a cluster, and the pageserver of a project. */
+/** API routes for the nodes of a cluster and for the pageserver that serves a project. */
 import type { FastifyInstance } from 'fastify';
 import type { NodeAdmin } from '../../api/cluster/node-admin.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Control } from '../control.ts';
 import { serve } from '../routes/serve.ts';
 
-/** `nodes` is undefined on one machine. */
+/** `nodes` is undefined if Strata runs on a single machine. */
 export function registerNodes(
   api: FastifyInstance,
   { projects }: Pick<Control, 'projects'>,

@@ -1,4 +1,4 @@
-/** The API's part about the safekeepers, which Neon's has not: list them, change who they are, rebuild what is lost with them. */
+/** API routes that list the safekeepers, change their membership and rebuild lost WAL. Neon's API has no equivalent. */
 import type { FastifyInstance } from 'fastify';
 import type { SafekeeperAdmin, SafekeeperListing, SafekeeperRebuild } from '../../api/control.ts';
 import type { RebuildReport, SafekeeperList } from '../../api/v2/safekeepers.ts';

@@ -8,10 +8,10 @@ import { parsedLsn } from '../branches/branch-points.ts';
 import { serve } from '../routes/serve.ts';
 
 const BODY_LIMIT_BYTES = 16 * 1024 * 1024;
-/** Progress is repeated even if it has not changed, so that no load balancer closes the connection. */
+/** Progress is sent again even if it has not changed, so that no load balancer closes the connection as idle. */
 const PROGRESS_MS = 1_000;
 
-/** `tools` is undefined on one machine. */
+/** `tools` is undefined if Strata runs on a single machine. */
 export function registerTools(api: FastifyInstance, tools: StorageTools | undefined): void {
   const cluster = (): StorageTools => {
     if (tools !== undefined) return tools;

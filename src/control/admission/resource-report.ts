@@ -1,4 +1,4 @@
-/** The memory and disk space of computes, for the API and as metrics. */
+/** Reports the memory and disk usage of computes, in the API and as metrics. */
 import type { ComputeResources } from '../../api/v2/monitoring.ts';
 import { gauge, type Metric } from '../../base/metrics.ts';
 import type { ControlContext } from '../core/context.ts';

@@ -1,39 +1,39 @@
 /**
- * Which wakes fit into a host's memory, and which idle computes must make room: pure decisions.
+ * Pure functions that decide which wakes fit into a host's memory, and which idle computes to suspend to free memory.
  *
- * Projects take turns, and the wakes of one project go in the order of arrival.
+ * Wakes are admitted round-robin by project, and in order of arrival within a project.
  */
 import type { HostMemory } from '../../api/settings/host-resources.ts';
 
 export interface WaitingWake {
   readonly projectId: string;
   /**
-   * Set when the wake may exceed the limit. It never exceeds the memory that is available.
+   * The reason why the wake may exceed the memory limit, if any. A wake never exceeds the host's available memory.
    *
-   *   operation   the oldest diff, merge or schema copy needs it
-   *   replica     a read replica of its branch is running; only while the limit is not yet exceeded
-   *   restart     the endpoint had its memory until a restart, a restore or a crash; it also goes first
+   * - `operation`: the oldest running diff, merge or schema copy needs the compute.
+   * - `replica`: a read replica of the branch is running. Applies only while the limit is not yet exceeded.
+   * - `restart`: the compute was running until a restart, a restore or a crash. Such a wake is also admitted first.
    */
   readonly isNeededBy?: 'operation' | 'replica' | 'restart' | undefined;
 }
 
 export interface WakeInput<Wake extends WaitingWake> {
   readonly memory: HostMemory;
-  /** Endpoints that were admitted. `memory` does not show them before they run. */
+  /** Endpoints that were admitted and are starting. `memory` does not include their computes until they run. */
   readonly startingIds: readonly string[];
-  /** In the order of arrival. */
+  /** The queued wakes, in order of arrival. */
   readonly waiting: readonly Wake[];
-  /** Projects that recently had a turn; the latest is last. */
+  /** Projects that recently had a wake admitted, with the most recent last. */
   readonly turns: readonly string[];
 }
 
 export interface WakeDecision<Wake> {
   readonly admitted: readonly Wake[];
   readonly turns: readonly string[];
-  /** By running and starting computes, including those admitted now. */
+  /** Memory used by running and starting computes, including the ones that this decision admits. */
   readonly reservedBytes: number;
   readonly availableBytes: number;
-  /** What must be freed so that the running computes and all remaining wakes fit. */
+  /** Memory that must be freed so that the running computes and all remaining wakes fit. */
   readonly missingBytes: number;
 }
 
@@ -76,7 +76,9 @@ export interface IdleCandidate {
   readonly usedAtMs: number;
 }
 
-/** The least recently used candidates that together free `missingBytes`, or all of them. */
+/**
+ * Returns the least recently used candidates that together free `missingBytes`, or all candidates if they free less.
+ */
 export function chooseSuspends(candidates: readonly IdleCandidate[], missingBytes: number): IdleCandidate[] {
   const chosen: IdleCandidate[] = [];
   for (const candidate of candidates.toSorted((a, b) => a.usedAtMs - b.usedAtMs)) {

@@ -1,6 +1,6 @@
 /**
- * Keeps the computes of a host within its memory. A wake that does not fit waits here while idle endpoints are suspended
- * early, and fails after 30 seconds. wake-decision.ts makes the decisions.
+ * Keeps the computes of a host within its memory limit. A wake that does not fit is queued while idle endpoints are
+ * suspended early, and fails after 30 seconds. wake-decision.ts makes the decisions.
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
 import type { HostMemory } from '../../api/settings/host-resources.ts';
@@ -16,13 +16,13 @@ export const MEMORY_ADVICE =
   'close unused connections, suspend endpoints with "strata endpoints suspend", or add memory (see --compute-memory of "strata start")';
 
 const RETRY_MS = 100;
-/** An endpoint that was used this recently is not idle. It is also the pause between two checks of a busy one. */
+/** An endpoint that was used within this time is not idle. Also the interval between two checks of a busy endpoint. */
 const IDLE_AFTER_MS = 1_000;
-/** If a suspend takes longer, wakes stop counting on its memory. */
+/** If a suspend takes longer than this, queued wakes no longer expect it to free memory. */
 const SLOW_SUSPEND_MS = 3_000;
-/** Each suspend writes a checkpoint. */
+/** Maximum number of concurrent early suspends. Each suspend writes a checkpoint. */
 const SUSPENDS_MAX = 8;
-/** After a restore or a crash, the next client starts the compute again. */
+/** For this long after a restore or a crash, a client's wake of the endpoint counts as a restart. */
 const RESTART_MS = 60_000;
 
 const earlySuspends = counters('strata_early_suspends_total', 'Idle endpoints suspended early to free memory').of();
@@ -32,14 +32,14 @@ const waits = histograms('strata_wake_wait_duration_seconds', 'Time that queued 
 export interface WakeRequest {
   readonly endpointId: string;
   readonly projectId: string;
-  /** Polled while the wake waits. */
+  /** Polled while the wake is queued. The wake is cancelled if this returns false. */
   readonly isWanted?: () => boolean;
   readonly hasRunningReplica?: () => boolean;
 }
 
-/** The endpoints whose memory the queue can take. */
+/** The endpoints that the wake queue can suspend to free memory. */
 export interface IdleEndpoints {
-  /** Those that may be suspended if they turn out to be idle. */
+  /** Returns the endpoints that may be suspended if they turn out to be idle. */
   candidateIds(): readonly string[];
   /** Resolves to false if the endpoint is in use. */
   suspendIfIdle(endpointId: string): Promise<boolean>;
@@ -47,13 +47,13 @@ export interface IdleEndpoints {
 
 export interface WakeQueueStatus {
   readonly waitingCount: number;
-  /** Since the platform started. */
+  /** Number of early suspends since the platform started. */
   readonly earlySuspendCount: number;
   readonly rejectedCount: number;
   readonly lastRejectedAtMs: number | undefined;
 }
 
-/** A wake left the queue because it was no longer wanted. */
+/** Thrown when a queued wake is cancelled because it is no longer needed. */
 export class WakeAbandoned extends StrataError {
   constructor(endpointId: string) {
     super('unavailable', `the wake of endpoint ${endpointId} was cancelled while it waited for memory`);
@@ -74,12 +74,12 @@ export class WakeQueue {
   readonly #idle: IdleEndpoints;
   readonly #waiting = new Set<Waiter>();
   readonly #starting = new Set<Waiter>();
-  /** By endpoint: when its early suspend began. */
+  /** Start time of each running early suspend, by endpoint ID. */
   readonly #suspending = new Map<string, number>();
   readonly #usedAtMs = new Map<string, number>();
-  /** By endpoint: when its compute stopped although it was in use. */
+  /** The time at which a compute stopped while in use, by endpoint ID. */
   readonly #interruptedAtMs = new Map<string, number>();
-  /** The oldest is first. */
+  /** Running operations, oldest first. */
   readonly #operations = new Set<Operation>();
   readonly #currentOperation = new AsyncLocalStorage<Operation>();
   #turns: readonly string[] = [];
@@ -105,7 +105,7 @@ export class WakeQueue {
     };
   }
 
-  /** Calls `start` when the compute fits. Throws `out-of-memory`, or WakeAbandoned. */
+  /** Calls `start` once the compute fits into memory. Throws `out-of-memory` or `WakeAbandoned`. */
   async withMemory<T>(request: WakeRequest, start: () => Promise<T>): Promise<T> {
     const { computes, now } = this.#context;
     if (computes.running(request.endpointId) !== undefined) return start();
@@ -123,8 +123,8 @@ export class WakeQueue {
   }
 
   /**
-   * Runs work that holds several computes at once. If each of several such operations held some and waited for the rest,
-   * none could finish. The oldest one may therefore exceed the limit.
+   * Runs work that needs several computes at once. Such operations would deadlock if each held some computes and waited
+   * for memory for the rest. The oldest operation may therefore exceed the memory limit.
    */
   async together<T>(work: () => Promise<T>): Promise<T> {
     const outer = this.#currentOperation.getStore();
@@ -138,7 +138,9 @@ export class WakeQueue {
     }
   }
 
-  /** The operation that is calling, if any, needs this endpoint. Another caller may have queued its wake. */
+  /**
+   * Records that the calling operation, if any, needs this endpoint. Another caller may already have queued the wake.
+   */
   noteNeed(endpointId: string): void {
     this.#currentOperation.getStore()?.add(endpointId);
   }
@@ -147,18 +149,24 @@ export class WakeQueue {
     this.#usedAtMs.set(endpointId, Math.max(atMs, this.#usedAtMs.get(endpointId) ?? 0));
   }
 
-  /** The endpoint's compute stops for a restart, a restore or a crash. Other wakes must not lock it out. */
+  /**
+   * Records that the endpoint's compute stops for a restart, a restore or a crash. Its next wake gets priority, so that
+   * other wakes do not take its memory.
+   */
   noteInterruption(endpointId: string): void {
     this.#interruptedAtMs.set(endpointId, this.#context.now());
   }
 
-  /** Admits what fits and suspends what must go. Call it regularly, because running computes grow. */
+  /**
+   * Admits the wakes that fit, and suspends idle computes if memory is short. Must be called periodically, because
+   * running computes grow.
+   */
   check(): void {
     this.#isCheckDue = true;
     if (!this.#isChecking) void inRequest(undefined, () => this.#checkWhileDue());
   }
 
-  /** Fails the wakes that wait. */
+  /** Rejects all queued wakes. */
   close(): void {
     this.#isClosed = true;
     this.check();
@@ -182,7 +190,7 @@ export class WakeQueue {
   }
 
   async #check(): Promise<void> {
-    // Read first: a start that finishes during the call may be missing from its result.
+    // Read before `memory()`, whose result may omit a compute that finishes starting during the call.
     const startingIds = Array.from(this.#starting, ({ endpointId }) => endpointId);
     const memory = await this.#context.computes.memory();
     for (const waiter of this.#waiting) if (waiter.hasWaited) this.#dropIfUnwanted(waiter);
@@ -206,7 +214,7 @@ export class WakeQueue {
     for (const host of memory.hosts ?? []) {
       this.#free(host, decideWakes({ memory: host, startingIds: [], waiting: [], turns: [] }).missingBytes);
     }
-    // Without a waiting wake, a suspend on one host does not help another.
+    // With several hosts, free memory only if a wake is queued: a suspend on one host does not relieve another host.
     if (memory.hosts === undefined || this.#waiting.size > 0) this.#free(memory, decision.missingBytes);
   }
 

@@ -1,7 +1,7 @@
 /**
- * Branches that expire: when its time has come, one is deleted as if somebody had asked for it.
+ * Branch expiration. An expired branch is deleted as if a user had requested it.
  *
- * Invariants: neither the default branch nor a protected one expires, and none does before all that begin in it.
+ * Invariants: the default branch and protected branches never expire, and no branch expires before its children.
  */
 import { StrataError } from '../../base/errors.ts';
 import { readTime } from '../../base/written-time.ts';
@@ -16,7 +16,7 @@ const visibleBranch = prepared((id: Parameter<string>) =>
   db.selectFrom('branches').selectAll().where('id', '=', id).where(IS_VISIBLE),
 );
 
-/** Of what a request has under `expires_at`: a time, null for never, or nothing. */
+/** Parses a request's `expires_at`: a time, or null for no expiration. Returns undefined if the field is absent. */
 export function expiryAt(text: string | null | undefined, nowMs: number): Expiry | undefined {
   if (text === undefined) return undefined;
   if (text === null) return { expires_at: null, ttl_seconds: null };
@@ -28,7 +28,10 @@ export function expiryAt(text: string | null | undefined, nowMs: number): Expiry
   );
 }
 
-/** A branch that got other data has its whole time again, if that of its parent is as long. */
+/**
+ * Returns the expiration of a branch whose data was replaced. Its time to live restarts, but ends no later than its
+ * parent's.
+ */
 export function renewedExpiry(state: State, branch: BranchRow, nowMs: number): Expiry {
   const { ttl_seconds: ttlSeconds } = branch;
   if (ttlSeconds === null) return { expires_at: branch.expires_at, ttl_seconds: null };
@@ -36,7 +39,10 @@ export function renewedExpiry(state: State, branch: BranchRow, nowMs: number): E
   return { expires_at: Math.min(nowMs + ttlSeconds * 1000, parentAt), ttl_seconds: ttlSeconds };
 }
 
-/** Called in the transaction that changed the branch, which it ends with a `conflict` where that breaks the rules. */
+/**
+ * Checks the expiration rules, in the transaction that changed the branch. Throws `conflict`, which rolls the
+ * transaction back, if a rule is violated.
+ */
 export function assertMayExpire(state: State, branch: BranchRow): BranchRow {
   const { name, expires_at: expiresAt } = branch;
   const refuse = (why: string): never => {

@@ -1,11 +1,13 @@
 /**
- * Points in a branch's history: from an LSN or a time to the LSN where a branch may begin, and back to the time of what is there.
+ * Resolves an LSN or a time to a point in a branch's history at which a branch can start, and finds the commit time of
+ * such a point.
  *
- * A branch's history is that of another below the point where it began, so a point may lie in any of those that it comes from: then it is a point of that
- * one, and a branch made there is its child. Which state is meant by a time is said in pageserver/timeline/wal-index.ts.
+ * Before its branch point, a branch shares the history of its ancestors. A point in that range belongs to the ancestor,
+ * and a branch created there is the ancestor's child. pageserver/timeline/wal-index.ts defines which state a time
+ * refers to.
  *
- * A branch that was restored in place (restores.ts) had another history before. A time means what the branch was then, so it may lie in a backup; an LSN is
- * one of the history that the branch has.
+ * A branch that was restored in place (restores.ts) had a different history before. A time refers to the data that the
+ * branch had then, so it may resolve to a backup branch. An LSN always refers to the current history.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -21,7 +23,10 @@ import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
 import { isShard } from '../state/shard-layouts.ts';
 import { startLsnOf } from '../state/branch-versions.ts';
 
-/** How far before its flush a server may tell a position, in bytes, and for how long: its WAL writer comes every 200 ms (wal_writer_delay). */
+/**
+ * Postgres can report an LSN before it is flushed. These constants limit how many bytes past the head such an LSN may
+ * be, and how long to wait for the flush. The WAL writer runs every 200 ms (`wal_writer_delay`).
+ */
 const UNFLUSHED_MAX = 64 * 1024 * 1024;
 const UNFLUSHED_WAIT_MS = 2000;
 const UNFLUSHED_POLL_MS = 50;
@@ -32,15 +37,17 @@ export interface PointOptions {
 }
 
 export interface PointInHistory {
-  /** The branch that was asked about, or the one that it comes from in whose own history the point lies; that may be deleted. */
+  /** The branch whose own timeline contains the point: the requested branch or an ancestor, which may be deleted. */
   readonly branch: BranchRow;
-  /** Whose history was looked at: the branch that was asked about, or the backup that has what it was at that time. */
+  /**
+   * The branch whose history was searched: the requested branch, or the backup branch that has its data of that time.
+   */
   readonly keeper: BranchRow;
-  /** The end of a record. */
+  /** Always the end of a WAL record. */
   readonly lsn: Lsn;
-  /** Whether it is where the branch ended just now. */
+  /** True if the point was the head of the branch when it was resolved. */
   readonly isHead: boolean;
-  /** The time that was asked for. */
+  /** The requested time, if the point was given as a time. */
   readonly timestampUs?: number;
 }
 
@@ -55,7 +62,10 @@ export class BranchPoints {
     this.#context = context;
   }
 
-  /** The point that is asked for; the head when neither an LSN nor a time is. `bad-request` and `history-gone` name what there is. */
+  /**
+   * Resolves an LSN or a time, or returns the head if neither is given. Throws `bad-request` or `history-gone` with the
+   * available range.
+   */
   async find(branch: BranchRow, { lsn, timestamp }: PointOptions): Promise<PointInHistory> {
     if (lsn !== undefined && timestamp !== undefined) {
       throw new StrataError('bad-request', 'cannot specify both an LSN and a timestamp');
@@ -65,18 +75,23 @@ export class BranchPoints {
     return { branch, keeper: branch, lsn: await this.#context.storage.headLsn(branch.timeline_id), isHead: true };
   }
 
-  /** When the latest commit of the state at a point was made, in microseconds since 1970; undefined when nobody has committed yet. */
+  /**
+   * Returns the time of the last commit at or before the point, in microseconds since 1970. Returns undefined if no
+   * user has committed yet.
+   */
   async timestampUs({ branch, lsn }: PointInHistory): Promise<number | undefined> {
     const root = this.#rootOf(branch);
-    // What is in the template was committed by us.
+    // Commits in the template were made by Strata, not by a user.
     if (branch.id === root.id && lsn <= root.ancestor_lsn) return undefined;
     const timestampUs = await this.#context.storage.timestampOfLsn(branch.timeline_id, lsn);
     return timestampUs === undefined || timestampUs < this.#beginningUs(root) ? undefined : timestampUs;
   }
 
   /**
-   * An LSN that a client gave, and the head, which is below it when the LSN is in the future. pg_current_wal_lsn() and pg_current_wal_insert_lsn() tell
-   * positions that Postgres has still to flush: they are waited for. The head that a caller has just asked for is asked for again only when the LSN is past it.
+   * Parses a client's LSN and returns it with the branch's head. The head is below the LSN if the LSN is in the future.
+   *
+   * `pg_current_wal_lsn()` and `pg_current_wal_insert_lsn()` can return positions that Postgres has not flushed yet, so
+   * this waits briefly for the flush. The head is fetched only if the LSN is past `knownHead`.
    */
   async readLsn(branch: BranchRow, text: string, knownHead?: Lsn): Promise<{ lsn: Lsn; head: Lsn }> {
     const lsn = withoutPageHeader(parsedLsn(text));
@@ -89,7 +104,7 @@ export class BranchPoints {
     }
   }
 
-  /** The error for an LSN that the branch does not have; what it has is in `kept`. */
+  /** Returns the error for an LSN outside the branch's history. `kept` describes the retained range. */
   outside(branch: BranchRow, lsn: Lsn, kept: TimelineStatus): StrataError {
     const where = lsn < kept.oldestLsn ? 'before the beginning' : 'in the future';
     const backup = this.#context.state.get(
@@ -123,7 +138,7 @@ export class BranchPoints {
   async #atTime(branch: BranchRow, timestampUs: number): Promise<PointInHistory> {
     const { storage, now } = this.#context;
     const oldestUs = this.#beginningUs(branch);
-    const newestUs = (now() + 1) * 1000; // To the end of this millisecond.
+    const newestUs = (now() + 1) * 1000; // Includes the rest of the current millisecond.
     if (timestampUs < oldestUs || timestampUs > newestUs) {
       const where = timestampUs > newestUs ? 'in the future' : 'before the beginning';
       const range = `oldest ${formatTimestampUs(oldestUs)}, newest ${formatTimestampUs(newestUs)}`;
@@ -133,14 +148,14 @@ export class BranchPoints {
       );
     }
     const keeper = this.#keeperOf(branch, timestampUs);
-    await storage.headLsn(keeper.timeline_id); // So that every commit up to now is known.
-    // The home shard may have committed a transaction that this shard had only prepared by then.
+    await storage.headLsn(keeper.timeline_id); // Ensures that storage knows every commit up to now.
+    // By the requested time, the home shard may have committed a transaction that this shard had only prepared.
     const includesPrepared = isShard(branch);
     const lsn = await storage
       .lsnForTimestamp(keeper.timeline_id, timestampUs, includesPrepared)
       .catch(async (error: unknown) => {
         if (!(error instanceof StrataError) || error.code !== 'history-gone') throw error;
-        const kept = keptText(await storage.status(keeper.timeline_id)); // storage knows no names
+        const kept = keptText(await storage.status(keeper.timeline_id)); // Storage's error lacks the branch name.
         const state = `the state of branch ${branch.name} at ${formatTimestampUs(timestampUs)}`;
         throw new StrataError('history-gone', `${state} is no longer kept: ${kept}`, { cause: error });
       });
@@ -154,7 +169,10 @@ export class BranchPoints {
     return { ...this.#owned(keeper, lsn), keeper, isHead: false, timestampUs };
   }
 
-  /** Who has what the branch was at a time: itself, or the backup of a restore since then. */
+  /**
+   * Returns the branch that has the data that `branch` had at the given time: `branch` itself, or the backup of a later
+   * restore.
+   */
   #keeperOf(branch: BranchRow, timestampUs: number): BranchRow {
     const restores = this.#restoresSince(branch.id, timestampUs);
     if (restores.every((restore) => timestampUs <= restore.shared_until_us)) return branch;
@@ -172,7 +190,10 @@ export class BranchPoints {
     return branch;
   }
 
-  /** Each that gave the branch another history than it had at a time, the earliest first. Before it was made, a backup was the branch that it keeps. */
+  /**
+   * Returns the restores that replaced the branch's history after the given time, earliest first. For a backup branch,
+   * this includes the restores of the original branch before the backup was created.
+   */
   #restoresSince(branchId: string, timestampUs: number): RestoreRow[] {
     const { state } = this.#context;
     const restores = db.selectFrom('restores').selectAll();
@@ -191,26 +212,33 @@ export class BranchPoints {
     return found.toSorted((a, b) => a.restored_at! - b.restored_at!);
   }
 
-  /** The branch, or the one that it comes from that has the LSN in its own history; what is below all of them was made by us. */
+  /**
+   * Returns the branch or ancestor whose own timeline contains the LSN. An LSN in the template, below all ancestors,
+   * resolves to the start of the root branch.
+   */
   #owned(branch: BranchRow, lsn: Lsn): { branch: BranchRow; lsn: Lsn } {
     let [owner, ownLsn] = [branch, lsn];
     while (ownLsn < startLsnOf(owner)) {
       const ancestor = this.#ancestorOf(owner);
       if (ancestor === undefined) break;
-      ownLsn = Math.min(ownLsn, owner.ancestor_lsn); // A point within an upgrade is the state before it.
+      // A point inside a major upgrade resolves to the state before the upgrade.
+      ownLsn = Math.min(ownLsn, owner.ancestor_lsn);
       owner = ancestor;
     }
     return { branch: owner, lsn: Math.max(ownLsn, owner.ancestor_lsn) };
   }
 
-  /** The branch or its nearest ancestor whose timeline a major upgrade created. */
+  /** Returns the branch or its nearest ancestor whose timeline was created by a major upgrade. */
   lastUpgrade(branch: BranchRow): BranchRow | undefined {
     let each: BranchRow | undefined = branch;
     while (each?.upgraded_lsn === null) each = this.#ancestorOf(each);
     return each;
   }
 
-  /** Diff and merge match objects by OID and pages by LSN, and an upgrade rewrites the catalogs. */
+  /**
+   * Throws if a major upgrade lies between the two branches. Diff and merge match objects by OID and pages by LSN, and
+   * an upgrade rewrites the catalogs.
+   */
   rejectAcrossUpgrade(first: BranchRow, second: BranchRow, action: string, nextStep: string): void {
     const isSameVersion = first.pg_version === second.pg_version;
     const upgrades = [first, second].map((each) => this.lastUpgrade(each)?.timeline_id);
@@ -221,7 +249,7 @@ export class BranchPoints {
     throw new StrataError('conflict', `cannot ${action} across a major upgrade (${versions}): ${nextStep}`);
   }
 
-  /** Whether both come from one branch. One without rows comes from none. */
+  /** Returns true if the two branches have a common ancestor. A schema-only branch has no ancestor. */
   areRelated(branch: BranchRow, other: BranchRow): boolean {
     return this.#rootOf(branch).id === this.#rootOf(other).id;
   }
@@ -232,12 +260,12 @@ export class BranchPoints {
     return root;
   }
 
-  /** In whose history the branch's begins; undefined for a project's first, which began in none of the project. */
+  /** Returns the branch from whose timeline this branch was created, or undefined for a root branch. */
   #ancestorOf({ id, ancestor_timeline_id: timelineId }: BranchRow): BranchRow | undefined {
     return this.#context.state.get(otherOwnerOf(timelineId, id));
   }
 
-  /** Of all history in the project, in microseconds since 1970. */
+  /** Returns the start of the project's history, in microseconds since 1970. */
   #beginningUs({ project_id: projectId }: BranchRow): number {
     return this.#context.state.byId('projects', projectId)!.created_at * 1000;
   }

@@ -1,4 +1,4 @@
-/** The row of a branch that is being created; what is not said is as it usually is. */
+/** Builds the metadata row of a new branch, with defaults for the omitted columns. */
 import { newTimelineId } from '../core/ids.ts';
 import type { BranchRow } from '../state/state.ts';
 

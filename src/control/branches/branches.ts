@@ -1,13 +1,17 @@
 /**
- * Branches: create (from the head, an LSN or a time of the parent), rename, set as default, delete.
+ * Creates, renames and deletes branches, and sets the default branch. A branch starts at its parent's head, or at an
+ * LSN or a time.
  *
- * Creating is metadata only: rows here and one timeline in storage. Steps, and what a crash between them leaves:
- *   1 find the branch point (nothing written)
- *   2 transaction: branch `init`, its endpoint, roles and databases, operation `running`
- *   3 storage makes the timeline                       → a restart does step 3 again: it is repeatable
- *   4 transaction: branch `ready`, operation `finished`
- * Failing at 3 removes it again. Deleting hides the rows first, then stops computes, removes the timeline, and last the rows; a restart goes on where it stopped.
- * A timeline in which others begin is removed with the last of them.
+ * Creating a branch copies no data. It writes metadata rows and one timeline in storage:
+ *   1. Find the branch point. Nothing is written.
+ *   2. Transaction: insert the branch as `init`, its endpoints, roles and databases, and a `running` operation.
+ *   3. Storage creates the timeline. This step is idempotent, and a restart repeats it.
+ *   4. Transaction: mark the branch `ready` and the operation `finished`.
+ *
+ * If step 3 fails, the branch is removed.
+ *
+ * Deletion hides the rows, stops the computes, removes the timeline, and then deletes the rows. A restart resumes an
+ * interrupted deletion. A timeline with child timelines is removed together with its last child.
  */
 import type { BranchPoint } from '../../api/control.ts';
 import type { BranchCreateRequest, BranchUpdateOptions } from '../../api/v2/branches.ts';
@@ -58,7 +62,7 @@ export interface BranchListOptions extends PageRequest {
   readonly search?: string;
   readonly sortBy: BranchSortKey;
   readonly descending: boolean;
-  /** Deleted ones too that can be recovered. */
+  /** Also list deleted branches that can still be recovered. */
   readonly withDeleted: boolean;
 }
 
@@ -86,7 +90,7 @@ export class Branches {
   readonly shardLanes = new ShardLanes();
   readonly shardCuts: ShardCuts;
   readonly shardCopies: ShardCopies;
-  /** One lane per project: a child's timeline goes before its parent's. */
+  /** Serializes timeline removals per project, so that a child's timeline is removed before its parent's. */
   readonly #removals = new Lanes();
 
   constructor(context: ControlContext, catalog: Catalog, endpoints: Endpoints) {
@@ -108,12 +112,15 @@ export class Branches {
     return this.#context.state.all(oldestFirst(projectId).where('deleted_at', 'is', null).where(IS_NOT_SHARD));
   }
 
-  /** With shards, and with those that are deleted and held. */
+  /** Like `all()`, but includes shards, internal branches and deleted branches that can still be recovered. */
   kept(projectId: string): BranchRow[] {
     return this.#context.state.all(oldestFirst(projectId).where((eb) => eb('deleted_at', 'is', null).or(IS_HELD)));
   }
 
-  /** With those that are deleted and held, or have others begin in them. */
+  /**
+   * Returns the branches whose timeline is in storage, including deleted branches that are retained or have child
+   * timelines.
+   */
   stored(projectId: string): BranchRow[] {
     return this.#context.state.all(oldestFirst(projectId).where(IS_STORED));
   }
@@ -158,7 +165,7 @@ export class Branches {
     return row;
   }
 
-  /** `locked` while it is being created or restored. */
+  /** Returns the branch, or throws `locked` while it is being created or restored. */
   ready(projectId: string, branchId: string): BranchRow {
     const branch = this.get(projectId, branchId);
     this.#refuseUnready(branch);
@@ -166,8 +173,8 @@ export class Branches {
   }
 
   /**
-   * ready(), for work that read the branch before an `await`. Throws `conflict` if a snapshot restore was finalized
-   * meanwhile: the branch's name and endpoints then belong to another branch.
+   * Like `ready()`, for work that read the branch before an `await`. Throws `conflict` if a snapshot restore was
+   * finalized meanwhile: the branch's name and endpoints then belong to another branch.
    */
   refuseReplaced(before: BranchRow): BranchRow {
     const branch = this.ready(before.project_id, before.id);
@@ -178,7 +185,7 @@ export class Branches {
     );
   }
 
-  /** A place in the branch's history: its head, an LSN or a time. */
+  /** Resolves a point in the branch's history: its head, an LSN or a time. */
   async point(projectId: string, branchId: string, at: PointOptions): Promise<PointInHistory> {
     return this.points.find(this.ready(projectId, branchId), at);
   }
@@ -193,7 +200,7 @@ export class Branches {
     const { state, operations, now } = this.#context;
     this.refuseNameInUse(project.id, options.name);
     const asked = this.ready(project.id, options.parent_id ?? this.defaultBranch(project.id).id);
-    // Before the head is read: what is in the cluster by now is below it.
+    // Read the parent's roles and databases before its head LSN, so that the new branch contains all of them.
     await this.#endpoints.catalogSync.look(asked.id);
     const isCatalogSeen = this.#catalog.isSettled(this.get(project.id, asked.id));
     const at = { lsn: options.parent_lsn, timestamp: options.parent_timestamp };
@@ -227,13 +234,13 @@ export class Branches {
         ids_apart: options.ids_apart === true ? takeIdsAhead(state, project.id) : 0,
         annotation: JSON.stringify(options.annotation ?? {}),
         kept_for: keptFor,
-        // One that begins in a branch that expires goes with it.
+        // Without an expiration of its own, a child inherits its parent's expiration.
         ...(expiry ?? { expires_at: parent.expires_at, ttl_seconds: parent.ttl_seconds }),
         created_at: createdAt,
       });
       state.insert('branches', branch);
       assertMayExpire(state, branch);
-      // A past state accepts the passwords of the branch that was asked for, in whichever timeline the point lies.
+      // A time travel branch accepts the passwords of the requested branch, whichever timeline contains the point.
       this.#catalog.copy(keptFor === PAST_BRANCH ? asked.id : parent.id, id, point.isHead);
       const endpoints = endpointOptions.map((each) => this.#endpoints.records.insert(project, id, each));
       this.shardCopies.insert(id, point.cut);
@@ -244,7 +251,10 @@ export class Branches {
     return { branch: this.get(project.id, id), endpoints: begun.endpoints, operationIds: [begun.operationId] };
   }
 
-  /** One that no user sees, at a state that is known to be kept, in the timeline of a branch that may be deleted. */
+  /**
+   * Creates an internal branch at a point that the caller knows to be retained. The timeline may belong to a deleted
+   * branch.
+   */
   async createAt(
     { timelineId, lsn }: BranchPoint,
     kept: Pick<BranchRow, 'kept_for'> & Partial<Pick<BranchRow, 'name' | 'deleted_at'>>,
@@ -280,8 +290,8 @@ export class Branches {
   }
 
   /**
-   * Makes the branch's timeline and closes the operation. On failure the branch (and a project whose first it is) is removed. With `giveUp` it fails
-   * with that.
+   * Creates the branch's timeline and closes the operation. On failure, removes the branch, and also the project if
+   * this is its first branch. If `giveUp` is set, the operation fails with that error.
    */
   finishCreate(operationId: string, branchId: string, giveUp?: StrataError): Promise<Lsn> {
     const { state, operations, storage, now } = this.#context;
@@ -317,7 +327,7 @@ export class Branches {
       },
       onFailed: (error) => {
         if (imported !== undefined) noteImport('failed', error.message);
-        // Storage may have made the timeline all the same, so it is removed like any other.
+        // Storage may have created the timeline despite the error, so the branch goes through the normal deletion.
         if (branch.is_default === 1) state.update('projects', project.id, { deleted_at: now() });
         this.remove(branch, ', which could not be created,');
       },
@@ -358,7 +368,10 @@ export class Branches {
     });
   }
 
-  /** For good, and at once for users; its computes and timeline are removed in the background. How users delete branches is in deleted-branches.ts. */
+  /**
+   * Deletes a branch permanently. Users stop seeing it at once, and its computes and timeline are removed in the
+   * background. deleted-branches.ts has the recoverable deletion that the API uses.
+   */
   delete(projectId: string, branchId: string): BranchChange {
     const { state, operations } = this.#context;
     const endpoints = this.#endpoints.records.ofBranch(branchId);
@@ -370,7 +383,10 @@ export class Branches {
     return { branch, endpoints, operationIds: [operationId] };
   }
 
-  /** A branch that is going to be deleted in this transaction: its children are its parent's now. */
+  /**
+   * Checks that the branch can be deleted, and reassigns its children to its parent. Call it in the transaction that
+   * deletes the branch.
+   */
   deletable(projectId: string, branchId: string): BranchRow {
     const row = this.get(projectId, branchId);
     this.#refuseDelete(row);
@@ -385,16 +401,20 @@ export class Branches {
     return row;
   }
 
-  /** One that no user has, or has any more. `why` is for the log. */
+  /** Removes an internal or already deleted branch in the background. `why` is added to the log message. */
   remove(branch: BranchRow, why = ''): void {
     const removal = this.finishDelete(this.hide(branch), branch);
     this.#context.operations.inBackground(`removal of branch ${branch.id}${why}`, removal);
   }
 
-  /** The rows' part of a deletion, for use in a transaction. Returns the operation's id. */
+  /**
+   * Marks the branch as deleted in the metadata, and returns the ID of the new deletion operation. Call it in a
+   * transaction.
+   */
   hide(branch: BranchRow): string {
     const { state, operations, now } = this.#context;
-    const name = labelOf(state, branch); // Without `kept_for`, only the name says what an internal branch was.
+    // Once `kept_for` is cleared, only the name tells the purpose of an internal branch.
+    const name = labelOf(state, branch);
     const hidden = { deleted_at: now(), recoverable_until: null, kept_for: null, is_default: 0 } as const;
     state.update('branches', branch.id, branch.kept_for === null ? hidden : { ...hidden, name });
     updateShardsOf(state, branch.id);
@@ -408,13 +428,14 @@ export class Branches {
     return operations.begin('delete_timeline', { projectId: branch.project_id, branchId: branch.id });
   }
 
-  /** The world's part of a deletion; the rows go when it is done. */
+  /** Destroys the computes and the timeline of a deleted branch, and then deletes its metadata rows. */
   async finishDelete(operationId: string, branch: BranchRow): Promise<void> {
     const { state, operations, storage } = this.#context;
     const { tenant_id: tenantId } = state.byId('projects', branch.project_id)!;
     const work = async (): Promise<boolean> => {
       for (const shard of keptShards(state, branch)) this.remove(shard);
-      // On a full disk the safekeepers could not take it, and the deletion would wait for the space that it is to free.
+      // Discard the compute's unsent WAL. On a full disk the safekeepers could not store it, and the deletion would
+      // wait for the very space that it should free.
       await this.#context.computeFiles.discardWal(branch.timeline_id);
       const endpoints = state.all(endpointIdsOf(branch.id));
       await Promise.all(endpoints.map((endpoint) => this.#endpoints.lifecycle.destroyCompute(endpoint.id)));
@@ -429,7 +450,7 @@ export class Branches {
       forgetMerges(state, branch);
       state.run(db.deleteFrom('shard_layouts').where('timeline_id', '=', branch.timeline_id));
       state.run(db.deleteFrom('ids_moves').where('timeline_id', '=', branch.timeline_id));
-      state.run(db.deleteFrom('branches').where('id', '=', branch.id)); // Roles and databases go with it.
+      state.run(db.deleteFrom('branches').where('id', '=', branch.id)); // Cascades to the branch's roles and databases.
       state.run(
         db
           .deleteFrom('restores')
@@ -451,7 +472,7 @@ export class Branches {
     this.#removeWaiting(branch.ancestor_timeline_id);
   }
 
-  /** Deletions that a restart interrupted, or that were given up after some failures. */
+  /** Resumes deletions that a restart interrupted or that ran out of retries. */
   resumeDeletions(): void {
     for (const branch of this.interruptedDeletions()) this.#beginRemoval(branch);
   }
@@ -466,7 +487,7 @@ export class Branches {
     });
   }
 
-  /** A deleted branch that was only there for others is removed with the last of them. */
+  /** Removes the timeline's branch if it is deleted and its last child timeline is gone. */
   #removeWaiting(timelineId: string): void {
     const branch = this.#context.state.get(
       removable()
@@ -494,7 +515,7 @@ export class Branches {
     operations.inBackground(`deletion of branch ${branch.id}`, this.finishDelete(operationId, branch));
   }
 
-  /** Whether others begin in its history. */
+  /** Returns true if another branch was created from this branch's timeline. */
   #hasOthers({ id, timeline_id: timelineId }: BranchRow): boolean {
     return this.#context.state.has(
       db.selectFrom('branches').select('id').where('ancestor_timeline_id', '=', timelineId).where('id', '<>', id),
@@ -505,7 +526,10 @@ export class Branches {
     return this.#context.state.get(visibleBranch(branchId));
   }
 
-  /** Whose child a new branch is that begins in the history of `owner`: a history that a restore replaced is still that branch's. */
+  /**
+   * Returns the parent to record for a new branch that starts in the timeline of `owner`. History that a restore moved
+   * to a backup branch still counts as the restored branch's.
+   */
   #parentFor(asked: BranchRow, owner: BranchRow): BranchRow {
     const { state } = this.#context;
     for (let parent: BranchRow | undefined = owner; parent !== undefined && parent.id !== asked.id;) {
@@ -544,7 +568,8 @@ export class Branches {
     if (branch.protected) throw new StrataError('conflict', `branch ${branch.name} is protected and cannot be deleted`);
     this.#refuseUnready(branch);
     const children = this.#context.state.all(
-      // Not the default branch: it could not be deleted first. Nor what nobody sees.
+      // Internal branches do not block the deletion. Neither does the default branch, which a user could not delete
+      // first.
       db
         .selectFrom('branches')
         .select('name')
@@ -602,7 +627,7 @@ export function purgeProject(state: State, projectId: string): void {
   forgetUnreachedMerges(state);
 }
 
-/** The branch that has the name. Deleted branches hold no name. */
+/** Selects the branch with the given name. Deleted branches do not reserve their names. */
 export const branchNamed = prepared((projectId: Parameter<string>, name: Parameter<string>) =>
   db
     .selectFrom('branches')
@@ -625,7 +650,7 @@ function searched(projectId: string, search: string | undefined) {
     .where(matchesSearch('branches', search));
 }
 
-/** Deleted branches that nothing holds. */
+/** Selects deleted branches that are neither recoverable nor retained as internal branches. */
 function removable() {
   return db
     .selectFrom('branches')

@@ -1,6 +1,7 @@
 /**
- * Roles and databases that are made, changed and deleted by the API: in the branch's cluster, at once, as SQL would do it. Postgres decides what may be, and what there
- * is then is what the catalog has (catalog.ts). What belongs to Postgres or the platform is neither made nor touched.
+ * Creates, changes and deletes roles and databases for the API. Each change runs as SQL in the branch's cluster at
+ * once, so Postgres validates it. The result is then read back into the metadata (catalog.ts). Roles and databases that
+ * belong to Postgres or Strata cannot be created or changed.
  */
 import type { CatalogChange } from '../../api/control.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -15,7 +16,7 @@ import { changeOnAllShards, concernsAllShards, rejectShardedDatabase } from './s
 
 export interface RoleChange {
   readonly role: RoleRow;
-  /** Only in the answer to the request that makes it. */
+  /** Present only in the response to the request that creates the role. */
   readonly password?: string;
   readonly operationIds: readonly string[];
 }
@@ -38,14 +39,14 @@ export class CatalogChanges {
     this.#endpoints = endpoints;
   }
 
-  /** `locked` while the branch is being created, or restored in whichever way. */
+  /** Returns the branch, or throws `locked` while it is being created or any kind of restore is running. */
   changeable(projectId: string, branchId: string): BranchRow {
     const branch = this.#branches.ready(projectId, branchId);
     this.#endpoints.catalogSync.lanes.refuseRestored(branch);
     return branch;
   }
 
-  /** With the rights of an owner and a random password, or, when it cannot log in, without one. */
+  /** Creates a role with the privileges of a project owner. The role gets a random password unless it cannot log in. */
   async createRole(
     projectId: string,
     branchId: string,
@@ -65,14 +66,14 @@ export class CatalogChanges {
       const operationId = await this.#change(branch, { kind: 'create-role', role });
       return { role: this.#catalog.role(branchId, name), password: made.password, operationIds: [operationId] };
     } catch (error) {
-      // Where nobody knows whether it was made, the password stays.
+      // Discard the stored password only if the role was certainly not created.
       if (error instanceof StrataError && ['conflict', 'locked'].includes(error.code))
         this.#catalog.forgetPassword(branch, made);
       throw error;
     }
   }
 
-  /** Undefined when there is none of that name. */
+  /** Returns undefined if the role does not exist. */
   async deleteRole(projectId: string, branchId: string, name: string): Promise<RoleChange | undefined> {
     const branch = await this.#look(projectId, branchId);
     const role = this.#catalog.roles(branchId).find((each) => each.name === name);
@@ -97,7 +98,7 @@ export class CatalogChanges {
     return { database: this.#catalog.database(branchId, name), operationIds: [operationId] };
   }
 
-  /** Another name, another owner, or both. */
+  /** Renames a database, changes its owner, or both. */
   async updateDatabase(
     projectId: string,
     branchId: string,
@@ -118,7 +119,7 @@ export class CatalogChanges {
     return { database: this.#catalog.database(branchId, newName ?? name), operationIds: [operationId] };
   }
 
-  /** Undefined when there is none of that name. */
+  /** Returns undefined if the database does not exist. */
   async deleteDatabase(projectId: string, branchId: string, name: string): Promise<DatabaseChange | undefined> {
     const branch = await this.#look(projectId, branchId);
     if (isClusterDatabase(name)) throw belongsToPlatform('database', name);
@@ -134,7 +135,9 @@ export class CatalogChanges {
     return branch;
   }
 
-  /** A restore may have begun since the request did. */
+  /**
+   * Applies a catalog change. Checks the branch again, because a restore may have started since the request arrived.
+   */
   #change({ project_id: projectId, id }: BranchRow, change: CatalogChange, also?: () => void): Promise<string> {
     const { state, computeAdmin } = this.#context;
     const { catalogSync } = this.#endpoints;
@@ -161,7 +164,7 @@ function belongsToPlatform(what: string, name: string): StrataError {
   );
 }
 
-/** SQL may have been faster. */
+/** Returns undefined on `not-found`: a SQL client may have dropped the role or database first. */
 async function unlessGone(operationId: Promise<string>): Promise<string | undefined> {
   try {
     return await operationId;

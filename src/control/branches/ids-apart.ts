@@ -1,6 +1,7 @@
 /**
- * By how many steps (postgres/sequence-steps.ts) the sequences of a branch are ahead of where the project's first branch began. All of them in all its databases are so
- * by the same number; so branches with different numbers give different ids to new rows.
+ * Tracks the offsets for disjoint sequences (`ids_apart`). A branch's offset is the number of steps
+ * (postgres/sequence-steps.ts) by which its sequences are ahead of the project's first branch. All sequences in all
+ * databases of a branch have the same offset, so branches with different offsets generate different IDs.
  */
 import type { Lsn } from '../../postgres/lsn.ts';
 import { db, lit, type Parameter, prepared } from '../state/query.ts';
@@ -16,7 +17,7 @@ const nextMove = prepared((timelineId: Parameter<string>, lsn: Parameter<number>
     .limit(lit(1)),
 );
 
-/** One that no branch of the project has had. */
+/** Allocates a sequence offset that no branch of the project has used. */
 export function takeIdsAhead(state: State, projectId: string): number {
   const take = db
     .updateTable('projects')
@@ -26,7 +27,7 @@ export function takeIdsAhead(state: State, projectId: string): number {
   return state.get(take)!.ids_taken;
 }
 
-/** In the state at a point of its history. */
+/** Returns the sequence offset that the branch had at the given LSN. */
 export function idsAheadAt(state: State, { timeline_id: timelineId, ids_ahead: current }: BranchRow, lsn: Lsn): number {
   return state.get(nextMove(timelineId, lsn))?.ids_ahead ?? current;
 }

@@ -1,4 +1,7 @@
-/** What is remembered of merges: where the next one of the same two branches begins, how one is undone, and what was decided for conflicts. */
+/**
+ * Records of merges in the metadata database: the base for the next merge of the same two branches, the data for an
+ * undo, and conflict resolutions.
+ */
 import { expressionBuilder, type NotNull } from 'kysely';
 import type { BranchPoint } from '../../api/control.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
@@ -9,16 +12,16 @@ import { db, lit } from '../state/query.ts';
 import type { BranchRow, MergeRow, StartedMergeRow, State } from '../state/state.ts';
 import type { Tables } from '../state/tables.ts';
 
-/** One was, or is to be, merged into the other. */
+/** The source and the target (`branch`) of a past or planned merge. */
 export interface MergedPair {
   readonly source: BranchRow;
   readonly branch: BranchRow;
 }
 
-/** As `after_lsn`: the merge has changed the database, and its commit was not found. */
+/** The value of `after_lsn` if the merge changed the database but its commit record was not found. */
 export const UNKNOWN_LSN = 0;
 
-/** Condition on merges; null where nothing is remembered. */
+/** Condition on `merges`: the merge renumbered rows. Evaluates to NULL if `remembered` is NULL. */
 export const HAS_RENUMBERED: Condition = expressionBuilder<Tables, 'merges'>()(
   'remembered',
   'like',
@@ -26,17 +29,18 @@ export const HAS_RENUMBERED: Condition = expressionBuilder<Tables, 'merges'>()(
 );
 
 /**
- * A fast-forward has one row without a database. Its `after_lsn` is where the target's new timeline was complete. Rows
- * with the same `merged_at` record a merge of the target's previous timeline into the new one.
+ * A fast-forward is recorded as one row without a database. Its `after_lsn` is the LSN at which the target's new
+ * timeline was complete. Rows with the same `merged_at` record a merge of the target's previous timeline into the new
+ * one.
  */
 export function isFastForward(row: Pick<MergeRow, 'db_name' | 'after_lsn'>): boolean {
   return row.db_name === null && row.after_lsn !== null;
 }
 
-/** Of so many merges of one branch into another, the last ones, it stays known which object is which. */
+/** For each source and target, this many of the latest merges retain their mapping of corresponding objects. */
 const COUNTERPARTS_KEPT = 20;
 
-/** Undefined: nobody knows. */
+/** Returns the merge's mapping of corresponding objects, or undefined if none is stored. */
 export function counterpartsOf(state: State, sequence: number): Counterparts | undefined {
   const { counterparts } =
     state.get(db.selectFrom('merges').select('counterparts').where('sequence', '=', sequence)) ?? {};
@@ -54,7 +58,10 @@ export interface UndoableMerge extends MergeRow {
   readonly after_lsn: number;
 }
 
-/** Of the last merge, also of single tables and rows: its part in each database. `database`: only the last one there. */
+/**
+ * Returns the rows, one per database, of the last merge or cherry-pick that can be undone. If `database` is given,
+ * considers only merges in that database.
+ */
 export function undoableMerges(
   state: State,
   { source, branch }: MergedPair,
@@ -78,13 +85,15 @@ export function undoableMerges(
 
 export interface FastForward {
   readonly sequence: number;
-  /** The target's state before. Undefined if its timeline was removed. */
+  /** The target's state before the fast-forward. Undefined if that timeline was removed. */
   readonly previous: BranchPoint | undefined;
-  /** The target's state after. */
+  /** The target's state after the fast-forward. */
   readonly end: BranchPoint;
 }
 
-/** The fast-forward that gave the target its timeline, unless a later merge of the source must be undone first. */
+/**
+ * Returns the fast-forward that gave the target its timeline, unless a later merge of the source must be undone first.
+ */
 export function undoableFastForward(state: State, pair: MergedPair): FastForward | undefined {
   const { timeline_id: timelineId } = pair.branch;
   const merges = db.selectFrom('merges').select(['sequence', 'from_timeline_id', 'from_lsn', 'after_lsn', 'merged_at']);
@@ -137,35 +146,37 @@ export function recordFastForward(state: State, record: FastForwardRecord): void
   });
 }
 
-/** For a fast-forward. Its timeline belongs to a backup branch from then on, and still has the source's changes. */
+/** Marks a fast-forward as undone. Its timeline then belongs to a backup branch, and still has the source's changes. */
 export function markUndone(state: State, sequence: number, atMs: number): void {
   state.run(db.updateTable('merges').set({ undone_at: atMs }).where('sequence', '=', sequence));
 }
 
-/** What is to be remembered of a merge that is committed. */
+/** The data to record for a committed merge. */
 export interface MergeRecord {
   readonly from_timeline_id: string;
   readonly into_timeline_id: string;
   readonly from_lsn: Lsn;
-  /** The target's head when it began. Absent: an earlier release began it. */
+  /** The target's head when the merge began. Absent if an earlier release began the merge. */
   readonly into_lsn?: Lsn;
   readonly merged_at: number;
   readonly databases: readonly string[];
-  /** By database. */
+  /** The mapping of corresponding objects, by database name. */
   readonly counterparts?: readonly (readonly [string, Counterparts | null])[];
-  /** Of each of `databases`. */
+  /** The cherry-picked and renumbered rows to record, in the order of `databases`. */
   readonly remembered?: readonly (readonly RememberedTable[])[];
-  /** Of each of `databases`, the transaction that changes it, if one does. */
+  /**
+   * The ID of the transaction that changes each database, in the order of `databases`. Null for an unchanged database.
+   */
   readonly xids?: readonly (string | null)[];
-  /** Their commits come after it. */
+  /** The commit records of the transactions in `xids` come after this LSN. */
   readonly commitsLsn?: Lsn;
-  /** Only some tables or rows came. */
+  /** True for a cherry-pick, which merges only some tables or rows. */
   readonly isPartial: boolean;
-  /** Of the merge that it took back: the ends of its commits. */
+  /** For an undo: the end LSNs of the commits of the merge that was undone. */
   readonly undoneLsns?: readonly Lsn[];
 }
 
-/** Just before the commit, so that no death of the platform after it loses it. */
+/** Stores the merge's record just before the merge commits, so that a crash after the commit cannot lose the record. */
 export function noteStarted(state: State, xid: string, record: MergeRecord): void {
   state.insert('started_merges', {
     into_timeline_id: record.into_timeline_id,
@@ -173,7 +184,7 @@ export function noteStarted(state: State, xid: string, record: MergeRecord): voi
   });
 }
 
-/** Those of which nobody has written down how they ended. */
+/** Returns the merges into this branch whose outcome has not been recorded. */
 export function startedMerges(state: State, { timeline_id: into }: BranchRow): StartedMergeRow[] {
   return state.all(db.selectFrom('started_merges').selectAll().where('into_timeline_id', '=', into));
 }
@@ -182,7 +193,7 @@ export function forgetStarted(state: State, { timeline_id: into }: BranchRow, xi
   state.run(db.deleteFrom('started_merges').where('into_timeline_id', '=', into).where('xid', '=', xid));
 }
 
-/** `commits`: by transaction, where they are known. */
+/** Records a committed merge or undo. `commits` has the known commit positions, by transaction ID. */
 export function recordMerge(state: State, record: MergeRecord, commits: ReadonlyMap<string, CommitPoint>): void {
   const { from_timeline_id: from, into_timeline_id: into, from_lsn, merged_at, isPartial, undoneLsns } = record;
   if (!isPartial) {
@@ -233,7 +244,10 @@ function forgetOldCounterparts(state: State, record: MergeRecord, database: stri
   state.run(db.updateTable('merges').set({ counterparts: null }).where(isKnown).where('sequence', 'not in', newest));
 }
 
-/** Those before a whole merge that no history has any more, so that nothing can take it back. */
+/**
+ * Drops the row data of cherry-picks that precede a full merge older than the maximum retention period. No restore or
+ * undo can revert such a merge.
+ */
 function forgetPicks(state: State, record: MergeRecord, database: string): void {
   const ofPair = isOfSamePair(record, database);
   const lastWhole = db
@@ -254,19 +268,21 @@ function forgetPicks(state: State, record: MergeRecord, database: string): void 
   );
 }
 
-/** On merges or settled conflicts. */
+/** Condition on `merges` or `settled_conflicts`: the row has this source and target. */
 function isBetween(fromTimelineId: string, intoTimelineId: string): Condition {
   const eb = expressionBuilder<Tables, 'merges' | 'settled_conflicts'>();
   return eb('from_timeline_id', '=', fromTimelineId).and('into_timeline_id', '=', intoTimelineId);
 }
 
-/** On merges: source, target and database are the same. */
+/** Condition on `merges`: the row has the same source, target and database as `record`. */
 function isOfSamePair(record: MergeRecord, database: string): Condition {
   const eb = expressionBuilder<Tables, 'merges'>();
   return eb.and([isBetween(record.from_timeline_id, record.into_timeline_id), eb('db_name', '=', database)]);
 }
 
-/** Selects the timelines of a project's branches, or of all branches, and every timeline from which merges lead to them. */
+/**
+ * Selects the timelines of a project's branches, or of all branches, and every timeline from which merges lead to them.
+ */
 export function reachedTimelines(projectId?: string) {
   return db
     .withRecursive('reached(timeline_id)', (query) =>
@@ -286,8 +302,9 @@ export function reachedTimelines(projectId?: string) {
 }
 
 /**
- * Of a branch that is removed. Where changes have gone by way of it from one timeline to another, or from it to several, that stays known (merge-graph.ts): its
- * merges do, and where it began becomes one.
+ * Cleans up the merge records of a removed branch. If changes passed through the branch from one timeline to another,
+ * or from the branch to several timelines, merge-graph.ts still needs that path. Its merges are then retained, and its
+ * branch point is recorded as a merge.
  */
 export function forgetMerges(state: State, branch: BranchRow): void {
   const { timeline_id: timelineId, ancestor_timeline_id: ancestorId } = branch;
@@ -312,12 +329,12 @@ export function forgetMerges(state: State, branch: BranchRow): void {
   });
 }
 
-/** Those among removed branches that have brought nothing to one that is there. */
+/** Deletes the records of merges between removed branches from which no changes reached an existing branch. */
 export function forgetUnreachedMerges(state: State): void {
   state.run(db.deleteFrom('merges').where('into_timeline_id', 'not in', reachedTimelines()));
 }
 
-/** By the id of the conflict. */
+/** Returns the stored conflict resolutions, by conflict ID. */
 export function settledConflicts(state: State, { source, branch }: MergedPair): ReadonlyMap<string, Settlement> {
   const rows = state.all(
     db
@@ -328,7 +345,7 @@ export function settledConflicts(state: State, { source, branch }: MergedPair): 
   return new Map(rows.map((row) => [row.conflict_id, JSON.parse(row.settlement) as Settlement]));
 }
 
-/** Null: the conflict is open again. */
+/** Stores conflict resolutions. A null value marks the conflict as unresolved again. */
 export function settleConflicts(
   state: State,
   { source, branch }: MergedPair,

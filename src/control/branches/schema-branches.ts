@@ -1,13 +1,16 @@
 /**
- * Branches with the schema and the roles of another, and none of its rows. Each is a cluster of its own, made from the template as a project's first branch is, into which
- * the other's schema is copied as SQL: no page and no WAL of the other is in its history, so nothing of its rows can be read there.
+ * Schema-only branches have the schema and roles of a source branch, but no rows. Each is a new cluster created from
+ * the template, into which the schema is copied as SQL. Its history has no page or WAL of the source, so the source's
+ * rows cannot be read through it.
  *
- * The schema is read from a branch that nobody sees, the *original*, made at the point that was asked for. Steps, and what a crash between them leaves:
- *   1 find the point (nothing written)
- *   2 transaction: branch `init`, its endpoints, the original, operation `running`
- *   3 storage makes both timelines; computes on them copy the schema        → a restart does step 3 again, with a new timeline for the branch
- *   4 transaction: branch `ready`, with what its cluster has; the original is removed
- * Failing at 3 removes both.
+ * The schema is read from the *original*, an internal branch at the requested point. The steps are:
+ *   1. Find the point. Nothing is written.
+ *   2. Transaction: insert the branch as `init`, its endpoints, the original and a `running` operation.
+ *   3. Storage creates both timelines, and their computes copy the schema. A restart repeats this step with a
+ *      new timeline for the branch.
+ *   4. Transaction: mark the branch `ready`, store its roles and databases, and remove the original.
+ *
+ * If step 3 fails, both branches are removed.
  */
 import type { ClusterCatalog, ComputeSpec } from '../../api/control.ts';
 import { db } from '../state/query.ts';
@@ -24,7 +27,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 
 interface SchemaCopy {
   readonly catalog: ClusterCatalog;
-  /** Where the copy is whole. */
+  /** The LSN at which the schema copy is complete. */
   readonly endLsn: Lsn;
 }
 
@@ -41,7 +44,7 @@ export class SchemaBranches {
     this.#endpoints = endpoints;
   }
 
-  /** Resolves when it has the schema. */
+  /** Creates a schema-only branch. Resolves once the schema has been copied. */
   async create(
     project: ProjectRow,
     options: BranchCreateOptions,
@@ -65,7 +68,7 @@ export class SchemaBranches {
         id,
         project_id: project.id,
         timeline_id: timelineId,
-        // Its own: what lies before the end of the copy is nobody's.
+        // The branch is its own ancestor: the history before the end of the copy belongs to no branch.
         ancestor_timeline_id: timelineId,
         ancestor_lsn: 0,
         pg_version: point.branch.pg_version,
@@ -73,7 +76,7 @@ export class SchemaBranches {
         init_source: 'schema-only',
         protected: options.protected ? 1 : 0,
         copies_subscriptions: 0,
-        catalog_is_seen: 1, // Its compute is told nothing of what to make.
+        catalog_is_seen: 1, // The compute must not create any roles or databases.
         annotation: JSON.stringify(options.annotation ?? {}),
         ...expiry,
         created_at: at,
@@ -92,13 +95,15 @@ export class SchemaBranches {
     };
   }
 
-  /** Whether the branch is one of these, and still to be made. */
+  /** Returns true for a schema-only branch that is still being created. */
   isUnderWay(branchId: string): boolean {
     const branch = this.#context.state.byId('branches', branchId);
     return branch?.init_source === 'schema-only' && branch.state === 'init';
   }
 
-  /** `isAgain`: an earlier attempt may have left half a schema. */
+  /**
+   * Copies the schema and closes the operation. `isAgain` means that an earlier attempt may have left a partial schema.
+   */
   async finish(operationId: string, branchId: string, isAgain: boolean): Promise<void> {
     const { state, operations, now } = this.#context;
     const row = (column: 'id' | 'kept_for') =>

@@ -29,7 +29,7 @@ export function concernsAllShards({ database }: Layout, change: CatalogChange): 
   );
 }
 
-/** The monitor, or the next start of a shard, ends the prepared transactions that a failure leaves. */
+/** If the change fails, the shard monitor or the shard's next start resolves the remaining prepared transactions. */
 export async function changeOnAllShards(
   { computeShards, computeAdmin, log }: ControlContext,
   { lifecycle, catalogSync }: Endpoints,

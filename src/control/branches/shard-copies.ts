@@ -1,6 +1,7 @@
 /**
- * The shards of a new branch, snapshot or restore. Their rows and the layout are written with the row of the home
- * branch, and become ready with it, so the operation that creates the branch also resumes them after a crash.
+ * Creates the shards of a new branch, snapshot or restore. Their metadata rows and the layout are written with the row
+ * of the home branch, and become ready with it. The operation that creates the branch therefore also resumes the shards
+ * after a crash.
  */
 import { allDone } from '../../base/all-done.ts';
 import type { ControlContext } from '../core/context.ts';
@@ -32,7 +33,7 @@ export class ShardCopies {
     this.#endpoints = endpoints;
   }
 
-  /** In the transaction that inserts the branch, after its endpoints. */
+  /** Inserts the shards' rows. Call it in the transaction that inserts the branch, after inserting its endpoints. */
   insert(homeId: string, cut: ShardCut | undefined): void {
     if (cut === undefined) return;
     const { state } = this.#context;
@@ -45,7 +46,7 @@ export class ShardCopies {
     this.#endpoints.shards.createMissing(home);
   }
 
-  /** Repeatable. */
+  /** Creates the shards' timelines. Idempotent. */
   async createTimelines(home: BranchRow): Promise<void> {
     const { state, storage } = this.#context;
     const create = (shard: BranchRow): Promise<void> => {
@@ -56,21 +57,21 @@ export class ShardCopies {
     await allDone(servingShards(state, home).map(create));
   }
 
-  /** In the transaction in which the branch becomes ready. */
+  /** Marks the shards as ready. Call it in the transaction that marks the branch as ready. */
   setReady(home: BranchRow): void {
     const { state } = this.#context;
     for (const { id } of servingShards(state, home)) state.update('branches', id, { state: 'ready' });
   }
 
-  /** Storage.endWrites(), for the branch and its shards. */
+  /** Calls `Storage.endWrites()` for the branch and each of its shards. */
   endWrites(home: BranchRow): Promise<void> {
     const { state, storage } = this.#context;
     return allDone([home, ...servingShards(state, home)].map((each) => storage.endWrites(each.timeline_id)));
   }
 
   /**
-   * In the transaction after which the endpoints of each branch have the other's data. All shards get new endpoints,
-   * with the options of the other's shard of that name: a router that has not noticed must find none of the old ones.
+   * Call this in the transaction that swaps the data of two branches. Every shard gets new endpoints, with the options
+   * of the other branch's shard of the same name. A router with a stale layout then finds none of the old endpoints.
    */
   afterExchange(firstId: string, secondId: string): void {
     const { state } = this.#context;

@@ -1,6 +1,6 @@
 /**
- * Finds a point in each shard of a branch such that no two-phase commit is cut in half (docs/internals/sharding.md).
- * Nothing is written here.
+ * Finds a consistent cut: a point in each shard of a branch such that no two-phase commit is only partly included
+ * (docs/internals/sharding.md). This module writes nothing.
  */
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -25,7 +25,7 @@ const HOLD_ATTEMPTS = 5;
 
 export interface ShardPoint {
   readonly source: BranchRow;
-  /** That of the source, or of an ancestor in whose history the LSN lies. */
+  /** The layout of the source branch, or of the ancestor whose history contains the LSN. */
   readonly timelineId: string;
   readonly lsn: Lsn;
 }
@@ -33,7 +33,7 @@ export interface ShardPoint {
 export interface ShardCut {
   readonly layout: Layout;
   readonly timeUs: number;
-  /** For the shards of the layout after the home shard. */
+  /** One point for each shard of the layout except the home shard. */
   readonly points: readonly ShardPoint[];
   readonly isHead: boolean;
 }
@@ -56,7 +56,7 @@ export class ShardCuts {
     this.#lanes = lanes;
   }
 
-  /** BranchPoints.find(), for a copy that has all shards. */
+  /** Like `BranchPoints.find()`, for a copy that includes all shards. */
   async find(branch: BranchRow, at: PointOptions): Promise<CopyPoint> {
     const { state } = this.#context;
     if (at.lsn !== undefined) {
@@ -66,7 +66,7 @@ export class ShardCuts {
     if (isHead && lastLayout(state, branch.timeline_id) !== undefined) return this.#atHead(branch);
     const point = await this.#points.find(branch, at);
     if (point.timestampUs !== undefined) return this.#atTime(point, point.timestampUs);
-    // It may have become sharded meanwhile.
+    // The branch may have been sharded meanwhile.
     return isHead && lastLayout(state, branch.timeline_id) !== undefined ? this.#atHead(branch) : point;
   }
 
@@ -82,7 +82,10 @@ export class ShardCuts {
     return layout && { layout, timeUs: layout.sinceUs, points, isHead: true };
   }
 
-  /** rejectSharded(), also for a time at which the branch had the data that a restore has since replaced. */
+  /**
+   * Like `rejectSharded()`, but also checks the data that the branch had at the given time, which a restore may have
+   * replaced since.
+   */
   async rejectShardedAt(
     branch: BranchRow,
     { timestamp }: PointOptions,
@@ -96,11 +99,11 @@ export class ShardCuts {
   }
 
   /**
-   * Runs `work` while these branches keep their layouts and decide no two-phase commit. It wakes nothing: if a home
-   * shard that was asleep has written meanwhile, `work` runs again. A branch that was restored meanwhile is an error.
+   * Runs `work` while these branches cannot change their layouts or decide a two-phase commit. Wakes no compute: if a
+   * suspended home shard wrote meanwhile, `work` runs again. Throws if a branch was restored meanwhile.
    */
   holding<T>(homes: readonly BranchRow[], work: () => Promise<T>): Promise<T> {
-    const inOrder = homes.toSorted((a, b) => (a.id < b.id ? -1 : 1)); // Two callers must not wait for each other.
+    const inOrder = homes.toSorted((a, b) => (a.id < b.id ? -1 : 1)); // A fixed lock order prevents deadlock.
     const attempts = async (): Promise<T> => {
       for (let attempt = 0; attempt < HOLD_ATTEMPTS; attempt++) {
         const done = await this.#tryHoldingCommits(inOrder, work);
@@ -146,7 +149,7 @@ export class ShardCuts {
     return this.holding([home], async () => {
       const layout = lastLayout(state, home.timeline_id)!;
       const timeUs = Math.max(now() * 1000, layout.sinceUs);
-      // The other shards have prepared whatever the home shard has decided, so they are read after it.
+      // Read the other shards after the home shard: they have prepared every transaction that it has decided.
       const point = await this.#points.find(home, {});
       const headOf = async (source: BranchRow): Promise<ShardPoint> => ({
         source,

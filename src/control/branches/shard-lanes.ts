@@ -1,7 +1,7 @@
 /**
- * The order of work on the shards of a branch. Operations, such as a split, and the monitor's steps run one at a time.
- * An operation can take hours, so a restore or a deletion that meets one is rejected. Copies and changes of roles wait
- * only for the short part in which it changes the layout.
+ * Serializes work on the shards of a branch. Operations, such as a split, and the shard monitor's steps run one at a
+ * time. An operation can take hours, so a concurrent restore or deletion is rejected. Copies and role changes wait only
+ * for the short phase in which the operation changes the layout.
  */
 import { StrataError } from '../../base/errors.ts';
 import { Lanes } from '../../base/lanes.ts';
@@ -10,10 +10,10 @@ import type { BranchRow } from '../state/state.ts';
 export class ShardLanes {
   readonly #steps = new Lanes();
   readonly #layouts = new Lanes();
-  /** By branch: the names of the running operation and of those that wait. */
+  /** The names of the running and queued operations, by branch ID. */
   readonly #operations = new Map<string, string[]>();
 
-  /** `name` is the command, such as `split`. */
+  /** Runs a shard operation. `name` is the command, such as `split`. */
   async operation<T>(branchId: string, name: string, work: () => Promise<T>): Promise<T> {
     const names = this.#operations.get(branchId) ?? [];
     this.#operations.set(branchId, names);
@@ -26,12 +26,12 @@ export class ShardLanes {
     }
   }
 
-  /** Short work that must not overlap with an operation. */
+  /** Runs short work that must not overlap with a shard operation. */
   step<T>(branchId: string, work: () => Promise<T>): Promise<T> {
     return this.#steps.run(branchId, work);
   }
 
-  /** Nobody else changes the layout while `work` runs. */
+  /** Runs `work` while no other caller can change the branch's layout. */
   holdingLayout<T>(branchId: string, work: () => Promise<T>): Promise<T> {
     return this.#layouts.run(branchId, work);
   }

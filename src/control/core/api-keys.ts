@@ -1,8 +1,9 @@
 /**
- * API keys: who may call the API. The state keeps a hash of each; the key itself is shown once, when it is made. One is also
- * kept in a file of the data directory, mode 0600, for the command line.
+ * API keys. The metadata database stores a hash of each key, and the key itself is shown only when it is created. One
+ * key is also stored for the CLI, in a file of the data directory with mode 0600.
  *
- * Invariant: the file's key works. One that was revoked is not in the file, from where the next start would take it up again.
+ * Invariant: the key in the file is valid. A revoked key must leave the file, or the next start would register it
+ * again.
  */
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -12,7 +13,7 @@ import { isOutOfSpace } from '../state/sqlite-database.ts';
 import type { ApiKeyRow, ApiKeyScope, State } from '../state/state.ts';
 
 const FILE_KEY_NAME = 'api-key file';
-/** `last_used_at` is written when it moved by this much: each write is an fsync. */
+/** `last_used_at` is updated at most once per this interval, because each write costs an fsync. */
 const LAST_USED_STEP_MS = 60_000;
 
 const keyWithHash = prepared((hash: Parameter<string>) =>
@@ -24,7 +25,7 @@ export class ApiKeys {
   readonly #path: string;
   readonly #now: () => number;
 
-  /** `path`: of the file. */
+  /** `path` is the path of the API key file. */
   constructor(state: State, path: string, now: () => number) {
     this.#state = state;
     this.#path = path;
@@ -32,10 +33,11 @@ export class ApiKeys {
   }
 
   /**
-   * Makes sure that the file holds a key that works. A missing file gets a new key beside those that clients have: they go on, and whoever knows that a key
-   * was lost revokes it. A key in the file that the state does not know (a new state beside an old file) is taken up.
+   * Ensures that the key file has a valid key. If the file is missing, a new key is created, and existing keys stay
+   * valid until a user revokes them. A key in the file that the metadata database lacks, for example because the
+   * database is new, is registered.
    *
-   * `mayBeRevoked`: another control plane may have revoked that key, so it is replaced instead.
+   * If `mayBeRevoked` is set, another control plane may have revoked such an unknown key, so it is replaced instead.
    */
   ensureFileKey(mayBeRevoked = false): void {
     const kept = this.#keyInFile();
@@ -44,12 +46,12 @@ export class ApiKeys {
     else this.#insert(FILE_KEY_NAME, kept);
   }
 
-  /** The newest first. */
+  /** Returns all API keys, newest first. */
   list(): ApiKeyRow[] {
     return this.#state.all(db.selectFrom('api_keys').selectAll().orderBy('id', 'desc'));
   }
 
-  /** Nobody is told the key again. */
+  /** Creates an API key. The result is the only place where the key itself appears. */
   create(
     name: string,
     scope: ApiKeyScope = 'all',
@@ -60,7 +62,7 @@ export class ApiKeys {
     return { ...this.#find(key)!, key };
   }
 
-  /** From now on the key opens nothing. The file gets another when it was the file's. Throws `not-found`. */
+  /** Revokes a key immediately. If it is the key in the key file, the file gets a new key. Throws `not-found`. */
   revoke(id: number): ApiKeyRow {
     const row = this.#state.byId('api_keys', id);
     if (row === undefined) throw new StrataError('not-found', `API key ${id} does not exist`);
@@ -70,7 +72,10 @@ export class ApiKeys {
     return row;
   }
 
-  /** What it opens is said in access.ts. Throws `unauthorized`, and never says what was wrong with the key. */
+  /**
+   * Returns the row of the request's API key; access.ts decides what the key may access. Throws `unauthorized`, without
+   * revealing why a key is invalid.
+   */
   authenticate(authorization: string | undefined, remoteAddress: string): ApiKeyRow {
     const key = /^Bearer +(\S+)$/i.exec(authorization ?? '')?.[1];
     const row = key === undefined ? undefined : this.#find(key);
@@ -96,7 +101,8 @@ export class ApiKeys {
 
   #renewFile(): void {
     const key = newApiKey();
-    // The file first: a key that nobody knows yet is taken up by the next start, a row without its key is of no use.
+    // Write the file first. After a crash, the next start registers a key that is only in the file, whereas a row
+    // without its key is useless.
     writeFileDurably(this.#path, `${key}\n`, 0o600);
     this.#insert(FILE_KEY_NAME, key);
   }

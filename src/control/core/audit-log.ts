@@ -1,10 +1,12 @@
 /**
- * Who changed what by the API, and what came of it: one row for each request that a key was good for and that is no mere look, and for what the platform changes
- * by itself (own-changes.ts).
+ * The audit log has one row for each authenticated API request that is not read-only, with its caller and outcome. It
+ * also records the platform's automatic changes (own-changes.ts).
  *
- * It is a file of its own beside the state (side-file.ts), and must never keep a change from being made. The answer to a change goes out after its row is written.
+ * The log is a separate file next to the metadata database (side-file.ts), and must never prevent a change. The
+ * response to a request is sent after its row is written.
  *
- * The values of a request are not in it, as some are secrets, but the names of what was set. The newest ENTRIES_MAX rows are kept.
+ * A row has the names of the request's fields but not their values, because some are secrets. The newest `ENTRIES_MAX`
+ * rows are retained.
  */
 import type { Generated } from 'kysely';
 import type { Logger } from '../../base/log.ts';
@@ -12,20 +14,20 @@ import { queryBuilder } from '../state/query.ts';
 import { SideFile, type SideFileKind } from './side-file.ts';
 
 export interface AuditEntry {
-  /** Milliseconds since 1970. */
+  /** Time of the request, in milliseconds since 1970. */
   readonly at: number;
   readonly request_id: string;
   readonly key_id: number;
-  /** The key may be gone by now. */
+  /** The key's name is copied here, because the key may be revoked later. */
   readonly key_name: string;
   readonly address: string;
   readonly method: string;
   readonly path: string;
-  /** Null when it was about none, or about several. */
+  /** Null if the request concerned no project or several projects. */
   readonly project_id: string | null;
-  /** JSON: ids and names of what was changed or made, as the API calls them. */
+  /** JSON with the IDs and names of the changed or created objects, under the API's field names. */
   readonly entity: string;
-  /** JSON: names of the fields that the request had. */
+  /** JSON with the names of the request's fields. */
   readonly fields: string;
   readonly status: number;
   readonly error: string | null;
@@ -35,7 +37,7 @@ export interface AuditRow extends AuditEntry {
   readonly id: number;
 }
 
-/** About 30 MB. */
+/** This many audit entries take about 30 MB. */
 const ENTRIES_MAX = 100_000;
 const FILE: SideFileKind = {
   name: 'the audit log',
@@ -67,12 +69,13 @@ export class AuditLog {
   }
 
   add(entry: AuditEntry): void {
-    this.#log.info({ audit: entry }, 'audit'); // For a log collector: on Kubernetes, the file ends with its pod.
+    // Also log the entry for a log collector: on Kubernetes, the audit file is lost with its pod.
+    this.#log.info({ audit: entry }, 'audit');
     const [added] = this.#file.all(db.insertInto('entries').values(entry).returning('id'));
     this.#file.run(db.deleteFrom('entries').where('id', '<=', added!.id - this.#entriesMax));
   }
 
-  /** The newest first, from below `beforeId`. */
+  /** Returns the entries with an ID below `beforeId`, newest first. */
   list(
     limit: number,
     { beforeId = Number.MAX_SAFE_INTEGER, projectId }: { beforeId?: number; projectId?: string },

@@ -1,5 +1,6 @@
 /**
- * What every part of the control plane is given: the state, the world outside, the clock, and the platform's configuration.
+ * The dependencies that all parts of the control plane share: the metadata database, storage, the compute agent, the
+ * clock and the configuration.
  */
 import type { Agent } from '../../api/agent.ts';
 import type { Storage } from '../../api/control.ts';
@@ -12,24 +13,27 @@ import type { SecretBox } from './secrets.ts';
 import type { State } from '../state/state.ts';
 
 export interface ControlConfig {
-  /** Where clients reach the proxy; on this machine also by the endpoints' own addresses (endpoint-addresses.ts), if the system can do that. */
+  /**
+   * The host at which clients reach the proxy. Local clients can also use per-endpoint addresses
+   * (endpoint-addresses.ts), if the system supports them.
+   */
   readonly proxyHost: string;
   readonly hasEndpointAddresses: boolean;
   readonly proxyPort: number;
-  /** Where all sessions are pooled. Undefined: there is no such port, and the pool is asked for by the endpoint's name. */
+  /** The port on which all sessions are pooled. If undefined, clients select the pool through the endpoint name. */
   readonly pooledPort: number | undefined;
-  /** `<endpoint id>.<domain>` is an endpoint's host name; for clients that route by TLS server name. */
+  /** An endpoint's host name is `<endpoint id>.<domain>`. It serves clients that are routed by TLS server name. */
   readonly domain: string;
-  /** Those names resolve to the proxies, so connection strings use them. */
+  /** True if the endpoints' host names resolve to the proxies. Connection strings then use those names. */
   readonly hasEndpointNames?: boolean;
-  /** Other control planes may use the metadata between two runs of this one. */
+  /** True if other control planes may use the metadata between two runs of this one. */
   readonly hasStandbys?: boolean;
   readonly defaultPgVersion: number;
-  /** The majors that there are binaries for. */
+  /** The Postgres major versions whose binaries are available. */
   readonly availablePgVersions: readonly number[];
-  /** What `strata extensions install` offers. */
+  /** The extension builds that `strata extensions install` offers. */
   readonly extensionBuilds: readonly PackageBuild[];
-  /** For endpoints that do not say; -1: never suspend. */
+  /** The default suspend timeout of endpoints. -1 means never suspend. */
   readonly suspendTimeoutSeconds: number;
 }
 
@@ -39,10 +43,10 @@ export interface ControlContext extends Agent {
   readonly operations: Operations;
   readonly secrets: SecretBox;
   readonly audit: AuditLog;
-  /** Undefined where no disk is watched. */
+  /** Undefined if no disk is monitored. */
   readonly disk: DiskMonitor | undefined;
   readonly config: ControlConfig;
-  /** Milliseconds since 1970. */
+  /** Returns the time in milliseconds since 1970. */
   readonly now: () => number;
   readonly log: Logger;
 }

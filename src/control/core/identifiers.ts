@@ -1,14 +1,17 @@
 /**
- * Names that a project's roles and databases may have. What Postgres would refuse, or shorten, when the first compute starts is refused when the project is asked for:
- * by then nobody would be there to hear of it.
+ * Validates role and database names. A name that Postgres would reject or truncate at the compute's first start is
+ * rejected when the project is requested, while the client can still receive the error.
  */
 import { StrataError } from '../../base/errors.ts';
 
-/** NAMEDATALEN - 1 (src/include/pg_config_manual.h): Postgres cuts longer identifiers off. */
+/** NAMEDATALEN - 1 (src/include/pg_config_manual.h). Postgres truncates longer identifiers. */
 const IDENTIFIER_MAX_BYTES = 63;
-/** IsReservedName and check_rolespec_name (src/backend/utils/adt/acl.c), and the platform's own. */
+/**
+ * The role names that Postgres reserves (IsReservedName and check_rolespec_name in src/backend/utils/adt/acl.c), plus
+ * Strata's prefix.
+ */
 const RESERVED_ROLES = /^(?:pg_|strata_)|^(?:public|none)$/;
-/** In every cluster from the beginning, and not the project's. */
+/** The databases that initdb creates in every cluster. They do not belong to the project. */
 const CLUSTER_DATABASES = new Set(['postgres', 'template0', 'template1']);
 
 export function isReservedRole(name: string): boolean {
@@ -19,7 +22,7 @@ export function isClusterDatabase(name: string): boolean {
   return CLUSTER_DATABASES.has(name);
 }
 
-/** Throws `bad-request`. */
+/** Throws `bad-request` if the role name is too long or reserved. */
 export function assertRoleName(name: string): void {
   assertLength('role', name);
   if (!isReservedRole(name)) return;
@@ -29,7 +32,7 @@ export function assertRoleName(name: string): void {
   );
 }
 
-/** Throws `bad-request`. */
+/** Throws `bad-request` if the database name is too long or reserved. */
 export function assertDatabaseName(name: string): void {
   assertLength('database', name);
   if (!isClusterDatabase(name)) return;

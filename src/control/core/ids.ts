@@ -1,9 +1,9 @@
 /**
- * Ids in Neon's forms, which its clients look at: `adj-noun-12345678` (project), `br-adj-noun-12345678` (branch; the command line takes only
- * this shape for a branch id, everything else for a name), `ep-adj-noun-12345678` (endpoint); operations have UUIDs. Timelines and tenants,
- * which users do not see, have 32 hex digits.
+ * Generates IDs in Neon's formats, which Neon's clients depend on: `adj-noun-12345678` for a project,
+ * `br-adj-noun-12345678` for a branch and `ep-adj-noun-12345678` for an endpoint. The CLI treats any other string as a
+ * branch name. Operations have UUIDs. Timelines and tenants, which users do not see, have 32 hex digits.
  *
- * Eight digits and two words give 6 × 10^11 ids; the state's primary keys refuse the repetition that chance might still bring.
+ * Two words and eight digits give 6 × 10^11 IDs. The metadata database's primary keys reject a collision.
  */
 import { randomBytes, randomInt, randomUUID } from 'node:crypto';
 

@@ -1,10 +1,12 @@
 /**
- * Operations: each change of the world outside the state (a timeline, a compute) has a durable row, written before the change begins and
- * closed after it ended. After a crash the rows still open say what has to be done again or given up (see control.ts, recover).
+ * An operation is a change outside the metadata database, such as creating a timeline or starting a compute. Its
+ * durable row is written before the change begins and closed afterwards. After a crash, `recover` in control.ts repeats
+ * or abandons the open operations.
  *
- *   begin (in a transaction with the rows that the change is about) → run: the work → finished | failed, in one transaction with what follows from it
+ * `begin` writes the row, in the same transaction as the metadata that the change concerns. `run` does the work, and
+ * then marks the row `finished` or `failed` in the same transaction as the resulting metadata updates.
  *
- * Work must be repeatable: a crash between the work and its closing means that it is done again.
+ * The work must be idempotent, because it is repeated after a crash that precedes the closing of the row.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError, errorTable, toStrataError } from '../../base/errors.ts';
@@ -26,11 +28,11 @@ export interface OperationRefs {
 }
 
 export interface OperationOutcome<T> {
-  /** What follows from success; same transaction as the row's `finished`. */
+  /** Called on success, in the transaction that marks the operation `finished`. */
   readonly onFinished?: (result: T) => void;
-  /** What follows from failure; same transaction as the row's `failed`. */
+  /** Called on failure, in the transaction that marks the operation `failed`. */
   readonly onFailed?: (error: StrataError) => void;
-  /** Try again, for a while, after errors for which that can help. */
+  /** Retry the work a limited number of times after a retryable error. */
   readonly retry?: boolean;
 }
 
@@ -51,7 +53,7 @@ export class Operations {
     this.#log = log;
   }
 
-  /** Writes the row; call it in the transaction that makes the change known. */
+  /** Inserts the operation's row. Call it in the transaction that records the change in the metadata. */
   begin(action: OperationAction, refs: OperationRefs, status: OperationStatus = 'running'): string {
     const now = this.#now();
     const id = newOperationId();
@@ -73,7 +75,7 @@ export class Operations {
     return id;
   }
 
-  /** Does the work and closes the row. Rejects with the work's error, as a StrataError. */
+  /** Runs the work and closes the operation's row. Rejects with the work's error, converted to a `StrataError`. */
   async run<T>(id: string, work: () => Promise<T>, outcome: OperationOutcome<T> = {}): Promise<T> {
     for (let attempt = 0; ; attempt++) {
       let result: T;
@@ -85,7 +87,7 @@ export class Operations {
         const delayMs = outcome.retry && errorTable[error.code].retry ? RETRY_DELAYS_MS[attempt] : undefined;
         if (delayMs !== undefined) {
           if (await this.#waitToRetry(id, error, delayMs)) continue;
-          throw error; // The platform stops: the row stays open and the next start takes it up.
+          throw error; // The platform is stopping. The operation stays open, and the next start recovers it.
         }
         this.#state.transaction(() => {
           this.fail(id, error.message);
@@ -101,7 +103,7 @@ export class Operations {
     }
   }
 
-  /** Lets work go on without a caller; its error is logged. `idle` waits for it. */
+  /** Tracks work that no caller awaits, and logs its error. `idle()` waits for such work. */
   inBackground(what: string, work: Promise<unknown>): void {
     const logged = work.catch((error: unknown) => this.#log.error({ err: error }, `${what} failed`));
     const tracked: Promise<unknown> = logged.finally(() => this.#inFlight.delete(tracked));
@@ -113,7 +115,10 @@ export class Operations {
     while (this.#inFlight.size > 0) await Promise.all(this.#inFlight);
   }
 
-  /** Ends waits for retries, then waits a while for background work. What did not finish stays open for the next start. */
+  /**
+   * Cancels pending retries, then waits a limited time for background work. Unfinished operations stay open for the
+   * next start.
+   */
   async close(): Promise<void> {
     this.#stopping.abort();
     await Promise.race([this.idle(), sleep(CLOSE_DEADLINE_MS, undefined, { ref: false })]);
@@ -129,7 +134,7 @@ export class Operations {
     );
   }
 
-  /** In the order in which they began. */
+  /** Returns the unfinished operations, oldest first. */
   unfinished(): OperationRow[] {
     return this.#state.all(db.selectFrom('operations').selectAll().where(IS_UNFINISHED).orderBy('sequence'));
   }
@@ -145,7 +150,7 @@ export class Operations {
     return row;
   }
 
-  /** Newest first. */
+  /** Returns a page of the project's operations, newest first. */
   list(projectId: string, page: PageRequest): Page<OperationRow> {
     const before = page.cursor === undefined ? Number.MAX_SAFE_INTEGER : decodeSequence(page.cursor);
     const items = this.#state.all(
@@ -161,7 +166,7 @@ export class Operations {
     return { items, ...(last === undefined ? {} : { cursor: encodeCursor([last.sequence]) }) };
   }
 
-  /** Only where it differs, so that the usual case (begun as running) costs no write. */
+  /** Updates the status only if it differs, so that an operation that began as `running` costs no extra write. */
   #setStatus(id: string, status: OperationStatus): void {
     this.#state.run(changeStatus(id, status, this.#now()));
   }

@@ -1,5 +1,6 @@
 /**
- * Cursors of lists. A cursor is the sort key of a page's last item, as JSON in base64url, so that it stays good when that item goes.
+ * Pagination cursors. A cursor is the sort key of a page's last item, as base64url-encoded JSON. It therefore stays
+ * valid if that item is deleted.
  */
 import { StrataError } from '../../base/errors.ts';
 
@@ -10,7 +11,7 @@ export interface PageRequest {
 
 export interface Page<Item> {
   readonly items: Item[];
-  /** Where the next page begins; absent where there is none to speak of. */
+  /** The cursor for the next page, if there is one. */
   readonly cursor?: string;
 }
 
@@ -25,12 +26,12 @@ export function decodeCursor(cursor: string): CursorKey {
     const key: unknown = JSON.parse(Buffer.from(cursor, 'base64url').toString());
     if (Array.isArray(key) && key.every(isKeyPart)) return key;
   } catch {
-    // Not JSON: answered below.
+    // Invalid JSON is reported by the error below.
   }
   throw new StrataError('bad-request', `invalid cursor: ${JSON.stringify(cursor)}`);
 }
 
-/** Parts become parameters of queries, in which Postgres accepts no zero byte, and no fraction for an integer. */
+/** Cursor parts become query parameters, and Postgres rejects a zero byte in text and a fraction for an integer. */
 function isKeyPart(part: unknown): part is string | number {
   return typeof part === 'string' ? !part.includes('\0') : Number.isSafeInteger(part);
 }

@@ -1,9 +1,10 @@
 /**
- * The control plane's secrets: role passwords (kept, encrypted, so that connection strings can be shown), their SCRAM verifiers (what
- * Postgres checks against), and API keys (only a hash is kept).
+ * The control plane's secrets: role passwords, their SCRAM verifiers and API keys. Passwords are stored encrypted, so
+ * that connection strings can include them. Only a hash of each API key is stored.
  *
- * A sealed password: u8 version = 1, 12 bytes nonce, ciphertext, 16 bytes tag: AES-256-GCM under the key file's 32 bytes. The context (whose
- * password it is) is authenticated with it, so that a row's bytes mean nothing in another row.
+ * A sealed password is: u8 version = 1, 12-byte nonce, ciphertext, 16-byte tag. The cipher is AES-256-GCM with the 32
+ * bytes of the key file. The context, which identifies the password's owner, is authenticated data, so the bytes cannot
+ * be decrypted in another row.
  */
 import { createCipheriv, createDecipheriv, createHash, createHmac, pbkdf2, randomBytes, randomInt } from 'node:crypto';
 import { chmodSync, readFileSync } from 'node:fs';
@@ -18,7 +19,7 @@ export const PASSWORD_KEY_FILE_NAME = 'password-key';
 const KEY_SIZE = 32;
 const NONCE_SIZE = 12;
 const TAG_SIZE = 16;
-/** What Postgres itself uses by default (scram_iterations). */
+/** The default of Postgres' `scram_iterations`. */
 const SCRAM_ITERATIONS = 4096;
 const SCRAM_SALT_SIZE = 16;
 const ALPHANUMERIC = 'ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789';
@@ -27,7 +28,7 @@ const API_KEY_LENGTH = 48;
 
 const pbkdf2Async = promisify(pbkdf2);
 
-/** Seals and opens small secrets with a key that lives in a file, mode 0600, made when it is missing. */
+/** Encrypts and decrypts small secrets. The key is in a file with mode 0600, which is created if it is missing. */
 export class SecretBox {
   readonly #key: Buffer;
 
@@ -60,7 +61,7 @@ export class SecretBox {
     return Buffer.concat([Buffer.of(SEAL_VERSION), nonce, sealed, cipher.getAuthTag()]);
   }
 
-  /** Throws `internal` when the bytes were changed, belong elsewhere, or were sealed with another key. */
+  /** Decrypts a secret. Throws `internal` if the bytes were modified, or were sealed with another context or key. */
   open(sealed: Uint8Array, context: string): string {
     const bytes = Buffer.from(sealed);
     const bodyStart = 1 + NONCE_SIZE;
@@ -79,7 +80,7 @@ export class SecretBox {
   }
 }
 
-/** Reads a file that only its owner may read; undefined when it is missing. A mode that became wider is set back. */
+/** Reads a private file and resets its mode to 0600. Returns undefined if the file does not exist. */
 export function readPrivateFile(path: string): Buffer | undefined {
   try {
     const bytes = readFileSync(path);
@@ -99,7 +100,7 @@ export function newApiKey(): string {
   return `strata_${randomText(API_KEY_LENGTH)}`;
 }
 
-/** Keys are 280 bits of chance, so one plain hash is enough: there is nothing to guess. */
+/** API keys have 280 random bits and cannot be brute-forced, so a plain unsalted hash is enough. */
 export function hashApiKey(key: string): string {
   return createHash('sha256').update(key).digest('hex');
 }

@@ -1,9 +1,12 @@
-/** The settings of projects and endpoints keep unknown fields, updates add to them, and every connection reads them. */
+/**
+ * Project and endpoint settings need a size limit: they retain unknown fields, updates add to them, and every
+ * connection reads them.
+ */
 import { StrataError } from '../../base/errors.ts';
 
 const LENGTH_MAX = 256 * 1024;
 
-/** The settings as the metadata database stores them. Throws `bad-request` if they are too long. */
+/** Serializes settings for the metadata database. Throws `bad-request` if they are too long. */
 export function settingsJson(settings: object): string {
   const json = JSON.stringify(settings);
   if (json.length <= LENGTH_MAX) return json;

@@ -1,6 +1,7 @@
 /**
- * SQLite files beside the state, mode 0600, for what is written often, in no transaction with the state, and must never keep the platform from starting: one that cannot be used
- * is put aside, and a new one begins. A crash of the platform loses nothing of it; one of the machine may take the last moments.
+ * Auxiliary SQLite files next to the metadata database, with mode 0600. They store frequently written data that needs
+ * no transaction with the metadata. They must never prevent the platform from starting, so an unusable file is renamed
+ * and replaced. A process crash loses no data, but a machine crash may lose the latest writes.
  */
 import { closeSync, existsSync, openSync, renameSync } from 'node:fs';
 import { DatabaseSync } from 'node:sqlite';
@@ -12,9 +13,9 @@ import { isOutOfSpace } from '../state/sqlite-database.ts';
 import { SqliteStatements } from '../state/sqlite-statements.ts';
 
 export interface SideFileKind {
-  /** For messages: `the audit log`. */
+  /** The file's name in messages, such as `the audit log`. */
   readonly name: string;
-  /** In `PRAGMA user_version`; a file of a newer one cannot be used. */
+  /** The format version, stored in `PRAGMA user_version`. A file with a newer version cannot be used. */
   readonly version: number;
   readonly schema: string;
 }
@@ -36,7 +37,7 @@ export class SideFile {
     this.#statements.run(query);
   }
 
-  /** All of the change, or nothing. */
+  /** Runs `change` in one SQLite transaction. */
   transaction(change: () => void): void {
     this.#database.exec('BEGIN IMMEDIATE');
     try {

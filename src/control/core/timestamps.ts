@@ -1,9 +1,9 @@
 /**
- * Times as the API gives them: RFC 3339 text in UTC; how it reads them is in base/written-time.ts. Points in history are in microseconds since 1970, as
- * Postgres keeps commit times; rows are stamped in milliseconds.
+ * Formats times for the API as RFC 3339 text in UTC; base/written-time.ts parses them. Points in history use
+ * microseconds since 1970, like Postgres' commit times. Metadata rows use milliseconds.
  */
 
-/** With three digits of a second, or six where they say more. */
+/** Formats a time with three fractional digits, or with six if it is not a whole millisecond. */
 export function formatTimestampUs(timestampUs: number): string {
   const text = new Date(Math.floor(timestampUs / 1000)).toISOString();
   const rest = timestampUs % 1000;

@@ -1,8 +1,8 @@
 /**
- * What changed in a branch, page by page of an answer: between two points of its history, since it began, or since it and another branch were one.
- * Storage knows it from the indexes of its layers (pageserver/serve/changes.ts).
+ * Lists the changes of a branch, with pagination: between two points of its history, since its branch point, or since
+ * it diverged from another branch. The pageserver finds the changes in its layer indexes (pageserver/serve/changes.ts).
  *
- * A cursor holds the window's LSNs with the place, so that all pages of an answer are about the same window.
+ * A cursor includes the LSNs of the change window, so that all pages of a result cover the same window.
  */
 import type { BlockPosition, ChangedFork } from '../../api/pageserver.ts';
 import type { BranchChangesOptions } from '../../api/v2/diffs.ts';
@@ -93,13 +93,13 @@ async function windowOf(
   const pointOf = async (lsn: string | undefined, timestamp: string | undefined, otherwise: Lsn): Promise<Lsn> => {
     if (lsn === undefined && timestamp === undefined) return otherwise;
     if (timestamp === undefined) {
-      // Any LSN in between will do.
+      // Any LSN in the retained range is valid, even one that is not a record boundary.
       const point = await branches.points.readLsn(branch, lsn!, head);
       const status = await storage.status(branch.timeline_id);
       if (point.lsn >= status.oldestLsn && point.lsn <= point.head) return point.lsn;
       throw branches.points.outside(branch, point.lsn, { ...status, newestLsn: point.head });
     }
-    // What is written of a transaction before its commit comes with that commit.
+    // A time resolves to the last commit by then, so the writes of an open transaction are listed with its commit.
     const point = await branches.points.find(branch, { lsn, timestamp });
     if (point.keeper.id !== branch.id) {
       throw new StrataError(

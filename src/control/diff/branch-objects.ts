@@ -1,10 +1,13 @@
-/** How the schema of a branch differs from that of another, or of its own past, object by object. Both are looked at as branches of one point each, as their rows are (branch-rows.ts). */
+/**
+ * Compares the schema of a branch, object by object, with that of another branch or of an earlier point. As in
+ * branch-rows.ts, each side is read from an internal branch at a fixed point.
+ */
 import type { SchemaDifference } from '../../api/v2/diffs.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { BranchRow } from '../state/state.ts';
 import { type ComparedPoints, type DiffParts, withComputes, withPoints } from './branch-rows.ts';
 
-/** `database`: undefined is all. */
+/** Compares all databases if `database` is undefined. */
 export function compareObjects(
   parts: DiffParts,
   projectId: string,
@@ -32,7 +35,10 @@ function isBranch(origin: Origin): origin is BranchRow {
   return typeof origin === 'object';
 }
 
-/** What the two were when they were one. `either`: one of them is that. */
+/**
+ * Calls `use` with the common ancestor state of the two sides: an internal branch, `either` if one side is that state,
+ * or undefined if they have none.
+ */
 async function withOrigin<T>(
   { branches, pastBranches, context: { storage } }: DiffParts,
   before: BranchRow,

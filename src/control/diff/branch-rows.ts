@@ -1,6 +1,7 @@
 /**
- * How the rows of a branch differ from those of another, or of its own past. Both are looked at as branches of one point each, so nothing moves meanwhile, and
- * no client waits. Storage knows which pages were written since the two were one; only those are read (merge/diff/table-pairs.ts).
+ * Compares the rows of a branch with those of another branch or of an earlier point. Each side is read from an internal
+ * branch at a fixed point, so the data is stable and no client is blocked. Only the pages that were written since the
+ * two sides diverged are read (merge/diff/table-pairs.ts).
  */
 import type { EndpointMerge } from '../../api/agent.ts';
 import type { ComparisonReader, RowComparison } from '../../api/row-comparison.ts';
@@ -25,7 +26,7 @@ export interface DiffParts {
 }
 
 export interface ComparedPoints {
-  /** Undefined: where the branch began. */
+  /** The point to compare with. Defaults to the branch point of `changed`. */
   readonly base: PointOfBranch | undefined;
   readonly changed: PointOfBranch;
 }
@@ -35,9 +36,9 @@ export type RowsAsked = Pick<RowComparison, 'databases' | 'table' | 'childrenFir
 export interface ComparedBranches {
   readonly baseLsn: Lsn;
   readonly lsn: Lsn;
-  /** Can be called again, for the same answer. */
+  /** Streams the differences to `reader`. Repeated calls give the same result. */
   read(asked: RowsAsked, reader: ComparisonReader): Promise<void>;
-  /** For a merge. */
+  /** The endpoints and changed pages of the two sides, for use by a merge. */
   readonly sides: Pick<EndpointMerge, 'baseEndpointId' | 'theirEndpointId' | 'comparison'>;
 }
 
@@ -61,7 +62,7 @@ export async function withComparedBranches<T>(
   return withPoints(parts, projectId, points, ([before, after]) => {
     parts.branches.points.rejectAcrossUpgrade(before, after, 'compare rows', 'compare the results of queries instead');
     const changedBlocks = changedPages(storage, before, after);
-    changedBlocks.catch(() => {}); // Whoever waits for it below gets it.
+    changedBlocks.catch(() => {}); // The `await` below reports the error.
     return withComputes(parts, [before, after], async ([baseId, id]) => {
       const pages = await changedBlocks;
       return use({
@@ -74,7 +75,7 @@ export async function withComparedBranches<T>(
   });
 }
 
-/** Each as a branch of its own. */
+/** Calls `use` with an internal branch for each of the two compared points. */
 export async function withPoints<T>(
   { branches, pastBranches }: DiffParts,
   projectId: string,
@@ -89,7 +90,7 @@ export async function withPoints<T>(
   return holdAll([at(begin), at(changed)], use);
 }
 
-/** All start at the same time. */
+/** Starts the computes of the branches concurrently, and calls `use` with their endpoint IDs. */
 export function withComputes<T>(
   { endpoints }: DiffParts,
   branches: readonly BranchRow[],

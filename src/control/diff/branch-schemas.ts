@@ -1,5 +1,6 @@
 /**
- * Schemas of a branch's databases as SQL, and how two differ. A point of the past is a branch of its own for as long as it is read.
+ * Reads the schema of a branch's database as SQL, and computes the diff of two schemas. A past schema is read from a
+ * temporary internal branch.
  */
 import { createTwoFilesPatch, FILE_HEADERS_ONLY } from 'diff';
 import type { DescribedTable } from '../../api/control.ts';
@@ -9,7 +10,7 @@ import type { PointOfBranch } from '../history/past-branches.ts';
 import type { BranchRow } from '../state/state.ts';
 import type { DiffParts } from './branch-rows.ts';
 
-/** Of two that have little in common a diff takes long. */
+/** Limits the time for the text diff, which is slow for schemas that have little in common. */
 const COMPARE_TIMEOUT_MS = 30_000;
 
 export interface SchemaParts extends DiffParts {
@@ -41,7 +42,7 @@ export function readTables(
   return withDatabase(parts, projectId, wanted, (endpointId) => computeAdmin.tables(endpointId, wanted.database));
 }
 
-/** A unified diff; empty when they are the same. */
+/** Returns a unified diff of the two schemas, or an empty string if they are equal. */
 export async function compareSchemas(
   parts: SchemaParts,
   projectId: string,
@@ -54,7 +55,7 @@ export async function compareSchemas(
   if (before === after) return '';
   const { database } = changed;
   const diff = await new Promise<string | undefined>((callback) => {
-    // With a callback it works in small steps, between which others get their turn.
+    // With a callback, the diff library works in small steps and does not block the event loop.
     const options = { headerOptions: FILE_HEADERS_ONLY, timeout: COMPARE_TIMEOUT_MS, callback };
     createTwoFilesPatch(`a/${database}`, `b/${database}`, before!, after!, undefined, undefined, options);
   });
@@ -65,7 +66,7 @@ export async function compareSchemas(
   );
 }
 
-/** `read` gets the endpoint of an awake compute that has the database as it was then. */
+/** Calls `read` with the endpoint of a running compute that has the database at the requested point. */
 async function withDatabase<T>(
   { branches, pastBranches, endpoints, catalog }: SchemaParts,
   projectId: string,

@@ -9,7 +9,7 @@ import type { BranchRow } from '../state/state.ts';
 const BLOCKS = 400_000;
 const fork = { spc: 1663, db: 5, rel: 100, fork: 0 };
 
-/** Of a table in which some rows have changed on every other page. */
+/** Fake storage for a table with changed rows on every other page. */
 class ManyRows extends FakeStorage {
   override async changes(): Promise<ChangesPage> {
     return { forks: [{ fork, blockCount: BLOCKS, ranges: [[0, BLOCKS]] }], keyBlocksRead: 0 };

@@ -1,4 +1,4 @@
-/** What was written since two branches were one, as storage knows it. */
+/** Asks storage which pages and rows were written since two branches diverged. */
 import type { BranchPoint, Storage } from '../../api/control.ts';
 import type { BlockPosition, ChangedRows } from '../../api/pageserver.ts';
 import { type ChangedPages, fileKey, type RowComparison } from '../../api/row-comparison.ts';
@@ -8,35 +8,40 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { FIRST_NORMAL_OID, FORK_MAIN, FORK_VM, type RelationForkKey } from '../../postgres/relation.ts';
 import type { BranchRow } from '../state/state.ts';
 
-/** Of one file, on one of the two sides. */
+/** The changed blocks of one relation file, on one side of the comparison. */
 interface ChangedFile {
   readonly point: BranchPoint;
   readonly fork: RelationForkKey;
-  /** In any order. */
+  /** The changed block ranges, unsorted. */
   ranges: Range[];
   readonly withOpen: boolean;
-  /** Its visibility map was written, and an index has none. */
+  /** True if the file's visibility map was written, which shows that the file is a table and not an index. */
   isTable: boolean;
 }
 
-/** Looked at in one call. */
+/** Maximum number of blocks in one `changedRows` request. */
 const BLOCKS_MAX = 4096;
 
-/** What is kept of a file's changed blocks; beyond it, blocks between them are looked at too. */
+/**
+ * Maximum number of changed block ranges per file. Beyond it, ranges are merged, so unchanged blocks are examined too.
+ */
 const FILE_RANGES_MAX = 1_000_000;
-/** Of rows that are named one by one, in all files; beyond it, all rows of their pages are read. */
+/** Maximum number of individually listed rows, across all files. Beyond it, whole pages are read. */
 const PLACES_MAX = 500_000;
-/** Of pages of a file that are read whole; beyond it, those between them are too. */
+/** Maximum number of whole-page ranges per file. Beyond it, ranges are merged, so unchanged pages are read too. */
 const WHOLE_RANGES_MAX = 10_000;
-/** More than a page has rows. */
+/** An upper bound on the number of rows in a page. */
 const ITEMS_MAX = 2048;
 
 type WrittenSince = Pick<RowComparison, 'changed' | 'isBase'>;
 
-/** Of two branches, for as long as somebody has both: who has seen a preview merges next. */
+/** Caches the result for a pair of branch rows while both are referenced, because a merge often follows its preview. */
 const known = new WeakMap<BranchRow, WeakMap<BranchRow, Promise<WrittenSince>>>();
 
-/** Both are branches that nobody writes: what they are is what they began with. */
+/**
+ * Returns the pages that differ between two branches. Neither branch is ever written, so each is compared at its branch
+ * point.
+ */
 export function changedPages(storage: Storage, before: BranchRow, after: BranchRow): Promise<WrittenSince> {
   const ofBefore = known.get(before) ?? new WeakMap<BranchRow, Promise<WrittenSince>>();
   known.set(before, ofBefore);
@@ -64,7 +69,8 @@ async function findChangedPages(storage: Storage, before: BranchRow, after: Bran
 
 async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn): Promise<ChangedFile[]> {
   const { timelineId, lsn } = point;
-  // Rows of transactions that were open then appeared later, on pages that were written before.
+  // Transactions that were open at the common LSN may have committed later, and their rows are on pages written before
+  // it.
   const openLsn = await storage.openSince({ timelineId, lsn: commonLsn });
   const withOpen = openLsn < commonLsn;
   const files = new Map<string, ChangedFile>();
@@ -79,7 +85,7 @@ async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn
         const known = files.get(key) ?? { point, fork, ranges: [], withOpen, isTable: false };
         files.set(key, known);
         known.ranges.push(...ranges);
-        // What VACUUM has cut off had rows too.
+        // Blocks that VACUUM truncated may have had rows, so they count as changed.
         const [is, was] = [size?.after ?? 0, size?.before ?? 0];
         if (is < was) known.ranges.push([is, was]);
         known.ranges = limited(known.ranges, FILE_RANGES_MAX);
@@ -87,7 +93,7 @@ async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn
       after = page.next;
     }
   };
-  // Apart, as what a file had grown by then may be cut off since.
+  // List the two windows separately, because blocks added in the first may have been truncated in the second.
   if (withOpen) await add(openLsn, commonLsn);
   await add(commonLsn, lsn);
   return [...files.values()];
@@ -108,7 +114,7 @@ class Changed implements ChangedPages {
     this.files = new Set(this.#sides.keys());
   }
 
-  /** While computes start: the rows of some pages of users' tables, which will be asked for. */
+  /** Prefetches the changed rows of user tables, up to `BLOCKS_MAX` blocks, while the computes start. */
   lookAhead(): void {
     let left = BLOCKS_MAX;
     for (const [file, sides] of this.#sides) {
@@ -129,7 +135,7 @@ class Changed implements ChangedPages {
     return rows;
   }
 
-  /** Whoever compares reads the same places on both sides. */
+  /** Returns the union of both sides' changed rows, because the comparison reads the same positions on both sides. */
   async #find(sides: readonly ChangedFile[]): Promise<ChangedRows> {
     let whole: Range[] = [];
     const places = new Set<number>();
@@ -158,7 +164,7 @@ class Changed implements ChangedPages {
   }
 }
 
-/** Joined only once there are twice as many, so that it is seldom. */
+/** Merges the ranges down to `most` only once there are twice as many, to amortize the cost. */
 function limited(ranges: Range[], most: number): Range[] {
   return ranges.length > 2 * most ? joinRanges(ranges, most) : ranges;
 }

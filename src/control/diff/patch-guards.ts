@@ -1,16 +1,22 @@
 /**
- * What keeps a patch (row-patch.ts) from changing more than its rows. What triggers, rules and actions of foreign keys did in the other branch is in these already: so where
- * its tables have any, it takes the role of a replica, as a merge does. Postgres then enforces no foreign keys and nothing that is deferrable, and the patch looks at
- * them itself. Both go by the catalogs of the database to which it is applied.
+ * SQL that prevents a patch (row-patch.ts) from changing more than its own rows.
  *
- * `tables`: that it writes, as SQL has them.
+ * The patch already includes the effects of triggers, rules and foreign key actions in the source branch. If its tables
+ * have any of these, it sets `session_replication_role` to `replica`, as a merge does. Postgres then enforces neither
+ * foreign keys nor deferrable constraints, so the patch checks them itself. Both steps use the catalogs of the database
+ * to which the patch is applied.
+ *
+ * `tables` lists the tables that the patch writes, as quoted SQL names.
  */
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { arrayLiteral } from '../../postgres/sql-text.ts';
 
-/** Before the first row. Actions that follow a primary key find nothing to do, by the order of the rows. */
+/**
+ * Returns the SQL that runs before the patch's first row. Foreign key actions on a primary key need no guard: the order
+ * of the rows leaves them nothing to do.
+ */
 export function withoutEffects(tables: readonly string[]): string {
-  // The check at the end has to see what was committed before its lock.
+  // Use READ COMMITTED, because the final constraint check must see everything committed before it takes its lock.
   return (
     'SET TRANSACTION ISOLATION LEVEL READ COMMITTED;\n' +
     block(`${declared(tables)}
@@ -27,7 +33,10 @@ END`)
   );
 }
 
-/** After the last. Whoever writes what is looked at waits for the commit. */
+/**
+ * Returns the SQL that checks the constraints after the patch's last row. Its locks block writes to the checked tables
+ * until the commit.
+ */
 export function constraintsChecked(tables: readonly string[]): string {
   return block(`${declared(tables)} rule record; is_broken bool;
 BEGIN
@@ -52,7 +61,7 @@ const isWritten = (oid: string): string => `COALESCE(pg_partition_root(${oid}), 
 const ownRowsOf = (oid: string): string =>
   `(SELECT CASE relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || oid::regclass FROM pg_class WHERE oid = ${oid})`;
 
-/** The parent's ranges (PERIOD) have to cover the child's together. */
+/** For a temporal foreign key (PERIOD), the union of the parent's ranges must cover the child's range. */
 const FOREIGN_KEYS = `SELECT conname, child || ', ' || parent AS locked,
       format('SELECT FROM %s c WHERE (%s) AND NOT EXISTS (SELECT FROM %s p WHERE %s %s)', child, refers, parent, matches, covers) AS breaking
     FROM pg_constraint k, LATERAL (
@@ -77,7 +86,7 @@ const DEFERRABLE = `SELECT conname, own,
       FROM generate_series(1, indnkeyatts) AS place) AS parts
     WHERE contype IN ('p', 'u', 'x') AND condeferrable AND conparentid = 0 AND ${isWritten('conrelid')}`;
 
-/** No name in it ends it. */
+/** Wraps `body` in a DO block, with a dollar quote that does not occur in the body. */
 function block(body: string): string {
   let quote = '$patch$';
   while (body.includes(quote)) quote = `$_${quote.slice(1)}`;

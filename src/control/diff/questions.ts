@@ -1,4 +1,7 @@
-/** What SQL functions ask (compute/admin/branch-functions.ts): how a branch differs from another, or from what it was when it began. They see the project of the endpoint that they run on. */
+/**
+ * Serves the SQL diff functions (compute/admin/branch-functions.ts), which compare a branch with another branch or with
+ * its own branch point. A request can refer only to the project of the endpoint that it came from.
+ */
 import type { SqlAnswer, SqlQuestion } from '../../api/control.ts';
 import type { NamedCells, TableDifference } from '../../api/v2/diffs.ts';
 import { countRows } from '../../api/v2/client-helpers.ts';
@@ -15,7 +18,7 @@ import { homeOf } from '../state/shard-layouts.ts';
 const NAMES_SHOWN = 10;
 
 export interface QuestionParts extends SchemaParts {
-  /** One queue per project. */
+  /** Serializes the requests of each project. */
   readonly questions: Lanes;
 }
 
@@ -32,7 +35,8 @@ export async function answerQuestion(
     .where('endpoints.id', '=', endpointId);
   const own = homeOf(parts.context.state, parts.context.state.get(ofEndpoint)!)!;
   if (own.kept_for !== null) {
-    // Whoever compares reads such branches, and runs what users have put there: that would compare again.
+    // Prevents recursion: a comparison reads internal branches and may run user code there, which could start another
+    // comparison.
     throw new StrataError(
       'bad-request',
       'cannot compare branches from a point-in-time connection: connect to the current state of a branch',
@@ -50,7 +54,7 @@ export async function answerQuestion(
     const message = `branch ${branch.name} has no parent to compare with: specify another branch as base`;
     throw new StrataError('bad-request', message);
   }
-  // Each comparison has two computes.
+  // Run one comparison per project at a time, because each needs two computes.
   return parts.questions.run(own.project_id, async () => {
     signal.throwIfAborted();
     const points = { branch, base: base === undefined ? beginningOf(branch) : { branchId: base.id } };
@@ -101,7 +105,7 @@ function toCounts({ schema_name, name, read_whole: readWhole, notes, ...counts }
   return { schema_name, table_name: name, inserted_rows, updated_rows, deleted_rows, note: note || null };
 }
 
-/** Of a row that has changed, the cells that have. */
+/** Converts a row difference to a result row. For an update, only the changed cells are included. */
 function toRow({ key }: TableDifference, { change, before, after }: TableDifference['rows'][number]): object {
   const isChanged = (column: string): boolean => before?.[column] !== after?.[column];
   const changed = (cells: NamedCells | undefined): NamedCells | null =>

@@ -1,18 +1,18 @@
-/** How the rows of two branches differ, as the API tells it. */
+/** Builds the API's representation of the row differences between two branches. */
 import type { Cells, ComparedTable, ComparisonReader, RowChange, SequenceChange } from '../../api/row-comparison.ts';
 import type { NamedCells, RowDifference, TableDifference } from '../../api/v2/diffs.ts';
 import { countRows } from '../../api/v2/client-helpers.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { type ComparedPoints, type DiffParts, withComparedBranches } from './branch-rows.ts';
 
-/** Of each table. */
+/** Maximum number of differing rows shown per table. */
 export const SHOWN_ROWS_MAX = 1000;
 
 export interface DifferenceAsked {
-  /** Undefined: all. */
+  /** The database and table to compare. Undefined means all. */
   readonly database?: string | undefined;
   readonly table?: string | undefined;
-  /** How many of each table. */
+  /** The number of differing rows to return per table. */
   readonly shownRows: number;
   readonly signal?: AbortSignal;
 }
@@ -35,7 +35,7 @@ export function readRowDifference(
   });
 }
 
-/** While it is being collected. */
+/** A mutable version of `T`, for use while the result is built. */
 type Growing<T> = { -readonly [K in keyof T]: T[K] extends readonly (infer E)[] ? E[] : T[K] };
 type TableRows = Growing<TableDifference>;
 type DatabaseRows = Growing<RowDifference['databases'][number]>;
@@ -53,7 +53,7 @@ class Collected implements ComparisonReader {
     this.signal = signal;
   }
 
-  /** Without tables of which nothing is to be said. */
+  /** Returns the result, omitting tables that have neither differences nor notes. */
   databases(): RowDifference['databases'] {
     const isTold = (table: TableDifference): boolean => countRows(table) + table.notes.length > 0;
     return this.#databases.map((each) => ({ ...each, tables: each.tables.filter(isTold) }));

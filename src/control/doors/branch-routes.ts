@@ -1,4 +1,7 @@
-/** Reads the routes and gates (api/door/routes.ts) of awake branches from the metadata database. */
+/**
+ * Reads the routes and admission rules (api/door/routes.ts) of branches with an active endpoint from the metadata
+ * database.
+ */
 import type { Gate, Route } from '../../api/door/routes.ts';
 import type { AllowedIps } from '../../api/settings/allowed-ips.ts';
 import { balancedReplicas, keptReplicas, replicaOf } from '../endpoints/replicas.ts';
@@ -6,17 +9,17 @@ import { IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
 import { db, lit } from '../state/query.ts';
 import { type EndpointRow, PAST_BRANCH, type State } from '../state/state.ts';
 
-/** An enabled endpoint on a branch with an awake endpoint. */
+/** An enabled endpoint on a branch that has an active endpoint. */
 export interface RoutedEndpoint {
   readonly branchId: string;
-  /** Undefined while it is suspended. */
+  /** Undefined while the endpoint is suspended. */
   readonly agent: string | undefined;
-  /** Undefined for a point in time, which clients cannot name. */
+  /** Undefined for a point-in-time endpoint, which clients cannot address by name. */
   readonly route: Route | undefined;
   readonly gate: Gate;
 }
 
-/** By endpoint ID, for the given branches or for all. */
+/** Returns the routed endpoints of the given branches, or of all branches, by endpoint ID. */
 export function readRoutes(
   state: State,
   branchIds: readonly string[] | undefined,

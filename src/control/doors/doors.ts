@@ -1,6 +1,7 @@
 /**
- * The control plane's side of the way into a cluster (api/door/routes.ts). It pushes routes to the proxies and gates to the
- * agents, wakes endpoints for the proxies, and holds an agent's door while it changes a compute.
+ * The control plane's part in routing clients into a cluster (api/door/routes.ts). It pushes routes to the proxies and
+ * admission rules to the agents, and wakes endpoints for the proxies. While it changes a compute, it pauses admission
+ * at the agent's gateway.
  */
 import type { CertificateSource } from '../../api/certificates.ts';
 import type {
@@ -25,11 +26,14 @@ export interface DoorsOptions {
   readonly issuer: Pick<Issuer, 'token'>;
   /** Issues the certificates that clients see. */
   readonly certificates: Pick<CertificateSource, 'for'>;
-  /** False if computes have no certificate that clients accept. */
+  /**
+   * Whether a proxy may relay a client's TLS session to the compute. False if computes have no certificate that clients
+   * accept.
+   */
   readonly maySplice: boolean;
 }
 
-/** A link that is silent for this long is lost anyway. */
+/** Timeout for calls to agents and proxies. A link that is silent for this long is considered lost anyway. */
 const CALL_TIMEOUT_MS = 6000;
 const RETRY_MS = 1000;
 const RENEWAL_MS = 12 * 3600 * 1000;
@@ -37,7 +41,7 @@ const RENEWAL_MS = 12 * 3600 * 1000;
 interface LinkedAgent {
   readonly peer: Peer;
   contact: AgentContact;
-  /** Resolves when the agent has the gates that were sent last. */
+  /** Resolves when the agent has received the latest admission rules. */
   updated: Promise<unknown>;
 }
 
@@ -47,7 +51,7 @@ interface LinkedProxy {
 }
 
 export class Doors implements RemoteDoors {
-  /** They answer the proxies on the link. */
+  /** The RPC methods that proxies call over their link. */
   readonly methods: Readonly<Record<string, RpcMethod>>;
   readonly #context: ControlContext;
   readonly #options: DoorsOptions;
@@ -75,7 +79,10 @@ export class Doors implements RemoteDoors {
     this.methods = { wake };
   }
 
-  /** Call it for each link of an agent, when `agentOf` knows the computes that the agent may keep. */
+  /**
+   * Registers an agent's link. Call it for each new link, once `agentOf` knows the computes that the agent may keep
+   * running.
+   */
   addAgent(name: string, address: DoorAddress, peer: Peer): void {
     const add = async (): Promise<void> => {
       const contact = await this.#contactOf(name, address);
@@ -87,7 +94,8 @@ export class Doors implements RemoteDoors {
       this.#agents.set(name, agent);
       this.#sendGates(agent, { isComplete: true, gates, removedEndpointIds: [] });
       this.#broadcast({ agents: [contact] });
-      // Proxies keep the contact for as long as routes name it, because they may still reach the agent.
+      // Proxies retain the agent's address while any route refers to it, because they may still be able to reach the
+      // agent.
       peer.signal.addEventListener('abort', () => {
         if (this.#agents.get(name) !== agent) return;
         this.#agents.delete(name);
@@ -97,7 +105,7 @@ export class Doors implements RemoteDoors {
     this.#track(add());
   }
 
-  /** Call it for each link of a proxy. */
+  /** Registers a proxy's link. Call it for each new link. */
   addProxy(name: string, address: ProxyAddress, peer: Peer): void {
     const add = async (): Promise<void> => {
       const tls = await this.#tlsOf(address);
@@ -124,7 +132,7 @@ export class Doors implements RemoteDoors {
     this.#track(this.#renew());
   }
 
-  /** Resolves when all proxies and agents have the changes so far, or are unreachable. */
+  /** Resolves when every proxy and agent has received all changes so far, or is unreachable. */
   async settled(): Promise<void> {
     this.#publish();
     await Promise.all(this.#pending);
@@ -137,7 +145,7 @@ export class Doors implements RemoteDoors {
     if (!waitsForClients) this.#track(holding);
     const result = (await holding) as { isKeptAwake?: unknown } | undefined;
     const release = async (): Promise<void> => {
-      this.#publish(); // The gate may have closed meanwhile.
+      this.#publish(); // The admission rules may have changed meanwhile.
       await this.#call(peer, 'releaseDoor', { endpointId });
     };
     return { isKeptAwake: result?.isKeptAwake === true, release };
@@ -166,7 +174,8 @@ export class Doors implements RemoteDoors {
       await agent?.updated;
       return agent === undefined ? null : { endpointId, agent: agent.contact, isStandIn, defaultEndpointId };
     } finally {
-      admission.settled(); // If a suspend precedes the proxy's `enter`, the proxy asks again.
+      // If the compute is suspended before the proxy calls `enter`, the proxy requests another wake.
+      admission.settled();
     }
   }
 
@@ -234,7 +243,7 @@ export class Doors implements RemoteDoors {
   }
 
   #sendRoutes({ peer }: LinkedProxy, update: RouteUpdate): void {
-    // Links close one by one at a shutdown, and the proxies must keep what they know.
+    // Send nothing during a shutdown: the links close one by one, and the proxies must keep their current routes.
     if (!this.#isClosed) this.#track(this.#call(peer, 'updateRoutes', update));
   }
 
@@ -242,7 +251,10 @@ export class Doors implements RemoteDoors {
     this.#track((agent.updated = this.#call(agent.peer, 'updateGates', update)));
   }
 
-  /** Never rejects. A call that timed out still arrives in order, unless the link is lost and the role joins again. */
+  /**
+   * Calls an agent or proxy, and never rejects. A call that times out still arrives in order, unless the link is lost
+   * and the node rejoins.
+   */
   async #call(peer: Peer, method: string, params: unknown): Promise<unknown> {
     try {
       return (await peer.call(method, params, { timeoutMs: CALL_TIMEOUT_MS })).result;

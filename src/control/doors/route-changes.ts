@@ -1,11 +1,11 @@
-/** Keeps the routed endpoints in step with the metadata database, and reads only the branches that have changed. */
+/** Keeps the routed endpoints in sync with the metadata database, rereading only the branches that have changed. */
 import { isDeepStrictEqual } from 'node:util';
 import { StrataError } from '../../base/errors.ts';
 import { defaultEndpoint } from '../endpoints/client-endpoint.ts';
 import type { State, StateChange } from '../state/state.ts';
 import { readRoutes, type RoutedEndpoint } from './branch-routes.ts';
 
-/** With more changed rows, one query for all awake branches is cheaper. */
+/** Above this number of changed rows, one query for all active branches is cheaper. */
 const CHANGES_MAX = 100;
 
 export interface RouteChange {
@@ -19,7 +19,7 @@ export class RouteChanges {
   defaultEndpointId: string | null = null;
   readonly #state: State;
   readonly #agentOf: (endpointId: string) => string | undefined;
-  /** Undefined: any row may have changed. */
+  /** Undefined means that any row may have changed. */
   #changes: StateChange[] | undefined;
 
   constructor(state: State, agentOf: (endpointId: string) => string | undefined) {
@@ -42,7 +42,7 @@ export class RouteChanges {
     this.#changes = undefined;
   }
 
-  /** Brings `current` up to date. If it throws, the next call reads the same changes. */
+  /** Brings `current` up to date. If this throws, the next call retries the same changes. */
   take(): RouteChange[] {
     const branchIds = this.#changes && new Set(this.#changes.map((change) => this.#branchOf(change)));
     const found = readRoutes(this.#state, branchIds && [...branchIds], this.#agentOf);

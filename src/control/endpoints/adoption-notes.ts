@@ -1,9 +1,12 @@
-/** What the adoption of an imported cluster found, written to the row of its import (imports.ts). */
+/** Stores the report of an imported cluster's adoption in the metadata row of the import (imports.ts). */
 import type { AdoptionReport } from '../../api/control.ts';
 import type { ControlContext } from '../core/context.ts';
 import { db } from '../state/query.ts';
 
-/** For use in the transaction in which a start ends. */
+/**
+ * Marks the import as finished and adds the report's notes. Call it in the transaction that completes the compute's
+ * start.
+ */
 export function noteAdoption(context: ControlContext, branchId: string, report: AdoptionReport): void {
   const { state, now } = context;
   const row = state.get(db.selectFrom('imports').selectAll().where('branch_id', '=', branchId));

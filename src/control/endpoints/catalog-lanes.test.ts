@@ -6,7 +6,10 @@ import { rawSql } from '../../../test/raw-sql.ts';
 
 type Call = Parameters<Api['call']>;
 
-/** A project with a snapshot of `main`, and the two ways in which `dev` gets other data. */
+/**
+ * Creates a project with a snapshot of `main`, and returns the requests that restore `dev` from its parent and from the
+ * snapshot.
+ */
 async function shop(api: Api) {
   const { control } = api.world;
   const { project, branch: main } = await control.projects.create({});
@@ -25,7 +28,7 @@ async function shop(api: Api) {
   return { project, path, dev, restores };
 }
 
-/** The calls of a method wait, from when `isReached` until `goOn`. */
+/** Blocks the calls of a method until `goOn` is called. `isReached` resolves at the first call. */
 function pause<Name extends string>(owner: Record<Name, (...asked: never[]) => Promise<unknown>>, name: Name) {
   const [reached, mayGoOn] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
   const method = owner[name].bind(owner);

@@ -1,17 +1,18 @@
 /**
- * The order of changes of a branch's roles and databases. None sees an older state than the one before, and none meets a restore, which would leave it in what is kept
- * of the branch: the restore waits for those that are under way, and others are refused until it is over.
+ * Serializes the changes to a branch's roles and databases, so that no change sees an older state than its predecessor.
+ * A change must not overlap with a restore, or it would end up in the backup branch. A restore therefore waits for
+ * running changes, and new changes are rejected until it ends.
  */
 import { StrataError } from '../../base/errors.ts';
 import { Lanes } from '../../base/lanes.ts';
 import type { BranchRow } from '../state/state.ts';
 
 export class CatalogLanes {
-  /** By branch. */
+  /** Keyed by branch ID. */
   readonly #lanes = new Lanes();
   readonly #restored = new Set<string>();
 
-  /** For a change that `refuseRestored` has let pass, with no `await` since. */
+  /** Queues a change. The caller must have called `refuseRestored`, with no `await` since. */
   run<T>(branchId: string, change: () => Promise<T>): Promise<T> {
     return this.#lanes.run(branchId, change);
   }

@@ -1,4 +1,7 @@
-/** Keeps a branch's roles and databases the same in its Postgres cluster and in the metadata database, starting a compute when necessary. */
+/**
+ * Keeps a branch's roles and databases the same in its Postgres cluster and in the metadata database, starting a
+ * compute when necessary.
+ */
 import type { ClusterCatalog } from '../../api/control.ts';
 import type { ControlContext } from '../core/context.ts';
 import { servingShards } from '../state/shard-layouts.ts';
@@ -31,7 +34,10 @@ export class CatalogSync {
     this.#lifecycle = lifecycle;
   }
 
-  /** Gives a running compute the passwords that were asked for; one that does not run gets them when it starts. */
+  /**
+   * Applies the pending passwords to the branch's compute if it is running. A suspended compute gets them at its next
+   * start.
+   */
   applyCatalog(branch: BranchRow, operationId: string): Promise<void> {
     const { operations, computes, computeAdmin } = this.#context;
     const endpoint = this.#records.writerOf(branch.id);
@@ -49,8 +55,9 @@ export class CatalogSync {
   }
 
   /**
-   * Changes what the branch's cluster has, and writes down what there is then; `also`, in the same transaction, before that. The compute is woken for it, and others come
-   * and go meanwhile: making a database takes its time. Resolves to the operation's id.
+   * Wakes the compute, runs `change`, and stores the resulting roles and databases. `also` runs first in the same
+   * metadata transaction. Clients can connect meanwhile, because creating a database can be slow. Resolves to the
+   * operation's ID.
    */
   changeCatalog(
     branch: BranchRow,
@@ -70,9 +77,12 @@ export class CatalogSync {
     );
   }
 
-  /** changeStopped(), for branches that get other data: their roles and databases do not change meanwhile. */
+  /**
+   * Like `changeStopped()`, for branches whose data is being replaced. Also blocks changes to their roles and
+   * databases.
+   */
   restoreStopped(branches: readonly BranchRow[], prepare: () => Promise<void>, change: () => void): Promise<void> {
-    // Their shards stop first, because the start of a shard may wait for its home shard.
+    // Stop the other shards before their home shard, because a shard's start may wait for the home shard.
     const all = [...branches.flatMap((home) => servingShards(this.#context.state, home)), ...branches];
     const branchIds = all.map(({ id }) => id);
     return this.lanes.whileRestored(all.toReversed(), () => this.#lifecycle.changeStopped(branchIds, prepare, change));
@@ -83,20 +93,26 @@ export class CatalogSync {
     return this.#observer.look(branchId);
   }
 
-  /** Looks, and starts a compute for it when nobody has looked yet what there was at the branch's point of the past. Rejects when that does not start. */
+  /**
+   * Like `look()`, but starts a compute if the branch's catalog has never been read, as for a point-in-time branch.
+   * Rejects if the compute fails to start.
+   */
   lookOrFail(branch: BranchRow): Promise<void> {
     if (branch.catalog_is_seen === 1 || branch.state !== 'ready') return this.look(branch.id);
     return this.#lifecycle.withCompute(branch, () => Promise.resolve());
   }
 
-  /** lookOrFail(), for who can do with what is known. */
+  /** Like `lookOrFail()`, but only logs a failure. For callers that can use the stored roles and databases. */
   lookOrWake(branch: BranchRow): Promise<void> {
     return this.lookOrFail(branch).catch((error: unknown) =>
       this.#context.log.warn({ branchId: branch.id, err: error }, 'could not read the roles and databases of a branch'),
     );
   }
 
-  /** Those that run would not know a new password before the next start of the one that writes. */
+  /**
+   * Starts the primary if a read replica is running. The replica would otherwise lack a new password until the
+   * primary's next start.
+   */
   async #showToFollowers(branchId: string): Promise<void> {
     if (this.#records.ofBranch(branchId).some(({ type, state }) => type === 'read_only' && state === 'active')) {
       await this.#lifecycle.makeFollowable(branchId);

@@ -1,11 +1,13 @@
 /**
- * Roles and databases of a branch: what its cluster had when it was last looked at (`see`). The cluster decides what there is, so whatever SQL made, renamed,
- * dropped or changed counts; nothing that is missing there is ever made again.
+ * The metadata's copy of a branch's roles and databases, as last read from its cluster (`see`). The cluster is the
+ * source of truth: every change made with SQL is followed, and nothing that was dropped there is recreated.
  *
- * Only what was asked for here and is not in the cluster yet goes the other way: the names and the password that a project begins with, and new
- * passwords (`password_is_asked`). A compute that starts gets them (`spec`), which is repeatable, so a crash between writing here and applying there loses nothing.
+ * Only pending changes flow from the metadata to the cluster: a project's initial role, database and password, and new
+ * passwords (`password_is_asked`). A starting compute applies them (`spec`). This is idempotent, so a crash between
+ * storing and applying a change loses nothing.
  *
- * Passwords that the platform made are found by their verifier. One that was set with SQL is not known here, and stays; nor are those of a project that stores none.
+ * Passwords that Strata generated are looked up by their SCRAM verifier. A password that was set with SQL is unknown to
+ * Strata and left alone. A project can also opt out of storing passwords.
  */
 import { expressionBuilder } from 'kysely';
 import { type CatalogSpec, type ClusterCatalog, RIGHTS_REVISION } from '../../api/control.ts';
@@ -25,13 +27,16 @@ export interface NewRole {
 
 export interface ListedDatabase extends DatabaseRow {
   /**
-   * Whom to connect as where nobody says: the owner, or, when that may not log in or has a password that the platform never knew, the oldest role whose password it
-   * does know.
+   * The default role for connections to the database. This is the owner, unless the owner cannot log in or never had a
+   * password known to Strata. In that case it is the oldest role with a known password.
    */
   readonly login_role: string;
 }
 
-/** A role with a random password. Not written yet: the verifier takes milliseconds, a transaction cannot wait for it. */
+/**
+ * Generates a random password and its verifier, without storing them. Computing the verifier takes milliseconds and is
+ * asynchronous, so it cannot happen in a transaction.
+ */
 export async function prepareRole(name: string): Promise<NewRole> {
   const password = newPassword();
   return { name, password, verifier: await scramVerifier(password) };
@@ -45,7 +50,10 @@ const databasesOf = prepared((branchId: Parameter<string>) =>
   db.selectFrom('databases').selectAll().where('branch_id', '=', branchId).orderBy('position').orderBy('id'),
 );
 
-/** Roles that may log in and for which the platform has generated a password. Those that still have it come first. */
+/**
+ * Selects the roles that can log in and for which Strata has generated a password. Roles that still use that password
+ * come first.
+ */
 const loginRolesOf = prepared((branchId: Parameter<string>) => {
   const passwords = expressionBuilder<Tables, 'roles' | 'branches'>()
     .selectFrom('passwords')
@@ -142,7 +150,7 @@ export class Catalog {
     );
   }
 
-  /** role(), or `conflict` when nobody can connect as it. */
+  /** Like `role()`, but throws `conflict` if the role cannot log in. */
   loginRole(branchId: string, name: string): RoleRow {
     const row = this.role(branchId, name);
     if (row.can_log_in === 1) return row;
@@ -150,7 +158,7 @@ export class Catalog {
     throw new StrataError('conflict', `role ${quoted} is not permitted to log in: run ALTER ROLE ${quoted} LOGIN`);
   }
 
-  /** The default first. */
+  /** Returns the branch's databases, with the default database first. */
   databases(branchId: string): ListedDatabase[] {
     const rows = this.#databaseRows(branchId);
     const known = this.#context.state.all(loginRolesOf(branchId));
@@ -171,7 +179,7 @@ export class Catalog {
     );
   }
 
-  /** Undefined when it was not the platform that made it. */
+  /** Returns the role's password, or undefined if Strata did not generate and store it. */
   password(role: RoleRow): string | undefined {
     const row = this.#context.state.get(
       db
@@ -188,7 +196,9 @@ export class Catalog {
     return this.#context.state.byId('projects', projectId)?.store_passwords === 1;
   }
 
-  /** Before the cluster has it, so that a crash loses no password. */
+  /**
+   * Stores a generated password. Call it before setting the password in the cluster, so that a crash cannot lose it.
+   */
   keepPassword({ id, project_id: projectId }: BranchRow, { name, password, verifier }: NewRole): void {
     if (!this.storesPasswords(projectId)) return;
     const sealedFor = `role password ${id} ${name}`;
@@ -202,14 +212,14 @@ export class Catalog {
     });
   }
 
-  /** Of a role that was not made after all. */
+  /** Deletes the stored password of a role whose creation failed. */
   forgetPassword({ project_id: projectId }: BranchRow, { verifier }: NewRole): void {
     this.#context.state.run(
       db.deleteFrom('passwords').where('project_id', '=', projectId).where('scram_verifier', '=', verifier),
     );
   }
 
-  /** For a project's first branch, in whose cluster it is still to be made. */
+  /** Inserts a role for a project's first branch. The compute's first start creates the role in the cluster. */
   insertRole(branch: BranchRow, role: NewRole): void {
     const now = this.#context.now();
     this.keepPassword(branch, role);
@@ -237,21 +247,27 @@ export class Catalog {
     });
   }
 
-  /** It stays the same one, whatever see() would think. */
+  /** Renames the database's row and preserves its ID. `see()` would treat the rename as a drop and a create. */
   renameDatabase(id: number, name: string): void {
     this.#context.state.run(
       db.updateTable('databases').set({ name, updated_at: this.#context.now() }).where('id', '=', id),
     );
   }
 
-  /** A child branch begins with its parent's. In the past, what is asked for now was not asked for. */
+  /**
+   * Copies the parent's roles and databases to a child branch. Pending passwords stay pending only if the child starts
+   * at the head.
+   */
   copy(parentId: string, childId: string, isHead: boolean): void {
     const { state, now } = this.#context;
     state.run(copyRoles(parentId, childId, isHead ? 1 : 0, now()));
     state.run(copyDatabases(parentId, childId, now()));
   }
 
-  /** The branch gets other data, and the passwords that its roles have are to be in force there too: connection strings stay. */
+  /**
+   * Marks the current passwords as pending, for a branch whose data is replaced. The next start reapplies them, so
+   * connection strings stay valid.
+   */
   askForPasswords(branchId: string): void {
     this.#context.state.run(
       db
@@ -274,7 +290,10 @@ export class Catalog {
     );
   }
 
-  /** Before any compute starts: one whose catalog is settled would not be given what is new in this version. */
+  /**
+   * After a change of `RIGHTS_REVISION`, marks every branch's catalog as unread, so that its next start applies the new
+   * privileges. Call it before any compute starts.
+   */
   unsettleEarlier(): void {
     const { state } = this.#context;
     const settings = new Settings(state);
@@ -285,7 +304,7 @@ export class Catalog {
     });
   }
 
-  /** Nothing is left to be made in the cluster, and it was looked at. */
+  /** Returns true if the branch's catalog has been read and no change is pending. */
   isSettled(branch: BranchRow): boolean {
     return branch.catalog_is_seen === 1 && this.#asked(branch.id).length === 0;
   }
@@ -306,11 +325,14 @@ export class Catalog {
     };
   }
 
-  /** Writes down what the cluster has; `applied` is what was done there just before. In a transaction. */
+  /**
+   * Stores the cluster's roles and databases. `applied` is the change that the compute has just applied. Call it in a
+   * transaction.
+   */
   see(branch: BranchRow, found: ClusterCatalog, applied?: CatalogSpec): void {
     const { state, now } = this.#context;
     for (const { name, scramVerifier: verifier } of applied?.passwords ?? []) {
-      // Another may have been asked for meanwhile.
+      // Match on the verifier, because a newer password may have been requested meanwhile.
       state.run(
         db
           .updateTable('roles')
@@ -324,7 +346,7 @@ export class Catalog {
     if (branch.catalog_is_seen === 0) state.update('branches', branch.id, { catalog_is_seen: 1 });
     const databases = this.#ofUsers(branch, found);
     const at = now();
-    // Only what is new is written, as this is called every few seconds.
+    // Write only the rows that changed, because this runs every few seconds.
     const roles = new Map(this.roles(branch.id).map((row) => [row.name, row]));
     const known = new Map(this.#databaseRows(branch.id).map((row) => [row.name, row]));
     const forget = (
@@ -370,7 +392,10 @@ export class Catalog {
     return this.#context.state.all(databasesOf(branchId));
   }
 
-  /** The platform's own database is one for users where it came with an import, or when there is no other. */
+  /**
+   * Returns the databases that users see. Strata's own database is included only if the project was imported or has no
+   * other database.
+   */
   #ofUsers(branch: BranchRow, { databases }: ClusterCatalog): ClusterCatalog['databases'] {
     const owned = databases.filter(({ ownerName }) => ownerName !== undefined);
     const imports = db.selectFrom('imports').select('id').where('project_id', '=', branch.project_id);

@@ -1,6 +1,7 @@
 /**
- * Which endpoint a client means, and whether it may go there. A client that names no endpoint goes to the default
- * branch if there is only one project. A client that names two is rejected. Messages are for the client.
+ * Determines which endpoint a client wants, and whether it may connect. A client that specifies no endpoint reaches the
+ * default branch if there is only one project. A client that specifies two different endpoints is rejected. The error
+ * messages are sent to the client.
  */
 import { type EndpointRequest, isEndpointAddress, POOLER_SUFFIX } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -76,7 +77,10 @@ function namedEndpoint(state: State, { endpointId, serverAddress }: EndpointRequ
   return byAddress;
 }
 
-/** The endpoint of the only project's default branch. With several projects, the only endpoint that they have. */
+/**
+ * Returns the endpoint of the only project's default branch. With several projects, returns their endpoint if there is
+ * only one in total.
+ */
 export function defaultEndpoint(state: State): EndpointRow {
   const [branch, ofOtherProject] = state.all(twoDefaultBranches());
   if (branch !== undefined && ofOtherProject === undefined) {

@@ -1,4 +1,7 @@
-/** What each running compute can tell from SQL of the computes of its project (compute/pgdata/compute-nodes.ts). */
+/**
+ * Publishes the list of a project's computes to each running compute, where SQL can query it
+ * (compute/pgdata/compute-nodes.ts).
+ */
 import type { ComputeNode } from '../../api/control.ts';
 import type { ControlContext } from '../core/context.ts';
 import { IS_LISTED_ENDPOINT, IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
@@ -11,12 +14,15 @@ interface NodeRow extends EndpointRow {
 
 interface Known {
   readonly nodes: readonly ComputeNode[];
-  /** Of all endpoints, those in the past too: they are in no list, and have it. */
+  /** The IDs of all endpoints that receive the list. Includes point-in-time endpoints, which the list itself omits. */
   readonly ids: readonly string[];
   readonly readAtMs: number;
 }
 
-/** A starting compute gets a longer list as it was up to REUSE_MS ago, with only its own entry renewed. */
+/**
+ * A list with more nodes than this is cached: a starting compute gets a copy up to `REUSE_MS` old, with only its own
+ * entry refreshed.
+ */
 const LARGE_NODE_COUNT = 100;
 const REUSE_MS = 2_000;
 
@@ -41,11 +47,14 @@ const nodeOfEndpoint = prepared((id: Parameter<string>) => visibleNodes.where('i
 
 export class ComputeNodes {
   readonly #context: ControlContext;
-  /** By endpoint: where it was when it was last looked at. */
+  /** The last observed LSN of each endpoint, by endpoint ID. */
   readonly #lsns = new Map<string, string>();
-  /** By project, until something changes in the state: it may have ten thousand branches, and is shown every few seconds. */
+  /**
+   * The node list of each project, cached until the metadata changes. A project may have 10,000 branches, and its list
+   * is published every few seconds.
+   */
   readonly #known = new Map<string, Known>();
-  /** By project: large lists, which may be outdated. */
+  /** Large node lists by project ID. They may be stale. */
   readonly #recent = new Map<string, Known>();
 
   constructor(context: ControlContext) {
@@ -57,7 +66,7 @@ export class ComputeNodes {
     if (lsn !== undefined) this.#lsns.set(endpointId, lsn);
   }
 
-  /** Tells all that run of the project. */
+  /** Sends the node list to all running computes of the project. */
   show(projectId: string): void {
     const { nodes, ids } = this.#current(projectId);
     this.#send(
@@ -66,12 +75,15 @@ export class ComputeNodes {
     );
   }
 
-  /** Tells a compute that has just started. The others learn of it with the next `show`. */
+  /**
+   * Sends the node list to a compute that has just started. The other computes learn of the start at the next `show`.
+   */
   showTo(projectId: string, endpointId: string): void {
     const { state, now } = this.#context;
     const recent = this.#recent.get(projectId);
     if (recent === undefined || now() - recent.readAtMs > REUSE_MS) {
-      this.#known.delete(projectId); // The start is not committed yet, so the watcher has not seen it.
+      // The start is not committed yet, so the metadata watcher has not invalidated the cache.
+      this.#known.delete(projectId);
       return this.#send([endpointId], this.#current(projectId).nodes);
     }
     const own = state.all(nodeOfEndpoint(endpointId)).filter((row) => row.is_listed === 1);
@@ -112,7 +124,7 @@ function toNode(row: NodeRow): ComputeNode {
   };
 }
 
-/** What it has now, and the limits between which that follows the load: "1 CU (0.5-2)". */
+/** Formats the current size and, with autoscaling, its limits: "1 CU (0.5-2)". */
 function sizeOf({
   size_cu: size,
   autoscaling_limit_min_cu: least,

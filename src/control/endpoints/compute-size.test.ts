@@ -48,7 +48,7 @@ test('limits that are sent back as they were shown change nothing', async () => 
   const noSize = [56, 56, undefined];
   assert.deepEqual(await sendBack(), noSize);
   const { state } = api.world.control.context;
-  // Asked for in an earlier release.
+  // Simulate limits that were set in an earlier release, which did not enforce them.
   state.run(rawSql('UPDATE endpoints SET autoscaling_limit_min_cu = 1, autoscaling_limit_max_cu = 4'));
   assert.deepEqual(await sendBack(), noSize);
   const limits = { autoscaling_limit_min_cu: 56, autoscaling_limit_max_cu: 56 };

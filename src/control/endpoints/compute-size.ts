@@ -1,6 +1,9 @@
 /**
- * How large computes may be, in compute units (CU): one is a processor and 4 GB. An endpoint has a least and a greatest size, and one between them that it has now (`size_cu`). Where none was
- * asked for, that is null: its compute takes what the machine has. The API must show limits there too, and clients send back what they read: so 56 CU, the largest that Neon's take, mean no size.
+ * Compute sizes, in compute units (CU). One CU is one CPU and 4 GB of memory. An endpoint has a minimum, a maximum and
+ * a current size (`size_cu`). If no size was requested, `size_cu` is null and the compute can use the whole machine.
+ *
+ * The API must report limits for such an endpoint too, and clients send back what they read. Therefore 56 CU, the
+ * largest size in Neon, stands for "no size".
  */
 import { LEAST_CU } from '../../api/settings/compute-sizes.ts';
 import type { Metric } from '../../base/metrics.ts';
@@ -8,7 +11,7 @@ import type { EndpointRow } from '../state/state.ts';
 
 const MACHINE_CU = 56;
 
-/** As the API has them; null takes a limit back. */
+/** Size limits as in an API request. Null removes a limit. */
 export interface SizeOptions {
   readonly autoscaling_limit_min_cu?: number | null | undefined;
   readonly autoscaling_limit_max_cu?: number | null | undefined;
@@ -19,7 +22,10 @@ export interface SizeLimits {
   readonly autoscaling_limit_max_cu: number;
 }
 
-/** What holds when `asked` comes to what is known: a limit that is not named stays, unless the other one has passed it, and a least size above the greatest is that. Undefined: there are none. */
+/**
+ * Returns the limits that result from applying `asked` to `known`, or undefined for no limits. An omitted limit is
+ * unchanged, unless the other limit crosses it. A minimum above the maximum is lowered to the maximum.
+ */
 export function sizeLimits(asked: SizeOptions, known: SizeOptions = {}): SizeLimits | undefined {
   const least = toStep(asked.autoscaling_limit_min_cu);
   const greatest = toStep(asked.autoscaling_limit_max_cu);
@@ -29,12 +35,12 @@ export function sizeLimits(asked: SizeOptions, known: SizeOptions = {}): SizeLim
   return from === MACHINE_CU ? undefined : { autoscaling_limit_min_cu: from, autoscaling_limit_max_cu: to };
 }
 
-/** Any number was taken before sizes did something. */
+/** Rounds a limit up to a valid size. Releases that did not enforce sizes accepted any number. */
 function toStep(limitCu: number | null | undefined): number | undefined {
   return typeof limitCu === 'number' ? Math.ceil(limitCu / LEAST_CU) * LEAST_CU : undefined;
 }
 
-/** As the API shows them. */
+/** Returns the endpoint's size limits as the API reports them. */
 export function shownLimits(row: EndpointRow): SizeLimits {
   const { autoscaling_limit_min_cu: least, autoscaling_limit_max_cu: greatest, size_cu: size } = row;
   return {
@@ -43,13 +49,17 @@ export function shownLimits(row: EndpointRow): SizeLimits {
   };
 }
 
-/** Columns of an endpoint that has `current` now: it stays, as far as it can. */
+/**
+ * Returns the endpoint's size columns for new limits. The `current` size is preserved if it is within the limits, and
+ * clamped otherwise.
+ */
 export function sizeColumns(
   limits: SizeLimits | undefined,
   current: number | null = null,
 ): SizeLimits & Pick<EndpointRow, 'size_cu' | 'size_reason'> {
   if (limits === undefined) {
-    const counted = { autoscaling_limit_min_cu: LEAST_CU, autoscaling_limit_max_cu: LEAST_CU }; // By consumption.ts.
+    // consumption.ts meters an endpoint without a size at these limits.
+    const counted = { autoscaling_limit_min_cu: LEAST_CU, autoscaling_limit_max_cu: LEAST_CU };
     return { ...counted, size_cu: null, size_reason: null };
   }
   const { autoscaling_limit_min_cu: least, autoscaling_limit_max_cu: greatest } = limits;
@@ -60,13 +70,13 @@ export function isSaid(options: SizeOptions): boolean {
   return options.autoscaling_limit_min_cu !== undefined || options.autoscaling_limit_max_cu !== undefined;
 }
 
-/** What a project says of endpoints that are to come, when a change comes to it. */
+/** Applies a change to a project's default endpoint settings, including the size limits. */
 export function changedDefaults<T extends SizeOptions>(known: T, change: T): Omit<T, keyof SizeOptions> & SizeOptions {
   const { autoscaling_limit_min_cu: _least, autoscaling_limit_max_cu: _greatest, ...others } = { ...known, ...change };
   return { ...others, ...sizeLimits(change, known) };
 }
 
-/** `active`: endpoints whose computes run. */
+/** Returns the metric of compute sizes. `active` lists the endpoints with a running compute. */
 export function sizeMetric(active: readonly EndpointRow[]): Metric {
   const samples = active.flatMap(({ id, size_cu: size }) =>
     size === null ? [] : [{ labels: { endpoint: id }, value: size }],

@@ -30,7 +30,7 @@ export class ComputeSpecs {
     this.#shards = shards;
   }
 
-  /** Throws if the endpoint cannot start now. */
+  /** Returns the compute specification for an endpoint. Throws if the endpoint cannot start now. */
   ofEndpoint(endpointId: string): ComputeSpec {
     const { state } = this.#context;
     const endpoint = this.#records.find(endpointId);
@@ -62,7 +62,10 @@ export class ComputeSpecs {
     };
   }
 
-  /** False if the endpoint cannot start now, has another timeline, has no clients, or a start would have work to do. */
+  /**
+   * Returns true if a running compute on this timeline is equivalent to a fresh start. False if the endpoint cannot
+   * start now, has another timeline or serves no clients, or if a start would have changes to apply.
+   */
   matchesRunning(endpointId: string, timelineId: string): boolean {
     try {
       const spec = this.ofEndpoint(endpointId);
@@ -96,7 +99,10 @@ export class ComputeSpecs {
     return writer === undefined ? settings : withRoomOf(settings, pgSettingsOf(project, writer));
   }
 
-  /** The branch begins just before a commit, and is to show nothing that came with it. */
+  /**
+   * Runs `use` for a branch that starts just before a merge's commit. Its compute rolls back that merge's prepared
+   * transactions in other databases.
+   */
   async withoutJointCommits<T>({ id }: BranchRow, use: () => Promise<T>): Promise<T> {
     this.#beforeCommits.add(id);
     try {
@@ -106,7 +112,10 @@ export class ComputeSpecs {
     }
   }
 
-  /** A restore can bring shards into a project that preloads the job scheduler, whose jobs would see only one shard. */
+  /**
+   * Returns the sharding part of the specification. A restore can bring shards into a project that preloads the job
+   * scheduler, whose jobs would see only one shard.
+   */
   #shardOf(
     project: ProjectRow,
     branch: BranchRow,
@@ -124,7 +133,10 @@ export class ComputeSpecs {
     };
   }
 
-  /** A cluster that lacks something may, in an imported project, also be one of before the adoption. */
+  /**
+   * In an imported project, a branch with an unread catalog may predate the adoption, so its start may have to adopt
+   * the cluster.
+   */
   #adoption(project: ProjectRow): Pick<ComputeSpec, 'adoption'> {
     const row = this.#context.state.get(
       db
@@ -145,7 +157,7 @@ function unlessDeleted<Row extends BranchRow | ProjectRow>(row: Row | undefined)
   return row?.deleted_at === null ? row : undefined;
 }
 
-/** What is the same for all computes of a branch. */
+/** Returns the part of the specification that all computes of a branch share. */
 function commonSpecOf(project: ProjectRow, branch: BranchRow, endpointId: string): ComputeSpec {
   return {
     endpointId,

@@ -1,6 +1,7 @@
 /**
- * Connection strings. On this machine the address says which endpoint is meant, and nothing else is needed: shells, `.env` files and every driver take such a string
- * as it is. Elsewhere `options` names the endpoint, which works on any host without name resolution, and sslmode=require takes the platform's self-signed certificate.
+ * Builds connection strings. For local clients, the loopback address identifies the endpoint. The string then needs no
+ * parameters, and works unquoted in shells, `.env` files and every driver. For remote clients, `options` names the
+ * endpoint, which needs no DNS, and `sslmode=require` accepts Strata's self-signed certificate.
  *
  * `options` is the first parameter. A shell cuts an unquoted string at `&`, and a string without its endpoint would
  * reach the default branch, which usually accepts the same password.
@@ -12,10 +13,10 @@ export interface ConnectionParts {
   readonly host: string;
   readonly port: number;
   readonly role: string;
-  /** Undefined: the client asks for it. */
+  /** If undefined, the connection string has no password and the client prompts for it. */
   readonly password: string | undefined;
   readonly database: string;
-  /** Undefined: `host` is the endpoint's own. */
+  /** Undefined if `host` is the endpoint's own address and already identifies it. */
   readonly endpointName: string | undefined;
 }
 
@@ -28,7 +29,7 @@ export function connectionUri(parts: ConnectionParts): string {
   return `postgresql://${user}@${host}:${parts.port}/${database}${options}`;
 }
 
-/** Where an endpoint, and nobody else, is on this machine. Undefined: it has no such address. */
+/** Returns the loopback address and port that identify the endpoint on this machine, or undefined if it has none. */
 export function ownPlace(
   { address }: EndpointRow,
   isPooled: boolean,
@@ -38,7 +39,7 @@ export function ownPlace(
   return hasEndpointAddresses && address !== null && port !== undefined ? { host: address, port } : undefined;
 }
 
-/** What encodeURIComponent leaves as it is may mean something to a shell. */
+/** Percent-encodes text, including the characters that `encodeURIComponent` skips but a shell interprets. */
 function encode(text: string): string {
   return encodeURIComponent(text).replace(/[!'()*]/g, (character) => `%${character.charCodeAt(0).toString(16)}`);
 }

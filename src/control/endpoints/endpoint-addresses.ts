@@ -1,7 +1,8 @@
 /**
- * Each endpoint has a loopback address of its own, from 127.16.0.1 upwards: the proxy listens on all of them, and the address at which a client came in says which
- * endpoint it means. None is given out twice, so that an old connection string can never lead to another's branch. Those below are used by systems
- * themselves, as Debian does with 127.0.1.1 and systemd with 127.0.0.53.
+ * Each endpoint has its own loopback address, starting at 127.16.0.1. The proxy listens on all of them, and identifies
+ * the endpoint from the address that a client connected to. An address is never reused, so an old connection string
+ * cannot reach a different branch. Lower addresses are left to the operating system: Debian uses 127.0.1.1, and systemd
+ * 127.0.0.53.
  */
 import { db, lit } from '../state/query.ts';
 import type { State } from '../state/state.ts';
@@ -9,7 +10,10 @@ import type { State } from '../state/state.ts';
 const FIRST = 0x7f_10_00_00; // 127.16.0.0
 const END = 0x7f_ff_ff_ff; // 127.255.255.255, a broadcast address
 
-/** In a transaction. Null when all have been given out, sixteen million: such an endpoint is named by its id alone. */
+/**
+ * Allocates the next endpoint address. Call it in a transaction. Returns null once all 16 million are used; such an
+ * endpoint is reachable only by its ID.
+ */
 export function newEndpointAddress(state: State): string | null {
   const { value } = state.get(
     db

@@ -1,8 +1,9 @@
 /**
  * Starts, suspends, reconfigures and removes the computes of endpoints.
  *
- * The row's `state` is what users see; only the compute service knows whether a compute is running. All work on one endpoint's compute goes through
- * that endpoint's lane, so a wake that meets a suspend waits for it and starts again. Many clients that wake one endpoint share one start.
+ * The row's `state` is what users see, but only the compute agent knows whether a compute is running. All work on a
+ * compute holds its endpoint's mutex, so a wake that arrives during a suspend waits and then starts the compute again.
+ * Concurrent wakes of one endpoint share one start.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { CatalogSpec, StartedCompute } from '../../api/control.ts';
@@ -33,7 +34,10 @@ import { effectiveSuspendTimeout, isIdleNow, NEVER_SUSPEND } from './suspend.ts'
 import { TemporaryEndpoints } from './temporary-endpoints.ts';
 
 const LAG_TIMEOUT_MS = 3_000;
-/** What a compute writes when it starts is in pages soon. */
+/**
+ * How long to wait until the pageserver has ingested the WAL that a starting primary writes, which a read replica
+ * needs.
+ */
 const FOLLOWABLE_TIMEOUT_MS = 30_000;
 const FOLLOWABLE_POLL_MS = 10;
 
@@ -47,7 +51,7 @@ export interface LifecycleParts {
   readonly shards: ShardEndpoints;
 }
 
-/** The doors of a cluster's agents, which admit clients without the control plane. */
+/** The gateways of a cluster's agents, which admit clients without involving the control plane. */
 export interface RemoteDoors {
   /** Stops admitting clients to the endpoint's compute. Never rejects. */
   hold(endpointId: string, waitsForClients: boolean): Promise<HeldDoor>;
@@ -55,17 +59,17 @@ export interface RemoteDoors {
 
 export interface HeldDoor {
   readonly isKeptAwake: boolean;
-  /** Never rejects. */
+  /** Resumes admitting clients. Never rejects. */
   release(): Promise<void>;
 }
 
 export class EndpointLifecycle {
-  /** Undefined on one machine, where `admit` sees every client. */
+  /** Undefined on a single machine, where every client passes through `admit`. */
   doors: RemoteDoors | undefined;
   readonly temporary: TemporaryEndpoints;
   readonly wakes: WakeQueue;
   readonly shardStarts: ShardStarts;
-  /** Undefined where compute sizes are not enforced. */
+  /** Undefined if compute sizes are not enforced. */
   sizes: ComputeSizes | undefined;
   readonly #context: ControlContext;
   readonly #catalog: Catalog;
@@ -74,9 +78,12 @@ export class EndpointLifecycle {
   readonly #observer: CatalogObserver;
   readonly #nodes: ComputeNodes;
   readonly #lanes = new Lanes();
-  /** By branch: the end of a deleted writer's compute, which may still bring commits to the log that the next one leads. */
+  /**
+   * Tracks the shutdown of a deleted primary, by branch ID. That compute may still commit WAL, so the branch's next
+   * primary must wait for it.
+   */
   readonly #removals = new Lanes();
-  /** The start that the next wake may wait for: asked, and no suspend asked after it. */
+  /** The pending start that a new wake can join, by endpoint ID. A later suspend request removes the entry. */
   readonly #starting = new Map<string, PendingStart>();
   readonly #entering = new EnteringClients();
   readonly #heldDoors = new Map<string, HeldDoor>();
@@ -98,7 +105,7 @@ export class EndpointLifecycle {
     context.computes.onExit((endpointId, reason) => this.#onExit(endpointId, reason));
   }
 
-  /** From now on computes may stop without it being written. */
+  /** Begins the shutdown. From now on, compute exits are not recorded in the metadata. */
   close(): void {
     this.#isClosed = true;
     this.wakes.close();
@@ -108,17 +115,20 @@ export class EndpointLifecycle {
     return this.#isClosed;
   }
 
-  /** The compute is not running, and no start or other work is pending. */
+  /** Returns true if the compute is not running and no start or other work is pending. */
   isAsleep({ id, state }: EndpointRow): boolean {
     return state !== 'active' && !this.#starting.has(id) && !this.#lanes.isBusy(id) && this.#running(id) === undefined;
   }
 
-  /** The compute carries a connection that its activity does not show. */
+  /** Returns true if the compute has a connection that its activity samples do not show. */
   isKeptAwake(endpointId: string): boolean {
     return this.#entering.isKeptAwake(endpointId) || this.#heldDoors.get(endpointId)?.isKeptAwake === true;
   }
 
-  /** Has a running compute take the Postgres settings that the state has, with a restart where Postgres needs one. Resolves to the operations of that. */
+  /**
+   * Applies the stored Postgres settings to a running compute, and restarts it if Postgres requires that. Resolves to
+   * the IDs of the restart operations.
+   */
   async configure(projectId: string, endpointId: string): Promise<readonly string[]> {
     const { state, computes } = this.#context;
     const needsRestart = await this.#lanes.run(endpointId, async () => {
@@ -128,9 +138,9 @@ export class EndpointLifecycle {
       return computes.configure(endpointId, this.#specs.pgSettings(project, row));
     });
     const endpoint = this.#records.find(endpointId);
-    if (endpoint === undefined) return []; // It has gone meanwhile, as temporary ones do.
+    if (endpoint === undefined) return []; // The endpoint was deleted meanwhile, which is normal for a temporary one.
     const operationIds = needsRestart ? this.restart(projectId, endpointId).operationIds : [];
-    // They need as much room as it has, or will have when it wakes.
+    // Reconfigure the read replicas too: limits such as `max_connections` must be at least as high as the primary's.
     const followers =
       endpoint.type === 'read_only'
         ? []
@@ -139,7 +149,7 @@ export class EndpointLifecycle {
     return [...operationIds, ...others.flat()];
   }
 
-  /** Has a running compute take the size that the state has. */
+  /** Applies the stored size to a running compute. */
   async resize(endpointId: string, reason?: string): Promise<void> {
     const sizeOf = (): number | undefined => this.#records.row(endpointId)?.size_cu ?? undefined;
     await this.#lanes.run(endpointId, async () => this.sizes?.resize(endpointId, sizeOf(), reason));
@@ -152,7 +162,7 @@ export class EndpointLifecycle {
     return { endpoint: this.#records.get(projectId, endpointId), operationIds: [operationId, ...stopped] };
   }
 
-  /** Begins to start the compute; does nothing when it runs or already starts. */
+  /** Starts the compute in the background. Does nothing if it is already running or starting. */
   start(projectId: string, endpointId: string): EndpointChange {
     const row = this.#records.get(projectId, endpointId);
     this.#starting.get(endpointId)?.keep();
@@ -163,7 +173,7 @@ export class EndpointLifecycle {
     return { endpoint: this.#records.get(projectId, endpointId), operationIds: [starting.operationId] };
   }
 
-  /** Begins to suspend the compute. */
+  /** Suspends the compute in the background. */
   suspend(projectId: string, endpointId: string): EndpointChange {
     const row = this.#records.get(projectId, endpointId);
     if (row.state !== 'active' && !this.#lanes.isBusy(endpointId) && this.#running(endpointId) === undefined) {
@@ -183,7 +193,10 @@ export class EndpointLifecycle {
     return { endpoint: this.#records.get(projectId, endpointId), operationIds: [operationId] };
   }
 
-  /** Of a project or branch that was deleted, in the background. They are as if idle when it is recovered. */
+  /**
+   * Suspends the endpoints of a deleted project or branch in the background. If it is recovered, they are ordinary idle
+   * endpoints.
+   */
   suspendAll(endpoints: readonly EndpointRow[]): void {
     for (const { id, state } of endpoints) {
       if (state !== 'active' && !this.#lanes.isBusy(id)) continue;
@@ -200,19 +213,23 @@ export class EndpointLifecycle {
     return { endpoint: started.endpoint, operationIds: [...suspended.operationIds, ...started.operationIds] };
   }
 
-  /** Suspends when `mayStill`, asked when nothing else is under way, still agrees. Resolves to whether it was suspended. */
+  /**
+   * Suspends the compute if `mayStill` returns true. That check runs under the endpoint's mutex. Resolves to true if
+   * the compute was suspended.
+   */
   suspendIf(endpointId: string, mayStill: () => Promise<boolean>): Promise<boolean> {
     const suspend = async (): Promise<boolean> => (await mayStill()) && this.#suspendActive(endpointId);
     return this.#lanes.run(endpointId, () => this.#withDoorClosed(endpointId, suspend));
   }
 
   /**
-   * Suspends the branches' computes, prepares, and makes the change before anybody can wake them: clients that come meanwhile wait, and find the branch as it is then.
-   * Preparing must be repeatable: an endpoint may have come that runs.
+   * Suspends the branches' computes, then runs `prepare` and `change` before any of them can wake. Clients that arrive
+   * meanwhile wait, and see the changed branch. `prepare` must be idempotent: it runs again if an endpoint was added
+   * meanwhile.
    */
   changeStopped(branchIds: readonly string[], prepare: () => Promise<void>, change: () => void): Promise<void> {
     const stopped = new Set<string>();
-    /** Those that are left; looked for anew when there are none. */
+    /** The endpoints that remain to be stopped. The list is reloaded when it is empty. */
     let left: string[] = [];
     const next = () => {
       if (left.length === 0) {
@@ -249,11 +266,12 @@ export class EndpointLifecycle {
       return await (this.#starting.get(endpointId) ?? this.#beginStart(row, 'wake')).wait(signal);
     } catch (error) {
       if (!(error instanceof WakeAbandoned)) throw error;
-      return this.wake(endpointId, signal); // A suspend, a restore or a deletion went first.
+      // A suspend, a restore or a deletion cancelled the queued wake, so try again.
+      return this.wake(endpointId, signal);
     }
   }
 
-  /** wake(), for a client that is going to connect. */
+  /** Like `wake()`, but also admits a client that is about to connect. */
   async admit(endpointId: string, signal?: AbortSignal): Promise<Admission> {
     this.wakes.noteNeed(endpointId);
     for (;;) {
@@ -263,7 +281,10 @@ export class EndpointLifecycle {
     }
   }
 
-  /** WAL of its branch that an endpoint does not show yet; undefined when it is no read-only one, does not run or does not answer. */
+  /**
+   * Returns a read replica's replay lag, in bytes of WAL. Undefined if the endpoint is not a running read replica or
+   * does not respond.
+   */
   async lagBytes({ id, type, state }: EndpointRow): Promise<number | undefined> {
     if (type !== 'read_only' || state !== 'active') return undefined;
     const lag = this.#context.computes.replicaLagBytes(id);
@@ -274,7 +295,7 @@ export class EndpointLifecycle {
     return this.remove(this.#records.get(projectId, endpointId));
   }
 
-  /** Takes the endpoint from users' sight and stops its compute; the row goes when that is done. */
+  /** Hides the endpoint from users and stops its compute in the background. The row is deleted afterwards. */
   remove(row: EndpointRow): EndpointChange {
     const { state, operations, now } = this.#context;
     const change = { deleted_at: now(), pending_state: 'idle' } as const;
@@ -292,19 +313,19 @@ export class EndpointLifecycle {
       retry: true,
       onFinished: () => state.run(db.deleteFrom('endpoints').where('id', '=', id)),
     });
-    const ended = done.catch(() => {}); // The caller is told.
+    const ended = done.catch(() => {}); // The caller gets the error through `done`.
     if (type === 'read_write') void this.#removals.run(branchId, () => ended);
     return done;
   }
 
-  /** Stops the compute at once and forgets its files. The row is the caller's. */
+  /** Kills the compute and deletes its files. The caller must delete the endpoint's row. */
   destroyCompute(endpointId: string): Promise<void> {
     this.#starting.delete(endpointId);
     const killed = this.#lanes.run(endpointId, () => this.#context.computes.kill(endpointId, true));
     return killed.then(() => this.shardStarts.forget(endpointId));
   }
 
-  /** Has the branch's compute run for as long as `use` takes, whether it has an endpoint or not. */
+  /** Wakes the branch's primary and calls `use`. Uses a temporary endpoint if the branch has none. */
   withCompute<T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>): Promise<T> {
     return this.temporary.withWriter(branch, async (endpoint) => {
       const admission = await this.admit(endpoint.id);
@@ -312,7 +333,7 @@ export class EndpointLifecycle {
     });
   }
 
-  /** withCompute(), for work that may leave the compute idle for longer than its suspend timeout. */
+  /** Like `withCompute()`, for work that may leave the compute idle for longer than its suspend timeout. */
   withAwakeCompute<T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>, signal?: AbortSignal): Promise<T> {
     return this.temporary.withWriter(branch, async (endpoint) => {
       const admission = await this.admit(endpoint.id, signal);
@@ -321,25 +342,28 @@ export class EndpointLifecycle {
     });
   }
 
-  /** Runs `work` while the endpoint's compute is neither started nor stopped. Clients that arrive meanwhile wait. */
+  /**
+   * Runs `work` under the endpoint's mutex, so its compute cannot start or stop. Clients that arrive meanwhile wait.
+   */
   inLane<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
     return this.#lanes.run(endpointId, () => this.#withDoorHeld(endpointId, false, work));
   }
 
   /**
-   * A read-only endpoint shows what another compute has written, the roles and passwords that were asked for among it. Where there is no such thing yet, that one is started first: not in the
-   * lane of the read-only one, for which the lane of the other may wait.
+   * Starts the branch's primary if a read replica cannot follow the branch yet, for example because roles or passwords
+   * are pending. A replica can only replay what a primary has written. Must not run under the replica's mutex, because
+   * the holder of the primary's mutex may be waiting for it.
    */
   async makeFollowable(branchId: string): Promise<void> {
     const { state, storage, log } = this.#context;
     const branch = state.byId('branches', branchId);
-    if (branch?.state !== 'ready' || branch.deleted_at !== null) return; // The start says so.
+    if (branch?.state !== 'ready' || branch.deleted_at !== null) return; // The replica's start reports the error.
     try {
-      // A shard may have prepared transactions, which the start of its primary ends.
+      // A shard may have prepared transactions, which only the start of its primary resolves.
       const isSettled = this.#catalog.isSettled(branch) && !isShard(branch);
       if (isSettled && (await storage.canBeFollowed(branch.timeline_id))) return;
       await this.withCompute(branch, async () => {
-        await storage.headLsn(branch.timeline_id); // What was asked for is in pages then.
+        await storage.headLsn(branch.timeline_id); // Ensures that storage has the changes that the start applied.
         const deadlineMs = performance.now() + FOLLOWABLE_TIMEOUT_MS;
         while (!(await storage.canBeFollowed(branch.timeline_id)) && performance.now() < deadlineMs) {
           await sleep(FOLLOWABLE_POLL_MS);
@@ -350,7 +374,9 @@ export class EndpointLifecycle {
     }
   }
 
-  /** After a crash of the platform: what the rows say is running is set to what is. */
+  /**
+   * Sets each endpoint's stored state to match whether its compute is running. Called after a crash of the platform.
+   */
   reconcile(): void {
     const { state, computes, now } = this.#context;
     state.transaction(() => {
@@ -363,8 +389,8 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Whether a compute that was out of the control plane's sight may keep running: its endpoint still wants it, and
-   * nothing has changed that only a start applies. If so, the endpoint is active again.
+   * Decides whether a compute that the control plane lost contact with may keep running. It may if its endpoint should
+   * still be active and no pending change requires a start. The endpoint is then marked active again.
    */
   adopt(endpointId: string, timelineId: string): boolean {
     const { state, operations, now } = this.#context;
@@ -377,19 +403,25 @@ export class EndpointLifecycle {
     return true;
   }
 
-  /** A compute that runs no more, though nobody asked: what users see follows. */
+  /** Marks the endpoint as idle after its compute stopped unexpectedly. */
   noteStopped(endpointId: string): void {
     const { state, computes, now } = this.#context;
     if (this.#lanes.isBusy(endpointId) || computes.running(endpointId) !== undefined) return;
     state.update('endpoints', endpointId, { state: 'idle', updated_at: now() });
   }
 
-  /** In its lane. Waits for the clients that are entering, and admits no others until `work` is done. */
+  /**
+   * Waits for the clients that are connecting, and admits no others until `work` is done. Requires the endpoint's
+   * mutex.
+   */
   #withDoorClosed<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
     return this.#entering.withDoorClosed(endpointId, () => this.#withDoorHeld(endpointId, true, work));
   }
 
-  /** In its lane. The agent's door sends new clients to the control plane, where they wait for the lane. */
+  /**
+   * Runs `work` while the agent's gateway sends new clients to the control plane, where they wait for the endpoint's
+   * mutex. Requires that mutex.
+   */
   async #withDoorHeld<T>(endpointId: string, waitsForClients: boolean, work: () => Promise<T>): Promise<T> {
     if (this.doors === undefined) return work();
     const held = await this.doors.hold(endpointId, waitsForClients);
@@ -402,12 +434,15 @@ export class EndpointLifecycle {
     }
   }
 
-  /** The compute that a client can be sent to: running, and nothing asked that might end it. */
+  /** Returns the endpoint's compute if clients can be sent to it: it is running, and no pending work might stop it. */
   #running(endpointId: string): RunningCompute | undefined {
     return this.#lanes.isBusy(endpointId) ? undefined : this.#context.computes.running(endpointId);
   }
 
-  /** The computes that are kept for the next diff never time out, but they have no clients either. */
+  /**
+   * Returns true if the endpoint may be suspended to free memory. Computes that are cached for the next diff qualify:
+   * they never time out, but serve no clients.
+   */
   #maySuspendEarly(row: EndpointRow): boolean {
     if (this.#lanes.isBusy(row.id) || this.#entering.hasAny(row.id)) return false;
     const timeout = effectiveSuspendTimeout(row.suspend_timeout_seconds, this.#context.config.suspendTimeoutSeconds);
@@ -420,7 +455,7 @@ export class EndpointLifecycle {
       const hasClients = this.#entering.hasAny(endpointId) || this.isKeptAwake(endpointId);
       return sample !== undefined && isIdleNow(sample) && !hasClients;
     };
-    // The first check is outside the lane, so that the clients of a busy endpoint do not wait for it.
+    // The first check runs outside the endpoint's mutex, so that it does not block the clients of a busy endpoint.
     return (await isIdle()) && !this.#isClosed && this.suspendIf(endpointId, isIdle);
   }
 
@@ -448,7 +483,7 @@ export class EndpointLifecycle {
     return pending;
   }
 
-  /** What a start waits for outside of its lane, if anything. */
+  /** Returns the work, if any, that a start must await before it takes the endpoint's mutex. */
   #beforeStart({ type, branch_id: branchId }: EndpointRow): Promise<void> | undefined {
     if (type === 'read_only') return this.makeFollowable(branchId);
     return this.#removals.isBusy(branchId) ? this.#removals.run(branchId, () => Promise.resolve()) : undefined;
@@ -498,14 +533,15 @@ export class EndpointLifecycle {
         const started = this.#records.row(endpointId);
         if (started === undefined) return;
         this.#nodes.showTo(projectId, endpointId);
-        void this.sizes?.resize(endpointId, started.size_cu ?? undefined); // The first client does not wait for it.
+        // The first client does not wait for the resize.
+        void this.sizes?.resize(endpointId, started.size_cu ?? undefined);
         if (isCold === true) void inheritHotPages(this.#context, this.#records, started);
       },
       onFailed: () => this.#clearPending(endpointId, 'active'),
     });
   }
 
-  /** In its lane. Resolves to whether there was something to suspend. */
+  /** Suspends the endpoint if it is active, and resolves to true if it was. Requires the endpoint's mutex. */
   async #suspendActive(endpointId: string): Promise<boolean> {
     const { state, operations, now } = this.#context;
     const operationId = state.transaction(() => {
@@ -523,7 +559,8 @@ export class EndpointLifecycle {
     const { operations, computes, state, now } = this.#context;
     const work = async () => {
       const endpoint = this.#records.row(endpointId);
-      if (endpoint?.type === 'read_write') await this.#observer.look(endpoint.branch_id); // Nobody enters any more.
+      // No new client can connect, so this reads the final roles and databases.
+      if (endpoint?.type === 'read_write') await this.#observer.look(endpoint.branch_id);
       await computes.suspend(endpointId);
     };
     return operations.run(operationId, work, {
@@ -536,7 +573,7 @@ export class EndpointLifecycle {
     });
   }
 
-  /** Another change may have been asked meanwhile; its pending state stays. */
+  /** Clears the pending state only if it equals `pending`, because another change may have been requested meanwhile. */
   #clearPending(endpointId: string, pending: 'active' | 'idle'): void {
     this.#context.state.run(
       db
@@ -555,7 +592,7 @@ export class EndpointLifecycle {
     try {
       this.noteStopped(endpointId);
     } catch (error) {
-      // The idle monitor tries again.
+      // The idle monitor retries the update.
       this.#context.log.error({ endpointId, err: error }, 'could not record that a compute has stopped');
     }
   }

@@ -1,4 +1,7 @@
-/** The endpoint rows of the metadata database. Nothing here starts, stops or contacts a compute (see endpoint-lifecycle.ts). */
+/**
+ * The endpoint rows of the metadata database. Nothing here starts, stops or contacts a compute (see
+ * endpoint-lifecycle.ts).
+ */
 import type { EndpointRequest } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
@@ -12,17 +15,17 @@ import { isSaid, sizeColumns, sizeLimits, type SizeOptions } from './compute-siz
 import { newEndpointAddress } from './endpoint-addresses.ts';
 import { NEVER_SUSPEND } from './suspend.ts';
 
-/** As Neon's `creation_source` has it. */
+/** The `creation_source` that Neon reports for an endpoint that a user created. */
 const BY_USER = 'console';
 
 const endpoints = db.selectFrom('endpoints').selectAll();
-/** A caller that takes the first endpoint of a branch expects the read-write one. */
+/** Sorts the read-write endpoint first, because callers that take a branch's first endpoint expect that one. */
 const writersFirst = endpoints
   .orderBy((eb) => eb('type', '=', lit('read_only')))
   .orderBy('created_at')
   .orderBy('id');
 
-// Compiled once: every connection, or every poll of the idle monitor, runs these.
+// These queries are compiled once, because every connection or every poll of the idle monitor runs them.
 const liveById = prepared((id: Parameter<string>) => endpoints.where('id', '=', id).where(IS_LIVE_ENDPOINT));
 const ofBranch = prepared((branchId: Parameter<string>) =>
   writersFirst.where('branch_id', '=', branchId).where('deleted_at', 'is', null),
@@ -48,7 +51,7 @@ export interface EndpointOptions extends SizeOptions {
   readonly passwordless_access?: boolean;
 }
 
-/** The entity as it is now, and the operations that were begun for it. */
+/** The endpoint after a change, and the operations that the change started. */
 export interface EndpointChange {
   readonly endpoint: EndpointRow;
   readonly operationIds: readonly string[];
@@ -65,7 +68,7 @@ export class EndpointRecords {
     return this.#context.state.all(writersFirst.where('project_id', '=', projectId).where(IS_LIVE_ENDPOINT));
   }
 
-  /** Those of `list` that users see. */
+  /** Like `list`, but returns only the endpoints that users see. */
   listed(projectId: string): EndpointRow[] {
     return this.#context.state.all(
       writersFirst.where('project_id', '=', projectId).where(IS_VISIBLE_ENDPOINT).where(IS_LISTED_ENDPOINT),
@@ -76,17 +79,17 @@ export class EndpointRecords {
     return this.find(endpointId) !== undefined;
   }
 
-  /** Not one of a branch that is compared: whoever has that ends it (past-branches.ts). */
+  /** Returns false for the endpoint of an internal comparison branch, whose lifetime past-branches.ts manages. */
   hasClients({ branch_id: branchId, suspend_timeout_seconds: timeout }: EndpointRow): boolean {
     return timeout !== NEVER_SUSPEND || this.#context.state.byId('branches', branchId)?.kept_for !== PAST_BRANCH;
   }
 
-  /** Those that users have. */
+  /** Returns the branch's endpoints, except temporary ones. */
   ofBranch(branchId: string): EndpointRow[] {
     return this.allOfBranch(branchId).filter((row) => row.creation_source !== TEMPORARY_ENDPOINT);
   }
 
-  /** It may be a temporary one. */
+  /** Returns the branch's read-write endpoint, which may be a temporary one. */
   writerOf(branchId: string): EndpointRow | undefined {
     return this.allOfBranch(branchId).find((endpoint) => endpoint.type === 'read_write');
   }
@@ -95,17 +98,20 @@ export class EndpointRecords {
     return this.#context.state.all(ofBranch(branchId));
   }
 
-  /** Everything that may run, in all projects. */
+  /** Returns the endpoints of all projects that are recorded as active. */
   active(): EndpointRow[] {
     return this.#context.state.all(active());
   }
 
-  /** Those that nobody's connection will wake, though there is work for them: their subscriptions were enabled when they stopped, and nobody asked them to. */
+  /**
+   * Returns the idle endpoints that need a start although no client will wake them: they had enabled subscriptions when
+   * they stopped, and no user suspended them.
+   */
   missed(): EndpointRow[] {
     return this.#context.state.all(missed());
   }
 
-  /** As JSON: the names of the subscriptions that a branch is known to have. */
+  /** Returns the names of the branch's known subscriptions, as a JSON array. */
   subscriptionsOf(branchId: string): string {
     return this.writerOf(branchId)?.subscriptions ?? '[]';
   }
@@ -116,7 +122,7 @@ export class EndpointRecords {
     throw new StrataError('not-found', `endpoint ${endpointId} does not exist in project ${projectId}`);
   }
 
-  /** For users: of a deleted project or branch there is none. */
+  /** Returns the endpoint, or undefined if it, its branch or its project is deleted. */
   find(endpointId: string): EndpointRow | undefined {
     return this.#context.state.get(liveById(endpointId));
   }
@@ -131,7 +137,10 @@ export class EndpointRecords {
     return endpointForClient(this.#context.state, request);
   }
 
-  /** Writes the row, for use in a transaction. The compute starts when the first client comes, or when `start` is called. */
+  /**
+   * Inserts the endpoint's row. Call it in a transaction. The compute starts when the first client connects or `start`
+   * is called.
+   */
   insert(project: ProjectRow, branchId: string, options: EndpointOptions, source = BY_USER): EndpointRow {
     const { state } = this.#context;
     const { type = 'read_write' } = options;
@@ -163,7 +172,10 @@ export class EndpointRecords {
     return row;
   }
 
-  /** One that was temporary until now may run: the caller has it `configure`d and `resize`d. */
+  /**
+   * Creates an endpoint, or converts the branch's temporary endpoint into a regular one. That compute may be running,
+   * so the caller must call `configure` and `resize`.
+   */
   create(project: ProjectRow, branch: BranchRow, options: EndpointOptions): EndpointChange {
     const { state, now } = this.#context;
     const writer = options.type === 'read_only' ? undefined : this.writerOf(branch.id);
@@ -175,7 +187,9 @@ export class EndpointRecords {
     return { endpoint: this.get(project.id, writer.id), operationIds: [] };
   }
 
-  /** For a load that was seen when it was as in `seen`; false when it has changed since. */
+  /**
+   * Stores an autoscaling decision that was based on the row `seen`. Returns false if the endpoint has changed since.
+   */
   setSize(seen: EndpointRow, sizeCu: number, reason: string): boolean {
     const { state, now } = this.#context;
     return state.transaction(() => {
@@ -214,7 +228,7 @@ export function refsOf(row: EndpointRow): { projectId: string; branchId: string;
   return { projectId: row.project_id, branchId: row.branch_id, endpointId: row.id };
 }
 
-/** What a new endpoint is asked to be, or its project says for all. */
+/** Returns a new endpoint's columns from the request's options, falling back to the project's defaults. */
 function askedColumns(project: ProjectRow, options: EndpointOptions) {
   const defaults = JSON.parse(project.default_endpoint_settings) as EndpointOptions;
   return {

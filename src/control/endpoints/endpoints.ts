@@ -10,9 +10,9 @@ import { EndpointRecords } from './endpoint-records.ts';
 import { ShardEndpoints } from './shard-endpoints.ts';
 
 export interface Endpoints {
-  /** The rows in the metadata database. */
+  /** The endpoint rows in the metadata database. */
   readonly records: EndpointRecords;
-  /** What a compute starts with. */
+  /** Builds the specification that a compute starts with. */
   readonly specs: ComputeSpecs;
   /** Starts and stops computes. */
   readonly lifecycle: EndpointLifecycle;

@@ -1,18 +1,22 @@
 /**
- * Has a cold compute prefetch the pages that a running relative uses most, such as the upper levels of indexes. The list
- * passes through the control plane because the two computes may run on different hosts.
+ * Makes a cold compute prefetch the hottest pages of a running related compute, such as the upper levels of indexes.
+ * The page list passes through the control plane because the two computes may run on different hosts.
  */
 import type { ControlContext } from '../core/context.ts';
 import type { EndpointRow } from '../state/state.ts';
 import type { EndpointRecords } from './endpoint-records.ts';
 
-/** Wakes no endpoint, and never rejects. */
+/**
+ * Copies the hot page list from the primary of the parent branch or, for a read replica, of the same branch. Wakes no
+ * endpoint, and never rejects.
+ */
 export async function inheritHotPages(
   { state, computes, computeAdmin, log }: Pick<ControlContext, 'state' | 'computes' | 'computeAdmin' | 'log'>,
   records: Pick<EndpointRecords, 'writerOf'>,
   { id, type, branch_id: branchId, suspended_at: suspendedAt }: EndpointRow,
 ): Promise<void> {
-  if (type === 'read_write' && suspendedAt !== null) return; // Its suspend has left a list of its own pages.
+  // The endpoint's last suspend saved a list of its own hot pages.
+  if (type === 'read_write' && suspendedAt !== null) return;
   try {
     const sourceBranchId = type === 'read_only' ? branchId : state.byId('branches', branchId)?.parent_id;
     const source = sourceBranchId ? records.writerOf(sourceBranchId) : undefined;

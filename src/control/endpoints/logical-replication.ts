@@ -1,6 +1,7 @@
 /**
- * Whether others may subscribe to a project's branches. Postgres takes that at its start alone, and has no slots without it: so it is switched on while no compute of the project runs, and
- * for good.
+ * Returns true if the project's branches can publish by logical replication. Postgres reads the setting only at
+ * startup, and cannot have slots without it. It is therefore enabled while none of the project's computes runs, and
+ * cannot be disabled.
  */
 import type { ProjectRow } from '../state/state.ts';
 

@@ -20,7 +20,7 @@ async function setUp(world: World, count: number, capacity: number) {
   await control.operations.idle();
   computes.capacity = capacity;
   const ids = branches.map(({ id }) => records.writerOf(id)!.id);
-  /** Advances the clock, and lets the queue act on it. */
+  /** Advances the clock, and lets the wake queue react. */
   const pass = async (ms: number): Promise<void> => {
     world.nowMs += ms;
     lifecycle.wakes.check();
@@ -52,7 +52,7 @@ test('endpoints that are in use or never suspend stay, and the wake fails with t
   world.computes.samples.set(ids[1]!, { ...quietSample, subscriptionNames: ['orders'] });
   world.computes.samples.set(ids[2]!, { ...quietSample, autovacuumWorkerCount: 1 });
   lifecycle.update(project.id, ids[3]!, { suspend_timeout_seconds: -1 });
-  await lifecycle.admit(ids[4]!); // Its client is still authenticating.
+  await lifecycle.admit(ids[4]!); // This endpoint's client is still authenticating.
   const failed = assert.rejects(visit(5), {
     code: 'out-of-memory',
     message: /after waiting 30 s \(it needs 100 MB, and 500 MB of the limit of 500 MB is reserved; 5 computes.*: close/,

@@ -11,12 +11,12 @@ export class PendingStart {
     this.#done = done;
   }
 
-  /** False when all clients have left. */
+  /** False once all waiting clients have left, unless `keep()` was called. */
   get isWanted(): boolean {
     return this.#waiterCount > 0;
   }
 
-  /** The start stays wanted without a client. */
+  /** Prevents the start from being cancelled when no client waits for it. */
   keep(): void {
     this.#waiterCount++;
   }
@@ -31,7 +31,7 @@ export class PendingStart {
   }
 }
 
-/** Ends the wait, not the work, when the signal aborts. */
+/** Rejects when the signal aborts. The underlying work continues. */
 function abortable<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
   if (signal.aborted) return Promise.reject(signal.reason as Error);
   return new Promise((resolve, reject) => {

@@ -1,11 +1,17 @@
-/** `pg_settings` in requests: of an endpoint (`settings`), or of all endpoints of a project (`default_endpoint_settings`), over which an endpoint's own go. */
+/**
+ * Validates and combines the `pg_settings` of API requests. An endpoint's own `settings` override the project's
+ * `default_endpoint_settings`.
+ */
 import { ENDPOINT_SETTINGS, type PgSettings, SETTING_LIMITS } from '../../api/settings/endpoint-settings.ts';
 import { READ_ONLY_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { EndpointRow, ProjectRow } from '../state/state.ts';
 
-/** The settings with what is checked in the place of what was asked for. Throws `bad-request` that names what cannot be set, and how else. */
+/**
+ * Returns `settings` with its `pg_settings` validated and normalized. Throws `bad-request` with the parameter's name
+ * and, if there is one, another way to set it.
+ */
 async function checkPgSettings<T extends object>(
   { computeAdmin }: ControlContext,
   pgVersion: number,
@@ -51,7 +57,7 @@ function textOf(name: string, value: unknown): string {
   return text;
 }
 
-/** The same for an endpoint's options. */
+/** Validates and normalizes the `pg_settings` in an endpoint's options. */
 export async function withPgSettings<T extends { readonly settings?: object }>(
   context: ControlContext,
   pgVersion: number,
@@ -61,7 +67,7 @@ export async function withPgSettings<T extends { readonly settings?: object }>(
   return settings === undefined ? options : { ...options, settings };
 }
 
-/** And for what a project says of its endpoints. */
+/** Validates and normalizes the `pg_settings` in a project's default endpoint settings. */
 export async function withDefaultPgSettings<T extends { readonly default_endpoint_settings?: object }>(
   context: ControlContext,
   pgVersion: number,
@@ -71,7 +77,7 @@ export async function withDefaultPgSettings<T extends { readonly default_endpoin
   return settings === undefined ? options : { ...options, default_endpoint_settings: settings };
 }
 
-/** What is in force for the endpoint. */
+/** Returns the endpoint's effective Postgres settings. */
 export function pgSettingsOf(project: ProjectRow, endpoint: EndpointRow): PgSettings {
   const read = (json: string) => (JSON.parse(json) as { readonly pg_settings?: PgSettings | null }).pg_settings ?? {};
   const settings = { ...read(project.default_endpoint_settings), ...read(endpoint.settings) };
@@ -82,10 +88,10 @@ function isSetting(name: string): boolean {
   return ENDPOINT_SETTINGS.has(name) || READ_ONLY_SETTINGS.has(name);
 }
 
-/** Without as much room for these as its primary has, a hot standby does not replay what that writes. */
+/** A hot standby stops replaying WAL if any of these settings is lower than on its primary. */
 const ROOM = ['max_connections', 'max_locks_per_transaction', 'max_worker_processes'];
 
-/** Settings of a read-only endpoint, whose branch is written to with those of `writer`. */
+/** Returns a read replica's settings, with the `ROOM` settings raised to at least those of the primary (`writer`). */
 export function withRoomOf(settings: PgSettings, writer: PgSettings): PgSettings {
   const room = ROOM.filter((name) => Number(writer[name] ?? 0) > Number(settings[name] ?? 0));
   return { ...settings, ...Object.fromEntries(room.map((name) => [name, writer[name]!])) };

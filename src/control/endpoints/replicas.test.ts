@@ -42,13 +42,13 @@ class Readers implements AsyncDisposable {
     }
   }
 
-  /** On each of its computes. */
+  /** Reports this many connected clients on each of the endpoint's computes. */
   connected(clientCount: number): void {
     const sample: ActivitySample = { clientCount, subscriptionNames: [], autovacuumWorkerCount: 0 };
     for (const { id } of [this.endpoint, ...this.replicas]) this.world.computes.samples.set(id, sample);
   }
 
-  /** Where the next connections go. */
+  /** Opens `count` connections, and returns the IDs of the endpoints that they reached. */
   async connect(count: number, lastEndpointId?: string): Promise<Set<string>> {
     const request = { endpointId: this.endpoint.id, serverAddress: '127.0.0.1', clientAddress: '127.0.0.1' };
     const ids = new Set<string>();

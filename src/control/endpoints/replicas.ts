@@ -1,6 +1,10 @@
 /**
- * How many computes a read-only endpoint has (`strata.replicas`, "1-3"). Those beside its own are read-only endpoints themselves, which it has made, and which its connections go to as well. They are ordered: the least
- * number of them is always there for whoever connects; another one takes part while it is awake, until it is to leave. Then it sleeps when its last client has gone.
+ * Scales a read-only endpoint over several computes (`strata.replicas`, such as "1-3"). Each extra compute belongs to a
+ * further read-only endpoint, a replica, which shares the endpoint's connections.
+ *
+ * The replicas are ordered. The first ones, up to the minimum count, always receive connections. A further replica
+ * receives connections while it is active and not draining. A draining replica is suspended when its last client
+ * leaves.
  */
 import { readReplicaLimits, type ReplicaLimits, REPLICAS } from '../../api/settings/read-only-settings.ts';
 import { pgSettingsOf } from './pg-settings.ts';
@@ -22,7 +26,7 @@ const bySource = prepared((branchId: Parameter<string>, source: Parameter<string
     .orderBy('id'),
 );
 
-/** The endpoint whose replica it is. */
+/** Returns the ID of the endpoint for which this replica was created, or undefined for an ordinary endpoint. */
 export function replicaOf({ creation_source: source }: EndpointRow): string | undefined {
   return source.startsWith(MADE_BY) ? source.slice(MADE_BY.length) : undefined;
 }
@@ -47,7 +51,10 @@ export function takesPart({ state, pending_state: pending, suspended_by_user: is
 
 let turn = 0;
 
-/** Which of its computes a read-only endpoint gives to a connection. `lastId`: the one that the client had before, which shows nothing older than what it has seen. */
+/**
+ * Chooses the compute for a connection to a read-only endpoint. `lastId` is the client's previous compute, which is
+ * preferred because it cannot show older data than the client has seen.
+ */
 export function chooseReplica(state: State, endpoint: EndpointRow, lastId: string | undefined): EndpointRow {
   const all = [endpoint, ...replicasOf(state, endpoint)];
   if (all.length === 1) return endpoint;
@@ -56,13 +63,13 @@ export function chooseReplica(state: State, endpoint: EndpointRow, lastId: strin
   return there[turn++ % there.length]!;
 }
 
-/** Those that get new connections. `all`: an endpoint, followed by its replicas in order. */
+/** Returns the endpoints that receive new connections. `all` is an endpoint followed by its replicas, in order. */
 export function balancedReplicas(state: State, all: readonly EndpointRow[]): EndpointRow[] {
   const { least } = replicaLimits(state, all[0]!);
   return all.filter((each, at) => at < least || takesPart(each));
 }
 
-/** Those to which a pooled client may return. */
+/** Returns the endpoints to which a pooled client may return. */
 export function keptReplicas(state: State, all: readonly EndpointRow[]): EndpointRow[] {
   const { least } = replicaLimits(state, all[0]!);
   return all.filter((each, at) => at < least || each.state === 'active');

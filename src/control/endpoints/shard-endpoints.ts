@@ -1,6 +1,6 @@
 /**
- * The endpoints of shards, and what their computes are told. Each shard has a read-write endpoint while its home branch
- * has any endpoint, and a read-only one while its home branch has one.
+ * Manages the endpoints of shards, and the shard configuration of their computes. Each shard has a read-write endpoint
+ * while its home branch has any endpoint, and a read-only endpoint while its home branch has one.
  */
 import type { ShardRoute, ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -21,7 +21,7 @@ import { replicaOf } from './replicas.ts';
 
 type EndpointType = EndpointRow['type'];
 
-/** The endpoint whose options a new endpoint of the shard gets. Without one, it gets those of the home branch. */
+/** The endpoint whose options a new endpoint of the shard inherits. Defaults to the home branch's endpoint. */
 export type EndpointModel = (shard: BranchRow, type: EndpointType) => EndpointRow | undefined;
 
 export class ShardEndpoints {
@@ -33,7 +33,10 @@ export class ShardEndpoints {
     this.#records = records;
   }
 
-  /** Undefined unless the branch is sharded, or is a shard. Creates the endpoints that the home shard's list needs. */
+  /**
+   * Returns undefined unless the branch is sharded or is a shard. Creates any shard endpoints that the home shard's
+   * configuration must list.
+   */
   specOf(branch: BranchRow): ShardSpec | undefined {
     const { state } = this.#context;
     const home = homeOf(state, branch);
@@ -51,7 +54,10 @@ export class ShardEndpoints {
     return { ...spec, shards: shards.map((shard) => this.#routeOf(shard)) };
   }
 
-  /** A replica that was out of sight meanwhile may lack the rows of its new buckets, or may not be a shard at all. */
+  /**
+   * A read replica that was unreachable during a layout change may lack the rows of its new buckets, or may not be a
+   * shard at all.
+   */
   hasChangedSinceStart({ branch_id: branchId, started_at: startedAtMs }: EndpointRow): boolean {
     const { state } = this.#context;
     const home = homeOf(state, state.byId('branches', branchId)!);
@@ -87,7 +93,7 @@ export class ShardEndpoints {
     });
   }
 
-  /** The endpoints that the shards have for a deleted endpoint of their home branch. */
+  /** Returns the shard endpoints that correspond to a deleted endpoint of their home branch. */
   unneeded(home: BranchRow): EndpointRow[] {
     const types = this.#neededTypes(home);
     return servingShards(this.#context.state, home)
@@ -95,7 +101,7 @@ export class ShardEndpoints {
       .filter(({ type }) => !types.includes(type));
   }
 
-  /** Before a user deletes an endpoint. */
+  /** Call this before a user deletes an endpoint. */
   rejectNeeded(endpoint: EndpointRow): void {
     const { state } = this.#context;
     const shard = state.byId('branches', endpoint.branch_id)!;

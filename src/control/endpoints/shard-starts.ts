@@ -1,4 +1,7 @@
-/** What a compute of a sharded branch needs between its start and its first client, and who must know of that start. */
+/**
+ * Prepares a compute of a sharded branch between its start and its first client, and notifies the other shards that
+ * must know of the start.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import type { ComputeSpec } from '../../api/control.ts';
@@ -18,7 +21,7 @@ export class ShardStarts {
   readonly #context: ControlContext;
   readonly #shards: ShardEndpoints;
   readonly #withCompute: WithCompute;
-  /** By endpoint. */
+  /** Keyed by endpoint ID. */
   readonly #counts = new Map<string, number>();
 
   constructor(context: ControlContext, shards: ShardEndpoints, withCompute: WithCompute) {
@@ -27,7 +30,7 @@ export class ShardStarts {
     this.#withCompute = withCompute;
   }
 
-  /** It increases whenever a start of the endpoint reads the layout, even if that start fails. */
+  /** A counter that increases whenever a start of the endpoint reads the layout, even if that start fails. */
   count(endpointId: string): number {
     return this.#counts.get(endpointId) ?? 0;
   }
@@ -36,7 +39,7 @@ export class ShardStarts {
     this.#counts.delete(endpointId);
   }
 
-  /** Call it in the endpoint's lane, without an `await` since `spec` was built. */
+  /** The caller must hold the endpoint's mutex, with no `await` since `spec` was built. */
   async run<T>(spec: ComputeSpec, start: () => Promise<T>): Promise<T> {
     const { endpointId } = spec;
     this.#counts.set(endpointId, this.count(endpointId) + 1);
@@ -50,7 +53,10 @@ export class ShardStarts {
     return started;
   }
 
-  /** Ends a shard's prepared transactions as the home shard has decided. Resolves to those that are undecided. */
+  /**
+   * Commits or rolls back a shard's prepared transactions as the home shard has decided. Resolves to the undecided
+   * ones.
+   */
   async finishPrepared(home: BranchRow, endpointId: string, olderThanMs: number): Promise<string[]> {
     const { computeShards, log } = this.#context;
     const names = await computeShards.prepared(endpointId, olderThanMs);
@@ -66,7 +72,7 @@ export class ShardStarts {
       }
       return undecided;
     };
-    // The home shard's lane may be waiting for that of this endpoint.
+    // The holder of the home shard's mutex may be waiting for this endpoint's mutex.
     return within(
       DECISION_TIMEOUT_MS,
       this.#withCompute(home, finishAll),
@@ -77,13 +83,13 @@ export class ShardStarts {
   async #prepare({ endpointId, branchId, readOnly, shard }: ComputeSpec): Promise<void> {
     const { state, computeShards, log } = this.#context;
     const branch = state.byId('branches', branchId)!;
-    // A change of the layout has skipped this compute if it was still starting.
+    // A layout change skips computes that are still starting, so this compute may have missed one.
     const current = this.#shards.specOf(branch);
     if (current !== undefined && !isDeepStrictEqual(current, shard)) await computeShards.assign(endpointId, current);
     // A split creates its shard from a state without prepared transactions.
     if (current === undefined || readOnly === true || current.buckets.end === 0) return;
     if (isShard(branch)) await this.#finishAllPrepared(homeOf(state, branch)!, endpointId);
-    // The agent of the previous release lacks this step. The shard works without it, and the next start repeats it.
+    // An agent of the previous release lacks this step. The shard works without it, and its next start retries it.
     await computeShards
       .finishStart(endpointId)
       .catch((error: unknown) => log.warn({ endpointId, err: error }, 'could not upgrade the schema of a shard'));
@@ -102,7 +108,7 @@ export class ShardStarts {
     }
   }
 
-  /** After a restore, the endpoint has other data, and its answers are about other transactions. */
+  /** After a restore, the endpoint has different data, so its responses describe different transactions. */
   #rejectRestored(home: BranchRow, homeEndpointId: string): void {
     const { state } = this.#context;
     const branch = state.byId('branches', state.byId('endpoints', homeEndpointId)?.branch_id ?? null);

@@ -1,10 +1,10 @@
 /**
- * When an endpoint is suspended: a pure decision over samples of what its compute does.
+ * Decides when to suspend an endpoint, as a pure function of samples of its compute's activity.
  *
- * For the whole timeout there was no client connected and no enabled subscription (whether its publisher is there or
- * not). A client that is silent counts too: its session may have settings, listeners, temporary tables and prepared
- * statements, which would be lost. So does a sample that could not be taken. An autovacuum worker postpones the suspend
- * while it runs, but does not restart the timeout.
+ * An endpoint is suspended if it had no connected client and no enabled subscription for the whole timeout. A
+ * subscription counts even if its publisher is unreachable. An idle client counts too, because its settings, listeners,
+ * temporary tables and prepared statements would be lost. A failed sample counts as activity. An autovacuum worker
+ * postpones the suspend while it runs, but does not restart the timeout.
  */
 import type { ActivitySample } from '../../api/control.ts';
 
@@ -16,10 +16,10 @@ export type SuspendDecision =
 
 export interface SuspendInput {
   readonly nowMs: number;
-  /** What the last decision said, or when the compute started. */
+  /** The `lastActiveMs` of the previous decision, or the compute's start time. */
   readonly lastActiveMs: number;
   readonly timeoutSeconds: number;
-  /** Undefined: the compute could not be asked. */
+  /** Undefined if the compute could not be sampled. */
   readonly sample: ActivitySample | undefined;
 }
 
@@ -32,12 +32,12 @@ export function decideSuspend(input: SuspendInput): SuspendDecision {
   return { kind: suspend ? 'suspend' : 'stay', lastActiveMs };
 }
 
-/** The timeout in force: an endpoint's own, or the platform's where it says 0. */
+/** Returns the endpoint's suspend timeout, or the platform's default if the endpoint's is 0. */
 export function effectiveSuspendTimeout(endpointSeconds: number, platformSeconds: number): number {
   return endpointSeconds === 0 ? platformSeconds : endpointSeconds;
 }
 
-/** Whether a compute may be suspended before its timeout, to free memory. */
+/** Returns true if the compute may be suspended before its timeout, to free memory. */
 export function isIdleNow(sample: ActivitySample): boolean {
   return !isBusy(sample) && sample.autovacuumWorkerCount === 0;
 }
@@ -49,6 +49,6 @@ function isBusy(sample: ActivitySample): boolean {
 function lastActivity(sample: ActivitySample | undefined, nowMs: number): number {
   if (sample === undefined) return nowMs;
   if (isBusy(sample)) return nowMs;
-  // A compute's clock is ours, but a time ahead of now must not keep an endpoint awake for ever.
+  // The compute uses the same clock, but a timestamp in the future must not keep the endpoint active forever.
   return Math.min(sample.lastVisitMs ?? 0, nowMs);
 }

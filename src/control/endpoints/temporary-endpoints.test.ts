@@ -6,7 +6,7 @@ import { rawSql } from '../../../test/raw-sql.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { fails, World } from '../../../test/harness/fake-world.ts';
 
-/** A branch without an endpoint, and what keeps a compute of it in use until it is ended. */
+/** Creates a branch without an endpoint. `hold()` keeps its compute in use until `end()` is called. */
 async function bareBranch(world: World) {
   const { project, branch: main } = await world.control.projects.create({});
   await world.control.operations.idle();

@@ -1,8 +1,10 @@
 /**
- * The platform needs a compute to read a branch's schema, or to change its roles. A branch without an endpoint that writes has a *temporary* one for that, which no user sees
- * and no client reaches. All who need it at one time share it, and it goes with the last of them, or with the platform's next start.
+ * Strata needs a compute to read a branch's schema or change its roles. A branch without a read-write endpoint gets a
+ * *temporary* endpoint for that, which users cannot see or connect to. Concurrent callers share it. It is removed when
+ * the last caller finishes, or at the platform's next start.
  *
- * A branch has one writer. So an endpoint that a user asks for meanwhile is this one, which is temporary no more (EndpointRecords.create).
+ * A branch has only one writer. If a user creates a read-write endpoint meanwhile, the temporary endpoint becomes that
+ * endpoint (`EndpointRecords.create`).
  */
 import { db, lit } from '../state/query.ts';
 import { type BranchRow, type EndpointRow, type State, TEMPORARY_ENDPOINT } from '../state/state.ts';
@@ -13,7 +15,7 @@ export class TemporaryEndpoints {
   readonly #state: State;
   readonly #records: EndpointRecords;
   readonly #remove: (endpoint: EndpointRow) => void;
-  /** By endpoint. */
+  /** The number of callers that use each endpoint, by endpoint ID. */
   readonly #userCounts = new Map<string, number>();
 
   constructor(state: State, records: EndpointRecords, remove: (endpoint: EndpointRow) => void) {
@@ -22,7 +24,7 @@ export class TemporaryEndpoints {
     this.#remove = remove;
   }
 
-  /** `use` gets the branch's endpoint that writes, a user's or a temporary one. */
+  /** Calls `use` with the branch's read-write endpoint, creating a temporary one if there is none. */
   async withWriter<T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>): Promise<T> {
     const endpoint = this.#records.writerOf(branch.id) ?? this.#insert(branch);
     const { id } = endpoint;

@@ -1,4 +1,4 @@
-/** When a branch's snapshots are taken by themselves: as Neon has it, times are in UTC. */
+/** Schedules for a branch's automatic snapshots. The format is Neon's, and times are in UTC. */
 import type { ScheduleItem } from '../../api/v2/snapshots.ts';
 import { StrataError } from '../../base/errors.ts';
 
@@ -14,7 +14,7 @@ const NEEDED = {
   yearly: ['month', 'day', 'hour'],
 } as const;
 
-/** Throws `bad-request`. */
+/** Throws `bad-request` if a schedule item lacks a required field or has an invalid weekday. */
 export function assertSchedule(schedule: readonly ScheduleItem[]): void {
   for (const item of schedule) {
     const missing = NEEDED[item.frequency].find((name) => item[name] === undefined);
@@ -26,13 +26,13 @@ export function assertSchedule(schedule: readonly ScheduleItem[]): void {
   }
 }
 
-/** The latest time at or before `nowMs` at which one was to be taken. */
+/** Returns the latest time at or before `nowMs` at which a snapshot was due. */
 export function lastDueMs({ frequency, hour = 0, day = 1, month = 1 }: ScheduleItem, nowMs: number): number {
   if (frequency === 'hourly') return nowMs - (nowMs % HOUR_MS);
   const isDay = (date: Date): boolean => {
     if (frequency === 'daily') return true;
     if (frequency === 'weekly') return date.getUTCDay() === day % DAYS_OF_WEEK;
-    // In a shorter month it is the last day.
+    // If the month has fewer days than `day`, the snapshot is due on its last day.
     const lastDay = new Date(Date.UTC(date.getUTCFullYear(), date.getUTCMonth() + 1, 0)).getUTCDate();
     const isMonth = frequency === 'monthly' || date.getUTCMonth() + 1 === month;
     return isMonth && date.getUTCDate() === Math.min(day, lastDay);

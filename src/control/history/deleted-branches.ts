@@ -1,8 +1,8 @@
 /**
- * Deleting branches, and taking that back.
+ * Recoverable deletion of branches.
  *
- * A deleted branch is hidden at once and its computes stop; its rows, endpoints too, and its timeline stay as they are until `recoverable_until`. Then, or when somebody
- * needs the space, it is removed (Branches.hide).
+ * A deleted branch is hidden at once, and its computes stop. Its metadata rows, endpoints and timeline are retained
+ * until `recoverable_until`. It is removed permanently (`Branches.hide`) after that time, or earlier on request.
  */
 import { StrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
@@ -26,7 +26,7 @@ export class DeletedBranches {
     this.#endpoints = endpoints;
   }
 
-  /** Returns it as it is now, with the time until which it can be recovered. */
+  /** Deletes a branch recoverably. Returns its updated row, which has the recovery deadline. */
   delete(projectId: string, branchId: string): BranchRow {
     const { state, now } = this.#context;
     const deleted = state.transaction(() => {
@@ -41,7 +41,7 @@ export class DeletedBranches {
     return deleted;
   }
 
-  /** It does not expire any more, but where its parent does. */
+  /** Recovers a deleted branch. Its expiration is reset to its parent's, which is usually none. */
   recover(projectId: string, branchId: string): BranchRow {
     const { state, now } = this.#context;
     return state.transaction(() => {
@@ -64,7 +64,7 @@ export class DeletedBranches {
     });
   }
 
-  /** For good, whether it was deleted before or not. */
+  /** Removes a branch permanently, whether or not it was already deleted. */
   remove(
     projectId: string,
     branchId: string,
@@ -78,7 +78,10 @@ export class DeletedBranches {
     return { branch: { ...branch, recoverable_until: null }, operationIds: [operationId] };
   }
 
-  /** Those of a deleted project stay as they are: it may be recovered with them. */
+  /**
+   * Removes the deleted branches whose recovery period has ended. Skips deleted projects, which may be recovered with
+   * their branches.
+   */
   removeExpired(): void {
     const { state, now, log } = this.#context;
     const expired = db

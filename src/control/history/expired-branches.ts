@@ -6,7 +6,10 @@ import type { BranchRow } from '../state/state.ts';
 import { branchDeletion, noteOwnChange } from '../usage/own-changes.ts';
 import type { DeletedBranches } from './deleted-branches.ts';
 
-/** What cannot be deleted just now, as it is being restored, is tried again with the next call. */
+/**
+ * Deletes the expired branches. A branch that cannot be deleted now, for example during a restore, is retried at the
+ * next call.
+ */
 export function deleteExpired(context: ControlContext, branches: DeletedBranches): void {
   const { state, now, log } = context;
   const expired = state.all(db.selectFrom('branches').selectAll().where('expires_at', '<=', now()).where(IS_VISIBLE));

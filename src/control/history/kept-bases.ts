@@ -1,6 +1,7 @@
 /**
- * Keeps the state that the last merge of two branches took, before history ends there: their next merge begins at it. It is kept as a snapshot is, by a branch that no user
- * sees and that is never written, for as long as both are there.
+ * Pins the source state of the last merge of two branches before it leaves the retention period, because it is the base
+ * of their next merge. Like a snapshot, a pinned merge base is an internal branch that is never written. It lasts while
+ * both branches exist.
  */
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { Branches } from '../branches/branches.ts';
@@ -14,7 +15,11 @@ interface Base {
   readonly lsn: Lsn;
 }
 
-/** Of each pair and database, the last one of which half of its time in history is over, and the last that can be undone no more. `used`: up to where users' branches have each timeline. */
+/**
+ * Selects the merge bases to pin. For each pair of branches and each database, these are the last merge older than half
+ * the retention period, and the last merge too old to be undone. `used` has the LSN up to which user branches depend on
+ * each timeline.
+ */
 function wantedBases(nowMs: number): Query<Base> {
   const shares = db.selectNoFrom(lit<number>(500).as('ms')).union(db.selectNoFrom(lit<number>(1000).as('ms')));
   const last = db
@@ -75,14 +80,17 @@ function wantedBases(nowMs: number): Query<Base> {
     );
 }
 
-/** History is kept for hours. */
+/** One check per minute is enough, because retention periods are measured in hours. */
 const INTERVAL_MS = 60_000;
 const RETRY_MS = 30 * 60_000;
 
 export class KeptBases {
   readonly #context: ControlContext;
   readonly #branches: Branches;
-  /** Of those that are being made, have failed, or are in history no more: when it is worth another try. */
+  /**
+   * The earliest time for the next attempt, for each merge base that is being pinned, failed to pin, or is no longer
+   * retained.
+   */
   readonly #tried = new Map<string, number>();
   #nextMs = 0;
 

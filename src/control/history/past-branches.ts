@@ -1,6 +1,7 @@
 /**
- * Branches as they were at a point: each a branch of its own that no user sees, and that only who reads it has. Its compute stays awake for a while, for whoever
- * asks for the same point next. When the platform ends, its next start removes them.
+ * Provides internal branches that show a branch at a given point. Each is hidden from users and lent to one caller at a
+ * time. Its compute then stays active for a while, in case the same point is requested again. The platform's next start
+ * removes any that remain.
  */
 import { parseLsn } from '../../postgres/lsn.ts';
 import type { PointOptions } from '../branches/branch-points.ts';
@@ -12,16 +13,19 @@ import { type BranchRow, PAST_BRANCH } from '../state/state.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
 
 const KEPT_MS = 60_000;
-/** Each has a Postgres. */
+/** Maximum number of cached internal branches. Each has a running Postgres. */
 const KEPT_MAX = 4;
 
 export interface PointOfBranch extends PointOptions {
   readonly branchId: string;
-  /** In which `lsn` is, and is known to be kept, though the branch may be deleted or its history shorter. */
+  /**
+   * The timeline that contains `lsn`. The caller knows that the LSN is retained there, even if the branch is deleted or
+   * its retention period has passed.
+   */
   readonly timelineId?: string;
-  /** Nothing is to be there of the merge that is committed at this point. */
+  /** Exclude all parts of the merge that commits at this point, including its prepared transactions. */
   readonly isBeforeMerge?: true;
-  /** Whoever has it writes there, and nobody else is to see that. */
+  /** The caller writes to the internal branch, and other callers must not see those writes. */
   readonly isWritten?: true;
 }
 
@@ -41,14 +45,17 @@ interface Kept {
 
 export class PastBranches {
   readonly #parts: PastBranchesParts;
-  /** That nobody reads just now; the oldest first. */
+  /** The cached internal branches that are not in use, oldest first. */
   #kept: readonly Kept[] = [];
 
   constructor(parts: PastBranchesParts) {
     this.#parts = parts;
   }
 
-  /** `isAsBefore`: whether nothing is left of what was written. */
+  /**
+   * Calls `use` with an internal branch at `point`. The branch is cached afterwards if `isAsBefore` reports that no
+   * write remains in it.
+   */
   async use<T>(
     projectId: string,
     point: PointOfBranch,
@@ -71,7 +78,7 @@ export class PastBranches {
     }
   }
 
-  /** Those that nobody has asked for again, and what is too many. */
+  /** Removes the cached branches that have expired or exceed the cache limit. */
   removeIdle(): void {
     const { context, branches } = this.#parts;
     const most = context.disk?.shortage() === undefined ? KEPT_MAX : 0;
@@ -95,7 +102,7 @@ export class PastBranches {
         each.branch.ancestor_timeline_id === point.branch.timeline_id &&
         each.branch.ancestor_lsn === point.lsn &&
         each.isBeforeMerge === (isBeforeMerge === true) &&
-        // No rollback takes back what a sequence has given out.
+        // A branch used for writes is never reused for reads, because a rollback does not undo sequence increments.
         each.isWritten === (isWritten === true) &&
         this.#isThere(each.branch),
     );
@@ -116,7 +123,7 @@ export class PastBranches {
     return (await branches.create(projects.get(projectId), options, [endpoint], PAST_BRANCH)).branch;
   }
 
-  /** Its project may have been deleted, or its compute have died. */
+  /** Returns false if the internal branch was removed meanwhile, for example with its project. */
   #isThere({ id }: BranchRow): boolean {
     return this.#parts.context.state.byId('branches', id)?.deleted_at === null;
   }
