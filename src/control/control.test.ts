@@ -27,7 +27,7 @@ async function newBranch(world: World, created: CreatedProject, options: BranchC
   return { branch, endpoint: endpoints[0]! };
 }
 
-test('a new project is a branch of the template, with a role, a database and a compute that starts at once', async () => {
+test('a new project branches from the template, with a role, a database and a running compute', async () => {
   await using world = new World();
   const created = await world.control.projects.create({ name: 'shop' });
   assert.equal(created.branch.name, 'main');
@@ -45,7 +45,7 @@ test('a new project is a branch of the template, with a role, a database and a c
   assert.deepEqual(world.computes.calls, [`start ${created.endpoint.id}`]);
 });
 
-test('recovery waits for no retention period, and a late call leaves no older period in storage', async (context) => {
+test('recovery sends retention periods in the background, and the newest period wins', async (context) => {
   await using world = new World();
   const { project: stuck } = await world.control.projects.create({ history_retention_seconds: 86_400 });
   const { project: other } = await world.control.projects.create({ history_retention_seconds: 86_400 });
@@ -66,13 +66,13 @@ test('recovery waits for no retention period, and a late call leaves no older pe
   assert.equal(retentions.get(stuck.tenant_id), 172_800);
 });
 
-test('a version without binaries is refused by name', async () => {
+test('a Postgres version without binaries is rejected with an error that names it', async () => {
   await using world = new World();
   await assert.rejects(world.control.projects.create({ pg_version: 16 }), fails('bad-request', '16', 'available: 17'));
   assert.equal(world.control.projects.count(), 0);
 });
 
-test('no file of the state holds a password, and all are private', async () => {
+test('metadata files contain no plaintext password and have mode 0600', async () => {
   await using world = new World();
   const { branch } = await world.control.projects.create({});
   const password = world.control.knownPassword(branch.id, 'stratadb_owner');
@@ -87,7 +87,7 @@ test('no file of the state holds a password, and all are private', async () => {
   }
 });
 
-test('a branch from the head takes the parent’s roles and passwords, and its cluster needs nothing applied', async () => {
+test("a branch from the head inherits its parent's roles and passwords without a catalog sync", async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -104,7 +104,7 @@ test('a branch from the head takes the parent’s roles and passwords, and its c
   assert.equal(world.computes.specs.get(endpoint.id)!.catalog, undefined);
 });
 
-test('a branch made before the parent’s catalog was applied applies it itself', async () => {
+test("a branch created before its parent's first start creates the first database itself", async () => {
   await using world = new World();
   world.computes.startFailures.push(new StrataError('unavailable', 'no room'));
   const created = await world.control.projects.create({});
@@ -114,7 +114,7 @@ test('a branch made before the parent’s catalog was applied applies it itself'
   assert.equal(world.computes.specs.get(endpoint.id)!.catalog?.first?.databaseName, 'stratadb');
 });
 
-test('a branch at an LSN begins at the record boundary, and its cluster is looked at by its first start', async () => {
+test('a branch at an LSN starts at a record boundary and reads its catalog at its first start', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -126,7 +126,7 @@ test('a branch at an LSN begins at the record boundary, and its cluster is looke
   assert.notEqual(world.computes.specs.get(endpoint.id)!.catalog, undefined);
 });
 
-test('a branch at a time holds the commits at or before it', async () => {
+test('a branch at a timestamp contains the commits at or before that time', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   const startUs = world.nowMs * 1000;
@@ -139,7 +139,7 @@ test('a branch at a time holds the commits at or before it', async () => {
   assert.equal((await at('2026-01-31T12:00:00Z')).ancestor_lsn, TEMPLATE_LSN);
 });
 
-test('a point before a branch began is one of its parent’s history, over generations, and back again', async () => {
+test("a point before a branch's start resolves to an ancestor's history, at any depth", async () => {
   await using world = new World();
   const created = await world.control.projects.create({ branch: { name: 'trunk' } });
   const us = () => world.nowMs * 1000;
@@ -174,7 +174,7 @@ test('a point before a branch began is one of its parent’s history, over gener
   );
 });
 
-test('a branch may begin at a position that Postgres has told before its flush', async () => {
+test('a branch can start at an LSN that Postgres has reported but not yet flushed', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   const head = world.storage.commit(created.branch.timeline_id, world.nowMs * 1000);
@@ -184,7 +184,7 @@ test('a branch may begin at a position that Postgres has told before its flush',
   assert.equal((await creation).branch.ancestor_lsn, head + 64);
 });
 
-test('what changed between two LSNs is told with the head asked for once, and again for one past it', async () => {
+test('listing changes fetches the head LSN once, and again only for an LSN past the head', async () => {
   await using world = new World();
   const { project, branch } = await world.control.projects.create({});
   const { storage, control } = world;
@@ -206,7 +206,7 @@ test('what changed between two LSNs is told with the head asked for once, and ag
   assert.equal(askedFor.length, 3);
 });
 
-test('points outside of the parent’s history are refused with the range', async () => {
+test("a point outside the parent's history is rejected with the available range", async () => {
   await using world = new World();
   const created = await world.control.projects.create({ branch: { name: 'trunk' } });
   const head = world.storage.commit(created.branch.timeline_id, world.nowMs * 1000);
@@ -231,7 +231,7 @@ test('points outside of the parent’s history are refused with the range', asyn
   assert.equal(world.control.branches.all(created.project.id).length, 1);
 });
 
-test('a name is taken once in a project, even when two ask at the same time, and is free again after deletion', async () => {
+test('a branch name is unique under concurrent requests, and reusable after deletion', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   const both = await Promise.allSettled([
@@ -246,7 +246,7 @@ test('a name is taken once in a project, even when two ask at the same time, and
   await newBranch(world, created, { name: 'dev' });
 });
 
-test('the default branch, a protected branch and a parent are not deleted', async () => {
+test('the default branch, a protected branch and a parent cannot be deleted', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   const { branch: parent } = await newBranch(world, created, { name: 'parent' });
@@ -263,7 +263,7 @@ test('the default branch, a protected branch and a parent are not deleted', asyn
   assert(!world.storage.timelines.has(child.timeline_id));
 });
 
-test('deleting a branch stops its compute, forgets its files and leaves no row', async () => {
+test('deleting a branch stops its compute and removes its files and metadata rows', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   const { branch, endpoint } = await newBranch(world, created);
@@ -282,7 +282,7 @@ test('deleting a branch stops its compute, forgets its files and leaves no row',
   }
 });
 
-test('deleting a project removes its branches, children first, and everything it had', async () => {
+test('deleting a project removes its branches, children first, and all its metadata', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   let parent = created.branch;
@@ -296,7 +296,7 @@ test('deleting a project removes its branches, children first, and everything it
   }
 });
 
-test('when storage refuses a branch, nothing of it stays', async () => {
+test('a branch whose timeline cannot be created leaves no metadata behind', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   world.storage.failures.push(new StrataError('internal', 'disk full'));
@@ -307,7 +307,7 @@ test('when storage refuses a branch, nothing of it stays', async () => {
   await newBranch(world, created, { name: 'dev' });
 });
 
-test('when storage refuses a project, nothing of it stays', async () => {
+test('a project whose timeline cannot be created leaves no metadata behind', async () => {
   await using world = new World();
   world.storage.failures.push(new StrataError('unavailable', 'pageserver away'));
   await assert.rejects(world.control.projects.create({}), fails('unavailable', 'pageserver away'));
@@ -315,7 +315,7 @@ test('when storage refuses a project, nothing of it stays', async () => {
   assert.deepEqual(world.control.context.state.all(rawSql('SELECT * FROM projects')), []);
 });
 
-test('a deletion is tried again while storage is away', async () => {
+test('a branch deletion is retried while storage is unavailable', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   const { branch } = await newBranch(world, created);
@@ -327,7 +327,7 @@ test('a deletion is tried again while storage is away', async () => {
   assert.deepEqual([operation.status, operation.failures_count], ['finished', 2]);
 });
 
-test('a platform that died while creating a branch finishes it at the next start', async () => {
+test('a branch creation that a crash interrupts is finished at the next start', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -345,7 +345,7 @@ test('a platform that died while creating a branch finishes it at the next start
   assert.deepEqual(world.control.operations.unfinished(), []);
 });
 
-test('a platform that died while deleting and while starting goes on with the one and gives up the other', async () => {
+test('recovery resumes an interrupted deletion and abandons an interrupted compute start', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -373,7 +373,7 @@ test('a platform that died while deleting and while starting goes on with the on
   await world.control.endpoints.lifecycle.wake(other.endpoint.id);
 });
 
-test('many clients that wake one endpoint share one start', async () => {
+test('concurrent wakes of one endpoint share one compute start', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   const { endpoint } = await newBranch(world, created);
@@ -385,7 +385,7 @@ test('many clients that wake one endpoint share one start', async () => {
   );
 });
 
-test('a wake that meets a suspend starts the compute again after it', async () => {
+test('a wake during a suspend starts the compute again after the suspend', async () => {
   await using world = new World();
   const { project, endpoint } = await world.control.projects.create({});
   await world.control.endpoints.lifecycle.wake(endpoint.id);
@@ -399,7 +399,7 @@ test('a wake that meets a suspend starts the compute again after it', async () =
   assert.equal(world.control.endpoints.records.get(project.id, endpoint.id).state, 'active');
 });
 
-test('a client that goes away while it waits does not end the start for others', async () => {
+test('a client that disconnects during a wake does not cancel it for other clients', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   const { endpoint } = await newBranch(world, created);
@@ -411,7 +411,7 @@ test('a client that goes away while it waits does not end the start for others',
   assert.equal((await second).endpointId, endpoint.id);
 });
 
-test('a start that failed is tried again by the next client', async () => {
+test('the next client retries a failed compute start', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -421,7 +421,7 @@ test('a start that failed is tried again by the next client', async () => {
   await world.control.endpoints.lifecycle.wake(endpoint.id);
 });
 
-test('a compute that stops by itself is shown as idle and started by the next client', async () => {
+test('a crashed compute is shown as idle, and the next client starts it', async () => {
   await using world = new World();
   const { project, endpoint } = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -431,7 +431,7 @@ test('a compute that stops by itself is shown as idle and started by the next cl
   assert.equal(world.control.endpoints.records.get(project.id, endpoint.id).state, 'active');
 });
 
-test('a client that names no endpoint is rejected if the default branch has none, or is ambiguous', async () => {
+test('a client that specifies no endpoint is rejected if there is no unique default endpoint', async () => {
   await using world = new World();
   const { control } = world;
   const { project, branch: main } = await control.projects.create({});
@@ -446,7 +446,7 @@ test('a client that names no endpoint is rejected if the default branch has none
   );
 });
 
-test('a client goes to the endpoint that it names, by id or by address, or to the default branch', async () => {
+test('a client is routed by endpoint ID, by address, or to the default branch', async () => {
   await using world = new World();
   const { control } = world;
   const wake = (named: Partial<EndpointRequest>) => control.wake({ ...anybody, ...named }, never);
@@ -482,7 +482,7 @@ test('a client goes to the endpoint that it names, by id or by address, or to th
   await assert.rejects(wake({ endpointId: one }), fails('forbidden', 'disabled'));
 });
 
-test('who is not among the allowed_ips is refused before anything is woken', async () => {
+test('a client outside allowed_ips is rejected before the compute is woken', async () => {
   await using world = new World();
   const { control } = world;
   const created = await control.projects.create({ settings: { allowed_ips: { ips: ['203.0.113.0/24'] } } });
@@ -507,7 +507,7 @@ test('who is not among the allowed_ips is refused before anything is woken', asy
   );
 });
 
-test('a second read-write endpoint on a branch is refused', async () => {
+test('a second read-write endpoint on a branch is rejected', async () => {
   await using world = new World();
   const { project, branch, endpoint } = await world.control.projects.create({});
   assert.throws(() => world.control.endpoints.records.create(project, branch, {}), fails('conflict', endpoint.id));
@@ -516,7 +516,7 @@ test('a second read-write endpoint on a branch is refused', async () => {
   world.control.endpoints.records.create(project, branch, {});
 });
 
-test('a new password reaches a running compute, and a suspended one at its start', async () => {
+test('a new password applies to a running compute at once, and to a suspended one on start', async () => {
   await using world = new World();
   const { project, branch, endpoint } = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -536,7 +536,7 @@ test('a new password reaches a running compute, and a suspended one at its start
   assert.equal(verifier(), again.role.scram_verifier);
 });
 
-test('what SQL did is followed on its branch and on new ones, and nothing is asked of the cluster for it', async () => {
+test('roles and databases created with SQL are tracked on the branch and on new branches', async () => {
   await using world = new World();
   const { control, computes } = world;
   const created = await control.projects.create({});
@@ -566,7 +566,7 @@ test('what SQL did is followed on its branch and on new ones, and nothing is ask
   assert.equal(computes.specs.get(endpoint.id)!.catalog, undefined);
 });
 
-test('a branch of the past is started to learn what it has, and keeps the passwords of then', async () => {
+test('a point-in-time branch starts to read its catalog, and has the passwords of that time', async () => {
   await using world = new World();
   const { control, computes, storage } = world;
   const created = await control.projects.create({});
@@ -591,7 +591,7 @@ test('a branch of the past is started to learn what it has, and keeps the passwo
   assert.notEqual(control.knownPassword(created.branch.id, 'stratadb_owner'), password);
 });
 
-test('the first start with a version that gives clusters something new applies their catalogs again, once', async () => {
+test("a release with a new privileges revision reapplies each branch's catalog once", async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -607,7 +607,7 @@ test('the first start with a version that gives clusters something new applies t
   assert(isSettled());
 });
 
-test('an endpoint suspends when nobody was connected for its timeout', async () => {
+test('an endpoint is suspended after its timeout passes without a connected client', async () => {
   await using world = new World();
   const { project, endpoint } = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -629,7 +629,7 @@ test('an endpoint suspends when nobody was connected for its timeout', async () 
   assert.equal(await stateAfter(1), 'idle');
 });
 
-test('an endpoint with enabled subscriptions is not suspended, and started again when its compute died or the platform did', async () => {
+test('an endpoint with enabled subscriptions stays active and is restarted after a crash', async () => {
   await using world = new World();
   const { project, endpoint } = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -679,7 +679,7 @@ test('an endpoint with enabled subscriptions is not suspended, and started again
   assert(!running(), 'without enabled subscriptions the next client starts it');
 });
 
-test('a new branch disables the subscriptions that it has from its parent, once, and says which', async () => {
+test('a new branch disables its inherited subscriptions once, and reports their names', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -702,7 +702,7 @@ test('a new branch disables the subscriptions that it has from its parent, once,
   assert.equal(world.computes.specs.get(endpoint.id)!.disableSubscriptions, undefined);
 });
 
-test('an endpoint that never suspends does not', async () => {
+test('an endpoint with a suspend timeout of -1 is never suspended', async () => {
   await using world = new World({ suspendTimeoutSeconds: -1 });
   const { project, endpoint } = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -711,7 +711,7 @@ test('an endpoint that never suspends does not', async () => {
   assert.equal(world.control.endpoints.records.get(project.id, endpoint.id).state, 'active');
 });
 
-test('with a thousand branches, one more is quick', async () => {
+test('creating a branch stays fast in a project with 1,000 branches', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();

@@ -36,12 +36,12 @@ test('memory that other programs use delays wakes, but one compute can always ru
   assert.equal(decide({ running: [900] }).missingBytes, 0);
 });
 
-test('computes that have grown beyond the limit need room without a wake', () => {
+test('computes that outgrow the limit require memory to be freed even if no wake waits', () => {
   assert.equal(decide({ running: [350, 100] }).missingBytes, 50);
   assert.equal(decide({ running: [100, 100], availableBytes: -30 }).missingBytes, 30);
 });
 
-test('projects take turns', () => {
+test('waiting wakes are admitted round-robin by project', () => {
   const waiting = wakes('a', 'a', 'a', 'b', 'b', 'c');
   assert.deepEqual(decide({ running: [], waiting }).admitted, [0, 3, 5, 1]);
   assert.deepEqual(decide({ running: [300], waiting, turns: ['c', 'b', 'a'] }).admitted, [5]);

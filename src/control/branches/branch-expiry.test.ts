@@ -20,7 +20,7 @@ async function worldWithBranch(name: string, hours: number | null) {
   return { world, project, main, branch, at, create, update, names };
 }
 
-test('a branch is deleted when its time has come, with its computes and after a restart too', async () => {
+test('an expired branch is deleted with its computes, even after a restart', async () => {
   const { world, branch, names } = await worldWithBranch('dev', 2);
   await using _ = world;
   assert.equal(branch.ttl_seconds, 7200);
@@ -33,7 +33,7 @@ test('a branch is deleted when its time has come, with its computes and after a 
   assert.deepEqual(names(), ['main']);
 });
 
-test('its time can be changed and taken back, and lies in the future', async () => {
+test("a branch's expiration can be changed or removed, and must be in the future", async () => {
   const { world, branch, at, update, names } = await worldWithBranch('dev', 1);
   await using _ = world;
   assert.equal(update(branch.id, { expires_at: at(3) }).ttl_seconds, 3 * 3600);
@@ -47,7 +47,7 @@ test('its time can be changed and taken back, and lies in the future', async () 
   assert.deepEqual(names(), ['main', 'test']);
 });
 
-test('neither the default branch nor a protected one expires, and no branch before those that begin in it', async () => {
+test('default and protected branches cannot expire, nor a parent before its children', async () => {
   const { world, project, main, branch, at, create, update, names } = await worldWithBranch('dev', null);
   await using _ = world;
   assert.throws(() => update(main.id, { expires_at: at(1) }), fails('conflict', 'default'));
@@ -68,7 +68,7 @@ test('neither the default branch nor a protected one expires, and no branch befo
   assert.deepEqual(names(), ['main']);
 });
 
-test('a branch that is reset has its whole time again', async () => {
+test('resetting a branch restarts its time to live', async () => {
   const { world, project, main, branch } = await worldWithBranch('dev', 2);
   await using _ = world;
   world.nowMs += HOUR_MS;

@@ -26,7 +26,7 @@ async function worldWithSchema() {
   return { world, project, main, create, timelineIds };
 }
 
-test('a branch of a schema alone is a root with the roles, databases and passwords of the other, and shares no history', async () => {
+test("a schema-only branch is a root with its source's roles, databases and passwords", async () => {
   const { world, project, create, timelineIds } = await worldWithSchema();
   await using _ = world;
   const { branch, endpoints } = await create();
@@ -47,7 +47,7 @@ test('a branch of a schema alone is a root with the roles, databases and passwor
   );
 });
 
-test('a platform that dies while the schema is copied makes it anew at the next start', async () => {
+test('a schema copy that a crash interrupts is redone at the next start', async () => {
   for (const step of ['createTimeline', 'copySchema'] as const) {
     const { world, project, create, timelineIds } = await worldWithSchema();
     await using _ = world;
@@ -74,7 +74,7 @@ test('a platform that dies while the schema is copied makes it anew at the next 
   }
 });
 
-test('a schema that cannot be copied leaves nothing', async () => {
+test('a failed schema copy leaves no branch or timeline behind', async () => {
   const { world, project, create, timelineIds } = await worldWithSchema();
   await using _ = world;
   world.computes.startFailures.push(new Error('no memory'));

@@ -32,7 +32,7 @@ class Keys {
   }
 }
 
-test('the file has a private key that works and stays', () => {
+test('the API key file has mode 0600 and a valid key that survives a restart', () => {
   using world = new Keys();
   world.keys.ensureFileKey();
   const first = world.inFile;
@@ -46,7 +46,7 @@ test('the file has a private key that works and stays', () => {
   }
 });
 
-test('a missing file gets a new key beside those that clients have, and the lost one works until it is revoked', () => {
+test('a missing API key file gets a new key, and the lost key stays valid until revoked', () => {
   using world = new Keys();
   world.keys.ensureFileKey();
   const lost = world.inFile;
@@ -69,7 +69,7 @@ test('a missing file gets a new key beside those that clients have, and the lost
   assert.throws(() => world.keys.revoke(oldest.id), { code: 'not-found' });
 });
 
-test('a revoked key that is in the file leaves it, and does not come back with the next start', () => {
+test('a revoked key is replaced in the API key file and stays revoked after a restart', () => {
   using world = new Keys();
   world.keys.ensureFileKey();
   const leaked = world.inFile;

@@ -40,7 +40,7 @@ async function auditedApi(context: TestContext) {
   return { world, call, entries, path };
 }
 
-test('a change is in the log with who asked for it, what it was about and what came of it', async (context) => {
+test('the audit log records the caller, the subject and the outcome of each change', async (context) => {
   const { call, entries } = await auditedApi(context);
   const { project } = await call<{ project: { id: string } }>('POST', '/projects', { project: { name: 'shop' } });
   await call('POST', `/projects/${project.id}/branches`, { branch: { name: 'dev' } });
@@ -66,7 +66,7 @@ test('a change is in the log with who asked for it, what it was about and what c
   });
 });
 
-test('no secret is in the log, and nobody without a key can fill it', async (context) => {
+test('the audit log contains no secrets and ignores unauthenticated requests', async (context) => {
   const { call, entries, path } = await auditedApi(context);
   const { key } = await call<{ key: string }>('POST', '/api_keys', { key_name: 'ci' });
   const created = await call<{
@@ -86,7 +86,7 @@ test('no secret is in the log, and nobody without a key can fill it', async (con
   assert.equal(statSync(path).mode & 0o777, 0o600);
 });
 
-test('the log is read in pages, and by project', async (context) => {
+test('the audit log can be paginated and filtered by project', async (context) => {
   const { call, entries } = await auditedApi(context);
   const { project } = await call<{ project: { id: string } }>('POST', '/projects', { project: { name: 'a' } });
   await call('POST', '/projects', { project: { name: 'b' } });
@@ -100,7 +100,7 @@ test('the log is read in pages, and by project', async (context) => {
   assert.equal((await entries(`?project_id=${project.id}`)).length, 1);
 });
 
-test('what the platform changes by itself is in the log, with why', async (context) => {
+test("the audit log records the platform's automatic changes with their reason", async (context) => {
   const { world, entries } = await auditedApi(context);
   const { control } = world;
   const { project, branch: main } = await control.projects.create({ name: 'shop' });
@@ -143,7 +143,7 @@ const ENTRY: AuditEntry = {
   ...{ entity: '{}', fields: '[]', status: 200, error: null },
 };
 
-test('only the newest entries are kept, over restarts too', (context) => {
+test('the audit log retains only the newest entries, also across restarts', (context) => {
   const path = join(directoryFor(context), 'audit.db');
   for (let start = 0; start < 3; start++) {
     const audit = AuditLog.open(path, log, 5);
@@ -158,7 +158,7 @@ test('only the newest entries are kept, over restarts too', (context) => {
   audit.close();
 });
 
-test('a damaged log is put aside', (context) => {
+test('a corrupt audit log is renamed and replaced by a new file', (context) => {
   const directory = directoryFor(context);
   const path = join(directory, 'audit.db');
   writeFileSync(path, 'no database at all, but text that is long enough to be taken for one'.repeat(100));

@@ -33,7 +33,7 @@ async function patchOf(was: string, is: string): Promise<string> {
   return patch;
 }
 
-test('a patch changes the rows of the table itself, and those of its partitions, but not of tables that inherit from it', async () => {
+test('a patch changes a table and its partitions, but not tables that inherit from it', async () => {
   await run('template1', 'CREATE DATABASE was');
   await run(
     'was',
@@ -54,7 +54,7 @@ test('a patch changes the rows of the table itself, and those of its partitions,
   assert.deepEqual(await run('was', rows), await run('is', rows), patch);
 });
 
-test('no trigger and no action of a foreign key adds to a patch, and one that breaks a constraint changes nothing', async () => {
+test('a patch fires no triggers or cascades, and rolls back if it violates a constraint', async () => {
   await run('template1', 'CREATE DATABASE old');
   await run(
     'old',

@@ -37,7 +37,7 @@ function pause<Name extends string>(owner: Record<Name, (...asked: never[]) => P
 }
 
 for (const source of ['its parent', 'a snapshot']) {
-  test(`while a branch is restored from ${source}, what would change its roles and databases is answered 423`, async () => {
+  test(`role and database changes get 423 during a restore from ${source}`, async () => {
     await using api = new Api();
     const { dev, restores } = await shop(api);
     const suspend = pause(api.world.computes, 'suspend');
@@ -63,7 +63,7 @@ for (const source of ['its parent', 'a snapshot']) {
     await api.ok(201, ...changes[1]!);
   });
 
-  test(`a restore from ${source} waits for a change of roles that began before it`, async () => {
+  test(`a restore from ${source} waits for a role change that is already running`, async () => {
     await using api = new Api();
     const { computes } = api.world;
     const { dev, restores } = await shop(api);
@@ -78,7 +78,7 @@ for (const source of ['its parent', 'a snapshot']) {
   });
 }
 
-test('a branch that is being created is answered 423 for what needs it whole, and so is its project', async () => {
+test('requests that need a ready branch get 423 while the branch is being created', async () => {
   await using api = new Api();
   const { control, storage } = api.world;
   const { project, path } = await shop(api);

@@ -24,7 +24,7 @@ function sizeOf(endpoint: unknown): unknown[] {
   return [of['autoscaling_limit_min_cu'], of['autoscaling_limit_max_cu'], of['size_cu']];
 }
 
-test('an endpoint has no size before one is asked for, and none again when it is taken back', async () => {
+test('an endpoint has no size until limits are set, and none after they are cleared', async () => {
   await using api = new Api();
   const { endpoint, endpointPath } = await shop(api);
   assert.deepEqual(sizeOf(endpoint), [56, 56, undefined]);
@@ -38,7 +38,7 @@ test('an endpoint has no size before one is asked for, and none again when it is
   assert.deepEqual(await set(none), [56, 56, undefined]);
 });
 
-test('limits that are sent back as they were shown change nothing', async () => {
+test('sending back the size limits that the API returned changes nothing', async () => {
   await using api = new Api();
   const { path, endpointPath } = await shop(api);
   const sendBack = async () => {
@@ -58,7 +58,7 @@ test('limits that are sent back as they were shown change nothing', async () => 
   assert.deepEqual(await sendBack(), [0.25, 2, 2]);
 });
 
-test('new endpoints have the size that their project says', async () => {
+test("new endpoints get the project's default size limits", async () => {
   await using api = new Api();
   const { path, endpoint } = await shop(api, { autoscaling_limit_min_cu: 0.5, autoscaling_limit_max_cu: 4 });
   assert.deepEqual(sizeOf(endpoint), [0.5, 4, 4]);
@@ -80,7 +80,7 @@ test('new endpoints have the size that their project says', async () => {
   assert.deepEqual(await next(), [56, 56, undefined]);
 });
 
-test('sizes that earlier releases took are taken still, as the next that there is', async () => {
+test('size limits that earlier releases accepted are rounded up to the next valid size', async () => {
   await using api = new Api();
   const { endpointPath } = await shop(api, { autoscaling_limit_min_cu: 0.3, autoscaling_limit_max_cu: 0.3 });
   assert.deepEqual(sizeOf((await api.ok(200, 'GET', endpointPath))['endpoint']), [0.5, 0.5, 0.5]);
@@ -95,7 +95,7 @@ test('sizes that earlier releases took are taken still, as the next that there i
   }
 });
 
-test('sizes that cannot be are refused by name, with what can be', async () => {
+test('an invalid size limit is rejected with the field name and the valid range', async () => {
   await using api = new Api();
   const { endpointPath } = await shop(api);
   for (const [asked, message] of [
@@ -106,7 +106,7 @@ test('sizes that cannot be are refused by name, with what can be', async () => {
   }
 });
 
-test('limits that a project had in earlier releases, where they did nothing, hold no new endpoint', (context) => {
+test("migration drops a project's default size limits, which earlier releases ignored", (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-state-'));
   context.after(() => rmSync(directory, { recursive: true }));
   const path = join(directory, 'state');

@@ -19,7 +19,7 @@ function statePath(context: TestContext): string {
   return join(directory, 'state');
 }
 
-test('addresses follow each other, up to the last one', (context) => {
+test('endpoint addresses are allocated in sequence until the range is exhausted', (context) => {
   const state = openState(statePath(context));
   const after = (number: number): string | null => {
     state.run(rawSql("UPDATE settings SET value = ? WHERE name = 'last-endpoint-number'", String(number)));
@@ -33,13 +33,13 @@ test('addresses follow each other, up to the last one', (context) => {
   state.close();
 });
 
-test('addresses that systems use themselves name no endpoint', () => {
+test('loopback addresses that operating systems use are not endpoint addresses', () => {
   for (const address of ['127.0.0.1', '127.0.1.1', '127.0.0.53', '::1', '10.16.0.1', ''])
     assert(!isEndpointAddress(address));
   for (const address of ['127.16.0.1', '127.255.255.254']) assert(isEndpointAddress(address));
 });
 
-test('endpoints that were stored without an address get theirs, the oldest the first', (context) => {
+test('migration assigns addresses to existing endpoints, oldest first', (context) => {
   const path = statePath(context);
   const database = new DatabaseSync(path);
   for (const migration of MIGRATIONS.slice(0, VERSION_WITHOUT_ADDRESSES)) database.exec(migration);

@@ -44,7 +44,7 @@ test('a wake that does not fit suspends the least recently used idle endpoint', 
   assert.equal(lifecycle.wakes.status.earlySuspendCount, 1);
 });
 
-test('endpoints that are in use or never suspend stay, and the wake fails with the figures', async () => {
+test('busy and never-suspend endpoints are not evicted, and the wake fails with memory figures', async () => {
   await using world = new World();
   const { project, ids, lifecycle, pass, visit, running } = await setUp(world, 6, 5);
   for (const index of [0, 1, 2, 3]) await visit(index);
@@ -67,7 +67,7 @@ test('endpoints that are in use or never suspend stay, and the wake fails with t
   assert.match(findings.find(({ about }) => about === 'compute memory')!.problem, /1 wake has failed/);
 });
 
-test('a wake leaves the queue with its last client, and when its endpoint is deleted', async () => {
+test('a queued wake is cancelled when its last client leaves or its endpoint is deleted', async () => {
   await using world = new World();
   const { project, ids, lifecycle, pass, visit, running } = await setUp(world, 3, 1);
   const holder = await lifecycle.admit(ids[0]!);
@@ -108,7 +108,7 @@ test('operations that each need more computes than fit finish one after the othe
   assert.equal(running().length, 2);
 });
 
-test('an endpoint that restarts is not locked out by a wake that was waiting', async () => {
+test('a restarting endpoint gets its memory back before a wake that was already queued', async () => {
   await using world = new World();
   const { project, ids, lifecycle, pass, visit, running } = await setUp(world, 3, 2);
   for (const id of ids) world.computes.samples.set(id, { ...quietSample, clientCount: 1 });
@@ -123,7 +123,7 @@ test('an endpoint that restarts is not locked out by a wake that was waiting', a
   await waiting;
 });
 
-test('an overloaded host of a cluster suspends its own idle endpoint, although another host has room', async () => {
+test('an overloaded host suspends its own idle endpoint even if another host has free memory', async () => {
   await using world = new World();
   const { pass, visit, running } = await setUp(world, 3, 10);
   for (const index of [0, 1, 2]) {

@@ -9,7 +9,7 @@ async function withReplica(world: World) {
   return { project, branch, writer, replica };
 }
 
-test('a branch has several read-only endpoints beside the one that writes, which stays its first', async () => {
+test('a branch can have several read-only endpoints, and lists its read-write one first', async () => {
   await using world = new World();
   const { endpoints } = world.control;
   const { project, branch, writer, replica } = await withReplica(world);
@@ -24,7 +24,7 @@ test('a branch has several read-only endpoints beside the one that writes, which
   assert(all.some(({ id }) => id === replica.id));
 });
 
-test('the first start of a read-only endpoint has the branch written to before, later ones leave the writer asleep', async () => {
+test('only the first start of a read replica wakes the primary', async () => {
   await using world = new World();
   const { endpoints } = world.control;
   const { project, writer, replica } = await withReplica(world);
@@ -39,7 +39,7 @@ test('the first start of a read-only endpoint has the branch written to before, 
   assert.deepEqual(world.computes.calls, [`start ${replica.id}`]);
 });
 
-test('a branch that nothing was written to is written to first, by a compute of its own where it has no endpoint', async () => {
+test('a read replica of an unwritten branch first starts a temporary primary', async () => {
   await using world = new World();
   const { branches, endpoints, operations } = world.control;
   const { project, replica } = await withReplica(world);
@@ -65,7 +65,7 @@ test('a branch that nothing was written to is written to first, by a compute of 
   );
 });
 
-test('a new password reaches read-only endpoints that run while the writer sleeps', async () => {
+test('a new password reaches running read replicas while the primary is suspended', async () => {
   await using world = new World();
   const { control } = world;
   const { project, branch, writer, replica } = await withReplica(world);
@@ -78,7 +78,7 @@ test('a new password reaches read-only endpoints that run while the writer sleep
   assert.equal(world.computes.catalogs.get(writer.id)?.passwords.length, 1);
 });
 
-test('a branch’s read-only endpoints are stopped while it is changed', async () => {
+test("changeStopped also stops the branch's read replicas", async () => {
   await using world = new World();
   const { endpoints } = world.control;
   const { branch, replica } = await withReplica(world);

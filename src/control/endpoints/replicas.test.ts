@@ -66,7 +66,7 @@ class Readers implements AsyncDisposable {
   }
 }
 
-test('a read-only endpoint gets more computes when its clients need them, which share the connections', async () => {
+test('a read-only endpoint scales out under load and balances connections across computes', async () => {
   await using readers = await Readers.with('1-3');
   assert.equal(readers.replicas.length, 2);
   assert.deepEqual(await readers.connect(5), new Set([readers.endpoint.id]));
@@ -80,7 +80,7 @@ test('a read-only endpoint gets more computes when its clients need them, which 
   assert.equal((await readers.connect(9)).size, 3);
 });
 
-test('one that is not needed gets no more clients, and sleeps when the last has gone', async () => {
+test('a surplus replica gets no new clients, and suspends when its last client leaves', async () => {
   await using readers = await Readers.with('1-2');
   await readers.connect(1);
   readers.connected(60);
@@ -97,7 +97,7 @@ test('one that is not needed gets no more clients, and sleeps when the last has 
   assert.deepEqual(await readers.connect(1, replica), new Set([readers.endpoint.id]));
 });
 
-test('the least number is there for whoever connects; settings go along; fewer are removed', async () => {
+test('replicas are created up to the minimum, follow the settings, and are removed if lowered', async () => {
   await using readers = await Readers.with('2');
   const { endpoints } = readers.world.control;
   assert.equal((await readers.connect(4)).size, 2);
@@ -117,7 +117,7 @@ test('the least number is there for whoever connects; settings go along; fewer a
   assert.deepEqual(readers.replicas, []);
 });
 
-test('a disabled endpoint lets nobody in by any of its computes, which end', async () => {
+test('a disabled endpoint rejects clients on all its replicas, which are then suspended', async () => {
   await using readers = await Readers.with('2');
   const { endpoints } = readers.world.control;
   await readers.connect(4);
@@ -134,7 +134,7 @@ test('a disabled endpoint lets nobody in by any of its computes, which end', asy
   assert.equal((await readers.connect(4)).size, 2);
 });
 
-test('clients go to the primary when a start fails, only where that is asked for, and back with the next that does not', async () => {
+test('if enabled, clients fall back to the primary until the replica starts again', async () => {
   await using readers = await Readers.with('1');
   const { computes, control } = readers.world;
   const { project_id: projectId, branch_id: branchId, id } = readers.endpoint;

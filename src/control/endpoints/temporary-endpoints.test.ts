@@ -25,7 +25,7 @@ async function bareBranch(world: World) {
   return { project, main, branch, hold, rows };
 }
 
-test('all who need the compute of a branch without an endpoint share one, which goes with the last', async () => {
+test('concurrent users share one temporary endpoint, which is removed after the last', async () => {
   await using world = new World();
   const { hold, rows } = await bareBranch(world);
   const [first, second] = await Promise.all([hold(), hold()]);
@@ -36,7 +36,7 @@ test('all who need the compute of a branch without an endpoint share one, which 
   assert.deepEqual(rows(), []);
 });
 
-test('the next compute of a branch starts when the last one is gone', async () => {
+test("a branch's next compute starts only after the previous one has exited", async () => {
   await using world = new World();
   const { computes } = world;
   const { hold } = await bareBranch(world);
@@ -54,7 +54,7 @@ test('the next compute of a branch starts when the last one is gone', async () =
   await Promise.all([ended, second.end()]);
 });
 
-test('users neither see nor reach it, and an endpoint that they make meanwhile stays, with its settings', async () => {
+test('a temporary endpoint is hidden, and becomes regular if a user creates an endpoint', async () => {
   await using api = new Api();
   const { control, computes } = api.world;
   const { project, branch, hold } = await bareBranch(api.world);
@@ -78,7 +78,7 @@ test('users neither see nor reach it, and an endpoint that they make meanwhile s
   assert.equal(computes.specs.get(id)!.pgSettings!['work_mem'], '64MB');
 });
 
-test('nothing is left of it after a crash, nor when its branch was deleted meanwhile', async () => {
+test('a temporary endpoint is removed after a crash, and when its branch is deleted', async () => {
   await using world = new World();
   const { project, branch, hold, rows } = await bareBranch(world);
   await hold();
@@ -93,7 +93,7 @@ test('nothing is left of it after a crash, nor when its branch was deleted meanw
   assert.deepEqual(rows(), []);
 });
 
-test('a branch of the past without an endpoint has the databases of then, and they can be deleted', async () => {
+test('a point-in-time branch without an endpoint can list and delete its databases', async () => {
   await using api = new Api();
   const { control, computes, storage } = api.world;
   const { project, main } = await bareBranch(api.world);

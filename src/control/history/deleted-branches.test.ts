@@ -23,7 +23,7 @@ async function worldWithDeletedBranch() {
   return { world, project, main, branch, endpoint, uri, row, names };
 }
 
-test('a deleted branch is gone for users, its compute stops, and its name is free', async () => {
+test('a deleted branch is hidden, its compute stops, and its name can be reused', async () => {
   const { world, project, branch, endpoint, row } = await worldWithDeletedBranch();
   await using _ = world;
   const { control, computes } = world;
@@ -51,7 +51,7 @@ test('a deleted branch is gone for users, its compute stops, and its name is fre
   assert.throws(() => control.deletedBranches.recover(project.id, branch.id), fails('conflict', '"dev"'));
 });
 
-test('it comes back with its endpoint and passwords, after a restart too', async () => {
+test('a deleted branch is recovered with its endpoint and passwords, even after a restart', async () => {
   const { world, project, main, branch, endpoint, uri } = await worldWithDeletedBranch();
   await using _ = world;
   world.nowMs += 7 * DAY_MS - 1;
@@ -66,7 +66,7 @@ test('it comes back with its endpoint and passwords, after a restart too', async
   assert.throws(() => control.deletedBranches.recover(project.id, branch.id), fails('not-found', branch.id));
 });
 
-test('when its seven days are over it is removed, and can be before; one that a project was deleted with waits for that', async () => {
+test('a deleted branch is purged on request or after seven days, unless its project is deleted', async () => {
   const { world, project, branch, names } = await worldWithDeletedBranch();
   await using _ = world;
   const { control, storage } = world;
@@ -87,7 +87,7 @@ test('when its seven days are over it is removed, and can be before; one that a 
   assert.deepEqual(names(), ['main']);
 });
 
-test('a project that is removed takes its deleted branches with it', async () => {
+test('purging a project also purges its deleted branches', async () => {
   const { world, project } = await worldWithDeletedBranch();
   await using _ = world;
   world.control.deletedProjects.remove(project.id);
@@ -96,7 +96,7 @@ test('a project that is removed takes its deleted branches with it', async () =>
   assert.deepEqual(world.control.context.state.all(rawSql('SELECT id FROM branches')), []);
 });
 
-test('a branch that expired can be recovered, and stays then', async () => {
+test('an expired branch can be recovered, and then no longer expires', async () => {
   const { world, project, branch, names } = await worldWithDeletedBranch();
   await using _ = world;
   const { control } = world;

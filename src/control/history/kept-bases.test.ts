@@ -8,7 +8,7 @@ import { type BranchRow, MERGE_BASE } from '../state/state.ts';
 
 const MINUTE_MS = 60_000;
 
-test('the last merge of two branches is kept from half of its time in history on, until there is a later one or a branch is gone', async () => {
+test('a merge base is pinned from half the retention period until superseded or unneeded', async () => {
   await using world = new World();
   const { state, control, storage } = world;
   const { project, branch: main } = await control.projects.create({});
