@@ -1,6 +1,6 @@
 /**
- * Who asks a safekeeper without end and never reads an answer is not answered without end: it would take all memory there is. Over the Unix socket, whose
- * buffers in the system are small.
+ * Tests backpressure on a client that keeps sending requests and never reads the responses, which would otherwise
+ * exhaust the safekeeper's memory. Uses the Unix socket, because its kernel buffers are small.
  */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -20,13 +20,13 @@ import { type LedTimeline, startLedTimeline } from './led-timeline.test-data.ts'
 
 const ASKED_BYTES = 1_500_000;
 const SOCKET_BUFFER_BYTES_MAX = 300_000;
-/** Several megabytes. */
+/** Enough vote requests to fill several megabytes. */
 const VOTES_AT_ONCE = 300_000;
 const PIECE_BYTES = 16_000;
-/** More than the system holds of a Unix socket in both directions, and less than what is asked here. */
+/** More than the kernel buffers for a Unix socket in both directions, and less than `ASKED_BYTES`. */
 const TAKEN_BYTES_MAX = 1_000_000;
 
-/** A safekeeper with a led timeline, and a Unix socket that leads to it. */
+/** Starts a safekeeper that listens on a Unix socket and has one timeline with a leader. */
 async function startOnSocket(
   context: TestContext,
 ): Promise<{ readonly led: LedTimeline; readonly socketPath: string }> {
@@ -48,7 +48,7 @@ test(
     for (const [name, { opening, question }] of Object.entries(await conversations(led))) {
       const client = new Asker(context, socketPath);
       client.socket.write(opening);
-      await once(client.socket, 'readable'); // It is known.
+      await once(client.socket, 'readable'); // The first response shows that the client is authenticated.
       const asking = client.ask(question, ASKED_BYTES);
       await client.stalled();
       assert(client.takenBytes < TAKEN_BYTES_MAX, `${name}: ${client.takenBytes} bytes of questions were taken`);
@@ -85,12 +85,12 @@ test('votes that come faster than they can be written down wait outside', { time
   assert(client.socket.writableLength > 0, 'all votes were taken, before a hundred were answered');
 });
 
-/** What the system holds of a Unix socket in one direction. */
+/** Returns the kernel's buffer size for one direction of a Unix socket. */
 function socketBufferBytes(): number {
   return Number(readFileSync('/proc/sys/net/core/wmem_default', 'utf8'));
 }
 
-/** What each kind of client says first, and what it asks again and again. */
+/** Returns, for each kind of client, its opening messages and a request to repeat. */
 async function conversations(led: LedTimeline): Promise<Record<string, { opening: Buffer; question: Buffer }>> {
   const { tenantId, timelineId } = led.timeline;
   const token = await signToken(led.secret, { scope: 'timeline-read', timelineId });
@@ -120,7 +120,7 @@ class Asker {
     context.after(() => this.socket.destroy());
   }
 
-  /** Resolves when so much has been taken. */
+  /** Repeats the request until the socket has accepted `totalBytes`. */
   async ask(question: Buffer, totalBytes: number): Promise<void> {
     const piece = Buffer.concat(Array.from({ length: Math.ceil(PIECE_BYTES / question.length) }, () => question));
     while (this.takenBytes < totalBytes) {
@@ -129,7 +129,7 @@ class Asker {
     }
   }
 
-  /** Resolves when nothing more has been taken for a while. */
+  /** Resolves when the socket has accepted no more bytes for 300 ms. */
   async stalled(): Promise<void> {
     for (let before = -1; before !== this.takenBytes;) {
       before = this.takenBytes;

@@ -1,4 +1,4 @@
-/** Where a log that is given anew may begin, from files as a safekeeper has them. */
+/** Tests `resumePoint`, which finds the LSN on a safekeeper's disk at which a replacement log can begin. */
 import assert from 'node:assert/strict';
 import { mkdtemp, open, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
@@ -19,10 +19,10 @@ const IDENTITY = {
 };
 const LOCAL_START = segmentStart(MID_SEGMENT_LSN) + WAL_SEGMENT_SIZE;
 const WAL = makeWal(MID_SEGMENT_LSN, Array<number>(200).fill(100_000));
-/** Of the record that goes on over the start of the second segment. */
+/** The end of the record that crosses into the second segment. */
 const FIRST_END = WAL.ends.find((endLsn) => endLsn > LOCAL_START)!;
 
-/** A log of which only what is from the second segment on is on the disk. */
+/** Creates a log whose first segment has been deleted from disk. */
 async function trimmedLog(
   context: TestContext,
 ): Promise<{ directory: string; resume: (commitLsn: Lsn) => Promise<Lsn> }> {
@@ -48,7 +48,7 @@ test('a damaged disk names no place where a log may begin', async (context) => {
   const { directory, resume } = await trimmedLog(context);
   const file = await open(segmentPath(directory, LOCAL_START), 'r+');
   context.after(() => file.close());
-  // How much of the record is to come, as the first page says; and a byte of the record that follows.
+  // Corrupt the remaining-length field of the first page header, and then bytes of the following record.
   for (const lsn of [LOCAL_START + 16, LOCAL_START + 17, FIRST_END, FIRST_END + 5_000]) {
     const byte = Buffer.alloc(1);
     await file.read(byte, 0, 1, segmentOffset(lsn));

@@ -1,11 +1,13 @@
 /**
- * One reader's place in a timeline's WAL: what is there from its position on, then what comes. What it is framed in, and for whom, is the
- * caller's: wal-stream.ts for our own readers, replication.ts for Postgres' own.
+ * A reader's position in a timeline's WAL. The cursor returns the existing WAL and then follows new WAL. The caller
+ * does the framing: wal-stream.ts for Strata's readers, and replication.ts for Postgres clients.
  *
- * Readers get what is committed, never more. The leader's recovery of another safekeeper names its term and gets what is flushed here, as long as
- * this log is that leader's; the term is looked at again after each read, as a new leader may have cut the log meanwhile.
+ * Ordinary readers get only committed WAL. A leader that catches up another safekeeper passes its term, and gets all
+ * flushed WAL as long as this log follows that leader. The term is checked again after each read, because a new leader
+ * may have truncated the log meanwhile.
  *
- * WAL that is not on this disk any more is read from the object store. A cursor holds what it is about to read on the disk (kept-wal.ts).
+ * WAL that is no longer on disk is read from the object store. A cursor prevents the deletion of local WAL that it has
+ * yet to read (kept-wal.ts).
  */
 import { StrataError } from '../base/errors.ts';
 import { formatLsn, type Lsn, segmentOffset, segmentStart, WAL_PAGE_SIZE } from '../postgres/lsn.ts';
@@ -19,7 +21,7 @@ import { firstSegmentHead, WalFileReader } from './wal-store.ts';
 export interface WalCursorOptions {
   readonly timeline: Timeline;
   readonly fromLsn: Lsn;
-  /** Ends what waits. */
+  /** Aborts any wait of the cursor. */
   readonly signal: AbortSignal;
   readonly term?: number | undefined;
   readonly isRebuild?: boolean | undefined;
@@ -54,12 +56,15 @@ export class WalCursor {
     signal.addEventListener('abort', this.#onAbort, { once: true });
   }
 
-  /** Where the next bytes begin. */
+  /** The LSN of the next byte to read. */
   get lsn(): Lsn {
     return this.#lsn;
   }
 
-  /** The next bytes, within one segment; undefined when there are none yet. Throws when this log cannot be read any more. */
+  /**
+   * Returns the next bytes, within one segment, or undefined if none are available yet. Throws if the timeline has
+   * failed or no longer follows the cursor's term.
+   */
   async read(maxBytes: number): Promise<Buffer | undefined> {
     const endLsn = this.#readableEnd();
     if (this.#lsn >= endLsn) return undefined;
@@ -69,7 +74,10 @@ export class WalCursor {
     return bytes;
   }
 
-  /** Resolves when the timeline has moved or `poke` was called, and that is enough; when the signal aborted; or the time is over. */
+  /**
+   * Waits until the timeline advances or `poke` is called, and `isEnough` (if given) returns true. Also resolves on
+   * abort or timeout.
+   */
   async arrival(timeoutMs?: number, isEnough?: () => boolean): Promise<void> {
     if (this.#signal.aborted) return;
     let timer: NodeJS.Timeout | undefined;
@@ -94,7 +102,7 @@ export class WalCursor {
     await this.#files.close();
   }
 
-  /** From this disk, or from the object store when it has gone there. */
+  /** Reads WAL from disk, or from the object store if the local segment has been deleted. */
   async #fetch(endLsn: Lsn): Promise<Buffer> {
     const { kept } = this.#timeline;
     const lsn = this.#lsn;
@@ -122,8 +130,9 @@ export class WalCursor {
 }
 
 /**
- * From the object store. In the segment in which a log begins, what is before it is made up when nobody has it: zeroes, and the page headers that
- * say so. Postgres' own readers begin with the segment, and take nothing from before the log.
+ * Reads WAL from the object store. If no object has the part of the first segment that precedes the log, that part is
+ * synthesized from zeros and page headers. Postgres' own readers start at a segment boundary, but use no data from
+ * before the log.
  */
 async function fetchOffloaded(timeline: Timeline, lsn: Lsn, endLsn: Lsn): Promise<Buffer> {
   const { identity, kept, offloadedWal } = timeline;
@@ -153,8 +162,9 @@ export async function oldestWalLsn({ identity, kept, offloadedWal }: Timeline): 
 }
 
 /**
- * The end of a record on this disk, as early as it can be found: where a log that is given anew may begin when its beginning has been removed. Nobody needs
- * what is before from a safekeeper's disk (kept-wal.ts). A whole record follows there, or the log's end: a damaged disk names no place where none ends.
+ * Returns the earliest record boundary on this disk. A replacement log can begin there, because no earlier WAL is
+ * needed from a safekeeper's disk (kept-wal.ts). The boundary must be followed by a complete record or by the end of
+ * the committed WAL, so that corruption cannot produce a false boundary.
  */
 export async function resumePoint(
   timeline: Pick<Timeline, 'kept' | 'identity' | 'commitLsn' | 'directory'>,
@@ -172,7 +182,7 @@ export async function resumePoint(
         const endLsn = tracker.push(bytes);
         if (endLsn > localStartLsn) reader = new WalReader(endLsn, toPgVersion(identity.pgVersion));
       }
-      reader?.push(lsn, bytes); // Skips what is before it.
+      reader?.push(lsn, bytes); // The reader skips the bytes before its start LSN.
       if (reader?.next() !== undefined) return tracker.endLsn;
     }
   } finally {
@@ -180,7 +190,7 @@ export async function resumePoint(
   }
   if (tracker.endLsn === localStartLsn)
     throw new StrataError('unavailable', `no record of timeline ${identity.timelineId} ends on this disk yet`);
-  // What is committed ends with a record.
+  // Committed WAL must end at a record boundary.
   if (tracker.endLsn < commitLsn) throw new WalError(tracker.endLsn, 'no record begins or ends here');
   return commitLsn;
 }

@@ -1,5 +1,6 @@
 /**
- * Which part of a timeline's log is on this disk, and which is in the object store. A small file beside the control file:
+ * The extent file records which part of a timeline's WAL is on this disk, and which part is in the object store. It is
+ * stored next to the control file.
  *
  *   offset  size  field
  *        0     8  magic "STRATAWX"
@@ -8,9 +9,11 @@
  *       16     n  payload, JSON: WalExtent
  *     16+n     4  CRC32C of bytes 0 to 16+n, u32
  *
- * Written whole to `extent.partial`, fsynced, renamed to `extent`, and the folder fsynced. Without it the log is whole and none of it known to be offloaded.
+ * It is written to `extent.partial`, fsynced and renamed to `extent`, and then the directory is fsynced. If the file is
+ * missing, the whole log is on disk and none of it is known to be offloaded.
  *
- * Invariant: nothing is removed before this says so, durably; so what it says is here is here.
+ * Invariant: a deletion is durably recorded here before any segment is removed, so all WAL that the extent lists as
+ * local exists.
  */
 import { join } from 'node:path';
 import { crc32c } from '../base/crc32c.ts';
@@ -20,9 +23,9 @@ import type { Lsn } from '../postgres/lsn.ts';
 export interface WalExtent {
   /** The log's first byte: the timeline's start, or later for a log that was rebuilt without its beginning. */
   readonly logStartLsn: Lsn;
-  /** The first byte on this disk: logStartLsn, or a segment's start above it. */
+  /** The first byte on this disk: `logStartLsn`, or a later segment boundary. */
   readonly localStartLsn: Lsn;
-  /** Everything from logStartLsn to here was seen in the object store. */
+  /** All WAL from `logStartLsn` to this LSN has been seen in the object store. */
   readonly offloadedLsn: Lsn;
 }
 
@@ -33,7 +36,7 @@ const VERSION = 1;
 const HEADER_BYTES = 16;
 const CRC_BYTES = 4;
 
-/** Of a log that is whole here. */
+/** Returns the extent of a log that is entirely on this disk and has not been offloaded. */
 export function wholeExtent(startLsn: Lsn): WalExtent {
   return { logStartLsn: startLsn, localStartLsn: startLsn, offloadedLsn: startLsn };
 }
@@ -49,7 +52,7 @@ export function encodeWalExtent(extent: WalExtent): Buffer {
   return file;
 }
 
-/** Throws an Error that says what is wrong with the bytes. */
+/** Decodes an extent file. Throws an Error that describes the defect if the bytes are invalid. */
 export function decodeWalExtent(file: Buffer): WalExtent {
   const end = file.length - CRC_BYTES;
   const isSound =
@@ -65,12 +68,12 @@ export function decodeWalExtent(file: Buffer): WalExtent {
   return JSON.parse(file.toString('utf8', HEADER_BYTES, end)) as WalExtent;
 }
 
-/** Durable when it resolves. */
+/** Durably replaces the extent file. */
 export async function writeWalExtent(directory: string, extent: WalExtent): Promise<void> {
   await replaceFile(join(directory, EXTENT_FILE_NAME), encodeWalExtent(extent));
 }
 
-/** Undefined when there is none. */
+/** Returns undefined if the directory has no extent file. */
 export async function readWalExtent(directory: string): Promise<WalExtent | undefined> {
   return readDecoded(join(directory, EXTENT_FILE_NAME), decodeWalExtent);
 }

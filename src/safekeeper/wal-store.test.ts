@@ -64,7 +64,8 @@ test('a write of which the system takes only a part, as a disk that is nearly fu
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 20_000, 300]);
   const first = wal.ends[0]! - wal.startLsn;
-  context.mock.method(performance, 'now', () => 0); // After a slow write the store would not write synchronously.
+  // Freeze the clock: after a slow write, the store would not write synchronously.
+  context.mock.method(performance, 'now', () => 0);
   await store.write(wal.startLsn, [wal.bytes.subarray(0, first)]);
   const { writevSync } = fs;
   const takeSome = context.mock.method(fs, 'writevSync', (file: number, [buffer]: readonly Buffer[], at: number) =>
@@ -95,7 +96,7 @@ test('recovery ends at the last whole record and leaves only zeroes after it', a
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200, 300, 20_000, 400]);
   await store.write(wal.startLsn, [wal.bytes]);
-  // A torn write: a page inside the fourth record never reached the disk, what follows did.
+  // Simulate a torn write: a sector inside the fourth record never reached the disk, but later sectors did.
   const file = await open(segmentPath(directory, wal.startLsn), 'r+');
   await file.write(Buffer.alloc(512), 0, 512, segmentOffset(wal.ends[2]!) + 9_000);
   await file.close();
@@ -105,7 +106,7 @@ test('recovery ends at the last whole record and leaves only zeroes after it', a
   const tail = (await readFile(segmentPath(directory, endLsn))).subarray(segmentOffset(endLsn));
   assert(tail.every((byte) => byte === 0));
 
-  // What another leader writes there ends where a record of the old one used to begin: nothing may be found after it.
+  // A new leader's WAL ends exactly where an old record began. Recovery must not find that old record.
   const other = makeWal(MID_SEGMENT_LSN, [100, 200, 300, 20_000], 77);
   const from = wal.ends[2]! - MID_SEGMENT_LSN;
   await store.write(endLsn, [other.bytes.subarray(from)]);

@@ -1,16 +1,18 @@
 /**
- * A timeline's WAL on disk: segment files of 16 MiB with Postgres' own names and bytes, so that Postgres' tools read them.
+ * A timeline's WAL on disk: 16 MiB segment files with Postgres' names and format, so that Postgres' tools can read
+ * them.
  *
- * A segment has its full size from the start, sparse, and zeroes after the end of the WAL. The first segment begins before the timeline does: its
- * first page, and the page in which the timeline begins, get headers that say "what is before this belongs to a record from elsewhere".
+ * A segment is created sparse at its full size, and is zero after the end of the WAL. The first segment usually begins
+ * before the timeline does. Its first page, and the page in which the timeline begins, get synthetic headers that mark
+ * the preceding bytes as the continuation of an earlier record.
  *
  * Invariants:
- *   - When `write` resolves, the bytes are on disk: files are opened with O_DSYNC, so a write is its own fdatasync. Small writes have
- *     zeroes written ahead of them, so that most need no change of the file's block map.
- *   - After `recover` and `truncate` nothing but zeroes follows the end, durably. Otherwise an old record left behind could one day stand exactly
- *     where newer WAL ends and be taken for its continuation.
- *   - After an error nothing may be written any more: the caller stops using the store.
- * Calls of write, recover and truncate do not overlap.
+ * - When `write` resolves, the bytes are durable. Files are opened with O_DSYNC, so no separate fdatasync is needed.
+ *   Zeros are written ahead of small writes, so that most of them do not change the file's block map.
+ * - After `recover` and `truncate`, only zeros follow the end of the WAL, durably. Otherwise a stale record could start
+ *   exactly where newer WAL ends, and be mistaken for its continuation.
+ * - After an error, the caller must not write to the store again.
+ * - The caller must not overlap calls of `write`, `recover` and `truncate`.
  */
 import { close, constants, fsync, ftruncate, open, writev, writevSync } from 'node:fs';
 import { copyFile, open as openHandle, readdir, rename, stat, unlink } from 'node:fs/promises';
@@ -40,12 +42,12 @@ const closeFile = promisify(close);
 const truncateFile = promisify(ftruncate);
 const syncFile = promisify(fsync);
 
-/** Of the copy of a segment from which WAL was cut that had been acknowledged: for people who know how to use it. */
+/** The suffix of a segment copy that is saved before acknowledged WAL is truncated, for manual recovery. */
 const CUT_SUFFIX = '.cut';
-/** Writes of at least this size are their own preallocation. */
+/** Writes of at least this size are not followed by preallocated zeros. */
 const LARGE_WRITE_BYTES = 64 * 1024;
 const ZERO_AHEAD = Buffer.alloc(256 * 1024);
-/** Buffers in one writev call (IOV_MAX is 1024). */
+/** The most buffers in one writev call (IOV_MAX is 1024). */
 const MAX_BUFFERS = 512;
 const FIRST_SCAN_BYTES = 64 * 1024;
 const SCAN_BYTES = 1024 * 1024;
@@ -60,11 +62,15 @@ const writtenBytes = counters(
 ).of();
 
 /**
- * The folder of the store that wrote last in this process. As long as it is the only one that writes, it does so in the main thread: handing a write to another
- * thread and being woken by it costs about as much as half a flush of a fast disk, and nobody else is kept waiting.
+ * The directory of the store that last wrote in this process. While only one store writes, it writes on the main
+ * thread. A round trip to the thread pool costs about half a flush of a fast disk, and blocking delays no other
+ * timeline.
  */
 let lastWriter: string | undefined;
-/** After a write that took so long the next one is handed over, so that a disk that is stuck holds up nothing else. */
+/**
+ * After a write slower than this, the next write uses the thread pool, so that a stuck disk does not block the event
+ * loop.
+ */
 const SLOW_WRITE_MS = 20;
 
 export function segmentPath(directory: string, lsn: Lsn): string {
@@ -75,13 +81,16 @@ export class WalStore {
   readonly #directory: string;
   readonly #identity: TimelineIdentity;
   readonly #logStartLsn: Lsn;
-  /** The segment being written. */
+  /** The file descriptor of the segment that is being written. */
   #file: number | undefined;
   #fileStart: Lsn = 0;
   #zeroedLsn: Lsn = 0;
   #isDiskSlow = false;
 
-  /** `logStartLsn` is the log's first byte: the timeline's start, or a later one of a log whose beginning is elsewhere. */
+  /**
+   * `logStartLsn` is the log's first byte: the timeline's start, or a later LSN if the log was created without its
+   * beginning.
+   */
   constructor(directory: string, identity: TimelineIdentity, logStartLsn = identity.startLsn) {
     this.#directory = directory;
     this.#identity = identity;
@@ -89,15 +98,16 @@ export class WalStore {
   }
 
   /**
-   * Makes the first segment, with the page headers that precede the timeline's start. Its content is durable when this resolves; its name is once
-   * the folder was synced.
+   * Creates the first segment, with the page headers that precede the log's start. The contents are durable when this
+   * resolves. The caller must fsync the directory.
    */
   async create(): Promise<void> {
     const startLsn = this.#logStartLsn;
-    if (segmentOffset(startLsn) === 0) return; // The first page header comes with the stream.
+    if (segmentOffset(startLsn) === 0) return; // At a segment boundary, the WAL stream itself includes the page header.
     const handle = await openHandle(segmentPath(this.#directory, startLsn), 'w', 0o600);
     try {
-      // What is between is a hole: a log that begins late in its segment would else take megabytes of zeroes, for each branch.
+      // Leave a hole between the headers. Otherwise a branch that starts late in its segment would use megabytes of
+      // zeros.
       for (const { offset, bytes } of firstPageHeaders(this.#identity, startLsn)) {
         await handle.write(bytes, 0, bytes.length, offset);
       }
@@ -109,8 +119,9 @@ export class WalStore {
   }
 
   /**
-   * The end of the last whole record that follows `commitLsn` without a gap; everything before it is durable when this resolves and everything
-   * after it is gone, or, if `isLoss` says so of the end, in copies of the segments, beside them, until it says otherwise. Throws when not even `commitLsn` is here.
+   * Scans from `commitLsn` for the end of the last complete record, and returns that LSN. Makes the WAL before it
+   * durable, and truncates the rest. If `isLoss` returns true for that LSN, the affected segments are first saved as
+   * `.cut` copies, which remain until a recovery finds no loss. Throws if the WAL before `commitLsn` is missing.
    */
   async recover(commitLsn: Lsn, isLoss: (endLsn: Lsn) => boolean = () => false): Promise<Lsn> {
     const { pgVersion } = this.#identity;
@@ -128,7 +139,10 @@ export class WalStore {
     return endLsn;
   }
 
-  /** Copies that are there are of an attempt at the same, which may have cut already. */
+  /**
+   * Saves copies of the segments that will be truncated. Existing copies are not overwritten, because an earlier
+   * attempt may have truncated the originals.
+   */
   async #keepCut(endLsn: Lsn): Promise<void> {
     const segments = await this.#segments();
     for (const start of segments.filter((each) => each + WAL_SEGMENT_SIZE > endLsn)) {
@@ -148,7 +162,10 @@ export class WalStore {
       await unlink(join(this.#directory, name));
   }
 
-  /** Writes the chunks one after the other from `lsn` on; durable when it resolves, or when it returns nothing to wait for. */
+  /**
+   * Writes the chunks consecutively from `lsn`. They are durable when the promise resolves, or at once if the result is
+   * undefined.
+   */
   write(lsn: Lsn, chunks: readonly Buffer[]): Promise<void> | undefined {
     let bytes = 0;
     for (const chunk of chunks) bytes += chunk.length;
@@ -181,7 +198,7 @@ export class WalStore {
     if (partBytes > 0) await this.#writePart(at, part, partBytes);
   }
 
-  /** Cuts the WAL at `lsn`: durable when it resolves. */
+  /** Durably truncates the WAL at `lsn`. */
   async truncate(lsn: Lsn): Promise<void> {
     await this.release();
     const segments = (await this.#segments()).filter((start) => start >= lsn).reverse();
@@ -195,21 +212,24 @@ export class WalStore {
     this.#zeroedLsn = 0;
   }
 
-  /** Takes over WAL from elsewhere, from a segment's start or the log's on, into a log that has none; durable when it resolves. */
+  /**
+   * Durably writes WAL copied from another source into a log that is being built. Filling starts at a segment boundary
+   * or at the log's start.
+   */
   async fill(lsn: Lsn, bytes: Buffer): Promise<void> {
     await this.write(lsn, [bytes]);
     await this.release();
     await syncDirectory(this.#directory);
   }
 
-  /** Closes the file that is open, if any; the next write opens it anew. */
+  /** Closes the open segment, if any. The next write reopens it. */
   async release(): Promise<void> {
     const file = this.#file;
     this.#file = undefined;
     if (file !== undefined) await closeFile(file);
   }
 
-  /** Removes all segments; durable when it resolves. */
+  /** Durably deletes all segments. */
   async remove(): Promise<void> {
     await this.release();
     await this.#removeCut();
@@ -217,7 +237,7 @@ export class WalStore {
     await syncDirectory(this.#directory);
   }
 
-  /** Within one segment. */
+  /** Writes buffers that lie within one segment. */
   async #writePart(lsn: Lsn, buffers: readonly Buffer[], bytes: number): Promise<void> {
     const file =
       this.#file !== undefined && this.#fileStart === segmentStart(lsn) ? this.#file : await this.#segment(lsn);
@@ -231,17 +251,20 @@ export class WalStore {
     this.#written(startedAtMs, bytes);
   }
 
-  /** Whether the write is small and nobody else is kept waiting by it. */
+  /**
+   * Returns true if the write may block the main thread: it is small, the disk is fast, and no other timeline is
+   * writing.
+   */
   #mayBlock(buffers: readonly Buffer[], bytes: number): boolean {
     const isAlone = lastWriter === this.#directory;
     return isAlone && !this.#isDiskSlow && bytes < LARGE_WRITE_BYTES && buffers.length < MAX_BUFFERS;
   }
 
-  /** To the segment that is open. */
+  /** Writes synchronously to the open segment. */
   #writeNow(lsn: Lsn, buffers: readonly Buffer[], bytes: number): Promise<void> | undefined {
     const startedAtMs = performance.now();
     const written = writevSync(this.#file!, this.#withZeroes(lsn, buffers, bytes), segmentOffset(lsn));
-    // A disk that is nearly full takes a part, and says why when it is given the rest.
+    // A nearly full disk does a short write. Writing the remainder then reports the error.
     if (written < bytes) return writeFully(this.#file!, withoutFirst(buffers, written), segmentOffset(lsn) + written);
     this.#written(startedAtMs, bytes);
     return undefined;
@@ -254,7 +277,7 @@ export class WalStore {
     writtenBytes.value += bytes;
   }
 
-  /** What is to be written there, with zeroes after it when there are none yet. */
+  /** Returns the buffers of a small write, followed by zeros if the space after them has not been preallocated yet. */
   #withZeroes(lsn: Lsn, buffers: readonly Buffer[], bytes: number): readonly Buffer[] {
     const endLsn = lsn + bytes;
     if (endLsn <= this.#zeroedLsn || bytes >= LARGE_WRITE_BYTES) return buffers;
@@ -263,7 +286,7 @@ export class WalStore {
     return zeroes.length > 0 ? [...buffers, zeroes] : buffers;
   }
 
-  /** The file of the segment that holds `lsn`, made when it does not exist. */
+  /** Opens the segment that contains `lsn`, and creates it if necessary. */
   async #segment(lsn: Lsn): Promise<number> {
     await this.release();
     const path = segmentPath(this.#directory, lsn);
@@ -315,7 +338,7 @@ export class WalStore {
     }
   }
 
-  /** First LSNs of the segments on disk, ascending. */
+  /** Returns the start LSNs of the segments on disk, in ascending order. */
   async #segments(): Promise<Lsn[]> {
     const starts: Lsn[] = [];
     for (const name of await readdir(this.#directory)) {
@@ -326,7 +349,10 @@ export class WalStore {
   }
 }
 
-/** What is before `startLsn`, where a log begins, in its segment: zeroes, and the headers of the first page and of the page in which it begins. */
+/**
+ * Returns the bytes that precede a log's `startLsn` in its first segment: zeros, plus the headers of the first page and
+ * of the page that contains `startLsn`.
+ */
 export function firstSegmentHead(identity: TimelineIdentity, startLsn: Lsn): Buffer {
   const head = Buffer.alloc(segmentOffset(startLsn));
   for (const { offset, bytes } of firstPageHeaders(identity, startLsn)) bytes.copy(head, offset);
@@ -349,7 +375,9 @@ function firstPageHeaders(
   });
 }
 
-/** Reads WAL for one reader, with one file open at most. What is read must be known to be there. */
+/**
+ * Reads WAL segments for one reader, with at most one file open. The caller must know that the requested WAL exists.
+ */
 export class WalFileReader {
   readonly #directory: string;
   #file: { readonly startLsn: Lsn; readonly handle: Awaited<ReturnType<typeof openHandle>> } | undefined;
@@ -358,20 +386,20 @@ export class WalFileReader {
     this.#directory = directory;
   }
 
-  /** Bytes from `lsn` on, at least one and at most up to `endLsn` and the segment's end. */
+  /** Reads at least one byte from `lsn`, and stops at `endLsn` or the end of the segment. */
   async read(lsn: Lsn, endLsn: Lsn): Promise<Buffer> {
     const buffer = Buffer.allocUnsafe(Math.min(endLsn, segmentStart(lsn) + WAL_SEGMENT_SIZE) - lsn);
     return buffer.subarray(0, await this.#readInto(buffer, lsn));
   }
 
-  /** All bytes from `lsn` to `endLsn`, at the start of `memory`. */
+  /** Reads all bytes from `lsn` to `endLsn` into the start of `memory`. */
   async readAll(lsn: Lsn, endLsn: Lsn, memory: Buffer = Buffer.allocUnsafe(endLsn - lsn)): Promise<Buffer> {
     const bytes = memory.subarray(0, endLsn - lsn);
     for (let at = 0; at < bytes.length;) at += await this.#readInto(bytes.subarray(at), lsn + at);
     return bytes;
   }
 
-  /** How many bytes: at least one, and none beyond the segment. */
+  /** Reads into `buffer`, without crossing the end of the segment. Returns the number of bytes read, at least one. */
   async #readInto(buffer: Buffer, lsn: Lsn): Promise<number> {
     const startLsn = segmentStart(lsn);
     if (this.#file?.startLsn !== startLsn) {

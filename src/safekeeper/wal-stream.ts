@@ -1,4 +1,6 @@
-/** Sends a timeline's WAL to one reader in frames of api/safekeeper-protocol.ts: what is there, then what comes (wal-cursor.ts). */
+/**
+ * Streams a timeline's existing and new WAL (wal-cursor.ts) to one reader, in the frames of api/safekeeper-protocol.ts.
+ */
 import { once } from 'node:events';
 import type { Socket } from 'node:net';
 import { StrataError } from '../base/errors.ts';
@@ -8,16 +10,17 @@ import type { Timeline } from './timeline.ts';
 import { WalCursor } from './wal-cursor.ts';
 
 /**
- * How often a reader that has caught up gets new WAL, the first after a silence at once: a message for each commit would cost more than the
- * commit, here and at the reader. Sooner when there is much, or when somebody waits for it.
+ * The batching interval for a reader that has caught up. A message per commit would cost both sides more than the
+ * commit itself. WAL is sent sooner after a quiet period, when `GATHER_BYTES` have accumulated, or when the reader asks
+ * to hurry.
  */
 export const GATHER_MS = 50;
 const GATHER_BYTES = 256 * 1024;
 
-/** Up to where somebody waits for the WAL that a reader gets. */
+/** The LSN up to which a reader wants WAL without the batching delay, because a request is waiting for it. */
 export class Hurry {
   #lsn: Lsn = 0;
-  /** Called when it is raised. */
+  /** Called when the LSN rises. */
   onRaised: (() => void) | undefined;
 
   get lsn(): Lsn {
@@ -31,7 +34,7 @@ export class Hurry {
   }
 }
 
-/** Streams until the signal aborts; throws when there is nothing to stream. */
+/** Streams WAL until the signal aborts. Throws if the requested WAL cannot be read. */
 export async function streamWal(
   socket: Socket,
   timeline: Timeline,
