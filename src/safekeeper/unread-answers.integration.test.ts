@@ -37,7 +37,7 @@ async function startOnSocket(
 }
 
 test(
-  'a client that asks and reads nothing is listened to again when it reads',
+  'a client that does not read its responses is paused until it does',
   { timeout: 120_000 },
   async (context) => {
     if (socketBufferBytes() > SOCKET_BUFFER_BYTES_MAX) {
@@ -59,7 +59,7 @@ test(
   },
 );
 
-test('votes that come faster than they can be written down wait outside', { timeout: 120_000 }, async (context) => {
+test('the safekeeper stops reading vote requests that arrive faster than it can persist them', { timeout: 120_000 }, async (context) => {
   if (socketBufferBytes() > SOCKET_BUFFER_BYTES_MAX) {
     context.skip('the system keeps more of what is written to a socket than this test asks');
     return;

@@ -37,14 +37,14 @@ async function trimmedLog(
   return { directory, resume: (commitLsn) => resumePoint({ kept, identity: IDENTITY, commitLsn, directory }) };
 }
 
-test('a log begins where the first record ends, or where all that is committed does', async (context) => {
+test('resumePoint returns the first record boundary on disk at or below the commit LSN', async (context) => {
   const { resume } = await trimmedLog(context);
   assert.equal(await resume(WAL.endLsn), FIRST_END);
   assert.equal(await resume(FIRST_END), FIRST_END);
   await assert.rejects(resume(LOCAL_START + 2000), { code: 'unavailable' });
 });
 
-test('a damaged disk names no place where a log may begin', async (context) => {
+test('resumePoint fails if the WAL around the first record boundary is corrupt', async (context) => {
   const { directory, resume } = await trimmedLog(context);
   const file = await open(segmentPath(directory, LOCAL_START), 'r+');
   context.after(() => file.close());

@@ -37,7 +37,7 @@ async function readBack(directory: string, from: number, to: number): Promise<Bu
   return reader.readAll(from, to).finally(() => reader.close());
 }
 
-test('the first segment has the headers that lead a reader to the middle of it', async (context) => {
+test("the first segment has page headers that direct a reader to the timeline's start", async (context) => {
   const { directory } = await newStore(context);
   const file = await readFile(segmentPath(directory, MID_SEGMENT_LSN));
   assert.equal(file.length, WAL_SEGMENT_SIZE);
@@ -48,7 +48,7 @@ test('the first segment has the headers that lead a reader to the middle of it',
   assert.equal(pageStart(MID_SEGMENT_LSN) + 24 + pageHeaderRemaining(file, at), MID_SEGMENT_LSN);
 });
 
-test('chunks are written one after the other, across segments', async (context) => {
+test('chunks are written consecutively, across segment boundaries', async (context) => {
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 9_000_000, 9_000_000, 50, 0, 7]);
   const cuts = [0, 1, 700_000, 700_001, 15_000_000, wal.bytes.length];
@@ -60,7 +60,7 @@ test('chunks are written one after the other, across segments', async (context) 
   assert.equal(await store.recover(MID_SEGMENT_LSN), wal.endLsn);
 });
 
-test('a write of which the system takes only a part, as a disk that is nearly full, goes on with the rest', async (context) => {
+test('a short write, as on a nearly full disk, is continued with the remaining bytes', async (context) => {
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 20_000, 300]);
   const first = wal.ends[0]! - wal.startLsn;
@@ -82,7 +82,7 @@ test('a write of which the system takes only a part, as a disk that is nearly fu
   assert((await readBack(directory, wal.startLsn, wal.endLsn)).equals(wal.bytes));
 });
 
-test('a write of more buffers than one system call takes arrives whole', async (context) => {
+test('a write with more buffers than one writev call accepts is stored completely', async (context) => {
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, Array<number>(3_000).fill(20));
   const chunks = Array.from({ length: Math.ceil(wal.bytes.length / 7) }, (_, index) =>
@@ -92,7 +92,7 @@ test('a write of more buffers than one system call takes arrives whole', async (
   assert((await readBack(directory, wal.startLsn, wal.endLsn)).equals(wal.bytes));
 });
 
-test('recovery ends at the last whole record and leaves only zeroes after it', async (context) => {
+test('recovery ends at the last complete record and zeroes everything after it', async (context) => {
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200, 300, 20_000, 400]);
   await store.write(wal.startLsn, [wal.bytes]);
@@ -113,7 +113,7 @@ test('recovery ends at the last whole record and leaves only zeroes after it', a
   assert.equal(await store.recover(endLsn), other.endLsn);
 });
 
-test('recovery drops segments after the end', async (context) => {
+test('recovery deletes segments beyond the end of the WAL', async (context) => {
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, [1_000, 17_000_000, 17_000_000]);
   await store.write(wal.startLsn, [wal.bytes]);
@@ -125,12 +125,12 @@ test('recovery drops segments after the end', async (context) => {
   assert.deepEqual(await readdir(directory), [segmentPath('', MID_SEGMENT_LSN)]);
 });
 
-test('recovery fails when the WAL before the commit LSN is not here', async (context) => {
+test('recovery fails if the WAL before the commit LSN is missing', async (context) => {
   const { store } = await newStore(context);
   await assert.rejects(store.recover(MID_SEGMENT_LSN + WAL_SEGMENT_SIZE), /is not in/);
 });
 
-test('truncation cuts at an LSN, at the start of a segment too', async (context) => {
+test('truncate works both inside a segment and at a segment boundary', async (context) => {
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, [5_000, 17_000_000, 300]);
   await store.write(wal.startLsn, [wal.bytes]);
@@ -142,7 +142,7 @@ test('truncation cuts at an LSN, at the start of a segment too', async (context)
   assert.equal(await store.recover(wal.ends[0]!), wal.endLsn);
 });
 
-test('a timeline that begins with a segment needs no header made for it', async (context) => {
+test('a timeline that starts at a segment boundary needs no synthetic page headers', async (context) => {
   const startLsn = segmentStart(MID_SEGMENT_LSN);
   const { directory, store } = await newStore(context, startLsn);
   assert.deepEqual(await readdir(directory), []);

@@ -5,7 +5,7 @@ import { startLedTimeline } from './led-timeline.test-data.ts';
 import { makeWal, MID_SEGMENT_LSN } from './made-wal.test-data.ts';
 import { GATHER_MS, Hurry } from './wal-stream.ts';
 
-test('a reader gets what is new after a while, and all of it; who is in a hurry at once', async (context) => {
+test('a reader gets new WAL in delayed batches, or at once if it asks to hurry', async (context) => {
   const { timeline, endpoint, append } = await startLedTimeline(context, { pgVersion: 17 });
   const wal = makeWal(
     MID_SEGMENT_LSN,
@@ -42,7 +42,7 @@ test('a reader gets what is new after a while, and all of it; who is in a hurry 
   await chunks.return();
 });
 
-test('a hurry is up to the highest LSN', () => {
+test('Hurry keeps the highest requested LSN, and notifies only when it rises', () => {
   const hurry = new Hurry();
   let raised = 0;
   hurry.onRaised = () => void raised++;
