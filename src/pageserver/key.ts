@@ -1,8 +1,8 @@
 /**
- * Keys of the page store: what a value in a timeline's history is about.
+ * The keys of the page store. A key identifies the page or other item to which a value in a timeline's history belongs.
  *
- * A key is six numbers, and 18 bytes wherever it is stored or sent; integers are big-endian there, so that comparing
- * bytes is comparing keys:
+ * A key has six numeric fields, and is encoded in 18 bytes. The integers are big-endian, so byte order equals key
+ * order:
  *
  *   offset  size  field
  *        0     1  kind   KEY_KIND
@@ -12,24 +12,25 @@
  *       13     1  fork   0 main, 1 free space map, 2 visibility map, 3 init
  *       14     4  blk    block number
  *
- * What the fields mean for each kind (fields not named are 0), and what the value is:
+ * The fields and the value of each kind (unlisted fields are 0):
  *
- *   0x00 singleton         blk: SINGLETON               checkpoint state; the control file that initdb wrote; Postgres' statistics file as of the last clean
- *                                                       shutdown, deflated
- *   0x01 database          spc, db                      bytes of pg_filenode.map; the key is there while the database's
- *                                                       directory is. spc 1664, db 0 is the global directory
- *   0x02 relation size     spc, db, rel, fork           u32 LE, blocks
- *   0x03 relation block    spc, db, rel, fork, blk      page of 8192 bytes
- *   0x04 SLRU size         db: SLRU, rel: segment       u32 LE, pages
- *   0x05 SLRU page         db: SLRU, rel: segment, blk  page of 8192 bytes
- *   0x06 two-phase file    db, rel: high, low 32 bits   the file's bytes
- *                          of the full transaction id
- *   0x07 WAL index         as the index wants           record boundaries, commit timestamps
- *   0x08 origin            rel: its id                  u64 LE, the remote LSN up to which all that came from there is replayed; histories of before
- *                                                       this key have none until the next commit that comes from there
- *   0x09 decoding file     spc, db, rel: the first 12      a piece of a file of logical decoding, as api/files/decoding-files.ts has it in WAL
- *                          bytes of its path's SHA-256;
- *                          blk: where the piece begins
+ *   kind                 fields                       value
+ *   0x00 singleton       blk: SINGLETON               the checkpoint state; the control file that initdb wrote; or
+ *                                                     the deflated statistics file of the last clean shutdown
+ *   0x01 database        spc, db                      pg_filenode.map. The key exists while the database directory
+ *                                                     does. spc 1664 with db 0 is the global directory
+ *   0x02 relation size   spc, db, rel, fork           u32 LE, in blocks
+ *   0x03 relation block  spc, db, rel, fork, blk      a page of 8192 bytes
+ *   0x04 SLRU size       db: SLRU, rel: segment       u32 LE, in pages
+ *   0x05 SLRU page       db: SLRU, rel: segment, blk  a page of 8192 bytes
+ *   0x06 two-phase file  db, rel: high and low 32     the file's contents
+ *                        bits of the full xid
+ *   0x07 WAL index       defined by the WAL index     record boundaries and commit times
+ *   0x08 origin          rel: origin ID               u64 LE, the remote LSN replayed so far. Histories older than
+ *                                                     this key kind lack it until the origin's next commit
+ *   0x09 decoding file   spc, db, rel: first 12       a piece of a logical decoding file, in the WAL encoding of
+ *                        bytes of the path's SHA-256  api/files/decoding-files.ts
+ *                        blk: offset of the piece
  */
 
 export interface Key {
@@ -49,7 +50,7 @@ export interface RelationFork {
   readonly fork: number;
 }
 
-/** Keys `start <= key < end`. */
+/** A half-open range of keys: `start <= key < end`. */
 export interface KeyRange {
   readonly start: Key;
   readonly end: Key;
@@ -70,17 +71,17 @@ export const KEY_KIND = {
   decodingFile: 0x09,
 } as const;
 
-/** `blk` of the singleton keys. */
+/** The values of the `blk` field in singleton keys. */
 export const SINGLETON = { checkpointState: 0, controlFile: 1, statistics: 2 } as const;
 
-/** `db` of the SLRU keys. */
+/** The values of the `db` field in SLRU keys. */
 export const SLRU = { clog: 0, multixactOffsets: 1, multixactMembers: 2, commitTs: 3 } as const;
 
 export const CHECKPOINT_STATE_KEY: Key = makeKey(KEY_KIND.singleton, 0, 0, 0, 0, SINGLETON.checkpointState);
 export const CONTROL_FILE_KEY: Key = makeKey(KEY_KIND.singleton, 0, 0, 0, 0, SINGLETON.controlFile);
 export const STATISTICS_KEY: Key = makeKey(KEY_KIND.singleton, 0, 0, 0, 0, SINGLETON.statistics);
 
-/** Every key. No key has kind 0xff. */
+/** The range of all keys. No key has kind 0xff. */
 export const ALL_KEYS: KeyRange = { start: makeKey(0, 0, 0, 0, 0, 0), end: makeKey(0xff, 0, 0, 0, 0, 0) };
 
 export function makeKey(kind: number, spc: number, db: number, rel: number, fork: number, blk: number): Key {
@@ -124,8 +125,8 @@ export function decodingFileKey(spc: number, db: number, rel: number, offset: nu
 }
 
 /**
- * Every key that has the given leading fields: `prefixRange(KEY_KIND.relationSize, spc, db)` is the sizes of all forks
- * of all relations of one database.
+ * Returns the range of keys with the given leading fields. For example, `prefixRange(KEY_KIND.relationSize, spc, db)`
+ * covers the sizes of all forks in one database.
  */
 export function prefixRange(kind: number, ...prefix: number[]): KeyRange {
   const start = [kind, 0, 0, 0, 0, 0];
@@ -146,7 +147,7 @@ function keyOfFields(fields: number[]): Key {
   return makeKey(fields[0]!, fields[1]!, fields[2]!, fields[3]!, fields[4]!, fields[5]!);
 }
 
-/** Negative, zero or positive, in the order of the encoded bytes. */
+/** Compares two keys. The order equals that of their encoded bytes. */
 export function compareKeys(a: Key, b: Key): number {
   return a.kind - b.kind || a.spc - b.spc || a.db - b.db || a.rel - b.rel || a.fork - b.fork || a.blk - b.blk;
 }
@@ -157,7 +158,7 @@ export function encodeKey(key: Key): Buffer {
   return bytes;
 }
 
-/** Writes 18 bytes at `offset`. */
+/** Writes the 18-byte encoding of `key` at `offset`. */
 export function writeKey(key: Key, bytes: Buffer, offset: number): void {
   bytes[offset] = key.kind;
   writeU32(bytes, offset + 1, key.spc);
@@ -185,7 +186,7 @@ export function decodeKey(bytes: Buffer, offset = 0): Key {
   );
 }
 
-/** 36 hex digits, as in layer file names and error messages. */
+/** Formats a key as 36 hex digits, as used in layer file names and error messages. */
 export function formatKey(key: Key): string {
   return encodeKey(key).toString('hex');
 }

@@ -1,12 +1,13 @@
 /**
- * The C library's locales that the databases of a stopped cluster are in, and which of them this machine does not have: without its locale nobody can connect to a
- * database. Read from the rows of pg_database as they lie on the disk:
+ * Finds the libc locales that the databases of a stopped cluster use, and checks whether this host has them. A database
+ * whose locale is missing accepts no connections. The locales are read directly from the pg_database rows on disk:
  *
- *   row          0   u32   oid                           (src/include/catalog/pg_database.h, up to here the same in 15 to 19)
- *                4   name  of 64 bytes, padded with zeroes
- *                96  text  datcollate, then datctype     (length with itself * 2 + 1 as one byte, then the bytes)
+ *   offset  type  field (src/include/catalog/pg_database.h; this prefix is the same in Postgres 15 to 19)
+ *        0  u32   oid
+ *        4  name  64 bytes, padded with zeros
+ *       96  text  datcollate, then datctype; each has a one-byte header (total length * 2 + 1), then the bytes
  *
- * Rows of databases that were dropped stay for a while. Their folders are gone.
+ * Rows of dropped databases remain for a while, and are recognised by their missing directory.
  */
 import { spawnSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
@@ -17,7 +18,7 @@ const PG_DATABASE_OID = 1262;
 const NAME_END = 68;
 const LOCALES_OFFSET = 96;
 
-/** Names of databases, by locale. */
+/** Returns the names of the cluster's databases, grouped by locale. */
 export function databaseLocales(dataDir: string): ReadonlyMap<string, readonly string[]> {
   const file = readFileSync(join(dataDir, 'global', String(sharedFilenode(dataDir, PG_DATABASE_OID))));
   const databases = new Map<string, Set<string>>();
@@ -34,7 +35,7 @@ export function databaseLocales(dataDir: string): ReadonlyMap<string, readonly s
   return new Map(Array.from(databases, ([locale, names]) => [locale, [...names]]));
 }
 
-/** Where there is no program `locale` to ask, it counts as here. */
+/** Returns true if this host has the locale. Also returns true if the `locale` program is not installed. */
 export function isLocaleHere(name: string): boolean {
   const { stderr } = spawnSync('locale', ['charmap'], { env: { ...process.env, LC_ALL: name }, encoding: 'utf8' });
   return !(stderr ?? '').includes('Cannot set');

@@ -1,6 +1,7 @@
 /**
- * What a directory must be to be imported: a data directory of a supported vanilla Postgres, stopped cleanly, that nobody starts meanwhile. Each
- * refusal says what to do. What can be imported but will not be as it was is a note.
+ * Checks that a directory can be imported. It must be the data directory of a supported vanilla Postgres that was shut
+ * down cleanly and is not started during the import. Each error says how to fix the problem. Differences that do not
+ * prevent the import are returned as notes.
  */
 
 import { lstatSync, readFileSync, readdirSync, readlinkSync, statSync } from 'node:fs';
@@ -26,18 +27,18 @@ import type { WalRecord } from '../../postgres/wal/record.ts';
 import { databaseLocales, isLocaleHere } from './database-locales.ts';
 
 export interface StoppedCluster {
-  /** Where the shutdown checkpoint's record ends: the LSN of all keys. */
+  /** The end of the shutdown checkpoint record. All imported keys get this LSN. */
   readonly lsn: Lsn;
-  /** Where that record starts. */
+  /** The start of the shutdown checkpoint record. */
   readonly recordStartLsn: Lsn;
   readonly pgVersion: PgVersion;
   readonly systemId: bigint;
   readonly controlFile: ControlFile;
-  /** The file global/pg_control. */
+  /** The contents of global/pg_control. */
   readonly controlBytes: Buffer;
-  /** Of its relation files. */
+  /** The total size of the cluster's relation files. */
   readonly relationBytes: number;
-  /** What will not be as it was, for people. */
+  /** Messages for the user about what will differ after the import. */
   readonly notes: readonly string[];
 }
 
@@ -46,12 +47,15 @@ export class ImportError extends Error {
   override name = 'ImportError';
 }
 
-/** What Postgres reads at its start instead of, or after, the control file's checkpoint. */
+/** Files that make Postgres run recovery at startup, instead of simply starting from the control file's checkpoint. */
 const RECOVERY_FILES = ['backup_label', 'tablespace_map', 'recovery.signal', 'standby.signal'];
 const BOOTSTRAP_SUPERUSER_OID = 10;
 const STOP_CLEANLY = 'start it once with its own Postgres and stop it (pg_ctl stop -m fast)';
 
-/** Reads what says whether the directory can be imported; nothing of its size but the names of its files. Throws ImportError. */
+/**
+ * Checks that the directory can be imported, and throws ImportError if not. It reads no table data, so the cost depends
+ * only on the number of files.
+ */
 export function inspectDataDirectory(dataDir: string): StoppedCluster {
   try {
     return inspect(dataDir);
@@ -158,8 +162,9 @@ function refuseTablespaces(dataDir: string): void {
 }
 
 /**
- * A prepared transaction can be finished by who prepared it, or by a superuser. The bootstrap superuser is nobody's to be here. (xl_xact_prepare in
- * src/include/access/xact.h: owner is at byte 24, the length of the gid at 54, the gid at 72.)
+ * Rejects transactions that the bootstrap superuser prepared. Only their owner or a superuser can finish them, and no
+ * user can act as that role after the import. (xl_xact_prepare in src/include/access/xact.h has the owner at byte 24,
+ * the gid length at 54, and the gid at 72.)
  */
 function refusePreparedBySuperuser(dataDir: string): void {
   const directory = join(dataDir, 'pg_twophase');
@@ -242,7 +247,7 @@ function notesOf(dataDir: string, controlFile: ControlFile): string[] {
   return notes;
 }
 
-/** As far as the files in the directory say. */
+/** Returns shared_preload_libraries as set in postgresql.conf and postgresql.auto.conf. */
 function preloadedLibraries(dataDir: string): string[] {
   let value = '';
   for (const name of ['postgresql.conf', 'postgresql.auto.conf']) {

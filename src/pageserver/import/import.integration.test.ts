@@ -110,7 +110,8 @@ test('what cannot be imported is refused with the reason and the next step', asy
   await refusedWith(ORIGINS_FILE_PATH, Buffer.alloc(24), /replorigin_checkpoint is corrupt/);
   await refusedWith('base/1/112', Buffer.alloc(1000), /base\/1\/112 is not a multiple of the page size/);
   const databases = readFileSync(join(cluster.dataDir, 'global/1262'));
-  databases.write('Q', databases.lastIndexOf('\x05C\x05C') + 1); // LC_COLLATE of the first row, template1's
+  // Change LC_COLLATE in the first row, which is template1's.
+  databases.write('Q', databases.lastIndexOf('\x05C\x05C') + 1);
   await refusedWith('global/1262', databases, /needs the locale Q \(databases template1\), which .*: install it/);
   const damaged = Buffer.from(original);
   damaged[100]! ^= 1;

@@ -1,12 +1,13 @@
 /**
- * Import: a cleanly stopped data directory of vanilla Postgres becomes the first state of a timeline: every key, as an image, at the LSN
- * where its shutdown checkpoint ends.
+ * Imports a cleanly stopped vanilla Postgres data directory as the first state of a timeline. Every key is stored as an
+ * image at the LSN where the shutdown checkpoint ends.
  *
- * Keys come in order, so that they can be written into an image layer as they come. Memory is bounded: one piece of a file at a time,
- * besides the list of files. The event loop is given back every few pages, as a pageserver has others to serve.
+ * Keys are emitted in order, so they can be streamed into an image layer. Memory use is bounded by the file list plus
+ * one read buffer. The import yields to the event loop every few pages, so that the pageserver keeps serving other
+ * requests.
  *
- * Where the cluster has data checksums each page is verified, and then carries none, as the pages that redo makes. What a directory must be
- * besides: import-check.ts.
+ * If the cluster has data checksums, each page is verified and its checksum is then cleared, to match pages produced by
+ * redo. See import-check.ts for the other requirements on the directory.
  */
 
 import { closeSync, existsSync, openSync, readFileSync, readSync, readdirSync, statSync } from 'node:fs';
@@ -48,21 +49,21 @@ import {
 } from '../key.ts';
 import type { Key, RelationFork } from '../key.ts';
 
-/** Takes keys in rising order, each with its value, which it copies. */
+/** Receives keys in ascending order. `put` must copy the image, because its memory is reused. */
 export interface ImportSink {
   put(key: Key, image: Uint8Array): void;
-  /** Awaited after every so many puts, for a sink that writes what it was given. */
+  /** Awaited periodically, so that the sink can flush what it has received. */
   drain(): Promise<void>;
 }
 
 export interface ImportOptions {
-  /** Relation bytes so far; called every few pages. */
+  /** Called every few pages with the number of relation bytes read so far. */
   readonly onProgress?: (doneBytes: number) => void;
   readonly signal?: AbortSignal;
-  /** The history that the directory continues, after a major upgrade (upgrade.ts). */
+  /** Set for a major upgrade (upgrade.ts): the timeline whose history the directory continues. */
   readonly ancestor?: {
     readonly clock: ClockState;
-    /** Whether the pages of this relation file are inherited. */
+    /** Returns true if the pages of this relation file are inherited from the ancestor. */
     readonly hasFile: (path: string) => boolean;
   };
 }
@@ -95,7 +96,10 @@ export async function importDataDirectory(
   return cluster;
 }
 
-/** An import knows no time before that of its checkpoint. An upgrade counts as a commit: earlier times are the ancestor's. */
+/**
+ * Builds the first chunk of the WAL index. An import has no times before its checkpoint. An upgrade counts as a commit,
+ * so that earlier times resolve to the ancestor.
+ */
 function firstChunk({ controlFile, recordStartLsn, lsn }: StoppedCluster, clock: ClockState | undefined): Buffer {
   const record = { starts: [recordStartLsn], ends: [lsn] };
   if (clock === undefined) {
@@ -125,7 +129,7 @@ function listDatabases(dataDir: string): { spc: number; db: number }[] {
 
 interface ForkFiles extends RelationFork {
   blocks: number;
-  /** Blocks in each of its files, by segment. */
+  /** The number of blocks in each of the fork's files, by segment number. */
   readonly segments: Map<number, number>;
 }
 
@@ -155,7 +159,7 @@ async function putRelations(
           await sink.drain();
           await turn();
         }
-        // A block without a value is zeroes, unless an ancestor has a value.
+        // A block without a value reads as zeros, so zero pages need no key unless an ancestor may have a value.
         if (ancestor === undefined && isZero(page)) continue;
         if (hasChecksums) {
           if (!verifyPageChecksum(page, blk + index)) {
@@ -169,7 +173,7 @@ async function putRelations(
   }
 }
 
-/** The forks of a directory, sorted. What is in unlogged relations is not kept: only their init forks are taken. */
+/** Returns the relation forks in a directory, sorted. For unlogged relations, only the init fork is included. */
 function listForks(dataDir: string, directory: string): ForkFiles[] {
   const forks = new Map<string, ForkFiles>();
   const unlogged = new Set<number>();
@@ -193,7 +197,7 @@ function listForks(dataDir: string, directory: string): ForkFiles[] {
     .sort((a, b) => compareKeys(sizeKey(a), sizeKey(b)));
 }
 
-/** All files of a fork but the last are full. */
+/** Throws unless every segment file of the fork except the last is full. */
 function assertWhole(directory: string, { rel, fork, blocks, segments }: ForkFiles): void {
   for (let segment = 0; (segment + 1) * BLOCKS_PER_SEGMENT < blocks; segment++) {
     const found = segments.get(segment);
@@ -234,7 +238,7 @@ function putTwoPhase(dataDir: string, nextXid: number, sink: ImportSink): void {
     .filter((name) => /^(?:[0-9A-F]{8}){1,2}$/.test(name))
     .map((name) => {
       const low = parseInt(name.slice(-8), 16);
-      // Until 16 the epoch is not in the name.
+      // Up to Postgres 16, the file name does not include the epoch.
       const full = name.length === 16 ? parseInt(name.slice(0, 8), 16) * 2 ** 32 + low : fullXid(low, nextXid);
       return { name, full };
     })
@@ -246,7 +250,7 @@ function putTwoPhase(dataDir: string, nextXid: number, sink: ImportSink): void {
 
 function putOrigins(dataDir: string, sink: ImportSink): void {
   const path = join(dataDir, ORIGINS_FILE_PATH);
-  // It is not there when the cluster never had a checkpoint with max_replication_slots above 0.
+  // The file is absent if the cluster never ran a checkpoint with max_replication_slots above 0.
   if (!existsSync(path)) return;
   const progress = decodeOriginsFile(readFileSync(path));
   if (progress === undefined) throw new ImportError(`${path} is corrupt: checksum mismatch`);
@@ -257,7 +261,7 @@ function putOrigins(dataDir: string, sink: ImportSink): void {
   }
 }
 
-/** The pages of a file with their numbers. A page is a view of memory that is used again. */
+/** Yields a file's pages with their numbers. Each page is a view of a buffer that is reused. */
 function* readPages(path: string): Generator<[number: number, page: Buffer]> {
   const file = openSync(path, 'r');
   try {
@@ -265,7 +269,7 @@ function* readPages(path: string): Generator<[number: number, page: Buffer]> {
     for (let first = 0; ; first += READ_BYTES / BLOCK_SIZE) {
       const length = readSync(file, buffer, 0, READ_BYTES, first * BLOCK_SIZE);
       if (length === 0) return;
-      // The end of an SLRU segment may lack the rest of its last page.
+      // The last page of an SLRU segment may be incomplete, so pad it with zeros.
       buffer.fill(0, length, Math.ceil(length / BLOCK_SIZE) * BLOCK_SIZE);
       for (let at = 0; at < length; at += BLOCK_SIZE) {
         yield [first + at / BLOCK_SIZE, buffer.subarray(at, at + BLOCK_SIZE)];

@@ -21,13 +21,13 @@ import { ImportError } from './import-check.ts';
 import { importDataDirectory, type ImportSink } from './import.ts';
 
 export interface UpgradeDirectories {
-  /** Its relation files had the modification time 0 before pg_upgrade ran. */
+  /** The data directory from before the upgrade. Its relation files had modification time 0 before pg_upgrade ran. */
   readonly oldDirectory: string;
   readonly newDirectory: string;
 }
 
 export interface ReplacedState {
-  /** In rising order. */
+  /** The keys are in ascending order. */
   readonly keys: readonly Key[];
   readonly clock: ClockState;
 }
@@ -62,7 +62,7 @@ export async function importUpgrade(
   for (const key of keys.slice(next)) target.remove(key);
 }
 
-/** Inheriting is right only if pg_upgrade kept the file's name and contents, so both are checked. */
+/** A file can be inherited only if pg_upgrade preserved both its name and its contents, so both are checked. */
 function isLinked({ oldDirectory, newDirectory }: UpgradeDirectories, path: string): boolean {
   const file = statSync(join(newDirectory, path), { bigint: true });
   if (file.nlink === 1n) return false;

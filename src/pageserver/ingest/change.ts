@@ -1,10 +1,10 @@
 /**
- * What a WAL record implies beyond the blocks it references: the vocabulary between the pure functions that read records (one file
- * for each resource manager) and Ingest, which alone knows what exists and writes.
+ * The changes that a WAL record implies beyond the blocks that it references. Pure functions, one file per resource
+ * manager, decode records into these changes. Only `Ingest` knows the stored state, and applies them.
  *
  * Invariants:
- * - A change says what the record means, not what is to be written: whether a map page or a fork exists is Ingest's to look up.
- * - The changes of a record are applied in the order of the list.
+ * - A change describes what the record means, not what to write. `Ingest` looks up whether a map page or a fork exists.
+ * - A record's changes are applied in list order.
  */
 
 import type { DecodingFile } from '../../api/files/decoding-files.ts';
@@ -16,22 +16,22 @@ import type { RelationFork } from '../key.ts';
 import type { DerivedChange, VisibilityClear } from '../redo/derived.ts';
 
 export type Change =
-  /** Bits of the relation's visibility map are cleared, on map pages that exist. */
+  /** Clears bits in the relation's visibility map, on those map pages that exist. */
   | { readonly kind: 'clear-visibility'; readonly relation: RelationKey; readonly clears: readonly VisibilityClear[] }
-  /** As far as the record tells, a heap block has so much room. */
+  /** Sets a heap block's free space to the estimate derived from the record. */
   | {
       readonly kind: 'free-space';
       readonly relation: RelationKey;
       readonly heapBlock: number;
       readonly freeBytes: number;
     }
-  /** What Postgres' statistics file held when it was stopped, deflated. */
+  /** The contents of Postgres' statistics file at shutdown, deflated. */
   | { readonly kind: 'statistics'; readonly deflated: Buffer }
-  /** A file of logical decoding, or a piece of one; without bytes it is gone. */
+  /** Writes a logical decoding file or a piece of it. A change without bytes deletes the file. */
   | ({ readonly kind: 'decoding-file'; readonly offset: number } & DecodingFile)
-  /** A fork comes to exist with no blocks, unless it exists. */
+  /** Creates an empty fork, unless the fork exists. */
   | { readonly kind: 'create-fork'; readonly fork: RelationFork }
-  /** The heap ends at `blocks` from here on; its maps are cut to match. */
+  /** Truncates the heap to `blocks`, and its free space and visibility maps to match. */
   | {
       readonly kind: 'truncate-relation';
       readonly relation: RelationKey;
@@ -40,11 +40,11 @@ export type Change =
       readonly freeSpace: boolean;
       readonly visibility: boolean;
     }
-  /** All forks of a relation are gone. */
+  /** Drops all forks of a relation. */
   | { readonly kind: 'drop-relation'; readonly relation: RelationKey }
-  /** A database's directory comes to exist, with nothing in it but PG_VERSION. */
+  /** Creates a database directory that contains only PG_VERSION. */
   | { readonly kind: 'create-database'; readonly spc: number; readonly db: number }
-  /** A database's directory becomes a copy of another's, whatever it was before. */
+  /** Replaces a database directory with a copy of another database's directory. */
   | {
       readonly kind: 'copy-database';
       readonly spc: number;
@@ -52,21 +52,21 @@ export type Change =
       readonly fromSpc: number;
       readonly fromDb: number;
     }
-  /** A database's directory in one tablespace is gone. */
+  /** Drops a database's directory in one tablespace. */
   | { readonly kind: 'drop-database'; readonly spc: number; readonly db: number }
-  /** The filenode map of a database (spc 1664, db 0: of the shared relations). */
+  /** Sets a database's filenode map. Tablespace 1664 with database 0 is the map of the shared relations. */
   | { readonly kind: 'relation-map'; readonly spc: number; readonly db: number; readonly map: Buffer }
-  /** A page of an SLRU becomes zeroes; the SLRU reaches at least to it. */
+  /** Zeroes an SLRU page, and extends the SLRU to include it. */
   | { readonly kind: 'zero-slru-page'; readonly slru: number; readonly page: number }
   | { readonly kind: 'change-slru-page'; readonly slru: number; readonly change: DerivedChange }
-  /** Segments of an SLRU whose every page is older than `cutoffPage` are gone. */
+  /** Drops the SLRU segments whose pages all precede `cutoffPage`. */
   | { readonly kind: 'truncate-slru'; readonly slru: number; readonly cutoffPage: number }
   | { readonly kind: 'drop-slru-segment'; readonly slru: number; readonly segment: number }
   /** A transaction is prepared; `file` is what Postgres writes to pg_twophase at the next checkpoint. */
   | { readonly kind: 'prepare'; readonly xid: number; readonly file: Buffer }
   /** A prepared transaction is committed or rolled back. */
   | { readonly kind: 'forget-prepared'; readonly xid: number }
-  /** All that came from a replication origin up to `remoteLsn` is replayed. */
+  /** All changes from a replication origin up to `remoteLsn` have been replayed. */
   | {
       readonly kind: 'advance-origin';
       readonly origin: number;
@@ -74,16 +74,16 @@ export type Change =
       readonly mayGoBack: boolean;
     }
   | { readonly kind: 'drop-origin'; readonly origin: number }
-  /** These transactions committed at `timeUs`; matters to commit timestamps, where they are tracked. */
+  /** These transactions committed at `timeUs`. Used only if track_commit_timestamp is on. */
   | {
       readonly kind: 'commit-timestamps';
       readonly timeUs: number;
       readonly origin: number;
       readonly xids: readonly number[];
     }
-  /** The record is a commit; `timeUs` is when, in microseconds since 2000-01-01. */
+  /** The record is a commit. `timeUs` is its time in microseconds since 2000-01-01. */
   | { readonly kind: 'commit'; readonly timeUs: number }
-  /** Transaction ids that exist, besides the record's own. */
+  /** Further transaction IDs that the record mentions, besides its own. */
   | { readonly kind: 'xids'; readonly xids: readonly number[] }
   | { readonly kind: 'next-oid'; readonly nextOid: number }
   | { readonly kind: 'next-multixact'; readonly multi: number; readonly offset: number }

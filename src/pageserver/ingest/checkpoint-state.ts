@@ -1,8 +1,8 @@
 /**
- * The checkpoint state: what a shutdown checkpoint at any LSN would say, kept up to date record by record, so that one can be forged
- * there, and the settings that pg_control has to show.
+ * The checkpoint state holds the contents that a shutdown checkpoint would have at any LSN, plus the settings in
+ * pg_control. Ingest updates it record by record, so that a checkpoint can be forged at any LSN.
  *
- * Stored as an image under CHECKPOINT_STATE_KEY, rewritten when it changes. Bytes, little-endian:
+ * It is stored as an image under CHECKPOINT_STATE_KEY, and rewritten when it changes. The layout is little-endian:
  *
  *   offset  size  field
  *        0     1  version, 1 or 2
@@ -10,19 +10,20 @@
  *        2     2  u16 wal_level: 0 minimal, 1 replica, 2 logical
  *        4    20  u32 each: max_connections, max_worker_processes, max_wal_senders, max_prepared_transactions,
  *                 max_locks_per_transaction
- *       24     8  u64 LSN where the record of the last checkpoint starts
- *       32     8  u64 LSN where that record ends when it is a shutdown checkpoint; 0 after an online one
+ *       24     8  u64 start LSN of the last checkpoint record
+ *       32     8  u64 end LSN of that record if it is a shutdown checkpoint; 0 for an online checkpoint
  *       40    88  version 1: CheckPoint struct of Postgres 17 (postgres/checkpoint.ts)
  *       40    96  version 2: CheckPoint struct of Postgres 19
  *
- * Version 2 is written only for a state that version 1 cannot hold, so never for a Postgres before 19.
+ * Version 2 is written only if version 1 cannot hold the state, so never before Postgres 19.
  *
  * Invariants:
- * - nextXid is past every xid in the WAL so far. It is stored rounded up to a multiple of 128, so that it is rewritten once in 128
- *   transactions and not in each; a shutdown checkpoint, which is to be believed, sets it exactly. 128 divides the number of xids on
- *   a clog and a subtrans page, so that rounding never steps over the first xid of one, at which Postgres begins it.
- *   But that of the first page is 3: serve/started-pages.ts.
- * - The other counters follow Postgres' redo (xlog_redo, multixact_redo): exact in a shutdown checkpoint, only forward otherwise.
+ * - nextXid is above every xid in the WAL so far. It is rounded up to a multiple of 128, so that the state is rewritten
+ *   only once per 128 transactions. A shutdown checkpoint sets the exact value. 128 divides the number of xids on a
+ *   clog page and on a subtrans page, so rounding never skips a page's first xid, at which Postgres initialises the
+ *   page. The exception is page 0, whose first xid is 3 (serve/started-pages.ts).
+ * - The other counters follow Postgres' redo (xlog_redo, multixact_redo). A shutdown checkpoint sets them exactly;
+ *   otherwise they only advance.
  */
 
 import { checkPointSize, decodeCheckPoint, encodeCheckPoint } from '../../postgres/checkpoint.ts';
@@ -37,7 +38,7 @@ import { idPrecedes } from './slru.ts';
 const STATE_HEADER_SIZE = 40;
 const FLAG_WAL_LOG_HINTS = 1;
 const FLAG_TRACK_COMMIT_TIMESTAMP = 2;
-/** The Postgres whose CheckPoint struct each version of the state has. */
+/** For each format version, the Postgres version whose CheckPoint struct it uses. */
 const LAYOUTS = { 1: 17, 2: 19 } as const;
 
 const TWO_32 = 2 ** 32;
@@ -45,12 +46,18 @@ const FIRST_NORMAL_XID = 3;
 const XID_ROUNDING = 128;
 
 export interface CheckpointState {
-  /** Redo, timelines, time and oldestActiveXid are those of the last checkpoint; the rest is as of the last record. */
+  /**
+   * The redo LSN, timeline IDs, time and oldestActiveXid come from the last checkpoint. The other fields are current as
+   * of the last record.
+   */
   readonly checkPoint: CheckPoint;
   readonly parameters: ControlFileParameters;
-  /** Where the record of the last checkpoint starts. */
+  /** The start of the last checkpoint record. */
   readonly checkpointLsn: Lsn;
-  /** Where that record ends when it is a shutdown checkpoint: at this LSN the cluster is cleanly stopped. 0 after an online checkpoint. */
+  /**
+   * The end of the last checkpoint record if it is a shutdown checkpoint, or 0 if it is an online checkpoint. At this
+   * LSN, the cluster is cleanly shut down.
+   */
   readonly shutdownLsn: Lsn;
 }
 
@@ -105,7 +112,10 @@ export function decodeCheckpointState(bytes: Buffer): CheckpointState {
 
 type Mutable<T> = { -readonly [F in keyof T]: T[F] };
 
-/** Follows the log. `changed` says that the state has to be stored; whoever does so clears it. */
+/**
+ * Maintains the checkpoint state during ingest. `changed` is set when the state must be stored, and the caller clears
+ * it after storing.
+ */
 export class CheckpointTracker {
   changed = false;
   readonly #checkPoint: Mutable<CheckPoint>;
@@ -122,7 +132,7 @@ export class CheckpointTracker {
     this.#shutdownLsn = state.shutdownLsn;
   }
 
-  /** The state as it is now; it changes with what comes. */
+  /** A live view of the state. Later records mutate it. */
   get state(): CheckpointState {
     return {
       checkPoint: this.#checkPoint,
@@ -140,7 +150,7 @@ export class CheckpointTracker {
     return this.#parameters.trackCommitTimestamp;
   }
 
-  /** Makes sure that nextXid is past `xid`, which is within 2^31 of it (AdvanceNextFullTransactionIdPastXid). */
+  /** Advances nextXid past `xid`, which must be within 2^31 of it (AdvanceNextFullTransactionIdPastXid). */
   sawXid(xid: number): void {
     const { nextXid } = this.#checkPoint;
     if (xid < FIRST_NORMAL_XID || idPrecedes(xid, nextXid)) return;
@@ -192,7 +202,10 @@ export class CheckpointTracker {
     this.#set('fullPageWrites', on);
   }
 
-  /** Takes over changed settings. Commit timestamps begin with the next xid where they were not tracked before (CommitTsParameterChange). */
+  /**
+   * Applies changed settings. If commit timestamps were just enabled, tracking starts at the next xid
+   * (CommitTsParameterChange).
+   */
   setParameters(parameters: ControlFileParameters): void {
     const tracked = this.#parameters.trackCommitTimestamp;
     this.#setParameters(parameters);
@@ -215,7 +228,7 @@ export class CheckpointTracker {
     Object.assign(to, from, { oldestMulti, oldestMultiDb });
     this.advanceOldestMultixact(from.oldestMulti, from.oldestMultiDb);
     if (shutdown) return;
-    // What an online checkpoint says was true when it began.
+    // An online checkpoint's counters date from when it began, so they must not move the state backwards.
     Object.assign(to, { nextOid, nextMulti, nextMultiOffset, oldestXid, oldestXidDb });
     Object.assign(to, { oldestCommitTsXid, newestCommitTsXid, logicalDecodingEnabled });
     to.nextXid = Math.max(nextXid, from.nextXid);
@@ -235,7 +248,7 @@ export class CheckpointTracker {
   }
 }
 
-/** The full xid of `xid`, which is less than 2^31 away from the full xid `near`. */
+/** Returns the 64-bit form of `xid`, which must be within 2^31 of the full xid `near`. */
 export function fullXid(xid: number, near: number): number {
   return near + ((xid - near) | 0);
 }

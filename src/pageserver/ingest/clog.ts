@@ -1,12 +1,13 @@
 /**
- * CLOG and CommitTs: pages of transaction statuses and of commit timestamps begin and end.
+ * Decodes CLOG and CommitTs records, which create and truncate pages of transaction statuses and commit timestamps.
  *
  *   clog zero page       page
  *   clog truncate        page, u32 oldest xid, u32 its database
  *   commit_ts zero page  page
  *   commit_ts truncate   page, u32 oldest xid
  *
- * `page` is 4 bytes until 16, 8 bytes from 17. (Postgres: clog.h, commit_ts.h, clog_redo, commit_ts_redo.)
+ * `page` has 4 bytes up to Postgres 16, and 8 bytes from 17. (Postgres: clog.h, commit_ts.h, clog_redo,
+ * commit_ts_redo.)
  */
 
 import { versionFacts } from '../../postgres/version.ts';
@@ -27,7 +28,8 @@ export function clogChanges(record: WalRecord, version: PgVersion): readonly Cha
     case ZERO_PAGE:
       return [{ kind: 'zero-slru-page', slru: SLRU.clog, page }];
     case TRUNCATE:
-      // Redo only notes the oldest xid whose status can be looked up, but it is the horizon that the next checkpoint will carry.
+      // Postgres' redo only records the oldest xid whose status can be looked up. The next checkpoint carries the same
+      // xid as oldestXid, so it is advanced here.
       return [
         { kind: 'oldest-xid', xid: main.readUInt32LE(size), db: main.readUInt32LE(size + 4) },
         { kind: 'truncate-slru', slru: SLRU.clog, cutoffPage: page },
@@ -53,7 +55,7 @@ export function commitTsChanges(record: WalRecord, version: PgVersion): readonly
   }
 }
 
-/** The page number that begins the main data of the records of SLRUs. No SLRU has 2^32 pages. */
+/** Reads the page number at the start of an SLRU record's main data. SLRU page numbers are below 2^32. */
 export function readPageNumber(main: Buffer, version: PgVersion): { page: number; size: number } {
   const size = versionFacts(version).redo.slruPageNumberBytes;
   return { page: size === 8 ? Number(main.readBigInt64LE(0)) : main.readUInt32LE(0), size };

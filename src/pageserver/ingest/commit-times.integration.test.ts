@@ -1,6 +1,6 @@
 /**
- * Postgres is the oracle of commit times: what `pg_xact_commit_timestamp` says of every transaction of many concurrent sessions, with
- * subtransactions, aborts and two-phase commits among them, against what is found by time in the index of their WAL.
+ * Compares time lookups in the WAL index with `pg_xact_commit_timestamp`, for every transaction of many concurrent
+ * sessions. The workload includes subtransactions, aborts and two-phase commits.
  */
 
 import assert from 'node:assert/strict';

@@ -1,8 +1,8 @@
 /**
- * Database and RelMap: database directories come and go, and the maps from mapped catalogs to their files change.
+ * Decodes Database and RelMap records, which create and drop database directories and update filenode maps.
  *
  *   create by file copy  u32 database, u32 tablespace, u32 source database, u32 source tablespace
- *   create by WAL        u32 database, u32 tablespace; its map and pages follow as records of their own
+ *   create by WAL        u32 database, u32 tablespace; the map and pages follow in separate records
  *   drop                 u32 database, i32 n, n × u32 tablespace
  *   map                  u32 database, u32 tablespace, i32 n, n bytes: the file
  *
@@ -21,7 +21,7 @@ const DROP = 0x20;
 
 const RELMAP_UPDATE = 0x00;
 
-/** Whether the record says that a database was copied and not what is in it. */
+/** Returns true for a FILE_COPY database creation, whose copied pages are not in the WAL. */
 export function isFileCopy(record: WalRecord): boolean {
   return record.rmid === RM_DBASE && (record.info & XLR_RMGR_INFO_MASK) === CREATE_FILE_COPY;
 }

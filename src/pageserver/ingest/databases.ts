@@ -1,4 +1,4 @@
-/** Database directories: the keys that say they exist, with their filenode maps, and the copying and dropping of all that is in one. */
+/** Creates, copies and drops database directories. A directory is represented by a key that holds its filenode map. */
 
 import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
@@ -16,11 +16,11 @@ const ZERO_PAGE = Buffer.alloc(BLOCK_SIZE);
 
 export interface PrepareOptions {
   readonly signal?: AbortSignal;
-  /** Brings back a layer that is absent or damaged. */
+  /** Restores a layer that is evicted or corrupt. */
   readonly repair?: Repair;
 }
 
-/** The map follows in a record of its own; until then its file is empty. */
+/** Creates a database with an empty filenode map. The real map follows in a separate record. */
 export function createDatabase(writer: TimelineWriter, spc: number, db: number, lsn: Lsn): void {
   if (writer.get(databaseKey(spc, db)) === undefined) putRelationMap(writer, spc, db, Buffer.alloc(0), lsn);
 }
@@ -37,7 +37,7 @@ interface CopiedFork {
   readonly blocks: number;
 }
 
-/** A copy whose pages the timeline has, for the record that ends at `endLsn`. */
+/** A database copy whose pages are already written, for the record that ends at `endLsn`. */
 export interface PreparedCopy {
   readonly endLsn: Lsn;
   readonly map: Buffer;
@@ -45,8 +45,9 @@ export interface PreparedCopy {
 }
 
 /**
- * CREATE DATABASE … STRATEGY FILE_COPY logs that a directory was copied and not what was in it, so the pages as they are before the record
- * are copied here. A database may be of any size: they are read and written a little at a time, before the record is taken.
+ * Copies the pages for CREATE DATABASE … STRATEGY FILE_COPY, which logs the copy but not the data. The source pages are
+ * read as of just before the record. A database can have any size, so they are copied in small batches before the
+ * record is ingested.
  */
 export async function prepareCopy(
   writer: TimelineWriter,
@@ -61,7 +62,8 @@ export async function prepareCopy(
     return [writer.get(databaseKey(fromSpc, fromDb)) ?? Buffer.alloc(0), found] as const;
   }, repair);
   await writer.putBulk(copiedPages(writer, change, forks, repair), endLsn, signal);
-  // What the record itself reads may have been evicted meanwhile; missed only then, it would have all of this done again.
+  // Fetch the layers that ingesting the record will read. They may have been evicted during the copy, and a miss during
+  // ingest would repeat the whole copy.
   await readWhole(() => void directoryOf(writer, change.spc, change.db), repair);
   return { endLsn, map, forks };
 }
@@ -82,7 +84,7 @@ async function* copiedPages(
       );
       yield Array.from({ length: count }, (_, i): KeyValue => {
         const page = pages.subarray(i * BLOCK_SIZE, (i + 1) * BLOCK_SIZE);
-        // Zeroes are what a block without a value reads as.
+        // Store a zero page as a tombstone, because a block without a value reads as zeros.
         const value = ZERO_PAGE.equals(page) ? encodeTombstone() : encodeImage(page);
         return [relationBlockKey(spc, db, rel, fork, first + i), value];
       });
@@ -90,7 +92,7 @@ async function* copiedPages(
   }
 }
 
-/** What the record itself changes: from here on the forks are there, with the pages that were copied. */
+/** Applies the copy record itself: creates the forks, which makes the prepared pages visible. */
 export function copyDatabase(
   writer: TimelineWriter,
   sizes: ForkSizes,
@@ -102,7 +104,7 @@ export function copyDatabase(
   for (const { rel, fork, blocks } of forks) sizes.set(spc, db, rel, fork, blocks, endLsn);
 }
 
-/** One tablespace's directory of a database. */
+/** Drops a database's directory in one tablespace. */
 export function dropDatabase(writer: TimelineWriter, sizes: ForkSizes, spc: number, db: number, lsn: Lsn): void {
   const { isThere, forks } = directoryOf(writer, spc, db);
   for (const [{ rel, fork }] of forks) sizes.remove(spc, db, rel, fork, lsn);

@@ -1,15 +1,16 @@
 /**
- * What logical decoding keeps in files: slots and snapshots, which computes write into the branch's WAL (api/files/decoding-files.ts), and where rows of catalogs went when these were rewritten, which
- * Postgres has in a record of its own (xl_heap_rewrite_mapping in access/heapam_xlog.h, replayed by heap_xlog_logical_rewrite in rewriteheap.c):
+ * Stores the files that logical decoding needs. Computes write slots and snapshots into the branch's WAL as messages
+ * (api/files/decoding-files.ts). Postgres itself logs the tuple mappings of rewritten catalogs, as
+ * xl_heap_rewrite_mapping (access/heapam_xlog.h, replayed by heap_xlog_logical_rewrite in rewriteheap.c):
  *
  *   offset  size  field
- *        0     4  xid that is mapped
+ *        0     4  mapped xid
  *        4     4  database, or 0
  *        8     4  relation
- *       16     8  where in the file the mappings begin
- *       24     4  how many follow
- *       32     8  LSN at which the rewriting began
- *       40        36 bytes for each
+ *       16     8  file offset of the first mapping
+ *       24     4  number of mappings
+ *       32     8  LSN at which the rewrite began
+ *       40        the mappings, 36 bytes each
  */
 import { createHash } from 'node:crypto';
 import { decodeFile, encodeFile, fileOfMessage, isSlot, WARM_PAGES_PATH } from '../../api/files/decoding-files.ts';
@@ -24,7 +25,7 @@ import { type Change, NO_CHANGES } from './change.ts';
 
 const REWRITE_HEADER_BYTES = 40;
 const MAPPING_BYTES = 36;
-/** Rewritten catalogs are the same for a branch and its ancestors. */
+/** The timeline ID stored with rewrite mappings, which a branch shares with its ancestors. */
 const NO_TIMELINE = '0'.repeat(32);
 
 export function fileMessageChanges(record: WalRecord): readonly Change[] {
@@ -44,7 +45,7 @@ export function rewriteChanges(record: WalRecord): readonly Change[] {
   return [{ kind: 'decoding-file', timelineId: NO_TIMELINE, path, offset: readLsn(main, 16), bytes }];
 }
 
-/** Without bytes the file is gone, however many pieces it has. */
+/** Stores a piece of a decoding file. A change without bytes deletes all pieces of the file. */
 export function putDecodingFile(
   writer: TimelineWriter,
   { offset, ...file }: Extract<Change, { kind: 'decoding-file' }>,
@@ -62,7 +63,10 @@ function keyOf(path: string, offset: number): Key {
   return decodingFileKey(hash.readUInt32LE(0), hash.readUInt32LE(4), hash.readUInt32LE(8), offset);
 }
 
-/** For a timeline without slots of its own only the list of pages that were in use. */
+/**
+ * Returns the decoding files for a basebackup at `lsn`. A timeline without its own slots gets only the list of warm
+ * pages.
+ */
 export function decodingFilesAt(reader: Pick<TimelineReader, 'scan'>, timelineId: string, lsn: Lsn): BasebackupFile[] {
   const pieces = reader.scan(prefixRange(KEY_KIND.decodingFile), lsn).map(([, value]) => decodeFile(value));
   const ours = pieces.filter((piece) => !isSlot(piece.path) || piece.timelineId === timelineId);

@@ -1,8 +1,8 @@
 /**
- * Sizes of relation forks, as the timeline has them, with a cache: every block reference asks.
+ * Reads and writes the sizes of a timeline's relation forks. They are cached, because every block reference needs one.
  *
- * The cache is by database and by `rel * 4 + fork`, so that a lookup makes no garbage; before it, a short one of the forks that were asked for last, found by
- * nothing but their numbers. It is bounded: when it is full it is emptied.
+ * The cache is keyed by database and then by `rel * 4 + fork`, so that a lookup allocates nothing. A small
+ * direct-mapped cache of recently used forks sits in front of it. When the cache is full, it is cleared.
  */
 
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -14,7 +14,7 @@ const MAX_CACHED = 200_000;
 const ABSENT = -1;
 const TOMBSTONE = encodeTombstone();
 
-/** How many forks are remembered as the last that were asked for: a power of two. */
+/** The size of the direct-mapped cache of recent forks. Must be a power of two. */
 const RECENT_COUNT = 64;
 
 interface ForkSize {
@@ -22,7 +22,7 @@ interface ForkSize {
   readonly db: number;
   readonly rel: number;
   readonly fork: number;
-  /** ABSENT when it does not exist. */
+  /** The size in blocks, or `ABSENT` if the fork does not exist. */
   blocks: number;
 }
 
@@ -41,7 +41,7 @@ export class ForkSizes {
     this.#writer = writer;
   }
 
-  /** Blocks; undefined when the fork does not exist. */
+  /** Returns the fork's size in blocks, or undefined if the fork does not exist. */
   get(spc: number, db: number, rel: number, fork: number): number | undefined {
     const place = (rel ^ (rel >>> 6) ^ (fork << 4)) & (RECENT_COUNT - 1);
     let size = this.#recent[place];
@@ -57,7 +57,7 @@ export class ForkSizes {
     this.#writer.put(relationSizeKey(spc, db, rel, fork), lsn, encodeCountImage(blocks));
   }
 
-  /** The fork is gone, if it was there. */
+  /** Drops the fork, if it exists. */
   remove(spc: number, db: number, rel: number, fork: number, lsn: Lsn): void {
     if (this.get(spc, db, rel, fork) === undefined) return;
     this.#remember(spc, db, rel, fork, ABSENT);

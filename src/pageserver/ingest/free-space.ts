@@ -1,8 +1,10 @@
 /**
- * Free space maps, as far as WAL tells (heap.ts). Postgres writes them without records, so a timeline has what its computes left at their last shutdown
- * (compute/wal/shutdown-state.ts) and, from then on, what comes through here.
+ * Maintains free space maps from the estimates that WAL allows (heap.ts). Postgres does not WAL-log these maps. A
+ * timeline therefore has the maps that its compute saved at its last shutdown (compute/wal/shutdown-state.ts), plus the
+ * updates made here.
  *
- * The pages above a leaf say where to look for room. They are written when a leaf has more than before, not for each of its blocks: vacuum goes from block to block.
+ * The upper pages of a map direct the search for space. They are updated only when a leaf's free space increases,
+ * because vacuum visits consecutive blocks of the same leaf.
  */
 
 import { FORK_FSM } from '../../postgres/relation.ts';
@@ -20,7 +22,7 @@ const TOMBSTONE = encodeTombstone();
 export class FreeSpaceMaps {
   readonly #writer: TimelineWriter;
   readonly #sizes: ForkSizes;
-  /** The leaf last made known to the pages above it, and with how much room. */
+  /** The leaf that was last propagated to the upper pages, and its free space. */
   #known: RelationKey & { readonly leaf: number; readonly freeBytes: number } = {
     spc: 0,
     db: 0,
@@ -34,7 +36,7 @@ export class FreeSpaceMaps {
     this.#sizes = sizes;
   }
 
-  /** A heap block has so much room. Without any, a map that does not have the block stays as it is. */
+  /** Records a heap block's free space. The map is not extended for a block with no free space. */
   set(relation: RelationKey, heapBlock: number, freeBytes: number, lsn: Lsn): void {
     const { spc, db, rel } = relation;
     const [leaf, ...above] = freeSpaceChanges(heapBlock, freeBytes);
@@ -49,7 +51,7 @@ export class FreeSpaceMaps {
     if (above.length > 0) this.#known = { spc, db, rel, leaf: leaf.page, freeBytes };
   }
 
-  /** A map changed otherwise. */
+  /** Resets the cached leaf. Call when a map has been changed by other means. */
   forget(): void {
     this.#known = { spc: 0, db: 0, rel: 0, leaf: 0, freeBytes: 0 };
   }

@@ -1,9 +1,9 @@
 /**
- * Heap and Heap2: which visibility-map bits a record clears, and what it says of the free space map.
+ * Decodes Heap and Heap2 records into cleared visibility map bits and free space estimates.
  *
- * No record has the free space map, which Postgres has from the pages themselves. What a record tells is enough to find room again after a crash: vacuum frees items
- * of a page, whose share of all its items is taken for their share of its room; and who first inserts into a page that vacuum has left all-visible
- * is about to fill it. A map that says too much costs Postgres a look at the page, after which it knows.
+ * The free space map is not WAL-logged, but estimates suffice to find space again after a crash. When vacuum frees some
+ * of a page's items, the same fraction of the page is assumed to be free. The first insert into an all-visible page is
+ * assumed to fill it. An overestimate only costs Postgres one page read, after which it corrects the map.
  */
 
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
@@ -19,7 +19,7 @@ import { rewriteChanges } from './decoding-files.ts';
 
 const OPERATION_MASK = 0x70;
 
-/** Of a page without its header. */
+/** The size of a page without its header. */
 const ROOM_BYTES = BLOCK_SIZE - 24;
 
 export function heapChanges(record: WalRecord, version: PgVersion): readonly Change[] {
@@ -34,7 +34,7 @@ export function heapChanges(record: WalRecord, version: PgVersion): readonly Cha
     : [cleared];
 }
 
-/** Whether a tuple is added to block 0 that was not on that page before. */
+/** Returns true if the record adds a tuple to block reference 0, other than by an update within that page. */
 function isFilling(record: WalRecord): boolean {
   const operation = record.info & OPERATION_MASK;
   if (record.rmid === RM_HEAP2) return operation === HEAP2_MULTI_INSERT;

@@ -1,8 +1,9 @@
 /**
- * What a record implies beyond its block references: a pure function of the record, one file for each resource manager.
+ * Decodes the changes that a record implies beyond its block references. This is a pure function of the record, with
+ * one file per resource manager.
  *
- * A record of an extension's resource manager means what only the extension knows. It can be taken only when each of its blocks comes
- * with an image that restores it, as then at least the pages are right.
+ * Records of an extension's resource manager cannot be interpreted. They are accepted only if every block has a
+ * full-page image to restore, so that at least the pages are correct.
  */
 
 import { statisticsOfMessage } from '../../api/files/saved-statistics.ts';
@@ -46,7 +47,7 @@ import { storageChanges } from './storage.ts';
 import { transactionChanges } from './transaction.ts';
 import { standbyChanges, xlogChanges } from './xlog.ts';
 
-/** Throws IngestError for a record whose meaning is not known. */
+/** Returns the record's implied changes. Throws IngestError for a record that cannot be interpreted. */
 export function impliedChanges(record: WalRecord, version: PgVersion): readonly Change[] {
   switch (record.rmid) {
     case RM_HEAP:
@@ -70,7 +71,7 @@ export function impliedChanges(record: WalRecord, version: PgVersion): readonly 
       return databaseChanges(record);
     case RM_RELMAP:
       return relationMapChanges(record);
-    // Index pages and sequences are all named by their records.
+    // Index and sequence records reference every page that they change.
     case RM_BTREE:
     case RM_HASH:
     case RM_GIN:
@@ -83,7 +84,7 @@ export function impliedChanges(record: WalRecord, version: PgVersion): readonly 
     case RM_REPLORIGIN:
       return originChanges(record);
     case RM_LOGICALMSG: {
-      // All others are for subscribers.
+      // Only Strata's own messages imply changes. Other logical messages are meant for subscribers.
       const deflated = statisticsOfMessage(mainData(record));
       return deflated === undefined ? fileMessageChanges(record) : [{ kind: 'statistics', deflated }];
     }

@@ -1,6 +1,7 @@
 /**
- * What ingest throws when a record cannot be taken: its meaning for pages it does not name is unknown, or it does not fit what is
- * stored. Nothing of the record has been kept then. It is the world's fault (an extension's own records, damaged or foreign WAL).
+ * Thrown when a record cannot be ingested, because its implied changes are unknown or it contradicts the stored state.
+ * No part of the record has been stored. The cause is external: an extension's custom record, or corrupt or foreign
+ * WAL.
  */
 
 import { formatLsn } from '../../postgres/lsn.ts';
@@ -10,7 +11,7 @@ import type { WalRecord } from '../../postgres/wal/record.ts';
 
 export class IngestError extends Error {
   override name = 'IngestError';
-  /** Where the record starts. */
+  /** The start LSN of the record. */
   readonly lsn: Lsn;
 
   constructor(record: WalRecord, reason: string) {

@@ -43,7 +43,7 @@ function open(checkPoint: CheckPoint): void {
   lsn = START + 40;
 }
 
-/** Ingests the next record; its end LSN. */
+/** Ingests the next record and returns its end LSN. */
 function take(make: Omit<RecordToMake, 'lsn'>): Lsn {
   const record = makeRecord({ ...make, lsn });
   ingest.ingest(record);
@@ -66,7 +66,7 @@ function writePages(byte: number, blocks: readonly number[], fork = FORK_MAIN): 
   });
 }
 
-/** The byte that each block is filled with, from the middle of its page, at an LSN. */
+/** Returns the fill byte of each of the first `count` blocks at an LSN, read from the middle of the page. */
 function fillOf(count: number, at = timeline.lastRecordLsn, fork = FORK_MAIN): number[] {
   const pages = timeline.getPages({ ...REL, fork }, 0, count, at);
   return Array.from({ length: count }, (_, blk) => pages[blk * BLOCK_SIZE + 4096]!);
@@ -140,7 +140,7 @@ test('visibility bits are cleared where the map has the page, and no map is made
   assert.equal(bits(), 0xff);
   insert(5, 1);
   assert.equal(bits(), 0xff & ~0x0c);
-  // A lock clears all-frozen only.
+  // A tuple lock clears only the all-frozen bit.
   take({
     rmid: RM_HEAP,
     info: 0x60,

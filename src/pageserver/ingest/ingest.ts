@@ -1,21 +1,23 @@
 /**
- * Ingest: takes WAL records, in order, into a timeline's history.
+ * Ingests WAL records, in order, into a timeline's history.
  *
- * For each record: a value for every block it references, then what it implies (implied-changes.ts), then the checkpoint state when it
- * changed, then the WAL index; all under the record's end LSN, made visible at once.
+ * For each record, it stores a value for every referenced block, the implied changes (implied-changes.ts), the
+ * checkpoint state if it changed, and the WAL index entry. All are stored at the record's end LSN and become visible
+ * atomically.
  *
- * How forks end and begin without old pages ever coming back. Truncating or dropping a fork writes its size key only; the values
- * of the blocks that are cut off stay in history, unreachable, because a block at or past the fork's size is zeroes to every reader. When the
- * fork grows again, be it years later under a file number that came back, each block that it grows over gets a value
- * that ends the search in its past: the block that the record is for by initialising it, an image, or a tombstone put first; the blocks
- * skipped on the way (pages that Postgres added and did not log) by a tombstone. So a truncation costs the same whatever its size, and a
- * skipped block one byte and its key. Whoever rewrites layers may drop the values of blocks at or past the size.
+ * Truncating or dropping a fork writes only its size key. The old block values stay in the history, but are
+ * unreachable: every reader sees a block at or beyond the fork's size as zeros. When the fork grows again, even under a
+ * reused file number, each newly covered block gets a value that stops the search for older values. The record's own
+ * block is initialised by the record, gets an image, or gets a tombstone first. Skipped blocks, which Postgres added
+ * without logging them, get tombstones. Old pages thus never reappear, a truncation has constant cost, and a skipped
+ * block costs one byte plus its key. Compaction may drop the values of blocks at or beyond the size.
  *
  * Invariants:
- * - A record is taken whole or not at all: on an error the timeline forgets its puts, and this object must not be used again.
- * - A relation's size key exists exactly while the fork exists.
- * - A change to a page that does not exist (the visibility map of a relation that has none) is dropped, since an absent page of a map
- *   has no bits to clear; of an SLRU, it makes the page, as those are indexed by ids that exist.
+ * - A record is ingested atomically. After an error, the timeline discards the record's puts, and this object must not
+ *   be used again.
+ * - A fork's size key exists if and only if the fork exists.
+ * - A change to a missing visibility map page is dropped, because that page has no bits to clear. A change to a missing
+ *   SLRU page creates the page, because the ID that indexes it exists.
  */
 
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
@@ -64,7 +66,7 @@ export class Ingest {
   #copy: PreparedCopy | undefined;
   #usable = true;
 
-  /** `writer` is a timeline that has a checkpoint state: an imported one, or a branch of one. */
+  /** `writer` must have a checkpoint state, so it must be an imported timeline or a descendant of one. */
   constructor(writer: TimelineWriter) {
     const state = writer.get(CHECKPOINT_STATE_KEY);
     if (state === undefined) throw new Error('cannot ingest WAL into a timeline without checkpoint state');
@@ -76,21 +78,24 @@ export class Ingest {
     this.#prepared = new PreparedTransactions(writer);
     this.#origins = new ReplicationOrigins(writer);
     this.#checkpoint = new CheckpointTracker(decodeCheckpointState(state), this.#version);
-    // Another Ingest of the same timeline, before this one, may hold the end of the index in memory.
+    // A previous `Ingest` of this timeline may still hold the tail of the WAL index in memory, so flush it.
     writer.beforeFlush?.();
     this.#index = new WalIndexWriter(writer);
     writer.beforeFlush = () => this.#index.flush();
     writer.indexTail = () => this.#index.tail;
   }
 
-  /** The part of the WAL index that is not in the timeline yet, for searches at its head. To be used at once: it changes with the next record. */
+  /**
+   * The part of the WAL index that is not stored in the timeline yet, for searches near its head. The next record
+   * mutates it, so use it immediately.
+   */
   get indexTail(): WalIndexChunk | undefined {
     return this.#index.tail;
   }
 
   /**
-   * What has to be done before `ingest` takes the record, and takes long; undefined for nearly all records. When it rejects, nothing is changed: it can
-   * be called again.
+   * Starts the slow work that must precede `ingest` for this record. Returns undefined for nearly all records. If the
+   * promise rejects, nothing has changed and the call can be retried.
    */
   prepare(record: WalRecord, options: PrepareOptions = {}): Promise<void> | undefined {
     return isFileCopy(record) ? this.#prepareCopies(record, options) : undefined;
@@ -103,8 +108,8 @@ export class Ingest {
   }
 
   /**
-   * Takes the record that follows the last one taken. Throws IngestError, or what the timeline throws; the record has left no
-   * trace then, and a new Ingest is needed to go on.
+   * Ingests the next record. Throws IngestError or an error of the timeline. After an error, nothing of the record is
+   * stored, and the caller needs a new `Ingest`.
    */
   ingest(record: WalRecord): void {
     if (!this.#usable) throw new Error('cannot continue ingest after an earlier record failed');
@@ -131,7 +136,7 @@ export class Ingest {
     this.#index.append(record.startLsn, endLsn, commitTimeUs);
   }
 
-  /** A commit of one transaction that says nothing but its time, which is returned: most of them. */
+  /** The fast path for the most common commit, which has one xid and only a timestamp. Returns that timestamp. */
   #takePlainCommit(record: WalRecord): number {
     const { xid, originId, endLsn } = record;
     const timeUs = plainCommitTimeUs(record);
@@ -140,7 +145,7 @@ export class Ingest {
     return timeUs;
   }
 
-  /** What the record implies. The time when it is a commit. */
+  /** Applies the record's implied changes. Returns the commit time if the record is a commit. */
   #takeChanges(record: WalRecord): number | undefined {
     const changes = impliedChanges(record, this.#version);
     let commitTimeUs: number | undefined;
@@ -166,7 +171,7 @@ export class Ingest {
       if (!initialises) this.#writer.put(relationBlockKey(spc, db, rel, fork, blk), endLsn, TOMBSTONE);
       this.#sizes.set(spc, db, rel, fork, blk + 1, endLsn);
     }
-    // Records with many images would be stored once for each of them, whole; the image alone is smaller.
+    // Store only the restored page. Otherwise a record with many images would be stored in full for each of its blocks.
     if (restores && record.totalLength + RECORD_HEADER_BYTES > BLOCK_SIZE) {
       this.#writer.put(relationBlockKey(spc, db, rel, fork, blk), endLsn, encodeImage(this.#restore(record, block)));
     } else {
@@ -289,7 +294,7 @@ export class Ingest {
     if (size > end.mapBlocks) this.#sizes.set(relation.spc, relation.db, relation.rel, fork, end.mapBlocks, lsn);
   }
 
-  /** A change to a page of a map fork, if the fork has the page. */
+  /** Applies a change to a page of a map fork, if that page exists. */
   #changeMap(relation: RelationKey, fork: number, change: DerivedChange, lsn: Lsn): void {
     const { spc, db, rel } = relation;
     const size = this.#sizes.get(spc, db, rel, fork);
@@ -298,7 +303,7 @@ export class Ingest {
     this.#writer.put(key, lsn, encodeDerived(change.subtype, change.payload));
   }
 
-  /** The page after a record that restores it from an image. */
+  /** Returns the page that the record restores from its full-page image. */
   #restore(record: WalRecord, block: WalBlock): Buffer {
     const page = Buffer.alloc(BLOCK_SIZE);
     applyRecord(page, record, block.id, this.#version);

@@ -1,14 +1,14 @@
 /**
- * MultiXact: pages of offsets and members begin and end, and new multixacts are written to them.
+ * Decodes MultiXact records, which create and truncate offset and member pages, and add multixacts to them.
  *
- *   zero offsets page, zero members page  page: 4 bytes until 16, 8 bytes from 17
- *   create    u32 multixact, u32 offset of its first member, i32 member count, then for each member u32 xid, u32 status
- *   truncate  u32 database, u32 first and u32 end of the multixacts removed, u32 first and u32 end of the member offsets removed
+ *   zero offsets page, zero members page: the page number, 4 bytes up to Postgres 16 and 8 bytes from 17
+ *   create    u32 multixact, u32 offset of its first member, i32 member count, then per member u32 xid, u32 status
+ *   truncate  u32 database, u32 start and u32 end of the removed multixacts, then the same for member offsets
  *
- * From 19, offsets have 64 bits:
+ * From Postgres 19, offsets have 64 bits:
  *
  *   create    u32 multixact, 4 bytes of padding, u64 offset, then the count and the members as before
- *   truncate  u32 database, u32 oldest multixact that remains, u64 its offset
+ *   truncate  u32 database, u32 oldest remaining multixact, u64 its offset
  *
  * (Postgres: multixact.h, multixact_redo, PerformMembersTruncation, PerformOffsetsTruncation.)
  */
@@ -77,7 +77,7 @@ function truncate(main: Buffer, version: PgVersion): readonly Change[] {
   const db = main.readUInt32LE(0);
   const isWide = versionFacts(version).multixactOffsetBytes === 8;
   const oldestMulti = main.readUInt32LE(isWide ? 4 : 8);
-  // One back, so that the cutoff is a page that exists even when no multixact was made since.
+  // Step back one multixact, so that the cutoff page exists even if no multixact was created since.
   const cutoff = oldestMulti === FIRST_MULTIXACT ? MAX_MULTIXACT : oldestMulti - 1;
   const cutoffPage = Math.floor(cutoff / multixactOffsetsPerPage(version));
   return [

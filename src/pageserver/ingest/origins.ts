@@ -1,6 +1,7 @@
 /**
- * Replication origins: how far what a subscription brings has been replayed, so that a compute goes on there and takes nothing twice. (Postgres:
- * replorigin_redo and replorigin_advance in origin.c; the resource manager's records are in postgres/replication-origin.ts.)
+ * Tracks the progress of replication origins, so that a restarted subscription resumes without applying a change twice.
+ * (Postgres: replorigin_redo and replorigin_advance in origin.c. The records are parsed in
+ * postgres/replication-origin.ts.)
  */
 
 import { readLsn, writeLsn } from '../../postgres/lsn.ts';
@@ -13,9 +14,9 @@ import { encodeImage, encodeTombstone } from '../value.ts';
 import { NO_CHANGES } from './change.ts';
 import type { Change } from './change.ts';
 
-/** InvalidRepOriginId: the transaction is of this server. */
+/** InvalidRepOriginId: the transaction originated on this server. */
 const NO_ORIGIN = 0;
-/** DoNotReplicateId: it is nobody's, and has no progress. */
+/** DoNotReplicateId: a pseudo-origin whose progress is not tracked. */
 const NOT_REPLICATED = 0xffff;
 
 export function originChanges(record: WalRecord): readonly Change[] {
@@ -25,7 +26,10 @@ export function originChanges(record: WalRecord): readonly Change[] {
   return [{ kind: 'advance-origin', origin, remoteLsn, mayGoBack }];
 }
 
-/** What the end or the preparation of a transaction that came from `origin` says. */
+/**
+ * Returns the origin progress implied by committing, aborting or preparing a transaction that was replicated from
+ * `origin`.
+ */
 export function replayedChanges(origin: number, remoteLsn: Lsn): readonly Change[] {
   if (origin === NO_ORIGIN || origin === NOT_REPLICATED) return NO_CHANGES;
   return [{ kind: 'advance-origin', origin, remoteLsn, mayGoBack: false }];
@@ -33,7 +37,7 @@ export function replayedChanges(origin: number, remoteLsn: Lsn): readonly Change
 
 export class ReplicationOrigins {
   readonly #writer: TimelineWriter;
-  /** Read when the first is needed: most timelines have none. */
+  /** The remote LSN of each origin. Loaded lazily, because most timelines have no origins. */
   #progress: Map<number, Lsn> | undefined;
 
   constructor(writer: TimelineWriter) {

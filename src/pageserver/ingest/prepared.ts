@@ -1,6 +1,7 @@
 /**
- * Prepared transactions: their files in pg_twophase, as Postgres writes them at a checkpoint. Every prepared transaction has its
- * file here from its record on, since a compute starts without WAL to find it in. (Postgres: twophase.c.)
+ * Stores the pg_twophase files of prepared transactions. Postgres writes them only at a checkpoint. Here each file
+ * exists from the prepare record on, because a compute starts without the WAL that contains that record. (Postgres:
+ * twophase.c.)
  */
 
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -17,7 +18,7 @@ export class PreparedTransactions {
     this.#writer = writer;
   }
 
-  /** `nextXid` is the next full xid: it tells the epoch of `xid`. */
+  /** Stores a prepared transaction's file. `nextXid`, a full xid, determines the epoch of `xid`. */
   add(xid: number, file: Buffer, nextXid: number, lsn: Lsn): void {
     this.#writer.put(keyOf(xid, nextXid), lsn, encodeImage(file));
   }

@@ -1,7 +1,7 @@
 /**
- * SLRU pages of a timeline: made, changed and removed as records say.
+ * Creates, changes and drops a timeline's SLRU pages.
  *
- * Invariant: a segment's size key exists exactly while the segment does, and every page below its size has a value.
+ * Invariant: a segment's size key exists if and only if the segment exists, and every page below that size has a value.
  */
 
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
@@ -25,9 +25,9 @@ const TOMBSTONE = encodeTombstone();
 
 export class SlruStore {
   readonly #writer: TimelineWriter;
-  /** Pages of the segments seen so far, by cacheId(); 0 for one that does not exist. */
+  /** Cached segment sizes in pages, keyed by cacheId(). 0 means that the segment does not exist. */
   readonly #sizes = new Map<number, number>();
-  /** The value that says so of a transaction whose id is its last four bytes. */
+  /** A reusable encoded value that marks a transaction as committed. Its last four bytes are the xid. */
   readonly #committed: Buffer;
 
   constructor(writer: TimelineWriter) {
@@ -49,7 +49,7 @@ export class SlruStore {
     this.#put(slru, change.page, lsn, encodeDerived(change.subtype, change.payload));
   }
 
-  /** One transaction has committed: most commits are this change and no other. */
+  /** Marks one transaction as committed in clog. Most commits need no other change. */
   setCommitted(xid: number, lsn: Lsn): void {
     const value = this.#committed;
     value.writeUInt32LE(xid, value.length - 4);
@@ -60,14 +60,17 @@ export class SlruStore {
     for (const change of commitTimestampChanges(timeUs, origin, xids)) this.change(SLRU.commitTs, change, lsn);
   }
 
-  /** Timestamps are tracked from here on: the page of the next transaction exists, though no record says so (ActivateCommitTs). */
+  /**
+   * Creates the commit timestamp page for `nextXid` when tracking is enabled. Postgres does this without a WAL record
+   * (ActivateCommitTs).
+   */
   beginCommitTimestamps(nextXid: number, lsn: Lsn): void {
     const page = Math.floor((nextXid % 2 ** 32) / COMMIT_TIMESTAMPS_PER_PAGE);
     const { segment, index } = locate(page);
     if (index >= this.#size(SLRU.commitTs, segment)) this.zeroPage(SLRU.commitTs, page, lsn);
   }
 
-  /** What is left of timestamps that are no longer tracked is of no use (DeactivateCommitTs). */
+  /** Drops all commit timestamp segments when tracking is disabled (DeactivateCommitTs). */
   dropCommitTimestamps(lsn: Lsn): void {
     for (const segment of this.#segments(SLRU.commitTs)) this.dropSegment(SLRU.commitTs, segment, lsn);
   }

@@ -1,8 +1,7 @@
 /**
- * SLRUs: the four arrays of fixed-size entries that Postgres keeps in files of 32 pages: transaction statuses, the offsets and
- * members of multixacts, commit timestamps. Their page numbers wrap around with the ids they are indexed by,
- * except those of multixact members from Postgres 19.
- * (Postgres: slru.c, clog.c, multixact.c, commit_ts.c.)
+ * The SLRUs are four arrays of fixed-size entries that Postgres stores in files of 32 pages: transaction statuses,
+ * multixact offsets, multixact members and commit timestamps. Their page numbers wrap around with the IDs that index
+ * them, except for multixact members from Postgres 19. (Postgres: slru.c, clog.c, multixact.c, commit_ts.c.)
  */
 
 import { versionFacts } from '../../postgres/version.ts';
@@ -14,23 +13,23 @@ export const PAGES_PER_SLRU_SEGMENT = 32;
 
 const DIRECTORIES = ['pg_xact', 'pg_multixact/offsets', 'pg_multixact/members', 'pg_commit_ts'] as const;
 
-/** Every SLRU that is kept, with its directory. */
+/** Every SLRU that the pageserver stores, with its directory. */
 export const SLRUS: readonly { readonly slru: number; readonly directory: string }[] = DIRECTORIES.map(
   (directory, slru) => ({ slru, directory }),
 );
 
-/** `pg_xact/0000`: the path of a segment, relative to the data directory. */
+/** Returns a segment's path relative to the data directory, such as `pg_xact/0000`. */
 export function slruSegmentPath(slru: number, segment: number, version: PgVersion): string {
   const digits = neverWraps(slru, version) ? 15 : 4;
   return `${DIRECTORIES[slru]}/${segment.toString(16).toUpperCase().padStart(digits, '0')}`;
 }
 
-/** The segment's number, or undefined when the name is not a segment's. */
+/** Returns the segment number, or undefined if `name` is not an SLRU segment name. */
 export function parseSlruFileName(name: string): number | undefined {
   return /^(?:[0-9A-F]{4,6}|[0-9A-F]{15})$/.test(name) ? parseInt(name, 16) : undefined;
 }
 
-/** True when every page of the segment is older than `cutoffPage`, the page of the oldest entry still wanted. */
+/** Returns true if every page of the segment precedes `cutoffPage`, which holds the oldest entry still needed. */
 export function slruSegmentIsOld(slru: number, segment: number, cutoffPage: number, version: PgVersion): boolean {
   const first = segment * PAGES_PER_SLRU_SEGMENT;
   return (
@@ -39,14 +38,14 @@ export function slruSegmentIsOld(slru: number, segment: number, cutoffPage: numb
   );
 }
 
-/** Ids in the wrapping space of 32 bits: true when `a` is before `b`, counted the short way round. */
+/** Returns true if ID `a` precedes `b`, modulo 2^32. */
 export function idPrecedes(a: number, b: number): boolean {
   return ((a - b) | 0) < 0;
 }
 
 /**
- * True when even the newest entry that page `a` can hold is before all those of page `b`. The constant keeps both clear of the
- * special ids at the start of page 0: first normal xid + 1, or first multixact + 1.
+ * Returns true if page `a` precedes all entries of page `b`. `skip` (the first normal xid + 1, or the first multixact +
+ * 1) avoids the special IDs at the start of page 0.
  */
 function slruPagePrecedes(slru: number, a: number, b: number, version: PgVersion): boolean {
   if (neverWraps(slru, version)) return a < b;

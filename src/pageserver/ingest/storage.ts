@@ -1,10 +1,10 @@
 /**
- * Storage: forks created and relations truncated.
+ * Decodes Storage records, which create forks and truncate relations.
  *
  *   create    u32 tablespace, u32 database, u32 relation, i32 fork
  *   truncate  u32 blocks, u32 tablespace, u32 database, u32 relation, i32 flags
  *
- * What is removed is not here: it is part of a commit or abort. (Postgres: storage_xlog.h, smgr_redo in storage.c.)
+ * Dropped relations are listed in commit and abort records instead. (Postgres: storage_xlog.h, smgr_redo in storage.c.)
  */
 
 import { XLR_RMGR_INFO_MASK, mainData } from '../../postgres/wal/record.ts';

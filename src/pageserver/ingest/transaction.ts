@@ -1,9 +1,10 @@
 /**
- * Transaction: what the end of a transaction, or its preparation, changes. (Postgres: xact_redo in xact.c.)
+ * Decodes the commit, abort and prepare records of transactions. (Postgres: xact_redo in xact.c.)
  *
- * A commit or abort sets the status of the transaction and its subtransactions, a commit their timestamps where those are tracked;
- * either removes the files of the relations that it dropped or had created, and the state file of a transaction that had been
- * prepared; and one that came from another server by logical replication says how far that one is replayed. (Commits of one transaction that say nothing but their time, which are most, Ingest takes without asking here.)
+ * A commit or abort sets the status of the transaction and its subtransactions, and a commit also sets their timestamps
+ * if tracked. Both drop the relations that the record lists, and the state file of a prepared transaction. A
+ * transaction from logical replication also advances its origin. `Ingest` has its own fast path for plain commits,
+ * which are the most common.
  */
 
 import { TRANSACTION_ABORTED, TRANSACTION_COMMITTED, transactionStatusChanges } from '../redo/derived.ts';

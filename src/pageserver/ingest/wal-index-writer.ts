@@ -1,4 +1,4 @@
-/** Writes a timeline's WAL index as its records are taken (wal-index.ts has the format). */
+/** Builds a timeline's WAL index during ingest. The format is in wal-index.ts. */
 
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { TimelineWriter } from '../timeline/timeline-access.ts';
@@ -6,13 +6,13 @@ import { encodeImage } from '../value.ts';
 import { WalIndexTail, decodeChunk, walIndexBucket, walIndexChunkKey } from '../timeline/wal-index.ts';
 import type { WalIndexChunk } from '../timeline/wal-index.ts';
 
-/** How many buckets are looked through at once for the last chunk; twice as many in each step. */
+/** The number of buckets in the first step of the backward search for the last chunk. It doubles with each step. */
 const FIRST_LOOK_BACK = 64;
 
 export class WalIndexWriter {
   readonly #writer: TimelineWriter;
   readonly #tail: WalIndexTail;
-  /** Whether the tail has records that are in no chunk of the timeline. */
+  /** True if the tail has records that are not in a stored chunk yet. */
   #unwritten = false;
 
   constructor(writer: TimelineWriter) {
@@ -24,7 +24,7 @@ export class WalIndexWriter {
     return this.#tail.chunk;
   }
 
-  /** Adds a record to the index. A chunk that it completes is stored under the record's LSN. */
+  /** Adds a record to the index. If this completes a chunk, the chunk is stored at the record's end LSN. */
   append(startLsn: Lsn, endLsn: Lsn, commitTimeUs: number | undefined): void {
     const complete = this.#tail.append(startLsn, endLsn, commitTimeUs);
     if (complete !== undefined && this.#unwritten) {
@@ -33,7 +33,10 @@ export class WalIndexWriter {
     this.#unwritten = true;
   }
 
-  /** Stores the tail as it is, under the last record's LSN, which is visible already: so is the chunk at once. */
+  /**
+   * Stores the incomplete tail chunk at the last record's LSN. That LSN is already visible, so the chunk is visible at
+   * once.
+   */
   flush(): void {
     const endLsn = this.#tail.lastEnd;
     const part = this.#unwritten ? this.#tail.encode() : undefined;

@@ -23,7 +23,7 @@ interface TestRecord {
   readonly timeUs?: number | undefined;
 }
 
-/** A timeline of records, as ingest would index it. */
+/** A timeline of synthetic records, indexed in the same way as by ingest. */
 class TestTimeline {
   readonly store: MemoryTimeline;
   readonly records: TestRecord[] = [];
@@ -54,7 +54,7 @@ class TestTimeline {
     return new TestTimeline(at.endLsn, at.startLsn, this);
   }
 
-  /** What is in memory is lost, but was flushed. */
+  /** Simulates a clean restart: flushes the index and drops its in-memory state. */
   restart(): void {
     this.#index.flush();
     this.#index = new WalIndexWriter(this.store);
@@ -168,9 +168,9 @@ test('where the clock was set back, a time means the pass after that; what was b
   const second = 1_000_000;
   const timeline = new TestTimeline(START + 112, START);
   const before = timeline.add(64, 100 * second);
-  timeline.add(64, 3700 * second); // an hour ahead
+  timeline.add(64, 3700 * second); // The clock jumps an hour ahead.
   const ahead = timeline.add(64, 3710 * second);
-  timeline.add(64, 105 * second); // set right
+  timeline.add(64, 105 * second); // The clock is corrected.
   const between = timeline.add(64);
   const last = timeline.add(64, 4000 * second);
   const at = (s: number) => lsnForTimestamp(timeline.indexed, s * second);
@@ -221,7 +221,7 @@ test('without commits there is no data; before the first time of an imported clu
   assert.deepEqual(lsnForTimestamp(timeline, 1000), { kind: 'future', lsn: START + 112 });
 });
 
-/** The answers by looking at every record from the root on. */
+/** The reference model: computes the expected results by visiting every record from the root timeline on. */
 function walk(path: readonly TestTimeline[]): { record: TestRecord; latestUs: number; division: number }[] {
   const steps: { record: TestRecord; latestUs: number; division: number }[] = [];
   let latestUs = NO_TIME;

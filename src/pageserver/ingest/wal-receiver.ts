@@ -1,14 +1,14 @@
 /**
- * Pulls committed WAL from the safekeepers and has it ingested.
+ * Streams committed WAL from the safekeepers into ingest.
  *
- * Every safekeeper is watched for commit LSNs. A timeline whose commit LSN is beyond what it has ingested gets a stream from one of the
- * safekeepers, which is closed when nothing has come for a while. A stream that breaks, or is silent although another safekeeper has
- * the missing WAL, is replaced by one from another safekeeper.
+ * It watches every safekeeper for commit LSNs. A timeline whose commit LSN is ahead of its ingested LSN gets a stream
+ * from one safekeeper, which is closed after an idle period. A stream is replaced by one from another safekeeper if it
+ * breaks, or if it is silent while another safekeeper has the missing WAL.
  *
- * A record that cannot be taken stops its timeline and no other: the error is logged once, the timeline's status shows it, and who waits
- * for an LSN of it is told. WAL that is damaged is asked of the other safekeepers first.
+ * A record that cannot be ingested stops only its own timeline. The error is logged once, appears in the timeline's
+ * status, and fails requests that wait for an LSN. Corrupt WAL is first requested from the other safekeepers.
  *
- * Invariant: WAL is taken from one stream at a time for each timeline, from where the last record ended.
+ * Invariant: each timeline has at most one stream at a time, which starts at the end of the last ingested record.
  */
 
 import { setImmediate as yieldToOthers, setTimeout as sleep } from 'node:timers/promises';
@@ -35,45 +35,54 @@ export interface WalReceiverOptions {
   readonly token: Token;
   readonly timelines: Timelines;
   readonly log: Logger;
-  /** Makes a damaged layer whole that ingest has met. */
+  /** Repairs a corrupt layer that ingest has tried to read. */
   readonly repair?: (damage: LayerDamagedError) => Promise<void>;
   readonly idleMs?: number;
 }
 
 const IDLE_MS = 30_000;
-/** Long enough for a safekeeper to fetch an offloaded segment from the object store. */
+/**
+ * The timeout for a silent WAL read. It allows time for a safekeeper to fetch an offloaded segment from the object
+ * store.
+ */
 const STALL_MS = 30_000;
 const RETRY_DELAY_MIN_MS = 20;
 const RETRY_DELAY_MAX_MS = 2_000;
 const LAG_CHECK_MS = 500;
 const LAG_MAX_MS = 2_000;
-/** How often safekeepers are told how far timelines have got that have moved. */
+/** The interval for reporting the progress of changed timelines to the safekeepers. */
 const FEEDBACK_MS = 250;
 const FEEDBACK_BATCH = 10_000;
 const ANCESTOR_WAIT_MS = 60_000;
 const SLICE_MS = 2;
 const SMALL_BYTES = 256;
-/** Layers that ingest may find damaged, one after the other, without getting on. */
+/** The most consecutive layer repairs that ingest may trigger without making progress. */
 const REPAIRS_MAX = 16;
 
-/** What is known of one timeline's WAL, whether it is on this pageserver or not. */
+/** The receive state of one timeline's WAL. It is also tracked for timelines that this pageserver does not have. */
 interface Reception {
   readonly timelineId: string;
-  /** By safekeeper, the highest that it told of. */
+  /** The highest commit LSN that each safekeeper has reported. */
   readonly commitLsns: Lsn[];
-  /** How far WAL was received; it may lie past the last whole record. */
+  /** The end of the received WAL, which may lie beyond the last complete record. */
   receivedLsn: Lsn;
   ingest: Ingest | undefined;
   isRunning: boolean;
-  /** The stream that is open now. */
+  /** The currently open WAL stream, if any. */
   stream: Stream | undefined;
-  /** Since the timeline last fell behind. Each doubles the next wait: a safekeeper may be fetching offloaded WAL. */
+  /**
+   * The number of stalled streams since the timeline last fell behind. Each stall doubles the next timeout, because a
+   * safekeeper may be fetching offloaded WAL.
+   */
   stallCount: number;
   /** The safekeeper whose stream was last replaced because it was silent. */
   silentAt: number | undefined;
-  /** Safekeepers whose WAL did not add up since the last good record. */
+  /** The safekeepers that have sent corrupt WAL since the last valid record. */
   readonly damagedAt: Map<number, WalError>;
-  /** Added to the choice of a safekeeper, so that a failure leads to another. */
+  /**
+   * An offset into the candidate safekeepers. A failure increments it, so that the next attempt uses another
+   * safekeeper.
+   */
   rotation: number;
 }
 
@@ -81,14 +90,14 @@ interface Stream {
   readonly safekeeper: number;
   readonly aborter: AbortController;
   lastChunkMs: number;
-  /** Undefined while a chunk is being ingested. */
+  /** When the stream began to wait for its next chunk. Undefined while a chunk is being ingested. */
   waitingSinceMs: number | undefined;
 }
 
-/** A safekeeper that is told how far timelines have got. */
+/** The feedback channel to one safekeeper. */
 interface Told {
   readonly tell: (entries: readonly PageserverFeedback[]) => void;
-  /** It was just connected: it has to be told everything. */
+  /** True for a new connection, which needs the progress of all timelines. */
   isNew: boolean;
 }
 
@@ -97,9 +106,9 @@ const ingestedBytes = counters('strata_ingested_wal_bytes_total', 'Bytes of WAL 
 export class WalReceiver {
   readonly #options: WalReceiverOptions;
   readonly #receptions = new Map<string, Reception>();
-  /** By safekeeper; undefined while it is not connected. */
+  /** The feedback channel of each safekeeper, or undefined while it is disconnected. */
   readonly #told: (Told | undefined)[] = [];
-  /** All that there ever were; what is gone keeps its place. */
+  /** All safekeepers ever configured. A removed safekeeper keeps its index. */
   readonly #safekeepers: { readonly address: SafekeeperAddress; readonly gone: AbortController }[] = [];
   readonly #stopped = new AbortController();
   readonly #running = new Set<Promise<void>>();
@@ -119,14 +128,14 @@ export class WalReceiver {
     return this.#safekeepers.filter(({ gone }) => !gone.signal.aborted).map(({ address }) => address);
   }
 
-  /** Those that have reported the timeline come first. */
+  /** Returns all safekeepers, starting with those that have reported the timeline. */
   safekeepersOf(timelineId: string): readonly SafekeeperAddress[] {
     const commitLsns = this.#receptions.get(timelineId)?.commitLsns ?? [];
     const reporting = this.#safekeepers.flatMap(({ address }, at) => ((commitLsns[at] ?? 0) > 0 ? address : []));
     return [...new Set([...reporting, ...this.safekeepers])];
   }
 
-  /** From now on WAL comes from these. */
+  /** Replaces the set of safekeepers to receive WAL from. */
   setSafekeepers(addresses: readonly SafekeeperAddress[]): void {
     const isSame = (one: SafekeeperAddress, other: SafekeeperAddress): boolean =>
       one.host === other.host && one.port === other.port && one.nodeId === other.nodeId;
@@ -146,25 +155,25 @@ export class WalReceiver {
     }
   }
 
-  /** Resolves when nothing is ingested any more. */
+  /** Stops receiving WAL, and resolves when all ingest has finished. */
   async stop(): Promise<void> {
     this.#stopped.abort();
     await Promise.allSettled(this.#running);
   }
 
-  /** The highest commit LSN that a safekeeper has told of. */
+  /** Returns the highest commit LSN that any safekeeper has reported for the timeline. */
   commitLsn(timelineId: string): Lsn | undefined {
     const reception = this.#receptions.get(timelineId);
     return reception === undefined ? undefined : highestCommit(reception);
   }
 
-  /** To be called when a timeline has come to be: its WAL may have been told of before. */
+  /** Call after creating a timeline, because a safekeeper may already have reported WAL for it. */
   timelineAdded(timelineId: string): void {
     const reception = this.#receptions.get(timelineId);
     if (reception !== undefined) this.#startIfBehind(reception);
   }
 
-  /** To be called when a timeline is gone. */
+  /** Call after removing a timeline, to close its stream and drop its state. */
   timelineRemoved(timelineId: string): void {
     this.#receptions.get(timelineId)?.stream?.aborter.abort();
     this.#receptions.delete(timelineId);
@@ -195,7 +204,7 @@ export class WalReceiver {
           for (const { timelineId, commitLsn } of batch) this.#committed(safekeeper, timelineId, commitLsn);
         }
       } catch (error) {
-        // One that is being started is there before the delay is the longest.
+        // Warn only at the longest retry delay. A safekeeper that is merely starting is reachable before then.
         if (!wasLost && !gone.signal.aborted && delayMs === RETRY_DELAY_MAX_MS) {
           log.warn({ safekeeper: address, reason: toStrataError(error).message }, 'safekeeper is unreachable');
           wasLost = true;
@@ -228,7 +237,8 @@ export class WalReceiver {
     this.#track(
       this.#receive(reception, timeline).finally(() => {
         reception.isRunning = false;
-        if (!this.#stopped.signal.aborted) this.#startIfBehind(reception); // told of while it ended
+        // More WAL may have been committed while the stream was closing.
+        if (!this.#stopped.signal.aborted) this.#startIfBehind(reception);
       }),
     );
   }
@@ -238,7 +248,7 @@ export class WalReceiver {
     return highestCommit(reception) > Math.max(reception.receivedLsn, timeline.lastRecordLsn);
   }
 
-  /** Until the timeline has all that is committed and nothing more came for a while. */
+  /** Receives WAL until the timeline has caught up and its stream has been idle for a while. */
   async #receive(reception: Reception, timeline: Timeline): Promise<void> {
     const { log } = this.#options;
     const { timelineId } = timeline;
@@ -249,7 +259,7 @@ export class WalReceiver {
     while (!signal.aborted && this.#isBehind(reception, timeline)) {
       const before = timeline.lastRecordLsn;
       try {
-        // What ingest reads of the ancestors must be there.
+        // Wait until the ancestors have ingested WAL up to the branch point, because ingest reads from them.
         await timeline.waitLsn(timeline.lastRecordLsn, ANCESTOR_WAIT_MS, signal);
         await this.#receiveFrom(reception, timeline, choose(reception));
       } catch (error) {
@@ -266,7 +276,7 @@ export class WalReceiver {
         isLogged = true;
         log[level]({ timelineId, reason: toStrataError(error).message }, 'WAL stream was lost');
         reception.rotation++;
-        reception.silentAt = undefined; // The others may be down, and it may be back.
+        reception.silentAt = undefined; // The safekeeper that was silent may be back, and the others may be down.
         if (timeline.lastRecordLsn > before) delayMs = RETRY_DELAY_MIN_MS;
         await pause(delayMs, signal);
         delayMs = Math.min(delayMs * 2, RETRY_DELAY_MAX_MS);
@@ -337,7 +347,7 @@ export class WalReceiver {
     }
   }
 
-  /** Takes all whole records that were pushed; false when it was aborted before the end. */
+  /** Ingests all complete records in `reader`. Returns false if it stopped early, so that the stream must restart. */
   async #ingestAll(reader: WalReader, reception: Reception, timeline: Timeline, signal: AbortSignal): Promise<boolean> {
     let sliceStartMs = performance.now();
     let count = 0;
@@ -346,7 +356,8 @@ export class WalReceiver {
       if (timeline.isStopped) throw new IngestStopped(new Error('the timeline was closed or deleted'));
       try {
         reception.ingest ??= new Ingest(timeline);
-        // It may take minutes, in which the stream is given up: what comes after the record is then asked for again.
+        // Preparing may take minutes, and the stream may be dropped meanwhile. The WAL after this record is then
+        // requested again.
         const preparing = reception.ingest.prepare(record, { signal: this.#stopped.signal, repair });
         if (preparing !== undefined) await prepared(preparing, timeline);
         reception.ingest.ingest(record);
@@ -356,14 +367,15 @@ export class WalReceiver {
         if (!(error instanceof LayerDamagedError)) {
           throw new IngestStopped(error instanceof Error ? error : new Error(String(error)));
         }
-        // What ingest reads is not here, or damaged. The record has left no trace: once that is brought back, the stream begins with it again.
+        // Ingest needs a layer that is evicted or corrupt. Nothing of the record was stored, so after the layer is
+        // restored, the stream restarts at this record.
         await this.#options.timelines.repair(error).catch((reason: unknown) => {
           throw isTransient(reason) ? reason : new IngestStopped(error);
         });
         return false;
       }
       timeline.freezeIfFull();
-      // To ask for the time takes a tenth of what a small record does.
+      // Read the clock only for every 16th small record, because a clock read costs a tenth of ingesting one.
       if ((record.totalLength > SMALL_BYTES || ++count % 16 === 0) && performance.now() - sliceStartMs > SLICE_MS) {
         await yieldToOthers();
         if (signal.aborted) return false;
@@ -373,7 +385,10 @@ export class WalReceiver {
     return true;
   }
 
-  /** Tells every safekeeper that is connected what it was not told yet: in the time of what has moved, however many timelines there are. */
+  /**
+   * Periodically sends new progress to every connected safekeeper. The cost depends only on the number of timelines
+   * that have advanced.
+   */
   async #tellAll(): Promise<void> {
     const { signal } = this.#stopped;
     const { timelines } = this.#options;
@@ -388,7 +403,10 @@ export class WalReceiver {
     }
   }
 
-  /** Replaces streams that bring nothing although another safekeeper has more. A lost host closes no connection. */
+  /**
+   * Replaces silent streams when another safekeeper has more WAL. This detects a dead host, which does not close its
+   * connections.
+   */
   async #watchLag(): Promise<void> {
     const { signal } = this.#stopped;
     while (!signal.aborted) {
@@ -418,8 +436,9 @@ export class WalReceiver {
 }
 
 /**
- * A timeline's WAL from one safekeeper, or from the next if that one fails. Callers read only WAL that is known to be committed, so a safekeeper
- * that sends none for `stallMs` has failed too: it may be behind the others.
+ * Reads a timeline's WAL from one safekeeper, and fails over to the next on error. Callers read only WAL that is known
+ * to be committed, so a safekeeper that sends nothing for `stallMs` also counts as failed: it may lag behind the
+ * others.
  */
 export async function* readWalOfAny(
   safekeepers: readonly SafekeeperAddress[],
@@ -435,7 +454,7 @@ export async function* readWalOfAny(
     try {
       for await (const chunk of readWal({ ...request, address, fromLsn, signal })) {
         if (chunk.bytes.length === 0) continue;
-        clearTimeout(timer); // The time that the caller takes does not count.
+        clearTimeout(timer); // Time spent in the caller does not count towards the timeout.
         yield chunk;
         fromLsn = chunk.lsn + chunk.bytes.length;
         timer = setTimeout(() => stalled.abort(), stallMs);
@@ -454,7 +473,7 @@ export async function* readWalOfAny(
   if (failure !== undefined) throw toStrataError(failure);
 }
 
-/** Ingest of the timeline cannot go on. */
+/** Wraps an error after which the timeline's ingest cannot continue. */
 class IngestStopped extends Error {
   readonly reason: Error;
 
@@ -464,7 +483,7 @@ class IngestStopped extends Error {
   }
 }
 
-/** A record cannot be taken now, and may be later: a disk is full, a server does not answer. */
+/** Wraps a transient error, such as a full disk or an unreachable server, after which the record can be retried. */
 class NotPrepared extends Error {
   readonly reason: Error;
 
@@ -523,7 +542,7 @@ function highestCommit(reception: Reception): Lsn {
   return Math.max(...reception.commitLsns);
 }
 
-/** One of the safekeepers that have most, another each time the last one failed. */
+/** Picks a safekeeper that has WAL beyond the received position. Rotates to another one after each failure. */
 function choose(reception: Reception): number {
   const { commitLsns, damagedAt, rotation } = reception;
   const behindEnd = commitLsns

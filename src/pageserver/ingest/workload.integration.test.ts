@@ -1,6 +1,6 @@
 /**
- * The oracle of ingest is Postgres: a real cluster runs a workload and stops; what ingest has made of its WAL must be what is on its disk.
- * Then a vanilla Postgres is started on nothing but that.
+ * Tests ingest against Postgres. A real cluster runs a workload and stops, and the result of ingesting its WAL must
+ * match its data directory. A vanilla Postgres is then started on the ingested data alone.
  */
 
 import assert from 'node:assert/strict';
@@ -36,12 +36,12 @@ let timeline: MemoryTimeline;
 let ingest: Ingest;
 let startLsn: Lsn;
 let backup: Basebackup;
-/** Resource managers by relation path. */
+/** The resource manager of each relation, by path. */
 const managers = new Map<string, number>();
 let realFiles: Map<string, Buffer>;
 let walBytes = 0;
 let mark: Mark;
-/** Oid of the database made by STRATEGY WAL_LOG. */
+/** The OID of the database created with STRATEGY WAL_LOG. */
 let copiedByWal = 0;
 
 function indexed(): IndexedTimeline {
@@ -121,7 +121,7 @@ test('relations are those on disk, with their sizes', () => {
     } else if (relation.fork === FORK_FSM) {
       assert.ok(relation.blocks <= blocks, `${path} has ${relation.blocks} blocks, on disk ${blocks}`);
     } else {
-      // Postgres adds pages without logging it; they are zeroes until their first record.
+      // Postgres extends relations without logging it. The new pages are zero until their first WAL record.
       const rest = realFiles.get(path)!.subarray(relation.blocks * BLOCK_SIZE);
       assert.ok(relation.blocks <= blocks && isEmpty(rest), `${path}: ${relation.blocks} and ${blocks} blocks`);
     }
@@ -134,7 +134,10 @@ test('relations are those on disk, with their sizes', () => {
   }
 });
 
-/** Whether pages are zeroes, but for headers: until 15, Postgres initialises the pages of a visibility map that it adds. */
+/**
+ * Returns true if the pages are zero apart from their headers. Up to version 15, Postgres initialises new visibility
+ * map pages.
+ */
 function isEmpty(pages: Buffer): boolean {
   return pages.every((byte, i) => byte === 0 || i % BLOCK_SIZE < 24);
 }
@@ -145,7 +148,7 @@ test('pages are those on disk, under the masks of Postgres', () => {
   for (const relation of backup.relations) {
     const path = relationPath(relation, cluster.version);
     if (relation.fork === FORK_FSM || relation.sourceFork !== relation.fork) continue;
-    // What a prepared transaction made is in no catalog yet.
+    // A relation created by a prepared transaction is not visible in the catalog yet.
     const manager = managers.get(relationPath({ ...relation, fork: FORK_MAIN }, cluster.version)) ?? RM_HEAP;
     const pages = timeline.getPages(relation, 0, relation.blocks, backup.lsn);
     for (let blk = 0; blk < relation.blocks; blk++) {
@@ -166,14 +169,14 @@ test('pages are those on disk, under the masks of Postgres', () => {
   assert.ok(compared > 3000, `${compared} pages`);
 });
 
-/** WAL runs ahead of a sequence, by up to 32 values: last_value and log_cnt, in the only tuple of its only page. */
+/** Masks last_value and log_cnt in a sequence's only tuple, because WAL runs up to 32 values ahead of the page. */
 function maskLastValue(page: Buffer): void {
   page.fill(0, BLOCK_SIZE - 32, BLOCK_SIZE - 16);
 }
 
 /**
- * CREATE DATABASE by WAL logs map pages as if they had a hole, which is where their bits are: a standby of Postgres loses them too. What
- * is set must be set on the primary all the same.
+ * CREATE DATABASE with WAL_LOG logs visibility map pages with a hole that covers their bits, so even a Postgres standby
+ * loses them. This masks the lost bits. Any bit that is set here must still be set on the primary.
  */
 function clearLostBits(real: Buffer, ours: Buffer): void {
   for (let i = 24; i < BLOCK_SIZE; i++) real[i]! &= ours[i]!;

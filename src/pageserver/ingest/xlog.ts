@@ -1,12 +1,13 @@
 /**
- * XLOG and Standby: checkpoints, counters and settings.
+ * Decodes XLOG and Standby records: checkpoints, counters and settings.
  *
  *   next oid            u32
- *   parameter change    i32 max_connections, i32 max_worker_processes, i32 max_wal_senders, i32 max_prepared_transactions,
- *                       i32 max_locks_per_transaction, i32 wal_level, u8 wal_log_hints, u8 track_commit_timestamp
+ *   parameter change    i32 max_connections, i32 max_worker_processes, i32 max_wal_senders,
+ *                       i32 max_prepared_transactions, i32 max_locks_per_transaction, i32 wal_level,
+ *                       u8 wal_log_hints, u8 track_commit_timestamp
  *   full page writes    u8
- *   logical decoding    u8, from 19
- *   end of recovery     i64 time, u32 timeline, u32 previous timeline, from 17 i32 wal_level
+ *   logical decoding    u8, from Postgres 19
+ *   end of recovery     i64 time, u32 timeline, u32 previous timeline, from Postgres 17 i32 wal_level
  *   running xacts       i32 count, i32 subtransactions, u8 overflowed, at 12 u32 next xid, u32 oldest running xid
  *
  * (Postgres: pg_control.h, xlog_internal.h, standbydefs.h, xlog_redo.)

@@ -1,31 +1,31 @@
 /**
- * The memory of open layers, in pieces that are used again: who fills and drops 4 MiB a hundred times a second would have the garbage
- * collector look through the whole heap for each few dozen of them, and the kernel clear their pages anew.
+ * A pool of reusable arenas for memory layers. Allocating and dropping 4 MiB a hundred times per second would trigger a
+ * full garbage collection every few dozen arenas, and make the kernel zero their pages again.
  *
- * Invariant: nobody has a view of a piece that was let go. What is let go is taken by the next layer, or detached and freed at once, so that a
- * view that is kept in spite of this fails instead of showing something else's bytes for long.
+ * Invariant: no view of a released arena may be retained. A released arena is either reused by the next layer or
+ * detached immediately, so a stale view soon fails instead of showing unrelated data.
  */
 
 import { viewOf } from './copy-bytes.ts';
 
 export const ARENA_BYTES_MAX = 4 * 1024 * 1024;
 const ARENA_BYTES_MIN = 16 * 1024;
-/** As many as a large layer has; what another timeline lets go beyond it is freed. */
+/** The pool size, enough for one large layer. Arenas released beyond it are freed. */
 const FREE_COUNT_MAX = 16;
-/** What nobody has wanted for so long is freed. */
+/** Pooled arenas are freed after this long without demand. */
 const FREE_MS = 5_000;
 
 export interface Arena {
   readonly bytes: Buffer;
   readonly view: DataView;
-  /** The same memory, in words of the processor's own byte order. */
+  /** The same memory as 32-bit words, in native byte order. */
   readonly words: Int32Array;
 }
 
 const free: Arena[] = [];
 let timer: NodeJS.Timeout | undefined;
 
-/** Memory for `bytesMin` bytes at least, and otherwise for about `bytesWanted`. What is in it is anything. */
+/** Returns an uninitialised arena of at least `bytesMin` bytes, and otherwise of about `bytesWanted`. */
 export function takeArena(bytesMin: number, bytesWanted: number): Arena {
   const wanted = Math.min(ARENA_BYTES_MAX, Math.max(ARENA_BYTES_MIN, bytesWanted));
   const size = Math.max(wanted, (bytesMin + 3) & ~3);
@@ -38,7 +38,7 @@ export function takeArena(bytesMin: number, bytesWanted: number): Arena {
   return { bytes, view: viewOf(bytes), words: new Int32Array(bytes.buffer, 0, size >>> 2) };
 }
 
-/** The caller has no view of it any more. */
+/** Releases an arena. The caller must hold no views of it. */
 export function letGo(arena: Arena): void {
   if (arena.bytes.length === ARENA_BYTES_MAX && free.length < FREE_COUNT_MAX) {
     free.push(arena);
@@ -48,14 +48,14 @@ export function letGo(arena: Arena): void {
   }
 }
 
-/** Those that wait to be used again. */
+/** Frees all pooled arenas. */
 export function freeArenas(): void {
   clearTimeout(timer);
   timer = undefined;
   for (const arena of free.splice(0)) detach(arena);
 }
 
-/** Its memory is free when this returns, and not some time later. */
+/** Frees the arena's memory immediately, without waiting for garbage collection. */
 function detach({ bytes }: Arena): void {
   (bytes.buffer as ArrayBuffer).transfer(0);
 }

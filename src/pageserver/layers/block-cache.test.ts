@@ -52,7 +52,7 @@ test('memory is used again: however many blocks are loaded, they take no more th
     memories.add(cache.load(key, (memory) => memory(sizeBytes)).buffer);
   }
   const bytes = [...memories].reduce((sum, memory) => sum + memory.byteLength, 0);
-  // Each half of each part of the cache ends with the block that passes its bound.
+  // Each generation of the two caches may exceed its limit by one block.
   assert(bytes <= 2 * 64 * 1024 + 4 * (8192 + 16_384), `${bytes} bytes for two bounds of 64 KiB`);
 });
 

@@ -1,12 +1,13 @@
 /**
- * Decoded value blocks, near to least-recently-used, in memory that is used again: memory outside of V8's heap that is given up for each block makes V8
- * collect garbage for every few megabytes that are read, which costs more than reading them.
+ * An approximate LRU cache of decoded value blocks, which reuses their memory. Freeing off-heap memory for each block
+ * would make V8 collect garbage after every few megabytes read, which costs more than the reads.
  *
- * What a scan loads does not push out what others come back for: it goes through a little memory of its own, which the processor's caches have room for
- * too.
+ * Scans use a small separate cache, so that they do not evict other readers' blocks. That cache also fits in the CPU
+ * caches.
  *
- * Invariant: what `get` and `load` gave is good until the next `recycle`, however much is loaded meanwhile; memory of blocks that have left the
- * cache is used again only after it. Who reads calls it before each read, and keeps no view of a block beyond the read.
+ * Invariant: a block returned by `get` or `load` stays valid until the next `recycle`, however much is loaded
+ * meanwhile. The memory of evicted blocks is reused only after that call. Readers call `recycle` before each read, and
+ * keep no view of a block beyond the read.
  */
 
 import assert from 'node:assert/strict';
@@ -14,9 +15,9 @@ import { counters } from '../../base/metrics.ts';
 import type { Memory } from './block.ts';
 import { GenerationCache } from './generation-cache.ts';
 
-/** Memory comes in multiples of this, so that what one block leaves fits another. */
+/** Allocations are rounded up to a multiple of this size, so that one block's memory can be reused for another. */
 const STEP_BYTES = 2048;
-/** Room for the blocks of all layers that a page may be in, which are those of the pages after it. */
+/** The size of the scan cache. It holds a page's blocks from all layers, which the following pages also need. */
 const SCANNED_BYTES = 2 * 1024 * 1024;
 
 const lookups = counters(
@@ -31,11 +32,11 @@ export class BlockCache {
   readonly #maxBytes: number;
   readonly #blocks: GenerationCache<Buffer>;
   readonly #scanned: GenerationCache<Buffer>;
-  /** Memory that may be used again, by its size. */
+  /** Reusable memory, by size. */
   readonly #free = new Map<number, ArrayBufferLike[]>();
-  /** Memory of blocks that have left the cache since the last `recycle`. */
+  /** The memory of blocks that were evicted since the last `recycle`. */
   #left: ArrayBufferLike[] = [];
-  /** Of all memory: of blocks, free, and left. */
+  /** The total allocated size: cached blocks, `#free` and `#left`. */
   #bytes = 0;
   #isScan = false;
 
@@ -57,7 +58,7 @@ export class BlockCache {
     return block;
   }
 
-  /** Keeps what `decode` makes, in memory that it asks for once. */
+  /** Caches and returns the block that `decode` produces. `decode` must call `memory` exactly once. */
   load(key: number, decode: (memory: Memory) => Buffer): Buffer {
     let memory: Buffer | undefined;
     try {
@@ -71,7 +72,10 @@ export class BlockCache {
     }
   }
 
-  /** Nobody looks any more at what was given before. What is loaded until the next time is for a scan, or not. */
+  /**
+   * Invalidates all previously returned blocks, so that evicted memory can be reused. `isScan` selects the cache for
+   * loads until the next call.
+   */
   recycle(isScan = false): void {
     this.#isScan = isScan;
     if (this.#left.length === 0) return;
@@ -83,7 +87,7 @@ export class BlockCache {
     this.#left = [];
   }
 
-  /** Gives up all memory. What was given before stays good: none of it is used again. */
+  /** Drops all memory. Previously returned blocks stay valid, because their memory is never reused. */
   clear(): void {
     this.#blocks.clear();
     this.#scanned.clear();
@@ -101,7 +105,7 @@ export class BlockCache {
     return Buffer.allocUnsafeSlow(roundBytes).subarray(0, sizeBytes);
   }
 
-  /** Free memory of other sizes goes while there is too much in all. */
+  /** Drops free memory of other sizes while the total exceeds the limit. */
   #giveUpFree(): void {
     for (const [sizeBytes, alike] of this.#free) {
       for (; this.#bytes > this.#maxBytes && alike.length > 0; alike.pop()) this.#bytes -= sizeBytes;

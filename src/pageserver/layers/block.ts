@@ -1,20 +1,20 @@
 /**
- * Blocks: the unit in which a layer file is compressed, checksummed and read.
+ * A block is the unit in which a layer file is compressed, checksummed and read.
  *
  *   offset  size  field (little-endian)
  *        0     4  checksum of everything after this field
  *        4     1  type: 1 values, 2 keys, 3 index
  *        5     1  compression: 0 none, 1 zstd (one frame)
- *        6     1  what the checksum is: 0 CRC32C (older blocks), 1 CRC-32 as zlib has it
+ *        6     1  checksum algorithm: 0 CRC32C (older blocks), 1 zlib's CRC-32
  *        7     1  zero
- *        8     4  raw length: of the content
+ *        8     4  raw length: of the uncompressed content
  *       12     4  stored length: of the bytes that follow
  *       16     …  the content, compressed or not
  *
- * A block says itself how long it is, so that a file can be walked from its first block on without its index.
- * A block whose checksum, type or lengths are not as expected is damaged: it is never used, and the error names file and offset.
+ * Each block records its own length, so a file can be walked from its first block without the index. A block with a
+ * wrong checksum, type or length is corrupt. It is never used, and the error names the file and offset.
  *
- * CRC-32, because Node has it in native code, which takes half the time of CRC32C in JavaScript.
+ * CRC-32 is used because Node implements it natively, at twice the speed of CRC32C in JavaScript.
  */
 
 import { crc32 } from 'node:zlib';
@@ -32,7 +32,7 @@ const COMPRESSION_NONE = 0;
 const COMPRESSION_ZSTD = 1;
 const CHECKSUM_CRC32C = 0;
 const CHECKSUM_CRC32 = 1;
-/** A block that would not get smaller than this is kept as it is, and costs no decompression. */
+/** A block is stored uncompressed unless compression shrinks it below this fraction of its size. */
 const WORTHWHILE_FRACTION = 0.9;
 
 export class LayerDamagedError extends StrataError {
@@ -49,9 +49,9 @@ export class LayerDamagedError extends StrataError {
   }
 }
 
-/** The file is not here, or not all of it. It may have been taken away to save space: then the object store has it. */
+/** The layer file, or part of it, is not on the local disk. If it was evicted, the object store has it. */
 export class LayerAbsentError extends LayerDamagedError {
-  /** What of it is not; undefined: nothing is known to be here. */
+  /** The missing byte range, or undefined if the whole file is missing. */
   readonly missing: ByteRange | undefined;
 
   constructor(file: string, missing?: ByteRange) {
@@ -66,8 +66,8 @@ export class LayerAbsentError extends LayerDamagedError {
 }
 
 /**
- * Writes a whole block to `out`, header and what follows; its length. At once and not on the thread pool: with streams and
- * wake-ups around them, blocks of this size take twice the processor time there.
+ * Appends a block with its header to `out`, and returns its length. Compresses synchronously, because stream and
+ * wake-up overhead would double the CPU time for blocks of this size on the thread pool.
  */
 export function appendBlock(out: WriteBuffer, type: number, raw: Buffer): number {
   out.ensure(BLOCK_HEADER_BYTES + compressedLengthMax(raw.length));
@@ -92,12 +92,12 @@ export function appendBlock(out: WriteBuffer, type: number, raw: Buffer): number
   return end - start;
 }
 
-/** Gives memory of `sizeBytes`. */
+/** Allocates a buffer of `sizeBytes`. */
 export type Memory = (sizeBytes: number) => Buffer;
 
 /**
- * The content of a whole block that was read at `offset` of `file`. It is put at the start of what `memory` gives, which is asked once at most; without
- * that it may refer to `block`.
+ * Verifies and decodes a block that was read at `offset` of `file`. The content is placed at the start of a buffer from
+ * `memory`, which is called at most once. Without `memory`, the result may be a view of `block`.
  */
 export function decodeBlock(block: Buffer, type: number, file: string, offset: number, memory?: Memory): Buffer {
   checkBlock(block, file, offset);
@@ -126,12 +126,12 @@ export function decodeBlock(block: Buffer, type: number, file: string, offset: n
   return raw;
 }
 
-/** How long a block is, by its header. */
+/** Returns a block's total length, as stated in its header. */
 export function storedBlockBytes(header: Buffer): number {
   return BLOCK_HEADER_BYTES + header.readUInt32LE(12);
 }
 
-/** Whether a whole block, read at `offset` of `file`, is as it was written. */
+/** Verifies the length and checksum of a block read at `offset` of `file`. Throws LayerDamagedError on a mismatch. */
 export function checkBlock(block: Buffer, file: string, offset: number): void {
   if (block.length < BLOCK_HEADER_BYTES) {
     throw new LayerDamagedError(file, offset, `${block.length} bytes are too few for a block`);

@@ -1,5 +1,6 @@
 /**
- * What has to be replayed to get one key's value: its values, newest first, as they are found on the way from new to old.
+ * A chain holds the values that must be replayed to reconstruct one key, newest first, in the order that a search finds
+ * them.
  */
 
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -8,8 +9,10 @@ import { needsNoPrior } from '../value.ts';
 import type { KeyBlock } from './key-block.ts';
 
 /**
- * Why the search is over. base: the last (oldest) value needs nothing before it. floor: nothing more above the floor. absent: an image
- * layer says that the key does not exist before these values.
+ * The reason why a search ended:
+ * - `base`: the oldest collected value is self-contained.
+ * - `floor`: there are no more values above the floor LSN.
+ * - `absent`: an image layer shows that the key did not exist before the collected values.
  */
 export type ChainEnd = 'base' | 'floor' | 'absent';
 
@@ -17,23 +20,23 @@ export type ChainEnd = 'base' | 'floor' | 'absent';
 export interface Collector {
   readonly length: number;
   end: ChainEnd | undefined;
-  /** Adds an older value; true when the search is over. */
+  /** Adds the next older value. Returns true if the search is complete. */
   push(value: Buffer, lsn: Lsn): boolean;
-  /** As `push`, for the value of an entry in a layer file. */
+  /** Like `push`, for the value of an entry in a layer file. */
   pushStored(values: StoredValues, keys: KeyBlock, entry: number): boolean;
-  /** Ends the search at the floor. */
+  /** Ends the search because it has reached the floor LSN. */
   reachFloor(): true;
-  /** For another search. */
+  /** Resets the collector for another search. */
   clear(): void;
 }
 
 /** The value blocks of a section of a layer file. */
 export interface StoredValues {
-  /** The entry's value, from its verified and decompressed block. */
+  /** Returns the entry's value, after verifying and decompressing its block. */
   valueAt(keys: KeyBlock, entry: number): Buffer;
-  /** Identifies a value block among those of all layers that this thread has opened. */
+  /** Returns an ID for a value block that is unique across all layers that this thread has opened. */
   blockId(number: number): number;
-  /** A value block as it is in the file, not verified. Valid until the next read of any layer. */
+  /** Returns a value block's raw, unverified bytes. They are valid until the next read of any layer. */
   storedBlock(number: number): Buffer;
 }
 
@@ -70,13 +73,13 @@ export class Chain implements Collector {
   }
 }
 
-/** A piece of a timeline's history that can be searched: a layer, in memory or on disk. */
+/** A searchable part of a timeline's history: a layer, in memory or on disk. */
 export interface ValueSource {
   /**
-   * Adds the key's values with `floor < LSN <= lsn` to the chain, newest first, until one needs nothing before it. True when the
-   * search is over; the chain says why.
+   * Adds the key's values with `floor < LSN <= lsn` to the chain, newest first, and stops at a self-contained value.
+   * Returns true if the search is complete; `chain.end` gives the reason.
    */
   collect(key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean;
-  /** Calls back with the keys in the range that have any value here, in order. */
+  /** Calls `visit`, in key order, for each key in the range that has a value in this layer. */
   forEachKey(range: KeyRange, visit: (key: Key) => void): void;
 }

@@ -1,4 +1,4 @@
-/** Whether a layer's file is as it was written, by its own checksums: before it goes to the object store, and after it came from there. */
+/** Verifies a layer file against its own checksums, before an upload and after a download. */
 
 import { open } from 'node:fs/promises';
 import type { FileHandle } from 'node:fs/promises';
@@ -6,10 +6,13 @@ import { crc32 } from 'node:zlib';
 import { BLOCK_HEADER_BYTES, checkBlock, LayerDamagedError, storedBlockBytes } from './block.ts';
 import { decodeFooter, LAYER_FOOTER_BYTES, LAYER_HEADER_BYTES } from './layer-format.ts';
 
-/** A trip to another thread for each block would take longer than its checksum. */
+/** Read in large pieces, because a thread pool round trip per block would take longer than checksumming it. */
 const READ_BYTES = 512 * 1024;
 
-/** The CRC-32 of all its bytes. Throws a LayerDamagedError when it is not. */
+/**
+ * Verifies all blocks and the footer, and returns the CRC-32 of the whole file. Throws LayerDamagedError if the file is
+ * corrupt.
+ */
 export async function checkLayer(path: string): Promise<number> {
   await using file = await open(path, 'r');
   const { size } = await file.stat();
@@ -30,7 +33,7 @@ export async function checkLayer(path: string): Promise<number> {
   return crc32(footer, checksum);
 }
 
-/** For offsets that never fall. What it gives is good until it is called again. */
+/** Returns a buffered reader for non-decreasing offsets. Each result is valid until the next call. */
 function readerOf(file: FileHandle, path: string): (offset: number, length: number) => Promise<Buffer> {
   let memory = Buffer.alloc(0);
   let [start, end] = [0, 0];

@@ -1,6 +1,7 @@
 /**
- * Copies between pieces of memory that do not overlap. Most values are a few dozen bytes: for those, words through a DataView (which V8 makes one load and one
- * store of each, at any offset, without a BigInt ever being made) are twice as quick as a call out of JavaScript. The last word overlaps the one before it.
+ * Copies between non-overlapping memory ranges. Most values have a few dozen bytes. For those, copying 64-bit words
+ * through a DataView is twice as fast as a native call: V8 emits one load and one store per word, at any alignment, and
+ * allocates no BigInt. The last word overlaps the previous one.
  */
 
 const WORDS_BYTES_MAX = 384;

@@ -1,6 +1,7 @@
 /**
- * Layers that are not what they should be: random changes of a real file, as it lies there and, beneath checksums that are made right again, of what its blocks, its index and
- * its footer say. Whoever reads one gets what was written or a LayerDamagedError, soon and without memory that the file does not account for.
+ * Fuzzes layer files. Random mutations are applied either to the raw file, or to the contents of its blocks, index and
+ * footer with recomputed checksums. A reader must get the original data or a LayerDamagedError, promptly and with
+ * memory use proportional to the file.
  */
 
 import assert from 'node:assert/strict';
@@ -26,10 +27,10 @@ const TIMELINE = '0123456789abcdef0123456789abcdef';
 const runs = rounds(60, 200);
 const KEYS = 60;
 const LSNS = { lsnStart: 100, lsnEnd: 400 };
-/** Of what one reading of a layer of some 100 KB may take. */
+/** The most memory that one read of a layer of about 100 KB may use. */
 const MEMORY_MAX = 64 * 1024 * 1024;
 
-/** One change: bytes are set, or left out, put in or made zero. */
+/** One mutation: bytes are overwritten, removed, inserted or zeroed. */
 interface Mutation {
   readonly at: number;
   readonly how: 'set' | 'big' | 'zero' | 'cut' | 'grow';
@@ -57,7 +58,7 @@ function mutated(bytes: Buffer, { at, how, value, length }: Mutation): Buffer {
   return copy;
 }
 
-/** A block as it would be stored uncompressed, with the right checksum. */
+/** Builds an uncompressed block with a correct checksum. */
 function blockOf(type: number, content: Buffer): Buffer {
   const block = Buffer.alloc(BLOCK_HEADER_BYTES + content.length);
   block[4] = type;
@@ -105,7 +106,10 @@ describe('a layer file that is not what it should be', () => {
   });
   after(() => rmSync(directory, { recursive: true }));
 
-  /** Reads the file in every way. What is read is right when `isChecked`; whatever is wrong is a LayerDamagedError. */
+  /**
+   * Reads the file through every access path. Any failure must be a LayerDamagedError. If `isChecked`, all returned
+   * data must also be correct.
+   */
   async function read(bytes: Buffer, isChecked: boolean): Promise<void> {
     writeFileSync(path, bytes);
     const description = { ...layer, sizeBytes: bytes.length };
@@ -175,7 +179,7 @@ describe('a layer file that is not what it should be', () => {
         const number = which % offsets.length;
         const [offset, length] = [offsets[number]!, lengths[number]!];
         if (what === 'block header') {
-          // What it says of its own length and compression.
+          // Mutate the header's compression and length fields.
           mutated(whole.subarray(offset + 5, offset + 16), change)
             .subarray(0, 11)
             .copy(copy, offset + 5);
@@ -183,7 +187,7 @@ describe('a layer file that is not what it should be', () => {
           copy.writeUInt32LE(copy[offset + 6] === 0 ? crc32c(summed) : crc32(summed), offset);
           return read(copy, false);
         }
-        // It goes to the end of the blocks, and the index says so.
+        // Append the mutated block after the other blocks, and point the index at it.
         const content = mutated(blockAt(offset, length, isKeys ? BLOCK_TYPE.keys : BLOCK_TYPE.values), change);
         const block = blockOf(isKeys ? BLOCK_TYPE.keys : BLOCK_TYPE.values, content);
         const moved = Buffer.from(index);
@@ -197,7 +201,7 @@ describe('a layer file that is not what it should be', () => {
     );
   });
 
-  /** The file with another index, which begins at `offset`, and a footer that fits. */
+  /** Returns the file with a new index at `offset` and a matching footer. */
   function rebuilt(file: Buffer, offset: number, index: Buffer): Buffer {
     const block = blockOf(BLOCK_TYPE.index, index);
     const footer = Buffer.from(whole.subarray(-LAYER_FOOTER_BYTES));

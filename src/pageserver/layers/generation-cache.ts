@@ -1,6 +1,7 @@
 /**
- * A cache with a bound in bytes, near to least-recently-used and cheap on every hit: two generations. New entries and those that are
- * used again go to the young one; when it holds half of the bound it becomes the old one, and what was in the old one is dropped.
+ * A size-bounded, approximately LRU cache with cheap hits. It has two generations. New and reused entries go into the
+ * young generation. When that holds half the limit, it becomes the old generation, and the previous old generation is
+ * dropped.
  */
 
 interface Entry<V> {
@@ -16,7 +17,7 @@ export class GenerationCache<V> {
   #youngBytes = 0;
   #oldBytes = 0;
 
-  /** `onDrop` is told of each value that leaves the cache. */
+  /** `onDrop` is called for each value that is evicted or replaced. */
   constructor(maxBytes: number, onDrop?: (value: V) => void) {
     this.#halfBytes = maxBytes / 2;
     this.#onDrop = onDrop;
@@ -52,7 +53,7 @@ export class GenerationCache<V> {
     this.#add(key, { value, sizeBytes });
   }
 
-  /** Nobody is told of what leaves by this. */
+  /** Drops all entries without calling `onDrop`. */
   clear(): void {
     this.#young.clear();
     this.#old.clear();

@@ -1,6 +1,4 @@
-/**
- * Key blocks of layer files, whose bytes layer-format.ts describes: building them, and what they are in memory.
- */
+/** Encodes and decodes the key blocks of layer files. The byte format is in layer-format.ts. */
 
 import type { Lsn } from '../../postgres/lsn.ts';
 import { KEY_SIZE_BYTES, makeKey, writeKey } from '../key.ts';
@@ -8,11 +6,11 @@ import type { Key } from '../key.ts';
 
 const TWO_32 = 2 ** 32;
 const HEADER_BYTES = 12;
-/** Where the block number begins in a key. */
+/** The offset of the block number in an encoded key. */
 const BLK_AT = 14;
 const MAX_ENTRY_BYTES = 1 + KEY_SIZE_BYTES + 8 + 5 + 5 + 1;
 
-/** Sorted keys as columns of numbers: quick to compare, and small. */
+/** Sorted keys stored in typed-array columns, which are compact and fast to compare. */
 export class KeyColumns {
   readonly count: number;
   /** kind * 2^32 + spc */
@@ -59,7 +57,7 @@ export class KeyColumns {
     );
   }
 
-  /** Key `i` compared with `key`. */
+  /** Compares key `i` with `key`. */
   compare(i: number, key: Key): number {
     return (
       this.#space[i]! - (key.kind * TWO_32 + key.spc) ||
@@ -69,7 +67,7 @@ export class KeyColumns {
     );
   }
 
-  /** How many keys are below `key`: the place of `key`, or where it would be. */
+  /** Returns the index of the first key that is not below `key`. */
   lowerBound(key: Key): number {
     let low = 0;
     let high = this.count;
@@ -92,7 +90,10 @@ export class KeyColumns {
   }
 }
 
-/** A decoded key block: distinct keys, and for key `i` the entries `entryStart[i]` to `entryStart[i + 1]`, oldest first. */
+/**
+ * A decoded key block. It lists distinct keys. Key `i` has the entries from `entryStart[i]` up to `entryStart[i + 1]`,
+ * oldest first.
+ */
 export class KeyBlock {
   readonly keys: KeyColumns;
   readonly entryStart: Uint32Array;
@@ -102,7 +103,7 @@ export class KeyBlock {
   readonly valueOffsets: Uint32Array;
   readonly valueLengths: Uint32Array;
 
-  /** Throws a RangeError when the bytes do not add up. */
+  /** Decodes a key block. Throws a RangeError if the bytes are malformed. */
   constructor(bytes: Buffer, layerLsnStart: Lsn) {
     const count = bytes.readUInt32LE(0);
     if (count * 5 > bytes.length) throw new RangeError(`${count} entries do not fit in ${bytes.length} bytes`);
@@ -135,7 +136,7 @@ export class KeyBlock {
       if (shared > KEY_SIZE_BYTES || (i === 0 && shared !== 0))
         throw new RangeError(`entry ${i} has an invalid shared prefix of ${shared} bytes`);
       if (shared < KEY_SIZE_BYTES) {
-        // Usually one byte, for which a call of `copy` costs more than the rest of the entry.
+        // Usually only one byte differs, so a loop is cheaper than a call of `copy`.
         for (let byte = shared; byte < KEY_SIZE_BYTES; byte++) key[byte] = bytes[at++]!;
         if (shared < BLK_AT) keys.decode(keyCount, key, 0);
         else keys.setBlock(keyCount, keyView.getUint32(BLK_AT));
@@ -176,7 +177,7 @@ export class KeyBlock {
   }
 }
 
-/** Collects entries, in order, into the bytes of one key block after the other. */
+/** Encodes sorted entries into a sequence of key blocks. */
 export class KeyBlockBuilder {
   readonly #layerLsnStart: Lsn;
   readonly #targetBytes: number;
@@ -237,7 +238,7 @@ export class KeyBlockBuilder {
     this.#count++;
   }
 
-  /** The block's content, which is good until the next `add`, and what the index says of it. The builder begins a new block. */
+  /** Ends the current block, and returns its content and its index entry. The content is valid until the next `add`. */
   finish(): { content: Buffer; firstKey: Key; firstLsn: Lsn; newestLsn: Lsn } {
     const content = this.#bytes.subarray(0, this.#length);
     content.writeUInt32LE(this.#count, 0);
@@ -251,7 +252,7 @@ export class KeyBlockBuilder {
     const bytes = this.#bytes;
     let at = this.#length;
     let rest = value;
-    // Above 2^31 bit operators would not do.
+    // Bit shifts work only below 2^31, so divide until the value fits.
     for (; rest >= 2 ** 31; rest = Math.floor(rest / 128)) bytes[at++] = (rest & 127) | 128;
     let small = rest | 0;
     for (; small >= 128; small >>>= 7) bytes[at++] = (small & 127) | 128;

@@ -1,7 +1,4 @@
-/**
- * A Bloom filter over keys: says of a key that it is not there, or that it may be. Ten to twenty bits for each key and five of them set
- * make less than one wrong "may be" in a hundred.
- */
+/** A Bloom filter over keys. With 10 to 20 bits per key and five hashes, the false positive rate is below 1%. */
 
 import type { Key } from '../key.ts';
 
@@ -10,7 +7,7 @@ const HASHES = 5;
 
 export class KeyFilter {
   readonly #bits: Uint32Array;
-  /** The number of bits, a power of two, less one. */
+  /** The number of bits, which is a power of two, minus one. */
   readonly #mask: number;
 
   constructor(keyCountMax: number) {
@@ -28,7 +25,7 @@ export class KeyFilter {
     }
   }
 
-  /** The hashes are firstHash and secondHash of the key: many filters are asked about one key. */
+  /** Tests a key by its `firstHash` and `secondHash`. The caller computes them once, because it probes many filters. */
   mayHave(first: number, second: number): boolean {
     let hash = first;
     for (let i = 0; i < HASHES; i++, hash = (hash + second) | 0) {
@@ -46,7 +43,7 @@ export function firstHash(key: Key): number {
   return hash ^ (hash >>> 16);
 }
 
-/** Odd, so that its multiples reach everywhere. */
+/** Returns the probe step. It is odd, so that its multiples reach every bit of the filter. */
 export function secondHash(key: Key): number {
   let hash = Math.imul(key.blk ^ (key.rel << 7), 0x85ebca6b) ^ Math.imul(key.db ^ (key.kind << 3), 0x9e3779b1);
   hash = Math.imul(hash ^ (hash >>> 15) ^ key.fork, 0xc2b2ae35);

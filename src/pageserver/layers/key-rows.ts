@@ -1,9 +1,11 @@
 /**
- * The keys of a memory layer as rows of typed arrays: for each the newest entry, how many there are, and what has come since the last image.
+ * The keys of a memory layer, stored as rows in a typed array. Each row holds the key's newest entry, its entry count,
+ * and the changes since its last image.
  *
- * A key is found in two steps: its fork (everything but the block number) gets a small number, looked up in a short cache and then in a
- * map; fork number and block are looked up in an open hash table with linear probing. A key's row lies together, so that a look-up touches two cache
- * lines: 24 bytes for each key, and 8 to 16 in the table.
+ * A lookup has two steps. First the key's fork (all fields but the block number) is mapped to a small number, through a
+ * short cache and then a map. Then that number and the block are looked up in an open-addressing hash table with linear
+ * probing. A row is contiguous, so a lookup touches two cache lines. Each key takes 24 bytes, plus 8 to 16 in the
+ * table.
  */
 
 import { makeKey } from '../key.ts';
@@ -13,9 +15,9 @@ export const NO_ROW = -1;
 const NONE = -1;
 const ROWS_MIN = 16;
 const FORK_CACHE_SIZE = 64;
-/** A layer that has come to this many will become as large as the one before it. */
+/** Once a layer has this many rows, it is expected to grow as large as the previous layer. */
 const ROWS_EXPECTING = 4096;
-/** The words of a row. */
+/** The offsets of a row's fields, in 32-bit words. */
 const FORK = 0;
 const BLOCK = 1;
 const NEWEST = 2;
@@ -23,7 +25,7 @@ const CHANGES = 3;
 const CHANGED_BYTES = 4;
 const ENTRIES = 5;
 const ROW_WORDS = 6;
-/** Memory for each key, near enough. */
+/** The approximate memory use per key. */
 export const KEY_ROW_BYTES = ROW_WORDS * 4 + 12;
 
 /** A key without its block number. */
@@ -45,14 +47,14 @@ interface Fork extends ForkKey {
 export class KeyRows {
   #count = 0;
   #rows = new Int32Array(ROWS_MIN * ROW_WORDS);
-  /** Rows + 1, 0 for none; twice as many places as rows at least. */
+  /** The hash table. Each slot holds a row number + 1, or 0 if empty. It is at most half full. */
   #table = new Int32Array(ROWS_MIN * 2);
   readonly #expectedCount: number;
   readonly #forkList: Fork[] = [];
   readonly #forkMap = new Map<number, Fork>();
   readonly #forkCache: (Fork | undefined)[] = Array.from({ length: FORK_CACHE_SIZE }, () => undefined);
 
-  /** `expectedCount`: how many there may become, once they are not few. */
+  /** `expectedCount` is the number of rows to allocate once the layer has `ROWS_EXPECTING` rows. */
   constructor(expectedCount: number) {
     this.#expectedCount = expectedCount;
   }
@@ -61,13 +63,13 @@ export class KeyRows {
     return this.#count;
   }
 
-  /** The key's row; NO_ROW when it has none. */
+  /** Returns the key's row, or `NO_ROW` if the key is absent. */
   find(kind: number, spc: number, db: number, rel: number, fork: number, blk: number): number {
     const found = this.#findFork(forkHash(kind, spc, db, rel, fork), kind, spc, db, rel, fork);
     return found === undefined ? NO_ROW : this.#table[this.#place(found.number, blk)]! - 1;
   }
 
-  /** The key's row, a new one if need be. */
+  /** Returns the key's row, and adds one if the key is absent. */
   rowOf(kind: number, spc: number, db: number, rel: number, fork: number, blk: number): number {
     const { number } = this.#forkOf(kind, spc, db, rel, fork);
     const place = this.#place(number, blk);
@@ -88,7 +90,7 @@ export class KeyRows {
     return this.#rows[row * ROW_WORDS + ENTRIES]!;
   }
 
-  /** Gives the key a new entry; the one that was its newest is returned. */
+  /** Makes `entry` the key's newest entry, and returns the previous newest entry. */
   push(row: number, entry: number): number {
     const at = row * ROW_WORDS;
     const older = this.#rows[at + NEWEST]!;
@@ -97,14 +99,14 @@ export class KeyRows {
     return older;
   }
 
-  /** Takes the key's newest entry away. `older` is the one before it. */
+  /** Removes the key's newest entry. `older` is the entry that precedes it. */
   pop(row: number, older: number): void {
     const at = row * ROW_WORDS;
     this.#rows[at + NEWEST] = older;
     this.#rows[at + ENTRIES]!--;
   }
 
-  /** How many changes there are with this one since `restart`. */
+  /** Counts a change of the key, and returns the number of changes since `restart`. */
   countChange(row: number, bytes: number): number {
     const at = row * ROW_WORDS;
     this.#rows[at + CHANGED_BYTES]! += bytes;
@@ -121,7 +123,7 @@ export class KeyRows {
     this.#rows[at + CHANGED_BYTES] = 0;
   }
 
-  /** The rows in the order of their keys; only of the forks that are wanted. */
+  /** Returns the rows that pass both filters, in key order. */
   sorted(isWanted: (fork: ForkKey) => boolean = () => true, isRowWanted?: (row: number) => boolean): Int32Array {
     const forks = this.#forkList
       .filter(isWanted)
@@ -129,7 +131,7 @@ export class KeyRows {
     if (forks.length === 0) return new Int32Array(0);
     const ranks = new Int32Array(this.#forkList.length).fill(NONE);
     for (const [rank, fork] of forks.entries()) ranks[fork.number] = rank;
-    // Numbers sort as numbers, natively; which row one belongs to is looked up again.
+    // Pack fork rank and block into one number, to use the fast native sort. The rows are looked up again afterwards.
     const places = new Float64Array(this.#count);
     let count = 0;
     for (let row = 0; row < this.#count; row++) {
@@ -163,7 +165,7 @@ export class KeyRows {
     return row;
   }
 
-  /** Where the key is in the table, or the free place where it would be. */
+  /** Returns the key's slot in the hash table, or the empty slot where it would be inserted. */
   #place(fork: number, blk: number): number {
     const table = this.#table;
     const rows = this.#rows;
@@ -186,7 +188,10 @@ export class KeyRows {
     }
   }
 
-  /** How many rows there is to be room for when there is none. Growing by doubling copies everything, and leaves as much again to the garbage collector. */
+  /**
+   * Returns the next row capacity. Large layers jump to the expected size, because each doubling copies all rows and
+   * leaves as much garbage.
+   */
   #largerCount(): number {
     return Math.max(this.#count * 2, this.#count >= ROWS_EXPECTING ? Math.ceil(this.#expectedCount * 1.1) : 0);
   }

@@ -30,7 +30,7 @@ describe('layer files', () => {
   before(() => (directory = mkdtempSync(join(tmpdir(), 'strata-layers-'))));
   after(() => rmSync(directory, { recursive: true }));
 
-  /** Of the images that are their key's last entry, those of even LSNs go to the newest section. */
+  /** Writes a layer. An image that is its key's last entry goes into the newest section if its LSN is even. */
   async function write(
     entries: readonly Entry[],
     kind: LayerKind,

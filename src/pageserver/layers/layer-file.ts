@@ -1,8 +1,8 @@
 /**
- * Reads layer files (layer-format.ts). Everything is synchronous: what is asked for is nearly always in the cache or in the operating
- * system's, and a page read that does not yield needs no promise and sees one state of the layer map.
+ * Reads layer files (layer-format.ts). All reads are synchronous, because the data is nearly always in the block cache
+ * or the OS page cache. A page read that never yields needs no promise, and sees a single state of the layer map.
  *
- * Bounded: how many files are open, and the bytes of decoded blocks kept, over all layers of the process (LayerCache).
+ * `LayerCache` limits the open files and the decoded bytes across all layers of the process.
  */
 
 import { closeSync, fstatSync, openSync, readSync } from 'node:fs';
@@ -22,7 +22,7 @@ import type { KeyEntries, SectionSource } from './layer-section.ts';
 import type { PartialLayer } from './partial-layer.ts';
 
 const BLOCKS_PER_LAYER_MAX = 2 ** 24;
-/** A stored block is looked at once: all up to this size come to the same memory, one after the other. */
+/** Stored blocks up to this size are all read into one shared buffer, because each is decoded immediately. */
 const READ_MEMORY_BYTES = 256 * 1024;
 
 let layerCount = 0;
@@ -32,15 +32,15 @@ export interface LayerCacheOptions {
   readonly openFilesMax: number;
 }
 
-/** What all layers of a process share. */
+/** The caches and open-file limit that all layers of a process share. */
 export class LayerCache {
   readonly blocks: BlockCache;
   readonly keyBlocks: GenerationCache<KeyBlock>;
-  /** Where stored blocks are read to. */
+  /** The shared buffer into which stored blocks are read. */
   readonly readMemory: Buffer = Buffer.allocUnsafeSlow(READ_MEMORY_BYTES);
   readonly #openFilesMax: number;
   readonly #open = new Set<LayerFile>();
-  /** Counted up from time to time (eviction.ts), so that a layer can tell cheaply when it was used. */
+  /** A coarse clock that eviction.ts increments, so that a layer can record its last use cheaply. */
   tick = 0;
 
   constructor(options: LayerCacheOptions) {
@@ -58,7 +58,7 @@ export class LayerCache {
   opened(layer: LayerFile): void {
     this.#open.add(layer);
     if (this.#open.size <= this.#openFilesMax) return;
-    // A second chance for those that were used since they were last looked at; the set keeps the order.
+    // Second-chance eviction: a file that was used since the last pass moves to the back of the set.
     for (const candidate of this.#open) {
       if (candidate === layer) continue;
       this.#open.delete(candidate);
@@ -82,13 +82,13 @@ interface OpenLayer {
 export class LayerFile implements ValueSource {
   readonly description: LayerDescription;
   readonly path: string;
-  /** The file is here, as far as is known. */
+  /** True if the whole file is believed to be on the local disk. */
   isLocal = true;
-  /** What is here of a layer that is not here whole. */
+  /** The downloaded pieces of a layer that is only partly on the local disk. */
   partial: PartialLayer | undefined;
-  /** The file is one with an object of the object store: it takes no space of its own. */
+  /** True if the file is a hard link to an object in the object store, and so takes no extra space. */
   isShared = false;
-  /** The cache's tick when it was used last. */
+  /** The value of `LayerCache.tick` when the layer was last used. */
   usedAtTick: number;
   readonly #number: number;
   readonly #cache: LayerCache;
@@ -114,8 +114,8 @@ export class LayerFile implements ValueSource {
   }
 
   /**
-   * The keys of the range that have an entry with `floor < LSN <= lsn`, in order, by the index alone: values are not read. Gives undefined for
-   * each key block that it reads, so that whoever asks may do other things in between. Leaves the cache as it is.
+   * Yields, in order, the keys in the range that have an entry with `floor < LSN <= lsn`. It reads no values and does
+   * not fill the cache. It also yields undefined for each key block read, so that the caller can pause.
    */
   keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn): Generator<Key | undefined, undefined> {
     return this.#keysWithin(range, floor, lsn, false);
@@ -137,25 +137,28 @@ export class LayerFile implements ValueSource {
     return undefined;
   }
 
-  /** Every value in the layer's order, for merges; some keys come twice in a row. `memory` is asked for each block. */
+  /**
+   * Yields all entries in layer order, for compaction. A key may appear twice in a row. `memory` is called for each
+   * block.
+   */
   entries(memory: Memory): Generator<KeyEntries, undefined> {
     const { history, newest } = this.#opened();
     return mergeByKey(history.entries(memory), newest.entries(memory), ({ key }) => key);
   }
 
-  /** Every value in the layer's order, for verification and tests. */
+  /** Calls `visit` for every value in layer order. Used for verification and tests. */
   forEachValue(visit: (key: Key, lsn: Lsn, value: Buffer) => void): void {
     for (const { key, entries } of this.entries((sizeBytes) => Buffer.allocUnsafeSlow(sizeBytes))) {
       for (const { lsn, value } of entries) visit(key, lsn, value);
     }
   }
 
-  /** What the file says of itself. */
+  /** The file's decoded footer. */
   get footer(): LayerFooter {
     return this.#opened().footer;
   }
 
-  /** Closes the file; it is opened again when it is needed. */
+  /** Closes the file. The next read reopens it. */
   close(): void {
     if (this.#open === undefined) return;
     closeSync(this.#open.file);
@@ -163,7 +166,7 @@ export class LayerFile implements ValueSource {
     this.#cache.closed(this);
   }
 
-  /** The whole file is in its place, for the first time or anew. */
+  /** Records that the complete file has been downloaded or replaced, and removes any partial download. */
   becomeWhole(): void {
     this.close();
     this.partial?.remove();
@@ -171,7 +174,7 @@ export class LayerFile implements ValueSource {
     this.isLocal = true;
   }
 
-  /** For LayerCache: closes the file if it was not used since the last time this was asked. */
+  /** Closes the file and returns true, unless it was used since the previous call. Called by `LayerCache`. */
   closeUnlessUsed(): boolean {
     if (this.#wasUsed) {
       this.#wasUsed = false;
@@ -209,7 +212,7 @@ export class LayerFile implements ValueSource {
         lsnStart: this.description.lsnStart,
         blocks: this.#cache.blocks,
         keyBlocks: this.#cache.keyBlocks,
-        // It may have been closed since.
+        // Go through `#opened`, because the file may have been closed meanwhile.
         read: (at, bytes) => this.#read(this.#opened().file, at, bytes),
       };
       const firstBlock = this.#number * BLOCKS_PER_LAYER_MAX;
@@ -260,7 +263,7 @@ export class LayerFile implements ValueSource {
     return bytes;
   }
 
-  /** A disk that cannot read a file has damaged it as much as one that gives back something else. */
+  /** Reads from the file. EIO is treated as corruption, like a checksum mismatch. */
   #readSome(file: number, bytes: Buffer, at: number, length: number, offset: number): number {
     try {
       return readSync(file, bytes, at, length, offset);
