@@ -26,7 +26,7 @@ const cluster = new Cluster();
 before(() => cluster.initdb());
 after(() => cluster[Symbol.asyncDispose]());
 
-test('a fresh cluster is imported in the order of keys, each once, at the end of its checkpoint', async () => {
+test('import emits each key once, in key order, at the end of the shutdown checkpoint', async () => {
   const keys: Key[] = [];
   const sizes = new Map<string, number>();
   let drains = 0;
@@ -62,7 +62,7 @@ test('a fresh cluster is imported in the order of keys, each once, at the end of
   }
 });
 
-test('the progress of replication origins is brought along', async () => {
+test('import preserves the progress of replication origins', async () => {
   const path = join(cluster.dataDir, ORIGINS_FILE_PATH);
   const before = readFileSync(path);
   const progress = new Map([
@@ -80,7 +80,7 @@ test('the progress of replication origins is brought along', async () => {
   assert.deepEqual(imported, progress);
 });
 
-test('what cannot be imported is refused with the reason and the next step', async () => {
+test('an unimportable directory is rejected with the reason and a remedy', async () => {
   const path = join(cluster.dataDir, CONTROL_FILE_PATH);
   const original = readFileSync(path);
   const sink = { put: () => {}, drain: () => Promise.resolve() };

@@ -19,7 +19,7 @@ const SESSIONS = 8;
 const ROUNDS = 40;
 const EPOCH_US = 946_684_800_000_000;
 
-test('times are those that Postgres gives to its commits, and those only', async (context) => {
+test('the WAL index has exactly the commit times that Postgres reports', async (context) => {
   await using cluster = new Cluster();
   cluster.initdb();
   const { lsn: startLsn, recordStartLsn } = inspectDataDirectory(cluster.dataDir);

@@ -84,7 +84,7 @@ function truncateTo(blocks: number): Lsn {
   return take({ rmid: RM_SMGR, info: 0x20, main: u32(blocks, REL.spc, REL.db, REL.rel, 7) });
 }
 
-test('what was cut off by a truncation reads as zeroes when the relation grows again, and is still there before it', () => {
+test('truncated blocks read as zeros after regrowth, and stay readable at earlier LSNs', () => {
   const full = writePages(0xaa, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
   truncateTo(3);
   assert.equal(sizeOf(), 3);
@@ -94,7 +94,7 @@ test('what was cut off by a truncation reads as zeroes when the relation grows a
   assert.deepEqual(fillOf(10, full), Array(10).fill(0xaa));
 });
 
-test('a relation whose file number comes back has none of the old pages', () => {
+test('a relation that reuses a dropped file number has none of the old pages', () => {
   const full = writePages(0xaa, [0, 1, 2, 3]);
   take({
     rmid: RM_XACT,
@@ -110,7 +110,7 @@ test('a relation whose file number comes back has none of the old pages', () => 
   assert.equal(sizeOf(FORK_MAIN, full), 4);
 });
 
-test('a record that changes a page past the end is replayed on an empty page', () => {
+test("a record that changes a block beyond the fork's end is replayed on an empty page", () => {
   writePages(0xaa, [0], FORK_VM);
   take({ rmid: RM_SMGR, info: 0x20, main: u32(0, REL.spc, REL.db, REL.rel, 7) });
   assert.equal(sizeOf(FORK_VM), 0);
@@ -129,7 +129,7 @@ test('a record that changes a page past the end is replayed on an empty page', (
   assert.ok(map.subarray(25).every((byte) => byte === 0));
 });
 
-test('visibility bits are cleared where the map has the page, and no map is made for it', () => {
+test('visibility bits are cleared on existing map pages, and no map is created to clear them', () => {
   const insert = (blk: number, flags: number): Lsn =>
     take({ rmid: RM_HEAP, info: 0, main: Buffer.from([1, 0, flags]), blocks: [{ blk, image: pageFilledWith(1) }] });
   insert(5, 1);
@@ -150,7 +150,7 @@ test('visibility bits are cleared where the map has the page, and no map is made
   assert.equal(bits(), 0xff & ~0x0c & ~0x20);
 });
 
-test('records with many images are stored as one page for each block, not as the whole record', () => {
+test('a record with many full-page images is stored as one image per block', () => {
   const before = timeline.putBytes;
   writePages(
     0x11,
@@ -162,7 +162,7 @@ test('records with many images are stored as one page for each block, not as the
   assert.equal(page.readUInt32LE(4), timeline.lastRecordLsn, 'the page has the LSN of the record');
 });
 
-test('the next xid is past every xid, rounded up so that it seldom changes, through the end of an epoch', () => {
+test('nextXid is rounded up past every xid, including across an epoch boundary', () => {
   take({ rmid: RM_CLOG, info: 0, xid: 700, main: Buffer.alloc(8) });
   assert.equal(state().nextXid, 768);
   const written = timeline.putBytes;
@@ -182,7 +182,7 @@ test('the next xid is past every xid, rounded up so that it seldom changes, thro
   assert.equal(state().nextXid, 2 ** 32 * 7 + 128, 'an old xid changes nothing');
 });
 
-test('a shutdown checkpoint is believed; an online one only moves counters forward', () => {
+test('a shutdown checkpoint sets the counters exactly, and an online one only advances them', () => {
   take({ rmid: RM_XLOG, info: XLOG_FPI, xid: 900, blocks: [{ blk: 0, image: pageFilledWith(1) }] });
   take({ rmid: RM_XLOG, info: 0x30, main: u32(30000) });
   const checkpoint = (info: number, values: Partial<CheckPoint>): Lsn =>
@@ -198,7 +198,7 @@ test('a shutdown checkpoint is believed; an online one only moves counters forwa
   assert.equal(decodeCheckpointState(timeline.getImage(CHECKPOINT_STATE_KEY, end)!).shutdownLsn, end);
 });
 
-test('a record of an extension is taken when images restore all its blocks, else refused without a trace', () => {
+test("an extension's record is ingested only if full-page images restore all its blocks", () => {
   take({ rmid: 130, info: 0x20, blocks: [{ blk: 0, image: pageFilledWith(7) }] });
   assert.deepEqual(fillOf(1), [7]);
   const at = timeline.lastRecordLsn;
@@ -216,7 +216,7 @@ test('a record of an extension is taken when images restore all its blocks, else
   assert.deepEqual(fillOf(4), [7, 9, 0, 0]);
 });
 
-test('a database copied as files has the pages of its source, whatever it had before; dropped, it has nothing', async () => {
+test("a FILE_COPY database has its source's pages, and none after it is dropped", async () => {
   writePages(0xaa, [0, 1, 2]);
   truncateTo(1);
   writePages(0xcc, [2]);
@@ -237,7 +237,7 @@ test('a database copied as files has the pages of its source, whatever it had be
   assert.throws(() => take({ ...copies, main: u32(7, 1663, 5, 1663) }), /must be prepared first/);
 });
 
-test('a statuses page is made by its record or by a transaction on it, and old segments go', () => {
+test('clog pages are created on demand, and truncation drops old segments', () => {
   const zero = (page: number): Lsn => take({ rmid: RM_CLOG, info: 0, main: u32(page, 0) });
   for (let page = 0; page < 34; page++) zero(page);
   assert.equal(timeline.get(slruSizeKey(SLRU.clog, 0))!.readUInt32LE(0), 32);
@@ -252,7 +252,7 @@ test('a statuses page is made by its record or by a transaction on it, and old s
   assert.deepEqual([state().oldestXid, state().oldestXidDb], [xid, 5]);
 });
 
-test('a transaction prepared under an earlier epoch is found again by its xid', () => {
+test('a transaction prepared in the previous xid epoch can still be committed', () => {
   open({ ...CHECKPOINT, nextXid: 2 ** 32 * 3 - 100, oldestXid: 2 ** 31 + 5 });
   const header = Buffer.alloc(72);
   header.writeUInt32LE(0x57f94534, 0);
@@ -268,7 +268,7 @@ test('a transaction prepared under an earlier epoch is found again by its xid', 
   assert.equal(timeline.get(key), undefined);
 });
 
-test('the index is complete in what was flushed, and goes on after a restart or an error', () => {
+test('the WAL index is complete after a flush, and continues after a restart or an error', () => {
   writePages(1, [0]);
   assert.equal(ingest.indexTail?.ends.length, 1);
   timeline.beforeFlush?.();

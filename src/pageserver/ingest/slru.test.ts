@@ -8,19 +8,19 @@ import { MULTIXACT_MEMBERS_PER_PAGE, multixactOffsetsPerPage } from '../redo/der
 import { multixactChanges } from './multixact.ts';
 import { idPrecedes, parseSlruFileName, slruSegmentIsOld, slruSegmentPath } from './slru.ts';
 
-test('segments have the names of Postgres', () => {
+test('SLRU segment names match those of Postgres', () => {
   assert.equal(slruSegmentPath(SLRU.clog, 0, 17), 'pg_xact/0000');
   assert.equal(slruSegmentPath(SLRU.multixactMembers, 0x14078, 17), 'pg_multixact/members/14078');
   assert.equal(parseSlruFileName('00FF'), 255);
   assert.equal(parseSlruFileName('00ff'), undefined);
 });
 
-test('ids precede each other the short way round', () => {
+test('idPrecedes compares 32-bit IDs with wraparound', () => {
   assert.ok(idPrecedes(5, 6) && !idPrecedes(6, 5) && !idPrecedes(5, 5));
   assert.ok(idPrecedes(2 ** 32 - 1, 3) && !idPrecedes(3, 2 ** 32 - 1));
 });
 
-test('a segment is old when all of it is before the cutoff, also where ids wrap around', () => {
+test('an SLRU segment is old only if all its pages precede the cutoff, with wraparound', () => {
   assert.ok(slruSegmentIsOld(SLRU.clog, 0, 32, 17));
   assert.ok(!slruSegmentIsOld(SLRU.clog, 0, 31, 17));
   assert.ok(!slruSegmentIsOld(SLRU.clog, 1, 32, 17));
@@ -30,7 +30,7 @@ test('a segment is old when all of it is before the cutoff, also where ids wrap 
   assert.ok(slruSegmentIsOld(SLRU.commitTs, 3, 4 * 32, 17));
 });
 
-test('a truncation of multixacts names the segments of members, wrapping around, and keeps the page of the oldest', () => {
+test('multixact truncation drops member segments across wraparound and keeps the oldest page', () => {
   const lastSegment = Math.floor(0xffffffff / MULTIXACT_MEMBERS_PER_PAGE / 32);
   const member = (segment: number): number => segment * 32 * MULTIXACT_MEMBERS_PER_PAGE + 7;
   const main = u32(5, 1, 3 * multixactOffsetsPerPage(17), member(lastSegment - 1), member(2));

@@ -76,7 +76,7 @@ class TestTimeline {
 
 const START = 0x1000028;
 
-test('a chunk decodes to what was encoded, times that step back and gaps between records among it', () => {
+test('a chunk round-trips, including decreasing commit times and gaps between records', () => {
   const starts = [START, START + 64, START + 8000, START + 0x9000];
   const ends = [START + 64, START + 128, START + 8080, START + 0x9040];
   const commits = [
@@ -94,7 +94,7 @@ test('a chunk decodes to what was encoded, times that step back and gaps between
   }
 });
 
-test('a damaged chunk is refused', () => {
+test('a corrupt WAL index chunk is rejected', () => {
   const bytes = encodeChunk({ timeBefore: NO_TIME, setBackLsn: 0, starts: [START], ends: [START + 64], commits: [] });
   assert.throws(() => decodeChunk(bytes.subarray(0, 10)), WalIndexError);
   assert.throws(() => decodeChunk(bytes.subarray(0, -1)), WalIndexError);
@@ -102,7 +102,7 @@ test('a damaged chunk is refused', () => {
   assert.throws(() => decodeChunk(Buffer.concat([Buffer.from([9]), bytes.subarray(1)])), WalIndexError);
 });
 
-test('any LSN resolves to the last record at it, across buckets, huge records, flushes and restarts', () => {
+test('any LSN resolves to the last record at or below it, across flushes and restarts', () => {
   const timeline = new TestTimeline(START + 112, START);
   for (let i = 0; i < 3000; i++) {
     timeline.add(i === 1500 ? 40 * 65536 : 64 + (i % 50) * 8);
@@ -121,7 +121,7 @@ test('any LSN resolves to the last record at it, across buckets, huge records, f
   assert.throws(() => resolveLsn(timeline.indexed, START), WalIndexError);
 });
 
-test('the index takes 1 to 2 % of WAL of small records', () => {
+test('the WAL index is under 2% of the size of WAL with small records', () => {
   const timeline = new TestTimeline(START + 112, START);
   let bytes = 0;
   for (let i = 0; i < 20_000; i++) {
@@ -132,7 +132,7 @@ test('the index takes 1 to 2 % of WAL of small records', () => {
   assert.ok(timeline.store.putBytes / bytes < 0.02, `${timeline.store.putBytes} of ${bytes} bytes`);
 });
 
-test('of commits whose order in the log is not that of their times, none that is later is included', () => {
+test('a time lookup includes no later commit, even if commits are logged out of time order', () => {
   const timeline = new TestTimeline(START + 112, START);
   const first = timeline.add(64, 100);
   const second = timeline.add(64);
@@ -149,7 +149,7 @@ test('of commits whose order in the log is not that of their times, none that is
   assert.equal(timestampOfLsn(timeline.indexed, third.endLsn), 300);
 });
 
-test('the state of a time ends with a commit, and is the timeline’s own and kept', () => {
+test("stateOfTime returns a commit's end, but not before the branch point or GC horizon", () => {
   const root = new TestTimeline(START + 112, START);
   const commit = root.add(64, 100);
   const quiet = root.add(64);
@@ -164,7 +164,7 @@ test('the state of a time ends with a commit, and is the timeline’s own and ke
   assert.deepEqual(stateOfTime(child.indexed, 200), { kind: 'present', lsn: between.endLsn });
 });
 
-test('where the clock was set back, a time means the pass after that; what was before is reached by LSN', () => {
+test('after the clock is set back, an ambiguous time resolves to its later occurrence', () => {
   const second = 1_000_000;
   const timeline = new TestTimeline(START + 112, START);
   const before = timeline.add(64, 100 * second);
@@ -188,7 +188,7 @@ test('where the clock was set back, a time means the pass after that; what was b
   assert.equal(timestampOfLsn(timeline.indexed, between.endLsn), 105 * second);
 });
 
-test('with backends that are held up between reading the clock and committing, a time has what was acknowledged by then, and nothing later', () => {
+test('a time lookup includes all commits acknowledged by that time, and no later commit', () => {
   const backend = fc.record({ beginUs: fc.nat(100_000), toLogUs: fc.nat(30_000), toClientUs: fc.nat(5000) });
   fc.assert(
     fc.property(fc.array(backend, { minLength: 1, maxLength: 300 }), fc.array(fc.nat(140_000)), (backends, probes) => {
@@ -209,7 +209,7 @@ test('with backends that are held up between reading the clock and committing, a
   );
 });
 
-test('without commits there is no data; before the first time of an imported cluster is the past', () => {
+test("a time lookup returns 'nodata' without commits, and 'past' before an import's time", () => {
   const empty = new TestTimeline(START + 112, START);
   empty.add(64);
   assert.deepEqual(lsnForTimestamp(empty.indexed, 5), { kind: 'nodata', lsn: empty.store.lastRecordLsn });
@@ -260,7 +260,7 @@ function expectedLsn(path: readonly TestTimeline[], timeUs: number): { kind: str
   return { kind: 'future', lsn };
 }
 
-test('times and LSNs resolve through branches exactly as a walk over all records does', () => {
+test('time and LSN lookups across branches match a linear scan of all records', () => {
   const step = fc.record({
     length: fc.oneof({ weight: 5, arbitrary: fc.integer({ min: 3, max: 300 }) }, fc.integer({ min: 300, max: 30_000 })),
     delta: fc.option(
@@ -324,7 +324,7 @@ test('times and LSNs resolve through branches exactly as a walk over all records
   );
 });
 
-test('a bucket is 64 KiB', () => {
+test('a WAL index bucket covers 64 KiB of WAL', () => {
   assert.equal(walIndexBucket(0x1ffff), 1);
   assert.equal(walIndexBucket(0x20000), 2);
 });

@@ -102,13 +102,13 @@ async function noteResourceManagers(): Promise<void> {
   }
 }
 
-test('the WAL is taken to its end', () => {
+test("ingest reaches the final checkpoint of the workload's WAL", () => {
   const control = decodeControlFile(otherFiles(cluster.dataDir, ['global']).get('global/pg_control')!);
   assert.equal(timeline.lastRecordStartLsn, control.checkPoint);
   assert.ok(walBytes > 10_000_000);
 });
 
-test('relations are those on disk, with their sizes', () => {
+test('ingested relations and their sizes match the data directory', () => {
   const expected = new Map([...realFiles].map(([path, bytes]) => [path, bytes.length / BLOCK_SIZE] as const));
   const actual = new Map(backup.relations.map((r) => [relationPath(r, cluster.version), r]));
   const initForks = new Set([...realFiles.keys()].filter((path) => path.endsWith('_init')));
@@ -142,7 +142,7 @@ function isEmpty(pages: Buffer): boolean {
   return pages.every((byte, i) => byte === 0 || i % BLOCK_SIZE < 24);
 }
 
-test('pages are those on disk, under the masks of Postgres', () => {
+test("ingested pages match the data directory after Postgres' consistency masking", () => {
   let compared = 0;
   const wrong: string[] = [];
   for (const relation of backup.relations) {
@@ -182,7 +182,7 @@ function clearLostBits(real: Buffer, ours: Buffer): void {
   for (let i = 24; i < BLOCK_SIZE; i++) real[i]! &= ours[i]!;
 }
 
-test('filenode maps, version files, SLRUs and the progress of replication origins are those on disk', () => {
+test('filenode maps, version files, SLRUs and origin progress match the data directory', () => {
   const files = new Map(backup.files.map(({ path, bytes }) => [path, bytes]));
   const slrus = ['pg_xact', 'pg_multixact/offsets', 'pg_multixact/members', 'pg_commit_ts', 'pg_twophase'];
   const databases = backup.databases.filter(({ db }) => db !== 0).map(({ db }) => `base/${db}`);
@@ -201,7 +201,7 @@ test('filenode maps, version files, SLRUs and the progress of replication origin
   assert.ok(paths.includes('pg_multixact/offsets/0000') && paths.some((path) => path.startsWith('pg_twophase/')));
 });
 
-test('the independent replay of scrub comes to the same files and sizes from the same WAL, from any LSN on, and sees what differs', () => {
+test("scrub's independent replay agrees with ingest from any LSN, and detects differences", () => {
   const bases = [startLsn, resolveLsn(indexed(), mark.lsn).endLsn].map((lsn) => takeBasebackup(indexed(), lsn));
   for (const base of bases) {
     const replay = new FilesReplay(base, cluster.version);
@@ -232,7 +232,7 @@ test('the independent replay of scrub comes to the same files and sizes from the
   }
 });
 
-test('the checkpoint state is what the last checkpoint says, and the settings are those of pg_control', () => {
+test('the checkpoint state matches the last checkpoint and the settings in pg_control', () => {
   const control = decodeControlFile(otherFiles(cluster.dataDir, ['global']).get('global/pg_control')!);
   assert.deepEqual(backup.checkPoint, control.checkPointCopy);
   assert.equal(backup.checkpointLsn, control.checkPoint);
@@ -242,7 +242,7 @@ test('the checkpoint state is what the last checkpoint says, and the settings ar
   }
 });
 
-test('a vanilla Postgres runs on what was ingested', async () => {
+test('a vanilla Postgres runs on the ingested data', async () => {
   await using copy = new Cluster();
   copy.writeDataDirectory(materialize(backup, timeline, Math.floor(Date.now() / 1000)));
   await copy.start('track_commit_timestamp = on');
@@ -283,7 +283,7 @@ test('a vanilla Postgres runs on what was ingested', async () => {
   assert.deepEqual(copy.complaints(), []);
 });
 
-test('a vanilla Postgres runs on what was ingested up to a moment in the middle, by LSN and by time', async () => {
+test('a vanilla Postgres runs on a point-in-time state chosen by LSN or by time', async () => {
   const { endLsn } = resolveLsn(indexed(), mark.lsn);
   const byTime = lsnForTimestamp(indexed(), mark.timeUs);
   assert.equal(byTime.kind, 'present');

@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import { BlockCache } from './block-cache.ts';
 
-test('what was given stays as it is until the next recycle, whatever is loaded, and comes again as it was', () => {
+test('a returned block stays intact until the next recycle, whatever else is loaded', () => {
   const step = fc.oneof(
     { weight: 10, arbitrary: fc.record({ key: fc.nat(40), length: fc.constantFrom(10, 2000, 2048, 5000, 9000) }) },
     { weight: 2, arbitrary: fc.constantFrom('recycle' as const, 'recycle for a scan' as const) },
@@ -43,7 +43,7 @@ test('what was given stays as it is until the next recycle, whatever is loaded, 
   );
 });
 
-test('memory is used again: however many blocks are loaded, they take no more than the bound', () => {
+test('the block cache reuses memory, so its total stays bounded', () => {
   const cache = new BlockCache(64 * 1024);
   const memories = new Set<ArrayBufferLike>();
   for (let key = 0; key < 2000; key++) {
@@ -56,7 +56,7 @@ test('memory is used again: however many blocks are loaded, they take no more th
   assert(bytes <= 2 * 64 * 1024 + 4 * (8192 + 16_384), `${bytes} bytes for two bounds of 64 KiB`);
 });
 
-test('a scan, however long, leaves in the cache what others have read', () => {
+test('a long scan does not evict the blocks of other readers', () => {
   const cache = new BlockCache(256 * 1024);
   const load = (key: number): Buffer => cache.load(key, (memory) => memory(8000).fill(key));
   for (let key = 0; key < 10; key++) load(key);

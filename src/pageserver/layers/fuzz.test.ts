@@ -70,7 +70,7 @@ function blockOf(type: number, content: Buffer): Buffer {
   return block;
 }
 
-describe('a layer file that is not what it should be', () => {
+describe('a corrupt layer file', () => {
   let directory: string;
   let layer: LayerDescription;
   let whole: Buffer;
@@ -145,7 +145,7 @@ describe('a layer file that is not what it should be', () => {
     assert(grown < MEMORY_MAX, `${grown} bytes for a file of ${bytes.length}`);
   }
 
-  test('changed anywhere, it is read right or said to be damaged', async () => {
+  test('a mutated layer is either read correctly or reported as corrupt', async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(mutation, { minLength: 1, maxLength: 3 }), async (mutations) => {
         await read(mutations.reduce(mutated, whole), true);
@@ -154,7 +154,7 @@ describe('a layer file that is not what it should be', () => {
     );
   });
 
-  test('changed beneath checksums that are right, it is said to be damaged or read as something else, and nothing worse', async () => {
+  test('a mutation with valid checksums causes no error other than LayerDamagedError', async () => {
     const footerOffset = whole.length - LAYER_FOOTER_BYTES;
     const footer = decodeFooter(whole.subarray(footerOffset), path, footerOffset);
     const blockAt = (offset: number, length: number, type: number): Buffer =>

@@ -53,7 +53,7 @@ describe('layer files', () => {
     return new LayerFile(join(directory, layerFileName(description)), description, cache);
   }
 
-  test('threads write layers to one directory at the same time', async () => {
+  test('two threads can write layers to the same directory without a name clash', async () => {
     const begin = `const { workerData, parentPort } = require('node:worker_threads');
       import(workerData.module).then(({ LayerWriter }) => LayerWriter.create(workerData.directory, workerData.options))
         .then(() => parentPort.postMessage('begun'))`;
@@ -67,7 +67,7 @@ describe('layer files', () => {
     assert.equal(readdirSync(own).length, 2);
   });
 
-  test('a small delta layer has exactly these bytes', async () => {
+  test('a small delta layer matches the documented byte layout', async () => {
     const entries = [
       { key: relationBlockKey(1663, 5, 16384, 0, 7), lsn: 0x1000, value: encodeImage(Buffer.from('abc')) },
       { key: relationBlockKey(1663, 5, 16384, 0, 7), lsn: 0x1010, value: encodeDerived(9, Buffer.from('xy')) },
@@ -113,7 +113,7 @@ describe('layer files', () => {
     layer.close();
   });
 
-  test('what is written is read: every value in order, every chain, every key range', async () => {
+  test('a layer returns all written values by iteration, by key and by key range', async () => {
     const key = fc
       .tuple(
         fc.constantFrom(0, 3, 7),
@@ -170,7 +170,7 @@ describe('layer files', () => {
     );
   });
 
-  test('memory that a merge has left has no value that is still to come', async () => {
+  test('entries() releases block memory only after yielding all values in it', async () => {
     const written: Entry[] = [];
     for (let blk = 0; blk < 400; blk++) {
       const key = relationBlockKey(1663, 5, 16384, 0, blk);
@@ -195,7 +195,7 @@ describe('layer files', () => {
     assert.deepEqual(found, expected);
   });
 
-  test('blocks with the checksum of older ones are read, and damage in them is found', async () => {
+  test('blocks with the older CRC32C checksum are read and verified', async () => {
     const entries = Array.from({ length: 40 }, (_, i) => ({
       key: relationBlockKey(1663, 5, 16384, 0, i),
       lsn: 100 + i,
@@ -220,7 +220,7 @@ describe('layer files', () => {
     layer.close();
   });
 
-  test('any damaged byte is found, and the error names the file', async () => {
+  test('any corrupt byte is detected, and the error names the file', async () => {
     const entries = Array.from({ length: 40 }, (_, i) => ({
       key: relationBlockKey(1663, 5, 16384, 0, i),
       lsn: 100 + i,
@@ -245,7 +245,7 @@ describe('layer files', () => {
     assert.throws(() => short.forEachValue(() => {}), /file has \d+ bytes, but the timeline's index specifies/);
   });
 
-  test('a layer that is given up leaves no file', async () => {
+  test('an aborted layer writer leaves no file', async () => {
     const before = readdirSync(directory).length;
     const writer = await LayerWriter.create(directory, { kind: 'image', timelineId: TIMELINE, lsnStart: 1, lsnEnd: 2 });
     for (let i = 0; i < 20; i++) writer.add(relationBlockKey(1, 1, 1, 0, i), 1, encodeImage(Buffer.alloc(8192, i)));
