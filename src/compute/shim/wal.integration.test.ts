@@ -1,4 +1,4 @@
-/** A real Postgres that has little room for WAL, while one transaction writes much. */
+/** Tests a real Postgres with a low WAL limit, while one transaction writes a lot of WAL. */
 import assert from 'node:assert/strict';
 import { appendFileSync, chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -34,7 +34,7 @@ test('a transaction that writes much WAL waits for room, and nobody who only rea
   context.after(() => server.stop());
   const cold = makeColdCluster(full, join(root, 'cold'));
   const { dataDir, pageMap, user } = cold;
-  // As computes have it: with less, whoever reads has to write out pages whose WAL is not written.
+  // Use the same shared_buffers as computes. With less, readers must write out pages whose WAL is still blocked.
   appendFileSync(join(dataDir, 'postgresql.conf'), `shared_buffers = '128MB'\n`);
   const env = shimEnvironment({ shim: await buildShim(root), dataDir, pageMap, port: server.port, user });
   const postgres = await startCluster(cold, env);

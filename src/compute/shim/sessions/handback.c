@@ -212,7 +212,7 @@ static bool answer(struct tunnel *tunnel)
 /* This process has not touched shared memory, so it can exit at any time, as it does on SIGTERM. */
 static _Noreturn void run_tunnel(struct tunnel *tunnel)
 {
-	sigset_t timeouts; /* cancels Postgres' authentication_timeout */
+	sigset_t timeouts; /* the signals that enforce Postgres' authentication_timeout */
 	sigemptyset(&timeouts);
 	sigaddset(&timeouts, SIGALRM);
 	sigprocmask(SIG_BLOCK, &timeouts, NULL);

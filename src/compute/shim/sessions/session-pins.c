@@ -109,7 +109,7 @@ static void check_libraries(void)
 		const char *slash = strrchr(path, '/'), *name = slash == NULL ? path : slash + 1;
 		if (starts_with(name, "postgres_fdw."))
 			disconnect_foreign_servers = load_external_function(path, "postgres_fdw_disconnect_all", false, NULL);
-		/* From Postgres 18 on, pgcrypto's mode is an ordinary setting. */
+		/* From Postgres 18 on, the weak input mode of the isn extension is an ordinary setting. */
 		if (starts_with(name, "isn.") && server_major() < 18)
 			read_isn_mode = load_external_function(path, "weak_input_status", false, NULL);
 		for (size_t i = 0; i < sizeof stateful_libraries / sizeof *stateful_libraries; i++) {

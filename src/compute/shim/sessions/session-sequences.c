@@ -1,13 +1,13 @@
 /*
- * The sequence state of a pooled session: what currval() and lastval() return, and the values that a sequence with CACHE
- * has reserved for the session.
+ * The sequence state of a pooled session: what currval() and lastval() return, and the values that a sequence with
+ * CACHE has reserved for the session.
  *
- * Saved form: nothing if no sequence was used, or else a struct header and one SeqTableData for each sequence.
+ * Saved form: empty if no sequence was used, and otherwise a struct header and one SeqTableData for each sequence.
  * Reserved values are restored only on the server that reserved them, because a crash can move a sequence back.
  *
  * Postgres keeps this state in two static variables of commands/sequence.c. Its functions can change them only by
- * locking and advancing a sequence, so the shim locates the variables: they are the two words that ResetSequenceCaches()
- * clears. If that fails, a client that uses a sequence is pinned instead.
+ * locking and advancing a sequence, so the shim locates the variables: they are the two words that
+ * ResetSequenceCaches() clears. If that fails, a client that uses a sequence is pinned instead.
  */
 #define _GNU_SOURCE
 #include <link.h>

@@ -58,7 +58,7 @@ for (const reader of READERS) {
       const base = await filledBase();
       change(join(base.directory, 'pages'), corruption);
       assert((await createCompute(base).read(reader)).equals(original), name);
-      // Before stdio reads a file, all of its pages are fetched into it.
+      // Before stdio reads a file, the shim fetches all of the file's pages.
       if (reader !== 'stdio') assert.equal(isBaseOpen(base.directory), false, name);
     }
   });

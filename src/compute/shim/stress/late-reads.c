@@ -1,6 +1,7 @@
 /*
- * Loaded behind the shim: now and then a read comes so late that another process has read the whole file meanwhile, twice. What the shim had seen to be here has left by then.
- * preadv is never late, because the shim calls it while it holds the lock of a checksum.
+ * A test library, loaded after the shim, that occasionally delays a read until another process has read the whole file
+ * twice. By then, the page that the shim saw as present has been evicted. preadv is never delayed, because the shim
+ * calls it while holding a checksum lock.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -11,7 +12,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* By name, because the read that comes late may be one of the base. */
+/* Reads the whole relation file. Opens it by path, because the delayed read may be on the base's descriptor. */
 static void read_all(void)
 {
 	int fd = open("base/5/16384", O_RDWR);
@@ -30,7 +31,7 @@ ssize_t pread(int fd, void *to, size_t length, off_t offset)
 	if (reads < 1u << 31 && ++reads % 400 == 0) {
 		pid_t child = fork();
 		if (child == 0) {
-			reads = 1u << 31; /* none of its own comes late */
+			reads = 1u << 31; /* the child's own reads are never delayed */
 			read_all();
 			_exit(0);
 		}

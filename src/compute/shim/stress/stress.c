@@ -1,15 +1,17 @@
 /*
- * Hammers one relation file through the shim from many processes and checks every byte that comes back.
+ * Stress test: many processes use one relation file through the shim, and verify every byte that they read.
  *
- *   stress <relative path> <blocks> <processes> <milliseconds> <seed> [<storage>]      with the data directory as working directory
+ *   stress <relative path> <blocks> <processes> <milliseconds> <seed> [<storage>]
  *
- * Shared memory says what each page must hold: the pageserver's version 0, a version that was written, or zeroes. Processes take turns on
- * a page as Postgres' buffer locks make them (reads and writes of one page exclude each other, truncation excludes all); readahead and prefetch
- * ignore the locks, as they do in Postgres. A fetched page that lands on a written one, an old page after a truncation, a torn page or a page
- * of zeroes ends in a line that says which, and SIGKILL for the whole process group.
+ * Run it in the data directory. Shared memory records what each page must contain: the pageserver's version 0, a
+ * written version, or zeros. Locks mimic Postgres' buffer locks: reads and writes of one page exclude each other, and
+ * truncation excludes everything. Read-ahead and prefetching ignore the locks, as in Postgres. The program detects a
+ * fetched page that overwrites a written one, an old page after a truncation, a torn page and a zeroed page. It then
+ * prints the problem and kills its whole process group.
  *
- * With storage, a file from which the pageserver has its pages, each write goes there first, and one process has the map grow and makes what was written clean, again and again.
- * A file that is shorter than <blocks> grows.
+ * <storage> is the file from which the test pageserver serves pages. If it is given, each write goes there first, and
+ * one process repeatedly grows the map and marks written pages clean. A file shorter than <blocks> grows during the
+ * test.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -34,9 +36,9 @@
 #define MAX_PIECES 16
 
 struct shared {
-	pthread_rwlock_t file; /* written by whoever cuts or replaces the file */
-	uint32_t replaced;     /* grows when the file is another */
-	uint32_t size;         /* in pages */
+	pthread_rwlock_t file; /* write-locked to truncate or replace the file */
+	uint32_t replaced;     /* incremented when the file is replaced */
+	uint32_t size;         /* file size in pages */
 	uint64_t operations;
 	struct {
 		pthread_mutex_t lock;
@@ -62,11 +64,14 @@ static uint32_t random_below(uint32_t limit)
 static _Noreturn void fail(const char *what, uint32_t block)
 {
 	fprintf(stderr, "stress: %s, block %u, version %u: %s\n", what, block, block < max_blocks ? shared->page[block].version : 0, strerror(errno));
-	kill(0, SIGKILL); /* others may wait for a lock of ours: end the whole group, which is the program's own */
+	kill(0, SIGKILL); /* Other processes may be waiting for this one's lock, so kill the program's whole process group. */
 	exit(1);
 }
 
-/* The same in stress.test.ts: an LSN of 1, then words made of block and version. */
+/*
+ * Builds a page's expected contents: an LSN of 1, then words derived from the block and version. Must match
+ * `originalPages` in stress.integration.test.ts.
+ */
 static void fill(uint8_t *page, uint32_t block, uint32_t version)
 {
 	uint32_t *words = (uint32_t *)page;
@@ -140,14 +145,14 @@ static void read_some(uint32_t first, uint32_t count)
 	unlock_pages(first, count);
 }
 
-/* No bytes of a page, and those after the last one. */
+/* Checks that a zero-length read and a read past the end of the file both return 0. */
 static void read_nothing(void)
 {
 	if (pread(fd, pages[0], 0, 0) != 0 || pread(fd, pages[0], PAGE, (off_t)max_blocks * PAGE) != 0)
 		fail("read of nothing", max_blocks);
 }
 
-/* What WAL would bring there, before the file itself has it. */
+/* Writes the page to storage before the local file has it, as WAL would. */
 static void put_into_storage(uint32_t block, const uint8_t *page)
 {
 	if (storage >= 0 && pwrite(storage, page, PAGE, (off_t)block * PAGE) != PAGE)
@@ -171,7 +176,7 @@ static void write_some(uint32_t first, uint32_t count)
 	unlock_pages(first, count);
 }
 
-/* Writes into the middle of a page the bytes that it must have there anyway: the others must stay. */
+/* Rewrites part of a page with the bytes that it already has. The rest of the page must be preserved. */
 static void write_part(uint32_t block)
 {
 	lock_pages(block, 1);
@@ -182,14 +187,16 @@ static void write_part(uint32_t block)
 	unlock_pages(block, 1);
 }
 
-/* No fetch may have made it longer. */
+/* Checks that no fetch has extended the file. */
 static void check_size(void)
 {
 	if (lseek(fd, 0, SEEK_END) != (off_t)shared->size * PAGE)
 		fail("the file's length", shared->size);
 }
 
-/* As Postgres extends a relation: by pages that it writes, or by zeroes of which storage hears nothing. */
+/*
+ * Extends the file as Postgres does: either by writing pages, or by allocating zeros that storage does not know about.
+ */
 static void append(void)
 {
 	check_size();
@@ -223,7 +230,7 @@ static void change_size(void)
 	shared->size = grown;
 }
 
-/* The file is dropped and made anew, as a file number that comes back. */
+/* Drops and recreates the file, as happens when a relation file number is reused. */
 static void replace_file(void)
 {
 	if (unlink(path) != 0)
@@ -248,7 +255,7 @@ static int64_t now_ms(void)
 static void operate(bool may_replace)
 {
 	uint32_t dice = random_below(1000);
-	/* Cutting and replacing make all pages local, so they are kept for the end of a run. */
+	/* Truncating and replacing the file make all pages local, so they happen only near the end of a run. */
 	if (dice == 0 && random_below(10) == 0 && now_ms() > changes_from_ms) {
 		pthread_rwlock_wrlock(&shared->file);
 		reopen();
@@ -270,7 +277,7 @@ static void operate(bool may_replace)
 	reopen();
 	uint32_t size = shared->size;
 	if (size > 0) {
-		/* Half of all operations fall on few pages, so that processes meet. */
+		/* Half of all operations target a few pages, to create contention. */
 		uint32_t first = random_below(2) == 0 ? random_below(size) : (uint32_t)(shared->operations / 64 % size);
 		uint32_t count = 1 + random_below(MAX_PIECES);
 		if (count > size - first)
@@ -306,7 +313,7 @@ static void work(uint64_t seed, int64_t end_ms)
 	setitimer(ITIMER_REAL, &interval, NULL);
 	while (now_ms() < end_ms) {
 		operate(true);
-		if (random_below(300) == 0) { /* the child inherits a connection and descriptors, and must use neither's state */
+		if (random_below(300) == 0) { /* The child inherits a connection and descriptors, and must not use their state. */
 			pid_t child = fork();
 			if (child == 0) {
 				random_state ^= (uint64_t)getpid() << 20;
@@ -323,7 +330,10 @@ static void work(uint64_t seed, int64_t end_ms)
 	}
 }
 
-/* All that is in the file is in storage, and nothing of a page belongs to who writes it: so what was written may leave at once (clean.c). */
+/*
+ * Repeatedly grows the map and marks written pages clean (clean.c). No wait is needed, because storage gets each write
+ * first and no page has writer-specific contents.
+ */
 static void clean(int64_t end_ms)
 {
 	for (unsigned lsn = 1000; now_ms() < end_ms; lsn++) {

@@ -1,6 +1,6 @@
 /*
- * Loaded behind the shim. The first write to the file of a base stores half a page, and then the process is killed, or
- * stops, or finds the disk full, as TORN_WRITE says: kill, stop or full.
+ * A test library, loaded after the shim. The first write to a base's file stores only half a page. TORN_WRITE selects
+ * what happens next: the process is killed (kill), is stopped (stop), or finds the disk full (full).
  */
 #define _GNU_SOURCE
 #include <errno.h>

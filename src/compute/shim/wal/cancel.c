@@ -1,17 +1,22 @@
 /*
- * A cancel does not end a commit's wait for the quorum. The commit is made by then, and cannot be taken back; Postgres would only warn, and tell its client that
- * all went well, though nobody knows yet whether the commit will last ("canceling wait for synchronous replication", SyncRepWaitForLSN in
- * replication/syncrep.c). Termination still ends the wait: it closes the connection, and promises nothing.
+ * Prevents a query cancel from ending a commit's wait for the quorum. By then the commit is made locally and cannot be
+ * rolled back. Postgres would only warn and report success, although the commit may not be durable ("canceling wait for
+ * synchronous replication", SyncRepWaitForLSN in replication/syncrep.c). Termination still ends the wait, because it
+ * closes the connection and promises nothing.
  *
- * Cancels and expired timeouts come as SIGINT. While interrupts are held off Postgres acts on a cancel at no other place than this wait. So one
- * that comes then is kept, and comes again until they are not: the wait is over, and what goes on after it, a procedure for example, is cancelled. Other holds are
- * short.
+ * Cancels and expired timeouts arrive as SIGINT. While interrupts are held off, this wait is the only place where
+ * Postgres acts on a cancel. A cancel that arrives during a holdoff is therefore deferred, and a timer redelivers it
+ * until the holdoff has ended. It then cancels whatever follows the wait, such as the rest of a procedure. Other
+ * holdoffs are short.
  *
- * One may have come just before the hold began. Each commit, PREPARE TRANSACTION, and end of a prepared transaction asks for the time between that and its wait
- * (RecordTransactionCommit and PrepareTransaction in access/transam/xact.c, RecordTransaction…Prepared in twophase.c): there it is taken back and kept too.
+ * A cancel can also arrive just before the holdoff begins. Every commit, PREPARE TRANSACTION, and end of a prepared
+ * transaction calls gettimeofday between that point and its wait (RecordTransactionCommit and PrepareTransaction in
+ * access/transam/xact.c, RecordTransaction…Prepared in twophase.c). The shim's gettimeofday clears the pending cancel
+ * and defers it too.
  *
- * A kept cancel must not meet the next statement. Before a backend says that it is ready for one, it asks for the time (pgstat_report_activity): so Postgres has the
- * cancel then, and drops it, as any that comes while no statement runs.
+ * A deferred cancel must not hit the next statement. A backend also calls gettimeofday before it sends ReadyForQuery
+ * (pgstat_report_activity). The shim delivers the cancel then, and Postgres drops it, like any cancel that arrives
+ * while no statement runs.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -28,11 +33,17 @@
 
 static struct sigaction postgres_action;
 static volatile sig_atomic_t is_kept;
-/* Of this process, as timers are not inherited; by the kernel's number, since libc's timer_create may not be called by a signal handler. */
+/*
+ * The timer that redelivers a deferred cancel. Each process creates its own, because timers are not inherited. It is a
+ * raw kernel timer ID, because libc's timer_create is not async-signal-safe.
+ */
 static int timer;
 static pid_t timer_owner;
 
-/* The cancel that follows a refusal must not be late. It occurs only on a standby, where no commit waits. */
+/*
+ * Returns whether a cancel must be deferred. The cancel that follows a standby-only error (forward.c) is never
+ * deferred. It occurs only on a standby, where no commit waits.
+ */
 static bool is_held_off(void) { return InterruptHoldoffCount > 0 && GetCurrentTransactionNestLevel() > 0 && !forward_is_refusing(); }
 
 static void set_timer(long ms)
@@ -41,7 +52,7 @@ static void set_timer(long ms)
 	struct itimerspec when = {.it_value.tv_nsec = ms * 1000000};
 	if (timer_owner != getpid()) {
 		if (syscall(SYS_timer_create, CLOCK_MONOTONIC, &event, &timer) != 0)
-			return; /* then it comes when the time is asked for */
+			return; /* without a timer, the next gettimeofday delivers the cancel */
 		timer_owner = getpid();
 	}
 	syscall(SYS_timer_settime, timer, 0, &when, NULL);
@@ -59,7 +70,10 @@ static void pass_on(void)
 		is_kept = 0;
 		set_timer(0);
 	}
-	/* From 19 on, the handler takes the sender. A kept cancel has none, and Postgres reports it only for termination. */
+	/*
+	 * From Postgres 19 on, the handler receives the signal's sender. A deferred cancel has none, and Postgres reports the
+	 * sender only for termination.
+	 */
 	if ((postgres_action.sa_flags & SA_SIGINFO) != 0)
 		postgres_action.sa_sigaction(SIGINT, &(siginfo_t){.si_signo = SIGINT}, NULL);
 	else

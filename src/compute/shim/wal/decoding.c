@@ -1,15 +1,19 @@
 /*
- * Logical decoding by a server whose disk is a cache.
+ * Supports logical decoding on a server whose disk is only a cache.
  *
- * Its files. A slot (pg_replslot/<name>/state) says from where decoding goes on, a snapshot (pg_logical/snapshots) what the catalogs were there. Postgres writes each under another name and renames it; only
- * then does it rely on it, and lets go of older WAL and of dead rows of the catalogs. So the file goes into the branch's WAL before that (api/files/decoding-files.ts has the bytes), and whatever
- * follows from it lies behind it there. A slot is on a quorum when the rename returns, as its client is told that it lasts. The last record of a shutdown is its checkpoint: what is written in the course of
- * that, the compute's agent adds afterwards (shutdown-state.ts).
+ * State files. A slot's file (pg_replslot/<name>/state) records where decoding resumes, and a snapshot
+ * (pg_logical/snapshots) records the catalog state there. Postgres writes each file under a temporary name and renames
+ * it. Only then does it rely on the file, and release older WAL and dead catalog rows. The shim therefore writes the
+ * file to the branch's WAL before the rename (api/files/decoding-files.ts has the format), so every consequence of the
+ * file comes later in the WAL. The rename of a slot's file returns only when a quorum has the record, because the
+ * client is told that the slot is durable. The shutdown checkpoint must be the last record, so the compute agent
+ * appends files written during that checkpoint afterwards (shutdown-state.ts).
  *
- * Its WAL. What is from before this server is not in its pg_wal. For a segment that is missing the agent is asked (earlier-wal.ts): a connection to STRATA_WAL_SOCKET, the segment's name,
- * and an answer of one byte, 1 when it is there now.
+ * Older WAL. pg_wal has no WAL from before this server's start. The shim requests a missing segment from the agent
+ * (earlier-wal.ts): it connects to STRATA_WAL_SOCKET and sends the segment's name. The response is one byte, which is 1
+ * if the segment is now in pg_wal.
  *
- * What is decoded leaves this server for others, who keep it. So no more is read of WAL than a quorum has.
+ * Subscribers keep the changes that they receive, so decoding never reads WAL that a quorum does not have yet.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -34,16 +38,22 @@
 
 #define ANSWER_POLL_MS 100
 
-/* The segment that this process decodes. */
+/* The WAL segment that this process is decoding. */
 static struct {
 	int fd;
 	uint64_t start;
 } segment = {.fd = -1};
 
-/* Sessions and walsenders of a database; what keeps the server going has none. */
+/*
+ * Returns true if this process may decode. Only sessions and walsenders that are connected to a database do; auxiliary
+ * processes have no database.
+ */
 static bool is_decoder(void) { return config.wal_socket[0] != '\0' && &MyDatabaseId != NULL && MyDatabaseId != 0; }
 
-/* The checkpointer alone exits on any error, from when it begins the last checkpoint. */
+/*
+ * Returns whether this process may write WAL now. ExitOnAnyError identifies the checkpointer once it has begun the
+ * shutdown checkpoint.
+ */
 static bool may_log(void)
 {
 	return config.wal_socket[0] != '\0' && &XLogInsert != NULL && IsUnderPostmaster && !ExitOnAnyError && !RecoveryInProgress();
@@ -59,7 +69,7 @@ static bool ends_with(const char *text, const char *end)
 
 /* --- files --- */
 
-/* Where the record ends. */
+/* Writes the file to WAL as a logical message, and returns the record's end LSN. */
 static uint64_t log_file(const char *path, const void *bytes, size_t length)
 {
 	xl_logical_message header;
@@ -77,7 +87,7 @@ static uint64_t log_file(const char *path, const void *bytes, size_t length)
 	return XLogInsert(RM_LOGICALMSG_ID, XLOG_LOGICAL_MESSAGE);
 }
 
-/* A logical slot has a database. */
+/* Returns whether the state file describes a logical slot with this persistency. Only logical slots have a database. */
 static bool is_logical_slot(const unsigned char *bytes, size_t length, uint32_t wanted_persistency)
 {
 	uint32_t database, persistency;
@@ -155,7 +165,7 @@ void decoding_unlinked(const char *path)
 
 /* --- WAL --- */
 
-/* True when the agent says that it is there now. */
+/* Asks the agent for a missing WAL segment. Returns true if the segment is now in pg_wal. */
 static bool fetch_segment(const char *name)
 {
 	struct sockaddr_un address = {.sun_family = AF_UNIX};
@@ -178,7 +188,7 @@ static bool fetch_segment(const char *name)
 int decoding_opened(const char *path, int flags, int fd)
 {
 	uint64_t start;
-	fd = slru_opened(path, fd); /* decoding, too, asks what became of transactions of long ago */
+	fd = slru_opened(path, fd); /* Decoding also looks up the status of old transactions. */
 	if ((flags & O_ACCMODE) != O_RDONLY || !is_decoder() || !wal_is_segment(path, &start))
 		return fd;
 	if (fd < 0 && errno == ENOENT) {

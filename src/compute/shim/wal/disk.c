@@ -3,15 +3,15 @@
  * write WAL, or a commit would wait for safekeepers that have no space. The limits are those of
  * base/disk/disk-space.ts. Three places can fail safely, because nothing is committed yet:
  *
- *   - the start of INSERT, UPDATE, DELETE and MERGE;
- *   - the extension of a relation or temporary file, which stops a statement that is already running;
- *   - the last step before the commit record of any other transaction that has an ID.
+ * - the start of INSERT, UPDATE, DELETE and MERGE;
+ * - the extension of a relation or temporary file, which stops a statement that is already running;
+ * - the last step before the commit record of any other transaction that has an ID.
  *
  * Commands on databases and subscriptions have effects that a rollback does not undo: they remove or copy files, or
  * change a slot on the publisher. They are checked before they start, and not again at their commit.
  *
- * Until the disk is exhausted, a transaction that removes relation files can commit, and so can the platform's own.
- * Only processes that run statements are affected: the checkpointer and WAL replay are not.
+ * Until the disk is exhausted, a transaction that removes relation files can commit, and so can the platform's own
+ * transactions. Only processes that run statements are affected: the checkpointer and WAL replay are not.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -26,7 +26,7 @@
 #define MAX_REQUIRED_BYTES (256ull << 20)
 #define MAX_REQUIRED_INODES 1000
 #define CHECK_INTERVAL_MS 10
-/* TRUNCATE writes the first pages of new indexes. */
+/* Files up to this size may still be extended, because TRUNCATE writes the first pages of new indexes. */
 #define SMALL_FILE_BYTES (64 << 10)
 
 enum level { OK, LOW, EXHAUSTED };
@@ -36,7 +36,7 @@ static char storage_dir[PATH_MAX];
 static ExecutorStart_hook_type next_start;
 static ProcessUtility_hook_type next_utility;
 static bool runs_statements;
-/* The current transaction has done something that a rollback does not undo. */
+/* True if the current transaction has done something that a rollback does not undo. */
 static bool must_commit;
 
 static enum level level_for(uint64_t free, uint64_t total, uint64_t most)
@@ -56,7 +56,7 @@ static enum level level_of(const char *path)
 	             level_for(disk.f_ffree, disk.f_files, MAX_REQUIRED_INODES));
 }
 
-/* Only a good result is reused, so writes resume as soon as there is space. */
+/* Returns the current disk space level. Only an OK result is cached, so writes resume as soon as there is space. */
 static enum level level(void)
 {
 	static int64_t ok_until_ms;

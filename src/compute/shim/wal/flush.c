@@ -1,6 +1,7 @@
 /*
- * Which flushes reach the disk. Where the compute's own WAL counts as a copy of the log (own-wal.ts), Postgres runs with `fsync = on`, and a commit returns when its WAL
- * is flushed. Everything else in the data directory is a cache here: to flush it would make checkpoints slow for nothing.
+ * Skips every fsync except those of WAL. When the compute's own WAL counts as a durable copy (own-wal.ts), Postgres
+ * runs with `fsync = on`, and a commit returns once its WAL is flushed. The rest of the data directory is a cache, and
+ * flushing it would only slow down checkpoints.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -9,7 +10,10 @@
 
 #include "../shim.h"
 
-/* The segment that this process writes to. Asking the system for the name takes 5 µs, at each commit. */
+/*
+ * The descriptor of the WAL segment that this process writes. It is cached because looking up the path would add 5 µs
+ * to each commit.
+ */
 static int wal_fd = -1;
 
 void flush_forget(int fd)
@@ -26,7 +30,7 @@ static bool is_wal(int fd)
 	snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
 	ssize_t length = readlink(link, path, sizeof path - 1);
 	if (length < 0)
-		return true; /* who cannot tell flushes */
+		return true; /* if the path is unknown, flush to be safe */
 	path[length] = '\0';
 	if (strstr(path, "/pg_wal") == NULL)
 		return false;

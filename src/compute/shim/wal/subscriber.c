@@ -1,15 +1,19 @@
 /*
- * What a subscription's workers tell their publisher. They commit without waiting, and report as flushed what the local disk has: the publisher then forgets it. But that disk
- * is a cache here, so what no quorum of safekeepers had yet would be lost with this compute.
+ * Delays a subscription worker's messages to its publisher until its WAL is durable. Workers commit asynchronously and
+ * report their local flush position, after which the publisher discards the changes. A compute's disk is only a cache,
+ * so changes that no safekeeper quorum has yet would be lost with the compute.
  *
- * So before a worker sends anything to a publisher, all WAL that there is by then is flushed and on a quorum. That covers every transaction that a report
- * counts, whichever worker applied it, and what the worker asks next, as to drop the slot of a table that is copied. It costs one round for all that was applied
- * since the last report, not one for each transaction. And a compute that has not won its branch yet, whose WAL goes nowhere, never speaks to a publisher.
+ * Before a worker sends anything to a publisher, all WAL written so far is therefore flushed and replicated to a
+ * quorum. This covers every transaction in a status report, whichever worker applied it. It also covers the worker's
+ * requests, such as dropping the slot of a table that has been copied. It costs one quorum round per report, not one
+ * per transaction. A compute that has not yet won its branch's election cannot replicate WAL, so it never contacts a
+ * publisher.
  *
- * Where Postgres' own WAL is a copy of the log (own-wal.ts), to flush it is enough.
+ * When Postgres' own WAL counts as a durable copy (own-wal.ts), the local flush is enough.
  *
- * The publisher's connection is libpq's, which sends all of its bytes by send(), those of TLS too. The pageserver's (wire.c) must not come here: the quorum waits for a walsender, which may
- * wait for the very page that the worker is fetching.
+ * libpq sends all bytes to the publisher through send(), including those of TLS. The pageserver connection (wire.c)
+ * must bypass this wait to avoid a deadlock: the quorum waits for a walsender, which may be waiting for the page that
+ * the worker is fetching.
  */
 #include <errno.h>
 #include <signal.h>
@@ -22,7 +26,10 @@
 #define FIRST_WAIT_NS 50000L
 #define MOST_WAIT_NS 5000000L
 
-/* Where the last record ends. At a page's start Postgres says where the next one begins: after the page's header. */
+/*
+ * Returns the end LSN of the last WAL record. At a page boundary, Postgres reports the start of the next record
+ * instead, which is after the page header.
+ */
 static uint64_t wal_end(void)
 {
 	uint64_t next = GetXLogInsertRecPtr();
@@ -31,14 +38,14 @@ static uint64_t wal_end(void)
 	return next % XLOG_BLCKSZ == SizeOfXLogShortPHD ? next - SizeOfXLogShortPHD : next;
 }
 
-/* The synchronous standby is the proposer. */
+/* Returns the LSN that a quorum has. The proposer reports it as the synchronous standby's flush position. */
 static uint64_t quorum_lsn(void) { return (*WalSndCtlData_lsn(WalSndCtl))[SYNC_REP_WAIT_FLUSH]; }
 
 int quorum_await(uint64_t end)
 {
 	if (quorum_lsn() >= end)
 		return 0;
-	XLogFlush(wal_end()); /* a quorum has whole records: the one in which `end` may lie has to be complete */
+	XLogFlush(wal_end()); /* A quorum acknowledges only whole records, so flush past the record that contains `end`. */
 	if (config.own_wal)
 		return 0;
 	struct timespec wait = {.tv_nsec = FIRST_WAIT_NS};

@@ -1,11 +1,14 @@
 /*
- * Room for WAL. A commit waits until its WAL is safe, so that whoever commits now and then never has much of it on the compute's disk. One large transaction would fill
- * the disk meanwhile, when storage is slower than Postgres. So the compute's agent says in a file up to where WAL may be written (wal-room.ts):
+ * Backpressure on WAL writes. A commit waits until its WAL is durable, so small transactions never accumulate much WAL
+ * on the compute's disk. A single large transaction could fill the disk if storage is slower than Postgres. The compute
+ * agent therefore publishes a limit in a file (wal-room.ts):
  *
- *   <instance>/wal-room   u64 LSN; a segment that begins there or later is not begun yet. Without the file there is no bound.
+ *   <instance>/wal-room   u64 LSN. No segment that begins at or after it is started. No file means no limit.
  *
- * Postgres opens each segment before it writes to it, holding the lock on writing WAL (XLogWrite in access/transam/xlog.c): there it waits. Whoever needs no new WAL goes on;
- * who does would have to wait for all of this WAL anyway, before its own commit is safe. A checkpoint makes segments ahead of their time, which hold nothing yet: it does not wait.
+ * Postgres opens each segment before writing to it, while it holds the WAL write lock (XLogWrite in
+ * access/transam/xlog.c). The shim waits in that open call. Sessions that write no WAL continue. Sessions that do would
+ * have to wait for all this WAL anyway before their own commits are durable. A checkpoint preallocates empty segments,
+ * and does not wait.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
