@@ -24,7 +24,7 @@ async function writtenLsn(client: Client): Promise<Lsn> {
   return parseLsn(rows[0]!.lsn);
 }
 
-test('a transaction that writes much WAL waits for room, and nobody who only reads does; a server without room stops at once', async (context) => {
+test('the WAL limit blocks a large transaction, but not readers or an immediate stop', async (context) => {
   const root = mkdtempSync(join(tmpdir(), 'strata-wal-room-'));
   context.after(() => rmSync(root, { recursive: true, force: true }));
   chmodSync(root, 0o755);

@@ -97,7 +97,7 @@ test('a base with corrupt states, checksums or header returns no wrong page', as
   }
 });
 
-test('fetched pages are fetched again while the compute runs, and intact ones are not', async () => {
+test('a running compute fetches its corrupt pages again, and not its intact pages', async () => {
   const compute = createCompute();
   await compute.read();
   const fetched = server.pageCount;
@@ -115,7 +115,7 @@ test('a corrupt page that has changed since the start fails its read until a res
   assert((await compute.read()).equals(changed));
 });
 
-test('a corrupt checksum never brings back an earlier version of a page', async () => {
+test('a corrupt checksum never restores an earlier version of a page', async () => {
   const corruptions = [(bytes: Buffer) => bytes.fill(0), CORRUPTIONS['garbage']!, () => Buffer.alloc(0)];
   for (const corruption of corruptions) {
     const compute = createCompute();
@@ -139,7 +139,7 @@ test('a corrupt page of an unlogged relation fails its read', async () => {
   await assert.rejects(compute.read(), /unlogged relation/);
 });
 
-test('the zeros before a page that is written after the end of its file are valid', async () => {
+test('the zero pages left by a write past the end of a file pass verification', async () => {
   const compute = createCompute();
   const page = blocksOf(changed, 0, 1);
   await compute.write(page, BLOCKS + 600);
