@@ -1,6 +1,6 @@
 /**
- * What a primary (compute.ts) and a read replica (replica.ts) have in common: a running Postgres, the platform's sessions in it, the lease
- * on its pages, and the three ways in which it ends (`suspend`, `kill`, `die`).
+ * The base class of a primary (compute.ts) and a read replica (replica.ts). It holds a running Postgres, the platform's
+ * sessions and the lease on the compute's LSN. A compute ends through `suspend`, `kill` or `die`.
  */
 import { join } from 'node:path';
 import type { Client } from 'pg';
@@ -27,23 +27,23 @@ export interface RunningPostgres {
   readonly instanceDir: string;
   readonly postgres: PostgresProcess;
   readonly process: PostgresProcessOptions;
-  /** On the LSN at which absent pages are fetched. */
+  /** A lease on the LSN at which absent pages are fetched. */
   readonly lease: LsnLease;
   readonly base: BaseUse | undefined;
 }
 
 interface ComputeTraits {
-  /** For the log. */
+  /** Names the compute in log messages. */
   readonly kind: 'compute' | 'replica';
   /** Whether the pages that clients used last are fetched in the background. */
   readonly prewarms: boolean;
 }
 
 export abstract class BaseCompute {
-  /** Resolves when the compute is gone: undefined when it was asked to stop, else the reason. */
+  /** Resolves when the compute has exited: to undefined if it was asked to stop, and otherwise to the reason. */
   readonly exited: Promise<string | undefined>;
   readonly cacheLimit: CacheLimit;
-  /** Undefined unless its branch is sharded. */
+  /** The shard's fence. Undefined unless the compute's branch is sharded. */
   readonly fence: ShardFence | undefined;
   protected readonly options: ComputeOptions;
   protected readonly instanceDir: string;
@@ -91,12 +91,12 @@ export abstract class BaseCompute {
     return this.spec.timelineId;
   }
 
-  /** With the token of the compute's timeline. */
+  /** The pageserver's client, with a token for the compute's timeline. */
   get pageserver(): ComputeOptions['environment']['pageserver'] {
     return this.options.environment.pageserver;
   }
 
-  /** It takes no clients any more; its last WAL may still be on its way. */
+  /** True once the compute accepts no more clients. Its last WAL may still be in transit. */
   get isStopping(): boolean {
     return this.#isStopping;
   }
@@ -109,17 +109,19 @@ export abstract class BaseCompute {
     return this.options.environment.installation.tlsClients;
   }
 
-  /** Of the base from which it reads shared pages. */
+  /** The ID of the base from which the compute reads shared pages. */
   get baseId(): string | undefined {
     return this.#base?.id;
   }
 
-  /** Whether it serves clients, and no compute on this host has fetched pages for it. */
+  /**
+   * True if the compute serves clients and has a new base, so that no compute on this host has fetched its pages yet.
+   */
   get isCold(): boolean {
     return this.#warming !== undefined && this.#base?.isNew === true;
   }
 
-  /** The pages in its shared buffers, for `prefetch`. */
+  /** Returns the list of pages in the compute's shared buffers, for `prefetch`. */
   async hotPages(): Promise<string | undefined> {
     await (await this.sessions.kept()).query("LOAD 'strata: list buffers'");
     return warmPagesOf(join(this.instanceDir, 'data'))[0]?.bytes.toString('base64');
@@ -129,17 +131,20 @@ export abstract class BaseCompute {
     this.#warming?.prefer(Buffer.from(hotPages, 'base64'));
   }
 
-  /** Of the postmaster. */
+  /** The postmaster's process ID. */
   get processId(): number | undefined {
     return this.postgres.pid;
   }
 
-  /** Undefined when its cache is of an earlier version, or gone. */
+  /** Returns the cache's counters, or undefined if the page map is missing or from an earlier release. */
   cacheUse(): CacheUse | undefined {
     return readCacheUse(join(this.instanceDir, 'pages.map'));
   }
 
-  /** `copyPath`: what another compute has returned for the same list. */
+  /**
+   * Publishes the list of computes for the platform's SQL view, and returns the file's path. `copyPath` is the path
+   * that another compute returned for the same list.
+   */
   showNodes(list: string, copyPath?: string): string | undefined {
     if (list === this.#nodes) return copyPath;
     const path = writeNodes(this.instanceDir, list, this.options.environment.user, copyPath);
@@ -147,7 +152,7 @@ export abstract class BaseCompute {
     return path;
   }
 
-  /** Connections from now on are shown this one. False when it was there already. */
+  /** Installs the certificate for new connections. Returns false if it was already installed. */
   renewCertificate(certificate: Certificate): boolean {
     const isNew = writeCertificate(this.instanceDir, certificate, this.options.environment.user);
     if (isNew) this.postgres.reload();
@@ -174,12 +179,14 @@ export abstract class BaseCompute {
     return login.databaseOid === shard.database.oid ? { ...login, isHomeShard: true } : login;
   }
 
-  /** A session of the platform's superuser in a users' database, in which nobody's functions come before Postgres' own. */
+  /**
+   * Opens a session of the platform's superuser in a user database. User functions cannot shadow built-in ones in it.
+   */
   openSession(database: string): Promise<Client> {
     return this.sessions.open(database);
   }
 
-  /** Resolves to whether some of the settings need a restart. */
+  /** Writes and reloads the settings. Resolves to whether any of them needs a restart. */
   configure(pgSettings: PgSettings): Promise<boolean> {
     this.writeSettings(pgSettings);
     return reloadSettings(
@@ -188,7 +195,7 @@ export abstract class BaseCompute {
     );
   }
 
-  /** A clean shutdown; `shutDown` says what the limits mean. */
+  /** Shuts the compute down cleanly. Each subclass's `shutDown` documents the two timeouts. */
   async suspend(timeoutMs?: number, stallMs?: number): Promise<void> {
     this.#isStopping = true;
     this.#closing.abort();
@@ -196,7 +203,7 @@ export abstract class BaseCompute {
     this.#resolveExited(undefined);
   }
 
-  /** kill -9. */
+  /** Kills Postgres with SIGKILL. */
   async kill(): Promise<void> {
     this.#isStopping = true;
     this.postgres.kill();
@@ -214,7 +221,7 @@ export abstract class BaseCompute {
     void this.postgres.exited.then(() => this.close()).finally(() => this.#resolveExited(reason));
   }
 
-  /** Aborts when the compute stops. */
+  /** A signal that is aborted when the compute stops. */
   protected get closing(): AbortSignal {
     return this.#closing.signal;
   }
@@ -224,13 +231,16 @@ export abstract class BaseCompute {
   /** Calls `stopBackgroundWork`, stops Postgres, and calls `close`. */
   protected abstract shutDown(timeoutMs?: number, stallMs?: number): Promise<void>;
 
-  /** Must precede a clean shutdown, which could otherwise wait for a page that is being prewarmed. */
+  /**
+   * Closes the admin sessions and stops prewarming. Must precede a clean shutdown, which could otherwise wait for a
+   * page that is being prewarmed.
+   */
   protected async stopBackgroundWork(): Promise<void> {
     await this.sessions.close();
     await this.#warming?.stop();
   }
 
-  /** Releases what the compute holds. Postgres has exited. */
+  /** Releases the compute's resources. Call after Postgres has exited. */
   protected async close(): Promise<void> {
     this.#closing.abort();
     this.#lease.release();

@@ -1,4 +1,4 @@
-/** The platform's own sessions in one running Postgres: what is asked again and again has one that stays. */
+/** The platform's own sessions in one running Postgres. Frequent queries share one long-lived session. */
 import type { Client } from 'pg';
 import type { ActivitySample, ClusterCatalog } from '../../api/control.ts';
 import type { RoleLogin } from '../../api/wake.ts';
@@ -12,7 +12,11 @@ import {
 } from './admin.ts';
 import { type PostgresStatistics, readStatistics } from './statistics.ts';
 
-/** What users may set for a database or an endpoint, and we would stumble over. What they have logged is theirs: in our statements are verifiers of passwords. */
+/**
+ * Overrides for settings that users can change for a database or endpoint, and that would break the platform's
+ * sessions. Statement logging is off too, because users can read the log and the platform's statements contain password
+ * verifiers.
+ */
 const OWN_SETTINGS = [
   'search_path=pg_catalog,pg_temp', // User-defined functions must not shadow built-in ones.
   'default_transaction_read_only=off',
@@ -30,7 +34,7 @@ interface Monitor {
   readonly activity: ActivityMonitor;
 }
 
-/** The caller ends the session. */
+/** Opens a session as the platform's superuser. The caller must end the session. */
 export function openAdminSession(
   address: AdminAddress,
   database?: string,
@@ -39,7 +43,7 @@ export function openAdminSession(
   return connectAdmin(address, database, { ...options, options: OWN_SETTINGS });
 }
 
-/** Only `lock_timeout` limits its statements. */
+/** Runs `use` in a temporary admin session. Its statements have no timeout other than `lock_timeout`. */
 export async function withAdminSession<T>(
   address: AdminAddress,
   database: string,
@@ -52,19 +56,19 @@ export async function withAdminSession<T>(
 export class AdminSessions {
   readonly address: AdminAddress;
   #monitor: Promise<Monitor> | undefined;
-  /** Settles when the last sample or visit has ended. */
+  /** Settles when the last queued `activity` or `visit` call has finished. */
   #turn: Promise<unknown> = Promise.resolve();
 
   constructor(address: AdminAddress) {
     this.address = address;
   }
 
-  /** A session of its own, which the caller ends. */
+  /** Opens a separate session, which the caller must end. */
   open(database?: string): Promise<Client> {
     return openAdminSession(this.address, database);
   }
 
-  /** The one that stays. */
+  /** Returns the shared long-lived session, and reconnects if it was lost. */
   async kept(): Promise<Client> {
     return (await this.#monitoring()).client;
   }
@@ -95,7 +99,10 @@ export class AdminSessions {
     return readRoleLogin(await this.kept(), user, database);
   }
 
-  /** Who has subscribed: Postgres would wait at its end until they have taken all that there is. They come back, and go on from there. */
+  /**
+   * Terminates the walsenders of subscribers, because a Postgres shutdown would wait until they have received all WAL.
+   * Subscribers later reconnect and resume.
+   */
   async endSubscribers(): Promise<void> {
     const client = await this.kept();
     await client.query('SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE usesysid <> 10');

@@ -1,5 +1,6 @@
 /**
- * What the platform does inside a cluster as its own superuser: roles and databases that the control plane asks for, and a look at who is active.
+ * Operations that the platform runs in a Postgres cluster as its own superuser: managing roles and databases for the
+ * control plane, and sampling activity.
  */
 import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
 import type { ActivitySample, CatalogSpec, ClusterCatalog, RoleSpec } from '../../api/control.ts';
@@ -14,7 +15,7 @@ export interface AdminAddress {
   readonly password: string;
 }
 
-/** Group of every role that owns a project: the rights of an owner, never a superuser's. */
+/** The group role of all project owners. It has an owner's privileges, and is never a superuser. */
 export const OWNER_GROUP = 'strata_owner';
 export const ADMIN_DATABASE = 'postgres';
 /** application_name of the platform's own sessions. */
@@ -22,23 +23,26 @@ const ADMIN_APPLICATION = 'strata_admin';
 /** Postgres' authentication_timeout. A new backend may have to fetch its catalogs from a busy pageserver. */
 const CONNECT_TIMEOUT_MS = 60_000;
 /**
- * A user may hold a lock on a catalog that our queries need (LOCK TABLE pg_authid is an owner's right by pg_maintain): Postgres gives up first, and
- * when it does not answer at all, we do.
+ * A user can lock a catalog that the platform's queries need: pg_maintain lets owners run LOCK TABLE pg_authid.
+ * Postgres enforces this timeout first. The client times out slightly later, in case Postgres does not respond at all.
  */
 const STATEMENT_TIMEOUT_MS = 20_000;
-/** Beyond what was to be Postgres' own timeout. */
+/** How much longer the client waits than Postgres' own statement timeout. */
 const ANSWER_MARGIN_MS = 2_000;
-/** Of the session that samples the activity. Logins and reads of the catalog share it, and may be slow. */
+/** Lock timeout for activity sampling. Login lookups and catalog reads share that session, and may be slow. */
 const SAMPLE_LOCK_TIMEOUT_MS = 3_000;
 
 export interface AdminSessionOptions {
-  /** Settings of the session, as on a command line. */
+  /** Settings for the session, in command-line form (`-c name=value`). */
   readonly options?: string;
-  /** For work that grows with the user's data: only its waits for locks have a time limit. */
+  /** Disables the statement timeout, for work that grows with the user's data. Only lock waits are limited. */
   readonly isUnhurried?: boolean;
 }
 
-/** Several tasks may use the session at once, as they do with a compute's kept session and with the sessions of a merge. */
+/**
+ * Connects as the platform's superuser. Several tasks may use the session concurrently, as they do with a compute's
+ * shared admin session and with the sessions of a merge.
+ */
 export async function connectAdmin(
   address: AdminAddress,
   database = ADMIN_DATABASE,
@@ -55,11 +59,11 @@ export async function connectAdmin(
       ? { options: `${options} -c statement_timeout=0`, lock_timeout: STATEMENT_TIMEOUT_MS }
       : { options, statement_timeout: STATEMENT_TIMEOUT_MS, query_timeout: STATEMENT_TIMEOUT_MS + ANSWER_MARGIN_MS }),
   });
-  client.on('error', () => {}); // the next query on it reports the loss
+  client.on('error', () => {}); // the next query reports the lost connection
   try {
     await client.connect();
   } catch (error) {
-    // The detail has the values: which locale this machine lacks, for example.
+    // Include the error's detail, which has the specifics, such as the name of a missing locale.
     if (error instanceof DatabaseError && error.detail !== undefined) {
       error.message = [`${error.message}:`, error.detail, error.hint].filter(Boolean).join(' ');
     }
@@ -68,7 +72,7 @@ export async function connectAdmin(
   return client;
 }
 
-/** Predefined roles that the owner of a project is given (https://www.postgresql.org/docs/17/predefined-roles.html). */
+/** The predefined roles that project owners are granted (https://www.postgresql.org/docs/17/predefined-roles.html). */
 function ownerGrants(pgVersion: PgVersion): readonly string[] {
   const grants = ['pg_read_all_data', 'pg_write_all_data', 'pg_monitor', 'pg_signal_backend', 'pg_checkpoint'];
   if (pgVersion >= 16) grants.push('pg_create_subscription');
@@ -76,14 +80,15 @@ function ownerGrants(pgVersion: PgVersion): readonly string[] {
   return grants;
 }
 
-/** Predefined roles by which files and programs of the server are reached, and so those of every other project. */
+/** Predefined roles that give access to the server's files and programs, and therefore to every other project. */
 export const SERVER_ROLES = ['pg_read_server_files', 'pg_write_server_files', 'pg_execute_server_program'];
 
-/** The group of owners; once per template, and for a cluster that comes from elsewhere. Repeatable. */
+/** Creates the group role of project owners. Runs once per template, and for each imported cluster. Idempotent. */
 export async function createOwnerGroup(client: Client, pgVersion: PgVersion): Promise<void> {
   if (pgVersion < 16) {
-    // Before 16 whoever may create roles may grant any role that is no superuser's (AddRoleMems in src/backend/commands/user.c). Being a superuser is not
-    // inherited: this keeps the roles from being granted, and gives nothing to anybody.
+    // Before Postgres 16, a role with CREATEROLE may grant any role that is not a superuser (AddRoleMems in
+    // src/backend/commands/user.c). Marking these roles as superusers makes them ungrantable. It gives no privileges,
+    // because superuser status is not inherited.
     await client.query('UPDATE pg_authid SET rolsuper = true WHERE rolname = ANY ($1)', [SERVER_ROLES]);
   }
   const existing = await client.query('SELECT FROM pg_roles WHERE rolname = $1', [OWNER_GROUP]);
@@ -92,24 +97,24 @@ export async function createOwnerGroup(client: Client, pgVersion: PgVersion): Pr
 }
 
 /**
- * The role and the database of the template. In each project they get the names that were asked for, and the role its password; so no database is
- * ever created in a cluster that somebody has used.
+ * The template's role and database. Each project renames them as requested and sets the role's password, so the
+ * platform never runs CREATE DATABASE in a cluster that has been used.
  */
 const TEMPLATE_ROLE = 'stratadb_owner';
 const TEMPLATE_DATABASE = 'stratadb';
-/** A verifier that no password fits. Roles that have it are the platform's. */
+/** A SCRAM verifier that matches no password. Roles with this verifier belong to the platform. */
 export const NO_PASSWORD =
   'SCRAM-SHA-256$4096:AAAAAAAAAAAAAAAAAAAAAA==$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=';
-/** Roles that somebody may have logged in as. */
+/** SQL condition that matches the roles that a user may have logged in as. */
 const USED_ROLES = `oid >= 16384 AND rolname <> '${OWNER_GROUP}' AND rolpassword IS DISTINCT FROM '${NO_PASSWORD}'`;
 
-/** In the template, after createOwnerGroup. */
+/** Creates the template's role and database. Call after `createOwnerGroup`. */
 export async function createFirstDatabase(client: Client): Promise<void> {
   await createOwner(client, { name: TEMPLATE_ROLE, scramVerifier: NO_PASSWORD });
   await client.query(`CREATE DATABASE ${TEMPLATE_DATABASE} OWNER ${TEMPLATE_ROLE}`);
 }
 
-/** After `CREATE ROLE … LOGIN`. */
+/** The options that follow `CREATE ROLE … LOGIN` for a project owner. */
 export const OWNER_RIGHTS = `CREATEDB CREATEROLE BYPASSRLS IN ROLE ${OWNER_GROUP}`;
 
 export async function createOwner(client: Client, { name, scramVerifier }: RoleSpec): Promise<void> {
@@ -117,7 +122,7 @@ export async function createOwner(client: Client, { name, scramVerifier }: RoleS
   await client.query(`CREATE ROLE ${escapeIdentifier(name)} LOGIN ${OWNER_RIGHTS} PASSWORD ${password}`);
 }
 
-/** Does what was asked for, and says what there is then. Repeatable. */
+/** Applies the requested changes to roles and databases, and returns the resulting catalog. Idempotent. */
 export async function applyCatalog(client: Client, { first, passwords, logins }: CatalogSpec): Promise<ClusterCatalog> {
   const used = await client.query(`SELECT FROM pg_authid WHERE ${USED_ROLES} LIMIT 1`);
   if (first !== undefined && used.rowCount === 0) {
@@ -129,7 +134,8 @@ export async function applyCatalog(client: Client, { first, passwords, logins }:
       ...(role.name === TEMPLATE_ROLE ? [] : [`ALTER ROLE ${TEMPLATE_ROLE} RENAME TO ${escapeIdentifier(role.name)}`]),
       passwordStatement(role),
     ];
-    await client.query(statements.join('; ')); // One string is one transaction: the cluster is the template until all of it is done.
+    // A multi-statement string is one transaction, so the renames and the password take effect atomically.
+    await client.query(statements.join('; '));
   }
   for (const role of passwords) await setPassword(client, role);
   if (logins !== undefined) {
@@ -140,7 +146,7 @@ export async function applyCatalog(client: Client, { first, passwords, logins }:
   return readCatalog(client);
 }
 
-/** Resolves to whether there is such a role. */
+/** Sets the role's password. Resolves to false if the role does not exist. */
 export async function setPassword(client: Client, role: RoleSpec): Promise<boolean> {
   const existing = await client.query('SELECT FROM pg_roles WHERE rolname = $1', [role.name]);
   if (existing.rowCount === 0) return false;
@@ -152,7 +158,10 @@ function passwordStatement({ name, scramVerifier }: RoleSpec): string {
   return `ALTER ROLE ${escapeIdentifier(name)} LOGIN PASSWORD ${escapeLiteral(scramVerifier)}`;
 }
 
-/** datconnlimit 0 keeps all out but superusers, -2 means that a DROP DATABASE was interrupted. Projects of before the template's were renamed have those beside their own. */
+/**
+ * A datconnlimit of 0 admits only superusers, and -2 marks an interrupted DROP DATABASE. Older projects, which did not
+ * rename the template's role and database, still have those besides their own; the query omits them.
+ */
 const CATALOG_QUERY = `
   SELECT (SELECT json_agg(json_build_array(rolname, coalesce(rolpassword, ''), rolcanlogin) ORDER BY rolname) FROM pg_authid WHERE ${USED_ROLES}) AS roles,
          (SELECT json_agg(json_build_array(datname, pg_database.oid::int8, CASE WHEN datdba <> 10 THEN rolname END)
@@ -161,7 +170,7 @@ const CATALOG_QUERY = `
            WHERE datallowconn AND datconnlimit NOT IN (0, -2) AND datname NOT IN ('template0', 'template1')
              AND rolpassword IS DISTINCT FROM '${NO_PASSWORD}') AS databases`;
 
-/** By one prepared statement: each new branch waits for it. */
+/** Reads the roles and databases with one prepared statement, because every new branch waits for the result. */
 export async function readCatalog(client: Client): Promise<ClusterCatalog> {
   const { rows } = await client.query<{
     roles: [name: string, scramVerifier: string, canLogIn: boolean][] | null;
@@ -227,7 +236,10 @@ export async function readRoleLogin(client: Client, user: string, database: stri
   };
 }
 
-/** Role 10 is the platform's own. Who has not proved a password yet has no role. A library's worker that has a user's is at work for him: a job of pg_cron. */
+/**
+ * Role 10 is the platform's own. A session that has not authenticated yet has no role. A background worker with a
+ * user's role, such as a pg_cron job, counts as a client.
+ */
 const ACTIVITY_QUERY = `
   SELECT count(*) FILTER (WHERE usesysid <> 10
            OR backend_type IN ('client backend', 'walsender') AND xact_start IS NOT NULL AND pid <> pg_backend_pid())::int AS clients,
@@ -237,7 +249,7 @@ const ACTIVITY_QUERY = `
          (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END)::text AS lsn
     FROM pg_stat_activity`;
 
-/** Samples over one kept session. */
+/** Samples a compute's activity over one long-lived session. */
 export class ActivityMonitor {
   readonly #client: Client;
   #sessions: string | undefined;
@@ -248,7 +260,10 @@ export class ActivityMonitor {
     this.#client = client;
   }
 
-  /** Excludes one session, which the platform opened and closed since the last sample, from the count of visits. */
+  /**
+   * Excludes one session, which the platform opened and closed since the last sample, from the count of client
+   * sessions.
+   */
   ignoreSession(): void {
     if (this.#sessions !== undefined) this.#sessions = String(BigInt(this.#sessions) + 1n);
   }

@@ -1,18 +1,22 @@
 /**
- * Adoption: what turns an imported cluster into one of the platform's. Its superusers were its own people; here the only superuser is the
- * platform's role (ADMIN_ROLE), and everybody who comes through the proxy has at most the rights of an owner.
+ * Adoption turns an imported cluster into one that the platform manages. The imported cluster's superusers were
+ * ordinary users. Afterwards, the only superuser is the platform's role (ADMIN_ROLE), and every client of the proxy has
+ * at most a project owner's privileges.
  *
- * First, in single-user mode, as nobody can connect yet (prepareAdoption):
- * - The bootstrap superuser (oid 10, usually `postgres`), which can never cease to be one, becomes the platform's role, with the platform's password. In one
- *   transaction with that a new role takes over its name, password, settings and memberships: its *heir*, which is no superuser.
+ * First, in single-user mode, because the platform cannot connect yet (`prepareAdoption`):
+ * - The bootstrap superuser (OID 10, usually `postgres`) cannot be demoted, so it becomes the platform's role, with the
+ *   platform's password. In the same transaction, a new non-superuser role, the *heir*, takes over its name, password,
+ *   settings and memberships.
  *
- * Then, over connections of the platform's role (adoptCluster):
- * - Every other superuser ceases to be one. They and the heir get an owner's rights (OWNER_GROUP), and so does the project's owner, who also becomes a
- *   member of all roles there are. Owners can revoke the memberships that superusers granted (role-administration.ts).
- * - Nobody is left a member of the roles that reach the server's files and programs, nor with rights on built-in functions beyond the usual ones.
- * - What users made and the bootstrap superuser owned becomes the heir's, in each database.
+ * Then, over connections of the platform's role (`adoptCluster`):
+ * - Every other superuser is demoted. The demoted roles, the heir and the project's owner get an owner's privileges
+ *   (OWNER_GROUP). The project's owner also becomes a member of all existing roles. Owners can revoke the memberships
+ *   that superusers granted (role-administration.ts).
+ * - All memberships in the roles that reach the server's files and programs are revoked, and so are non-default
+ *   privileges on built-in functions.
+ * - In each database, user objects that the bootstrap superuser owned are reassigned to the heir.
  *
- * All of it may be repeated: it is done at each start until the control plane knows that it was done whole.
+ * Every step is idempotent. Adoption runs at each start until the control plane has recorded that it completed.
  */
 import { existsSync } from 'node:fs';
 import { basename, isAbsolute, join } from 'node:path';
@@ -28,14 +32,20 @@ import { grantUnlessCircular, letOwnersManageRoles } from './role-administration
 import { ADMIN_ROLE } from '../process/settings.ts';
 import { runSingleUser, type SingleUserOptions } from '../process/single-user.ts';
 
-/** Of the platform's role, kept as its comment: who the heir is. */
+/**
+ * Prefix of the comment on the platform's role. The name of the heir, which replaces the bootstrap superuser, follows
+ * it.
+ */
 const HEIR_PREFIX = 'superuser of the platform; heir of what it owned: ';
-/** The comment of the owners' group when all is done. */
+/** The comment on the owners' group that marks adoption as complete. */
 const ADOPTED = 'group of owners; the cluster was adopted';
-/** Names in a note, at most. */
+/** The maximum number of names listed in one note. */
 const NAMES_SHOWN = 8;
 
-/** Gives the platform's role its name and password. The cluster is not running, and is cleanly shut down afterwards. */
+/**
+ * Turns the bootstrap superuser into the platform's role, with the platform's password. The cluster must not be
+ * running, and is left cleanly shut down.
+ */
 export async function prepareAdoption(
   options: Omit<SingleUserOptions, 'database'>,
   adminPassword: string,
@@ -55,12 +65,12 @@ export async function prepareAdoption(
   }
   const statements = [
     ...(bootstrap === ADMIN_ROLE ? [] : [handOver(bootstrap)]),
-    // Statements of one string are one transaction.
+    // A multi-statement string runs as one transaction.
     [
       `SET LOCAL password_encryption = 'scram-sha-256'`,
       `ALTER ROLE ${ADMIN_ROLE} LOGIN SUPERUSER REPLICATION PASSWORD ${escapeLiteral(adminPassword)} VALID UNTIL 'infinity' CONNECTION LIMIT -1`,
       `ALTER ROLE ${ADMIN_ROLE} RESET ALL`,
-      // Others may create functions in databases that it enters.
+      // Users may create functions in the databases that the platform's role connects to.
       `ALTER ROLE ${ADMIN_ROLE} SET search_path = pg_catalog, pg_temp`,
       `UPDATE pg_database SET datallowconn = true, datconnlimit = -1 WHERE datname = '${ADMIN_DATABASE}'`,
     ].join('; '),
@@ -74,7 +84,10 @@ export async function prepareAdoption(
   }
 }
 
-/** One transaction, as the name must never be without an owner. */
+/**
+ * Returns the SQL that renames the bootstrap superuser and creates its heir. It is one transaction, so that a role with
+ * the original name always exists.
+ */
 function handOver(bootstrap: string): string {
   const heir = escapeIdentifier(bootstrap);
   const heirOid = `(SELECT oid FROM pg_authid WHERE rolname = ${escapeLiteral(bootstrap)})`;
@@ -91,21 +104,22 @@ function handOver(bootstrap: string): string {
 }
 
 export interface AdoptOptions {
-  /** As the platform's role, to a database. */
+  /** Connects to a database as the platform's role. */
   readonly connect: (database: string) => Promise<Client>;
   readonly pgVersion: PgVersion;
-  /** The project's, made if there is none of that name; else it gets this password. */
+  /** The project's owner role. It is created if it does not exist, and otherwise gets this password. */
   readonly owner: RoleSpec;
 }
 
-/** Takes what is not an owner's from everybody, and gives an owner's to those who had it. */
+/** Revokes all privileges beyond a project owner's, and gives former superusers an owner's privileges. */
 export async function adoptCluster(options: AdoptOptions): Promise<AdoptionReport> {
   const { connect, pgVersion, owner } = options;
   const ownerName = owner.name;
   const notes: string[] = [];
   const client = await connect(ADMIN_DATABASE);
   try {
-    // What SQL has changed since then stays so, in a branch of the past too.
+    // Skip a cluster that is already adopted, so that later changes made with SQL survive, also in point-in-time
+    // branches.
     const adopted = await client.query('SELECT FROM pg_roles WHERE rolname = $1 AND shobj_description(oid, $2) = $3', [
       ...[OWNER_GROUP, 'pg_authid', ADOPTED],
     ]);
@@ -149,7 +163,7 @@ async function findHeir(client: Client): Promise<string | undefined> {
   return rows[0]?.rolname;
 }
 
-/** What reaches beyond the cluster. */
+/** Revokes memberships in the roles that reach the server's files and programs. Returns a note for each. */
 async function takeRights(client: Client): Promise<string[]> {
   const notes: string[] = [];
   const members = await client.query<{ role: string; member: string }>(
@@ -165,7 +179,10 @@ async function takeRights(client: Client): Promise<string[]> {
   return notes;
 }
 
-/** The heir and all superusers but the platform's; the hidden ones of before 16 (createOwnerGroup) are none of them. */
+/**
+ * Demotes all superusers except the platform's, and returns their names and the heir's. Predefined roles that
+ * `createOwnerGroup` marks as superusers before Postgres 16 are skipped.
+ */
 async function demoteSuperusers(client: Client, heir: string | undefined): Promise<string[]> {
   const { rows } = await client.query<{ rolname: string }>(
     'SELECT rolname FROM pg_authid WHERE rolsuper AND oid <> 10 AND oid >= $1 ORDER BY oid',
@@ -209,7 +226,8 @@ async function grantOwnersRights(client: Client, owners: readonly string[]): Pro
     'SELECT rolname FROM pg_authid WHERE NOT rolsuper AND oid >= $1 AND rolname <> $2',
     [FIRST_NORMAL_OID, OWNER_GROUP],
   );
-  // Membership goes one way only. So first among owners, each a member of those before it, and the last of them, the project's, of all; then the rest.
+  // Memberships cannot be circular. First make each owner a member of the owners before it, so that the last one, the
+  // project's owner, is a member of all. Then grant the remaining roles.
   for (const [i, owner] of owners.entries()) {
     for (const earlier of owners.slice(0, i)) await grantUnlessCircular(client, earlier, owner);
   }
@@ -245,7 +263,10 @@ async function checkRoles(client: Client, ownerName: string): Promise<string[]> 
   return notes;
 }
 
-/** ALTER DATABASE … SET lc_time and the like: each session would begin with a warning, and without the setting. */
+/**
+ * Reports role and database settings, such as lc_time, whose locale is not installed. Each session would start with a
+ * warning and ignore the setting.
+ */
 async function checkLocaleSettings(client: Client): Promise<string[]> {
   const { rows } = await client.query<{ name: string; value: string; owner: string }>(
     `SELECT split_part(config, '=', 1) AS name, substr(config, strpos(config, '=') + 1) AS value,
@@ -295,7 +316,7 @@ async function adoptDatabase({ connect }: AdoptOptions, database: string, heir: 
     await restoreDependentOwners(client);
     await openExtensions(client);
     if (database === ADMIN_DATABASE) {
-      // It stays the platform's, but who kept tables there goes on.
+      // The platform keeps owning this database, but users who had tables in it must keep their access.
       const name = escapeIdentifier(heir);
       await client.query(`GRANT ALL ON DATABASE ${ADMIN_DATABASE} TO ${name}`);
       await client.query(
@@ -315,7 +336,7 @@ async function openExtensions(client: Client): Promise<void> {
   for (const { name } of rows) await client.query(`CREATE EXTENSION IF NOT EXISTS ${escapeIdentifier(name)}`);
 }
 
-/** Somebody may have been let at pg_read_file and its like. */
+/** Resets the privileges on built-in functions, because users may have been granted functions such as pg_read_file. */
 async function restoreBuiltInRights(client: Client): Promise<string[]> {
   const { rows } = await client.query<{ name: string }>(
     `UPDATE pg_proc AS f SET proacl = i.initprivs FROM pg_init_privs AS i
@@ -335,7 +356,8 @@ async function checkDatabase(client: Client): Promise<string[]> {
     `SELECT count(*) FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u'`,
   );
   if (unlogged.rows[0]?.count !== '0') notes.push(`${unlogged.rows[0]?.count} unlogged tables are empty`);
-  // Without a version there, with one here: another C library (musl has none) has sorted the indexes.
+  // If a collation had no version at the source but has one here, a different C library sorted the indexes. For
+  // example, musl has no collation versions.
   const collation = await client.query<{ of: string; stored: string | null; actual: string | null }>(
     `SELECT 'the database' AS of, datcollversion AS stored, pg_database_collation_actual_version(oid) AS actual
        FROM pg_database WHERE datname = current_database()

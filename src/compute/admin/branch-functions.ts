@@ -1,6 +1,8 @@
 /**
- * Functions by which SQL looks at how branches differ, in the schema of the platform's view and as little seen by dumps (compute-nodes.ts). All ask the control plane by `ask_platform`, which only owners
- * of the project may call: the answer shows what anybody has written. It writes nothing, so replicas and transactions that only read have it too.
+ * SQL functions that compare branches. They are in the schema of the platform's view, and are hidden from dumps in the
+ * same way (compute-nodes.ts). All of them query the control plane through `ask_platform`. Only project owners may call
+ * it, because the result shows every role's data. It writes nothing, so it also works on replicas and in read-only
+ * transactions.
  */
 import type { Client } from 'pg';
 import { OWNER_GROUP } from './admin.ts';
@@ -57,12 +59,14 @@ function asking(columns: string, question: string): string {
     SELECT * FROM jsonb_to_recordset(neon_local_pg.ask_platform(jsonb_build_object(${question}))) AS found (${columns}) $$`;
 }
 
-/** Those that are there keep their rights. */
+/** Replaces the function definitions. Existing functions keep their privileges. */
 const RENEW_FUNCTIONS = FUNCTIONS.map(
   ({ signature, body }) => `CREATE OR REPLACE FUNCTION neon_local_pg.${signature} ${body}`,
 ).join(';\n');
 
-/** Initial rights are the extension's, so they come before it. */
+/**
+ * Privileges are granted before the functions join the extension, so that they are recorded as its initial privileges.
+ */
 const CREATE_FUNCTIONS = [
   RENEW_FUNCTIONS,
   'REVOKE ALL ON FUNCTION neon_local_pg.ask_platform FROM PUBLIC',
@@ -73,12 +77,15 @@ const CREATE_FUNCTIONS = [
   }),
 ].join(';\n');
 
-/** Or renews them. `client` is in the database. One without the platform's view has no functions either. */
+/**
+ * Creates or updates the branch functions in the client's database. Does nothing if the database lacks the platform's
+ * schema.
+ */
 export async function createBranchFunctions(client: Client): Promise<void> {
   const { rows } = await client.query<{ are_there: boolean }>(
     `SELECT to_regprocedure('neon_local_pg.ask_platform(jsonb)') IS NOT NULL AS are_there
        FROM pg_depend WHERE classid = 'pg_namespace'::regclass AND objid = to_regnamespace('neon_local_pg') AND deptype = 'e'`,
   );
-  // One string is one transaction.
+  // A multi-statement string runs as one transaction.
   if (rows[0] !== undefined) await client.query(rows[0].are_there ? RENEW_FUNCTIONS : CREATE_FUNCTIONS);
 }

@@ -1,13 +1,16 @@
 /**
- * Roles and databases that are made, changed and dropped for the API: what the same SQL would do, but that the platform's superuser says it. Who may ask for what is
- * decided before.
+ * Creates, changes and drops roles and databases for the API. Each operation runs the equivalent SQL as the platform's
+ * superuser. The caller must have authorized the request.
  */
 import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
 import type { CatalogChange, ClusterCatalog, ClusterRole } from '../../api/control.ts';
 import { type ErrorCode, StrataError } from '../../base/errors.ts';
 import { OWNER_GROUP, OWNER_RIGHTS, readCatalog } from './admin.ts';
 
-/** Rejects with a StrataError when nothing was changed, or nobody knows. */
+/**
+ * Applies the change and returns the new catalog. Rejects with a StrataError if the change failed or its outcome is
+ * unknown.
+ */
 export async function changeCatalog(client: Client, change: CatalogChange): Promise<ClusterCatalog> {
   try {
     if (change.kind === 'create-role') await client.query('BEGIN');
@@ -19,7 +22,7 @@ export async function changeCatalog(client: Client, change: CatalogChange): Prom
   return readCatalog(client);
 }
 
-/** In the caller's transaction block, so it cannot create or drop a database. */
+/** Applies the change in the caller's transaction block, so it cannot create or drop a database. */
 export function changeInTransaction(client: Client, change: CatalogChange): Promise<void> {
   return apply(client, change).catch((error: unknown) => Promise.reject(refusal(error, change)));
 }
@@ -43,7 +46,7 @@ async function apply(client: Client, change: CatalogChange): Promise<void> {
         ...(ownerName === undefined ? [] : [`${database} OWNER TO ${escapeIdentifier(ownerName)}`]),
         ...(newName === undefined ? [] : [`${database} RENAME TO ${escapeIdentifier(newName)}`]),
       ];
-      await client.query(statements.join('; ')); // One string is one transaction.
+      await client.query(statements.join('; ')); // A multi-statement string runs as one transaction.
       return;
     }
     case 'drop-database':
@@ -51,7 +54,10 @@ async function apply(client: Client, change: CatalogChange): Promise<void> {
   }
 }
 
-/** Statement by statement, as one that fails is logged: the verifier is not in one that may. */
+/**
+ * Sets the password in a separate statement. Postgres logs failed statements, so the verifier must not be in one that
+ * can fail.
+ */
 async function createRole(client: Client, role: ClusterRole): Promise<void> {
   const name = escapeIdentifier(role.name);
   const { rows: owners } = await client.query<{ name: string }>(
@@ -62,21 +68,22 @@ async function createRole(client: Client, role: ClusterRole): Promise<void> {
   await client.query(`CREATE ROLE ${name} ${role.cannotLogIn ? 'NOLOGIN' : 'LOGIN'} ${OWNER_RIGHTS}`);
   if (role.scramVerifier !== '') await client.query(`ALTER ROLE ${name} PASSWORD ${escapeLiteral(role.scramVerifier)}`);
   if (owners.length > 0) {
-    // From 16 on nobody may change, grant or drop a role with SQL without this; whoever creates one with SQL has it.
+    // From Postgres 16 on, altering, granting or dropping a role requires ADMIN on it. A role that creates another with
+    // SQL gets ADMIN automatically.
     const names = owners.map((owner) => escapeIdentifier(owner.name)).join(', ');
     await client.query(`GRANT ${name} TO ${names} WITH ADMIN TRUE, INHERIT FALSE, SET FALSE`);
   }
 }
 
-/** By SQLSTATE (https://www.postgresql.org/docs/17/errcodes-appendix.html). */
+/** Strata's error code for each SQLSTATE (https://www.postgresql.org/docs/17/errcodes-appendix.html). */
 const CODES: Readonly<Record<string, ErrorCode>> = {
-  '42710': 'conflict', // there is such a role
-  '42P04': 'conflict', // … database
-  '2BP01': 'conflict', // others depend on it
-  '55006': 'conflict', // it is in use
-  '42704': 'not-found', // no such role
-  '3D000': 'not-found', // no such database
-  '42809': 'bad-request', // a template
+  '42710': 'conflict', // the role already exists
+  '42P04': 'conflict', // the database already exists
+  '2BP01': 'conflict', // other objects depend on the role
+  '55006': 'conflict', // the database is in use
+  '42704': 'not-found', // the role does not exist
+  '3D000': 'not-found', // the database does not exist
+  '42809': 'bad-request', // the database is a template
   '55P03': 'locked',
   '57014': 'timeout',
 };

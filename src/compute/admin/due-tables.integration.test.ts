@@ -1,4 +1,4 @@
-/** The tables that are found due must be exactly those that a real autovacuum then processes. */
+/** The tables reported as due for autovacuum must be exactly those that a real autovacuum then processes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { waitUntil } from '../../../test/harness/platform.ts';
@@ -10,7 +10,7 @@ const NO_ANALYZE = 'autovacuum_analyze_threshold = 1000000';
 const NO_INSERTS = 'autovacuum_vacuum_insert_threshold = -1';
 const ONLY_DEAD = `${NO_ANALYZE}, ${NO_INSERTS}`;
 
-/** Storage parameters, the number of rows that are inserted, and the number of those that are deleted. */
+/** Each case has storage parameters, the number of rows to insert, and the number of rows to delete. */
 const TABLES: Readonly<Record<string, readonly [string, number, number]>> = {
   few_changes: ['fillfactor = 100', 50, 0],
   changed: ['fillfactor = 100', 51, 0],

@@ -38,12 +38,12 @@ function dueTablesQuery(pgVersion: PgVersion): string {
             OR is_enabled AND needs_analyze AND (pg_stat_get_last_autoanalyze_time(c.oid) >= $1) IS NOT TRUE)`;
 }
 
-/** The table's storage parameter, or else the server's setting. */
+/** Returns SQL for the table's storage parameter, with the server's setting as the default. */
 function parameter(name: string): string {
   return `coalesce(options ->> 'autovacuum_${name}', current_setting('autovacuum_${name}'))::float4`;
 }
 
-/** Not parenthesised: a factor after it scales only the second term. */
+/** The threshold expression is not parenthesised, so a factor appended to it scales only its second term. */
 function threshold(kind: string): string {
   return `${parameter(`${kind}_threshold`)} + ${parameter(`${kind}_scale_factor`)} * tuples`;
 }

@@ -41,18 +41,24 @@ const DEPENDENT_OWNERS = `
     FROM pg_operator AS defined JOIN pg_operator AS shell ON shell.oid IN (defined.oprcom, defined.oprnegate)
    WHERE defined.oid >= ${FIRST_NORMAL_OID} AND shell.oprcode = 0 AND shell.oprowner <> defined.oprowner`;
 
-/** Of the client's database. */
+/** Returns the owners of the extensions in the client's database. */
 export async function readExtensionOwners(client: Client): Promise<ExtensionOwners> {
   return (await client.query<ExtensionOwners[number]>(EXTENSION_OWNERS)).rows;
 }
 
-/** In the client's database. A trusted extension that was created after `owners` was read goes to the database's owner. */
+/**
+ * Restores the owners of the extensions in the client's database. A trusted extension that was created after `owners`
+ * was read goes to the database's owner.
+ */
 export async function restoreOwners(client: Client, owners: ExtensionOwners): Promise<void> {
   await client.query(RESTORE_EXTENSION_OWNERS, [JSON.stringify(owners)]);
   await restoreDependentOwners(client);
 }
 
-/** Gives each of those objects to the owner of the extension, operator or range type that created it. */
+/**
+ * Gives each trusted language, shell operator and multirange type to the owner of the extension, operator or range type
+ * that created it.
+ */
 export async function restoreDependentOwners(client: Client): Promise<void> {
   for (const { sql } of (await client.query<{ sql: string }>(DEPENDENT_OWNERS)).rows) await client.query(sql);
 }

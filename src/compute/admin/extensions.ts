@@ -1,6 +1,7 @@
 /**
- * The extensions of a Postgres build, and who may create each: those that their control files call trusted, and those that are listed here. The rest is refused with its reason. The shim has
- * Postgres do so (shim/privileges/extension.c).
+ * The extensions of a Postgres build, and which of them project owners may create: those that their control files mark
+ * as trusted, and those listed here. The rest are rejected with a reason. The shim enforces this
+ * (shim/privileges/extension.c).
  */
 import { execFileSync } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
@@ -11,7 +12,9 @@ import { packagePath } from '../packages/directories.ts';
 import { installationEnvironment, type PostgresInstallation } from '../process/installation.ts';
 
 /**
- * None of them reaches the server's files or programs, and creating one runs nothing of its user's (earthdistance would: its script takes a type by its name alone). `dblink` and `postgres_fdw` open connections: shim/privileges/outgoing.c says where to.
+ * Extensions that owners may create although they are not marked as trusted. None reaches the server's files or
+ * programs, and creating one runs no user code. earthdistance is excluded because its script uses an unqualified type
+ * name. `dblink` and `postgres_fdw` open connections, which shim/privileges/outgoing.c restricts.
  */
 const TRUSTED: readonly string[] = [
   'amcheck',
@@ -55,7 +58,10 @@ const REFUSED: Readonly<Record<string, string>> = {
 const NOT_TRUSTED =
   "It could access data outside the project. The platform's operator can allow it: strata start --allow-extensions";
 
-/** What the shim is told, in its environment. `allowed`: by whoever runs the platform. */
+/**
+ * Returns the environment variables that tell the shim which extensions to allow. `allowed` lists those that the
+ * operator has added.
+ */
 export function extensionsEnvironment(allowed: readonly string[] = []): Readonly<Record<string, string>> {
   return {
     STRATA_EXTENSIONS: `:${[...TRUSTED, ...allowed].join(':')}:`,
@@ -66,8 +72,8 @@ export function extensionsEnvironment(allowed: readonly string[] = []): Readonly
 }
 
 /**
- * Sorted by name, including installed packages (shim/privileges/installed.c). Installing a package allows its main
- * extension.
+ * Lists the build's extensions, sorted by name, including installed packages (shim/privileges/installed.c). Installing
+ * a package allows its main extension.
  */
 export function extensionsOf(installation: PostgresInstallation, allowed: readonly string[] = []): Extension[] {
   const own = controlFilesIn(shareDirectory(installation));
@@ -96,7 +102,7 @@ export function extensionsOf(installation: PostgresInstallation, allowed: readon
     .sort((a, b) => (a.name < b.name ? -1 : 1));
 }
 
-/** Paths by extension name. */
+/** Returns the path of each control file, keyed by extension name. */
 function controlFilesIn(shareDir: string): Map<string, string> {
   const directory = join(shareDir, 'extension');
   const files = existsSync(directory) ? readdirSync(directory).filter((file) => /^[^.]+\.control$/.test(file)) : [];
@@ -108,7 +114,10 @@ function refusalOf(name: string, requires = ''): string {
   return REFUSED[name] ?? (required === undefined ? NOT_TRUSTED : REFUSED[required.trim()]!);
 }
 
-/** What `pg_config --sharedir` says, which not every build brings. */
+/**
+ * Returns the equivalent of `pg_config --sharedir`. Tries the usual locations first, because some builds lack
+ * pg_config.
+ */
 function shareDirectory(installation: PostgresInstallation): string {
   const root = dirname(installation.binDir);
   const found = [join(root, 'share/postgresql'), join(root, 'share')].find((path) =>

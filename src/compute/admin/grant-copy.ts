@@ -11,7 +11,7 @@ import { OWNER_GROUP } from './admin.ts';
 interface Membership {
   readonly role: string;
   readonly member: string;
-  /** Null for the platform's role, and before Postgres 16, where the grantor has no effect. */
+  /** The grantor. Null for the platform's role, and before Postgres 16, where the grantor has no effect. */
   readonly grantor: string | null;
   readonly admin: boolean;
   /** Null before Postgres 16. */
@@ -47,7 +47,10 @@ const SET_DATABASE_ACL = `
     FROM updated, aclexplode(datacl), unnest(ARRAY[grantor, grantee]) AS role
    WHERE role >= ${FIRST_NORMAL_OID} AND role <> datdba`;
 
-/** Only an imported cluster has any. A grant follows the grant that allowed it. */
+/**
+ * Selects the grants on parameters, which only an imported cluster has. Each grant is listed after the grant that
+ * authorized it.
+ */
 const PARAMETER_GRANTS = `
   SELECT parname AS name,
          format('SET LOCAL ROLE %s; GRANT %s ON PARAMETER %I TO %s %s', grantor::regrole, privilege_type, parname,
@@ -56,7 +59,7 @@ const PARAMETER_GRANTS = `
     FROM pg_parameter_acl, aclexplode(paracl) WITH ORDINALITY
    WHERE grantee NOT IN (10, '${OWNER_GROUP}'::regrole) OR is_grantable ORDER BY parname, ordinality`;
 
-/** The target has all roles of the source. */
+/** Copies role memberships. The target cluster must already have all roles of the source. */
 export async function copyMemberships(source: Client, target: Client): Promise<void> {
   for (const { role, member, grantor, admin, inherit, set } of (await source.query<Membership>(MEMBERSHIPS)).rows) {
     const names = [escapeIdentifier(role), escapeIdentifier(member)];
@@ -70,7 +73,7 @@ export async function copyMemberships(source: Client, target: Client): Promise<v
   }
 }
 
-/** The target's database has the same owner. */
+/** Copies the privileges on a database. The target database must have the same owner as the source. */
 export async function copyDatabasePrivileges(source: Client, target: Client, database: string): Promise<void> {
   const { rows } = await source.query<{ acl: string | null; owner: string }>(
     'SELECT datacl::text AS acl, datdba::regrole::text AS owner FROM pg_database WHERE datname = $1',

@@ -22,7 +22,7 @@ export interface MaintenanceOptions {
   readonly instanceDir: string;
   /** Overrides `autovacuum_naptime` in the running Postgres. Undefined restores the endpoint's own value. */
   readonly setNaptime: (naptime: string | undefined) => void;
-  /** Aborts when the compute stops. */
+  /** Is aborted when the compute stops. */
   readonly signal: AbortSignal;
   readonly log: Logger;
 }
@@ -30,7 +30,7 @@ export interface MaintenanceOptions {
 interface Database {
   readonly oid: number;
   readonly name: string;
-  /** Changes with the database's rows, its transaction ID ages and the autovacuum settings. */
+  /** A database's version string changes with its rows, its transaction ID ages and the autovacuum settings. */
   readonly version: string;
   readonly nears_wraparound: boolean;
 }
@@ -62,7 +62,7 @@ const DATABASES_QUERY = `
 
 export class Maintenance {
   readonly #options: MaintenanceOptions;
-  /** The idle period that was handled last. */
+  /** Identifies the last idle period in which maintenance was started. */
   #idleSinceMs: number | undefined;
   #isRunning = false;
 
@@ -70,7 +70,10 @@ export class Maintenance {
     this.#options = options;
   }
 
-  /** Starts the work that is due, once in each idle period. Resolves to whether it is still running. Never rejects. */
+  /**
+   * Starts any pending autovacuum work, once in each idle period. Resolves to whether that work is still running. Never
+   * rejects.
+   */
   async start(idleSinceMs: number): Promise<boolean> {
     if (this.#isRunning || idleSinceMs === this.#idleSinceMs) return this.#isRunning;
     const { signal, log } = this.#options;
@@ -112,7 +115,9 @@ export class Maintenance {
     search.save();
   }
 
-  /** Resolves to the work that is still due, or to undefined if a client has arrived. */
+  /**
+   * Runs one round. Resolves to the autovacuum work that is still pending, or to undefined if a client has connected.
+   */
   async #round(search: DueWorkSearch, lastVisitMs: number | undefined): Promise<Set<string> | undefined> {
     const { sessions, setNaptime, signal } = this.#options;
     const nextIdleSample = async () => {
@@ -141,12 +146,15 @@ export class Maintenance {
   }
 }
 
-/** Finds the work that is due in all databases, and that autovacuum has not attempted since the search was created. */
+/**
+ * Finds the pending autovacuum work in all databases, except work that autovacuum has attempted since this search was
+ * created.
+ */
 class DueWorkSearch {
   readonly #options: MaintenanceOptions;
   readonly #since = new Date();
   readonly #path: string;
-  /** By OID, the version at which a database had no work due. */
+  /** For each database OID, the version at which the database had no pending autovacuum work. */
   readonly #checked: Map<number, string>;
   #databases: readonly Database[] = [];
 

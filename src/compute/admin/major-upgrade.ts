@@ -9,7 +9,7 @@ import { readExtensionOwners, restoreOwners } from './extension-owners.ts';
 import { renewOwnerRights } from './owner-rights.ts';
 import { letOwnersManageRoles, OWNERS } from './role-administration.ts';
 
-/** -2 marks an interrupted DROP DATABASE. */
+/** A connection limit of -2 marks an interrupted DROP DATABASE. */
 const IS_OPEN = 'datallowconn AND datconnlimit <> -2';
 
 /** Each role can have its own value of a string setting, so one value stands for all. */

@@ -6,19 +6,28 @@ import { installationEnvironment, type PostgresInstallation } from '../process/i
 import type { Settings } from '../process/settings.ts';
 
 const SETTING = 'output_plugin_libraries';
-/** The setting's default. */
+/** The default value of `output_plugin_libraries`. */
 const BUILT_IN = ['pgoutput', 'test_decoding'];
 
-/** By file and change time, because a package update replaces the program while the platform runs. */
+/**
+ * Caches whether each Postgres binary has the setting. The key includes the file's change time, because a package
+ * update can replace the binary while the platform runs.
+ */
 const knowsSetting = new Map<string, boolean>();
 
-/** Adds the libraries that the operator has allowed. An earlier release does not start with the setting, and needs none. */
+/**
+ * Adds the operator's allowed libraries to `output_plugin_libraries`. Returns nothing for earlier releases, which need
+ * no such setting and would fail to start with it.
+ */
 export function outputPluginSettings(installation: PostgresInstallation, allowed: readonly string[] = []): Settings {
   if (allowed.length === 0 || !hasSetting(installation)) return {};
   return { [SETTING]: [...new Set([...BUILT_IN, ...allowed])].join(', ') };
 }
 
-/** Asks the program, because distributions backport security fixes without changing the version. */
+/**
+ * Asks the Postgres binary whether it has the setting, because distributions backport security fixes without changing
+ * the version.
+ */
 function hasSetting(installation: PostgresInstallation): boolean {
   const program = join(installation.binDir, 'postgres');
   const key = `${program} ${statSync(program).ctimeMs}`;

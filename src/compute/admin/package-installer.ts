@@ -1,4 +1,6 @@
-/** Implements `strata extensions install` and `download`: selects the builds that a request means, and transfers them. */
+/**
+ * Implements `strata extensions install` and `download`: selects the builds that match a request, and transfers them.
+ */
 import { describeMissingBuild, type PackageInstaller, type PackageRequest } from '../../api/settings/extensions.ts';
 import { StrataError } from '../../base/errors.ts';
 import { writeBundle } from '../packages/bundle.ts';

@@ -9,12 +9,15 @@ import { OWNER_GROUP } from './admin.ts';
 const IS_MEMBER = `EXISTS (SELECT FROM pg_depend
   WHERE classid = 'pg_namespace'::regclass AND objid = to_regnamespace('neon_local_pg') AND deptype = 'e')`;
 
-/** In the order in which they can be dropped. */
+/** The schema's objects, in the order in which they can be dropped. */
 const OBJECTS = `ARRAY['VIEW neon_local_pg.compute_nodes']
   || ARRAY(SELECT 'FUNCTION ' || oid::regprocedure FROM pg_proc WHERE pronamespace = to_regnamespace('neon_local_pg'))
   || ARRAY['SCHEMA neon_local_pg']`;
 
-/** For each database. The next compute that runs the cluster creates the schema again (owner-rights.ts). */
+/**
+ * SQL that removes the platform's schema; run it in each database. The next compute that runs the cluster creates the
+ * schema again (owner-rights.ts).
+ */
 export const REMOVE_PLATFORM_SCHEMA = `DO $$ DECLARE name text; BEGIN
   IF NOT ${IS_MEMBER} THEN RETURN; END IF;
   ALTER ROLE ${OWNER_GROUP} RESET strata.rights;

@@ -1,4 +1,4 @@
-/** The libraries that a Postgres build has of those that projects may preload, and what an owner needs to use them. */
+/** Finds which preloadable libraries a Postgres build has, and sets up what an owner needs to use them. */
 import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { Client } from 'pg';
@@ -15,7 +15,7 @@ import { extensionsOf } from './extensions.ts';
 import type { PostgresInstallation } from '../process/installation.ts';
 import type { Settings } from '../process/settings.ts';
 
-/** `allowed`: by whoever runs the platform, as extensions are. */
+/** Lists the libraries that projects may preload with this build. `allowed` lists those that the operator has added. */
 export function preloadLibrariesOf(
   installation: PostgresInstallation,
   allowed: readonly string[] = [],
@@ -36,9 +36,11 @@ export function preloadLibrariesOf(
 }
 
 /**
- * Has a compute load what its project wants and the build has: without a library that it is to load, Postgres would not start.
+ * Returns the settings that preload the project's libraries. Libraries that the build lacks are skipped, because
+ * Postgres would fail to start.
  *
- * Jobs run in workers, as the roles that made them: what connects to the server as a client does would need their passwords. None runs as a superuser, whatever owners write into the table of jobs.
+ * pg_cron jobs run in background workers, as the roles that created them, because client connections would need those
+ * roles' passwords. No job runs as a superuser, whatever owners write into the job table.
  */
 export function preloadSettings(
   installation: PostgresInstallation,
@@ -52,12 +54,16 @@ export function preloadSettings(
     ...(names.includes(JOB_SCHEDULER) && {
       'cron.use_background_workers': 'on',
       'cron.enable_superuser_jobs': 'off',
-      'cron.log_statement': 'off', // They may have secrets; cron.job_run_details has them for their owners.
+      // Job statements may contain secrets. Their owners can read them in cron.job_run_details.
+      'cron.log_statement': 'off',
     }),
   };
 }
 
-/** In every database, and in those that will be copies of template1. Repeatable. One that has no schema `public`, or something else of that name in it, goes without. */
+/**
+ * Creates the pg_stat_statements extension in every database, including template1 for future databases. Idempotent.
+ * Skips a database that has no `public` schema, or a conflicting object in it.
+ */
 export async function createStatementStatistics(
   connect: (database: string) => Promise<Client>,
   log: Logger,
@@ -82,7 +88,10 @@ export async function createStatementStatistics(
   }
 }
 
-/** What `pg_config --pkglibdir` says, which not every build brings: distributions have the modules in `lib` itself. */
+/**
+ * Returns the equivalent of `pg_config --pkglibdir`, because some builds lack pg_config. Distributions keep the modules
+ * directly in `lib`.
+ */
 function moduleDirectory(binDir: string): string {
   const lib = join(dirname(binDir), 'lib');
   const own = join(lib, 'postgresql');

@@ -1,6 +1,8 @@
 /**
- * What SQL functions ask the platform (branch-functions.ts). Each endpoint has a Unix socket of its own, so that nobody has to say, or could, for which one he asks. The shim makes a connection for each
- * question (shim/privileges/question.c): a line of hexadecimal digits, which are JSON. The answer is JSON up to the end. Whoever does not wait for it any more ends the connection.
+ * Serves requests ("questions") from SQL functions to the platform (branch-functions.ts). Each endpoint has its own
+ * Unix socket, so a request cannot claim to come from another endpoint. The shim opens one connection per request
+ * (shim/privileges/question.c), and sends one line of hex-encoded JSON. The response is JSON, and ends when the
+ * connection closes. The shim cancels a request by closing the connection.
  */
 import { createServer, type Server, type Socket } from 'node:net';
 import { join } from 'node:path';
@@ -10,9 +12,9 @@ import type { Logger } from '../../base/log.ts';
 import type { UnixUser } from '../process/installation.ts';
 import { listenFor } from '../process/user-socket.ts';
 
-/** Postgres reads no more. */
+/** The maximum size of a response. The SQL function reads no more than this. */
 export const ANSWER_BYTES_MAX = 50_000_000;
-/** Without the hexadecimal digits. */
+/** The maximum size of a request, before hex encoding. */
 export const QUESTION_BYTES_MAX = 50_000;
 
 export interface QuestionsOptions {

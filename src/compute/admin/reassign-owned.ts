@@ -2,9 +2,10 @@
  * Gives another role what the bootstrap superuser had in one database of an imported cluster: its objects, privileges,
  * default privileges, policies and user mappings.
  *
- * REASSIGN OWNED rejects that role, because Postgres records no dependencies on it. So each object is recorded as a
- * temporary role's, and that role's objects are reassigned. The catalogs say which kinds of objects have an owner, and
- * Postgres changes each kind in its own way. Members of extensions remain the platform's, as they do in any project.
+ * REASSIGN OWNED rejects the bootstrap superuser, because Postgres records no dependencies on it. So each object is
+ * recorded as owned by a temporary role, and that role's objects are reassigned. The catalogs say which kinds of
+ * objects have an owner, and Postgres changes each kind in its own way. Members of extensions remain the platform's, as
+ * they do in any project.
  */
 import { randomBytes } from 'node:crypto';
 import { type Client, DatabaseError, escapeIdentifier } from 'pg';
@@ -31,12 +32,15 @@ const ACL_COLUMNS = `
    WHERE atttypid = 'aclitem[]'::regtype AND relkind = 'r' AND relnamespace = 'pg_catalog'::regnamespace
      AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname = 'oid')`;
 
-/** Which rows to reassign, where that is not IS_USER_OBJECT. Indexes and serial sequences follow their table. */
+/**
+ * For each catalog, the condition for rows to reassign, if it is not IS_USER_OBJECT. Indexes and serial sequences
+ * follow their table.
+ */
 const CONDITIONS: Readonly<Record<string, string>> = {
   pg_class: `${IS_USER_OBJECT} AND relkind NOT IN ('i', 'I') AND NOT (relkind = 'S' AND EXISTS (SELECT FROM pg_depend
     WHERE classid = o.tableoid AND objid = o.oid AND refclassid = o.tableoid AND deptype = 'a'))`,
   pg_extension: `extname <> 'plpgsql'`,
-  pg_largeobject_metadata: 'true', // Users can choose any OID.
+  pg_largeobject_metadata: 'true', // Users can choose any OID for a large object.
   pg_namespace: `nspname = 'public' OR ${IS_USER_OBJECT} AND nspname !~ '^pg_'`,
   pg_subscription: `subdbid = ${THIS_DATABASE}`,
 };
@@ -46,7 +50,7 @@ interface CatalogColumn {
   readonly column: string;
 }
 
-/** As in pg_shdepend. */
+/** Identifies an object as pg_shdepend does. */
 interface OwnedObject {
   readonly dbid: number;
   readonly classid: number;
@@ -90,7 +94,7 @@ async function reassign(client: Client, objects: readonly OwnedObject[], heir: s
       `(${dbid}, ${classid}, ${objid}, 0, 'pg_authid'::regclass, to_regrole('${holder}'), 'o')`,
   );
   try {
-    // One string is one transaction.
+    // A multi-statement string runs as one transaction.
     await client.query(`CREATE ROLE ${holder};
       INSERT INTO pg_shdepend (dbid, classid, objid, objsubid, refclassid, refobjid, deptype)
         VALUES ${dependencies.join()};
@@ -115,7 +119,10 @@ async function describeFailure(client: Client, object: OwnedObject, heir: string
   return `an object is still owned by the platform (${statement}): ${reason}`;
 }
 
-/** Replaces the bootstrap superuser where it is not an owner. No statement does that. */
+/**
+ * Replaces references to the bootstrap superuser other than ownership, such as in ACLs and policies. No SQL statement
+ * does that, so this updates the catalogs.
+ */
 async function replaceReferences(client: Client, heir: string): Promise<void> {
   const update = (catalog: string, change: string, deptype: string, dbid = THIS_DATABASE) =>
     client.query(

@@ -1,6 +1,6 @@
 /**
- * Who may use logical replication: the owners of a project that has it switched on. In 15 Postgres lets only a superuser change a role that may, its password included; so
- * roles of other projects do not have the right.
+ * Gives REPLICATION to the owners of a project that has logical replication enabled. Other projects' roles do not get
+ * it, because in Postgres 15 only a superuser can alter a replication role, even its password.
  */
 import type { Client } from 'pg';
 import { OWNER_GROUP } from './admin.ts';

@@ -1,4 +1,4 @@
-/** What a running Postgres has counted, for `GET /metrics`. */
+/** Statistics of a running Postgres, for `GET /metrics`. */
 import type { Client } from 'pg';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { ADMIN_DATABASE } from './admin.ts';
@@ -14,14 +14,14 @@ export interface PostgresStatistics {
   readonly idle: number;
   readonly idleInTransaction: number;
   readonly maxConnections: number;
-  /** Where its WAL ends; null for one that only reads. */
+  /** The end of the flushed WAL. Null on a replica. */
   readonly flushLsn: Lsn | null;
-  /** Of one that only reads: up to where it shows the branch, and where it knows that the log ends. */
+  /** On a replica: the LSN replayed so far, and the latest end of WAL that its sender has reported. */
   readonly replayLsn: Lsn | null;
   readonly receivableLsn: Lsn | null;
 }
 
-/** Role 10 is the platform's own, and its looks at the cluster are transactions in its database. */
+/** Excludes the platform's own activity: the sessions of role 10, and the transactions in its database. */
 const QUERY = `
   SELECT databases.*, sessions.*, current_setting('max_connections')::int AS "maxConnections",
          CASE WHEN NOT pg_is_in_recovery() THEN (pg_current_wal_flush_lsn() - '0/0')::float8 END AS "flushLsn",

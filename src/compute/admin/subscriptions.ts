@@ -1,7 +1,8 @@
 /**
- * Subscriptions of a cluster that is a copy: a new branch, an import, an export. The original goes on with them, and two subscribers of one slot take the
- * changes from each other. So they are disabled in single-user mode, before any worker can start, once: who enables one again means it. Slot names stay, so
- * that a copy can take over on purpose.
+ * Disables the subscriptions of a cluster that is a copy: a new branch, an import or an export. The original keeps
+ * running them, and two subscribers of one slot would take changes from each other. They are disabled in single-user
+ * mode, before any worker can start. This happens only once, so a subscription that a user re-enables stays enabled.
+ * Slot names are kept, so that a copy can deliberately take over.
  */
 import { readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
@@ -11,7 +12,7 @@ import { decodeFilenodeMap } from '../../postgres/catalog/catalog-files.ts';
 import { GLOBAL_TABLESPACE } from '../../postgres/relation.ts';
 import { runSingleUser, type SingleUserOptions, type SingleUserOutput } from '../process/single-user.ts';
 
-/** For a single-user session of any database; `disabledIn` reads its output. */
+/** Disables all subscriptions from a single-user session in any database. `disabledIn` parses the output. */
 export const DISABLE_SUBSCRIPTIONS =
   'UPDATE pg_subscription SET subenabled = false WHERE subenabled RETURNING subname::text AS disabled_subscription';
 
@@ -19,7 +20,10 @@ export function disabledIn({ values }: SingleUserOutput): readonly string[] {
   return values.filter(([name]) => name === 'disabled_subscription').map(([, subscription]) => subscription);
 }
 
-/** The cluster is not running, and is cleanly shut down afterwards. Returns the names of those that were enabled. */
+/**
+ * Disables all subscriptions, and returns the names of those that were enabled. The cluster must not be running, and is
+ * left cleanly shut down.
+ */
 export async function disableSubscriptions(options: Omit<SingleUserOptions, 'database'>): Promise<readonly string[]> {
   const check = `SELECT 'yes' AS done WHERE NOT EXISTS (SELECT FROM pg_subscription WHERE subenabled)`;
   const output = await runSingleUser({ ...options, database: 'template1' }, [DISABLE_SUBSCRIPTIONS, check]);
@@ -32,7 +36,10 @@ export async function disableSubscriptions(options: Omit<SingleUserOptions, 'dat
 const SUBSCRIPTION_CATALOG_OID = 6100;
 const MAP_PATH = 'global/pg_filenode.map';
 
-/** Whether pg_subscription has pages: most clusters never had a subscription, and need not be asked. */
+/**
+ * Returns whether pg_subscription has any pages. Most clusters never had a subscription, and can skip the single-user
+ * session.
+ */
 export function mayHaveSubscriptions({ files, relations }: Pick<Basebackup, 'files' | 'relations'>): boolean {
   const file = catalogFile(files.find(({ path }) => path === MAP_PATH)?.bytes);
   return (
@@ -43,7 +50,7 @@ export function mayHaveSubscriptions({ files, relations }: Pick<Basebackup, 'fil
   );
 }
 
-/** As mayHaveSubscriptions, of a data directory. */
+/** Like `mayHaveSubscriptions`, for a data directory. */
 export function mayHaveSubscriptionsIn(dataDir: string): boolean {
   const file = catalogFile(readFileSync(join(dataDir, MAP_PATH)));
   return file === undefined || statSync(join(dataDir, 'global', String(file)), { throwIfNoEntry: false })?.size !== 0;

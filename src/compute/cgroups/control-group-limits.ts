@@ -1,18 +1,21 @@
-/** What an administrator has set for a control group, or for one that it is in: `MemoryMax=` and the like in systemd. */
+/** Finds limits that an administrator has set on a cgroup or its ancestors, such as systemd's `MemoryMax=`. */
 import { readFile } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 
-/** And what each has where nothing is limited. */
+/** Each limit file, with a pattern for its contents when no limit is set. */
 const LIMITS = { 'cpu.max': /^max /, 'cpuset.cpus': /^$/, 'memory.high': /^max$/, 'memory.max': /^max$/ };
 
-/** The first limit of the group `path`, and of those above it, but not of `top`. Undefined: there is none. */
+/**
+ * Describes the first limit on the cgroup `path` or an ancestor, excluding the root `top`. Returns undefined if there
+ * is none.
+ */
 export async function limitOf(top: string, path: string): Promise<string | undefined> {
   for (let group = path; group !== '/'; group = dirname(group)) {
     for (const [name, isUnlimited] of Object.entries(LIMITS)) {
       const file = join(top, group, name);
       const value = await readFile(file, 'utf8').then(
         (text) => text.trim(),
-        () => undefined, // The group does not have it.
+        () => undefined, // The cgroup does not have this file.
       );
       if (value !== undefined && !isUnlimited.test(value)) return `${file}: ${value}`;
     }

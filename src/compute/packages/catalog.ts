@@ -6,16 +6,19 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { PackageBuild } from '../../api/settings/extensions.ts';
 
-/** Each is named after its main extension. */
+/** The installable packages. Each is named after its main extension. */
 export const EXTENSION_PACKAGES = ['postgis', 'vector'] as const;
-/** `pg_upgrade` is a whole Postgres build, which computes do not run. */
+/** The `pg_upgrade` package is a whole Postgres build, which computes do not run. */
 export const PACKAGE_NAMES = [...EXTENSION_PACKAGES, 'pg_upgrade'] as const;
 export type PackageName = (typeof PACKAGE_NAMES)[number];
-/** These need a newer C++ runtime than most systems have. They include one, which Postgres must load when it starts. */
+/**
+ * Packages that need a newer C++ runtime than most systems have. They include one, which Postgres must load when it
+ * starts.
+ */
 export const NEEDS_RUNTIME: readonly PackageName[] = ['postgis'];
 
 export interface Archive {
-  /** Relative to the channel, for example `linux-64/pgvector-0.8.1-h64af21c_0.conda`. */
+  /** The archive's path relative to the channel, for example `linux-64/pgvector-0.8.1-h64af21c_0.conda`. */
   readonly path: string;
   readonly sha256: string;
   readonly sizeBytes: number;

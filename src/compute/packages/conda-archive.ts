@@ -1,9 +1,9 @@
 /**
  * Unpacks a conda archive, without running any of its scripts. See "Package specification" in conda-build's manual.
  *
- * A `.conda` file is a zip file of two `.tar.zst` files; the older `.tar.bz2` has the content of both. `info/paths.json`
- * lists the files that contain a placeholder for the installation prefix. In a binary file, the placeholder is part of
- * a C string, which is padded with zeros after the replacement so that no offset changes.
+ * A `.conda` file is a zip file of two `.tar.zst` files. The older `.tar.bz2` format has the content of both.
+ * `info/paths.json` lists the files that contain a placeholder for the installation prefix. In a binary file, the
+ * placeholder is part of a C string, which is padded with zeros after the replacement so that no offset changes.
  */
 import { chmod, readFile, rm, stat, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -24,7 +24,10 @@ interface PathEntry {
 const PATHS_FILE = 'info/paths.json';
 const UNUSED_AT_RUN_TIME =
   /^(info|include|man|lib\/(cmake|pgxs|pkgconfig|terminfo)|share\/(contrib|doc|info|locale|man|terminfo))(\/|$)|\.a$/;
-/** These scripts adopt objects that a user has created, which is unsafe because they run as a superuser. */
+/**
+ * "Unpackaged" extension scripts adopt objects that a user has created, which is unsafe because they run as a
+ * superuser.
+ */
 const UNSAFE_SCRIPT = /--unpackaged.*\.sql$/;
 
 /** Unpacks verified `bytes` into `directory`, for use after that directory is renamed to `prefix`. */

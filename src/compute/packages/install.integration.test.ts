@@ -1,4 +1,6 @@
-/** The installation commands against a local mirror that serves conda-forge's real archives, and can misbehave. */
+/**
+ * Tests the installation commands against a local mirror that serves conda-forge's real archives, and can misbehave.
+ */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { once } from 'node:events';

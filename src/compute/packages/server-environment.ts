@@ -5,7 +5,7 @@ import { describeMissingBuild, installCommandOf } from '../../api/settings/exten
 import { buildsOf, EXTENSION_PACKAGES, NEEDS_RUNTIME, type PackageName } from './catalog.ts';
 import { isInPod, packagePath, packagesDirectory } from './directories.ts';
 
-/** For shim/privileges/installed.c. Includes packages that are not installed yet. */
+/** The environment variables for shim/privileges/installed.c. They include packages that are not installed yet. */
 export function packagesEnvironment(pgVersion: number): Readonly<Record<string, string>> {
   return {
     STRATA_PACKAGES_DIR: join(packagesDirectory(), String(pgVersion)),
@@ -21,7 +21,7 @@ function missingHint(name: PackageName, pgVersion: number): string {
     : `Strata cannot install it, because ${missing}. Use another major version, or your own Postgres build (--pg-bin-dir).`;
 }
 
-/** For LD_LIBRARY_PATH. They must follow the build's own libraries, so that its ICU stays in use. */
+/** Directories for LD_LIBRARY_PATH. They must follow the build's own libraries, so that its ICU stays in use. */
 export function runtimeDirectories(pgVersion: number): string[] {
   return NEEDS_RUNTIME.map((name) => join(packagePath(name, pgVersion), 'lib')).filter(existsSync);
 }

@@ -14,9 +14,9 @@ import type { Archive } from './catalog.ts';
 import { cacheDirectory } from './directories.ts';
 
 export interface Source {
-  /** For messages; contains no credentials. */
+  /** Describes the source in messages. Contains no credentials. */
   readonly name: string;
-  /** Only local sources can tell. */
+  /** Returns whether the source has the archive. Only local sources implement this. */
   has?(archive: Archive): boolean;
   /** `onProgress` receives the number of bytes downloaded so far. */
   read(archive: Archive, onProgress: (doneBytes: number) => void, signal?: AbortSignal): Promise<Buffer>;
@@ -157,7 +157,7 @@ async function saveInCache(path: string, bytes: Buffer): Promise<void> {
     makeDirectories(dirname(path), 0o755);
     await writeFile(path, bytes);
   } catch {
-    // A read-only or full cache only costs another download.
+    // A failure to write the cache is ignored: a read-only or full cache only costs another download.
   }
 }
 

@@ -1,12 +1,13 @@
 /**
- * The files of one base. The shim reads and fills it (shim/pages/base.c). Integers are little-endian. Nothing is
- * synced, so a base is not used after a reboot. Nor is a copy, which may have been made while the base was being
- * filled.
+ * The files of one base. The shim reads and fills a base (shim/pages/base.c). Integers are little-endian. Nothing is
+ * synced, so a base is not used after a reboot. Nor is a copy of a base, which may have been made while the base was
+ * being filled.
  *
- *   base.json  version (2), projectId, point (api/bases.ts), forksCrc, bootId, pagesInode (the inode of `pages`), and
- *              crc, the CRC-32 of the JSON of these fields. It is written last. Its modification time is the last use.
- *   forks      20 bytes per relation fork, in ascending order: tablespace, database, relation, fork and blocks, u32 each.
- *              The forks follow each other in `pages` in this order.
+ *   base.json  version (2), projectId, point (api/bases.ts), forksCrc, bootId, pagesInode (the inode of `pages`),
+ *              and crc, the CRC-32 of the JSON of these fields. It is written last. Its modification time is the
+ *              time of the base's last use.
+ *   forks      20 bytes per relation fork, in ascending order: tablespace, database, relation, fork and blocks,
+ *              u32 each. The forks follow each other in `pages` in this order.
  *   pages      A sparse file of 8192-byte pages, each as the pageserver returns it at the base's LSN.
  *   states     Mapped by all computes that use the base:
  *
@@ -16,15 +17,15 @@
  *         12     4  number of pages, n
  *         16     8  LSN
  *         24    16  id, which is the name of the directory. Page maps refer to the base by this id.
- *         40     4  pages that may be filled; 0: no limit
+ *         40     4  maximum number of filled pages; 0: no limit
  *         44     4  1: the base is closed, and gets no more pages
  *         48     8  incremented by each eviction
  *         56     4  CRC-32 of bytes [0, 40)
- *         64     4  pages that are filled
+ *         64     4  number of filled pages
  *         68     4  the page at which eviction continues; all other bytes of the header are zero
  *        128     n  one byte per page: 0 empty, 1 filled and not read since eviction last passed it, 2 filled
- *          ·    4n  at the next multiple of 4, per filled page: its checksum (shim/pages/page-checksum.c), XOR the sum
- *                   of the header's CRC and the page's number
+ *          ·    4n  at the next multiple of 4, per filled page: its checksum (shim/pages/page-checksum.c), XOR the
+ *                   sum of the header's CRC and the page's number
  *
  * The forks have the sizes that the base's first compute saw, which may differ from their sizes at the base's LSN. That
  * is safe, because a block that was added after that LSN counts as changed.
@@ -57,11 +58,14 @@ const LIMIT_OFFSET = 40;
 const CLOSED_OFFSET = 44;
 const CRC_OFFSET = 56;
 const FORK_WORDS = 5;
-/** 8 TB. ext4 has no files of 16 TB. */
+/** Limits a base to 8 TB, because ext4 does not support files of 16 TB. */
 const PAGES_MAX = 2 ** 30;
 const STAT_BLOCK_BYTES = 512;
 
-/** `relations` are in ascending order. The directory's name is 32 hex digits, and it does not exist yet. */
+/**
+ * Creates the files of a base. `relations` must be in ascending order. The directory must not exist yet, and its name
+ * must be 32 hex digits.
+ */
 export function createBaseFiles(
   directory: string,
   { projectId, point }: Omit<BaseDescription, 'forksCrc'>,
@@ -94,7 +98,10 @@ export function createBaseFiles(
   return description;
 }
 
-/** Undefined if the base is incomplete, corrupt or a copy, has another version, or is from before the last reboot. */
+/**
+ * Returns undefined if the base is incomplete, corrupt or a copy, has another version, or is from before the last
+ * reboot.
+ */
 export function readBaseDescription(directory: string): BaseDescription | undefined {
   try {
     const text = readFileSync(join(directory, DESCRIPTION_FILE), 'utf8');
@@ -146,7 +153,9 @@ export function shareForks(
   });
 }
 
-/** False if the base is closed, if its header is corrupt, or if one of its files has been deleted or truncated. */
+/**
+ * Returns false if the base is closed, if its header is corrupt, or if one of its files has been deleted or truncated.
+ */
 export function isBaseOpen(directory: string): boolean {
   try {
     return withStates(directory, (file) => {
@@ -166,7 +175,10 @@ export function isBaseOpen(directory: string): boolean {
   }
 }
 
-/** Running computes still read the pages that the base has, and fetch all others into their own files. */
+/**
+ * Closes the base to new pages. Running computes still read the pages that it has, and fetch all others into their own
+ * files.
+ */
 export function closeBase(directory: string): void {
   writeWord(directory, CLOSED_OFFSET, 1);
 }
@@ -207,7 +219,7 @@ function createSparseFile(path: string, start: Buffer, length: number, owner: Fi
   }
 }
 
-/** A base whose files have been deleted needs no settings. */
+/** Writes a header field of the base. Does nothing if the base's files have been deleted. */
 function writeWord(directory: string, offset: number, value: number): void {
   try {
     withStates(directory, (file) => writeSync(file, Uint32Array.of(value), 0, 4, offset));

@@ -19,7 +19,7 @@ const USER = userWith();
 const { signal } = new AbortController();
 const fork = (rel: number, blocks: number): RelationFork => ({ spc: 1663, db: 5, rel, fork: 0, blocks });
 
-/** With a pageserver that takes the first candidate, or else the start of the compute. */
+/** Returns a BaseUser whose mock pageserver chooses the first candidate base, or else the compute's start LSN. */
 function userWith(changed: readonly number[] = [], pageserver: Partial<BaseUser['pageserver']> = {}): BaseUser {
   return {
     projectId: 'one',
@@ -83,7 +83,7 @@ test('a page map shares the unchanged blocks that the base has room for, in ever
     { rel: 5, basePage: 0, baseBlocks: 0, unshared: [] },
   ]);
 
-  // A claim that was cut short may be that of a written page which was being evicted.
+  // An interrupted claim may belong to a written page that was being evicted.
   const claimed = entries[3]!.statesOffset;
   writeFileSync(path, bytes.fill(1, claimed, claimed + 1));
   assert.equal(reusePageMap(path, user).kind, 'ready');

@@ -32,7 +32,7 @@ import { type LeaseClient, LsnLease } from './lsn-lease.ts';
 import type { FileOwner, RelationFork } from './page-map.ts';
 
 export interface BasesOptions {
-  /** Holds one directory per base. */
+  /** The parent directory, with one subdirectory per base. */
   readonly directory: string;
   /** The user that Postgres runs as. */
   readonly user: FileOwner | undefined;
@@ -42,18 +42,18 @@ export interface BasesOptions {
 export interface BaseStatus {
   readonly id: string;
   readonly projectId: string;
-  /** Allocated on the disk. */
+  /** Disk space allocated to the base. */
   readonly bytes: number;
-  /** Milliseconds since 1970; the current time while the base is in use. */
+  /** The time of the last use, in milliseconds since 1970. It is the current time while the base is in use. */
   readonly usedAtMs: number;
   readonly isInUse: boolean;
 }
 
-/** A compute's hold on its base. */
+/** A compute's reference to its base. */
 export interface BaseUse {
   readonly id: string;
   readonly directory: string;
-  /** The base was created for this compute. */
+  /** True if the base was created for this compute. */
   readonly isNew: boolean;
   release(): void;
 }
@@ -61,7 +61,7 @@ export interface BaseUse {
 export interface BaseUser {
   readonly projectId: string;
   readonly timelineId: string;
-  /** Authorized for that timeline. */
+  /** A pageserver client with a token for `timelineId`. */
   readonly pageserver: Pick<PageserverClient, 'chooseBase'> & LeaseClient;
 }
 
@@ -76,13 +76,15 @@ interface Base extends BaseDescription {
   readonly directory: string;
   usedAtMs: number;
   userCount: number;
-  /** No further compute gets it, and it is removed after its last use. */
+  /** If true, no further compute gets this base, and it is removed after its last use. */
   isObsolete: boolean;
 }
 
-/** Processes evict each other's pages before they can read them if the limit is smaller. */
+/** The smallest limit of a base. Below it, processes would evict each other's pages before they can read them. */
 const LIMIT_PAGES_MIN = 1024;
-/** Listing the changed pages may need layers from the object store. A base is optional, so a wake does not wait long. */
+/**
+ * Listing the changed pages may need layers from the object store. A base is optional, so a wake does not wait long.
+ */
 const CHOICE_TIMEOUT_MS = 10_000;
 const BASE_ID = /^[0-9a-f]{32}$/;
 
@@ -101,7 +103,10 @@ export class Bases {
     }
   }
 
-  /** Finds or creates the base for a compute that starts at `lsn` with these forks. A failure means no base. */
+  /**
+   * Finds or creates the base for a compute that starts at `lsn` with these forks. On failure, the compute gets no
+   * base.
+   */
   async attach(
     user: BaseUser,
     lsn: Lsn,
@@ -133,7 +138,7 @@ export class Bases {
     }
   }
 
-  /** For a kept cache, whose page map names its base. Undefined if that base is gone. */
+  /** Attaches a kept cache to the base that its page map names. Returns undefined if that base is gone. */
   reattach(user: BaseUser, id: string): BaseUse | undefined {
     const base = this.#bases.get(id);
     if (base?.projectId !== user.projectId || areBasesDisabled() || !this.#isIntact(base)) return undefined;
@@ -150,7 +155,10 @@ export class Bases {
     }));
   }
 
-  /** False if the base is in use. The base leaves the list at once, and its space is free when the promise resolves. */
+  /**
+   * Removes a base, or returns false if it is in use. The base leaves the list at once, and its space is free when the
+   * promise resolves.
+   */
   async remove(id: string): Promise<boolean> {
     const base = this.#bases.get(id);
     if (base === undefined) return true;
@@ -160,12 +168,14 @@ export class Bases {
     return true;
   }
 
-  /** Removes these bases now, or after their last use. No further compute gets them. */
+  /** Removes the matching bases now, or after their last use. No further compute gets them. */
   retireWhere(isUnwanted: (base: { readonly projectId: string; readonly point: BasePoint }) => boolean): void {
     for (const base of this.#bases.values()) if (!base.isObsolete && isUnwanted(base)) this.#retire(base);
   }
 
-  /** The computes that fill the base evict pages beyond this limit. It ends with the base's last use. */
+  /**
+   * Sets the base's size limit until its last use ends. The computes that fill the base evict pages beyond the limit.
+   */
   setLimit(id: string, bytes: number | undefined): void {
     const base = this.#bases.get(id);
     const pages = bytes === undefined ? undefined : Math.max(Math.floor(bytes / BLOCK_SIZE), LIMIT_PAGES_MIN);
@@ -181,7 +191,10 @@ export class Bases {
     return [...this.#bases.values()].filter((base) => base.projectId === projectId && !base.isObsolete);
   }
 
-  /** Undefined if the bases have changed since they were offered, and the pageserver must choose again. */
+  /**
+   * Applies the pageserver's choice. Returns undefined if the bases have changed since they were offered, and the
+   * pageserver must choose again.
+   */
   #accept(
     user: BaseUser,
     { point, changed }: BaseChoice,
@@ -222,20 +235,23 @@ export class Bases {
     return base;
   }
 
-  /** Retires the base if it is not. */
+  /** Returns whether the base is usable, and retires it if it is not. */
   #isIntact(base: Base): boolean {
     if (!base.isObsolete && !isBaseOpen(base.directory)) this.#retire(base);
     return !base.isObsolete;
   }
 
-  /** The lease lets the compute fill the base. No start waits for it: without it, a fill fails but is never wrong. */
+  /**
+   * Takes a lease on the base's LSN, which the compute needs to fill the base. The start does not wait for the lease:
+   * without it, a fetch can fail but never returns a wrong page.
+   */
   #use(base: Base, { timelineId, pageserver }: BaseUser, isNew = false): BaseUse {
     const { log } = this.#options;
     if (base.userCount === 0) this.#tolerate(() => this.setLimit(base.id, this.#defaultLimitBytes));
     base.userCount++;
     let isReleased = false;
     const lease = (async () => {
-      await yieldToOthers(); // Postgres is started first.
+      await yieldToOthers(); // Let Postgres start first.
       return LsnLease.take(pageserver, timelineId, base.point.lsn, { log, kind: BASE_LEASE_KIND });
     })();
     void lease.then(
@@ -264,7 +280,7 @@ export class Bases {
     void this.remove(base.id);
   }
 
-  /** Without its description, a directory that is left half deleted is no base. */
+  /** Deletes the description first, so that a partly deleted directory is not mistaken for a base. */
   async #delete(directory: string): Promise<void> {
     this.#tolerate(() => rmSync(join(directory, DESCRIPTION_FILE), { force: true }));
     await rm(directory, { recursive: true, force: true, maxRetries: 3 }).catch((error: unknown) =>
@@ -286,7 +302,10 @@ function isSamePoint(a: BasePoint, b: BasePoint): boolean {
   return a.timelineId === b.timelineId && a.lsn === b.lsn && a.stamp === b.stamp;
 }
 
-/** Tests compare computes with one that uses no base. They create the file that the variable names before its start. */
+/**
+ * Lets tests compare against a compute without a base. They create the file that the variable names before starting
+ * that compute.
+ */
 function areBasesDisabled(): boolean {
   const file = process.env['STRATA_TEST_NO_BASES'];
   return file !== undefined && existsSync(file);

@@ -1,21 +1,21 @@
 /**
- * The size limit of a running compute's private pages: the configured one, or less while the host's disk budget is
- * short. A compute that is far below its limit does no work for it.
+ * The size limit of a running compute's private pages: the configured limit, or less while the host's disk budget is
+ * tight. A compute that is far below its limit does no work to enforce it.
  */
 import type { Client } from 'pg';
 import type { Logger } from '../../base/log.ts';
 
 export interface CacheLimitOptions {
-  /** The shim has this limit from the start. */
+  /** The configured limit, which the shim has from the start. */
   readonly configuredBytes: number | undefined;
-  /** One of the platform's superuser. */
+  /** Returns a session of the platform's superuser. */
   readonly session: () => Promise<Client>;
-  /** Aborts when the compute stops. */
+  /** A signal that is aborted when the compute stops. */
   readonly signal: AbortSignal;
   readonly log: Logger;
 }
 
-/** Smaller changes of the limit are not sent to Postgres. */
+/** Relative changes of the limit up to this fraction are not sent to Postgres. */
 const TOLERANCE = 0.03;
 
 export class CacheLimit {
@@ -36,12 +36,12 @@ export class CacheLimit {
     return this.#needed.promise;
   }
 
-  /** Undefined: there is none yet. */
+  /** The current limit, or undefined if there is none yet. */
   get bytes(): number | undefined {
     return this.#bytes;
   }
 
-  /** `usedBytes`: the size of the compute's directory. */
+  /** Sets the compute's share of the disk budget. `usedBytes` is the current size of its directory. */
   set(budgetedBytes: number, usedBytes: number): void {
     const bytes = Math.min(budgetedBytes, this.#options.configuredBytes ?? Infinity);
     const previous = this.#bytes;
@@ -53,7 +53,7 @@ export class CacheLimit {
     if (!isSame || this.#isTrimDue) this.trim();
   }
 
-  /** Has the shim take the limit, and evict what exceeds it or the limit of its base (shim/pages/clean.c). */
+  /** Sends the limit to the shim, which evicts whatever exceeds it or the limit of its base (shim/pages/clean.c). */
   trim(): void {
     const { session, signal, log } = this.#options;
     this.#isTrimDue = this.#isTrimming;

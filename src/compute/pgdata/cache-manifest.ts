@@ -23,9 +23,9 @@ import { pageMapCrc } from './page-map.ts';
 
 export type CacheCondition =
   | { readonly kind: 'intact' }
-  /** An earlier release has left the cache, with no manifest and no page checksums. */
+  /** The cache is from an earlier release, and has no manifest or page checksums. */
   | { readonly kind: 'unverifiable' }
-  /** `paths` have changed, or are missing or new. */
+  /** The files in `paths` have changed, or are missing or new. */
   | { readonly kind: 'corrupt'; readonly paths: readonly string[] };
 
 type Descriptions = Record<string, string>;
@@ -37,11 +37,11 @@ const VERSION = 1;
 const DATA_PREFIX = 'data/';
 const LEFT_OUT = /^data\/(pg_wal|[^/]+\.conf)$/;
 const STICKY_BIT = 0o1000;
-/** The process also admits all connections, so it yields this often. */
+/** The work yields to the event loop at this interval, because the same process also admits all connections. */
 const TURN_MS = 5;
 const buffer = Buffer.allocUnsafeSlow(256 * 1024);
 
-/** For a cleanly stopped instance. Returns the manifest's CRC. */
+/** Writes the manifest of a cleanly stopped instance, and returns its CRC. */
 export async function writeManifest(instanceDir: string): Promise<number> {
   const files = await describeInstance(instanceDir);
   const unreadable = Object.keys(files).find((path) => files[path]!.startsWith('unreadable'));
@@ -60,7 +60,7 @@ export async function checkManifest(instanceDir: string, manifestCrc: number | u
   return paths.length === 0 ? { kind: 'intact' } : { kind: 'corrupt', paths };
 }
 
-/** Undefined unless the manifest's path is that of a relation file. */
+/** Parses a path from the manifest. Returns undefined unless it is a relation file. */
 export function relationFileAt(path: string): RelationFile | undefined {
   return path.startsWith(DATA_PREFIX) ? parseRelationPath(path.slice(DATA_PREFIX.length)) : undefined;
 }

@@ -1,11 +1,16 @@
 /**
- * A stopped compute's directory as a cache: when its branch has not moved since, the next start on this machine uses it as it is.
- * A suspend is a clean shutdown, so if the branch's commit LSN is still where the compute left it, a wake is a plain Postgres start with a warm cache.
+ * The kept cache: a stopped compute's directory, which the next start on this machine reuses if the branch has not
+ * moved. A suspend is a clean shutdown. If the branch's commit LSN is still where the compute left it, a wake is
+ * therefore a plain Postgres start with a warm cache.
  *
- * `<cache dir>/cache.json` is written after a clean shutdown and taken away before the next start, so that a start that fails leaves nothing behind to be
- * trusted. Its content: instance (the folder of data directory, page map and token), timelineId, endLsn (end of the shutdown checkpoint's record),
- * fullVersion (of Postgres), bootId (a machine that went down may have lost what was not synced, and the compute syncs nothing),
- * and manifestCrc (cache-manifest.ts).
+ * The mark, `<cache dir>/cache.json`, is written after a clean shutdown. It is removed before the next start, so that a
+ * failed start leaves nothing that would be trusted. Its fields are:
+ * - instance: the directory with the data directory, page map and token
+ * - timelineId
+ * - endLsn: the end of the shutdown checkpoint record
+ * - fullVersion: the Postgres version
+ * - bootId: the compute syncs nothing, so the cache may be incomplete after a reboot
+ * - manifestCrc: see cache-manifest.ts
  */
 import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
@@ -28,7 +33,7 @@ export interface CacheMark extends CacheKey {
 
 export const CACHE_FILE = 'cache.json';
 const INSTANCE_PREFIX = 'instance-';
-/** Of an instance that is being removed. */
+/** The suffix of an instance directory that is being removed. */
 export const ASIDE_SUFFIX = '.old';
 
 let knownBootId: string | undefined;
@@ -37,7 +42,7 @@ function bootId(): string {
   return (knownBootId ??= readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim());
 }
 
-/** A kept instance, and the LSN at which it is exactly its branch. */
+/** A kept instance, and the LSN at which it exactly matches its branch. */
 export interface KeptCache {
   readonly instanceDir: string;
   readonly endLsn: Lsn;
@@ -45,8 +50,8 @@ export interface KeptCache {
 }
 
 /**
- * The kept instance when it fits; `endLsn` undefined: wherever it ends, which the caller then has to prove to be the end of the branch.
- * Whatever the answer, the mark is gone afterwards.
+ * Returns the kept cache if it matches `key`. If `key.endLsn` is undefined, any LSN matches, and the caller must verify
+ * that it is the end of the branch. Always removes the cache's mark.
  */
 export function takeCache(
   cacheDir: string,
@@ -64,7 +69,7 @@ export function takeCache(
   return { instanceDir: join(cacheDir, kept.instance), endLsn: kept.endLsn, manifestCrc: kept.manifestCrc };
 }
 
-/** Undefined when the mark is missing, unreadable or from before the last reboot. */
+/** Returns undefined if the cache's mark is missing, unreadable or from before the last reboot. */
 export function readCacheMark(cacheDir: string): CacheMark | undefined {
   const file = join(cacheDir, CACHE_FILE);
   try {
@@ -75,7 +80,10 @@ export function readCacheMark(cacheDir: string): CacheMark | undefined {
   }
 }
 
-/** Marks a cleanly stopped instance as a cache. Not durably: after a reboot it is not trusted, and a sync could take long, as this disk is never synced. */
+/**
+ * Marks a cleanly stopped instance as the kept cache. The mark is not fsynced: it is invalid after a reboot anyway, and
+ * an fsync could be slow because nothing else on this disk is synced.
+ */
 export function keepCache(cacheDir: string, instanceDir: string, key: CacheKey, manifestCrc: number): void {
   const instance = instanceDir.slice(cacheDir.length + 1);
   const mark = { instance, ...key, manifestCrc, bootId: bootId() };
@@ -84,7 +92,7 @@ export function keepCache(cacheDir: string, instanceDir: string, key: CacheKey, 
   renameSync(`${file}.new`, file);
 }
 
-/** An empty instance directory. Those of earlier starts are removed, except `sparedDir`. */
+/** Creates an empty instance directory. Removes the instances of earlier starts, except `sparedDir`. */
 export function newInstance(cacheDir: string, sparedDir?: string): string {
   for (const name of readdirSync(cacheDir)) {
     if (name.startsWith(INSTANCE_PREFIX) && join(cacheDir, name) !== sparedDir) discardInstance(join(cacheDir, name));
@@ -99,7 +107,7 @@ export function discardInstance(instanceDir: string): void {
   void rm(putAside(instanceDir), { recursive: true, force: true, maxRetries: 3 }).catch(() => {});
 }
 
-/** No start can take the cache once this is called. Resolves to false if there is none. */
+/** Removes the kept cache. No start can take it once this is called. Resolves to false if there is no kept cache. */
 export async function removeKeptCache(cacheDir: string): Promise<boolean> {
   const mark = readCacheMark(cacheDir);
   if (mark === undefined) return false;
@@ -108,7 +116,7 @@ export async function removeKeptCache(cacheDir: string): Promise<boolean> {
   return true;
 }
 
-/** Gives an instance a name that a start neither uses nor renames. */
+/** Renames an instance that is about to be removed, so that a start neither uses nor renames it. */
 export function putAside(instanceDir: string): string {
   if (instanceDir.endsWith(ASIDE_SUFFIX)) return instanceDir;
   renameSync(instanceDir, instanceDir + ASIDE_SUFFIX);

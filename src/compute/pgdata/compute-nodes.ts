@@ -1,9 +1,10 @@
 /**
- * `neon_local_pg.compute_nodes`: the project's computes, for whoever asks from SQL. A stock Postgres cannot ask the control plane; so the platform writes the list beside the data directory
- * (`<instance>/compute-nodes.json`), and the view reads it there. Nothing is written to the cluster, and a branch or a replica has its own list.
+ * The view `neon_local_pg.compute_nodes`, which lists the project's computes. A stock Postgres cannot query the control
+ * plane, so the platform writes the list next to the data directory (`<instance>/compute-nodes.json`), and the view
+ * reads that file. Nothing is written to the cluster, and each branch or replica has its own list.
  *
- * The view is in each database, template1 included. It belongs to the extension plpgsql, as what is in an extension is left out of dumps, and its rights count as the extension's own: of them
- * dumps have only changes.
+ * The view exists in every database, including template1. It is a member of the extension plpgsql, because dumps omit
+ * extension members. Its privileges count as the extension's initial ones, so dumps contain only later changes to them.
  */
 import type { Client } from 'pg';
 
@@ -22,10 +23,12 @@ const CREATE_VIEW = `
   ALTER EXTENSION plpgsql ADD FUNCTION neon_local_pg.read_compute_nodes();
   ALTER EXTENSION plpgsql ADD VIEW neon_local_pg.compute_nodes`;
 
-/** `client` is in the database. One without plpgsql, or with a schema of that name, has no view. */
+/**
+ * Creates the view in the client's database, unless the database lacks plpgsql or already has a schema of that name.
+ */
 export async function createNodesView(client: Client): Promise<void> {
   const { rows } = await client.query(
     `SELECT FROM pg_extension WHERE extname = 'plpgsql' AND to_regnamespace('neon_local_pg') IS NULL`,
   );
-  if (rows.length > 0) await client.query(CREATE_VIEW); // One string is one transaction.
+  if (rows.length > 0) await client.query(CREATE_VIEW); // A multi-statement string runs as one transaction.
 }

@@ -1,18 +1,19 @@
 /**
- * A compute's data directory from a basebackup: everything that Postgres reads at its start, and a forged shutdown checkpoint, so
- * that it starts without recovery. The checkpoint record is written at the branch's commit LSN, links to the real previous record, and becomes the first
- * record of the compute's WAL. The shim makes relation files when their names are first used, and their pages come on first read: to
- * make all of them here would cost many times the start of Postgres.
+ * Builds a compute's data directory from a basebackup: everything that Postgres reads at startup, and a forged shutdown
+ * checkpoint, so that it starts without recovery. The checkpoint record is written at the branch's commit LSN, links to
+ * the real previous record, and becomes the first record of the compute's WAL. The shim creates relation files on first
+ * use, and fetches their pages on first read. Creating all of them here would take many times longer than starting
+ * Postgres.
  *
- *   <instance>/data/       the data directory, without its control file
- *   <instance>/pg_control  the control file, which only a Postgres with the shim finds (shim/pages/control.c)
- *   <instance>/pages.map   which pages are here (page-map.ts)
+ *   <instance>/data/                 the data directory, without its control file
+ *   <instance>/pg_control            the control file, visible only through the shim (shim/pages/control.c)
+ *   <instance>/pages.map             which pages are present (page-map.ts)
  *   <instance>/pages.map.checksums/  their checksums (page-checksums.ts)
- *   <instance>/manifest.json  the files at the last suspend (cache-manifest.ts)
- *   <instance>/compute-nodes.json  the project's computes, for clients (compute-nodes.ts)
- *   <instance>/token       the compute's token for the pageserver, 0600
- *   <instance>/wal-password  a hot standby's, for the safekeepers, 0600
- *   <instance>/tls.pem     the certificate that Postgres shows, and its key, 0600
+ *   <instance>/manifest.json         the files at the last suspend (cache-manifest.ts)
+ *   <instance>/compute-nodes.json    the project's computes, for clients (compute-nodes.ts)
+ *   <instance>/token                 the compute's token for the pageserver, 0600
+ *   <instance>/wal-password          a hot standby's password for the safekeepers, 0600
+ *   <instance>/tls.pem               Postgres' TLS certificate and its key, 0600
  */
 import {
   chownSync,
@@ -74,11 +75,11 @@ export interface InstanceTarget {
     readonly shard?: ShardSpec | undefined;
     readonly extra?: Settings;
   };
-  /** The endpoint's own. */
+  /** The Postgres settings of the endpoint. */
   readonly pgSettings?: PgSettings | undefined;
 }
 
-/** Folders that initdb makes (src/bin/initdb/initdb.c, subdirs) and the server expects. */
+/** The directories that initdb creates (`subdirs` in src/bin/initdb/initdb.c) and the server expects. */
 export const DATA_DIRECTORY_FOLDERS = [
   ...['base', 'global', 'pg_commit_ts', 'pg_dynshmem', 'pg_logical', 'pg_logical/mappings', 'pg_logical/snapshots'],
   ...['pg_multixact', 'pg_multixact/members', 'pg_multixact/offsets', 'pg_notify', 'pg_replslot', 'pg_serial'],
@@ -90,7 +91,7 @@ export function controlFileOf(instanceDir: string): string {
   return join(instanceDir, 'pg_control');
 }
 
-/** Makes the data directory and the token in an empty instance folder. `writePageMap` completes the instance. */
+/** Creates the data directory and the token in an empty instance directory. `writePageMap` completes the instance. */
 export function writeDataDirectory(target: InstanceTarget, basebackup: Basebackup): void {
   writeState(target, basebackup, basebackup.decodingFiles);
   const forged = forgeShutdownCheckpoint({
@@ -105,30 +106,39 @@ export function writeDataDirectory(target: InstanceTarget, basebackup: Basebacku
   if (target.settings.commitsByOwnWal) placeNextSegment(target, forged.endLsn);
 }
 
-/** In the last quarter of a segment Postgres makes the next one at its start (PreallocXlogFiles): to fill that and flush it takes as long as all else of a wake. */
+/**
+ * Creates the next WAL segment if `endLsn` is in the last quarter of its segment. Postgres would otherwise do so at
+ * startup (PreallocXlogFiles), and filling and flushing the file takes as long as the rest of a wake.
+ */
 function placeNextSegment({ instanceDir, user }: InstanceTarget, endLsn: Lsn): void {
   if (segmentOffset(endLsn - 1) < 0.75 * WAL_SEGMENT_SIZE) return;
   const name = walFileName(WAL_TIMELINE_ID, endLsn - 1 + WAL_SEGMENT_SIZE);
   new OwnedFiles(user).segment(join(instanceDir, 'data/pg_wal', name), { writes: [] });
 }
 
-/** Where a hot standby has its WAL from, checkpoint record included. */
+/**
+ * The checkpoint at which a hot standby starts, and the safekeepers from which it reads WAL, including that checkpoint
+ * record.
+ */
 export interface WalOrigin {
   readonly checkpointLsn: Lsn;
   readonly redoLsn: Lsn;
   readonly safekeepers: readonly { readonly host: string; readonly port: number }[];
 }
 
-/** The same for a Postgres that replays the branch's WAL from a checkpoint on; `basebackup` is the state from which replay goes on. */
+/**
+ * Like `writeDataDirectory`, for a standby that replays the branch's WAL from a checkpoint. `basebackup` is the state
+ * at which replay starts.
+ */
 export function writeStandbyDirectory(target: InstanceTarget, basebackup: Basebackup, origin: WalOrigin): void {
   const { instanceDir } = target;
   const owned = new OwnedFiles(target.user);
   const warmPages = basebackup.decodingFiles.filter(({ path }) => path === WARM_PAGES_PATH);
-  writeState(target, basebackup, warmPages); // slots are the primary's
+  writeState(target, basebackup, warmPages); // replication slots belong to the primary
   const controlFile = encodeControlFile({
     ...decodeControlFile(basebackup.controlFile),
     ...basebackup.parameters,
-    state: DB_SHUTDOWNED, // which is consistent: there is no backup's end to wait for
+    state: DB_SHUTDOWNED, // a consistent state, so the standby does not wait for the end of a backup
     time: Math.floor(Date.now() / 1000),
     checkPoint: origin.checkpointLsn,
     checkPointCopy: {
@@ -145,11 +155,15 @@ export function writeStandbyDirectory(target: InstanceTarget, basebackup: Baseba
   });
   owned.file(controlFileOf(instanceDir), controlFile);
   owned.file(join(instanceDir, 'data', 'standby.signal'), '');
-  owned.file(walPasswordFileOf(instanceDir), walPasswordOf(target.token)); // Whoever reads settings would see it there.
+  // The token is in a file, because users could read it in a setting.
+  owned.file(walPasswordFileOf(instanceDir), walPasswordOf(target.token));
   writeStandbySettings(target, target.settings.pgVersion, origin.safekeepers, basebackup.parameters);
 }
 
-/** When the safekeepers have changed, before a running Postgres reads its configuration anew; `parameters` are those of its start. */
+/**
+ * Writes a standby's settings. When the safekeepers change, call this before Postgres reloads its configuration.
+ * `parameters` must be those of its start.
+ */
 export function writeStandbySettings(
   target: Pick<InstanceTarget, 'instanceDir' | 'timelineId' | 'user' | 'pgSettings'>,
   pgVersion: PgVersion,
@@ -169,7 +183,9 @@ export function writeStandbySettings(
   writePgSettings({ ...target, pgSettings: { ...own, ...settings, ...larger } });
 }
 
-/** Where ALTER SYSTEM has them: they go over those of postgresql.conf. */
+/**
+ * Writes the endpoint's settings to postgresql.auto.conf, as ALTER SYSTEM does, so that they override postgresql.conf.
+ */
 export function writePgSettings(target: Pick<InstanceTarget, 'instanceDir' | 'user' | 'pgSettings'>): void {
   const path = join(target.instanceDir, 'data', 'postgresql.auto.conf');
   new OwnedFiles(target.user).file(path, encodeSettings(target.pgSettings ?? {}));
@@ -183,7 +199,7 @@ function walPasswordOf(token: string): string {
   return `*:*:*:*:${token}\n`;
 }
 
-/** Postgres reads these files for each new connection to storage, so they are replaced atomically. */
+/** Replaces the token files atomically, because Postgres reads them for each new connection to storage. */
 export function renewToken(instanceDir: string, token: string, user: UnixUser | undefined): void {
   const replace = (path: string, content: string): void => {
     if (!existsSync(path) || holds(path, content)) return;
@@ -195,7 +211,9 @@ export function renewToken(instanceDir: string, token: string, user: UnixUser | 
   replace(walPasswordFileOf(instanceDir), walPasswordOf(token));
 }
 
-/** All but the page map, the control file, and the WAL that it names. */
+/**
+ * Writes the data directory, except for the page map, the control file, and the WAL that the control file refers to.
+ */
 function writeState(target: InstanceTarget, basebackup: Basebackup, decodingFiles: Basebackup['decodingFiles']): void {
   const { instanceDir, user, settings } = target;
   const dataDir = join(instanceDir, 'data');
@@ -228,7 +246,7 @@ export function writePageMap(target: InstanceTarget, startLsn: Lsn, { base, rela
   });
 }
 
-/** Has the next Postgres begin there. */
+/** Writes the forged checkpoint's WAL and control file, so that the next Postgres starts at that checkpoint. */
 export function placeCheckpoint(instanceDir: string, checkpoint: ForgedCheckpoint, user: UnixUser | undefined): void {
   const owned = new OwnedFiles(user);
   for (const segment of checkpoint.segments) owned.segment(join(instanceDir, 'data/pg_wal', segment.name), segment);
@@ -236,8 +254,8 @@ export function placeCheckpoint(instanceDir: string, checkpoint: ForgedCheckpoin
 }
 
 /**
- * Makes a kept instance ready for another start: configuration and token anew, claims on pages that were cut short released. Gives its
- * page map; undefined when it cannot be used.
+ * Prepares a kept instance for another start: rewrites its configuration and token, and releases interrupted page
+ * claims. Returns its page map, or undefined if the instance is unusable.
  */
 export function refreshDataDirectory(target: InstanceTarget, lsn: Lsn): PageMap | undefined {
   const reuse = reusePageMap(join(target.instanceDir, 'pages.map'), {
@@ -278,7 +296,10 @@ function writeConfiguration(target: InstanceTarget, owned: OwnedFiles): void {
   writeCertificate(target.instanceDir, target.certificate, target.user);
 }
 
-/** True when it is another than the one that was there: a Postgres that runs takes it when it reads its configuration anew. */
+/**
+ * Writes the certificate, and returns true if it differs from the previous one. A running Postgres picks it up at the
+ * next reload.
+ */
 export function writeCertificate(instanceDir: string, { cert, key }: Certificate, user: UnixUser | undefined): boolean {
   const path = certificateFileOf(instanceDir);
   const content = `${cert.trimEnd()}\n${key}`;
@@ -288,8 +309,8 @@ export function writeCertificate(instanceDir: string, { cert, key }: Certificate
 }
 
 /**
- * Replaces the file atomically, and returns its path. `list` is JSON. `copyPath` names a file that has it already, which
- * is then linked: a project can have a hundred running computes, and a list of thousands.
+ * Replaces the list of computes atomically, and returns the file's path. `list` is JSON. If `copyPath` names a file
+ * with the same list, it is hard-linked: a project can have a hundred running computes, and a list of thousands.
  */
 export function writeNodes(instanceDir: string, list: string, user: UnixUser | undefined, copyPath?: string): string {
   const path = join(instanceDir, NODES_FILE);
@@ -319,13 +340,16 @@ export function toRelationFork(relation: Basebackup['relations'][number]): Relat
     : { spc, db, rel, fork, blocks, source: { rel, fork: sourceFork } };
 }
 
-/** How many replication origins Postgres will find there. */
+/** Returns the number of replication origins in the data directory. */
 export function countOrigins(dataDir: string): number {
   const path = join(dataDir, ORIGINS_FILE_PATH);
   return existsSync(path) ? (decodeOriginsFile(readFileSync(path))?.size ?? 0) : 0;
 }
 
-/** True when the file is there with these bytes: a kept cache's configuration is nearly always as it has to be, and reading is cheaper. */
+/**
+ * Returns true if the file exists with this content. A kept cache's configuration rarely changes, and reading is
+ * cheaper than writing.
+ */
 function holds(path: string, content: string): boolean {
   try {
     return readFileSync(path, 'utf8') === content;
@@ -334,7 +358,10 @@ function holds(path: string, content: string): boolean {
   }
 }
 
-/** Files and folders of the user that runs Postgres, 0600 and 0700. Nothing is synced: a compute's disk is a cache. */
+/**
+ * Creates files (0600) and directories (0700) that belong to the Postgres user. Nothing is synced, because a compute's
+ * disk is a cache.
+ */
 class OwnedFiles {
   readonly #user: UnixUser | undefined;
 
@@ -356,7 +383,10 @@ class OwnedFiles {
     this.adopt(path);
   }
 
-  /** Filled when Postgres opens it: shim/pages/slru.c, which knows it by the sticky bit. */
+  /**
+   * Creates a sparse SLRU placeholder with the sticky bit set. The shim fills it when Postgres opens it
+   * (shim/pages/slru.c).
+   */
   absentFile(path: string, length: number): void {
     const file = openSync(path, 'w', 0o1600);
     try {

@@ -1,7 +1,8 @@
 /**
- * A lease on the LSN at which a compute fetches absent pages, or an export reads, so that garbage collection never takes what it may still ask
- * for. A compute's is taken before anybody is told of its Postgres, and renewed as long as it runs; a pageserver that was started anew learns of it by the next renewal, and
- * collects nothing before everybody has had the time for one.
+ * A lease on the LSN at which a compute fetches absent pages or an export reads. It keeps garbage collection from
+ * removing pages that the holder may still request. A compute takes its lease before any client learns of its Postgres,
+ * and renews it as long as it runs. A restarted pageserver learns of the lease from the next renewal, and collects no
+ * garbage until every holder has had time to renew.
  */
 import { randomUUID } from 'node:crypto';
 import type { PageserverClient } from '../../api/pageserver.ts';
@@ -11,9 +12,9 @@ import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 
 export type LeaseClient = Pick<PageserverClient, 'leaseLsn' | 'releaseLsn'>;
 
-/** A lease is renewed after this part of the time that it lasts, so that there are several tries. */
+/** A lease is renewed after this fraction of its duration, which leaves time for several retries. */
 const RENEW_FRACTION = 1 / 5;
-/** After a failure, at the latest. */
+/** The longest delay before a failed renewal is retried. */
 const RETRY_MS = 10_000;
 
 export class LsnLease {
@@ -26,7 +27,7 @@ export class LsnLease {
   #renewMs = 0;
   #isReleased = false;
   #resolveLost: (reason: string) => void = () => {};
-  /** Resolves, with why, when the pageserver no longer has what the compute may ask for. */
+  /** Resolves to the reason when the pageserver no longer has the pages at the leased LSN. */
   readonly lost = new Promise<string>((resolve) => (this.#resolveLost = resolve));
 
   private constructor(pageserver: LeaseClient, timelineId: string, lsn: Lsn, kind: string, log: Logger) {
@@ -37,7 +38,7 @@ export class LsnLease {
     this.#log = log;
   }
 
-  /** `kind` says who holds it. Throws `history-gone` when the LSN cannot be read any more. */
+  /** Takes a lease. `kind` describes the holder. Throws `history-gone` if the LSN can no longer be read. */
   static async take(
     pageserver: LeaseClient,
     timelineId: string,
@@ -54,7 +55,7 @@ export class LsnLease {
     if (this.#isReleased) return;
     this.#isReleased = true;
     clearTimeout(this.#timer);
-    // What is not released expires.
+    // Errors are ignored, because an unreleased lease expires.
     this.#pageserver.releaseLsn(this.#timelineId, this.#holder).catch(() => {});
   }
 

@@ -34,7 +34,7 @@ export function checksumFileOf(pageMap: string, { spc, db, rel, fork, segment }:
   return join(checksumDirectoryOf(pageMap), `${spc}-${db}-${rel}-${fork}-${segment}`);
 }
 
-/** Replaces a directory that exists. */
+/** Creates the checksum directory, replacing any existing one. */
 export function createChecksumDirectory(pageMap: string, owner: Owner | undefined): void {
   const directory = checksumDirectoryOf(pageMap);
   rmSync(directory, { recursive: true, force: true });
@@ -75,7 +75,7 @@ export function pageChecksum(page: Buffer): number {
       const b = (words.getUint32(stripe + at * 4 + 4, true) + KEY[at + 1]!) >>> 0;
       const productLow = Math.imul(a, b) >>> 0;
       low += productLow;
-      high += Math.round((a * b - productLow) / 2 ** 32); // The error of the double is far below 2^31.
+      high += Math.round((a * b - productLow) / 2 ** 32); // The floating-point rounding error is far below 2^31.
     }
     high = (high + Math.floor(low / 2 ** 32)) >>> 0;
     low >>>= 0;

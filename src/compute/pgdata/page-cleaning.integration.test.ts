@@ -27,7 +27,10 @@ const root = mkdtempSync(join(tmpdir(), 'strata-cleaning-'));
 chmodSync(root, 0o755);
 after(() => rmSync(root, { recursive: true, force: true }));
 
-/** Until the first attempt has failed; the message. Storage is not to be asked for anything. */
+/**
+ * Runs page cleaning until its first failure, and returns the error message. The failure must occur before any request
+ * to storage.
+ */
 async function firstFailure(
   what: Pick<PageCleaningOptions, 'pageMap' | 'cacheBytes' | 'session' | 'changesEnd'>,
 ): Promise<string> {
@@ -60,7 +63,8 @@ suite('a compute with a limit', () => {
     const full = initCluster(root);
     const original = await startCluster(full);
     const maker = await connectTo(full);
-    // More than the shim lets come between its looks for what can leave: else all of it may get to stay.
+    // The table must exceed the number of pages that the shim admits between eviction passes, or all of it might stay
+    // cached.
     await maker.query(`CREATE TABLE big AS SELECT repeat('x', 900) FROM generate_series(1, 50000)`);
     await maker.query('VACUUM');
     await maker.end();
