@@ -40,7 +40,7 @@ function recordOverlaps(context: TestContext): readonly unknown[] {
   return overlaps;
 }
 
-test('concurrent users of the kept session never send a query while another runs', async (context) => {
+test('concurrent users of the shared admin session never overlap their queries', async (context) => {
   const overlaps = recordOverlaps(context);
   const sessions = openSessions(context);
   const [, statistics, catalog, login] = await Promise.all([
@@ -54,7 +54,7 @@ test('concurrent users of the kept session never send a query while another runs
   assert.deepEqual(overlaps, []);
 });
 
-test('concurrent queries run in the order of the calls, and one that fails does not affect the next', async (context) => {
+test('concurrent queries run in call order, and a failure does not affect the next query', async (context) => {
   const overlaps = recordOverlaps(context);
   const client = await openSessions(context).kept();
   const [, , , { rows }] = await Promise.all([
@@ -67,7 +67,7 @@ test('concurrent queries run in the order of the calls, and one that fails does 
   assert.deepEqual(overlaps, []);
 });
 
-test('queries that wait for the kept session fail when it is lost, and the next user gets a new one', async (context) => {
+test('queued queries fail if the shared admin session is lost, and later ones reconnect', async (context) => {
   const sessions = openSessions(context);
   const client = await sessions.kept();
   const ended = new Promise((resolve) => client.once('end', resolve));

@@ -5,7 +5,7 @@ import { checkSettings } from '../process/checked-settings.ts';
 import { provideInstallation } from '../process/installation.ts';
 import { outputPluginSettings } from './output-plugins.ts';
 
-test('allowed plugins are listed exactly for the releases that accept the setting', async () => {
+test('output_plugin_libraries is set only for Postgres releases that support it', async () => {
   const expected = { output_plugin_libraries: 'pgoutput, test_decoding, wal2json' };
   for (const pgVersion of PG_VERSIONS) {
     const installation = await provideInstallation({ pgVersion }, () => {});

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { limitOf } from './control-group-limits.ts';
 
-test('limits of a control group and of those above it are found, and those of the top are not', async (context) => {
+test('limitOf finds limits on a cgroup and its ancestors, but ignores the root', async (context) => {
   const top = mkdtempSync(join(tmpdir(), 'strata-groups-'));
   context.after(() => rmSync(top, { recursive: true }));
   const own = '/user.slice/user-0.slice/session-1.scope';

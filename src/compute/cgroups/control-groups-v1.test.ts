@@ -8,7 +8,7 @@ const mounts = (root: string): string =>
     .join('\n');
 const groups = (path: string): string => `5:cpuset:/\n4:memory:${path}\n3:cpu,cpuacct:${path}\n0::/\n`;
 
-test('the groups of a process are found on a host, and in a container that sees its own alone', () => {
+test("a process's v1 cgroups are found on a host and inside a container", () => {
   const below = (path: string) => ({
     cpu: `/sys/fs/cgroup/cpu,cpuacct${path}`,
     cpuacct: `/sys/fs/cgroup/cpu,cpuacct${path}`,
@@ -18,7 +18,7 @@ test('the groups of a process are found on a host, and in a container that sees 
   assert.deepEqual(groupsIn(groups('/docker/1f'), mounts('/docker/1f')), below(''));
 });
 
-test('there are none with version 2, nor where the mount shows those of others', () => {
+test('no v1 cgroups are found under cgroup v2, or if the mount shows another cgroup', () => {
   assert.equal(groupsIn('0::/user.slice\n', '30 24 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n'), undefined);
   assert.equal(groupsIn(groups('/docker/2e'), mounts('/docker/1f')), undefined);
 });

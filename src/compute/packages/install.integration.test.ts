@@ -32,7 +32,7 @@ const build = findBuild('vector', 17)!;
 const VECTOR = ['vector', '--pg-version', '17'];
 const quiet = (): void => {};
 
-describe('installing packages', { skip: build === undefined && 'no builds are pinned for this architecture' }, () => {
+describe('package installation', { skip: build === undefined && 'no builds are pinned for this architecture' }, () => {
   let archive: Buffer;
   let home: string;
   let directory: string;
@@ -114,7 +114,7 @@ describe('installing packages', { skip: build === undefined && 'no builds are pi
     assert.equal(stdout, `installed vector ${build.version} for Postgres 17\nlocation: ${directory}\n`);
   });
 
-  test('concurrent installations succeed under any umask, and a failed update keeps the installed build', async (context) => {
+  test('concurrent installs work under any umask; a failed update keeps the old build', async (context) => {
     const file = join(home, basename(build.archives[0]!.path));
     writeFileSync(file, archive);
     const umask = process.umask(0o077);
@@ -132,7 +132,7 @@ describe('installing packages', { skip: build === undefined && 'no builds are pi
     assert.deepEqual(contents(), installed);
   });
 
-  test('bad input is named, and nothing is installed', async () => {
+  test('invalid input is named in the error, and nothing is installed', async () => {
     await assert.rejects(extensions(['install', 'vector', '../x']), /no package "\.\.\/x" \(available: postgis/);
     await assert.rejects(
       extensions(['install', 'vector', '--pg-version', '17,14']),
@@ -156,7 +156,7 @@ describe('installing packages', { skip: build === undefined && 'no builds are pi
     await assert.rejects(providePostgresTools(17, quiet), /strata extensions install pg_upgrade --pg-version 17/);
   });
 
-  test('an unprivileged user can run the programs of a whole build, which know their location', async () => {
+  test('an unprivileged user can run a full Postgres build, which knows its prefix', async () => {
     assert(hasPostgresTools(17) && !hasPostgresTools(14));
     const binDir = await providePostgresTools(17, quiet);
     const output = async (program: string, option: string) =>

@@ -41,7 +41,7 @@ function open(name: string): Bases {
   return new Bases({ directory: join(root, name), user: undefined, log: createLog({ name: 'test', level: 'silent' }) });
 }
 
-test('computes that wake at once get one base, but never that of another project', async () => {
+test('computes that wake together share one base, but not across projects', async () => {
   const bases = open('at-once');
   const wakes = Array.from({ length: 20 }, (_, n) => bases.attach(USER, 100 + n, [fork(1, 10)], signal));
   const ids = new Set((await Promise.all(wakes)).map(({ base }) => base!.id));
@@ -51,7 +51,7 @@ test('computes that wake at once get one base, but never that of another project
   assert.equal(bases.reattach(other, [...ids][0]!), undefined);
 });
 
-test('a page map shares the unchanged blocks that the base has room for, in every segment', async () => {
+test('a page map shares the unchanged blocks that the base covers, in every segment', async () => {
   const size = BLOCKS_PER_SEGMENT;
   const unlogged = { ...fork(5, 1), source: { rel: 5, fork: 3 } };
   const bases = open('layout');
@@ -90,7 +90,7 @@ test('a page map shares the unchanged blocks that the base has room for, in ever
   assert.equal(readFileSync(path)[claimed], 4);
 });
 
-test('a base outlives a restart of the agent but not a copy or a reboot, and is removed only when it is unused', async () => {
+test('a base survives an agent restart, not a copy or reboot, and is not removed in use', async () => {
   const first = open('restart');
   const { base } = await first.attach(USER, 100, [fork(1, 10)], signal);
   assert.equal(await first.remove(base!.id), false);
@@ -107,7 +107,7 @@ test('a base outlives a restart of the agent but not a copy or a reboot, and is 
   await waitUntil(() => !existsSync(base!.directory), 'the base is removed');
 });
 
-test('a base that was deleted behind the agent is replaced by one with another id', async () => {
+test('a base that was deleted externally is replaced by one with a new ID', async () => {
   const bases = open('deleted');
   const { base } = await bases.attach(USER, 100, [fork(1, 10)], signal);
   base!.release();
@@ -117,7 +117,7 @@ test('a base that was deleted behind the agent is replaced by one with another i
   assert.equal(bases.reattach(USER, base!.id), undefined);
 });
 
-test('a base with a corrupt description, header or file size gets no more computes', async () => {
+test('a base with a corrupt description, header or file size is not used again', async () => {
   const changes: [name: string, change: (bytes: Buffer) => Buffer | string][] = [
     ['base.json', (bytes) => bytes.toString().replace('"lsn":100', '"lsn":101')],
     ['states', (bytes) => bytes.fill(99, 16, 17)],
@@ -134,7 +134,7 @@ test('a base with a corrupt description, header or file size gets no more comput
   }
 });
 
-test('a base that cannot be leased gets no more pages or computes, and is removed after its last use', async () => {
+test('a base that cannot be leased is closed, and removed after its last use', async () => {
   const bases = open('gone');
   const user = userWith([], { leaseLsn: () => Promise.reject(new StrataError('history-gone', 'gone')) });
   const { base } = await bases.attach(user, 100, [fork(1, 10)], signal);

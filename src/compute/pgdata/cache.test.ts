@@ -17,7 +17,7 @@ function keep(name: string): string {
   return folder;
 }
 
-test('a kept cache is removed whole, and one that a start has taken is not', async () => {
+test('a kept cache is removed completely, unless a start has taken it', async () => {
   const [old, other, running] = [keep('old'), keep('other'), keep('running')];
   assert.notEqual(takeCache(running, key), undefined);
   const removal = removeKeptCache(old);

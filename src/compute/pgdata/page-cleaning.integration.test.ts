@@ -46,14 +46,14 @@ async function firstFailure(
   return failure;
 }
 
-test('a damaged page map is told of, and ends nothing', async () => {
+test('page cleaning logs a corrupt page map and does not stop the compute', async () => {
   const pageMap = join(root, 'damaged');
   writeFileSync(pageMap, 'STRPGMAP');
   const unused = { cacheBytes: 0, session: assert.fail, changesEnd: () => assert.fail() };
   assert.match(await firstFailure({ pageMap, ...unused }), /it ends at byte/);
 });
 
-suite('a compute with a limit', () => {
+suite('page cleaning with a cache limit', () => {
   let server: TestPageServer;
   let cold: ColdCluster;
   let postgres: PostgresProcess;
@@ -90,11 +90,11 @@ suite('a compute with a limit', () => {
     return firstFailure({ pageMap: cold.pageMap, cacheBytes, session, changesEnd });
   };
 
-  test('keeps what was written while the log is not known to have it', async () => {
+  test('written pages stay cached until the safekeepers are known to have their WAL', async () => {
     assert.match(await failureAtStartLsn(0), /WAL is known .* before/);
   });
 
-  test('lets what was written go when others leave in its place, though there are never too many', async () => {
+  test('cleaning starts when written pages cause evictions, even below the threshold', async () => {
     let isOver = false;
     const failure = failureAtStartLsn(Number.MAX_SAFE_INTEGER).finally(() => (isOver = true));
     const reader = await connectTo(cold);
