@@ -1,4 +1,4 @@
-/** Who is signed in: a key of the API, which this browser keeps for this address and port alone. */
+/** The console's session: an API key in `localStorage`, which only this origin can read. */
 const KEY = 'strata-key';
 const CODE = /^#sign-in=([\w-]+)$/;
 
@@ -13,7 +13,9 @@ export function forgetKey(): void {
   key = undefined;
 }
 
-/** Uses up the link by which the page was opened, if it was one. Resolves to why that did not work. */
+/**
+ * Exchanges the single-use sign-in code in the URL, if any, for an API key. Resolves to an error message if that fails.
+ */
 export async function signIn(): Promise<string | undefined> {
   const code = CODE.exec(location.hash)?.[1];
   if (code === undefined) return undefined;

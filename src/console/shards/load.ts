@@ -7,11 +7,11 @@ const MIN_INTERVAL_MS = 2_000;
 export interface Load {
   readonly transactions: number;
   readonly readAtMs: number;
-  /** Undefined until there are two readings of the same counter. */
+  /** Transactions per second. Undefined until there are two readings of the same counter. */
   readonly perSecond?: number;
 }
 
-/** By the name of the shard. */
+/** Load by shard name. */
 export type Loads = Readonly<Record<string, Load>>;
 
 export function nextLoads(

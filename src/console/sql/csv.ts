@@ -1,22 +1,28 @@
-/** Rows as text for other programs. A spreadsheet evaluates text that looks like a formula, so such text gets a leading apostrophe. */
+/**
+ * Formats rows as CSV or tab-separated text. In output for spreadsheets, text that looks like a formula gets a leading
+ * apostrophe, so that it is not evaluated.
+ */
 type Row = readonly (string | null)[];
 
-/** Some spreadsheets skip leading spaces, and some accept the full-width forms. */
+/**
+ * Matches text that a spreadsheet may evaluate. Some spreadsheets skip leading spaces, and some accept full-width
+ * signs.
+ */
 const FORMULA = /^(?:[\t\r\n]|\s*[=+\-@＝＋－＠])/;
-/** As Postgres prints integers, numerics, floats and money. */
+/** Matches a negative integer, numeric, float or money value as Postgres prints it. */
 const NEGATIVE_NUMBER = /^-(?:\d+(?:\.\d+)?(?:e[+-]?\d+)?|\$[\d,]+\.\d+)$/i;
 
-/** For spreadsheets. Some also split at semicolons and tabs, so values that contain them are quoted. */
+/** Formats CSV for spreadsheets. Some also split at semicolons and tabs, so values that contain them are quoted. */
 export function toCsv(columns: readonly string[], rows: readonly Row[]): string {
   return csvLines([columns, ...rows], (value) => csvValue(withoutFormula(value), /[",\r\n;\t]/));
 }
 
-/** As COPY … CSV HEADER writes it: NULL is nothing at all, an empty text is "". */
+/** Formats CSV as `COPY … CSV HEADER` does: NULL is an empty field, and an empty string is `""`. */
 export function toExactCsv(columns: readonly string[], rows: readonly Row[]): string {
   return csvLines([columns, ...rows], (value) => csvValue(value, /[",\r\n]/));
 }
 
-/** For spreadsheets, which take it from the clipboard. */
+/** Formats tab-separated text for pasting into a spreadsheet. */
 export function toTabs(columns: readonly string[], rows: readonly Row[]): string {
   return [columns, ...rows].map((row) => row.map((value) => tabValue(value ?? '')).join('\t')).join('\n');
 }

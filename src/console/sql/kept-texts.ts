@@ -1,4 +1,4 @@
-/** What was run and what was saved, in this browser. */
+/** Stores the SQL editor's draft, query history and saved queries in the browser. */
 const HISTORY_LENGTH = 100;
 
 function read<T>(name: string, otherwise: T): T {
@@ -13,7 +13,7 @@ function write(name: string, value: unknown): void {
   try {
     localStorage.setItem(name, JSON.stringify(value));
   } catch {
-    // No room: what is kept stays as it is.
+    // Storage is full, so the previous value remains.
   }
 }
 
@@ -32,7 +32,7 @@ export class KeptTexts {
     write(`${this.#name}-draft`, text);
   }
 
-  /** The last one first. */
+  /** The query history, most recent first. */
   get history(): readonly string[] {
     return read(`${this.#name}-history`, []);
   }

@@ -1,4 +1,4 @@
-/** What EXPLAIN (FORMAT JSON) answers, drawn as a tree: each step with its share of the whole cost. */
+/** Draws the output of `EXPLAIN (FORMAT JSON)` as a tree, with each node's share of the total cost. */
 export interface PlanNode {
   readonly 'Node Type': string;
   readonly 'Relation Name'?: string;

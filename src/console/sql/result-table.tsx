@@ -1,4 +1,4 @@
-/** Rows, as many as there are: only those in sight are in the page. */
+/** A grid for query results of any size, which renders only the visible rows. */
 import { useMemo } from 'preact/hooks';
 import { CopyButton } from '../parts/command.tsx';
 import { useVisibleRows } from '../parts/visible-rows.ts';
@@ -8,13 +8,13 @@ import type { SqlResult } from './run-sql.ts';
 const ROW_PX = 26;
 const MEASURED_ROWS = 100;
 const WIDTH_CHARACTERS = { min: 6, max: 48 };
-/** OIDs of types whose values stand to the right: int8, int2, int4, oid, float4, float8, money, numeric. */
+/** OIDs of the right-aligned types: int8, int2, int4, oid, float4, float8, money, numeric. */
 const NUMBERS = new Set([20, 21, 23, 26, 700, 701, 790, 1700]);
 
 interface ResultTableProps {
   readonly result: SqlResult;
   readonly title: string;
-  /** Rows can be edited, each by a button before it. */
+  /** If given, each row gets an edit button that calls this function. */
   readonly onEdit?: (row: number) => void;
 }
 

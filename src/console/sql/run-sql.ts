@@ -1,19 +1,19 @@
-/** SQL over HTTP: `POST /sql`, as anybody can use it. */
+/** Client for the public SQL-over-HTTP endpoint, `POST /sql`. */
 export interface SqlResult {
   readonly statement: string;
   readonly columns: readonly { readonly name: string; readonly dataTypeID: number }[];
-  /** Every value as Postgres writes it. */
+  /** Result rows, with values in Postgres' text format. */
   readonly rows: readonly (readonly (string | null)[])[];
   readonly command: string | null;
   readonly rowCount: number | null;
 }
 
-/** What Postgres says of a statement that failed. */
+/** The error that Postgres reported for a failed statement. */
 export class SqlFailure extends Error {
   readonly code: string | undefined;
   readonly detail: string | undefined;
   readonly hint: string | undefined;
-  /** Of a character in the statement, from 1 on. */
+  /** The 1-based character position of the error in the statement. */
   readonly position: number | undefined;
 
   constructor(fields: Readonly<Record<string, string | undefined>>) {
@@ -35,13 +35,13 @@ interface Answer {
 interface RunOptions {
   readonly signal?: AbortSignal;
   readonly isReadOnly?: boolean;
-  /** On a sharded database: reads without a shard key run on all shards. */
+  /** On a sharded database, allows reads without a shard key, which run on all shards. */
   readonly scatters?: boolean;
 }
 
 const SCATTER = { query: 'SET LOCAL strata.scatter = on' };
 
-/** Several are one transaction: all or nothing. Postgres stops when the signal is aborted. */
+/** Runs statements in one transaction. Aborting `signal` cancels the running query. */
 export async function runSql(
   connectionString: string,
   statements: readonly { readonly query: string; readonly params?: readonly unknown[] }[],

@@ -1,4 +1,4 @@
-/** The tables and columns of a database, for completion. */
+/** Reads a database's tables and columns, for SQL autocompletion. */
 import type { SQLNamespace } from '@codemirror/lang-sql';
 import { runSql } from './run-sql.ts';
 

@@ -1,4 +1,6 @@
-/** A text of SQL with Postgres' highlighting, and completion from the real schema. Loaded when it is first shown. */
+/**
+ * A SQL editor with Postgres syntax highlighting and completion from the database's schema. It is loaded on first use.
+ */
 import { autocompletion, closeBrackets, closeBracketsKeymap, completionKeymap } from '@codemirror/autocomplete';
 import { defaultKeymap, history, historyKeymap, indentWithTab } from '@codemirror/commands';
 import { PostgreSQL, sql, type SQLNamespace } from '@codemirror/lang-sql';
@@ -10,7 +12,7 @@ import { tags } from '@lezer/highlight';
 import { useEffect, useRef } from 'preact/hooks';
 
 export interface SqlEditorProps {
-  /** What it begins with. Another object takes the place of what was written since. */
+  /** The editor's initial text. Passing a new object replaces whatever has been typed. */
   readonly opened: { readonly text: string };
   readonly schema: SQLNamespace;
   readonly onChange: (text: string, selected: string) => void;
@@ -39,7 +41,7 @@ export function SqlEditor({ opened, schema, onChange, onRun }: SqlEditorProps) {
   const place = useRef<HTMLDivElement>(null);
   const view = useRef<EditorView>();
   const language = useRef(new Compartment());
-  // The editor lives longer than what is given to it.
+  // The editor outlives each render, so it reads the latest callbacks through a ref.
   const given = useRef({ onChange, onRun });
   given.current = { onChange, onRun };
   const languageOf = (names: SQLNamespace) => sql({ dialect: PostgreSQL, schema: names, defaultSchema: 'public' });

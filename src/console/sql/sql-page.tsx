@@ -1,4 +1,7 @@
-/** SQL on a branch as it is; with a moment chosen, on the branch as it was then too, side by side. */
+/**
+ * The SQL page. It runs queries on a branch and, if a time is selected, also on the branch's state at that time, side
+ * by side.
+ */
 import { useQuery } from '@tanstack/preact-query';
 import { lazy, Suspense } from 'preact/compat';
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks';
@@ -58,7 +61,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
   const [wantsScatter, setWantsScatter] = useState(false);
   const past = useRef<PastBranch>();
   const removePast = () => {
-    void past.current?.remove().catch(() => {}); // It expires.
+    void past.current?.remove().catch(() => {}); // If the deletion fails, the branch expires anyway.
     past.current = undefined;
   };
   useEffect(() => removePast, []);
@@ -253,7 +256,7 @@ interface TimeSliderProps {
 
 const STEPS = 1000;
 
-/** From the oldest moment that is kept to now. */
+/** A slider that selects a time between the start of the retained history and now. */
 function TimeSlider({ project, branch, momentMs, onChange }: TimeSliderProps) {
   const { data: openedMs } = useQuery({
     queryKey: ['now', branch.id],

@@ -1,7 +1,7 @@
-/** The statements of a text, cut as psql cuts them. */
+/** Splits SQL text into statements, as psql does. */
 import { QueryBuffer } from '../../postgres/query-buffer.ts';
 
-/** Throws for psql's backslash commands, which no server knows. */
+/** Splits `text` into statements. Throws for psql's backslash commands, which the server cannot run. */
 export function statementsOf(text: string): string[] {
   const buffer = new QueryBuffer();
   const statements: string[] = [];

@@ -1,10 +1,10 @@
-/** What the catalogues say of tables. */
+/** Reads table metadata from the system catalogs. */
 import { runSql } from '../sql/run-sql.ts';
 import { qualified, type TableName } from './rows-query.ts';
 
 export interface TableSummary extends TableName {
   readonly kind: string;
-  /** Undefined until Postgres has counted them for the first time. */
+  /** The planner's row estimate. Undefined until the table has been vacuumed or analyzed. */
   readonly estimatedRows: number | undefined;
   readonly sizeBytes: number;
 }
@@ -16,9 +16,9 @@ export interface TableDetails {
     readonly isRequired: boolean;
     readonly default: string | null;
   }[];
-  /** As SQL. */
+  /** Index definitions, as CREATE INDEX statements. */
   readonly indexes: readonly string[];
-  /** Columns of the primary key, in its order. */
+  /** The primary key's columns, in key order. */
   readonly key: readonly string[];
 }
 

@@ -8,7 +8,7 @@ interface EditRowProps {
   readonly connectionString: string;
   readonly table: TableName;
   readonly details: TableDetails;
-  /** By column. */
+  /** The row's values, by column name. */
   readonly row: Readonly<Record<string, string | null>>;
   readonly onSaved: () => void;
   readonly onClose: () => void;

@@ -1,4 +1,7 @@
-/** The SQL that reads and changes the rows of one table. Values are parameters, which Postgres reads as the columns' types. */
+/**
+ * Builds the SQL that reads and updates a table's rows. Values are passed as parameters, which Postgres casts to the
+ * columns' types.
+ */
 import { quoteIdentifier } from '../sql/run-sql.ts';
 
 export interface TableName {
@@ -32,7 +35,7 @@ export interface Statement {
 export function selectRows(table: TableName, keys: readonly string[], { filter, order, limit }: RowsView): Statement {
   const takesValue = filter !== undefined && !filter.comparison.startsWith('is ');
   const where = filter === undefined ? '' : ` WHERE ${COMPARISONS[filter.comparison](quoteIdentifier(filter.column))}`;
-  // The key decides between equals, so that the same rows come again.
+  // Break ties by the primary key, so that the row order is deterministic.
   const columns = [
     ...(order === undefined ? [] : [`${quoteIdentifier(order.column)}${order.isDescending ? ' DESC' : ''}`]),
     ...keys.filter((key) => key !== order?.column).map(quoteIdentifier),
@@ -44,7 +47,7 @@ export function selectRows(table: TableName, keys: readonly string[], { filter, 
   };
 }
 
-/** Changes nothing when somebody else has changed one of these values meanwhile. */
+/** Builds an UPDATE that matches no row if one of the edited values was changed concurrently. */
 export function updateRow(
   table: TableName,
   key: Readonly<Record<string, string | null>>,

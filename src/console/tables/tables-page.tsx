@@ -1,4 +1,4 @@
-/** The tables of a database: what they are, and their rows, as many as are asked for. */
+/** The Tables page: browses a database's tables, their structure and their rows. */
 import { keepPreviousData, useQuery } from '@tanstack/preact-query';
 import { useState } from 'preact/hooks';
 import type { Project } from '../../api/v2/projects.ts';
