@@ -14,7 +14,7 @@ test('a rate needs two readings, and ignores a reading that follows too soon', (
   assert.deepEqual(ratesOf([0, 100], [5000, 150], [5100, 190], [10_000, 250]), [undefined, 10, 10, 20]);
 });
 
-test('a reset counter and a suspended compute start the measurement again', () => {
+test('a counter reset or a suspended compute restarts the rate measurement', () => {
   assert.deepEqual(ratesOf([0, 100], [5000, 5], [10_000, 10]), [undefined, undefined, 1]);
   assert.deepEqual(ratesOf([0, 100], [5000], [10_000, 200]), [undefined, undefined, undefined]);
 });

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { toCsv, toExactCsv, toTabs } from './csv.ts';
 
-test('CSV is as Postgres writes and reads it', () => {
+test('CSV output matches the format of Postgres COPY', () => {
   const rows = [
     ['1', 'a "b", c'],
     [null, ''],
@@ -11,7 +11,7 @@ test('CSV is as Postgres writes and reads it', () => {
   assert.equal(toCsv(['id', 'no,te'], rows), 'id,"no,te"\n1,"a ""b"", c"\n,""\n"\\.","x\ny"\n');
 });
 
-test('for a spreadsheet each row is a line', () => {
+test('tab-separated output has one line per row', () => {
   assert.equal(
     toTabs(
       ['a', 'b'],
@@ -35,7 +35,7 @@ test('text that a spreadsheet would evaluate gets an apostrophe, also in the hea
   assert.equal(toTabs([], [row]), `\n' =1\t' =1\t'=A("x")\t"""=1"""\t'-1 =1\ta;=1`);
 });
 
-test('negative numbers stay numbers', () => {
+test('negative numbers are not escaped as formulas', () => {
   const row = ['-1', '-0.50', '-1.5e-07', '-1e+100', '-$1.00'];
   assert.equal(toCsv([], [row]), `\n${row.join(',')}\n`);
   assert.equal(toTabs([], [row]), `\n${row.join('\t')}`);

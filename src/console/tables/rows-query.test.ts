@@ -4,7 +4,7 @@ import { selectRows, updateRow } from './rows-query.ts';
 
 const table = { schema: 'public', name: 'my "orders"' };
 
-test('names are quoted, values are parameters, and the key decides between equal rows', () => {
+test('selectRows quotes names, passes values as parameters, and breaks ties by the key', () => {
   const filter = { column: 'note', comparison: 'contains', value: "'; DROP TABLE x" } as const;
   assert.deepEqual(selectRows(table, ['id'], { filter, order: { column: 'at', isDescending: true }, limit: 100 }), {
     query: `SELECT * FROM "public"."my ""orders""" WHERE position(lower($1) IN lower("note"::text)) > 0 ORDER BY "at" DESC, "id" LIMIT 100`,
@@ -16,7 +16,7 @@ test('names are quoted, values are parameters, and the key decides between equal
   });
 });
 
-test('a row is changed by its key, and only as it was seen', () => {
+test('updateRow matches the row by its key and by the old values of the changed columns', () => {
   assert.deepEqual(updateRow(table, { id: '1' }, { id: '1', note: null, other: 'o' }, { note: 'new' }), {
     query: `UPDATE "public"."my ""orders""" SET "note" = $1 WHERE "id" = $2 AND "note"::text IS NOT DISTINCT FROM $3::text`,
     params: ['new', '1', null],
