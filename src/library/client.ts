@@ -54,7 +54,7 @@ export function leaseOf(session: Session, { id, url }: Database, isClosed = () =
   };
 }
 
-/** A build counts only if the files were the same before and after its setup. */
+/** Finds or builds a template. A build is accepted only if its input files did not change during the setup. */
 async function provideTemplate(session: Session, options: TemplateOptions): Promise<string> {
   for (let attempt = 0; attempt < BUILD_ATTEMPTS; attempt++) {
     const hash = await templateHash(options);
@@ -70,7 +70,8 @@ async function provideTemplate(session: Session, options: TemplateOptions): Prom
     } catch (error) {
       // Under Jest, errors of Node's own modules are not instances of this realm's Error.
       const message = String((error as Error | undefined)?.message ?? error);
-      await session.failTemplate(claim.id, message).catch(() => {}); // The error of the setup matters more.
+      // Ignore this failure, so that it does not mask the setup's error.
+      await session.failTemplate(claim.id, message).catch(() => {});
       throw error;
     }
     if (isValid) return session.finishTemplate(claim.id);
@@ -95,8 +96,8 @@ function diffOf(difference: RowDifference, ownDatabase: string): Diff {
       rows: table.rows,
     })),
   );
-  // The text names the databases if there are several, which here means that another database has changed.
-  // The WAL has sequences up to 32 values ahead, which would look like rows that the test inserted.
+  // The text names the databases if there are several, which here means that another database has changed. Sequences
+  // are omitted: the WAL logs them up to 32 values ahead, which would look like rows that the test inserted.
   const databases = difference.databases
     .filter((database) => database.name === ownDatabase || database.tables.length + database.notes.length > 0)
     .map((database) => ({ ...database, sequences: [] }));

@@ -1,4 +1,4 @@
-/** Formats a row diff for people: for `strata branches diff`, and for the report of a failed test. */
+/** Formats a row diff as text, for `strata branches diff` and for the report of a failed test. */
 import { countRows } from '../api/v2/client-helpers.ts';
 import type { NamedCells, RowDifference, TableDifference } from '../api/v2/diffs.ts';
 import { formatTable } from '../base/format.ts';
@@ -32,7 +32,10 @@ function lineOf(table: TableDifference): string[] {
   ];
 }
 
-/** `+` is new, `-` is gone; of a row that changed, its key and the cells that did. */
+/**
+ * Lists a table's changed rows: `+` for an insert, `-` for a delete, and `~` with the key and changed cells for an
+ * update.
+ */
 function rowsOf({ schema_name: schema, name, key, rows, ...counts }: TableDifference): string {
   const more = countRows(counts) - rows.length;
   const lines = rows.map(({ before, after }) => {

@@ -3,7 +3,7 @@ import { StrataError } from '../base/errors.ts';
 import type { Lease, Template } from './contract.ts';
 import { NO_DIFFERENCE } from './diff-text.ts';
 
-/** CommonJS has no top-level `await`, so a promise is accepted too. */
+/** A template or a promise of one, because CommonJS has no top-level `await`. */
 type TemplateSource = Template | PromiseLike<Template>;
 
 interface NodeTestContext {
@@ -28,7 +28,7 @@ export async function leaseForTest(context: NodeTestContext, template: TemplateS
       for (const line of (await failureReport(lease)).split('\n')) context.diagnostic(line);
     }
     // The test's own hooks, which close its connections, run after this one. The signal is aborted after them.
-    const release = (): void => void lease.release().catch(() => {}); // The lease then expires.
+    const release = (): void => void lease.release().catch(() => {}); // If the release fails, the lease expires.
     if (context.signal.aborted) release();
     else context.signal.addEventListener('abort', release);
   });
@@ -39,7 +39,7 @@ export async function leaseForTest(context: NodeTestContext, template: TemplateS
 export function vitestFixture(
   template: TemplateSource,
 ): (context: VitestContext, use: (lease: Lease) => Promise<void>) => Promise<void> {
-  // Vitest reads the source of this function, and requires the destructuring.
+  // Vitest parses this function's source, and requires the first parameter to be destructured.
   return async ({ task }, use) => {
     const lease = await leaseFrom(template);
     await use(lease);
@@ -62,7 +62,10 @@ export async function withLease<T>(template: TemplateSource, use: (lease: Lease)
   return result;
 }
 
-/** Keeps the database. Never rejects, because that would hide the failure of the test. */
+/**
+ * Preserves a failed test's database and describes its changes. Never rejects, because that would hide the test's
+ * failure.
+ */
 export async function failureReport(lease: Lease): Promise<string> {
   const kept = await lease.keep().catch((error: Error) => `Could not keep the database: ${error.message}`);
   const changes = await lease.diff().then(

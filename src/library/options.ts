@@ -1,4 +1,7 @@
-/** Checks the options of the public functions, whose callers may not use TypeScript. Messages omit text, which may be a key. */
+/**
+ * Validates the options of the public functions, whose callers may not use TypeScript. Error messages never include
+ * string values, which may be API keys.
+ */
 import { StrataError } from '../base/errors.ts';
 import { PG_VERSIONS } from '../postgres/version.ts';
 

@@ -18,11 +18,11 @@ import {
 export interface JoinedPlatform {
   readonly dataDir: string;
   readonly session: Session;
-  /** Closes when the platform has stopped. */
+  /** The connection to the platform, which closes when the platform stops. */
   readonly socket: Socket;
 }
 
-/** A platform can begin to stop just as this process connects. */
+/** Joining is retried, because a platform can begin to stop just as this process connects. */
 const JOIN_ATTEMPTS = 3;
 
 export async function joinPrivatePlatform(options: StartOptions): Promise<JoinedPlatform> {
@@ -51,7 +51,10 @@ export async function joinPrivatePlatform(options: StartOptions): Promise<Joined
   throw lost;
 }
 
-/** One run as root, with sudo or in a container, would leave files that the owner's next run cannot write. */
+/**
+ * Rejects another user's directory. A single run as root, with sudo or in a container, would leave files that the owner
+ * cannot write.
+ */
 function assertOwnDirectory(dataDir: string): void {
   const sessions = join(dataDir, SESSIONS_DIRECTORY);
   const ownerId = existsSync(sessions) ? statSync(sessions).uid : undefined;
@@ -60,17 +63,17 @@ function assertOwnDirectory(dataDir: string): void {
   throw new StrataError('conflict', `the test platform in ${dataDir} belongs to user ID ${ownerId}: ${next}`);
 }
 
-/** File watchers and version control ignore node_modules. */
+/** The default is under `node_modules`, which file watchers and version control ignore. */
 function defaultDataDirectory(): string {
   let root = process.cwd();
   while (!existsSync(join(root, 'package.json')) && root !== '/') root = dirname(root);
   return join(root === '/' ? process.cwd() : root, 'node_modules/.cache/strata-tests');
 }
 
-/** Resolves when the new process, or one that another worker launched, is listening. */
+/** Launches a platform process. Resolves when that process, or one that another worker launched, is listening. */
 function launch(request: JoinRequest): Promise<void> {
   const child = spawn(join(import.meta.dirname, '../../bin/strata'), [PLATFORM_ROLE, JSON.stringify(request)], {
-    // It serves other processes too, so signals for this process group must not reach it.
+    // Detach the platform: it serves other processes too, so signals for this process group must not reach it.
     detached: true,
     stdio: ['ignore', 'pipe', 'pipe'],
     // The runner's loaders, debugger and coverage do not apply to Strata's own Node.

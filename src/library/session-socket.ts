@@ -1,6 +1,7 @@
 /**
  * The connection between a test process and its private platform: lines of JSON on a Unix socket in the data directory.
- * The kernel closes the socket however the process ends, and HTTP mocks and fake timers in the process do not affect it.
+ * The kernel closes the socket however the process ends, and HTTP mocks and fake timers in the process do not affect
+ * it.
  *
  *   request    { id, method, args }      `join` first, then the methods of Session
  *   response   { id, result } or { id, error: { code, message } }
@@ -16,7 +17,7 @@ import type { Session } from './broker/session.ts';
 export const PROTOCOL_VERSION = 1;
 /** The argument of `strata` that runs a private platform. A JoinRequest follows as JSON. */
 export const PLATFORM_ROLE = 'private-platform';
-/** In the data directory. Its mode, 0700, is the only authentication. */
+/** The socket's directory inside the data directory. Its mode, 0700, is the only authentication. */
 export const SESSIONS_DIRECTORY = 'sessions';
 
 export interface JoinRequest {
@@ -43,7 +44,7 @@ export function socketPath(directoryDescriptor: number): string {
   return `/proc/self/fd/${directoryDescriptor}/socket`;
 }
 
-/** Undefined if no platform is listening. */
+/** Connects to the private platform of `dataDir`. Returns undefined if none is listening. */
 export async function connectToPlatform(dataDir: string): Promise<Socket | undefined> {
   const directory = join(dataDir, SESSIONS_DIRECTORY);
   if (!existsSync(directory)) return undefined;
@@ -72,7 +73,10 @@ export function serveCalls(socket: Socket, call: (method: Method, args: unknown[
   });
 }
 
-/** The socket keeps the process running only during a call. Calls reject with `lost` once it is closed. */
+/**
+ * Returns RPC stubs for the platform's methods. The socket keeps the process alive only during a call. Once it is
+ * closed, calls reject with `lost`.
+ */
 export function remoteMethods(socket: Socket, lost: StrataError): PlatformMethods {
   const pending = new Map<number, (response: Response | undefined) => void>();
   let lastId = 0;
@@ -111,14 +115,14 @@ export function remoteMethods(socket: Socket, lost: StrataError): PlatformMethod
 }
 
 function send(socket: Socket, message: object): void {
-  // Readline also ends a line at these two characters, which JSON does not escape.
+  // Escape U+2028 and U+2029, which JSON leaves unescaped but readline treats as line ends.
   const line = JSON.stringify(message).replaceAll('\u2028', '\\u2028').replaceAll('\u2029', '\\u2029');
   socket.write(`${line}\n`);
 }
 
 function onMessages<Message>(socket: Socket, handle: (message: Message) => void): void {
   const lines = createInterface({ input: socket });
-  for (const emitter of [socket, lines]) emitter.on('error', () => {}); // `close` follows.
+  for (const emitter of [socket, lines]) emitter.on('error', () => {}); // A `close` event follows every error.
   lines.on('line', (line) => {
     try {
       handle(JSON.parse(line) as Message);

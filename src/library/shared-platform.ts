@@ -1,4 +1,4 @@
-/** What is specific to a platform that other people use too. */
+/** Broker hooks for a shared platform, which other users also use. */
 import { isIP } from 'node:net';
 import { StrataError } from '../base/errors.ts';
 import { isLoopback } from '../base/net/addresses.ts';
@@ -20,7 +20,7 @@ export function sharedHost(origin: string, projectId: string): BrokerHost {
   return {
     clientHost: (url) => (isSameHost || !isLocal(new URL(url)) ? undefined : hostOf(api)),
     describeKept({ name, url }) {
-      // Test output is often public, and the parent branch accepts the same password.
+      // Omit the password: test output is often public, and the parent branch accepts the same password.
       const shown = Object.assign(new URL(url), { password: '' });
       // The command line runs only on Linux.
       const run = process.platform === 'linux' ? 'run:\n  npx strata' : "run on the platform's host:\n  strata";

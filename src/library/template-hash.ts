@@ -1,4 +1,6 @@
-/** The identity of a template. It does not depend on file times or on the location of the checkout. */
+/**
+ * Computes the hash that identifies a template. It does not depend on file times or on the location of the checkout.
+ */
 import { createHash } from 'node:crypto';
 import { createReadStream, existsSync } from 'node:fs';
 import { sep } from 'node:path';

@@ -13,14 +13,17 @@ import { HOUR_MS, TestBranches } from './test-branches.ts';
 const LEASE_PREFIX = 'test-lease-';
 const KEPT_PREFIX = 'test-kept-';
 const KEPT_HOURS = 24;
-/** Hundreds of tests can fail in one run, and each running compute takes memory. */
+/**
+ * Suspend timeout for the preserved databases of failed tests. Hundreds of tests can fail in one run, and each running
+ * compute takes memory.
+ */
 const KEPT_SUSPEND_SECONDS = 5;
 const RENEWAL_INTERVAL_MS = 15_000;
 
 export class Broker {
   readonly #branches: TestBranches;
   readonly #host: BrokerHost;
-  /** By parent branch. */
+  /** Pools by parent branch ID. */
   readonly #pools = new Map<string, Pool>();
   readonly #sessions = new Set<Session>();
   readonly #timer: NodeJS.Timeout;
@@ -87,7 +90,7 @@ export class Broker {
       release: async (id) => branches.delete(disown(id).id),
       close: async () => {
         closed.abort(new StrataError('conflict', 'this Strata object was closed during the request'));
-        // A branch that cannot be deleted expires.
+        // Ignore failures, because a branch that cannot be deleted expires anyway.
         await Promise.allSettled([...owned.keys()].map((id) => session.release(id)));
         this.#sessions.delete(session);
       },
@@ -96,7 +99,7 @@ export class Broker {
     return session;
   }
 
-  /** Deletes the leases and builds of a broker that crashed. Only for a project that has no other broker. */
+  /** Deletes the leases and builds of a broker that crashed. Safe only if no other broker uses the project. */
   async deleteLeftovers(): Promise<void> {
     for (const { id, name, note } of await this.#branches.list()) {
       const wasHeld = note !== undefined && (name.startsWith(LEASE_PREFIX) || name.startsWith(BUILD_PREFIX));

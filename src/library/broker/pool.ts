@@ -1,4 +1,4 @@
-/** Unused copies of one template whose computes are running. Each is handed out once. */
+/** A pool of unused copies of one template, with running computes. Each copy is leased only once. */
 import type { Database } from './session.ts';
 
 export interface PoolSource {
@@ -7,13 +7,15 @@ export interface PoolSource {
   delete(database: Database): Promise<void>;
 }
 
-/** Starting a compute would slow down the first connection to the database that was just leased. */
+/**
+ * Delay before refilling, because starting a compute would slow down the first connection to the database just leased.
+ */
 const REFILL_DELAY_MS = 30;
 const IDLE_MS = 120_000;
 
 export class Pool {
   readonly #source: PoolSource;
-  /** Oldest first. The last one may still be starting. */
+  /** Spare databases, oldest first. The last one may still be starting. */
   readonly #spares: Promise<Database>[] = [];
   #size = 0;
   #isFilling = false;
@@ -40,7 +42,10 @@ export class Pool {
     if (Date.now() - this.#usedAtMs > IDLE_MS) void this.drain();
   }
 
-  /** The pool stays empty until its next use. Never rejects: a spare that cannot be deleted expires. */
+  /**
+   * Deletes the spares, leaving the pool empty until its next use. Never rejects, because an undeleted spare expires
+   * anyway.
+   */
   async drain(): Promise<void> {
     this.#isDrained = true;
     await Promise.allSettled(this.#spares.splice(0).map(async (spare) => this.#source.delete(await spare)));
@@ -58,7 +63,8 @@ export class Pool {
     this.#isFilling = true;
     while (!this.#isDrained && this.#spares.length < this.#size) {
       const spare: Promise<Database> = this.#source.create().then(async (database) => {
-        // If it was taken meanwhile, or if this fails, the first connection wakes it.
+        // Warming is best effort. If the spare was leased meanwhile, or if warming fails, its first connection wakes
+        // it.
         if (this.#spares.includes(spare)) await this.#source.warm(database).catch(() => {});
         return database;
       });

@@ -18,12 +18,12 @@ import { HOLD_MS, HOUR_MS, type TestBranch, type TestBranches } from './test-bra
 export const BUILD_PREFIX = 'test-build-';
 const TEMPLATE_PREFIX = 'test-template-';
 const FAILURE_PREFIX = 'test-failure-';
-/** Since the last use. */
+/** A template expires this long after its last use. */
 const TEMPLATE_LIFETIME_MS = 7 * 24 * HOUR_MS;
 const FAILURE_LIFETIME_MS = 60_000;
 const ABANDONED_AFTER_MS = 60_000;
 const POLL_MS = 100;
-/** Of attempts to create the branch while no other build is visible. */
+/** Maximum number of rejected attempts to create the build branch while no other build is visible. */
 const REJECTIONS_MAX = 100;
 const NOTE_LENGTH_MAX = 1000;
 
@@ -31,7 +31,7 @@ export async function claimTemplate(branches: TestBranches, inputHash: string, s
   let listed = await branches.list();
   await branches.purgeExpired(listed);
   const parent = listed.find((branch) => branch.default)!;
-  // A restore or a major upgrade gives the parent another timeline.
+  // Include the parent's timeline ID, so that a restore or major upgrade of the parent invalidates the template.
   const hash = createHash('sha256').update(`${parent.timeline_id} ${inputHash}`).digest('hex').slice(0, 24);
   let awaitedId: string | undefined;
   let rejectionCount = 0;
@@ -65,7 +65,10 @@ export async function claimTemplate(branches: TestBranches, inputHash: string, s
   }
 }
 
-/** Returns the ID of the template, which is that of another build if that one finished first. */
+/**
+ * Publishes a build as the template. Returns the template's ID, which belongs to another build if that one finished
+ * first.
+ */
 export async function finishTemplate(branches: TestBranches, build: Database): Promise<string> {
   const name = build.name.replace(BUILD_PREFIX, TEMPLATE_PREFIX);
   try {
@@ -82,7 +85,7 @@ export async function finishTemplate(branches: TestBranches, build: Database): P
 
 export async function failTemplate(branches: TestBranches, build: Database, message: string): Promise<void> {
   const name = `${build.name.replace(BUILD_PREFIX, FAILURE_PREFIX)}-${build.id}`;
-  // Read-only API keys can read the note.
+  // Mask the password, because read-only API keys can read the note.
   const note = message.replaceAll(new URL(build.url).password, '***').slice(0, NOTE_LENGTH_MAX);
   await branches.leaveNote(name, note, FAILURE_LIFETIME_MS).finally(() => branches.delete(build.id));
 }
