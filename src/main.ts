@@ -1,6 +1,6 @@
 /**
- * The one executable. The first argument names a role that the supervisor runs as a child process, or else a command. Each process loads only
- * its own code, because loaded code takes memory in every process.
+ * Strata's only executable. The first argument names a role that the supervisor runs as a child process, or else a CLI
+ * command. Each process imports only its own code, to save memory.
  */
 import type { ProcessRole } from './api/process-config.ts';
 
@@ -12,7 +12,8 @@ const ROLES: Readonly<Record<ProcessRole, () => Promise<void>>> = {
 
 const args = process.argv.slice(2);
 const [first = ''] = args;
-// Every user of the machine can read a process's arguments, and one may hold a password. Setting the title overwrites them.
+// Setting the title overwrites the process's arguments, which may contain a password and are visible to every user of
+// the machine.
 if (args.includes('import')) process.title = 'strata import';
 if (isRole(first)) await ROLES[first]();
 else if (first === 'private-platform') await (await import('./platform/private/main.ts')).runPrivatePlatform(args[1]);
