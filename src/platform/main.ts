@@ -15,7 +15,7 @@ export async function runPlatform(options: StartOptions, version: string): Promi
   const stopping = onceAskedToStop();
   let isStarted = false;
   void stopping.then(() => console.error(isStarted ? 'stopping …' : 'stopping as soon as startup has finished …'));
-  // Loading takes time, so the signal handlers come first.
+  // Import the platform only after installing the signal handlers, because loading it is slow.
   const { startPlatform } = await import('./platform.ts');
   const platform = await startPlatform(options, version, reportProgress);
   const forget = noteForCommandLine(options.dataDir);
@@ -34,7 +34,10 @@ export async function runPlatform(options: StartOptions, version: string): Promi
   if (reason !== undefined) throw new StrataError('unavailable', `the platform has stopped: ${reason}`);
 }
 
-/** So that commands find the platform from any folder. They work without, with --data-dir. */
+/**
+ * Registers the running platform, so that CLI commands find it from any directory. If this fails, they need
+ * `--data-dir`.
+ */
 function noteForCommandLine(dataDirectory: string): () => void {
   try {
     return noteRunningPlatform(realpathSync(dataDirectory), process.env);

@@ -1,6 +1,6 @@
 /**
- * All processes of a platform as numbers, for `GET /metrics`. Nothing is kept between two readings: each process has its own counters, and what else there is
- * is looked at when somebody asks.
+ * Collects the metrics of all processes for `GET /metrics`. Nothing is stored between requests: each process has its
+ * own counters, and other values are read on demand.
  */
 import { type Labels, type Metric, readCounted, type Sample } from '../base/metrics.ts';
 import type { CacheUse } from '../compute/pgdata/page-map.ts';
@@ -15,14 +15,14 @@ import { replicaLagBytes } from '../agent/replica-lag.ts';
 export interface PlatformMetricsOptions {
   readonly version: string;
   readonly services: readonly ChildService[];
-  /** By endpoint, those that run. */
+  /** The running computes, by endpoint ID. */
   readonly computes: ReadonlyMap<string, AnyCompute>;
 }
 
-/** Each has some twenty numbers. Those that come after are left out. */
+/** Maximum number of computes to report, at about twenty samples each. Further computes are omitted. */
 export const COMPUTES_MAX = 200;
 
-/** With the label `endpoint`, what is one endpoint's. */
+/** Reads all platform metrics. Per-endpoint metrics have the label `endpoint`. */
 export async function readPlatformMetrics(options: PlatformMetricsOptions): Promise<Metric[]> {
   const services = options.services.filter(({ isStopping }) => !isStopping);
   const [ofServices, ofComputes] = await Promise.all([
@@ -168,7 +168,7 @@ export async function computeMetrics(
   ];
 }
 
-/** Postgres is asked first: what the pageserver has by then is no less than what is counted as its lag. */
+/** Query Postgres before the pageserver, so that WAL written between the two reads is not counted as lag. */
 async function read(compute: AnyCompute): Promise<ComputeReading> {
   const statistics = await inTime(compute.statistics());
   const status = await inTime(compute.pageserver.timelineStatus(compute.timelineId));

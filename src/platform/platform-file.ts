@@ -1,4 +1,7 @@
-/** Writes `platform.json`, by which the command line finds a running platform, and keeps it current until the platform stops. */
+/**
+ * Writes `platform.json`, through which the CLI finds a running platform, and keeps it current until the platform
+ * stops.
+ */
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { PLATFORM_FILE_NAME, type PlatformFile } from '../api/control.ts';

@@ -1,6 +1,6 @@
 /**
- * Composes the roles into a platform on one machine. The safekeepers, the pageserver and the proxy are child processes; the control role and
- * the agent run in this process.
+ * Composes the roles into a platform on one machine. The safekeepers, the pageserver and the proxy are child processes.
+ * The control plane and the agent run in this process.
  *
  * Each step registers its shutdown with `cleanup`, so the platform stops in the reverse order of its start.
  */
@@ -48,11 +48,11 @@ export interface Platform {
   readonly connectionString: string;
   readonly apiUrl: string;
   readonly defaultPgVersion: number;
-  /** Signs in whoever opens it first. */
+  /** A single-use sign-in link for the console. */
   readonly consoleUrl: string;
-  /** Why it cannot go on, when it cannot: to be stopped, then. */
+  /** Resolves with the reason if the platform can no longer run. The caller must then stop it. */
   readonly lost: Promise<string>;
-  /** Stops everything; all is kept for the next start. */
+  /** Stops all processes, keeping all data for the next start. */
   stop(): Promise<void>;
 }
 
@@ -74,7 +74,10 @@ interface Foundation extends Metadata {
   readonly shim: ShimLibrary;
 }
 
-/** `progress` is told what takes long. Throws coded errors before anything is started when something is wrong with the options or the machine. */
+/**
+ * Starts a platform, reporting slow steps to `progress`. Invalid options or an unsuitable machine cause a coded error
+ * before anything starts.
+ */
 export async function startPlatform(
   options: StartOptions,
   version: string,
@@ -118,9 +121,10 @@ async function bringUp(
 
   const agent = await startAgent(agentConfig(foundation), cleanup);
   walRepair.onRebuilt((timelineId) => agent.computes.endReplicas(timelineId));
-  host.disk.reserve.makeRoom(); // Storage may have used what the start released.
+  host.disk.reserve.makeRoom(); // Storage may have used up the space that startup released.
   const control = new ControlRole(controlConfig(foundation, storage, agent), cleanup);
-  cleanup.add(() => agent.computes.endStarts()); // before the control role stops, which waits for starting computes
+  // Runs before the control plane stops, because that waits for starting computes.
+  cleanup.add(() => agent.computes.endStarts());
   cleanup.add(() => upgrades.close());
   cleanup.add(() => host.installations.close());
 
@@ -143,7 +147,7 @@ async function bringUp(
   await publishPlatformFile(foundation, cleanup);
   safekeepers.resume();
   cleanup.add(() => safekeepers.close());
-  cleanup.add(() => databaseImports.close()); // first, because imports use the API
+  cleanup.add(() => databaseImports.close()); // Runs first at shutdown, because imports use the API.
   cleanup.add(() => host.disk.reserve.makeRoom());
   if (host.disk.level !== 'ok') progress(host.disk.error().message);
   if (options.safekeeperCount !== undefined) void changeCount(safekeepers, options.safekeeperCount, progress);
@@ -238,7 +242,7 @@ function agentConfig({ options, host, services, shim }: Foundation): AgentConfig
     memoryLimitBytes: options.computeMemoryBytes,
     diskLimitBytes: options.computeDiskBytes,
     installations,
-    // Signing a certificate for each test would take a large share of its compute's start.
+    // A test platform reuses one certificate, because signing one per test would dominate each compute's startup time.
     certificates: options.kind === 'test' ? { for: () => host.certificateFor([]), watch: () => {} } : certificates,
     domains: [LOCAL_DOMAIN, ...(isIP(name) === 0 ? [name.toLowerCase()] : [])],
     environment: {
@@ -316,7 +320,8 @@ async function serveApi(
   forwardSql(api.server, proxySocketPath(directory));
   const tls = new TlsServer(certificateFor);
   await listenForApi(api, { host, port: options.httpPort }, tls).catch((error: unknown) => {
-    throw portRefused(options.httpPort, '--http-port', error); // a service has taken it meanwhile
+    // Another service has taken the port since it was checked.
+    throw portRefused(options.httpPort, '--http-port', error);
   });
   if (host !== LOOPBACK) {
     progress(`allowing remote access on ${host}, using TLS and ${certificates.description}`);

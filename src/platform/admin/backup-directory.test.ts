@@ -22,7 +22,7 @@ class Folder {
   readonly parent = mkdtempSync(join(tmpdir(), 'strata-backup-'));
   readonly path = join(this.parent, 'new', 'backup');
 
-  /** A backup whose every file says `content`. */
+  /** Writes a complete backup in which every file contains `content`. */
   async make(content: string, finishedAtMs: number): Promise<void> {
     const directory = await BackupDirectory.open(this.path, FILE);
     this.write(directory, content);
@@ -39,7 +39,7 @@ class Folder {
     writeFileSync(join(directory.partial, 'state.db'), content);
   }
 
-  /** What a start finds. */
+  /** Returns what a platform starting from `path` would read. */
   content(path = this.path): unknown {
     const file = openBackup(path);
     const read = (name: string): string => readFileSync(join(path, name), 'utf8');
@@ -83,7 +83,7 @@ test('a backup that is interrupted leaves the older one, or the newer one when t
   directory.close();
   assert.deepEqual(folder.content(before), [10, 'a', 'a', 'a']);
 
-  // Each number of files may be in their place when the machine dies.
+  // Simulate a crash after each possible number of files has been moved into place.
   const names = ['tls', 'indexes', 'state.db', 'backup.json'];
   for (let moved = 0; moved <= names.length; moved++) {
     const path = join(folder.parent, `moved-${moved}`);

@@ -1,17 +1,19 @@
 /**
- * The directory of a backup: a data directory (platform-directory.ts) from which no platform was started yet.
+ * A backup directory is a data directory (platform-directory.ts) from which no platform has been started yet.
  *
- *   backup.json       of which platform, and when it was finished, if it was; gone when a platform has taken the directory over
+ *   backup.json       the source platform and, once complete, the finish time; removed when a platform takes over
  *   state.db  secrets.json  password-key  api-key  tls/
- *   object-store/     layers and indexes of every branch, and no WAL: logs begin where the pages end
- *   incoming/         objects on their way
- *   next.partial/     what a newer backup will have in the place of the files above, and of object-store/indexes
- *   next/             the same, whole
+ *   object-store/     layers and indexes of every branch, but no WAL: each WAL restarts where the pages end
+ *   incoming/         objects that are being downloaded
+ *   next.partial/     a newer backup's replacements for the files above, and for object-store/indexes
+ *   next/             next.partial, once it is complete
  *   .gitignore        keeps the backup out of the user's repository
- *   lock              held by who writes here, or by a platform
+ *   lock              held by the backup's writer, or by a platform
  *
- * Invariant: at any moment there is one whole backup, the older one until next.partial is renamed to next, the newer one from then on; or backup.json says that there is
- * none yet. Layers never change, so those of both lie side by side; what no index names goes last. Whoever comes upon a `next` puts it in its place first.
+ * Invariant: the directory always holds one complete backup, unless backup.json says that there is none yet. That is
+ * the older backup until `next.partial` is renamed to `next`, and the newer one afterwards. Layers are immutable, so
+ * those of both backups coexist, and unreferenced layers are deleted last. Any process that finds `next` first moves
+ * its contents into place.
  */
 import {
   copyFileSync,
@@ -33,24 +35,24 @@ import { STATE_FILE_NAME } from '../../control/state/state.ts';
 
 export interface BackupFile {
   readonly version: 1;
-  /** Id of the platform's object store. A platform that was started from a backup has another. */
+  /** ID of the source platform's object store. A platform that is started from a backup gets a new ID. */
   readonly platform: string;
   readonly strataVersion: string;
   readonly startedAtMs: number;
-  /** Absent: there is no whole backup here. */
+  /** Absent if the directory has no complete backup yet. */
   readonly finishedAtMs?: number;
 }
 
 const BACKUP_FILE_NAME = 'backup.json';
 export const OBJECT_STORE = 'object-store';
-/** Of pageserver/remote/object-names.ts. */
+/** Must match the index prefix in pageserver/remote/object-names.ts. */
 const INDEXES = 'indexes';
 const INCOMING = 'incoming';
 const PARTIAL = 'next.partial';
 const NEXT = 'next';
-/** What a platform makes when it starts; a backup has none. */
+/** A directory that a platform creates at startup, and that a backup never has. */
 const STARTED = 'pageserver';
-/** In a new file system, and from who has looked at the directory before. */
+/** Entries that do not make a directory non-empty. They come from a new file system or from an earlier attempt. */
 const IGNORED = ['lost+found', 'lock', GIT_IGNORE_FILE_NAME];
 
 export class BackupDirectory {
@@ -62,7 +64,10 @@ export class BackupDirectory {
     this.#lock = lock;
   }
 
-  /** Makes it where it is not there. Throws `conflict` when it holds anything but a backup of this platform, or is in use. */
+  /**
+   * Opens and locks a backup directory, creating it if necessary. Throws `conflict` if it is in use, or holds anything
+   * but a backup of this platform.
+   */
   static async open(path: string, file: Omit<BackupFile, 'finishedAtMs'>): Promise<BackupDirectory> {
     try {
       makeDirectories(path, 0o700);
@@ -96,12 +101,15 @@ export class BackupDirectory {
     return join(this.path, INCOMING);
   }
 
-  /** What is written here, durably, takes the place of what has its name in the directory; `indexes` that of the object store's. */
+  /**
+   * The staging directory. On commit, each entry written here (durably) replaces the backup's entry of the same name,
+   * and `indexes` replaces `object-store/indexes`.
+   */
   get partial(): string {
     return join(this.path, PARTIAL);
   }
 
-  /** From here on the new backup is the one that is there. */
+  /** Atomically makes the staged backup the current one. */
   commit(file: BackupFile): void {
     writeBackupFile(this.partial, file);
     renameSync(this.partial, join(this.path, NEXT));
@@ -120,8 +128,8 @@ export class BackupDirectory {
 }
 
 /**
- * To be called by a platform that has the directory's lock, before it reads anything there; undefined when it is no backup. Throws `conflict` for one that was never
- * finished.
+ * Prepares a backup for use as a data directory. A platform must call this with the directory locked, before reading
+ * anything there. Returns undefined if the directory is not a backup. Throws `conflict` if the backup is unfinished.
  */
 export function openBackup(dataDirectory: string): BackupFile | undefined {
   finishSwitch(dataDirectory);
@@ -133,7 +141,10 @@ export function openBackup(dataDirectory: string): BackupFile | undefined {
   return file;
 }
 
-/** Changes nothing. Throws unless the directory holds a complete backup from which no platform was started. */
+/**
+ * Reads a backup's description without modifying anything. Throws unless the directory holds a complete backup from
+ * which no platform was started.
+ */
 export function inspectBackup(path: string): BackupFile {
   const file = readBackupFile(path);
   const isStarted = existsSync(join(path, STARTED));
@@ -150,25 +161,31 @@ function unfinished(path: string): StrataError {
   return new StrataError('conflict', `${path} contains an unfinished backup: ${next}`);
 }
 
-/** Of all files only the state is written in place: copies that share their files (`cp -l`, `rsync --link-dest`) would change with it. */
+/**
+ * Breaks any hard links to the metadata file. It is the only file modified in place, so linked copies (`cp -l`, `rsync
+ * --link-dest`) would change with it.
+ */
 function ownState(dataDirectory: string): void {
   const path = join(dataDirectory, STATE_FILE_NAME);
-  if (!existsSync(path) || statSync(path).nlink === 1) return; // It may be in Postgres by now.
+  if (!existsSync(path) || statSync(path).nlink === 1) return; // The metadata may have moved to Postgres.
   copyFileSync(path, `${path}.partial`);
   renameSync(`${path}.partial`, path);
 }
 
-/** The directory is a platform's from now on. */
+/** Removes `backup.json`, which turns the backup into an ordinary data directory. */
 export function endBackup(dataDirectory: string): void {
   rmSync(join(dataDirectory, BACKUP_FILE_NAME), { force: true });
   fsyncDirectory(dataDirectory);
 }
 
-/** May be interrupted anywhere, and is then done again: each file is in `next` until it is in its place. */
+/**
+ * Moves the contents of `next` into place. Safe to repeat after a crash, because each file stays in `next` until it has
+ * been moved.
+ */
 function finishSwitch(path: string): void {
   const next = join(path, NEXT);
   if (!existsSync(next)) return;
-  // The file that says what is here comes last.
+  // Move `backup.json` last, because it describes the other files.
   const names = readdirSync(next).filter((name) => name !== BACKUP_FILE_NAME);
   for (const name of [...names, BACKUP_FILE_NAME]) {
     if (!existsSync(join(next, name))) continue;

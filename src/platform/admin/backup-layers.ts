@@ -1,6 +1,4 @@
-/**
- * The layers of a backup: which of them its directory has, and copies of the others, compared with the length and CRC32 that the index says.
- */
+/** Copies the layers that a backup directory lacks, and verifies each against the length and CRC32 in its index. */
 import { randomUUID } from 'node:crypto';
 import { closeSync, openSync } from 'node:fs';
 import { rm, statfs } from 'node:fs/promises';
@@ -24,17 +22,17 @@ export interface BackupProgress {
 
 interface Layer {
   readonly timelineId: string;
-  /** Of its object. */
+  /** The layer's object name. */
   readonly name: string;
   readonly sizeBytes: number;
   readonly crc32: number;
 }
 
 const LAYERS_AT_A_TIME = 4;
-/** A layer is lost if this many successive indexes name it although it is gone. */
+/** A layer counts as lost if this many successive indexes reference it while it is missing from the object store. */
 const MISSES_MAX = 5;
 const LAYER_TIMEOUT_MS = 6 * 60 * 60_000;
-/** A disk that is full stays so for longer than somebody waits. */
+/** Few retries, because a full disk will not clear while the user waits. */
 const RETRY: RetryPolicy = {
   attempts: 5,
   firstDelayMs: 100,
@@ -48,13 +46,13 @@ export class BackupLayers {
   readonly #target: BackupDirectory;
   readonly #store: ObjectStore;
   readonly #signal: AbortSignal;
-  /** Of the objects that an older backup has left, by name. */
+  /** Sizes of the objects left by an earlier backup, by name. */
   readonly #sizes = new Map<string, number>();
-  /** CRC32 of those that were whole when an index there named them. */
+  /** CRC32s of the layers that the earlier backup's indexes reference, which that backup verified. */
   readonly #checksums = new Map<string, number>();
-  /** Names of those that are as the index says. */
+  /** Names of the layers that are in the backup and match their index. */
   readonly #present = new Set<string>();
-  /** How often the source did not have a layer, by name. */
+  /** How many times each layer was missing from the source, by name. */
   readonly #missCounts = new Map<string, number>();
   #doneBytes = 0;
   #leftBytes = 0;
@@ -81,7 +79,10 @@ export class BackupLayers {
     return { doneBytes: this.#doneBytes, totalBytes: this.#doneBytes + this.#leftBytes };
   }
 
-  /** Copies what is missing. Resolves to the ids of the timelines that have layers which are gone: a newer index names others in their place. */
+  /**
+   * Copies the missing layers. Resolves to the IDs of timelines with a layer that the source no longer has. Their newer
+   * indexes reference replacements.
+   */
   async copy(indexes: Iterable<RemoteIndex>): Promise<Set<string>> {
     const missing: Layer[] = [];
     for (const layer of layersOf(indexes)) {
@@ -108,7 +109,7 @@ export class BackupLayers {
     return changed;
   }
 
-  /** Removes what none of them names. */
+  /** Deletes the layers that none of `indexes` references. */
   async removeOthers(indexes: Iterable<RemoteIndex>): Promise<void> {
     const named = new Set(layersOf(indexes).map(({ name }) => name));
     const useless: string[] = [];
@@ -130,13 +131,16 @@ export class BackupLayers {
     for await (const { name } of listAll(this.#store, INDEXES_PREFIX)) {
       const index = await this.#store.get(name).then(
         (bytes) => decodeRemoteIndex(bytes, name),
-        () => undefined, // It is damaged here: its layers are read.
+        () => undefined, // If this index is corrupt, its layers are checksummed instead.
       );
       for (const layer of index?.layers ?? []) this.#checksums.set(objectNameOf(index!.timeline, layer), layer.crc32);
     }
   }
 
-  /** A name has one content, but the copy may have been cut short. What no index here names is read. */
+  /**
+   * Checks whether the backup has an intact copy of a layer. Layers are immutable, but a copy may be truncated. A layer
+   * that no existing index references is read and checksummed.
+   */
   async #has({ name, sizeBytes, crc32 }: Layer): Promise<boolean> {
     if (this.#sizes.get(name) !== sizeBytes) return false;
     const known = this.#checksums.get(name) ?? (await crc32OfFile(join(this.#target.objectStore, name)));

@@ -14,7 +14,10 @@ import type { BackupSource } from './backup-source.ts';
 const tenantId = 'f'.repeat(32);
 const idOf = (name: string): string => name.repeat(32);
 
-/** A branch whose home shard is `a`. Each call for points uploads them at the next LSN, beginning with 1. */
+/**
+ * A fake sharded branch whose home shard is `a`. Each request for backup points uploads the shards at the next LSN,
+ * starting at 1.
+ */
 interface Branch {
   shards: string[];
   removed: string[];

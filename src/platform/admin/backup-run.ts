@@ -1,17 +1,23 @@
 /**
- * Makes one backup of the running platform: every branch as it is at some moment after the backup began, and the state last.
+ * Takes one backup of the running platform. Each branch is captured at some point after the backup began, and the
+ * metadata is captured last.
  *
- *   1. The state is copied (control/state/state-copy.ts). Of each branch in it, and of what it descends from, everything that is acknowledged by now is brought to the object
- *      store, and the newest index there is taken. It names the layers that are the branch's whole history, up to the end of a record.
- *   2. The layers that the directory lacks are copied, and compared with the length and CRC32 of the index.
- *   3. Again from 1, until the state has no branch that is not here. Only then is it consistent: a branch that was made meanwhile is added, one that was deleted is left out.
- *   4. Indexes, state and secrets take the place of the older backup's (backup-directory.ts), and layers that no index names go.
+ * - Step 1: copy the metadata (control/state/state-copy.ts). For each branch in it, and for its ancestors, upload all
+ *   acknowledged commits to the object store and capture the newest index. That index lists the layers of the branch's
+ *   whole history, up to the end of a WAL record.
+ * - Step 2: copy the layers that the backup directory lacks, and verify them against the length and CRC32 in the index.
+ * - Step 3: repeat from step 1 until every branch in the metadata is captured. Only then is the backup consistent:
+ *   branches created meanwhile are included, and deleted ones are left out.
+ * - Step 4: replace the older backup's indexes, metadata and secrets (backup-directory.ts), and delete unreferenced
+ *   layers.
  *
- * Nothing is held up for that. A layer that was merged away or collected before it was copied has its branch taken anew, from its next index. So a child's branch point can
- * be read in what is here of its parent: while the child is there, storage keeps that point, and who was deleted before the last look at the state is not in it.
+ * The backup blocks neither compaction nor garbage collection. If a layer disappears before it is copied, its branch is
+ * captured again from the next index. A child's branch point is always readable in its captured parent: storage retains
+ * that point while the child exists, and a child deleted before the last metadata copy is not in the backup.
  *
- * The shards of a branch are taken together, and all again when one of them must be, or when the state has another layout. Versions of layouts only increase, so a layout
- * that is in the state before and after its shards were taken is the layout of their points.
+ * The shards of a branch are captured together. All are captured again if one must be, or if the layout in the metadata
+ * has changed. Layout versions only increase, so a layout that is the same before and after the capture is the layout
+ * of the captured points.
  */
 import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -42,14 +48,20 @@ export interface BackupContent {
 }
 
 const TIMELINES_AT_A_TIME = 16;
-/** How often a branch is looked for that the state has and storage has not: it is just being deleted, or lost. */
+/**
+ * Number of attempts to find a branch that is in the metadata but not in storage. Such a branch is being deleted, or is
+ * lost.
+ */
 const ABSENT_MAX = 20;
 const ABSENT_PAUSE_MS = 500;
-/** An attempt fails if a shard uploads its next layer before its index is read. */
+/**
+ * Number of attempts to capture a branch's shards. An attempt fails if a shard uploads its next layer before its index
+ * is read.
+ */
 const SHARD_ATTEMPTS = 20;
 
 interface TakenTimeline {
-  /** Of the index's object. */
+  /** Object name of the timeline's index. */
   readonly name: string;
   readonly bytes: Buffer;
   readonly index: RemoteIndex;
@@ -61,7 +73,7 @@ export class BackupRun {
   readonly #signal: AbortSignal;
   readonly #taken = new Map<string, TakenTimeline>();
   readonly #absentCounts = new Map<string, number>();
-  /** By timeline, as in the last copy of the state. */
+  /** Shard layout by timeline ID, from the latest copy of the metadata. */
   #layouts = new Map<string, BranchTimeline['layout']>();
   #layers: BackupLayers | undefined;
 
@@ -75,7 +87,7 @@ export class BackupRun {
     return this.#layers?.progress ?? { doneBytes: 0, totalBytes: 0 };
   }
 
-  /** All but the last step, which is the directory's `commit`, and `tidy`. */
+  /** Runs steps 1 to 3 and stages the result. The caller then calls the directory's `commit`, and `tidy`. */
   async run(): Promise<BackupContent> {
     this.#layers = await BackupLayers.open(this.#source.store, this.#target, this.#signal);
     const mergedLsns = new Map<string, number>();
@@ -102,12 +114,12 @@ export class BackupRun {
     }
   }
 
-  /** Removes what only the older backup had. */
+  /** Deletes the layers that only the older backup referenced. */
   async tidy(): Promise<void> {
     await this.#layers?.removeOthers(this.#indexes());
   }
 
-  /** Whether there was anything to take. */
+  /** Captures the timelines that are not captured yet, and their ancestors. Returns true if it captured any. */
   async #takeTimelines(timelineIds: readonly string[]): Promise<boolean> {
     const { store } = this.#source;
     let hasNews = false;
@@ -117,7 +129,7 @@ export class BackupRun {
         if (await this.#takeShards(homeId)) hasNews = true;
       }
       const lsns = await this.#bringToStore(wanted.filter((id) => this.#layouts.get(id) === undefined));
-      // One list for all: there may be ten thousand of them in a folder.
+      // List all indexes once instead of per timeline, because a directory may hold ten thousand.
       const indexes = lsns.size === 0 ? new Map<string, IndexObject[]>() : await listIndexes(store);
       await forEachLimited(lsns, TIMELINES_AT_A_TIME, async ([timelineId, lsn]) => {
         this.#signal.throwIfAborted();
@@ -131,7 +143,7 @@ export class BackupRun {
     return hasNews;
   }
 
-  /** Takes all shards of a branch, or none if one is deleted. */
+  /** Captures all shards of a branch, or none if one of them is deleted. */
   async #takeShards(homeId: string): Promise<boolean> {
     const members = [...this.#layouts].flatMap(([id, layout]) => (layout?.homeTimelineId === homeId ? id : []));
     for (let attempt = 0; attempt < SHARD_ATTEMPTS; attempt++) {
@@ -150,7 +162,7 @@ export class BackupRun {
         return false;
       }
       if (taken.some(({ index }, at) => index.timeline.diskConsistentLsn > ranges[at]!.lastLsn)) continue;
-      // A shard that has left the layout meanwhile is taken alone.
+      // A shard that has left the layout meanwhile is captured on its own.
       for (const timelineId of members) this.#taken.delete(timelineId);
       for (const each of taken) this.#taken.set(each.index.timeline.timelineId, each);
       for (const timelineId of members) if (!this.#taken.has(timelineId)) this.#layouts.delete(timelineId);
@@ -160,7 +172,9 @@ export class BackupRun {
     throw new StrataError('unavailable', message);
   }
 
-  /** Up to which LSN the store has each of them then; those that are gone are left out. */
+  /**
+   * Uploads the timelines, and returns the LSN up to which each is in the object store. Deleted timelines are omitted.
+   */
   async #bringToStore(timelineIds: readonly string[]): Promise<Map<string, Lsn>> {
     const lsns = new Map<string, Lsn>();
     await forEachLimited(timelineIds, TIMELINES_AT_A_TIME, async (timelineId) => {
@@ -175,7 +189,9 @@ export class BackupRun {
     return lsns;
   }
 
-  /** It was deleted, and its children before it: the next look at the state will tell. */
+  /**
+   * Drops a deleted timeline and its children, which were deleted before it. The next metadata copy will confirm this.
+   */
   #leaveOut(timelineId: string): void {
     this.#taken.delete(timelineId);
     for (const [childId, { index }] of this.#taken) {
@@ -183,7 +199,7 @@ export class BackupRun {
     }
   }
 
-  /** Timelines of which others that are here need more than is here. */
+  /** Returns the ancestors that are not yet captured up to the branch point of a captured child. */
   #lackingAncestors(): string[] {
     const lacking = new Set<string>();
     for (const { index } of this.#taken.values()) {
@@ -209,7 +225,7 @@ export class BackupRun {
     return found;
   }
 
-  /** Undefined when it is deleted. */
+  /** Reads a timeline's newest index, which must reach `lsn`. Returns undefined if the timeline is deleted. */
   async #take(timelineId: string, listed: readonly IndexName[], lsn: Lsn): Promise<TakenTimeline | undefined> {
     const { store } = this.#source;
     for (let indexes = listed; ;) {
@@ -227,7 +243,8 @@ export class BackupRun {
         );
       } catch (error) {
         if (!isObjectError(error, 'not-found')) throw error;
-        indexes = await indexesInStore(store, newest.tenantId, timelineId); // There is a newer one.
+        // A newer index has replaced the listed one.
+        indexes = await indexesInStore(store, newest.tenantId, timelineId);
       }
     }
   }

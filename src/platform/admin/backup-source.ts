@@ -14,11 +14,14 @@ export interface BackupSource {
   readonly store: Pick<ObjectStore, 'get' | 'getToFile' | 'list'>;
   /** Writes the metadata to `path`, durably. */
   copyState(path: string): Promise<readonly BranchTimeline[]>;
-  /** Uploads every commit that was acknowledged before the call, and returns an LSN after them. Throws `not-found`. */
+  /**
+   * Uploads every commit that was acknowledged before the call, and returns an LSN after them. Throws `not-found` for
+   * an unknown timeline.
+   */
   storeHead(timelineId: string): Promise<Lsn>;
-  /** The same for all shards of a branch. Points in these ranges cut no two-phase commit in half. */
+  /** Like `storeHead`, for all shards of a branch. No point in the returned LSN ranges splits a two-phase commit. */
   storeShards(homeTimelineId: string): Promise<readonly TimelineRange[]>;
-  /** By their names in `KEY_FILES`. */
+  /** Reads the key files, keyed by their names in `KEY_FILES`. */
   readKeys(): Promise<ReadonlyMap<string, Buffer>>;
 }
 
@@ -31,11 +34,14 @@ export interface BackupSourceOptions {
   readonly holdShards: HoldShards;
 }
 
-/** Without these, no branch wakes and no password can be shown. A start creates the other files if they are missing. */
+/**
+ * Key files without which no branch can wake and no password can be shown. Startup recreates the others if they are
+ * missing.
+ */
 const REQUIRED_FILES = ['secrets.json', 'password-key'];
 export const KEY_FILES = [...REQUIRED_FILES, 'api-key', 'tls/cert.pem', 'tls/key.pem'];
 
-/** For the process of the control plane. */
+/** Creates a backup source that runs in the control plane's process. */
 export function backupSource(options: BackupSourceOptions): BackupSource {
   const { state, dataDirectory, store, pageserver, storage } = options;
   return {
@@ -60,7 +66,10 @@ export function readKeyFiles(directory: string): Map<string, Buffer> {
   return new Map(names.map((name) => [name, readFileSync(join(directory, name))]));
 }
 
-/** Commits are held only while each shard writes a small layer. Large layers are written before, and uploads follow. */
+/**
+ * Commits are blocked only while each shard flushes a small layer. Large layers are flushed before that, and uploads
+ * happen afterwards.
+ */
 async function storeShards(options: BackupSourceOptions, homeId: string): Promise<TimelineRange[]> {
   const { pageserver, storage, holdShards } = options;
   const endLayer = async (timelineId: string): Promise<TimelineRange> => {
@@ -70,7 +79,7 @@ async function storeShards(options: BackupSourceOptions, homeId: string): Promis
   };
   const known = await holdShards(homeId, async (others) => [homeId, ...others]);
   await Promise.all(known.map(endLayer));
-  // The other shards have prepared whatever the home shard has decided, so they are read after it.
+  // Read the home shard first. The other shards have then prepared every transaction that it has decided.
   const ranges = await holdShards(homeId, async (others) => [
     await endLayer(homeId),
     ...(await Promise.all(others.map(endLayer))),

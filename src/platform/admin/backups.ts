@@ -1,4 +1,7 @@
-/** Backups that the API asks for: one at a time, in the background. What a backup is: backup-run.ts, backup-directory.ts. */
+/**
+ * Runs the backups that the API requests, one at a time and in the background. See backup-run.ts and
+ * backup-directory.ts.
+ */
 import { randomUUID } from 'node:crypto';
 import { existsSync, realpathSync } from 'node:fs';
 import { dirname, join, relative, resolve, sep } from 'node:path';
@@ -12,9 +15,9 @@ import type { BackupSource } from './backup-source.ts';
 
 export interface BackupsOptions {
   readonly source: BackupSource;
-  /** Id of the object store. */
+  /** ID of the platform's object store. */
   readonly platform: string;
-  /** Absent if the platform is on other hosts. */
+  /** The platform's own locations. Absent if the platform runs on other hosts. */
   readonly local?: { readonly dataDirectory: string; readonly objectStoreUrl: string };
   readonly strataVersion: string;
   readonly log?: Logger;
@@ -80,13 +83,13 @@ export class Backups implements BackupAdmin {
     return this.get(id);
   }
 
-  /** Ends the one that is being made. */
+  /** Cancels the running backup, if any, and waits for it to stop. */
   async close(reason = 'the platform was stopped'): Promise<void> {
     this.#running?.cancelled.abort(new StrataError('unavailable', reason));
     await this.#running?.done;
   }
 
-  /** Never rejects. */
+  /** Runs a backup and records its outcome. Never rejects. */
   async #make(run: BackupRun, target: BackupDirectory, file: BackupFile): Promise<void> {
     const { log } = this.#options;
     let end: Partial<BackupStatus>;
@@ -95,7 +98,7 @@ export class Backups implements BackupAdmin {
       const finishedAtMs = Date.now();
       target.commit({ ...file, finishedAtMs });
       end = { state: 'finished', finishedAtMs, ...content };
-      // It is whole, whatever is left beside it.
+      // The backup is complete even if this cleanup fails.
       await run.tidy().catch((error: unknown) => log?.warn({ err: error }, 'could not clean up an older backup'));
       log?.info({ directory: target.path, ...end, ...run.progress }, 'backup completed');
     } catch (error) {
@@ -107,7 +110,10 @@ export class Backups implements BackupAdmin {
     this.#latest = { ...this.#latest!, ...run.progress, ...end };
   }
 
-  /** A backup inside what it is of would hold itself, and be lost with it. */
+  /**
+   * Rejects a path that overlaps the data directory or the object store. Such a backup would contain itself, and be
+   * lost with the original.
+   */
   #assertApart(path: string): void {
     if (this.#options.local === undefined) return;
     const { dataDirectory, objectStoreUrl } = this.#options.local;
@@ -125,7 +131,7 @@ export class Backups implements BackupAdmin {
   }
 }
 
-/** Of what may not be there yet. */
+/** Like `realpathSync`, but the path need not exist yet. */
 export function realPathOf(path: string): string {
   return existsSync(path) ? realpathSync(path) : join(realPathOf(dirname(path)), path.slice(dirname(path).length));
 }

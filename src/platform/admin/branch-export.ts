@@ -1,12 +1,12 @@
 /**
- * Export: a vanilla data directory of a branch at an LSN, from which a stock Postgres starts. It is written by a process of the platform's
- * user that asks the running pageserver, whether the branch's compute runs or sleeps.
+ * Exports a branch at an LSN as a data directory from which an unmodified Postgres starts. A process of the platform's
+ * user reads the pages from the running pageserver, whether the branch's compute is active or suspended.
  *
- *   <target>/unfinished-export/    where the directory grows
- *   <target>/                      where its entries are moved when all of it is durable, PG_VERSION last
+ *   <target>/unfinished-export/    staging directory
+ *   <target>/                      receives the staged entries once all are durable, PG_VERSION last
  *
- * Without PG_VERSION no Postgres takes a directory for a cluster, so what was interrupted never looks like one that is whole. The LSN is held by
- * a lease meanwhile. Memory is bounded by a few requests for pages and the cluster's small files (SLRUs, maps).
+ * Postgres does not start without PG_VERSION, so an interrupted export never looks complete. A lease protects the LSN
+ * during the export. Memory use is bounded by a few page requests and the cluster's small files (SLRUs, maps).
  */
 import {
   chmodSync,
@@ -61,7 +61,7 @@ import { releaseSuperuser, vanillaConfiguration } from './vanilla-directory.ts';
 export interface BranchExportOptions extends ExportSource {
   readonly timelineId: string;
   readonly lsn: Lsn;
-  /** Empty or not there. */
+  /** The directory to export into. It must be empty or not exist. */
   readonly target: string;
   readonly dataChecksums: boolean;
   readonly superuser: string;
@@ -78,12 +78,12 @@ export const UNFINISHED_EXPORT = 'unfinished-export';
 
 const BASEBACKUP_TIMEOUT_MS = 5 * 60_000;
 const PREPARED_TRANSACTIONS_MIN = 64;
-/** Beyond the relations: WAL, configuration, file system's own. */
+/** Free space required in addition to the relations: for WAL, configuration and file system overhead. */
 const SPACE_MARGIN_BYTES = 64 * 1024 * 1024;
 
 /**
- * Durable when it resolves. Throws coded errors (`bad-request` for a target that cannot be one, `history-gone` for an LSN that cannot be read
- * any more); what it had written is removed then.
+ * Exports a branch, and resolves once the result is durable. On failure, removes its partial output. Throws
+ * `bad-request` for an unusable target, and `history-gone` if the LSN is no longer readable.
  */
 export async function exportBranch(options: BranchExportOptions): Promise<ExportedDirectory> {
   const user = unprivilegedUser();
@@ -95,7 +95,7 @@ export async function exportBranch(options: BranchExportOptions): Promise<Export
     publish(staging, target);
     return { path: target, ...exported };
   } catch (error) {
-    // Should somebody have put a file into the directory meanwhile, it stays.
+    // Remove only our own files. Anything else that was put into the target meanwhile stays.
     rmSync(staging, { recursive: true, force: true });
     if (isNew && readdirSync(target).length === 0) rmdirSync(target);
     throw error;
@@ -176,7 +176,7 @@ async function writeRelations(
   });
 }
 
-/** Moves what is whole and durable to where it belongs. */
+/** Moves the complete, durable export from the staging directory into the target. */
 function publish(staging: string, target: string): void {
   const names = readdirSync(staging).filter((name) => name !== 'PG_VERSION');
   for (const name of names) renameSync(join(staging, name), join(target, name));
@@ -208,7 +208,7 @@ function openTarget(wanted: string, user: UnixUser | undefined): { path: string;
   } catch (error) {
     throw new StrataError('bad-request', `could not create ${path}: ${toStrataError(error).message}`, { cause: error });
   }
-  // Postgres runs as this user when the superuser is made.
+  // Postgres runs as this user to set up the superuser.
   if (user !== undefined) chownSync(path, user.uid, user.gid);
   return { path: realpathSync(path), isNew: status === undefined };
 }
@@ -223,14 +223,17 @@ function assertSpace(directory: string, bytes: number): void {
   );
 }
 
-/** The very binaries that the branch's computes run on; this machine's user may not have fetched them yet. */
+/** Finds the same Postgres binaries that the branch's computes use, and downloads them if this machine lacks them. */
 async function installationFor(job: ExportJob, pgVersion: PgVersion): Promise<PostgresInstallation> {
   const known = job.file?.installations.find((each) => each.pgVersion === pgVersion && existsSync(each.binDir));
   const found = known ?? (await provideInstallation({ pgVersion }, () => {}, job.signal));
   return reachableInstallation({ ...found, pgVersion, tlsClients: 'none' }, job.user, job.runDir);
 }
 
-/** Who runs the exported Postgres; root may become that user anyway. */
+/**
+ * Returns the operating system users who may log in as the superuser: the directory's owner, and root, who could become
+ * that user anyway.
+ */
 function systemUsersOf(user: UnixUser | undefined): readonly string[] {
   return user === undefined ? [userInfo().username] : [user.name, 'root'];
 }

@@ -1,6 +1,7 @@
 /**
- * Databases that the API brings in. Each is a `strata import --from` of its own, so that neither a dump nor a source that hangs is the platform's concern. That command reads
- * the source, makes the project, and removes it again when it fails or is ended.
+ * Runs the database imports that the API requests. Each is a separate `strata import --from` process, so a bad dump or
+ * a hanging source cannot affect the platform. That command reads the source and creates the project, and removes the
+ * project if it fails or is cancelled.
  */
 import { type ChildProcess, spawn } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
@@ -23,9 +24,9 @@ import { looksLikeConnectionString } from '../../pg-tools/source/connection-stri
 import { withoutPgVariables } from '../../postgres/pg-variables.ts';
 
 export interface DatabaseImportsOptions {
-  /** The platform's. */
+  /** The platform's data directory. */
   readonly dataDirectory: string;
-  /** In a cluster: the variables by which the command reaches the API. */
+  /** In a cluster, returns the environment variables with which the import command reaches the API. */
   readonly apiEnvironment?: () => NodeJS.ProcessEnv;
   readonly log: Logger;
 }
@@ -39,7 +40,7 @@ interface Import {
   done?: Promise<void>;
 }
 
-/** What `strata import --output json` prints, as far as it is told here. */
+/** The fields of the output of `strata import --output json` that the API reports. */
 interface Report {
   readonly project_id: string;
   readonly not_restored: readonly { readonly kind: string; readonly name: string; readonly message: string }[];
@@ -59,7 +60,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
   constructor(options: DatabaseImportsOptions) {
     this.#options = options;
     this.#folder = join(options.dataDirectory, 'imports');
-    rmSync(this.#folder, { recursive: true, force: true }); // of a platform that died
+    rmSync(this.#folder, { recursive: true, force: true }); // Remove leftovers from a crashed platform.
   }
 
   list(): readonly DatabaseImportStatus[] {
@@ -119,7 +120,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
     } finally {
       found.isReceiving = false;
     }
-    assertReceiving(); // It may have been ended meanwhile.
+    assertReceiving(); // The import may have been cancelled during the upload.
     const received = statSync(path).size;
     if (received >= size) {
       this.#changed(found, { state: 'running', progress: undefined });
@@ -145,7 +146,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
     return () => this.#watchers.delete(onChange);
   }
 
-  /** Ends those that are under way, which takes the API. */
+  /** Cancels the running imports. The API must still be up, because their cleanup calls it. */
   async close(): Promise<void> {
     const underway = [...this.#imports.values()].filter(({ status }) => isUnderway(status));
     await Promise.all(underway.map(({ status }) => this.cancel(status.id)));
@@ -166,12 +167,12 @@ export class DatabaseImports implements DatabaseImportAdmin {
     const { name } = started.status;
     const [, script = ''] = process.argv;
     const command = ['import', '--from', from, ...whereTo(name, started.target)];
-    // What the platform's own user may open elsewhere is not for who asks here: neither PGPASSWORD nor ~/.pgpass is taken.
+    // Hide the PG* variables and ~/.pgpass, so that an API caller cannot use the credentials of the platform's user.
     const child = spawn(process.execPath, [...process.execArgv, script, ...command, ...platform, '--output', 'json'], {
       cwd: started.folder,
       env: { ...withoutPgVariables(process.env), ...apiEnvironment?.(), HOME: started.folder },
     });
-    child.stdin.on('error', () => {}); // It has ended, and says why.
+    child.stdin.on('error', () => {}); // The child has exited, and reports its own error.
     child.stdin.end(input);
     started.child = child;
     let lastLine = '';
@@ -183,7 +184,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
       child.once('error', reject);
       child.once('close', (code, signal) => {
         if (signal === null) return resolve(code);
-        // From before it makes anything, the command ends by itself at a SIGTERM.
+        // The command handles SIGTERM from before it creates anything. If SIGTERM killed it, nothing was created.
         const left = signal === 'SIGTERM' ? 'nothing was created' : `check ${name}: its contents are incomplete`;
         return reject(new StrataError('unavailable', `the import was terminated (${signal}): ${left}`));
       });
@@ -230,7 +231,7 @@ function isUnderway({ state }: DatabaseImportStatus): boolean {
   return state === 'receiving' || state === 'running';
 }
 
-/** Of the last line, where the command says what was wrong. */
+/** Extracts the error message from the command's last line of standard error. */
 function messageIn(line: string): string {
   try {
     return (JSON.parse(line) as { readonly message: string }).message;

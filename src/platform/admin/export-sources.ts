@@ -1,4 +1,4 @@
-/** Where an export gets its pages and its Postgres: from a platform on this machine, or from a cluster. */
+/** The sources of an export's pages and Postgres binaries: a platform on this machine, or a cluster. */
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -9,7 +9,7 @@ import { readSecrets, runDirectoryOf } from '../host/platform-directory.ts';
 
 export interface ExportSource extends AsyncDisposable {
   readonly pageserver: PageserverClient;
-  /** Postgres is copied here if its user cannot reach the installation. */
+  /** The Postgres installation is copied here if the Postgres user cannot access the original. */
   readonly runDir: string;
   readonly file?: PlatformFile;
 }

@@ -1,4 +1,4 @@
-/** Joins the reports of the parts of a scrub. */
+/** Merges the reports from the parts of a scrub. */
 import type { Finding, ScrubReport } from '../../api/scrub.ts';
 
 type Part = Partial<ScrubReport>;
@@ -29,7 +29,7 @@ export function joinReports(
   };
 }
 
-/** Every pageserver reports the objects of a template. */
+/** Removes duplicate findings, because every pageserver reports on a template's objects. */
 function distinct(findings: readonly Finding[]): Finding[] {
   return [...new Map(findings.map((finding) => [JSON.stringify(finding), finding])).values()];
 }

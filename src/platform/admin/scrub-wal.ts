@@ -1,11 +1,11 @@
 /**
- * The part of scrub that is about offloaded WAL: every object is read, and must be what its name says under its checksum; and together the objects of a timeline must have
- * all WAL from the oldest LSN that may be read up to where the safekeepers saw it in the object store.
+ * Scrubs offloaded WAL. Every object is read, and must pass its checksum and match its name. Together, a timeline's
+ * objects must cover all WAL from the oldest readable LSN to the LSN that the safekeepers report as offloaded.
  *
- * A damaged or missing object can be had again while a safekeeper has that WAL on its disk: it is told to look again. Pages do not depend on it; what does is
- * making a damaged layer anew, and readers of old WAL.
+ * A corrupt or missing object can be restored while a safekeeper still has that WAL on disk, by asking it to offload
+ * again. Pages do not depend on offloaded WAL, but rebuilding a corrupt layer and reading old WAL do.
  *
- * Objects are superseded and removed meanwhile: what seems wrong is looked at again under the newest list.
+ * Objects are superseded and deleted during the scrub, so an apparent problem is rechecked against a fresh listing.
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -27,9 +27,9 @@ export interface WalScrubOptions {
   readonly store: ObjectStore;
   readonly safekeepers: readonly SafekeeperEndpoint[];
   readonly isWanted: (timelineId: string) => boolean;
-  /** Where each timeline's log begins, unless it was made anew. */
+  /** The LSN at which each timeline's WAL begins, unless it was rebuilt. */
   readonly startLsns: ReadonlyMap<string, Lsn>;
-  /** Timelines whose logs were made anew, and may begin later than they do. */
+  /** Timelines whose WAL was rebuilt, and may therefore begin after their start LSN. */
   readonly rebuilt: ReadonlySet<string>;
   readonly onProgress: (objects: number, bytes: number) => void;
   readonly signal: AbortSignal;
@@ -41,16 +41,16 @@ export interface WalScrub {
   bytes: number;
 }
 
-/** What is wrong with the WAL of `[fromLsn, endLsn)`. */
+/** A problem with the WAL in the range `[fromLsn, endLsn)`. */
 export interface WalFinding extends Finding {
   readonly tenantId: string;
   readonly fromLsn: Lsn;
   readonly endLsn: Lsn;
-  /** The object is there, and damaged. */
+  /** True if the object is corrupt, and false if it is missing. */
   readonly isDamaged: boolean;
 }
 
-/** What safekeepers say of one timeline; none where none answers. */
+/** The safekeepers' statuses for one timeline. Empty if no safekeeper responded. */
 type Statuses = readonly TimelineWalStatus[];
 
 const RESTORE_MS = 90_000;
@@ -85,7 +85,10 @@ export async function scrubWal(options: WalScrubOptions): Promise<WalScrub> {
   return result;
 }
 
-/** Has safekeepers offload again what was found wrong, where they have it; resolves to what is right then. */
+/**
+ * Asks the safekeepers to offload the affected WAL again, where they still have it. Resolves to the findings that were
+ * repaired.
+ */
 export async function restoreWal(options: WalScrubOptions, findings: readonly WalFinding[]): Promise<WalFinding[]> {
   const { store, safekeepers, signal } = options;
   const wanted: WalFinding[] = [];
@@ -99,7 +102,7 @@ export async function restoreWal(options: WalScrubOptions, findings: readonly Wa
   for (const { tenantId, timelineId } of wanted) {
     for (const endpoint of safekeepers) {
       const client = new SafekeeperClient(endpoint);
-      await client.offloadAgain(tenantId, timelineId).catch(() => {}); // One of them is enough.
+      await client.offloadAgain(tenantId, timelineId).catch(() => {}); // One successful safekeeper is enough.
       client.close();
     }
   }
@@ -117,7 +120,7 @@ export async function restoreWal(options: WalScrubOptions, findings: readonly Wa
   return restored;
 }
 
-/** By timeline. */
+/** Collects the WAL statuses of all safekeepers, by timeline ID. */
 async function statusesOf({ safekeepers }: WalScrubOptions): Promise<Map<string, Statuses>> {
   const found = new Map<string, TimelineWalStatus[]>();
   for (const endpoint of safekeepers) {
@@ -153,7 +156,8 @@ async function look(
     await decodeOffloaded(name, bytes);
     return undefined;
   } catch (error) {
-    if (isObjectError(error, 'not-found')) return undefined; // It was superseded, or its hole is seen.
+    // The object was superseded, or the check for gaps will report it.
+    if (isObjectError(error, 'not-found')) return undefined;
     if (isObjectError(error, 'transient') || isObjectError(error, 'denied')) throw error;
     const reason = toStrataError(error).message;
     const place = { where: 'object store', name, offset: 0, reason } as const;
@@ -161,7 +165,9 @@ async function look(
   }
 }
 
-/** Looked for again when there seem to be some: what nobody needs is removed meanwhile. */
+/**
+ * Finds gaps in a timeline's offloaded WAL. Apparent gaps are rechecked, because unneeded WAL is deleted concurrently.
+ */
 async function holesOf(options: WalScrubOptions, tenantId: string, timelineId: string): Promise<WalFinding[]> {
   let holes: { fromLsn: Lsn; endLsn: Lsn }[] = [];
   for (let attempt = 1; attempt <= ATTEMPTS; attempt++) {
@@ -185,13 +191,14 @@ function holesIn(
   const offloadedLsn = Math.max(0, ...statuses.map((status) => status.offloadedLsn));
   const oldestLsns = statuses.flatMap(({ feedback }) => (feedback === undefined ? [] : [feedback.oldestLsn]));
   const startLsn = startLsns.get(timelineId);
-  // A log that was made anew may begin later; and without feedback nobody says what was removed because nobody needs it.
+  // The expected start is unknown for rebuilt WAL, which may begin later. It is also unknown without pageserver
+  // feedback, which says what may be deleted.
   const isBeginKnown = startLsn !== undefined && oldestLsns.length > 0 && !rebuilt.has(timelineId);
   const firstLsn = Math.min(offloadedLsn, ...objects.map(({ fromLsn }) => fromLsn));
   return uncovered(objects, isBeginKnown ? Math.max(startLsn, ...oldestLsns) : firstLsn, offloadedLsn);
 }
 
-/** The parts of `[fromLsn, endLsn)` that no object has. */
+/** Returns the parts of `[fromLsn, endLsn)` that no object covers. */
 export function uncovered(
   objects: readonly Pick<OffloadedName, 'fromLsn' | 'endLsn'>[],
   fromLsn: Lsn,

@@ -1,9 +1,10 @@
 /**
- * Scrub of a running platform, by a process of the same user: layers and objects (pageserver/scrub/scrub.ts), then, branch by branch, a sample of pages against an
- * independent replay of the branch's WAL from its safekeepers and what they have offloaded (pageserver/scrub/scrub-replay.ts).
+ * Scrubs a running platform from a separate process of the same user. It first checks layers and objects
+ * (pageserver/scrub/scrub.ts). Then it compares a sample of each branch's pages with an independent replay of the
+ * branch's WAL, read from the safekeepers and the object store (pageserver/scrub/scrub-replay.ts).
  *
- * Gentle by being apart: it has its own small caches and a low priority, and asks the pageserver for nothing but where history is kept, a lease on that, and pages
- * of which a layer is not on this disk.
+ * Scrub has its own small caches and runs at low priority, to limit its impact. It asks the pageserver only for the
+ * retained history range, a lease on it, and pages whose layers are not on this disk.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { constants, setPriority, tmpdir } from 'node:os';
@@ -83,7 +84,7 @@ export async function scrubPlatform(options: PlatformScrubOptions): Promise<Scru
 export async function scrubPageserver(job: PageserverScrub): Promise<ScrubReport> {
   const { pageserver, seed, onProgress, signal } = job;
   const sampled = job.sample > 0 ? job.branches : [];
-  // Scrub cannot read what is only in memory.
+  // Flush first, because scrub cannot read in-memory layers.
   for (const { timelineId } of sampled) await flush(pageserver, timelineId);
   const stored = await scrubStore({
     ...job,
@@ -119,7 +120,7 @@ export async function scrubOffloadedWal(
   return { wal, findings, repaired: request.repair ? await restoreWal(options, findings) : [] };
 }
 
-/** Where the logs of all timelines begin. */
+/** Returns the start LSN of each loaded timeline. */
 async function startLsnsOf(pageserver: Pick<PageserverClient, 'listTimelines'>): Promise<Map<string, Lsn>> {
   const timelines = await pageserver.listTimelines();
   return new Map(timelines.flatMap((each) => (each.kind === 'loaded' ? [[each.timelineId, each.startLsn]] : [])));
@@ -132,18 +133,20 @@ function filterOf({ timelineIds }: ScrubRequest): (timelineId: string) => boolea
 
 async function flush(pageserver: PageserverClient, timelineId: string): Promise<void> {
   try {
-    // What it begins in is read too, and may be no branch any more.
+    // Flush the ancestors too. Scrub reads them, and they may no longer belong to any branch.
     for (let id: string | undefined = timelineId; id !== undefined;) {
       const { memoryBytes, ancestorTimelineId } = await pageserver.timelineStatus(id);
       if (memoryBytes > 0) await pageserver.flush(id);
       id = ancestorTimelineId;
     }
   } catch {
-    // A timeline that cannot be flushed is looked at as far as it is in layers.
+    // If a timeline cannot be flushed, scrub checks only its existing layers.
   }
 }
 
-/** Has the pageserver bring back what is damaged here, then what the object store has lost. */
+/**
+ * Asks the pageserver to repair corrupt local layers, and then to upload the objects that the object store has lost.
+ */
 async function repair(pageserver: PageserverClient, findings: readonly Finding[]): Promise<Finding[]> {
   return [...(await repairFiles(pageserver, findings)), ...(await restoreObjects(pageserver, findings))];
 }
@@ -157,7 +160,8 @@ async function restoreObjects(pageserver: PageserverClient, findings: readonly F
       const left = await pageserver.restoreObjects(timelineId, [...new Set(own.map(({ name }) => name))]);
       restored.push(...own.filter((finding) => !left.some(({ name }) => name === finding.name)));
     } catch {
-      // A timeline that cannot be loaded, or a store that does not take it: they are left, and the log says why.
+      // The timeline cannot be loaded, or the upload failed. The findings stay unrepaired, and the pageserver logs the
+      // reason.
     }
   }
   return restored;
@@ -236,7 +240,10 @@ async function compareBranch(job: ComparisonJob): Promise<Comparison> {
 
 const NO_DIFFERENCES: Pick<Comparison, 'differences' | 'fileDifferences'> = { differences: [], fileDifferences: [] };
 
-/** Where the replay begins: at the beginning where the WAL is not too much, else somewhere by chance. The end of a record. */
+/**
+ * Chooses the record boundary at which the replay starts: `beginLsn` if the WAL fits in the limit, and otherwise a
+ * random position.
+ */
 async function windowStart(
   { pageserver, branch, walBytes, seed }: ComparisonJob,
   beginLsn: Lsn,
@@ -338,7 +345,7 @@ async function differenceOf(
   };
 }
 
-/** WAL up to an LSN. */
+/** Yields WAL chunks, truncated at `lsn`. */
 async function* upTo<T extends { readonly lsn: Lsn; readonly bytes: Buffer }>(
   chunks: AsyncIterable<T>,
   lsn: Lsn,
@@ -354,6 +361,6 @@ function beGentle(): void {
   try {
     setPriority(constants.priority.PRIORITY_LOW);
   } catch {
-    // Not allowed here: it works at the priority that it has.
+    // Lowering the priority is not permitted, so continue at the current one.
   }
 }

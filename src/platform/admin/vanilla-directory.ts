@@ -1,10 +1,10 @@
 /**
- * What a data directory needs besides its data so that a stock Postgres starts from it: configuration, the rule by which its superuser logs in, and
- * the superuser itself.
+ * Adds what an exported data directory needs for an unmodified Postgres to start from it: configuration, authentication
+ * rules and a superuser.
  *
- * Clusters of the platform have one superuser, which is the platform's own (ADMIN_ROLE, with the platform's password). In a directory that leaves
- * the platform that password is gone, and the role goes by the name that the user wants. Nobody has to know a password: pg_hba.conf lets
- * the operating system's user who owns the directory in as that role, over the Unix socket.
+ * A Strata cluster's only superuser is Strata's own role (`ADMIN_ROLE`, with the platform's password). The export
+ * removes that password, and gives the role the name that the user chose. No password is needed: pg_hba.conf lets the
+ * operating system user who owns the directory connect as that role over the Unix socket.
  */
 import { escapeIdentifier, escapeLiteral } from 'pg';
 import { SERVER_ROLES } from '../../compute/admin/admin.ts';
@@ -21,11 +21,11 @@ export interface VanillaSettings {
   readonly systemUsers: readonly string[];
   readonly preparedTransactionsMax: number;
   readonly trackCommitTimestamp: boolean;
-  /** Replication origins with progress. */
+  /** Number of replication origins that have recorded progress. */
   readonly originCount: number;
 }
 
-/** The files by name. */
+/** Returns the contents of the configuration files, by file name. */
 export function vanillaConfiguration(settings: VanillaSettings): Readonly<Record<string, string>> {
   const { pgVersion, superuser, systemUsers, preparedTransactionsMax, trackCommitTimestamp, originCount } = settings;
   const parameters: Record<string, string> = {
@@ -71,8 +71,9 @@ export function vanillaConfiguration(settings: VanillaSettings): Readonly<Record
 }
 
 /**
- * Takes the platform's password and ways out of a cluster that is not running, and gives it the superuser. When there is a role of that name
- * it is made one; otherwise the platform's role gets the name. Subscriptions, with which the branch goes on, are disabled; their names are returned.
+ * Removes the platform's password from a stopped cluster, and sets up its superuser. An existing role named `superuser`
+ * is promoted. Otherwise Strata's role is renamed. Subscriptions are disabled because the branch still uses them, and
+ * their names are returned.
  */
 export async function releaseSuperuser(
   options: Omit<SingleUserOptions, 'database'>,
@@ -87,12 +88,12 @@ export async function releaseSuperuser(
   const bootstrap = before.get('bootstrap') ?? ADMIN_ROLE;
   const changes = [`ALTER ROLE ${escapeIdentifier(bootstrap)} PASSWORD NULL`, DISABLE_SUBSCRIPTIONS];
   if (options.installation.pgVersion < 16) {
-    // See createOwnerGroup.
+    // Before Postgres 16, `createOwnerGroup` marks the server access roles as superusers. Revert that.
     const names = SERVER_ROLES.map((name) => escapeLiteral(name)).join(', ');
     changes.push(`UPDATE pg_authid SET rolsuper = false WHERE rolname IN (${names})`);
   }
   if (!before.has('named')) {
-    // ALTER ROLE does not rename the role of the session.
+    // Update the catalog directly, because ALTER ROLE cannot rename the session's own role.
     changes.push(`UPDATE pg_authid SET rolname = ${escapeLiteral(superuser)} WHERE oid = 10`);
   } else if (bootstrap !== superuser) {
     changes.push(`ALTER ROLE ${escapeIdentifier(superuser)} SUPERUSER LOGIN`);
@@ -111,7 +112,7 @@ export async function releaseSuperuser(
   return disabledIn(output);
 }
 
-/** As pg_hba.conf and pg_ident.conf take names that may hold anything but quotes and ends of line. */
+/** Quotes a name for pg_hba.conf and pg_ident.conf. The name must not contain double quotes or newlines. */
 function quoted(name: string): string {
   return `"${name}"`;
 }

@@ -40,7 +40,7 @@ test('one port takes HTTPS from anywhere and HTTP from this machine', async (con
   assert.deepEqual(await ask(httpRequest, { host: '127.0.0.1' }), answer);
   assert.deepEqual(await ask(httpsRequest, { host: 'localhost', ca }), answer);
 
-  // As from another machine: a Unix socket has no address of loopback.
+  // Simulate a remote client with a Unix socket, which has no loopback address.
   const socketPath = join(folder, 'socket');
   const outside = createServer((socket) => api.server.emit('connection', socket));
   await new Promise<void>((resolve) => outside.listen(socketPath, resolve));
@@ -49,7 +49,7 @@ test('one port takes HTTPS from anywhere and HTTP from this machine', async (con
   assert.deepEqual([refused.status, JSON.parse(refused.text).code], [400, 'BAD_REQUEST']);
   assert.deepEqual(await ask(httpsRequest, { socketPath, ca }), answer);
 
-  // Who says nothing, or goes in the middle of a handshake, does no harm and keeps nothing open.
+  // A silent client, or one that disconnects during the handshake, must not affect others or block the shutdown.
   const others = [connect(port, '127.0.0.1'), connect(port, '127.0.0.1').end(Buffer.from([22, 3, 1]))];
   for (const socket of others) socket.on('error', () => {});
   assert.deepEqual(await ask(httpRequest, { host: '127.0.0.1' }), answer);

@@ -1,6 +1,7 @@
 /**
- * HTTP and HTTPS on one port. The first byte of a connection tells which it is: a TLS record that begins a handshake has type 22 (RFC 8446, 5.1), and no
- * HTTP method begins so. What is not encrypted, the API's key with it, is taken from this machine alone.
+ * Serves HTTP and HTTPS on one port. The first byte of a connection identifies the protocol: a TLS handshake record has
+ * type 22 (RFC 8446, 5.1), and no HTTP method begins with that byte. Plain HTTP, which exposes the API key, is accepted
+ * only from loopback.
  */
 import { lookup } from 'node:dns/promises';
 import type { Server } from 'node:http';
@@ -20,12 +21,12 @@ const REFUSAL = JSON.stringify({
 });
 
 export interface ApiAddress {
-  /** This machine comes in by loopback whatever it is. */
+  /** The address to listen on. The API always listens on loopback as well. */
   readonly host: string;
   readonly port: number;
 }
 
-/** Throws `bad-request` when `host` is neither an address or name of this machine nor one that stands for all of its addresses. */
+/** Throws `bad-request` unless `host` is a wildcard address, or an address or name of this machine. */
 export async function assertOwnHost(host: string): Promise<void> {
   const own = Object.values(networkInterfaces()).flatMap((addresses) => addresses?.map(({ address }) => address) ?? []);
   const found = await lookup(host).catch(() => undefined);
@@ -37,7 +38,7 @@ export async function assertOwnHost(host: string): Promise<void> {
   );
 }
 
-/** Has `api`, which has not listened yet, listen for both until it closes. */
+/** Makes `api`, which must not be listening yet, accept HTTP and HTTPS until it closes. */
 export async function listenForApi(api: FastifyInstance, address: ApiAddress, tls: TlsServer): Promise<void> {
   const { server } = api;
   const endConnections = acceptTls(server, tls);
@@ -53,8 +54,8 @@ export async function listenForApi(api: FastifyInstance, address: ApiAddress, tl
 }
 
 /**
- * Has `server`, which speaks HTTP, take both. To be called when it closes: what this returns, which ends all connections, those too that have not come as
- * far as to the server.
+ * Makes the HTTP `server` accept TLS too. Returns a function to call at shutdown, which closes all connections,
+ * including those not yet passed to the server.
  */
 function acceptTls(server: Server, tls: TlsServer): () => void {
   const sockets = new Set<Socket>();
@@ -71,7 +72,7 @@ function acceptTls(server: Server, tls: TlsServer): () => void {
     socket.setTimeout(FIRST_BYTE_TIMEOUT_MS, drop);
     socket.once('readable', () => {
       const first = socket.read(1) as Buffer | null;
-      if (first === null) return drop(); // it ended without a word
+      if (first === null) return drop(); // The client disconnected without sending anything.
       socket.unshift(first);
       socket.setTimeout(0);
       socket.off('timeout', drop);
@@ -89,5 +90,6 @@ function acceptTls(server: Server, tls: TlsServer): () => void {
 function refuse(socket: Socket): void {
   const head = `HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\ncontent-length: ${REFUSAL.length}`;
   socket.end(`${head}\r\nconnection: close\r\n\r\n${REFUSAL}`);
-  socket.on('data', () => {}); // a client that is still sending reads the answer only when it can go on
+  // Drain the request, because a client that is blocked on sending never reads the response.
+  socket.on('data', () => {});
 }

@@ -1,6 +1,7 @@
 /**
- * A certificate that lies in files: an operator's, or that of a data directory from before there was an authority. Others renew it (certbot, cp, a link that leads
- * elsewhere), and servers show the new one from then on. What is no certificate with its key, perhaps because half of it is written, is not taken.
+ * Loads a TLS certificate from files: the operator's, or the self-signed one of a data directory that predates Strata's
+ * CA. When the files are renewed externally (certbot, cp, a changed symlink), servers switch to the new certificate. An
+ * invalid pair, such as a partly written one, is ignored.
  */
 import { createPrivateKey, X509Certificate } from 'node:crypto';
 import { readFileSync, statSync } from 'node:fs';
@@ -15,14 +16,14 @@ export interface CertificateFiles {
 
 const POLL_MS = 500;
 
-/** Throws `conflict`, with the `next` step, for files that no client could connect with. */
+/** Reads a certificate and its key. Throws `conflict`, with the hint `next`, if they are not usable for TLS. */
 export function readCertificate({ certFile, keyFile }: CertificateFiles, next: string): Certificate {
   try {
     const pair = { cert: readFileSync(certFile, 'utf8'), key: readFileSync(keyFile, 'utf8') };
     if (!new X509Certificate(pair.cert).checkPrivateKey(createPrivateKey(pair.key))) {
       throw new Error('the key does not match the certificate');
     }
-    createSecureContext(pair); // refuses what is too weak for TLS
+    createSecureContext(pair); // Throws if the certificate is too weak for TLS.
     return pair;
   } catch (error) {
     const reason = error instanceof Error ? error.message : String(error);
@@ -37,8 +38,9 @@ export function readCertificate({ certFile, keyFile }: CertificateFiles, next: s
 }
 
 /**
- * Calls `onChange` with each new certificate, and `onRefused` with the reason why one is not taken. Polls, as a link's target may change anywhere; looks only at files that
- * have been as they are for a whole turn. Ends when what it returns is called.
+ * Calls `onChange` with each new certificate, or `onRefused` with the reason why it is unusable. Polls the files,
+ * because any symlink in their path may change, and reads them only after they have been unchanged for a full interval.
+ * Returns a function that stops watching.
  */
 export function watchCertificate(
   files: CertificateFiles,

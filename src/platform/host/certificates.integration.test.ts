@@ -95,7 +95,7 @@ test('a certificate that is renewed in its files is taken when it is whole, howe
     writeFileSync(join(folder, `cert${number}.pem`), cert);
     writeFileSync(join(folder, `key${number}.pem`), key);
   };
-  // As certbot has them: links to the newest of an archive.
+  // Use certbot's layout: symlinks to the newest files in an archive.
   const files = { certFile: join(folder, 'cert.pem'), keyFile: join(folder, 'key.pem') };
   const link = (number: number): void => {
     for (const name of ['cert', 'key']) {
@@ -123,7 +123,7 @@ test('a certificate that is renewed in its files is taken when it is whole, howe
   await shown(certificates, third!);
 
   rmSync(files.certFile);
-  symlinkSync('cert.pem', files.certFile); // leads nowhere but to itself
+  symlinkSync('cert.pem', files.certFile); // a symlink loop
   while (said.length === 1) await sleep(50);
   assert.deepEqual(await certificates.for(['any']), third);
   archive(4, fourth!);

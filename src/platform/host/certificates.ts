@@ -1,4 +1,4 @@
-/** What the platform's servers show to clients that use TLS: the proxy, the API and every Postgres. */
+/** The TLS certificates that the proxy, the API and every Postgres present to clients. */
 import { X509Certificate } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { isIP } from 'node:net';
@@ -9,34 +9,35 @@ import type { Logger } from '../../base/log.ts';
 import { type CertificateFiles, readCertificate, watchCertificate } from './certificate-files.ts';
 
 export interface Certificates extends CertificateSource {
-  /** For people: what clients can verify. */
+  /** Human-readable description of what clients can verify. */
   readonly description: string;
   close(): void;
 }
 
 export interface CertificatesOptions {
   readonly dataDirectory: string;
-  /** The operator's; undefined: those of the platform's own authority. */
+  /** The operator's certificate files. If undefined, the platform's own CA issues the certificates. */
   readonly files: CertificateFiles | undefined;
-  /** Is told of a certificate that is not taken. */
+  /** Receives a message when a renewed certificate is rejected. */
   readonly progress: (text: string) => void;
   readonly log: Logger;
 }
 
-/** `<endpoint id>.db.localhost` is a name of an endpoint. Node takes no wildcard directly below `localhost`. */
+/** Each endpoint has the host name `<endpoint id>.db.localhost`. Node rejects a wildcard directly below `localhost`. */
 export const LOCAL_DOMAIN = 'db.localhost';
-/** Of a host; clients send what they like. */
+/** Matches a valid host name. Names from clients are untrusted. */
 const NAME = /^(?=.{1,253}$)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*$/;
 const RENEWAL_CHECK_MS = 12 * 3600 * 1000;
 const REPLACE = 'restore them from a backup, or remove both, restart the platform and give clients the new cert.pem';
 
-/** Throws `conflict` for files that no client could connect with. */
+/** Opens the certificate source. Throws `conflict` if the certificate files are not usable for TLS. */
 export async function openCertificates(options: CertificatesOptions): Promise<Certificates> {
   if (options.files !== undefined) return certificateOfFiles(options.files, 'check --tls-cert and --tls-key', options);
   const folder = join(options.dataDirectory, 'tls');
   const { authorityFiles, isRoot, openClientAuthority } = await import('./client-authority.ts');
   const own = authorityFiles(folder);
-  // Data directories from before there was an authority have a certificate that vouches for itself alone. Clients may know it, and then no other will do.
+  // A data directory that predates the CA has a self-signed certificate. Keep using it, because clients may have pinned
+  // it.
   if (existsSync(own.certFile) && !isRoot(readCertificate(own, REPLACE).cert)) {
     return certificateOfFiles(own, REPLACE, options);
   }
@@ -52,7 +53,9 @@ export async function openCertificates(options: CertificatesOptions): Promise<Ce
   };
 }
 
-/** What a server is called that clients of this machine reach by any address, and others by `names`. */
+/**
+ * Returns the names for a server's certificate: the valid entries of `names`, plus the names that local clients use.
+ */
 export function withLocalNames(names: readonly string[]): readonly string[] {
   const sound = names.map((name) => name.toLowerCase()).filter((name) => NAME.test(name) || isIP(name) !== 0);
   return [...new Set([...sound, 'localhost', `*.${LOCAL_DOMAIN}`, '127.0.0.1', '::1'])];

@@ -1,4 +1,7 @@
-/** The roles that run as child processes of the platform. The compiler checks each configuration against api/process-config.ts. */
+/**
+ * Starts the roles that run as child processes of the platform. The compiler checks each configuration against
+ * api/process-config.ts.
+ */
 import { join } from 'node:path';
 import type { ProcessConfigs, ProcessRole } from '../../api/process-config.ts';
 import type { StrataError } from '../../base/errors.ts';
@@ -19,15 +22,18 @@ export interface ChildRolesOptions {
 interface ChildOptions {
   /** Distinguishes the processes of one role. */
   readonly id?: number;
-  /** If present, it is told when the first start fails, and the start is retried. If absent, `start` rejects. */
+  /** If present, it is called when the first start fails, and the start is retried. If absent, `start` rejects. */
   readonly onFailure?: ((error: StrataError) => void) | undefined;
 }
 
-/** Storage has small heaps, and its WAL and pages outside of them: V8 would collect a whole heap for every few megabytes that pass. */
+/**
+ * Storage processes have small heaps, with WAL and pages in external buffers. Without this flag, V8 would run a full
+ * collection for every few megabytes of data.
+ */
 const FEWER_COLLECTIONS = '--heap-growing-percent=300';
-/** By service, after those of bin/strata. */
+/** Node flags by role, appended to those of bin/strata. */
 const NODE_FLAGS: Readonly<Record<ProcessRole, readonly string[]>> = {
-  // It makes much garbage when it has work: it gets Node's own defaults.
+  // The pageserver allocates heavily under load, so it gets Node's default young generation settings.
   pageserver: ['--max-semi-space-size=16', '--parallel-scavenge', FEWER_COLLECTIONS],
   safekeeper: [FEWER_COLLECTIONS],
   proxy: [],
@@ -42,12 +48,12 @@ export class ChildRoles {
     this.#options = options;
   }
 
-  /** In the order in which they became ready; includes those that have been stopped. */
+  /** The services in the order in which they became ready, including stopped ones. */
   get started(): readonly ChildService[] {
     return this.#started;
   }
 
-  /** `config` is called at each start of the process. */
+  /** Starts a role's process. `config` is called at each start and restart. */
   start<Role extends ProcessRole>(
     role: Role,
     config: () => Omit<ProcessConfigs[Role], 'credentials'>,
@@ -58,7 +64,7 @@ export class ChildRoles {
     return starting;
   }
 
-  /** Stops all in parallel. A process that is still starting is stopped as soon as it is ready. */
+  /** Stops all services in parallel. A process that is still starting is stopped as soon as it is ready. */
   async stop(): Promise<void> {
     await Promise.all(this.#starts.map(async (starting) => (await starting.catch(() => undefined))?.stop()));
   }

@@ -1,4 +1,4 @@
-/** Services that are this very file, started as one (a service runs the main script of the process that supervises it). */
+/** This test file is also the service under test, because a service runs the main script of its supervisor. */
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { mkdtempSync, readlinkSync, rmSync } from 'node:fs';

@@ -1,9 +1,9 @@
 /**
- * A service of the platform as a supervised child process: started with its configuration on standard input, restarted when it dies, and killed
- * when it is stuck. The other end of the contract is base/process/service-process.ts.
+ * Runs a service as a supervised child process. The service gets its configuration on standard input, is restarted when
+ * it dies, and is killed when it hangs. The child's side of the protocol is in base/process/service-process.ts.
  *
- * Stuck is who leaves several pings in a row unanswered. They are counted, not timed: when this process itself, or the whole machine, was stopped
- * for a while, one ping at most has gone unanswered meanwhile.
+ * A service counts as hung after several consecutive unanswered pings. Pings are counted, not timed, so a pause of the
+ * supervisor or of the whole machine costs at most one ping.
  */
 import { type ChildProcess, spawn } from 'node:child_process';
 import { closeSync } from 'node:fs';
@@ -20,34 +20,40 @@ import type { Credentials } from '../../base/trust/credentials.ts';
 import { withoutPgVariables } from '../../postgres/pg-variables.ts';
 
 export interface ChildServiceOptions {
-  /** For messages, for example `safekeeper-2`. */
+  /** The service's name in messages, for example `safekeeper-2`. */
   readonly name: string;
   /** Arguments after the executable's own, for example `['safekeeper']`. */
   readonly command: readonly string[];
-  /** Added to those of this process. */
+  /** Node flags to add to those of this process. */
   readonly nodeFlags?: readonly string[];
-  /** Called with each process of it that has become ready. */
+  /** Called each time a process of the service becomes ready. */
   readonly onStarted?: (child: ChildProcess) => void;
-  /** Sent as one line of JSON; may hold secrets. Asked for at each start of the process. */
+  /**
+   * Returns the configuration, which is sent as one line of JSON and may contain secrets. Called at each start of the
+   * process.
+   */
   readonly config: () => unknown;
   readonly logFile: string;
   readonly log: Logger;
-  /** Everything is being stopped, this service in its turn: a signal that it got for that is no reason to start it again. */
+  /**
+   * Returns true during platform shutdown. A signal to the service then causes no restart, because the supervisor stops
+   * services in order.
+   */
   readonly isPlatformStopping?: () => boolean;
   readonly pingIntervalMs?: number;
 }
 
 const READY_STALL_MS = 60_000;
 const STOP_TIMEOUT_MS = 10_000;
-/** Together generous: a service that is merely busy answers within this time. */
+/** The interval times `MAX_UNANSWERED_PINGS` is long enough for a service that is merely busy to respond. */
 const PING_INTERVAL_MS = 5_000;
 const METRICS_TIMEOUT_MS = 2_000;
 const MAX_UNANSWERED_PINGS = 6;
-/** How long after a service's SIGTERM it is certain that the platform's own has been seen. */
+/** Delay after a service reports SIGTERM. By then, the platform has seen its own signal if it got one. */
 const ASKED_GRACE_MS = 1_000;
 const RESTART_DELAY_MIN_MS = 50;
 const RESTART_DELAY_MAX_MS = 5_000;
-/** A service that ran for this long starts again at once. */
+/** The restart backoff is reset for a service that ran for this long. */
 const STABLE_MS = 10_000;
 
 export class ChildService {
@@ -57,21 +63,21 @@ export class ChildService {
   #restartDelayMs = RESTART_DELAY_MIN_MS;
   #restartCount = 0;
   #unansweredPings = 0;
-  /** Those who asked what the service counts. */
+  /** Callbacks of the pending metrics requests. */
   readonly #askers = new Set<(metrics: readonly Metric[]) => void>();
 
   private constructor(options: ChildServiceOptions) {
     this.#options = options;
   }
 
-  /** Resolves when the service says that it is ready; throws `unavailable` when it dies before. */
+  /** Resolves when the service reports that it is ready. Throws `unavailable` if it dies first. */
   static async start(options: ChildServiceOptions): Promise<ChildService> {
     const service = new ChildService(options);
     await service.#launch();
     return service;
   }
 
-  /** As `start`, but a first attempt that fails is told, and followed by others as after a death. */
+  /** Like `start`, but a failed first attempt is reported to `onFailure` and retried like a crash. */
   static async startPersistently(
     options: ChildServiceOptions,
     onFailure: (error: StrataError) => void,
@@ -103,12 +109,12 @@ export class ChildService {
     return this.#options.name;
   }
 
-  /** Reaches the process that is running, if any. The next one gets its credentials from `config`. */
+  /** Sends new credentials to the running process, if any. The next process gets its credentials from `config`. */
   renew(credentials: Credentials): void {
     this.#child?.stdin?.write(`${CREDENTIALS} ${JSON.stringify(credentials)}\n`);
   }
 
-  /** What the service counts; undefined when it does not say so in time. */
+  /** Returns the service's metrics, or undefined if it does not respond in time. */
   async metrics(): Promise<readonly Metric[] | undefined> {
     const answered = Promise.withResolvers<readonly Metric[] | undefined>();
     const timer = setTimeout(() => answered.resolve(undefined), METRICS_TIMEOUT_MS);
@@ -126,7 +132,7 @@ export class ChildService {
     if (child === undefined || child.exitCode !== null || child.signalCode !== null) return;
     const gone = new Promise<void>((resolve) => child.once('exit', () => resolve()));
     child.stdin?.end();
-    // Being killed costs a service nothing but the time to look at its files at the next start.
+    // SIGKILL is safe: it only costs the service some recovery time at its next start.
     const timer = setTimeout(() => child.kill('SIGKILL'), this.#unansweredPings > 1 ? 0 : STOP_TIMEOUT_MS);
     await gone;
     clearTimeout(timer);
@@ -148,7 +154,8 @@ export class ChildService {
       child.once('error', (error) => resolve(error.message));
     });
     child.stdin?.on('error', () => {});
-    child.stdin?.write(`${JSON.stringify(config())}\n`); // and stays open: its end tells the service that we are gone
+    // Standard input stays open: EOF tells the service that the supervisor is gone.
+    child.stdin?.write(`${JSON.stringify(config())}\n`);
     const stalled = Promise.withResolvers<StrataError>();
     const limit = {
       step: `starting ${name}`,
@@ -209,7 +216,10 @@ export class ChildService {
     return timer;
   }
 
-  /** Somebody sent SIGTERM to the service. If not to all of us, it was meant: the service stops, and starts again. */
+  /**
+   * Handles a SIGTERM that the service received. Unless the whole platform is stopping, the service is stopped and
+   * restarted.
+   */
   #asked(child: ChildProcess): void {
     const timer = setTimeout(() => {
       if (this.#options.isPlatformStopping?.() !== true) child.stdin?.end();

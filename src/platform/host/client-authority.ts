@@ -1,9 +1,9 @@
 /**
- * The certificate authority that clients trust. The first start makes it; with its root certificate clients verify
- * every server of the platform, by whatever name or address they reach it.
+ * The certificate authority that clients trust, created at the first start. With its root certificate, clients can
+ * verify every server of the platform under any name or address.
  *
- *   <data dir>/tls/cert.pem   the root certificate: for clients
- *   <data dir>/tls/key.pem    its key, 0600: with it, anyone can pose as any server to such a client
+ *   <data dir>/tls/cert.pem   the root certificate, for clients
+ *   <data dir>/tls/key.pem    its private key, mode 0600; it allows impersonating any server to those clients
  */
 import { X509Certificate } from 'node:crypto';
 import { existsSync } from 'node:fs';
@@ -15,7 +15,10 @@ import { type CertificateFiles, readCertificate } from './certificate-files.ts';
 
 const ROOT_NAME = 'Strata';
 
-/** Makes it when it is not there. Throws `conflict`, with the `next` step, for files that are not a matching pair. */
+/**
+ * Opens the CA, creating it if necessary. Throws `conflict`, with the hint `next`, if the files are not a matching
+ * pair.
+ */
 export async function openClientAuthority(folder: string, next = 'remove both files'): Promise<CertificateAuthority> {
   const { certFile, keyFile } = authorityFiles(folder);
   if (!existsSync(certFile)) {
@@ -31,7 +34,7 @@ export function authorityFiles(folder: string): CertificateFiles {
   return { certFile: join(folder, 'cert.pem'), keyFile: join(folder, 'key.pem') };
 }
 
-/** Of such an authority. */
+/** Returns true if `cert` is the root certificate of a Strata CA. */
 export function isRoot(cert: string): boolean {
   return new X509Certificate(cert).subject.startsWith(`CN=${ROOT_NAME} `);
 }

@@ -1,4 +1,7 @@
-/** The ports that clients know: that they are free is said before anything starts, with the option that chooses another. */
+/**
+ * Checks that the client-facing ports are free before anything starts. Errors name the option that selects another
+ * port.
+ */
 import { createServer } from 'node:net';
 import type { StartOptions } from '../../api/start-options.ts';
 import { LOOPBACK } from '../../base/net/addresses.ts';
@@ -20,7 +23,8 @@ export async function assertPortFree(port: number, option: string): Promise<void
 }
 
 /**
- * Nobody had to keep the port free that is taken where none was chosen: the platform starts without it, and says so. Undefined then; throws `conflict` for one that was chosen.
+ * Chooses the port for pooled connections. If the default port is in use, prints a warning and returns undefined, and
+ * the platform starts without it. Throws `conflict` if an explicitly chosen port is in use.
  */
 export async function choosePooledPort(
   { pgPort, pooledPort, httpPort }: StartOptions,

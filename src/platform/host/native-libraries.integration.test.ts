@@ -1,4 +1,4 @@
-/** All native code of the platform, compiled for the oldest supported system: glibc 2.28 and gcc 8. */
+/** Checks that all native code compiles for the oldest supported system: glibc 2.28 and gcc 8. */
 import assert from 'node:assert/strict';
 import { execFileSync, spawnSync } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';

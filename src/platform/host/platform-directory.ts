@@ -3,27 +3,29 @@
  *
  *   .gitignore      keeps all of this out of the user's repository
  *   lock            held while the platform runs
- *   secrets.json    platform secret (derives the key that signs tokens), admin password, encryption key of stored passwords; 0600
- *                   It also holds the platform's kind, so that no copy of the directory can work without it.
+ *   secrets.json    platform secret (derives the key that signs tokens), admin password, encryption key of stored
+ *                   passwords, and the platform's kind, so that no copy of the directory works without it; 0600
  *   sessions/       the socket, lock and client ports of a test platform (private/main.ts); 0700
- *   api-key         an API key, for the command line; 0600
- *   platform.json   where the running platform listens (api/control.ts)
- *   state.db        the control plane's state; or state.json, which says what Postgres has it (state-location.ts); 0600
- *   state-commits   how far that Postgres was (commit-count.ts)
+ *   api-key         an API key for the CLI; 0600
+ *   platform.json   the addresses of the running platform (api/control.ts)
+ *   state.db        the metadata database; 0600
+ *   state.json      replaces state.db, and names the Postgres that has the metadata (state-location.ts); 0600
+ *   state-commits   the last known commit count of the metadata in that Postgres (commit-count.ts)
  *   tls/            the platform's certificate authority (client-authority.ts)
  *   logs/           one file per process
  *   reserve/        disk space that is released when the disk is full (base/disk/disk-reserve.ts)
- *   imports/        dumps that came by the API, until they are imported
- *   pageserver/     safekeeper-N/    what those services keep
- *   object-store/   every branch's history, unless it is elsewhere (platform/storage/object-store.ts)
- *   own-wal/        which computes' folders may have commits that no safekeeper has yet (compute/wal/own-wal.ts)
- *   computes/       one folder per endpoint: a cache (may lie elsewhere, see `computesDir`)
- *   strata-shim-*   the page shim (may lie elsewhere, see `libraryDirs`)
- *   strata-proxy-*  the proxy's native part
- *   strata-trim-*   by which the pageserver gives memory back
+ *   imports/        dumps uploaded through the API, until they are imported
+ *   pageserver/     the pageserver's data
+ *   safekeeper-N/   each safekeeper's data
+ *   object-store/   every branch's history, unless it is stored elsewhere (platform/storage/object-store.ts)
+ *   own-wal/        marks the computes that may have commits that no safekeeper has yet (compute/wal/own-wal.ts)
+ *   computes/       one cache directory per endpoint (may be elsewhere, see `computesDir`)
+ *   strata-shim-*   the page shim (may be elsewhere, see `libraryDirs`)
+ *   strata-proxy-*  the proxy's native addon
+ *   strata-trim-*   the addon with which the pageserver returns memory to the operating system
  *
- * Postgres runs unprivileged and its sockets' paths must be short, so sockets, and whatever Postgres must reach that it cannot reach here, lie in a *run
- * directory* in the system's temporary folder. Nothing there is needed after a restart.
+ * Postgres runs unprivileged, and socket paths must be short. Sockets, and any files that Postgres cannot access here,
+ * are therefore in a *run directory* under the system's temporary directory. Nothing in it is needed after a restart.
  */
 import { createHash, randomBytes } from 'node:crypto';
 import { existsSync, lstatSync, mkdirSync, readFileSync, realpathSync } from 'node:fs';
@@ -41,7 +43,7 @@ import { assertWritable, isReachableBy, type UnixUser } from '../../compute/proc
 
 export interface Secrets {
   readonly kind: PlatformKind;
-  /** Signs the tokens between the platform's parts; 32 bytes. */
+  /** The 32-byte secret for signing the tokens that the platform's processes exchange. */
   readonly platformSecret: Buffer;
   /** Password of the platform's superuser in every cluster. */
   readonly adminPassword: string;
@@ -50,17 +52,20 @@ export interface Secrets {
 export interface PlatformDirectory {
   readonly path: string;
   readonly logsDir: string;
-  /** Folder for computes' data directories: inside `path` when Postgres can reach it. */
+  /** Parent of the computes' data directories. It is inside `path` if Postgres can access that. */
   readonly computesDir: string;
-  /** Short path for sockets and staged binaries; Postgres can enter it. */
+  /** A short path that Postgres can access, for sockets and staged binaries. */
   readonly runDir: string;
-  /** Where libraries for Postgres may lie, the best first; Postgres can enter them. */
+  /** Directories that Postgres can load libraries from, in order of preference. */
   readonly libraryDirs: readonly string[];
 }
 
 const SECRET_BYTES = 32;
 export const SECRETS_FILE_NAME = 'secrets.json';
-/** Everything that a platform writes. Git needs this list only in a directory that also holds the user's files. */
+/**
+ * Patterns for every file that a platform writes. Needed for .gitignore only if the directory also holds the user's
+ * files.
+ */
 const OWN_ENTRIES = [
   ...['secrets.json*', 'api-key*', 'password-key*', 'tls', 'platform.json*', 'ports.json*', 'rebuilt-logs.json*'],
   ...['state.db*', 'state.json*', 'state-commits', 'audit.db*', 'consumption.db*', 'metrics.db*', 'lock', 'logs'],
@@ -68,13 +73,14 @@ const OWN_ENTRIES = [
   ...['pageserver', 'safekeeper-[0-9]*', 'object-store', 'own-wal', 'computes', 'imports', 'reserve', 'strata-*.so'],
 ];
 
-/** Creates what is missing. Throws `bad-request` when the directory cannot be used. */
+/** Opens the data directory, creating any missing parts. Throws `bad-request` if it cannot be used. */
 export function openPlatformDirectory(
   dataDir: string,
   postgresUser: UnixUser | undefined,
   warn?: (text: string) => void,
 ): PlatformDirectory {
-  // Others may pass through (to the computes' folder, which Postgres must reach) but list nothing; every secret inside is 0600 or in a 0700 folder.
+  // Mode 0711 lets the Postgres user reach `computes/` without listing anything. Every secret inside has mode 0600 or
+  // is in a 0700 directory.
   assertWritable(dataDir, postgresUser === undefined ? 0o700 : 0o711);
   const path = realpathSync(resolve(dataDir));
   assertNoCluster(path);
@@ -97,7 +103,7 @@ export function assertNoClusterRole(dataDir: string): void {
   );
 }
 
-/** The likeliest wrong directory is one of the Postgres whose data is to be brought in. */
+/** Rejects a Postgres data directory, which users who want to import it may pass by mistake. */
 function assertNoCluster(path: string): void {
   if (!existsSync(join(path, 'PG_VERSION'))) return;
   throw new StrataError(
@@ -106,7 +112,10 @@ function assertNoCluster(path: string): void {
   );
 }
 
-/** The secrets, made at first start. Throws `conflict` when they are lost or damaged: with others no branch would wake. */
+/**
+ * Loads the secrets, creating them at the first start. Throws `conflict` if they are missing or corrupt later, because
+ * no branch could wake with new ones.
+ */
 export function loadOrMakeSecrets(
   directory: PlatformDirectory,
   adminPassword?: string,
@@ -139,7 +148,7 @@ export function assertKind(dataDir: string, kind: PlatformKind = 'standard'): vo
   );
 }
 
-/** The secrets of a platform that has been started before. Only its own user can read them. */
+/** Reads the secrets of an existing platform. Only the platform's user has permission to read them. */
 export function readSecrets(dataDirectory: string): Secrets {
   const file = join(dataDirectory, SECRETS_FILE_NAME);
   const text = readFileSync(file, 'utf8');
@@ -160,7 +169,7 @@ function secretsError(file: string, what: string, cause?: unknown): StrataError 
   return new StrataError('conflict', `${file} ${what}: restore it from a backup (${why})`, { cause });
 }
 
-/** The run directory of a platform whose data directory this is. */
+/** Returns the run directory that belongs to a data directory. */
 export function runDirectoryOf(dataDirectory: string): string {
   const name = createHash('sha256').update(realpathSync(dataDirectory)).digest('hex').slice(0, 12);
   return join(tmpdir(), `strata-${process.geteuid?.() ?? 0}-${name}`);
@@ -185,7 +194,7 @@ function openRunDirectory(dataDir: string, postgresUser: UnixUser | undefined): 
   return path;
 }
 
-/** What the system says of a disk without space names no place. */
+/** Adds the likely directories and a hint to a "disk full" error, because the system's message names no path. */
 export function withPlace(error: unknown, dataDirectory: string): unknown {
   if (!(error instanceof Error) || !isDiskFull(error)) return error;
   const where = `${resolve(dataDirectory)} or ${tmpdir()}`;

@@ -1,6 +1,7 @@
 /**
- * The ports of the services: chosen free at the first start and kept in `ports.json`, so that who reads a branch's WAL (a hot standby, pg_receivewal) finds
- * the safekeepers again after a restart of the platform. A port that somebody else has taken meanwhile is replaced.
+ * Service ports are chosen at the first start and stored in `ports.json`, so that WAL readers (a hot standby,
+ * pg_receivewal) find the safekeepers again after a restart. A port that another program has taken meanwhile is
+ * replaced.
  */
 import { readFileSync } from 'node:fs';
 import { createServer, type Server } from 'node:net';
@@ -17,7 +18,10 @@ export interface ServicePorts {
   readonly safekeeperPorts: readonly number[];
 }
 
-/** All different, free when this resolves, and none of `reserved`, which others are about to take. Safekeepers' are in the order of their ids, which begin with 1. */
+/**
+ * Returns distinct ports that are currently free and not in `reserved`, which the caller is about to use. Safekeeper
+ * ports are ordered by ID, starting at 1.
+ */
 export async function servicePorts(
   dataDir: string,
   host: string,
@@ -28,7 +32,7 @@ export async function servicePorts(
   return { rpcPort: rpcPort!, pagePort: pagePort!, safekeeperPorts };
 }
 
-/** Free ports: where possible, those that the last call for this directory returned. */
+/** Returns `count` free ports, reusing those of the last call for this directory where possible. */
 export async function keptPorts(
   directory: string,
   host: string,
@@ -52,7 +56,7 @@ export async function keptPorts(
   return ports;
 }
 
-/** Of a safekeeper that is added while the platform runs: later starts find it there too. */
+/** Stores the port of a safekeeper that is added at runtime, so that later starts reuse it. */
 export function keepSafekeeperPort(dataDir: string, nodeId: number, port: number): void {
   const path = join(dataDir, FILE_NAME);
   const ports = [...readKept(path)];
@@ -79,7 +83,7 @@ async function listenAgain(
   }
 }
 
-/** Of the pageserver's calls, its pages, and of each safekeeper. */
+/** Reads the stored ports: the pageserver's RPC port, its page port, then one per safekeeper. */
 function readKept(path: string): readonly (number | undefined)[] {
   try {
     const { ports } = JSON.parse(readFileSync(path, 'utf8')) as { ports?: unknown };
@@ -88,6 +92,6 @@ function readKept(path: string): readonly (number | undefined)[] {
       Number.isInteger(port) && (port as number) > 0 ? (port as number) : undefined,
     );
   } catch {
-    return []; // None yet, or not readable: new ones are as good.
+    return []; // The file is missing or unreadable, so new ports are chosen.
   }
 }

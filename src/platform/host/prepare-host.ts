@@ -1,4 +1,7 @@
-/** The first phase of a start: checks the machine, locks the data directory, and opens what every role needs. It starts no role. */
+/**
+ * The first phase of startup: checks the machine, locks the data directory, and opens the resources that every role
+ * needs. It starts no role.
+ */
 import { join } from 'node:path';
 import type { CertificatesClient } from '../../api/certificates.ts';
 import { LOOPBACK } from '../../base/net/addresses.ts';
@@ -32,23 +35,25 @@ import {
 } from './platform-directory.ts';
 
 export interface Host {
-  /** The user that runs Postgres; undefined: the current user. */
+  /** The user that runs Postgres, or undefined for the current user. */
   readonly user: UnixUser | undefined;
   readonly directory: PlatformDirectory;
   readonly disk: DiskMonitor;
   readonly secrets: Secrets;
   readonly defaultPgVersion: number;
   readonly installations: Installations;
-  /** May still be compiling. Storage starts meanwhile. */
+  /** The shim library. It may still be compiling while storage starts. */
   readonly shim: Promise<ShimLibrary>;
   readonly sharedMemoryDir: string;
   readonly certificates: Certificates;
-  /** For a server that local clients reach by any loopback address, and remote clients by `names`. */
+  /**
+   * Issues a certificate for a server that local clients reach by any loopback address, and remote clients by `names`.
+   */
   readonly certificateFor: CertificatesClient['for'];
   /** Where the proxy listens. */
   readonly proxyPlace: Omit<ListenOptions, 'port'>;
   readonly pooledPort: number | undefined;
-  /** Reports slow steps, and events that the operator must know of. */
+  /** Reports slow steps, and events that the operator must know about. */
   readonly progress: (text: string) => void;
   readonly log: Logger;
 }
@@ -59,10 +64,13 @@ export interface ClaimedDirectory extends Pick<Host, 'user' | 'directory' | 'pro
 }
 
 const LOCK_WAIT_MS = 3_000;
-/** What the services and the metadata databases write when they start. */
+/** Disk space that the services and the metadata databases need at startup. */
 const START_ROOM: Room = { bytes: 2 * 1024 * 1024, inodes: 32 };
 
-/** Throws a coded error when the address, the ports, Postgres or the data directory cannot be used. */
+/**
+ * Checks the configuration and locks the data directory. Throws a coded error if the address, the ports, Postgres or
+ * the directory cannot be used.
+ */
 export async function claimDirectory(
   options: StartOptions,
   progress: Host['progress'],
@@ -92,13 +100,13 @@ export async function prepareHost(
 ): Promise<Host> {
   const installations = new Installations(defaultInstallation, user, directory.runDir, progress);
   const installation = await installations.of(defaultInstallation.pgVersion);
-  // It may have to be compiled, which no service waits for.
+  // Do not await the shim: it may need compiling, and the services can start without it.
   const shim = ShimLibrary.open(directory.libraryDirs, { installation, user });
   const shimSettled = shim.then(
     () => {},
     () => {}, // the caller awaits `shim`
   );
-  cleanup.add(() => shimSettled); // with the directory's lock
+  cleanup.add(() => shimSettled); // Finish compiling before the directory's lock is released.
   const secrets = loadOrMakeSecrets(directory, undefined, options.kind);
   const sharedMemoryDir = makeSharedMemoryDir(directory.path, secrets.platformSecret);
   cleanup.add(() => removeSharedMemoryDir(sharedMemoryDir));

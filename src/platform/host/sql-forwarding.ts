@@ -1,6 +1,6 @@
 /**
- * SQL over HTTP and WebSockets come to the API's port too. The proxy serves them: a request for `/sql` or `/v2` goes on to its Unix socket (proxy/http/http-clients.ts) with the
- * client's address, and nothing of it is looked at here.
+ * Forwards SQL-over-HTTP and WebSocket requests from the API port to the proxy. A request for `/sql` or `/v2` goes to
+ * the proxy's Unix socket (proxy/http/http-clients.ts) with the client's address, and is not inspected here.
  */
 import type { Agent as HttpAgent, IncomingMessage, Server, ServerResponse } from 'node:http';
 import { connect } from 'node:net';
@@ -15,7 +15,10 @@ const UNAVAILABLE = JSON.stringify({
   code: '57P03',
   message: 'the proxy is starting: try again in a moment',
 });
-/** Its status is 400, like that of any SQL error, because HTTP clients may repeat a request after a 503. */
+/**
+ * Response for a lost proxy connection. Its status is 400, like any SQL error, because HTTP clients may retry after a
+ * 503.
+ */
 const LOST = JSON.stringify({
   severity: 'FATAL',
   code: '08006',
@@ -23,7 +26,7 @@ const LOST = JSON.stringify({
   hint: 'A statement that was in progress may have committed. Check its effects before you run it again.',
 });
 
-/** Has `server`, which serves the API, pass on what is the proxy's. */
+/** Makes the API `server` forward SQL requests to the proxy. */
 export function forwardSql(server: Server, socketPath: string): void {
   const agent = new Agent({ keepAlive: true });
   const serve = server.listeners('request').map((listener) => listener.bind(server));
@@ -39,7 +42,7 @@ export function forwardSql(server: Server, socketPath: string): void {
 
 function forward(request: IncomingMessage, response: ServerResponse, socketPath: string, agent: HttpAgent): void {
   const { method, url: path, headers } = request;
-  // Of this connection alone.
+  // Drop the hop-by-hop headers.
   const { connection: _connection, expect: _expect, ...onwardHeaders } = headers;
   const onward = send({
     ...{ socketPath, agent, method, path },
@@ -63,7 +66,7 @@ function forward(request: IncomingMessage, response: ServerResponse, socketPath:
   request.pipe(onward);
 }
 
-/** A connection that is to be no HTTP any more. */
+/** Tunnels an HTTP upgrade request, and the rest of its connection, to the proxy. */
 function tunnel(request: IncomingMessage, client: Duplex, head: Buffer, socketPath: string): void {
   const onward = connect(socketPath);
   let text = `${request.method} ${request.url} HTTP/1.1\r\n`;

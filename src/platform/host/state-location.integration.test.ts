@@ -1,4 +1,4 @@
-/** Where the state is, whatever came between two steps of bringing it elsewhere. */
+/** Tests moving the metadata between a file and Postgres, including interrupted moves. */
 import assert from 'node:assert/strict';
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmdirSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -14,7 +14,7 @@ import { openState } from './state-location.ts';
 let server: VanillaPostgres;
 let admin: Client;
 let directory: string;
-/** Of two databases. */
+/** Connection strings of two separate databases. */
 let url: string;
 let otherUrl: string;
 
@@ -50,7 +50,7 @@ async function inDatabase(of: string, sql: string): Promise<unknown[]> {
 
 const fileOf = (name: string): string => join(directory, name);
 
-/** Opens it there, writes `next`, and gives what was written before. */
+/** Opens the metadata at `place`, stores the marker `next`, and returns the previous marker. */
 function visit(
   place: string | undefined,
   next: string,
@@ -73,7 +73,7 @@ test('the state goes to a Postgres and back, and no state takes the place of ano
   assert.equal(visit(url, 'b'), 'a');
   assert.equal(visit(undefined, 'c'), 'b');
 
-  // Somebody has put an older file back.
+  // Simulate an operator restoring an older metadata file.
   rmSync(fileOf('state.json'));
   renameSync(fileOf('state.db.before-postgres'), fileOf('state.db'));
   assert.throws(() => visit(url, 'x'), {
@@ -119,7 +119,7 @@ test('a state that was left behind is not taken for the one of now', async () =>
   assert.throws(() => visit(url, 'x'), { code: 'conflict', message: /outdated copy.*start without --state/ });
   assert.equal(visit(undefined, 'd'), 'c');
 
-  // Brought to another Postgres by hand, where it went on.
+  // The metadata is copied to another Postgres by hand, and then modified there.
   const copy = await makeDatabase(nameOf(otherUrl));
   assert.equal(visit(copy, 'e'), 'd');
   assert.throws(() => visit(otherUrl, 'x'), { code: 'conflict', message: /commits that this platform has made/ });
@@ -140,7 +140,7 @@ test('a Postgres that has lost commits is refused until somebody agrees', async 
 
 test('a move that a crash has ended is made again', () => {
   visit(undefined, 'a');
-  mkdirSync(fileOf('state.json.partial')); // It cannot be written.
+  mkdirSync(fileOf('state.json.partial')); // Makes writing state.json fail.
   assert.throws(() => visit(url, 'x'), { code: 'EISDIR' });
   rmdirSync(fileOf('state.json.partial'));
   assert.equal(visit(undefined, 'b'), 'a');
@@ -169,7 +169,7 @@ test('with several safekeepers the state does not go to a Postgres', async () =>
   file.close();
   assert.equal(visit(url, 'c'), 'b');
 
-  // From a release that let them be together.
+  // Simulate an earlier release, which allowed Postgres metadata with several safekeepers.
   await inDatabase(url, setCount([1, 2, 3]));
   assert.throws(() => visit(undefined, 'x'), refused);
   assert.equal(visit('file', 'd', { safekeeperCount: 3 }), 'c');

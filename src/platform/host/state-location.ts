@@ -1,10 +1,13 @@
 /**
- * Where the platform's state is: `state.db` in the data directory or, while `state.json` is beside it, the Postgres that this names.
+ * Locates and moves the metadata database. It is `state.db` in the data directory or, if `state.json` exists, the
+ * Postgres database that this file names.
  *
- * Either way there is one copy, and `state.json` is written, or removed, when that is whole: this alone decides. A crash before leaves a copy that nobody goes on with, and the next
- * try replaces it. In a Postgres `is_in_use` is 1 while the state is there; it follows `state.json`.
+ * Only `state.json` decides which copy is current. A move writes or removes it once the new copy is complete. A crash
+ * before that leaves an unused copy, which the next attempt replaces. In Postgres, `is_in_use` is 1 while that copy is
+ * current, and follows `state.json`.
  *
- * What a state was once is not taken for the one of now: not a copy that was left behind, nor one with fewer commits than this platform has seen (commit-count.ts).
+ * Outdated metadata is rejected: a copy left behind by a move, or one with fewer commits than this platform has seen
+ * (commit-count.ts).
  */
 import { createHash } from 'node:crypto';
 import { existsSync, readFileSync, renameSync, rmSync } from 'node:fs';
@@ -24,13 +27,13 @@ import type { Holder } from '../../control/state/postgres-state-thread.ts';
 
 export const STATE_LOCATION_FILE_NAME = 'state.json';
 export const COMMIT_COUNT_FILE_NAME = 'state-commits';
-/** In place of a connection string. */
+/** The value of `--state` that selects the SQLite file instead of a Postgres connection string. */
 const IN_FILE = 'file';
 
 const OF_ANOTHER =
   'holds the metadata of another platform: choose another database, or restore the secrets.json of that platform';
 
-/** Each method throws when the rest of the platform does not allow the state to be in Postgres. */
+/** Each method throws if the platform's configuration does not allow the metadata to be in Postgres. */
 export interface PostgresCheck {
   /** Called before anything is changed. */
   assertOptions(): void;
@@ -39,18 +42,18 @@ export interface PostgresCheck {
 
 export interface StateOptions {
   readonly dataDirectory: string;
-  /** A connection string or `file`; undefined: where it was before. */
+  /** Where to store the metadata: a connection string, `file`, or undefined for its current location. */
   readonly place: string | undefined;
   readonly postgresCheck: PostgresCheck;
-  /** Replaces the rejection of a newer schema in Postgres: a cluster can roll back an upgrade. */
+  /** Replaces the default check that rejects a newer schema in Postgres, so that a cluster can roll back an upgrade. */
   readonly checkVersion?: (unmigrated: State) => void;
   readonly platformSecret: Buffer;
   readonly progress: (text: string) => void;
-  /** The state cannot be used any more: another platform has it, or the Postgres is away. */
+  /** Called when the metadata becomes unusable: another platform has taken it over, or its Postgres is unreachable. */
   readonly onLost: (reason: string) => void;
 }
 
-/** Brings it there first, if it is elsewhere. */
+/** Opens the metadata database, first moving it to `options.place` if it is elsewhere. */
 export function openState(options: StateOptions): State {
   const { dataDirectory, place } = options;
   const path = join(dataDirectory, STATE_FILE_NAME);
@@ -70,7 +73,7 @@ export function openState(options: StateOptions): State {
   return State.open(path);
 }
 
-/** Undefined if the metadata is in a file. */
+/** Returns the location of the metadata in Postgres, or undefined if the metadata is in a file. */
 export function postgresLocation({
   dataDirectory,
   place = readLocation(dataDirectory),
@@ -129,7 +132,7 @@ function refusalToFill(found: Holder, path: string): string | undefined {
   return `already holds metadata, and so does ${path}: remove the copy that you do not need`;
 }
 
-/** When what is there is not the state of now. */
+/** Returns the reason for rejecting the database at `place` if it does not hold the current metadata. */
 function refusalToGoOn(
   found: Holder,
   place: string,
@@ -172,7 +175,7 @@ function readLocation(dataDirectory: string): string | undefined {
     const { version, postgres } = JSON.parse(readFileSync(file, 'utf8')) as { version: number; postgres: unknown };
     if (version === 1 && typeof postgres === 'string') return postgres;
   } catch {
-    // as below
+    // Reported as corrupt below.
   }
   throw new StrataError(
     'conflict',
@@ -180,7 +183,7 @@ function readLocation(dataDirectory: string): string | undefined {
   );
 }
 
-/** There may be a password in it. */
+/** Writes `state.json` with mode 0600, because the connection string may contain a password. */
 function writeLocation(dataDirectory: string, postgres: string): void {
   const file = join(dataDirectory, STATE_LOCATION_FILE_NAME);
   writeFileDurably(file, `${JSON.stringify({ version: 1, postgres }, undefined, 2)}\n`, 0o600);

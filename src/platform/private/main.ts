@@ -25,11 +25,14 @@ import {
 import { assertKind, assertNoClusterRole, openPlatformDirectory } from '../host/platform-directory.ts';
 import type { PrivatePlatform } from './private-platform.ts';
 
-/** Bridges the gap between two test files that run in processes of their own. */
+/**
+ * How long the platform outlives its last connection. This bridges the gap between test files that run in separate
+ * processes.
+ */
 const LINGER_MS = 2_000;
 const LOCK_POLL_MS = 50;
 const DELETION_POLL_MS = 500;
-/** For a platform that is stopping. */
+/** How long to wait for the lock while a previous platform is still stopping. */
 const LOCK_WAIT_MS = 60_000;
 
 export async function runPrivatePlatform(requestText = ''): Promise<void> {
@@ -68,7 +71,7 @@ async function run(request: JoinRequest): Promise<void> {
   await once(server, 'listening');
   console.log('listening');
   const starting = import('./private-platform.ts').then((module) => module.startPrivatePlatform(request));
-  const started = starting.catch(() => undefined); // Each session gets the error.
+  const started = starting.catch(() => undefined); // A startup error is reported to each session instead.
   await Promise.race([serveUntilUnused(server, starting), onceAskedToStop(), onceDeleted(path)]);
   server.close();
   const platform = await started;

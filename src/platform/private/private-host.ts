@@ -1,4 +1,7 @@
-/** What a broker does only on a private platform. No API route creates a superuser: this code uses the platform's own password. */
+/**
+ * Broker hooks for a private platform. They connect with the platform's own password, because no API route creates a
+ * superuser.
+ */
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type Client, escapeIdentifier, escapeLiteral } from 'pg';
@@ -8,13 +11,13 @@ import type { BrokerHost, Database } from '../../library/broker/session.ts';
 import { ExplicitClient } from '../../postgres/explicit-client.ts';
 import { readSecrets, runDirectoryOf } from '../host/platform-directory.ts';
 
-/** A diff reads rows as an owner that is not a superuser (merge/core/users-rights.ts). */
+/** The role with which a diff reads rows. It must be an owner that is not a superuser (merge/core/users-rights.ts). */
 const DIFF_ROLE = 'strata_diff';
-/** Planning it opens the catalogs that most queries need. */
+/** Planning this query loads the catalogs that most queries need. */
 const WARMING_QUERY = 'SELECT count(*) FROM pg_catalog.pg_description WHERE objoid = 0 AND objsubid = 1';
 const OPEN_CONNECTIONS = `SELECT state FROM pg_catalog.pg_stat_activity
   WHERE backend_type = 'client backend' AND usename <> session_user ORDER BY state = 'idle'`;
-/** A backend exits some time after its client has disconnected. */
+/** How long to wait for backends to exit, which happens some time after their clients disconnect. */
 const DISCONNECT_WAIT_MS = 3_000;
 const DISCONNECT_POLL_MS = 20;
 
@@ -45,7 +48,7 @@ export function privateHost(dataDir: string, pgBinDir: string | undefined): Brok
   };
 }
 
-/** The first session of a compute loads the catalogs, so later ones start faster. */
+/** Warms a compute with one query. The first session loads the catalogs, so later sessions start faster. */
 async function warm({ url }: Database): Promise<void> {
   const client = new ExplicitClient({ connectionString: url.replace('sslmode=require', 'sslmode=disable') });
   client.on('error', () => {});
@@ -53,7 +56,10 @@ async function warm({ url }: Database): Promise<void> {
   await client.query(WARMING_QUERY).finally(() => client.end());
 }
 
-/** An open connection can mean a missing `await` or `COMMIT`. Such a template would be incomplete in every later run. */
+/**
+ * Throws if the setup left a connection open. That can mean a missing `await` or `COMMIT`, and the template would be
+ * incomplete in every later run.
+ */
 async function assertDisconnected(admin: Client): Promise<void> {
   const deadlineMs = performance.now() + DISCONNECT_WAIT_MS;
   for (;;) {

@@ -1,6 +1,7 @@
 /**
- * Removes the tombstones of deleted timelines from a test platform that has stopped. Each test leaves two, which take
- * 12 kB and slow down every start. They guard against stale proposers and pageservers, and none outlives this platform.
+ * Removes the tombstones of deleted timelines from a stopped test platform. Each test leaves two, which take 12 kB and
+ * slow down every start. Tombstones only guard against stale proposers and pageservers, and no such process outlives a
+ * test platform.
  */
 import { globSync, rmSync } from 'node:fs';
 import { join, relative } from 'node:path';

@@ -1,4 +1,7 @@
-/** Logs that are made anew from the one safekeeper that still has them, with real safekeepers: what its disk has damaged does not become what a majority has. */
+/**
+ * Tests rebuilding WAL from the only safekeeper that still has it, with real safekeepers. Corruption on the survivor's
+ * disk must never be copied to a majority.
+ */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readdirSync, rmSync } from 'node:fs';
 import { open } from 'node:fs/promises';
@@ -33,11 +36,14 @@ const HISTORY = [
 ];
 
 interface Case {
-  /** How many of the 60 records the survivor knows to be committed, the pageserver has ingested, and the store has. */
+  /**
+   * How many of the 60 records the survivor knows to be committed, the pageserver has ingested, and the object store
+   * has.
+   */
   readonly committed: number;
   readonly ingested: number;
   readonly offloaded?: number;
-  /** The record whose bytes are changed on the survivor's disk. */
+  /** Index of the record to corrupt on the survivor's disk. */
   readonly damaged?: number;
 }
 
@@ -45,7 +51,7 @@ function endOf(records: number): Lsn {
   return records === 0 ? MID_SEGMENT_LSN : WAL.ends[records - 1]!;
 }
 
-/** Safekeeper 1 has the log, 2 and 3 have nothing. */
+/** Sets up three safekeepers, of which only safekeeper 1 has the timeline's WAL. */
 async function survivor(context: TestContext, { committed, ingested, offloaded, damaged }: Case) {
   const store = mkdtempSync(join(tmpdir(), 'strata-rebuild-store-'));
   const led = await startLedTimeline(context, { pgVersion: 17, objectStore: store });
@@ -110,7 +116,7 @@ async function survivor(context: TestContext, { committed, ingested, offloaded, 
     for (const each of running.values()) await each.close();
     rmSync(store, { recursive: true });
   });
-  /** What each safekeeper has from the LSN on. */
+  /** Returns each safekeeper's WAL from `fromLsn` to its flush LSN. */
   const contents = async (fromLsn: Lsn): Promise<Buffer[]> => {
     const found: Buffer[] = [];
     for (const [index, address] of addresses.entries()) {
@@ -140,7 +146,7 @@ async function survivor(context: TestContext, { committed, ingested, offloaded, 
     Promise.all(clients.map((client) => client.status(tenantId, timelineId)));
   const preview = () => rebuild.preview(timelineId, new Set());
   const made = (acceptedLsn?: Lsn) => rebuild.rebuild(timelineId, acceptedLsn);
-  /** Without the leader that it had. */
+  /** Restarts the surviving safekeeper without a proposer. */
   const startSurvivor = async (): Promise<void> => {
     const config = {
       nodeId: 1,
@@ -247,10 +253,10 @@ test('when the pageserver ends where the damage begins, its pages are the truth,
 test('a crash in the middle leaves what the next look finishes: the survivor is mended first', async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 10, offloaded: 40, damaged: 20 });
   const port = await world.stop(2);
-  // Who is silent may have the log: before it is known nothing is done.
+  // An unreachable safekeeper may still have the WAL, so the rebuild must wait for it.
   await assert.rejects(world.made(), { code: 'unavailable', message: /safekeeper 2/ });
   await world.start(2, port);
-  // Its disk takes nothing, after the survivor has got its log anew.
+  // Make safekeeper 2's writes fail, so that the rebuild stops after replacing the survivor's WAL.
   const blocked = join(world.root, 'sk-2', world.tenantId);
   await open(blocked, 'w').then((file) => file.close());
   await assert.rejects(world.made());
@@ -286,7 +292,7 @@ for (const what of ['control file', 'WAL', 'end of the WAL'] as const) {
       const segment = segmentPath(directory, MID_SEGMENT_LSN);
       if (what === 'WAL') rmSync(segment);
       else {
-        // After the commit LSN, from where on a start looks for the end.
+        // Corrupt the WAL after the commit LSN, where startup begins to search for its end.
         const file = await open(what === 'control file' ? join(directory, CONTROL_FILE_NAME) : segment, 'r+');
         await file.write(Buffer.alloc(64, 0xff), 0, 64, what === 'control file' ? 40 : segmentOffset(endOf(30)) + 40);
         await file.close();

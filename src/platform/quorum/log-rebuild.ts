@@ -1,24 +1,29 @@
 /**
- * Rebuilds logs that were lost with a quorum of safekeepers' disks, from the object store and from what the pageserver has, and says up to where.
+ * Rebuilds a timeline's WAL that was lost with the disks of a majority of safekeepers. The sources are the object
+ * store, any surviving safekeeper and the pageserver.
  *
- * Only who says "I do not have it" counts as lost; who is silent may come back with everything, so nothing is done before all have answered. An operator who
- * knows better gives up a safekeeper (lost-safekeepers.ts), which then begins again with an empty disk and says so. A log of which neither the pageserver nor
- * the store has any WAL was never used: the first proposer makes it.
+ * A safekeeper counts as lost only if it reports that it lacks the timeline. An unreachable one may return with
+ * everything, so nothing is done until all have responded. An operator can abandon a safekeeper (lost-safekeepers.ts),
+ * which then restarts with an empty disk and reports the loss. If neither the pageserver nor the object store has any
+ * WAL of a timeline, it was never used, and its first proposer creates it.
  *
- *   1. What is offloaded is committed. Lost logs end there again, with the history of terms that belongs to it. If a safekeeper still has a log that is more
- *      advanced, all that it has was perhaps acknowledged with one of the lost: they get that one's log instead. Either way the lost ones, a majority, have the
- *      most that there is, so every later leader has it.
- *   2. What the pageserver has ingested is committed too. If it is ahead of all of these, its pages are the truth: they are made durable, and every log begins
- *      anew where they end. The WAL between the offloaded end and there is nowhere any more, and nobody needs it to go on.
- *   3. A survivor's log is read before, record by record (survivor-check.ts). What is damaged there is taken from the store or another survivor; what nobody has and
- *      the pageserver has ingested is left out, and the log begins after it. Where neither helps, the log ends. A survivor that is damaged is given
- *      the new log too, in the place of its own, which stays beside it: before the others, so that a crash leaves a majority that is still to be given it.
- *   4. The new term is far above every one that is known, so that no proposer of before, whose votes were lost with the disks, can go on. It is at least the
- *      time in milliseconds: a log may be lost twice before anything that tells of the first time is offloaded.
+ * - Offloaded WAL is committed, so the rebuilt WAL ends where that does, with the matching term history. If a survivor
+ *   has more, all of it may have been acknowledged together with a lost safekeeper, so the survivor's WAL is copied
+ *   instead. Either way, the lost majority gets the longest WAL that exists, so every later leader has it.
+ * - WAL that the pageserver has ingested is committed too. If the pageserver is ahead of all other sources, its pages
+ *   are made durable, and the WAL restarts where they end. The WAL between the offloaded end and that point is gone,
+ *   but is not needed to continue.
+ * - A survivor's WAL is first verified record by record (survivor-check.ts). Corrupt ranges are taken from the object
+ *   store or another survivor. A range with no intact copy is skipped if the pageserver has ingested it, and the WAL
+ *   then begins after it. Otherwise the WAL ends there. A corrupt survivor gets the new WAL too, and its old files are
+ *   moved aside. It gets the WAL first, so that a crash leaves a majority that still needs the rebuild.
+ * - The new term is far above every known term, so that no earlier proposer, whose votes were lost with the disks, can
+ *   continue. It is at least the current time in milliseconds, because the WAL may be lost again before the new term is
+ *   offloaded.
  *
- * What was acknowledged after that and is on none of them is lost. That, and nothing less, is what losing a majority of the disks means; the result says
- * from which LSN on, and of what time the last commit is that was kept. But what a survivor has, or says that it had acknowledged, is not given up before an
- * operator who was told so has said yes (`acceptedLsn`). To him, and nobody else, logs that are damaged on a majority are lost as well.
+ * Commits that are in none of these sources are lost. The result reports the LSN and the time of the last commit that
+ * was preserved. WAL that a survivor has, or says that it acknowledged, is abandoned only after an operator accepts the
+ * reported loss (`acceptedLsn`). Only at an operator's request does WAL that is corrupt on a majority count as lost.
  */
 import assert from 'node:assert/strict';
 import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
@@ -59,25 +64,28 @@ export interface LogRebuildOptions {
 
 const LOST: SafekeeperView = { kind: 'absent' };
 const UPLOAD_WAIT_MS = 30_000;
-/** After which a pageserver that has uploaded nothing at all is taken for one that does not. */
+/** A pageserver that has uploaded nothing after this long is assumed not to upload at all. */
 const FIRST_UPLOAD_WAIT_MS = 3_000;
 const POLL_MS = 200;
-/** To read all of a survivor's log. */
+/** Timeout for verifying all of a survivor's WAL. */
 const CHECK_TIMEOUT_MS = 10 * 60_000;
 
-/** What would be done, and how far everything is kept then. */
+/** A preview of a rebuild, including the LSN up to which WAL would be preserved. */
 export interface PlannedRebuild extends Omit<RebuiltLog, 'atMs'> {
-  /** The highest commit LSN that the pageserver was told of, or `lostLsn`; what is between keptLsn and there is lost. */
+  /**
+   * The higher of `lostLsn` and the last commit LSN reported to the pageserver. WAL between `keptLsn` and this LSN is
+   * lost.
+   */
   readonly heardLsn: Lsn | undefined;
 }
 
 interface Decision {
   readonly plan: Extract<RebuildPlan, { kind: 'rebuild' }>;
   readonly offloaded: OffloadedEnd | undefined;
-  /** Whose log is copied, first, and who else has a part of it. */
+  /** The survivor whose WAL is copied, followed by the others that have part of it. */
   readonly sources: readonly WalSource[];
   readonly damage: readonly RebuildDamage[];
-  /** Of the last commit in what was read of the survivor. */
+  /** Time of the last commit in the WAL that was read from the survivor. */
   readonly lastCommitMs: number | undefined;
 }
 
@@ -85,7 +93,7 @@ interface Look {
   readonly timeline: TimelineIdentity;
   readonly members: readonly Member[];
   readonly views: readonly SafekeeperView[];
-  /** By an operator: see planRebuild. */
+  /** True if an operator requested the rebuild. See `planRebuild`. */
   readonly isAsked: boolean;
 }
 
@@ -123,8 +131,8 @@ export class LogRebuild {
   }
 
   /**
-   * Ids of those of the timelines that the pageserver or the store has WAL of. Most branches were never written to: there may be thousands of them, and
-   * nothing of each is to be asked.
+   * Returns the IDs of the timelines that have WAL in the pageserver or the object store. It makes no request per
+   * timeline, because thousands of branches may never have been written to.
    */
   async written(timelines: readonly ListedTimeline[]): Promise<string[]> {
     const loaded = timelines.filter((timeline) => timeline.kind === 'loaded');
@@ -135,7 +143,7 @@ export class LogRebuild {
       .map(({ timelineId }) => timelineId);
   }
 
-  /** Nothing else is rebuilt meanwhile. */
+  /** Runs `work` while no other rebuild is running. */
   exclusively<T>(work: () => Promise<T>): Promise<T> {
     const done = this.#running.then(work);
     this.#running = done.then(
@@ -145,7 +153,10 @@ export class LogRebuild {
     return done;
   }
 
-  /** What `rebuild` would do if those safekeepers had lost everything; undefined: nothing. Throws as it does. */
+  /**
+   * Returns what `rebuild` would do if the `lost` safekeepers had empty disks, or undefined if it would do nothing.
+   * Throws as `rebuild` does.
+   */
   async preview(timelineId: string, lost: ReadonlySet<number>): Promise<PlannedRebuild | undefined> {
     const found = await this.#look(timelineId, lost, true);
     if (found === undefined) return undefined;
@@ -158,8 +169,9 @@ export class LogRebuild {
   }
 
   /**
-   * Rebuilds the timeline's log when a quorum has lost it; undefined when it has not. Throws `unavailable` when it cannot be told, naming who is silent; `conflict`
-   * when less would be kept than the survivors had acknowledged and nobody has accepted it, or less than was accepted.
+   * Rebuilds the timeline's WAL if a majority has lost it, and otherwise returns undefined. Throws `unavailable`,
+   * naming the unreachable safekeepers, if that cannot be determined. Throws `conflict` if WAL that survivors
+   * acknowledged would be lost without `acceptedLsn`, or if less than `acceptedLsn` would be preserved.
    */
   async rebuild(timelineId: string, acceptedLsn?: Lsn): Promise<RebuiltLog | undefined> {
     const { log, safekeepers: directory } = this.#options;
@@ -204,7 +216,7 @@ export class LogRebuild {
     };
   }
 
-  /** Undefined when no quorum has lost it. */
+  /** Collects each safekeeper's status for the timeline. Returns undefined unless a majority has lost its WAL. */
   async #look(timelineId: string, lost: ReadonlySet<number>, isAsked: boolean): Promise<Look | undefined> {
     const { pageserver, wal, safekeepers } = this.#options;
     if (safekeepers.current.configuration.newMembers !== undefined)
@@ -254,7 +266,7 @@ export class LogRebuild {
     });
     const { damage, soundLsn, lastCommitMs } = check;
     if (offloaded !== undefined && soundLsn < offloaded.endLsn) {
-      // What is in the store is never written again, and would be taken for what comes in its place.
+      // Offloaded WAL is never rewritten, so readers would mistake it for any new WAL at the same LSNs.
       const where = damage.map(describeDamage).join('; ');
       throw new StrataError(
         'unavailable',
@@ -266,7 +278,7 @@ export class LogRebuild {
     return { plan, offloaded, sources, damage, lastCommitMs };
   }
 
-  /** Of what is kept, as far as it is known. */
+  /** Returns the time of the last preserved commit, if it is known. */
   async #lastCommit(timelineId: string, { plan, offloaded, lastCommitMs }: Decision): Promise<number | undefined> {
     const { source, keptLsn } = plan;
     if (source === 'object store' && offloaded?.lastCommitMs !== undefined) return offloaded.lastCommitMs;
@@ -275,19 +287,22 @@ export class LogRebuild {
     try {
       const { lastRecordLsn } = await pageserver.timelineStatus(timelineId);
       const timestampUs = await pageserver.timestampOfLsn(timelineId, Math.min(keptLsn, lastRecordLsn));
-      // After what the pageserver has, no commit was found.
+      // If the source is a survivor, its WAL has no commit beyond what the pageserver has ingested.
       const isKnown = lastRecordLsn >= keptLsn || source === 'another safekeeper';
       return timestampUs === undefined || !isKnown ? undefined : Math.floor(timestampUs / 1000);
     } catch {
-      return undefined; // It would only have been told.
+      return undefined; // The commit time is only informational.
     }
   }
 
-  /** What the pageserver has ingested is the truth from here on, so it has to outlive the pageserver. */
+  /**
+   * Flushes and uploads everything that the pageserver has ingested. The rebuild relies on those pages, so they must
+   * survive a pageserver crash.
+   */
   async #madeDurable(timelineId: string): Promise<PageserverTimelineStatus> {
     const { pageserver } = this.#options;
     await pageserver.flush(timelineId);
-    // Before those that nobody waits for, of which there may be thousands. Whether it succeeds is seen below.
+    // Move this upload ahead of possibly thousands of background uploads. The loop below checks the outcome.
     void pageserver.flush(timelineId, { isStored: true }).catch(() => {});
     const deadlineMs = performance.now() + UPLOAD_WAIT_MS;
     for (;;) {
@@ -307,8 +322,8 @@ export class LogRebuild {
 }
 
 /**
- * The end of what is offloaded without a gap from `ingestedLsn` on, at the end of a whole record; undefined when the store has nothing that the
- * pageserver could go on from.
+ * Finds the last record boundary in the offloaded WAL that continues from `ingestedLsn` without a gap. Returns
+ * undefined if the object store has no such WAL.
  */
 export async function findOffloadedEnd(
   wal: OffloadedWal,
@@ -322,7 +337,7 @@ export async function findOffloadedEnd(
     if (object.fromLsn <= endLsn && object.endLsn >= endLsn) [endLsn, last] = [object.endLsn, object];
   }
   if (last === undefined) return undefined;
-  // A whole segment ends inside a record as a rule; a record may even begin some segments before.
+  // A full segment usually ends inside a record, which may begin several segments earlier.
   for (let fromLsn = last.fromLsn; fromLsn >= timeline.startLsn;) {
     const found = await readBackwards(wal, timeline, fromLsn, endLsn);
     if (found !== undefined) return found;
@@ -332,7 +347,7 @@ export async function findOffloadedEnd(
   return undefined;
 }
 
-/** Undefined when no record ends between the two. */
+/** Finds the last record boundary between `fromLsn` and `endLsn`. Returns undefined if no record ends in that range. */
 async function readBackwards(
   wal: OffloadedWal,
   timeline: TimelineIdentity,
@@ -372,7 +387,7 @@ function lastCommit(timeline: TimelineIdentity, beginLsn: Lsn, bytes: Buffer, fr
   return lastMs;
 }
 
-/** The best survivor, and those that have a part of the same log. */
+/** Returns the most advanced survivor, followed by the others that share a prefix of its WAL. */
 function sourcesOf(views: readonly SafekeeperView[], members: readonly Member[], copied: number): WalSource[] {
   const best = views[copied]!;
   assert(best.kind === 'present', 'who is copied has it');
@@ -389,7 +404,10 @@ function sourcesOf(views: readonly SafekeeperView[], members: readonly Member[],
   return [source(copied, flushLsn), ...others];
 }
 
-/** What survivors have, or had acknowledged, is not given up without a word. */
+/**
+ * Throws if the rebuild would abandon WAL that survivors have or had acknowledged, unless the operator has accepted
+ * that loss.
+ */
 function assertAccepted(timelineId: string, { plan, damage }: Decision, acceptedLsn: Lsn | undefined): void {
   const { keptLsn, lostLsn } = plan;
   const kept = formatLsn(keptLsn);
@@ -408,7 +426,10 @@ function assertAccepted(timelineId: string, { plan, damage }: Decision, accepted
   }
 }
 
-/** One that has the log and cannot read it is silent, as it may yet be mended; to an operator who asks, it is lost when it is damaged. */
+/**
+ * Queries one safekeeper. One that has the WAL but cannot read it counts as unreachable, because it may still be
+ * repaired. At an operator's request, corrupt WAL counts as lost.
+ */
 async function viewOf(
   { client }: Member,
   { tenantId, timelineId }: TimelineIdentity,

@@ -1,4 +1,4 @@
-/** Who may be given up, and when. */
+/** Tests which safekeepers may be abandoned, and when. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { SafekeeperListing } from '../../api/control.ts';
@@ -14,7 +14,10 @@ const PLAN = {
   safekeepers: [1, 2],
 } as const;
 
-/** Of safekeepers 1 to 3, of which those are silent, and two logs, of which those are lost without them. */
+/**
+ * Fakes three safekeepers and two timelines. `silent` lists the unreachable safekeepers, and `lostIds` the timelines
+ * lost without them.
+ */
 function world(silent: readonly number[], lostIds: readonly string[], more: Partial<SafekeeperListing> = {}) {
   const told: string[] = [];
   const listing: SafekeeperListing = {

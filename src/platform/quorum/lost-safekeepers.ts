@@ -1,14 +1,16 @@
 /**
- * An operator gives up safekeepers that do not answer and will not come back, when a majority is lost with them: `strata safekeepers rebuild`.
+ * `strata safekeepers rebuild`: lets an operator abandon unreachable safekeepers that will not return, when a majority
+ * is lost with them.
  *
- * What those kept is put aside, and they begin again with an empty disk, so nobody ever hears of what they had again: that they have nothing is true from then
- * on, and the logs that a majority has lost with them are rebuilt as after any such loss (log-rebuild.ts). A crash between the two leaves what the next look of
- * the healer (wal-healer.ts) finishes.
+ * Their files are moved aside, and they restart with empty disks, so their old WAL can never reappear. The WAL that a
+ * majority now lacks is then rebuilt as after any such loss (log-rebuild.ts). After a crash between these two steps,
+ * the next repair pass (wal-healer.ts) finishes the work.
  *
- * Refused while a majority has every log: then nothing is lost, and who is gone is replaced.
+ * The command is rejected while a majority has the WAL of every timeline. Nothing is lost then, and failed safekeepers
+ * should be replaced instead.
  *
- * Nobody need be given up: what a majority has lost already, and the healer does not rebuild by itself as a survivor is damaged, is rebuilt by who accepts what is
- * lost with that. Whatever is accepted, no log is made anew with less than this said it would keep.
+ * The command can also run without abandoning any safekeeper. It then accepts the loss for WAL that automatic repair
+ * does not rebuild because a survivor is corrupt. No rebuild preserves less than the preview reported.
  */
 import type { SafekeeperListing, SafekeeperRebuild } from '../../api/control.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
@@ -28,7 +30,10 @@ export interface LostSafekeepersWorld {
 
 type Log = SafekeeperRebuild['logs'][number];
 
-/** Without `acceptsLoss` nothing is changed: it is said what would be. Throws `bad-request`, `conflict`, `unavailable`. */
+/**
+ * Abandons the safekeepers `ids` and rebuilds the lost WAL. Without `acceptsLoss`, only reports what would happen.
+ * Throws `bad-request`, `conflict` or `unavailable`.
+ */
 export async function rebuildWithout(
   world: LostSafekeepersWorld,
   ids: readonly number[],
@@ -67,7 +72,10 @@ export async function rebuildWithout(
   });
 }
 
-/** Only who is silent can be given up, and then all who are silent: one that comes back later might have more than is rebuilt without it. */
+/**
+ * Requires `ids` to be exactly the unreachable safekeepers. One that returned later might have more WAL than the
+ * rebuild preserved.
+ */
 function assertGone({ safekeepers, change }: SafekeeperListing, ids: readonly number[]): void {
   if (change !== undefined) {
     throw new StrataError(

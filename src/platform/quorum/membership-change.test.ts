@@ -1,4 +1,7 @@
-/** What becomes of a change of the members while a newcomer misbehaves. The whole of it runs in test/end-to-end/ and in the simulation. */
+/**
+ * Tests a membership change with a misbehaving new member. Complete changes are tested in test/end-to-end/ and in the
+ * simulation.
+ */
 import assert from 'node:assert/strict';
 import { createServer, type Socket } from 'node:net';
 import { test, type TestContext } from 'node:test';
@@ -15,7 +18,7 @@ import { type ChangeWorld, finishChange } from './membership-change.ts';
 
 const log = createLog({ name: 'test', level: process.env['STRATA_LOG_LEVEL'] ?? 'silent' });
 
-/** A safekeeper that answers calls as it is told to; undefined: never. */
+/** Starts a fake safekeeper that responds with the result of `answer`, or never if that is undefined. */
 async function pretend(
   context: TestContext,
   answer: (method: string, params: unknown) => Promise<object | null | undefined>,
@@ -47,7 +50,7 @@ async function pretend(
   return (server.address() as { port: number }).port;
 }
 
-/** Safekeeper 1 is being replaced by the one at `port`. */
+/** Sets up a change that replaces safekeeper 1 with the one at `port`. */
 function replacing(
   served: Awaited<ReturnType<typeof serve>>,
   port: number,
@@ -127,7 +130,8 @@ test('a change that begins anew leaves no move of a timeline running, and waits 
         await failed;
         throw new StrataError('conflict', 'it was started anew');
       default: {
-        // Of the one that waits until it has got everything: twice it has not, then nothing is said any more, and the other one fails.
+        // Status polls for the waiting timeline: the first two report it as behind. The third hangs, and makes the
+        // other timeline fail.
         assert.equal(method, 'status');
         if (++pollCount >= 3) {
           fail!();
@@ -145,7 +149,7 @@ test('a change that begins anew leaves no move of a timeline running, and waits 
   const beganAtMs = performance.now();
   await assert.rejects(finishChange(world, AbortSignal.timeout(60_000)), /it has been seen/);
   assert(performance.now() - beganAtMs < 25_000, 'the call to the silent one has not run into its timeout');
-  assert.equal(askedCount, 3); // Twice in the first round: alone, then with the members.
+  assert.equal(askedCount, 3); // Twice in the first round: alone, then together with the members.
   assert.equal(pollCount, 3);
   await sleep(300);
   assert.equal(pollCount, 3, 'nobody waits for the newcomer any more');
