@@ -52,7 +52,7 @@ class Folder {
   }
 }
 
-test('a newer backup takes the place of the older one, whole', async () => {
+test('a newer backup completely replaces the older one', async () => {
   using folder = new Folder();
   await folder.make('a', 10);
   assert.equal(statSync(folder.path).mode & 0o777, 0o700);
@@ -62,7 +62,7 @@ test('a newer backup takes the place of the older one, whole', async () => {
   assert(!existsSync(join(folder.path, 'tls/a')) && !existsSync(join(folder.path, 'object-store/indexes/a')));
 });
 
-test('who starts from a copy that shares its files changes no other', async () => {
+test('starting from a hard-linked copy of a backup does not modify other copies', async () => {
   using folder = new Folder();
   await folder.make('a', 10);
   const state = join(folder.path, 'state.db');
@@ -72,7 +72,7 @@ test('who starts from a copy that shares its files changes no other', async () =
   assert.equal(readFileSync(join(folder.parent, 'state.db'), 'utf8'), 'a');
 });
 
-test('a backup that is interrupted leaves the older one, or the newer one when that was whole', async () => {
+test('an interrupted backup leaves the older backup, or the newer one if it was committed', async () => {
   using folder = new Folder();
   await folder.make('a', 10);
   const directory = await BackupDirectory.open(folder.path, FILE);
@@ -99,7 +99,7 @@ test('a backup that is interrupted leaves the older one, or the newer one when t
   }
 });
 
-test('a first backup that is interrupted says that it is not whole, and is gone on with', async () => {
+test('an interrupted first backup is reported as unfinished, and can be resumed', async () => {
   using folder = new Folder();
   const directory = await BackupDirectory.open(folder.path, FILE);
   folder.write(directory, 'a');
@@ -109,7 +109,7 @@ test('a first backup that is interrupted says that it is not whole, and is gone 
   assert.deepEqual(folder.content(), [10, 'a', 'a', 'a']);
 });
 
-test('a directory that has anything but a backup of this platform is refused, and left as it is', async () => {
+test("a directory with anything but this platform's backup is rejected and left unchanged", async () => {
   using folder = new Folder();
   const refused = (message: RegExp, file = FILE): Promise<void> =>
     assert.rejects(BackupDirectory.open(folder.path, file), { code: 'conflict', message });

@@ -12,7 +12,7 @@ import { TlsServer } from '../../base/net/tls-server.ts';
 import { assertOwnHost, listenForApi } from './api-listener.ts';
 import { openClientAuthority } from './client-authority.ts';
 
-test('one port takes HTTPS from anywhere and HTTP from this machine', async (context) => {
+test('the API port accepts HTTPS from anywhere, but plain HTTP only from loopback', async (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-api-listener-'));
   context.after(() => rmSync(folder, { recursive: true }));
   const authority = await openClientAuthority(folder);
@@ -56,7 +56,7 @@ test('one port takes HTTPS from anywhere and HTTP from this machine', async (con
   await api.close();
 });
 
-test('a host that is not this machine is refused by name', async () => {
+test('a --host that is not an address of this machine is rejected with a hint', async () => {
   for (const host of ['127.0.0.1', '::1', '0.0.0.0', '::', 'localhost']) await assertOwnHost(host);
   await assert.rejects(assertOwnHost('203.0.113.7'), {
     code: 'bad-request',

@@ -36,7 +36,7 @@ async function open(context: TestContext, dataDirectory: string, files?: Certifi
   return { certificates, said };
 }
 
-test('the authority is made once, and signs what a client with its root certificate takes for each name', async (context) => {
+test('the CA is created once, and its certificates verify for each requested name', async (context) => {
   const folder = temporaryFolder(context);
   const { certificates } = await open(context, folder);
   const root = new X509Certificate(readFileSync(join(folder, 'tls/cert.pem')));
@@ -57,7 +57,7 @@ test('the authority is made once, and signs what a client with its root certific
   await assert.rejects(open(context, folder), { code: 'conflict', message: /cert\.pem.*key\.pem.*remove both/ });
 });
 
-test('a certificate that vouches for itself alone, as earlier releases made it, stays the one that is shown', async (context) => {
+test('a self-signed certificate from an earlier release stays in use', async (context) => {
   const folder = temporaryFolder(context);
   const name = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' };
   const keys = await webcrypto.subtle.generateKey(name, true, ['sign', 'verify']);
@@ -70,7 +70,7 @@ test('a certificate that vouches for itself alone, as earlier releases made it, 
   assert.deepEqual(await certificates.for(['127.16.0.7']), { cert: made.toString('pem'), key });
 });
 
-test('files that no client could connect with are refused by name', async (context) => {
+test('unusable certificate files are rejected with the reason', async (context) => {
   const folder = temporaryFolder(context);
   const files = { certFile: join(folder, 'cert.pem'), keyFile: join(folder, 'key.pem') };
   const authority = await openClientAuthority(join(folder, 'authority'));
@@ -87,7 +87,7 @@ test('files that no client could connect with are refused by name', async (conte
   }
 });
 
-test('a certificate that is renewed in its files is taken when it is whole, however it comes there', async (context) => {
+test('a renewed certificate is loaded once it is complete, however its files are replaced', async (context) => {
   const folder = temporaryFolder(context);
   const authority = await openClientAuthority(join(folder, 'authority'));
   const [first, second, third, fourth] = await Promise.all(['1', '2', '3', '4'].map((name) => authority.issue([name])));

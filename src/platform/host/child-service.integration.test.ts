@@ -35,7 +35,7 @@ async function startService(context: TestContext, options: Partial<ChildServiceO
   return service;
 }
 
-test('a person who starts a service is told what it is, without a stack', () => {
+test('a service that is started by hand prints an explanation without a stack trace', () => {
   for (const input of ['', 'status\n']) {
     const { status, stderr } = spawnSync(process.execPath, [import.meta.filename, ROLE], { input, encoding: 'utf8' });
     assert.equal(status, 2);
@@ -60,7 +60,7 @@ function isAlive(pid: number | undefined): boolean {
   }
 }
 
-test('a service that hangs is killed and started again', async (context) => {
+test('a hung service is killed and restarted', async (context) => {
   const service = await startService(context, { pingIntervalMs: 50 });
   const { pid } = service;
   await sleep(1_000);
@@ -71,7 +71,7 @@ test('a service that hangs is killed and started again', async (context) => {
   assert.equal(service.restartCount, 1);
 });
 
-test('a service says what it counts, to all who ask at once, and one that hangs keeps nobody waiting', async (context) => {
+test('concurrent metrics requests share a response, and time out if the service hangs', async (context) => {
   const service = await startService(context);
   const [first, second] = await Promise.all([service.metrics(), service.metrics()]);
   assert(first?.some(({ name }) => name === 'process_cpu_seconds_total'));
@@ -81,14 +81,14 @@ test('a service says what it counts, to all who ask at once, and one that hangs 
   process.kill(service.pid!, 'SIGCONT');
 });
 
-test('SIGTERM to one service starts it anew', async (context) => {
+test('SIGTERM to a single service restarts it', async (context) => {
   const service = await startService(context);
   const { pid } = service;
   process.kill(pid!, 'SIGTERM');
   await until(() => service.pid !== pid && isAlive(service.pid), 'it runs again');
 });
 
-test('SIGTERM and SIGINT to everything leave the order of stopping to the supervisor', async (context) => {
+test('during platform shutdown, a service ignores signals until the supervisor stops it', async (context) => {
   const service = await startService(context, { isPlatformStopping: () => true });
   process.kill(service.pid!, 'SIGTERM');
   process.kill(service.pid!, 'SIGINT');
@@ -98,7 +98,7 @@ test('SIGTERM and SIGINT to everything leave the order of stopping to the superv
   assert(!isAlive(service.pid));
 });
 
-test('a service that hangs does not hold up the end', async (context) => {
+test('a hung service does not delay shutdown', async (context) => {
   const service = await startService(context, { pingIntervalMs: 200 });
   process.kill(service.pid!, 'SIGSTOP');
   await sleep(700);

@@ -6,7 +6,7 @@ import { listen } from '../../base/net/rpc.ts';
 import type { StartOptions } from '../../api/start-options.ts';
 import { choosePooledPort } from './client-ports.ts';
 
-test('a port for pooled connections that is taken is refused if somebody chose it, and else left out', async (context) => {
+test('an occupied pooled port is an error if chosen explicitly, and otherwise skipped', async (context) => {
   const pgPort = await freePort();
   const choose = async (ports: Partial<StartOptions>): Promise<readonly [number | undefined, string]> => {
     let said = '';

@@ -6,7 +6,7 @@ import { test } from 'node:test';
 import { State } from '../../control/state/state.ts';
 import { loadOrMakeSecrets, openPlatformDirectory, withPlace } from './platform-directory.ts';
 
-test('a platform begins in no data directory of Postgres, and leaves it as it is', (context) => {
+test('a Postgres data directory is rejected as a platform directory and left unchanged', (context) => {
   const path = mkdtempSync(join(tmpdir(), 'strata-platform-directory-'));
   context.after(() => rmSync(path, { recursive: true }));
   writeFileSync(join(path, 'PG_VERSION'), '17\n');
@@ -15,7 +15,7 @@ test('a platform begins in no data directory of Postgres, and leaves it as it is
   assert.deepEqual(readdirSync(path), ['PG_VERSION']);
 });
 
-test('secrets that are lost or damaged are not made anew, and a damaged state is named', (context) => {
+test('missing or corrupt secrets are not regenerated, and corrupt metadata is reported', (context) => {
   const path = mkdtempSync(join(tmpdir(), 'strata-platform-directory-'));
   const directory = openPlatformDirectory(path, undefined);
   context.after(() => {
@@ -39,7 +39,7 @@ test('secrets that are lost or damaged are not made anew, and a damaged state is
   });
 });
 
-test('a disk without space is named with what to do, and other errors are left as they are', () => {
+test('a full disk error gets the path and a hint, and other errors are unchanged', () => {
   const full = new Error('ENOSPC: no space left on device, write');
   const named = withPlace(full, '/the/data') as Error;
   assert.match(named.message, /no space left in \/the\/data or \/.*: free some space, or .*--data-dir .*ENOSPC/);

@@ -8,7 +8,7 @@ import { freePort } from '../../base/net/free-port.ts';
 import { listen } from '../../base/net/rpc.ts';
 import { keepSafekeeperPort, servicePorts } from './ports.ts';
 
-test('ports are kept, added to, and replaced where somebody else has them or the file is not readable', async (context) => {
+test('service ports are stable, and are replaced only if in use or the file is unreadable', async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-ports-'));
   context.after(() => rmSync(directory, { recursive: true }));
   const first = await servicePorts(directory, '127.0.0.1', 1);
@@ -30,7 +30,7 @@ test('ports are kept, added to, and replaced where somebody else has them or the
   assert.equal((await servicePorts(directory, '127.0.0.1', 3)).safekeeperPorts.length, 3);
 });
 
-test('a safekeeper that was added while others run has its port at the next start too', async (context) => {
+test('a safekeeper added at runtime keeps its port after a restart', async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-ports-'));
   context.after(() => rmSync(directory, { recursive: true }));
   const first = await servicePorts(directory, '127.0.0.1', 1);

@@ -68,7 +68,7 @@ function visit(
   return found;
 }
 
-test('the state goes to a Postgres and back, and no state takes the place of another', async () => {
+test('metadata moves to Postgres and back, and never overwrites other metadata', async () => {
   assert.equal(visit(undefined, 'a'), undefined);
   assert.equal(visit(url, 'b'), 'a');
   assert.equal(visit(undefined, 'c'), 'b');
@@ -96,7 +96,7 @@ test('the state goes to a Postgres and back, and no state takes the place of ano
   assert.throws(() => visit(undefined, 'x'), { code: 'conflict', message: /holds no metadata/ });
 });
 
-test('tables of other programs stay, and are no place for a state', async () => {
+test("a schema with another program's tables is rejected for metadata and left unchanged", async () => {
   visit(undefined, 'a');
   await inDatabase(url, 'CREATE TABLE projects AS SELECT 1 AS n');
   assert.throws(() => visit(url, 'x'), {
@@ -112,7 +112,7 @@ test('tables of other programs stay, and are no place for a state', async () => 
   assert.deepEqual(await inDatabase(url, 'SELECT n FROM public.projects'), [{ n: 1 }]);
 });
 
-test('a state that was left behind is not taken for the one of now', async () => {
+test('an outdated copy of the metadata is not mistaken for the current one', async () => {
   visit(url, 'a');
   visit('file', 'b');
   visit(otherUrl, 'c');
@@ -126,7 +126,7 @@ test('a state that was left behind is not taken for the one of now', async () =>
   assert.equal(visit(undefined, 'f'), 'e');
 });
 
-test('a Postgres that has lost commits is refused until somebody agrees', async () => {
+test('a metadata database that lost commits is rejected until state-commits is removed', async () => {
   visit(url, 'a');
   await inDatabase(url, 'UPDATE state_holder SET commits = commits - 1');
   for (const place of [url, undefined, 'file']) {
@@ -138,7 +138,7 @@ test('a Postgres that has lost commits is refused until somebody agrees', async 
   assert(Number(readFileSync(fileOf('state-commits'), 'utf8')) >= count);
 });
 
-test('a move that a crash has ended is made again', () => {
+test('a metadata move interrupted by a crash can be repeated', () => {
   visit(undefined, 'a');
   mkdirSync(fileOf('state.json.partial')); // Makes writing state.json fail.
   assert.throws(() => visit(url, 'x'), { code: 'EISDIR' });
@@ -147,7 +147,7 @@ test('a move that a crash has ended is made again', () => {
   assert.equal(visit(url, 'c'), 'b');
 });
 
-test('who names the state of another platform does not take it from that', async () => {
+test("opening another platform's metadata fails without taking over its ownership", async () => {
   visit(url, 'a');
   const holder = 'SELECT * FROM state_holder';
   const found = await inDatabase(url, holder);
@@ -155,7 +155,7 @@ test('who names the state of another platform does not take it from that', async
   assert.deepEqual(await inDatabase(url, holder), found);
 });
 
-test('with several safekeepers the state does not go to a Postgres', async () => {
+test('metadata cannot move to Postgres if there are several safekeepers', async () => {
   const refused = { code: 'bad-request', message: /one safekeeper, not 3, .*start with --state file/ };
   assert.throws(() => visit(url, 'x', { safekeeperCount: 3 }), refused);
   visit(undefined, 'a');

@@ -168,7 +168,7 @@ async function survivor(context: TestContext, { committed, ingested, offloaded, 
   return { led, root, start, startSurvivor, stop, preview, made, assertAllHave, statuses, aside, tenantId, timelineId };
 }
 
-test('a sound survivor is copied to its flush LSN, without a word of damage', async (context) => {
+test("an intact survivor's WAL is copied up to its flush LSN, with no corruption reported", async (context) => {
   const { preview, made, assertAllHave, statuses, aside } = await survivor(context, { committed: 20, ingested: 30 });
   const planned = await preview();
   assert.deepEqual([planned?.keptLsn, planned?.source], [WAL.endLsn, 'another safekeeper']);
@@ -183,7 +183,7 @@ test('a sound survivor is copied to its flush LSN, without a word of damage', as
   assert.deepEqual([aside(), await made()], [[], undefined]);
 });
 
-test('damage below the commit LSN is healed from the object store, on the survivor too', async (context) => {
+test('corrupt committed WAL is repaired from the object store, also on the survivor', async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 10, offloaded: 40, damaged: 20 });
   const rebuilt = await world.made();
   assert.deepEqual([rebuilt?.keptLsn, rebuilt?.safekeepers, rebuilt?.lostLsn], [WAL.endLsn, [1, 2, 3], undefined]);
@@ -196,7 +196,7 @@ test('damage below the commit LSN is healed from the object store, on the surviv
   assert((await world.statuses()).every(({ isVoter, lastLogTerm }) => isVoter && lastLogTerm === 1));
 });
 
-test('damage that nobody can heal, and whose pages are there, is left out: the log begins after it', async (context) => {
+test('unrepairable WAL that is already ingested is skipped, and the new WAL starts after it', async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 30, damaged: 20 });
   const rebuilt = await world.made();
   assert.deepEqual([rebuilt?.keptLsn, rebuilt?.safekeepers, rebuilt?.lostLsn], [WAL.endLsn, [1, 2, 3], undefined]);
@@ -210,7 +210,7 @@ test('damage that nobody can heal, and whose pages are there, is left out: the l
 
 for (const committed of [50, 5]) {
   const where = committed > 20 ? 'below' : 'above';
-  test(`damage ${where} the commit LSN that nobody can heal: nothing is given up before it was said`, async (context) => {
+  test(`unrepairable WAL ${where} the commit LSN is abandoned only after confirmation`, async (context) => {
     const world = await survivor(context, { committed, ingested: 10, offloaded: 15, damaged: 20 });
     const END = formatLsn(endOf(20));
     const before = await world.statuses().catch(({ code }: StrataError) => code);
@@ -242,7 +242,7 @@ for (const committed of [50, 5]) {
   });
 }
 
-test('when the pageserver ends where the damage begins, its pages are the truth, once that is accepted', async (context) => {
+test('if ingest ends where the corruption begins, an accepted rebuild restarts the WAL there', async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 20, damaged: 20 });
   await assert.rejects(world.made(), { code: 'conflict' });
   const rebuilt = await world.made((await world.preview())!.keptLsn);
@@ -250,7 +250,7 @@ test('when the pageserver ends where the damage begins, its pages are the truth,
   await world.assertAllHave(endOf(20), endOf(20));
 });
 
-test('a crash in the middle leaves what the next look finishes: the survivor is mended first', async (context) => {
+test('a rebuild repairs the survivor first, so it can be resumed after a crash', async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 10, offloaded: 40, damaged: 20 });
   const port = await world.stop(2);
   // An unreachable safekeeper may still have the WAL, so the rebuild must wait for it.
@@ -267,7 +267,7 @@ test('a crash in the middle leaves what the next look finishes: the survivor is 
   await world.assertAllHave(MID_SEGMENT_LSN, WAL.endLsn);
 });
 
-test('a survivor that dies in the middle costs nothing: it is done when it is back', async (context) => {
+test("a rebuild interrupted by the survivor's crash succeeds once the survivor is back", async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 10 });
   const dies = world.led.safekeeper.close();
   await assert.rejects(world.made());
@@ -280,7 +280,7 @@ test('a survivor that dies in the middle costs nothing: it is done when it is ba
 });
 
 for (const what of ['control file', 'WAL', 'end of the WAL'] as const) {
-  test(`logs whose ${what} is damaged on a majority wait for an operator, who is told what can be kept`, async (context) => {
+  test(`a corrupt ${what} on a majority is rebuilt only when an operator accepts the plan`, async (context) => {
     const world = await survivor(context, { committed: 20, ingested: 10 });
     await world.made();
     const { tenantId, timelineId } = world;

@@ -55,7 +55,7 @@ function world(silent: readonly number[], lostIds: readonly string[], more: Part
   return { told, lostSafekeepers };
 }
 
-test('only all who are silent are given up, and only when a log is lost without them', async () => {
+test('abandoning must name exactly the unreachable safekeepers, and requires lost WAL', async () => {
   const refused = async (
     silent: readonly number[],
     ids: readonly number[],
@@ -82,7 +82,7 @@ test('only all who are silent are given up, and only when a log is lost without 
   await refused([1, 2], [1, 2], ['a'], 'conflict', /safekeeper membership change is in progress/, { change });
 });
 
-test('what is lost is told without being done, and done when the loss is accepted', async () => {
+test('a rebuild only reports the loss until the operator accepts it', async () => {
   const { told, lostSafekeepers } = world([1, 2], ['b']);
   const planned = await rebuildWithout(lostSafekeepers, [1, 2], false);
   assert.deepEqual([planned.isDone, planned.failed, told], [false, [], []]);
@@ -93,7 +93,7 @@ test('what is lost is told without being done, and done when the loss is accepte
   assert.deepEqual(told, ['gives up 1,2', 'b is rebuilt']);
 });
 
-test('one of two may be given up when a log is lost with it, as the others have lost theirs', async () => {
+test('a single safekeeper can be abandoned if the others have already lost their WAL', async () => {
   const { told, lostSafekeepers } = world([3], ['a', 'b']);
   await rebuildWithout(lostSafekeepers, [3], true);
   assert.deepEqual(told, ['gives up 3', 'a is rebuilt', 'b is rebuilt']);

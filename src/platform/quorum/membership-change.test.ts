@@ -82,7 +82,7 @@ function replacing(
   };
 }
 
-test('a timeline whose project has no pageserver keeps the change open, but the others get their copies', async (context) => {
+test('a timeline without a pageserver keeps the change open, but does not block the others', async (context) => {
   const served = await serve(context);
   const timelines = Array.from({ length: 6 }, () => newTimeline());
   const client = new SafekeeperClient(served.endpoint);
@@ -107,7 +107,7 @@ test('a timeline whose project has no pageserver keeps the change open, but the 
   assert.notEqual(world.directory.current.configuration.newMembers, undefined);
 });
 
-test('a change that begins anew leaves no move of a timeline running, and waits for no newcomer that is silent', async (context) => {
+test('a retried change cancels its timeline moves without waiting for a hung new member', async (context) => {
   const served = await serve(context);
   const [failing, waiting] = [newTimeline(), newTimeline()];
   const client = new SafekeeperClient(served.endpoint);
