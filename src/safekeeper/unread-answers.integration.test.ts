@@ -59,7 +59,7 @@ test(
   },
 );
 
-test('the safekeeper stops reading vote requests that arrive faster than it can persist them', { timeout: 120_000 }, async (context) => {
+test('a flood of vote requests is throttled to the speed of the disk', { timeout: 120_000 }, async (context) => {
   if (socketBufferBytes() > SOCKET_BUFFER_BYTES_MAX) {
     context.skip('the system keeps more of what is written to a socket than this test asks');
     return;
