@@ -1,4 +1,7 @@
-/** A pageserver: pulls WAL from safekeepers, keeps its history by page, and serves pages at any LSN. */
+/**
+ * The pageserver process. It streams WAL from the safekeepers, stores the history of each page, and serves pages at any
+ * LSN.
+ */
 
 import type { TenantService } from '../api/cluster/attachments.ts';
 import type { PageserverProcessConfig } from '../api/process-config.ts';
@@ -37,18 +40,20 @@ import { readWalOfAny, WalReceiver } from './ingest/wal-receiver.ts';
 export interface PageserverConfig {
   readonly dataDir: string;
   readonly host: string;
-  /** 0: any free port. */
+  /** The RPC port, or 0 for any free port. */
   readonly rpcPort: number;
-  /** 0: any free port. */
+  /** The page service port, or 0 for any free port. */
   readonly pagePort: number;
   readonly safekeepers: readonly SafekeeperAddress[];
   readonly identity: Identity;
   readonly limits?: Partial<StoreLimits>;
-  /** Where timelines are kept for good; without it only here. */
+  /** The object store that holds timelines durably. If absent, they exist only on the local disk. */
   readonly remote?: RemoteConfig;
-  /** Present in a cluster, where the pageserver has only the projects that control attaches. It needs `remote`. */
+  /**
+   * Set in a cluster, where the pageserver has only the projects that the control plane attaches. Requires `remote`.
+   */
   readonly cluster?: { readonly safekeeperGroupSize: number };
-  /** Where a native library may lie. */
+  /** The directories to search for native libraries. */
   readonly libraryDirs?: readonly string[];
   readonly log: Logger;
 }
@@ -56,33 +61,36 @@ export interface PageserverConfig {
 export interface RemoteConfig {
   readonly store: ObjectStore;
   readonly generations: Generations;
-  /** Layers beyond it that the store has are taken away from the local disk. */
+  /** The size limit of the local layer cache. Beyond it, uploaded layers are evicted. */
   readonly cacheBytes?: number;
 }
 
 export interface Pageserver extends Pick<WalReceiver, 'setSafekeepers'> {
   readonly rpcPort: number;
   readonly pagePort: number;
-  /** Present in a cluster. */
+  /** The service that attaches and detaches projects. Defined only in a cluster. */
   readonly tenants: TenantService | undefined;
   metrics(): readonly Metric[];
-  /** Gives up caches and large open layers. */
+  /** Frees caches and large memory layers when the pageserver is idle. */
   readonly resting: Resting;
   /** Stops serving and ingesting, flushes what is in memory and closes. */
   close(): Promise<void>;
 }
 
-/** How long a predecessor whose platform was just killed may take to let go of the data directory: it uploads what it can before. */
+/**
+ * How long to wait for the data directory lock. A predecessor whose supervisor was just killed uploads what it can
+ * before it exits.
+ */
 const LOCK_WAIT_MS = 20_000;
 const FLUSH_CHECK_MS = 10_000;
 const GARBAGE_PERIOD_MS = 10 * 60_000;
 const CACHE_BYTES = 64 * 1024 ** 3;
-/** Of a remote call that a client waits for: the log tells of those that take longer. */
+/** RPC calls that a client is waiting for are logged as slow above this duration. */
 const SLOW_CALL_MS = 50;
-/** How long a stop waits for uploads: what is left comes after the next start. */
+/** How long shutdown waits for uploads. The remaining uploads happen after the next start. */
 const CLOSE_UPLOADS_MS = 5_000;
 
-/** The entry point of the pageserver's process. */
+/** The entry point of the pageserver process. */
 export function runPageserverProcess(): Promise<void> {
   return runServiceProcess(async (config: PageserverProcessConfig, identity) => {
     const log = createLog({ name: 'pageserver' });
@@ -97,7 +105,9 @@ export function runPageserverProcess(): Promise<void> {
   });
 }
 
-/** Resolves when the pageserver accepts connections. Throws `conflict` when another process has the data directory. */
+/**
+ * Resolves when the pageserver accepts connections. Throws `conflict` if another process has locked the data directory.
+ */
 export async function runPageserver(config: PageserverConfig): Promise<Pageserver> {
   const { dataDir, host, identity, safekeepers, log } = config;
   const startMs = performance.now();
@@ -173,7 +183,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
     });
     receiver.start();
     const looked = checkStore(config, timelines, remote);
-    // What the store has lost may be here alone.
+    // Start eviction only after checking the store, because the local disk may have the only copy of a lost object.
     let isClosing = false;
     void looked.then((isDone) => (isDone && !isClosing ? eviction?.start() : undefined));
     const flushTimer = setInterval(() => timelines.flushAged(), FLUSH_CHECK_MS);
@@ -193,7 +203,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
           await compactor.rest();
           await pages.rest();
         },
-        // Its caches are many small pieces.
+        // The caches consist of many small allocations, so trim the heap to return their memory to the system.
         collected: () =>
           trimHeap(config.libraryDirs ?? []).catch((error: unknown) =>
             log.debug({ err: error }, 'could not return free memory to the system'),

@@ -1,6 +1,6 @@
 /**
- * The pageserver between its real neighbours: WAL that a vanilla Postgres wrote, on real safekeepers, and clients of its two ports.
- * (That the pages are right is ingest/workload.test.ts's to show; here they are compared with a store in memory.)
+ * Tests the pageserver with WAL from a vanilla Postgres, real safekeepers, and clients of both its ports. Pages are
+ * compared with an in-memory store; ingest/workload.integration.test.ts shows that they match Postgres.
  */
 
 import assert from 'node:assert/strict';
@@ -43,7 +43,7 @@ describe('a pageserver', () => {
   let client: PageserverClient;
   let token: string;
   let startLsn: Lsn;
-  /** What the same WAL makes in memory. */
+  /** An in-memory timeline that has ingested the same WAL. */
   let reference: MemoryTimeline;
   let ingest: Ingest;
   let times: number[];
@@ -110,7 +110,7 @@ describe('a pageserver', () => {
     rmSync(directory, { recursive: true });
   });
 
-  /** Gives the times between its three steps, in microseconds. */
+  /** Runs a workload of three steps, and returns the time after each step, in microseconds. */
   async function runWorkload(): Promise<number[]> {
     await cluster.start();
     const session = await cluster.connect();
@@ -137,7 +137,7 @@ describe('a pageserver', () => {
     return found;
   }
 
-  /** The WAL that the cluster has written, from its files. */
+  /** Reads a range of the cluster's WAL from its segment files. */
   function readWal(from: Lsn, to: Lsn): Buffer {
     const parts: Buffer[] = [];
     for (let lsn = from; lsn < to; lsn = segmentStart(lsn) + WAL_SEGMENT_SIZE) {
@@ -147,7 +147,7 @@ describe('a pageserver', () => {
     return Buffer.concat(parts);
   }
 
-  /** Appends the branch's WAL up to `endLsn`, as its compute would have. */
+  /** Appends the branch's WAL up to `endLsn` to the safekeepers, as its compute would. */
   async function propose(endLsn: Lsn, whenHalf: (half: Lsn) => Promise<void>): Promise<void> {
     const addresses = safekeepers.map(({ port }) => ({ host, port }));
     const timeline = await client.timelineIdentity(BRANCH);

@@ -1,44 +1,46 @@
 /**
- * The format of layer files: immutable, sorted pieces of a timeline's history.
+ * The format of layer files, which are immutable, sorted pieces of a timeline's history.
  *
- * A *delta* layer holds every value (value.ts) of the keys in its key range under the LSNs in its LSN range. An *image* layer
- * holds, as images, all keys of its key range that exist at one LSN: a key in its range that is not in it does not exist there.
- * Both have the same bytes; integers are little-endian unless said otherwise:
+ * A *delta* layer holds every value (value.ts) within its key range and LSN range. An *image* layer holds an image of
+ * every key in its key range that exists at one LSN; a key in the range that it lacks does not exist at that LSN. Both
+ * use the same format. Integers are little-endian unless noted.
  *
- *   header    16 bytes: "STRATALY", u16 version (3), u8 kind (1 delta, 2 image), 5 zeroes
- *   blocks    value blocks and key blocks, in any order, each as in block.ts, one after the other
+ *   header    16 bytes: "STRATALY", u16 version (3), u8 kind (1 delta, 2 image), 5 zero bytes
+ *   blocks    value blocks and key blocks (block.ts), contiguous and in any order
  *   index     one block
  *   footer    128 bytes
  *
- * The entries are in two sections, each with value blocks and key blocks of its own: *newest* has, of pages that have it here, the last entry, when
- * that is an image; *history* has everything else. Most reads want the newest image of a page, and of its neighbours; so these lie
- * together, and no history has to be looked through. A page's entry in newest comes after all of its entries in history.
+ * Entries are split into two sections, each with its own value blocks and key blocks. *newest* may hold a page's last
+ * entry, if that entry is an image. *history* holds everything else. Most reads want the newest image of a page and of
+ * its neighbours, so these are stored together and can be read without searching the history. A page's entry in newest
+ * comes after all its entries in history.
  *
- * Value block: values one after the other, with nothing between them. A value is never split; a block is closed when it has
- * reached its target size (the writer's choice, 16 to 64 KiB) or earlier, so a large value makes a large block. Value blocks are numbered
- * from 0 in the order in which the section's stand in the file.
+ * Value block: concatenated values with no separators. A value is never split. A block is closed at its target size (16
+ * to 64 KiB, chosen by the writer) or earlier, so a large value makes a large block. A section's value blocks are
+ * numbered from 0, in file order.
  *
- * Key block: says which values there are and where. All entries of a section, over all its key blocks in order, are sorted by key, then
- * LSN; entries with equal key and LSN stand in the order in which they were put.
+ * Key block: lists entries and the locations of their values. A section's entries are sorted by key and then by LSN,
+ * across all its key blocks. Entries with equal key and LSN stay in insertion order.
  *
  *   u32  entry count
  *   u32  number of the value block that holds the first entry's value
- *   u32  offset of that value in it
+ *   u32  offset of that value in its block
  *   then for each entry:
- *     u8      how many leading bytes of the key (key.ts) are those of the entry before it in this block, 0 to 18; first entry: 0
- *     …       the other bytes of the key
- *     varint  if all 18 are shared: LSN minus that of the entry before; else LSN minus the layer's first LSN
- *     varint  0: the value follows the one before it (first entry: is where the block's start says); n: it is at offset 0 of the
- *             value block n further
+ *     u8      number of leading key bytes (key.ts) shared with the previous entry, 0 to 18; 0 for the first entry
+ *     …       the remaining key bytes
+ *     varint  LSN minus the previous entry's LSN if all 18 bytes are shared; else minus the layer's first LSN
+ *     varint  0: the value follows the previous value (first entry: it is at the position given above)
+ *             n: the value is at offset 0 of the value block n blocks later
  *     varint  length of the value
- *     u8      kind of the value: its first byte, repeated here
+ *     u8      kind of the value, a copy of its first byte
  *
- * Varint: 7 bits at a time, least significant first, the top bit set on all but the last byte; below 2^53.
+ * Varint: 7 bits per byte, least significant first, with the top bit set on all but the last byte. Values are below
+ * 2^53.
  *
- * Index block, for history and then for newest:
- *   u32  key block count, then for each: first key (18 bytes), u64 first LSN, u64 newest LSN of all entries, u48 file offset, u32 length of the
- *        block as stored
- *   u32  value block count, then for each: u48 file offset, u32 length as stored (header included in both)
+ * Index block, first for history and then for newest (stored lengths include the block header):
+ *   u32  key block count, then for each: first key (18 bytes), u64 first LSN, u64 newest LSN of its entries,
+ *        u48 file offset, u32 stored length
+ *   u32  value block count, then for each: u48 file offset, u32 stored length
  *
  * Footer:
  *   offset  size  field
@@ -46,24 +48,25 @@
  *        4     2  version (3)
  *        6     1  kind
  *        7     1  zero
- *        8    16  timeline id
+ *        8    16  timeline ID
  *       24    18  first key of the range, big-endian as in key.ts
- *       42    18  end of the key range (not in it)
- *       60     4  length of the index block, header included
+ *       42    18  end of the key range (exclusive)
+ *       60     4  length of the index block, including its header
  *       64     8  first LSN of the range
- *       72     8  end of the LSN range (not in it); first LSN + 1 for an image layer
+ *       72     8  end of the LSN range (exclusive); first LSN + 1 for an image layer
  *       80     8  file offset of the index block
  *       88     8  entry count
- *       96     8  bytes of all values before compression
+ *       96     8  total bytes of all values before compression
  *      104    16  zero
  *      120     8  "STRATALY"
  *
- * Name: `<first key>-<end key>__<first LSN>-<end LSN>` for delta layers, `<first key>-<end key>__<LSN>` for image layers; keys in 36
- * hex digits, LSNs in 16. A layer that was made from others has `.<revision>` after that, which is above theirs: it may span the same keys
- * and LSNs as one of them. The footer decides; the name is for people and for listings.
+ * File name: `<first key>-<end key>__<first LSN>-<end LSN>` for a delta layer, and `<first key>-<end key>__<LSN>` for
+ * an image layer. Keys have 36 hex digits and LSNs have 16. A layer built from other layers may cover the same ranges
+ * as one of them, so it gets the suffix `.<revision>`, with a revision above theirs. The footer is authoritative; the
+ * name is for people and listings.
  *
- * A file is written under a name that ends in `.partial`, fsynced, renamed, and then counts only once the timeline's index
- * (timeline-index.ts) names it.
+ * A file is written under a name that ends in `.partial`, fsynced and renamed. It takes effect only once the timeline's
+ * index (timeline-index.ts) references it.
  */
 
 import { join } from 'node:path';
@@ -83,7 +86,7 @@ export const LAYER_FOOTER_BYTES = 128;
 export type LayerKind = 'delta' | 'image';
 const KIND_CODE = { delta: 1, image: 2 } as const;
 
-/** What is known of a layer without opening it. */
+/** The metadata of a layer that is available without opening its file. */
 export interface LayerDescription {
   readonly kind: LayerKind;
   readonly keyStart: Key;
@@ -91,7 +94,7 @@ export interface LayerDescription {
   readonly lsnStart: Lsn;
   readonly lsnEnd: Lsn;
   readonly sizeBytes: number;
-  /** Tells layers of one range apart; 0 when absent. */
+  /** Distinguishes layers that cover the same ranges. Defaults to 0. */
   readonly revision?: number;
 }
 
@@ -116,11 +119,11 @@ export interface BlockLocation {
 export interface KeyBlockLocation extends BlockLocation {
   readonly firstKey: Key;
   readonly firstLsn: Lsn;
-  /** Of all its entries. */
+  /** The highest LSN of any entry in the block. */
   readonly newestLsn: Lsn;
 }
 
-/** A section of the decoded index block, column by column. */
+/** One section of the decoded index block, in columnar form. */
 export interface SectionIndex {
   readonly firstKeys: KeyColumns;
   readonly firstLsns: Float64Array;
@@ -175,7 +178,7 @@ export function encodeFooter(footer: LayerFooter): Buffer {
   return bytes;
 }
 
-/** `bytes` are the last 128 bytes of `file`; `offset` is where they begin. */
+/** Decodes and verifies a footer. `bytes` are the last 128 bytes of `file`, and start at `offset`. */
 export function decodeFooter(bytes: Buffer, file: string, offset: number): LayerFooter {
   const damaged = (reason: string): LayerDamagedError => new LayerDamagedError(file, offset, reason);
   if (bytes.length !== LAYER_FOOTER_BYTES) throw damaged(`footer has ${bytes.length} bytes, expected 128`);
@@ -207,7 +210,7 @@ export function decodeFooter(bytes: Buffer, file: string, offset: number): Layer
 const KEY_BLOCK_ITEM_BYTES = KEY_SIZE_BYTES + 8 + 8 + 6 + 4;
 const VALUE_BLOCK_ITEM_BYTES = 6 + 4;
 
-/** What the index says of a section. */
+/** The locations of a section's blocks, as stored in the index block. */
 export interface SectionLocations {
   readonly keyBlocks: readonly KeyBlockLocation[];
   readonly valueBlocks: readonly BlockLocation[];
@@ -237,7 +240,7 @@ function encodeSection({ keyBlocks, valueBlocks }: SectionLocations): Buffer {
   return bytes;
 }
 
-/** `offset` is that of the index block in `file`, for errors. */
+/** Decodes an index block. `file` and `offset` are used only in error messages. */
 export function decodeIndex(bytes: Buffer, file: string, offset: number): LayerIndex {
   const history = decodeSection(bytes, 0);
   const newest = history === undefined ? undefined : decodeSection(bytes, history.end);
@@ -247,7 +250,9 @@ export function decodeIndex(bytes: Buffer, file: string, offset: number): LayerI
   return { history: history.index, newest: newest.index };
 }
 
-/** The section that begins at `start`, and where it ends; undefined when the bytes are too few. */
+/**
+ * Decodes the index section at `start`, and returns it with its end offset. Returns undefined if `bytes` is too short.
+ */
 function decodeSection(bytes: Buffer, start: number): { index: SectionIndex; end: number } | undefined {
   if (bytes.length < start + 4) return undefined;
   const keyBlockCount = bytes.readUInt32LE(start);
@@ -279,7 +284,7 @@ function decodeSection(bytes: Buffer, start: number): { index: SectionIndex; end
   return { index, end };
 }
 
-/** The content of a key block. `offset` is that of the block in `file`, for errors. */
+/** Decodes a key block's content. `file` and `offset` are used only in error messages. */
 export function decodeKeyBlock(bytes: Buffer, layerLsnStart: Lsn, file: string, offset: number): KeyBlock {
   try {
     return new KeyBlock(bytes, layerLsnStart);

@@ -72,7 +72,7 @@ describe('the layer map', () => {
           .sort((a, b) => a.blk - b.blk || a.lsn - b.lsn);
         const map = new LayerMap();
 
-        // Delta layers: each range of keys has its own cuts of LSNs, so that ranges of different keys overlap.
+        // Delta layers: each key range is cut at its own LSNs, so LSN ranges overlap across key ranges.
         const keyEdges = [0, ...keyCuts, KEYS];
         for (let k = 0; k + 1 < keyEdges.length; k++) {
           const lsnEdges = [1, ...lsnCuts[k]!.filter((cut) => cut > 1), LSNS];
@@ -93,7 +93,7 @@ describe('the layer map', () => {
           }
         }
 
-        // Image layers, which stand after every value at their LSN. Some keys of their range are not in them.
+        // Image layers, which supersede all values up to their LSN. Some keys in their range are omitted.
         const imageAt = new Map<string, Buffer | undefined>();
         for (const [lsn, from, count] of images) {
           const to = Math.min(KEYS, from + count);
@@ -139,7 +139,7 @@ describe('the layer map', () => {
             }
           }
           assert.deepEqual(chain.values, expected);
-          // Without a base the search may say that it met the floor, or that there is nothing more.
+          // If no base value exists, the search may end with either `floor` or no reason.
           if (end !== undefined || (chain.end !== 'floor' && chain.end !== undefined)) assert.equal(chain.end, end);
         }
         const layers = [...map.all()];

@@ -1,14 +1,16 @@
 /**
- * Which layers of a timeline a read has to look into.
+ * The layer map finds the layers of a timeline that a read must visit.
  *
- * Layers with the same LSN range form a *run*: their key ranges do not overlap, so a key is in at most one of them, which binary search
- * finds. Runs of deltas and runs of images are kept apart, each newest first. A read at LSN L of a key
- *   1. finds the newest image layer at or below L that covers the key: its LSN is the floor;
- *   2. visits the delta layers that cover the key and have LSNs in (floor, L], newest first, until a value needs nothing older;
- *   3. ends in the image layer.
- * That costs a few comparisons for each run between L and the floor, whatever the number of layers below it.
+ * Layers with the same LSN range form a *run*. Their key ranges are disjoint, so binary search finds the only layer of
+ * a run that can hold a key. Delta runs and image runs are stored separately, each newest first. A read of a key at LSN
+ * L:
+ *   1. finds the newest image layer at or below L that covers the key; its LSN is the floor;
+ *   2. visits the delta layers that cover the key and have LSNs in (floor, L], newest first, until it finds a
+ *      self-contained value;
+ *   3. otherwise ends in the image layer.
+ * This costs a few comparisons per run between L and the floor, however many layers lie below the floor.
  *
- * Invariant: of the delta layers that cover one key, no two have overlapping LSN ranges. Image layers may lie anywhere.
+ * Invariant: the delta layers that cover a given key have disjoint LSN ranges. Image layers may lie at any LSN.
  */
 
 import assert from 'node:assert/strict';
@@ -21,29 +23,29 @@ import type { LayerFile } from './layer-file.ts';
 interface Run {
   readonly lsnStart: Lsn;
   readonly lsnEnd: Lsn;
-  /** By key. */
+  /** The run's layers, sorted by key. */
   readonly layers: LayerFile[];
 }
 
 export class LayerMap {
-  /** By descending end, then start. */
+  /** The runs are sorted by descending end LSN, and then by descending start LSN. */
   readonly #deltas: Run[] = [];
   readonly #images: Run[] = [];
   #minStarts: Float64Array | undefined;
   #count = 0;
   #changeCount = 0;
 
-  /** How many layers there are. */
+  /** The number of layers. */
   get count(): number {
     return this.#count;
   }
 
-  /** Rises with each layer that comes or goes. */
+  /** Incremented whenever a layer is inserted or removed. */
   get changeCount(): number {
     return this.#changeCount;
   }
 
-  /** The first LSN of any layer; Infinity when there is none. */
+  /** The lowest start LSN of any layer, or Infinity if the map is empty. */
   get oldestLsn(): Lsn {
     return Math.min(this.#deltaMinStarts.at(-1) ?? Infinity, this.#images.at(-1)?.lsnStart ?? Infinity);
   }
@@ -52,7 +54,7 @@ export class LayerMap {
     const { kind, lsnStart, lsnEnd, keyStart } = layer.description;
     const runs = kind === 'image' ? this.#images : this.#deltas;
     let at = firstRun(runs, (run) => run.lsnEnd < lsnEnd || (run.lsnEnd === lsnEnd && run.lsnStart <= lsnStart));
-    // Layers of one LSN range may overlap in keys when they come from an import of many parts: those go to another run.
+    // A multi-part import can produce layers with equal LSN ranges and overlapping keys. Those go into separate runs.
     for (; runs[at]?.lsnStart === lsnStart && runs[at]?.lsnEnd === lsnEnd; at++) {
       const { layers } = runs[at]!;
       const place = layersBelow(layers, keyStart);
@@ -80,7 +82,7 @@ export class LayerMap {
     this.#changed(-1);
   }
 
-  /** As ValueSource.collect, over all layers. */
+  /** Implements `ValueSource.collect` across all layers. */
   collect(key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean {
     const image = this.#imageAtOrBelow(key, lsn, floor);
     const deltaFloor = image === undefined ? floor : image.description.lsnStart;
@@ -92,7 +94,8 @@ export class LayerMap {
       const layer = covering(run, key);
       if (layer === undefined || !layer.collect(key, lsn, deltaFloor, chain)) continue;
       if (chain.end !== 'floor' || image === undefined) return true;
-      chain.end = undefined; // It was the image's LSN, not the caller's floor.
+      // The search stopped at the image's LSN rather than the caller's floor, so continue in the image.
+      chain.end = undefined;
       break;
     }
     if (image === undefined) return false;
@@ -100,7 +103,7 @@ export class LayerMap {
     return true;
   }
 
-  /** All layers that have keys of the range and LSNs at or below `lsn`. */
+  /** Returns all layers that overlap the key range and start at or below `lsn`. */
   overlapping(range: KeyRange, lsn: Lsn): LayerFile[] {
     const found: LayerFile[] = [];
     for (const runs of [this.#deltas, this.#images]) {
@@ -116,7 +119,10 @@ export class LayerMap {
     return found;
   }
 
-  /** The delta layers that may have values with `floor < LSN <= lsn`, each run by key. Image layers do not say when something changed. */
+  /**
+   * Returns the delta runs that may have values with `floor < LSN <= lsn`, each sorted by key. Image layers are
+   * omitted, because they do not record when a key changed.
+   */
   runsWithin(floor: Lsn, lsn: Lsn): (readonly LayerFile[])[] {
     return this.#deltas.filter((run) => run.lsnStart <= lsn && run.lsnEnd > floor + 1).map((run) => [...run.layers]);
   }
@@ -142,7 +148,10 @@ export class LayerMap {
     this.#minStarts = undefined;
   }
 
-  /** At i: the lowest start of the delta runs 0 to i. Runs before the first that is at or below an LSN have nothing for it. */
+  /**
+   * Element i is the lowest start LSN of delta runs 0 to i. A read at an LSN can skip all runs before the first element
+   * at or below that LSN.
+   */
   get #deltaMinStarts(): Float64Array {
     let minStart = Infinity;
     this.#minStarts ??= Float64Array.from(this.#deltas, (run) => (minStart = Math.min(minStart, run.lsnStart)));
@@ -150,7 +159,7 @@ export class LayerMap {
   }
 }
 
-/** The first place of an array that does not rise at which it is at or below `lsn`. */
+/** Returns the first index at which the non-increasing array is at or below `lsn`. */
 function firstAtOrBelow(minStarts: Float64Array, lsn: Lsn): number {
   let low = 0;
   let high = minStarts.length;
@@ -175,7 +184,7 @@ function covering(run: Run, key: Key): LayerFile | undefined {
   return compareKeys(keyStart, key) <= 0 && compareKeys(key, keyEnd) < 0 ? layers[at] : undefined;
 }
 
-/** How many layers begin below `key`. */
+/** Returns the number of layers that start below `key`. */
 function layersBelow(layers: readonly LayerFile[], key: Key): number {
   let low = 0;
   let high = layers.length;
@@ -187,7 +196,7 @@ function layersBelow(layers: readonly LayerFile[], key: Key): number {
   return low;
 }
 
-/** The first run for which the condition holds; it holds for all after it. */
+/** Returns the index of the first run that satisfies `condition`, which must also hold for all later runs. */
 function firstRun(runs: readonly Run[], condition: (run: Run) => boolean): number {
   let low = 0;
   let high = runs.length;

@@ -1,5 +1,5 @@
 /**
- * One section of a layer file (layer-format.ts), for reading: its key blocks, which say where values are, and its value blocks.
+ * Reads one section of a layer file (layer-format.ts): its key blocks, which locate the values, and its value blocks.
  */
 
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -19,28 +19,28 @@ export interface LayerEntry {
   readonly value: Buffer;
 }
 
-/** Entries of one key, oldest first: those that one key block has. */
+/** The entries of one key within one key block, oldest first. */
 export interface KeyEntries {
   readonly key: Key;
   readonly entries: readonly LayerEntry[];
-  /** Memory in which no values are but those of these entries and of what came before. */
+  /** Block memory that the caller may reuse after consuming these entries. No later entry refers to it. */
   readonly left: readonly ArrayBufferLike[];
 }
 
-/** The layer file as its sections see it. */
+/** The parts of the layer file that its sections need. */
 export interface SectionSource {
   readonly path: string;
   readonly lsnStart: Lsn;
   readonly blocks: BlockCache;
   readonly keyBlocks: GenerationCache<KeyBlock>;
-  /** Opens the file if it is not open. What it gives is good until it is called again. */
+  /** Reads from the file, and opens it if necessary. The result is valid until the next call. */
   readonly read: (offset: number, length: number) => Buffer;
 }
 
 export class LayerSection implements StoredValues {
   readonly #index: SectionIndex;
   readonly #source: SectionSource;
-  /** Block n is known to the caches as this + n. */
+  /** The cache key of block 0. Block n has this key + n. */
   readonly #cacheKeyStart: number;
   #lastKeyBlock: KeyBlock | undefined;
   #lastKeyBlockNumber = -1;
@@ -55,7 +55,7 @@ export class LayerSection implements StoredValues {
     return this.#index.firstKeys.count === 0;
   }
 
-  /** As ValueSource.collect. */
+  /** Implements `ValueSource.collect` for this section. */
   collect(key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean {
     const { firstKeys, firstLsns } = this.#index;
     let number = lastBlockAtOrBelow(firstKeys, firstLsns, key, lsn);
@@ -94,9 +94,8 @@ export class LayerSection implements StoredValues {
   }
 
   /**
-   * The keys of the range that have an entry with `floor < LSN <= lsn`, in order. Gives undefined for each key block that it reads: those
-   * that have nothing after `floor` are passed over. Without
-   * `isKept` it leaves the cache as it is.
+   * Yields, in order, the keys in the range that have an entry with `floor < LSN <= lsn`. Also yields undefined for
+   * each key block read. Blocks with no entry after `floor` are skipped. Key blocks are cached only if `isKept` is set.
    */
   *keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn, isKept: boolean): Generator<Key | undefined, undefined> {
     const { firstKeys, newestLsns } = this.#index;
@@ -116,7 +115,9 @@ export class LayerSection implements StoredValues {
     return undefined;
   }
 
-  /** Every entry, in order. Leaves the cache of value blocks as it is: values are in memory that is asked for, for each block. */
+  /**
+   * Yields every entry in order. Bypasses the value block cache, and decodes each block into a buffer from `memory`.
+   */
   *entries(memory: Memory): Generator<KeyEntries, undefined> {
     let values: Buffer | undefined;
     let valuesNumber = -1;
@@ -167,7 +168,7 @@ export class LayerSection implements StoredValues {
     return values.subarray(start, end);
   }
 
-  /** The block that has the entry's value. */
+  /** Returns the value block that contains the entry's value. */
   #valueBlock(block: KeyBlock, entry: number): Buffer {
     const number = block.valueBlocks[entry]!;
     const { blocks } = this.#source;
@@ -183,7 +184,10 @@ export class LayerSection implements StoredValues {
 
 const NO_MEMORY: ArrayBufferLike[] = [];
 
-/** Two generators in the order of keys as one; of equal keys the first one's comes first. What has no key is passed on at once. */
+/**
+ * Merges two key-ordered generators. For equal keys, items of `first` come first. Items without a key are yielded
+ * immediately.
+ */
 export function* mergeByKey<T>(
   first: Generator<T, undefined>,
   second: Generator<T, undefined>,
@@ -207,7 +211,7 @@ export function* mergeByKey<T>(
   return undefined;
 }
 
-/** The last block whose first entry is at or before (key, lsn); -1 when all are after it. */
+/** Returns the last block whose first entry is at or before (key, lsn), or -1 if there is none. */
 function lastBlockAtOrBelow(firstKeys: SectionIndex['firstKeys'], firstLsns: Float64Array, key: Key, lsn: Lsn): number {
   let low = 0;
   let high = firstKeys.count;

@@ -1,6 +1,6 @@
 /**
- * Writes one layer file (layer-format.ts): entries come sorted, and the file appears
- * under its name only when it is whole and durable.
+ * Writes one layer file (layer-format.ts) from sorted entries. The file gets its final name only once it is complete
+ * and durable.
  */
 
 import assert from 'node:assert/strict';
@@ -20,11 +20,14 @@ import type { AppendBlock } from './section-writer.ts';
 import { WriteBuffer } from './write-buffer.ts';
 import { syncDirectory } from '../../base/disk/durable-file.ts';
 
-/** Bytes of values after which whoever writes many layers begins another one. */
+/** The value bytes after which a caller that writes many layers starts a new one. */
 export const LAYER_BYTES = 128 * 1024 * 1024;
-/** Large enough that setting up zstd does not count, small enough for a read of one page. */
+/** The block size for history values: large enough to amortise zstd's setup, and small enough for single-page reads. */
 const VALUE_BLOCK_BYTES = 32 * 1024;
-/** Of images. Two pages take little more room than four, and one of them is there in little more than half the time. */
+/**
+ * The block size for images. Blocks of two pages compress almost as well as blocks of four, and are read in about half
+ * the time.
+ */
 const IMAGE_BLOCK_BYTES = 16 * 1024;
 const WRITE_BYTES = 256 * 1024;
 const FIRST_BUFFER_BYTES = 64 * 1024;
@@ -34,15 +37,15 @@ export interface LayerWriterOptions {
   readonly timelineId: string;
   readonly lsnStart: Lsn;
   readonly lsnEnd: Lsn;
-  /** Where the key range starts; the first entry's key when absent. */
+  /** The start of the key range. Defaults to the first entry's key. */
   readonly keyStart?: Key;
-  /** See LayerDescription. */
+  /** See `LayerDescription.revision`. */
   readonly revision?: number;
-  /** Size of the value blocks of the history, when it is not the usual one. */
+  /** Overrides the default size of the history section's value blocks. */
   readonly valueBlockBytes?: number;
 }
 
-/** Of this thread: another one may write layers to the same directory. */
+/** A per-thread counter for temporary file names. Other threads may write layers to the same directory. */
 let partialCount = 0;
 
 export class LayerWriter {
@@ -53,7 +56,7 @@ export class LayerWriter {
   readonly #history: SectionWriter;
   readonly #newest: SectionWriter;
   readonly #toWrite = new WriteBuffer(FIRST_BUFFER_BYTES);
-  /** What is in the file already. */
+  /** The number of bytes already written to the file. */
   #writtenBytes = 0;
   #isWriting = false;
   #firstKey: Key | undefined;
@@ -89,19 +92,19 @@ export class LayerWriter {
     return this.#valueBytes;
   }
 
-  /** Adds a value (copied). Keys rise; LSNs of one key do not fall. */
+  /** Adds a copy of `value`. Entries must be added in order of key, and then of LSN. */
   add(key: Key, lsn: Lsn, value: Buffer): void {
     this.#took(key, lsn, value.length);
     this.#history.add(key, lsn, value);
   }
 
-  /** As `add`, with the value that is bytes [start, end) of `from`. */
+  /** Like `add`, but the value is bytes [start, end) of `from`. */
   addFrom(key: Key, lsn: Lsn, from: DataView, start: number, end: number): void {
     this.#took(key, lsn, end - start);
     this.#history.addFrom(key, lsn, from, start, end);
   }
 
-  /** Adds the newest value of the key in this layer, which is the image of a page. */
+  /** Adds the key's last value in this layer to the newest section. It must be a page image. */
   addNewest(key: Key, lsn: Lsn, value: Buffer): void {
     assert(value[0] === VALUE_KIND.image, 'the newest section has images');
     this.#took(key, lsn, value.length);
@@ -122,12 +125,15 @@ export class LayerWriter {
     this.#lastLsn = lsn;
   }
 
-  /** Writes what has gathered. Nothing is to be added before it resolves. */
+  /** Writes the buffered blocks to the file. Do not add entries until this resolves. */
   async drain(): Promise<void> {
     await this.#write();
   }
 
-  /** Makes the layer durable under its name. `keyEnd` is where its key range ends; just past the last key when absent. */
+  /**
+   * Makes the layer durable under its final name. `keyEnd` is the end of the key range, and defaults to just past the
+   * last key.
+   */
   async finish(keyEnd?: Key): Promise<LayerDescription> {
     assert(this.#firstKey !== undefined && this.#lastKey !== undefined, 'a layer has entries');
     this.#history.finish();
@@ -161,7 +167,7 @@ export class LayerWriter {
     return { ...range, sizeBytes: this.#writtenBytes };
   }
 
-  /** Gives the file up. */
+  /** Closes and deletes the unfinished file. */
   async abort(): Promise<void> {
     await this.#file.close().catch(() => {});
     await rm(this.#partialPath, { force: true });

@@ -1,21 +1,22 @@
 /**
- * The newest part of a timeline's history, in memory until it is flushed to a delta layer.
+ * The newest part of a timeline's history, held in memory until it is flushed to a delta layer.
  *
- * A put costs two look-ups and a copy: fork, block, newest entry. Entries stand one after the other in arenas, each a head of five words and its
- * value, so that a head and what it says of cost one look into memory; each names the next older entry of its key. Keys are rows of an array, found by an open
- * hash table (KeyRows). So the garbage collector sees a few large arrays, however many values there are, and the arenas are used again by the next layer
- * (arena.ts). Puts come in the order of the log, so a key's LSNs never fall.
+ * A put costs two lookups and a copy. Entries are stored consecutively in arenas, each as a five-word header followed
+ * by its value, so that both are usually fetched together. Each entry links to the next older entry of its key. Keys
+ * are rows of an array, found through a hash table (KeyRows). The garbage collector thus sees only a few large arrays,
+ * however many values there are, and the next layer reuses the arenas (arena.ts). Puts arrive in WAL order, so a key's
+ * LSNs never decrease.
  *
- * An entry is known by its place: the number of its arena times 2^20, plus the word in it where its head begins. Its head:
+ * An entry is identified by its *place*: its arena number times 2^20, plus the word offset of its header. The header:
  *
- *   word 0  the place of the next older entry of its key, or -1
- *   word 1  its key's row, or -1 when it was discarded
+ *   word 0  the place of the key's next older entry, or -1
+ *   word 1  the key's row, or -1 if the entry was discarded
  *   word 2  length of the value, in bytes
  *   word 3  low half of the LSN
  *   word 4  high half of the LSN
  *
- * Of each page it counts what has to be replayed since the last value that needs nothing before it; `takeHot` gives the pages for
- * which an image is due.
+ * For each page, the layer counts the changes since the last self-contained value. `takeHot` returns the pages that
+ * need a new image.
  */
 
 import assert from 'node:assert/strict';
@@ -33,14 +34,15 @@ import type { ForkKey } from './key-rows.ts';
 import type { LayerWriter } from './layer-writer.ts';
 
 /**
- * An image is due after this many changes in a row, if they are as large as it is; after HOT_CHANGES_MAX whatever their size. That is one more than fill
- * a page of the smallest index tuples: a page that is filled once is not hot.
+ * A page needs an image after this many consecutive changes if they total a page in size, or after `HOT_CHANGES_MAX`
+ * changes of any size. The value is one more than the number of minimal index tuples that fill a page, so filling a
+ * page once does not make it hot.
  */
 export const HOT_CHANGES = 408;
 export const HOT_CHANGES_MAX = 512;
 const HOT_BYTES = 8192;
 
-/** The words of an entry's head. */
+/** The offsets of the fields in an entry's header, in 32-bit words. */
 const OLDER = 0;
 const ROW = 1;
 const LENGTH = 2;
@@ -48,16 +50,16 @@ const LSN_LOW = 3;
 const LSN_HIGH = 4;
 const HEAD_WORDS = 5;
 const CACHE_LINE_WORDS = 16;
-/** An entry's place is its arena's number above these bits, and its word in the arena in them. */
+/** The low bits of an entry's place, which hold its word offset. The higher bits hold its arena number. */
 const WORD_BITS = 20;
 const WORD_MASK = 2 ** WORD_BITS - 1;
 const ARENA_COUNT_MAX = 2 ** (31 - WORD_BITS);
 const TWO_32 = 2 ** 32;
 const NONE = -1;
-/** Up to this many bytes are copied one by one more quickly than by a call out of JavaScript. */
+/** Values up to this size are copied in a byte loop, which is faster than a native call. */
 const BYTES_LOOP_MAX = 16;
 
-/** A key and where its entries are: at places[start] to places[end], oldest first. */
+/** A key and its entries, which are `places[start]` up to but excluding `places[end]`, oldest first. */
 export interface KeyEntries {
   readonly key: Key;
   readonly places: Int32Array;
@@ -66,26 +68,26 @@ export interface KeyEntries {
 }
 
 export class MemoryLayer implements ValueSource {
-  /** Every entry's LSN is at or above this. */
+  /** A lower bound on the LSNs of all entries. */
   readonly lsnStart: Lsn;
   readonly createdAtMs: number;
   readonly #keys: KeyRows;
   #hot: number[] = [];
-  /** Of the layer before this one. */
+  /** The size of the previous layer, used to size this layer's arenas. */
   readonly #expectedBytes: number;
   #entryCount = 0;
   #discardedCount = 0;
   #arenas: Arena[] = [];
   #arena: Arena = NO_ARENA;
-  /** Words of the current arena that are taken, and of those before it. */
+  /** The number of used words in the current arena. `#arenaEnds` has the same for the earlier arenas. */
   #arenaWords = 0;
   readonly #arenaEnds: number[] = [];
   #newestLsn: Lsn = 0;
   #sizeBytes = 0;
-  /** How many go through the keys a step at a time; who gives it up on the way is counted for good. */
+  /** The number of unfinished `keysWithin` iterators. An abandoned iterator is counted forever. */
   #walkers = 0;
 
-  /** `before` is the layer before this one. */
+  /** `before` is the previous memory layer, whose size predicts this layer's. */
   constructor(lsnStart: Lsn, nowMs: number, before?: MemoryLayer) {
     this.lsnStart = lsnStart;
     this.createdAtMs = nowMs;
@@ -97,7 +99,7 @@ export class MemoryLayer implements ValueSource {
     return this.#entryCount === this.#discardedCount;
   }
 
-  /** Memory in use, near enough. */
+  /** The approximate memory use. */
   get sizeBytes(): number {
     return this.#sizeBytes;
   }
@@ -106,7 +108,7 @@ export class MemoryLayer implements ValueSource {
     return this.#newestLsn;
   }
 
-  /** By how much `sizeBytes` has grown. */
+  /** Stores a copy of `value`. Returns the increase in `sizeBytes`. */
   put(key: Key, lsn: Lsn, value: Buffer): number {
     const { length } = value;
     const before = this.#sizeBytes;
@@ -119,7 +121,10 @@ export class MemoryLayer implements ValueSource {
     return this.#sizeBytes - before;
   }
 
-  /** Puts a WAL record as a value of one of its blocks, as encodeRecord (value.ts) would make it, without making it first. By how much `sizeBytes` has grown. */
+  /**
+   * Stores a WAL record as the value of one of its blocks. Writes the `encodeRecord` format (value.ts) directly into
+   * the arena. Returns the increase in `sizeBytes`.
+   */
   putRecord(record: WalRecord, block: WalBlock, isBase: boolean): number {
     const { totalLength } = record;
     const length = RECORD_HEADER_BYTES + totalLength;
@@ -135,7 +140,7 @@ export class MemoryLayer implements ValueSource {
     return this.#sizeBytes - before;
   }
 
-  /** Pages for which an image is due; each is given once, and again when as much has come as made it due. */
+  /** Returns the pages that need a new image. A page is returned again only after it has become hot again. */
   takeHot(): readonly Key[] {
     if (this.#hot.length === 0) return NO_KEYS;
     const rows = this.#hot;
@@ -144,7 +149,7 @@ export class MemoryLayer implements ValueSource {
     return rows.filter((row) => this.#keys.newestOf(row) !== NONE).map((row) => this.#keys.keyOf(row));
   }
 
-  /** Forgets the entries above `lsn`. */
+  /** Discards the entries above `lsn`. */
   discardAbove(lsn: Lsn): void {
     if (this.#newestLsn <= lsn) return;
     const keys = this.#keys;
@@ -182,13 +187,16 @@ export class MemoryLayer implements ValueSource {
     for (const key of keys) visit(key);
   }
 
-  /** The keys of the range that have an entry with `floor < LSN <= lsn`, in order. Entries above `lsn` may come and go meanwhile. */
+  /**
+   * Yields, in order, the keys in the range that have an entry with `floor < LSN <= lsn`. Entries above `lsn` may be
+   * added or discarded during iteration.
+   */
   keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn): Generator<Key, undefined> {
     this.#walkers++;
     return this.#keysWithin(this.#arenas, range, floor, lsn);
   }
 
-  /** Flushed meanwhile, the layer keeps its memory for whoever is on the way. */
+  /** Holds its own reference to the arenas, so that iteration can continue after the layer is flushed and released. */
   *#keysWithin(arenas: readonly Arena[], range: KeyRange, floor: Lsn, lsn: Lsn): Generator<Key, undefined> {
     const isWithin = (row: number): boolean => {
       let entry = this.#keys.newestOf(row);
@@ -204,14 +212,15 @@ export class MemoryLayer implements ValueSource {
   }
 
   /**
-   * All keys in order, each with its entries, oldest first. Before them come undefineds: sorting goes over all the memory, and between two of them others
-   * may do something. Entries are sorted as they stand, and not key by key along their links, as each of those would be a wait for memory.
+   * Yields all keys in order, each with its entries, oldest first. While sorting, it yields undefined after each arena,
+   * so that the caller can pause. Entries are sorted in one sequential pass, because following each key's links would
+   * cause a cache miss per entry.
    */
   *inOrder(): Generator<KeyEntries | undefined, undefined> {
     const keys = this.#keys;
     const rows = keys.sorted();
     const places = new Int32Array(this.#entryCount - this.#discardedCount);
-    /** By row: where its next entry goes. */
+    /** For each row, the index in `places` for its next entry. */
     const next = new Int32Array(keys.count);
     let start = 0;
     for (const row of rows) {
@@ -237,8 +246,9 @@ export class MemoryLayer implements ValueSource {
   }
 
   /**
-   * Looks at entries that are wanted next. They lie far apart, and a look at memory that is in no cache takes as long as writing the entry: here the processor waits
-   * for many at once. What is returned means nothing; who keeps it keeps the compiler from leaving out the looks.
+   * Prefetches the given entries into the CPU cache. They are scattered, and a cache miss costs as much as writing an
+   * entry; this loop overlaps the misses. The result is meaningless, but the caller must keep it, or the compiler would
+   * remove the loads.
    */
   touch(places: Int32Array, start: number, end: number): number {
     let seen = 0;
@@ -250,7 +260,7 @@ export class MemoryLayer implements ValueSource {
     return seen;
   }
 
-  /** Adds an entry, which is one of `key`, to a layer file. */
+  /** Adds one entry of `key` to a layer file. */
   writeTo(writer: LayerWriter, key: Key, entry: number): void {
     const { words, view } = this.#arenas[entry >>> WORD_BITS]!;
     const at = entry & WORD_MASK;
@@ -259,7 +269,7 @@ export class MemoryLayer implements ValueSource {
     writer.addFrom(key, lsn, view, start, start + words[at + LENGTH]!);
   }
 
-  /** Gives its memory to others: nobody reads the layer any more, or has a view of a value of it. */
+  /** Returns the arenas to the pool. The layer must have no more readers, and no views of its values may remain. */
   release(): void {
     const arenas = this.#arenas;
     this.#arenas = [];
@@ -275,7 +285,7 @@ export class MemoryLayer implements ValueSource {
     return row;
   }
 
-  /** A new entry, the newest of its key. Where in the current arena its value is to be written. */
+  /** Allocates the key's newest entry. Returns the byte offset in the current arena at which to write the value. */
   #addEntry(row: number, lsn: Lsn, length: number): number {
     assert(lsn >= this.#newestLsn && lsn >= this.lsnStart, 'puts come in the order of the log');
     this.#newestLsn = lsn;
@@ -329,7 +339,7 @@ function forksIn({ start, end }: KeyRange): (fork: ForkKey) => boolean {
     compareKeys(makeKey(kind, spc, db, rel, fork, 0), end) < 0;
 }
 
-/** How many words so many bytes take. */
+/** Returns the number of 32-bit words that hold `bytes` bytes. */
 function wordsOf(bytes: number): number {
   return (bytes + 3) >>> 2;
 }

@@ -1,8 +1,9 @@
 /**
- * A layer of which only pieces are here: a sparse file as long as the layer, `<layer>.pieces`, and in memory which chunks of it are filled. So a read that wants a few blocks of a
- * large layer need not wait for all of it.
+ * A partly downloaded layer: a sparse file of the layer's size, named `<layer>.pieces`, plus an in-memory map of its
+ * filled chunks. A read of a few blocks in a large layer thus need not wait for the whole download.
  *
- * What is in such a file is known to this process only; a start removes it. No checksum is over pieces: those of the blocks are judge of what is read.
+ * Only this process knows which chunks are filled, so startup removes these files. Chunks have no checksum of their
+ * own; the block checksums verify what is read.
  */
 
 import { unlinkSync } from 'node:fs';
@@ -28,7 +29,7 @@ export class PartialLayer {
     this.#filled = new Uint8Array(Math.ceil(sizeBytes / CHUNK_BYTES));
   }
 
-  /** Makes the file, without pieces. */
+  /** Creates the sparse file, with no chunks filled. */
   static async create(layerPath: string, sizeBytes: number): Promise<PartialLayer> {
     const partial = new PartialLayer(`${layerPath}.pieces`, sizeBytes);
     await using file = await open(partial.path, 'w', 0o600);
@@ -40,12 +41,14 @@ export class PartialLayer {
     return this.#presentBytes;
   }
 
-  /** How often something was filled in. */
+  /** The number of completed `fill` calls. */
   get fillCount(): number {
     return this.#fillCount;
   }
 
-  /** Whole chunks that the range needs and that are not here, as one range; undefined when all are. */
+  /**
+   * Returns one chunk-aligned range that covers all missing chunks of the given range, or undefined if none is missing.
+   */
   missing(offset: number, length: number): ByteRange | undefined {
     let first: number | undefined;
     let last = 0;
@@ -58,12 +61,15 @@ export class PartialLayer {
     return { start: first * CHUNK_BYTES, end: Math.min(this.#sizeBytes, (last + 1) * CHUNK_BYTES) };
   }
 
-  /** The chunk in which a layer's footer is, with which every read begins. */
+  /** The range to download for the footer, with which every read begins. Empty if that chunk is present. */
   get lastChunk(): ByteRange {
     return this.missing(this.#sizeBytes - 1, 1) ?? { start: this.#sizeBytes, end: this.#sizeBytes };
   }
 
-  /** Takes a range that `missing` gave; false when the file is gone, as by eviction. */
+  /**
+   * Stores the bytes of a range that `missing` returned. Returns false if the file has been removed, such as by
+   * eviction.
+   */
   async fill({ start, end }: ByteRange, bytes: Buffer): Promise<boolean> {
     await using file = await open(this.path, 'r+').catch((error: NodeJS.ErrnoException) => {
       if (error.code !== 'ENOENT') throw error;

@@ -1,4 +1,4 @@
-/** One section of a layer file (layer-format.ts), for writing: gathers values and what says where they are, block by block. */
+/** Writes one section of a layer file (layer-format.ts), by collecting entries into value blocks and key blocks. */
 
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { Key } from '../key.ts';
@@ -9,7 +9,7 @@ import type { BlockLocation, KeyBlockLocation } from './layer-format.ts';
 
 const KEY_BLOCK_TARGET_BYTES = 16 * 1024;
 
-/** Appends a block to the file. The content may be changed afterwards. */
+/** Appends a block to the file. The caller may reuse `content` afterwards. */
 export type AppendBlock = (type: number, content: Buffer) => BlockLocation;
 
 export class SectionWriter {
@@ -36,7 +36,7 @@ export class SectionWriter {
     this.#end(value.length);
   }
 
-  /** As `add`, with the value that is bytes [start, end) of `from`. */
+  /** Like `add`, but the value is bytes [start, end) of `from`. */
   addFrom(key: Key, lsn: Lsn, from: DataView, start: number, end: number): void {
     const length = end - start;
     this.#begin(key, lsn, from.getUint8(start), length);
@@ -44,7 +44,7 @@ export class SectionWriter {
     this.#end(length);
   }
 
-  /** Appends what has gathered. */
+  /** Appends the last, partly filled blocks. */
   finish(): void {
     if (this.#valuesLength > 0) this.#closeValueBlock();
     if (this.#keys.count > 0) this.#closeKeyBlock();

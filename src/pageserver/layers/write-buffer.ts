@@ -1,11 +1,11 @@
-/** Bytes that gather to be written to a file; the memory is used again for the next ones. */
+/** A growable buffer that collects bytes for a file write, and is reused for the next write. */
 
 import { viewOf } from './copy-bytes.ts';
 
 export class WriteBuffer {
   bytes: Buffer;
   view: DataView;
-  /** How many there are. */
+  /** The number of buffered bytes. */
   length = 0;
 
   /** `memory` is a buffer to reuse, or the size of a new one. */
@@ -14,7 +14,7 @@ export class WriteBuffer {
     this.view = viewOf(this.bytes);
   }
 
-  /** Makes room for so many more bytes. */
+  /** Ensures room for `count` more bytes. */
   ensure(count: number): void {
     if (this.bytes.length - this.length >= count) return;
     const larger = Buffer.allocUnsafeSlow(Math.max(this.length + count, this.bytes.length * 2));

@@ -1,17 +1,19 @@
 /**
- * Redo of BRIN records, block by block (Postgres: brin_xlog.c, brin_pageops.c, brin_revmap.c, brin_page.h). The record layouts are the
- * same in 15 to 19.
+ * Redo of BRIN records, one block at a time (Postgres: brin_xlog.c, brin_pageops.c, brin_revmap.c, brin_page.h). The
+ * record layouts are the same in Postgres 15 to 19.
  *
- * Special space of every page, 8 bytes: at 4 u16 flags, at 6 u16 type: 0xf091 meta page, 0xf092 revmap, 0xf093 regular.
- * A regular page holds summaries. A revmap page holds, from byte 24 on, the item pointers of the summaries of successive block ranges.
- * The meta page, from byte 24 on: u32 magic, u32 version, u32 blocks in a range, u32 last revmap page.
+ * Every page has 8 bytes of special space, with u16 flags at offset 4 and a u16 type at offset 6: 0xf091 meta page,
+ * 0xf092 revmap, 0xf093 regular.
+ * - A regular page holds summaries.
+ * - A revmap page holds, from byte 24, item pointers to the summaries of consecutive block ranges.
+ * - The meta page holds, from byte 24: u32 magic, u32 version, u32 blocks per range, u32 last revmap page.
  *
- * Which record has which blocks:
- *   CREATE_INDEX      0 meta page (made anew)
- *   INSERT            0 regular page (made anew with "+INIT"), 1 revmap
- *   UPDATE            0 new page (made anew with "+INIT"), 1 revmap, 2 old page
+ * Block references by record type:
+ *   CREATE_INDEX      0 meta page (initialised)
+ *   INSERT            0 regular page (initialised with "+INIT"), 1 revmap
+ *   UPDATE            0 new page (initialised with "+INIT"), 1 revmap, 2 old page
  *   SAMEPAGE_UPDATE   0 regular page
- *   REVMAP_EXTEND     0 meta page, 1 revmap (made anew)
+ *   REVMAP_EXTEND     0 meta page, 1 revmap (initialised)
  *   DESUMMARIZE       0 revmap, 1 regular page
  */
 
@@ -60,7 +62,10 @@ const META_END = PAGE_CONTENTS + 16;
 const META_LAST_REVMAP = PAGE_CONTENTS + 12;
 const REVMAP_ITEMS = Math.floor((BLOCK_SIZE - PAGE_CONTENTS - SPECIAL_SIZE) / ITEM_POINTER_SIZE);
 
-/** Replays the record on its block `blockId`; false when the record leaves that page alone. Sets no LSN. */
+/**
+ * Replays the record on the page of block reference `blockId`. Returns false if the page is unchanged. Does not set the
+ * page LSN.
+ */
 export function redoBrin(page: Buffer, record: WalRecord, blockId: number, _version: PgVersion): boolean {
   const block = findBlock(record, blockId);
   if (block === undefined) throw strayBlock(record, blockId);
@@ -74,7 +79,7 @@ export function redoBrin(page: Buffer, record: WalRecord, blockId: number, _vers
       insert(page, record, block, main);
       return true;
     case UPDATE:
-      // u16 offset number of the old summary, (2 unused) what INSERT has
+      // Main data: u16 offset number of the old summary, 2 unused bytes, then the same fields as INSERT.
       if (blockId === 2) pageIndexTupleDeleteNoCompact(page, bytes.readUInt16LE(main));
       else insert(page, record, block, main + 4);
       return true;
@@ -92,7 +97,7 @@ export function redoBrin(page: Buffer, record: WalRecord, blockId: number, _vers
       else throw strayBlock(record, blockId);
       return true;
     case DESUMMARIZE:
-      // u32 blocks in a range, u32 first block of the range, u16 offset number of its summary
+      // Main data: u32 blocks per range, u32 first block of the range, u16 offset number of its summary.
       if (blockId === 0) {
         setSummary(page, record, bytes.readUInt32LE(main), bytes.readUInt32LE(main + 4), INVALID_BLOCK, 0);
       } else if (blockId === 1) pageIndexTupleDeleteNoCompact(page, bytes.readUInt16LE(main + 8));
@@ -103,7 +108,7 @@ export function redoBrin(page: Buffer, record: WalRecord, blockId: number, _vers
   }
 }
 
-/** Blanks what may differ between a page of the primary and the same page replayed (brin_mask). */
+/** Masks the bytes that may differ between the primary's page and the replayed page (brin_mask). */
 export function maskBrin(page: Buffer, _blk: number, _version: PgVersion): void {
   maskPageLsnAndChecksum(page);
   maskPageHintBits(page);
@@ -114,8 +119,8 @@ export function maskBrin(page: Buffer, _blk: number, _version: PgVersion): void 
 }
 
 /**
- * INSERT and UPDATE, blocks 0 and 1. Data at `at`: u32 first block of the range, u32 blocks in a range, u16 offset number. Data of block
- * 0: the summary.
+ * Replays blocks 0 and 1 of INSERT and UPDATE. Main data at `at`: u32 first block of the range, u32 blocks per range,
+ * u16 offset number. The data of block 0 is the summary.
  */
 function insert(page: Buffer, record: WalRecord, block: WalBlock, at: number): void {
   const offsetNumber = record.bytes.readUInt16LE(at + 8);
@@ -131,7 +136,7 @@ function insert(page: Buffer, record: WalRecord, block: WalBlock, at: number): v
   } else throw strayBlock(record, block.id);
 }
 
-/** Notes in the revmap where the summary of a range of blocks is. */
+/** Sets the revmap entry that points to a block range's summary. */
 function setSummary(
   page: Buffer,
   record: WalRecord,

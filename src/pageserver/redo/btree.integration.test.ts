@@ -13,7 +13,7 @@ test('every type of btree record replays to the bytes that Postgres made', async
 });
 
 test('a btree record of no known type is refused by name and LSN', () => {
-  // A record header, a reference to block 7 of relation 1663/5/16384, no data.
+  // Build a record with a header, a reference to block 7 of relation 1663/5/16384, and no data.
   const bytes = Buffer.alloc(44);
   bytes.writeUInt32LE(bytes.length, 0);
   bytes[16] = 0xf0;

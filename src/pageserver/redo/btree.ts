@@ -1,26 +1,30 @@
 /**
- * Redo of btree records, block by block (Postgres: nbtxlog.c, nbtdedup.c, nbtree.h). The record layouts are the same in 15 to 19.
+ * Redo of B-tree records, one block at a time (Postgres: nbtxlog.c, nbtdedup.c, nbtree.h). The record layouts are the
+ * same in Postgres 15 to 19.
  *
- * Page: line pointers and index tuples; the first item of a page that has a right sibling is its high key. Special space:
- *   0   u32  left sibling, 0 for none (a deleted page keeps it)
+ * A page holds line pointers and index tuples. If it has a right sibling, its first item is the high key. Special
+ * space:
+ *   0   u32  left sibling, 0 for none (preserved on a deleted page)
  *   4   u32  right sibling, 0 for none
  *   8   u32  level, 0 for leaves
  *   12  u16  BTP_* flags
- *   14  u16  vacuum cycle id
- * A posting list tuple has TUPLE_AM_BIT and, in its item pointer, the offset of its list as the block number and 0x2000 | count as the
- * offset number; the list is an array of item pointers.
+ *   14  u16  vacuum cycle ID
+ * A posting list tuple has TUPLE_AM_BIT set. Its item pointer holds the offset of the list as the block number, and
+ * 0x2000 | count as the offset number. The list is an array of item pointers.
  *
- * Which record has which blocks:
- *   INSERT_*                 0 page, 1 child whose split is now complete (not LEAF, POST), 2 meta page (META)
- *   SPLIT_*                  0 left half, 1 right half (made anew), 2 right sibling, 3 child whose split is now complete (not in leaves)
- *   DEDUP, VACUUM, DELETE    0 page
- *   MARK_PAGE_HALFDEAD       0 leaf (made anew), 1 parent
- *   UNLINK_PAGE(_META)       0 target (made anew), 1 left sibling, 2 right sibling, 3 leaf of the subtree (made anew), 4 meta page
- *   NEWROOT                  0 root (made anew), 1 left child, 2 meta page
- *   META_CLEANUP             0 meta page; meta pages are always made anew
- *   REUSE_PAGE               none
+ * Block references by record type:
+ *   INSERT_*               0 page, 1 child whose split is completed (except LEAF, POST), 2 meta page (META)
+ *   SPLIT_*                0 left half, 1 right half (initialised), 2 right sibling,
+ *                          3 child whose split is completed (not for leaves)
+ *   DEDUP, VACUUM, DELETE  0 page
+ *   MARK_PAGE_HALFDEAD     0 leaf (initialised), 1 parent
+ *   UNLINK_PAGE(_META)     0 target (initialised), 1 left sibling, 2 right sibling,
+ *                          3 leaf of the subtree (initialised), 4 meta page
+ *   NEWROOT                0 root (initialised), 1 left child, 2 meta page
+ *   META_CLEANUP           0 meta page; meta pages are always initialised
+ *   REUSE_PAGE             none
  *
- * Invariant: the physical order of tuples is the primary's, as wal_consistency_checking compares bytes.
+ * Invariant: tuples have the same physical order as on the primary, because wal_consistency_checking compares bytes.
  */
 
 import { maxAlign } from '../../postgres/lsn.ts';
@@ -96,11 +100,17 @@ const POSTING_COUNT_MASK = 0x0fff;
 const META_MAGIC = 0x053162;
 const META_SIZE = 48;
 
-/** A page under construction, and the item pointers of a posting list: redo is synchronous, so one of each is enough. */
+/**
+ * Scratch space for a page under construction and for a posting list's item pointers. Redo is synchronous, so they can
+ * be shared.
+ */
 const scratchPage = Buffer.alloc(BLOCK_SIZE);
 const scratchTids = Buffer.alloc(BLOCK_SIZE);
 
-/** Replays the record on its block `blockId`; false when the record leaves that page alone. Sets no LSN. */
+/**
+ * Replays the record on the page of block reference `blockId`. Returns false if the page is unchanged. Does not set the
+ * page LSN.
+ */
 export function redoBtree(page: Buffer, record: WalRecord, blockId: number, _version: PgVersion): boolean {
   const block = findBlock(record, blockId);
   if (block === undefined) throw strayBlock(record, blockId);
@@ -160,7 +170,7 @@ export function redoBtree(page: Buffer, record: WalRecord, blockId: number, _ver
   }
 }
 
-/** Blanks what may differ between a page of the primary and the same page replayed (btree_mask). */
+/** Masks the bytes that may differ between the primary's page and the replayed page (btree_mask). */
 export function maskBtree(page: Buffer, _blk: number, _version: PgVersion): void {
   maskPageLsnAndChecksum(page);
   maskPageHintBits(page);
@@ -172,7 +182,10 @@ export function maskBtree(page: Buffer, _blk: number, _version: PgVersion): void
   page.writeUInt16LE(0, opaque + CYCLE_ID);
 }
 
-/** INSERT_*, block 0. Main data: u16 offset number. Block data: the tuple; before it, for a posting split, u16 where to split. */
+/**
+ * Replays block 0 of INSERT_*. Main data: u16 offset number. Block data: the tuple, preceded by a u16 split position
+ * for a posting list split.
+ */
 function insert(page: Buffer, record: WalRecord, block: WalBlock, isPostingSplit: boolean): void {
   const bytes = record.bytes;
   const offsetNumber = bytes.readUInt16LE(record.mainOffset);
@@ -189,9 +202,11 @@ function insert(page: Buffer, record: WalRecord, block: WalBlock, isPostingSplit
 }
 
 /**
- * SPLIT_*, block 0: keeps the left part of the page. Main data: u32 level, u16 first offset number that goes right, u16 offset number of
- * the new item, u16 where to split the posting list before the new item (0: there is none to split). Block data: the new item (if it goes
- * left, or a posting list is split), then the left page's new high key.
+ * Replays block 0 of SPLIT_*, which keeps the left part of the page.
+ *
+ * Main data: u32 level, u16 first offset number that moves right, u16 offset number of the new item, u16 split position
+ * in the posting list before the new item (0 for none). Block data: the new item (if it goes left or a posting list is
+ * split), then the left page's new high key.
  */
 function splitLeft(page: Buffer, record: WalRecord, block: WalBlock, newItemOnLeft: boolean): void {
   const bytes = record.bytes;
@@ -238,7 +253,7 @@ function splitLeft(page: Buffer, record: WalRecord, block: WalBlock, newItemOnLe
   page.writeUInt16LE(0, opaque + CYCLE_ID);
 }
 
-/** SPLIT_*, block 1: the right half, made from the tuples in the record. */
+/** Replays block 1 of SPLIT_*: builds the right half from the tuples in the record. */
 function splitRight(page: Buffer, record: WalRecord, block: WalBlock): void {
   const level = record.bytes.readUInt32LE(record.mainOffset);
   const next = findBlock(record, 2)?.blk ?? 0;
@@ -247,8 +262,8 @@ function splitRight(page: Buffer, record: WalRecord, block: WalBlock): void {
 }
 
 /**
- * DEDUP: merges runs of tuples into posting lists. Main data: u16 number of runs. Block data, per run: u16 offset number of its first
- * tuple, u16 number of tuples.
+ * Replays DEDUP, which merges runs of tuples into posting lists. Main data: u16 number of runs. Block data, per run:
+ * u16 offset number of its first tuple, u16 number of tuples.
  */
 function deduplicate(page: Buffer, record: WalRecord, block: WalBlock): void {
   const bytes = record.bytes;
@@ -287,8 +302,9 @@ function deduplicate(page: Buffer, record: WalRecord, block: WalBlock): void {
 }
 
 /**
- * VACUUM and DELETE: the counts, at `countsAt`, are u16 deleted, u16 updated. Block data: the deleted offset numbers, the updated offset
- * numbers, then for each updated tuple u16 count and the indexes of the item pointers that its posting list loses.
+ * Replays VACUUM and DELETE. The counts at `countsAt` are u16 deleted and u16 updated. Block data: the deleted offset
+ * numbers, the updated offset numbers, then per updated tuple a u16 count and the indexes to remove from its posting
+ * list.
  */
 function vacuum(page: Buffer, record: WalRecord, block: WalBlock, countsAt: number): void {
   const bytes = record.bytes;
@@ -309,7 +325,10 @@ function vacuum(page: Buffer, record: WalRecord, block: WalBlock, countsAt: numb
   clearFlags(page, record, BTP_HAS_GARBAGE);
 }
 
-/** MARK_PAGE_HALFDEAD, block 1: the parent's downlink to the leaf goes; the next one takes the place of its key. */
+/**
+ * Replays block 1 of MARK_PAGE_HALFDEAD: replaces the parent's downlink to the leaf with the next downlink, and deletes
+ * that next item.
+ */
 function removeDownlink(page: Buffer, record: WalRecord): void {
   const offsetNumber = record.bytes.readUInt16LE(record.mainOffset);
   const rightSibling = readBlockId(page, itemStart(page, record, offsetNumber + 1));
@@ -318,8 +337,8 @@ function removeDownlink(page: Buffer, record: WalRecord): void {
 }
 
 /**
- * UNLINK_PAGE. Main data: u32 left sibling, u32 right sibling, u32 level, (4 unused) u64 safe xid; then, for the leaf at the bottom of
- * the subtree, u32 left sibling, u32 right sibling, u32 top parent.
+ * Replays UNLINK_PAGE. Main data: u32 left sibling, u32 right sibling, u32 level, 4 unused bytes, u64 safe xid; then,
+ * for the leaf at the bottom of the subtree, u32 left sibling, u32 right sibling, u32 top parent.
  */
 function unlink(page: Buffer, record: WalRecord, blockId: number): void {
   const main = record.mainOffset;
@@ -336,7 +355,7 @@ function unlink(page: Buffer, record: WalRecord, blockId: number): void {
   else throw strayBlock(record, blockId);
 }
 
-/** An empty leaf that waits to be unlinked; the arguments say where in the main data its siblings and its top parent are. */
+/** Initialises a half-dead leaf. The arguments are the main data offsets of its siblings and its top parent. */
 function initHalfDead(page: Buffer, record: WalRecord, leftAt: number, rightAt: number, topParentAt: number): void {
   const { bytes, mainOffset: main } = record;
   initPage(page, bytes.readUInt32LE(main + leftAt), bytes.readUInt32LE(main + rightAt), 0, BTP_HALF_DEAD | BTP_LEAF);
@@ -346,7 +365,7 @@ function initHalfDead(page: Buffer, record: WalRecord, leftAt: number, rightAt: 
   addItem(page, record, highKey, 0, highKey.length, HIGH_KEY);
 }
 
-/** NEWROOT, block 0. Main data: u32 block number of the root, u32 its level. */
+/** Replays block 0 of NEWROOT. Main data: u32 block number of the root, u32 its level. */
 function newRoot(page: Buffer, record: WalRecord, block: WalBlock): void {
   const level = record.bytes.readUInt32LE(record.mainOffset + 4);
   initPage(page, 0, 0, level, BTP_ROOT | (level === 0 ? BTP_LEAF : 0));
@@ -354,9 +373,9 @@ function newRoot(page: Buffer, record: WalRecord, block: WalBlock): void {
 }
 
 /**
- * Makes the meta page. Block data: u32 version, u32 root, u32 level, u32 fast root, u32 its level, u32 pages deleted by the last cleanup,
- * u8 whether all columns allow deduplication. On the page these follow the magic; the number of heap tuples of the last cleanup, no
- * longer used, is -1.
+ * Rebuilds the meta page. Block data: u32 version, u32 root, u32 level, u32 fast root, u32 fast level, u32 pages
+ * deleted by the last cleanup, u8 allequalimage. On the page, these follow the magic number. The obsolete heap tuple
+ * count of the last cleanup is set to -1.
  */
 function restoreMeta(page: Buffer, record: WalRecord, block: WalBlock): void {
   initPage(page, 0, 0, 0, BTP_META);
@@ -368,8 +387,8 @@ function restoreMeta(page: Buffer, record: WalRecord, block: WalBlock): void {
 }
 
 /**
- * Adds the tuples of the block's data, which stand as they did on the page, the last item first. They are added in the order of their
- * items, so each lands where it was.
+ * Adds the tuples in the block data, which are in physical page order, last item first. Adding them in item order
+ * reproduces their original positions.
  */
 function restoreTuples(page: Buffer, record: WalRecord, block: WalBlock): void {
   const end = block.dataOffset + block.dataLength;
@@ -395,7 +414,7 @@ function initPage(page: Buffer, prev: number, next: number, level: number, flags
   page.writeUInt16LE(flags, opaque + FLAGS);
 }
 
-/** An empty page with the special space of `page`, to be filled and copied over it. */
+/** Returns an empty scratch page with the special space of `page`. The caller fills it and copies it over `page`. */
 function startCopy(page: Buffer, record: WalRecord): Buffer {
   const opaque = specialOffset(page, record, OPAQUE_SIZE);
   pageInit(scratchPage, BLOCK_SIZE - opaque);
@@ -416,7 +435,7 @@ function clearIncompleteSplit(page: Buffer, record: WalRecord): void {
   clearFlags(page, record, BTP_INCOMPLETE_SPLIT);
 }
 
-/** The first item that is not the high key. */
+/** Returns the offset number of the first item that is not the high key. */
 function firstDataKey(page: Buffer, record: WalRecord): number {
   return page.readUInt32LE(specialOffset(page, record, OPAQUE_SIZE) + NEXT) === 0 ? HIGH_KEY : HIGH_KEY + 1;
 }
@@ -436,8 +455,9 @@ function copyTuple(bytes: Buffer, at: number): Buffer {
 }
 
 /**
- * Splits a posting list so that the new item fits in between (_bt_swap_posting): the list takes the new item's heap pointer at index
- * `at` and gives its last one to the new item. Returns the list's tuple, of the same size; changes `newItem`, not the page.
+ * Splits a posting list around the new item (_bt_swap_posting). The list takes the new item's heap pointer at index
+ * `at`, and gives its last pointer to the new item. Returns the new posting tuple, which has the same size. Modifies
+ * `newItem`, but not the page.
  */
 function swapPosting(record: WalRecord, newItem: Buffer, page: Buffer, posting: number, at: number): Buffer {
   const count = postingCount(page, posting);
@@ -463,7 +483,10 @@ function collectTids(page: Buffer, tuple: number, length: number): number {
   return length + bytes;
 }
 
-/** The tuple at `base` with these heap pointers instead of its own (_bt_form_posting); `length` is in bytes. */
+/**
+ * Returns a copy of the tuple at `base`, with its heap pointers replaced by `length` bytes of `tids`
+ * (_bt_form_posting).
+ */
 function formPosting(page: Buffer, base: number, tids: Buffer, length: number): Buffer {
   const keySize = isPosting(page, base) ? readBlockId(page, base) : tupleSize(page, base);
   const count = length / ITEM_POINTER_SIZE;
@@ -482,7 +505,10 @@ function formPosting(page: Buffer, base: number, tids: Buffer, length: number): 
   return tuple;
 }
 
-/** The posting list tuple at `tuple` without the heap pointers whose indexes, rising, are the `count` u16 at `lost` in the record. */
+/**
+ * Returns the posting tuple at `tuple` without some heap pointers. Their indexes are the `count` ascending u16 values
+ * at offset `lost` in the record.
+ */
 function shrinkPosting(record: WalRecord, page: Buffer, tuple: number, lost: number, count: number): Buffer {
   if (!isPosting(page, tuple))
     throw misfit(record, 'cannot remove heap pointers from a tuple that is not a posting list');

@@ -1,9 +1,10 @@
 /**
- * Which bits of the visibility map a heap record clears. It says so by a flag in its main data: insert at 2, multi-insert at 0, delete, update and the two kinds of
- * lock at 7. Both bits are cleared for a changed tuple, only all-frozen for a locked one. (Postgres: heapam_xlog.h, the heap_xlog_* functions; heapam.c.)
+ * Determines which visibility map bits a heap record clears. The record has a flag byte in its main data: at offset 2
+ * for insert, 0 for multi-insert, and 7 for delete, update and both lock types. A modified tuple clears both bits, and
+ * a locked tuple clears only all-frozen. (Postgres: heapam_xlog.h, the heap_xlog_* functions; heapam.c.)
  *
- * Since the minor releases 17.11 and 18.5 the map's pages are among the record's blocks, when bits were set there: after the heap's, which are 0, and 1 for an
- * update's old page. Before, the record did not name them.
+ * Since the minor releases 17.11 and 18.5, the record also references any map pages on which bits were set. They follow
+ * the heap blocks, which are 0 and, for an update's old page, 1. Earlier releases do not reference the map pages.
  */
 
 import { pageInit, pageIsNew } from '../../postgres/page.ts';
@@ -26,9 +27,12 @@ const HEAP_LOCK = 0x60;
 const HEAP2_MULTI_INSERT = 0x50;
 const HEAP2_LOCK_UPDATED = 0x60;
 
-/** First flag bit of insert, multi-insert, delete and lock; of update, for the old tuple's page. */
+/**
+ * The flag for a cleared map bit in insert, multi-insert, delete and lock records. In an update, it refers to the old
+ * tuple's page.
+ */
 const CLEARED = 0x01;
-/** Of update, for the new tuple's page. */
+/** The flag in an update record for a cleared map bit of the new tuple's page. */
 const CLEARED_ON_NEW_PAGE = 0x02;
 
 const NONE: readonly VisibilityClear[] = [];
@@ -55,7 +59,9 @@ export function clearedVisibility(record: WalRecord): readonly VisibilityClear[]
   }
 }
 
-/** Replays the record on a page of the map that is among its blocks. Returns whether the page's LSN is to become the record's. */
+/**
+ * Replays a heap record on a visibility map page that it references. Returns true if the caller must set the page LSN.
+ */
 export function redoClearedVisibility(page: Buffer, record: WalRecord, block: WalBlock): boolean {
   if (pageIsNew(page)) pageInit(page, 0);
   let isChanged = false;
@@ -69,7 +75,7 @@ function clearOne(record: WalRecord, flagsAt: number, flags: number): readonly V
   return (mainByte(record, flagsAt) & CLEARED) === 0 ? NONE : [{ heapBlock: record.blocks[0]!.blk, flags }];
 }
 
-/** The new tuple's page is block 0; the old one's is block 1, or block 0 too when the tuple stays on its page. */
+/** Block 0 is the new tuple's page. The old tuple's page is block 1, or block 0 if the update stays on one page. */
 function clearForUpdate(record: WalRecord): readonly VisibilityClear[] {
   const flags = mainByte(record, 7);
   if ((flags & (CLEARED | CLEARED_ON_NEW_PAGE)) === 0) return NONE;
@@ -81,7 +87,7 @@ function clearForUpdate(record: WalRecord): readonly VisibilityClear[] {
   return clears;
 }
 
-/** Most records are only asked for their flags: no view of their bytes is made for that. */
+/** Reads one byte of the main data without allocating a view, because most records are needed only for their flags. */
 function mainByte(record: WalRecord, at: number): number {
   return record.source[record.sourceOffset + record.mainOffset + at]!;
 }

@@ -86,7 +86,7 @@ test('truncating a heap zeroes its slots of the free space map and what the uppe
   const leaf = (slot: number): number => 28 + 4095 + slot;
   page[leaf(0)] = 10;
   page[leaf(1)] = 200;
-  // The path from slot 1 up to the root, as in an array that holds a binary tree.
+  // Set the nodes from slot 1 up to the root of the array-based binary tree.
   for (let node = 4095; node > 0;) {
     node = (node - 1) >> 1;
     page[28 + node] = 200;
@@ -126,7 +126,7 @@ test('a multixact sets its own offset and that of the next, also across pages an
   const [last, first] = multixactOffsetChanges(0xffffffff, 0xfffffffe, 2, 17);
   assert.equal(last?.page, 2 ** 32 / 2048 - 1);
   assert.equal(first?.page, 0);
-  // Offset 0 is skipped, and the multixact after the last is 1.
+  // Offset 0 is skipped, and multixact IDs wrap around to 1.
   assert.equal(apply(Buffer.alloc(8192), first).readUInt32LE(4), 1);
 });
 

@@ -1,31 +1,32 @@
 /**
- * Derived changes: what a WAL record does to pages that it does not name as block references.
+ * Derived changes are the effects of a WAL record on pages that it does not reference.
  *
- * Postgres' redo routines also clear visibility-map bits, set transaction statuses, record multixacts and trim the maps of a
- * truncated relation. The pageserver stores each such change under the key of the page it touches, as a value of kind 4. This
- * file is the codec of those values, the arithmetic that finds the page, and the code that applies them.
+ * Postgres' redo routines also clear visibility map bits, set transaction statuses, record multixacts and trim the maps
+ * of a truncated relation. The pageserver stores each such change under the key of the affected page, as a value of
+ * kind 4. This file encodes those values, finds their pages, and applies them.
  *
- * A change is a subtype and a payload, which value.ts stores one after the other. Numbers are little-endian:
+ * A change is a subtype followed by a payload (value.ts). Numbers are little-endian:
  *
  *   1 clear visibility       n × { u32 heap block, u8 flags }     flags: 2 = all-frozen only, 3 = both bits
- *   2 truncate visibility    u32 heap blocks that remain
- *   3 truncate free space    u32 heap blocks that remain
+ *   2 truncate visibility    u32 remaining heap blocks
+ *   3 truncate free space    u32 remaining heap blocks
  *   4 transaction status     u8 status, n × u32 xid
- *   5 multixact offsets      n × { u32 multixact id, u32 offset }
- *   6 multixact members      u32 offset of the first (only its position in the page counts), n × { u32 xid, u8 status }
+ *   5 multixact offsets      n × { u32 multixact ID, u32 offset }
+ *   6 multixact members      u32 offset of the first (modulo the page), n × { u32 xid, u8 status }
  *   7 commit timestamps      i64 microseconds since 2000-01-01, u16 origin, n × u32 xid
- *   8 free space             u16 slot, u8 category, u8 1 when a greater one stays
- *   9 wide multixact offsets n × { u32 multixact id, u64 offset }     from Postgres 19
+ *   8 free space             u16 slot, u8 category, u8 1 to keep an existing greater category
+ *   9 wide multixact offsets n × { u32 multixact ID, u64 offset }     from Postgres 19
  *
  * Invariants:
- * - A change concerns exactly one page: every entry in it falls on the page whose key it is stored under. The `…Changes`
- *   functions split what a record implies accordingly.
- * - One (key, LSN) holds one value, so a record that touches a page twice makes one change with two entries.
- * - None of these sets a page LSN. Pages of SLRUs have no header at all; Postgres leaves the LSN of a map page alone when it
+ * - A change affects exactly one page: the page under whose key it is stored. The `…Changes` functions split a record's
+ *   effects by page.
+ * - A record that affects a page twice produces one change with two entries, so that it stores one value per key and
+ *   LSN.
+ * - No derived change sets a page LSN. SLRU pages have no header, and Postgres does not update a map page's LSN when it
  *   clears bits, because clearing is always safe (visibilitymap.c).
- * - A map page that is still all zeros becomes an initialised, empty page first, as when Postgres reads it.
+ * - An all-zero map page is first initialised as an empty page, as when Postgres reads it.
  *
- * Sources: visibilitymap.c, freespace.c, fsmpage.c, clog.c, multixact.c, commit_ts.c.
+ * Postgres sources: visibilitymap.c, freespace.c, fsmpage.c, clog.c, multixact.c, commit_ts.c.
  */
 import assert from 'node:assert/strict';
 import { versionFacts } from '../../postgres/version.ts';
@@ -46,10 +47,10 @@ export const DERIVED = {
   wideMultixactOffsets: 9,
 } as const;
 
-/** A change to one page, found by its block number in the map fork or its page number in the SLRU. */
+/** A change to one page. `page` is the block number in the map fork, or the page number in the SLRU. */
 export interface DerivedChange {
   readonly page: number;
-  /** One of DERIVED. */
+  /** A value of `DERIVED`. */
   readonly subtype: number;
   readonly payload: Buffer;
 }
@@ -76,7 +77,7 @@ export function visibilityMapByte(heapBlock: number): number {
   return PAGE_HEADER_SIZE + Math.floor((heapBlock % HEAP_BLOCKS_PER_VISIBILITY_PAGE) / HEAP_BLOCKS_PER_BYTE);
 }
 
-/** How far the bits of a heap block are shifted in their byte. */
+/** Returns the bit position of a heap block's visibility bits within their byte. */
 export function visibilityMapShift(heapBlock: number): number {
   return (heapBlock % HEAP_BLOCKS_PER_BYTE) * 2;
 }
@@ -88,8 +89,8 @@ export interface VisibilityClear {
 }
 
 /**
- * The map pages on which bits are cleared. Redo reads the map page with extension: the fork is at least `page + 1` blocks long
- * afterwards, even if it did not exist.
+ * Returns the changes that clear these bits, one per map page. Postgres' redo extends the map as needed, so its fork
+ * has at least `page + 1` blocks afterwards.
  */
 export function clearVisibilityChanges(clears: readonly VisibilityClear[]): DerivedChange[] {
   return splitByPage(
@@ -112,8 +113,8 @@ export function clearVisibilityChanges(clears: readonly VisibilityClear[]): Deri
 }
 
 /**
- * What truncating a heap to `heapBlocks` does to its visibility map: the fork's new length (the fork only ever shrinks to it) and
- * the page whose tail is zeroed, if that page exists.
+ * Returns the effect on the visibility map of truncating a heap to `heapBlocks`. `mapBlocks` is the fork's new maximum
+ * length. `change` zeroes the tail of the last page, and applies only if that page exists.
  */
 export function truncateVisibility(heapBlocks: number): { mapBlocks: number; change: DerivedChange | undefined } {
   const page = visibilityMapBlock(heapBlocks);
@@ -127,19 +128,22 @@ export const FSM_SLOTS_PER_PAGE = FSM_NODES_PER_PAGE - FSM_UPPER_NODES_PER_PAGE;
 const FSM_TREE_DEPTH = 3;
 const FSM_NODES_OFFSET = PAGE_HEADER_SIZE + 4;
 
-/** The same for the free space map. */
+/** Like `truncateVisibility`, for the free space map. */
 export function truncateFreeSpace(heapBlocks: number): { mapBlocks: number; change: DerivedChange | undefined } {
   const page = freeSpaceMapBlock(heapBlocks);
   if (heapBlocks % FSM_SLOTS_PER_PAGE === 0) return { mapBlocks: page, change: undefined };
   return { mapBlocks: page + 1, change: { page, subtype: DERIVED.truncateFreeSpace, payload: u32(heapBlocks) } };
 }
 
-/** The block of the free-space-map fork that is the leaf page of a heap block. */
+/** Returns the block number of the free space map leaf page that covers a heap block. */
 function freeSpaceMapBlock(heapBlock: number): number {
   return freeSpacePage(Math.floor(heapBlock / FSM_SLOTS_PER_PAGE), 0);
 }
 
-/** The block of the n-th page of a level of the tree, whose leaves are level 0: each page comes before those below it. */
+/**
+ * Returns the block number of page `number` on a level of the free space map tree. Leaves are level 0, and pages are
+ * stored in depth-first order.
+ */
 function freeSpacePage(number: number, level: number): number {
   let first = number * FSM_SLOTS_PER_PAGE ** level;
   let pages = 0;
@@ -153,8 +157,8 @@ function freeSpacePage(number: number, level: number): number {
 const FSM_BYTES_PER_CATEGORY = PAGE_SIZE / 256;
 
 /**
- * A heap block has so much room: what is to be written on its leaf page, and, where there is room, on the pages above it, through which it is found.
- * These keep what is greater, which Postgres lowers when it finds less.
+ * Returns the changes that record a heap block's free space: one for its leaf page and, if it has free space, one for
+ * each upper page. Upper pages keep an existing greater value, which Postgres corrects when it finds less space.
  */
 export function freeSpaceChanges(heapBlock: number, freeBytes: number): DerivedChange[] {
   const category = Math.min(255, Math.floor(freeBytes / FSM_BYTES_PER_CATEGORY));
@@ -172,7 +176,7 @@ export function freeSpaceChanges(heapBlock: number, freeBytes: number): DerivedC
 
 export const TRANSACTIONS_PER_CLOG_PAGE = PAGE_SIZE * 4;
 
-/** The clog pages on which the statuses of these transactions stand. */
+/** Returns the changes that set the status of these transactions, one per clog page. */
 export function transactionStatusChanges(status: number, xids: readonly number[]): DerivedChange[] {
   assert(status === TRANSACTION_COMMITTED || status === TRANSACTION_ABORTED, 'redo sets a final status');
   return splitByPage(
@@ -190,7 +194,7 @@ export function transactionStatusChanges(status: number, xids: readonly number[]
 
 export interface MultixactMember {
   readonly xid: number;
-  /** MultiXactStatus: 0 for key share … 5 update. */
+  /** A MultiXactStatus, from 0 (FOR KEY SHARE) to 5 (update). */
   readonly status: number;
 }
 
@@ -206,8 +210,9 @@ export function advanceMultixactOffset(offset: number, count: number, version: P
 }
 
 /**
- * The pages of multixact offsets that a new multixact changes: its own offset, and that of the next one, which is where its members
- * end. Postgres has set the second since the minor releases of late 2025; on WAL from before them it comes to the same value.
+ * Returns the offset changes for a new multixact. They set its own offset and the next multixact's offset, which marks
+ * the end of its members. Postgres has set the latter since the minor releases of late 2025; for older WAL, the value
+ * is the same.
  */
 export function multixactOffsetChanges(
   multi: number,
@@ -243,7 +248,7 @@ const MEMBER_GROUP_SIZE = 4 + MEMBERS_PER_GROUP * 4;
 const MEMBER_GROUPS_PER_PAGE = Math.floor(PAGE_SIZE / MEMBER_GROUP_SIZE);
 export const MULTIXACT_MEMBERS_PER_PAGE = MEMBER_GROUPS_PER_PAGE * MEMBERS_PER_GROUP;
 
-/** The pages of multixact members on which a new multixact's members stand. */
+/** Returns the changes that store a new multixact's members, one per page. */
 export function multixactMemberChanges(
   offset: number,
   members: readonly MultixactMember[],
@@ -268,7 +273,10 @@ export function multixactMemberChanges(
 const COMMIT_TS_ENTRY_SIZE = 10;
 export const COMMIT_TIMESTAMPS_PER_PAGE = Math.floor(PAGE_SIZE / COMMIT_TS_ENTRY_SIZE);
 
-/** The pages of commit timestamps of these transactions; only where track_commit_timestamp is on. `timeUs` is a TimestampTz. */
+/**
+ * Returns the changes that set these transactions' commit timestamps, for use when track_commit_timestamp is on.
+ * `timeUs` is a TimestampTz.
+ */
 export function commitTimestampChanges(timeUs: number, origin: number, xids: readonly number[]): DerivedChange[] {
   return splitByPage(
     DERIVED.commitTimestamps,
@@ -285,8 +293,8 @@ export function commitTimestampChanges(timeUs: number, origin: number, xids: rea
 }
 
 /**
- * Applies a change to its page in place. Throws RangeError when the change is not one of this file's: a value that cannot be
- * understood must stop the read.
+ * Applies a change to its page in place. Throws RangeError for an unknown or malformed change, which must fail the
+ * read.
  */
 export function applyDerived(page: Buffer, subtype: number, payload: Buffer): void {
   assert.equal(page.length, PAGE_SIZE, 'a page is 8192 bytes');
@@ -325,7 +333,7 @@ function applyClearVisibility(page: Buffer, payload: Buffer): void {
   }
 }
 
-/** Returns whether any was set. */
+/** Clears a heap block's bits on a visibility map page. Returns true if any of them was set. */
 export function clearVisibilityBits(page: Buffer, { heapBlock, flags }: VisibilityClear): boolean {
   const byte = visibilityMapByte(heapBlock);
   const before = page[byte] ?? 0;
@@ -381,7 +389,7 @@ function applyMultixactOffsets(page: Buffer, payload: Buffer, offsetBytes: numbe
   }
 }
 
-/** A group is four flag bytes, one for each of the four xids that follow them. */
+/** Members are stored in groups of four flag bytes followed by four xids. */
 function applyMultixactMembers(page: Buffer, payload: Buffer): void {
   const first = payload.readUInt32LE(0);
   for (let at = 4, member = first; at < payload.length; at += 5, member++) {
@@ -393,7 +401,7 @@ function applyMultixactMembers(page: Buffer, payload: Buffer): void {
   }
 }
 
-/** PageInit on a page that was never written: pd_upper is zero exactly then. */
+/** Runs PageInit on a never-written page, which is recognised by a zero pd_upper. */
 function initialiseIfNew(page: Buffer): void {
   if (page.readUInt16LE(14) !== 0) return;
   page.fill(0);
@@ -415,7 +423,7 @@ function splitByPage<T>(
   pageOf: (entry: T) => number,
   encode: (entries: readonly T[]) => Buffer,
 ): DerivedChange[] {
-  // Nearly every record has one.
+  // Fast path: nearly every record has a single entry.
   if (entries.length === 1) return [{ page: pageOf(entries[0]!), subtype, payload: encode(entries) }];
   const byPage = Map.groupBy(entries, pageOf);
   return [...byPage].map(([page, onPage]) => ({ page, subtype, payload: encode(onPage) }));

@@ -1,8 +1,10 @@
 /**
- * Redo of generic records, by which extensions change pages of their own kind (Postgres: generic_xlog.c; the same in 15 to 19).
+ * Redo of generic WAL records, which extensions use for their own page formats (Postgres: generic_xlog.c; the same in
+ * Postgres 15 to 19).
  *
- * Each block's data is a list of changes: u16 offset in the page, u16 length, that many bytes. The bytes between lower and upper, as the
- * page has them after the changes, become zero. A record has any number of blocks; each is changed by its own data alone.
+ * Each block's data is a list of changes: u16 page offset, u16 length, and that many bytes. After the changes, the
+ * bytes between pd_lower and pd_upper are zeroed. A record can have any number of blocks, and each depends only on its
+ * own data.
  */
 
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
@@ -14,7 +16,7 @@ import { maskPageLsnAndChecksum, maskUnusedSpace } from './masks.ts';
 
 const CHANGE_HEADER_SIZE = 4;
 
-/** Replays the record on its block `blockId`; always changes the page. Sets no LSN. */
+/** Replays the record on the page of block reference `blockId`, and always returns true. Does not set the page LSN. */
 export function redoGeneric(page: Buffer, record: WalRecord, blockId: number, _version: PgVersion): boolean {
   const block = findBlock(record, blockId);
   if (block === undefined) throw strayBlock(record, blockId);
@@ -42,7 +44,7 @@ export function redoGeneric(page: Buffer, record: WalRecord, blockId: number, _v
   return true;
 }
 
-/** Blanks what may differ between a page of the primary and the same page replayed (generic_mask). */
+/** Masks the bytes that may differ between the primary's page and the replayed page (generic_mask). */
 export function maskGeneric(page: Buffer, _blk: number, _version: PgVersion): void {
   maskPageLsnAndChecksum(page);
   maskUnusedSpace(page);

@@ -1,20 +1,22 @@
 /**
- * Posting lists of gin, and the changes that records make to the lists of a posting tree's leaf (Postgres: ginpostinglist.c,
- * ginRedoRecompress in ginxlog.c).
+ * GIN posting lists, and the changes that WAL records make to the lists on a posting tree leaf (Postgres:
+ * ginpostinglist.c, ginRedoRecompress in ginxlog.c).
  *
- * Posting list, of an even number of bytes:
- *   0  6 bytes  the first item pointer
- *   6  u16      n, bytes that follow, without padding
- *   8  n bytes  for each further item its distance from the one before, in groups of 7 bits, lowest first, the high bit of a byte says
- *               that more follow; an item counts as block number * 2048 + offset number
- *   8 + n       one zero byte when n is odd
+ * A posting list has an even number of bytes:
+ *   0      6 bytes  the first item pointer
+ *   6      u16      n, the number of bytes that follow, excluding padding
+ *   8      n bytes  for each further item, its delta from the previous item as a varint (7 bits per byte, lowest
+ *                   first, high bit set if more follow). An item's value is block number * 2048 + offset number
+ *   8 + n           one zero byte if n is odd
  *
- * Changes: u16 number of actions; each action: u8 index of the segment, counted as the segments were before, u8 kind:
- *   1 delete     the segment goes
- *   2 insert     a posting list comes before the segment, or at the end
- *   3 replace    a posting list takes the segment's place
- *   4 add items  u16 count, that many item pointers, which join those of the segment
- * The indexes rise (equal for insertions before the same segment). Posting lists in actions are padded to 2 bytes.
+ * A change is a u16 action count followed by the actions. Each has a u8 segment index (as before the change) and a u8
+ * kind:
+ *   1 delete     removes the segment
+ *   2 insert     inserts a posting list before the segment, or at the end
+ *   3 replace    replaces the segment with a posting list
+ *   4 add items  u16 count, then that many item pointers to merge into the segment
+ * The indexes ascend, but are equal for several insertions before one segment. Posting lists in actions are padded to 2
+ * bytes.
  */
 
 import { ITEM_POINTER_SIZE, readBlockId, writeItemPointer } from './index-tuple.ts';
@@ -30,8 +32,9 @@ const OFFSET_NUMBERS = 2048;
 const scratch = Buffer.alloc(8192);
 
 /**
- * Applies the actions at `at` in `bytes` to the posting lists in the first `size` bytes of `area`, in place; `area` goes to the end of
- * what the page has for them. Returns their new size, or undefined when the actions do not fit the lists.
+ * Applies the actions at offset `at` of `bytes` to the posting lists in the first `size` bytes of `area`, in place.
+ * `area` spans all the page space available for the lists. Returns their new size, or undefined if the actions do not
+ * match the lists.
  */
 export function recompressLeaf(area: Buffer, size: number, bytes: Buffer, at: number): number | undefined {
   const old = scratch;
@@ -71,7 +74,10 @@ export function recompressLeaf(area: Buffer, size: number, bytes: Buffer, at: nu
   return from > size || to > area.length ? undefined : to;
 }
 
-/** Turns the `count` item pointers at `start`, as pages from before 9.4 have them, into one posting list there; returns its size. */
+/**
+ * Converts the `count` uncompressed item pointers at `start` (the pre-9.4 format) into one posting list, in place.
+ * Returns its size.
+ */
 export function compressUncompressedLeaf(page: Buffer, start: number, count: number): number {
   if (count === 0) return 0;
   const list = encodeList(decodeItems(page, start, count));
@@ -79,7 +85,7 @@ export function compressUncompressedLeaf(page: Buffer, start: number, count: num
   return list.length;
 }
 
-/** Items are numbers: block number * 2048 + offset number, below 2^43. */
+/** Decodes a posting list. Each item is block number * 2048 + offset number, which is below 2^43. */
 export function decodeList(bytes: Buffer, start: number): number[] {
   let item = readItem(bytes, start);
   const items = [item];
@@ -124,7 +130,7 @@ function readItem(bytes: Buffer, at: number): number {
   return readBlockId(bytes, at) * OFFSET_NUMBERS + bytes.readUInt16LE(at + 4);
 }
 
-/** Merges two rising lists; what both have appears once. */
+/** Merges two ascending lists, without duplicates. */
 function merge(a: readonly number[], b: readonly number[]): number[] {
   const merged: number[] = [];
   let i = 0;

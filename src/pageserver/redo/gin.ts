@@ -1,24 +1,25 @@
 /**
- * Redo of gin records, block by block (Postgres: ginxlog.c, gindatapage.c, ginpostinglist.c). The record layouts are the same in 15 to 19.
+ * Redo of GIN records, one block at a time (Postgres: ginxlog.c, gindatapage.c, ginpostinglist.c). The record layouts
+ * are the same in Postgres 15 to 19.
  *
  * Special space of every page:
  *   0   u32  right link, INVALID_BLOCK for none
- *   4   u16  number of posting items (inner pages of posting trees), number of heap rows (pending list pages)
+ *   4   u16  number of posting items (inner pages of posting trees), or of heap rows (pending list pages)
  *   6   u16  GIN_* flags
- * Pages of the entry tree and of the pending list hold index tuples. Pages of posting trees hold their right bound at byte 24 and, from
- * byte 32 on, posting items (inner pages: block id of the child, item pointer) or posting lists (leaves: see gin-posting-list.ts).
- * pd_lower is the end of what they hold.
+ * Entry tree and pending list pages hold index tuples. Posting tree pages hold their right bound at byte 24. From byte
+ * 32 to pd_lower, inner pages hold posting items (child block ID, item pointer), and leaves hold posting lists
+ * (gin-posting-list.ts).
  *
- * Which record has which blocks:
- *   CREATE_PTREE            0 root of a posting tree (made anew)
- *   INSERT                  0 page, 1 child whose split is now complete (not in leaves)
- *   SPLIT                   0, 1, 2 as full page images only, 3 child whose split is now complete (not in leaves)
- *   VACUUM_PAGE             0 as a full page image only
+ * Block references by record type:
+ *   CREATE_PTREE            0 root of a posting tree (initialised)
+ *   INSERT                  0 page, 1 child whose split is completed (not for leaves)
+ *   SPLIT                   0, 1, 2 as full-page images only, 3 child whose split is completed (not for leaves)
+ *   VACUUM_PAGE             0 as a full-page image only
  *   VACUUM_DATA_LEAF_PAGE   0 page
  *   DELETE_PAGE             0 page, 1 parent, 2 left sibling
- *   UPDATE_META_PAGE        0 meta page (made anew), 1 tail of the pending list
- *   INSERT_LISTPAGE         0 page (made anew)
- *   DELETE_LISTPAGE         0 meta page (made anew), 1 and up: deleted pages (made anew)
+ *   UPDATE_META_PAGE        0 meta page (initialised), 1 tail of the pending list
+ *   INSERT_LISTPAGE         0 page (initialised)
+ *   DELETE_LISTPAGE         0 meta page (initialised), 1 and up: deleted pages (initialised)
  */
 
 import { pageIndexTupleDelete, pageInit, pageMaxOffset } from '../../postgres/page.ts';
@@ -71,11 +72,14 @@ const INSERT_IS_DATA = 0x01;
 const INSERT_IS_LEAF = 0x02;
 
 const META_SIZE = 56;
-/** Where the posting items or lists of a posting tree's page begin: after its right bound. */
+/** The offset of the posting items or lists on a posting tree page, just after its right bound. */
 const DATA_START = 32;
 const POSTING_ITEM_SIZE = 10;
 
-/** Replays the record on its block `blockId`; false when the record leaves that page alone. Sets no LSN. */
+/**
+ * Replays the record on the page of block reference `blockId`. Returns false if the page is unchanged. Does not set the
+ * page LSN.
+ */
 export function redoGin(page: Buffer, record: WalRecord, blockId: number, _version: PgVersion): boolean {
   const block = findBlock(record, blockId);
   if (block === undefined) throw strayBlock(record, blockId);
@@ -123,7 +127,7 @@ export function redoGin(page: Buffer, record: WalRecord, blockId: number, _versi
   }
 }
 
-/** Blanks what may differ between a page of the primary and the same page replayed (gin_mask). */
+/** Masks the bytes that may differ between the primary's page and the replayed page (gin_mask). */
 export function maskGin(page: Buffer, _blk: number, _version: PgVersion): void {
   maskPageLsnAndChecksum(page);
   const flags = page.readUInt16LE(page.readUInt16LE(16) + FLAGS);
@@ -132,7 +136,7 @@ export function maskGin(page: Buffer, _blk: number, _version: PgVersion): void {
   else if (page.readUInt16LE(12) > PAGE_CONTENTS) maskUnusedSpace(page);
 }
 
-/** CREATE_PTREE. Main data: u32 size, posting lists. */
+/** Replays CREATE_PTREE. Main data: u32 size, then the posting lists. */
 function createPostingTree(page: Buffer, record: WalRecord): void {
   const size = record.bytes.readUInt32LE(record.mainOffset);
   if (size + 4 > record.mainLength || DATA_START + size > BLOCK_SIZE - OPAQUE_SIZE) {
@@ -144,9 +148,11 @@ function createPostingTree(page: Buffer, record: WalRecord): void {
 }
 
 /**
- * INSERT, block 0. Main data: u16 flags; unless into a leaf, the block ids of the left and the right half of the child that was split.
- * Block data of an entry tree's page: u16 offset number, u8 whether the tuple there goes first, (1 unused) the tuple; of a posting
- * tree's inner page: u16 index, posting item; of its leaf: actions on its posting lists.
+ * Replays block 0 of INSERT. Main data: u16 flags, then, except for a leaf, the block IDs of the left and right halves
+ * of the split child. The block data depends on the page:
+ * - Entry tree page: u16 offset number, u8 whether to delete the existing tuple first, 1 unused byte, the tuple.
+ * - Posting tree inner page: u16 index, posting item.
+ * - Posting tree leaf: actions on its posting lists.
  */
 function insert(page: Buffer, record: WalRecord, block: WalBlock): void {
   const bytes = record.bytes;
@@ -165,7 +171,10 @@ function insert(page: Buffer, record: WalRecord, block: WalBlock): void {
   addItem(page, record, bytes, at + 4, tupleSize(bytes, at + 4), offsetNumber);
 }
 
-/** Adds the posting item at `at` in the record's bytes before the one at `index`, which from now on leads to the right half. */
+/**
+ * Inserts the posting item at record offset `at` before the item at `index`, and points that existing item to the right
+ * half.
+ */
 function addPostingItem(page: Buffer, record: WalRecord, index: number, at: number, rightChild: number): void {
   const opaque = specialOffset(page, record, OPAQUE_SIZE);
   const count = page.readUInt16LE(opaque + MAX_OFF);
@@ -179,7 +188,10 @@ function addPostingItem(page: Buffer, record: WalRecord, index: number, at: numb
   setDataSize(page, (count + 1) * POSTING_ITEM_SIZE);
 }
 
-/** Applies the actions at `at` to the posting lists of a leaf; a leaf from before 9.4 is first converted to hold posting lists. */
+/**
+ * Applies the actions at record offset `at` to a leaf's posting lists. A pre-9.4 leaf is first converted to the
+ * compressed format.
+ */
 function changeLeaf(page: Buffer, record: WalRecord, at: number): void {
   const opaque = specialOffset(page, record, OPAQUE_SIZE);
   const flags = page.readUInt16LE(opaque + FLAGS);
@@ -195,7 +207,10 @@ function changeLeaf(page: Buffer, record: WalRecord, at: number): void {
   setDataSize(page, changed);
 }
 
-/** DELETE_PAGE. Main data: u16 index of the posting item in the parent, (2 unused) u32 right link of the deleted page, u32 deleting xid. */
+/**
+ * Replays DELETE_PAGE. Main data: u16 index of the posting item in the parent, 2 unused bytes, u32 right link of the
+ * deleted page, u32 deleting xid.
+ */
 function deletePage(page: Buffer, record: WalRecord, blockId: number): void {
   const opaque = specialOffset(page, record, OPAQUE_SIZE);
   const { bytes, mainOffset: main } = record;
@@ -215,7 +230,7 @@ function deletePage(page: Buffer, record: WalRecord, blockId: number): void {
   } else throw strayBlock(record, blockId);
 }
 
-/** The meta page's contents stand in the main data as they do on the page (GinMetaPageData). */
+/** Rebuilds the meta page from the GinMetaPageData at record offset `at`. */
 function restoreMeta(page: Buffer, record: WalRecord, at: number): void {
   initPage(page, GIN_META);
   record.bytes.copy(page, PAGE_CONTENTS, at, at + META_SIZE);
@@ -223,8 +238,9 @@ function restoreMeta(page: Buffer, record: WalRecord, at: number): void {
 }
 
 /**
- * UPDATE_META_PAGE, block 1. Main data: 12 bytes relation, (4 unused) 56 bytes meta page, u32 previous tail, u32 its new right link, i32
- * number of tuples. With tuples, they are added to the tail; without, the previous tail links to a new one.
+ * Replays block 1 of UPDATE_META_PAGE. Main data: 12 bytes relation, 4 unused bytes, 56 bytes meta page, u32 previous
+ * tail, u32 its new right link, i32 number of tuples. Any tuples are added to the tail page. Without tuples, the
+ * previous tail is linked to a new one.
  */
 function updateTail(page: Buffer, record: WalRecord, block: WalBlock): boolean {
   const { bytes, mainOffset: main } = record;
@@ -240,7 +256,10 @@ function updateTail(page: Buffer, record: WalRecord, block: WalBlock): boolean {
   return true;
 }
 
-/** INSERT_LISTPAGE. Main data: u32 right link, i32 number of tuples. The last page of what is added at once ends a row. */
+/**
+ * Replays INSERT_LISTPAGE. Main data: u32 right link, i32 number of tuples. The last page of a batch is marked as
+ * ending a heap row.
+ */
 function fillListPage(page: Buffer, record: WalRecord, block: WalBlock): void {
   const rightLink = record.bytes.readUInt32LE(record.mainOffset);
   const isTail = rightLink === INVALID_BLOCK;
@@ -251,7 +270,7 @@ function fillListPage(page: Buffer, record: WalRecord, block: WalBlock): void {
   addTuples(page, record, block, record.bytes.readInt32LE(record.mainOffset + 4));
 }
 
-/** Appends the tuples of the block's data, which follow one another without padding. */
+/** Appends the tuples in the block data, which are stored without padding. */
 function addTuples(page: Buffer, record: WalRecord, block: WalBlock, count: number): void {
   let offsetNumber = pageMaxOffset(page) + 1;
   let at = block.dataOffset;

@@ -15,7 +15,7 @@ test('every type of gist record replays to the bytes that Postgres made', async 
 });
 
 test('the left half of a split that is restored from an image learns when the split was completed', () => {
-  // PAGE_UPDATE with block 0 of relation 1663/5/16384 and, of the same, block 1; main data of 4 bytes.
+  // Build a PAGE_UPDATE record with blocks 0 and 1 of relation 1663/5/16384, and 4 bytes of main data.
   const bytes = Buffer.alloc(24 + 20 + 8 + 2 + 4);
   bytes.writeUInt32LE(bytes.length, 0);
   bytes[17] = RM_GIST;
@@ -39,7 +39,7 @@ test('the left half of a split that is restored from an image learns when the sp
   assert.deepEqual([page.readUInt32LE(special), page.readUInt32LE(special + 4)], [0x1, 0x23456740]);
 });
 
-/** As maskGist, but the NSN and the flag that leads to the right half stay to be compared. */
+/** Like maskGist, but leaves the NSN and the F_FOLLOW_RIGHT flag unmasked, so that they are compared. */
 function maskAllButSplitState(page: Buffer, blk: number): void {
   const special = page.readUInt16LE(16);
   const nsn = Buffer.from(page.subarray(special, special + 8));

@@ -1,27 +1,28 @@
 /**
- * Redo of gist records, block by block (Postgres: gistxlog.c, gist.h).
+ * Redo of GiST records, one block at a time (Postgres: gistxlog.c, gist.h).
  *
  * Special space of every page:
- *   0   u32, u32  NSN, high half first: the LSN of the insertion of the downlink to this page's right half
+ *   0   u32, u32  NSN, high half first: the LSN at which the downlink to this page's right half was inserted
  *   8   u32  right link, INVALID_BLOCK for none
  *   12  u16  F_* flags
  *   14  u16  0xff81
- * All pages hold index tuples; a deleted page the full xid of its deletion instead, from byte 24 on.
+ * Pages hold index tuples. A deleted page instead holds the full xid of its deletion, at byte 24.
  *
- * Which record has which blocks:
- *   PAGE_UPDATE   0 page, 1 left half of a split that is now complete
+ * Block references by record type:
+ *   PAGE_UPDATE   0 page, 1 left half of a split that is completed
  *   DELETE        0 page
- *   PAGE_SPLIT    0 left half of a split one level below that is now complete, 1 and up: the page and its new right neighbours (all made
- *                 anew)
+ *   PAGE_SPLIT    0 left half of a child's split that is completed,
+ *                 1 and up: the page and its new right siblings (all initialised)
  *   PAGE_DELETE   0 page, 1 parent
  *   PAGE_REUSE, ASSIGN_LSN: none
  *
- * The primary sets NSN and flags of the left half only after it has taken the page's image for the record. So that block is replayed on a
- * restored image too: redoGistOnImage. Its NSN is the record's end LSN.
+ * The primary sets the left half's NSN and flags only after it has taken the record's full-page image. That block must
+ * therefore be replayed even on a restored image (redoGistOnImage). Its NSN is the record's end LSN.
  *
- * One difference from Postgres: its replay of DELETE sets F_TUPLES_DELETED, which the primary does not (gistprunepage), so that its own
- * consistency check finds fault with it. Here the page is as on the primary. Nothing reads the flag.
- * Recent minor releases (17.12, for example) never set it. WAL does not say which release wrote it, so the mask clears it.
+ * One difference from Postgres: its replay of DELETE sets F_TUPLES_DELETED, although the primary does not
+ * (gistprunepage), so its own consistency check fails there. This code matches the primary. Nothing reads the flag, and
+ * recent minor releases (such as 17.12) never set it. WAL does not identify the minor release, so the mask clears the
+ * flag.
  */
 
 import { pageIndexTupleDelete, pageIndexTupleOverwrite, pageInit, pageMaxOffset } from '../../postgres/page.ts';
@@ -64,7 +65,10 @@ const F_HAS_GARBAGE = 0x10;
 
 const ROOT_BLOCK = 0;
 
-/** Replays the record on its block `blockId`; false when the record leaves that page alone. Sets no LSN. */
+/**
+ * Replays the record on the page of block reference `blockId`. Returns false if the page is unchanged. Does not set the
+ * page LSN.
+ */
 export function redoGist(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   const block = findBlock(record, blockId);
   if (block === undefined) throw strayBlock(record, blockId);
@@ -92,7 +96,10 @@ export function redoGist(page: Buffer, record: WalRecord, blockId: number, versi
   }
 }
 
-/** What remains to be done on a page that was restored from the record's image; false when nothing does. */
+/**
+ * Applies the changes that are still needed after a page was restored from the record's image. Returns false if there
+ * are none.
+ */
 export function redoGistOnImage(page: Buffer, record: WalRecord, blockId: number, _version: PgVersion): boolean {
   const type = record.info & 0xf0;
   if (!((type === PAGE_UPDATE && blockId === 1) || (type === PAGE_SPLIT && blockId === 0))) return false;
@@ -100,7 +107,7 @@ export function redoGistOnImage(page: Buffer, record: WalRecord, blockId: number
   return true;
 }
 
-/** Blanks what may differ between a page of the primary and the same page replayed (gist_mask). */
+/** Masks the bytes that may differ between the primary's page and the replayed page (gist_mask). */
 export function maskGist(page: Buffer, _blk: number, _version: PgVersion): void {
   maskPageLsnAndChecksum(page);
   maskPageHintBits(page);
@@ -112,7 +119,10 @@ export function maskGist(page: Buffer, _blk: number, _version: PgVersion): void 
   page.writeUInt16LE((flags | F_FOLLOW_RIGHT) & ~(F_HAS_GARBAGE | F_TUPLES_DELETED), opaque + FLAGS);
 }
 
-/** PAGE_UPDATE, block 0. Main data: u16 tuples to delete, u16 tuples to add. Block data: u16[] offset numbers, then the tuples. */
+/**
+ * Replays block 0 of PAGE_UPDATE. Main data: u16 tuples to delete, u16 tuples to add. Block data: u16[] offset numbers,
+ * then the tuples.
+ */
 function update(page: Buffer, record: WalRecord, block: WalBlock): void {
   const bytes = record.bytes;
   const deleteCount = bytes.readUInt16LE(record.mainOffset);
@@ -120,7 +130,7 @@ function update(page: Buffer, record: WalRecord, block: WalBlock): void {
   const end = block.dataOffset + block.dataLength;
   let at = block.dataOffset + deleteCount * 2;
   if (deleteCount === 1 && insertCount === 1) {
-    // The primary puts the new tuple where the old one was, so that the others stay in their places.
+    // Overwrite the old tuple in place, as the primary does, so that the other tuples keep their positions.
     const size = tupleSize(bytes, at);
     if (!pageIndexTupleOverwrite(page, bytes.readUInt16LE(block.dataOffset), bytes.subarray(at, at + size))) {
       throw misfit(record, `tuple of ${size} bytes does not fit in place of the old tuple`);
@@ -135,7 +145,10 @@ function update(page: Buffer, record: WalRecord, block: WalBlock): void {
   addTuples(page, record, at, end);
 }
 
-/** DELETE. Main data: u32 xid, u16 number of tuples, then u16[] offset numbers; from 16, u8 whether the table is a catalog, at 6. */
+/**
+ * Replays DELETE. Main data: u32 xid, u16 number of tuples, then u16[] offset numbers. From Postgres 16, u8
+ * isCatalogRel is at offset 6, before the array.
+ */
 function deleteDead(page: Buffer, record: WalRecord, version: PgVersion): void {
   const main = record.mainOffset;
   const offsets = main + (versionFacts(version).redo.isCatalogRel ? 8 : 6);
@@ -145,9 +158,11 @@ function deleteDead(page: Buffer, record: WalRecord, version: PgVersion): void {
 }
 
 /**
- * PAGE_SPLIT, blocks 1 and up. Main data: u32 right link of the page before the split, (4 unused) u64 its NSN, u8 whether it was a leaf,
- * (1 unused) u16 number of pages, u8 whether they lead to the right until their downlinks are there. Block data: u32 number of tuples,
- * the tuples. When the root is split it stays in its block, as the first of the pages, and links nowhere.
+ * Replays blocks 1 and up of PAGE_SPLIT.
+ *
+ * Main data: u32 original right link, 4 unused bytes, u64 original NSN, u8 whether the page was a leaf, 1 unused byte,
+ * u16 number of pages, u8 whether to set F_FOLLOW_RIGHT. Block data: u32 number of tuples, then the tuples. A split
+ * root stays in its block, is the first of the pages, and has no right link.
  */
 function split(page: Buffer, record: WalRecord, block: WalBlock): void {
   const { bytes, mainOffset: main } = record;
@@ -163,7 +178,7 @@ function split(page: Buffer, record: WalRecord, block: WalBlock): void {
   const opaque = BLOCK_SIZE - OPAQUE_SIZE;
   let rightLink = INVALID_BLOCK;
   if (!isRoot) rightLink = isLast ? bytes.readUInt32LE(main) : blockNumber(record, block.id + 1);
-  // The NSN stands in the record as one number of 8 bytes, low half first.
+  // The record stores the NSN as a little-endian u64, but the page stores the high half first.
   bytes.copy(page, opaque + NSN, main + 12, main + 16);
   bytes.copy(page, opaque + NSN + 4, main + 8, main + 12);
   page.writeUInt32LE(rightLink, opaque + RIGHT_LINK);
@@ -174,7 +189,7 @@ function split(page: Buffer, record: WalRecord, block: WalBlock): void {
   addTuples(page, record, block.dataOffset + 4, block.dataOffset + block.dataLength);
 }
 
-/** Appends the tuples in the record's bytes [at, end), which follow one another without padding. */
+/** Appends the tuples in the record's bytes [at, end), which are stored without padding. */
 function addTuples(page: Buffer, record: WalRecord, at: number, end: number): void {
   let offsetNumber = pageMaxOffset(page) + 1;
   while (at < end) {
@@ -184,7 +199,9 @@ function addTuples(page: Buffer, record: WalRecord, at: number, end: number): vo
   }
 }
 
-/** PAGE_DELETE, block 0. Main data: u64 deleting full xid, u16 offset number of the downlink in the parent. */
+/**
+ * Replays block 0 of PAGE_DELETE. Main data: u64 deleting full xid, u16 offset number of the downlink in the parent.
+ */
 function markDeleted(page: Buffer, record: WalRecord): void {
   const opaque = specialOffset(page, record, OPAQUE_SIZE);
   page.writeUInt16LE(page.readUInt16LE(opaque + FLAGS) | F_DELETED, opaque + FLAGS);
@@ -192,7 +209,7 @@ function markDeleted(page: Buffer, record: WalRecord): void {
   page.writeUInt16LE(PAGE_CONTENTS + 8, 12);
 }
 
-/** The page's right half has its downlink now: its NSN says when it got it, and nobody needs to follow the right link any more. */
+/** Marks a page's split as complete, now that its right half has a downlink: sets the NSN and clears F_FOLLOW_RIGHT. */
 function completeSplit(page: Buffer, record: WalRecord): void {
   const opaque = specialOffset(page, record, OPAQUE_SIZE);
   page.writeUInt32LE(Math.floor(record.endLsn / 0x100000000), opaque + NSN);

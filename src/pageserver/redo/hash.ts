@@ -1,36 +1,39 @@
 /**
- * Redo of hash records, block by block (Postgres: hash_xlog.c, hashpage.c, hashovfl.c, hash.h). The record layouts are the same in 15 to
- * 18 as far as redo reads them.
+ * Redo of hash index records, one block at a time (Postgres: hash_xlog.c, hashpage.c, hashovfl.c, hash.h). The record
+ * fields that redo reads are the same in Postgres 15 to 18.
  *
  * Special space of every page:
- *   0   u32  previous page of the bucket's chain; in a bucket's first page the highest bucket when it was last split
+ *   0   u32  previous page of the bucket's chain; in a bucket's first page, the highest bucket at its last split
  *   4   u32  next page of the chain, INVALID_BLOCK for none
  *   8   u32  bucket
  *   12  u16  LH_* flags: page type and states
  *   14  u16  0xff80
- * Bucket and overflow pages hold index tuples, bitmap pages one bit for each overflow page. The meta page, from byte 24 on:
- *   0   u32 magic, u32 version, f64 tuples, u16 fill factor, u16 bytes of a page that can hold a bitmap, u16 bytes of a bitmap,
- *       u16 log2 of its bits
- *   24  u32 highest bucket, u32 high mask, u32 low mask, u32 current splitpoint, u32 first free overflow page, u32 number of bitmaps,
- *       u32 hash function, u32[98] overflow pages before each splitpoint, u32[1024] blocks of bitmaps
+ * Bucket and overflow pages hold index tuples. Bitmap pages hold one bit per overflow page. The meta page, from byte
+ * 24:
+ *   0   u32 magic, u32 version, f64 tuples, u16 fill factor, u16 usable bytes of a page, u16 bytes of a bitmap,
+ *       u16 log2 of the bits of a bitmap
+ *   24  u32 highest bucket, u32 high mask, u32 low mask, u32 current splitpoint, u32 first free overflow page,
+ *       u32 number of bitmaps, u32 hash function, u32[98] overflow pages before each splitpoint,
+ *       u32[1024] block numbers of the bitmaps
  *
- * Which record has which blocks:
- *   INIT_META_PAGE        0 meta page (made anew)
- *   INIT_BITMAP_PAGE      0 bitmap (made anew), 1 meta page
+ * Block references by record type:
+ *   INIT_META_PAGE        0 meta page (initialised)
+ *   INIT_BITMAP_PAGE      0 bitmap (initialised), 1 meta page
  *   INSERT                0 page, 1 meta page
- *   ADD_OVFL_PAGE         0 overflow page (made anew), 1 page before it, 2 bitmap, 3 new bitmap (made anew), 4 meta page
- *   SPLIT_ALLOCATE_PAGE   0 old bucket, 1 new bucket (made anew), 2 meta page
- *   SPLIT_PAGE            0 as a full page image only
+ *   ADD_OVFL_PAGE         0 overflow page (initialised), 1 previous page, 2 bitmap, 3 new bitmap (initialised),
+ *                         4 meta page
+ *   SPLIT_ALLOCATE_PAGE   0 old bucket, 1 new bucket (initialised), 2 meta page
+ *   SPLIT_PAGE            0 as a full-page image only
  *   SPLIT_COMPLETE        0 old bucket, 1 new bucket
- *   MOVE_PAGE_CONTENTS    0 first page of the bucket (not changed), 1 page that gets tuples, 2 page that loses them
- *   SQUEEZE_PAGE          0 first page of the bucket (not changed), 1 page that gets tuples, 2 freed page, 3 page before it, 4 page after
- *                         it, 5 bitmap, 6 meta page
- *   DELETE                0 first page of the bucket (not changed), 1 page that loses tuples
+ *   MOVE_PAGE_CONTENTS    0 first page of the bucket (unchanged), 1 page that gets tuples, 2 page that loses them
+ *   SQUEEZE_PAGE          0 first page of the bucket (unchanged), 1 page that gets tuples, 2 freed page,
+ *                         3 previous page, 4 next page, 5 bitmap, 6 meta page
+ *   DELETE                0 first page of the bucket (unchanged), 1 page that loses tuples
  *   SPLIT_CLEANUP         0 first page of the bucket
  *   UPDATE_META_PAGE      0 meta page
  *   VACUUM_ONE_PAGE       0 page, 1 meta page
  *
- * Two records (SPLIT_ALLOCATE_PAGE, SPLIT_COMPLETE) are replayed by Postgres even on a restored image. The primary changes those pages
+ * Postgres replays SPLIT_ALLOCATE_PAGE and SPLIT_COMPLETE even on a restored image. The primary changes those pages
  * before it takes the image, so restoring the image is enough.
  */
 
@@ -84,7 +87,7 @@ const LH_NEEDS_SPLIT_CLEANUP = 0x40;
 const LH_HAS_DEAD_TUPLES = 0x80;
 const LH_PAGE_TYPE = 0x0f;
 
-/** Places in the meta page, from the start of the page. */
+/** Offsets of the meta page's fields, from the start of the page. */
 const META_TUPLES = PAGE_CONTENTS + 8;
 const META_MAX_BUCKET = PAGE_CONTENTS + 24;
 const META_HIGH_MASK = PAGE_CONTENTS + 28;
@@ -110,7 +113,10 @@ const SINGLE_PHASE_GROUPS = 10;
 const PHASE_BITS = 2;
 const PHASE_MASK = 3;
 
-/** Replays the record on its block `blockId`; false when the record leaves that page alone. Sets no LSN. */
+/**
+ * Replays the record on the page of block reference `blockId`. Returns false if the page is unchanged. Does not set the
+ * page LSN.
+ */
 export function redoHash(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   const block = findBlock(record, blockId);
   if (block === undefined) throw strayBlock(record, blockId);
@@ -173,7 +179,7 @@ export function redoHash(page: Buffer, record: WalRecord, blockId: number, versi
   }
 }
 
-/** Blanks what may differ between a page of the primary and the same page replayed (hash_mask). */
+/** Masks the bytes that may differ between the primary's page and the replayed page (hash_mask). */
 export function maskHash(page: Buffer, _blk: number, _version: PgVersion): void {
   maskPageLsnAndChecksum(page);
   maskPageHintBits(page);
@@ -185,7 +191,9 @@ export function maskHash(page: Buffer, _blk: number, _version: PgVersion): void 
   page.writeUInt16LE(page.readUInt16LE(at) & ~LH_HAS_DEAD_TUPLES, at);
 }
 
-/** INIT_META_PAGE. Main data: f64 tuples to expect, u32 hash function, u16 fill factor (_hash_init_metabuffer). */
+/**
+ * Replays INIT_META_PAGE (_hash_init_metabuffer). Main data: f64 expected tuples, u32 hash function, u16 fill factor.
+ */
 function initMeta(page: Buffer, tuples: number, hashFunction: number, fillFactor: number): void {
   const wanted = tuples / fillFactor;
   let buckets = 2;
@@ -233,7 +241,7 @@ function initBitmap(page: Buffer, size: number): void {
   page.writeUInt16LE(PAGE_CONTENTS + size, 12);
 }
 
-/** Notes in the meta page that `block` is the next bitmap. */
+/** Registers `block` in the meta page as the next bitmap page. */
 function addBitmap(page: Buffer, record: WalRecord, block: number): void {
   const count = page.readUInt32LE(META_BITMAP_COUNT);
   if (count >= MAX_BITMAPS) throw misfit(record, `meta page has ${count} bitmaps`);
@@ -242,8 +250,8 @@ function addBitmap(page: Buffer, record: WalRecord, block: number): void {
 }
 
 /**
- * ADD_OVFL_PAGE. Main data: u16 size of a bitmap, u8 whether a free page was found in a bitmap. Block data: 0 u32 bucket, 2 u32 bit to
- * set, 4 u32 first free page.
+ * Replays ADD_OVFL_PAGE. Main data: u16 bitmap size, u8 whether a bitmap had a free page. Block data: u32 bucket (block
+ * 0), u32 bit to set (block 2), u32 first free page (block 4).
  */
 function addOverflowPage(page: Buffer, record: WalRecord, block: WalBlock): void {
   const { bytes, mainOffset: main } = record;
@@ -275,9 +283,9 @@ function addOverflowPage(page: Buffer, record: WalRecord, block: WalBlock): void
 }
 
 /**
- * SPLIT_ALLOCATE_PAGE. Main data: u32 new bucket, u16 flags of the old bucket's page, u16 flags of the new one's, u8 what changes in the
- * meta page. Block data of the meta page: if the masks change u32 low mask, u32 high mask; if the splitpoint does u32 splitpoint, u32
- * overflow pages before it.
+ * Replays SPLIT_ALLOCATE_PAGE. Main data: u32 new bucket, u16 flags of the old bucket's page, u16 flags of the new
+ * bucket's page, u8 flags for the meta page changes. Block data of the meta page: u32 low mask and u32 high mask if the
+ * masks change, then u32 splitpoint and u32 overflow pages before it if the splitpoint changes.
  */
 function allocateBucket(page: Buffer, record: WalRecord, block: WalBlock): void {
   const { bytes, mainOffset: main } = record;
@@ -305,7 +313,7 @@ function allocateBucket(page: Buffer, record: WalRecord, block: WalBlock): void 
   } else throw strayBlock(record, block.id);
 }
 
-/** Adds tuples to a page. Block data: u16 offset number of each, then the tuples. */
+/** Adds tuples to a page. Block data: a u16 offset number for each tuple, then the tuples. */
 function addTuples(page: Buffer, record: WalRecord, block: WalBlock, count: number): void {
   const bytes = record.bytes;
   const end = block.dataOffset + block.dataLength;
@@ -320,9 +328,11 @@ function addTuples(page: Buffer, record: WalRecord, block: WalBlock, count: numb
 }
 
 /**
- * SQUEEZE_PAGE: an overflow page is freed, its tuples go to a page before it in the chain. Main data: u32 page before the freed one, u32
- * page after it, u16 number of tuples, u8 whether they go to the bucket's first page, u8 whether they go to the page before the freed
- * one. Block data: 1 offset numbers and tuples, 5 u32 bit to clear, 6 u32 first free page.
+ * Replays SQUEEZE_PAGE, which frees an overflow page and moves its tuples to an earlier page of the chain.
+ *
+ * Main data: u32 page before the freed one, u32 page after it, u16 number of tuples, u8 whether the target is the
+ * bucket's first page, u8 whether the target is the page before the freed one. Block data: offset numbers and tuples
+ * (block 1), u32 bit to clear (block 5), u32 first free page (block 6).
  */
 function squeeze(page: Buffer, record: WalRecord, block: WalBlock, version: PgVersion): boolean {
   const { bytes, mainOffset: main } = record;
@@ -334,7 +344,7 @@ function squeeze(page: Buffer, record: WalRecord, block: WalBlock, version: PgVe
       const isBefore = bytes[main + 11] !== 0;
       addTuples(page, record, block, count);
       if (isBefore) bytes.copy(page, specialOffset(page, record, OPAQUE_SIZE) + NEXT, main + 4, main + 8);
-      // Until 16 the page got the record's LSN even when nothing in it changed.
+      // Up to Postgres 16, the page gets the record's LSN even if it is unchanged.
       return count > 0 || isBefore || version <= 16;
     }
     case 2:
@@ -357,7 +367,10 @@ function squeeze(page: Buffer, record: WalRecord, block: WalBlock, version: PgVe
   }
 }
 
-/** VACUUM_ONE_PAGE. Main data: u32 xid, u16 number of tuples, u8 whether the table is a catalog (from 16), u16[] offset numbers at 8. */
+/**
+ * Replays VACUUM_ONE_PAGE. Main data: u32 xid, u16 number of tuples, u8 isCatalogRel (from Postgres 16), and u16[]
+ * offset numbers at offset 8.
+ */
 function vacuumPage(page: Buffer, record: WalRecord, blockId: number): void {
   const { bytes, mainOffset: main } = record;
   const count = bytes.readUInt16LE(main + 4);

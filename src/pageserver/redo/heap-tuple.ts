@@ -1,17 +1,17 @@
 /**
- * Heap tuples as bytes in a page, and what redo changes in their headers. (Sources: htup_details.h, heapam_xlog.h.)
+ * The on-page layout of heap tuples, and the header changes that redo makes. (Postgres: htup_details.h, heapam_xlog.h.)
  *
  *   0   u32  xmin
  *   4   u32  xmax
- *   8   u32  command id, or xvac of a tuple that VACUUM FULL of before 9.0 moved
+ *   8   u32  command ID, or the xvac of a tuple moved by a pre-9.0 VACUUM FULL
  *   12       ctid: u16 high half of the block number, u16 low half, u16 offset number
  *   18  u16  infomask2: number of attributes (11 bits), HEAP_KEYS_UPDATED, HEAP_HOT_UPDATED, HEAP_ONLY_TUPLE
  *   20  u16  infomask
- *   22  u8   hoff: where the data begins
- *   23       null bitmap, then padding to hoff
+ *   22  u8   hoff: offset of the data
+ *   23       null bitmap, then padding up to hoff
  *
- * A record carries of a new tuple only {u16 infomask2, u16 infomask, u8 hoff} and what comes after byte 23; the rest follows from the
- * record and the block.
+ * For a new tuple, a record carries only {u16 infomask2, u16 infomask, u8 hoff} and the bytes from offset 23. The other
+ * header fields follow from the record and the block.
  */
 
 import { BLOCK_SIZE, LP_NORMAL, PageError, itemId, pageMaxOffset } from '../../postgres/page.ts';
@@ -40,11 +40,13 @@ const XMAX_BITS = XMAX_COMMITTED | XMAX_INVALID | XMAX_IS_MULTI | LOCK_MASK | XM
 const KEYS_UPDATED = 0x2000;
 export const HOT_UPDATED = 0x4000;
 
-/** A tuple moved to another partition has this as its ctid. */
+/** The ctid of a tuple that was moved to another partition. */
 export const MOVED_PARTITIONS_BLOCK = 0xffffffff;
 export const MOVED_PARTITIONS_OFFSET = 0xfffd;
 
-/** Where the tuple at this line pointer begins. Throws PageError unless it is a normal item that lies in the page. */
+/**
+ * Returns the page offset of the tuple at a line pointer. Throws PageError unless it is a normal item within the page.
+ */
 export function heapTupleAt(page: Buffer, offset: number): number {
   const id = offset >= 1 && offset <= pageMaxOffset(page) ? itemId(page, offset) : 0;
   const start = id & 0x7fff;
@@ -70,10 +72,7 @@ export function putCtid(bytes: Buffer, tuple: number, block: number, offset: num
   putU16(bytes, offset, tuple + CTID + 4);
 }
 
-/**
- * Replaces what a tuple says about its xmax: clears all xmax bits, then sets those of a record's infobits
- * (fix_infomask_from_infobits).
- */
+/** Clears a tuple's xmax flags, and then sets those given by a record's infobits (fix_infomask_from_infobits). */
 export function setXmaxBits(page: Buffer, tuple: number, infobits: number): void {
   let infomask = getU16(page, tuple + INFOMASK) & ~(XMAX_BITS | MOVED);
   let infomask2 = getU16(page, tuple + INFOMASK2) & ~KEYS_UPDATED;
@@ -97,7 +96,7 @@ export function setHotUpdated(page: Buffer, tuple: number, on: boolean): void {
   putU16(page, on ? infomask2 | HOT_UPDATED : infomask2 & ~HOT_UPDATED, tuple + INFOMASK2);
 }
 
-/** Replay does not know command ids: it sets the first one, which is no combo id. */
+/** Sets the tuple's command ID to FirstCommandId and clears the combo flag, because WAL does not carry command IDs. */
 export function clearCommandId(page: Buffer, tuple: number): void {
   page.fill(0, tuple + CID, tuple + CID + 4);
   putU16(page, getU16(page, tuple + INFOMASK) & ~COMBOCID, tuple + INFOMASK);

@@ -26,7 +26,7 @@ import type { VerifyPages } from '../verify/wal-verify-pages.ts';
 import { applyDerived } from './derived.ts';
 import { maskHeap } from './masks.ts';
 
-/** Other builds to run on besides npm's: bin folders, separated by colons. */
+/** Additional Postgres builds to test besides the npm one, from a colon-separated list of bin directories. */
 const BIN_DIRS = [undefined, ...(process.env['STRATA_TEST_PG_BIN_DIRS'] ?? '').split(':').filter((dir) => dir !== '')];
 
 function assertEqualToPostgres(t: TestContext, report: VerifyReport, expectedTypes: readonly string[]): void {
@@ -87,7 +87,10 @@ function readPage(path: string, block: number): Buffer | undefined {
   }
 }
 
-/** The clog and multixact pages that the WAL since initdb implies, against the files. Returns those that differ. */
+/**
+ * Replays the clog and multixact changes of all WAL since initdb. Returns the pages that differ from the server's
+ * files.
+ */
 async function compareStatusesWithFiles(wal: RecordedWal): Promise<string[]> {
   const pages = new Map<string, Buffer>();
   const source = await openWalDirectory(wal.directory);
@@ -110,7 +113,7 @@ async function compareStatusesWithFiles(wal: RecordedWal): Promise<string[]> {
       slruSegmentPath(slru, Math.floor(pageNumber / PAGES_PER_SLRU_SEGMENT), wal.version),
     );
     const onDisk = readPage(path, pageNumber % PAGES_PER_SLRU_SEGMENT);
-    // The first byte of the clog is of special transactions, which initdb sets without WAL.
+    // Skip the first byte of clog. It holds the special xids, which initdb sets without WAL.
     const from = slru === SLRU.clog ? 1 : 0;
     return onDisk?.subarray(from).equals(page.subarray(from)) === true ? [] : [name];
   });

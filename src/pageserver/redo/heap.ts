@@ -1,21 +1,23 @@
 /**
- * Redo of heap records, block by block (Postgres: heapam.c, heapam_xlog.c from 18; heapam_xlog.h).
+ * Redo of heap records, one block at a time (Postgres: heapam.c, or heapam_xlog.c from 18; heapam_xlog.h).
  *
- * Main data, and which block is what. `header` is {u16 infomask2, u16 infomask, u8 hoff}:
+ * In the table, `header` is {u16 infomask2, u16 infomask, u8 hoff}, and `body` is the tuple from byte 23.
  *
- *   0x00 INSERT      u16 offset, u8 flags                                          0 page; its data: header, tuple after byte 23
- *   0x10 DELETE      u32 xmax, u16 offset, u8 infobits, u8 flags                   0 page
- *   0x20 UPDATE      u32 old xmax, u16 old offset, u8 old infobits, u8 flags,      0 new page; its data: u16 prefix?, u16 suffix?,
- *   0x40 HOT_UPDATE  u32 new xmax, u16 new offset                                    header, tuple after byte 23 less both
- *                                                                                  1 old page, when it is another
- *   0x30 TRUNCATE    for logical decoding only                                     none
- *   0x50 CONFIRM     u16 offset                                                    0 page
- *   0x60 LOCK        u32 xmax, u16 offset, u8 infobits, u8 flags                   0 page
- *   0x70 INPLACE     u16 offset (from 18 invalidations follow)                     0 page; its data: the tuple's data after hoff
+ *   type             main data                                    blocks
+ *   0x00 INSERT      u16 offset, u8 flags                         0 page; data: header, body
+ *   0x10 DELETE      u32 xmax, u16 offset, u8 infobits, u8 flags  0 page
+ *   0x20 UPDATE      u32 old xmax, u16 old offset,                0 new page; data: u16 prefix?, u16 suffix?,
+ *   0x40 HOT_UPDATE  u8 old infobits, u8 flags,                     header, body without prefix and suffix
+ *                    u32 new xmax, u16 new offset                 1 old page, if different
+ *   0x30 TRUNCATE    for logical decoding only                    none
+ *   0x50 CONFIRM     u16 offset                                   0 page
+ *   0x60 LOCK        u32 xmax, u16 offset, u8 infobits, u8 flags  0 page
+ *   0x70 INPLACE     u16 offset (from 18, then invalidations)     0 page; data: the tuple's data after hoff
  *
- * Bit 0x80 of an insert or update says that the new page is made anew. Pages of the visibility map may follow, whose bits are cleared (cleared-visibility.ts).
+ * Bit 0x80 of an insert or update means that the new page is initialised. Further blocks may be visibility map pages
+ * whose bits are cleared (cleared-visibility.ts).
  *
- * Invariant: a record that does not fit the page throws PageError.
+ * Invariant: a record that does not match the page throws PageError.
  */
 
 import {
@@ -84,7 +86,7 @@ const UPDATE_SUFFIX_FROM_OLD = 0x40;
 const XMIN_FROZEN = 0x0300;
 const FIRST_NORMAL_XID = 3;
 
-/** Replays the record on its block `blockId`. Returns whether the page's LSN is to become the record's. */
+/** Replays the record on the page of block reference `blockId`. Returns true if the caller must set the page LSN. */
 export function redoHeap(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   const operation = record.info & OPMASK;
   const block = findBlock(record, blockId)!;
@@ -131,11 +133,14 @@ function redoInsert(page: Buffer, record: WalRecord, block: WalBlock): void {
   const end = block.dataOffset + block.dataLength;
   addTuple(page, record, block.blk, getU16(record.bytes, main), block.dataOffset, end);
   if ((flags & INSERT_ALL_VISIBLE_CLEARED) !== 0) setPageFlag(page, PD_ALL_VISIBLE, false);
-  // Set by no insert of a single tuple that is known, but 15 and 16 replay it.
+  // No known single-tuple insert sets this flag, but Postgres 15 and 16 replay it.
   if ((flags & INSERT_ALL_FROZEN_SET) !== 0) setPageFlag(page, PD_ALL_VISIBLE, true);
 }
 
-/** For an insert of Postgres 19 or later. `headerAt` is where the record has the first tuple's header. */
+/**
+ * Marks the page as prunable after an unfrozen insert, as Postgres 19 and later do. `headerAt` is the record offset of
+ * the first tuple's header.
+ */
 export function setPrunableUnlessFrozen(page: Buffer, record: WalRecord, headerAt: number): void {
   const isFrozen = (getU16(record.bytes, headerAt + 2) & XMIN_FROZEN) === XMIN_FROZEN;
   if (!isFrozen && record.xid >= FIRST_NORMAL_XID) setPagePrunable(page, record.xid);
@@ -158,7 +163,7 @@ function redoDelete(page: Buffer, record: WalRecord, block: WalBlock): void {
   else putCtid(page, tuple, block.blk, offset);
 }
 
-/** The old tuple first, as the new one may take its ends from it. */
+/** Replays an update. The old tuple is handled first, because the new tuple may copy its prefix and suffix. */
 function redoUpdate(page: Buffer, record: WalRecord, block: WalBlock, hot: boolean): void {
   need(record, 14);
   const newBlock = findBlock(record, 0);
@@ -203,7 +208,10 @@ function redoUpdateNew(page: Buffer, record: WalRecord, block: WalBlock, samePag
   if ((flags & UPDATE_NEW_ALL_VISIBLE_CLEARED) !== 0) setPageFlag(page, PD_ALL_VISIBLE, false);
 }
 
-/** The new tuple is bitmap and padding from the record, prefix from the old one, data from the record, suffix from the old one. */
+/**
+ * Adds a new tuple assembled from the record's bitmap and padding, the old tuple's prefix, the record's data, and the
+ * old tuple's suffix.
+ */
 function addTupleFromOld(
   page: Buffer,
   record: WalRecord,
@@ -274,7 +282,7 @@ const scratchView = viewOf(scratch);
 let viewedPage = scratch;
 let pageView = scratchView;
 
-/** A view of the page; records of one page come one after the other, and a multi-insert has many tuples. */
+/** Returns a cached DataView of the page. Consecutive records and the tuples of a multi-insert use the same page. */
 function viewOfPage(page: Buffer): DataView {
   if (viewedPage !== page) {
     viewedPage = page;
@@ -284,8 +292,8 @@ function viewOfPage(page: Buffer): DataView {
 }
 
 /**
- * Makes a tuple of the header and body in `record.bytes[at, end)` and adds it at `offset`. `xmaxAt` is where the record has the new
- * tuple's xmax, if it may have one.
+ * Builds a tuple from the header and body in `record.bytes[at, end)`, and adds it at `offset`. `xmaxAt` is the record
+ * offset of the new tuple's xmax, if the record has one.
  */
 export function addTuple(
   page: Buffer,
@@ -305,7 +313,7 @@ export function addTuple(
   copyBytes(record.sourceView, from, view, tuple + TUPLE_HEADER_SIZE, length - TUPLE_HEADER_SIZE);
 }
 
-/** Writes the fixed part of a new tuple; `at` is where the record has infomask2, infomask and hoff. */
+/** Writes the fixed header of a new tuple. `at` is the record offset of infomask2, infomask and hoff. */
 function startTuple(
   to: Buffer,
   view: DataView,
@@ -326,7 +334,7 @@ function startTuple(
   to[tuple + HOFF] = bytes[at + 4]!;
 }
 
-/** Where the tuple is to be written. */
+/** Reserves space for a tuple at line pointer `offset`, and returns its offset in the page. */
 function reserveTuple(page: Buffer, offset: number, length: number): number {
   if (offset < 1 || offset > pageMaxOffset(page) + 1) {
     throw new PageError(`tuple for item ${offset}, but the page has ${pageMaxOffset(page)} items`);
@@ -337,7 +345,7 @@ function reserveTuple(page: Buffer, offset: number, length: number): number {
   return pageUpper(page);
 }
 
-/** The main data of a record must hold what its type reads. */
+/** Throws PageError unless the record has at least `length` bytes of main data. */
 export function need(record: WalRecord, length: number): void {
   if (record.mainLength < length) throw new PageError(`main data of ${record.mainLength} bytes, ${length} needed`);
 }

@@ -1,31 +1,35 @@
 /**
- * Redo of heap2 records, block by block (Postgres: heapam.c, pruneheap.c, heapam_xlog.h, heapdesc.c).
+ * Redo of heap2 records, one block at a time (Postgres: heapam.c, pruneheap.c, heapam_xlog.h, heapdesc.c).
  *
- * Main data and blocks:
+ *   type               main data                                    blocks
+ *   0x00 REWRITE       for logical decoding only                    none
+ *   0x70 NEW_CID       for logical decoding only                    none
+ *   0x40 VISIBLE       u32 horizon, u8 flags                        0 visibility map page, 1 heap page
+ *   0x50 MULTI_INSERT  u8 flags, u8 pad, u16 count, u16 offsets[]   0 page; data per tuple, 2-byte aligned:
+ *   0xd0 …+INIT        no offsets; the items are 1, 2, …              u16 length, u16 infomask2, u16 infomask,
+ *                                                                     u8 hoff, the tuple from byte 23
+ *   0x60 LOCK_UPDATED  u32 xmax, u16 offset, u8 infobits, u8 flags  0 page
+ * MULTI_INSERT and LOCK_UPDATED may also reference visibility map pages whose bits are cleared (cleared-visibility.ts).
  *
- *   0x00 REWRITE, 0x70 NEW_CID   for logical decoding only; no blocks
- *   0x40 VISIBLE       u32 horizon, u8 flags                           0 visibility-map page, 1 heap page
- *   0x50 MULTI_INSERT  u8 flags, u8 pad, u16 count, u16 offsets[]      0 page; its data, each at an even offset: u16 length,
- *        (0xd0 +INIT: no offsets, items are 1, 2, …)                     u16 infomask2, u16 infomask, u8 hoff, tuple after byte 23
- *   0x60 LOCK_UPDATED  u32 xmax, u16 offset, u8 infobits, u8 flags     0 page
- *        after these two may follow pages of the visibility map, whose bits are cleared (cleared-visibility.ts)
+ * From Postgres 17, one record format prunes, freezes and vacuums:
+ *   0x10, 0x20, 0x30 PRUNE_*  u8 reason, u8 flags, u32 horizon?     0 page
+ * Its block data has each of these parts only if the flag is set:
+ *   0x10 freeze plans   u16 count, u16 pad, plan[count]
+ *                       plan: u32 xmax, u16 infomask2, u16 infomask, u8 flags, u8 pad, u16 tuples
+ *   0x20 redirections   u16 count, {u16 from, u16 to}[count]
+ *   0x40 dead           u16 count, u16[count]
+ *   0x80 now unused     u16 count, u16[count]
+ *   then the u16 offsets of the tuples of all plans
  *
- * From 17, one record prunes, freezes and vacuums:
- *   0x10, 0x20, 0x30 PRUNE_*  u8 reason, u8 flags, u32 horizon?        0 page; its data, each part only if its flag is set:
- *        0x10 freeze plans   u16 count, u16 pad, plan[count]             plan: u32 xmax, u16 infomask2, u16 infomask, u8 flags,
- *        0x20 redirections   u16 count, u16 from, to [count]                   u8 pad, u16 tuples
- *        0x40 dead           u16 count, u16 [count]
- *        0x80 now unused     u16 count, u16 [count]
- *        then the offsets of the tuples of all plans, u16 each
- * From 19, there is no VISIBLE. These set visibility instead, and name the map's page as block 1:
- *   PRUNE_*            u16 flags, u32 horizon?                         flags 0x100 all-visible, 0x200 all-frozen
+ * From Postgres 19, there is no VISIBLE. These records set visibility instead, with the map page as block 1:
+ *   PRUNE_*            u16 flags, u32 horizon?                      flags 0x100 all-visible, 0x200 all-frozen
  *   MULTI_INSERT       with the flag ALL_FROZEN_SET
- * Until 16:
- *   0x10 PRUNE         u32 horizon, u16 redirected, u16 dead           0 page; its data: from, to pairs, dead, now unused (the rest)
- *   0x20 VACUUM        u16 now unused                                  0 page; its data: u16 offsets
- *   0x30 FREEZE_PAGE   u32 horizon, u16 count                          0 page; its data, 16: plan[count], then u16 offsets;
- *                                                                        15: {u32 xmax, u16 offset, u16 infomask2, u16 infomask,
- *                                                                        u8 flags, u8 pad}[count]
+ *
+ * Up to Postgres 16, each with block 0 as the page:
+ *   0x10 PRUNE         u32 horizon, u16 redirected, u16 dead        data: from/to pairs, dead, then now unused
+ *   0x20 VACUUM        u16 now unused                               data: u16 offsets
+ *   0x30 FREEZE_PAGE   u32 horizon, u16 count                       data in 16: plan[count], then u16 offsets
+ *                      data in 15: {u32 xmax, u16 offset, u16 infomask2, u16 infomask, u8 flags, u8 pad}[count]
  */
 
 import {
@@ -110,7 +114,7 @@ const FROZEN_XID = 2;
 const FREEZE_PLAN_SIZE = 12;
 const MULTI_INSERT_HEADER_SIZE = 7;
 
-/** Replays the record on its block `blockId`. Returns whether the page's LSN is to become the record's. */
+/** Replays the record on the page of block reference `blockId`. Returns true if the caller must set the page LSN. */
 export function redoHeap2(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   const operation = record.info & OPMASK;
   const block = findBlock(record, blockId)!;
@@ -149,7 +153,10 @@ export function redoHeap2(page: Buffer, record: WalRecord, blockId: number, vers
   return movesLsn;
 }
 
-/** The items that vacuum has made free for use again on the record's page, when it is a record of that. */
+/**
+ * Returns the count and the highest offset number of the items that a vacuum record marks unused. Returns undefined for
+ * other records.
+ */
 export function itemsFreedByVacuum(
   record: WalRecord,
   version: PgVersion,
@@ -177,8 +184,8 @@ export function itemsFreedByVacuum(
 }
 
 /**
- * The heap page's LSN stays: Postgres moves it only where checksums or wal_log_hints are on, which the record does not tell and
- * Strata's computes never have.
+ * Replays VISIBLE. The heap page's LSN is not updated. Postgres updates it only with checksums or wal_log_hints, which
+ * the record does not indicate and Strata's computes never enable.
  */
 function redoVisible(page: Buffer, record: WalRecord, block: WalBlock): boolean {
   need(record, 5);
@@ -202,7 +209,10 @@ function visibilitySetBy(record: WalRecord, version: PgVersion): number {
   return (flags & PRUNE_ALL_FROZEN) === 0 ? VISIBILITYMAP_ALL_VISIBLE : VISIBILITYMAP_VALID_BITS;
 }
 
-/** Returns whether the map page's LSN moves, which it does only when the bits differ. */
+/**
+ * Sets a heap block's bits on a visibility map page. Returns true if the bits changed, in which case the page LSN must
+ * be set.
+ */
 function setVisibility(page: Buffer, map: WalBlock, heap: WalBlock | undefined, flags: number): boolean {
   if (heap === undefined || map.blk !== visibilityMapBlock(heap.blk)) {
     throw new PageError(`visibility of block ${heap?.blk} set on map block ${map.blk}`);
@@ -247,8 +257,8 @@ function addTuples(page: Buffer, record: WalRecord, block: WalBlock, count: numb
 }
 
 /**
- * As addTuples, for items 1 to `count` of a page that is empty: all of what was loaded by COPY comes by this way, so it looks at each tuple once, and at the
- * page's header not at all.
+ * A fast version of addTuples for items 1 to `count` of an empty page. All data loaded by COPY takes this path, so it
+ * reads each tuple once and never reads the page header.
  */
 function fillPage(page: Buffer, record: WalRecord, block: WalBlock, count: number): void {
   const { sourceView: from, xid } = record;
@@ -273,7 +283,8 @@ function fillPage(page: Buffer, record: WalRecord, block: WalBlock, count: numbe
     lower += ITEM_ID_SIZE;
     to.setUint32(upper + XMIN, xid, true);
     to.setUint32(upper + CTID, ctidBlock, true);
-    // The offset number and infomask2; then infomask, hoff and a byte that the body overwrites.
+    // Write the ctid's offset number with infomask2, and then infomask with hoff. The body overwrites the fourth byte
+    // of the second word.
     to.setInt32(upper + CTID + 4, item | (from.getUint16(at + 2, true) << 16), true);
     to.setInt32(upper + INFOMASK, (from.getInt32(at + 3, true) >>> 8) & ~COMBOCID, true);
     copyBytes(from, body, to, upper + TUPLE_HEADER_SIZE, bodyLength);
@@ -284,7 +295,7 @@ function fillPage(page: Buffer, record: WalRecord, block: WalBlock, count: numbe
   setPageUpper(page, upper);
 }
 
-/** Unlike a plain lock, this leaves ctid, HEAP_HOT_UPDATED and the command id alone. */
+/** Replays LOCK_UPDATED. Unlike a plain lock, it does not change ctid, HEAP_HOT_UPDATED or the command ID. */
 function redoLockUpdated(page: Buffer, record: WalRecord): void {
   need(record, 8);
   const { bytes, mainOffset: main } = record;
@@ -299,7 +310,10 @@ function pruneFlags(record: WalRecord, version: PgVersion): number {
   return versionFacts(version).redo.pruneSetsVisibility ? getU16(bytes, mainOffset) : bytes[mainOffset + 1]!;
 }
 
-/** Returns whether the page's LSN moves. As in redoVisible, it stays if the record only sets visibility. */
+/**
+ * Replays a PRUNE_* record. Returns true if the page LSN must be set. As in redoVisible, it is not set if the record
+ * only changes visibility.
+ */
 function redoPruneFreeze(page: Buffer, record: WalRecord, block: WalBlock, version: PgVersion): boolean {
   const flags = pruneFlags(record, version);
   const data = new OffsetReader(record, block);
@@ -368,7 +382,7 @@ function freezeByPlans(page: Buffer, record: WalRecord, data: OffsetReader, at: 
   }
 }
 
-/** heap_execute_freeze_tuple; `masksAt` is where the record has infomask2 and then infomask. */
+/** Freezes a tuple (heap_execute_freeze_tuple). `masksAt` is the record offset of infomask2, which infomask follows. */
 function freezeTuple(
   page: Buffer,
   record: WalRecord,
@@ -423,7 +437,7 @@ class OffsetReader {
     return getU16(this.#bytes, this.skip(2));
   }
 
-  /** Passes over bytes; returns where they begin in the record. */
+  /** Skips `length` bytes, and returns their offset in the record. */
   skip(length: number): number {
     const at = this.#at;
     if (at + length > this.#end) throw new PageError("the block's data ends too early");
@@ -431,7 +445,7 @@ class OffsetReader {
     return at;
   }
 
-  /** How many u16s are left. */
+  /** Returns the number of unread u16 values. */
   left(): number {
     return (this.#end - this.#at) >>> 1;
   }

@@ -5,14 +5,14 @@ import fc from 'fast-check';
 import { ImageError, lz4Decompress, pglzDecompress } from './image.ts';
 
 test('pglz literals and matches that overlap themselves are decoded', () => {
-  // Control byte 0b10: a literal, then a match one byte back of 3 + 15 + 10 bytes.
+  // Control byte 0b10: one literal, then a match at distance 1 with length 3 + 15 + 10.
   const target = Buffer.alloc(29);
   pglzDecompress(Buffer.from([0b10, 0x61, 0x0f, 0x01, 10]), target);
   assert.equal(target.toString(), 'a'.repeat(29));
 });
 
 test('lz4 sequences with long lengths are decoded', () => {
-  // One literal, a match of 4 + 15 + 3 bytes one byte back, then two literals.
+  // One literal, a match at distance 1 with length 4 + 15 + 3, then two literals.
   const target = Buffer.alloc(25);
   lz4Decompress(Buffer.from([0x1f, 0x61, 0x01, 0x00, 3, 0x20, 0x62, 0x63]), target);
   assert.equal(target.toString(), `${'a'.repeat(23)}bc`);

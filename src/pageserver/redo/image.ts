@@ -1,12 +1,12 @@
 /**
- * Full page images: restoring the page that a WAL record carries for one of its blocks.
+ * Restores a page from the full-page image in a WAL record.
  *
- * An image is the page without its hole (the unused bytes between pd_lower and pd_upper, which are zero), as it is or compressed as a
- * whole by one of three methods. What Postgres compressed with may differ from what this machine's Postgres was built with, so all are
- * decoded here. (Source: RestoreBlockImage in xlogreader.c, pg_lzcompress.c, the LZ4 block format.)
+ * An image is the page without its hole, the zero bytes between pd_lower and pd_upper. It is either uncompressed, or
+ * compressed with pglz, LZ4 or zstd. The Postgres that wrote the WAL may support other methods than the local build, so
+ * all three are decoded here. (Sources: RestoreBlockImage in xlogreader.c, pg_lzcompress.c, the LZ4 block format.)
  *
- * Invariant: a decompressor writes exactly the bytes of the page without its hole, or throws ImageError. It never reads or writes
- * outside its buffers, whatever the input.
+ * Invariant: a decompressor either writes exactly the page without its hole, or throws ImageError. It never reads or
+ * writes outside its buffers, whatever the input.
  */
 
 import { zstdDecompressSync } from 'node:zlib';
@@ -26,7 +26,7 @@ export class ImageError extends Error {
 
 const scratch = Buffer.alloc(BLOCK_SIZE);
 
-/** Overwrites `page` with the image that the record carries for the block. The page's LSN is the image's own. */
+/** Overwrites `page` with the block's full-page image. The page keeps the LSN that is in the image. */
 export function restoreImage(page: Buffer, record: WalRecord, block: WalBlock): void {
   if (!block.hasImage) throw new ImageError(`block ${block.id} has no image`);
   const size = BLOCK_SIZE - block.holeLength;
@@ -58,8 +58,9 @@ function decompress(source: Buffer, target: Buffer, info: number): void {
 }
 
 /**
- * pglz: a control byte, whose bits from the lowest say what each of the next eight items is: 0 a literal byte, 1 a match of two bytes
- * (length - 3 in the low 4 bits, distance in the high 4 bits and the second byte; a third byte adds to a length of 18).
+ * Decompresses pglz. A control byte describes the next eight items, lowest bit first: 0 for a literal byte, 1 for a
+ * match. A match has two bytes: length - 3 in the low 4 bits, and the distance in the high 4 bits and the second byte.
+ * A length of 18 is extended by a third byte.
  */
 export function pglzDecompress(source: Buffer, target: Buffer): void {
   let from = 0;
@@ -91,8 +92,9 @@ export function pglzDecompress(source: Buffer, target: Buffer): void {
 }
 
 /**
- * LZ4 block: sequences of a token (literal count in the high 4 bits, match length - 4 in the low 4 bits, 15 in either means that bytes
- * follow that add to it until one is not 255), the literals, and a match's distance as u16. The last sequence is literals only.
+ * Decompresses an LZ4 block. Each sequence has a token, literals, and a u16 match distance. The token holds the literal
+ * count in its high 4 bits, and the match length - 4 in its low 4 bits. A value of 15 is extended by further bytes, up
+ * to the first that is not 255. The last sequence has only literals.
  */
 export function lz4Decompress(source: Buffer, target: Buffer): void {
   let from = 0;
@@ -150,7 +152,7 @@ function zstdDecompress(source: Buffer, target: Buffer): void {
   bytes.copy(target);
 }
 
-/** Repeats what stands `distance` bytes back; a match may overlap itself. Returns where it ends. */
+/** Copies `length` bytes from `distance` bytes back, and returns the end offset. The ranges may overlap. */
 function copyMatch(target: Buffer, to: number, distance: number, length: number): number {
   if (distance >= length) {
     target.copyWithin(to, to - distance, to - distance + length);

@@ -1,9 +1,10 @@
 /**
- * What the redo of all index access methods shares: index tuples and item pointers as bytes, and the ways a record can fail to fit.
+ * Helpers shared by the redo of all index access methods: the layout of index tuples and item pointers, and errors for
+ * records that do not match their page.
  *
- * Index tuple (itup.h), MAXALIGNed in pages:
- *   0  6 bytes  item pointer: u16 high half of a block number, u16 low half, u16 offset number
- *   6  u16      size of the tuple (13 bits), a bit of the access method (0x2000), has variable-width (0x4000), has nulls (0x8000)
+ * An index tuple (itup.h), MAXALIGNed within a page:
+ *   0  6 bytes  item pointer: u16 high half of the block number, u16 low half, u16 offset number
+ *   6  u16      tuple size (13 bits), access method bit (0x2000), has variable width (0x4000), has nulls (0x8000)
  *   8           null bitmap, values
  */
 
@@ -18,11 +19,11 @@ export const ITEM_POINTER_SIZE = 6;
 export const TUPLE_HEADER_SIZE = 8;
 export const TUPLE_INFO = 6;
 export const TUPLE_SIZE_MASK = 0x1fff;
-/** INDEX_AM_RESERVED_BIT: each access method gives it a meaning of its own. */
+/** INDEX_AM_RESERVED_BIT, whose meaning depends on the access method. */
 export const TUPLE_AM_BIT = 0x2000;
 
 export const INVALID_BLOCK = 0xffffffff;
-/** Where the contents of a page begin that has no line pointers: MAXALIGN of the page header. */
+/** The offset of the contents on a page without line pointers: the MAXALIGNed header size. */
 export const PAGE_CONTENTS = 24;
 
 const MAIN_INFO_MASK = 0xf0;
@@ -33,7 +34,7 @@ export function tupleSize(bytes: Buffer, at: number): number {
   return bytes.readUInt16LE(at + TUPLE_INFO) & TUPLE_SIZE_MASK;
 }
 
-/** A block number as item pointers have it (BlockIdData): two halves of 16 bits, the high one first. */
+/** Reads a BlockIdData: a block number stored as two 16-bit halves, high half first. */
 export function readBlockId(bytes: Buffer, at: number): number {
   return bytes.readUInt16LE(at) * 0x10000 + bytes.readUInt16LE(at + 2);
 }
@@ -48,7 +49,7 @@ export function writeItemPointer(bytes: Buffer, block: number, offsetNumber: num
   bytes.writeUInt16LE(offsetNumber, at + 4);
 }
 
-/** Where the item with this offset number lies in the page. */
+/** Returns the page offset of the item with this offset number. Throws RedoError if the page has no such item. */
 export function itemStart(page: Buffer, record: WalRecord, offsetNumber: number): number {
   if (offsetNumber < 1 || offsetNumber > pageMaxOffset(page)) {
     throw misfit(record, `the record refers to item ${offsetNumber} of a page with ${pageMaxOffset(page)} items`);
@@ -56,7 +57,7 @@ export function itemStart(page: Buffer, record: WalRecord, offsetNumber: number)
   return itemOffset(page, offsetNumber);
 }
 
-/** Adds `length` bytes at `start` of `bytes` to the page as item `offsetNumber`; the items from there on move up. */
+/** Inserts `length` bytes at `start` of `bytes` into the page as item `offsetNumber`. Later items shift up. */
 export function addItem(
   page: Buffer,
   record: WalRecord,
@@ -70,19 +71,22 @@ export function addItem(
   }
 }
 
-/** Removes the items whose offset numbers, rising, are the `count` u16 at `start` in `bytes`. */
+/** Deletes the items whose offset numbers are the `count` ascending u16 values at `start` in `bytes`. */
 export function deleteItems(page: Buffer, bytes: Buffer, start: number, count: number): void {
   pageIndexMultiDelete(page, readOffsets(bytes, start, count));
 }
 
-/** An array of offset numbers, which in records need not be aligned. */
+/** Copies an array of offset numbers out of a record, where it may be unaligned. */
 export function readOffsets(bytes: Buffer, start: number, count: number): Uint16Array {
   const offsets = new Uint16Array(count);
   for (let i = 0; i < count; i++) offsets[i] = bytes.readUInt16LE(start + i * 2);
   return offsets;
 }
 
-/** The special space of a page, as its header says: all index access methods keep their opaque data there. */
+/**
+ * Returns the offset of the page's special space, which holds the access method's opaque data. Throws RedoError if it
+ * has no room for `size` bytes.
+ */
 export function specialOffset(page: Buffer, record: WalRecord, size: number): number {
   const special = page.readUInt16LE(16);
   if (special + size > BLOCK_SIZE || special < PAGE_CONTENTS) {
@@ -91,19 +95,19 @@ export function specialOffset(page: Buffer, record: WalRecord, size: number): nu
   return special;
 }
 
-/** Number of the block that the record refers to under this id. */
+/** Returns the block number of block reference `blockId`. Throws RedoError if the record lacks it. */
 export function blockNumber(record: WalRecord, blockId: number): number {
   const block = findBlock(record, blockId);
   if (block === undefined) throw misfit(record, `the record has no block ${blockId}`);
   return block.blk;
 }
 
-/** A record that does not fit the page, or what its type promises. */
+/** Builds the error for a record that does not match its page or the layout of its type. */
 export function misfit(record: WalRecord, reason: string): RedoError {
   return new RedoError(rmgrName(record.rmid), typeName(record), record.startLsn, reason);
 }
 
-/** The record's type has no part for this block. */
+/** Builds the error for a block reference that the record's type does not define. */
 export function strayBlock(record: WalRecord, blockId: number): RedoError {
   return misfit(record, `records of this type do not change block ${blockId}`);
 }
@@ -186,12 +190,15 @@ const TYPE_NAMES: Readonly<Record<string, Readonly<Record<number, string>>>> = {
   Generic: { 0x00: 'Generic' },
 };
 
-/** Every record type of the index access methods that redo knows, as `resource manager/type`; BRIN's "+INIT" is no type of its own here. */
+/**
+ * Returns every known record type of the index access methods, as `resource manager/type`. BRIN's "+INIT" variants are
+ * not listed separately.
+ */
 export function indexRecordTypes(): readonly string[] {
   return Object.entries(TYPE_NAMES).flatMap(([rmgr, types]) => Object.values(types).map((type) => `${rmgr}/${type}`));
 }
 
-/** The type of an index access method's record, as pg_waldump names it (BRIN's "+INIT" left out). */
+/** Returns the pg_waldump name of an index record's type, without BRIN's "+INIT" suffix. */
 export function typeName(record: WalRecord): string {
   const info = record.info & (record.rmid === RM_BRIN ? BRIN_OP_MASK : MAIN_INFO_MASK);
   return TYPE_NAMES[rmgrName(record.rmid)]?.[info] ?? `0x${info.toString(16)}`;

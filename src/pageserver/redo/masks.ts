@@ -1,12 +1,13 @@
 /**
- * Masks: they overwrite, in a copy of a page, what may lawfully differ between the page on the primary
- * and the page that replay makes. Two pages agree when they are equal after the same mask.
+ * Masks overwrite the parts of a page copy that may legitimately differ between the primary and replay. Two pages match
+ * if they are equal after the same mask.
  *
- * The page header's fields that are masked (bufpage.h): 0 pd_lsn (8 bytes), 8 pd_checksum, 10 pd_flags, 12 pd_lower, 14 pd_upper,
- * 16 pd_special, 20 pd_prune_xid. Line pointers of 4 bytes follow from byte 24: offset 15 bits, flags 2 bits, length 15 bits.
+ * The page header fields (bufpage.h), by offset: 0 pd_lsn (8 bytes), 8 pd_checksum, 10 pd_flags, 12 pd_lower, 14
+ * pd_upper, 16 pd_special, 20 pd_prune_xid. Line pointers of 4 bytes follow from byte 24: offset 15 bits, flags 2 bits,
+ * length 15 bits.
  *
- * The masks of index access methods stand beside their redo and are made of the pieces here. All are the same in 15 to 19.
- * Sources: bufmask.c, heap_mask, seq_mask.
+ * The masks of index access methods are defined next to their redo, and use the helpers here. All masks are the same in
+ * Postgres 15 to 19. (Postgres: bufmask.c, heap_mask, seq_mask.)
  */
 
 const PAGE_SIZE = 8192;
@@ -17,7 +18,7 @@ const PD_HAS_FREE_LINES = 0x0001;
 const PD_PAGE_FULL = 0x0002;
 const PD_ALL_VISIBLE = 0x0004;
 
-/** What a mask throws when a page's own pointers make no sense, so that nothing can be compared. */
+/** Thrown when a page's internal pointers are invalid, so that it cannot be masked or compared. */
 export class MaskError extends Error {
   override readonly name = 'MaskError';
 }
@@ -26,13 +27,13 @@ export function maskPageLsnAndChecksum(page: Buffer): void {
   page.fill(MASK_MARKER, 0, 10);
 }
 
-/** pd_prune_xid and the flags of pd_flags that are hints, or that replay may set at another time. */
+/** Masks pd_prune_xid, and the pd_flags bits that are hints or that replay may set at a different time. */
 export function maskPageHintBits(page: Buffer): void {
   page.fill(MASK_MARKER, 20, 24);
   page[10] = page[10]! & ~(PD_HAS_FREE_LINES | PD_PAGE_FULL | PD_ALL_VISIBLE);
 }
 
-/** The space between pd_lower and pd_upper. */
+/** Masks the space between pd_lower and pd_upper. */
 export function maskUnusedSpace(page: Buffer): void {
   const lower = page.readUInt16LE(12);
   const upper = page.readUInt16LE(14);
@@ -43,17 +44,17 @@ export function maskUnusedSpace(page: Buffer): void {
   page.fill(MASK_MARKER, lower, upper);
 }
 
-/** Some index access methods change the flags of line pointers without WAL: all used ones become unused. */
+/** Marks all line pointers as unused, because some index access methods change their flags without WAL. */
 export function maskLpFlags(page: Buffer): void {
   const end = page.readUInt16LE(12);
   for (let at = PAGE_HEADER_SIZE; at + 4 <= end; at += 4) {
-    // The flags are bits 15 and 16 of the 32.
+    // The flags are bits 15 and 16 of the 32-bit line pointer.
     page[at + 1] = page[at + 1]! & 0x7f;
     page[at + 2] = page[at + 2]! & 0xfe;
   }
 }
 
-/** Everything after the page header, and pd_lower and pd_upper: for deleted index pages. */
+/** Masks pd_lower, pd_upper and everything after the page header. Used for deleted index pages. */
 export function maskPageContent(page: Buffer): void {
   page.fill(MASK_MARKER, PAGE_HEADER_SIZE);
   page.fill(MASK_MARKER, 12, 16);
@@ -66,7 +67,10 @@ const HEAP_XMAX_HINTS = 0x0c00;
 const HEAP_XACT_MASK = 0xfff0;
 const SPECULATIVE_TOKEN_OFFSET = 0xfffe;
 
-/** heap_mask. It serves for the maps of a heap too: on a visibility-map page it masks all that follows the header. */
+/**
+ * Postgres' heap_mask. It also applies to a heap's maps: on a visibility map page, it masks everything after the
+ * header.
+ */
 export function maskHeap(page: Buffer, blk: number): void {
   maskPageLsnAndChecksum(page);
   maskPageHintBits(page);
@@ -79,12 +83,15 @@ export function maskHeap(page: Buffer, blk: number): void {
     const length = pointer >>> 17;
     if (at + length > PAGE_SIZE) throw new MaskError(`item ${item} of ${length} bytes at ${at} extends past the page`);
     if (flags === ITEM_NORMAL && length >= 23) maskHeapTuple(page, at, blk, item);
-    // The bytes that align the next tuple are whatever was there.
+    // Alignment padding after a tuple has arbitrary contents.
     if (length > 0) page.fill(MASK_MARKER, at + length, Math.min((at + length + 7) & ~7, PAGE_SIZE));
   }
 }
 
-/** Hint bits can be set without WAL; the command id is not replayed; nor is the token of a speculative insertion. */
+/**
+ * Masks the hint bits, which are set without WAL, and the command ID and speculative insertion token, which are not
+ * replayed.
+ */
 function maskHeapTuple(page: Buffer, at: number, blk: number, item: number): void {
   const infomask = page.readUInt16LE(at + 20);
   const frozen = (infomask & HEAP_XMIN_FROZEN) === HEAP_XMIN_FROZEN;
@@ -97,7 +104,7 @@ function maskHeapTuple(page: Buffer, at: number, blk: number, item: number): voi
   }
 }
 
-/** seq_mask. */
+/** Masks a sequence page (Postgres' seq_mask). */
 export function maskSequence(page: Buffer): void {
   maskPageLsnAndChecksum(page);
   maskUnusedSpace(page);

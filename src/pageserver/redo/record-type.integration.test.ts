@@ -17,7 +17,7 @@ import { verifyWal } from '../verify/wal-verify.ts';
 import { indexRecordTypes } from './index-tuple.ts';
 import { recordTypes } from './record-type.ts';
 
-/** Other builds to run on besides npm's: bin folders, separated by colons. */
+/** Additional Postgres builds to test besides the npm one, from a colon-separated list of bin directories. */
 const BIN_DIRS = [undefined, ...(process.env['STRATA_TEST_PG_BIN_DIRS'] ?? '').split(':').filter((dir) => dir !== '')];
 
 const TIME = /\d{4}-\d\d-\d\d [\d:.]+(\+00| UTC)/g;
@@ -71,7 +71,7 @@ for (const pgBinDir of BIN_DIRS) {
   });
 }
 
-/** Every usual type of record. */
+/** A workload that produces all common record types. */
 async function usualWorkload({ sql }: Pick<WorkloadSessions, 'sql'>): Promise<void> {
   await sql(`CREATE TABLE t (id int PRIMARY KEY, n int, p point)`);
   await sql(`INSERT INTO t SELECT i, i % 7, point(i, i) FROM generate_series(1, 500) i`);
@@ -111,7 +111,7 @@ test('a dump says of each record what pg_waldump says', { skip: noDebianPostgres
       ourWords.push(record);
     }
   });
-  // pg_waldump ends with an error at the end of WAL.
+  // pg_waldump exits with an error at the end of the WAL.
   const command = `pg_waldump -p "$0" -s "$1" 2>/dev/null || true`;
   const output = execFileSync('/bin/sh', ['-c', command, wal.directory, formatLsn(wal.startLsn)], {
     encoding: 'utf8',
@@ -149,14 +149,17 @@ for (const pgBinDir of BIN_DIRS) {
   });
 }
 
-/** Every description that we have is theirs, but for what we leave out; and the usual types have one. */
+/**
+ * Asserts that each of our descriptions equals Postgres', apart from the parts in `LEFT_OUT`, and that all common
+ * record types have one.
+ */
 function assertDescriptions(records: readonly RecordSummary[], theirs: readonly string[], version: PgVersion): void {
   const described = new Set<string>();
   for (const [i, { rmgr, type, description }] of records.entries()) {
     if (description === '') continue;
     described.add(`${rmgr}/${type.replace('+INIT', '')}`);
     const words = theirs[i]!.replace(LEFT_OUT, '');
-    // The server writes times in another form than pg_waldump.
+    // The server formats times differently from pg_waldump.
     assert.equal(description.replace(TIME, 'time'), words.replace(TIME, 'time'), `${rmgr}/${type}: ${theirs[i]}`);
   }
   const usual = 'INSERT DELETE UPDATE HOT_UPDATE LOCK INPLACE'.split(' ').map((type) => `Heap/${type}`);
@@ -174,7 +177,7 @@ function assertDescriptions(records: readonly RecordSummary[], theirs: readonly 
   );
 }
 
-/** A line of pg_waldump in the words above. */
+/** Converts a line of pg_waldump output to the format that the test builds from `dumpWal`. */
 function parseLine(line: string): string {
   const match =
     /^rmgr: (\S+) +len \(rec\/tot\): +(\d+)\/ *(\d+), tx: +(\d+), lsn: ([0-9A-F]+)\/([0-9A-F]+), prev \S+, desc: ([^ ,;]+)/.exec(

@@ -1,5 +1,6 @@
 /**
- * Names of record types, as pg_waldump prints them: for errors, counts and dumps. (Sources: the identify functions of rmgrdesc.)
+ * The pg_waldump names of record types, for errors, statistics and dumps. (Postgres: the identify functions in
+ * rmgrdesc.)
  */
 
 import {
@@ -83,9 +84,9 @@ const HEAP2_COMMON: Names = {
   0x70: 'NEW_CID',
   0xd0: 'MULTI_INSERT+INIT',
 };
-/** Until 16. */
+/** The Heap2 record names up to Postgres 16. */
 const HEAP2_SEPARATE: Names = { ...HEAP2_COMMON, 0x10: 'PRUNE', 0x20: 'VACUUM', 0x30: 'FREEZE_PAGE' };
-/** From 17. */
+/** The Heap2 record names from Postgres 17. */
 const HEAP2_COMBINED: Names = {
   ...HEAP2_COMMON,
   0x10: 'PRUNE_ON_ACCESS',
@@ -112,7 +113,7 @@ const OTHER_NAMES: Readonly<Record<number, Names>> = {
 const ADDED_IN_19 = ['XLOG/ASSIGN_LSN', 'XLOG/LOGICAL_DECODING_STATUS_CHANGE'];
 const REMOVED_IN_19 = ['Gist/ASSIGN_LSN', 'Heap2/VISIBLE'];
 
-/** The record's type, or its info bits in hex where it has no name. */
+/** Returns the name of the record's type, or its info bits in hex if the type is unknown. */
 export function recordTypeName(record: WalRecord, version: PgVersion): string {
   const info = record.info & XLR_RMGR_INFO_MASK;
   if (record.rmid === RM_XACT) return XACT_NAMES[info & XACT_OPMASK] ?? hex(info);
@@ -125,7 +126,7 @@ export function recordTypeName(record: WalRecord, version: PgVersion): string {
   return names === undefined ? typeName(record) : (names[info] ?? hex(info));
 }
 
-/** Every type of record that the version has, as `resource manager/type`. */
+/** Returns every record type of a Postgres version, as `resource manager/type`. */
 export function recordTypes(version: PgVersion): string[] {
   const { pruneFreezeCombined, checkpointRedo } = versionFacts(version).redo;
   const heap2 = pruneFreezeCombined ? HEAP2_COMBINED : HEAP2_SEPARATE;

@@ -1,6 +1,7 @@
 /**
- * What redo throws when a record cannot be replayed on a page: the record is of no known type, refers to blocks that its type does not
- * have, or does not fit the page. It is the world's fault (damaged or unknown WAL, a page of another history), never the caller's.
+ * Thrown when a record cannot be replayed on a page: its type is unknown, it references unexpected blocks, or it does
+ * not match the page. The cause is bad input (corrupt or unknown WAL, or a page from another history), not a bug in the
+ * caller.
  */
 
 import { formatLsn } from '../../postgres/lsn.ts';
@@ -10,9 +11,9 @@ export class RedoError extends Error {
   override name = 'RedoError';
   /** Name of the resource manager, as pg_waldump prints it. */
   readonly rmgr: string;
-  /** Name of the record's type as pg_waldump prints it, or its info bits where it has no name. */
+  /** The pg_waldump name of the record's type, or its info bits if the type is unknown. */
   readonly recordType: string;
-  /** Where the record starts. */
+  /** The start LSN of the record. */
   readonly lsn: Lsn;
 
   constructor(rmgr: string, recordType: string, lsn: Lsn, reason: string, options?: ErrorOptions) {

@@ -1,14 +1,15 @@
 /**
- * Redo: making of a page what it must be after a WAL record. (Postgres: XLogReadBufferForRedo in xlogutils.c, and each rm_redo.)
+ * Redo applies a WAL record to a page. (Postgres: XLogReadBufferForRedo in xlogutils.c, and each rm_redo.)
  *
- * Postgres replays a record on all its blocks at once. Here one block is replayed at a time, on the page as it was just before the
- * record, so that a page can be made from its own history alone. What a record does to pages that it does not name is in derived.ts.
+ * Postgres replays a record on all its blocks at once. This code replays one block at a time, on the page as it was
+ * just before the record, so that a page can be rebuilt from its own history alone. Effects on pages that a record does
+ * not reference are in derived.ts.
  *
  * Invariants:
- * - A page is never served after an error: redo may have changed half of it.
- * - A record of a kind that is not known, or that does not fit the page, throws RedoError. A full page image that is to be applied is
- *   restored whatever the resource manager: that much of an unknown extension's records can be replayed.
- * - The page's LSN becomes the record's end LSN, except where Postgres leaves it alone (see each resource manager).
+ * - A page is never served after an error, because redo may have modified part of it.
+ * - A record that is unknown or does not match the page throws RedoError. A full-page image that is marked for applying
+ *   is restored for any resource manager, including an unknown extension's.
+ * - The page's LSN becomes the record's end LSN, except where Postgres leaves it unchanged (see each resource manager).
  */
 
 import { PageError, pageIsNew, setPageLsn } from '../../postgres/page.ts';
@@ -46,8 +47,8 @@ import { maskSpgist, redoSpgist } from './spgist.ts';
 import { redoXlog } from './xlog.ts';
 
 /**
- * Whether replaying the record on this block needs the page as it was. It does not when the record makes the page anew or restores it
- * from an image.
+ * Returns true if replaying the record on this block needs the previous page. It does not if the record initialises the
+ * page or restores it from an image.
  */
 export function needsPriorPage(record: WalRecord, blockId: number): boolean {
   const block = findBlock(record, blockId);
@@ -55,8 +56,8 @@ export function needsPriorPage(record: WalRecord, blockId: number): boolean {
 }
 
 /**
- * Replays a record on one of its blocks. `page` is the page before the record, or any page where needsPriorPage is false; it is
- * changed in place.
+ * Replays a record on one of its blocks, in place. `page` must be the page before the record, unless `needsPriorPage`
+ * is false.
  */
 export function applyRecord(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): void {
   try {
@@ -64,7 +65,7 @@ export function applyRecord(page: Buffer, record: WalRecord, blockId: number, ve
     if (block === undefined) throw new PageError(`the record has no block ${blockId}`);
     if (block.hasImage && block.applyImage) {
       restoreImage(page, record, block);
-      // The header of a page that is all zeros is not to be touched.
+      // As in Postgres, an all-zero page does not get an LSN.
       if (record.rmid === RM_GIST) redoGistOnImage(page, record, blockId, version);
       if (!pageIsNew(page)) setPageLsn(page, record.endLsn);
       return;
@@ -76,7 +77,7 @@ export function applyRecord(page: Buffer, record: WalRecord, blockId: number, ve
   }
 }
 
-/** Returns whether the page's LSN is to become the record's. */
+/** Dispatches to the resource manager's redo. Returns true if the caller must set the page LSN. */
 function redo(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   switch (record.rmid) {
     case RM_HEAP:
@@ -107,8 +108,8 @@ function redo(page: Buffer, record: WalRecord, blockId: number, version: PgVersi
 }
 
 /**
- * Masks in a page, in place, what may differ between the primary's and ours after a record of this resource manager. Postgres compares
- * without a mask where there is none. Throws MaskError when the page cannot be masked.
+ * Masks, in place, the bytes that may differ between the primary's page and the replayed page. As in Postgres, a
+ * resource manager without a mask is compared unmasked. Throws MaskError if the page is invalid.
  */
 export function maskPage(page: Buffer, rmid: number, blk: number, version: PgVersion): void {
   switch (rmid) {

@@ -1,7 +1,7 @@
 /**
- * Redo of sequence records (Postgres: sequence.c). A sequence is a page with one tuple, which every record makes anew.
+ * Redo of sequence records (Postgres: sequence.c). A sequence is one page with one tuple, and every record rebuilds it.
  *
- *   0x00 LOG   main data: u32 tablespace, u32 database, u32 relation, then the tuple     0 page (always made anew)
+ *   0x00 LOG   main data: u32 tablespace, u32 database, u32 relation, then the tuple     0 page (initialised)
  *
  * The page's special space is u32 0x1717 and 4 bytes of padding.
  */
@@ -15,7 +15,7 @@ const SEQUENCE_MAGIC = 0x1717;
 const MAGIC_SIZE = 4;
 const LOCATOR_SIZE = 12;
 
-/** Replays the record on its only block. Returns true: the page's LSN is to become the record's. */
+/** Replays the record on its only block. Always returns true, so the caller sets the page LSN. */
 export function redoSequence(page: Buffer, record: WalRecord, blockId: number): boolean {
   if ((record.info & XLR_RMGR_INFO_MASK) !== SEQUENCE_LOG) throw new PageError('unknown record type');
   if (blockId !== 0) throw new PageError(`records of this type do not change block ${blockId}`);
