@@ -168,7 +168,7 @@ describe('a pageserver', () => {
     await proposer.close();
   }
 
-  test('takes the WAL of a branch, over a restart and the loss of a safekeeper', async () => {
+  test('ingest continues across a restart and the loss of a safekeeper', async () => {
     await propose(reference.lastRecordLsn, async (half) => {
       await client.waitLsn(BRANCH, half, 20_000);
       await stopPageserver();
@@ -187,7 +187,7 @@ describe('a pageserver', () => {
     assert((await client.timelineStatus(ROOT)).lastRecordLsn === startLsn, 'the ancestor is as it was');
   });
 
-  test('gives the same basebackups and pages as the reference, at any LSN, before and after a flush', async () => {
+  test('basebackups and pages match the reference at any LSN, before and after a flush', async () => {
     const indexed = { reader: reference, startLsn, tail: ingest.indexTail };
     const pages = await connectPages(BRANCH);
     const ends = [...cluster.records(startLsn)].map((record) => record.endLsn);
@@ -210,7 +210,7 @@ describe('a pageserver', () => {
     pages.close();
   });
 
-  test('finds records by LSN and by time', async () => {
+  test('resolveLsn and lsnForTimestamp find the right records', async () => {
     const ends = [...cluster.records(startLsn)].map(({ startLsn: from, endLsn }) => ({ from, endLsn }));
     for (let i = 1; i < ends.length; i += 97) {
       const { from, endLsn } = ends[i]!;
@@ -227,7 +227,7 @@ describe('a pageserver', () => {
     assert(found[0]!.lsn < found[1]!.lsn && found[1]!.lsn < found[2]!.lsn);
   });
 
-  test('creates branches that read as their ancestor did, and refuses LSNs where no record ends', async () => {
+  test('a branch reads like its ancestor, and must start at the end of a record', async () => {
     const lsn = reference.lastRecordLsn;
     const child = 'c'.repeat(32);
     const request = { tenantId: TENANT, timelineId: child, pgVersion: cluster.version, ancestorTimelineId: BRANCH };
@@ -239,7 +239,7 @@ describe('a pageserver', () => {
     await assert.rejects(client.timelineStatus(child), { code: 'not-found' });
   });
 
-  test('answers page requests in order, many at once, and errors one by one', async () => {
+  test('concurrent page requests are answered in order, and fail individually', async () => {
     const pages = await connectPages(BRANCH);
     const lsn = reference.lastRecordLsn;
     const fork = { spc: 1663, db: 5, rel: 1259, fork: 0 };
@@ -255,7 +255,7 @@ describe('a pageserver', () => {
     pages.close();
   });
 
-  test('lets a token read its own timeline only', async () => {
+  test('a timeline token can read pages of only its own timeline', async () => {
     const { pagePort: port } = pageserver;
     const own = await signToken(secret, { scope: 'timeline-read', timelineId: BRANCH });
     (await PageClient.connect({ host, port, token: own, timelineId: BRANCH })).close();
@@ -267,7 +267,7 @@ describe('a pageserver', () => {
     await assert.rejects(unknown, /does not exist/);
   });
 
-  test('damaged and missing layers are made anew from WAL while they are read, and what is read is right', async () => {
+  test('a read rebuilds corrupt and missing layers from WAL and returns correct pages', async () => {
     await client.flush(BRANCH);
     await stopPageserver();
     const folder = join(directory, 'pageserver', 'timelines', BRANCH);
@@ -301,7 +301,7 @@ describe('a pageserver', () => {
     assert.deepEqual(left, [], 'every damaged layer was replaced');
   });
 
-  test('a damaged layer that no WAL can replace is an error that names file and offset, for that page only', async () => {
+  test('a corrupt layer that WAL cannot rebuild fails the read with its file and offset', async () => {
     await stopPageserver();
     const folder = join(directory, 'pageserver', 'timelines', ROOT);
     const name = readdirSync(folder).find((each) => each !== 'index')!;

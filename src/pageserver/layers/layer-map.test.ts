@@ -36,7 +36,7 @@ describe('the layer map', () => {
   const open = (description: LayerDescription): LayerFile =>
     new LayerFile(join(directory, layerFileName(description)), description, cache);
 
-  test('finds the way from any LSN down, through deltas cut anywhere and images at any LSN', async () => {
+  test('collect returns the right chain for any LSN and any arrangement of layers', async () => {
     const cuts = (max: number): fc.Arbitrary<number[]> =>
       fc
         .uniqueArray(fc.integer({ min: 1, max: max - 1 }), { maxLength: 4 })
@@ -156,7 +156,7 @@ describe('the layer map', () => {
     );
   });
 
-  test('a key is found at once among thousands of layers', async () => {
+  test('a lookup among 20,000 layers opens only the layer that covers the key', async () => {
     const map = new LayerMap();
     const writer = await LayerWriter.create(directory, { kind: 'delta', timelineId: TIMELINE, lsnStart: 1, lsnEnd: 2 });
     writer.add(keyOf(5), 1, encodeImage(Buffer.from('x')));

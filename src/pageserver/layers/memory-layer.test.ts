@@ -24,7 +24,7 @@ interface Put {
   readonly value: Buffer;
 }
 
-test('it holds what was put and not discarded, by key and LSN', () => {
+test('a memory layer returns all values that were put and not discarded, by key and LSN', () => {
   const operations = fc.array(
     fc.oneof(
       { weight: 8, arbitrary: fc.record({ key: keys, isBase: fc.boolean(), bytes: fc.nat(40), further: fc.nat(2) }) },
@@ -103,7 +103,7 @@ function modelValues(
   return { found, isOver: false };
 }
 
-test('an image is due after many changes in a row that are as large as it, or after more of any size', () => {
+test('a page becomes hot after many changes that total a page, or more changes of any size', () => {
   const layer = new MemoryLayer(100, 0);
   const put = (key: Key, count: number, bytes: number): void => {
     for (let i = 0; i < count; i++) layer.put(key, 200, encodeDerived(1, Buffer.alloc(bytes)));

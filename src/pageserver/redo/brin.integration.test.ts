@@ -5,6 +5,6 @@ import { brinWorkload } from '../../../test/redo/brin-workload.ts';
 import { RM_BRIN } from '../../postgres/rmgr.ts';
 import { maskBrin, redoBrin } from './brin.ts';
 
-test('every type of brin record replays to the bytes that Postgres made', async () => {
+test('redo of every BRIN record type produces the same pages as Postgres', async () => {
   await assertReplays(RM_BRIN, { redo: redoBrin, mask: maskBrin }, brinWorkload);
 });

@@ -8,11 +8,11 @@ import { decodeWalRecord } from '../../postgres/wal/record.ts';
 import { maskBtree, redoBtree } from './btree.ts';
 import { RedoError } from './redo-error.ts';
 
-test('every type of btree record replays to the bytes that Postgres made', async () => {
+test('redo of every B-tree record type produces the same pages as Postgres', async () => {
   await assertReplays(RM_BTREE, { redo: redoBtree, mask: maskBtree }, btreeWorkload);
 });
 
-test('a btree record of no known type is refused by name and LSN', () => {
+test('an unknown B-tree record type fails with its name and LSN', () => {
   // Build a record with a header, a reference to block 7 of relation 1663/5/16384, and no data.
   const bytes = Buffer.alloc(44);
   bytes.writeUInt32LE(bytes.length, 0);

@@ -36,7 +36,7 @@ function apply(page: Buffer, change: DerivedChange | undefined): Buffer {
   return page;
 }
 
-test('clearing visibility touches exactly the bits named and not the LSN', () => {
+test('clearing visibility changes only the named bits, and not the page LSN', () => {
   const [change, ...more] = clearVisibilityChanges([
     { heapBlock: 5, flags: VISIBILITYMAP_VALID_BITS },
     { heapBlock: 6, flags: VISIBILITYMAP_ALL_FROZEN },
@@ -50,7 +50,7 @@ test('clearing visibility touches exactly the bits named and not the LSN', () =>
   assert.equal(pageLsn(page), 0x1234);
 });
 
-test('visibility cleared on two map pages is two changes, each of its own page', () => {
+test('clearing bits on two visibility map pages produces one change per page', () => {
   const changes = clearVisibilityChanges([
     { heapBlock: 0, flags: VISIBILITYMAP_VALID_BITS },
     { heapBlock: HEAP_BLOCKS_PER_VISIBILITY_PAGE, flags: VISIBILITYMAP_VALID_BITS },
@@ -62,14 +62,14 @@ test('visibility cleared on two map pages is two changes, each of its own page',
   for (const change of changes) assert.equal(apply(fullMap(), change)[24], 0b1111_1100);
 });
 
-test('a map page that was never written becomes an empty page', () => {
+test('a change to a never-written map page initialises the page', () => {
   const [change] = clearVisibilityChanges([{ heapBlock: 3, flags: VISIBILITYMAP_VALID_BITS }]);
   const expected = Buffer.alloc(8192);
   pageInit(expected, 0);
   assert.deepEqual(apply(Buffer.alloc(8192), change), expected);
 });
 
-test('truncating a heap zeroes the bits after its end', () => {
+test('truncating a heap clears the visibility bits beyond its new end', () => {
   const { mapBlocks, change } = truncateVisibility(6);
   assert.equal(mapBlocks, 1);
   const page = apply(fullMap(), change);
@@ -80,7 +80,7 @@ test('truncating a heap zeroes the bits after its end', () => {
   assert.deepEqual(truncateVisibility(0), { mapBlocks: 0, change: undefined });
 });
 
-test('truncating a heap zeroes its slots of the free space map and what the upper nodes say of them', () => {
+test('truncating a heap zeroes its free space slots and recomputes the upper nodes', () => {
   const page = Buffer.alloc(8192);
   pageInit(page, 0);
   const leaf = (slot: number): number => 28 + 4095 + slot;
@@ -100,7 +100,7 @@ test('truncating a heap zeroes its slots of the free space map and what the uppe
   assert.equal(page[28], 10);
 });
 
-test('transaction statuses are set two bits each, on the page of each xid', () => {
+test('transaction statuses take two bits each, on the clog page of their xid', () => {
   const next = TRANSACTIONS_PER_CLOG_PAGE;
   const changes = transactionStatusChanges(TRANSACTION_COMMITTED, [4, 5, next - 1, next]);
   assert.deepEqual(
@@ -114,7 +114,7 @@ test('transaction statuses are set two bits each, on the page of each xid', () =
   assert.equal(page[1], 0b1001);
 });
 
-test('a multixact sets its own offset and that of the next, also across pages and the wrap of either', () => {
+test("a multixact sets its own offset and the next one's, across pages and wraparound", () => {
   const [change] = multixactOffsetChanges(7, 100, 3, 17);
   const page = apply(Buffer.alloc(8192), change);
   assert.equal(page.readUInt32LE(28), 100);
@@ -130,7 +130,7 @@ test('a multixact sets its own offset and that of the next, also across pages an
   assert.equal(apply(Buffer.alloc(8192), first).readUInt32LE(4), 1);
 });
 
-test('members of a multixact stand in groups of four with their flags before them', () => {
+test('multixact members are stored in groups of four, preceded by their flags', () => {
   const members = [
     { xid: 1000, status: 0 },
     { xid: 1001, status: 4 },
@@ -151,7 +151,7 @@ test('members of a multixact stand in groups of four with their flags before the
   assert.equal(apply(Buffer.alloc(8192), split[1]).readUInt32LE(4), 1001);
 });
 
-test('commit timestamps stand in entries of ten bytes', () => {
+test('commit timestamps are stored in ten-byte entries', () => {
   const [change] = commitTimestampChanges(-5, 9, [2, 3]);
   const page = apply(Buffer.alloc(8192), change);
   assert.equal(page.readBigInt64LE(20), -5n);
@@ -159,7 +159,7 @@ test('commit timestamps stand in entries of ten bytes', () => {
   assert.equal(page.readBigInt64LE(30), -5n);
 });
 
-test('a change of a kind that is not known is refused', () => {
+test('a derived change with an unknown subtype or a short payload is rejected', () => {
   assert.throws(() => applyDerived(Buffer.alloc(8192), 99, Buffer.alloc(4)), /unknown subtype 99/);
   assert.throws(() => applyDerived(Buffer.alloc(8192), DERIVED.truncateVisibility, Buffer.alloc(2)), RangeError);
 });

@@ -5,6 +5,6 @@ import { genericWorkload } from '../../../test/redo/generic-workload.ts';
 import { RM_GENERIC } from '../../postgres/rmgr.ts';
 import { maskGeneric, redoGeneric } from './generic.ts';
 
-test('generic records replay to the bytes that Postgres made', async () => {
+test('redo of generic records produces the same pages as Postgres', async () => {
   await assertReplays(RM_GENERIC, { redo: redoGeneric, mask: maskGeneric }, genericWorkload);
 });

@@ -10,13 +10,13 @@ const items = fc
   .uniqueArray(fc.integer({ min: 1, max: 2 ** 43 - 1 }), { minLength: 1, maxLength: 200 })
   .map((all) => all.sort((a, b) => a - b));
 
-test('a posting list has the bytes that Postgres gives it', () => {
+test("an encoded posting list matches Postgres' bytes", () => {
   // The items (0,1), (0,2), (1,1) and (300,7) have the deltas 1, 2047 and 612358.
   const list = encodeList([1, 2, OFFSET_NUMBERS + 1, 300 * OFFSET_NUMBERS + 7]);
   assert.equal(list.toString('hex'), '000000000100' + '0600' + '01' + 'ff0f' + '86b025');
 });
 
-test('posting lists decode to the items that went in, up to the highest block number', () => {
+test('posting lists round-trip, up to the highest block number', () => {
   fc.assert(
     fc.property(items, (all) => {
       const list = encodeList(all);
@@ -26,7 +26,7 @@ test('posting lists decode to the items that went in, up to the highest block nu
   );
 });
 
-test('actions insert, replace, delete and add to segments, and leave the others alone', () => {
+test('leaf actions insert, replace, delete and extend only the named segments', () => {
   const segments = [encodeList([10, 20]), encodeList([30, 40]), encodeList([50, 60]), encodeList([70])];
   const area = Buffer.alloc(4096);
   const size = Buffer.concat(segments).copy(area);
@@ -51,7 +51,7 @@ test('actions insert, replace, delete and add to segments, and leave the others 
   assert.deepEqual(area.subarray(0, expected.length), expected);
 });
 
-test('actions that do not fit the segments are refused', () => {
+test('leaf actions that do not match the segments are rejected', () => {
   const area = Buffer.alloc(64);
   const size = encodeList([10, 20]).copy(area);
   for (const action of [
@@ -67,7 +67,7 @@ test('actions that do not fit the segments are refused', () => {
   assert.equal(recompressLeaf(Buffer.from(area), size, tooLong, 0), undefined);
 });
 
-test('a leaf from before 9.4 becomes one posting list', () => {
+test('an uncompressed pre-9.4 leaf is converted to one posting list', () => {
   const page = Buffer.alloc(8192);
   [3, 9, 2049].forEach((item, i) => writeItemPointer(page, item >> 11, item & 2047, 32 + i * 6));
   assert.equal(compressUncompressedLeaf(page, 32, 3), encodeList([3, 9, 2049]).length);

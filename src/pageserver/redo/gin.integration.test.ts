@@ -5,6 +5,6 @@ import { ginWorkload } from '../../../test/redo/gin-workload.ts';
 import { RM_GIN } from '../../postgres/rmgr.ts';
 import { maskGin, redoGin } from './gin.ts';
 
-test('every type of gin record replays to the bytes that Postgres made', async () => {
+test('redo of every GIN record type produces the same pages as Postgres', async () => {
   await assertReplays(RM_GIN, { redo: redoGin, mask: maskGin }, ginWorkload);
 });

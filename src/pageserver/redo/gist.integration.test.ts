@@ -10,11 +10,11 @@ import { maskGist, redoGist, redoGistOnImage } from './gist.ts';
 
 const method = { redo: redoGist, mask: maskGist, redoOnImage: redoGistOnImage, fileMask: maskAllButSplitState };
 
-test('every type of gist record replays to the bytes that Postgres made', async () => {
+test('redo of every GiST record type produces the same pages as Postgres', async () => {
   await assertReplays(RM_GIST, method, gistWorkload, { absent: ['Gist/ASSIGN_LSN'] });
 });
 
-test('the left half of a split that is restored from an image learns when the split was completed', () => {
+test('the left half of a split gets its NSN even when restored from a full-page image', () => {
   // Build a PAGE_UPDATE record with blocks 0 and 1 of relation 1663/5/16384, and 4 bytes of main data.
   const bytes = Buffer.alloc(24 + 20 + 8 + 2 + 4);
   bytes.writeUInt32LE(bytes.length, 0);

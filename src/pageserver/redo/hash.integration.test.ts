@@ -5,6 +5,6 @@ import { hashWorkload } from '../../../test/redo/hash-workload.ts';
 import { RM_HASH } from '../../postgres/rmgr.ts';
 import { maskHash, redoHash } from './hash.ts';
 
-test('every type of hash record replays to the bytes that Postgres made', async () => {
+test('redo of every hash record type produces the same pages as Postgres', async () => {
   await assertReplays(RM_HASH, { redo: redoHash, mask: maskHash }, hashWorkload);
 });

@@ -139,7 +139,7 @@ async function readAll(
 for (const pgBinDir of BIN_DIRS) {
   const where = pgBinDir === undefined ? '' : ` (${pgBinDir})`;
 
-  test(`heap, heap2 and sequence records replayed from the first change on give the pages of Postgres${where}`, async (t) => {
+  test(`redo of heap, heap2 and sequence records produces Postgres' pages${where}`, async (t) => {
     using wal = await recordWal(heapWorkload, { pgBinDir, settings: `wal_consistency_checking = 'all'` });
     let differing: string[] = ['not compared'];
     const report = await verifyWal(await openWalDirectory(wal.directory, wal.startLsn), {
@@ -150,7 +150,7 @@ for (const pgBinDir of BIN_DIRS) {
     assert.deepEqual(await compareStatusesWithFiles(wal), [], 'transaction statuses and multixacts that differ');
   });
 
-  test(`so they do with full page images, compressed, with hints logged, and with logical decoding${where}`, async (t) => {
+  test(`heap redo matches with compressed images, logged hints and logical WAL${where}`, async (t) => {
     const workload = async (sessions: WorkloadSessions): Promise<void> => {
       await heapWorkload(sessions);
       await sessions.sql('CHECKPOINT');
@@ -164,7 +164,7 @@ for (const pgBinDir of BIN_DIRS) {
     assertEqualToPostgres(t, report, [...heapTypes(wal.version), ...LOGICAL_TYPES]);
   });
 
-  test(`so they do when sessions change the same pages at once and VACUUM runs among them${where}`, async (t) => {
+  test(`heap redo matches under concurrent sessions and VACUUM${where}`, async (t) => {
     using wal = await recordWal(concurrentWorkload, { pgBinDir, settings: `wal_consistency_checking = 'all'` });
     let differing: string[] = ['not compared'];
     const report = await verifyWal(await openWalDirectory(wal.directory, wal.startLsn), {

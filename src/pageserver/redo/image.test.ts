@@ -18,14 +18,14 @@ test('lz4 sequences with long lengths are decoded', () => {
   assert.equal(target.toString(), `${'a'.repeat(23)}bc`);
 });
 
-test('an image that gives too few or too many bytes is refused', () => {
+test('an image that decompresses to too few or too many bytes is rejected', () => {
   assert.throws(() => pglzDecompress(Buffer.from([0, 0x61]), Buffer.alloc(2)), ImageError);
   assert.throws(() => pglzDecompress(Buffer.from([0, 0x61, 0x62]), Buffer.alloc(1)), ImageError);
   assert.throws(() => lz4Decompress(Buffer.from([0x10, 0x61]), Buffer.alloc(2)), ImageError);
   assert.throws(() => lz4Decompress(Buffer.from([0x20, 0x61, 0x62]), Buffer.alloc(1)), ImageError);
 });
 
-test('any bytes are decoded or refused, never read or written past their end', () => {
+test('decompressing arbitrary bytes either succeeds or throws ImageError', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 300 }), fc.nat(400), (bytes, size) => {
       for (const decompress of [pglzDecompress, lz4Decompress]) {

@@ -25,7 +25,7 @@ const LEFT_OUT =
   /; relcache init file inval dbid \d+ tsid \d+|; inval msgs:[^;,]*|; (commit|abort) dropped stats:[^;]*|, (offsets|deleted|updated): ?\[.*/g;
 
 for (const version of PG_VERSIONS) {
-  test(`the workloads make every record type of Postgres ${version} appear, but for those with a reason`, () => {
+  test(`the workloads cover every record type of Postgres ${version}, except listed ones`, () => {
     const made = new Set([
       ...heapTypes(version),
       ...LOGICAL_TYPES,
@@ -47,7 +47,7 @@ for (const version of PG_VERSIONS) {
 
 for (const pgBinDir of BIN_DIRS) {
   const where = pgBinDir === undefined ? '' : ` (${pgBinDir})`;
-  test(`records that change no page of an access method all appear and are known${where}`, async () => {
+  test(`all non-page record types occur in the workload and have names${where}`, async () => {
     using wal = await recordWal(otherWorkload, { pgBinDir });
     const report = await verifyWal(await openWalDirectory(wal.directory));
     const types = new Set(report.types.map(({ rmgr, type }) => `${rmgr}/${type}`));
@@ -95,7 +95,7 @@ async function usualWorkload({ sql }: Pick<WorkloadSessions, 'sql'>): Promise<vo
   await sql(`CHECKPOINT`);
 }
 
-test('a dump says of each record what pg_waldump says', { skip: noDebianPostgres }, async () => {
+test('a WAL dump describes each record as pg_waldump does', { skip: noDebianPostgres }, async () => {
   const settings = `wal_consistency_checking = 'all'\nfull_page_writes = on`;
   using wal = await recordWal(usualWorkload, { pgBinDir: DEBIAN_BIN_DIR, settings });
   const ours: string[] = [];
@@ -126,7 +126,7 @@ test('a dump says of each record what pg_waldump says', { skip: noDebianPostgres
 
 for (const pgBinDir of BIN_DIRS) {
   const where = pgBinDir === undefined ? '' : ` (${pgBinDir})`;
-  test(`a dump says of each record what the server itself says${where}`, async () => {
+  test(`a WAL dump describes each record as pg_walinspect does${where}`, async () => {
     const words = new Map<string, string>();
     const workload = async ({ sql }: WorkloadSessions): Promise<void> => {
       await sql(`CREATE EXTENSION pg_walinspect; SET timezone = 'UTC'`);

@@ -70,7 +70,7 @@ test('an insertion rebuilds the tuple header from the record and its block', () 
   assert.deepEqual([...tuple.subarray(18, 28)], [...heapHeader, 0, 1, 2, 3, 4]);
 });
 
-test('a record that does not fit the page names resource manager, type and LSN', () => {
+test("a redo error names the record's resource manager, type and LSN", () => {
   const error = catchError(() => applyRecord(emptyPage(), insertRecord(2), 0, 17));
   assert(error instanceof RedoError);
   assert.equal(error.rmgr, 'Heap');
@@ -79,7 +79,7 @@ test('a record that does not fit the page names resource manager, type and LSN',
   assert.match(error.message, /cannot replay Heap\/INSERT at 0\/1000/);
 });
 
-test('a record of an unknown resource manager or type is refused', () => {
+test('a record with an unknown resource manager or type is rejected', () => {
   for (const shape of [
     { rmid: 177, info: 0 },
     { rmid: RM_MAX_BUILTIN + 1, info: 0 },
@@ -92,7 +92,7 @@ test('a record of an unknown resource manager or type is refused', () => {
   }
 });
 
-test('an image to be applied is restored even for a resource manager that is not known', () => {
+test('a full-page image is restored even for an unknown resource manager', () => {
   const image = emptyPage();
   image.fill(0x5a, 8000);
   const block = { hasImage: true, applyImage: true, imageLength: 8192, imageInfo: 2, dataOffset: 8192 };
@@ -110,13 +110,13 @@ test('an image to be applied is restored even for a resource manager that is not
   assert.deepEqual(page, image);
 });
 
-test('the page of a block that the record makes anew need not be given', () => {
+test('a record that initialises its page does not need the prior page', () => {
   assert.equal(needsPriorPage(insertRecord(1), 0), true);
   const record = makeRecord({ rmid: RM_HEAP, info: 0x80, main: Buffer.from([1, 0, 0]), block: { willInit: true } });
   assert.equal(needsPriorPage(record, 0), false);
 });
 
-test('a hint-bit image that was left out changes nothing, an image that is missing is refused', () => {
+test('FPI_FOR_HINT without an image is a no-op, but FPI without an image is rejected', () => {
   const page = emptyPage();
   const before = Buffer.from(page);
   applyRecord(page, makeRecord({ rmid: RM_XLOG, info: 0xa0, main: Buffer.alloc(0) }), 0, 17);
@@ -125,7 +125,7 @@ test('a hint-bit image that was left out changes nothing, an image that is missi
   assert.throws(() => applyRecord(page, missing, 0, 17), RedoError);
 });
 
-test('records of any bytes on any page are replayed or refused with a RedoError, and never hang', () => {
+test('redo of arbitrary bytes on any page succeeds or throws RedoError, and never hangs', () => {
   const page = fc.oneof(fc.constant(emptyPage()), fc.uint8Array({ minLength: 8192, maxLength: 8192 }));
   const record = fc.record({
     rmid: fc.constantFrom(RM_HEAP, RM_HEAP2, RM_SEQ, RM_XLOG),

@@ -5,6 +5,6 @@ import { spgistWorkload } from '../../../test/redo/spgist-workload.ts';
 import { RM_SPGIST } from '../../postgres/rmgr.ts';
 import { maskSpgist, redoSpgist } from './spgist.ts';
 
-test('every type of spgist record replays to the bytes that Postgres made', async () => {
+test('redo of every SP-GiST record type produces the same pages as Postgres', async () => {
   await assertReplays(RM_SPGIST, { redo: redoSpgist, mask: maskSpgist }, spgistWorkload);
 });
