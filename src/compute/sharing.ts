@@ -19,12 +19,12 @@ export async function writeSharedInstance(
   const relations = basebackup.relations.map(toRelationFork);
   const attaching = basesOf(options)?.attach(userOf(options), basebackup.lsn, relations, signal);
   try {
-    await ownTurn(); // The request is sent.
+    await ownTurn(); // Let the request to the pageserver be sent.
     writeDirectory();
     const shared = (await attaching) ?? { base: undefined, relations };
     await ownTurn();
     writePageMap(target, basebackup.lsn, shared);
-    await ownTurn(); // Postgres is spawned next.
+    await ownTurn(); // Yield before the next blocking step, which spawns Postgres.
     return shared.base;
   } catch (error) {
     (await attaching)?.base?.release();
@@ -32,7 +32,7 @@ export async function writeSharedInstance(
   }
 }
 
-/** The base of a kept cache, if it still exists. */
+/** Returns the base of a kept cache, if that base still exists. */
 export function reattachBase(options: ComputeOptions, { baseId }: PageMap): BaseUse | undefined {
   return baseId === undefined ? undefined : basesOf(options)?.reattach(userOf(options), baseId);
 }
@@ -41,7 +41,7 @@ function userOf({ spec: { projectId, timelineId }, environment }: ComputeOptions
   return { projectId, timelineId, pageserver: environment.pageserver };
 }
 
-/** A compute with a configured cache limit uses no base, through which it could exceed that limit. */
+/** A compute with a configured cache limit uses no base, because shared pages would let it exceed that limit. */
 function basesOf({ environment }: ComputeOptions): Bases | undefined {
   return environment.cacheBytes === undefined ? environment.bases : undefined;
 }

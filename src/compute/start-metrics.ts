@@ -1,4 +1,6 @@
-/** How long computes take to start, from zero or with a kept cache, and each part of it. Parts go on side by side. */
+/**
+ * Metrics for compute start times, with and without a kept cache, and for each phase of a start. Phases can overlap.
+ */
 import { histograms } from '../base/metrics.ts';
 
 const starts = histograms(
@@ -13,7 +15,7 @@ const parts = histograms('strata_compute_start_part_duration_seconds', 'Duration
 const kept = starts.of('kept');
 const fresh = starts.of('none');
 
-/** `laps`: by part, in milliseconds; `totalMs` among them. */
+/** Records a start. `laps` has each phase's duration in milliseconds, and the total as `totalMs`. */
 export function countStart(laps: Readonly<Record<string, number>>, isKept: boolean): void {
   for (const [name, ms] of Object.entries(laps)) {
     if (name === 'totalMs') (isKept ? kept : fresh).observe(ms / 1000);
@@ -21,7 +23,7 @@ export function countStart(laps: Readonly<Record<string, number>>, isKept: boole
   }
 }
 
-/** How long the parts of a start took, in milliseconds, for the log. Some go on at the same time. */
+/** Measures the phases of a start in milliseconds, for logging. Phases can overlap. */
 export class Stopwatch {
   readonly laps: Record<string, number> = {};
   readonly #startMs = performance.now();
@@ -41,7 +43,7 @@ function roundMs(ms: number): number {
   return Math.round(ms * 10) / 10;
 }
 
-/** `walPushMs` is `wal_push`. */
+/** Converts a lap's name to a metric label, such as `walPushMs` to `wal_push`. */
 function partName(lap: string): string {
   return lap.replace(/Ms$/, '').replaceAll(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
 }

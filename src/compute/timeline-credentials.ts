@@ -1,12 +1,15 @@
-/** The agent's access to storage. Its own token opens no timeline: it gets tokens for each from the control plane. */
+/**
+ * The agent's access to storage. The agent's own token grants access to no timeline. It gets tokens for each timeline
+ * from the control plane.
+ */
 import type { Logger } from '../base/log.ts';
 import type { TimelineTokens, TokenHolder } from '../base/trust/credentials.ts';
 import { keepFresh } from '../base/trust/renewal.ts';
 
 export interface TimelineCredentialsOptions {
-  /** Asks the control plane. */
+  /** Requests a timeline's tokens from the control plane. */
   readonly fetch: (timelineId: string) => Promise<TimelineTokens>;
-  /** The agent's, which says whether storage is reached over TLS. */
+  /** The agent's identity, which determines whether storage is reached over TLS. */
   readonly identity: Pick<TokenHolder, 'roots'>;
   readonly log: Logger;
 }
@@ -27,7 +30,7 @@ export class TimelineCredentials {
     this.#options = options;
   }
 
-  /** `given` are the tokens that came with the request, if any did. */
+  /** Holds the timeline's tokens until they are released. `given` are the tokens that came with the request, if any. */
   async hold(timelineId: string, given?: TimelineTokens): Promise<TimelineAccess> {
     const { fetch, identity, log } = this.#options;
     let tokens = given ?? (await fetch(timelineId));

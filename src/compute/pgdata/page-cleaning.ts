@@ -1,14 +1,17 @@
 /**
- * Pages that a compute has written may leave its cache only when storage has them as they are, and no running transaction depends on what WAL replay does not restore.
- * This sees to it, in the steps of shim/pages/clean.c, as long as the cache is too large, or others leave in their
- * place. What is new since the start comes into the page map before that (shim/pages/grow.c).
+ * Makes pages that a compute has written evictable. A written page may be evicted only when storage has the same
+ * version, and no running transaction depends on page state that WAL replay does not restore. This module runs the
+ * steps of shim/pages/clean.c while the cache exceeds its limit or is evicting other pages. It first adds data created
+ * since the start to the page map (shim/pages/grow.c).
  *
- * All WAL from before the first step has to be in pages, those changes too that leave no LSN on their page.
- *
- *   writtenEnd    of a compute that writes: a record is committed and waited for. And whoever was changing pages then has to have ended, as there are things that a page has for them
- *                 alone and WAL does not: the number of the command that wrote a row, which its own transaction goes by, and what tells a running VACUUM that a page of an index was split.
- *   replayedEnd   of a hot standby: the record that was being replayed then has to be done with. No later LSN will do than that of what is replayed: a page that comes back must not have
- *                 what queries are not to see yet, and replay goes on from it.
+ * The pageserver must have ingested all WAL from before the first step, including changes that set no page LSN. Two
+ * functions find an LSN that covers that WAL:
+ * - `writtenEnd`, for a primary, commits a record and waits for it. It also waits for all transactions that were
+ *   changing pages, because pages hold state for them that WAL lacks: the command ID of a row, which its own
+ *   transaction uses, and the marker that tells a running VACUUM that an index page was split.
+ * - `replayedEnd`, for a hot standby, waits until the record that was being replayed is complete. The LSN must not be
+ *   later than the replay position. A refetched page must not show changes that queries may not see yet, and replay
+ *   continues from that page.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
@@ -22,29 +25,29 @@ import { readCacheUse } from './page-map.ts';
 
 export interface PageCleaningOptions {
   readonly pageMap: string;
-  /** Read again for each check, because it can change. */
+  /** The cache limit. It is read again for each check, because it can change. */
   readonly cacheBytes: number;
   readonly pageserver: PageserverClient;
   readonly timelineId: string;
-  /** One of the platform's superuser. */
+  /** Returns a session of the platform's superuser. */
   readonly session: () => Promise<Client>;
-  /** `writtenEnd` or `replayedEnd`. */
+  /** Finds an LSN that covers all changes so far: `writtenEnd` for a primary, or `replayedEnd` for a standby. */
   readonly changesEnd: (session: Client, signal: AbortSignal) => Promise<Lsn>;
   readonly postgresExited: Promise<unknown>;
-  /** The pageserver no longer has what the compute may ask for. */
+  /** Called if the pageserver no longer has the pages that the compute may request. */
   readonly lost: (reason: string) => void;
   readonly log: Logger;
 }
 
 const LOOK_MS = 500;
-/** While there is little to clean: each time costs a commit. */
+/** The check interval backs off to this while there is little to clean, because each pass costs a commit. */
 const LOOK_MS_MAX = 10_000;
-/** Of the cache. */
+/** The fraction of the cache limit that makes a pass worthwhile. */
 const WORTHWHILE_SHARE = 0.01;
 const POLL_MS = 50;
 const STORED_TIMEOUT_MS = 60_000;
 
-/** Until the signal; what it needs of history is kept until Postgres has ended. Never rejects. */
+/** Cleans pages until `signal` is aborted. Holds its LSN leases until Postgres has exited. Never rejects. */
 export async function keepCleaning(options: PageCleaningOptions, signal: AbortSignal): Promise<void> {
   const { pageMap, log } = options;
   const leases: LsnLease[] = [];
@@ -73,7 +76,10 @@ export async function keepCleaning(options: PageCleaningOptions, signal: AbortSi
   }
 }
 
-/** Where it cannot, as on a full disk, the pages that it has are to leave all the more. */
+/**
+ * Grows the page map. A failure, as on a full disk, is only logged, because evicting the pages already in the map is
+ * then even more important.
+ */
 async function growMap({ pageMap, cacheBytes, session, log }: PageCleaningOptions, signal: AbortSignal): Promise<void> {
   if ((readCacheUse(pageMap)?.writtenBeyond ?? 0) * BLOCK_SIZE <= cacheBytes * WORTHWHILE_SHARE) return;
   try {
@@ -83,7 +89,10 @@ async function growMap({ pageMap, cacheBytes, session, log }: PageCleaningOption
   }
 }
 
-/** How many pages may leave now. `leases`: the last is on the LSN at which absent pages are fetched, unless that could not be told to Postgres. */
+/**
+ * Runs one cleaning pass, and returns the number of pages that became evictable. The last of `leases` is on the LSN at
+ * which absent pages are fetched, unless sending that LSN to Postgres failed.
+ */
 async function clean(options: PageCleaningOptions, leases: LsnLease[], signal: AbortSignal): Promise<number> {
   const { pageserver, timelineId, log } = options;
   const session = await options.session();
@@ -99,7 +108,10 @@ async function clean(options: PageCleaningOptions, leases: LsnLease[], signal: A
   return rows[0]!.pages;
 }
 
-/** `writtenLsn` resolves when all WAL that was written before the call is in the log, to where that ends. */
+/**
+ * Returns an LSN that covers a primary's changes so far. `writtenLsn` must resolve, to the end of the WAL, once the
+ * safekeepers have all WAL written before the call.
+ */
 export async function writtenEnd(session: Client, writtenLsn: () => Promise<Lsn>): Promise<Lsn> {
   let changers = await changersOf(session);
   while (changers.length > 0) {
@@ -117,7 +129,10 @@ export async function writtenEnd(session: Client, writtenLsn: () => Promise<Lsn>
   return lsn;
 }
 
-/** What is being replayed has been received. */
+/**
+ * Waits until a standby has replayed all WAL received so far, which includes the record now being replayed. Returns the
+ * replay position.
+ */
 export async function replayedEnd(session: Client, signal: AbortSignal): Promise<Lsn> {
   let receivedLsn: Lsn | undefined;
   for (;;) {
@@ -131,7 +146,10 @@ export async function replayedEnd(session: Client, signal: AbortSignal): Promise
   }
 }
 
-/** Transactions that have written, and those that change a relation without that, as VACUUM and CREATE INDEX CONCURRENTLY do, by their virtual ids, which do not come back. */
+/**
+ * Lists the transactions that may be changing pages: those with an XID, and those that modify a relation without one,
+ * such as VACUUM and CREATE INDEX CONCURRENTLY. Returns virtual transaction IDs, which are not reused.
+ */
 async function changersOf(session: Client): Promise<string[]> {
   const { rows } = await session.query<{ id: string }>(`
     SELECT l.virtualxid AS id FROM pg_locks l JOIN pg_stat_activity a USING (pid)

@@ -1,8 +1,10 @@
 /**
- * The page map: what the page shim of a compute knows of the pages that its local files lack; and the local files themselves, sparse and of
- * full length, whose pages arrive on first read. The agent makes both before it starts Postgres.
+ * The page map, which tells a compute's shim which pages its local files lack. This module also creates the local
+ * files, which are sparse and of full length, and whose pages are fetched on first read. The agent creates both before
+ * it starts Postgres.
  *
- * One file per compute, outside its data directory, mapped shared by all of its processes. Little-endian.
+ * There is one page map per compute, outside its data directory. Every process of the compute maps it shared. Integers
+ * are little-endian.
  *
  *   offset  size  field
  *        0     8  magic "STRPGMAP"
@@ -16,40 +18,47 @@
  *       44     4  block size in bytes (8192)
  *       48     8  offset of the name words
  *       56     8  offset of the page states
- *       64    16  boot id of the machine: after a reboot the local files cannot be trusted, nothing was synced
- *       80    16  timeline id
- *       96     4  flags: 1 = the files are made on first use, 2 = the map grows, 4 = but not its system catalogs
- *      100     4  entries for which there is room, with flag 2; else zero
- *      104     8  offset of the use, 128 bytes; 0 in maps of earlier versions, of whose pages none leaves
- *      112    16  id of the base (base-files.ts); zero without one
- *      128   48n  entries, one per segment file that had blocks at the start (with flag 1 also one per file without):
+ *       64    16  boot ID of the machine: local files are never synced, so they are invalid after a reboot
+ *       80    16  timeline ID
+ *       96     4  flags: 1 = files are created on first use, 2 = the map grows, 4 = system catalogs do not grow
+ *      100     4  entry capacity with flag 2; otherwise zero
+ *      104     8  offset of the usage block (128 bytes); 0 in maps of earlier versions, which never evict pages
+ *      112    16  ID of the base (base-files.ts); zero if there is no base
+ *      128   48n  entries, one per segment file that had blocks at the start (with flag 1, also per empty file):
  *                   0 spc, 4 db, 8 rel, 12 fork, 16 segment: the key, u32 each
- *                  20 rel, 24 fork: from where its pages are fetched (another fork for unlogged tables, else the same), u32 each
- *                  28 blocks of this segment at the start, or when the map grew last, u32
- *                  32 offset in this file of its page states, u64
+ *                  20 rel, 24 fork: the fork to fetch pages from (differs only for unlogged tables), u32 each
+ *                  28 blocks in this segment at the start, or when the map last grew, u32
+ *                  32 offset in this file of the entry's page states, u64
  *                  40 the page of the base that holds block 0, u32
- *                  44 blocks for which the base has a page, u32
- *                 with flag 2 zeroes follow, for the further entries
- *        ·    4m  index: open addressing with linear probing; entry number + 1, or 0 for an empty slot; begins at hash(key) & (m - 1)
- *                 table end; zeroes up to the name words, which begin at a multiple of 64
- *        ·    4n  name words, one per entry (with flag 2: per entry for which there is room): what is under the name of its file
- *                   0 the file of the start; with flag 1 it is not made yet, and whoever uses the name first makes it
- *                   1 nothing, or a file that this compute made after dropping the other: wholly local from then on
- *                   2 the file of the start, made on first use (with flag 1 only)
- *                   3 somebody is making it (with flag 1 only; waited for by a futex)
- *        ·   128  use, at a multiple of 64: u64 each
- *                   0 pages that may be here (0: any number; the shim has it from its environment), 8 pages that were evicted,
- *                  16 the LSN at which absent pages are fetched by now (0: still the start LSN),
- *                  24 the LSN at which a kept cache was started (0: it is new),
- *                  64 pages that are here, 72 pages that were read, 80 of these not here,
- *                 112 pages that were written where the map has no states, since it grew last; the rest is the shim's
- *        ·     ·  page states, one byte per block, each entry's at a multiple of 64:
- *                   0 absent, 4 absent and not to be read from the base, 1 claimed, 2 present, 3 claimed and somebody waits, 10 settling, 6 clean, 14 clean and unused, 18 cut (what they mean: shim/format.h)
+ *                  44 number of blocks for which the base has a page, u32
+ *                 with flag 2, zeros follow as space for later entries
+ *        ·    4m  index: open addressing with linear probing, starting at hash(key) & (m - 1); each slot holds
+ *                 the entry number + 1, or 0 if empty
+ *                 table end; zeros up to the name words, which begin at a multiple of 64
+ *        ·    4n  name words, one per entry (with flag 2: per entry of the capacity); each says which file has
+ *                 the entry's path:
+ *                   0 the original file; with flag 1 it does not exist yet, and its first user creates it
+ *                   1 no file, or a new and entirely local file, created after the original was dropped
+ *                   2 the original file, created on first use (flag 1 only)
+ *                   3 a process is creating the file (flag 1 only); other processes wait on a futex
+ *        ·   128  usage block, at a multiple of 64; u64 each:
+ *                   0 cache limit in pages (0: unlimited; the shim sets it from its environment)
+ *                   8 pages evicted
+ *                  16 the LSN at which absent pages are now fetched (0: the start LSN)
+ *                  24 the LSN at which the kept cache was restarted (0: a new cache)
+ *                  64 cached pages, 72 page reads, 80 cache misses
+ *                 112 pages written outside the map since it last grew; the rest is private to the shim
+ *        ·     ·  page states, one byte per block, each entry's at a multiple of 64 (see shim/format.h):
+ *                   0 absent, 4 absent and not to be read from the base, 1 claimed, 2 present,
+ *                   3 claimed with a waiter, 10 settling, 6 clean, 14 clean and unused, 18 truncated away
  *
- * Blocks past an entry's count are always local. Without flag 2, nothing before the table end changes after the file is written. With it, entries are added and their
- * blocks become more (shim/pages/grow.c): those of logged main forks have room for the states of a whole segment, as have all further ones, in their order at the end of the file, which is sparse.
+ * Blocks past an entry's count are always local. Without flag 2, the bytes before the table end never change. With flag
+ * 2, entries are added and their block counts increase (shim/pages/grow.c). Entries of logged main forks then have
+ * space for the states of a whole segment. So do all later entries, whose states are stored in entry order at the
+ * sparse end of the file.
  *
- * A map may be used again only with the local files it describes, after a clean shutdown: a claim that was cut short then changed nothing.
+ * A map may be reused only with the local files that it describes, and only after a clean shutdown. An interrupted
+ * claim has then changed nothing.
  */
 import {
   closeSync,
@@ -94,7 +103,7 @@ const FLAG_GROWS = 2;
 const FLAG_FIXED_CATALOGS = 4;
 const FLAGS_OFFSET = 96;
 const ENTRY_ROOM_OFFSET = 100;
-/** Of a map that grows. */
+/** The number of spare entries in a growing page map. */
 const FURTHER_ENTRIES = 16_384;
 const COMPACT_FURTHER_ENTRIES = 1024;
 const FIRST_USER_RELATION = 16_384;
@@ -119,7 +128,10 @@ const SCAN_CHUNK_BYTES = 1 << 20;
 /** A relation fork as it is at the start LSN. */
 export interface RelationFork extends RelationForkKey {
   readonly blocks: number;
-  /** From where its pages come when not from itself: the main fork of an unlogged table starts as a copy of its init fork. */
+  /**
+   * The fork to fetch pages from, if it is not this one. The main fork of an unlogged table starts as a copy of its
+   * init fork.
+   */
   readonly source?: { readonly rel: number; readonly fork: number };
   readonly shared?: SharedBlocks;
 }
@@ -142,16 +154,22 @@ export interface PageMapOptions {
   readonly startLsn: Lsn;
   readonly timelineId: string;
   readonly relations: readonly RelationFork[];
-  /** 32 hex digits. Required if a fork has shared blocks. */
+  /** The base's ID, 32 hex digits. Required if a fork has shared blocks. */
   readonly baseId?: string | undefined;
   /**
-   * The shim makes each relation file when its name is first used, and only their folders have to be there (createRelationFolders). Else all
-   * files have to be there before Postgres starts (createSparseRelationFiles).
+   * If true, the shim creates each relation file on first use, and only the directories must exist
+   * (`createRelationFolders`). Otherwise, all files must exist before Postgres starts (`createSparseRelationFiles`).
    */
   readonly filesOnFirstUse?: boolean;
-  /** It has room for what is added while Postgres runs, which can then leave a cache with a limit. */
+  /**
+   * If true, the map has space for data that is added while Postgres runs, so that a cache with a limit can evict that
+   * data.
+   */
   readonly grows?: boolean;
-  /** With `grows`: it has room for fewer new files, and none for the growth of system catalogs. This keeps starts fast. */
+  /**
+   * With `grows`: reserves space for fewer new files, and none for the growth of system catalogs. This keeps starts
+   * fast.
+   */
   readonly isCompact?: boolean;
   readonly owner?: FileOwner | undefined;
 }
@@ -168,17 +186,17 @@ export interface PageMapEntry extends RelationForkKey {
 }
 
 export interface PageMap {
-  /** At which absent pages are fetched. */
+  /** The LSN at which absent pages are fetched. */
   readonly startLsn: Lsn;
   readonly timelineId: string;
-  /** 32 hex digits. */
+  /** The machine's boot ID when the map was written, as 32 hex digits. */
   readonly bootId: string;
   readonly baseId: string | undefined;
   readonly filesOnFirstUse: boolean;
-  /** For so many more it has room. */
+  /** The number of entries that can still be added. */
   readonly furtherEntries: number;
   readonly namesOffset: number;
-  /** Undefined in maps of earlier versions. */
+  /** The offset of the usage block. Undefined in maps of earlier versions. */
   readonly useOffset: number | undefined;
   readonly entries: readonly PageMapEntry[];
 }
@@ -187,7 +205,7 @@ export type PageMapReuse =
   | { readonly kind: 'ready'; readonly map: PageMap }
   | { readonly kind: 'unusable'; readonly reason: string };
 
-/** Writes the page map of a compute that starts with no page of its own, and so no checksums. Replaces any files. */
+/** Writes the page map of a compute that starts with no local pages, and so no checksums. Replaces existing files. */
 export function createPageMap(path: string, options: PageMapOptions): void {
   const segments = segmentsOf(options.relations, options.filesOnFirstUse ? 1 : 0);
   const table = encodeTable(options, segments);
@@ -205,7 +223,10 @@ export function createPageMap(path: string, options: PageMapOptions): void {
   renameSync(temporary, path);
 }
 
-/** Reads header, entries (all, or those of `rels`) and gone words. Throws an Error that says what is wrong with the file. */
+/**
+ * Reads the page map's header, name words and entries (all, or those of `rels`). Throws an Error that describes any
+ * corruption.
+ */
 export function readPageMap(path: string, rels?: ReadonlySet<number>): PageMap {
   const file = openSync(path, 'r');
   try {
@@ -216,9 +237,12 @@ export function readPageMap(path: string, rels?: ReadonlySet<number>): PageMap {
 }
 
 /**
- * Makes the page map of a cleanly stopped compute fit for the next start with the same local files: claims that were cut short go back to
- * absent. Unusable when it is damaged, another timeline's, from before a reboot, or has little room where it is to grow; then the cache is to be thrown away.
- * `lsn` is where the next run starts. Storage has all logged pages there, so the shim can fetch corrupt ones again.
+ * Prepares the page map of a cleanly stopped compute for the next start with the same local files, by resetting
+ * interrupted claims to absent. The map is unusable if it is corrupt, belongs to another timeline, predates a reboot,
+ * or has too little space to grow. The caller must then discard the cache.
+ *
+ * `lsn` is where the next run starts. Storage has all logged pages at that LSN, so the shim can fetch corrupt ones
+ * again.
  */
 export function reusePageMap(
   path: string,
@@ -264,7 +288,7 @@ export function pageMapCrc(path: string): number {
   }
 }
 
-/** Marks the pages of a new map that are in the compute's files already. They are neither counted nor evicted. */
+/** Marks the pages that are already in the compute's files in a new page map. They are neither counted nor evicted. */
 export function markLocalPages(
   path: string,
   rels: ReadonlySet<number>,
@@ -282,24 +306,24 @@ export function markLocalPages(
   }
 }
 
-/** What of a stopped compute's files is its own, and what it never fetched. */
+/** Tells which pages of a stopped compute's files are local, and which are absent. */
 export class LocalPages {
   readonly #path: string;
   readonly #entries: ReadonlyMap<string, PageMapEntry>;
   readonly #states = new Map<PageMapEntry, Buffer>();
 
-  /** `rels`: the numbers of all relations that will be asked about. */
+  /** `rels` must contain the numbers of all relations that will be queried. */
   constructor(path: string, rels?: ReadonlySet<number>) {
     this.#path = path;
     this.#entries = new Map(readPageMap(path, rels).entries.map((entry) => [fileKey(entry), entry]));
   }
 
-  /** True when the file existed at the start LSN. */
+  /** Returns true if the file existed at the start LSN. */
   has(file: RelationFile): boolean {
     return this.#entries.has(fileKey(file));
   }
 
-  /** `block` is counted from the file's beginning. */
+  /** `block` is relative to the start of the segment file. */
   isAbsent(file: RelationFile, block: number): boolean {
     const entry = this.#entries.get(fileKey(file));
     if (entry === undefined || entry.gone || block >= entry.blocks) return false;
@@ -322,7 +346,7 @@ function fileKey({ spc, db, rel, fork, segment }: RelationFile): string {
   return `${spc}/${db}/${rel}/${fork}/${segment}`;
 }
 
-/** How many blocks of the map's live files are local by now, of how many. */
+/** Counts the present blocks and all blocks of the map's files, excluding dropped files. */
 export function countPresentPages(path: string): { readonly present: number; readonly total: number } {
   const file = openSync(path, 'r');
   try {
@@ -341,17 +365,17 @@ export function countPresentPages(path: string): { readonly present: number; rea
   }
 }
 
-/** What a compute has done with its cache since its start, in pages. */
+/** A compute's cache counters since its start, in pages. */
 export interface CacheUse {
   readonly pages: number;
   readonly hits: number;
   readonly misses: number;
   readonly evictions: number;
-  /** Writes of pages that are not counted among `pages` before the map has grown. */
+  /** Writes of pages outside the map. `pages` does not count them until the map has grown. */
   readonly writtenBeyond: number;
 }
 
-/** Undefined when the map is of an earlier version, or gone. */
+/** Reads the cache counters. Returns undefined if the page map is missing or from an earlier version. */
 export function readCacheUse(path: string): CacheUse | undefined {
   let file: number;
   try {
@@ -376,15 +400,15 @@ export function readCacheUse(path: string): CacheUse | undefined {
   }
 }
 
-/** What the relations of a data directory take of the disk. */
+/** Returns the disk space allocated to the relation files of a data directory. */
 export function relationBytes(dataDir: string): number {
   const files = readdirSync(join(dataDir, 'base'), { recursive: true, encoding: 'utf8' });
   return files.reduce((sum, name) => sum + statSync(join(dataDir, 'base', name)).blocks * 512, 0);
 }
 
 /**
- * Makes the files of the forks: sparse, of the length that they have at the start LSN, with their folders. Only for an empty cache: a file
- * that is there is cut.
+ * Creates the forks' directories and sparse files, with their lengths at the start LSN. Use only for an empty cache,
+ * because existing files are truncated.
  */
 export function createSparseRelationFiles(
   dataDir: string,
@@ -414,7 +438,7 @@ export function createSparseRelationFiles(
   }
 }
 
-/** Makes the folders of the forks' files: what a page map with filesOnFirstUse needs. */
+/** Creates the directories for the forks' files, which is all that a page map with `filesOnFirstUse` needs. */
 export function createRelationFolders(
   dataDir: string,
   pgVersion: PgVersion,
@@ -445,11 +469,11 @@ interface Segment extends RelationForkKey {
   readonly sourceRel: number;
   readonly sourceFork: number;
   readonly blocks: number;
-  /** Blocks are counted from the beginning of the segment. */
+  /** The segment's shared blocks, numbered from the start of the segment. */
   readonly shared: SharedBlocks | undefined;
 }
 
-/** At least `minSegments` for each fork, the last of which may then have no blocks. */
+/** Splits the forks into segments. Each fork gets at least `minSegments`, so its last segment may be empty. */
 function segmentsOf(relations: readonly RelationFork[], minSegments: number): Segment[] {
   const segments: Segment[] = [];
   for (const { spc, db, rel, fork, blocks, source, shared } of relations) {
@@ -470,7 +494,7 @@ function segmentsOf(relations: readonly RelationFork[], minSegments: number): Se
   return segments;
 }
 
-/** The part that lies in the segment which begins at block `first`. */
+/** Returns the part of `shared` that lies in the segment starting at block `first`. */
 function sharedFrom(shared: SharedBlocks | undefined, first: number): SharedBlocks | undefined {
   if (shared === undefined || shared.blocks <= first) return undefined;
   if (shared.blocks <= BLOCKS_PER_SEGMENT && shared.changed.length === 0) return shared;
@@ -493,7 +517,7 @@ function writeAt(file: number, bytes: Buffer, offset: number): void {
   for (let done = 0; done < bytes.length;) done += writeSync(file, bytes, done, bytes.length - done, offset + done);
 }
 
-/** The bytes up to the table end, the length of the file, and where each segment has its states. */
+/** Returns the bytes up to the table end, the length of the file, and the offset of each segment's page states. */
 function encodeTable(
   options: PageMapOptions,
   segments: readonly Segment[],
@@ -546,11 +570,11 @@ function encodeTable(
   bytes.writeUInt32LE(flags, FLAGS_OFFSET);
   if (options.grows) bytes.writeUInt32LE(entryRoom, ENTRY_ROOM_OFFSET);
   writeU64(bytes, useOffset, USE_OFFSET);
-  bytes.writeUInt32LE(crc32(bytes), CRC_OFFSET); // over the field while it is zero
+  bytes.writeUInt32LE(crc32(bytes), CRC_OFFSET); // the CRC is computed while its own field is zero
   return { bytes, length, statesOffsets };
 }
 
-/** What is counted begins anew; the LSN stays, and so does what the map has yet to grow by. */
+/** Resets the usage counters. Preserves the LSNs and the count of pages written outside the map. */
 function writeUse(file: number, offset: number, pages: number, keptLsn: Lsn | undefined): void {
   const bytes = Buffer.alloc(USE_BYTES);
   for (const kept of [FETCH_LSN_OFFSET, KEPT_LSN_OFFSET, WRITTEN_BEYOND_OFFSET])
@@ -566,7 +590,7 @@ function slotsFor(entryCount: number): number {
   return slots;
 }
 
-/** The same in shim/pages/map.c. */
+/** Must match `hash_key` in shim/pages/map.c. */
 function hashKey(key: RelationForkKey & { readonly segment: number }): number {
   let hash = 0;
   for (const field of [key.spc, key.db, key.rel, key.fork, key.segment]) {
@@ -584,7 +608,7 @@ function writeU64(bytes: Buffer, value: number, offset: number): void {
   writeLsn(bytes, value, offset);
 }
 
-/** 32 hex digits. */
+/** Returns the machine's boot ID, as 32 hex digits. */
 export function readBootId(): string {
   return readFileSync(BOOT_ID_FILE, 'latin1').trim().replaceAll('-', '');
 }
@@ -652,7 +676,7 @@ function readOpenPageMap(file: number, rels?: ReadonlySet<number>): PageMap {
   };
 }
 
-/** Whoever was making a file when all ended will make it again. */
+/** Resets files whose creation was interrupted by the shutdown, so that they are created again. */
 function resetNames(file: number, map: PageMap): void {
   const names = readAt(file, map.namesOffset, map.entries.length * 4);
   let changed = false;
@@ -666,16 +690,15 @@ function resetNames(file: number, map: PageMap): void {
   if (changed) writeSync(file, names, 0, names.length, map.namesOffset);
 }
 
-/**
- * Claims that were cut short go back to absent; how many pages are here then. Throws when a state is none of the known ones.
- */
+/** Resets interrupted claims to absent, and returns the number of cached pages. Throws on an unknown page state. */
 function resetClaims(file: number, map: PageMap): number {
   const counts = new Float64Array(256);
   const reset = (states: Buffer, offset: number): void => {
     let changed = false;
     for (const claimed of CLAIMED_STATES) {
       for (let at = states.indexOf(claimed); at >= 0; at = states.indexOf(claimed, at)) {
-        states[at] = map.baseId === undefined ? ABSENT : UNSHARED; // It may have been evicted after a write.
+        // The page may have been written and then evicted, so the base's copy may be outdated.
+        states[at] = map.baseId === undefined ? ABSENT : UNSHARED;
         changed = true;
       }
     }
@@ -691,7 +714,9 @@ function resetClaims(file: number, map: PageMap): number {
 
 type States = Pick<PageMapEntry, 'statesOffset' | 'blocks'>;
 
-/** Those of entries that follow each other closely are read at once, with the zeroes between them. */
+/**
+ * Merges the states of adjacent entries, including the zero padding between them, so that they can be read in one call.
+ */
 function runsOfStates(entries: readonly States[]): States[] {
   const runs: { statesOffset: number; blocks: number }[] = [];
   for (const { statesOffset, blocks } of entries) {

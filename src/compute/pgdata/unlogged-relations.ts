@@ -26,7 +26,10 @@ export interface UnusableCache {
   readonly condition: CacheCondition;
 }
 
-/** `target` is a new instance at the cache's LSN, with these forks. Resolves to false if the relations are lost. */
+/**
+ * Moves the unlogged relations into `target`, a new instance at the cache's LSN with these forks. Resolves to false if
+ * the relations are lost.
+ */
 export async function moveUnloggedRelations(
   { instanceDir, condition }: UnusableCache,
   target: InstanceTarget,

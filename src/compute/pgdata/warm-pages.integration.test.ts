@@ -10,7 +10,7 @@ import { WARM_PAGES_PATH } from '../../api/files/decoding-files.ts';
 import type { PostgresProcessOptions } from '../process/postgres-process.ts';
 import { Warming } from './warm-pages.ts';
 
-/** Its process writes down who it is, and waits. */
+/** Returns options for a fake `postgres` that writes its PID to a file and then sleeps. */
 function options(context: TestContext): PostgresProcessOptions {
   const dataDir = mkdtempSync(join(tmpdir(), 'strata-warm-'));
   context.after(() => rmSync(dataDir, { recursive: true }));

@@ -1,8 +1,10 @@
 /**
- * Makes the first minutes of a compute quick that starts without a cache: the pages that were in use when the branch's last one was suspended are fetched in the background, the most used first.
+ * Prewarms a compute that starts without a cache. The pages that were in use at the branch's last suspend are fetched
+ * in the background, the most used first.
  *
- * Postgres leaves a list of them as it stops (shim/pages/warm.c), which goes into the branch's WAL deflated, as a file (api/files/decoding-files.ts). A process of its own reads the pages for the next Postgres, through
- * the same page map, so it can bring no others than a session would.
+ * Postgres writes a list of these pages when it stops (shim/pages/warm.c). The list is deflated and stored in the
+ * branch's WAL as a file (api/files/decoding-files.ts). A separate process reads the pages for the next Postgres. It
+ * uses the same page map, so it fetches exactly the versions that a session would.
  *
  * A new branch or a replica gets the list of the running primary instead (control/endpoints/hot-pages.ts).
  */
@@ -15,12 +17,15 @@ import { WARM_PAGES_PATH } from '../../api/files/decoding-files.ts';
 import { installationEnvironment } from '../process/installation.ts';
 import type { PostgresProcessOptions } from '../process/postgres-process.ts';
 
-/** What the first clients want comes first. */
+/** Prewarming is delayed, so that the first clients' own page reads go first. */
 const DELAY_MS = 500;
-/** The process gets them when it has claimed no page (block_signals in shim/pages/pages.c). */
+/**
+ * Signals that the prewarm process blocks while it holds a page claim (`block_signals` in shim/pages/pages.c), so they
+ * cannot leak one.
+ */
 const HARMLESS = new Set<NodeJS.Signals>(['SIGHUP', 'SIGINT', 'SIGTERM']);
 
-/** Of a Postgres that was stopped cleanly, or that has just listed its buffers. */
+/** Returns the deflated page list of a Postgres that was stopped cleanly, or that has just listed its buffers. */
 export function warmPagesOf(dataDir: string): BasebackupFile[] {
   const list = join(dataDir, 'warm-pages');
   return existsSync(list) ? [{ path: WARM_PAGES_PATH, bytes: deflateRawSync(readFileSync(list)) }] : [];
@@ -32,20 +37,23 @@ export class Warming {
   #isStopped = false;
   #newerList: Uint8Array | undefined;
 
-  /** For a Postgres that runs with these options. `onKilled`: a page may be claimed for ever, and who wants it waits. */
+  /**
+   * Prewarms the Postgres that runs with these options. `onKilled` is called if the process dies and may have leaked a
+   * page claim, which would block every reader of that page.
+   */
   constructor(options: PostgresProcessOptions, onKilled: () => void) {
     this.#timer = setTimeout(() => {
       try {
         if (this.#isFetching) this.#timer.refresh();
         else this.#start(options, onKilled);
       } catch {
-        // Postgres does without: no more files can be opened, for example.
+        // Prewarming is optional. It can fail, for example, when no more files can be opened.
       }
     }, DELAY_MS);
     this.#timer.unref();
   }
 
-  /** Fetches this deflated list instead of the stored one, or after it if that has begun. */
+  /** Fetches this deflated page list instead of the stored list, or afterwards if prewarming has already begun. */
   prefer(list: Uint8Array): void {
     if (this.#isStopped) return;
     this.#newerList = list;
@@ -56,7 +64,7 @@ export class Warming {
     return this.#child !== undefined && this.#child.exitCode === null && this.#child.signalCode === null;
   }
 
-  /** Before Postgres is, which could wait for a page that is on its way. */
+  /** Stops prewarming. Call before stopping Postgres, which could otherwise wait for a page that is being fetched. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     clearTimeout(this.#timer);
@@ -71,7 +79,7 @@ export class Warming {
     const list = join(dataDir, WARM_PAGES_PATH);
     if (this.#newerList === undefined && !existsSync(list)) return;
     const runs = inflateRawSync(this.#newerList ?? readFileSync(list));
-    // Any program would do: it never begins.
+    // The program does not matter, because the shim exits before the program's main function runs.
     const child: ChildProcess = spawn(join(installation.binDir, 'postgres'), ['--version'], {
       detached: true, // A Ctrl-C in the terminal is the supervisor's to handle.
       stdio: ['pipe', 'ignore', 'ignore'],

@@ -1,14 +1,14 @@
-/** Asks a Postgres build whether it has a setting and takes the value. */
+/** Validates setting names and values against a Postgres build. */
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
 import { StrataError } from '../../base/errors.ts';
 import { installationEnvironment, type PostgresInstallation } from './installation.ts';
 
-/** Throws `bad-request` with Postgres' words. */
+/** Throws `bad-request` with Postgres' own message if it rejects a setting. */
 export async function checkSettings(installation: PostgresInstallation, settings: PgSettings): Promise<void> {
   for (const [name, value] of Object.entries(settings)) {
-    // It reads no configuration, prints the setting, and ends.
+    // With these arguments, Postgres reads no configuration file, prints the setting and exits.
     const args = ['-C', name, '-D', '/', '-c', 'config_file=/dev/null', '-c', `${name}=${value}`];
     try {
       await promisify(execFile)(`${installation.binDir}/postgres`, args, {

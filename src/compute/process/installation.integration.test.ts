@@ -10,7 +10,7 @@ import { findInstallation, installationEnvironment, Installations, provideInstal
 const directory = mkdtempSync(join(tmpdir(), 'strata-installation-'));
 after(() => rmSync(directory, { recursive: true, force: true }));
 
-/** A bin folder whose postgres only says its version. */
+/** Creates a bin directory whose `postgres` only prints its version. */
 function fakeInstallation(name: string, version: string): string {
   const binDir = join(directory, name, 'bin');
   mkdirSync(binDir, { recursive: true });

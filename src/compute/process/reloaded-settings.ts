@@ -1,4 +1,4 @@
-/** Has a running Postgres read its configuration anew. */
+/** Reloads the configuration of a running Postgres. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { StrataError } from '../../base/errors.ts';
@@ -6,13 +6,13 @@ import { StrataError } from '../../base/errors.ts';
 const TIMEOUT_MS = 10_000;
 const POLL_MS = 10;
 
-/** Resolves when new sessions have it, to whether some of it waits for a restart. */
+/** Resolves once new sessions have the reloaded configuration, to whether any setting needs a restart. */
 export async function reloadSettings(reload: () => void, connect: () => Promise<Client>): Promise<boolean> {
   const before = await look(connect);
   reload();
   const deadlineMs = performance.now() + TIMEOUT_MS;
   while (performance.now() < deadlineMs) {
-    // Each session is a new child of the process that reads the files.
+    // Each new session is forked from the postmaster, so it shows whether the postmaster has reloaded.
     const now = await look(connect);
     if (now.loaded !== before.loaded) return now.pending;
     await sleep(POLL_MS);

@@ -1,29 +1,36 @@
 /**
- * The configuration files of a compute. Its disk is a cache, so it writes no full page images and does not restart after a crash: it is started again from storage.
- * A commit is durable when a quorum of safekeepers has it or, with a single safekeeper on the same disk, when Postgres has flushed its own WAL.
+ * The configuration files of a compute. Its disk is a cache, so it writes no full page images and does not restart
+ * after a crash. It is started again from storage instead. A commit is durable when a quorum of safekeepers has it or,
+ * with a single safekeeper on the same disk, when Postgres has flushed its own WAL.
  */
 import type { ControlFileParameters } from '../../postgres/control-file.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { SLOT_LAG_MAX_BYTES } from '../../postgres/wal/replication-slot.ts';
 
-/** The bootstrap superuser: the platform's own, never given to users. */
+/** The bootstrap superuser. It belongs to the platform, and users never get access to it. */
 export const ADMIN_ROLE = 'strata_admin';
-/** Of the proposer's slot. */
+/** The name of the proposer's replication slot. */
 export const PROPOSER_SLOT = 'strata';
-/** The name under which the proposer connects; commits wait for it. A subscription connects under its own name, and nobody calls one so. */
+/**
+ * The proposer's application_name, which makes it the synchronous standby. A subscription connects under its own name,
+ * which is unlikely to be this one.
+ */
 export const PROPOSER_NAME = 'strata_proposer';
 
 export const SHARED_BUFFERS_MB = 128;
 
 export type Settings = Readonly<Record<string, string>>;
 
-/** Settings of every compute; `extra` may change any of those that are not about durability. */
+/**
+ * Returns the settings of every compute. `extra` can override the defaults, but not the settings that affect
+ * durability.
+ */
 export function computeSettings(options: {
   readonly pgVersion: PgVersion;
   readonly socketDir: string;
-  /** Certificate and key, as PEM, in one file. Undefined: this Postgres has no TLS. */
+  /** A PEM file with the certificate and its key. Undefined disables TLS. */
   readonly certificateFile: string | undefined;
-  /** A commit returns when Postgres has flushed its WAL (own-wal.ts). */
+  /** If true, a commit returns when Postgres has flushed its own WAL (own-wal.ts). */
   readonly commitsByOwnWal?: boolean;
   readonly skipsFsync?: boolean;
   readonly hasLogicalReplication?: boolean;
@@ -31,7 +38,8 @@ export function computeSettings(options: {
 }): Settings {
   const { pgVersion, socketDir, certificateFile, commitsByOwnWal, hasLogicalReplication, extra } = options;
   return {
-    shared_buffers: `${SHARED_BUFFERS_MB}MB`, // In the smallest size of a compute too, which is 1 GB: it cannot change while Postgres runs.
+    // Must fit the smallest compute size, 1 GB, because shared_buffers cannot change while Postgres runs.
+    shared_buffers: `${SHARED_BUFFERS_MB}MB`,
     max_connections: '100',
     max_prepared_transactions: '64',
     max_wal_size: '1GB',
@@ -40,15 +48,16 @@ export function computeSettings(options: {
     timezone: 'UTC',
     log_timezone: 'UTC',
     datestyle: 'iso, mdy',
-    // What every machine has; else it would be as the environment says.
+    // Every machine has the C locale. Without this setting, the environment would decide.
     lc_messages: 'C',
     default_text_search_config: 'pg_catalog.english',
-    // So many pages may be on their way from the pageserver; until 17 Postgres would ask for one at a time.
+    // The number of page requests that may be in flight to the pageserver. Up to Postgres 17, the default is one.
     effective_io_concurrency: '64',
-    // Whoever may create a role may also become it, as a superuser could (from 16 that is no longer implied).
+    // A role can switch to the roles that it creates, as a superuser could. From Postgres 16 on, that is no longer
+    // implied.
     ...(pgVersion >= 16 ? { createrole_self_grant: 'set, inherit' } : {}),
     ...extra,
-    // What follows is what makes a compute of Strata: not to be changed.
+    // Strata depends on the following settings, so `extra` cannot override them.
     listen_addresses: '',
     unix_socket_directories: socketDir,
     unix_socket_permissions: '0700',
@@ -67,7 +76,10 @@ export function computeSettings(options: {
   };
 }
 
-/** How far a slot may be behind before Postgres gives it up: its WAL fills this disk. The proposer's is never behind by more than wal-room.ts says. */
+/**
+ * How far a replication slot may lag before Postgres invalidates it, because its WAL fills the compute's disk. The
+ * proposer's slot never lags by more than the limit in wal-room.ts.
+ */
 const SLOT_WAL_MOST = `${SLOT_LAG_MAX_BYTES / 1024 ** 3}GB`;
 
 const UNFLUSHED_WAL: Settings = {
@@ -77,7 +89,7 @@ const UNFLUSHED_WAL: Settings = {
   synchronous_standby_names: PROPOSER_NAME,
 };
 
-/** The shim lets flushes of WAL through, and no others; the system is not to write the others early either. */
+/** The shim performs only WAL flushes. Early writeback of other files is disabled too. */
 const FLUSHED_WAL: Settings = {
   fsync: 'on',
   synchronous_standby_names: '',
@@ -94,22 +106,26 @@ function tlsSettings(certificateFile: string): Settings {
   };
 }
 
-/** Room for those replication origins and slots that there are, without which Postgres does not start, and for ten more. Until 17 one setting is for both. */
+/**
+ * Sizes the limits for the existing replication origins and slots, without which Postgres does not start, plus ten
+ * more. Up to Postgres 17, one setting covers both.
+ */
 export function replicationRoom(pgVersion: PgVersion, count: { origins: number; slots: number }): Settings {
   const most = String(Math.max(count.origins, count.slots) + 10);
   return { max_replication_slots: most, ...(pgVersion >= 18 ? { max_active_replication_origins: most } : {}) };
 }
 
 /**
- * What a hot standby has besides, and before, those of every compute. It says nothing to its primary, whose vacuum does not wait for queries here. Replay waits for them instead, for as
- * long as Postgres has it by default; then it goes on, and the query that is in its way is cancelled: one that was forgotten must not stop the others from seeing what is new.
+ * Returns a hot standby's settings, which extend and override those of every compute. A standby sends no feedback, so
+ * the primary's vacuum does not wait for its queries. Replay waits for a conflicting query for Postgres' default delay,
+ * and then cancels it. A forgotten query thus cannot keep other sessions from seeing new data.
  */
 export function standbySettings(options: {
   readonly pgVersion: PgVersion;
   readonly timelineId: string;
   readonly safekeepers: readonly { readonly host: string; readonly port: number }[];
   readonly passwordFile: string;
-  /** Of the primary: without as much room a standby does not start. */
+  /** The primary's limits. A standby does not start with lower ones. */
   readonly parameters: ControlFileParameters;
 }): Settings {
   const { timelineId, safekeepers, passwordFile, parameters } = options;
@@ -131,13 +147,16 @@ export function standbySettings(options: {
   };
 }
 
-/** postgresql.conf text. */
+/** Formats the settings as postgresql.conf text. */
 export function encodeSettings(settings: Settings): string {
   const lines = Object.entries(settings).map(([name, value]) => `${name} = '${value.replaceAll("'", "''")}'`);
   return `# Written by Strata at each start; changes made here are lost.\n${lines.join('\n')}\n`;
 }
 
-/** pg_hba.conf: everybody proves a password. Whose socket the proxy hands over comes by `host`; the platform's own role never does. */
+/**
+ * The contents of pg_hba.conf. Every role must authenticate with a password. Clients whose socket the proxy hands off
+ * match the `host` lines, which reject the platform's own role.
+ */
 export const hbaFile = `# Written by Strata at each start.
 local all all scram-sha-256
 local replication ${ADMIN_ROLE} scram-sha-256
@@ -145,7 +164,10 @@ host all ${ADMIN_ROLE} all reject
 host all all all scram-sha-256
 `;
 
-/** For a shard other than the home shard. The router has checked the password, and the shim admits no other client. */
+/**
+ * The pg_hba.conf of a shard other than the home shard. The router has checked the password, and the shim admits no
+ * other client.
+ */
 export const shardHbaFile = `# Written by Strata at each start.
 local all ${ADMIN_ROLE} scram-sha-256
 local replication ${ADMIN_ROLE} scram-sha-256

@@ -1,12 +1,13 @@
 /**
- * Shared memory that is given back whatever becomes of a Postgres.
+ * Shared memory that is freed however a Postgres exits.
  *
- * Each Postgres that the platform starts has its segments in a folder of its own, where the page shim puts them (shim/memory.c):
+ * The shim puts the segments of each Postgres that the platform starts into a separate directory (shim/memory.c):
  *
  *   /dev/shm/strata-<uid>-<hash>/<6 characters>/PostgreSQL.<number>
  *
- * Who started it removes that folder when it is gone. What a platform left that was killed with everything, its next start removes. The hash is of the data directory and
- * its secret, so the folder is that platform's alone, even where containers share their memory.
+ * The process that started Postgres removes that directory after Postgres has exited. If the whole platform was killed,
+ * its next start removes the leftovers. The hash covers the data directory and its secret, so the directory belongs to
+ * one platform, even when containers share /dev/shm.
  */
 import { createHash } from 'node:crypto';
 import { chmodSync, chownSync, existsSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
@@ -15,10 +16,13 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { UnixUser } from './installation.ts';
 
-/** Where the system keeps files in memory; some containers have no such place. */
+/** The system's in-memory file system. Some containers have no /dev/shm. */
 const PARENT = existsSync('/dev/shm') ? '/dev/shm' : tmpdir();
 
-/** The folder for all Postgres processes of a platform, which holds its directory's lock; empty. */
+/**
+ * Creates an empty shared memory directory for all Postgres servers of a platform. The caller must hold the lock on the
+ * platform's data directory.
+ */
 export function makeSharedMemoryDir(dataDirectory: string, secret: Uint8Array): string {
   const hash = createHash('sha256').update(secret).update(dataDirectory).digest('hex').slice(0, 12);
   const path = join(PARENT, `strata-${process.geteuid?.() ?? 0}-${hash}`);
@@ -27,36 +31,40 @@ export function makeSharedMemoryDir(dataDirectory: string, secret: Uint8Array): 
   return path;
 }
 
-/** The users of all Postgres processes may enter it. */
+/** Creates the directory with a mode that lets the users of all Postgres processes enter it. */
 function makeParent(path: string): void {
   mkdirSync(path, { recursive: true });
   chmodSync(path, 0o711);
 }
 
 /**
- * To be called when the platform stops, with what it still has. Some of that may be given back at the same time: rmSync would take a file that somebody else
- * removes meanwhile for the end of its work, and leave the rest.
+ * Removes the directory and its remaining contents when the platform stops. Some contents may be released concurrently.
+ * rmSync would stop at a file that vanishes meanwhile and leave the rest, so this uses rm.
  */
 export function removeSharedMemoryDir(path: string): Promise<void> {
   return rm(path, { recursive: true, force: true, maxRetries: 20 });
 }
 
 export interface SharedMemory {
-  /** For the environment of one Postgres, which has the shim in LD_PRELOAD. */
+  /** Environment variables for one Postgres, which must have the shim in LD_PRELOAD. */
   readonly env: Readonly<Record<string, string>>;
-  /** After its end. Never rejects. */
+  /** Frees the memory. Call after Postgres has exited. Never rejects. */
   readonly release: () => Promise<void>;
 }
 
-/** For one Postgres. With `directory` undefined it has the system's, as any other. */
+/**
+ * Creates the shared memory directory of one Postgres. If `directory` is undefined, Postgres uses the system's shared
+ * memory as usual.
+ */
 export function lendSharedMemory(directory: string | undefined, user: UnixUser | undefined): SharedMemory {
   if (directory === undefined) return { env: {}, release: async () => {} };
-  makeParent(directory); // systemd removes what users have there when they log out
+  makeParent(directory); // Recreate the parent, because systemd removes a user's files in /dev/shm at logout.
   const path = mkdtempSync(join(directory, '/'));
   if (user !== undefined) chownSync(path, user.uid, user.gid);
   return {
     env: { STRATA_SHARED_MEMORY: path },
-    // Not in this thread: it may be gigabytes. Backends that outlive their postmaster for a moment may still add to it.
+    // Removal is asynchronous, because it may free gigabytes. It is retried, because backends that briefly outlive
+    // their postmaster may still create files.
     release: () => rm(path, { recursive: true, force: true, maxRetries: 20 }).catch(() => {}),
   };
 }

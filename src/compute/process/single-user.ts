@@ -1,9 +1,9 @@
 /**
- * Postgres' single-user mode: one backend without a postmaster, as the bootstrap superuser whatever that is called, and without passwords. For
- * what must be changed in a cluster before anybody can connect to it.
+ * Runs Postgres in single-user mode: one backend without a postmaster, as the bootstrap superuser, and without
+ * passwords. It is used for changes that must be made before any client can connect.
  *
- * A statement may fail without ending the session, so each caller asks at the end what has become of it. Rows are printed as
- * `\t 1: name = "value"\t(typeid = …)` (debugtup in src/backend/access/common/printtup.c).
+ * A failed statement does not end the session, so each caller must verify the outcome with a final query. Rows are
+ * printed as `\t 1: name = "value"\t(typeid = …)` (debugtup in src/backend/access/common/printtup.c).
  */
 import { spawn } from 'node:child_process';
 import { join } from 'node:path';
@@ -18,19 +18,22 @@ export interface SingleUserOptions {
   readonly dataDir: string;
   readonly user: UnixUser | undefined;
   readonly database: string;
-  /** Settings of this session. */
+  /** Postgres settings for the single-user session. */
   readonly settings?: Readonly<Record<string, string>>;
-  /** Added to a minimal environment. */
+  /** Variables to add to Postgres' minimal environment. */
   readonly env?: Readonly<Record<string, string>>;
-  /** Of makeSharedMemoryDir, for a Postgres with the shim; else it has the system's. */
+  /**
+   * The directory from `makeSharedMemoryDir`, for a Postgres with the shim. If undefined, Postgres uses the system's
+   * shared memory.
+   */
   readonly sharedMemoryDir?: string | undefined;
   readonly signal?: AbortSignal;
 }
 
 export interface SingleUserOutput {
-  /** `name = value` pairs of all rows, in order. */
+  /** The column names and values of all result rows, in order. */
   readonly values: readonly (readonly [name: string, value: string])[];
-  /** `ERROR`, `WARNING`, … lines. */
+  /** The WARNING, ERROR, FATAL and PANIC lines that Postgres printed. */
   readonly complaints: readonly string[];
 }
 
@@ -39,8 +42,8 @@ const VALUE_LINE = /^\t\s*\d+: (\S+) = "(.*)"\t\(typeid/gm;
 const COMPLAINT_LINE = /^.*\b(?:WARNING|ERROR|FATAL|PANIC): .*$/gm;
 
 /**
- * Runs the statements, each by itself, and shuts the cluster down cleanly. Throws `internal`, with what Postgres said, when it could not run to its end.
- * Statements are given on standard input: secrets in them are seen by nobody.
+ * Runs each statement separately, and then shuts the cluster down cleanly. Throws `internal` with Postgres' output if
+ * the session does not finish. Statements are passed on standard input, so other processes cannot see secrets in them.
  */
 export async function runSingleUser(
   options: SingleUserOptions,
@@ -63,8 +66,8 @@ export async function runSingleUser(
   let complaints = '';
   child.stdout.setEncoding('utf8').on('data', (text: string) => (output += text));
   child.stderr.setEncoding('utf8').on('data', (text: string) => (complaints += text));
-  child.stdin.on('error', () => {}); // it ended early: its exit says why
-  // With -j a statement ends where a semicolon and an empty line stand.
+  child.stdin.on('error', () => {}); // Postgres exited early; its exit status reports why
+  // With -j, a statement ends at a semicolon followed by an empty line.
   child.stdin.end(statements.map((statement) => `${statement.trim().replace(/;$/, '')};\n\n`).join(''));
   let stall: StrataError | undefined;
   const limit = {
@@ -94,12 +97,14 @@ export async function runSingleUser(
   };
 }
 
-/** Runs statements that return no rows in each database, including template0. Skips a database that cannot be opened. */
+/**
+ * Runs statements that return no rows in each database, including template0. Skips a database that cannot be opened.
+ */
 export async function runInEachDatabase(
   options: Omit<SingleUserOptions, 'database'>,
   statements: readonly string[],
 ): Promise<void> {
-  // Prepared transactions hold their locks here too.
+  // Set a lock timeout, because prepared transactions hold their locks even in single-user mode.
   const settings = { ...options.settings, search_path: 'pg_catalog', lock_timeout: '1s' };
   const others = `SELECT encode(namesend(datname), 'hex') AS name FROM pg_database WHERE datname <> current_database()`;
   const { values } = await runSingleUser({ ...options, settings, database: 'template1' }, [...statements, others]);
@@ -109,7 +114,10 @@ export async function runInEachDatabase(
   }
 }
 
-/** Nothing of the cluster's own ideas, nothing that waits for somebody, and no statement in any log. */
+/**
+ * Overrides the cluster's own configuration, so that the session loads no libraries, waits for no standby, and logs no
+ * statements.
+ */
 const SETTINGS: Readonly<Record<string, string>> = {
   synchronous_standby_names: '',
   shared_preload_libraries: '',

@@ -12,7 +12,7 @@ const NAME = '.s.PGSQL.5432';
 test('the lock of a process that is no Postgres of that folder is removed, and the process is left alone', async (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-socket-'));
   context.after(() => rmSync(folder, { recursive: true }));
-  await clearStaleSocket(folder, NAME); // Nothing is there.
+  await clearStaleSocket(folder, NAME); // The directory is empty at this point.
   writeFileSync(join(folder, NAME), '');
   writeFileSync(join(folder, `${NAME}.lock`), `${process.pid}\n/some/data\n1700000000\n5432\n`);
   await clearStaleSocket(folder, NAME);

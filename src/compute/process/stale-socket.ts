@@ -1,9 +1,10 @@
 /**
- * What a Postgres that was killed leaves in its socket folder: the socket and its lock file, which names the process. A new Postgres refuses to start while a
- * process of that id exists, though it may be a zombie that nobody has reaped yet, or somebody else who was given the number. (Postgres:
- * CreateLockFile in src/backend/utils/init/miscinit.c; line 1 is the process id, line 2 the data directory.)
+ * Removes the socket and the lock file that a killed Postgres leaves behind. A new Postgres refuses to start while the
+ * process named in the lock file exists, even if that is a zombie or an unrelated process that reused the PID. See
+ * CreateLockFile in src/backend/utils/init/miscinit.c: line 1 is the PID, and line 2 is the data directory.
  *
- * The folder belongs to one endpoint of one platform, which starts one Postgres there at a time. So whoever the lock names is not wanted any more.
+ * The socket directory belongs to one endpoint of one platform, which runs one Postgres there at a time. Any Postgres
+ * that the lock file names is therefore obsolete.
  */
 import { readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -12,7 +13,10 @@ import { StrataError } from '../../base/errors.ts';
 
 const KILL_WAIT_MS = 5_000;
 
-/** Removes both files, after the Postgres that they are of was killed if it still runs. Throws `unavailable` when it does not go. */
+/**
+ * Kills the Postgres that owns the socket if it is still running, and removes the socket and its lock file. Throws
+ * `unavailable` if that Postgres does not exit.
+ */
 export async function clearStaleSocket(socketDir: string, socketName: string): Promise<void> {
   const lockPath = join(socketDir, `${socketName}.lock`);
   const [pidText, dataDir] = readOrEmpty(lockPath).split('\n');
@@ -25,7 +29,7 @@ export async function clearStaleSocket(socketDir: string, socketName: string): P
       try {
         process.kill(pid, 'SIGKILL');
       } catch {
-        break; // It has gone.
+        break; // The process has already exited.
       }
     }
   }
@@ -33,7 +37,9 @@ export async function clearStaleSocket(socketDir: string, socketName: string): P
   rmSync(join(socketDir, socketName), { force: true });
 }
 
-/** False for zombies too: they have no command line. */
+/**
+ * Returns whether the process runs with this data directory. A zombie does not count, because it has no command line.
+ */
 function isPostgresOf(pid: number, dataDir: string): boolean {
   const args = readOrEmpty(`/proc/${pid}/cmdline`).split('\0');
   return args[args.indexOf('-D') + 1] === dataDir && args.includes('-D');

@@ -14,7 +14,10 @@ let gatheredBytes = 0;
 let owner: Socket | undefined;
 let isScheduled = false;
 
-/** The `onread` option of the source. It stops reading while `target` is full: resume it at the target's 'drain'. */
+/**
+ * Returns the `onread` option for the source socket. The source stops reading while `target` is full, and the caller
+ * must resume it at the target's 'drain' event.
+ */
 export function forwardTo(target: Socket): OnReadOpts {
   const callback = (bytes: number): boolean => {
     if (owner !== target) flushGathered();
@@ -35,10 +38,11 @@ export function forwardTo(target: Socket): OnReadOpts {
   return { buffer: received, callback };
 }
 
-/** Must be called before a target is ended. */
+/** Flushes the gathered bytes. Must be called before a target socket is ended. */
 export function flushGathered(): void {
   if (owner?.writable === true && owner.writableLength > 0) {
-    owner.write(Buffer.from(gathered.subarray(0, gatheredBytes))); // It will wait in the queue, so it gets a copy.
+    // The write will be queued, so it needs its own copy of the bytes.
+    owner.write(Buffer.from(gathered.subarray(0, gatheredBytes)));
   } else if (owner?.writable === true) {
     owner.write(gathered.subarray(0, gatheredBytes));
     // The socket keeps the memory of a write that the kernel has not taken whole.

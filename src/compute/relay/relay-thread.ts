@@ -1,4 +1,7 @@
-/** The thread of the storage relay (storage-relay.ts). It joins each connection with one to the storage of its timeline. */
+/**
+ * The thread of the storage relay (storage-relay.ts). It pairs each connection from Postgres with a connection to the
+ * storage of its timeline.
+ */
 import { type AddressInfo, createServer, type Socket } from 'node:net';
 import { parentPort, workerData } from 'node:worker_threads';
 import { decodePageHello } from '../../api/pages.ts';
@@ -8,18 +11,18 @@ import { certificateProblem, dial, onceEstablished, type RoleAddress } from '../
 import { decodeStartupPacket, encodeErrorResponse, startupPacketLength } from '../../postgres/wire.ts';
 import { flushGathered, forwardTo } from './gathered-writes.ts';
 
-/** By port: the page service, and then the safekeepers. */
+/** A timeline's target for each relay port: the page service first, and then the safekeepers. */
 export type RelayTargets = readonly RoleAddress[];
 
-/** The thread's first data. Each later message is a RelayUpdate. */
+/** The relay thread's initial data. Each later message is a RelayUpdate. */
 export interface RelayPlan extends RelayUpdate {
-  /** The first one is for pages. 0: any free port. */
+  /** The ports to listen on, starting with the one for pages. 0 means any free port. */
   readonly ports: readonly number[];
 }
 
 export interface RelayUpdate {
   readonly roots: string | undefined;
-  /** By timeline. An empty list removes the timeline. */
+  /** The targets of each timeline. An empty list removes the timeline. */
   readonly targets: ReadonlyMap<string, RelayTargets>;
 }
 
@@ -53,7 +56,7 @@ class Listener {
     return (server.address() as AddressInfo).port;
   }
 
-  /** Postgres then reconnects, and repeats its request. */
+  /** Closes the connections whose target has moved. Postgres then reconnects, and repeats its request. */
   cutMovedClients(): void {
     for (const [client, { timelineId, target }] of this.#clients) {
       const next = targets.get(timelineId)?.[this.#index];
@@ -71,7 +74,7 @@ class Listener {
         client.setTimeout(0).off('data', read).pause().unshift(hello);
         this.#serve(client, timelineId);
       } catch {
-        client.destroy(); // It speaks another protocol.
+        client.destroy(); // The client speaks another protocol.
       }
     };
     client.on('data', read).on('error', () => client.destroy());
@@ -118,7 +121,10 @@ function tell(event: RelayEvent): void {
   parentPort?.postMessage(event);
 }
 
-/** A standby logs in with its timeline as the user. Undefined while bytes are missing. */
+/**
+ * Returns the user in a startup packet, which for a standby is its timeline ID. Returns undefined if the packet is
+ * incomplete.
+ */
 function userOf(bytes: Buffer): string | undefined {
   const length = startupPacketLength(bytes);
   if (length === undefined || bytes.length < length) return undefined;

@@ -76,7 +76,7 @@ test('the relay passes bytes unchanged, follows storage that moves, and reaches 
   const otherId = 'b'.repeat(32);
   relay.point(timelineId, [first, staying]);
   relay.point(otherId, [second, joining]);
-  await sleep(200); // The thread has to receive them.
+  await sleep(200); // Give the relay thread time to receive the targets.
   const ofOther = await open(relay.pageAddress, 'b', encodePageHello({ token: 'token', timelineId: otherId }));
 
   const pages = await open(relay.pageAddress, 'a');

@@ -1,9 +1,9 @@
 /**
  * Connects Postgres to storage on other hosts. The shim and a standby's WAL receiver use loopback ports, and a thread
- * relays their bytes in TLS. So the shim needs no TLS, and storage can move while Postgres runs.
+ * relays their bytes over TLS. The shim therefore needs no TLS, and storage can move while Postgres runs.
  *
- * The relay adds no authority: Postgres still shows its own token. All ports are opened at the start, because the shim
- * learns only then from which ports it must keep sessions away (shim/privileges/outgoing.c).
+ * The relay grants no access: Postgres still presents its own token. All ports are opened at the start, because the
+ * shim reads the list of ports that sessions may not use only when Postgres starts (shim/privileges/outgoing.c).
  */
 import { once } from 'node:events';
 import { Worker } from 'node:worker_threads';
@@ -13,23 +13,26 @@ import { LOOPBACK } from '../../base/net/addresses.ts';
 import type { TokenHolder } from '../../base/trust/credentials.ts';
 import type { RelayEvent, RelayPlan, RelayTargets, RelayUpdate } from './relay-thread.ts';
 
-/** The largest group. A standby needs only one of them. */
+/** The size of the largest safekeeper group. A standby needs only one of its members. */
 const SAFEKEEPER_PORTS = 7;
 const RESTART_DELAY_MS = 500;
 
 export interface StorageRelayOptions {
-  /** The agent's. Its roots verify the pageserver and the safekeepers. */
+  /** The agent's identity. Its root certificates verify the pageserver and the safekeepers. */
   readonly identity: Pick<TokenHolder, 'roots'>;
   readonly log: Logger;
 }
 
 export interface StorageRelay {
-  /** For the shim. */
+  /** The address from which the shim fetches pages. */
   readonly pageAddress: ServiceAddress;
-  /** For a standby: each leads to the safekeeper at that position in the timeline's group. */
+  /** The addresses for a standby. Each leads to the safekeeper at the same position in the timeline's group. */
   readonly safekeeperAddresses: readonly ServiceAddress[];
   readonly ports: readonly number[];
-  /** Cuts the timeline's connections whose target has changed. An empty list removes the timeline. */
+  /**
+   * Sets the timeline's targets, and closes its connections whose target has changed. An empty list removes the
+   * timeline.
+   */
   point(timelineId: string, targets: RelayTargets): void;
   close(): Promise<void>;
 }

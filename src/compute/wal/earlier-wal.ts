@@ -1,8 +1,10 @@
 /**
- * WAL of before a compute, for logical decoding, which goes on from where its slots are: the log has it, and the compute's pg_wal begins with the compute.
+ * Provides WAL from before a compute's start, for logical decoding. Decoding resumes at each slot's position. The
+ * safekeepers have that WAL, but the compute's pg_wal begins at its start LSN.
  *
- * The segment in which the compute begins is filled up before Postgres starts, as that writes whole pages. An earlier one is brought when somebody reads it, and the shim asks for it
- * (shim/wal/decoding.c): so a compute starts as quickly with slots that are far behind.
+ * The segment in which the compute starts is completed before Postgres starts, because Postgres writes whole WAL pages.
+ * An earlier segment is fetched when the shim requests it (shim/wal/decoding.c), so slots that are far behind do not
+ * slow down a start.
  *
  * A slot whose WAL no longer exists, as on a platform that was restored from a backup, is invalidated before Postgres
  * starts. Postgres then reports it as lost.
@@ -48,7 +50,7 @@ import { listenFor } from '../process/user-socket.ts';
 export interface EarlierWalOptions {
   readonly timeline: TimelineIdentity;
   readonly instanceDir: string;
-  /** Short enough for one, in a folder of the user. */
+  /** The socket's path. It must be short enough for a Unix socket, and in a directory that belongs to `user`. */
   readonly socketPath: string;
   readonly user: UnixUser | undefined;
   readonly safekeepers: SafekeeperDirectory;
@@ -66,7 +68,7 @@ export class EarlierWal {
   readonly #options: EarlierWalOptions;
   readonly #server: Server;
   readonly #closing = new AbortController();
-  /** By name: readers of the same segment wait for one answer. */
+  /** Fetches in progress, by segment name. Readers of the same segment share one fetch. */
   readonly #bringing = new Map<string, Promise<boolean>>();
 
   private constructor(options: EarlierWalOptions) {
@@ -74,7 +76,7 @@ export class EarlierWal {
     this.#server = createServer((socket) => void this.#serve(socket));
   }
 
-  /** Before Postgres starts; `endLsn` is where the branch ends. */
+  /** Call before Postgres starts. `endLsn` is the end of the branch's WAL. */
   static async open(options: EarlierWalOptions, endLsn: Lsn, signal: AbortSignal): Promise<EarlierWal> {
     const { socketPath, user } = options;
     const earlier = new EarlierWal(options);
@@ -110,7 +112,10 @@ export class EarlierWal {
     return slots.map(({ lsn }) => lsn).filter((lsn) => lsn >= oldestLsn);
   }
 
-  /** An invalidation is permanent, so this is 0 unless every safekeeper responds. */
+  /**
+   * Returns the oldest LSN that any safekeeper can serve. Invalidating a slot is permanent, so this returns 0 unless
+   * every safekeeper responds.
+   */
   async #oldestWalLsn(): Promise<Lsn> {
     const { safekeepers, token, timeline } = this.#options;
     const asked = addressesOf(safekeepers.current).map((address) => {
@@ -125,7 +130,7 @@ export class EarlierWal {
     );
   }
 
-  /** From what is needed of the segment in which the last checkpoint is, up to the end. */
+  /** Completes the segment that contains the last checkpoint, from the first page that a slot needs up to `endLsn`. */
   async #fillUp(neededLsn: Lsn, endLsn: Lsn, signal: AbortSignal): Promise<void> {
     const { instanceDir, timeline, user } = this.#options;
     const { checkPoint } = decodeControlFile(readFileSync(controlFileOf(instanceDir)));
@@ -226,8 +231,9 @@ export class EarlierWal {
 }
 
 /**
- * For a directory that is kept: the log has it all. What slots hold back would stay on the disk, and the last segment before the checkpoint lacks what was added to the branch after
- * Postgres had ended (shutdown-state.ts).
+ * Removes the WAL segments before the checkpoint from a kept cache. The safekeepers have them all. Segments that slots
+ * retain would waste disk space, and the last one lacks the records that were appended after Postgres exited
+ * (shutdown-state.ts).
  */
 export function removeEarlierWal(instanceDir: string): void {
   const { checkPoint } = decodeControlFile(readFileSync(controlFileOf(instanceDir)));
@@ -238,7 +244,7 @@ export function removeEarlierWal(instanceDir: string): void {
   }
 }
 
-/** Those of logical replication, as Postgres wrote them last. */
+/** Returns the state files of the logical replication slots, as Postgres last wrote them. */
 export function slotsOf(dataDir: string): BasebackupFile[] {
   return readdirSync(join(dataDir, 'pg_replslot'))
     .map((name) => `pg_replslot/${name}/state`)
@@ -258,7 +264,7 @@ function withReadTimeout(signal: AbortSignal): AbortSignal {
   ]);
 }
 
-/** Leaves what else is in the file. */
+/** Writes the given ranges into a segment file, and preserves the rest of the file. */
 function writeInto(path: string, { writes }: SparseSegment, user: UnixUser | undefined): void {
   const isNew = !existsSync(path);
   const file = openSync(path, isNew ? 'w' : 'r+', 0o600);

@@ -1,4 +1,7 @@
-/** What a compute has flushed and no safekeeper has, against a real safekeeper; the compute's disk is a folder in which a made WAL ends where a crash would leave it. */
+/**
+ * Tests the recovery of WAL that a compute has flushed but no safekeeper has, against a real safekeeper. The compute's
+ * disk is a directory with generated WAL that ends where a crash could leave it.
+ */
 import assert from 'node:assert/strict';
 import { existsSync, mkdirSync, mkdtempSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -51,7 +54,7 @@ class Host {
     return { safekeepers: fixedSafekeepers([address]), token };
   }
 
-  /** As after a start of the platform. */
+  /** Returns a new OwnWal, as after a restart of the platform. */
   ownWal(): OwnWal {
     const pageserver = { withToken: () => ({ timelineIdentity: async () => ({ ...this.timeline, hasWal: true }) }) };
     const issuer = new Issuer({ secret: SECRET });
@@ -64,7 +67,10 @@ class Host {
     return electProposer({ timeline: this.timeline, mayCreate, signal: AbortSignal.timeout(10_000), ...this.#log });
   }
 
-  /** Leads, and marks the instance, whose disk gets `local`; the log gets the WAL up to `broughtLsn`. Then all are gone. */
+  /**
+   * Simulates a crash: elects a proposer, marks the instance, writes `local` to its pg_wal, sends the WAL up to
+   * `broughtLsn` to the safekeeper, and closes the proposer.
+   */
   async crash(wal: MadeWal, local: Buffer, broughtLsn: Lsn, mayCreate = false): Promise<void> {
     const proposer = await this.lead(mayCreate);
     await this.ownWal().begin(this.timeline.timelineId, {
@@ -79,7 +85,7 @@ class Host {
     await proposer.close();
   }
 
-  /** As segments of full length, as Postgres makes them. */
+  /** Writes the WAL as full-length segments, as Postgres does. */
   write(startLsn: Lsn, bytes: Buffer): void {
     for (let lsn = segmentStart(startLsn); lsn < startLsn + bytes.length; lsn += WAL_SEGMENT_SIZE) {
       const segment = Buffer.alloc(WAL_SEGMENT_SIZE);
@@ -126,7 +132,8 @@ test('wherever a crash leaves the log and the disk, everything that was flushed 
         await proposer.close();
         const disk = Buffer.concat([local, Buffer.alloc(wal.bytes.length)]).subarray(0, wal.bytes.length);
         const firstWrong = disk.findIndex((byte, at) => byte !== wal.bytes[at]);
-        // What was not flushed may be right by chance, as zeroes are. Those that fill up a record to eight bytes may be wrong.
+        // Unflushed bytes may be correct by chance, as zeros often are. The padding that aligns a record to eight bytes
+        // may be wrong.
         const rightLsn = wal.startLsn + (firstWrong === -1 ? disk.length : maxAlign(firstWrong));
         assert(startLsn >= (wal.ends.findLast((end) => end <= flushedLsn) ?? wal.startLsn));
         assert([wal.startLsn, ...wal.ends].includes(startLsn) && startLsn <= rightLsn);

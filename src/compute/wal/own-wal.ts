@@ -1,11 +1,15 @@
 /**
- * A compute's own WAL as a copy of its branch's log. Where the one safekeeper's disk is also the compute's, a second copy beside the first protects nothing: a commit returns when Postgres has flushed its
- * WAL, as anywhere, and that goes to the safekeeper in batches behind it. What was flushed and not brought over yet is only in the compute's `pg_wal`.
+ * Treats a compute's own WAL as a durable copy of its timeline's WAL. If the only safekeeper shares the compute's disk,
+ * a second copy adds no safety. A commit then returns when Postgres has flushed its WAL, as in stock Postgres, and the
+ * WAL follows to the safekeeper in batches. WAL that is flushed but not yet sent exists only in the compute's `pg_wal`.
  *
- * So nobody leads the log again, or says where it ends, before that is in it. `<data directory>/own-wal/<timeline>` names the instance whose WAL may be ahead of the log, from before its first client until all is
- * brought over: when Postgres has ended, or, after a crash of everything, at the next start.
+ * That WAL must reach the safekeeper before a new proposer leads the timeline or its end LSN is reported. A mark,
+ * `<data directory>/own-wal/<timeline>`, names the instance whose WAL may be ahead of the safekeeper. The mark exists
+ * from before the instance's first client until all its WAL has been sent. That happens after Postgres exits or, after
+ * a crash of the whole platform, at the next start.
  *
- * An instance that is gone cannot be made up for: the branch does not start then, until somebody who knows removes the mark. One whose log another leader has written on since has nothing to give.
+ * If a marked instance is missing, its commits cannot be recovered. The branch then does not start until an operator
+ * removes the mark. If another leader has written to the timeline since, the instance's remaining WAL is discarded.
  */
 import { once } from 'node:events';
 import { existsSync, mkdirSync, readdirSync, readFileSync, readlinkSync } from 'node:fs';
@@ -28,9 +32,9 @@ import { electProposer, type Proposer } from '../../proposer/proposer.ts';
 import type { TimelineCredentials } from '../timeline-credentials.ts';
 
 export interface OwnWalOptions {
-  /** Where the marks are; made when it is missing. */
+  /** The directory of the marks. It is created if it is missing. */
   readonly directory: string;
-  /** Whether computes' folders outlast a restart of the machine, as the safekeeper's does. */
+  /** Whether the computes' directories survive a reboot, as the safekeeper's does. */
   readonly isLasting: boolean;
   readonly safekeepers: SafekeeperDirectory;
   readonly pageserver: { withToken(token: Token): Pick<PageserverClient, 'timelineIdentity'> };
@@ -38,26 +42,29 @@ export interface OwnWalOptions {
   readonly log: Logger;
 }
 
-/** An instance whose WAL may be ahead of its branch's log. */
+/** Records an instance whose WAL may be ahead of the safekeeper's. */
 interface Mark {
   readonly instanceDir: string;
   readonly pgVersion: PgVersion;
-  /** Under which it leads the log. */
+  /** The term in which the instance's proposer leads the timeline. */
   readonly term: number;
 }
 
 const TIMELINE_ID = /^[0-9a-f]{32}$/;
 const READ_BYTES = 1024 * 1024;
 const BRING_STALL_MS = 60_000;
-/** For a compute that ends: without a safekeeper it is not waited for, and the next start brings the rest. */
+/**
+ * How long a stopping compute waits for the safekeeper to accept its final WAL. After that, the next start sends the
+ * rest.
+ */
 const LAST_BRING_TIMEOUT_MS = 5_000;
 const DEATH_CHECK_MS = 10;
-/** Branches at a time. */
+/** The maximum number of branches whose final WAL is transferred concurrently. */
 const BRINGING_MAX = 8;
 
 export class OwnWal {
   readonly #options: OwnWalOptions;
-  /** By timeline. */
+  /** Transfers in progress, by timeline ID. */
   readonly #bringing = new Map<string, Promise<void>>();
   readonly #closing = new AbortController();
 
@@ -72,14 +79,16 @@ export class OwnWal {
     await Promise.allSettled(this.#bringing.values());
   }
 
-  /** Whether a compute that starts now is to commit by its own WAL. */
+  /** Whether a compute that starts now should treat its own WAL flush as enough for a commit. */
   get isEnough(): boolean {
     const { safekeepers, isLasting } = this.#options;
     const { members, newMembers } = safekeepers.current.configuration;
     return isLasting && members.length === 1 && newMembers === undefined;
   }
 
-  /** Makes the WAL durable with which the instance's Postgres starts. To be called before that does: what it adds it flushes itself. */
+  /**
+   * Fsyncs the WAL with which the instance starts. Call before starting Postgres, which flushes any later WAL itself.
+   */
   async prepare(instanceDir: string): Promise<void> {
     const computesDir = dirname(dirname(instanceDir));
     const wal = join(instanceDir, 'data', 'pg_wal');
@@ -88,12 +97,15 @@ export class OwnWal {
     await Promise.all(paths.map((path) => syncDirectory(path)));
   }
 
-  /** From here on the instance, which is prepared, may acknowledge commits that only its own disk has. */
+  /** Writes the mark. The instance, which must be prepared, may then acknowledge commits that only its own disk has. */
   begin(timelineId: string, mark: Mark): Promise<void> {
     return this.#write(timelineId, mark);
   }
 
-  /** Forgets the instance's WAL: its Postgres did not start, or its branch is permanently deleted. */
+  /**
+   * Removes the mark without sending the WAL. Call if the instance's Postgres did not start, or its branch is
+   * permanently deleted.
+   */
   async abandon(timelineId: string): Promise<void> {
     if (this.#read(timelineId) !== undefined) await this.#end(timelineId);
   }
@@ -108,7 +120,10 @@ export class OwnWal {
     await syncDirectory(this.#options.directory);
   }
 
-  /** For a compute whose Postgres has ended, by the proposer that led the log for it. When this rejects the mark stays, and the next who asks for the branch tries again. */
+  /**
+   * Sends the final WAL of a compute whose Postgres has exited, through the proposer that leads its timeline. If this
+   * rejects, the mark stays, and the next use of the branch retries.
+   */
   async bringBy(
     proposer: Proposer,
     timelineId: string,
@@ -134,7 +149,8 @@ export class OwnWal {
   }
 
   /**
-   * Resolves when the log of a branch that no compute leads has everything that was acknowledged. Throws `conflict` when it cannot have that, as the instance is gone.
+   * Resolves when the safekeeper has every acknowledged commit of a branch that has no primary. Throws `conflict` if
+   * the marked instance is missing.
    */
   bring(timelineId: string): Promise<void> {
     const mark = this.#read(timelineId);
@@ -149,19 +165,22 @@ export class OwnWal {
     return bringing;
   }
 
-  /** The same for all whose instances lie below the folder, which is to be removed. */
+  /** Like `bring`, for every marked instance below a directory that is about to be removed. */
   async bringFrom(folder: string): Promise<void> {
     for (const timelineId of this.#timelines()) {
       if (this.#isIn(timelineId, folder)) await this.bring(timelineId);
     }
   }
 
-  /** Whether an instance below the folder may hold commits that no safekeeper has. */
+  /** Whether an instance below the directory may hold commits that no safekeeper has. */
   isAheadIn(folder: string): boolean {
     return this.#timelines().some((timelineId) => this.#isIn(timelineId, folder));
   }
 
-  /** Makes room for the WAL of the stopped instances below the folder. No start reuses their pages. */
+  /**
+   * Frees disk space for the final WAL by removing the pages of the stopped, marked instances below the directory. No
+   * start reuses those pages.
+   */
   async removePagesIn(folder: string): Promise<void> {
     const marks = this.#timelines().flatMap((id) => (this.#isIn(id, folder) ? [this.#read(id)!] : []));
     for (const { instanceDir } of marks) {
@@ -174,7 +193,7 @@ export class OwnWal {
     return this.#read(timelineId)?.instanceDir.startsWith(`${folder}/`) === true;
   }
 
-  /** After a crash: all that can be brought over is. */
+  /** After a crash, sends the final WAL of every marked instance. Failures are only logged. */
   async bringAll(): Promise<void> {
     const waiting = this.#timelines().values();
     const bringSome = async (): Promise<void> => {
@@ -198,7 +217,7 @@ export class OwnWal {
       .catch((error: unknown) => {
         if (toStrataError(error).code !== 'not-found') throw error;
       });
-    if (identity === undefined) return this.#end(timelineId); // The branch is deleted.
+    if (identity === undefined) return this.#end(timelineId); // The branch has been deleted.
     if (!existsSync(join(mark.instanceDir, 'data', 'pg_wal'))) {
       throw new StrataError(
         'conflict',
@@ -231,7 +250,7 @@ export class OwnWal {
     return { ...mark, instanceDir: resolve(this.#dataDirectory, mark.instanceDir) };
   }
 
-  /** Where the instances are too. All of it may be moved between two starts. */
+  /** The platform's data directory, which also contains the instances. It may be moved between two starts. */
   get #dataDirectory(): string {
     return dirname(this.#options.directory);
   }
@@ -241,10 +260,13 @@ export class OwnWal {
   }
 }
 
-/** Appends what the instance has and the log has not, up to its last whole record, whose end is returned. */
+/**
+ * Appends the instance's WAL that the safekeeper lacks, up to the last complete record. Returns that record's end LSN.
+ */
 async function bringOver(proposer: Proposer, { instanceDir, pgVersion }: Mark, signal: AbortSignal): Promise<Lsn> {
   const directory = join(instanceDir, 'data', 'pg_wal');
-  // Postgres keeps the segment in which the log ends; the next one may not be begun.
+  // Postgres retains the segment in which the safekeeper's WAL ends. At a segment boundary, the next segment may not
+  // exist yet.
   const isThere = [proposer.commitLsn, proposer.commitLsn - 1].some((lsn) =>
     existsSync(join(directory, walFileName(1, lsn))),
   );
@@ -258,7 +280,7 @@ async function bringOver(proposer: Proposer, { instanceDir, pgVersion }: Mark, s
   return endLsn;
 }
 
-/** Where the last whole record ends. `startLsn` is the end of one. */
+/** Returns the end LSN of the last complete record. `startLsn` must be the end of a record. */
 async function findEnd(directory: string, startLsn: Lsn, pgVersion: PgVersion): Promise<Lsn> {
   const reader = new WalReader(startLsn, pgVersion);
   try {
@@ -272,7 +294,7 @@ async function findEnd(directory: string, startLsn: Lsn, pgVersion: PgVersion): 
   return reader.position;
 }
 
-/** Up to `endLsn`, or as far as there are files. */
+/** Reads WAL from pg_wal up to `endLsn`, or until the files end. */
 async function* readWal(directory: string, startLsn: Lsn, endLsn: Lsn): AsyncGenerator<{ lsn: Lsn; bytes: Buffer }> {
   let lsn = startLsn;
   while (lsn < endLsn) {
@@ -293,7 +315,10 @@ async function* readWal(directory: string, startLsn: Lsn, endLsn: Lsn): AsyncGen
   }
 }
 
-/** A Postgres whose postmaster or platform was killed is just noticing it, and may finish what it does and commit. */
+/**
+ * Kills all remaining processes of the server. After its postmaster or platform was killed, a backend may still finish
+ * its work and commit before it notices.
+ */
 async function killServer(dataDir: string): Promise<void> {
   for (;;) {
     const left = readdirSync('/proc').filter((name) => /^\d+$/.test(name) && isServer(name, dataDir));
@@ -302,7 +327,7 @@ async function killServer(dataDir: string): Promise<void> {
       try {
         process.kill(Number(processId), 'SIGKILL');
       } catch {
-        // Gone already.
+        // The process has already exited.
       }
     }
     await sleep(DEATH_CHECK_MS);
@@ -314,6 +339,6 @@ function isServer(processId: string, dataDir: string): boolean {
     const isThere = readlinkSync(`/proc/${processId}/cwd`) === dataDir;
     return isThere && basename(readlinkSync(`/proc/${processId}/exe`)).startsWith('postgres');
   } catch {
-    return false; // Gone meanwhile.
+    return false; // The process has exited meanwhile.
   }
 }

@@ -1,13 +1,15 @@
 /**
- * A physical replication connection to a local Postgres: log in, make the slot, stream WAL, report what is durable. (Formats: the chapters
- * "Streaming Replication Protocol" and "Message Formats" of Postgres' documentation; integers are big-endian.)
+ * A physical replication connection to a local Postgres. It logs in, creates the slot, streams WAL, and reports the
+ * durable LSN. For the formats, see "Streaming Replication Protocol" and "Message Formats" in the Postgres manual.
+ * Integers are big-endian.
  *
- * Inside CopyData, from the server:   'w' u64 start, u64 server's end, i64 time, WAL bytes
- *                                     'k' u64 server's end, i64 time, u8 reply wanted
- *               from us:              'r' u64 written, u64 flushed, u64 applied, i64 time, u8 reply wanted
+ *   CopyData from the server:  'w' u64 start, u64 server's end, i64 time, WAL bytes
+ *                              'k' u64 server's end, i64 time, u8 reply wanted
+ *   CopyData to the server:    'r' u64 written, u64 flushed, u64 applied, i64 time, u8 reply wanted
  *
- * WAL is passed on as it comes, also in pieces of a message: nothing is put together or copied here. All of it is received into one buffer, which is
- * used again once the handler has returned: every commit waits for this connection, and a stream's chunks cost as much again as reading them.
+ * WAL is passed on as it arrives, even in fragments of a message, without reassembly or copying. All data is received
+ * into one buffer, which is reused once the handler returns. Every commit waits for this connection, and a stream's
+ * chunk allocations would double the cost of reading.
  */
 import { connect, type Socket } from 'node:net';
 import { StrataError } from '../../base/errors.ts';
@@ -22,10 +24,10 @@ import {
 } from '../../postgres/wire.ts';
 import { ScramClient } from '../../postgres/scram.ts';
 
-const TYPE_COPY_DATA = 0x64; // d
-const KIND_WAL = 0x77; // w
-const KIND_KEEPALIVE = 0x6b; // k
-const KIND_STATUS = 0x72; // r
+const TYPE_COPY_DATA = 0x64; // 'd' (CopyData)
+const KIND_WAL = 0x77; // 'w' (XLogData)
+const KIND_KEEPALIVE = 0x6b; // 'k' (keepalive)
+const KIND_STATUS = 0x72; // 'r' (standby status update)
 const MESSAGE_HEADER_BYTES = 5;
 const WAL_HEADER_BYTES = 25;
 const KEEPALIVE_BYTES = 18;
@@ -45,11 +47,11 @@ export interface ReplicationOptions {
 }
 
 export interface ReplicationHandlers {
-  /** The bytes are there only until it returns. */
+  /** `bytes` is valid only until the handler returns. */
   onWal(lsn: Lsn, bytes: Buffer): void;
-  /** The server wants to know at once how far we are. */
+  /** Called when the server requests an immediate status update. */
   onStatusWanted(): void;
-  /** Called once, whoever closed. */
+  /** Called once when the connection closes, whichever side closed it. */
   onClose(reason: string): void;
 }
 
@@ -62,7 +64,8 @@ export class ReplicationClient {
   #closeReason: string | undefined;
   #serverPid: number | undefined;
 
-  // While streaming: bytes of an incomplete header, and what is left of the WAL of the current message.
+  // Streaming state: the bytes of an incomplete header, and the position and remaining length of the current message's
+  // WAL.
   #rest: Buffer = NO_BYTES;
   #walLsn: Lsn = 0;
   #walLeft = 0;
@@ -79,7 +82,7 @@ export class ReplicationClient {
     socket.on('close', () => this.#closed('Postgres closed the connection'));
   }
 
-  /** Logs in, by SCRAM or where Postgres trusts us. Throws `unavailable` with what Postgres says. */
+  /** Connects and logs in, with SCRAM or trust authentication. Throws `unavailable` with Postgres' error message. */
   static async connect(options: ReplicationOptions): Promise<ReplicationClient> {
     const client = new ReplicationClient(`${options.socketDir}/.s.PGSQL.${options.port}`);
     const timer = setTimeout(() => client.#closed('no response to the authentication request'), LOGIN_TIMEOUT_MS);
@@ -94,12 +97,12 @@ export class ReplicationClient {
     return client;
   }
 
-  /** Of the process that serves this connection; undefined when it did not say so. */
+  /** The PID of the walsender that serves this connection, or undefined if it did not report one. */
   get serverPid(): number | undefined {
     return this.#serverPid;
   }
 
-  /** Makes the physical slot unless it exists; from then on Postgres keeps WAL that was not reported as flushed. */
+  /** Creates the physical slot unless it exists. Postgres then retains WAL that has not been reported as flushed. */
   async ensureSlot(name: string): Promise<void> {
     this.#query(`CREATE_REPLICATION_SLOT "${name}" PHYSICAL RESERVE_WAL`);
     for (;;) {
@@ -113,7 +116,7 @@ export class ReplicationClient {
     }
   }
 
-  /** From when it resolves the handlers are called. */
+  /** Starts streaming WAL from `startLsn`. The handlers are called once the server has accepted the request. */
   async stream(slotName: string, startLsn: Lsn, handlers: ReplicationHandlers): Promise<void> {
     this.#query(`START_REPLICATION SLOT "${slotName}" PHYSICAL ${formatLsn(startLsn)} TIMELINE 1`);
     for (;;) {
@@ -123,12 +126,12 @@ export class ReplicationClient {
     }
     if (this.#closeReason !== undefined) throw failure(this.#closeReason);
     this.#handlers = handlers;
-    // What came with the answer.
+    // Process the data that arrived together with the response.
     const early = this.#received.splice(0).map(({ type, payload }) => encodeMessage(type, payload));
     this.#streamBytes(Buffer.concat([...early, this.#reader.takeRest()]));
   }
 
-  /** Everything before `lsn` is durable. */
+  /** Reports to Postgres that all WAL before `lsn` is durable. */
   sendStatus(lsn: Lsn): void {
     if (this.#closeReason !== undefined) return;
     const message = Buffer.alloc(MESSAGE_HEADER_BYTES + STATUS_BYTES);
@@ -238,7 +241,10 @@ export class ReplicationClient {
     this.#rest = bytes.length === 0 ? NO_BYTES : Buffer.from(bytes);
   }
 
-  /** How many bytes were a message, or the part of it before its WAL; 0 when more are needed. */
+  /**
+   * Consumes one message, or the header of a WAL message. Returns the number of bytes consumed, or 0 if more are
+   * needed.
+   */
   #takeHeader(bytes: Buffer, handlers: ReplicationHandlers): number {
     if (bytes.length < MESSAGE_HEADER_BYTES + 1) return 0;
     const end = 1 + bytes.readUInt32BE(1);
@@ -253,10 +259,10 @@ export class ReplicationClient {
     if (bytes.length < end) return 0;
     if (isCopyData && bytes[MESSAGE_HEADER_BYTES] === KIND_KEEPALIVE) {
       if (bytes[MESSAGE_HEADER_BYTES + KEEPALIVE_BYTES - 1] === 1) handlers.onStatusWanted();
-    } else if (bytes[0] === 0x45 /* E */) {
+    } else if (bytes[0] === 0x45 /* 'E' (ErrorResponse) */) {
       this.#closed(decodeErrorResponse(bytes.subarray(MESSAGE_HEADER_BYTES, end)).message);
     }
-    return end; // CopyDone and CommandComplete: Postgres is shutting down, and closes.
+    return end; // CopyDone and CommandComplete are ignored: Postgres is shutting down, and will close the connection.
   }
 
   #closed(reason: string): void {

@@ -89,14 +89,17 @@ function encodeSeal(state: Basebackup, prepared: readonly TwoPhaseState[]): Buff
   end = { lsn: checkpoint.endLsn, prevLsn: checkpoint.startLsn };
   for (const { xid, exclusiveLocks } of prepared) {
     if (exclusiveLocks.length === 0) continue;
-    // xl_standby_locks: a count, then xid, database and relation of each lock.
+    // Encodes xl_standby_locks: a count, then the xid, database and relation of each lock.
     const words = [exclusiveLocks.length, ...exclusiveLocks.flatMap(({ db, relation }) => [xid, db, relation])];
     add({ rmid: RM_STANDBY, info: XLOG_STANDBY_LOCK, xid: 0, mainData: Buffer.from(Uint32Array.from(words).buffer) });
   }
   return Buffer.concat(parts);
 }
 
-/** From the oldest prepared transaction on: those that have no outcome and belong to no prepared transaction. */
+/**
+ * Returns the transactions, from the oldest prepared one on, that have no outcome and belong to no prepared
+ * transaction.
+ */
 function* unfinishedXids({ checkPoint, files }: Basebackup, prepared: readonly TwoPhaseState[]): Generator<number> {
   const segments = new Map<number, Buffer>();
   for (const { path, bytes } of files) {

@@ -1,9 +1,11 @@
 /**
- * Whatever connections do, no safekeeper is ever sent other bytes than the WAL at their LSN: the proposer's blocks are used anew (wal-buffer.ts), and sockets
- * send from them later.
+ * Checks that a safekeeper only ever receives the correct WAL bytes for each LSN, whatever its connection does. The
+ * risk is that the proposer reuses its buffer blocks (wal-buffer.ts) while a socket still has to send from them.
  *
- * Between the proposer and each safekeeper is a way that is slow, hangs or breaks, with little room in the kernel (a Unix socket), so that much waits in the proposer's
- * process; it compares each byte that passes. Members come and go meanwhile. Random; the seed is printed, and STRATA_TEST_SEED and STRATA_TEST_RUNS choose.
+ * A faulty link between the proposer and each safekeeper slows down, hangs or breaks, and verifies every byte that
+ * passes. It is a Unix socket with little kernel buffering, so much data queues in the proposer's process. Membership
+ * changes run concurrently. The test is randomized and prints its seed. STRATA_TEST_SEED and STRATA_TEST_RUNS control
+ * it.
  */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
@@ -34,7 +36,7 @@ const WAL_BYTES = 16 * 1024 * 1024;
 const SECRET = randomBytes(32);
 const log = createLog({ name: 'test', level: process.env['STRATA_LOG_LEVEL'] ?? 'silent' });
 
-/** mulberry32; below 1 */
+/** The mulberry32 generator. Returns numbers in [0, 1). */
 function randomOf(seed: number): () => number {
   let state = seed >>> 0;
   return () => {
@@ -45,13 +47,13 @@ function randomOf(seed: number): () => number {
   };
 }
 
-/** The appends in what a proposer sends on one connection, each byte of which must be that of `wal`. */
+/** Parses the appends that a proposer sends on one connection, and verifies each byte against `wal`. */
 class AppendChecker {
   readonly #wal: MadeWal;
   #head = Buffer.alloc(0);
-  /** Of the frame under way. */
+  /** The bytes remaining in the current frame. */
   #leftBytes = 0;
-  /** Undefined: no append. */
+  /** The LSN of the next byte, or undefined if the current frame is not an append. */
   #lsn: number | undefined;
   walBytes = 0;
 
@@ -89,7 +91,7 @@ class AppendChecker {
   }
 }
 
-/** A way to a safekeeper. */
+/** A link to a safekeeper that can be slowed, stalled or cut. */
 class Way {
   readonly address: SafekeeperAddress;
   readonly failures: unknown[] = [];
@@ -255,7 +257,7 @@ class World {
     return new SafekeeperClient({ address: { host: '127.0.0.1', port }, token: this.token });
   }
 
-  /** From {1, 2, 3} to {1, 2, 4} or back. */
+  /** Starts a membership change from {1, 2, 3} to {1, 2, 4}, or back. */
   async beginChange(): Promise<void> {
     const from = this.directory.current.configuration;
     const joint = jointConfiguration(from, from.members.includes(4) ? [1, 2, 3] : [1, 2, 4]);
@@ -266,7 +268,7 @@ class World {
     this.directory.change(joint);
   }
 
-  /** Something happens to the ways, or to who is a member. */
+  /** Injects a random link fault, or advances a membership change. */
   async disturb(): Promise<void> {
     const { random, ways, directory } = this;
     const way = ways[Math.floor(random() * ways.length)]!;
@@ -287,7 +289,7 @@ class World {
     }
   }
 
-  /** Whatever hangs, hangs no longer than that nothing can go on. */
+  /** Waits for the proposer to drain. Stalled links resume after at most 300 ms, so that the test can make progress. */
   async drained(): Promise<void> {
     const drained = once(this.proposer, 'drain');
     await Promise.race([drained, sleep(300)]);
@@ -305,7 +307,7 @@ for (let run = 0; run < RUNS; run++) {
     const { proposer, wal, random, ways } = world;
     let disturbances = 0;
     for (let at = 0; at < wal.bytes.length;) {
-      // Small ones as of commits, and much at once.
+      // Mix small, commit-sized appends with large ones.
       const end = Math.min(wal.bytes.length, at + Math.floor(10 ** (2 + 3.7 * random())));
       const hasRoom = proposer.append(MID_SEGMENT_LSN + at, wal.bytes.subarray(at, end));
       at = end;

@@ -40,7 +40,7 @@ for (const version of [15, 18, 19]) {
     );
     await postgres.stop();
 
-    // As a compute's folder: no page is missing, and the control file lies beside the data directory.
+    // Lay the directory out like a compute's: no page is absent, and the control file is next to the data directory.
     const instanceDir = dirname(postgres.dataDir);
     const pageMap = join(instanceDir, 'pages.map');
     createPageMap(pageMap, { startLsn: 0, timelineId: '0'.repeat(32), relations: [] });
@@ -59,7 +59,7 @@ for (const version of [15, 18, 19]) {
     assert.throws(() => encodeShutdownState(instanceDir, endLsn + 8, state), /the WAL ends at/);
     const { bytes } = encodeShutdownState(instanceDir, endLsn, state);
 
-    // Without its free space map, and recovering from its last checkpoint.
+    // Delete the free space map, and make Postgres recover from its last checkpoint.
     rmSync(join(postgres.dataDir, `${rows[0]!.path}_fsm`));
     const segment = join(postgres.dataDir, 'pg_wal/000000010000000000000001');
     const wal = readFileSync(segment);
@@ -104,7 +104,7 @@ test('a page comes back as it was from the image in a record, whatever of it is 
   const images = pages.map((page, blk) => ({ spc: 1663, db: 5, rel: 16384, fork: FORK_FSM, blk, page }));
   const common = { lsn: 80, prevLsn: 40, rmid: 0, info: 0xb0, xid: 0, version: 17, systemId: 1n } as const;
   const { bytes, startLsn, endLsn } = encodeRecordAt({ ...common, mainData: Buffer.from('end'), images });
-  // The page headers of the WAL that begin in it are cut out.
+  // Strip the WAL page headers from the record.
   const parts: Buffer[] = [];
   for (let at = 0; at < bytes.length;) {
     const inPage = (startLsn + at) % BLOCK_SIZE;

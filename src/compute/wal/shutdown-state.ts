@@ -1,9 +1,13 @@
 /**
- * What a clean shutdown leaves in the data directory and WAL does not carry: free space maps, the exact values of sequences (WAL has them up to 32 numbers
- * ahead), cumulative statistics, what the last checkpoint wrote of slots of logical replication, and which pages were in use. A compute that starts from nothing would be without it, where a Postgres that was restarted is not.
+ * Saves the state that a clean shutdown leaves in the data directory but not in WAL: free space maps, the exact values
+ * of sequences (WAL is up to 32 values ahead), cumulative statistics, the logical replication slots as of the last
+ * checkpoint, and the list of pages in use. A restarted stock Postgres keeps this state, but a compute that starts
+ * without a cache would lose it.
  *
- * So it is brought into the branch's WAL, after Postgres' own last record and in records that every Postgres understands: images of the pages, the statistics
- * (api/files/saved-statistics.ts), the slots and the list of pages (api/files/decoding-files.ts), and a shutdown checkpoint, which is the end of the branch from then on. The data directory is left as if Postgres had written them.
+ * The state is therefore appended to the branch's WAL, after Postgres' last record, in records that any Postgres can
+ * replay: page images, the statistics (api/files/saved-statistics.ts), the slots and the page list
+ * (api/files/decoding-files.ts), and a shutdown checkpoint, which becomes the end of the branch. The data directory is
+ * updated as if Postgres had written these records.
  */
 import { readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
@@ -25,19 +29,22 @@ import { warmPagesOf } from '../pgdata/warm-pages.ts';
 
 const XLOG_FPI = 0xb0;
 const XLOG_LOGICAL_MESSAGE = 0x00;
-/** The last word of a sequence's page (commands/sequence.c). */
+/** The magic number at the end of a sequence's page (commands/sequence.c). */
 const SEQUENCE_MAGIC = 0x1717;
 const SEQUENCE_MAGIC_OFFSET = BLOCK_SIZE - 8;
 
 export interface ShutdownState {
   readonly pages: readonly PageImage[];
-  /** The file's bytes. */
+  /** The contents of Postgres' statistics file. */
   readonly statistics: Buffer | undefined;
-  /** Slots, and the list of pages that were in use. */
+  /** The replication slots' state files, and the list of pages that were in use. */
   readonly files: readonly DecodingFile[];
 }
 
-/** Of a Postgres that was stopped cleanly; pages in files that were not written since `sinceMs` (1970) are known from before. */
+/**
+ * Reads the shutdown state of a cleanly stopped Postgres. Skips files that were not written since `sinceMs`
+ * (milliseconds since 1970), because storage already has their pages.
+ */
 export function readShutdownState(instanceDir: string, timelineId: string, sinceMs: number): ShutdownState {
   const dataDir = join(instanceDir, 'data');
   const files = relationFiles(dataDir);
@@ -52,14 +59,17 @@ export function readShutdownState(instanceDir: string, timelineId: string, since
   return { pages, statistics: readIfThere(join(dataDir, STATISTICS_PATH)), files: kept };
 }
 
-/** WAL from `lsn`, where the branch's ends with Postgres' shutdown checkpoint, on. */
+/** The WAL records that follow Postgres' own shutdown checkpoint. */
 export interface ShutdownWal {
   readonly bytes: Buffer;
-  /** The last of its records; the data directory has to begin there. */
+  /** The last of these records. The data directory's next start must begin at this checkpoint. */
   readonly checkpoint: ForgedCheckpoint;
 }
 
-/** Throws when `lsn` is not where the control file's checkpoint ends: what follows it is not known here. */
+/**
+ * Encodes the state as WAL that starts at `lsn`. Throws if the control file's checkpoint does not end at `lsn`, because
+ * the records after that checkpoint are unknown.
+ */
 export function encodeShutdownState(instanceDir: string, lsn: Lsn, state: ShutdownState): ShutdownWal {
   const controlFile = decodeControlFile(readFileSync(controlFileOf(instanceDir)));
   const last = checkpointAt(controlFile, controlFile.checkPoint, 0);
@@ -111,7 +121,10 @@ function mayHaveState({ fork, segment }: RelationFile): boolean {
   return fork === FORK_FSM || (fork === FORK_MAIN && segment === 0);
 }
 
-/** Of a main fork only the page of a sequence. A corrupt page is left out, so storage keeps what WAL has recorded. */
+/**
+ * Returns the file's pages to save. For a main fork, that is only the page of a sequence. A corrupt page is skipped, so
+ * storage keeps what WAL has recorded.
+ */
 function pagesOf(file: RelationFile, path: string, pageMap: string, local: LocalPages): PageImage[] {
   const { spc, db, rel, fork, segment } = file;
   if (fork === FORK_MAIN && statSync(path).size !== BLOCK_SIZE) return [];

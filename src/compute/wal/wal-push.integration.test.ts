@@ -95,7 +95,7 @@ test('commits go on with one safekeeper of three killed, wait with two, and none
 
   second.kill();
   third.kill();
-  await sleep(100); // What was on its way.
+  await sleep(100); // Let commits that are already in flight finish.
   const before = ledger.count;
   await sleep(400);
   assert.equal(ledger.count, before, 'without a quorum no commit returns');
@@ -135,7 +135,7 @@ test('commits go on with one safekeeper of three killed, wait with two, and none
   await next.close();
 });
 
-/** Waits until the process that sends the WAL runs on the processor that it was to be kept to. */
+/** Waits until the walsender is pinned to the shared CPU. */
 async function senderIsKept(socketDir: string): Promise<void> {
   if (processors === undefined) return;
   const pid = (await query(socketDir, 'SELECT pid FROM pg_stat_replication'))[0]?.['pid'] as number;
@@ -146,7 +146,7 @@ async function senderIsKept(socketDir: string): Promise<void> {
   }
 }
 
-/** `strata safekeeper`, on one port for all of its lives. */
+/** A `strata safekeeper` process that keeps the same port across restarts. */
 class SafekeeperProcess {
   readonly #nodeId: number;
   readonly #dataDir: string;
@@ -174,7 +174,7 @@ class SafekeeperProcess {
     this.#port = (JSON.parse(line) as { port: number }).port;
   }
 
-  /** kill -9. */
+  /** Kills the safekeeper with SIGKILL. */
   kill(): void {
     this.#child?.kill('SIGKILL');
   }
@@ -232,12 +232,12 @@ async function pgbench(socketDir: string, args: readonly string[]): Promise<void
   await promisify(execFile)(PGBENCH, ['-h', socketDir, '-U', USER, ...args, 'postgres'], { env });
 }
 
-/** Background noise, where the machine has pgbench. */
+/** Generates background load, if pgbench is installed. */
 async function startLoad(socketDir: string): Promise<void> {
   if (existsSync(PGBENCH)) await pgbench(socketDir, ['-N', '-c', '4', '-T', '5']);
 }
 
-/** Clients that write rows and remember the transactions whose commit they were told of. */
+/** Clients that insert rows and record the IDs of their acknowledged transactions. */
 class Ledger {
   readonly xids: number[] = [];
   readonly #socketDir: string;
@@ -260,7 +260,7 @@ class Ledger {
     }
   }
 
-  /** Resolves when so many more commits were acknowledged. */
+  /** Resolves when `commitCount` more commits have been acknowledged. */
   async progress(commitCount: number): Promise<void> {
     const goal = this.count + commitCount;
     const deadline = Date.now() + 10_000;
@@ -304,7 +304,7 @@ async function caughtUp(
   client.close();
 }
 
-/** The transactions that a safekeeper's WAL commits, each record checked. */
+/** Reads and validates a safekeeper's WAL. Returns the committed transaction IDs and a digest of the bytes. */
 async function readAll(
   safekeeper: SafekeeperEndpoint,
   timeline: TimelineIdentity,

@@ -1,9 +1,10 @@
 /**
- * Takes WAL from the local Postgres to the proposer, as Postgres' only synchronous standby: a commit returns to its client when the proposer
- * has brought it to a quorum and we have told Postgres so.
+ * Streams WAL from the local Postgres to the proposer, as Postgres' only synchronous standby. A commit returns to its
+ * client when the proposer has replicated it to a quorum and this class has reported that to Postgres.
  *
- * Nothing waits for a timer on this way: WAL is appended as it arrives, and each move of the commit LSN is reported at once. When the proposer
- * has no room, reading stops; the slot keeps Postgres' WAL meanwhile. When storage lags too far behind, reading is slowed (backpressure.ts).
+ * No timer delays this path: WAL is appended as it arrives, and each advance of the commit LSN is reported immediately.
+ * When the proposer's buffer is full, reading stops, and the slot retains the WAL in Postgres. When storage lags too
+ * far behind, reading is throttled (backpressure.ts).
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { toStrataError } from '../../base/errors.ts';
@@ -20,28 +21,34 @@ export interface WalPushOptions extends Omit<ReplicationOptions, 'applicationNam
   readonly proposer: Proposer;
   readonly signal?: AbortSignal;
   readonly log?: Logger;
-  /** Postgres' process that sends the WAL is kept to it, and this one. */
+  /** The CPU to which both Postgres' walsender and this process are pinned. */
   readonly processor?: SharedProcessor | undefined;
-  /** No commit waits to hear what is durable: Postgres is told now and then, or when it asks. */
+  /** True if no commit waits for the durable LSN. It is then reported only periodically, or when Postgres asks. */
   readonly isUnhurried?: boolean;
-  /** Whether somebody reads what is committed all the time: then Postgres, unhurried, is asked for its WAL more often than it sends it (shim/wal/walsender.c). */
+  /**
+   * Whether read replicas follow the branch. With `isUnhurried`, WAL is then requested more often than Postgres would
+   * send it (shim/wal/walsender.c).
+   */
   readonly isFollowed?: () => boolean;
 }
 
-/** How long a lost connection to a Postgres that may be gone is tried again. */
+/** How long to retry a lost connection before assuming that Postgres has exited. */
 const RECONNECT_FOR_MS = 5_000;
 const RECONNECT_DELAY_MS = 50;
 /** Postgres drops a standby that is silent for wal_sender_timeout. */
 const STATUS_INTERVAL_MS = 10_000;
-/** Shorter delays are not worth a timer: the next bytes bring more. */
+/** Shorter throttling delays are skipped, because they are not worth a timer. Later WAL is throttled instead. */
 const SLOW_MS_MIN = 1;
 const FOLLOWED_MS = 5;
-/** BATCH_MS of shim/wal/walsender.c: Postgres, unhurried, sends its WAL so often, and whenever it is told anything. */
+/**
+ * Must match BATCH_MS in shim/wal/walsender.c. In batch mode, Postgres sends WAL at this interval, and whenever it gets
+ * a status update.
+ */
 const BATCH_MS = 500;
-/** A Postgres that has just started has better to do. */
+/** CPU pinning is delayed, so that it does not slow down a Postgres that has just started. */
 const KEEP_AFTER_MS = 1_000;
 
-/** Resolves when Postgres streams to us. Throws `unavailable` with what Postgres says. */
+/** Resolves when Postgres is streaming WAL. Throws `unavailable` with Postgres' error message. */
 export async function startWalPush(options: WalPushOptions): Promise<WalPush> {
   const push = new WalPush(options);
   await push.start();
@@ -49,7 +56,10 @@ export async function startWalPush(options: WalPushOptions): Promise<WalPush> {
 }
 
 export class WalPush {
-  /** Resolves, with the reason, when the stream has ended for good: Postgres is gone, the proposer is fenced, or it was closed. */
+  /**
+   * Resolves to the reason when the stream has ended permanently: Postgres has exited, the proposer is fenced, or
+   * `close` was called.
+   */
   readonly closed: Promise<string>;
   readonly #options: WalPushOptions;
   readonly #onCommit = (lsn: Lsn): void => {
@@ -66,10 +76,13 @@ export class WalPush {
   #resolveClosed: ((reason: string) => void) | undefined;
   #client: ReplicationClient | undefined;
   #isFull = false;
-  /** Postgres waits to hear it, as it does when it ends. */
+  /**
+   * True once Postgres has requested a status update, as it does at shutdown. Every commit is then reported
+   * immediately.
+   */
   #isAsked = false;
   #laterTimer: NodeJS.Timeout | undefined;
-  /** Storage lags: no WAL is taken until it fires. */
+  /** Set while storage lags. No WAL is read until the timer fires. */
   #slowTimer: NodeJS.Timeout | undefined;
   #keepTimer: NodeJS.Timeout | undefined;
   #followTimer: NodeJS.Timeout | undefined;
@@ -91,11 +104,11 @@ export class WalPush {
     this.#statusTimer.unref();
   }
 
-  /** As startWalPush(); when it throws the push is closed. */
+  /** Starts streaming after `afterMs`, like `startWalPush`. If this throws, the push is closed. */
   async start(afterMs = 0): Promise<void> {
     try {
       if (afterMs > 0) await sleep(afterMs);
-      if (this.#ended) return; // What listens there by now may be another Postgres.
+      if (this.#ended) return; // By now, another Postgres may be listening on the socket.
       this.#options.signal?.throwIfAborted();
       await this.#connect();
     } catch (error) {
@@ -109,7 +122,7 @@ export class WalPush {
     return Promise.resolve();
   }
 
-  /** What is durable; Postgres sends what it has at once then. */
+  /** Reports the commit LSN, which also makes Postgres send its pending WAL immediately. */
   tell(): void {
     clearTimeout(this.#laterTimer);
     this.#laterTimer = undefined;
@@ -178,7 +191,7 @@ export class WalPush {
     if (this.#slowTimer !== undefined) return;
     this.#slowTimer = setTimeout(() => {
       this.#slowTimer = undefined;
-      // At the hard limit nothing is taken until the lag is less.
+      // At the hard limit, no WAL is read until the lag has decreased.
       if (this.#options.proposer.allowedRate === 0 && !this.#ended) this.#slow(DELAY_MS_MAX);
       else this.#resume();
     }, waitMs);

@@ -1,7 +1,9 @@
 /**
- * How much WAL Postgres may have on its own disk that is not safe yet: `WAL_ROOM_BYTES` beyond what a quorum has taken in. What commits in small pieces never has so much;
- * one large transaction waits there until the safekeepers have taken in more of it, as commits do (backpressure.ts). The commit LSN is not the measure: it stays
- * before a record until all of that is there, and one record can be larger than the room. The shim holds Postgres to it (shim/wal/wal.c, which has the file's bytes).
+ * Limits the WAL on a compute's disk that is not yet durable to `WAL_ROOM_BYTES` beyond what a quorum has received.
+ * Small transactions never reach this limit. A large transaction waits at the limit until the safekeepers have received
+ * more, as commits do (backpressure.ts). The limit is not based on the commit LSN, because that stays before a record
+ * until the whole record has arrived, and one record can exceed the limit. The shim enforces the limit (shim/wal/wal.c,
+ * which also has the file format).
  */
 import { closeSync, constants, openSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
@@ -9,10 +11,10 @@ import { isDiskFull } from '../../base/disk/disk-space.ts';
 import { type Lsn, segmentStart, WAL_SEGMENT_SIZE, writeLsn } from '../../postgres/lsn.ts';
 import type { Proposer } from '../../proposer/proposer.ts';
 
-/** Several times what Postgres writes at once, its WAL buffers. */
+/** Several times the size of Postgres' WAL buffers, which is the most that it writes at once. */
 const WAL_ROOM_BYTES = 16 * WAL_SEGMENT_SIZE;
 
-/** Bounds the WAL of the Postgres in this instance folder, as long as the proposer lives. */
+/** Limits the WAL of the Postgres in this instance directory, for as long as the proposer lives. */
 export function boundWal(instanceDir: string, proposer: Proposer): void {
   let endLsn: Lsn = 0;
   const move = (takenLsn: Lsn): void => {
@@ -22,7 +24,7 @@ export function boundWal(instanceDir: string, proposer: Proposer): void {
       writeInPlace(join(instanceDir, 'wal-room'), nextLsn);
       endLsn = nextLsn;
     } catch (error) {
-      // A copy-on-write file system needs space even for this. The next acknowledgement tries again.
+      // A copy-on-write file system needs free space even for this overwrite. The next acknowledgement retries.
       if (endLsn === 0 || !isDiskFull(error)) throw error;
     }
   };
@@ -30,7 +32,7 @@ export function boundWal(instanceDir: string, proposer: Proposer): void {
   move(proposer.commitLsn);
 }
 
-/** Whoever reads meanwhile gets the LSN before or this one. */
+/** Overwrites the file in place, so a concurrent reader gets either the previous LSN or the new one. */
 function writeInPlace(path: string, lsn: Lsn): void {
   const bytes = Buffer.alloc(8);
   writeLsn(bytes, lsn, 0);
