@@ -35,7 +35,7 @@ function damage(change: (bytes: Buffer) => void): void {
   writeFileSync(path, bytes);
 }
 
-test('the bytes are those of the header comment', () => {
+test("the page map's bytes match the documented format", () => {
   create([unlogged]);
   const bytes = readFileSync(path);
   const tableEnd = 128 + 48 + 16 * 4;
@@ -58,7 +58,7 @@ test('the bytes are those of the header comment', () => {
   assert.ok(bytes.subarray(tableEnd).every((byte) => byte === 0));
 });
 
-test('what is written is read back: a fork of more than a GiB is two entries, one without blocks is none', () => {
+test('a fork over 1 GiB is read back as two entries, and an empty fork as none', () => {
   create([table, unlogged, empty]);
   const map = readPageMap(path);
   assert.equal(map.startLsn, 0x1_2345_6789);
@@ -74,7 +74,7 @@ test('what is written is read back: a fork of more than a GiB is two entries, on
   assert.deepEqual(countPresentPages(path), { present: 0, total: 131_077 });
 });
 
-test('with files on first use an empty fork is an entry too, and the flag is kept', () => {
+test('with filesOnFirstUse, an empty fork has an entry and the flag is stored', () => {
   createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations: [table, empty], filesOnFirstUse: true });
   const map = readPageMap(path);
   assert.equal(map.filesOnFirstUse, true);
@@ -99,7 +99,7 @@ test('with files on first use an empty fork is an entry too, and the flag is kep
   );
 });
 
-test('any set of forks is read back, page states lie apart', () => {
+test('any set of forks round-trips, and their page states do not overlap', () => {
   const shape = {
     spc: fc.constantFrom(1663, 1664, 70_000),
     db: fc.integer({ min: 0, max: 0xffff_ffff }),
@@ -130,7 +130,7 @@ test('any set of forks is read back, page states lie apart', () => {
   );
 });
 
-test('reuse returns claims that were cut short to absent and keeps the rest', () => {
+test('reusing a page map resets interrupted claims to absent and keeps other states', () => {
   create([table, unlogged]);
   const [first, second] = readPageMap(path).entries;
   damage((bytes) => {
@@ -146,7 +146,7 @@ test('reuse returns claims that were cut short to absent and keeps the rest', ()
   assert.equal(countPresentPages(path).present, 1);
 });
 
-test('a reuse counts what is here', () => {
+test('reusing a page map recounts the cached pages', () => {
   create([table]);
   const [entry] = readPageMap(path).entries;
   damage((bytes) => [2, 6, 14, 18, 1, 3].forEach((state, i) => (bytes[entry!.statesOffset + i] = state)));
@@ -155,7 +155,7 @@ test('a reuse counts what is here', () => {
   assert.equal(countPresentPages(path).present, 4);
 });
 
-test('a reuse goes on fetching at the LSN to which the last server came', () => {
+test("a reused page map keeps the previous server's fetch LSN", () => {
   create([table]);
   damage((bytes) => bytes.writeBigUInt64LE(0x2_0000_0000n, Number(bytes.readBigUInt64LE(104)) + 16));
   for (let round = 0; round < 2; round++) {
@@ -164,7 +164,7 @@ test('a reuse goes on fetching at the LSN to which the last server came', () => 
   }
 });
 
-test('a map that grows has room for whole segments of logged tables, and takes none of the disk for that', () => {
+test('a growing page map reserves whole segments for logged tables, but stays sparse', () => {
   createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations: [table, unlogged], grows: true });
   const { entries, furtherEntries } = readPageMap(path);
   const [first, second, third] = entries.map((entry) => entry.statesOffset);
@@ -174,7 +174,7 @@ test('a map that grows has room for whole segments of logged tables, and takes n
   for (const grows of [true, false]) assert.equal(reusePageMap(path, { timelineId: TIMELINE, grows }).kind, 'ready');
 });
 
-test('a compact map has room to grow for tables and large objects, but not for other system catalogs', () => {
+test('a compact page map can grow for tables and large objects, but not other catalogs', () => {
   const relations = [1259, 2613, 16_384].map((rel) => ({ ...table, rel, blocks: 10 }));
   createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations, grows: true, isCompact: true });
   const { entries, furtherEntries } = readPageMap(path);
@@ -183,12 +183,12 @@ test('a compact map has room to grow for tables and large objects, but not for o
   assert.equal(reusePageMap(path, { timelineId: TIMELINE }).kind, 'ready');
 });
 
-test('a map that does not grow is of no use to a cache that has got a limit', () => {
+test('a fixed-size page map cannot be reused by a cache with a limit', () => {
   create([table]);
   assert.equal(reusePageMap(path, { timelineId: TIMELINE, grows: true }).kind, 'unusable');
 });
 
-test('a map of an earlier version, without use, can be used', () => {
+test('a page map from an earlier release, without a usage block, can be reused', () => {
   create([table]);
   damage((bytes) => {
     bytes.fill(0, 104, 112);
@@ -200,7 +200,7 @@ test('a map of an earlier version, without use, can be used', () => {
   assert.equal(readCacheUse(path), undefined);
 });
 
-test('a map that cannot be trusted is unusable, and why is said', () => {
+test('a corrupt or foreign page map is reported as unusable, with the reason', () => {
   const refusals: [(bytes: Buffer) => void, RegExp][] = [
     [(bytes) => bytes.write('X', 0), /not a page map/],
     [(bytes) => bytes.writeUInt32LE(9, 8), /version 9/],
@@ -220,7 +220,7 @@ test('a map that cannot be trusted is unusable, and why is said', () => {
   assert.equal(reusePageMap(join(root, 'missing'), { timelineId: TIMELINE }).kind, 'unusable');
 });
 
-test('relation files are sparse, of full length, in segments', () => {
+test('relation files are created sparse, at full length, and split into segments', () => {
   const dataDir = join(root, 'data');
   createSparseRelationFiles(dataDir, 17, [table, unlogged, empty]);
   assert.equal(statSync(join(dataDir, 'base/5/16384')).size, 2 ** 30);

@@ -26,7 +26,7 @@ function options(context: TestContext): PostgresProcessOptions {
   return { installation, dataDir, logFile: join(dataDir, 'log'), user: undefined };
 }
 
-test('Postgres is lost only with a process that may have claimed a page when it was killed', async (context) => {
+test('killing the prewarm process ends Postgres only if it may hold a page claim', async (context) => {
   for (const [signal, isLost] of [
     ['SIGINT', false],
     ['SIGTERM', false],
@@ -48,7 +48,7 @@ test('Postgres is lost only with a process that may have claimed a page when it 
   }
 });
 
-test('nothing else ends when no process can be made', (context) => {
+test('a failure to spawn the prewarm process does not crash the agent', (context) => {
   const given = JSON.stringify(options(context));
   const script = `
     const { Warming } = await import(${JSON.stringify(new URL('warm-pages.ts', import.meta.url).href)});

@@ -5,7 +5,7 @@ import { ENDPOINT_SETTINGS, settingsForVersion } from '../../api/settings/endpoi
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { installationEnvironment, provideInstallation } from './installation.ts';
 
-test('each major is given exactly the endpoint settings that it has', async () => {
+test('each Postgres major is given exactly the endpoint settings that it supports', async () => {
   const names = [...ENDPOINT_SETTINGS].filter((name) => !name.includes('.'));
   for (const pgVersion of PG_VERSIONS) {
     const installation = await provideInstallation({ pgVersion }, () => {});

@@ -10,7 +10,7 @@ import { cachedPackage, fetchPackage, findPackage, NPM_RELEASES } from './instal
 const directory = mkdtempSync(join(tmpdir(), 'strata-packages-'));
 after(() => rmSync(directory, { recursive: true, force: true }));
 
-test('the default major is installed with Strata in the release that is pinned', () => {
+test('package.json depends on the pinned release of the default Postgres major', () => {
   const { optionalDependencies } = JSON.parse(
     readFileSync(join(import.meta.dirname, '../../../package.json'), 'utf8'),
   ) as { optionalDependencies: Record<string, string> };
@@ -19,7 +19,7 @@ test('the default major is installed with Strata in the release that is pinned',
   }
 });
 
-test('another major is fetched once, by whoever is first, and nothing else is left', async () => {
+test('concurrent fetches of another major install it once and leave no partial files', async () => {
   process.env['XDG_CACHE_HOME'] = join(directory, 'cache');
   assert.equal(findPackage(16), undefined);
   const said: string[] = [];
@@ -35,7 +35,7 @@ test('another major is fetched once, by whoever is first, and nothing else is le
   assert.deepEqual(readdirSync(parent), [`${NPM_RELEASES[16].version}-${process.arch}`]);
 });
 
-test('a registry that cannot be reached is named with the next step, and nothing is left', async () => {
+test('an unreachable registry gives an error with a hint, and leaves no partial files', async () => {
   const registry = createServer((_request, response) => response.writeHead(503).end());
   await new Promise<void>((resolve) => registry.listen(0, '127.0.0.1', resolve));
   const { port } = registry.address() as AddressInfo;

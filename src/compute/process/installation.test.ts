@@ -23,13 +23,13 @@ function useRoot(t: TestContext, majors: readonly number[]): string {
   return root;
 }
 
-test('all supported majors are on offer when STRATA_PG_ROOT is empty', (t) => {
+test('all supported majors are available when STRATA_PG_ROOT is empty', (t) => {
   useRoot(t, []);
   process.env['STRATA_PG_ROOT'] = '';
   assert.deepEqual(availablePgVersions(), PG_VERSIONS);
 });
 
-test('only the complete and supported builds in STRATA_PG_ROOT are on offer', (t) => {
+test('only the complete and supported builds in STRATA_PG_ROOT are available', (t) => {
   const root = useRoot(t, [14, 16, 17, 18]);
   rmSync(join(root, '16/bin/initdb'));
   assert.deepEqual(availablePgVersions(), [17, 18]);
@@ -41,7 +41,7 @@ test('the default is the newest major when STRATA_PG_ROOT lacks 17', (t) => {
   assert.equal(defaultPgVersion(), 16);
 });
 
-test('a major that STRATA_PG_ROOT lacks is not downloaded, and the error names those on offer', async (t) => {
+test('a major missing from STRATA_PG_ROOT is not downloaded, and the error lists the rest', async (t) => {
   useRoot(t, [16, 18]);
   await assert.rejects(
     provideInstallation({ pgVersion: 17 }, (text) => assert.fail(text)),

@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
 import { lendSharedMemory, makeSharedMemoryDir, removeSharedMemoryDir } from './shared-memory.ts';
 
-test('nothing is left of the folder when it is removed while a Postgres gives its part back', async () => {
+test('the shared memory directory is fully removed despite a concurrent release', async () => {
   const secret = Buffer.from('test');
   const left: string[] = [];
   for (let round = 0; round < 3_000; round++) {

@@ -9,7 +9,7 @@ import { clearStaleSocket } from './stale-socket.ts';
 
 const NAME = '.s.PGSQL.5432';
 
-test('the lock of a process that is no Postgres of that folder is removed, and the process is left alone', async (context) => {
+test('a lock file that names an unrelated process is removed, and that process survives', async (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-socket-'));
   context.after(() => rmSync(folder, { recursive: true }));
   await clearStaleSocket(folder, NAME); // The directory is empty at this point.
@@ -22,7 +22,7 @@ test('the lock of a process that is no Postgres of that folder is removed, and t
   assert.deepEqual(readdirSync(folder), []);
 });
 
-test('who runs with the data directory that the lock names is killed first', async (context) => {
+test("a process that runs with the lock file's data directory is killed first", async (context) => {
   const folder = mkdtempSync(join(tmpdir(), 'strata-socket-'));
   context.after(() => rmSync(folder, { recursive: true }));
   const script = 'process.stdout.write("up"); setInterval(() => {}, 1000)';

@@ -111,7 +111,7 @@ class Host {
 
 const sizes = fc.array(fc.oneof(fc.nat({ max: 300 }), fc.nat({ max: 30_000 })), { minLength: 3, maxLength: 40 });
 
-test('wherever a crash leaves the log and the disk, everything that was flushed is in the log, and nothing that is torn', async (context) => {
+test('after any crash, the safekeeper gets all flushed WAL and no torn record', async (context) => {
   await fc.assert(
     fc.asyncProperty(
       sizes,
@@ -146,7 +146,7 @@ test('wherever a crash leaves the log and the disk, everything that was flushed 
   );
 });
 
-test('an instance whose log another leader has written on since has nothing to give', async (context) => {
+test("an instance's WAL is discarded if another leader has written to the timeline since", async (context) => {
   const host = await Host.start(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200, 300, 400]);
   const [first, second] = wal.ends as [Lsn, Lsn];
@@ -163,7 +163,7 @@ test('an instance whose log another leader has written on since has nothing to g
   assert.deepEqual(host.marks(), []);
 });
 
-test('what is left when bringing it over was broken off is brought over by the next', async (context) => {
+test('an interrupted transfer of the final WAL is completed by the next attempt', async (context) => {
   const host = await Host.start(context);
   const wal = makeWal(MID_SEGMENT_LSN, Array<number>(60).fill(500_000));
   await host.crash(wal, wal.bytes, wal.ends[0]!, true);
@@ -178,7 +178,7 @@ test('what is left when bringing it over was broken off is brought over by the n
   assert.deepEqual(host.marks(), []);
 });
 
-test('a data directory that was moved after a crash has its instances still', async (context) => {
+test('the final WAL is recovered even if the data directory was moved after a crash', async (context) => {
   const host = await Host.start(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200]);
   await host.crash(wal, wal.bytes, wal.ends[0]!, true);
@@ -188,7 +188,7 @@ test('a data directory that was moved after a crash has its instances still', as
   assert((await host.logUpTo(wal.endLsn)).equals(wal.bytes));
 });
 
-test('an instance that is gone is missed by name, until the mark is removed', async (context) => {
+test('a missing instance blocks the branch, with its path in the error, until unmarked', async (context) => {
   const host = await Host.start(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 200]);
   await host.crash(wal, wal.bytes, wal.ends[0]!, true);

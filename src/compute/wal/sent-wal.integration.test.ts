@@ -300,7 +300,7 @@ class World {
 
 for (let run = 0; run < RUNS; run++) {
   const seed = SEED + run;
-  test('no byte but the WAL at its LSN is sent to any safekeeper, whatever connections and members do', async (context) => {
+  test('safekeepers get only correct WAL despite link faults and member changes', async (context) => {
     context.diagnostic(`STRATA_TEST_SEED=${seed}`);
     const world = new World(seed);
     await world.start(context);

@@ -23,7 +23,7 @@ import { createPageMap } from '../pgdata/page-map.ts';
 import { encodeShutdownState, readShutdownState } from './shutdown-state.ts';
 
 for (const version of [15, 18, 19]) {
-  test(`a stock Postgres ${version} replays what a shutdown left outside of its WAL`, async () => {
+  test(`a stock Postgres ${version} can replay the appended shutdown state`, async () => {
     await using postgres = new VanillaPostgres(version);
     await postgres.initdb(['--no-data-checksums'].slice(0, version >= 18 ? 1 : 0));
     await postgres.start({ autovacuum: 'off' });
@@ -79,7 +79,7 @@ async function answers(client: Client): Promise<{ room: number; log_cnt: string 
   return rows[0]!;
 }
 
-test('statistics that could not be read back are left out', async () => {
+test('statistics that exceed the size limit are omitted from the shutdown state', async () => {
   await using postgres = new VanillaPostgres(17);
   await postgres.initdb();
   const instanceDir = dirname(postgres.dataDir);
@@ -93,7 +93,7 @@ test('statistics that could not be read back are left out', async () => {
   assert.ok(lengthWith(Buffer.alloc(1000)) > lengthWith(undefined));
 });
 
-test('a page comes back as it was from the image in a record, whatever of it is zero', () => {
+test('a page image in a WAL record round-trips, wherever the page has zeros', () => {
   const pages = [
     Buffer.alloc(BLOCK_SIZE),
     Buffer.alloc(BLOCK_SIZE, 1),
