@@ -1,7 +1,9 @@
 /**
- * What becomes of a client: it is read until the endpoint is known that it means, waits while the control plane wakes that, and goes to its Postgres. A socket is handed over to Postgres,
- * which speaks to the client itself from then on (hand-over.ts). For a client that cannot be, because it came by a tunnel or said in TLS that ends here what it wants, bytes are passed
- * on (relay.ts). The proxy takes part in the password exchange only if Postgres cannot conduct it (relayed-login.ts).
+ * The proxy's entry point for every client. It reads until it knows the client's endpoint, waits while the control
+ * plane wakes that endpoint, and connects the client to its Postgres. When possible, it hands off the socket, and
+ * Postgres talks to the client directly (hand-over.ts). A client that came through a tunnel, or that named its endpoint
+ * only inside TLS, is relayed instead (relay.ts). The proxy takes part in the password exchange only if Postgres cannot
+ * conduct it (relayed-login.ts).
  */
 import type { Duplex } from 'node:stream';
 import { READ_BYTES_MAX } from '../api/door/handoff.ts';
@@ -34,12 +36,12 @@ export interface ClientsOptions extends PoolOptions {
   readonly tls: TlsServer;
 }
 
-/** A client at the door of its Postgres. */
+/** A client that has been admitted to its compute and is about to be connected. */
 interface Entry {
   readonly passage: Passage;
-  /** What it has said by then; nobody reads it now. */
+  /** The bytes that the client has sent while it waited. Its stream is paused now. */
   readonly said: Buffer;
-  /** Aborted when it has left. */
+  /** Aborted when the client disconnects. */
   readonly signal: AbortSignal;
   readonly passwordTried: PasswordTried;
 }
@@ -65,7 +67,10 @@ export class Clients {
     });
   }
 
-  /** Speaks the protocol with who is at the other end of `stream`, from its first byte on. Resolves when the client is on its way, or refused. */
+  /**
+   * Serves a new Postgres protocol connection from its first byte. Resolves when the client has been passed on or
+   * rejected.
+   */
   serve(stream: Duplex, arrival: Arrival): Promise<void> {
     return inRequest(currentRequestId() ?? chooseRequestId(undefined), () => this.#serve(stream, arrival));
   }
@@ -83,7 +88,7 @@ export class Clients {
           this.http.serve(client, { ...arrival, isEncrypted: arrival.isEncrypted || isSecured }),
         tlsBegun: (beginning) =>
           this.#handOverTls(stream, arrival, beginning).catch((error: unknown) => {
-            refusal = error; // The client reads the reason only in TLS.
+            refusal = error; // Terminate TLS here, because the client can read the error only inside TLS.
             return false;
           }),
         cancel: (request) => this.pool.cancel(request) || this.#options.access.cancel(request),
@@ -102,13 +107,17 @@ export class Clients {
       const coded = toStrataError(error);
       countRefusal(coded.code);
       if (coded.code === 'internal') this.#options.log.warn({ err: error }, 'a client connection failed');
-      if (!client.destroyed) client.end(encodeFatal(coded)).resume(); // What it still says is read, so that its end is seen.
+      // Keep reading, so that the client's disconnect is noticed.
+      if (!client.destroyed) client.end(encodeFatal(coded)).resume();
     } finally {
       clearTimeout(startupTimer);
     }
   }
 
-  /** Where the address or the server's name says which endpoint is meant, Postgres speaks TLS with the client itself. False: TLS ends in this process. */
+  /**
+   * Hands off a TLS client if its destination address or server name identifies the endpoint, so that Postgres
+   * terminates TLS. Returns false if the proxy must terminate TLS.
+   */
   async #handOverTls(
     client: Duplex,
     arrival: Arrival,
@@ -121,9 +130,11 @@ export class Clients {
     if (access.handsOver === 'none' || !canBeHandedOver(client) || !isNamed || isPooled || arrival.isPooled)
       return false;
     const attempt = { endpointId, serverAddress, clientAddress, user: UNKNOWN_ROLE };
-    if (this.#passwords.isSlowed(attempt)) return false; // Here its role is known, and other roles are not slowed down with it.
+    // Terminating TLS here reveals the client's role, so that rate limiting does not slow down other roles.
+    if (this.#passwords.isSlowed(attempt)) return false;
     return this.#enter(client, attempt, async ({ passage, said, passwordTried }) => {
-      const tlsClients = passage.isStandIn ? 'none' : passage.tlsClients; // Its certificate has other names.
+      // A stand-in compute's certificate has different names.
+      const tlsClients = passage.isStandIn ? 'none' : passage.tlsClients;
       const isTaken = tlsClients === 'all' || (tlsClients === 'local' && isLoopback(serverAddress));
       if (isTaken && read.length + said.length <= READ_BYTES_MAX) {
         const decrypted = { ...arrival, isEncrypted: true, ...(serverName === undefined ? {} : { serverName }) };
@@ -177,7 +188,10 @@ export class Clients {
     relayedSessions.value++;
   }
 
-  /** enterCompute(), for a client that waits for it, and for its turn when there were many wrong passwords. */
+  /**
+   * Calls `enterCompute` while watching the waiting client for a disconnect. The client first waits for password rate
+   * limiting.
+   */
   async #enter<T>(
     client: Duplex,
     attempt: PasswordAttempt,

@@ -15,7 +15,10 @@ const directory = mkdtempSync(join(tmpdir(), 'strata-listener-'));
 const libraryDirs = [directory];
 after(() => rmSync(directory, { recursive: true, force: true }));
 
-/** The address by which a client of `address` came in; undefined when nobody listens there. */
+/**
+ * Connects to `address`, and returns the local address that the server sees. Returns undefined if the connection is
+ * refused.
+ */
 async function arrival(server: Server, port: number, address: string): Promise<string | undefined> {
   const arrived = once(server, 'connection') as Promise<[Socket]>;
   const client = connect(port, address);

@@ -1,6 +1,8 @@
 /**
- * Where the proxy listens. Each endpoint has a loopback address of its own (control/endpoints/endpoint-addresses.ts), so that a connection string needs nothing beside it to say
- * which is meant. One socket listens on all of them, for the programs of this machine. When others are let in, there may be a second one.
+ * Opens the proxy's listening sockets. Each endpoint has its own loopback address
+ * (control/endpoints/endpoint-addresses.ts), so a connection string needs only the address to identify the endpoint.
+ * One socket listens on all loopback addresses, for local programs. With remote access enabled, there may be a second
+ * socket.
  */
 import { lookup } from 'node:dns/promises';
 import { closeSync } from 'node:fs';
@@ -15,15 +17,21 @@ const LOOPBACK_DEVICE = 'lo';
 
 export interface ListenOptions {
   readonly port: number;
-  /** `127.0.0.1`: programs of this machine come in, and nobody else. With another address or name, whoever reaches it too; `0.0.0.0` and `::` are all. */
+  /**
+   * `127.0.0.1` admits only local programs. Any other address or name also admits remote clients that reach it.
+   * `0.0.0.0` and `::` mean all addresses.
+   */
   readonly host: string;
   /** Listens on `host` alone, and not on loopback too. */
   readonly isHostOnly?: boolean;
-  /** Where the proxy's native part may lie. Undefined: this system cannot listen on all loopback addresses, and 127.0.0.1 alone is listened on. */
+  /**
+   * The directories that may hold the proxy's native library. If undefined, the system cannot listen on all loopback
+   * addresses, and the proxy uses only 127.0.0.1.
+   */
   readonly libraryDirs: readonly string[] | undefined;
 }
 
-/** The servers, from `newServer`, that listen: all on one port. */
+/** Creates servers with `newServer`, and returns them once they all listen on the same port. */
 export async function listenForClients(newServer: () => Server, options: ListenOptions): Promise<readonly Server[]> {
   const { port, libraryDirs } = options;
   const host = await lookup(options.host);
@@ -52,7 +60,8 @@ export async function listenForClients(newServer: () => Server, options: ListenO
     await listen(
       libraryDirs === undefined || host.family === 6
         ? { host: host.address, port: taken }
-        : { fd: await openOnDevice(libraryDirs, host.address, taken) }, // without its device it would be in the first one's way
+        // Bind to the device, or this socket would conflict with the first one.
+        : { fd: await openOnDevice(libraryDirs, host.address, taken) },
     );
     return servers;
   } catch (error) {
@@ -61,7 +70,7 @@ export async function listenForClients(newServer: () => Server, options: ListenO
   }
 }
 
-/** Why this system cannot listen on all loopback addresses; undefined when it can. */
+/** Returns the error that prevents listening on all loopback addresses, or undefined if that is possible. */
 export async function loopbackRefusal(libraryDirs: readonly string[], port: number): Promise<unknown> {
   try {
     closeSync(await openOnDevice(libraryDirs, '0.0.0.0', port));
@@ -87,5 +96,5 @@ function deviceOf(host: string): string {
   if (found === undefined) {
     throw Object.assign(new Error(`${host} is not an address of this machine`), { code: 'EADDRNOTAVAIL' });
   }
-  return found[0].replace(/:.*$/, ''); // of a second address, `eth0:1`
+  return found[0].replace(/:.*$/, ''); // strip the alias suffix of a secondary address, as in `eth0:1`
 }

@@ -1,4 +1,7 @@
-/** The proxy as a process of its own: what it relays takes no time from who makes commits durable, and the other way round. */
+/**
+ * Runs the proxy as a separate process, so that relaying client traffic and making commits durable do not delay each
+ * other.
+ */
 import { CertificatesClient } from '../api/certificates.ts';
 import type { ProxyProcessConfig } from '../api/process-config.ts';
 import { WakeClient } from '../api/wake-rpc.ts';

@@ -1,6 +1,7 @@
 /**
- * The place that a client of HTTP names. It connects to wherever HTTP is spoken, and says in its connection string, or in the address of a WebSocket, where it would connect
- * by TCP: the endpoint's own address, or a name that begins with its id.
+ * Determines the address that an HTTP client means. The client connects to any HTTP port. Its connection string or
+ * WebSocket URL names the host that it would use over TCP: the endpoint's own address, or a name that begins with the
+ * endpoint's ID.
  */
 import { isIP } from 'node:net';
 import { isLoopback } from '../../base/net/addresses.ts';
@@ -9,9 +10,9 @@ import type { Arrival } from '../session/arrival.ts';
 const LOOPBACK = '127.0.0.1';
 
 export interface NamedArrival extends Arrival {
-  /** The host that the client would have asked for by TCP. */
+  /** The host name that the client would have used over TCP. */
   readonly serverName?: string;
-  /** The client sends its password ahead (password.ts). */
+  /** True if the client sends its password before it is asked for it (password.ts). */
   readonly isPasswordAhead?: boolean;
 }
 

@@ -1,17 +1,15 @@
-/**
- * Where a request wants to go: the connection string of its header `Neon-Connection-String`, taken apart as clients that connect by TCP do it themselves.
- */
+/** Parses a request's `Neon-Connection-String` header, as a TCP client parses its own connection string. */
 import { StrataError } from '../../base/errors.ts';
 
 export interface ConnectionString {
   readonly host: string;
-  /** Bytes, because Postgres accepts passwords in any encoding. */
+  /** The password as bytes, because Postgres accepts passwords in any encoding. */
   readonly password: Buffer;
-  /** For the startup message. */
+  /** The parameters for the startup message. */
   readonly parameters: ReadonlyMap<string, string>;
 }
 
-/** What node-postgres passes on of a connection string's own parameters. */
+/** The connection string parameters that node-postgres passes on in the startup message. */
 const STARTUP_PARAMETERS = [
   'application_name',
   'options',
@@ -20,7 +18,9 @@ const STARTUP_PARAMETERS = [
   'idle_in_transaction_session_timeout',
 ];
 
-/** Throws `bad-request` or `unauthorized`, without the string: it holds a password. */
+/**
+ * Throws `bad-request` or `unauthorized`. The error never includes the connection string, which contains a password.
+ */
 export function parseConnectionString(header: string | undefined): ConnectionString {
   if (header === undefined || header === '') {
     throw new StrataError(
@@ -29,7 +29,7 @@ export function parseConnectionString(header: string | undefined): ConnectionStr
     );
   }
   const text = decodeHeader(header);
-  // Only the schemes that browsers know make a host of what stands there.
+  // Parse the rest as http://, because the URL parser treats the host fully only for schemes that browsers know.
   const match = /^postgres(?:ql)?:\/\/(.*)$/is.exec(text);
   const url = match === null ? undefined : URL.parse(`http://${match[1]}`);
   if (url === null || url === undefined) {
@@ -58,7 +58,7 @@ export function parseConnectionString(header: string | undefined): ConnectionStr
   return { host: url.hostname.replace(/^\[|\]$/g, ''), password: decodeBytes(url.password), parameters };
 }
 
-/** Node gives a header's bytes as Latin-1; who does not escape what is not ASCII sends UTF-8. */
+/** Node decodes header bytes as Latin-1, but clients that do not escape non-ASCII characters send UTF-8. */
 function decodeHeader(header: string): string {
   try {
     return new TextDecoder('utf-8', { fatal: true }).decode(Buffer.from(header, 'latin1'));
@@ -67,7 +67,7 @@ function decodeHeader(header: string): string {
   }
 }
 
-/** `text` is ASCII: the URL parser has escaped everything else. */
+/** Percent-decodes to bytes. `text` is ASCII, because the URL parser has escaped everything else. */
 function decodeBytes(text: string): Buffer {
   const bytes = text.replace(/%([0-9a-f]{2})/gi, (_escape, hex: string) =>
     String.fromCharCode(Number.parseInt(hex, 16)),
@@ -75,7 +75,7 @@ function decodeBytes(text: string): Buffer {
   return Buffer.from(bytes, 'latin1');
 }
 
-/** A "%" that escapes nothing stands for itself, as node-postgres takes it. */
+/** Percent-decodes to a string. A "%" that starts no valid escape is taken literally, as in node-postgres. */
 function decode(text: string, what: string): string {
   try {
     return decodeURIComponent(text.replace(/%(?![0-9a-f]{2})/gi, '%25'));

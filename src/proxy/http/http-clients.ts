@@ -1,6 +1,6 @@
 /**
- * HTTP at the port of the Postgres protocol: `POST /sql`, and a WebSocket at `/v2` that carries any Postgres traffic, as `@neondatabase/serverless` uses them. Both are clients
- * like others: a stream of their own is served by the door that all come through.
+ * Serves HTTP on the Postgres port, for `@neondatabase/serverless`: `POST /sql`, and a WebSocket at `/v2` that carries
+ * any Postgres traffic. Each gets its own stream, which is served like any other client's.
  */
 import { once } from 'node:events';
 import { rmSync } from 'node:fs';
@@ -28,13 +28,15 @@ export interface HttpClientsOptions {
   readonly log: Logger;
 }
 
-/** Of a request to `/sql`, and of its answer. */
+/** The size limit for a request to `/sql`, and for its response. */
 const SQL_BYTES_MAX = 64 * 1024 * 1024;
 const UPLOAD_BYTES_PER_ENDPOINT = 2 * SQL_BYTES_MAX;
 const LOOPBACK = '127.0.0.1';
-/** Connections are kept for longer than load balancers and clients do, so that it is they who end them. */
+/** Longer than the idle timeouts of load balancers and clients, so that they close idle connections first. */
 const KEEP_ALIVE_MS = 90_000;
-/** How long a client that was refused may go on sending: it reads the answer only when it can. */
+/**
+ * How long a rejected client may keep sending its request. It may read the response only after it has finished sending.
+ */
 const REFUSED_CLIENT_MS = 10_000;
 const PREFLIGHT_AGE_SECONDS = 86_400;
 
@@ -60,18 +62,19 @@ export class HttpClients {
     this.#server.on('upgrade', (request, socket, head) => this.#upgrade(request, socket, head));
   }
 
-  /** Speaks HTTP with who is at the other end of `stream`. */
+  /** Serves HTTP on `stream`. */
   serve(stream: Duplex, arrival: Arrival): void {
-    // Only a WebSocket has this. Tunnels inside tunnels could nest until the stack overflows.
+    // Only a WebSocket sets `isPasswordAhead`. Reject HTTP inside one, because nested tunnels could overflow the stack.
     if (arrival.isPasswordAhead === true) return void stream.destroy();
     this.#arrivals.set(stream, arrival);
     this.#server.emit('connection', stream);
   }
 
-  /** Serves whom the API's port passes on by a Unix socket. Takes the place of one that a killed process left. */
+  /** Listens on a Unix socket for requests that the API's port forwards. Replaces a socket left by a killed process. */
   async listen(socketPath: string): Promise<void> {
     rmSync(socketPath, { force: true });
-    const umask = process.umask(0o177); // It says in whose name it comes: only the platform may.
+    // Only the platform may connect, because requests on this socket state their own client address.
+    const umask = process.umask(0o177);
     this.#server.listen(socketPath);
     process.umask(umask);
     await once(this.#server, 'listening');
@@ -133,7 +136,7 @@ export class HttpClients {
   }
 }
 
-/** Who came to the API's port, which lets in from elsewhere only who uses TLS. */
+/** Describes a client that the API's port forwarded. That port accepts remote clients only over TLS. */
 function forwarded(clientAddress: string | string[] | undefined): Arrival {
   return { serverAddress: LOOPBACK, clientAddress: String(clientAddress), isEncrypted: true };
 }

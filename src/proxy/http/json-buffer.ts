@@ -1,5 +1,6 @@
 /**
- * JSON that is written as bytes: what Postgres sends as UTF-8 goes into an answer without becoming a string on the way. It grows up to a limit.
+ * A growable JSON output buffer with a size limit. UTF-8 from Postgres is copied into the response as bytes, without
+ * being decoded to strings.
  */
 import { tooLarge } from './sql-error.ts';
 
@@ -7,12 +8,12 @@ const FIRST_BYTES = 4096;
 const QUOTE = 0x22;
 const BACKSLASH = 0x5c;
 const FIRST_PRINTABLE = 0x20;
-/** Control characters have no shorter form that they all share. */
+/** Control characters are all escaped as \u00XX, the only form that covers every one of them. */
 const ESCAPES = Array.from({ length: FIRST_PRINTABLE }, (_, byte) => `\\u${byte.toString(16).padStart(4, '0')}`);
 const LONGEST_ESCAPE = 6;
-/** A value is taken in pieces, so that room is made for what it needs and not for what it might. */
+/** A value is escaped in pieces of this size, so that space is not reserved for the worst case of the whole value. */
 const PIECE_BYTES = 16 * 1024;
-/** From here on the machine copies faster than a loop. */
+/** From this length on, a native copy is faster than a loop. */
 const LONG_RUN_BYTES = 48;
 
 export class JsonBuffer {
@@ -20,24 +21,24 @@ export class JsonBuffer {
   #bytes = Buffer.allocUnsafe(FIRST_BYTES);
   #length = 0;
 
-  /** Throws a SqlError when more than `maxBytes` are written. */
+  /** Writing more than `maxBytes` throws a SqlError. */
   constructor(maxBytes: number) {
     this.#maxBytes = maxBytes;
   }
 
-  /** All that was written, and the end of it. */
+  /** Returns all bytes that were written. Nothing may be written afterwards. */
   finish(): Buffer {
     if (this.#length > this.#maxBytes) throw tooLarge('response', this.#maxBytes);
     return this.#bytes.subarray(0, this.#length);
   }
 
-  /** JSON as it is. */
+  /** Appends text that is already valid JSON. */
   raw(json: string): void {
     this.#reserve(3 * json.length);
     this.#length += this.#bytes.write(json, this.#length, 'utf8');
   }
 
-  /** The UTF-8 of `source` from `start` to `end` as a string. */
+  /** Appends the UTF-8 bytes of `source` from `start` to `end` as a JSON string. */
   string(source: Buffer, start: number, end: number): void {
     this.#byte(QUOTE);
     for (let at = start; at < end; at += PIECE_BYTES) this.#escape(source, at, Math.min(end, at + PIECE_BYTES));

@@ -33,14 +33,14 @@ export class JsonReader {
     return this.#open.length;
   }
 
-  /** True once for each slice of input: the caller then yields. */
+  /** Returns true once for each slice of input. The caller should then yield to the event loop. */
   endsSlice(): boolean {
     if (this.#at - this.#pausedAt < SLICE_LENGTH) return false;
     this.#pausedAt = this.#at;
     return true;
   }
 
-  /** Throws a SyntaxError. */
+  /** Returns the next token. Throws a SyntaxError for invalid JSON. */
   next(): Token {
     return (this.#last = this.#next());
   }

@@ -1,6 +1,7 @@
 /**
- * Values as Postgres writes them → JSON, for clients that did not ask for raw text. What JSON has becomes that; int8, numeric, dates and all else stay strings, and no digit
- * is lost. Type ids: https://github.com/postgres/postgres/blob/master/src/include/catalog/pg_type.dat
+ * Converts values from Postgres' text format to JSON, for clients that did not request raw text. Types with a JSON
+ * equivalent are converted. int8, numeric, dates and all other types stay strings, so no digit is lost. Type OIDs:
+ * https://github.com/postgres/postgres/blob/master/src/include/catalog/pg_type.dat
  */
 import { ProtocolError } from '../../postgres/wire.ts';
 import { runAtOnce, SLICE_LENGTH, type Sliced, sliceEnd, TextBuilder } from './slices.ts';
@@ -15,7 +16,7 @@ const JSONB = 3802;
 export const TEXT = 25;
 const BOX_ARRAY = 1020;
 
-/** Arrays whose elements become more than strings. */
+/** Maps each array type whose elements have a JSON equivalent to its element type. */
 const ELEMENT_TYPES: ReadonlyMap<number, number> = new Map([
   [1000, BOOL],
   [1005, INT2],
@@ -25,7 +26,7 @@ const ELEMENT_TYPES: ReadonlyMap<number, number> = new Map([
   [1022, FLOAT8],
   [3807, JSONB],
 ]);
-/** All others that every Postgres has. */
+/** All other built-in array types. Their elements become strings. */
 const TEXT_ARRAYS: ReadonlySet<number> = new Set([
   ...[143, 210, 270, 271, 272, 273, 629, 651, 719, 775, 791, 1001, 1002, 1003, 1006, 1008, 1009, 1010, 1011, 1012],
   ...[1013, 1014, 1015, 1016, 1017, 1018, 1019, BOX_ARRAY, 1027, 1028, 1034, 1040, 1041, 1115, 1182, 1183, 1185, 1187],
@@ -33,7 +34,7 @@ const TEXT_ARRAYS: ReadonlySet<number> = new Set([
   ...[3905, 3907, 3909, 3911, 3913, 3927, 4073, 4090, 4097, 4192, 5039, 6150, 6151, 6152, 6153, 6155, 6157],
 ]);
 
-/** JSON text of a value of the type. */
+/** Returns the JSON text for a value of the given type. */
 export function toJson(text: string, typeId: number): string {
   if (elementTypeOf(typeId) === undefined) return scalarToJson(text, typeId);
   const json = new TextBuilder();
@@ -41,7 +42,7 @@ export function toJson(text: string, typeId: number): string {
   return json.finish();
 }
 
-/** `toJson` for a value of any length: `write` gets the JSON text in pieces. */
+/** Like `toJson`, for a value of any length. `write` receives the JSON text in pieces. */
 export function* writeJson(text: string, typeId: number, write: (json: string) => void): Sliced<void> {
   const elementType = elementTypeOf(typeId);
   if (elementType !== undefined) return yield* writeArray(text, elementType, typeId === BOX_ARRAY ? ';' : ',', write);
@@ -77,7 +78,10 @@ function scalarToJson(text: string, typeId: number): string {
   }
 }
 
-/** `{1,NULL,"a b",{…}}`, maybe after its bounds, `[0:2]=`. https://www.postgresql.org/docs/17/arrays.html#ARRAYS-IO */
+/**
+ * Converts an array literal such as `{1,NULL,"a b",{…}}`, which may start with bounds such as `[0:2]=`. See
+ * https://www.postgresql.org/docs/17/arrays.html#ARRAYS-IO
+ */
 function* writeArray(
   text: string,
   elementType: number,
@@ -112,7 +116,7 @@ function* writeArray(
   }
 }
 
-/** `end`: the position of the closing quote. */
+/** Reads a quoted array element. `end` is the position of the closing quote. */
 function* readQuoted(text: string, start: number): Sliced<{ readonly element: string; readonly end: number }> {
   const element = new TextBuilder();
   let from = start;

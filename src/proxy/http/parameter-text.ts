@@ -5,7 +5,7 @@
 import type { JsonReader, Token } from './json-reader.ts';
 import { SLICE_LENGTH, type Sliced, sliceEnd, TextBuilder } from './slices.ts';
 
-/** `first`: the opening bracket, which `reader` has just returned. */
+/** `first` is the opening bracket, which `reader` has just returned. */
 export function* readParameterText(reader: JsonReader, first: '{' | '['): Sliced<string> {
   const result = new TextBuilder();
   const endDepth = reader.depth - 1;

@@ -1,6 +1,6 @@
 /**
- * The answer to one statement as JSON, written as its messages arrive:
- * `{"fields": […], "rows": […], "command": "SELECT", "rowCount": 1, "rowAsArray": true}`, with the names and values that node-postgres gives.
+ * Writes one statement's result as JSON while its messages arrive: `{"fields": […], "rows": […], "command": "SELECT",
+ * "rowCount": 1, "rowAsArray": true}`. The names and values are those of node-postgres.
  */
 import { ProtocolError } from '../../postgres/wire.ts';
 import type { JsonBuffer } from './json-buffer.ts';
@@ -9,7 +9,7 @@ import { SLICE_LENGTH, type Sliced } from './slices.ts';
 
 interface Column {
   readonly typeId: number;
-  /** Before its value where a row is an object: the name and a colon. */
+  /** The column's JSON name and a colon, written before its value when rows are objects. */
   readonly key: string;
 }
 
@@ -26,7 +26,7 @@ export class ResultWriter {
     this.#isRawText = isRawText;
   }
 
-  /** `description`: of a RowDescription; undefined when the statement has no rows. */
+  /** `description` is the payload of a RowDescription, or undefined if the statement returns no rows. */
   begin(description: Buffer | undefined): void {
     const columns: Column[] = [];
     const fields: string[] = [];
@@ -46,7 +46,7 @@ export class ResultWriter {
     this.#json.raw(`{"fields":[${fields.join(',')}],"rows":[`);
   }
 
-  /** `row`: of a DataRow. */
+  /** `row` is the payload of a DataRow. */
   *row(row: Buffer): Sliced<void> {
     const json = this.#json;
     if (this.#rowCount++ > 0) json.raw(',');
@@ -75,7 +75,7 @@ export class ResultWriter {
     json.raw(this.#isArrayMode ? ']' : '}');
   }
 
-  /** `tag`: of a CommandComplete, such as `INSERT 0 1`; undefined for an empty statement. */
+  /** `tag` is the tag of a CommandComplete, such as `INSERT 0 1`, or undefined for an empty statement. */
   end(tag: string | undefined): void {
     const [, command = null, first, second] = /^([A-Za-z]+)(?: (\d+))?(?: (\d+))?/.exec(tag ?? '') ?? [];
     const rowCount = second ?? first ?? 'null';

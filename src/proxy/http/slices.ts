@@ -9,7 +9,10 @@ export type Sliced<T> = Generator<void, T, void>;
 /** The input of one slice, in bytes or characters. It takes a few milliseconds at most. */
 export const SLICE_LENGTH = 32 * 1024;
 
-/** Returns the result itself if there is only one slice. The promise rejects when `signal` is aborted. */
+/**
+ * Runs the computation, and returns its result synchronously if it has only one slice. The promise rejects when
+ * `signal` is aborted.
+ */
 export function runSliced<T>(work: Sliced<T>, signal: AbortSignal): T | Promise<T> {
   const first = work.next();
   return first.done === true ? first.value : runRest(work, signal);
@@ -23,7 +26,7 @@ export function runAtOnce<T>(work: Sliced<T>): T {
   }
 }
 
-/** Where the slice of `text` that begins at `start` ends. It never splits a surrogate pair. */
+/** Returns the end of the slice of `text` that begins at `start`. A slice never splits a surrogate pair. */
 export function sliceEnd(text: string, start: number): number {
   const end = start + SLICE_LENGTH;
   if (end >= text.length) return text.length;

@@ -14,9 +14,9 @@ import { postgresError, SqlError, tooLarge } from './sql-error.ts';
 import type { SqlRequest, Statement } from './sql-request.ts';
 
 export interface SqlSession {
-  /** Speaks the protocol from AuthenticationOk on. */
+  /** Carries the Postgres protocol, starting at AuthenticationOk. */
   readonly stream: Duplex;
-  /** Ends the statement that runs. `key`: the payload of the session's BackendKeyData. */
+  /** Cancels the running statement. `key` is the payload of the session's BackendKeyData. */
   cancel(key: Buffer): void;
 }
 
@@ -31,8 +31,8 @@ const MESSAGE_BYTES_MAX = 0x7fff_ffff;
 const NOT_SUPPORTED = '0A000';
 
 /**
- * Resolves with the JSON of the response, of at most `maxBytes`, or rejects with a SqlError. The session has ended
- * then. The running statement is canceled if `signal` is aborted, or if the response becomes too large.
+ * Resolves to the JSON of the response, of at most `maxBytes`, or rejects with a SqlError. The session has ended in
+ * either case. The running statement is canceled if `signal` is aborted, or if the response becomes too large.
  */
 export async function runSql(
   session: SqlSession,
@@ -61,7 +61,7 @@ export async function runSql(
   }
 }
 
-/** Stops early, and without the COMMIT, if a statement fails or the session ends. */
+/** Sends the request's statements. Stops early, without the COMMIT, if a statement fails or the session ends. */
 async function send(stream: Duplex, { statements, begin }: SqlRequest, answer: Answer): Promise<void> {
   const all = begin === undefined ? statements : [plain(begin), ...statements, plain('COMMIT')];
   let messages: Buffer[] = [];
@@ -101,21 +101,23 @@ function encodeStatement({ text, parameters }: Statement): Buffer[] {
   ];
 }
 
-/** What the messages of a session come to. */
+/** Builds the HTTP response from the messages that a session receives. */
 class Answer {
   readonly #request: SqlRequest;
   readonly #maxBytes: number;
   readonly #signal: AbortSignal;
   readonly #json: JsonBuffer;
   readonly #reader = new MessageReader(MESSAGE_BYTES_MAX);
-  /** Of the request's statements; what begins their transaction comes before the first, and its end after the last. */
+  /**
+   * The index of the current statement in the request. BEGIN comes before the first index, and COMMIT after the last.
+   */
   #index: number;
   #result: ResultWriter | undefined;
   #isSessionReady = false;
   #error: SqlError | undefined;
-  /** Of the session, when it has said it. */
+  /** The session's cancel key, once BackendKeyData has arrived. */
   key: Buffer | undefined;
-  /** Nothing runs. */
+  /** True when all statements have finished. */
   isComplete = false;
 
   constructor(request: SqlRequest, maxBytes: number, signal: AbortSignal) {
@@ -152,7 +154,7 @@ class Answer {
         }
       });
       stream.once('error', reject);
-      // A session that is refused, or ended by somebody, says why before.
+      // A session that is rejected or terminated receives an error before the stream ends.
       const ended = (): void => {
         if (this.isComplete) return;
         const message = 'Postgres closed the connection before it sent a result';
@@ -164,7 +166,7 @@ class Answer {
     if (this.#error !== undefined) throw this.#error;
   }
 
-  /** Takes the messages that have arrived whole. */
+  /** Processes all complete messages that have arrived. */
   *#takeAll(): Sliced<undefined> {
     while (!this.isComplete) {
       const message = this.#reader.next();
@@ -194,7 +196,7 @@ class Answer {
       case 'E':
         this.#error ??= postgresError(payload);
         return;
-      case 'Z': // The first says that the session has begun.
+      case 'Z': // The first ReadyForQuery only marks the start of the session.
         this.isComplete = this.#isSessionReady;
         this.#isSessionReady = true;
         return;
@@ -206,7 +208,7 @@ class Answer {
           code: NOT_SUPPORTED,
           message: 'COPY from or to the client is not supported over HTTP: use a Postgres connection or a WebSocket',
         });
-      default: // settings, notices and notifications; that Parse and Bind went well
+      default: // Ignore ParameterStatus, notices, notifications, ParseComplete and BindComplete.
     }
   }
 

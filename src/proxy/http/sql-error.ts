@@ -1,9 +1,13 @@
 /**
- * An error as the answer to `POST /sql` has it: a status, and the fields of a Postgres error side by side. The serverless driver reads the fields only when the status is 400.
+ * An error in the response to `POST /sql`: an HTTP status, and the fields of a Postgres error as a flat object. The
+ * serverless driver reads the fields only if the status is 400.
  */
 import { errorTable, StrataError, toStrataError } from '../../base/errors.ts';
 
-/** Letter in an ErrorResponse → name in JSON, as node-postgres names them. https://www.postgresql.org/docs/17/protocol-error-fields.html */
+/**
+ * Maps each field code of an ErrorResponse to its JSON name, as in node-postgres. See
+ * https://www.postgresql.org/docs/17/protocol-error-fields.html
+ */
 const FIELD_NAMES: Readonly<Record<string, string>> = {
   S: 'severity',
   C: 'code',
@@ -23,7 +27,7 @@ const FIELD_NAMES: Readonly<Record<string, string>> = {
   L: 'line',
   R: 'routine',
 };
-/** A function can raise an error of any length. */
+/** Error fields are truncated, because a function can raise an error of any length. */
 const FIELD_LENGTH_MAX = 1024 * 1024;
 const PROGRAM_LIMIT_EXCEEDED = '54000';
 
@@ -39,7 +43,7 @@ export class SqlError extends Error {
   }
 }
 
-/** `payload`: of an ErrorResponse. */
+/** `payload` is the payload of an ErrorResponse. */
 export function postgresError(payload: Buffer): SqlError {
   const fields: Record<string, string> = {};
   for (const field of payload.toString('utf8').split('\0')) {
@@ -54,12 +58,12 @@ export function tooLarge(what: 'request' | 'response', maxBytes: number): SqlErr
   return new SqlError(what === 'request' ? 413 : 507, { severity: 'ERROR', code: PROGRAM_LIMIT_EXCEEDED, message });
 }
 
-/** With status 400, so that the serverless driver shows the message and the code. */
+/** Uses status 400, so that the serverless driver shows the message and the code. */
 export function limitExceeded(message: string): SqlError {
   return new SqlError(400, { severity: 'ERROR', code: PROGRAM_LIMIT_EXCEEDED, message });
 }
 
-/** Whatever was thrown. What trying again can help keeps its own status, and so does our fault. */
+/** Converts any thrown value. Retryable and internal errors keep their 5xx status, and all others get 400. */
 export function toSqlError(error: unknown): SqlError {
   if (error instanceof SqlError) return error;
   const { code, message } = toStrataError(error);

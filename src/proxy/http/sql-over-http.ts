@@ -1,6 +1,6 @@
 /**
- * One `POST /sql`: its body read, its statements run in a session of its own, its answer sent whole. The status comes before the rows, so there is no answer before the last
- * statement has ended well.
+ * Handles one `POST /sql`: reads the body, runs the statements in their own session, and sends the response in one
+ * piece. The HTTP status precedes the rows, so nothing is sent until the last statement has succeeded.
  */
 import type { IncomingMessage, ServerResponse } from 'node:http';
 import { Socket } from 'node:net';
@@ -21,19 +21,19 @@ import { parseSqlRequest, readSqlRequest, type SqlRequest } from './sql-request.
 
 export interface SqlService {
   readonly pool: Pool;
-  /** Of a request, and of a response. */
+  /** The size limit for a request, and for a response. */
   readonly maxBytes: number;
-  /** Bytes of large requests in memory, by endpoint. */
+  /** Limits the bytes of large requests in memory, per endpoint. */
   readonly uploads: Allowances;
 }
 
 /** A longer body is read only from a client that has logged in, and within its endpoint's allowance. */
 const SMALL_BODY_BYTES = 1024 * 1024;
-/** A client that reads nothing of its response for so long is disconnected, which frees the response's memory. */
+/** A client that reads none of its response for this long is disconnected, which frees the response's memory. */
 const UNREAD_RESPONSE_MS = 60_000;
 const NO_STATEMENTS: SqlRequest = { statements: [], begin: undefined, isRawText: false, headers: {} };
 
-/** Throws a SqlError or StrataError before anything was answered. */
+/** On failure, throws a SqlError or StrataError before any part of the response has been sent. */
 export async function answerSql(
   request: IncomingMessage,
   response: ServerResponse,
@@ -44,7 +44,7 @@ export async function answerSql(
   const target = parseConnectionString(request.headers['neon-connection-string']?.toString());
   const gone = new AbortController();
   const leave = (): void => gone.abort(new StrataError('unavailable', 'the client disconnected'));
-  // The response to a pipelined request emits no event before its turn.
+  // Watch the socket, because the response to a pipelined request emits no event before its turn.
   const stopWatching = onceClosed(request.socket, leave);
   response.once('close', stopWatching);
   const open = (): OpenedSession => openSession(target, arrivalAt(target.host, arrival), pool);
@@ -71,7 +71,7 @@ export async function answerSql(
 }
 
 interface OpenedSession extends SqlSession {
-  /** Undefined if the session was rejected. */
+  /** The session's endpoint. Resolves to undefined if the session was rejected. */
   readonly endpointId: Promise<string | undefined>;
 }
 
@@ -79,7 +79,7 @@ function openSession(target: ConnectionString, arrival: NamedArrival, pool: Pool
   const { endpointId, at, user, database, parameters } = findTarget(target.parameters, arrival.serverName);
   const { serverAddress, clientAddress } = arrival;
   const [stream, served] = duplexPair();
-  stream.once('close', () => served.destroy()); // as a socket's other end finds out
+  stream.once('close', () => served.destroy()); // propagate the close, as a real socket pair would
   const attached = pool.attach(served, {
     request: { endpointId, at, user, database, serverAddress, clientAddress },
     parameters,
@@ -92,7 +92,9 @@ function openSession(target: ConnectionString, arrival: NamedArrival, pool: Pool
   return { stream, cancel, endpointId: attached };
 }
 
-/** Calls `admitLarge` once if the body is not small, and reads on when that resolves. */
+/**
+ * Reads the request body. If it exceeds SMALL_BODY_BYTES, calls `admitLarge` once, and continues when that resolves.
+ */
 async function readBody(request: IncomingMessage, maxBytes: number, admitLarge: () => Promise<void>): Promise<Buffer> {
   const chunks: Buffer[] = [];
   let length = 0;

@@ -1,10 +1,10 @@
 /**
- * What a request to `/sql` asks for, as `@neondatabase/serverless` says it.
+ * Parses a request to `/sql`, in the format of `@neondatabase/serverless`.
  *
- *   body      {"query": "…", "params": […]}               one statement
- *             {"queries": [{"query": "…", "params": […]}, …]}   all in one transaction
- *   headers   Neon-Raw-Text-Output, Neon-Array-Mode: true           values as Postgres writes them, rows as arrays
- *             Neon-Batch-Isolation-Level, -Read-Only, -Deferrable   of the transaction
+ *   body      {"query": "…", "params": […]}                     one statement
+ *             {"queries": [{"query": "…", "params": […]}, …]}   several statements in one transaction
+ *   headers   Neon-Raw-Text-Output, Neon-Array-Mode: true       values in Postgres' text format; rows as arrays
+ *             Neon-Batch-Isolation-Level, -Read-Only, -Deferrable   the transaction's characteristics
  */
 import type { IncomingHttpHeaders } from 'node:http';
 import { StrataError } from '../../base/errors.ts';
@@ -15,24 +15,24 @@ import { limitExceeded } from './sql-error.ts';
 
 export interface Statement {
   readonly text: string;
-  /** As Postgres reads them; null is NULL. */
+  /** The parameters in Postgres' text format. null stands for SQL NULL. */
   readonly parameters: readonly (string | null)[];
   readonly isArrayMode: boolean;
 }
 
 export interface SqlRequest {
   readonly statements: readonly Statement[];
-  /** The statement that begins their transaction; undefined: there is one statement, and it is alone. */
+  /** The BEGIN statement of a batch. Undefined for a single statement. */
   readonly begin: string | undefined;
   readonly isRawText: boolean;
-  /** To be sent back: what of the transaction is in force. */
+  /** Response headers that report the transaction characteristics in effect. */
   readonly headers: Readonly<Record<string, string>>;
 }
 
-/** Of the protocol: a count of 16 bits. */
+/** The protocol's parameter count has 16 bits. */
 const PARAMETERS_MAX = 65_535;
 const STATEMENTS_MAX = 100_000;
-/** In all statements together. */
+/** The limit on the parameters of all statements in a request together. */
 const REQUEST_PARAMETERS_MAX = 5_000_000;
 const SPLIT = 'split it into several requests';
 const ISOLATION_LEVELS: ReadonlyMap<string | undefined, string> = new Map([
@@ -43,7 +43,7 @@ const ISOLATION_LEVELS: ReadonlyMap<string | undefined, string> = new Map([
 ]);
 const SHAPE = 'expected {"query": "…", "params": […]} or {"queries": [{"query": "…"}, …]}';
 
-/** The members of the body, or of one of its `queries`. Null: the member has the wrong type. */
+/** The members of the body, or of one of its `queries`. A member is null if it has the wrong type. */
 interface Members {
   query?: string | null;
   params?: (string | null)[] | null;
@@ -81,7 +81,7 @@ class BodyReader {
     try {
       if (this.#json.next() !== '{') throw refused('not a JSON object');
       const members = yield* this.#members();
-      this.#json.next(); // It checks that nothing follows.
+      this.#json.next(); // This throws if any text follows the value.
       return members;
     } catch (error) {
       throw error instanceof SyntaxError ? refused(error.message) : error;
@@ -181,7 +181,7 @@ function toStatement(members: Members, isArrayMode: boolean): Statement {
   return { text: query, parameters: params, isArrayMode: arrayMode };
 }
 
-/** Without the mark that some editors put before a text. */
+/** Decodes UTF-8, and strips a leading byte order mark. */
 function decodeText(body: Buffer): string {
   try {
     return new TextDecoder('utf-8', { fatal: true }).decode(body);

@@ -1,5 +1,6 @@
 /**
- * Postgres through a WebSocket: the frames' bytes are one stream, wherever they begin and end. The client names the place where it would connect by TCP in `?address=host:port`.
+ * Tunnels the Postgres protocol through a WebSocket. The frames form one byte stream, regardless of their boundaries.
+ * `?address=host:port` names the address that the client would use over TCP.
  */
 import type { IncomingMessage } from 'node:http';
 import type { Duplex } from 'node:stream';
@@ -10,9 +11,9 @@ import type { Arrival, ServeClient } from '../session/arrival.ts';
 import { arrivalAt, type NamedArrival } from './arrival.ts';
 import { badRequestFields } from './sql-error.ts';
 
-/** Of one frame; a larger message of Postgres comes in several. */
+/** The size limit of one WebSocket frame. A larger Postgres message is split across several frames. */
 const FRAME_BYTES_MAX = 64 * 1024 * 1024;
-/** What lies between keeps a connection that is silent for longer than this no more. */
+/** The ping interval. Intermediaries may drop a connection that is idle for longer. */
 const PING_MS = 30_000;
 const NORMAL_END = 1000;
 
@@ -33,7 +34,7 @@ export class WebSocketTunnels {
     });
   }
 
-  /** Throws `bad-request` for an address that is none. */
+  /** Throws `bad-request` for an invalid address. */
   open(request: IncomingMessage, socket: Duplex, head: Buffer, arrival: Arrival): void {
     const url = URL.parse(request.url ?? '/', 'http://localhost');
     if (url === null) throw new StrataError('bad-request', 'the URL of the request is not valid');
@@ -49,7 +50,8 @@ export class WebSocketTunnels {
 
 function streamOf(webSocket: WebSocket): Duplex {
   const close = webSocket.close.bind(webSocket);
-  webSocket.close = (code = NORMAL_END, reason) => close(code, reason); // The stream says no code when it ends.
+  // The stream wrapper passes no close code when it ends.
+  webSocket.close = (code = NORMAL_END, reason) => close(code, reason);
   const stream = createWebSocketStream(webSocket);
   stream.on('error', () => stream.destroy());
   let isAnswered = true;

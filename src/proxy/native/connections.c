@@ -1,6 +1,7 @@
 /*
- * Connections that are read and written without Node's streams, which cost more than the system calls themselves. One epoll descriptor has all of them and is watched by Node's loop; what has come
- * for many of them is one call into JavaScript.
+ * Reads and writes connections without Node's streams, which cost more than the system calls themselves. One epoll
+ * descriptor holds all connections, and Node's event loop watches it. Data from many connections is delivered in one
+ * call into JavaScript.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -16,13 +17,15 @@
 #include "connections.h"
 
 #define EVENTS_MAX 64
-#define READ_MAX (16 * 1024) /* of one connection at once */
+#define READ_MAX (16 * 1024) /* bytes read from one connection per event */
 
-/* What the caller of watchConnections gets for each event: the connection's id, and the bytes that were read, or one of these. */
+/*
+ * For each event, JavaScript receives the connection's ID, and either the number of bytes read or one of these values.
+ */
 #define IS_WRITABLE (-1)
 #define HAS_ENDED (-2)
 
-/* Beside the id in an event's data: the descriptor, and whether it is read. */
+/* An epoll event's data has the connection's ID, its descriptor, and this bit if the connection is being read. */
 #define READS 0x80000000u
 
 typedef struct Watch {
@@ -32,7 +35,7 @@ typedef struct Watch {
 	napi_ref receive;
 } Watch;
 
-/* Reads what has come into `bytes`, one after the other; how many events there were. */
+/* Reads the data of all ready connections consecutively into `bytes`. Returns the number of events. */
 static uint32_t take_events(int epoll, int32_t *events, uint32_t events_max, char *bytes, size_t room)
 {
 	struct epoll_event ready[EVENTS_MAX];
@@ -146,7 +149,7 @@ napi_value await_connection_js(napi_env env, napi_callback_info info)
 	}
 	event.events = (reads ? EPOLLIN : 0) | (writes ? EPOLLOUT : 0);
 	event.data.u64 = (uint64_t) id << 32 | (reads ? READS : 0) | (uint32_t) fd;
-	/* Where nothing is awaited, epoll would still tell that the other side has gone, again and again. */
+	/* Remove a descriptor that awaits nothing, because epoll would keep reporting its hangup. */
 	if (event.events == 0)
 		done = epoll_ctl(epoll, EPOLL_CTL_DEL, fd, NULL);
 	else if ((done = epoll_ctl(epoll, EPOLL_CTL_MOD, fd, &event)) != 0 && errno == ENOENT)
@@ -155,7 +158,7 @@ napi_value await_connection_js(napi_env env, napi_callback_info info)
 	return result;
 }
 
-/* sendToConnection(fd: number, bytes: Buffer): number, of the bytes that were sent; below 0: the number of an error */
+/* sendToConnection(fd: number, bytes: Buffer): number. Returns the number of bytes sent, or a negative errno. */
 napi_value send_to_connection_js(napi_env env, napi_callback_info info)
 {
 	size_t count = 2, length;
@@ -178,7 +181,7 @@ napi_value send_to_connection_js(napi_env env, napi_callback_info info)
 	return result;
 }
 
-/* The only argument, a descriptor; false when there is none, and an error is thrown. */
+/* Extracts the call's only argument, a descriptor. Throws a JavaScript error and returns false if it is missing. */
 static bool get_descriptor(napi_env env, napi_callback_info info, int32_t *fd, const char *error)
 {
 	size_t count = 1;
@@ -191,7 +194,10 @@ static bool get_descriptor(napi_env env, napi_callback_info info, int32_t *fd, c
 	return false;
 }
 
-/* endConnection(fd: number): number; nothing more is written, and the other side sees the end. Below 0: the number of an error */
+/*
+ * endConnection(fd: number): number. Shuts down writing, so the peer sees the end of the stream. Returns a negative
+ * errno on failure.
+ */
 napi_value end_connection_js(napi_env env, napi_callback_info info)
 {
 	napi_value result;
@@ -203,7 +209,7 @@ napi_value end_connection_js(napi_env env, napi_callback_info info)
 	return result;
 }
 
-/* cutConnection(fd: number): number; below 0: the number of an error */
+/* cutConnection(fd: number): number. Returns a negative errno on failure. */
 napi_value cut_connection_js(napi_env env, napi_callback_info info)
 {
 	napi_value result;
@@ -215,7 +221,7 @@ napi_value cut_connection_js(napi_env env, napi_callback_info info)
 	return result;
 }
 
-/* copyDescriptor(fd: number): number; below 0: the number of an error */
+/* copyDescriptor(fd: number): number. Returns the duplicate, or a negative errno. */
 napi_value copy_descriptor_js(napi_env env, napi_callback_info info)
 {
 	napi_value result;

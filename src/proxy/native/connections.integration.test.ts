@@ -35,7 +35,7 @@ test('each gets its own bytes, also when one is closed that had some in the same
     for (const [index, { taken }] of pairs.entries()) {
       taken.on('data', (bytes) => {
         got[index] += bytes.toString();
-        // Every other one ends the one after it.
+        // Each even-numbered connection closes the next one.
         if (index % 2 === 0) pairs[index + 1]!.taken.destroy();
         if (got.filter((text) => text !== '').length >= pairs.length / 2) resolve();
       });

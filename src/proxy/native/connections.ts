@@ -1,6 +1,7 @@
 /**
- * Connections that are read and written without Node's streams (connections.c), for the pool: of what it costs there to pass on a small message, streams are the largest part. They behave as
- * Node's sockets do that are not left half open.
+ * Connections for the pool that are read and written without Node's streams (connections.c). Streams would be the
+ * largest part of the cost of forwarding a small message. These connections behave like Node's sockets with
+ * `allowHalfOpen` off.
  */
 import { EventEmitter } from 'node:events';
 import { closeSync } from 'node:fs';
@@ -8,16 +9,16 @@ import type { Duplex } from 'node:stream';
 import type { NativeSockets } from './native.ts';
 import { canBeHandedOver, handleOf, readWhatCame } from '../../base/net/socket-handle.ts';
 
-/** Of a stream, what the pool needs. */
+/** The subset of a stream's interface that the pool needs. */
 export interface Connection {
   readonly destroyed: boolean;
   readonly writableEnded: boolean;
-  /** How many bytes the kernel has accepted. Node's streams do not tell. */
+  /** The number of bytes that the kernel has accepted. Node's streams do not report this. */
   readonly sentBytes?: number;
   on(event: 'data', listener: (bytes: Buffer) => void): unknown;
   on(event: 'error', listener: () => void): unknown;
   once(event: 'end' | 'close' | 'drain', listener: () => void): unknown;
-  /** False when it wants to be waited for. */
+  /** Returns false if the caller should wait for 'drain'. */
   write(bytes: Buffer): boolean;
   cork(): void;
   uncork(): void;
@@ -28,12 +29,15 @@ export interface Connection {
   destroy(): unknown;
 }
 
-/** Makes a connection of a stream that nobody else uses. */
+/** Turns a stream into a Connection. No other code may use the stream afterwards. */
 export type TakeOver = (stream: Duplex) => Connection;
 
-/** What has come is put there one after the other, and stays there for whoever still needs it: so nothing is copied, and nothing allocated for each message. */
+/**
+ * The size of the receive buffer. Incoming data is appended to it and never overwritten, so messages need no copy or
+ * allocation of their own.
+ */
 const BYTES = 512 * 1024;
-/** With less room another one is begun. */
+/** A new receive buffer is allocated when less space than this remains. */
 const ROOM_MIN = BYTES / 4;
 const EVENTS_MAX = 64;
 const IS_WRITABLE = -1;
@@ -43,7 +47,9 @@ export class Connections {
   readonly #sockets: NativeSockets;
   readonly #watch: number;
   readonly #events = new Int32Array(2 * EVENTS_MAX);
-  /** Ids are not used again: an event may be of one that has just been closed. */
+  /**
+   * Open connections by ID. IDs are not reused, because an event may belong to a connection that has just been closed.
+   */
   readonly #open = new Map<number, PolledConnection>();
   #count = 0;
   #bytes = Buffer.alloc(0);
@@ -54,7 +60,10 @@ export class Connections {
     this.#watch = sockets.watchConnections(() => this.#receive());
   }
 
-  /** The same connection, of which Node knows nothing any more; or the stream, where that cannot be. Nobody listens to the stream's data. */
+  /**
+   * Takes the socket over from Node, or returns the stream itself if that is not possible. The stream must have no data
+   * listeners.
+   */
   take(stream: Duplex): Connection {
     if (!canBeHandedOver(stream) || stream.destroyed || stream.writableLength > 0 || !stream.writable) return stream;
     const said = readWhatCame(stream);
@@ -63,7 +72,7 @@ export class Connections {
       if (said.length > 0) stream.unshift(said);
       return stream;
     }
-    stream.destroy(); // closes Node's descriptor; the connection goes on
+    stream.destroy(); // closes Node's descriptor; the duplicate keeps the connection open
     const id = (this.#count = (this.#count + 1) % 0x7fffffff);
     const connection = new PolledConnection(this.#sockets, fd, said, {
       awaits: (reads, writes) => this.#sockets.awaitConnection(this.#watch, fd, id, reads, writes),
@@ -91,7 +100,7 @@ export class Connections {
       const from = end;
       if (length > 0) this.#at = end += length;
       const connection = this.#open.get(events[index]!);
-      if (connection === undefined) continue; // closed since, by what another one said
+      if (connection === undefined) continue; // closed by the handler of an earlier event in this batch
       if (length > 0) connection.received(bytes.subarray(from, end));
       else if (length === HAS_ENDED) connection.otherHasEnded();
       if (length === IS_WRITABLE || connection.isWriting) connection.goOn();
@@ -113,9 +122,9 @@ class PolledConnection extends EventEmitter implements Connection {
   sentBytes = 0;
   #isPaused = true;
   #isOtherEnded = false;
-  /** Came while it was paused. */
+  /** Data that arrived while the connection was paused. */
   #said: Buffer[];
-  /** For which there was no room. */
+  /** Data that did not fit into the socket's send buffer. */
   #unsent: Buffer[] = [];
 
   constructor(sockets: NativeSockets, fd: number, said: Buffer, watch: Watch) {
@@ -141,7 +150,7 @@ class PolledConnection extends EventEmitter implements Connection {
     this.#tell();
   }
 
-  /** There may be room for more. */
+  /** Retries unsent data. Call when the socket may have become writable. */
   goOn(): void {
     if (this.destroyed || !this.isWriting) return;
     const unsent = this.#unsent;
@@ -198,7 +207,10 @@ class PolledConnection extends EventEmitter implements Connection {
     process.nextTick(() => this.emit('close'));
   }
 
-  /** `isKept`: was copied when it had to wait, so that it keeps no memory that others have used. */
+  /**
+   * Unsent bytes are copied, so that they do not keep a shared receive buffer alive. `isKept` means that `bytes` is
+   * already such a copy.
+   */
   #send(bytes: Buffer, isKept = false): void {
     if (this.destroyed) return;
     const sent = this.isWriting ? 0 : this.#sockets.sendToConnection(this.#fd, bytes);
@@ -207,7 +219,7 @@ class PolledConnection extends EventEmitter implements Connection {
     if (sent < bytes.length) this.#unsent.push(isKept ? bytes.subarray(sent) : Buffer.from(bytes.subarray(sent)));
   }
 
-  /** What was held back, and the end. */
+  /** Emits the data that was buffered during a pause, and then 'end' if the peer has closed. */
   #tell(): void {
     while (!this.#isPaused && !this.destroyed && this.#said.length > 0) this.emit('data', this.#said.shift());
     if (this.#isPaused || this.destroyed || !this.#isOtherEnded) return;
@@ -216,7 +228,7 @@ class PolledConnection extends EventEmitter implements Connection {
     else this.end();
   }
 
-  /** Nothing more will be written. */
+  /** Shuts down writing once all data is sent, and closes the connection if the peer has ended too. */
   #finish(): void {
     if (this.#isOtherEnded) this.destroy();
     else if (this.#sockets.endConnection(this.#fd) < 0) this.destroy();

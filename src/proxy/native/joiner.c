@@ -1,11 +1,12 @@
 /*
  * A thread that copies the bytes of spliced connections between the client's socket and the server's (joiner.ts).
  *
- * Node sends it two descriptors, each an int32, on a control socket. It sends them back when their connection has
- * ended, and Node closes them. A connection ends when the server has closed it or the client cannot be written to. The
- * end of the client's stream is passed on, and Postgres still reads what the client sent before.
+ * Node sends the thread two descriptors, each an int32, on a control socket. The thread sends them back when their
+ * connection has ended, and Node closes them. A connection ends when the server has closed it or the client cannot be
+ * written to. The end of the client's stream is passed on, and Postgres still reads what the client sent before.
  *
- * It uses recv and send. splice(2) needs as many system calls and a pipe, and most messages are too small to gain from it.
+ * The thread uses recv and send. splice(2) needs as many system calls and a pipe, and most messages are too small to
+ * gain from it.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -29,7 +30,7 @@ struct side {
 	int fd;
 	uint32_t events;
 	bool has_ended;
-	/* Read from the other side, which is not read again until these bytes are sent. */
+	/* Bytes from the other side that are not sent yet. The other side is not read again until they are. */
 	char *unsent;
 	size_t unsent_start, unsent_end;
 };
@@ -49,7 +50,10 @@ static struct side *other_of(struct side *side)
 	return &side->pair->sides[side == &side->pair->sides[CLIENT] ? SERVER : CLIENT];
 }
 
-/* Returns how many bytes are dealt with. If the socket has failed, that is all of them, and the source is not read again. */
+/*
+ * Returns the number of bytes consumed. If the socket has failed, all bytes are dropped, and the source is not read
+ * again.
+ */
 static size_t send_to(struct side *side, const char *bytes, size_t length)
 {
 	ssize_t sent = send(side->fd, bytes, length, MSG_DONTWAIT | MSG_NOSIGNAL);
@@ -68,7 +72,7 @@ static void send_unsent(struct side *side)
 	side->unsent = NULL;
 }
 
-/* False if there is no memory. */
+/* Copies available bytes to the other side. Returns false if memory allocation fails. */
 static bool copy_from(struct side *side, char *bytes)
 {
 	struct side *other = other_of(side);
@@ -102,7 +106,7 @@ static bool await_events(int epoll, struct side *side, uint32_t events)
 	return true;
 }
 
-/* False if the connection is over. */
+/* Updates the epoll events of both sockets. Returns false if the connection is over. */
 static bool await_pair(int epoll, struct pair *pair)
 {
 	for (struct side *side = pair->sides; side < pair->sides + 2; side++) {
@@ -130,7 +134,7 @@ static void finish(struct joiner *joiner, struct pair *pair)
 	give_back(joiner, fds);
 }
 
-/* False when Node has closed the control socket. */
+/* Receives a pair of descriptors from Node. Returns false when Node has closed the control socket. */
 static bool take_pair(struct joiner *joiner)
 {
 	int32_t fds[2];
@@ -154,7 +158,8 @@ static void *run(void *argument)
 	struct joiner *joiner = argument;
 	for (bool is_running = true; is_running;) {
 		struct epoll_event ready[EVENTS_MAX];
-		struct pair *finished[EVENTS_MAX]; /* A later event of the same batch can refer to one. */
+		/* Finished pairs are freed after the batch, because a later event in it can refer to them. */
+		struct pair *finished[EVENTS_MAX];
 		int count = epoll_wait(joiner->epoll, ready, EVENTS_MAX, -1), finished_count = 0;
 		for (int index = 0; index < count; index++) {
 			struct side *side = ready[index].data.ptr;
@@ -203,7 +208,7 @@ static int start_joiner(void)
 	return -error;
 }
 
-/* startJoiner(): number, the descriptor of the control socket; below 0: the number of an error */
+/* startJoiner(): number. Returns the descriptor of the control socket, or a negative errno. */
 napi_value start_joiner_js(napi_env env, napi_callback_info info)
 {
 	napi_value result;

@@ -8,7 +8,10 @@ export class Joiner {
   readonly #sockets: NativeSockets;
   /** Carries pairs of descriptors to the thread, and back when their connection has ended. */
   readonly #thread: Socket;
-  /** By the client's descriptor. This thread closes the descriptors, so none is reused while the other thread has it. */
+  /**
+   * Each connection's end callback, by the client's descriptor. Only the main thread closes descriptors, so none is
+   * reused while the joiner thread has it.
+   */
   readonly #endings = new Map<number, () => void>();
 
   constructor(sockets: NativeSockets) {

@@ -1,25 +1,28 @@
-/** The proxy's native part, sockets.c: compiled, and loaded into this process. */
+/** Compiles the proxy's native addon, sockets.c, and loads it into this process. */
 import type { SocketHandoff } from '../../api/door/handoff.ts';
 import { loadAddon, type NativeSources, NODE_HEADERS } from '../../base/native-library.ts';
 
 export interface NativeSockets extends SocketHandoff {
   /**
-   * The descriptor of a socket that listens on an IPv4 address, `0.0.0.0` for any, for what comes in by one network device; below 0: the number of
-   * an error.
+   * Opens a socket that listens on an IPv4 address (`0.0.0.0` for any) on one network device. Returns its descriptor,
+   * or a negative errno.
    */
   listenOnDevice(device: string, host: string, port: number): number;
-  /** For connections.ts. `receive` is called when receiveFromConnections would give something. */
+  /** For connections.ts. `receive` is called when `receiveFromConnections` has events to return. */
   watchConnections(receive: () => void): number;
-  /** How many events there were: of each its connection's id and the length of what was read, or what connections.c says instead. */
+  /**
+   * Returns the number of events. For each, `events` gets the connection's ID, and either the number of bytes read or a
+   * status from connections.c.
+   */
   receiveFromConnections(watch: number, events: Int32Array, bytes: Buffer, from: number): number;
   awaitConnection(watch: number, fd: number, id: number, reads: boolean, writes: boolean): number;
-  /** How many bytes were sent; this and the following give an error's number below 0. */
+  /** Returns the number of bytes sent. This and the following functions return a negative errno on failure. */
   sendToConnection(fd: number, bytes: Buffer): number;
   endConnection(fd: number): number;
   copyDescriptor(fd: number): number;
   /** Shuts down both directions. */
   cutConnection(fd: number): number;
-  /** For joiner.ts: the descriptor of the new thread's control socket. */
+  /** Starts the thread for joiner.ts, and returns the descriptor of its control socket. */
   startJoiner(): number;
 }
 
@@ -31,7 +34,7 @@ export const SOCKETS_SOURCES: NativeSources = {
   headers: NODE_HEADERS,
 };
 
-/** As loadAddon. */
+/** Builds and loads the proxy's addon. See `loadAddon` for the meaning of `directories`. */
 export function loadNativeSockets(directories: readonly string[]): Promise<NativeSockets> {
   return loadAddon(SOCKETS_SOURCES, directories);
 }

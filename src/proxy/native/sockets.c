@@ -1,5 +1,6 @@
 /*
- * What Node cannot do with sockets and the proxy needs, as a Node-API addon. A function that fails returns the error number, negative, as libuv's do.
+ * A Node-API addon with the socket operations that the proxy needs and Node lacks. A function that fails returns a
+ * negative errno, as libuv's do.
  */
 #include <arpa/inet.h>
 #include <errno.h>
@@ -15,10 +16,11 @@
 
 #include "connections.h"
 
-#define BACKLOG 511 /* as Node's own */
+#define BACKLOG 511 /* the same as Node's default */
 
 /*
- * A socket that listens on an address (any: 0.0.0.0) for what comes in by one network device. Linux allows that without privileges since 5.7.
+ * Opens a socket that listens on an address (0.0.0.0 for any) on one network device. Linux allows that without
+ * privileges since 5.7.
  */
 static int listen_on_device(const char *device, struct in_addr host, uint16_t port)
 {
@@ -28,7 +30,7 @@ static int listen_on_device(const char *device, struct in_addr host, uint16_t po
 
 	if (fd < 0)
 		return -errno;
-	/* The device first: a socket that has only an address would be everybody's until then. */
+	/* Bind to the device before the address. Otherwise, the socket would briefly be open on all devices. */
 	if (setsockopt(fd, SOL_SOCKET, SO_BINDTODEVICE, device, strlen(device) + 1) != 0 ||
 		setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)) != 0 ||
 		bind(fd, (struct sockaddr *) &address, sizeof(address)) != 0 || listen(fd, BACKLOG) != 0) {
@@ -63,8 +65,9 @@ static napi_value listen_on_device_js(napi_env env, napi_callback_info info)
 }
 
 /*
- * Gives a client's socket to the Postgres that listens on a Unix socket, as its shim expects it (compute/shim/sessions/handover.c): from a socket with a name, which the kernel
- * chooses here. What comes back is a connection that Postgres answers by one byte, and ends when the client's session has begun, was refused, or is gone.
+ * Hands off a client's socket to the Postgres that listens on a Unix socket. The shim expects the handoff from a named
+ * socket (compute/shim/sessions/handover.c), so the kernel autobinds one. Returns the handoff connection. Postgres
+ * acknowledges on it with one byte, and closes it when the client's session has begun, been rejected or disconnected.
  */
 static int hand_over(const char *path, size_t path_length, int client, uint32_t answered, void *bytes, size_t length)
 {

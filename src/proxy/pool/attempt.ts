@@ -16,11 +16,14 @@ const CONTEXT_FIELD = '\0W';
 const REPEATS_MAX = 5;
 const OUTDATED_MAX = 1;
 
-/** What only prepares a statement. */
+/** The message types that only prepare a statement, and execute nothing. */
 const PREPARES = new Set<number>([FROM_CLIENT.parse, FROM_CLIENT.describe, FROM_CLIENT.close, FROM_CLIENT.flush]);
 
 export class Attempt {
-  /** Until the client gets something of the answer, not only until there is one: all of it may have to go to another Postgres (forwarding.ts). */
+  /**
+   * If true, messages are retained until the client has received part of the response, not just until a response
+   * arrives. They may all have to be replayed on another Postgres (forwarding.ts).
+   */
   readonly #isKeptLonger: boolean;
   #isSeen = false;
   #kept: Buffer[] = [];
@@ -28,11 +31,11 @@ export class Attempt {
   #isWhole = true;
   #repeats = 0;
   isAnswered = false;
-  /** The client has asked for its end. */
+  /** True if the client has sent a cancel request. */
   isCancelled = false;
-  /** Prepared statements that it uses. */
+  /** The prepared statements that this attempt's messages bind. */
   bound: Statement[] = [];
-  /** An error that the client does not get to see when another attempt is made. */
+  /** An error that is withheld from the client, and dropped if the messages are retried. */
   heldError: Buffer | undefined;
 
   constructor(isKeptLonger: boolean) {
@@ -43,7 +46,7 @@ export class Attempt {
     return bytes.length <= KEPT_BYTES_MAX;
   }
 
-  /** Nothing is under way. */
+  /** Starts a new attempt. No message may be in flight. */
   begin(): void {
     this.#clear();
     this.#repeats = 0;
@@ -69,7 +72,8 @@ export class Attempt {
     if (!this.#isWhole || this.#repeats >= REPEATS_MAX) return false;
     const { severity, code } = decodeErrorResponse(error.subarray(5));
     const isOutdated = code === OUTDATED && this.bound.length > 0 && !error.includes(CONTEXT_FIELD, 5);
-    // A later batch would be executed before the repeated one.
+    // Retry an outdated statement only in the last batch, because a later batch would be executed before the retried
+    // one.
     if (severity !== 'FATAL' && !(isOutdated && isLastBatch && this.#repeats < OUTDATED_MAX)) return false;
     this.heldError = error;
     return true;
@@ -81,21 +85,30 @@ export class Attempt {
     if (!this.#isKeptLonger) this.#kept = [];
   }
 
-  /** The client gets what there is of the answer. `isWhole`: to all that it has sent. */
+  /**
+   * Records that the client is receiving the response so far. `isWhole` means that it covers every message that the
+   * client has sent.
+   */
   noteSeen(isWhole: boolean): void {
     if (!this.#isKeptLonger || !this.isAnswered || this.#isSeen) return;
-    // A statement that is prepared is so wherever it is used.
+    // An exchange that only prepared statements needs no replay, because the pool prepares them wherever they are used.
     if (isWhole && this.#isWhole && this.#kept.every((message) => PREPARES.has(message[0]!))) this.isAnswered = false;
     else this.#isSeen = true;
     this.#kept = [];
   }
 
-  /** All that was sent, if the client has got nothing of the answer. */
+  /**
+   * All messages sent so far, or undefined if the client has received part of the response or they were too large to
+   * retain.
+   */
   get unseen(): readonly Buffer[] | undefined {
     return this.#isSeen || !this.#isWhole ? undefined : this.#kept;
   }
 
-  /** The messages to send again, or undefined. `isUntouched`: Postgres has provably executed none of them. */
+  /**
+   * Returns the messages to retry, or undefined if a retry is unsafe. `isUntouched` means that Postgres has provably
+   * executed none of them.
+   */
   takeBack(isUntouched: boolean): Buffer | undefined {
     if (this.isAnswered || !this.#isWhole || this.#repeats >= REPEATS_MAX) return undefined;
     if (!isUntouched && this.#kept.length > 0) return undefined;
