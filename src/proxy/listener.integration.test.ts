@@ -48,7 +48,7 @@ function portOf(servers: readonly Server[]): number {
   return (servers[0]!.address() as AddressInfo).port;
 }
 
-test('one socket listens on every loopback address, and says by which one a client came', async (context) => {
+test('one socket listens on all loopback addresses and reports which one a client used', async (context) => {
   const servers = await listening(context, '127.0.0.1', libraryDirs);
   assert.equal(servers.length, 1);
   for (const address of ['127.0.0.1', '127.16.0.1', '127.16.1.0', '127.255.255.254']) {
@@ -56,13 +56,13 @@ test('one socket listens on every loopback address, and says by which one a clie
   }
 });
 
-test('where only one address can be listened on, clients come in by that one', async (context) => {
+test('without the native library, the proxy listens only on 127.0.0.1', async (context) => {
   const servers = await listening(context, '127.0.0.1', undefined);
   assert.equal(await arrival(servers[0]!, portOf(servers), '127.0.0.1'), '127.0.0.1');
   assert.equal(await arrival(servers[0]!, portOf(servers), '127.16.0.1'), undefined);
 });
 
-test('a port that somebody has is refused by its number', async (context) => {
+test('a port that is in use is rejected, and the error names the port', async (context) => {
   const port = await freePort();
   assert.equal(await loopbackRefusal(libraryDirs, port), undefined);
   assert.equal(await loopbackRefusal(libraryDirs, port), undefined, 'it is free again');
@@ -79,7 +79,7 @@ test('a port that somebody has is refused by its number', async (context) => {
 const isPossible = process.getuid?.() === 0 && spawnSync('ip', ['-V']).status === 0;
 
 test(
-  'from another machine clients come in by the host that was asked for, and by no other',
+  'remote clients can connect only through the configured host address',
   { skip: isPossible ? false : 'needs root and ip' },
   async (context) => {
     const another = new NetworkNamespace(201, () => 0);

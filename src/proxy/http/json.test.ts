@@ -5,7 +5,7 @@ import { JsonBuffer } from './json-buffer.ts';
 import { toJson, writeJson } from './json-values.ts';
 import { SqlError } from './sql-error.ts';
 
-test('any text becomes the JSON string that means it', () => {
+test('JsonBuffer encodes any text as an equivalent JSON string', () => {
   const texts = fc.oneof(
     fc.string({ unit: 'binary', maxLength: 200 }),
     fc.string({ unit: fc.constantFrom('a', '"', '\\', '\n', '\0', 'é', '漢', '😀'), maxLength: 5000 }),
@@ -25,7 +25,7 @@ test('any text becomes the JSON string that means it', () => {
   );
 });
 
-test('a buffer that is full says so, before it takes much more than it may hold', () => {
+test('JsonBuffer throws soon after it exceeds its limit', () => {
   const json = new JsonBuffer(100_000);
   const row = Buffer.alloc(1000, 'x');
   let count = 0;
@@ -41,7 +41,7 @@ test('a buffer that is full says so, before it takes much more than it may hold'
   assert.throws(() => short.finish(), { status: 507 });
 });
 
-test('values of types that JSON has become those, and no digit is lost', () => {
+test('Postgres values convert to their JSON equivalents without losing digits', () => {
   const cases: [string, number, string][] = [
     ['t', 16, 'true'],
     ['-32768', 21, '-32768'],
@@ -61,7 +61,7 @@ test('values of types that JSON has become those, and no digit is lost', () => {
   for (const [text, typeId, expected] of cases) assert.equal(toJson(text, typeId), expected, text);
 });
 
-test('a long value is written in slices', () => {
+test('a long value is converted to JSON in several slices', () => {
   const long = '😀"\\\n.é'.repeat(40_000);
   const quoted = (text: string): string => `"${text.replaceAll(/["\\]/g, '\\$&')}"`;
   const numbers = Array.from({ length: 50_000 }, (_, index) => index);

@@ -9,7 +9,7 @@ function parse(body: string | Buffer, headers: Record<string, string> = {}): Ret
   return parseSqlRequest(headers, Buffer.from(body));
 }
 
-test('parameters reach Postgres as they were written', () => {
+test('request parameters reach Postgres exactly as they were written', () => {
   const params = `[1, 12345678901234567890, 1.10, true, null, "1", "", {"big": 12345678901234567890, "text": "é"}, [1, null, "a\\"b\\\\", [2]]]`;
   const { statements } = parse(`\uFEFF{"query": "SELECT $1", "params": ${params}}`);
   assert.deepEqual(statements[0]?.parameters, [
@@ -19,7 +19,7 @@ test('parameters reach Postgres as they were written', () => {
   ]);
 });
 
-test('the body is read as JSON.parse reads it', () => {
+test('the request body is parsed as JSON.parse would parse it', () => {
   const element = (value: unknown): string => {
     if (value === null) return 'NULL';
     if (Array.isArray(value)) return `{${value.map(element).join(',')}}`;
@@ -56,7 +56,7 @@ test('the body is read as JSON.parse reads it', () => {
   );
 });
 
-test('a request beyond a limit is rejected with the limit', () => {
+test('a request that exceeds a limit is rejected, and the error states the limit', () => {
   const batch = (count: number): string => `{"queries": [${Array(count).fill('{"query":""}').join()}]}`;
   assert.equal(parse(batch(100_000)).statements.length, 100_000);
   assert.throws(() => parse(batch(100_001)), { status: 400, message: /more than 100000 statements/ });
@@ -65,7 +65,7 @@ test('a request beyond a limit is rejected with the limit', () => {
   assert.throws(() => parse(nested(100_000)), { code: 'bad-request', message: /more than 10000 levels/ });
 });
 
-test('a long body is read in slices, and no further when the client has left', async () => {
+test('a long body is parsed in slices, and parsing stops when the client disconnects', async () => {
   const values = Array(200_000).fill('[]').join();
   for (const member of [`"params": [[${values}]]`, `"params": [${values}]`, `"other": [${values}]`]) {
     const work = readSqlRequest({}, Buffer.from(`{"query": "", ${member}}`));
@@ -74,7 +74,7 @@ test('a long body is read in slices, and no further when the client has left', a
   }
 });
 
-test('headers choose the form of the rows and the transaction; a statement may choose its own form', () => {
+test('headers set the row format and transaction mode; a statement can override the format', () => {
   const headers = { 'neon-array-mode': 'true', 'neon-raw-text-output': 'true', 'neon-batch-read-only': 'true' };
   const single = parse('{"query": "SELECT 1", "arrayMode": false}', headers);
   assert.deepEqual([single.begin, single.isRawText, single.statements[0]?.isArrayMode], [undefined, true, false]);
@@ -88,7 +88,7 @@ test('headers choose the form of the rows and the transaction; a statement may c
   assert.deepEqual(parse('{"queries": []}').statements, []);
 });
 
-test('what is no request is refused with the reason', () => {
+test('a malformed request is rejected with the reason', () => {
   const cases: [string | Buffer, RegExp, Record<string, string>?][] = [
     ['', /JSON/],
     ['SELECT 1', /JSON/],
@@ -107,7 +107,7 @@ test('what is no request is refused with the reason', () => {
   for (const [body, reason, headers] of cases) assert.throws(() => parse(body, headers), reason, String(body));
 });
 
-test('a connection string is taken apart as drivers do it', () => {
+test('a connection string is parsed as Postgres drivers parse it', () => {
   const { host, password, parameters } = parseConnectionString(
     'postgres://r%C3%B6le:p%40ss%2F100%@ep-a-b.db.example.com:5432/my%20db?sslmode=require&options=-c%20statement_timeout%3D5s&application_name=pkg%3Anpm',
   );
@@ -124,7 +124,7 @@ test('a connection string is taken apart as drivers do it', () => {
   assert.deepEqual(parseConnectionString('postgresql://a:%FFb@localhost').password, Buffer.from([0xff, 0x62]));
 });
 
-test('an incomplete connection string is refused without a word of what it holds', () => {
+test('an invalid connection string is rejected without revealing its contents', () => {
   const cases: [string | undefined, RegExp][] = [
     [undefined, /Neon-Connection-String header is missing/],
     ['host=localhost user=secret', /is not a valid connection string/],

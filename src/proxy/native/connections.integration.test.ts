@@ -27,7 +27,7 @@ async function pair(): Promise<Pair> {
   return { client, taken: connections.take(accepted) };
 }
 
-test('each gets its own bytes, also when one is closed that had some in the same turn', async () => {
+test('each connection gets its own bytes, even if another is closed in the same batch', async () => {
   const pairs: Pair[] = [];
   for (let count = 0; count < 10; count++) pairs.push(await pair());
   const got: string[] = pairs.map(() => '');
@@ -51,7 +51,7 @@ test('each gets its own bytes, also when one is closed that had some in the same
   }
 });
 
-test('what the other side has no room for comes later, whole, and then the end', async () => {
+test('a write to a full socket is delivered completely later, before the end of the stream', async () => {
   const { client, taken } = await pair();
   taken.resume();
   client.pause();
