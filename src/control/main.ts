@@ -1,6 +1,6 @@
 /**
- * The control role: the control plane, its HTTP API and its background jobs. It starts in four steps, between which the caller starts what the
- * next step needs: the constructor, `createApi`, `recover`, `start`.
+ * The control role: the control plane, its HTTP API and its background jobs. It starts in four steps: the constructor,
+ * `createApi`, `recover` and `start`. Between the steps, the caller starts what the next step needs.
  */
 import { join } from 'node:path';
 import type { FastifyInstance } from 'fastify';
@@ -31,7 +31,7 @@ import { Consumption } from './usage/consumption.ts';
 import { MetricHistory } from './usage/metric-history.ts';
 
 export interface ControlRoleConfig {
-  /** Stays open when the role stops. */
+  /** The metadata database. Stopping the role does not close it. */
   readonly state: State;
   readonly dataDirectory: string;
   readonly storage: Storage;
@@ -42,16 +42,16 @@ export interface ControlRoleConfig {
   readonly log: Logger;
 }
 
-/** What the API serves on behalf of the platform. */
+/** The platform's services that the API exposes. */
 export interface PlatformAdmin {
   readonly safekeepers: SafekeeperAdmin;
   readonly backups: BackupAdmin;
   readonly databaseImports: DatabaseImportAdmin;
   readonly readMetrics: () => Promise<readonly Metric[]>;
   readonly logs: LogSource;
-  /** Absent on one machine. */
+  /** Manages the nodes of a cluster. Absent on a single machine. */
   readonly nodes?: NodeAdmin;
-  /** Absent on one machine. */
+  /** Gives the CLI's tools access to a cluster's storage. Absent on a single machine. */
   readonly tools?: StorageTools;
 }
 
@@ -85,7 +85,7 @@ export class ControlRole {
     this.#consoleLinks = new ConsoleLinks(control.apiKeys, Date.now);
   }
 
-  /** The server is not listening yet, and does not report readiness before `start`. */
+  /** Creates the API server. It is not listening yet, and does not report readiness before `start`. */
   createApi({ readMetrics, ...admin }: PlatformAdmin): FastifyInstance {
     const control = this.#control;
     const metrics = async () => [
@@ -117,7 +117,7 @@ export class ControlRole {
     return api;
   }
 
-  /** Whether a compute that an agent reports may keep running. May be called before `recover`. */
+  /** Returns true if a compute that an agent reports may keep running. May be called before `recover`. */
   adopt(endpointId: string, timelineId: string): boolean {
     return this.#control.endpoints.lifecycle.adopt(endpointId, timelineId);
   }
@@ -133,7 +133,7 @@ export class ControlRole {
     return control;
   }
 
-  /** In a cluster, after `recover`: begins to serve the proxies and the doors of the agents. */
+  /** Starts serving a cluster's proxies and agent gateways. Call it after `recover`. */
   startDoors(options: DoorsOptions): Doors {
     const control = this.#control;
     const doors = new Doors(control.context, control, options);
@@ -157,7 +157,7 @@ export class ControlRole {
     return this.#control.defaultConnectionUri();
   }
 
-  /** The path of a link that signs in to the console once. */
+  /** Returns the path of a one-time sign-in link for the console. */
   createConsoleLink(): string {
     return this.#consoleLinks.create();
   }

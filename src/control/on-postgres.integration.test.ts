@@ -1,4 +1,7 @@
-/** Some of the control plane's tests once more, with the state in a Postgres. STRATA_TEST_STATE runs any of them so. */
+/**
+ * Reruns some of the control plane's tests with the metadata in Postgres. Setting `STRATA_TEST_STATE` does this for any
+ * of them.
+ */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';

@@ -26,7 +26,7 @@ function temporaryDirectory() {
 test('ids have the forms that clients look for', () => {
   for (let count = 0; count < 1000; count++) {
     assert.match(newProjectId(), /^[a-z]+-[a-z]+-\d{8}$/);
-    // What the published command line takes for a branch id; anything else is a name to it.
+    // Neon's CLI treats this pattern as a branch ID, and anything else as a name.
     assert.match(newBranchId(), /^br-[a-z0-9]+-[a-z0-9]+-[a-z0-9]+$/);
     assert.match(newEndpointId(), /^ep-[a-z]+-[a-z]+-\d{8}$/);
     assert.match(newTimelineId(), /^[0-9a-f]{32}$/);

@@ -1,6 +1,6 @@
 /**
- * Frees disk space in the background. It tells the agent who owns each endpoint's files, so that the agent can remove
- * the unused ones. When a full disk has space again, it resumes the deletions that failed meanwhile.
+ * Frees disk space in the background. Sends the agent the owner of each endpoint's files, so that the agent can remove
+ * unused files. When a full disk has space again, resumes the deletions that failed meanwhile.
  */
 import type { FileOwner } from '../api/agent.ts';
 import type { Branches } from './branches/branches.ts';
@@ -8,10 +8,10 @@ import type { ControlContext } from './core/context.ts';
 import { db } from './state/query.ts';
 
 const TICK_MS = 1_000;
-/** Between two passes that no change has asked for. */
+/** The interval between cleanup passes when no metadata change triggers one. */
 const INTERVAL_MS = 60_000;
 const FULL_DISK_INTERVAL_MS = 3_000;
-/** A pass checks every endpoint's files, so passes become rarer as endpoints become more. */
+/** A pass checks every endpoint's files, so the interval between passes grows with the number of endpoints. */
 const PAUSE_MS_PER_ENDPOINT = 20;
 
 export class SpaceReclaimer {

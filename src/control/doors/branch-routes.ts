@@ -12,7 +12,7 @@ import { type EndpointRow, PAST_BRANCH, type State } from '../state/state.ts';
 /** An enabled endpoint on a branch that has an active endpoint. */
 export interface RoutedEndpoint {
   readonly branchId: string;
-  /** Undefined while the endpoint is suspended. */
+  /** The agent that runs the endpoint's compute. Undefined while the endpoint is suspended. */
   readonly agent: string | undefined;
   /** Undefined for a point-in-time endpoint, which clients cannot address by name. */
   readonly route: Route | undefined;

@@ -101,7 +101,7 @@ export class ShardEndpoints {
       .filter(({ type }) => !types.includes(type));
   }
 
-  /** Call this before a user deletes an endpoint. */
+  /** Throws if the endpoint is one that a shard needs. Call it before a user deletes an endpoint. */
   rejectNeeded(endpoint: EndpointRow): void {
     const { state } = this.#context;
     const shard = state.byId('branches', endpoint.branch_id)!;

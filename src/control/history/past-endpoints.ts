@@ -1,6 +1,10 @@
 /**
- * Endpoints in the past: a client that names a point of a branch's history gets a read-only compute, a hot standby, of a branch that begins there. Nobody sees that branch, all who ask for the
- * same point share it, and it goes when its compute is idle. The one that gives it a checkpoint and the passwords of today has ended by then (Endpoints), and no client gets there.
+ * Time travel connections. A client that specifies a point in a branch's history gets a hot standby on an internal
+ * branch that starts at that point. Clients that request the same point share the branch, which is removed when its
+ * compute is suspended.
+ *
+ * A temporary primary first writes a checkpoint and the current passwords to the branch. It stops before the standby is
+ * used, and clients never reach it.
  */
 import { PAST_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import type { HistoryPoint } from '../../api/wake.ts';
@@ -14,9 +18,12 @@ import { db, lit } from '../state/query.ts';
 import { type BranchRow, type EndpointRow, PAST_BRANCH } from '../state/state.ts';
 import { homeOf } from '../state/shard-layouts.ts';
 
-/** A new one may wait so long for its first client. */
+/** A new point-in-time endpoint is retained for this long even if no client connects. */
 const UNUSED_MS = 60_000;
-/** Of a project at once: whoever connects asks for one before a password is looked at. */
+/**
+ * Maximum number of point-in-time endpoints per project. A limit is needed because clients request one before they
+ * authenticate.
+ */
 const MOST = 10;
 
 export interface PastEndpointsParts {
@@ -30,20 +37,23 @@ export interface PastEndpointsParts {
 interface Opened {
   readonly projectId: string;
   readonly opening: Promise<string>;
-  /** As soon as it is there. */
+  /** Set once the endpoint has been created. */
   endpointId: string | undefined;
 }
 
 export class PastEndpoints {
   readonly #parts: PastEndpointsParts;
-  /** By #keyOf(). */
+  /** Keyed by `#keyOf()`. */
   readonly #opened = new Map<string, Opened>();
 
   constructor(parts: PastEndpointsParts) {
     this.#parts = parts;
   }
 
-  /** The id of the one that shows the endpoint's branch as it was. `lastId`: the one that a client of the pool has proved itself to. */
+  /**
+   * Returns the ID of the endpoint that shows the branch at `point`, creating it if necessary. `lastId` is the endpoint
+   * with which a pooled client has already authenticated.
+   */
   async find(
     { project_id: projectId, branch_id: branchId }: EndpointRow,
     point: HistoryPoint,
@@ -57,7 +67,7 @@ export class PastEndpoints {
       'connect to a past state of',
       'create a branch at that time instead',
     );
-    await this.#parts.endpoints.catalogSync.look(branchId); // Who may log in now.
+    await this.#parts.endpoints.catalogSync.look(branchId); // Refreshes the roles that may log in.
     const key = this.#keyOf(projectId, branchId, point);
     for (const [old, { endpointId }] of this.#opened) {
       if (endpointId !== undefined && !this.#parts.endpoints.records.isThere(endpointId)) this.#opened.delete(old);
@@ -79,7 +89,10 @@ export class PastEndpoints {
     return opening;
   }
 
-  /** A point means one moment: times that depend on when they are read are refused. But an LSN is another one after a restore, and who may log in changes. */
+  /**
+   * Returns the cache key. A point always denotes the same moment, because relative times are rejected. The key also
+   * includes the timeline and the logins, because a restore changes what an LSN refers to and passwords can change.
+   */
   #keyOf(projectId: string, branchId: string, point: HistoryPoint): string {
     const { branches, catalog } = this.#parts;
     const logins = catalog.roles(branchId).map((role) => [role.name, role.scram_verifier, role.can_log_in]);
@@ -102,11 +115,14 @@ export class PastEndpoints {
       ],
       PAST_BRANCH,
     );
-    catalog.askForPasswords(branch.id); // The client has that of today.
+    catalog.askForPasswords(branch.id); // Clients authenticate with the current passwords.
     return endpoints[0]!.id;
   }
 
-  /** Removes those that nobody uses. The computes of branches that are compared stay awake (past-branches.ts). */
+  /**
+   * Removes the point-in-time branches whose endpoints are suspended. Comparison branches are unaffected, because their
+   * computes stay active (past-branches.ts).
+   */
   removeIdle(): void {
     const { context, branches, endpoints } = this.#parts;
     for (const branch of this.#branches(context.now() - UNUSED_MS)) {
@@ -115,7 +131,7 @@ export class PastEndpoints {
     }
   }
 
-  /** At the platform's start, when nobody uses any. */
+  /** Removes all point-in-time branches. Called at the platform's start, when none is in use. */
   removeAll(): void {
     for (const branch of this.#branches(Number.MAX_SAFE_INTEGER)) this.#parts.branches.remove(branch);
   }

@@ -11,7 +11,7 @@ import type { CreatedProject } from '../projects/projects.ts';
 import type { BranchRow } from '../state/state.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
 
-/** A project whose branch `main` had a commit a second, and functions about it. */
+/** Creates a project, and returns helpers that commit to and restore its branches. */
 async function shop(world: World) {
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -200,7 +200,7 @@ test('a platform that dies at any step of a restore finishes it at the next star
     (world: World, lost: Promise<never>) => (world.computes.suspend = () => lost),
     (world: World, lost: Promise<never>) => {
       const headLsn = world.storage.headLsn.bind(world.storage);
-      let calls = 0; // two to find the point
+      let calls = 0; // The first two calls resolve the restore point.
       world.storage.headLsn = (timelineId) => (++calls > 2 ? lost : headLsn(timelineId));
     },
   ];

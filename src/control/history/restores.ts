@@ -1,14 +1,16 @@
 /**
- * Restoring a branch in place: it gets the state of a point in its own or another branch's history, and keeps its id, name, parent, endpoints and passwords. What it was
- * before is kept as a branch of its own, the backup; restoring the branch from that one takes the restore back.
+ * Restores a branch in place. The branch gets the data of a point in its own or another branch's history, and retains
+ * its ID, name, parent, endpoints and passwords. Its previous data becomes a separate branch, the *backup*. Restoring
+ * from the backup undoes the restore.
  *
- * The new state is first a branch like any other that is being created; then the two change timelines. Steps, and what a crash between them leaves:
- *   1 find the point (nothing written)
- *   2 transaction: backup `init` with a new timeline, a row that says what is restored, operation `running`
- *   3 storage makes the timeline                                                  → a restart goes on from here: each step is repeatable
- *   4 the branch's computes are suspended, and nobody gets in
- *   5 transaction: timelines changed, backup `ready`, operation `finished`       → done
- * Failing before 5 removes the backup again; the branch is as it was.
+ * The restored data is first created like any new branch. The two branches then swap timelines:
+ *   1. Find the point. Nothing is written.
+ *   2. Transaction: insert the backup as `init` with a new timeline, a `restores` row and a `running` operation.
+ *   3. Storage creates the timeline. A restart resumes from here, and each step is idempotent.
+ *   4. Suspend the branch's computes, and admit no clients.
+ *   5. Transaction: swap the timelines, and mark the backup `ready` and the operation `finished`.
+ *
+ * A failure before step 5 removes the backup and leaves the branch unchanged.
  */
 import type { RestoreOptions } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -35,9 +37,11 @@ export interface RestoredBranch {
 
 export interface ReplacementSteps {
   readonly backupName: string | undefined;
-  /** Runs while the branch is stopped and storage has all of its commits. It rejects to leave the branch as it is. */
+  /**
+   * Runs while the branch is stopped and storage has all of its commits. If this rejects, the branch is left unchanged.
+   */
   readonly check: () => Promise<void>;
-  /** Runs in the transaction of the exchange. */
+  /** Runs in the transaction that swaps the timelines. */
   readonly onReplaced: () => void;
 }
 
@@ -54,7 +58,7 @@ export class Restores {
     this.#endpoints = endpoints;
   }
 
-  /** Resolves when the branch is restored. */
+  /** Restores a branch in place. Resolves when the restore is complete. */
   async restore(project: ProjectRow, branchId: string, options: RestoreOptions): Promise<RestoredBranch> {
     const { state, operations } = this.#context;
     const { source_lsn: lsn, source_timestamp: timestamp, preserve_under_name: name } = options;
@@ -72,7 +76,7 @@ export class Restores {
     const operationId = state.transaction(() => {
       const current = this.#branches.refuseReplaced(branch);
       this.#branches.refuseReplaced(source);
-      this.#endpoints.catalogSync.lanes.refuseRestored(current); // from a snapshot
+      this.#endpoints.catalogSync.lanes.refuseRestored(current); // A snapshot restore may be running.
       this.#branches.shardLanes.rejectBusy(current);
       this.#branches.refuseNameInUse(project.id, name);
       state.insert('branches', {
@@ -107,8 +111,9 @@ export class Restores {
   }
 
   /**
-   * Steps 4 and 5 for a hidden branch that the caller has prepared, and whose computes are stopped. The hidden branch
-   * becomes the backup, which is returned. Nothing is written before step 5, so a restart resumes nothing.
+   * Stops the branch and swaps its timeline with that of `staged`, an internal branch that the caller has prepared and
+   * stopped. `staged` becomes the backup, which is returned. Nothing is written before the swap, so a restart has
+   * nothing to resume.
    */
   async replace(branch: BranchRow, staged: BranchRow, steps: ReplacementSteps): Promise<BranchRow> {
     const { state, storage } = this.#context;
@@ -126,7 +131,10 @@ export class Restores {
     return state.byId('branches', staged.id)!;
   }
 
-  /** Step 5 for a hidden branch, which becomes the backup. Call it in a transaction, while both are stopped. */
+  /**
+   * Swaps the branch's timeline with that of an internal branch, which becomes the backup. Call it in a transaction,
+   * while both are stopped.
+   */
   exchangeHidden(branch: BranchRow, id: string, name: string | undefined, sharedUntilUs: number): void {
     const { state } = this.#context;
     const current = this.#branches.refuseReplaced(branch);
@@ -157,7 +165,7 @@ export class Restores {
     this.#exchange(current, state.byId('branches', id)!);
   }
 
-  /** The restore that a branch is being created for. */
+  /** Returns the unfinished restore for which the given backup branch is being created, if any. */
   underWay(backupId: string): RestoreRow | undefined {
     return this.#context.state.get(
       db.selectFrom('restores').selectAll().where('backup_id', '=', backupId).where('restored_at', 'is', null),
@@ -180,9 +188,10 @@ export class Restores {
       const { branch_id: branchId } = restore;
       await this.#endpoints.catalogSync.restoreStopped(
         [row(branchId)],
-        // What only a stopped compute's disk had is in the log then; the next one takes its place there.
+        // Send any WAL that only the stopped compute's disk has to the safekeepers, because the endpoint's next compute
+        // replaces those files.
         () => this.#branches.shardCopies.endWrites(row(branchId)),
-        // Here, and not when the work is over: nobody may come in between.
+        // Swap the timelines here rather than in `onFinished`, so that no client can wake the branch in between.
         () =>
           state.transaction(() => {
             this.#branches.shardCopies.setReady(backup);
@@ -198,7 +207,7 @@ export class Restores {
     await operations.run(operationId, work, { onFailed });
   }
 
-  /** The caller sets the ID and the history. */
+  /** Builds the row of a backup branch. The caller sets its ID and its history columns. */
   #backupRow(branch: BranchRow, name: string | undefined): BranchRow {
     const at = this.#context.now();
     return {
@@ -234,10 +243,11 @@ export class Restores {
       ids_ahead: row.ids_ahead,
       state_changed_at: at,
       updated_at: at,
-      // Neither is the one that a publisher knows: its changes since would be missing, or come twice.
+      // Disable the subscriptions of both branches. Neither is at the position that a publisher expects, so changes
+      // would be lost or duplicated.
       copies_subscriptions: 1,
     });
-    state.update('branches', backup.id, { timeline_id: '' }); // No two have the same, at any moment.
+    state.update('branches', backup.id, { timeline_id: '' }); // Timeline IDs must be unique at every step of the swap.
     state.update('branches', branch.id, {
       ...historyOf(backup),
       disabled_subscriptions: backup.disabled_subscriptions,
@@ -259,7 +269,7 @@ export class Restores {
     state.run(db.updateTable('restores').set({ restored_at: at }).where('backup_id', '=', backup.id));
   }
 
-  /** The latest time at which what the branch was and what it will be are the same. */
+  /** Returns the latest time up to which the branch's old and new histories are identical. */
   async #sharedUntilUs(branch: BranchRow, point: CopyPoint): Promise<number> {
     const { storage, state } = this.#context;
     const createdUs = state.byId('projects', branch.project_id)!.created_at * 1000;
@@ -273,7 +283,10 @@ export class Restores {
   }
 }
 
-/** How what a branch was is called: as Neon does, with a number where two are made in a second. */
+/**
+ * Returns the default name of a backup branch, in Neon's format. A number is appended if two are created in the same
+ * second.
+ */
 export function backupName({ state, now }: ControlContext, { project_id: projectId, name }: BranchRow): string {
   const time = `_old_${new Date(now()).toISOString().slice(0, 19)}Z`;
   for (let number = 1; ; number++) {
@@ -283,7 +296,10 @@ export function backupName({ state, now }: ControlContext, { project_id: project
   }
 }
 
-/** Where in its parent the branch's new state begins; in its own history, that is where it began. */
+/**
+ * Returns the restored branch's point in its parent. A restore from the branch's own history leaves the point
+ * unchanged.
+ */
 function parentPoint(
   branch: BranchRow,
   source: Pick<BranchRow, 'id'>,

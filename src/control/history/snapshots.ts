@@ -1,12 +1,14 @@
 /**
- * Snapshots: what a branch was at a point, for as long as the snapshot exists, whatever the history window is and whatever becomes of the branch.
+ * A snapshot retains a branch's state at one point until the snapshot is deleted, regardless of the retention period
+ * and of what happens to the branch.
  *
- * One is a branch that no user sees, `kept_for` the snapshot's id, which is never written: a timeline holds the history that it begins in. It is made, resumed and removed
- * as any branch is. Its row says all: `parent_id` is whose snapshot it is, `ancestor_lsn` and `parent_timestamp_us` are of when.
+ * It is an internal branch whose `kept_for` is the snapshot's ID. It is never written, and it works because a timeline
+ * pins its branch point. It is created, resumed and removed like any branch. Its `parent_id` is the source branch, and
+ * `ancestor_lsn` and `parent_timestamp_us` give the point.
  *
- * Restoring one makes a branch that begins in it. *Finalizing* has that take the place of another: in one transaction, while the computes of both are stopped, the two change
- * endpoints, and the restored one gets name, parent and settings of the other, which stays under another name.
- * The same transaction moves the other's child branches, snapshots and pending restores to the restored branch.
+ * Restoring a snapshot creates a branch from it. *Finalizing* makes that branch replace a target, in one transaction
+ * while the computes of both are stopped. The two swap endpoints, and the restored branch gets the target's name,
+ * parent, settings, child branches, snapshots and pending restores. The target remains under another name.
  */
 import type { ScheduleItem, SnapshotRestoreOptions, SnapshotUpdateOptions } from '../../api/v2/snapshots.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
@@ -33,7 +35,7 @@ const READY_SNAPSHOTS = db
   .where('kept_for', 'like', lit('snap-%'))
   .where('state', '=', lit('ready'));
 const SCHEDULED = 'schedule';
-/** After which one that is due and has failed is tried again. */
+/** The delay before a failed scheduled snapshot is retried. */
 const RETRY_MS = 60_000;
 
 export interface SnapshotOptions extends PointOptions {
@@ -51,7 +53,9 @@ export class Snapshots {
   readonly #catalog: Catalog;
   readonly #branches: Branches;
   readonly #endpoints: Endpoints;
-  /** By branch: before which time no snapshot that is due is begun, as one is being taken or has failed. */
+  /**
+   * The time before which no scheduled snapshot starts, by branch ID. Set while one is running or after one has failed.
+   */
   readonly #pausedUntilMs = new Map<string, number>();
 
   constructor(context: ControlContext, catalog: Catalog, branches: Branches, endpoints: Endpoints) {
@@ -61,7 +65,7 @@ export class Snapshots {
     this.#endpoints = endpoints;
   }
 
-  /** Newest first. */
+  /** Returns the project's snapshots, newest first. */
   list(projectId: string): BranchRow[] {
     return this.#context.state.all(
       READY_SNAPSHOTS.where('project_id', '=', projectId).orderBy('created_at', 'desc').orderBy('id'),
@@ -131,7 +135,7 @@ export class Snapshots {
     });
   }
 
-  /** What was restored from it stays. */
+  /** Deletes a snapshot. Branches that were restored from it are not affected. */
   delete(projectId: string, snapshotId: string): SnapshotChange {
     const { state, operations } = this.#context;
     const { row, operationId } = state.transaction(() => {
@@ -142,13 +146,14 @@ export class Snapshots {
     return { snapshot: row, operationIds: [operationId] };
   }
 
-  /** Into a new branch, which takes the place of the target when it is to be finalized. */
+  /** Restores a snapshot into a new branch. With `finalize_restore`, that branch then replaces the target. */
   async restore(project: ProjectRow, snapshotId: string, options: SnapshotRestoreOptions): Promise<BranchChange> {
     const { state, operations, now } = this.#context;
     const snapshot = this.get(project.id, snapshotId);
     const isFinal = options.finalize_restore === true;
     const targetId = options.target_branch_id ?? this.#heirOf(snapshot);
-    // Without a target there is nothing to take the place of, and still something to look at.
+    // A restore that is not finalized needs no existing target, so the snapshot of a deleted branch can still be
+    // inspected.
     if (isFinal || options.target_branch_id !== undefined) this.#branches.ready(project.id, targetId);
     if (isFinal) {
       const target = this.#branches.get(project.id, targetId);
@@ -192,7 +197,9 @@ export class Snapshots {
     };
   }
 
-  /** `name`: of the branch whose place is taken, from then on. Resolves to the operations' ids. */
+  /**
+   * Makes a restored branch replace its target. `name` is the target's new name. Resolves to the IDs of the operations.
+   */
   async finalize(project: ProjectRow, branchId: string, name: string | undefined): Promise<readonly string[]> {
     const { state, operations } = this.#context;
     const both = () => {
@@ -209,7 +216,8 @@ export class Snapshots {
     let operationId = '';
     await this.#endpoints.catalogSync.restoreStopped(
       [replaced, restored],
-      // What only a stopped compute's disk had is in the log then: another endpoint's takes its place.
+      // Send any WAL that only a stopped compute's disk has to the safekeepers, because each branch gets the other's
+      // endpoints.
       async () => {
         for (const each of [restored, replaced]) await this.#branches.shardCopies.endWrites(each);
       },
@@ -241,7 +249,7 @@ export class Snapshots {
     state.update('branches', id, { backup_schedule: JSON.stringify(schedule), backed_up_at: now() });
   }
 
-  /** Takes those that are due. After a time without the platform it is one for each branch. */
+  /** Takes the scheduled snapshots that are due. After downtime, a branch gets one snapshot, however many it missed. */
   takeDue(): void {
     const { state, operations, now } = this.#context;
     const at = now();
@@ -257,7 +265,10 @@ export class Snapshots {
     }
   }
 
-  /** It is due until it is there: after a crash there may be two, never none. */
+  /**
+   * Takes a scheduled snapshot. The schedule advances only afterwards, so a crash can cause a duplicate but never a
+   * missing snapshot.
+   */
   async #takeScheduled(branch: BranchRow, options: SnapshotOptions, at: number): Promise<void> {
     const { state, now } = this.#context;
     this.#pausedUntilMs.set(branch.id, Infinity);
@@ -284,7 +295,10 @@ export class Snapshots {
     }
   }
 
-  /** The snapshot's branch. Earlier releases left snapshots with a replaced branch, so this follows replacements. */
+  /**
+   * Returns the ID of the branch that the snapshot belongs to. Follows finalized restores, because earlier releases
+   * left snapshots with the replaced branch.
+   */
   #heirOf(snapshot: BranchRow): string {
     const heirs = db
       .selectFrom('restores')
@@ -318,7 +332,7 @@ export class Snapshots {
     throw new StrataError('conflict', `snapshot name ${JSON.stringify(name)} is already in use by ${holder.kept_for}`);
   }
 
-  /** In a transaction. */
+  /** Makes `restored` take the place of `replaced`. Call it in a transaction. */
   #exchange(project: ProjectRow, restored: BranchRow, replaced: BranchRow, oldName: string): void {
     const { state, now } = this.#context;
     const at = now();
@@ -330,7 +344,7 @@ export class Snapshots {
       is_default: 0,
       protected: 0,
       backup_schedule: '[]',
-      // Otherwise a visit to the replaced branch would consume changes from the publishers' slots.
+      // Otherwise, waking the replaced branch would consume changes from the publishers' slots.
       copies_subscriptions: 1,
       disabled_subscriptions: this.#endpoints.records.subscriptionsOf(replaced.id),
       ...changed,
@@ -358,7 +372,7 @@ export class Snapshots {
     });
     this.#moveReferences(replaced, restored);
     assertMayExpire(state, this.#row(restored.id));
-    // No two that write belong to one branch, at any moment.
+    // Hide the restored branch's endpoints during the swap, because a branch may never have two read-write endpoints.
     const previews = this.#endpoints.records.allOfBranch(restored.id);
     for (const { id } of previews) state.update('endpoints', id, { deleted_at: at });
     for (const { id } of this.#endpoints.records.allOfBranch(replaced.id)) {
@@ -368,13 +382,13 @@ export class Snapshots {
       state.update('endpoints', id, { branch_id: replaced.id, deleted_at: null, subscriptions: '[]' });
     }
     this.#branches.shardCopies.afterExchange(restored.id, replaced.id);
-    // Roles are those of then, with the passwords of now.
+    // The restored branch has the snapshot's roles, but gets the current passwords.
     for (const table of ['roles', 'databases'] as const) {
       state.run(db.deleteFrom(table).where('branch_id', '=', restored.id));
     }
     this.#catalog.copy(replaced.id, restored.id, true);
     this.#catalog.askForPasswords(restored.id);
-    // A time before this means what was there then.
+    // Record the restore, so that a time after `sharedUntilUs` and before now resolves to the replaced branch.
     const earlier = state.all(db.selectFrom('restores').select('shared_until_us').where('branch_id', '=', replaced.id));
     const sharedUntilUs = Math.min(
       ownSnapshot?.parent_timestamp_us ?? project.created_at * 1000,
@@ -388,7 +402,10 @@ export class Snapshots {
     );
   }
 
-  /** Child branches (deleted ones too), snapshots and pending restores follow the name, as after a restore in place. */
+  /**
+   * Moves child branches (including deleted ones), snapshots and pending restores to the restored branch, as after a
+   * restore in place.
+   */
   #moveReferences(replaced: BranchRow, restored: BranchRow): void {
     const { state } = this.#context;
     const branches = db.updateTable('branches');

@@ -6,7 +6,7 @@ import { badRequests } from '../../../test/clients/bad-requests.ts';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { testsAll } from '../../../test/extent.ts';
 
-/** Only one request in so many is sent. */
+/** The sampling interval: only every nth request is sent. */
 const SAMPLE = testsAll ? 1 : 13;
 
 async function createProject(api: Api): Promise<{ project: string; branch: string; endpoint: string }> {

@@ -1,7 +1,9 @@
 /**
- * The console in the browser: its files, made by the build (tools/build-console.ts), and its way in. `GET /` is the page, `/console/…` what it loads.
+ * Serves the web console and its sign-in. tools/build-console.ts builds the files. `GET /` returns the page, and
+ * `/console/…` its assets.
  *
- * Who opens a one-time link gets a key of the API of his own, which his browser keeps; the link is used up. The code stands behind the `#`, which browsers send to nobody.
+ * Opening a one-time link consumes it and creates an API key, which the browser stores. The code is in the URL
+ * fragment, which browsers do not send in requests.
  */
 import { randomBytes } from 'node:crypto';
 import { existsSync } from 'node:fs';
@@ -19,15 +21,15 @@ const TYPES: Readonly<Record<string, string>> = {
   '.css': 'text/css; charset=utf-8',
 };
 const LINK_LIFETIME_MS = 24 * 60 * 60 * 1000;
-/** A browser that has not been used for so long has to sign in again. */
+/** A console key that has been unused for this long is revoked, and its browser must sign in again. */
 const KEY_LIFETIME_MS = 30 * 24 * 60 * 60 * 1000;
 const KEY_NAME = 'console in a browser';
 
-/** One-time codes that have not been used yet. A restart forgets them. */
+/** The unused one-time sign-in codes. They are held in memory, so a restart invalidates them. */
 export class ConsoleLinks {
   readonly #keys: ApiKeys;
   readonly #now: () => number;
-  /** Code → until when it can be used. */
+  /** The expiration time of each code. */
   readonly #codes = new Map<string, number>();
 
   constructor(keys: ApiKeys, now: () => number) {
@@ -35,7 +37,7 @@ export class ConsoleLinks {
     this.#now = now;
   }
 
-  /** What stands behind the address of the API's server. */
+  /** Creates a sign-in link, and returns its path relative to the API server's address. */
   create(): string {
     for (const [code, untilMs] of this.#codes) if (untilMs < this.#now()) this.#codes.delete(code);
     const code = randomBytes(18).toString('base64url');
@@ -43,7 +45,7 @@ export class ConsoleLinks {
     return `/#sign-in=${code}`;
   }
 
-  /** Throws `unauthorized` for a code that was used, is too old, or never was one. */
+  /** Exchanges a code for a new API key. Throws `unauthorized` if the code is used, expired or unknown. */
   use(code: string): { readonly id: number; readonly key: string } {
     const untilMs = this.#codes.get(code) ?? 0;
     this.#codes.delete(code);
@@ -99,7 +101,10 @@ export function registerConsole(server: FastifyInstance, links: ConsoleLinks): v
   });
 }
 
-/** Scripts, styles and requests are this server's own, and no other site may frame the page. The editor makes its styles with the nonce. */
+/**
+ * Sets the security headers. Scripts, styles and requests are limited to this server, and no site may frame the page.
+ * The SQL editor uses the nonce for its inline styles.
+ */
 function secured(reply: FastifyReply, nonce: string): FastifyReply {
   const policy = {
     'default-src': "'none'",

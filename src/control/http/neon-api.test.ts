@@ -3,7 +3,10 @@ import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { isNeonRoute } from '../../../test/clients/neon-openapi.ts';
 
-/** A request of each route that Neon has too; `Api` compares the answers with Neon's description. A route that is new here belongs here. */
+/**
+ * Calls every route that Neon's API also has. `Api` validates the responses against Neon's specification. Add new
+ * Neon-compatible routes here.
+ */
 test('every route that Neon has too answers as Neon does', async () => {
   await using api = new Api();
   const created = await api.ok(201, 'POST', '/projects', { project: {} });

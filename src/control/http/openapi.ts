@@ -1,5 +1,6 @@
 /**
- * `GET /openapi.json`: an OpenAPI 3.1 document of the routes that Neon's API lacks, generated from their definitions in api/v2. Neon documents its own.
+ * Serves `GET /openapi.json`, an OpenAPI 3.1 document of the routes that Neon's API lacks. It is generated from their
+ * definitions in api/v2. Neon documents its own routes.
  *
  * own-api.test.ts checks each response against the document, and that no route is missing.
  */
@@ -8,7 +9,7 @@ import { findRoute } from '../../api/v2/routes.ts';
 import { errorResponse, text } from '../../api/v2/values.ts';
 import { serve } from '../routes/serve.ts';
 
-/** Before all other routes, whose requests it looks at. */
+/** Must be registered before all other routes, because it collects them through the `onRoute` hook. */
 export function registerOpenApi(api: FastifyInstance): void {
   const paths: Record<string, Record<string, object>> = {};
   api.addHook('onRoute', ({ method, url }) => {

@@ -7,7 +7,7 @@ import { reportProgress } from '../../base/request-progress.ts';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { isNeonRoute } from '../../../test/clients/neon-openapi.ts';
 
-/** Their answers are no JSON. */
+/** The routes whose responses are not JSON. */
 const TEXT_ROUTES = new Set([
   'GET /events',
   'GET /logs/:log',
@@ -16,7 +16,10 @@ const TEXT_ROUTES = new Set([
   'GET /timelines/:timeline/wal',
 ]);
 
-/** A request of each route that is ours alone; `Api` compares the answers with our description. A route that is new here belongs here. */
+/**
+ * Calls every route that only Strata has. `Api` validates the responses against Strata's OpenAPI document. Add new
+ * routes of this kind here.
+ */
 test('every route is described, by Neon or by us, and answers as it says', async () => {
   await using api = new Api({ counts: true });
   const created = await api.ok(201, 'POST', '/projects', { project: { name: 'shop' } });

@@ -6,11 +6,11 @@ import type { FastifyRequest } from 'fastify';
 import { StrataError } from '../../base/errors.ts';
 
 const DEPTH_MAX = 64;
-/** Annotations are stored as JSON, which can escape any character. */
+/** Annotations may contain any character, because they are stored as JSON, which escapes it. */
 const ANNOTATIONS = new Set(['annotation_value', 'annotations']);
 const NAME_LENGTH_MAX = 100;
 
-/** Throws `bad-request`. */
+/** Throws `bad-request` if the value is nested more than `DEPTH_MAX` levels deep. */
 export function assertShallow(value: unknown, depth = 1): void {
   if (typeof value !== 'object' || value === null) return;
   if (depth > DEPTH_MAX) throw new StrataError('bad-request', `the body is nested more than ${DEPTH_MAX} levels deep`);

@@ -12,7 +12,7 @@ export function rulesOf(options: MergeOptions): Pick<RowMerge, 'rules' | 'option
   return { rules: new Map([...defaults, ...given]), optionalRules: defaults.map(([name]) => name) };
 }
 
-/** `unused`: the default rules that match nothing in the merged databases. */
+/** `unused` lists the default rules that match nothing in the merged databases. */
 export function notesOnDefaultRules(
   { default_rules: rules = {}, pick }: MergeOptions,
   unused: readonly string[] = [],
@@ -27,7 +27,7 @@ export function notesOnDefaultRules(
   });
 }
 
-/** Whether both are the same name, apart from a schema that only the first has. */
+/** Returns true if the two names are equal, ignoring a schema that only the first has. */
 function endsWith(name: string, end: string): boolean {
   return `.${unquoted(name)}`.endsWith(`.${unquoted(end)}`);
 }

@@ -14,7 +14,10 @@ import { headOf, MergeGraph } from './merge-graph.ts';
 import { forgetUnreachedMerges, recordMerge } from '../branches/merge-records.ts';
 import { type BranchRow, State } from '../state/state.ts';
 
-/** The state of a release without that column of merges, with `merges` in it, as today's opens it. */
+/**
+ * Creates the metadata of a release whose `merges` table lacks `column`, runs the SQL in `merges`, and opens it with
+ * the current code.
+ */
 function upgraded(context: TestContext, column: string, merges: string) {
   const directory = mkdtempSync(join(tmpdir(), 'strata-state-'));
   context.after(() => rmSync(directory, { recursive: true }));

@@ -1,4 +1,4 @@
-/** What two branches have in common beyond the base of their next merge, and under which numbers. */
+/** Finds what two branches share beyond the base of their next merge: cherry-picked rows and renumbered rows. */
 import type { BranchPoint } from '../../api/control.ts';
 import type { EarlierTable } from '../../api/row-comparison.ts';
 import { hasMerge, headOf, isIn, type Merge, type MergeGraph } from './merge-graph.ts';
@@ -26,14 +26,20 @@ export function earlierMerges(state: State, graph: MergeGraph, pair: MergedPair,
   };
 }
 
-/** For taking a merge back: the rows that it gave the source's numbers get their own again. */
+/**
+ * Returns the renumberings that an undo needs, so that rows that the merge gave the source's IDs get their own IDs
+ * back.
+ */
 export function renumberedAgain(state: State, graph: MergeGraph, pair: MergedPair, undone: MergeRow): EarlierTable[] {
   if (undone.is_partial === 1) return [];
   const before = renumberingsOf(graph, pair, undefined, undone.sequence).filter(({ side }) => side === 'theirs');
   return tablesOf(state, before, 'renumbered');
 }
 
-/** From the past of one into that of the other: also from before a restore, or before one began. */
+/**
+ * Returns the cherry-picks from one branch's history into the other's. This includes history from before a restore or a
+ * branch point.
+ */
 function picksOf(graph: MergeGraph, { source, branch }: MergedPair): EarlierMerge[] {
   const [theirs, ours] = [graph.pastOf(headOf(source)), graph.pastOf(headOf(branch))];
   return graph.merges.flatMap((merge) => {
@@ -43,7 +49,10 @@ function picksOf(graph: MergeGraph, { source, branch }: MergedPair): EarlierMerg
   });
 }
 
-/** Of which one has the new numbers, by any way, and the other has the rows with their old ones. `until`: the first merge that does not count. */
+/**
+ * Returns the merges that renumbered rows, where one branch has the new IDs by any route and the other still has the
+ * old IDs. Merges from the sequence number `until` on are ignored.
+ */
 export function renumberingsOf(
   graph: MergeGraph,
   { source, branch }: MergedPair,
@@ -74,8 +83,9 @@ function tablesOf(state: State, merges: readonly EarlierMerge[], part: 'picked' 
 }
 
 /**
- * Whether both have some timeline further than the base has it: by merges that crossed, by a pick of a third branch, or by a merge that is no base, as its state is no
- * longer kept or it took along what was undone later. `known`: merges that do not count.
+ * Returns true if both branches contain more of some timeline than the base does. Causes are criss-cross merges, a
+ * cherry-pick from a third branch, or a merge that cannot be a base because its state is no longer retained or it
+ * included changes that were undone later. The merges in `known` are ignored.
  */
 function haveMoreInCommon(
   graph: MergeGraph,

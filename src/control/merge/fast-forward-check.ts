@@ -1,4 +1,4 @@
-/** Decides whether a branch's contents can be replaced without losing anything of its own. */
+/** Decides whether a fast-forward can replace a branch's contents without losing any of the branch's own changes. */
 import type { ClusterInventory } from '../../api/agent.ts';
 import type { BranchPoint, Storage } from '../../api/control.ts';
 import type { BlockPosition } from '../../api/pageserver.ts';
@@ -9,19 +9,25 @@ import type { History } from './merge-base.ts';
 import type { MergeParts } from './merge-parts.ts';
 import { findChange } from './moved-on.ts';
 
-/** A fast-forward, or its undo. */
+/** Describes a fast-forward or its undo, which both replace a branch's contents. */
 export interface Replacement {
   readonly branch: BranchRow;
-  /** The state that the branch gets. */
+  /** The point whose data replaces the branch's contents. */
   readonly contents: BranchPoint;
-  /** The state since which the branch's changes to roles, databases and settings are its own. Merges do not copy them. */
+  /**
+   * Changes to roles, databases and settings after this point count as the branch's own, because merges do not copy
+   * them.
+   */
   readonly origin: BranchPoint;
-  /** The state that a database of the branch must still equal, as the base of a merge from the branch into `contents`. */
+  /**
+   * Returns the state that a database of the branch must still equal: the base of a merge from the branch into
+   * `contents`.
+   */
   baseOf(database: string): Promise<{ readonly base: PointOfBranch; readonly history: History }>;
 }
 
 export interface Inspection {
-  /** The branch's state that was checked. */
+  /** The head of the branch at the time of the check. */
   readonly head: BranchPoint;
   readonly own: ClusterInventory;
   readonly incoming: ClusterInventory;
@@ -37,7 +43,8 @@ export async function inspect(parts: MergeParts, replacement: Replacement): Prom
   const { storage, computeAdmin } = parts.context;
   const { branch, contents, origin } = replacement;
   const { timeline_id: timelineId } = branch;
-  // Only the branch's own compute has its slots and transactions. The head is read first: a later commit is found at the end.
+  // Only the branch's own compute knows its replication slots and open transactions. Read the head first, so that the
+  // final check detects any later commit.
   const [head, own] = await parts.endpoints.lifecycle.withCompute(branch, async ({ id }) => [
     { timelineId, lsn: await storage.headLsn(timelineId) },
     await computeAdmin.inventory(id),
@@ -80,11 +87,12 @@ function findObstacle(
   return found && { reason: `${reason} (${found.slice(0, 10).join(', ')})`, nextStep: nextStep! };
 }
 
-/** Whether a transaction that wrote has committed or aborted in a timeline after `point`, up to `toLsn`. */
+/** Returns true if a writing transaction committed or aborted in the timeline after `point`, up to `toLsn`. */
 export async function hasTransactionEnded(storage: Storage, point: BranchPoint, toLsn: Lsn): Promise<boolean> {
   const { timelineId, lsn: fromLsn } = point;
   if (fromLsn === toLsn) return false;
-  // A later commit time answers at once. Equal times prove nothing, because commit times can be out of order.
+  // Different commit times prove that a transaction ended. Equal times prove nothing, because commit times can be out
+  // of order.
   const [first, last] = await Promise.all([fromLsn, toLsn].map((lsn) => storage.timestampOfLsn(timelineId, lsn)));
   if (first !== last) return true;
   for (let after: BlockPosition | undefined; ;) {
@@ -94,7 +102,7 @@ export async function hasTransactionEnded(storage: Storage, point: BranchPoint, 
   }
 }
 
-/** A point in any timeline of the branch's project. */
+/** Converts a point in any timeline of the branch's project to a `PointOfBranch`. */
 export function pointOf({ id }: BranchRow, { timelineId, lsn }: BranchPoint): PointOfBranch {
   return { branchId: id, timelineId, lsn: formatLsn(lsn) };
 }

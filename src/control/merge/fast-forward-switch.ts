@@ -1,12 +1,12 @@
 /**
- * Replaces a branch's contents, unless the branch has been written since it was inspected.
+ * Replaces a branch's contents, unless the branch has been written since it was inspected:
+ *   1. Create an internal branch at the new contents.
+ *   2. Give it the branch's passwords, sequence values and sequence range.
+ *   3. Stop the branch's computes, and check that no transaction has ended or was prepared since the inspection.
+ *   4. Transaction: swap the timelines, make the internal branch the backup, and record the merge.
  *
- *   1 create a hidden branch at the new contents
- *   2 give it the branch's passwords, sequence values and sequence range
- *   3 stop the branch's computes, and check that no transaction has ended or was prepared since the inspection
- *   4 transaction: the two exchange timelines, the hidden branch becomes the backup, and the merge is recorded
- *
- * A failure or a crash before 4 leaves only the hidden branch, which is removed. Unlike a restore, nothing is resumed.
+ * A failure or crash before step 4 leaves only the internal branch, which is removed. Unlike a restore, a fast-forward
+ * is not resumed.
  */
 import type { BranchPoint, CatalogSpec, ClusterRole } from '../../api/control.ts';
 import type { Counterparts } from '../../api/row-comparison.ts';
@@ -21,15 +21,15 @@ import type { MergeParts } from './merge-parts.ts';
 
 export interface Switch {
   readonly backupName: string | undefined;
-  /** True for an undo: the contents were the branch's own, and so are their passwords. */
+  /** True for an undo, where the new contents and their passwords were the branch's own. */
   readonly trustsPasswords: boolean;
-  /** Runs in the transaction of the exchange. */
+  /** Runs in the transaction that swaps the timelines. */
   record(prepared: PreparedTimeline): void;
 }
 
 export interface PreparedTimeline {
   readonly end: BranchPoint;
-  /** For each database of the branch, which objects of the new contents are its objects. */
+  /** For each database, the mapping between the branch's objects and those of the new contents. */
   readonly counterparts: readonly (readonly [string, Counterparts | null])[];
 }
 
@@ -39,7 +39,7 @@ export class WrittenMeanwhile extends StrataError {
   }
 }
 
-/** Resolves to the backup branch. */
+/** Replaces the branch's contents, and resolves to the backup branch. */
 export async function switchContents(
   parts: MergeParts,
   replacement: Replacement,
@@ -58,7 +58,7 @@ export async function switchContents(
     await storage.endWrites(staged.timeline_id);
     endpoints.lifecycle.remove(writer);
     const end = { timelineId: staged.timeline_id, lsn: await storage.headLsn(staged.timeline_id) };
-    // This first check spares the branch's clients a restart if the second one would fail.
+    // Check once before stopping the computes, so that clients are not disconnected if the final check would fail.
     await refuseWritten(parts, branch, inspection.head);
     return await restores.replace(branch, staged, {
       backupName: options.backupName,
@@ -86,7 +86,7 @@ async function prepare(
   const { state, computeAdmin, merger } = context;
   const { branch, contents } = replacement;
   const owner = state.byId('branches', staged.parent_id)!;
-  // The first start of a hidden branch takes LOGIN from roles without a password.
+  // The first start of an internal branch revokes LOGIN from roles without a password.
   const logins = new Set(catalog.roles(staged.id).flatMap((role) => (role.can_log_in === 1 ? role.name : [])));
   return parts.endpoints.lifecycle.withCompute(staged, async ({ id: endpointId }) => {
     const { roles } = await computeAdmin.catalog(endpointId);
@@ -166,7 +166,7 @@ async function refuseWritten({ context }: MergeParts, branch: BranchRow, inspect
   return lsn;
 }
 
-/** In a branch that begins at `lsn`, only the prepared transactions are still open. */
+/** In a branch that starts at `lsn`, only prepared transactions are still open. */
 async function refusePrepared({ branches, context }: MergeParts, branch: BranchRow, lsn: Lsn): Promise<void> {
   const copy = await branches.createAt({ timelineId: branch.timeline_id, lsn }, { kept_for: PAST_BRANCH });
   try {

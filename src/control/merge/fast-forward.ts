@@ -16,10 +16,10 @@ import { headOf, isIn, MergeGraph } from './merge-graph.ts';
 import type { BranchMerge, MergedDatabase, MergeParts } from './merge-parts.ts';
 import { refuseUnseen } from './moved-on.ts';
 
-/** Autovacuum also commits transactions. The next inspection tells those from the writes of clients. */
+/** Autovacuum also commits transactions. The next inspection distinguishes those from clients' writes. */
 const ATTEMPTS = 3;
 
-/** The removed objects that a warning names. The others hold no data. */
+/** The kinds of removed objects that get a warning. Other kinds hold no data. */
 const DATA_KINDS: ReadonlySet<string> = new Set(['table', 'column', 'materialized_view', 'sequence']);
 
 interface Plan extends Replacement {
@@ -153,7 +153,7 @@ async function replace(parts: MergeParts, pair: MergedPair, plan: Plan, options:
   }
 }
 
-/** Rows are not counted, so that the time does not depend on the size of the source's changes. */
+/** Rows are not counted, so that the duration does not depend on the size of the source's changes. */
 async function describeDatabases(parts: MergeParts, plan: Plan, inspection: Inspection): Promise<MergedDatabase[]> {
   const { branch, contents } = plan;
   const { head, own, incoming } = inspection;
@@ -201,7 +201,7 @@ async function describeDatabases(parts: MergeParts, plan: Plan, inspection: Insp
   return databases;
 }
 
-/** What the branch does not get from the source. */
+/** Returns notes on what the branch does not get from the source. */
 function notesOnSource({ catalog, endpoints }: MergeParts, { source, branch }: MergedPair): string[] {
   const own = catalog.roles(branch.id);
   const roles = catalog.roles(source.id).flatMap(({ name, can_log_in: canLogIn, scram_verifier: verifier }) => {

@@ -1,6 +1,7 @@
 /**
- * The base of a merge: the newest state that both branches have all of, by way of their ancestors or of merges, with any branch. Where they parted is always kept, and so
- * is what their last merge took (kept-bases.ts).
+ * Finds the merge base: the newest state that both branches fully contain, through their ancestors or through merges
+ * with any branch. The point where they diverged is always retained, and so is the source state of their last merge
+ * (kept-bases.ts).
  */
 import type { BranchPoint } from '../../api/control.ts';
 import type { Counterparts, RowMerge } from '../../api/row-comparison.ts';
@@ -18,7 +19,7 @@ export type History = Pick<RowMerge, 'isTargetOfBase' | 'hasPartlyCome' | 'isBas
 
 interface Candidate {
   readonly point: BranchPoint;
-  /** Whose timeline it is. */
+  /** The branch that owns the point's timeline. */
   readonly owner: BranchRow;
 }
 
@@ -31,7 +32,7 @@ export async function findBase(
   const graph = new MergeGraph(state, pair, database);
   const routesTo = (point: BranchPoint) =>
     [pair.source, pair.branch].map((each) => graph.routeTo(point, headOf(each)) ?? []);
-  // Its rows have other numbers on one side, and nothing translates them.
+  // A candidate cannot be the base if its rows were renumbered on one side and no record translates the IDs.
   const isRenumbered = ({ point }: Candidate): boolean => {
     const translated = new Set(renumberingsOf(graph, pair, point).map(({ merge }) => merge));
     const inBase = graph.contentsOf(point, ({ isPick }) => !isPick);
@@ -57,7 +58,10 @@ export async function findBase(
   };
 }
 
-/** Of the states that both have, and that are kept. Where none has all the others in it: the one that has most. */
+/**
+ * Returns the newest retained state that both branches contain. If no such state includes all the others, returns the
+ * one with the most history.
+ */
 async function newestKept(
   context: ControlContext,
   graph: MergeGraph,
@@ -79,7 +83,10 @@ async function newestKept(
   return best;
 }
 
-/** That point or, when history has passed it, the last before it at which a branch begins. */
+/**
+ * Returns the point if it is still retained. Otherwise returns the last earlier point of the timeline that a child
+ * branch pins.
+ */
 export async function lastKept(
   { state, storage }: ControlContext,
   { timelineId, lsn }: BranchPoint,
@@ -97,7 +104,7 @@ export async function lastKept(
   return keptLsn === null ? undefined : { owner, point: { timelineId, lsn: keptLsn } };
 }
 
-/** Of two that have nothing in common but what every project begins with. */
+/** Returns the point where two branches diverged, for branches that share only the template. */
 async function partedAt({ storage }: ControlContext, { source, branch }: MergedPair): Promise<BranchPoint> {
   const [theirs, ours] = await Promise.all(
     [source, branch].map(async ({ timeline_id: timelineId }) => ({
@@ -114,7 +121,7 @@ function isSamePair(a: Merge, b: Merge): boolean {
   );
 }
 
-/** Undefined: there is no merge, or nothing is known of one. */
+/** Returns the object mappings of the merges on a route. Undefined if the route is empty or any mapping is missing. */
 function counterpartsBy(state: State, route: readonly Merge[]): Counterparts[] | undefined {
   const all = route.map(({ sequence }) => counterpartsOf(state, sequence));
   return all.length > 0 && all.every((each) => each !== undefined) ? all : undefined;

@@ -1,4 +1,7 @@
-/** What has come from where in one database, for a merge of two branches: where each timeline began, and the merges between them. */
+/**
+ * The graph of how changes have flowed in one database: the branch point of each timeline, and the merges between
+ * timelines.
+ */
 import type { BranchPoint } from '../../api/control.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { HAS_RENUMBERED, type MergedPair, UNKNOWN_LSN, reachedTimelines } from '../branches/merge-records.ts';
@@ -7,22 +10,22 @@ import type { BranchRow, MergeRow, State } from '../state/state.ts';
 
 export interface Merge {
   readonly sequence: number;
-  /** The state of the source that it took. */
+  /** The state of the source that was merged. */
   readonly from: BranchPoint;
-  /** From which on the target has it. */
+  /** The first point at which the target contains the merge. */
   readonly into: BranchPoint;
-  /** From which on it has it no more. */
+  /** The point at which the merge was undone, if it was. */
   readonly undone: BranchPoint | undefined;
   readonly isPick: boolean;
   readonly hasRenumbered: boolean;
-  /** `MergeRow.remembered` is there. */
+  /** True if the merge's row has a `remembered` value. */
   readonly isRemembered: boolean;
 }
 
-/** Up to where a state has what was written on each timeline. */
+/** For each timeline, the LSN up to which a state contains that timeline's writes. */
 export type Contents = ReadonlyMap<string, number>;
 
-/** The oldest first. `has_renumbered` is null where nothing is remembered. */
+/** Selects the merges of a database, oldest first. `has_renumbered` is null if `remembered` is null. */
 function mergesOf(projectId: string, database: string) {
   return db
     .selectFrom('merges')
@@ -51,18 +54,21 @@ export function isIn(contents: Contents, { timelineId, lsn }: BranchPoint): bool
   return lsn <= (contents.get(timelineId) ?? 0);
 }
 
-/** Whether a state has the merge, and not its undo. */
+/** Returns true if the state contains the merge but not its undo. */
 export function hasMerge(contents: Contents, { into, undone }: Merge): boolean {
   return isIn(contents, into) && (undone === undefined || !isIn(contents, undone));
 }
 
 export class MergeGraph {
-  /** The oldest first. */
+  /** All merges of the database, oldest first. */
   readonly merges: readonly Merge[];
   readonly #origins = new Map<string, BranchPoint>();
-  /** By their target; the newest first. */
+  /** The merges by target timeline, newest first. */
   readonly #into: ReadonlyMap<string, readonly Merge[]>;
-  /** One of the two has undone a merge of the other's work, which stays its own. These have taken that along meanwhile. */
+  /**
+   * Merges that carried changes which one of the two branches later undid. The undone changes count as unmerged again,
+   * so these merges cannot provide a base.
+   */
   readonly #withUndone = new Set<Merge>();
 
   constructor(state: State, { source, branch }: MergedPair, database: string) {
@@ -77,7 +83,7 @@ export class MergeGraph {
     for (const row of state.all(mergesOf(branch.project_id, database))) {
       const { sequence, into_timeline_id: timelineId, undone_lsn: undoneLsn } = row;
       const from = { timelineId: row.from_timeline_id, lsn: row.from_lsn };
-      // Where a removed branch began (forgetMerges()).
+      // This row records the branch point of a removed branch (see `forgetMerges()`).
       if (row.before_lsn === 0) this.#origins.set(timelineId, from);
       else {
         merges.push({
@@ -101,7 +107,7 @@ export class MergeGraph {
     }
   }
 
-  /** Tells of a state whether anything of that point has reached it. */
+  /** Returns a predicate that tells whether any changes from `first` have reached a given state. */
   #spreadOf(first: BranchPoint): (state: BranchPoint) => boolean {
     const since = new Map([[first.timelineId, first.lsn]]);
     const has = ({ timelineId, lsn }: BranchPoint): boolean => {
@@ -119,16 +125,16 @@ export class MergeGraph {
     return this.#withUndone.has(merge);
   }
 
-  /** Whoever has its result has all of its source. */
+  /** Returns true if a state that contains the merge thereby contains all of the merge's source. */
   readonly isWhole = (merge: Merge): boolean => !merge.isPick && !this.hasUndone(merge);
 
-  /** Where nothing was written on the timeline yet, it is what it began as. */
+  /** Returns false if the point is at or before its timeline's branch point, where the timeline equals its ancestor. */
   hasOwnWrites({ timelineId, lsn }: BranchPoint): boolean {
     const origin = this.#origins.get(timelineId);
     return origin === undefined || origin.timelineId === timelineId || lsn > origin.lsn;
   }
 
-  /** By way of its ancestors, and of the merges that count. */
+  /** Returns what `start` contains through its ancestors and through the merges that `counts` accepts. */
   contentsOf(start: BranchPoint, counts: (merge: Merge) => boolean = this.isWhole): Contents {
     return this.#reach(start, this.#unlessUndone(start, counts));
   }
@@ -144,12 +150,15 @@ export class MergeGraph {
     return new Map(Array.from(this.#walk(start, counts), ([{ timelineId, lsn }]) => [timelineId, lsn]));
   }
 
-  /** By way of its ancestors alone. */
+  /** Returns what `start` contains through its ancestors alone, ignoring merges. */
   pastOf(start: BranchPoint): Contents {
     return this.#reach(start, () => false);
   }
 
-  /** The merges by which `start` has the point, in their order: as few as there are. Undefined: it has not. */
+  /**
+   * Returns the shortest chain of merges, in order, through which `start` contains `point`. Undefined if `start` does
+   * not contain it.
+   */
   routeTo(point: BranchPoint, start: BranchPoint): readonly Merge[] | undefined {
     for (const [{ timelineId, lsn }, route] of this.#walk(start, this.#unlessUndone(start, this.isWhole))) {
       if (timelineId === point.timelineId && lsn >= point.lsn) return route;
@@ -157,7 +166,7 @@ export class MergeGraph {
     return undefined;
   }
 
-  /** A timeline comes again when more of it is reached. */
+  /** Walks the graph breadth-first from `start`. A timeline is yielded again whenever a later LSN of it is reached. */
   *#walk(start: BranchPoint, counts: (merge: Merge) => boolean): Generator<readonly [BranchPoint, readonly Merge[]]> {
     const reached = new Map<string, number>();
     const queue: (readonly [BranchPoint, readonly Merge[]])[] = [[start, []]];
@@ -178,7 +187,10 @@ export class MergeGraph {
   }
 }
 
-/** Of one that has changed nothing, or whose commit was not found: anything after it began. The first release wrote down neither. */
+/**
+ * Returns the first LSN that contains a merge. If the merge changed nothing or its commit was not found, that is just
+ * after `before_lsn`. The first release recorded neither LSN.
+ */
 function endOf({ before_lsn: before, after_lsn: after }: Pick<MergeRow, 'before_lsn' | 'after_lsn'>): Lsn {
   return after !== null && after !== UNKNOWN_LSN ? after : (before ?? Infinity) + 1;
 }

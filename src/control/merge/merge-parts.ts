@@ -1,4 +1,4 @@
-/** What a merge and a fast-forward use, and what they return. */
+/** The dependencies and result types that merges and fast-forwards share. */
 import type { MergeOutcome } from '../../api/row-comparison.ts';
 import type { Lanes } from '../../base/lanes.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -12,7 +12,7 @@ export interface MergeParts extends DiffParts {
   readonly projects: Projects;
   readonly catalog: Catalog;
   readonly restores: Restores;
-  /** One queue per project. */
+  /** Serializes the merges of each project. */
   readonly merges: Lanes;
 }
 
@@ -21,9 +21,9 @@ export interface BranchMerge {
   readonly sourceLsn: Lsn;
   /** The branch's head when the merge began. */
   readonly lsn: Lsn;
-  /** A preview is none. */
+  /** Absent for a preview, which is not an operation. */
   readonly operationId?: string;
-  /** Present if there are conflicts. */
+  /** Whether a fast-forward is possible. Present only if there are conflicts. */
   readonly canFastForward?: boolean;
   /** Present for a fast-forward and for its undo. A preview has no backup branch. */
   readonly fastForward?: { readonly notes: readonly string[]; readonly backupId?: string };
@@ -31,6 +31,6 @@ export interface BranchMerge {
 
 export interface MergedDatabase extends MergeOutcome {
   readonly database: string;
-  /** Where the two were one. */
+  /** The LSN of the merge base. */
   readonly baseLsn: Lsn;
 }

@@ -1,4 +1,7 @@
-/** Whether a branch is still what somebody has seen. Its LSN alone does not tell: a suspend, a vacuum and a checkpoint move it too. */
+/**
+ * Checks that a branch has not changed since a preview. Comparing LSNs is not enough, because a suspend, a vacuum or a
+ * checkpoint also advances the LSN.
+ */
 import type { UncomparedRows } from '../../api/agent.ts';
 import { type ComparisonReader, fileKey, type RowComparison } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
@@ -12,7 +15,7 @@ import type { BranchRow } from '../state/state.ts';
 
 export class MovedOn extends StrataError {}
 
-/** Checks the LSNs of a preview that the request names. */
+/** Throws if a branch has changed since the preview LSN that the request gives for it. */
 export async function refuseUnseen(
   parts: DiffParts,
   { source, branch }: MergedPair,
@@ -28,7 +31,10 @@ export async function refuseUnseen(
   if (seen !== undefined) await refuseMovedOn(parts, branch, { seen, lsn }, database);
 }
 
-/** `conflict` where rows or schemas are not at `lsn` as they were at `seen`. `database`: undefined is all. */
+/**
+ * Throws `conflict` if rows or schemas differ between `seen` and `lsn`. Checks all databases if `database` is
+ * undefined.
+ */
 async function refuseMovedOn(
   parts: DiffParts,
   branch: BranchRow,
@@ -47,7 +53,10 @@ async function refuseMovedOn(
   );
 }
 
-/** Describes one difference in rows or schemas between two points. Any write to the files of `uncompared` counts as one. */
+/**
+ * Describes one difference in rows or schemas between two points, or returns undefined if there is none. Any write to
+ * the files of `uncompared` counts as a difference.
+ */
 export async function findChange(
   parts: DiffParts,
   projectId: string,
@@ -58,7 +67,7 @@ export async function findChange(
   let change: string | undefined;
   let table = '';
   const found = new AbortController();
-  // Sequences do not count: a suspend takes back the numbers that Postgres had reserved.
+  // Sequences are ignored, because a suspend releases the values that Postgres had preallocated.
   const reader: ComparisonReader = {
     ...{ signal: found.signal, database: () => {}, sequence: () => {} },
     table: ({ schema, name }) => void (table = `${schema}.${name}`),

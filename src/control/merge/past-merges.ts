@@ -7,7 +7,7 @@ import { formatTimestampMs } from '../core/timestamps.ts';
 import { db } from '../state/query.ts';
 import type { BranchRow, ProjectRow, State } from '../state/state.ts';
 
-/** Newest first. Merges into deleted branches are omitted. */
+/** Returns the project's merges, newest first. Merges into deleted branches are omitted. */
 export function pastMerges({ state, now }: ControlContext, project: ProjectRow): PastMerge[] {
   const rows = state.all(
     db
@@ -17,7 +17,7 @@ export function pastMerges({ state, now }: ControlContext, project: ProjectRow):
       .where('into_timeline_id', 'in', reachedTimelines(project.id))
       .orderBy('sequence', 'desc'),
   );
-  // A row that begins at LSN 0 only records where a removed branch began.
+  // Skip rows with a `before_lsn` of 0, which only record the branch point of a removed branch.
   const merges = Map.groupBy(
     rows.filter((row) => row.before_lsn !== 0),
     (row) => `${row.into_timeline_id} ${row.merged_at}`,
@@ -58,7 +58,10 @@ export function pastMerges({ state, now }: ControlContext, project: ProjectRow):
   });
 }
 
-/** Finds the branch that had a timeline at a given time, unless it is deleted. A restore gives the timeline to a backup branch. */
+/**
+ * Returns a function that finds the branch that had a timeline at a given time, unless that branch is deleted. A
+ * restore moves a timeline to a backup branch.
+ */
 function timelineOwners(
   state: State,
   project: ProjectRow,

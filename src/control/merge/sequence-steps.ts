@@ -6,8 +6,9 @@ import type { ControlContext } from '../core/context.ts';
 import { db } from '../state/query.ts';
 
 /**
- * For a merge: by how many steps the branch's sequences are ahead of the source's; undefined: both give out the same ids. Where they are behind, they first go on ahead of
- * all others, so that they never come upon ids of rows that have come. `endpointId`: the branch's compute; without one, all stays as it is.
+ * Returns the number of steps by which the target's sequences are ahead of the source's, or undefined if both generate
+ * the same IDs. If the target's sequences are behind, they are first advanced past those of all other branches, so that
+ * they never reach the IDs of merged rows. `endpointId` is the target's compute; without it, nothing is changed.
  */
 export async function sequenceStepsOf(
   {

@@ -1,8 +1,9 @@
 /**
- * Deleting projects, and taking that back.
+ * Recoverable deletion of projects.
  *
- * A deleted project is hidden at once and its computes stop; its rows and its storage stay as they are until `recoverable_until`. Then, or when somebody needs
- * the space, it is removed: its branches are hidden one by one, children first, and go as deleted branches do.
+ * A deleted project is hidden at once, and its computes stop. Its metadata and storage are retained until
+ * `recoverable_until`. It is removed permanently after that time, or earlier on request. Removal deletes its branches
+ * one by one, children first.
  */
 import { StrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
@@ -14,7 +15,7 @@ import type { ProjectRow } from '../state/state.ts';
 
 const RECOVERY_SECONDS = 7 * 86_400;
 
-/** How long what was deleted can be recovered, a branch too. */
+/** Returns how long a deleted project or branch can be recovered. */
 export function recoveryMs(): number {
   return 1000 * Number(process.env['STRATA_TEST_RECOVERY_SECONDS'] ?? RECOVERY_SECONDS);
 }
@@ -30,7 +31,7 @@ export class DeletedProjects {
     this.#endpoints = endpoints;
   }
 
-  /** Before a user deletes it, in whichever way. */
+  /** Throws `protected` if the project has a protected branch. Call it before a user's soft or hard deletion. */
   refuseProtected({ id, name, deleted_at: deletedAt }: ProjectRow): void {
     const branch = deletedAt === null ? this.#branches.all(id).find((each) => each.protected === 1) : undefined;
     if (branch === undefined) return;
@@ -42,7 +43,7 @@ export class DeletedProjects {
     );
   }
 
-  /** Returns it as it is now, with the time until which it can be recovered. */
+  /** Deletes a project recoverably. Returns its updated row, which has the recovery deadline. */
   delete(projectId: string): ProjectRow {
     const { now } = this.#context;
     const endpoints = this.#endpoints.records.list(projectId);
@@ -64,12 +65,15 @@ export class DeletedProjects {
     return this.#change(projectId, { deleted_at: null, recoverable_until: null });
   }
 
-  /** For good, whether it was deleted before or not; computes and timelines go in the background. */
+  /**
+   * Removes a project permanently, whether or not it was already deleted. Its computes and timelines are removed in the
+   * background.
+   */
   remove(projectId: string): ProjectRow {
     const { state, operations, now } = this.#context;
     const { row, removals } = state.transaction(() => {
       const row = this.#change(projectId, { deleted_at: now(), recoverable_until: null });
-      const branches = this.#branches.kept(projectId).toReversed(); // Children are younger than their parents.
+      const branches = this.#branches.kept(projectId).toReversed(); // Newest first, so children precede their parents.
       return { row, removals: branches.map((branch) => ({ branch, operationId: this.#branches.hide(branch) })) };
     });
     for (const { branch, operationId } of removals) {

@@ -69,7 +69,7 @@ test('an import that has been read waits for memory instead of being removed', a
 test('a restart gives up what was being read, and starts what was read', async () => {
   await using world = new World();
   const importTimeline = world.storage.importTimeline.bind(world.storage);
-  world.storage.importTimeline = () => new Promise(() => {}); // the process that waits for it is gone
+  world.storage.importTimeline = () => new Promise(() => {}); // Never resolves, as if the process had died.
   const reading = await world.control.imports.begin(DIRECTORY);
   world.storage.importTimeline = importTimeline;
   await world.restart();

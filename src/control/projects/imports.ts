@@ -1,13 +1,14 @@
 /**
- * Imports: a project whose first branch is a cluster that was made elsewhere.
+ * A data directory import creates a project whose first branch is an existing Postgres cluster. Its states are:
  *
- *   importing   storage reads the data directory; the branch is `init`          a restart gives it up, and removes what there is
- *   starting    the branch is `ready`; its first compute adopts the cluster     a restart starts it again
- *   finished    the project is like any other
- *   failed      the project is removed, unless it was to be kept
+ * - `importing`: storage reads the data directory, and the branch is `init`. A restart abandons the import and removes
+ *   its data.
+ * - `starting`: the branch is `ready`, and its first compute adopts the cluster. A restart starts the compute again.
+ * - `finished`: the project is an ordinary project.
+ * - `failed`: the project is removed, unless `keep` was set.
  *
- * The row stays as long as the project, as the clusters of its branches may have to be adopted (Endpoints), and a failed one for a day, so that whoever asked can be
- * told why.
+ * The import's row lasts as long as the project, because a branch from before the adoption must be adopted too. A
+ * failed import's row is retained for a day, so that the client can read the error.
  */
 import type { ImportProgress } from '../../api/pageserver.ts';
 import type { DataImportOptions } from '../../api/v2/imports.ts';
@@ -59,14 +60,17 @@ export class Imports {
     return row;
   }
 
-  /** Undefined while storage does not read. */
+  /** Returns the import's progress, or undefined unless storage is reading the data directory. */
   progress(row: ImportRow): Promise<ImportProgress | undefined> {
     return row.state === 'importing'
       ? this.#context.storage.importProgress(row.timeline_id)
       : Promise.resolve(undefined);
   }
 
-  /** Resolves when the project is written down; the rest goes on in the background. `bad-request` for a directory that cannot be imported. */
+  /**
+   * Starts an import. Resolves once the project is in the metadata, and continues in the background. Throws
+   * `bad-request` if the directory cannot be imported.
+   */
   async begin(options: DataImportOptions): Promise<BegunImport> {
     const { storage, operations, state, now } = this.#context;
     const { pgVersion, notes } = await storage.inspectImport(options.data_directory);
@@ -105,7 +109,10 @@ export class Imports {
     };
   }
 
-  /** Has an import that is under way fail and leave nothing. `conflict` when all is read: then the project can be deleted. */
+  /**
+   * Makes a running import fail and removes its data. Throws `conflict` once all data has been read; the project can
+   * then be deleted instead.
+   */
   async cancel(id: string): Promise<ImportRow> {
     const row = this.get(id);
     if (row.state === 'starting' || row.state === 'finished') {
@@ -118,7 +125,10 @@ export class Imports {
     return this.get(id);
   }
 
-  /** After a restart: what was imported is started again. What was being imported is the operations' (Control.recover). */
+  /**
+   * After a restart, retries the first start of each cluster that was fully read. `Control.recover` handles the imports
+   * that were still reading.
+   */
   resume(): void {
     const { state, operations, now } = this.#context;
     state.run(
@@ -133,7 +143,7 @@ export class Imports {
     }
   }
 
-  /** The first start of the compute; what it found is written by Endpoints. */
+  /** Runs the compute's first start, which adopts the cluster. adoption-notes.ts stores the resulting report. */
   async #adopt(id: string): Promise<void> {
     const { state, now } = this.#context;
     const row = this.get(id);
@@ -144,14 +154,15 @@ export class Imports {
       await lifecycle.wakes.together(() => lifecycle.wake(endpoint.id));
     } catch (error) {
       const { code, message } = toStrataError(error);
-      // Neither failure says anything about the imported cluster. After a shutdown, `resume` starts it.
+      // Neither a shutdown nor a lack of memory means that the imported cluster is faulty. After a shutdown, `resume`
+      // retries the start.
       if (lifecycle.isClosed) return;
       if (code === 'out-of-memory') return this.#adopt(id);
       const reason = `the cluster was read, but could not be started: ${message}`;
       state.run(
         db.updateTable('imports').set({ state: 'failed', error: reason, updated_at: now() }).where('id', '=', id),
       );
-      // Who has deleted it meanwhile can have it back.
+      // If a user deleted the project meanwhile, leave it recoverable.
       if (row.keep === 0 && this.#projects.has(row.project_id)) {
         noteOwnChange(this.#context, 'unfinished import', projectRemoval(this.#deletedProjects.remove(row.project_id)));
       }

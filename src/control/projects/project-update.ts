@@ -1,4 +1,7 @@
-/** Updates a project. Enabling logical replication first suspends the project's computes, because Postgres reads `wal_level` only at startup. */
+/**
+ * Updates a project. Enabling logical replication first suspends the project's computes, because Postgres reads
+ * `wal_level` only at startup.
+ */
 import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
@@ -50,7 +53,7 @@ export async function updateProject(
     () => {
       rejectShards('enable logical replication');
       projects.update(projectId, options);
-      // The next starts see to it that owners have the right to replicate.
+      // Mark the catalogs as unread, so that the next starts grant the replication privilege to owners.
       context.state.run(db.updateTable('branches').set({ catalog_is_seen: 0 }).where('project_id', '=', projectId));
     },
   );

@@ -1,9 +1,10 @@
 /**
- * Projects: each is a tenant with a default branch, a read-write endpoint, a role and a database.
+ * Creates, lists and updates projects. A project is a tenant with a default branch, a read-write endpoint, a role and a
+ * database.
  *
- * A project's first branch is a branch of the template, the freshly initialised cluster of its Postgres version, so creating one costs what a
- * branch costs. Its role and database are made inside the cluster by the first start of its compute, which begins at once. The first branch of an
- * imported project (imports.ts) has no ancestor.
+ * The first branch is a branch of the template, a newly initialised cluster of the same Postgres version, so a project
+ * is as cheap to create as a branch. Its compute starts at once, and creates the role and the database. The first
+ * branch of an imported project (imports.ts) has no ancestor.
  */
 import type { BranchPoint } from '../../api/control.ts';
 import { settingsJson } from '../core/settings-json.ts';
@@ -38,7 +39,10 @@ export interface ProjectCreateOptions extends SizeOptions {
   readonly default_endpoint_settings?: EndpointOptions;
   readonly store_passwords?: boolean;
   readonly history_retention_seconds?: number;
-  /** It is of no use before an update says that it is complete; a start of the platform removes it until then. */
+  /**
+   * Marks the project as incomplete until an update clears the flag. The platform removes incomplete projects when it
+   * starts.
+   */
   readonly incomplete?: boolean;
   readonly branch?: {
     readonly name?: string;
@@ -61,7 +65,10 @@ export interface CreatedProject {
   readonly branch: BranchRow;
   readonly endpoint: EndpointRow;
   readonly operationIds: readonly string[];
-  /** Its only role's; who asked for a project that stores none sees it just here. */
+  /**
+   * The password of the project's only role. If the project stores no passwords, this is the only place where it
+   * appears.
+   */
   readonly password: string;
 }
 
@@ -95,7 +102,7 @@ export class Projects {
     return this.#find(projectId) !== undefined;
   }
 
-  /** Also one that was deleted and can be recovered. */
+  /** Like `get()`, but also returns a deleted project that can still be recovered. */
   kept(projectId: string): ProjectRow {
     const { state, now } = this.#context;
     const recoverable = db
@@ -114,7 +121,10 @@ export class Projects {
     return this.#context.state.get(query)!.count;
   }
 
-  /** Newest first. With `recoverable`, deleted ones that can be recovered instead. `only`: the id of the one that who asks may see. */
+  /**
+   * Lists projects, newest first. With `recoverable`, lists the deleted projects that can be recovered instead. `only`
+   * restricts the list to the project that the caller's key may see.
+   */
   list(
     page: PageRequest & { readonly search?: string; readonly recoverable?: boolean; readonly only?: string | null },
   ): Page<ProjectRow> {
@@ -168,8 +178,8 @@ export class Projects {
   }
 
   /**
-   * Writes down a project whose first branch storage is still to import; `also` is called in the same transaction. Its databases are known when the cluster was
-   * adopted.
+   * Inserts a project whose first branch is yet to be imported. `also` runs in the same transaction. The project's
+   * databases are known only after the adoption.
    */
   async insertImported(
     options: ProjectCreateOptions & { readonly pg_version: number },
@@ -186,7 +196,10 @@ export class Projects {
     });
   }
 
-  /** In a transaction. Without an ancestor the timeline is its own, from an LSN that is not known yet. */
+  /**
+   * Inserts the project's rows. Call it in a transaction. Without `ancestor`, the timeline is its own ancestor, and its
+   * first LSN is not known yet.
+   */
   #insert(
     options: ProjectCreateOptions,
     pgVersion: number,
@@ -233,7 +246,7 @@ export class Projects {
       pg_version: pgVersion,
       name: options.branch?.name ?? DEFAULT_BRANCH_NAME,
       is_default: 1,
-      // Nobody changes them before the compute's first start has made them.
+      // The roles and databases cannot change before the compute's first start has created them.
       catalog_is_seen: 1,
       copies_subscriptions: action === 'import_data' ? 1 : 0,
       annotation: JSON.stringify(options.branch?.annotations ?? {}),
@@ -273,13 +286,13 @@ export class Projects {
 }
 
 export function refusePgVersion({ state, config }: Pick<ControlContext, 'state' | 'config'>, version: number): void {
-  // Storage of an earlier cluster version cannot read its WAL.
+  // Storage nodes of an earlier cluster version cannot read the WAL of Postgres 19.
   const obstacle = version === 19 ? clusterVersionObstacle(state, 6) : undefined;
   if (obstacle !== undefined) throw new StrataError('conflict', `cannot use Postgres ${version} because ${obstacle}`);
   const available = config.availablePgVersions;
   if (available.includes(version)) return;
   const have = `available: ${available.join(', ')}`;
-  // Only the container image can lack a supported major.
+  // Only the container image can lack a supported major version.
   const orAdd = PG_VERSIONS.some((each) => each === version) ? ', or add it to POSTGRES_MAJORS of the image' : '';
   throw new StrataError(
     'bad-request',

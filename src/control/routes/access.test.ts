@@ -6,7 +6,7 @@ import { newBranchId, newEndpointId, newOperationId, newProjectId } from '../cor
 
 type Method = Parameters<Api['call']>[0];
 
-/** What a request can name. */
+/** The IDs that a request can refer to. */
 interface Names {
   readonly project: string;
   readonly branch: string;
@@ -21,7 +21,7 @@ const NOBODY: Names = {
   operation: newOperationId(),
 };
 
-/** What routes' parameters are called beside those. */
+/** Values for the routes' other path parameters. */
 const OTHERS: Readonly<Record<string, string>> = {
   role: 'stratadb_owner',
   database: 'stratadb',
@@ -38,7 +38,10 @@ const OTHERS: Readonly<Record<string, string>> = {
   timeline: 'a'.repeat(32),
 };
 
-/** A request of the route that names these wherever any route takes a name. What a route does not know it ignores. */
+/**
+ * Builds a request for the route with these IDs in every place where any route accepts one. A route ignores unknown
+ * parameters.
+ */
 function requestOf(route: string, names: Names): readonly [Method, string, unknown] {
   const [method, path] = route.split(' ') as [Method, string];
   const filled = path.replaceAll(/:(\w+)/g, (_all, name: string) => {
@@ -78,7 +81,7 @@ function requestOf(route: string, names: Names): readonly [Method, string, unkno
   return [method, filled, { source_branch_id: names.branch }];
 }
 
-/** Without the one whose answer has no end, and tells only that something changed. */
+/** Returns all routes except `GET /events`, whose response never ends and reports only that something changed. */
 function answeredRoutes(api: Api): string[] {
   return [...api.servedRoutes].filter((route) => route !== 'GET /events');
 }
@@ -111,7 +114,7 @@ test('a key of one project is told nothing of another by any route, and changes 
     });
   const before = stored();
 
-  /** With what it was asked for left out. */
+  /** Returns the response with the requested IDs masked. */
   const answerTo = async (route: string, names: Names) => {
     const { status, body } = await api.call(...requestOf(route, names), { authorization: `Bearer ${key}` });
     let text = JSON.stringify({ ...body, request_id: '' });
@@ -123,7 +126,7 @@ test('a key of one project is told nothing of another by any route, and changes 
     const ofOther = await answerTo(route, other);
     assert.deepEqual(ofOther, await answerTo(route, NOBODY), `${route} of another project, and of none`);
     if (/:(?!organization)/.test(route)) assert(ofOther.status >= 400, `${route} answered ${ofOther.status}`);
-    // From within its own project.
+    // Repeat the request with the key's own project in the path.
     const within = await answerTo(route, { ...other, project: own.project });
     const nowhere = await answerTo(route, { ...NOBODY, project: own.project });
     assert.equal(within.status, nowhere.status, `${route}: ${within.text}`);

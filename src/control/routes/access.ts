@@ -1,12 +1,13 @@
 /**
- * What a key of the API opens. It has a scope, which says how much it may do, and may be for one project. A route takes what its kind takes, unless it says otherwise
- * in its `access` (api/v2):
+ * Authorization of API requests. A key has a scope, and may be limited to one project. These defaults apply unless a
+ * route overrides them in its `access` (api/v2):
  *
- *   scope   GET takes `read`, everything else `all`. So does a GET whose answer has passwords.
- *   reach   What is below `/projects/:project` takes that project's keys, everything else only keys for the whole platform. `own`: any key, each of which is
- *           answered with what is its.
+ * - `scope`: GET requires `read`. Other methods require `all`, and so does a GET that returns passwords.
+ * - `reach`: routes under `/projects/:project` also accept that project's keys. Other routes require a platform-wide
+ *   key. A route with reach `own` accepts any key, and returns only what that key may see.
  *
- * So a new route is closed to keys with less, until somebody opens it. A project's key is told nothing of another, not even whether it exists.
+ * A new route is therefore closed to restricted keys unless it allows them explicitly. A project's key learns nothing
+ * about another project, not even whether it exists.
  */
 import type { FastifyRequest } from 'fastify';
 import { API_KEY_SCOPES, type RouteAccess } from '../../api/v2/route.ts';
@@ -16,7 +17,7 @@ import type { ApiKeyRow } from '../state/state.ts';
 
 declare module 'fastify' {
   interface FastifyRequest {
-    /** Whose request it is; undefined until its key was found good. */
+    /** The request's API key. Undefined until the key has been authenticated. */
     apiKey: ApiKeyRow | undefined;
   }
   interface FastifyContextConfig extends RouteAccess {}
@@ -24,12 +25,15 @@ declare module 'fastify' {
 
 const LOOKS = new Set(['GET', 'HEAD', 'OPTIONS']);
 
-/** A mere look changes nothing. */
+/** Returns true if the request's method is read-only. */
 export function isLook(request: FastifyRequest): boolean {
   return LOOKS.has(request.method);
 }
 
-/** Throws `unauthorized`, `forbidden`, or `not-found` for a project that is another's. */
+/**
+ * Authenticates and authorizes a request. Throws `unauthorized`, `forbidden`, or `not-found` for a project that the key
+ * may not see.
+ */
 export function admit(request: FastifyRequest, keys: ApiKeys): void {
   const key = keys.authenticate(request.headers.authorization, request.ip);
   request.apiKey = key;

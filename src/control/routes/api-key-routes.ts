@@ -1,4 +1,4 @@
-/** The API's part about its own keys, as Neon has it. A key's text is in the answer that makes it, and in no other. */
+/** Neon-compatible routes for API keys. A key's text appears only in the response that creates it. */
 import type { FastifyInstance } from 'fastify';
 import type { ApiKey } from '../../api/v2/accounts.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -11,7 +11,7 @@ import { assertOrganization } from './user-routes.ts';
 
 const ID = /^[1-9]\d{0,14}$/;
 
-/** An organisation's keys are the same ones: there is one organisation. */
+/** The organization routes serve the same keys, because there is only one organization. */
 export function registerApiKeys(api: FastifyInstance, { apiKeys: keys, projects }: Control): void {
   for (const path of ['/api_keys', '/organizations/:organization/api_keys'] as const) {
     serve(api, `GET ${path}`, ({ params }) => {

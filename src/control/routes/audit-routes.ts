@@ -1,4 +1,7 @@
-/** The API's part about who changed what, which Neon's has not: each change is noted before its answer goes out, and `GET /audit_log` shows them. */
+/**
+ * Records each change in the audit log before its response is sent, and serves `GET /audit_log`. Neon's API has no
+ * equivalent.
+ */
 import type { FastifyInstance, FastifyRequest } from 'fastify';
 import type { AuditLogEntry } from '../../api/v2/accounts.ts';
 import type { Logger } from '../../base/log.ts';
@@ -20,7 +23,8 @@ export function registerAuditLog(api: FastifyInstance, audit: AuditLog, log: Log
       try {
         audit.add(entryOf(request, request.apiKey, reply.statusCode, payload));
       } catch (error) {
-        log.error({ err: error, requestId: request.id }, 'could not record a change in the audit log'); // It was made, and must be answered.
+        // The change was made, so the response must still be sent.
+        log.error({ err: error, requestId: request.id }, 'could not record a change in the audit log');
       }
     }
     done();
@@ -56,7 +60,8 @@ function entryOf(request: FastifyRequest, key: ApiKeyRow, status: number, payloa
     address: request.ip,
     method: request.method,
     path: request.url.split('?', 1)[0]!.slice(0, TEXT_MAX),
-    // A key for one project changes no other, whatever it asks for; and its name is nobody else's business.
+    // A project's key is always logged under its own project: it cannot change another, and other projects must not see
+    // its name.
     project_id: key.project_id ?? entity['project_id'] ?? null,
     entity: JSON.stringify(entity),
     fields: JSON.stringify(fieldsOf(request)),
@@ -65,7 +70,10 @@ function entryOf(request: FastifyRequest, key: ApiKeyRow, status: number, payloa
   };
 }
 
-/** What the path names, and what the answer shows: a project, a branch, an endpoint by id and name, a role and a database by name. */
+/**
+ * Extracts the affected objects from the path and the response: the ID and name of a project, branch or endpoint, and
+ * the name of a role or database.
+ */
 function entityOf(
   parameters: Readonly<Record<string, string>>,
   answer: Readonly<Record<string, unknown>>,
@@ -85,7 +93,7 @@ function entityOf(
   return entity;
 }
 
-/** `branch.name`: two levels, as the API's bodies have them. */
+/** Returns the names of the request's fields, up to two levels deep, such as `branch.name`. */
 function fieldsOf({ query, body }: FastifyRequest): readonly string[] {
   const isObject = (value: unknown): value is object =>
     typeof value === 'object' && value !== null && !Array.isArray(value);

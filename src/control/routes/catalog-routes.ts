@@ -1,4 +1,7 @@
-/** The API's part about the roles and databases of a branch. Each request looks at what its cluster has by now, as SQL changes it too. */
+/**
+ * API routes for the roles and databases of a branch. Each request first refreshes them from the cluster, because SQL
+ * can change them too.
+ */
 import type { FastifyInstance } from 'fastify';
 import type { DatabaseChange, RoleChange } from '../branches/catalog-changes.ts';
 import type { Control } from '../control.ts';
@@ -41,7 +44,8 @@ function registerRoles(api: FastifyInstance, control: Control): void {
     password: control.knownPassword(await branchId(control, params), params.role),
   }));
 
-  // Not Neon's: with `database_name`, the connection string. Of a project that stores no passwords it is to be had only here.
+  // An extension to Neon's API: with `database_name`, the response includes the connection string. For a project that
+  // stores no passwords, no other route can provide it.
   serve(api, 'POST /projects/:project/branches/:branch/roles/:role/reset_password', async (request) => {
     const { project, branch, role } = request.params;
     const { database_name: database } = request.query;
@@ -54,7 +58,7 @@ function registerRoles(api: FastifyInstance, control: Control): void {
             }),
           };
     await control.endpoints.catalogSync.lookOrWake(catalogChanges.changeable(project, branch));
-    connection(undefined); // What is wrong is said before anything changes.
+    connection(undefined); // Validates the arguments before the password changes.
     const { operationId, ...reset } = await control.resetPassword(project, branch, role);
     return { ...changed({ ...reset, operationIds: [operationId] }), ...connection(reset.password) };
   });
@@ -92,7 +96,7 @@ function registerDatabases(api: FastifyInstance, control: Control): void {
   });
 }
 
-/** After a look at what the branch has. */
+/** Refreshes the branch's roles and databases, and returns its ID. */
 async function branchId(control: Control, params: Readonly<Record<'project' | 'branch', string>>): Promise<string> {
   const branch = control.branches.get(params.project, params.branch);
   await control.endpoints.catalogSync.lookOrWake(branch);

@@ -1,6 +1,6 @@
 /**
- * The API's part about what was used, as Neon has it: the histories of projects and branches, and the figures of the month that every answer shows with a project or a
- * branch. Metrics that are not counted (consumption.ts) are left out of a history.
+ * Neon-compatible consumption routes: the usage history of projects and branches, and the current month's usage in
+ * every response that has a project or branch. A history omits the metrics that consumption.ts does not measure.
  */
 import type { FastifyInstance } from 'fastify';
 import type { ConsumptionPeriod, ConsumptionQuery, ConsumptionTimeframe } from '../../api/v2/consumption.ts';
@@ -33,7 +33,7 @@ export function registerConsumption(api: FastifyInstance, control: Control, cons
   const { projects, context } = control;
   showUsage(api, consumption, context.now);
 
-  /** Those that are asked for and that the key may see, after a look at what they use. */
+  /** Returns the requested projects that the API key may see, after measuring their current usage. */
   const projectsOf = async (query: ConsumptionQuery, only: string | null): Promise<Page<ProjectRow>> => {
     const { project_ids: ids, cursor } = query;
     const limit = limitOf(query, 10, PROJECTS_MAX);
@@ -94,7 +94,10 @@ export function registerConsumption(api: FastifyInstance, control: Control, cons
   });
 }
 
-/** Puts the figures of this month in the place of the zeroes that shapes.ts has, wherever an answer shows a project or a branch. */
+/**
+ * Replaces the zero usage fields of shapes.ts with this month's values, in every response that has a project or a
+ * branch.
+ */
 function showUsage(api: FastifyInstance, consumption: Consumption, now: () => number): void {
   const fill = (entity: Record<string, unknown>, used: Record<string, unknown>): void => {
     for (const [name, value] of Object.entries(used)) if (name in entity) entity[name] = value;
@@ -143,7 +146,10 @@ function timeframe(rows: readonly ConsumptionRow[]): TimeframeUsage {
   return { ...figures, synthetic_storage_size_bytes: used.stored_bytes };
 }
 
-/** Neon's names; what they call `bytes_month` are byte-hours. */
+/**
+ * Returns a function that computes the requested metrics under Neon's names. Neon's `bytes_month` metrics are in
+ * byte-hours.
+ */
 function metricsOf(
   query: ConsumptionQuery,
   { context: { state } }: Control,
@@ -160,7 +166,7 @@ function metricsOf(
   return (rows) => ({ metrics: wanted.map((name) => ({ metric_name: name, value: known[name]!(rows) })) });
 }
 
-/** Nothing is billed: there is one period, since the project began. */
+/** Returns a single billing period that starts at the project's creation, because Strata does no billing. */
 function periodsOf(
   project: ProjectRow,
   rows: readonly ConsumptionRow[],

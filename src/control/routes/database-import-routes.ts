@@ -1,4 +1,7 @@
-/** The API's part about databases that are brought in from a server or a dump. A dump comes in parts, as no request may take long. */
+/**
+ * API routes that import a database from a server or a dump file. A dump is uploaded in parts, so that no request takes
+ * long.
+ */
 import type { Readable } from 'node:stream';
 import type { FastifyInstance } from 'fastify';
 import type { DatabaseImportAdmin, DatabaseImportStatus } from '../../api/database-imports.ts';
@@ -11,7 +14,10 @@ import { serve } from './serve.ts';
 
 type Asked = BodyOf<'POST /database_imports'>['import'];
 
-/** Its stream is no field of the body, as the audit log lists those. */
+/**
+ * Wraps the stream of an uploaded part in a private field, because the audit log lists the public fields of a request
+ * body.
+ */
 class Part {
   readonly #stream: Readable;
 
@@ -31,7 +37,7 @@ export function registerDatabaseImports(
 ): void {
   serve(api, 'GET /database_imports', () => ({ imports: imports.list().map(shown) }));
 
-  /** Undefined for a new project. */
+  /** Returns the import's target branch, or undefined if the import creates a new project. */
   const targetOf = ({ project_id: projectId, branch_id: branchId, database_name: database, ...asked }: Asked) => {
     if (projectId === undefined) return undefined;
     const { id, name } =

@@ -1,4 +1,4 @@
-/** The API's part about deleting branches and recovering them, as Neon has it. */
+/** Neon-compatible routes that delete and recover branches. */
 import type { FastifyInstance } from 'fastify';
 import { StrataError } from '../../base/errors.ts';
 import type { Control } from '../control.ts';
@@ -17,7 +17,7 @@ export function registerDeletedBranches(api: FastifyInstance, control: Control):
       const { branch, operationIds } = deletedBranches.remove(params.project, params.branch);
       return { branch: shapes.branch(branch), operations: operations.byIds(operationIds).map(shapes.operation) };
     } catch (error) {
-      // What is not there any more is answered so by Neon.
+      // Like Neon, respond with 204 if the branch does not exist.
       if (error instanceof StrataError && error.code === 'not-found') return reply.code(204).send();
       throw error;
     }

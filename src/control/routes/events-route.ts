@@ -1,14 +1,14 @@
 /**
- * `GET /events`: server-sent events, so that who shows something needs not ask again and again. `change` comes after each change of the state, `sample` when the history of
- * metrics goes on. An event says that there is something new, not what.
+ * `GET /events` streams server-sent events, so that user interfaces need not poll. `change` follows each metadata
+ * change, and `sample` each new sample of the metric history. Events carry no data.
  */
 import type { FastifyInstance } from 'fastify';
 import type { MetricHistory } from '../usage/metric-history.ts';
 import { serve } from './serve.ts';
 
-/** Several changes soon after one another are one event. */
+/** Changes within this interval are coalesced into one event. */
 const GATHER_MS = 100;
-/** Also tells this side when the other is gone. */
+/** The interval of keep-alive comments. Writing them also detects a disconnected client. */
 const SIGN_OF_LIFE_MS = 20_000;
 
 interface Watched {

@@ -1,4 +1,4 @@
-/** The API's part about the extensions that a project's databases may have. */
+/** The API route that lists the extensions available to a project's databases. */
 import type { FastifyInstance } from 'fastify';
 import type { Control } from '../control.ts';
 import { refusePgVersion } from '../projects/projects.ts';

@@ -1,8 +1,9 @@
 /**
- * `GET /logs/:log`: what a process of the platform, or an endpoint's Postgres, has logged, and with `follow` what it goes on to log, as `strata logs` prints it. It tells of every project, so it takes
- * a key that opens everything.
+ * `GET /logs/:log` returns the log of a Strata process or of an endpoint's Postgres, formatted as by `strata logs`.
+ * With `follow`, it streams new lines. Logs cover all projects, so the route requires a full-access key.
  *
- * Our own processes log no secrets. Postgres logs statements that failed, which may set a password: that is left out here.
+ * Strata's processes log no secrets. Postgres logs failed statements, which may contain a password, so passwords are
+ * redacted here.
  */
 import { Readable } from 'node:stream';
 import type { FastifyInstance } from 'fastify';

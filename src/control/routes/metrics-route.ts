@@ -1,8 +1,9 @@
 /**
- * `GET /metrics`, as Prometheus reads it, for who has a key of the API: names of projects are nobody else's business, on loopback neither. A key for one project
- * shows what has that project's label.
+ * `GET /metrics` serves metrics in the Prometheus format. It requires an API key even on loopback, because it reveals
+ * project names. A project's key sees only the samples with that project's label.
  *
- * What is one endpoint's has the labels `project`, `branch` and `endpoint`, which are ids; `strata_endpoint_info` has the names.
+ * An endpoint's samples have the labels `project`, `branch` and `endpoint`, which are IDs. `strata_endpoint_info` maps
+ * them to names.
  */
 import type { FastifyInstance, FastifyRequest } from 'fastify';
 import { gauge, type Metric, type Sample } from '../../base/metrics.ts';
@@ -14,7 +15,7 @@ import type { Control } from '../control.ts';
 import type { State } from '../state/state.ts';
 import { branchesWithLayouts, currentLayout } from '../state/shard-layouts.ts';
 
-/** Of all processes; a label `endpoint` has an endpoint's id. */
+/** Collects the metrics of all processes. The `endpoint` label holds an endpoint ID. */
 export type ReadMetrics = () => Promise<readonly Metric[]>;
 
 interface Owner {
@@ -84,7 +85,7 @@ function shardCounts(state: State): Sample[] {
   });
 }
 
-/** What belongs to an endpoint that is gone is left out. */
+/** Adds the project and branch labels to endpoint samples, and drops the samples of endpoints that no longer exist. */
 function withOwners(metrics: readonly Metric[], state: State): Metric[] {
   const owners = new Map<string, Owner | undefined>();
   const ownerOf = (endpoint: string): Owner | undefined => {

@@ -1,4 +1,7 @@
-/** The API's part about how endpoints and the platform's processes do, which Neon's has not: their last hour, day or week (metric-history.ts), and who does not answer. */
+/**
+ * Monitoring routes: the last hour, day or week of the metrics of endpoints and Strata's processes (metric-history.ts),
+ * and which processes are unresponsive. Neon's API has no equivalent.
+ */
 import type { FastifyInstance } from 'fastify';
 import type { EndpointSample, MetricsQuery, ProcessSample, Service } from '../../api/v2/monitoring.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -11,7 +14,7 @@ import { type HistoryRow, type MetricHistory, type Period, PERIODS } from '../us
 import { formatTimestampMs } from '../core/timestamps.ts';
 import { serve } from './serve.ts';
 
-/** Storage is looked at every ten minutes, and kept by the hour (consumption.ts). */
+/** The period of the storage history. Storage is measured every ten minutes and aggregated by hour (consumption.ts). */
 const STORAGE_PERIOD_MS = PERIODS.week.lengthMs;
 
 export function registerMonitoring(

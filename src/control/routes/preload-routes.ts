@@ -1,4 +1,7 @@
-/** The API's part about libraries that a project's computes may preload, as Neon has it: `settings.preload_libraries.enabled_libraries` of the project names them. */
+/**
+ * The Neon-compatible route that lists the libraries that a project's computes can preload. A project selects them in
+ * `settings.preload_libraries.enabled_libraries`.
+ */
 import type { FastifyInstance } from 'fastify';
 import { JOBS_DATABASE } from '../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -23,8 +26,8 @@ export function registerPreloadLibraries(api: FastifyInstance, { projects, conte
 }
 
 /**
- * Throws `bad-request` when a project asks for a library that its Postgres has not, or that projects may not have. Or for jobs on all endpoints: each branch would do again what the original does, and
- * so would those that are made to be compared with.
+ * Throws `bad-request` if a project requests a preload library that is not installed or not allowed. Also rejects
+ * enabling scheduled jobs for all endpoints, because every branch, including internal ones, would run the same jobs.
  */
 export async function checkPreloadLibraries(
   { computeAdmin }: ControlContext,

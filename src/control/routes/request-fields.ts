@@ -1,9 +1,10 @@
 /**
- * Which fields of Neon's requests do something here, and which values of the others ask for nothing and are taken, as clients send them. Everything else is refused by
- * name: whoever asks for something learns that it is not there. Neon ignores fields that it does not know; so do we, unless one looks like a known one that was misspelt
- * or misplaced.
+ * Lists the fields of Neon's requests that Strata implements. For the other fields, it lists the no-op values that
+ * clients send and that are accepted. Any other value is rejected with the field's name, so that an unsupported request
+ * never succeeds silently. Like Neon, Strata ignores unknown fields, unless one looks like a misspelt or misplaced
+ * known field.
  *
- * docs/reference/api.md has the same for people.
+ * docs/reference/api.md has the same information for users.
  */
 import { StrataError } from '../../base/errors.ts';
 
@@ -11,25 +12,25 @@ export interface Fields {
   readonly [name: string]: Field;
 }
 
-/** `served`: put into effect, or kept and shown, by the logic; it says itself what it refuses. */
+/** `served` means that the handler implements or stores the field, and validates it itself. */
 type Field = 'served' | Fields | Unserved;
 
 interface Unserved {
-  /** Whether the value is what happens anyway. */
+  /** Returns true if the value requests what Strata does anyway. */
   readonly isHarmless: (value: unknown, current: unknown) => boolean;
-  /** What to do about it. */
+  /** The hint in the error message. */
   readonly advice: string;
 }
 
 const LONGEST_VALUE = 100;
-/** Each is compared with all known names. */
+/** Limits the unknown fields in a request, because each is compared with all known field names. */
 const UNKNOWN_FIELDS_MAX = 1000;
 const LEAVE_OUT = 'omit this field';
 
 const provisioner = only(['k8s-pod', 'k8s-neonvm', 'serverless-platform'], 'Strata has only one kind of compute');
 const pgbouncerSettings = unserved(isNothing, 'the connection pooler has no settings');
 const preloadLibraries = {
-  use_defaults: 'served', // There are none by default.
+  use_defaults: 'served', // No libraries are preloaded by default.
   enabled_libraries: unserved(isNothing, 'set settings.preload_libraries on the project instead'),
 } as const;
 const endpointSettings = {
@@ -46,9 +47,9 @@ const projectSettings = {
     (value, current) => value === true || (value === false && current !== true),
     'logical replication stays on once enabled, because replication slots may depend on it',
   ),
-  maintenance_window: 'served', // There is no maintenance that would end connections, in it or outside.
+  maintenance_window: 'served', // Strata has no maintenance that ends connections, so any window is honoured.
   block_public_connections: only([false], 'the addresses that Strata listens on determine which clients can connect'),
-  block_vpc_connections: 'served', // There are none.
+  block_vpc_connections: 'served', // Strata has no VPC connections to block.
   audit_log_level: unserved(isNothing, 'Strata has no audit log levels'),
   hipaa: only([false], 'Strata has no HIPAA mode'),
   preload_libraries: { ...preloadLibraries, enabled_libraries: 'served' },
@@ -82,8 +83,8 @@ export const projectCreateFields: Fields = {
     pg_version: 'served',
     store_passwords: 'served',
     provisioner,
-    region_id: 'served', // There is one region, whatever it is called.
-    org_id: 'served', // And one owner.
+    region_id: 'served', // There is only one region, so any ID is accepted.
+    org_id: 'served', // There is only one organization.
   },
 };
 
@@ -136,7 +137,10 @@ export const endpointUpdateFields: Fields = {
 export const roleCreateFields: Fields = { role: { name: 'served', no_login: 'served' } };
 export const databaseFields: Fields = { database: { name: 'served', owner_name: 'served' } };
 
-/** Throws for the first field that asks for what is not there. `current`: what is changed, as the API shows it, under the same name. */
+/**
+ * Throws for the first field that requests something unsupported. `current` is the object being updated, as the API
+ * shows it, under the same key as in `body`.
+ */
 export function refuseUnserved(body: unknown, fields: Fields, current?: unknown): void {
   let unknownCount = 0;
   let paths: readonly string[] | undefined;
@@ -192,13 +196,13 @@ function pathsOf(fields: Fields, prefix: string): string[] {
   ]);
 }
 
-/** The same but for case and underscores, and for one letter in six. */
+/** Returns true if the names are equal apart from case, underscores and up to one edit per six letters. */
 function isLike(name: string, known: string): boolean {
   const [a, b] = [name, known].map((text) => text.toLowerCase().replaceAll(/[^a-z]/g, '')) as [string, string];
   return Math.abs(a.length - b.length) <= b.length / 6 && editDistance(a, b) <= b.length / 6;
 }
 
-/** Levenshtein's, row by row. */
+/** Computes the Levenshtein distance, one matrix row at a time. */
 function editDistance(a: string, b: string): number {
   let row = Array.from({ length: b.length + 1 }, (_, index) => index);
   for (let i = 1; i <= a.length; i++) {
@@ -224,7 +228,7 @@ function fixed(advice: string): Unserved {
   return unserved((value, current) => value === current, advice);
 }
 
-/** An empty object or list, zero, or an object of such. */
+/** Returns true for null, zero, and an object or array that contains only such values. */
 function isNothing(value: unknown): boolean {
   return typeof value === 'object' && value !== null
     ? Object.values(value).every(isNothing)

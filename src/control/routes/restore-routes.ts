@@ -1,4 +1,4 @@
-/** The API's part about restoring a branch in place, as Neon has it; `reset` from the parent is the same request. */
+/** The Neon-compatible route that restores a branch in place. A reset from the parent uses the same route. */
 import type { FastifyInstance } from 'fastify';
 import type { Control } from '../control.ts';
 import { refuseUnserved, restoreFields } from './request-fields.ts';
@@ -13,11 +13,11 @@ export function registerRestores(api: FastifyInstance, { projects, restores, ope
     return {
       branch: {
         ...shapes.branch(restored.branch),
-        // Clients that name the backup take this for its id. It is so in this answer alone.
+        // Neon's clients read the ID of a named backup from `parent_id`. Only this response overrides that field.
         ...(request.body.preserve_under_name === undefined ? {} : { parent_id: restored.backup.id }),
       },
       operations: operations.byIds(restored.operationIds).map(shapes.operation),
-      // Not Neon's: what the branch was before.
+      // An extension to Neon's API: the backup branch with the previous data.
       backup: shapes.branch(restored.backup),
     };
   });

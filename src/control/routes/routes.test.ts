@@ -156,7 +156,8 @@ test('an unexpected error is answered 500 in the same form', async () => {
   api.world.storage.failures.push(new Error('the disk is full'));
   const error = await api.refused(500, ['disk is full'], 'POST', '/projects', { project: {} });
   assert.equal(error['code'], 'INTERNAL');
-  await api.world.control.operations.idle(); // It also removes what it could not create, which is not to fail here.
+  // Wait for the failed project's cleanup, which must not consume the next injected failure.
+  await api.world.control.operations.idle();
   api.world.storage.failures.push(new StrataError('unavailable', 'pageserver away'));
   assert.equal((await api.refused(503, [], 'POST', '/projects', { project: {} }))['code'], 'UNAVAILABLE');
 });
@@ -250,7 +251,7 @@ test('a branch is restored as Neon’s clients ask for it, and they find the bac
 test('lists go on from a cursor until every item was seen once', async () => {
   await using api = new Api();
   for (let index = 0; index < 7; index++) {
-    api.world.nowMs += index % 2; // Some with the same time.
+    api.world.nowMs += index % 2; // Some projects get the same creation time.
     await api.ok(201, 'POST', '/projects', { project: { name: `p${index}` } });
   }
   const projects: string[] = [];

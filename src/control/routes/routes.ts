@@ -1,6 +1,7 @@
 /**
- * The routes of the API: Neon's API v2, same paths, bodies and status codes. Only translation: what is done is in projects, branches,
- * endpoints and operations; what is shown in shapes; what is taken in api/v2.
+ * The routes of Neon's API v2, with the same paths, bodies and status codes. The handlers only translate. The logic is
+ * in the modules for projects, branches, endpoints and operations, the response formats in shapes.ts, and the request
+ * schemas in api/v2.
  */
 import type { FastifyInstance } from 'fastify';
 import type { ConnectionDetails, Endpoint } from '../../api/v2/endpoints.ts';
@@ -81,7 +82,7 @@ function registerProjects(api: FastifyInstance, control: Control): void {
     };
   });
 
-  // Not Neon's: a project from a data directory of this machine. The import goes on after the answer.
+  // An extension to Neon's API: imports a local data directory as a project. The import continues after the response.
   serve(api, 'POST /projects/import', async (request) => {
     const begun = await imports.begin(request.body.import);
     return {
@@ -99,7 +100,7 @@ function registerProjects(api: FastifyInstance, control: Control): void {
 
   serve(api, 'GET /imports/:import', async (request) => {
     const row = imports.get(request.params.import);
-    // It may end between the two looks.
+    // The import may end between reading its row and reading its progress.
     const progress = await imports.progress(row).catch(() => undefined);
     const now = imports.get(row.id);
     const [endpoint] = now.state === 'finished' ? control.endpoints.records.ofBranch(row.branch_id) : [];
@@ -128,13 +129,13 @@ function registerProjects(api: FastifyInstance, control: Control): void {
     return { project: show(row), operations: operationsOf(control, restarts.flat()) };
   });
 
-  // Not Neon's: how uploads to the object store are doing.
+  // An extension to Neon's API: the status of uploads to the object store.
   serve(api, 'GET /object_store', async () => {
     const status = await context.storage.objectStore();
     return { object_store: status === undefined ? null : shapes.objectStore(status) };
   });
 
-  // Not Neon's: frees now what is below the history window and retained by nobody.
+  // An extension to Neon's API: garbage-collects history that is older than the retention period and not pinned.
   serve(api, 'POST /projects/:project/storage/collect', async (request) => {
     const project = projects.get(request.params.project);
     await control.sendRetention(project.id); // Recovery may not have reached this project yet.
@@ -142,7 +143,8 @@ function registerProjects(api: FastifyInstance, control: Control): void {
     return {};
   });
 
-  // Not Neon's: `hard_delete`, which its branches have. It frees the space at once, also of one that was deleted before.
+  // Neon has `hard_delete` only for branches. Here it also frees a project's space at once, even if the project was
+  // already deleted.
   serve(api, 'DELETE /projects/:project', (request) => {
     const isForGood = request.query.hard_delete === 'true';
     const row = isForGood ? projects.kept(request.params.project) : projects.get(request.params.project);
@@ -184,7 +186,7 @@ function registerBranches(api: FastifyInstance, control: Control): void {
     const upgraded = await control.upgrades.createBranch(project, options, checked);
     const created = upgraded ?? (await creator.create(project, options, checked));
     const endpoint = created.endpoints[0];
-    // Who asks for no endpoint gets no compute, and the roles and databases that the parent has now.
+    // Without an endpoint, no compute starts, and the response has the parent's current roles and databases.
     if (endpoint !== undefined && created.branch.catalog_is_seen === 0)
       await control.endpoints.catalogSync.lookOrWake(created.branch);
     return {
@@ -211,7 +213,7 @@ function registerBranches(api: FastifyInstance, control: Control): void {
       annotations: Object.fromEntries(
         page.items.filter((row) => row.annotation !== '{}').map((row) => [row.id, shapes.annotation(row)]),
       ),
-      // Without `next` on the last page: clients go on while there is one.
+      // Omit `next` on the last page, because clients continue while it is present.
       pagination: {
         ...(page.cursor === undefined ? {} : { next: page.cursor }),
         sort_by,
@@ -232,7 +234,8 @@ function registerBranches(api: FastifyInstance, control: Control): void {
     };
   });
 
-  // Not Neon's: which LSN a time is, which time an LSN is, and in whose history it lies; without either, of the head.
+  // An extension to Neon's API: converts between a time and an LSN, and reports which branch's history contains the
+  // point. Defaults to the head.
   serve(api, 'GET /projects/:project/branches/:branch/point', async (request) => {
     const { project, branch } = request.params;
     const point = await branches.point(project, branch, request.query);
@@ -240,7 +243,7 @@ function registerBranches(api: FastifyInstance, control: Control): void {
     return { ...shapes.point(point, await branches.points.timestampUs(point)), ...(isSharded && { is_sharded: true }) };
   });
 
-  // Not Neon's: which pages of which relations changed.
+  // An extension to Neon's API: lists the changed pages of each relation.
   serve(api, 'GET /projects/:project/branches/:branch/changes', async (request) => {
     const { project, branch } = request.params;
     return shapes.branchChanges(await branchChanges(context, branches, project, branch, request.query));
@@ -317,7 +320,8 @@ function registerEndpoints(api: FastifyInstance, control: Control): void {
   serve(api, 'DELETE /projects/:project/endpoints/:endpoint', async ({ params }, reply) => {
     const project = projects.get(params.project);
     const endpoint = endpoints.records.find(params.endpoint);
-    if (endpoint?.project_id !== project.id) return reply.code(204).send(); // As Neon does.
+    // Like Neon, respond with 204 if the endpoint does not exist.
+    if (endpoint?.project_id !== project.id) return reply.code(204).send();
     endpoints.shards.rejectNeeded(endpoint);
     const change = changed(endpoints.lifecycle.remove(endpoint));
     await control.shards.matchEndpoints(context.state.byId('branches', endpoint.branch_id)!);
@@ -362,7 +366,7 @@ function operationsOf(control: Control, ids: readonly string[]) {
   return control.operations.byIds(ids).map(shapes.operation);
 }
 
-/** With how far read-only ones are behind. */
+/** Converts endpoint rows for the API, with the replication lag of read replicas. */
 function withLag({ endpoints, context }: Control, rows: readonly EndpointRow[]): Promise<Endpoint[]> {
   const sizeRefusal = endpoints.lifecycle.sizes?.refusal;
   const shards = shardsByBranch(context.state, rows[0]?.project_id);
@@ -392,7 +396,7 @@ function rolesWithPasswords(
   return control.catalog.roles(branchId).map((row) => shapes.role(row, passwordOf(row)));
 }
 
-/** One for each pair of a database and its owner whose password is known. */
+/** Returns the connection details for each database whose login role has a known password. */
 function connectionDetails(
   control: Control,
   endpoint: EndpointRow,
@@ -425,7 +429,10 @@ function lastActive(control: Control, projectId: string): number | undefined {
   return control.context.state.get(query)?.last_active ?? undefined;
 }
 
-/** Nice to have: a storage that does not answer must not hide the branch. */
+/**
+ * Returns the branch's logical size, or undefined if storage fails. A storage outage must not prevent reading the
+ * branch.
+ */
 async function logicalSize(control: Control, branch: BranchRow): Promise<number | undefined> {
   try {
     return (await control.context.storage.status(branch.timeline_id)).logicalSizeBytes;

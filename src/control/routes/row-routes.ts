@@ -1,4 +1,4 @@
-/** The API's part about rows that differ. */
+/** API routes that compare and merge the rows of branches. */
 import { PassThrough } from 'node:stream';
 import { once } from 'node:events';
 import type { FastifyInstance } from 'fastify';
@@ -35,7 +35,8 @@ export function registerRowComparison(api: FastifyInstance, control: Control): v
       if (query.format === 'sql') {
         if (database === undefined) throw new StrataError('bad-request', 'db_name is required with format=sql');
         const text = new PassThrough();
-        text.on('error', () => {}); // What fails before anybody reads it is answered as any error is.
+        // An error that precedes the streamed response is reported as a normal error response.
+        text.on('error', () => {});
         const write = async (piece: string): Promise<void> => {
           if (text.destroyed) throw new StrataError('unavailable', 'the client disconnected');
           if (!text.write(piece)) await Promise.race([once(text, 'drain'), once(text, 'close')]);
@@ -60,7 +61,7 @@ export function registerRowComparison(api: FastifyInstance, control: Control): v
   );
 }
 
-/** 409, with the conflicts, when nothing was merged because of them. */
+/** Registers the merge route. It responds with 409 and the conflicts if they prevented the merge. */
 function registerMerge(api: FastifyInstance, control: Control): void {
   serve(api, 'POST /projects/:project/branches/:branch/merge', async ({ params, body, id }, reply) => {
     const merge = await mergeBranch(control, params.project, params.branch, body.merge).catch((error: unknown) => {

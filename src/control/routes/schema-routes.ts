@@ -1,4 +1,4 @@
-/** The API's part about schemas. Neon's clients compare the SQL themselves. */
+/** API routes that read and compare schemas. Neon's clients fetch the SQL and compute the diff themselves. */
 import type { FastifyInstance } from 'fastify';
 import { StrataError } from '../../base/errors.ts';
 import { compareObjects } from '../diff/branch-objects.ts';

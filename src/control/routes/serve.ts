@@ -1,4 +1,7 @@
-/** Registers a handler for a route that api/v2 defines. The definition supplies validation, access rules, the success status and the handler's types. */
+/**
+ * Registers a handler for a route that api/v2 defines. The definition supplies validation, access rules, the success
+ * status and the handler's types.
+ */
 import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
 import type { Route } from '../../api/v2/route.ts';
 import {

@@ -1,6 +1,7 @@
 /**
- * Rows as the API shows them: Neon's entities, every required field, plus those optional ones that we know.
- * What Strata does not count (billing figures) is 0; what it does not limit is shown as the largest value that clients take.
+ * Converts metadata rows to the API's entities. Each has all fields that Neon requires, and the optional ones that
+ * Strata knows. Billing figures that Strata does not measure are 0. A limit that Strata does not enforce is reported as
+ * the largest value that clients accept.
  */
 import type { ImportProgress, ObjectStoreStatus, TimelineSizes } from '../../api/pageserver.ts';
 import type { Branch, BranchAnnotation, HistoryPoint } from '../../api/v2/branches.ts';
@@ -73,12 +74,12 @@ function projectBase(row: ProjectRow, config: ControlConfig, lastActive: number 
     ...(lastActive === undefined ? {} : { compute_last_active_at: formatTimestampMs(lastActive) }),
     ...optionalTime('deleted_at', row.deleted_at),
     ...optionalTime('recoverable_until', row.recoverable_until),
-    // Not Neon's.
+    // An extension to Neon's API.
     ...(row.is_incomplete === 1 ? { incomplete: true } : {}),
   };
 }
 
-/** `lastActiveMs`: the newest activity of the project's endpoints. */
+/** `lastActiveMs` is the time of the latest activity on any of the project's endpoints. */
 export function projectListItem(row: ProjectRow, config: ControlConfig, lastActiveMs?: number): ProjectListItem {
   return { ...projectBase(row, config, lastActiveMs), active_time: 0 };
 }
@@ -130,14 +131,14 @@ export function branch(row: BranchRow, logicalSizeBytes?: number): Branch {
     ...(row.restore_status === null
       ? {}
       : { restore_status: row.restore_status, restored_from: row.restored_from, restored_as: row.restored_as }),
-    // Not Neon's: what goes on in the branch that this one is a copy of.
+    // An extension to Neon's API: the subscriptions that were copied from the parent and disabled.
     ...(row.disabled_subscriptions === '[]'
       ? {}
       : { disabled_subscriptions: JSON.parse(row.disabled_subscriptions) as string[] }),
   };
 }
 
-/** A branch that is kept for it. */
+/** Converts the internal branch that holds a snapshot to the API's snapshot entity. */
 export function snapshot(row: BranchRow): Snapshot {
   return {
     id: row.kept_for!,
@@ -158,7 +159,7 @@ export function annotation(row: BranchRow): BranchAnnotation {
   };
 }
 
-/** What its compute says, where it is known. */
+/** Facts about an endpoint's compute that are not in the metadata, if known. */
 export interface ComputeState {
   readonly lagBytes?: number | undefined;
   readonly sizeRefusal?: string | undefined;
@@ -194,7 +195,7 @@ export function endpoint(
     proxy_host: config.domain,
     suspend_timeout_seconds: row.suspend_timeout_seconds,
     provisioner: PROVISIONER,
-    // Not Neon's.
+    // Extensions to Neon's API.
     ...(replicaOf(row) === undefined ? {} : { replica_of: replicaOf(row) }),
     ...(lagBytes === undefined ? {} : { replication_lag_bytes: lagBytes }),
     ...(row.size_cu === null ? {} : { size_cu: row.size_cu }),
@@ -203,7 +204,10 @@ export function endpoint(
   };
 }
 
-/** With the port: clients put the host into connection strings as it is. Names below `localhost` resolve on few machines. */
+/**
+ * Returns the endpoint's host including the port, because clients insert it into connection strings unchanged. Prefers
+ * the loopback address, because subdomains of `localhost` resolve on few machines.
+ */
 export function endpointHost(row: EndpointRow, isPooled: boolean, config: ControlConfig): string {
   const own = ownPlace(row, isPooled, config);
   if (own !== undefined) return `${own.host}:${own.port}`;
@@ -228,7 +232,7 @@ export function database(row: ListedDatabase): Database {
     branch_id: row.branch_id,
     name: row.name,
     owner_name: row.owner_name,
-    login_role: row.login_role, // not Neon's
+    login_role: row.login_role, // An extension to Neon's API.
     created_at: formatTimestampMs(row.created_at),
     updated_at: formatTimestampMs(row.updated_at),
   };
@@ -256,7 +260,7 @@ function optionalTime<Name extends string>(name: Name, timeMs: number | null): {
   return (timeMs === null ? {} : { [name]: formatTimestampMs(timeMs) }) as { [key in Name]?: string };
 }
 
-/** Not Neon's: what a branch takes, in bytes. */
+/** A branch's storage usage, in bytes. Neon's API has no such entity. */
 export function branchStorage(row: BranchRow, label: string, sizes: TimelineSizes, cacheBytes: number): BranchStorage {
   return {
     branch_id: row.id,
@@ -277,7 +281,7 @@ export function branchStorage(row: BranchRow, label: string, sizes: TimelineSize
   };
 }
 
-/** `timestampUs`: when the latest commit in it was made. */
+/** `timestampUs` is the time of the last commit at or before the point. */
 export function point({ branch, lsn }: PointInHistory, timestampUs: number | undefined): HistoryPoint {
   return {
     branch_id: branch.id,
@@ -288,7 +292,7 @@ export function point({ branch, lsn }: PointInHistory, timestampUs: number | und
   };
 }
 
-/** Not Neon's: what changed in a branch. Sizes and counts are in blocks of 8 KiB. */
+/** The changed pages of a branch. Sizes and counts are in blocks of 8 KiB. Neon's API has no such entity. */
 export function branchChanges(changes: BranchChanges): BlockChanges {
   const { branch, fromLsn, toLsn, forks, slruPageCount, keyBlocksRead, cursor } = changes;
   return {
@@ -325,7 +329,7 @@ export function objectStore(status: ObjectStoreStatus): ObjectStore {
   };
 }
 
-/** Not Neon's: a project that comes from elsewhere. */
+/** The status of a data directory import. Neon's API has no such entity. */
 export function dataImport(row: ImportRow, progress?: ImportProgress): DataImport {
   return {
     id: row.id,

@@ -17,7 +17,7 @@ export function registerShards(api: FastifyInstance, control: Control): void {
   const list = ({ project, branch }: Params, hasSizes = true) =>
     listShards(control, branches.get(project, branch), hasSizes);
   const changed = async (params: Params, { pauseMs, durationMs }: LayoutChange): Promise<ShardChange> => ({
-    // Sizes can take longer than the change itself.
+    // Omit the shard sizes, because reading them can take longer than the change itself.
     ...(await list(params, false)),
     pause_ms: Math.round(pauseMs),
     duration_ms: Math.round(durationMs),
@@ -66,7 +66,7 @@ async function listShards(control: Control, home: BranchRow, hasSizes: boolean):
   return { database: layout.database.name, version: layout.version, shards };
 }
 
-/** Wakes nothing, and omits what storage or the compute does not report in time. */
+/** Summarizes a shard without waking it. Omits the values that storage or the compute does not report in time. */
 async function summaryOf(
   { context, endpoints }: Control,
   home: BranchRow,

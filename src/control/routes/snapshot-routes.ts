@@ -1,4 +1,4 @@
-/** The API's part about snapshots, as Neon has it. */
+/** Neon-compatible routes for snapshots. */
 import type { FastifyInstance } from 'fastify';
 import type { Control } from '../control.ts';
 import { serve } from './serve.ts';

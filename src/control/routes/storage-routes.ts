@@ -1,4 +1,4 @@
-/** What each branch takes on disk, and which branch each timeline belongs to. Neon's API has neither. */
+/** API routes that report each branch's disk usage and the branch of each timeline. Neon's API has neither. */
 import type { FastifyInstance } from 'fastify';
 import type { BranchStorage } from '../../api/v2/storage.ts';
 import { readResources } from '../admission/resource-report.ts';

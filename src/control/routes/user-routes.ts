@@ -1,6 +1,7 @@
 /**
- * The API's part about who is there. There is one user, who owns everything and is the only member of one organisation: Neon's clients look for one, and choose its
- * projects when it is the only one. Other people are given keys (api-key-routes.ts), not accounts.
+ * Neon-compatible routes for users and organizations. There is one user, who owns everything and is the only member of
+ * the only organization. Neon's clients look for an organization, and select it if there is just one. Other people get
+ * API keys (api-key-routes.ts), not accounts.
  */
 import type { FastifyInstance } from 'fastify';
 import { StrataError } from '../../base/errors.ts';
@@ -15,7 +16,7 @@ const MEMBER = { id: USER_ID, user_id: USER_ID, org_id: ORGANIZATION_ID, role: '
 
 export function registerUser(api: FastifyInstance, { context: { state } }: Control): void {
   const organization = () => {
-    // Of the oldest thing that is still there.
+    // The organization's creation time is that of the oldest remaining project or API key.
     const created = db
       .selectFrom('projects')
       .select('created_at')
@@ -67,7 +68,7 @@ export function registerUser(api: FastifyInstance, { context: { state } }: Contr
   });
 }
 
-/** Throws `not-found`. */
+/** Throws `not-found` unless `id` is the only organization's ID. */
 export function assertOrganization(id: string): void {
   if (id === ORGANIZATION_ID) return;
   throw new StrataError('not-found', `organization ${id} does not exist: the only organization is ${ORGANIZATION_ID}`);

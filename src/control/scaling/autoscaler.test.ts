@@ -8,7 +8,7 @@ import { IDLE } from './idle-load.test-data.ts';
 const STEP_MS = 5000;
 const PERIOD_MS = 20;
 
-/** An awake endpoint with those limits, whose id it resolves to. */
+/** Creates an active endpoint with these size limits, and resolves to its ID. */
 async function sized(api: Api, least: number, greatest: number): Promise<string> {
   const limits = { autoscaling_limit_min_cu: least, autoscaling_limit_max_cu: greatest };
   const { endpoints } = await api.ok(201, 'POST', '/projects', { project: limits });
@@ -16,7 +16,7 @@ async function sized(api: Api, least: number, greatest: number): Promise<string>
   return (endpoints as Json[])[0]!['id'] as string;
 }
 
-/** One process that wants so much processor time every so often, in a control group that gives it its share of each 20 ms. */
+/** Simulates one process with periodic CPU bursts, in a cgroup that grants its quota every 20 ms. */
 class Bursts implements ComputeSizes {
   readonly refusal = undefined;
   readonly sizes: number[];

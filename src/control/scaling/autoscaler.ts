@@ -1,6 +1,6 @@
 /**
- * Looks every few seconds at the computes that may have several sizes, and gives them that which their load asks for (size-decision.ts); and at the endpoints that may have several computes
- * (replica-scaler.ts).
+ * Every few seconds, resizes each autoscaling compute according to its load (size-decision.ts). Also adjusts the number
+ * of computes of read-only endpoints (replica-scaler.ts).
  */
 import type { ComputeLoad } from '../../api/settings/compute-sizes.ts';
 import { counters } from '../../base/metrics.ts';
@@ -33,12 +33,12 @@ export class Autoscaler {
   readonly #context: ControlContext;
   readonly #endpoints: Endpoints;
   readonly #replicas: ReplicaScaler;
-  /** By endpoint: since it has its size. */
+  /** The load samples since the last resize, by endpoint ID. */
   readonly #seen = new Map<string, Seen>();
-  /** By endpoint: sizes that held it back in the last hour, also before it slept. */
+  /** The sizes that throttled each endpoint in the last hour, by endpoint ID. They survive a suspend. */
   readonly #tooSmall = new Map<string, readonly TooSmall[]>();
   #timer: NodeJS.Timeout | undefined;
-  /** By what is looked at: none waits for another. */
+  /** The running checks, by subject. Checks of different subjects do not wait for each other. */
   readonly #looks = new Map<string, Promise<void>>();
 
   constructor(context: ControlContext, endpoints: Endpoints) {
@@ -59,7 +59,7 @@ export class Autoscaler {
     await Promise.all(this.#looks.values());
   }
 
-  /** Resolves when all that it has begun has ended. */
+  /** Runs one round of checks, and resolves when all the checks that it started have ended. */
   async poll(): Promise<void> {
     const rows = this.#endpoints.records
       .active()

@@ -1,6 +1,6 @@
 import type { ComputeLoad } from '../../api/settings/compute-sizes.ts';
 
-/** Of a compute that has just begun, with one session that does nothing. */
+/** The load sample of a compute that has just started and has one idle session. */
 export const IDLE: ComputeLoad = {
   atMs: 0,
   cpuSeconds: 0,

@@ -1,7 +1,10 @@
 /**
- * Looks at endpoints now and then. Idle ones are suspended, as suspend.ts decides. Those that stopped by themselves, or with the platform, while they had enabled
- * subscriptions are started again: no client does that, and the publisher keeps its WAL for them. Endpoints do not wait for each other: one whose compute
- * does not answer is looked at again when that look is over.
+ * Polls the active endpoints, and suspends the idle ones as suspend.ts decides. It also restarts endpoints that stopped
+ * with enabled subscriptions, after a crash or a platform restart: no client would wake them, and the publisher retains
+ * WAL for them.
+ *
+ * Endpoints are checked independently. An unresponsive compute is checked again only after its previous check has
+ * ended.
  */
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
@@ -9,14 +12,14 @@ import type { EndpointRow } from '../state/state.ts';
 import { decideSuspend, effectiveSuspendTimeout, NEVER_SUSPEND, type SuspendDecision } from '../endpoints/suspend.ts';
 
 const POLL_INTERVAL_MS = 2000;
-/** `last_active` is written when it moved by this much: it informs people, and each write is an fsync. */
+/** `last_active` is updated at most once per this interval. It is only informational, and each write costs an fsync. */
 const LAST_ACTIVE_STEP_MS = 60_000;
-/** Between two starts that nobody asked for; doubled with each until the compute stays. */
+/** The initial delay between automatic restarts. It doubles with each restart until the compute is stable. */
 const RESTART_DELAY_MS = 2000;
 const RESTART_DELAY_MS_MAX = 300_000;
-/** A compute that is up for so long stays. */
+/** A compute that has run for this long counts as stable, which resets its restart backoff. */
 const STAYS_AFTER_MS = 60_000;
-/** Between two looks at the roles and databases of a compute that writes no WAL. */
+/** The interval between reads of the roles and databases of a compute that writes no WAL. */
 const CATALOG_LOOK_MS = 20_000;
 
 export class IdleMonitor {
@@ -25,9 +28,9 @@ export class IdleMonitor {
   readonly #lastActiveMs = new Map<string, number>();
   readonly #catalogLooks = new Map<string, { readonly lsn: string | undefined; readonly atMs: number }>();
   #timer: NodeJS.Timeout | undefined;
-  /** By endpoint: looks that are not over. */
+  /** The running checks, by endpoint ID. */
   readonly #looks = new Map<string, Promise<void>>();
-  /** By endpoint: starts that nobody asked for. */
+  /** The backoff state of automatic restarts, by endpoint ID. */
   readonly #restarts = new Map<string, { readonly delayMs: number; readonly nextMs: number }>();
 
   constructor(context: ControlContext, endpoints: Endpoints) {
@@ -49,7 +52,10 @@ export class IdleMonitor {
     await Promise.allSettled(this.#looks.values());
   }
 
-  /** One look at every active endpoint but those that an earlier look is still at, and at those that are missed. */
+  /**
+   * Checks every active endpoint whose previous check has ended, and restarts stopped endpoints that have enabled
+   * subscriptions.
+   */
   async poll(): Promise<void> {
     for (const endpoint of this.#endpoints.records.missed()) this.#restart(endpoint);
     this.#endpoints.lifecycle.wakes.check();
@@ -91,7 +97,7 @@ export class IdleMonitor {
     const decision = await this.#decide(endpoint);
     await this.#lookAtCatalog(endpoint, decision.lsn);
     if (decision.kind === 'stay') return;
-    // Outside the endpoint's queue, so that clients do not wait for the check.
+    // Runs outside the endpoint's mutex, so that clients do not wait for the maintenance check.
     if (await this.#context.computes.maintain(endpoint.id, decision.lastActiveMs)) return;
     const suspended = await this.#endpoints.lifecycle.suspendIf(
       endpoint.id,
@@ -100,7 +106,10 @@ export class IdleMonitor {
     if (suspended) this.#context.log.info({ endpointId: endpoint.id }, 'idle endpoint suspended');
   }
 
-  /** Roles and databases cannot change without WAL. A look can fail unnoticed, so it is still repeated now and then. */
+  /**
+   * Refreshes the roles and databases if the LSN has advanced, because they cannot change without WAL. Also refreshes
+   * them periodically, because a refresh can fail silently.
+   */
   async #lookAtCatalog({ id, branch_id: branchId }: EndpointRow, lsn: string | undefined): Promise<void> {
     const nowMs = this.#context.now();
     const last = this.#catalogLooks.get(id);
@@ -112,7 +121,8 @@ export class IdleMonitor {
   async #decide(endpoint: EndpointRow): Promise<SuspendDecision & { readonly lsn: string | undefined }> {
     const { computes, config, now, log, state } = this.#context;
     const timeoutSeconds = effectiveSuspendTimeout(endpoint.suspend_timeout_seconds, config.suspendTimeoutSeconds);
-    // The remembered time can be that of an earlier compute, if the endpoint woke again between two polls.
+    // The cached activity time may belong to an earlier compute, if the endpoint was suspended and woken between two
+    // polls.
     const { started_at: startedAtMs } = endpoint;
     const lastActiveMs = Math.max(this.#lastActiveMs.get(endpoint.id) ?? startedAtMs ?? now(), startedAtMs ?? 0);
     const sample = await computes.activity(endpoint.id).catch((error: unknown) => {

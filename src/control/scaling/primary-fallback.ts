@@ -1,6 +1,7 @@
 /**
- * A read-only endpoint that is told to (`strata.fall_back_to_primary`) gives its clients to the branch's compute that writes while its own is not there: when that does not start, or not soon.
- * The start goes on, or is tried again with each client, and those who come after it go there again. Nobody is moved.
+ * With `strata.fall_back_to_primary`, a read-only endpoint sends its clients to the branch's primary if its own compute
+ * fails to start or starts too slowly. The start continues, or is retried with each new client. Once it succeeds, new
+ * clients reach the replica again. Existing connections are not moved.
  */
 import { FALL_BACK } from '../../api/settings/read-only-settings.ts';
 import type { Admission } from '../../api/wake.ts';
@@ -10,7 +11,9 @@ import type { Endpoints } from '../endpoints/endpoints.ts';
 import { pgSettingsOf } from '../endpoints/pg-settings.ts';
 import type { EndpointRow } from '../state/state.ts';
 
-/** Many times what a wake takes. */
+/**
+ * How long a client waits for the read replica before it falls back. This is many times the duration of a normal wake.
+ */
 const PATIENCE_MS = 2000;
 
 const fallbacks = counters(
@@ -21,7 +24,10 @@ const fallbacks = counters(
 export class PrimaryFallback {
   readonly #context: ControlContext;
   readonly #endpoints: Endpoints;
-  /** Read-only endpoints for which somebody has waited in vain since they last ran: the next ones do not wait. */
+  /**
+   * The read-only endpoints for which a client's wait has failed since they last ran. Further clients fall back without
+   * waiting.
+   */
   readonly #late = new Set<string>();
 
   constructor(context: ControlContext, endpoints: Endpoints) {
@@ -29,7 +35,7 @@ export class PrimaryFallback {
     this.#endpoints = endpoints;
   }
 
-  /** EndpointLifecycle.admit(), for any endpoint. */
+  /** Like `EndpointLifecycle.admit()`, but falls back to the primary if the endpoint is configured to. */
   async admit(endpoint: EndpointRow, signal: AbortSignal): Promise<Admission> {
     const primary = this.#primaryFor(endpoint);
     if (primary === undefined) return this.#endpoints.lifecycle.admit(endpoint.id, signal);
@@ -40,7 +46,7 @@ export class PrimaryFallback {
     return { ...admission, isStandIn: true };
   }
 
-  /** Undefined: it has none to fall back to, or is not to. */
+  /** Returns the primary to fall back to. Undefined if fallback is disabled or the branch has no enabled primary. */
   #primaryFor(endpoint: EndpointRow): EndpointRow | undefined {
     if (endpoint.type !== 'read_only') return undefined;
     const project = this.#context.state.byId('projects', endpoint.project_id)!;
@@ -53,7 +59,7 @@ export class PrimaryFallback {
   async #admitSoon(endpointId: string, signal: AbortSignal): Promise<Admission | undefined> {
     this.#endpoints.lifecycle.wake(endpointId).then(
       () => this.#late.delete(endpointId),
-      () => {}, // Its operation has the reason.
+      () => {}, // The start's operation records the error.
     );
     if (this.#late.has(endpointId) && this.#context.computes.running(endpointId) === undefined) return undefined;
     const patience = new AbortController();

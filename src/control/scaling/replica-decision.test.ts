@@ -5,7 +5,7 @@ import { decideReplicas, type ReadersLoad } from './replica-decision.ts';
 const STEP_MS = 5000;
 const LIMITS = { least: 1, greatest: 3 };
 
-/** What is decided after so long, when nothing changes. */
+/** Returns the replica decision after `seconds` of constant load. */
 function after(seconds: number, count: number, load: { sessionCount: number; waits?: number }, limits = LIMITS) {
   const loads = Array.from({ length: seconds / 5 + 1 }, (_, n): ReadersLoad => {
     const { sessionCount, waits } = load;

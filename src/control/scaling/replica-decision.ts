@@ -1,35 +1,45 @@
 /**
- * How many computes a read-only endpoint has for its clients: a function of what they did lately. There is one more when those that there are were busy for ten seconds, and one fewer when the others would have had
- * room to spare for two minutes. So it does not go back and forth: what is let go was not needed by half.
+ * Decides how many computes a read-only endpoint needs, as a pure function of their recent load. A compute is added
+ * after the existing ones were busy for ten seconds. One is removed after the remaining ones would have had spare
+ * capacity for two minutes. The threshold for removal is half that for adding, which prevents oscillation.
  */
 import { lastOf } from './recent-loads.ts';
 
-/** Of all its computes together. */
+/** The combined load of all computes of a read-only endpoint. */
 export interface ReadersLoad {
   readonly atMs: number;
-  /** Of clients, whatever they do. */
+  /** The number of client sessions, active or idle. */
   readonly sessionCount: number;
-  /** Time in which their sizes held them back, on average of them, since some moment. Undefined where they have none, or may still grow. */
+  /**
+   * Cumulative time for which the computes were CPU-throttled, averaged over the computes. Undefined if they have no
+   * size or can still grow.
+   */
   readonly waitSeconds: number | undefined;
 }
 
 export interface ReplicaDecision {
   readonly count: number;
   readonly cause: 'connections' | 'processor' | 'idle';
-  /** For people. */
+  /** A human-readable explanation of the decision. */
   readonly reason: string;
 }
 
 const ADD_AFTER_MS = 10_000;
 const REMOVE_AFTER_MS = 120_000;
-/** Of the connections that a compute takes. The pool leaves the others to clients that come directly. */
+/**
+ * Thresholds as fractions of a compute's `max_connections`. The pool leaves the remaining connections to direct
+ * clients.
+ */
 const BUSY_SHARE = 0.4;
 const SPARE_SHARE = 0.2;
-/** Of the time. */
+/** Thresholds as fractions of the time spent waiting for CPU. */
 const BUSY_WAIT_SHARE = 0.2;
 const SPARE_WAIT_SHARE = 0.02;
 
-/** `loads`: by time, since there are `count`. `maxConnections`: of each. Undefined: it stays so. */
+/**
+ * Returns the new number of computes, or undefined for no change. `loads` are the samples since the count became
+ * `count`, oldest first. `maxConnections` is per compute.
+ */
 export function decideReplicas(
   loads: readonly ReadersLoad[],
   limits: { readonly least: number; readonly greatest: number },

@@ -1,4 +1,7 @@
-/** Makes the computes of read-only endpoints that may have several (replicas.ts), and has as many of them awake as their clients need (replica-decision.ts). */
+/**
+ * Creates the replicas of read-only endpoints that may have several computes (replicas.ts). Keeps as many of them
+ * active as the load requires (replica-decision.ts).
+ */
 import { REPLICAS, type ReplicaLimits } from '../../api/settings/read-only-settings.ts';
 import { counters } from '../../base/metrics.ts';
 import type { ControlContext } from '../core/context.ts';
@@ -12,7 +15,7 @@ import { IS_VISIBLE_ENDPOINT } from '../state/conditions.ts';
 import { db, lit } from '../state/query.ts';
 import type { EndpointRow } from '../state/state.ts';
 
-/** Of a compute, if nothing else is said; a hot standby takes no fewer than its primary. */
+/** A compute's default `max_connections`. A hot standby's limit is never below its primary's. */
 const MAX_CONNECTIONS = 100;
 
 const changes = counters('strata_replica_changes_total', 'Computes added to or removed from read replicas, by cause', [
@@ -27,7 +30,7 @@ interface Seen {
 export class ReplicaScaler {
   readonly #context: ControlContext;
   readonly #endpoints: Endpoints;
-  /** By endpoint: since it has so many. */
+  /** The load samples since the number of computes last changed, by endpoint ID. */
   readonly #seen = new Map<string, Seen>();
 
   constructor(context: ControlContext, endpoints: Endpoints) {
@@ -35,7 +38,7 @@ export class ReplicaScaler {
     this.#endpoints = endpoints;
   }
 
-  /** Those that have, or may have, more than one. */
+  /** Returns the read-only endpoints that have or may have more than one compute. Also deletes orphaned replicas. */
   endpoints(): EndpointRow[] {
     const { state } = this.#context;
     const rows = state.all(
@@ -76,7 +79,7 @@ export class ReplicaScaler {
     });
   }
 
-  /** What is said of the endpoint holds for all of its computes. */
+  /** Copies the endpoint's settings and size limits to one of its replicas. */
   async #follow(endpoint: EndpointRow, replica: EndpointRow): Promise<void> {
     const wishes = wishesOf(endpoint);
     if (JSON.stringify(wishes) === JSON.stringify(wishesOf(replica))) return;
@@ -92,12 +95,12 @@ export class ReplicaScaler {
       this.#endpoints.lifecycle.delete(replica.project_id, replica.id);
   }
 
-  /** It gets no more clients. */
+  /** Starts draining a replica: it receives no new clients. */
   #leave({ id, suspended_by_user: isToLeave }: EndpointRow, reason: string): void {
     if (isToLeave === 0) this.#context.state.update('endpoints', id, { suspended_by_user: 1, size_reason: reason });
   }
 
-  /** When its last client has gone. */
+  /** Suspends a replica if it has no clients left. */
   async #sleep({ id, state }: EndpointRow): Promise<void> {
     const isFree = async (): Promise<boolean> =>
       (await this.#clientCount(id)) === 0 && !this.#endpoints.lifecycle.isKeptAwake(id);
@@ -137,7 +140,7 @@ export class ReplicaScaler {
     this.#endpoints.lifecycle.start(replica.project_id, replica.id);
   }
 
-  /** Undefined when nobody uses it, or one of its computes does not answer. */
+  /** Returns the combined load of the computes, or undefined if none is running or one does not respond. */
   async #load(running: readonly EndpointRow[]): Promise<ReadersLoad | undefined> {
     if (running.length === 0) return undefined;
     const counts = await Promise.all(running.map(({ id }) => this.#clientCount(id)));
@@ -152,7 +155,10 @@ export class ReplicaScaler {
     };
   }
 
-  /** One that can still grow gets a larger size first (autoscaler.ts). */
+  /**
+   * Returns the compute's CPU wait time, or undefined below its maximum size: autoscaler.ts grows a compute before
+   * replicas are added.
+   */
   async #waitSeconds({
     id,
     size_cu: size,

@@ -7,7 +7,7 @@ import { decideSize } from './size-decision.ts';
 
 const STEP_MS = 5000;
 
-/** What a compute has that so many processes want to keep busy, every 5 s. */
+/** Simulates a compute under a CPU demand that is sampled every 5 s, and returns the sizes that it goes through. */
 function sizesUnder(sizeCu: number, wanted: (step: number) => number, steps: number): number[] {
   const sizes = [sizeCu];
   let loads: ComputeLoad[] = [IDLE];
@@ -28,8 +28,12 @@ function sizesUnder(sizeCu: number, wanted: (step: number) => number, steps: num
 }
 
 /**
- * Recorded on a machine with two busy processors, every five seconds, from a Postgres 15 whose control group gave it 0.25 CU, and what was decided from then on: seconds, processor time, time in which
- * its size held it back, memory in MB, sessions. First `pgbench -S -c 8` for 35 seconds and then nothing; or `pgbench -c 8` for 40 seconds, which waits for the disk.
+ * Load samples recorded every five seconds from Postgres 15, on a machine with two busy CPUs. The cgroup started at
+ * 0.25 CU and then followed the autoscaling decisions. The columns are: seconds, CPU time, throttled time, memory in
+ * MB, sessions.
+ *
+ * `READS` is `pgbench -S -c 8` for 35 seconds, followed by no load. `WRITES` is `pgbench -c 8` for 40 seconds, which is
+ * disk-bound.
  */
 type Recorded = readonly (readonly [number, number, number, number, number])[];
 
@@ -87,7 +91,7 @@ const WRITES: Recorded = [
   [78.4, 6.03, 1.42, 25, 0],
 ];
 
-/** By the second in which it was decided. */
+/** Replays recorded samples, and returns each decision with the second in which it was made. */
 function decisionsOf(recorded: Recorded): [number, number, string][] {
   const decisions: [number, number, string][] = [];
   let sizeCu = 0.25;

@@ -1,8 +1,9 @@
 /**
- * Which size an endpoint's compute is to have next, by what it did with the one that it has. A pure function of the loads since the last change.
+ * Decides a compute's next size, as a pure function of the load samples since its last resize.
  *
- * It grows when its size held it back for ten seconds, and shrinks when it would have been well off with less for two minutes: with what it needed at most, and half as much to spare. Short
- * bursts need little over seconds and are held back still; so that it does not go back and forth, it does not return to a size that was too small for an hour (autoscaler.ts).
+ * A compute grows after it was throttled for ten seconds. It shrinks if a smaller size would have covered its peak
+ * usage plus 50% for two minutes. Short bursts have low average usage but are still throttled. To prevent oscillation,
+ * a compute does not return for an hour to a size that was too small (autoscaler.ts).
  */
 import { BYTES_PER_CU, type ComputeLoad, LEAST_CU } from '../../api/settings/compute-sizes.ts';
 import { lastOf } from './recent-loads.ts';
@@ -10,20 +11,26 @@ import { lastOf } from './recent-loads.ts';
 export interface SizeDecision {
   readonly sizeCu: number;
   readonly cause: 'processor' | 'memory' | 'idle';
-  /** For people. */
+  /** A human-readable explanation of the decision. */
   readonly reason: string;
 }
 
 const GROW_AFTER_MS = 10_000;
 const SHRINK_AFTER_MS = 120_000;
-/** Of the time. A single session that uses a whole processor of a compute that has just one waits for less. */
+/**
+ * The fraction of time spent waiting for CPU at which a compute grows. One session that saturates a 1-CPU compute stays
+ * below it.
+ */
 const CPU_WAIT_SHARE = 0.2;
 const MEMORY_WAIT_SHARE = 0.05;
 const ROOM = 1.5;
-/** What a session may need when it goes on. */
+/** The memory to reserve for each session, which it may need when it becomes active. */
 const BYTES_PER_SESSION = 10 * 2 ** 20;
 
-/** `loads`: by time, since the compute has its size. `tooSmallCu`: it does not become as small as that. Undefined: it stays as it is. */
+/**
+ * Returns the compute's next size, or undefined for no change. `loads` are the samples since the last resize, oldest
+ * first. The compute does not shrink to `tooSmallCu` or below.
+ */
 export function decideSize(
   loads: readonly ComputeLoad[],
   limits: { readonly leastCu: number; readonly greatestCu: number },
@@ -56,7 +63,7 @@ export function decideSize(
   return { sizeCu: smallerCu, cause: 'idle', reason: `it needed at most ${needed} in the last two minutes` };
 }
 
-/** In seconds a second, from the first to the last. */
+/** Returns the counter's increase per second, between the first and the last sample. */
 function rate(loads: readonly ComputeLoad[], name: 'cpuSeconds' | 'cpuWaitSeconds' | 'memoryWaitSeconds'): number {
   const [first, last] = [loads[0]!, loads.at(-1)!];
   return (last[name] - first[name]) / ((last.atMs - first.atMs) / 1000);

@@ -10,7 +10,7 @@ const WHOLE = ['s1 0-4096'];
 const HALVES = ['s1 0-2048', 's2 2048-4096'];
 const DAY_MS = 86_400_000;
 
-/** Lets a second pass on each side of the time that it returns. */
+/** Returns a timestamp, and advances the clock by a second before and after it. */
 function mark(world: World): string {
   world.nowMs += 2000;
   return new Date(world.nowMs - 1000).toISOString();

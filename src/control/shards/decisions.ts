@@ -1,13 +1,17 @@
 /** Deletes the home shard's records of the two-phase commits that all shards have finished. */
 import { type ShardedBranch, type ShardParts, rejectReplaced } from './shard-parts.ts';
 
-/** Call it as a step of the branch's lane. It does nothing unless all shards are running, as they are after a commit. */
+/**
+ * Deletes the finished decisions. Call it through `shardLanes.step()`. It does nothing unless all shards are running,
+ * as they are after a commit.
+ */
 export async function pruneDecisions(parts: ShardParts, { home, layout }: ShardedBranch): Promise<void> {
   const { computes, computeShards } = parts.context;
   const writerIds = layout.shards.map(({ branchId }) => parts.endpoints.records.writerOf(branchId ?? home.id)?.id);
   const [homeId, ...otherIds] = writerIds as [string, ...string[]];
   if (otherIds.length === 0 || writerIds.some((id) => id === undefined || computes.running(id) === undefined)) return;
-  // All shards had prepared these before, so one that a shard does not list afterwards is committed there.
+  // Every shard prepared these transactions before they were decided. If a shard does not list one as unfinished
+  // afterwards, it has committed it.
   const decided = await computeShards.run(homeId, layout.version, 'listDecisions');
   if (decided.length === 0) return;
   const others = await Promise.all(otherIds.map((id) => computeShards.run(id, layout.version, 'listUnfinished')));

@@ -17,7 +17,7 @@ import {
 import type { BranchRow } from '../state/state.ts';
 import { rejectReplaced, type ShardParts } from './shard-parts.ts';
 
-/** The first cluster version whose agents and proxies know shards. */
+/** The first cluster version whose agents and proxies support shards. */
 const CLUSTER_VERSION = 5;
 
 export async function initShards(
@@ -46,7 +46,7 @@ export async function initShards(
     const own = { database: { name: database, oid }, shards: [{ name: HOME_SHARD, branchId: null, ...ALL_BUCKETS }] };
     return nextLayout(lastLayout(state, home.timeline_id) ?? { ...none, ...own }, now(), own);
   });
-  // Clients could change the schema until the computes stopped.
+  // Install the declaration again, because clients could change the schema until the computes stopped.
   await endpoints.lifecycle
     .withAwakeCompute(home, ({ id }) => computeShards.install(id, database, declaration))
     .catch((error: unknown) => {
@@ -59,7 +59,7 @@ export async function initShards(
   await skipUsedNumbers(parts, home, database);
 }
 
-/** Repeatable, because the platform may have stopped before the database was changed. */
+/** Makes the branch unsharded. Idempotent, because the platform may have stopped before the database was changed. */
 export async function removeShards(parts: ShardParts, home: BranchRow): Promise<void> {
   const { state, computeShards, now } = parts.context;
   const layout = lastLayout(state, home.timeline_id);
@@ -69,7 +69,10 @@ export async function removeShards(parts: ShardParts, home: BranchRow): Promise<
   await parts.endpoints.lifecycle.withAwakeCompute(home, ({ id }) => computeShards.uninstall(id, layout.database.name));
 }
 
-/** New shards must not draw IDs that exist, such as those in the dump of another sharded branch. */
+/**
+ * Skips the shard numbers whose sequence blocks are in use, so that new shards generate no existing IDs. Such IDs can
+ * come from the dump of another sharded branch.
+ */
 async function skipUsedNumbers(parts: ShardParts, home: BranchRow, database: string): Promise<void> {
   const { state, computeShards, now } = parts.context;
   const nextNumber = await parts.endpoints.lifecycle.withAwakeCompute(home, ({ id }) =>
@@ -79,7 +82,7 @@ async function skipUsedNumbers(parts: ShardParts, home: BranchRow, database: str
   if (nextNumber > layout.nextNumber) await storeStopped(parts, home, () => nextLayout(layout, now(), { nextNumber }));
 }
 
-/** A compute learns only at its start whether it is a shard. */
+/** Stores the layout while the branch is stopped, because a compute learns whether it is a shard only at its start. */
 function storeStopped(parts: ShardParts, home: BranchRow, layout: () => Layout): Promise<void> {
   const { state, storage } = parts.context;
   const store = (): void => {

@@ -1,4 +1,7 @@
-/** The end of a split or an undo: repeated attempts to close the moving buckets, and the announcement of the result. */
+/**
+ * The final phase of a split or an undo: retries closing the moving buckets, and then sends the new layout to the
+ * computes.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
 import { servingShards } from '../state/shard-layouts.ts';
@@ -6,7 +9,7 @@ import type { BranchRow } from '../state/state.ts';
 import { assign, type AwakeShard, runningEndpoints, type ShardParts, tryAssign } from './shard-parts.ts';
 
 export const DEFAULT_TIMEOUT_MS = 10_000;
-/** For each attempt. Clients wait that long in vain if it fails. */
+/** The drain timeout of each attempt. Clients are blocked for this long if the attempt fails. */
 export const DRAIN_TIMEOUT_MS = 100;
 const RETRY_MS = 100;
 const RETRY_MS_MAX = 1000;
@@ -16,12 +19,15 @@ export interface Switched {
   readonly pauseMs: number;
 }
 
-/** The transactions that an attempt has waited for in vain. */
+/** The result of an attempt that timed out, with the transactions that blocked it. */
 export interface Blocked {
   readonly blockers: readonly string[];
 }
 
-/** Opens the source's buckets after each attempt that is blocked. `action` is such as `split shard s1`. */
+/**
+ * Retries until the layout is switched, and reopens the source's buckets after each blocked attempt. `action` is for
+ * messages, such as `split shard s1`.
+ */
 export async function untilSwitched(
   parts: ShardParts,
   source: AwakeShard,
@@ -44,8 +50,8 @@ export async function untilSwitched(
 }
 
 /**
- * Sends a layout that was just stored: first to the new owner of the buckets, and then to the home shard, which the
- * routers poll. Resolves to the time at which both had it. Never rejects.
+ * Sends a newly stored layout first to the new owner of the buckets, and then to the home shard, which the routers
+ * poll. Resolves to the time at which both had it. Never rejects.
  */
 export async function announce(parts: ShardParts, home: BranchRow, ownerId: string): Promise<number> {
   const { context, endpoints } = parts;
@@ -59,7 +65,8 @@ export async function announce(parts: ShardParts, home: BranchRow, ownerId: stri
   await Promise.all(
     others.map(({ id, type }) => {
       if (type === 'read_write') return tryAssign(parts, id);
-      // A replica with the old layout would go on serving buckets whose rows no longer reach it.
+      // Suspend a replica that cannot be given the layout. It would otherwise keep serving buckets whose new rows no
+      // longer reach it.
       return assign(parts, id)
         .catch(() => endpoints.lifecycle.suspendIf(id, () => Promise.resolve(true)))
         .catch((error: unknown) => context.log.warn({ endpointId: id, err: error }, 'could not suspend a replica'));

@@ -1,7 +1,7 @@
 /**
- * Repairs what a failure can leave on the running computes of sharded branches: an outdated layout, closed buckets,
- * prepared transactions, and an abandoned move. It also deletes the rows that a shard does not own. It wakes only the
- * home shard, and only for a decision.
+ * Repairs what a failure can leave on the running computes of sharded branches: a stale layout, closed buckets,
+ * prepared transactions and an abandoned move. Also deletes the rows that a shard does not own. It wakes only the home
+ * shard, and only to look up the outcome of a two-phase commit.
  */
 import { expressionBuilder } from 'kysely';
 import { allDone } from '../../base/all-done.ts';
@@ -14,9 +14,11 @@ import { pruneDecisions } from './decisions.ts';
 import { assign, runningEndpoints, type ShardParts } from './shard-parts.ts';
 
 const POLL_INTERVAL_MS = 2000;
-/** A router that is alive ends its transactions sooner. */
+/** A prepared transaction older than this counts as abandoned. A live router finishes its transactions sooner. */
 const ABANDONED_AFTER_MS = 3000;
-/** Several splits often follow each other, and a cleanup between them would be wasted. */
+/**
+ * The delay before the cleanup after a split. Splits often come in series, and a cleanup between them would be wasted.
+ */
 const CLEANUP_DELAY_MS = 60_000;
 
 const awakeBranches = prepared(() => {
@@ -38,9 +40,9 @@ const anyLayout = prepared(() => db.selectFrom('shard_layouts').select('version'
 export class ShardMonitor {
   readonly #parts: ShardParts;
   #timer: NodeJS.Timeout | undefined;
-  /** By kind of work and branch. A compute that does not answer delays only its own work. */
+  /** The running tasks, by kind and branch. An unresponsive compute delays only its own tasks. */
   readonly #running = new Set<string>();
-  /** By endpoint: the start after which `endMove` has run. */
+  /** The start count at which `endMove` last ran, by endpoint ID. */
   readonly #endedMoves = new Map<string, number>();
 
   constructor(parts: ShardParts) {
@@ -57,7 +59,7 @@ export class ShardMonitor {
     clearInterval(this.#timer);
   }
 
-  /** After an undo, which may have left its source recording changes. */
+  /** Call this after an undo, which may have left its source shard recording changes. */
   noteMove(): void {
     this.#endedMoves.clear();
   }
@@ -74,7 +76,7 @@ export class ShardMonitor {
       const isWriting = writerId !== undefined && computes.running(writerId) !== undefined;
       const finishPrepared = () => endpoints.lifecycle.shardStarts.finishPrepared(home, writerId!, ABANDONED_AFTER_MS);
       return [
-        // A drain waits for these, so they are also ended during an operation.
+        // Resolve prepared transactions even during a shard operation, because its drain waits for them.
         ...(isWriting && isShard(branch) ? [this.#once('end prepared transactions', branch, finishPrepared)] : []),
         ...(branches.shardLanes.hasOperation(home.id)
           ? []
@@ -92,7 +94,7 @@ export class ShardMonitor {
     const { context, endpoints } = this.#parts;
     let assignedVersion: number | undefined;
     const batch = async ({ version }: Layout): Promise<boolean> => {
-      // A replica must give up the buckets before their rows disappear.
+      // Replicas must get the new layout before the rows of their former buckets are deleted.
       if (version !== assignedVersion) await this.#assignShard(shard);
       assignedVersion = version;
       await this.#endMove(writerId, version);
@@ -129,7 +131,10 @@ export class ShardMonitor {
     return allDone(runningEndpoints(this.#parts, shard).map(({ id }) => assign(this.#parts, id)));
   }
 
-  /** Once for each start: a crash, or a copy made during an undo, leaves a shard that records its changes. */
+  /**
+   * Stops the shard's change recording, once per start. A crash or a copy during an undo can leave the recording
+   * enabled.
+   */
   async #endMove(writerId: string, version: number): Promise<void> {
     const start = this.#parts.endpoints.lifecycle.shardStarts.count(writerId);
     if (this.#endedMoves.get(writerId) === start) return;
@@ -137,7 +142,7 @@ export class ShardMonitor {
     this.#endedMoves.set(writerId, start);
   }
 
-  /** Skips `work` if the shard has left the layout while it waited for the lane. */
+  /** Runs `work` under the branch's shard mutex, unless the shard left the layout while waiting for that mutex. */
   #step<T>(home: BranchRow, shard: BranchRow, work: (layout: Layout) => Promise<T>): Promise<T | undefined> {
     return this.#parts.branches.shardLanes.step(home.id, async () => {
       const layout = this.#layoutOf(home, shard);
@@ -152,7 +157,7 @@ export class ShardMonitor {
     return !isShard(shard) || layout?.shards.some(({ branchId }) => branchId === shard.id) ? layout : undefined;
   }
 
-  /** Does nothing while the same work of an earlier poll is running. Never rejects. */
+  /** Runs `work` unless the same task from an earlier poll is still running. Never rejects. */
   async #once(action: string, branch: BranchRow, work: () => Promise<unknown>): Promise<void> {
     const key = `${action} ${branch.id}`;
     if (this.#running.has(key)) return;
@@ -161,7 +166,7 @@ export class ShardMonitor {
       await work();
     } catch (error) {
       const { context, endpoints } = this.#parts;
-      // A compute that is being suspended fails its calls.
+      // Calls to a compute that is being suspended are expected to fail.
       const isStopping = endpoints.lifecycle.isClosed || runningEndpoints(this.#parts, branch).length === 0;
       context.log[isStopping ? 'debug' : 'warn']({ branchId: branch.id, err: error }, `could not ${action} on a shard`);
     } finally {

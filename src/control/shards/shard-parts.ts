@@ -1,4 +1,4 @@
-/** What the operations on shards use of the control plane, and the steps that they share. */
+/** The dependencies and the common steps of the shard operations. */
 import { allDone } from '../../base/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
@@ -20,15 +20,15 @@ export interface ShardedBranch {
   readonly layout: Layout;
 }
 
-/** A primary that is kept awake. */
+/** A shard whose primary is prevented from suspending. */
 export interface AwakeShard {
   readonly branch: BranchRow;
   readonly endpointId: string;
-  /** A restart opens the buckets that were closed. */
+  /** Throws if the shard's compute has restarted, because a restart reopens the closed buckets. */
   rejectRestarted(): void;
 }
 
-/** Throws `locked` while the branch is being created or restored. */
+/** Returns the branch, or throws `locked` while it is being created or restored. */
 export function changeableBranch({ branches, endpoints }: ShardParts, projectId: string, branchId: string): BranchRow {
   const branch = branches.ready(projectId, branchId);
   endpoints.catalogSync.lanes.refuseRestored(branch);
@@ -42,7 +42,7 @@ export function shardedBranch(parts: ShardParts, projectId: string, branchId: st
   throw new StrataError('conflict', `branch ${home.name} is not sharded: run "strata shards init" first`);
 }
 
-/** For the transaction that stores a layout. */
+/** Throws if a restore has replaced the branch's timeline. Call it in the transaction that stores a layout. */
 export function rejectReplaced(parts: ShardParts, home: BranchRow): void {
   if (changeableBranch(parts, home.project_id, home.id).timeline_id === home.timeline_id) return;
   throw new StrataError('conflict', `branch ${home.name} was restored meanwhile, so nothing was changed: try again`);
@@ -76,7 +76,7 @@ export function withAwakeShard<T>(
   );
 }
 
-/** Primaries and replicas. */
+/** Returns the branch's running endpoints, both the primary and replicas. */
 export function runningEndpoints({ context, endpoints }: ShardParts, branch: BranchRow): EndpointRow[] {
   return endpoints.records.allOfBranch(branch.id).filter(({ id }) => context.computes.running(id) !== undefined);
 }
@@ -88,14 +88,14 @@ export async function assign({ context, endpoints }: ShardParts, endpointId: str
   if (spec !== undefined) await context.computeShards.assign(endpointId, spec);
 }
 
-/** Never rejects: the monitor repeats it. */
+/** Like `assign`, but never rejects. The shard monitor retries after a failure. */
 export function tryAssign(parts: ShardParts, endpointId: string): Promise<void> {
   return assign(parts, endpointId).catch((error: unknown) =>
     parts.context.log.warn({ endpointId, err: error }, 'could not send the layout of the shards to a compute'),
   );
 }
 
-/** All running computes of the branch and its shards. */
+/** Gives the current layout to all running computes of the branch and its shards. */
 export function assignAll(parts: ShardParts, home: BranchRow): Promise<void> {
   const branches = [home, ...servingShards(parts.context.state, home)];
   return allDone(branches.flatMap((branch) => runningEndpoints(parts, branch)).map(({ id }) => assign(parts, id)));

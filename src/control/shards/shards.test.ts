@@ -18,7 +18,7 @@ function callNames(world: World): string[] {
   return world.shards.calls.map((call) => call.slice(0, call.lastIndexOf(' ')));
 }
 
-/** Runs `action` before the first call with this name. */
+/** Runs `action` before the first shard call whose name is `wanted`. */
 function beforeFirst(world: World, wanted: string, action: (endpointId: string) => void | Promise<void>): void {
   world.shards.before = (name, endpointId) => {
     if (name !== wanted) return;

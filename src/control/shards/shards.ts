@@ -1,4 +1,4 @@
-/** The operations on the shards of a branch (docs/internals/sharding.md). Those of one branch run one at a time. */
+/** The operations on the shards of a branch (docs/internals/sharding.md). A branch runs one operation at a time. */
 import type { Declaration } from '../../api/shards/layout.ts';
 import { forEachLimited } from '../../base/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -74,20 +74,20 @@ export class Shards {
     );
   }
 
-  /** After an endpoint of the branch was created or deleted: gives its shards the matching endpoints. */
+  /** Gives the branch's shards the matching endpoints, after one of its endpoints was created or deleted. */
   async matchEndpoints(home: BranchRow): Promise<void> {
     const { context, branches, endpoints } = this.#parts;
     if (currentLayout(context.state, home) === undefined) return;
     endpoints.shards.createMissing(home);
     for (const endpoint of endpoints.shards.unneeded(home)) endpoints.lifecycle.remove(endpoint);
-    // An operation ends with the same step.
+    // A running shard operation matches the endpoints itself when it ends.
     if (branches.shardLanes.hasOperation(home.id)) return;
     await branches.shardLanes.step(home.id, () =>
       Promise.all(runningEndpoints(this.#parts, home).map(({ id }) => tryAssign(this.#parts, id))),
     );
   }
 
-  /** For backups: see `HoldShards`. */
+  /** Implements `HoldShards` for backups: runs `work` while the branch's layout and two-phase commits are paused. */
   async holding<T>(homeTimelineId: string, work: (others: readonly string[]) => Promise<T>): Promise<T> {
     const { context, branches } = this.#parts;
     const home = branchesWithLayouts(context.state).find(({ timeline_id: id }) => id === homeTimelineId);

@@ -15,7 +15,7 @@ export function sweepShards(parts: ShardParts): void {
     if (home === undefined || isRemoved(home) || !isInLayout(state, shard)) {
       branches.remove(shard, ', an unused shard,');
     } else if (shard.deleted_at !== null && home.deleted_at === null) {
-      // The platform stopped at the end of an undo.
+      // Remove the endpoints that remain if the platform stopped at the end of an undo.
       for (const endpoint of endpoints.records.allOfBranch(shard.id)) endpoints.lifecycle.remove(endpoint);
     }
   }

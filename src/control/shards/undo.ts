@@ -1,8 +1,8 @@
 /**
- * Moves a shard's rows into the shard before it (docs/internals/sharding.md).
+ * Undoes a split by moving a shard's rows into the preceding shard (docs/internals/sharding.md).
  *
- * Until the transaction that stores the layout, the source has all its rows, and the target only has rows that it does
- * not own. After a crash, the monitor stops the recording and deletes those.
+ * Until the transaction that stores the layout, the source has all its rows, and the target does not own its copies of
+ * them. After a crash, the shard monitor stops the change recording and deletes those copies.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
@@ -23,7 +23,7 @@ import {
 const READ_POLL_MS = 20;
 
 interface Move extends ShardedBranch {
-  /** Of the source. */
+  /** The position of the source shard in the layout. */
   readonly index: number;
   readonly source: AwakeShard;
   readonly target: AwakeShard;
@@ -67,10 +67,10 @@ async function moveRows(
   while (!(await computeShards.run(target.endpointId, layout.version, 'clean'))) rejectInterrupted(parts, move);
   const token = await computeShards.run(target.endpointId, layout.version, 'expectMove', { first, end });
   await computeShards.run(source.endpointId, layout.version, 'beginMove');
-  // From here on, `assign` does no harm: it ends the snapshot, but not the recording.
+  // From here on, `assign` is harmless: it releases the copy's snapshot, but does not stop the change recording.
   await catchUp(parts, move, token);
   const switched = await untilSwitched(parts, source, limit, async () => {
-    // Otherwise the pause would wait until the pageserver has ingested the copied rows.
+    // Let the pageserver ingest the copied rows now, so that the write pause does not have to wait for that.
     await storage.headLsn(target.branch.timeline_id);
     await catchUp(parts, move, token);
     return parts.branches.shardLanes.holdingLayout(home.id, () => moveBuckets(parts, move, token));
@@ -79,7 +79,10 @@ async function moveRows(
   return switched;
 }
 
-/** A drain does not wait for single reads that have their snapshot, so they may still be running on the source. */
+/**
+ * Stops the source's computes once their reads have ended. A drain does not wait for single reads that already have
+ * their snapshot.
+ */
 async function retire(parts: ShardParts, { source }: Move, timeoutMs: number): Promise<void> {
   const { lifecycle, records, shards } = parts.endpoints;
   const { version } = shards.specOf(source.branch)!;
@@ -91,7 +94,7 @@ async function retire(parts: ShardParts, { source }: Move, timeoutMs: number): P
   for (const endpoint of records.ofBranch(source.branch.id)) lifecycle.remove(endpoint);
 }
 
-/** Writes even an empty batch, because that verifies the token. */
+/** Copies the recorded changes to the target. Writes even an empty batch, because that verifies the move's token. */
 async function catchUp(parts: ShardParts, move: Move, token: string): Promise<void> {
   const { computeShards } = parts.context;
   const { layout, source, target } = move;
@@ -103,7 +106,7 @@ async function catchUp(parts: ShardParts, move: Move, token: string): Promise<vo
   }
 }
 
-/** Writes to the source wait while this runs. */
+/** Makes one attempt to move the buckets to the target. Writes to the source are blocked while this runs. */
 async function moveBuckets(parts: ShardParts, move: Move, token: string): Promise<Switched | Blocked> {
   const { context, endpoints } = parts;
   const { state, storage, computeShards, now } = context;
@@ -118,10 +121,12 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
   const readers = await drain(false);
   if (readers.length > 0) return { blockers: readers };
   await catchUp(parts, move, token);
-  // The target's clock may be ahead of ours, and a restore with the new layout needs its last commit.
+  // Start the new layout after the target's last commit, which a restore with that layout needs. The target's clock may
+  // be ahead of this one.
   const { timeline_id: timelineId } = target.branch;
   const sinceUs = (await storage.timestampOfLsn(timelineId, await storage.headLsn(timelineId))) ?? 0;
-  // A replica must have the rows before it owns their buckets. One that starts from now on has them.
+  // Suspend the target's replicas, because a replica must have the rows before it owns their buckets. Any later start
+  // has them.
   const replicas = endpoints.records.allOfBranch(target.branch.id).filter(({ type }) => type === 'read_only');
   await Promise.all(replicas.map(({ id }) => endpoints.lifecycle.suspendIf(id, () => Promise.resolve(true))));
   state.transaction(() => {
@@ -131,7 +136,7 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
     state.update('branches', source.branch.id, { deleted_at: now() });
   });
   const pauseMs = (await announce(parts, home, target.endpointId)) - pausedAtMs;
-  // The routers that still use the source learn from its rejection that the layout has changed.
+  // The source then rejects the routers that still use it, which tells them that the layout has changed.
   await Promise.all(runningEndpoints(parts, source.branch).map(({ id }) => tryAssign(parts, id)));
   return { pauseMs };
 }
@@ -143,7 +148,7 @@ function rejectInterrupted(parts: ShardParts, { home, source, target }: Move): v
   target.rejectRestarted();
 }
 
-/** Never rejects: the monitor does the same. */
+/** Cleans up after a failed undo. Never rejects, because the shard monitor retries the cleanup. */
 async function abandon(parts: ShardParts, { layout, source, target }: Move): Promise<void> {
   const { computeShards, log } = parts.context;
   await Promise.all([tryAssign(parts, source.endpointId), tryAssign(parts, target.endpointId)]);

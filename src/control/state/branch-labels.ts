@@ -1,4 +1,4 @@
-/** What users see in place of the name of a branch that Strata keeps for itself. */
+/** The labels that users see instead of the names of internal branches. */
 import type { BranchKind } from '../../api/v2/storage.ts';
 import { homeOf, isShard, shardNameOf } from './shard-layouts.ts';
 import { type BranchRow, MERGE_BASE, PAST_BRANCH, type State } from './state.ts';

@@ -3,18 +3,24 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { db, lit } from './query.ts';
 import type { BranchRow, State } from './state.ts';
 
-/** Where the branch's own history begins. */
+/** Returns the LSN at which the branch's own history begins. */
 export function startLsnOf(branch: BranchRow): Lsn {
   return branch.upgraded_lsn ?? branch.ancestor_lsn;
 }
 
-/** Call it in the transaction that makes the branch the default, or gives it another timeline. */
+/**
+ * Sets the project's Postgres version from its default branch. Call it in the transaction that makes a branch the
+ * default or gives it another timeline.
+ */
 export function updateProjectVersion(state: State, branchId: string): void {
   const branch = state.byId('branches', branchId)!;
   if (branch.is_default === 1) state.update('projects', branch.project_id, { pg_version: branch.pg_version });
 }
 
-/** During a rolling upgrade, a control plane of cluster version 5 creates branches without a version. */
+/**
+ * Fills in missing Postgres versions. During a rolling upgrade, a control plane of cluster version 5 creates branches
+ * without one.
+ */
 export function fillBranchVersions(state: State): void {
   if (!state.has(db.selectFrom('branches').select('id').where('pg_version', '=', lit(0)))) return;
   state.run(

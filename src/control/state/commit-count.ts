@@ -1,12 +1,13 @@
 /**
- * How many commits the state in a Postgres had when this platform last heard of it: a decimal number in a file of the data directory. A Postgres that has fewer was set back to
- * an earlier time, or has a copy that was left behind.
+ * The last known commit count of a metadata database in Postgres, stored as a decimal number in a file of the data
+ * directory. A database with a lower count was restored to an earlier time, or is a stale copy.
  *
- * It is written after each commit, in place and without a sync: it outlasts the platform's process. When the machine dies it may be too low, or nothing, and never too high.
+ * The file is overwritten in place after each commit, without fsync, so it survives a process crash. After a machine
+ * crash, the count may be too low or missing, but never too high.
  */
 import { constants, openSync, readFileSync, writeSync } from 'node:fs';
 
-/** Of the largest safe integer. */
+/** The number of digits of the largest safe integer. */
 const DIGIT_COUNT = 16;
 
 export class CommitCount {
@@ -26,13 +27,13 @@ export class CommitCount {
     }
   }
 
-  /** A disk that takes nothing more does not hold up what is committed already. */
+  /** Writes the count and ignores errors, so that a full disk cannot fail a transaction that has already committed. */
   write(count: number): void {
     try {
       this.#file ??= openSync(this.#path, constants.O_WRONLY | constants.O_CREAT, 0o600);
       writeSync(this.#file, `${String(count).padStart(DIGIT_COUNT, '0')}\n`, 0);
     } catch {
-      // as above
+      // A count that is too low is safe.
     }
   }
 }

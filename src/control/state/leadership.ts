@@ -1,6 +1,7 @@
 /**
- * Leader and standby. The leader is the control plane whose session holds the advisory lock of the metadata database
- * (postgres-state-thread.ts). It runs a statement each second, and a standby watches that session in pg_stat_activity.
+ * Leader election between control planes. The leader is the one whose session holds the advisory lock of the metadata
+ * database (postgres-state-thread.ts). It runs a heartbeat statement each second, and a standby watches that session in
+ * pg_stat_activity.
  *
  * Safety does not depend on timing. Only the session with the lock can write, and a leader that has lost its session
  * continues only if `state_holder` still names it.
@@ -19,13 +20,13 @@ import type { State } from './state.ts';
 /** A metadata database in Postgres. */
 export interface PostgresLocation {
   readonly parameters: ConnectionParameters;
-  /** What `state_holder.platform` is if the database belongs to this installation. */
+  /** The value of `state_holder.platform` if the database belongs to this installation. */
   readonly platform: string;
   readonly commitCountPath: string;
 }
 
 export interface StandbyOptions extends PostgresLocation {
-  /** How long the leader may run no statement. */
+  /** How long the leader may go without a heartbeat before a standby deposes it. */
   readonly silenceMs: number;
   readonly onWaiting: (leaderHost: string) => void;
   readonly signal: AbortSignal;
@@ -34,9 +35,9 @@ export interface StandbyOptions extends PostgresLocation {
 interface Sample {
   readonly host: string;
   readonly commits: string;
-  /** Of the session with the lock. */
+  /** The process ID of the session that holds the lock. */
   readonly pid: number | null;
-  /** Null while the server is working for that session, and if the server does not show the session's activity. */
+  /** Null while that session is running a statement, or if the server does not show the session's activity. */
   readonly idle_since: string | null;
 }
 
@@ -59,7 +60,7 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
   let client: Client | undefined;
   let last: Sample | undefined;
   let isOurs = false;
-  // Counted in polls, so that a stalled standby deposes no leader.
+  // The leader's silence is measured in completed polls, so that a stalled standby does not depose a healthy leader.
   let silentMs = 0;
   let graceMs = 0;
   const disconnect = (): void => {
@@ -71,7 +72,7 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
     const [sample] = (await within(QUERY_TIMEOUT_MS, client.query<Sample>(SAMPLE, [platform]))).rows;
     isOurs = sample !== undefined;
     if (sample === undefined) return true;
-    // With this count, the next leader rejects a database that has lost commits.
+    // Store the commit count, so that this node can later reject a database that has lost commits.
     if (Number(sample.commits) > remembered.read()) remembered.write(Number(sample.commits));
     if (sample.pid === null) return (graceMs -= POLL_MS) < 0;
     if (sample.host !== last?.host) onWaiting(sample.host);
@@ -96,13 +97,16 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
 
 const catalog = queryBuilder<{ pg_stat_activity: { application_name: string } }>();
 
-/** The leader's sign of life. Returns whether a standby is watching. */
+/** Sends the leader's heartbeat. Returns true if a standby is watching. */
 export function signalLife(state: State, { platform }: PostgresLocation): boolean {
   const sessions = catalog.selectFrom('pg_stat_activity').select('application_name');
   return state.has(sessions.where('application_name', '=', standbyName(platform)));
 }
 
-/** One message, so that a standby which is cut off cannot keep the lock. */
+/**
+ * Returns the SQL that deposes the leader. It is sent as one message, so that a standby that is disconnected midway
+ * cannot keep the lock.
+ */
 function deposition(pid: number): string {
   return `SELECT pg_terminate_backend(pid) FROM (${LOCK_HOLDER}) AS holder WHERE pid = ${pid};
     SELECT pg_advisory_xact_lock(${STATE_LOCK}); UPDATE state_holder SET session = ''`;

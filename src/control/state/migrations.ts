@@ -3,7 +3,7 @@
  * new one, and update the table types (tables.ts).
  */
 
-/** Each brings the schema from one version to the next. */
+/** Each migration brings the schema from one version to the next. */
 export const MIGRATIONS: readonly string[] = [
   `
   CREATE TABLE projects (
@@ -141,14 +141,14 @@ export const MIGRATIONS: readonly string[] = [
   ) STRICT;
   CREATE INDEX imports_project ON imports (project_id);
   `,
-  // What is asked often must not look at all of a project's endpoints, of which there may be ten thousand.
+  // Indexes so that frequent queries do not scan a project's endpoints, of which there may be 10,000.
   `
   CREATE INDEX endpoints_active ON endpoints (state) WHERE state = 'active' AND deleted_at IS NULL;
   CREATE INDEX endpoints_last_active ON endpoints (project_id, last_active);
   DROP INDEX endpoints_project;
   CREATE INDEX imports_branch ON imports (branch_id);
   `,
-  // Clusters that never ran still have the subscriptions of where they were copied from.
+  // A branch whose compute never ran still has the enabled subscriptions of its parent.
   `
   ALTER TABLE branches ADD COLUMN copies_subscriptions INTEGER NOT NULL DEFAULT 0;
   ALTER TABLE branches ADD COLUMN disabled_subscriptions TEXT NOT NULL DEFAULT '[]';
@@ -158,7 +158,8 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE endpoints ADD COLUMN suspended_by_user INTEGER NOT NULL DEFAULT 0;
   CREATE INDEX endpoints_subscribed ON endpoints (id) WHERE subscriptions <> '[]';
   `,
-  // Roles and databases are what the cluster has. What was there before was what the platform had made, and SQL may have changed it since.
+  // Roles and databases now mirror the cluster. Earlier rows record only what Strata created, which SQL may have
+  // changed since.
   `
   CREATE TABLE passwords (
     project_id TEXT NOT NULL REFERENCES projects (id) ON DELETE CASCADE,
@@ -182,7 +183,7 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE branches DROP COLUMN catalog_version;
   ALTER TABLE branches DROP COLUMN catalog_applied;
   `,
-  // Each endpoint has a loopback address of its own (endpoint-addresses.ts).
+  // Each endpoint gets its own loopback address (endpoint-addresses.ts).
   `
   ALTER TABLE endpoints ADD COLUMN address TEXT;
   UPDATE endpoints SET address = printf('127.%d.%d.%d', 16 + (number >> 16), (number >> 8) & 255, number & 255)
@@ -190,7 +191,7 @@ export const MIGRATIONS: readonly string[] = [
   CREATE UNIQUE INDEX endpoints_address ON endpoints (address);
   INSERT INTO settings (name, value) SELECT 'last-endpoint-number', count(*) FROM endpoints HAVING count(*) > 0;
   `,
-  // Whoever was being deleted is past recovering.
+  // Recoverable project deletion. Projects that were already being deleted cannot be recovered.
   `
   ALTER TABLE projects ADD COLUMN recoverable_until INTEGER;
   `,
@@ -200,7 +201,7 @@ export const MIGRATIONS: readonly string[] = [
   `
   ALTER TABLE roles ADD COLUMN can_log_in INTEGER NOT NULL DEFAULT 1;
   `,
-  // What a branch begins in and whose child it is are two things, once it can be restored (restores.ts).
+  // In-place restores (restores.ts), after which a branch's ancestor timeline can differ from its parent.
   `
   ALTER TABLE branches ADD COLUMN parent_lsn INTEGER;
   ALTER TABLE branches ADD COLUMN last_reset_at INTEGER;
@@ -214,29 +215,29 @@ export const MIGRATIONS: readonly string[] = [
   ) STRICT;
   CREATE INDEX restores_branch ON restores (branch_id);
   `,
-  // A key may be for reading metrics alone, and of them for those of one project.
+  // An API key can be limited to reading metrics, and to one project.
   `
   ALTER TABLE api_keys ADD COLUMN scope TEXT NOT NULL DEFAULT 'all';
   ALTER TABLE api_keys ADD COLUMN project_id TEXT;
   `,
-  // Branches that are deleted when their time has come (branch-expiry.ts).
+  // Branch expiration (branch-expiry.ts).
   `
   ALTER TABLE branches ADD COLUMN expires_at INTEGER;
   ALTER TABLE branches ADD COLUMN ttl_seconds INTEGER;
   CREATE INDEX branches_expiring ON branches (expires_at) WHERE expires_at IS NOT NULL;
   `,
-  // Whoever was being deleted is past recovering (deleted-branches.ts).
+  // Recoverable branch deletion (deleted-branches.ts). Branches that were already being deleted cannot be recovered.
   `
   ALTER TABLE branches ADD COLUMN recoverable_until INTEGER;
   CREATE INDEX branches_recoverable ON branches (recoverable_until) WHERE recoverable_until IS NOT NULL;
   `,
-  // Branches that are the platform's own, and those that have another's schema alone (schema-branches.ts).
+  // Internal branches, and schema-only branches (schema-branches.ts).
   `
   ALTER TABLE branches ADD COLUMN init_source TEXT NOT NULL DEFAULT 'parent-data';
   ALTER TABLE branches ADD COLUMN kept_for TEXT;
   CREATE INDEX branches_kept ON branches (kept_for) WHERE kept_for IS NOT NULL;
   `,
-  // What was restored from snapshots, and when those are taken by themselves (snapshots.ts).
+  // Branches restored from snapshots, and snapshot schedules (snapshots.ts).
   `
   ALTER TABLE branches ADD COLUMN restored_from TEXT;
   ALTER TABLE branches ADD COLUMN restored_as TEXT;
@@ -244,7 +245,7 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE branches ADD COLUMN backup_schedule TEXT NOT NULL DEFAULT '[]';
   ALTER TABLE branches ADD COLUMN backed_up_at INTEGER;
   `,
-  // What was merged into what, so that the next merge begins there (branch-merge.ts).
+  // The record of merges, which provides the base of the next merge (branch-merge.ts).
   `
   CREATE TABLE merges (
     from_timeline_id TEXT NOT NULL,
@@ -255,15 +256,16 @@ export const MIGRATIONS: readonly string[] = [
   CREATE INDEX merges_from ON merges (from_timeline_id);
   CREATE INDEX merges_into ON merges (into_timeline_id);
   `,
-  // Projects that somebody is still filling (Control.recover).
+  // Projects whose import has not finished (`Control.recover`).
   `
   ALTER TABLE projects ADD COLUMN is_incomplete INTEGER NOT NULL DEFAULT 0;
   `,
-  // Owners have more rights, which a cluster is given where its catalog is looked at (compute/admin/owner-rights.ts).
+  // Owners get more privileges, which a start grants if the catalog is marked as unread
+  // (compute/admin/owner-rights.ts).
   `
   UPDATE branches SET catalog_is_seen = 0;
   `,
-  // Where in its target a merge was committed, so that it can be undone; and what was decided for conflicts.
+  // The position of a merge's commit in its target, for undo, and the stored conflict resolutions.
   `
   ALTER TABLE merges ADD COLUMN db_name TEXT;
   ALTER TABLE merges ADD COLUMN before_lsn INTEGER;
@@ -278,11 +280,13 @@ export const MIGRATIONS: readonly string[] = [
     PRIMARY KEY (from_timeline_id, into_timeline_id, conflict_id)
   ) STRICT;
   `,
-  // Databases have a view of the project's computes, which they are given there too (compute/pgdata/compute-nodes.ts).
+  // Databases get a view of the project's computes, which a start creates if the catalog is marked as unread
+  // (compute/pgdata/compute-nodes.ts).
   `
   UPDATE branches SET catalog_is_seen = 0;
   `,
-  // What is to be remembered of a merge if its transaction was committed: the platform may die before it knows (merge-records.ts).
+  // The record to store if a merge's transaction committed. The platform may crash before it learns the outcome
+  // (merge-records.ts).
   `
   CREATE TABLE started_merges (
     into_timeline_id TEXT NOT NULL,
@@ -295,7 +299,7 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE branches ADD COLUMN ids_ahead INTEGER NOT NULL DEFAULT 0;
   ALTER TABLE branches ADD COLUMN ids_apart INTEGER NOT NULL DEFAULT 0;
   `,
-  // No number is taken twice, and each state of the past knows its own (ids-apart.ts).
+  // Sequence offsets are never reused, and the offset of each past state is known (ids-apart.ts).
   `
   ALTER TABLE projects ADD COLUMN ids_taken INTEGER NOT NULL DEFAULT 0;
   UPDATE projects SET ids_taken = COALESCE((SELECT max(max(ids_ahead, ids_apart)) FROM branches WHERE project_id = projects.id), 0);
@@ -306,14 +310,15 @@ export const MIGRATIONS: readonly string[] = [
   ) STRICT;
   CREATE INDEX ids_moves_of_timeline ON ids_moves (timeline_id, lsn);
   `,
-  // Limits that were asked for before did nothing, and still do not until they are asked for anew (compute-size.ts).
+  // Compute sizes (compute-size.ts). Limits that were set earlier had no effect, and stay inactive until they are set
+  // again.
   `
   ALTER TABLE endpoints ADD COLUMN size_cu REAL;
   ALTER TABLE endpoints ADD COLUMN size_reason TEXT;
   UPDATE projects SET default_endpoint_settings =
     json_remove(default_endpoint_settings, '$.autoscaling_limit_min_cu', '$.autoscaling_limit_max_cu');
   `,
-  // The order in which merges were made, and passwords, is a column of theirs: of rows Postgres knows none.
+  // Merges and passwords get an explicit ordering column, because Postgres has no equivalent of SQLite's rowid order.
   `
   CREATE TABLE ordered_merges (
     sequence INTEGER PRIMARY KEY AUTOINCREMENT,
@@ -336,16 +341,20 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE passwords ADD COLUMN created_at INTEGER NOT NULL DEFAULT 0;
   UPDATE passwords SET created_at = rowid;
   `,
-  // From here on each runs on Postgres too, for which the names of types alone are changed (control/state/postgres-schema.ts).
-  // What is what in the two branches of a merge, so that the next one knows what was renamed (merge/diff/counterparts.ts).
+  // From here on, each migration also runs on Postgres, with only the type names changed
+  // (control/state/postgres-schema.ts).
+  //
+  // The mapping of corresponding objects in a merge, so that the next merge can follow renames
+  // (merge/diff/counterparts.ts).
   `
   ALTER TABLE merges ADD COLUMN counterparts TEXT;
   `,
-  // Which numbers a pick has brought, and which rows have other ids in the target (earlier-merges.ts).
+  // The values that a cherry-pick copied, and the rows that a merge renumbered in the target (earlier-merges.ts).
   `
   ALTER TABLE merges ADD COLUMN remembered TEXT;
   `,
-  // Where in its target a merge was undone. Of earlier ones: behind the last state that a merge took from there before.
+  // The LSN at which a merge was undone in its target. For earlier undos, it is set just past the last state that was
+  // merged from the target before the undo.
   `
   ALTER TABLE merges ADD COLUMN undone_lsn INTEGER;
   UPDATE merges SET undone_lsn = COALESCE((
@@ -353,11 +362,11 @@ export const MIGRATIONS: readonly string[] = [
       WHERE later.from_timeline_id = merges.into_timeline_id AND later.from_lsn >= merges.after_lsn AND later.merged_at <= merges.undone_at
     ), after_lsn) WHERE undone_at IS NOT NULL;
   `,
-  // An operation outlives its branch (branch-labels.ts).
+  // An operation stores its branch's label, because it outlives the branch (branch-labels.ts).
   `
   ALTER TABLE operations ADD COLUMN branch_label TEXT;
   `,
-  // Only a cluster has rows in these.
+  // These tables have rows only in a multi-host cluster.
   `
   CREATE TABLE nodes (
     id TEXT PRIMARY KEY,

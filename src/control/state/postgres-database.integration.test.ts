@@ -1,4 +1,4 @@
-/** The state in Postgres is the one in SQLite, and outlasts its session. */
+/** Tests that the metadata database behaves the same in Postgres as in SQLite, and survives the loss of its session. */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -15,7 +15,7 @@ import { rawSql } from '../../../test/raw-sql.ts';
 import { MIGRATIONS } from './migrations.ts';
 import { State } from './state.ts';
 
-/** The first schema that there was in Postgres. */
+/** The first schema version that was supported in Postgres. */
 const FIRST_VERSION = 26;
 
 let server: VanillaPostgres;
@@ -42,7 +42,7 @@ function open(schema: string, onLost?: (reason: string) => void, socketDir = ser
   return { database, state: new State(database, join(folder, schema)) };
 }
 
-/** Of a schema: tables with columns, what they may be, keys and indexes, in Postgres' words. */
+/** Returns the columns, constraints and indexes of a schema, as Postgres describes them. */
 async function definitionsOf(schema: string): Promise<unknown[]> {
   const sql = `SELECT table_name, string_agg(concat_ws(' ', column_name, data_type, collation_name, is_nullable, column_default, is_identity), ', ' ORDER BY column_name)
       FROM information_schema.columns WHERE table_schema = $1 GROUP BY 1
@@ -100,7 +100,8 @@ test('a schema of an earlier release becomes what a new one is, and is copied be
   first.close();
   const { database, state } = open(earlier);
   assert.deepEqual(await definitionsOf(earlier), await definitionsOf(fresh));
-  database.copyTo(join(folder, 'copy'), MIGRATIONS); // With the statements that are used again below.
+  // Prepares the statements that are reused after the migration below.
+  database.copyTo(join(folder, 'copy'), MIGRATIONS);
   database.migrate([...MIGRATIONS, more]);
   assert.equal(database.version, MIGRATIONS.length + 1);
   database.run('INSERT INTO notes (text) VALUES (?)', ['first']);
@@ -190,7 +191,7 @@ test('who has lost the state to another platform changes nothing any more, and i
   const lost = Promise.withResolvers<string>();
   const { state } = open(schema, lost.resolve);
   state.run(rawSql("INSERT INTO settings (name, value) VALUES ('a', 'b')"));
-  // As if another had come and gone while nobody was looking.
+  // Simulate another platform that used the database while this one was disconnected.
   await admin.query(`UPDATE ${schema}.state_holder SET session = 'of another'`);
   await admin.query(
     `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND backend_type = 'client backend'`,

@@ -1,6 +1,7 @@
 /**
- * The state in Postgres (control/state/state-database.ts). The control plane decides in one piece, so its thread waits for each answer; another has the session
- * (postgres-state-thread.ts) and outlasts the server's restarts.
+ * The Postgres backend of the metadata database (control/state/state-database.ts). The control plane's transactions are
+ * synchronous, so its thread blocks on each response. A worker thread (postgres-state-thread.ts) owns the session and
+ * reconnects after server restarts.
  */
 import { DatabaseSync, type SQLInputValue } from 'node:sqlite';
 import { MessageChannel, receiveMessageOnPort, Worker } from 'node:worker_threads';
@@ -12,27 +13,27 @@ import type { Parameters, StateDatabase } from './state-database.ts';
 import { emptyDatabase, schemaOf, toPostgres } from './postgres-schema.ts';
 import type { Answer, Holder, Request, ThreadData } from './postgres-state-thread.ts';
 
-/** The thread itself gives up much earlier. */
+/** The limit for blocking on the worker thread. The worker's own timeouts are much shorter. */
 const WAIT_MAX_MS = 180_000;
 const ROWS_AT_A_TIME = 1_000;
-/** Numbers are given out once, also after a move. */
+/** Selects the last value of each identity column, so that no ID is reused after the metadata is moved. */
 const IDENTITIES = `SELECT name, counter, pg_sequence_last_value(counter::regclass) AS last FROM
   (SELECT table_name AS name, pg_get_serial_sequence(quote_ident(table_name), column_name) AS counter
      FROM information_schema.columns WHERE table_schema = current_schema() AND is_identity = 'YES') AS identities`;
 
 export interface PostgresOptions {
-  /** Complete. */
+  /** The connection parameters, with all defaults already applied. */
   readonly parameters: ConnectionParameters;
-  /** Is told when this platform cannot work with the state any more: nothing is read or written from then on. */
+  /** Called when this platform can no longer use the metadata database. No read or write succeeds afterwards. */
   readonly onLost: (reason: string) => void;
-  /** Throws when what is there is not to be touched. */
+  /** Inspects the database before this platform takes it over. Throws if the database must not be touched. */
   readonly check?: (found: Holder, name: string) => void;
-  /** A file (commit-count.ts). */
+  /** The path of the file with the last known commit count (commit-count.ts). */
   readonly commitCountPath?: string;
 }
 
 interface Identity {
-  /** Of the table. */
+  /** The name of the identity column's table. */
   readonly name: string;
   readonly counter: string;
   readonly last: number | null;
@@ -48,7 +49,10 @@ export class PostgresDatabase implements StateDatabase {
   #isClosed = false;
   readonly #answered = new Int32Array(new SharedArrayBuffer(4));
 
-  /** Throws `conflict` when another platform works on the state, and says which, or when the schema has tables of another program. */
+  /**
+   * Throws `conflict` if another platform is using the metadata database, or if the schema contains another program's
+   * tables.
+   */
   constructor({ parameters, onLost, check, commitCountPath }: PostgresOptions) {
     this.name = `database ${parameters['dbname']} at ${parameters['host']}`;
     this.#onLost = onLost;
@@ -115,7 +119,8 @@ export class PostgresDatabase implements StateDatabase {
       copy.exec(`PRAGMA user_version = ${migrations.length}; BEGIN`);
       for (const table of tablesOf(copy)) {
         const rows = this.all(`SELECT * FROM ${table}`, []) as Record<string, SQLInputValue>[];
-        // After an upgrade of a cluster was rolled back, Postgres has columns that this release does not know.
+        // Copy only the known columns. After a cluster upgrade was rolled back, Postgres has columns that this release
+        // lacks.
         const columns = copy
           .prepare(`SELECT * FROM ${table}`)
           .columns()
@@ -134,7 +139,7 @@ export class PostgresDatabase implements StateDatabase {
     }
   }
 
-  /** Takes all that a file of SQLite has, of the newest schema, in the place of the state that is here. */
+  /** Replaces the metadata in Postgres with the contents of a SQLite file, which must have the newest schema. */
   fill(path: string, migrations: readonly string[]): void {
     const file = new DatabaseSync(path);
     try {
@@ -198,10 +203,10 @@ export class PostgresDatabase implements StateDatabase {
   #ask(request: Request): Answer {
     if (this.#isClosed) throw new StrataError('unavailable', `the connection to metadata ${this.name} is closed`);
     this.#port.postMessage(request);
-    // The thread sets the flag and then notifies, so the notification for one answer can arrive during the next wait.
+    // The worker sets the flag and then notifies, so the notification for one response can arrive during the next wait.
     while (Atomics.load(this.#answered, 0) === 0) {
       if (Atomics.wait(this.#answered, 0, 0, WAIT_MAX_MS) !== 'timed-out') continue;
-      this.#isClosed = true; // Its answer would be taken for that to the next request.
+      this.#isClosed = true; // A late response would be mistaken for the response to the next request.
       this.#onLost('the server does not respond');
       throw new StrataError('unavailable', `metadata ${this.name} does not respond`);
     }
@@ -230,7 +235,7 @@ function tablesOf(database: DatabaseSync): string[] {
     .map(({ name }) => name as string);
 }
 
-/** As Postgres reads bytes. */
+/** Serializes byte arrays in Postgres' bytea hex format. */
 function toJson(_name: string, value: unknown): unknown {
   return value instanceof Uint8Array ? `\\x${Buffer.from(value).toString('hex')}` : value;
 }

@@ -1,10 +1,14 @@
 /**
- * The session with the Postgres that keeps the state, in a thread of its own: the platform's waits for each answer (postgres-database.ts).
+ * The worker thread that owns the session with the Postgres metadata database. The main thread blocks on each response
+ * (postgres-database.ts).
  *
- * One platform at a time works on a state. Its session has an advisory lock until Postgres has ended it, and the row of `state_holder` says who it is and how many transactions
- * it has committed. A session that is lost is followed by another, and nobody notices: once that has the lock, the old one can change nothing any more, and when the row is as it
- * was left, nobody else has. What was begun is then done again, with the same answers; whether a commit whose answer was lost was done, the count says. Anything else is the
- * end of the platform, as is a Postgres that is away for longer than AWAY_MAX_MS.
+ * Only one platform at a time may use the database. Its session holds an advisory lock until Postgres ends the session.
+ * The `state_holder` row identifies the platform and counts its committed transactions.
+ *
+ * A lost session is replaced transparently. Once the new session has the lock, the old one can no longer write. If the
+ * row is unchanged, no other platform has written either. The open transaction is then replayed, and must give the same
+ * results. The commit count shows whether a commit with a lost response succeeded. Any mismatch stops the platform, and
+ * so does a server that is unreachable for longer than `AWAY_MAX_MS`.
  */
 import { randomUUID } from 'node:crypto';
 import { hostname } from 'node:os';
@@ -20,23 +24,23 @@ import { IN_USE, STATE_LOCK, STATEMENTS_MAX } from './state-database.ts';
 
 export interface ThreadData {
   readonly port: MessagePort;
-  /** 1: an answer is there. */
+  /** A shared flag that is 1 while a response is ready. */
   readonly answered: Int32Array;
-  /** Complete. */
+  /** The connection parameters, with all defaults already applied. */
   readonly parameters: ConnectionParameters;
-  /** Undefined: nobody remembers. */
+  /** If undefined, the commit count is not stored locally. */
   readonly commitCountPath: string | undefined;
 }
 
 /** The row of `state_holder`. */
 export interface Holder {
-  /** 0: there is no state. */
+  /** The number of applied migrations. 0 means that the database has no metadata yet. */
   readonly schema_version: number;
-  /** Empty: nobody has worked with it yet. */
+  /** The ID of the installation that owns the database. Empty if none has used it yet. */
   readonly platform: string;
-  /** 0: a copy of what a platform has elsewhere. */
+  /** 0 if the database is only a copy of metadata that a platform uses elsewhere. */
   readonly is_in_use: number;
-  /** It only grows, also when the state is brought elsewhere and back. */
+  /** The number of committed transactions. It never decreases, even if the metadata is moved elsewhere and back. */
   readonly commits: number;
 }
 
@@ -45,10 +49,10 @@ export type Request =
       readonly kind: 'statement';
       readonly sql: string;
       readonly parameters: readonly unknown[];
-      /** `script`: several, without parameters. */
+      /** A `script` has several statements and no parameters. */
       readonly way: 'read' | 'write' | 'script';
     }
-  /** `open` changes nothing and answers with the holder; then `take` makes the state this platform's. */
+  /** `open` changes nothing and returns the `state_holder` row. `take` then claims the database for this platform. */
   | { readonly kind: 'open' | 'take' | 'begin' | 'commit' | 'rollback' | 'keep' | 'close' };
 
 export interface Answer {
@@ -59,14 +63,17 @@ export interface Answer {
 
 type Statement = Extract<Request, { kind: 'statement' }>;
 
-/** How long a platform that is just stopping is waited for. */
+/** How long to wait for the advisory lock, which a platform that is stopping may still hold. */
 const LOCK_WAIT_MS = 5_000;
 const ANSWER_MAX_MS = 20_000;
 const AWAY_MAX_MS = 60_000;
 const RETRY_MS = 100;
 const NOTHING: Answer = { rows: [], count: 0 };
 
-/** No table of another schema is taken for one of ours. The session lasts, whatever the server has for others; it ends soon when this machine is gone. */
+/**
+ * Session settings. The search path excludes other schemas, so that their tables are never mistaken for Strata's. The
+ * server's timeouts are disabled. TCP keepalives end the session soon if this machine disappears.
+ */
 const SETTINGS = `
   SELECT set_config('search_path', quote_ident(current_schema()), false);
   SELECT set_config(name, '0', false) FROM pg_settings
@@ -78,17 +85,23 @@ const HOLDER = `CREATE TABLE IF NOT EXISTS state_holder (
   schema_version BIGINT NOT NULL, platform TEXT NOT NULL, is_in_use BIGINT NOT NULL,
   session TEXT NOT NULL, host TEXT NOT NULL, process_id BIGINT NOT NULL, since TIMESTAMPTZ NOT NULL, commits BIGINT NOT NULL)`;
 
-/** Something of another program, if there is any: those of extensions are nobody's. */
+/** Selects one relation of another program in the schema, if there is any. Relations of extensions are ignored. */
 const STRANGER = `SELECT relname AS name FROM pg_class WHERE relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = current_schema())
   AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relname <> 'state_holder'
   AND NOT EXISTS (SELECT 1 FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = pg_class.oid AND deptype = 'e') ORDER BY relname LIMIT 1`;
 
-/** The session's end, by the server or by a setting of its own (https://www.postgresql.org/docs/current/errcodes-appendix.html). */
+/**
+ * The SQLSTATEs with which the server ends a session, including its timeouts
+ * (https://www.postgresql.org/docs/current/errcodes-appendix.html).
+ */
 const ENDS_SESSION = /^(?:08|57P0|25P0[34])/;
-/** character_not_in_repertoire, untranslatable_character: a zero character, of which SQLite takes any number. */
+/**
+ * character_not_in_repertoire and untranslatable_character. Postgres raises them for a NUL character, which SQLite
+ * accepts.
+ */
 const IS_NO_TEXT = /^22(?:021|P05)$/;
 
-/** By their OIDs in pg_type: bool, int8, int2, int4, float4, float8, numeric. */
+/** The OIDs of the numeric types: int8, int2, int4, float4, float8 and numeric. */
 const NUMBERS = new Set([20, 21, 23, 700, 701, 1700]);
 const types = {
   getTypeParser: (type: number) => (value: string) => {
@@ -98,34 +111,34 @@ const types = {
   },
 };
 
-/** Who we are in `state_holder`. */
+/** Identifies this process in `state_holder.session`. */
 const SESSION = randomUUID();
 
-/** It goes on without the state. */
+/** Thrown when this platform has permanently lost the metadata database. */
 class StateLost extends Error {}
 
 class StateSession {
   readonly #parameters: ConnectionParameters;
   readonly #onEnd: () => void;
   #client: Client | undefined;
-  /** Of the server, for the last session. */
+  /** The backend process ID of the latest session. */
   #processId = 0;
-  /** Those of the open transaction, with their answers. Undefined: none is open. */
+  /** The statements of the open transaction with their results, for replay. Undefined if no transaction is open. */
   #done: { readonly statement: Statement; readonly answer: Answer }[] | undefined;
-  /** The session has begun it too. */
+  /** True once BEGIN has been sent on the current session. */
   #hasBegun = false;
   #hasWritten = false;
   #commitCount = 0;
   #isCommitting = false;
-  /** By the row, when the session was opened. */
+  /** The commit count that `state_holder` had when the session was opened. */
   #storedCount = 0;
   readonly #statements = new Map<string, { readonly name: string; readonly text: string }>();
-  /** Names are used once. */
+  /** A counter for the names of prepared statements, so that no name is reused. */
   #preparedCount = 0;
   #isTaken = false;
   readonly #remembered: CommitCount | undefined;
 
-  /** `onEnd` is told when a session ends that nobody is using. */
+  /** `onEnd` is called when the session ends while it is idle. */
   constructor(parameters: ConnectionParameters, remembered: CommitCount | undefined, onEnd: () => void) {
     this.#parameters = parameters;
     this.#remembered = remembered;
@@ -165,7 +178,7 @@ class StateSession {
     }
   }
 
-  /** The first session. */
+  /** Opens the first session and takes the advisory lock. */
   async #open(): Promise<Answer> {
     const client = await this.#connect();
     try {
@@ -188,7 +201,7 @@ class StateSession {
     }
   }
 
-  /** In the first session: what was found is still so. */
+  /** Claims the database. This runs in the first session, so the row that `open` returned is still current. */
   async #take(): Promise<Answer> {
     await this.#inSession(async (client) => {
       await client.query(HOLDER);
@@ -220,7 +233,7 @@ class StateSession {
 
   async #ask(client: Client, { sql, parameters, way }: Statement): Promise<Answer> {
     if (way === 'script') {
-      // Plans are of the tables that were there.
+      // Deallocate the prepared statements, because the script may change the tables that their plans refer to.
       await client.query(`${sql};\nDEALLOCATE ALL`);
       this.#statements.clear();
       this.#hasWritten = true;
@@ -252,7 +265,7 @@ class StateSession {
     const client = this.#client;
     const hasBegun = this.#hasBegun;
     this.#endTransaction();
-    // A session that is lost has done it by that.
+    // If the session was lost, the server has already rolled the transaction back.
     if (hasBegun && client !== undefined) {
       await inTime(client, () => client.query('ROLLBACK')).catch(() => connectionOf(client).stream.destroy());
     }
@@ -272,7 +285,7 @@ class StateSession {
     this.#isCommitting = false;
   }
 
-  /** In the session that there is; when that is lost, again in the next. */
+  /** Runs `work` in the current session, and retries it in a new session if the current one is lost. */
   async #inSession<T>(work: (client: Client) => Promise<T>): Promise<T> {
     for (;;) {
       this.#client ??= await this.#follow();
@@ -289,7 +302,7 @@ class StateSession {
     }
   }
 
-  /** A new session in the place of one that was lost. */
+  /** Opens a session to replace a lost one, retrying for up to `AWAY_MAX_MS`. */
   async #follow(): Promise<Client> {
     const deadline = performance.now() + AWAY_MAX_MS;
     for (;;) {
@@ -309,7 +322,10 @@ class StateSession {
     }
   }
 
-  /** Has the lock, so the session before has ended. */
+  /**
+   * Verifies `state_holder` and replays the open transaction. `client` has the advisory lock, so the previous session
+   * has ended.
+   */
   async #goOn(client: Client): Promise<void> {
     if (!this.#isTaken) throw new StateLost('the connection was lost during startup: start the platform again');
     const { rows } = await client.query({ text: 'SELECT session, commits FROM state_holder', types });
@@ -355,7 +371,7 @@ class StateSession {
         this.#processId = processId;
         return;
       }
-      // Our own session of before may not know yet that it is lost.
+      // Terminate this platform's previous session, which the server may not have noticed is disconnected.
       const ours = `SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND pid = $1
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`;
       if (this.#processId !== 0) await client.query(ours, [this.#processId]);
@@ -364,7 +380,10 @@ class StateSession {
     }
   }
 
-  /** `?` is the next parameter, `?2` the second. Once STATEMENTS_MAX are prepared, others are parsed on every use. */
+  /**
+   * Converts SQLite placeholders: `?` is the next parameter, and `?2` the second. Once `STATEMENTS_MAX` statements are
+   * prepared, others are parsed on every use.
+   */
   #prepared(sql: string): { readonly name?: string; readonly text: string } {
     let statement = this.#statements.get(sql);
     if (statement === undefined) {
@@ -383,7 +402,7 @@ class StateSession {
   }
 }
 
-/** A session that takes too long is ended. */
+/** Runs `work`, and destroys the connection if it takes longer than `ANSWER_MAX_MS`. */
 async function inTime<T>(client: Client, work: () => Promise<T>): Promise<T> {
   const timer = setTimeout(() => connectionOf(client).stream.destroy(), ANSWER_MAX_MS);
   try {
@@ -401,7 +420,10 @@ async function readHolder(client: Client): Promise<string> {
   return `${IN_USE} on ${row.host} (process ${row.process_id}) since ${row.since} UTC: stop that platform first`;
 }
 
-/** Rows without ORDER BY may come in another order. */
+/**
+ * Serializes a result for comparison. The rows are sorted, because a query without ORDER BY may return them in any
+ * order.
+ */
 function textOf({ rows, count }: Answer): string {
   return `${count} ${rows
     .map((row) => JSON.stringify(row))

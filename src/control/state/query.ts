@@ -35,18 +35,18 @@ export function queryBuilder<Schema>(): QueryCreator<Schema> {
 }
 
 /**
- * A constant, written into the SQL text. Any other value becomes a parameter, which hides it from the planner: a
- * partial index may go unused, and SQLite binds every number as REAL. Never pass user input.
+ * Writes a constant into the SQL text. Any other value becomes a parameter, which hides it from the planner: a partial
+ * index may go unused, and SQLite binds every number as REAL. Never pass user input.
  */
 export function lit<const Value extends string | number>(value: Value): RawBuilder<Value> {
   return sql.lit(value);
 }
 
 /**
- * For frequent queries: `build` runs once, on first use, and later calls only supply the parameters.
+ * Wraps a frequent query. `build` runs once, on first use, and later calls only supply the parameters:
  *
- *     const named = prepared((name: Parameter<string>) => db.selectFrom('roles').selectAll().where('name', '=', name));
- *     state.all(named('alice'));
+ *   const named = prepared((name: Parameter<string>) => db.selectFrom('roles').selectAll().where('name', '=', name));
+ *   state.all(named('alice'));
  */
 export function prepared<Values extends readonly unknown[], Row>(
   build: (...parameters: { [Index in keyof Values]: Parameter<Values[Index]> }) => Query<Row>,

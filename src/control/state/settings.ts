@@ -1,6 +1,7 @@
 /**
- * What the platform remembers of itself beside projects: the pageserver's generation, which object store is its own, and who the safekeepers are. In the control plane's state,
- * which is open for longer than the control plane: the pageserver starts before it and stops after it.
+ * Platform-wide settings in the metadata database, such as the pageserver generation, the object store's identity and
+ * the safekeeper configuration. The metadata database is open for longer than the control plane, because the pageserver
+ * starts earlier and stops later.
  */
 import type { Generations } from '../../api/generations.ts';
 import type { SafekeeperSet } from '../../api/safekeeper-set.ts';
@@ -41,7 +42,7 @@ export class Settings implements Generations {
     return this.#state.get(db.selectFrom('settings').select('value').where('name', '=', name))?.value;
   }
 
-  /** Durable when it returns. */
+  /** Stores a setting. The write is durable when this returns. */
   set(name: SettingName, value: string): void {
     this.#state.run(
       db
@@ -55,7 +56,7 @@ export class Settings implements Generations {
     return this.nextGeneration(above);
   }
 
-  /** Durable before it is given out. */
+  /** Issues a pageserver generation higher than `above` and all earlier ones. It is durable before it is returned. */
   nextGeneration(above: number): number {
     if (!Number.isInteger(above) || above < 0 || above >= GENERATION_MAX) {
       throw new StrataError(
@@ -74,7 +75,7 @@ export class Settings implements Generations {
     return this.#generation() === generation;
   }
 
-  /** Timelines of the branches that are there for their users, and those that they begin in, in every project. */
+  /** The timelines that storage must have, in all projects: those of branches in use and of their ancestors. */
   get timelineIds(): readonly string[] {
     const branches = db.selectFrom('branches').select('timeline_id').where(IS_STORED);
     return this.#state.all(branches).map((row) => row.timeline_id);
@@ -86,7 +87,10 @@ export class Settings implements Generations {
     return value === undefined ? undefined : (JSON.parse(value) as Configuration);
   }
 
-  /** True, and durable, when the configuration was still of the expected version, 0 when there was none. So each version has one content. */
+  /**
+   * Stores `next` durably and returns true if the current configuration has `expectedVersion`, which is 0 if there is
+   * none. This compare-and-swap gives each version exactly one configuration.
+   */
   replaceSafekeepers(expectedVersion: number, next: Configuration): boolean {
     return this.#state.transaction(() => {
       if ((this.safekeepers?.version ?? 0) !== expectedVersion) return false;
@@ -96,12 +100,12 @@ export class Settings implements Generations {
     });
   }
 
-  /** `newSafekeeperIds` returns only higher ids from now on. */
+  /** Marks safekeeper IDs as used, so that `newSafekeeperIds` returns only higher ones. */
   useSafekeeperIds(ids: readonly number[]): void {
     this.set('last-safekeeper-id', String(Math.max(Number(this.get('last-safekeeper-id') ?? 0), ...ids)));
   }
 
-  /** Ids that no safekeeper has ever had. */
+  /** Returns IDs that no safekeeper has ever had. */
   newSafekeeperIds(count: number): number[] {
     const lastId = Number(this.get('last-safekeeper-id') ?? 0);
     return Array.from({ length: count }, (_, index) => lastId + 1 + index);
@@ -112,7 +116,7 @@ export class Settings implements Generations {
   }
 }
 
-/** The calls of api/generations.ts. */
+/** The server side of the RPC methods in api/generations.ts. */
 export function generationMethods(generations: Generations): Record<string, RpcMethod> {
   return {
     nextGeneration: allow(['pageserver'], async ({ above }: { above: number }) => ({
@@ -124,7 +128,10 @@ export function generationMethods(generations: Generations): Record<string, RpcM
   };
 }
 
-/** Why a feature that needs this cluster version cannot be used yet. Undefined if it can, as on one machine. */
+/**
+ * Returns why a feature that needs this cluster version cannot be used yet. Undefined if it can, which is always so on
+ * a single machine.
+ */
 export function clusterVersionObstacle(state: State, needed: number): string | undefined {
   const version = Number(new Settings(state).get('cluster-version') ?? needed);
   if (version >= needed) return undefined;

@@ -1,9 +1,9 @@
 /**
- * The layouts of sharded branches (docs/internals/sharding.md). They belong to the timeline of the home shard, so they
- * follow the data when a restore exchanges timelines. The one with the highest version is in force.
+ * The layouts of sharded branches (docs/internals/sharding.md). A layout belongs to the timeline of the home shard, so
+ * it follows the data when a restore swaps timelines. The layout with the highest version is the current one.
  *
- * Every other shard is a branch that is kept for that timeline. It is marked as deleted while it does not serve: after
- * an undo, in a snapshot, and while its home branch is deleted.
+ * Every other shard is an internal branch whose `kept_for` names that timeline. It is marked as deleted while it serves
+ * no clients: after an undo, in a snapshot, and while its home branch is deleted.
  */
 import type { BucketRange, ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -14,7 +14,7 @@ export const HOME_SHARD = 's1';
 
 export interface Shard extends BucketRange {
   readonly name: string;
-  /** Null for the home shard. */
+  /** The shard's internal branch. Null for the home shard. */
   readonly branchId: string | null;
 }
 
@@ -22,12 +22,12 @@ export interface Layout {
   readonly timelineId: string;
   readonly version: number;
   readonly sinceUs: number;
-  /** Of the first layout of a copy: the timeline that has the layouts of earlier times. */
+  /** Set in the first layout of a copied branch: the timeline that has the earlier layouts. */
   readonly sourceTimelineId: string | null;
   readonly database: ShardSpec['database'];
-  /** In the order of their buckets. Empty if the branch is no longer sharded. */
+  /** The shards in bucket order. Empty if the branch is no longer sharded. */
   readonly shards: readonly Shard[];
-  /** It selects a block of sequence values, so no number is used twice. */
+  /** The number of the next new shard. A number selects a block of sequence values, so none is reused. */
   readonly nextNumber: number;
 }
 
@@ -42,24 +42,27 @@ const keptFor = prepared((holder: Parameter<string>) =>
   db.selectFrom('branches').selectAll().where('kept_for', '=', holder),
 );
 
-/** It has no shards if the branch is no longer sharded. */
+/** Returns the timeline's newest layout, which has no shards if the branch is no longer sharded. */
 export function lastLayout(state: State, timelineId: string): Layout | undefined {
   const row = state.get(lastOfTimeline(timelineId));
   return row && toLayout(row);
 }
 
-/** Undefined unless the branch is sharded. */
+/** Returns the branch's current layout, or undefined if it is not sharded. */
 export function currentLayout(state: State, home: BranchRow): Layout | undefined {
   const layout = lastLayout(state, home.timeline_id);
   return layout?.shards.length === 0 ? undefined : layout;
 }
 
-/** The newest first. */
+/** Returns all retained layouts of the timeline, newest first. */
 export function layoutsOf(state: State, timelineId: string): Layout[] {
   return state.all(allOfTimeline(timelineId)).map(toLayout);
 }
 
-/** Undefined for a time before the first `strata shards init`. Throws `history-gone` if the layout was removed. */
+/**
+ * Returns the layout at a time, or undefined before the first `strata shards init`. Throws `history-gone` if that
+ * layout was removed.
+ */
 export function layoutAt(state: State, timelineId: string, timeUs: number): Layout | undefined {
   let layouts = layoutsOf(state, timelineId);
   if (layouts.length === 0) return undefined;
@@ -90,7 +93,7 @@ export function insertLayout(state: State, layout: Layout): void {
   });
 }
 
-/** The layout that follows `layout`. It begins after every commit that was made in the millisecond `nowMs`. */
+/** Builds the successor of `layout`. It takes effect after every commit in the millisecond `nowMs`. */
 export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout> = {}): Layout {
   const sinceUs = Math.max((nowMs + 1) * 1000, layout.sinceUs, change.sinceUs ?? 0);
   return { ...layout, ...change, version: layout.version + 1, sinceUs, sourceTimelineId: null };
@@ -112,12 +115,12 @@ export function isShard({ kept_for: holder }: Pick<BranchRow, 'kept_for'>): bool
   return holder?.startsWith(SHARD_OF) === true;
 }
 
-/** Any branch that is not a shard is its own home. */
+/** Returns a shard's home branch. A branch that is not a shard is its own home. */
 export function homeOf(state: State, branch: BranchRow): BranchRow | undefined {
   return isShard(branch) ? state.get(branchOfTimeline(branch.kept_for!.slice(SHARD_OF.length))) : branch;
 }
 
-/** Whether any layout that is kept names the shard. */
+/** Returns true if any retained layout includes the shard. */
 export function isInLayout(state: State, shard: BranchRow): boolean {
   const layouts = layoutsOf(state, shard.kept_for!.slice(SHARD_OF.length));
   return layouts.some(({ shards }) => shards.some(({ branchId }) => branchId === shard.id));
@@ -134,7 +137,7 @@ export function servingShards(state: State, home: BranchRow): BranchRow[] {
   );
 }
 
-/** Includes those of earlier layouts, and one that a split is creating. */
+/** Returns all shard branches of the timeline, including those of earlier layouts and one that a split is creating. */
 export function keptShards(state: State, home: Pick<BranchRow, 'timeline_id'>): BranchRow[] {
   return state.all(keptFor(`${SHARD_OF}${home.timeline_id}`));
 }
@@ -151,7 +154,9 @@ export function shardNameOf({ name }: BranchRow): string {
   return name.split(' ')[0]!;
 }
 
-/** Call it in a transaction that deletes, recovers, protects or unprotects the branch. */
+/**
+ * Propagates the branch's deletion and protection status to its shards. Call it in the transaction that changes either.
+ */
 export function updateShardsOf(state: State, homeId: string): void {
   const home = state.byId('branches', homeId)!;
   for (const { id } of servingShards(state, home)) {
@@ -159,13 +164,16 @@ export function updateShardsOf(state: State, homeId: string): void {
   }
 }
 
-/** Whether the timeline is sharded now, or lacks rows at some points of its history. */
+/** Returns true if the timeline is sharded now, or was sharded at some point of its history. */
 export function hasShardHistory(state: State, timelineId: string): boolean {
   const layout = lastLayout(state, timelineId);
   return layout !== undefined && (layout.shards.length > 0 || layout.nextNumber > 2);
 }
 
-/** For features that would see only the home shard. `action` is followed by the branch's name in the message. */
+/**
+ * Throws if the branch is or was sharded, for features that would see only the home shard. In the message, the branch's
+ * name follows `action`.
+ */
 export function rejectSharded(state: State, branch: BranchRow, action: string, nextStep: string): void {
   if (!hasShardHistory(state, branch.timeline_id)) return;
   const reason = currentLayout(state, branch) === undefined ? 'its history has shards' : 'it is sharded';

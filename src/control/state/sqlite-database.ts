@@ -1,10 +1,16 @@
-/** The state in one SQLite file, mode 0600. PRAGMA user_version is the number of migrations applied. */
+/**
+ * The SQLite backend of the metadata database: one file with mode 0600. `PRAGMA user_version` is the number of applied
+ * migrations.
+ */
 import { closeSync, fsyncSync, openSync, rmSync } from 'node:fs';
 import { DatabaseSync } from 'node:sqlite';
 import { SqliteStatements } from './sqlite-statements.ts';
 import type { Parameters, StateDatabase } from './state-database.ts';
 
-/** SQLITE_FULL, SQLITE_IOERR_WRITE (a quota) and SQLITE_IOERR_SHMSIZE. None leaves a transaction committed. */
+/**
+ * SQLITE_FULL, SQLITE_IOERR_WRITE (a quota) and SQLITE_IOERR_SHMSIZE. After any of these, the transaction is not
+ * committed.
+ */
 const OUT_OF_SPACE = new Set([13, 778, 4874]);
 const MAX_RETRIES = 16;
 
@@ -13,7 +19,7 @@ export class SqliteDatabase implements StateDatabase {
   readonly #database: DatabaseSync;
   readonly #statements: SqliteStatements;
   #freeSpace: (() => boolean) | undefined;
-  /** The statements of the open transaction. SQLite rolls it back when the disk is full. */
+  /** The statements of the open transaction, for replay after SQLite rolls it back on a full disk. */
   #executed: (() => unknown)[] | undefined;
 
   constructor(path: string) {
@@ -73,7 +79,7 @@ export class SqliteDatabase implements StateDatabase {
 
   rollback(): void {
     this.#executed = undefined;
-    // On a full disk SQLite has done it already.
+    // On a full disk, SQLite has already rolled the transaction back.
     if (this.#database.isTransaction) this.#database.exec('ROLLBACK');
   }
 
@@ -89,14 +95,20 @@ export class SqliteDatabase implements StateDatabase {
     this.#freeSpace = freeSpace;
   }
 
-  /** A statement that returns rows may write too. */
+  /**
+   * Runs a statement and records it for replay. Queries are recorded too, because a statement that returns rows may
+   * also write.
+   */
   #execute<T>(statement: () => T): T {
     const result = this.#withSpace(statement);
     this.#executed?.push(statement);
     return result;
   }
 
-  /** This connection is the only writer, so repeating a transaction's statements gives the same result. */
+  /**
+   * Runs `step`. On a full disk, frees space and replays the open transaction. This connection is the only writer, so
+   * the replay gives the same result.
+   */
   #withSpace<T>(step: () => T): T {
     for (let retries = 0; ; retries++) {
       try {
@@ -117,10 +129,10 @@ export function isOutOfSpace(error: unknown): boolean {
   return OUT_OF_SPACE.has((error as { errcode?: number } | undefined)?.errcode ?? 0);
 }
 
-/** Writes a copy of one moment to `path`, durably, in the place of one that is there. */
+/** Writes a consistent snapshot of the database to `path` and fsyncs it, replacing any existing file. */
 export function copyDatabase(database: DatabaseSync, path: string): void {
   rmSync(path, { force: true });
-  closeSync(openSync(path, 'w', 0o600)); // SQLite takes an empty file, with its mode.
+  closeSync(openSync(path, 'w', 0o600)); // VACUUM INTO accepts an empty file and preserves its mode.
   database.prepare('VACUUM INTO ?').run(path);
   const file = openSync(path, 'r');
   fsyncSync(file);

@@ -21,7 +21,7 @@ export class SqliteStatements {
     this.prepare(sql).run(...parameters);
   }
 
-  /** When the cache is full, a new statement replaces the oldest. */
+  /** Returns a cached prepared statement. When the cache is full, the oldest statement is evicted. */
   prepare(sql: string): StatementSync {
     let statement = this.#statements.get(sql);
     if (statement === undefined) {

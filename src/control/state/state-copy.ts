@@ -1,10 +1,11 @@
 /**
- * The state for a backup: a copy of one moment, made while the platform runs, and changed to what a platform must find that goes on from it elsewhere, perhaps beside
- * this one:
- *   - it knows no object store yet, and so takes the one in its own data directory, under a new identity;
- *   - it has no nodes, and one group of new safekeepers;
- *   - its new endpoints get none of the addresses that the original has given out since: what connects to those finds nobody;
- *   - subscriptions are disabled at the first start of each branch, as in any copy: the original may go on with them.
+ * Copies the metadata for a backup, as a consistent snapshot while the platform runs. The copy is adjusted so that a
+ * platform can start from it elsewhere, even alongside the original:
+ *
+ * - It has no object store, so it uses the one in its own data directory, under a new identity.
+ * - It has no nodes, and one group of new safekeepers.
+ * - Its new endpoints skip the addresses that the original may have allocated since, so connections to those fail.
+ * - Each branch disables its subscriptions at its first start, because the original may still use them.
  */
 import { closeSync, fsyncSync, openSync } from 'node:fs';
 import { DatabaseSync } from 'node:sqlite';
@@ -15,18 +16,24 @@ import type { State } from './state.ts';
 
 export interface BranchTimeline {
   readonly timelineId: string;
-  /** It is there for its users. Others may be gone already. */
+  /** True if the branch is ready and not deleted. Other timelines may already have been removed. */
   readonly isReady: boolean;
-  /** The last point of it that a merge is known by: a backup that ends before would have the merge, and not its rows. */
+  /**
+   * The highest LSN of the timeline that a merge record refers to. A backup that ends earlier would have the record
+   * without its rows.
+   */
   readonly mergedLsn: number;
   /** Present for each shard in the last layout of a branch that is or was sharded. */
   readonly layout?: { readonly homeTimelineId: string; readonly version: number };
 }
 
-/** More endpoints than the original makes between a backup and its use. */
+/**
+ * How many endpoint addresses a copy skips. This exceeds the number that the original allocates between a backup and
+ * its use.
+ */
 const SKIPPED_ADDRESSES = 65_536;
 
-/** Writes the copy to `path`, durably, and tells which timelines belong to it. */
+/** Writes the metadata copy durably to `path`, and returns the timelines that it refers to. */
 export function copyState(state: State, path: string): BranchTimeline[] {
   state.copyTo(path);
   const copy = new DatabaseSync(path);
@@ -120,7 +127,10 @@ function detachFromOriginal(copy: SqliteStatements): void {
   copy.run(db.updateTable('endpoints').set({ subscriptions: '[]' }).where('subscriptions', '<>', lit('[]')));
 }
 
-/** A backup has only the templates that projects descend from, so new projects get a new one. */
+/**
+ * Removes the cluster's nodes and settings. Templates are dropped too: a backup has only the ones that its projects
+ * descend from.
+ */
 function forgetCluster(copy: SqliteStatements): void {
   for (const table of ['attachments', 'placements', 'nodes'] as const) copy.run(db.deleteFrom(table));
   for (const pattern of ['safekeepers-%', 'template-%', 'rebuilt-logs', 'loaded-backup', 'cluster-version']) {
@@ -128,7 +138,10 @@ function forgetCluster(copy: SqliteStatements): void {
   }
 }
 
-/** None of the old ones' disks is there: their ids, and a change that is under way, mean nothing. */
+/**
+ * Resets the safekeeper configuration. The copy has none of the old disks, so their IDs and any pending membership
+ * change are meaningless.
+ */
 function renewSafekeepers(copy: SqliteStatements): void {
   const [row] = copy.all(db.selectFrom('settings').select('value').where('name', '=', 'safekeepers'));
   if (row === undefined) return;

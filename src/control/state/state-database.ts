@@ -1,35 +1,43 @@
 /**
- * What the state is kept in: SQLite (sqlite-database.ts), or Postgres (control/state/postgres-database.ts). Both are asked in the SQL that both understand, with `?` or `?1`
- * for parameters, one statement after the other, and nothing else comes between: the platform's thread waits for each answer.
+ * The interface of the metadata database's backends, SQLite (sqlite-database.ts) and Postgres
+ * (control/state/postgres-database.ts). Queries use SQL that both understand, with `?` or `?1` for parameters. Calls
+ * are synchronous, so statements never interleave.
  *
- * What changes something and answers with rows belongs in a transaction, or must bear being done twice.
+ * A statement that both writes and returns rows must run in a transaction or be idempotent.
  *
- * Flags are numbers: what Postgres calls true is 1. Text is sorted by its bytes. In Postgres a transaction in which a statement failed can only be taken back.
+ * Booleans are returned as 0 or 1, and text sorts bytewise. In Postgres, a transaction with a failed statement can only
+ * be rolled back.
  */
 import type { SQLInputValue } from 'node:sqlite';
 
 export type Parameters = readonly SQLInputValue[];
 
-/** How many prepared statements a connection keeps. The SQL text can vary without limit, as with `IN` lists. */
+/**
+ * How many prepared statements a connection caches. A limit is needed because SQL text can vary endlessly, as with `IN`
+ * lists.
+ */
 export const STATEMENTS_MAX = 500;
 
 export interface StateDatabase {
-  /** For messages. */
+  /** The database's name in messages. */
   readonly name: string;
-  /** How many migrations its schema has; 0: there is none yet. */
+  /** The number of applied migrations. 0 means that there is no schema yet. */
   readonly version: number;
-  /** Those of them that are missing. */
+  /** Applies the migrations that have not been applied yet. */
   migrate(migrations: readonly string[]): void;
-  /** The first row. */
+  /** Returns the first row of the result. */
   get(sql: string, parameters: Parameters): unknown;
   all(sql: string, parameters: Parameters): unknown[];
   /** Returns how many rows changed. Durable when it returns, unless a transaction is open. */
   run(sql: string, parameters: Parameters): number;
   begin(): void;
-  /** Durable when it returns. */
+  /** Commits the transaction. It is durable when this returns. */
   commit(): void;
   rollback(): void;
-  /** Writes a copy of one moment to a file of SQLite, durably, in the place of one that is there. `migrations`: those that the schema has. */
+  /**
+   * Writes a consistent snapshot durably to a SQLite file, replacing any existing file. `migrations` are the applied
+   * migrations.
+   */
   copyTo(path: string, migrations: readonly string[]): void;
   /** A database on the local disk calls `freeSpace` when a write does not fit, and retries if that returns true. */
   onFullDisk?(freeSpace: () => boolean): void;

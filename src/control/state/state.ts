@@ -1,16 +1,18 @@
 /**
- * The control plane's state: projects, branches, endpoints, roles, databases, operations, API keys and settings, in SQLite or in Postgres (state-database.ts).
- *
- * Queries are built with `db` (query.ts) and checked against the table types (tables.ts).
+ * The metadata database, in SQLite or Postgres (state-database.ts). It stores projects, branches, endpoints, roles,
+ * databases, operations, API keys and settings. Queries are built with `db` (query.ts) and checked against the table
+ * types (tables.ts).
  *
  * Invariants:
- *   - A transaction is synchronous and durable when it returns. What it checked holds while it writes; after any `await` everything must be checked anew.
- *   - Each change of the world outside has an operation row written before it begins (see operations.ts).
- *   - Times are milliseconds since 1970, unless the name ends in `_us`. LSNs are integers. Flags are 0 or 1.
- *   - `deleted_at` set: gone for users, the world's side of it is being removed; the row itself goes last. A branch's timeline, and with it the row, stays while
- *     others begin in it. A project or branch with `recoverable_until` waits for that time with all that it has, whose rows stay as they are
- *     (deleted-projects.ts, deleted-branches.ts).
- *   - A state from a newer Strata is refused. Before an older one is changed it is copied to a file.
+ * - A transaction is synchronous, and durable when it returns. Its checks hold while it writes, but must be repeated
+ *   after any `await`.
+ * - Every change outside the metadata has an operation row, written before the change begins (operations.ts).
+ * - Times are milliseconds since 1970, unless the name ends in `_us`. LSNs are integers. Flags are 0 or 1.
+ * - A row with `deleted_at` is hidden from users. Its external resources are removed first, and the row last. A
+ *   branch's timeline and row remain while it has child timelines.
+ * - A deleted project or branch with `recoverable_until` retains all its rows and data until then (deleted-projects.ts,
+ *   deleted-branches.ts).
+ * - A schema from a newer Strata is rejected. An older one is copied to a file before it is migrated.
  */
 import assert from 'node:assert/strict';
 import type { SQLInputValue } from 'node:sqlite';
@@ -23,19 +25,19 @@ import { isOutOfSpace, SqliteDatabase } from './sqlite-database.ts';
 import type { Parameters, StateDatabase } from './state-database.ts';
 import type { Tables } from './tables.ts';
 
-/** `creation_source` of an endpoint that the platform has for itself (temporary-endpoints.ts). */
+/** The `creation_source` of a temporary endpoint that Strata creates for its own use (temporary-endpoints.ts). */
 export const TEMPORARY_ENDPOINT = 'temporary';
 
-/** `kept_for` of a branch that clients in the past have, and that no user sees (past-endpoints.ts). */
+/** The `kept_for` of an internal branch that serves time travel connections or comparisons (past-endpoints.ts). */
 export const PAST_BRANCH = 'past';
 
-/** `kept_for` of a branch that holds the base of a merge (kept-bases.ts). */
+/** The `kept_for` of an internal branch that pins a merge base (kept-bases.ts). */
 export const MERGE_BASE = 'merge';
 
-/** `kept_for` of a shard is this, followed by the timeline of its home shard (shard-layouts.ts). */
+/** The prefix of a shard's `kept_for`. The timeline ID of its home shard follows (shard-layouts.ts). */
 export const SHARD_OF = 'shard:';
 
-/** In the data directory. */
+/** The name of the SQLite metadata file in the data directory. */
 export const STATE_FILE_NAME = 'state.db';
 
 export type Row<Table extends keyof Tables> = Selectable<Tables[Table]>;
@@ -61,17 +63,17 @@ export type OperationStatus = OperationRow['status'];
 
 type TableWithId = { [Table in keyof Tables]: 'id' extends keyof Tables[Table] ? Table : never }[keyof Tables];
 
-/** Every column except an identity column, including those that may be null. */
+/** A row to insert: every column except an identity column, including the nullable ones. */
 type NewRow<Table extends keyof Tables> = {
   [
     Column in keyof Row<Table> as Tables[Table][Column & keyof Tables[Table]] extends Generated<number> ? never : Column
   ]: Row<Table>[Column];
 };
 
-/** What was written. */
+/** Describes a write to the metadata, for watchers. */
 export interface StateChange {
   readonly table: string;
-  /** Undefined: whichever rows. */
+  /** The ID of the changed row. Undefined if any rows of the table may have changed. */
   readonly id: string | number | undefined;
 }
 
@@ -81,11 +83,11 @@ export class State {
   readonly #database: StateDatabase;
   #inTransaction = false;
   readonly #watchers = new Set<(changes: readonly StateChange[]) => void>();
-  /** Of the transaction that is open. */
+  /** The changes made by the open transaction. */
   #changes: StateChange[] = [];
 
   /**
-   * Brings the database to this version's schema, after copying an older one to a file whose name begins with `path`.
+   * Migrates the database to this version's schema, after copying an older one to a file whose name begins with `path`.
    * Throws `conflict` for a newer schema, unless `checkVersion` is given to decide instead.
    */
   constructor(database: StateDatabase, path: string, checkVersion?: (unmigrated: State) => void) {
@@ -97,7 +99,7 @@ export class State {
     database.migrate(MIGRATIONS);
   }
 
-  /** Opens or makes a file of SQLite. */
+  /** Opens or creates a SQLite metadata file. */
   static open(path: string): State {
     let database: StateDatabase | undefined;
     try {
@@ -125,7 +127,7 @@ export class State {
     this.#database.onFullDisk?.(freeSpace);
   }
 
-  /** Writes a copy of one moment to a file of SQLite, durably, in the place of one that is there. */
+  /** Writes a consistent snapshot durably to a SQLite file, replacing any existing file. */
   copyTo(path: string): void {
     this.#database.copyTo(path, MIGRATIONS.slice(0, this.#database.version));
   }
@@ -137,7 +139,10 @@ export class State {
     throw new StrataError('conflict', message);
   }
 
-  /** Runs `change` atomically: all of it is durable when this returns, or none of it when it throws. Joins a transaction already open. */
+  /**
+   * Runs `change` atomically: all of it is durable when this returns, and none of it if this throws. Joins a
+   * transaction that is already open.
+   */
   transaction<T>(change: () => T): T {
     if (this.#inTransaction) return change();
     this.#database.begin();
@@ -195,7 +200,7 @@ export class State {
     return count;
   }
 
-  /** Calls back after each durable change. To be called when that is not wanted any more: what this returns. */
+  /** Calls `onChange` after each durable change. Returns a function that unsubscribes. */
   watch(onChange: (changes: readonly StateChange[]) => void): () => void {
     this.#watchers.add(onChange);
     return () => this.#watchers.delete(onChange);

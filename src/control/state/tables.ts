@@ -33,7 +33,7 @@ interface ProjectsTable {
   readonly id: string;
   readonly tenant_id: string;
   readonly name: string;
-  /** That of the default branch. */
+  /** The Postgres major version of the default branch. */
   readonly pg_version: number;
   /** JSON: ProjectSettingsData. */
   readonly settings: string;
@@ -44,11 +44,11 @@ interface ProjectsTable {
   readonly created_at: number;
   readonly updated_at: number;
   readonly deleted_at: number | null;
-  /** Of a deleted one: until then nothing of it is removed. Null: it is being removed. */
+  /** For a deleted project, the time until which it can be recovered. Null once it is being removed. */
   readonly recoverable_until: number | null;
-  /** 1: who made it has not said yet that all is there. */
+  /** 1 until the client that is importing the project marks it as complete. */
   readonly is_incomplete: number;
-  /** The last number that a branch's `ids_ahead` or `ids_apart` was given. */
+  /** The last sequence offset that was allocated for a branch's `ids_ahead` or `ids_apart`. */
   readonly ids_taken: number;
 }
 
@@ -56,86 +56,110 @@ interface BranchesTable {
   readonly id: string;
   readonly project_id: string;
   readonly timeline_id: string;
-  /** In which its history begins, and where: the template's for a project's first branch. */
+  /** The timeline and LSN at which the branch's history starts. For a project's first branch, this is the template. */
   readonly ancestor_timeline_id: string;
   readonly ancestor_lsn: number;
   readonly pg_version: number;
-  /** Set if a major upgrade created the timeline: where the upgrade is complete. Earlier points are the ancestor's. */
+  /**
+   * Set if a major upgrade created the timeline: the LSN at which the upgrade is complete. Earlier points belong to the
+   * ancestor.
+   */
   readonly upgraded_lsn: number | null;
-  /** For people: of which branch it is a copy. Null for a project's first branch. Restores leave it as it is, whatever the history begins in then. */
+  /**
+   * The parent that users see. Null for a project's first branch. A restore does not change it, even if the ancestor
+   * timeline changes.
+   */
   readonly parent_id: string | null;
-  /** Of the parent, when it was copied last; null: the data is from elsewhere. */
+  /** The parent's LSN when the branch was created or last reset. Null if the data came from another branch. */
   readonly parent_lsn: number | null;
-  /** The time that was asked for then. */
+  /** The requested time, if the point in the parent was given as a time. */
   readonly parent_timestamp_us: number | null;
   readonly name: string;
   readonly state: 'init' | 'ready';
   readonly is_default: number;
   readonly protected: number;
-  /** 0: its roles and databases are those of its parent today, and nobody has looked yet which ones it has. */
+  /**
+   * 0 if the stored roles and databases were copied from the parent and have not yet been read from the branch's own
+   * cluster.
+   */
   readonly catalog_is_seen: number;
-  /** 1: it may have enabled subscriptions that belong to where it was copied from; the first start of a compute disables them. */
+  /** 1 if the branch may have enabled subscriptions that belong to its source. The next compute start disables them. */
   readonly copies_subscriptions: number;
-  /** JSON: names of those, for people; before that start, of those that the parent is known to have. */
+  /**
+   * JSON array of the disabled subscriptions' names, for display. Before the first start, the parent's known
+   * subscriptions.
+   */
   readonly disabled_subscriptions: string;
-  /** By how many steps its sequences are ahead (ids-apart.ts). */
+  /** The number of steps by which the branch's sequences are currently ahead (ids-apart.ts). */
   readonly ids_ahead: number;
-  /** By how many they are to be when a compute starts: no other branch has that number. 0: they stay as they were copied. */
+  /** The unique offset to which a compute start advances the branch's sequences. 0 leaves them as they were copied. */
   readonly ids_apart: number;
-  /** JSON: texts by name, kept for clients. */
+  /** JSON object of string annotations, stored for clients. */
   readonly annotation: string;
   readonly creation_source: string;
   readonly init_source: 'parent-data' | 'schema-only';
-  /** Of one that no user sees, whose `deleted_at` is set from the beginning: the id of what needs it. It goes when this is null again. */
+  /**
+   * For an internal branch, identifies what needs it. Most such branches have `deleted_at` set from the start, and are
+   * removed once this is null.
+   */
   readonly kept_for: string | null;
-  /** The snapshot, and the branch whose place it can take, or has taken. */
+  /**
+   * For a branch restored from a snapshot: the snapshot's ID, and the ID of the branch that it can replace or has
+   * replaced.
+   */
   readonly restored_from: string | null;
   readonly restored_as: string | null;
   readonly restore_status: 'restored' | 'finalized' | null;
   /** JSON: ScheduleItem[]. */
   readonly backup_schedule: string;
-  /** What was due by then is taken, or was never asked for. */
+  /** Scheduled snapshots that were due by this time have been taken, or predate the schedule. */
   readonly backed_up_at: number | null;
-  /** When it was last restored in place. */
+  /** The time of the branch's last in-place restore. */
   readonly last_reset_at: number | null;
-  /** Null: never. */
+  /** When the branch expires. Null if it never does. */
   readonly expires_at: number | null;
-  /** From when `expires_at` was asked for until then. */
+  /** The time to live: the interval from when `expires_at` was set until `expires_at`. */
   readonly ttl_seconds: number | null;
   readonly state_changed_at: number;
   readonly created_at: number;
   readonly updated_at: number;
   readonly deleted_at: number | null;
-  /** Of a deleted one: until then nothing of it is removed. Null: it is being removed, or others begin in it. */
+  /**
+   * For a deleted branch, the time until which it can be recovered. Null if it is being removed or remains only for its
+   * child timelines.
+   */
   readonly recoverable_until: number | null;
 }
 
-/** What of one branch is in another since. */
+/** One row per merge and database. It records which state of the source the target contains from then on. */
 interface MergesTable {
   readonly sequence: Generated<number>;
   readonly from_timeline_id: string;
   readonly from_lsn: number;
   readonly into_timeline_id: string;
   readonly merged_at: number;
-  /** Null: from before these were written down. */
+  /** Null for a fast-forward, and for merges by releases that did not record the database. */
   readonly db_name: string | null;
-  /** Its commit lies between these two. Without the second it changed nothing, and with 0 nobody knows where; the first is then where it began. */
+  /**
+   * The merge's commit record lies between `before_lsn` and `after_lsn`. `after_lsn` is null if the merge changed
+   * nothing, and 0 if its commit was not found. In both cases, `before_lsn` is the target's head when the merge began.
+   */
   readonly before_lsn: number | null;
   readonly after_lsn: number | null;
   readonly undone_at: number | null;
-  /** From there on the target has it no more. */
+  /** The LSN in the target at which the merge was undone. */
   readonly undone_lsn: number | null;
-  /** 1: only of some tables or rows. */
+  /** 1 for a cherry-pick, which merges only some tables or rows. */
   readonly is_partial: number;
   /** `Counterparts` as JSON; null: they are not known. */
   readonly counterparts: string | null;
-  /** JSON: RememberedTable[]. Null: from before that was written down. */
+  /** JSON: RememberedTable[]. Null if the merge predates this column or its data was discarded. */
   readonly remembered: string | null;
 }
 
 interface IdsMovesTable {
   readonly timeline_id: string;
-  /** Up to there `ids_ahead` was this. */
+  /** The branch had this row's `ids_ahead` up to this LSN. */
   readonly lsn: number;
   readonly ids_ahead: number;
 }
@@ -155,20 +179,20 @@ interface SettledConflictsTable {
   readonly settlement: string;
 }
 
-/** A branch that was given other data in place; what it was before is a branch of its own, the backup. */
+/** One row per in-place restore. The branch's previous data is in a separate branch, the backup. */
 interface RestoresTable {
-  /** No reference: it may be deleted. */
+  /** Not a foreign key, because the backup branch may be deleted. */
   readonly backup_id: string;
   readonly branch_id: string;
-  /** Microseconds since 1970: until then the branch and its backup were the same. */
+  /** The branch and its backup have the same history up to this time, in microseconds since 1970. */
   readonly shared_until_us: number;
-  /** Null: under way, and the backup's row has the new timeline still. */
+  /** Null while the restore is running. The backup's row then still has the new timeline. */
   readonly restored_at: number | null;
 }
 
 interface EndpointsTable {
   readonly id: string;
-  /** On loopback; null: it has none. */
+  /** The endpoint's loopback address, or null if it has none. */
   readonly address: string | null;
   readonly project_id: string;
   readonly branch_id: string;
@@ -180,11 +204,11 @@ interface EndpointsTable {
   readonly settings: string;
   readonly autoscaling_limit_min_cu: number;
   readonly autoscaling_limit_max_cu: number;
-  /** Between the two; null: as large as the machine. */
+  /** The current size, between the two limits. Null if the compute may use the whole machine. */
   readonly size_cu: number | null;
-  /** What that was changed for, when it was by itself. */
+  /** The reason for the last autoscaling change. */
   readonly size_reason: string | null;
-  /** 0: the platform's default; -1: never. */
+  /** 0 means the platform's default, and -1 means never suspend. */
   readonly suspend_timeout_seconds: number;
   readonly pooler_enabled: number;
   readonly disabled: number;
@@ -192,9 +216,12 @@ interface EndpointsTable {
   readonly last_active: number | null;
   readonly started_at: number | null;
   readonly suspended_at: number | null;
-  /** JSON: names of the subscriptions that were enabled when the compute was last looked at. With any, it is kept awake (idle-monitor.ts). */
+  /**
+   * JSON array of the subscriptions that were enabled at the compute's last poll. An endpoint that has any stays active
+   * (idle-monitor.ts).
+   */
   readonly subscriptions: string;
-  /** Until the next start. */
+  /** 1 if a user suspended the endpoint. Cleared by the next start. */
   readonly suspended_by_user: number;
   readonly creation_source: string;
   readonly created_at: number;
@@ -205,9 +232,9 @@ interface EndpointsTable {
 interface RolesTable {
   readonly branch_id: string;
   readonly name: string;
-  /** As in pg_authid; empty: no password. */
+  /** The SCRAM verifier, as in pg_authid. Empty if the role has no password. */
   readonly scram_verifier: string;
-  /** 1: the platform was asked to set it, and the cluster may still have another. */
+  /** 1 if the password was set through the API and may not have been applied to the cluster yet. */
   readonly password_is_asked: number;
   readonly can_log_in: number;
   readonly protected: number;
@@ -219,24 +246,27 @@ interface DatabasesTable {
   readonly id: Generated<number>;
   readonly branch_id: string;
   readonly name: string;
-  /** Empty: the platform's own role. */
+  /** Empty if Strata's own role owns the database. */
   readonly owner_name: string;
-  /** In the list; the first is the default. */
+  /** The database's position in the branch's list. The first is the default database. */
   readonly position: number;
   readonly created_at: number;
   readonly updated_at: number;
 }
 
-/** One that the platform made. Which role has it now, on which branch, the verifier says; so a branch of the past has that of then. */
+/**
+ * The passwords that Strata generated. They are looked up by verifier, so a point-in-time branch finds the password
+ * that its role had then.
+ */
 interface PasswordsTable {
   readonly project_id: string;
   readonly scram_verifier: string;
-  /** Whom it was made for. */
+  /** The role for which the password was generated. */
   readonly role_name: string;
   readonly sealed: Uint8Array;
-  /** What it was sealed with (secrets.ts). */
+  /** The context with which the password was encrypted (secrets.ts). */
   readonly sealed_for: string;
-  /** Of those of earlier releases: a small number, in their order. */
+  /** For passwords from earlier releases, a small ordinal instead of a time. */
   readonly created_at: number;
 }
 
@@ -245,7 +275,7 @@ interface OperationsTable {
   readonly id: string;
   readonly project_id: string;
   readonly branch_id: string | null;
-  /** What the branch was called when the operation began; null in operations of earlier releases. */
+  /** The branch's label when the operation began. Null in operations of earlier releases. */
   readonly branch_label: string | null;
   readonly endpoint_id: string | null;
   readonly action: OperationAction;
@@ -257,7 +287,7 @@ interface OperationsTable {
   readonly updated_at: number;
 }
 
-/** A project that came from elsewhere (imports.ts). No references: a failed import outlives its project. */
+/** Data directory imports (imports.ts). There are no foreign keys, because a failed import outlives its project. */
 interface ImportsTable {
   readonly id: string;
   readonly project_id: string;
@@ -265,11 +295,11 @@ interface ImportsTable {
   readonly timeline_id: string;
   readonly data_directory: string;
   readonly owner_name: string;
-  /** A failed one is not removed. */
+  /** 1 if the project is to be retained even if its cluster fails to start. */
   readonly keep: number;
   readonly state: 'importing' | 'starting' | 'finished' | 'failed';
   readonly error: string | null;
-  /** JSON: what is not as it was there, for people. */
+  /** JSON array of notes for the user on how the project differs from the imported cluster. */
   readonly notes: string;
   readonly created_at: number;
   readonly updated_at: number;
@@ -283,11 +313,11 @@ interface ApiKeysTable {
   readonly last_used_at: number | null;
   readonly last_used_from_addr: string;
   readonly scope: ApiKeyScope;
-  /** It opens this project and nothing else. Null: everything. */
+  /** The only project that the key can access. Null for a platform-wide key. */
   readonly project_id: string | null;
 }
 
-/** access.ts says what each opens. */
+/** access.ts defines what each scope permits. */
 type ApiKeyScope = 'all' | 'read' | 'metrics';
 
 type OperationAction =
@@ -298,28 +328,28 @@ type OperationAction =
   | 'start_compute'
   | 'suspend_compute'
   | 'apply_config'
-  /** A merge: of the actions that Neon's clients know, the nearest. */
+  /** Used for merges, as the closest action that Neon's clients know. */
   | 'apply_schema_from_branch';
 
 type OperationStatus = 'scheduling' | 'running' | 'finished' | 'failed';
 
-/** A process of a cluster, other than control. */
+/** A node of a cluster: any process other than the control plane. */
 interface NodesTable {
   /** The role and the number, as in `agent-2`, or the name of the pod if `pod_uid` is set. */
   readonly id: string;
   readonly role: NodeRole;
-  /** From 1 for each role. Of a safekeeper, its id in the consensus protocol. */
+  /** Numbered from 1 within each role. For a safekeeper, this is its ID in the consensus protocol. */
   readonly number: number;
   /** SHA-256 of the secret in the node's data directory. */
   readonly secret_hash: string;
   readonly host: string;
   readonly port: number;
-  /** The release that it ran when it last joined. */
+  /** The Strata release that the node ran when it last joined. */
   readonly version: string;
   readonly created_at: number;
-  /** On Kubernetes. */
+  /** The name of the node's pod, on Kubernetes. */
   readonly pod_name: string | null;
-  /** Of a node that ends with its pod, which a safekeeper does not. */
+  /** Set for a node whose identity ends with its pod. A safekeeper outlives its pod, so it has none. */
   readonly pod_uid: string | null;
   /** The only project that an agent in a pod may ever serve. Null while the pod is a spare. */
   readonly project_id: string | null;
@@ -331,19 +361,22 @@ interface PlacementsTable {
   readonly node_id: string;
 }
 
-/** Where a project is stored in a cluster. The row outlives its project until the pageserver has deleted the objects. */
+/**
+ * The pageserver and safekeeper group of a project in a cluster. The row outlives its project until the pageserver has
+ * deleted the project's objects.
+ */
 interface AttachmentsTable {
   readonly tenant_id: string;
-  /** It never changes. */
+  /** A project's safekeeper group never changes. */
   readonly safekeeper_group: number;
   /** The pageserver. This and the generation are null before the first attachment. */
   readonly node_id: string | null;
   readonly generation: number | null;
-  /** An operator has chosen the pageserver, so rebalancing leaves the project there. */
+  /** 1 if an operator chose the pageserver, so that rebalancing does not move the project. */
   readonly is_pinned: number;
 }
 
-/** See shard-layouts.ts. */
+/** The layouts of sharded branches (shard-layouts.ts). */
 interface ShardLayoutsTable {
   readonly timeline_id: string;
   readonly version: number;

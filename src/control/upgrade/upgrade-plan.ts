@@ -1,4 +1,7 @@
-/** Decides how a major upgrade is done, rejects what would make it fail, and says what it does not keep. */
+/**
+ * Chooses the method of a major upgrade, rejects conditions that would make it fail, and warns about what it does not
+ * preserve.
+ */
 import type { ComputeAdmin, UpgradeInventory } from '../../api/agent.ts';
 import { describeMissingBuild, installCommandOf, type PackageBuild } from '../../api/settings/extensions.ts';
 import type { UpgradeMethod } from '../../api/v2/branches.ts';
@@ -15,7 +18,7 @@ const CLUSTER_VERSION = 6;
 const NAMES_MAX = 10;
 
 export interface Upgrade {
-  /** The branch that is upgraded, or the parent of the new one. */
+  /** The branch to upgrade in place, or the parent of the new branch. */
   readonly branch: BranchRow;
   readonly from: number;
   readonly to: number;
@@ -30,7 +33,7 @@ export function rejection(
   return new StrataError(code, `cannot upgrade branch ${branch.name} to Postgres ${to}: ${reason}`);
 }
 
-/** Needs only the metadata. */
+/** Chooses between pg_upgrade and dump and restore, from the metadata alone. */
 export function chooseMethod(
   { state, storage, config }: ControlContext,
   asked: Omit<Upgrade, 'method'>,
@@ -48,7 +51,8 @@ export function chooseMethod(
   if (currentLayout(state, branch) !== undefined) {
     throw rejection(asked, 'it is sharded; undo its splits, and run "strata shards remove"');
   }
-  // A timeline must not inherit points at which other shards had some of the rows.
+  // A formerly sharded branch needs a dump: the new timeline must not inherit history in which other shards had some of
+  // the rows.
   const hadShards = hasShardHistory(state, branch.timeline_id);
   const hasPgUpgrade = !hadShards && storage.upgrades?.supports(from, to) === true;
   if (method === 'pg_upgrade' && !hasPgUpgrade) {
@@ -58,7 +62,7 @@ export function chooseMethod(
   return { ...asked, method: method ?? (hasPgUpgrade ? 'pg_upgrade' : 'dump') };
 }
 
-/** Throws one error that names all obstacles. */
+/** Throws a single error that lists all obstacles to the upgrade. */
 export async function rejectObstacles(
   { state, computeAdmin, config }: ControlContext,
   upgrade: Upgrade,
@@ -82,7 +86,7 @@ export async function rejectObstacles(
   };
   const missingLibraries = preloadLibraries.filter((name) => !libraries.some((each) => each.name === name));
   const obstacles = [
-    ...(await missingExtensions(from)), // The old server loads them to dump the schema.
+    ...(await missingExtensions(from)), // The old server loads the preloaded libraries to dump the schema.
     ...(await missingExtensions(to)),
     ...naming(
       missingLibraries,
@@ -105,7 +109,10 @@ export async function rejectObstacles(
   if (obstacles.length > 0) throw rejection(upgrade, obstacles.join('; '));
 }
 
-/** A value that the old version rejects too is valid only in a session, so the rehearsal has to decide. */
+/**
+ * Finds the settings that the new version rejects. A value that the old version also rejects here is valid only inside
+ * a session, so it is left to the rehearsal.
+ */
 async function rejectedSettings(
   computeAdmin: ComputeAdmin,
   { from, to }: Upgrade,
@@ -133,7 +140,9 @@ function adviceForMissing(extension: string, pgVersion: number, builds: readonly
     : `${missing}, so choose another version, ${drop}`;
 }
 
-/** `inventory` is absent for a new branch, which takes nothing away from its parent. */
+/**
+ * Returns the upgrade's warnings. `inventory` is absent for an upgrade into a new branch, whose parent loses nothing.
+ */
 export function warningsOf(upgrade: Upgrade, inventory?: UpgradeInventory): string[] {
   const { method } = upgrade;
   const dump = 'the upgrade uses dump and restore, which copies all data and takes longer than pg_upgrade';
@@ -157,7 +166,10 @@ export function warningsOf(upgrade: Upgrade, inventory?: UpgradeInventory): stri
   ];
 }
 
-/** What Postgres 16 and later cannot express (compute/admin/role-administration.ts). */
+/**
+ * Returns warnings about role privileges that Postgres 16 and later cannot express
+ * (compute/admin/role-administration.ts).
+ */
 export function roleWarningsOf({ from }: Upgrade, inventory: UpgradeInventory): string[] {
   if (from >= 16) return [];
   return [

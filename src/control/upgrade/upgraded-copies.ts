@@ -1,9 +1,9 @@
 /**
- * Builds a hidden branch that has the contents of a point under a later major version. Like all temporary branches, it
- * is removed at the next start, so an interrupted upgrade leaves nothing behind.
+ * Builds an internal branch that has the contents of a point under a later major version. Like all temporary branches,
+ * it is removed at the platform's next start, so an interrupted upgrade leaves nothing behind.
  *
- * With pg_upgrade its timeline is a child of the point. With dump and restore it begins in the template of the new
- * version, and has no ancestor in the project. Either way a compute has run on it before it is used.
+ * With pg_upgrade, its timeline is a child of the point. With dump and restore, it starts from the new version's
+ * template, and has no ancestor in the project. Either way, a compute has run on it before it is used.
  */
 import type { UpgradeInventory } from '../../api/agent.ts';
 import type { BranchPoint, ComputeSpec } from '../../api/control.ts';
@@ -26,7 +26,7 @@ export interface UpgradedCopy {
   readonly notes: readonly string[];
 }
 
-/** The hidden branches of one upgrade. Disposal removes those that are still hidden. */
+/** The internal branches of one upgrade. Disposal removes those that have not been made visible. */
 export class UpgradedCopies implements Disposable {
   readonly #parts: CopyParts;
   readonly #upgrade: Upgrade;
@@ -39,17 +39,20 @@ export class UpgradedCopies implements Disposable {
     this.#upgrade = upgrade;
   }
 
-  /** Of the latest inventory. */
+  /** The role warnings from the latest inventory. */
   get roleWarnings(): readonly string[] {
     return this.#roleWarnings;
   }
 
-  /** Throws if the point has an obstacle. The point is then retained until disposal. */
+  /** Throws if the cluster at `point` cannot be upgraded. The point stays pinned until disposal. */
   async inspect(point: BranchPoint): Promise<void> {
     await this.#withSource(point, () => Promise.resolve());
   }
 
-  /** Throws if the inventory has an obstacle. The copies get the extension owners of the latest inventory. */
+  /**
+   * Throws if the inventory shows an obstacle to the upgrade. Later copies use the extension owners of the latest
+   * accepted inventory.
+   */
   async accept(inventory: UpgradeInventory): Promise<void> {
     await rejectObstacles(this.#parts.context, this.#upgrade, inventory);
     this.#extensions = inventory.extensions;
@@ -80,7 +83,8 @@ export class UpgradedCopies implements Disposable {
       await computes.suspend(spec.endpointId);
       await storage.endWrites(timelineId);
     });
-    // A time resolves to the end of a commit, so no time after the upgrade resolves to an earlier LSN than this.
+    // Use the last commit's LSN. A time resolves to the end of a commit, so no time after the upgrade resolves to an
+    // earlier LSN.
     const lsn = await storage.lastCommitLsn(timelineId, await storage.headLsn(timelineId));
     state.update('branches', copy.id, { upgraded_lsn: lsn, ...(method === 'dump' && { ancestor_lsn: lsn }) });
     this.#logStep('switch');
@@ -156,7 +160,7 @@ export class UpgradedCopies implements Disposable {
     });
   }
 
-  /** The start leaves the roles as they are. */
+  /** Builds a compute specification whose start leaves the roles unchanged. */
   #specOf(hidden: BranchRow): ComputeSpec {
     const project = this.#parts.context.state.byId('projects', hidden.project_id)!;
     return this.#parts.endpoints.specs.specOf(project, { ...hidden, catalog_is_seen: 1 }, `ep-${hidden.id}`);

@@ -1,14 +1,13 @@
 /**
- * Major upgrades, in place or into a new branch. The steps in place:
+ * Major upgrades, in place or into a new branch. The steps in place are:
+ *   1. Check for obstacles and rehearse, while the branch keeps running.
+ *   2. Stop its computes. New clients wait.
+ *   3. Build an internal branch of the new version from its head (upgraded-copies.ts).
+ *   4. Transaction: swap the timelines as in a restore. The internal branch becomes the backup.
+ *   5. Run ANALYZE, while clients are already connected.
  *
- *   1 reject obstacles and rehearse, while the branch keeps running
- *   2 stop its computes; new clients wait
- *   3 build a hidden branch of the new version from its head (upgraded-copies.ts)
- *   4 transaction: the two exchange timelines as in a restore, and the hidden branch becomes the backup
- *   5 analyze, while clients are already connected
- *
- * For a new branch nothing is stopped, and step 4 makes the hidden branch visible. A failure or a crash before step 4
- * leaves everything as it was, and nothing is resumed.
+ * For a new branch, nothing is stopped, and step 4 makes the internal branch visible. A failure or crash before step 4
+ * changes nothing, and nothing is resumed.
  */
 import type { BranchPoint } from '../../api/control.ts';
 import type { UpgradeOptions, UpgradeReport } from '../../api/v2/branches.ts';
@@ -42,7 +41,7 @@ export class Upgrades {
     this.#parts = parts;
   }
 
-  /** What an upgrade of the branch's head would do. */
+  /** Reports what an upgrade of the branch's head would do, without changing anything. */
   async plan(branch: BranchRow, options: UpgradeOptions, isInPlace: boolean): Promise<UpgradeReport> {
     const upgrade = this.#ofHead(branch, options);
     using copies = new UpgradedCopies(this.#parts, upgrade);
@@ -69,7 +68,10 @@ export class Upgrades {
     }
   }
 
-  /** Resolves to undefined if the branch point already has the requested version. */
+  /**
+   * Creates a branch with a later Postgres version. Resolves to undefined if the branch point already has the requested
+   * version.
+   */
   async createBranch(
     project: ProjectRow,
     options: BranchCreateOptions,
@@ -98,7 +100,8 @@ export class Upgrades {
 
     using copies = new UpgradedCopies(this.#parts, upgrade);
     const source = { timelineId: point.branch.timeline_id, lsn: point.lsn };
-    if (upgrade.method === 'pg_upgrade') await copies.inspect(source); // A dump inspects the compute that it reads.
+    // With a dump, `create` inspects the source compute itself.
+    if (upgrade.method === 'pg_upgrade') await copies.inspect(source);
     const { id, notes } = await copies.create(source);
     const created = state.transaction(() => {
       const { expires_at, ttl_seconds } = expiry ?? branches.get(project.id, parent.id);
@@ -141,7 +144,10 @@ export class Upgrades {
     return { timelineId, lsn: await this.#parts.context.storage.headLsn(timelineId) };
   }
 
-  /** Resolves to the warnings. Only the branch's own compute has its slots and enabled subscriptions. */
+  /**
+   * Checks the branch for obstacles, and resolves to the warnings. Uses the branch's own compute, because only that has
+   * its slots and enabled subscriptions.
+   */
   async #inspect(upgrade: Upgrade, copies: UpgradedCopies): Promise<string[]> {
     const { context, endpoints } = this.#parts;
     const { state, computeAdmin } = context;
@@ -155,7 +161,7 @@ export class Upgrades {
     return warningsOf(upgrade, inventory);
   }
 
-  /** Steps 2 to 4. The copy is the backup afterwards. */
+  /** Stops the branch, builds the upgraded copy and swaps the timelines. The copy becomes the backup. */
   async #switch(
     upgrade: Upgrade,
     copies: UpgradedCopies,
@@ -170,7 +176,7 @@ export class Upgrades {
       return this.#ofHead(current, { pg_version: to, upgrade_method: method }).branch;
     };
     let [head, copy, operationId]: [BranchPoint?, UpgradedCopy?, string?] = [];
-    // This runs again if a new endpoint had to be stopped.
+    // `prepare` runs again if a new endpoint had to be stopped.
     const prepare = async (): Promise<void> => {
       await storage.endWrites(branch.timeline_id);
       head ??= await this.#headOf(branch);
@@ -190,7 +196,7 @@ export class Upgrades {
     return { ...copy!, operationId: operationId! };
   }
 
-  /** The upgrade is already done, so a failure is only a note. */
+  /** Runs ANALYZE on the upgraded branch. The upgrade is already complete, so a failure only produces a note. */
   async #analyze(branch: BranchRow): Promise<readonly string[]> {
     const { context, endpoints } = this.#parts;
     return endpoints.lifecycle

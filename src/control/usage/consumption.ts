@@ -1,13 +1,15 @@
 /**
- * What branches used: time awake, WAL written, storage held. Each is added to the hour, the day and the month (UTC) in which it was used, so that none has to be
- * made from the others; a deleted branch's stays as long as its project. The file is one beside the state (side-file.ts).
+ * Meters each branch's active time, WAL written and storage. Usage is added separately to the hour, day and month (UTC)
+ * in which it occurred, so no rollup is needed. A deleted branch's usage is retained as long as its project. The data
+ * is in a file next to the metadata database (side-file.ts).
  *
- *   awake     Every start, end and change of size of a compute is a change of its endpoint's row, which is looked at then and noted in memory. It is
- *             added here each minute, so a platform that dies loses one at most: how long its computes went on then nobody knows.
- *   written   How far a branch's WAL has come since the last look, whose LSN is kept. Nothing is lost.
- *   stored    What the branch's own layers take, by the time since the last look. At most one interval is lost with the platform; while it is stopped, nothing is counted.
+ * - Active time: every start, stop and resize changes the endpoint's row, and is tracked in memory. It is flushed each
+ *   minute, so a crash loses at most a minute.
+ * - WAL written: the advance of the branch's LSN since the last measurement. That LSN is stored, so nothing is lost.
+ * - Storage: the size of the branch's own layers, times the time since the last measurement. A crash loses at most one
+ *   interval. Nothing is counted while the platform is stopped.
  *
- * Network traffic is not counted: clients speak with Postgres itself.
+ * Network traffic is not metered, because clients talk to Postgres directly.
  */
 import { sql } from 'kysely';
 import type { TimelineStatus } from '../../api/control.ts';
@@ -24,7 +26,7 @@ const BATCH_SIZE = 100;
 const HOUR_MS = 3_600_000;
 const DAY_MS = 24 * HOUR_MS;
 
-/** For how long each is kept, which is somewhat longer than Neon answers for. */
+/** How long rows of each granularity are retained. This is slightly longer than Neon's API allows querying. */
 const KEPT_MS = { hour: 8 * DAY_MS, day: 62 * DAY_MS, month: 400 * DAY_MS } as const;
 export type ConsumptionUnit = keyof typeof KEPT_MS;
 const UNITS = Object.keys(KEPT_MS) as ConsumptionUnit[];
@@ -46,11 +48,11 @@ const FILE: SideFileKind = {
 
 export interface Usage {
   active_ms: number;
-  /** Time awake, times the endpoint's size in compute units. */
+  /** Active time multiplied by the endpoint's size in compute units. */
   compute_ms: number;
   written_bytes: number;
   stored_byte_hours: number;
-  /** The most that was seen. */
+  /** The largest storage size that was measured in the period. */
   stored_bytes: number;
 }
 
@@ -70,7 +72,7 @@ interface FileTables {
 
 const fileDb = queryBuilder<FileTables>();
 
-/** What is looked at of endpoints, of which there may be many. */
+/** The endpoint columns that metering needs. Only these are read, because there may be many endpoints. */
 const COMPUTE_COLUMNS = [
   'id',
   'project_id',
@@ -87,7 +89,7 @@ const COMPUTES = db.selectFrom('endpoints').select(COMPUTE_COLUMNS);
 const ACTIVE_COMPUTES = COMPUTES.where('state', '=', lit('active')).where('deleted_at', 'is', null);
 const computeOf = prepared((id: Parameter<string>) => COMPUTES.where('id', '=', id));
 
-/** A compute that runs, or ran, with one size. What was not added when the platform went is not known. */
+/** An interval during which a compute ran at one size. The part that has not been flushed is lost in a crash. */
 interface AwakeTime {
   readonly projectId: string;
   readonly branchId: string;
@@ -158,13 +160,16 @@ export class Consumption {
   readonly #context: ControlContext;
   readonly #file: SideFile;
   readonly #openedAtMs: number;
-  /** Of the file. */
+  /** The time at which the consumption file was created. */
   readonly #begunAtMs: number;
-  /** By branch. */
+  /** The time of the last storage measurement, by branch ID. */
   readonly #seenAtMs = new Map<string, number>();
-  /** By endpoint. Undefined: it was active before anybody looked, so the platform had died, and its compute with it. */
+  /**
+   * The open interval of each active endpoint. Undefined for one that was already active at startup, whose compute died
+   * with the platform.
+   */
   readonly #running = new Map<string, AwakeTime | undefined>();
-  /** Not added yet. */
+  /** Closed intervals that have not been flushed yet. */
   readonly #ended: AwakeTime[] = [];
   readonly #stopWatching: () => void;
   readonly #timers: NodeJS.Timeout[] = [];
@@ -181,7 +186,7 @@ export class Consumption {
     this.#stopWatching = context.state.watch((changes) => this.#noteChanges(changes));
   }
 
-  /** Before any compute starts. */
+  /** Opens the consumption file. Call it before any compute starts. */
   static open(path: string, context: ControlContext): Consumption {
     return new Consumption(context, new SideFile(path, FILE, context.log));
   }
@@ -215,7 +220,7 @@ export class Consumption {
     this.#file.close();
   }
 
-  /** Adds the time that computes were awake, up to now. */
+  /** Flushes the computes' active time up to now. */
   noteAwake(): void {
     const nowMs = this.#context.now();
     this.#file.transaction(() => {
@@ -230,12 +235,15 @@ export class Consumption {
     for (const time of this.#running.values()) if (time !== undefined) time.since = Math.max(time.since, nowMs);
   }
 
-  /** Looks at the storage of a project's branches; without one, of all, and forgets what is too old. */
+  /**
+   * Measures the WAL and storage of a project's branches. Without `projectId`, measures all branches and deletes
+   * expired rows.
+   */
   async measure(projectId?: string): Promise<void> {
     const { state } = this.#context;
     const stored = db.selectFrom('branches').selectAll().where(IS_STORED);
     const branches = state.all(projectId === undefined ? stored : stored.where('project_id', '=', projectId));
-    // One transaction for many, and short enough that others need not wait for it.
+    // Measure in batches: each shares one transaction, but is short enough not to block other work.
     for (let first = 0; first < branches.length; first += BATCH_SIZE) {
       const batch = branches.slice(first, first + BATCH_SIZE);
       const found = await Promise.all(batch.map(async (branch) => ({ branch, status: await this.#statusOf(branch) })));
@@ -246,14 +254,17 @@ export class Consumption {
     if (projectId === undefined) this.#forget(new Set(branches.map((branch) => branch.id)));
   }
 
-  /** Of a project, or of one of its branches, in the month that is under way. */
+  /** Returns the current month's usage of a project, or of one of its branches. */
   thisMonth(projectId: string, branchId?: string): Usage {
     const sum = { ...NOTHING_USED };
     for (const used of this.branchesThisMonth(projectId, branchId).values()) addTo(sum, used);
     return sum;
   }
 
-  /** By branch; of one alone, if it is named. Those that used nothing are left out. */
+  /**
+   * Returns the current month's usage by branch ID, for one branch if `branchId` is given. Branches without usage are
+   * omitted.
+   */
   branchesThisMonth(projectId: string, branchId?: string): ReadonlyMap<string, Usage> {
     const { now } = this.#context;
     const start = startOf('month', now());
@@ -269,7 +280,7 @@ export class Consumption {
     return used;
   }
 
-  /** By time; `from` and `to` are begins. */
+  /** Returns the rows from the period that contains `from` up to the last that starts before `to`, in time order. */
   history(projectId: string, unit: ConsumptionUnit, from: number, to: number): ConsumptionRow[] {
     return this.#file.all(
       fileDb
@@ -289,7 +300,7 @@ export class Consumption {
     for (const time of this.#running.values()) if (time !== undefined) yield time;
   }
 
-  /** One that is known to have changed, or all that are active. */
+  /** Returns the endpoint with the given ID, or all active endpoints if `id` is undefined. */
   #endpoints(id?: StateChange['id']): ComputeRow[] {
     return this.#context.state.all(id === undefined ? ACTIVE_COMPUTES : computeOf(String(id)));
   }
@@ -340,9 +351,9 @@ export class Consumption {
     const { now } = this.#context;
     const { id, project_id: projectId, timeline_id: timelineId } = branch;
     const [known] = this.#file.all(meteredLsnOf(timelineId));
-    // What was written before anybody counted is not of this hour.
+    // WAL that was written before metering began is not attributed to the current hour.
     const fromLsn = known?.lsn ?? (branch.created_at < this.#begunAtMs ? newestLsn : startLsnOf(branch));
-    // Another look may have come later and be here already.
+    // A concurrent measurement may already have stored a later LSN.
     if (known === undefined || newestLsn > fromLsn) {
       this.#file.run(fileDb.insertInto('metered_wal').orReplace().values({ timeline_id: timelineId, lsn: newestLsn }));
       if (newestLsn > fromLsn) this.#add(projectId, id, now(), { written_bytes: newestLsn - fromLsn });
@@ -401,7 +412,7 @@ export function addTo(sum: Usage, used: Readonly<Usage>): void {
   for (const name of Object.keys(NOTHING_USED) as (keyof Usage)[]) sum[name] += used[name];
 }
 
-/** In UTC. */
+/** Returns the start of the UTC hour, day or month that contains `timeMs`. */
 export function startOf(unit: ConsumptionUnit, timeMs: number): number {
   if (unit !== 'month') return timeMs - (timeMs % (unit === 'hour' ? HOUR_MS : DAY_MS));
   const time = new Date(timeMs);
@@ -414,7 +425,7 @@ export function endOf(unit: ConsumptionUnit, startMs: number): number {
   return Date.UTC(time.getUTCFullYear(), time.getUTCMonth() + 1);
 }
 
-/** `[from, to)`, cut where hours begin. */
+/** Splits the interval `[from, to)` at hour boundaries. */
 function* hoursOf(fromMs: number, toMs: number): Generator<{ readonly start: number; readonly end: number }> {
   for (let start = fromMs; start < toMs;) {
     const end = Math.min(toMs, endOf('hour', startOf('hour', start)));

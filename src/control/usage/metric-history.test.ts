@@ -5,7 +5,7 @@ import type { Metric } from '../../base/metrics.ts';
 
 const MINUTE = 60_000;
 
-/** Of one endpoint that makes ten transactions a second, and of the pageserver. */
+/** Returns the metrics of the pageserver and of one endpoint that runs ten transactions per second. */
 function metricsAt(seconds: number, endpoint: string | undefined): readonly Metric[] {
   const one = (name: string, labels: Record<string, string>, value: number): Metric => ({
     ...{ name, help: name, type: 'gauge' },

@@ -1,9 +1,10 @@
 /**
- * How endpoints and the platform's processes did during the last week: what `GET /metrics` tells, looked at every ten seconds. It is made of the same reading, so an
- * endpoint that sleeps is neither woken nor kept awake, and has a gap here.
+ * A week of history for the metrics of endpoints and Strata's processes, sampled every ten seconds from the same source
+ * as `GET /metrics`. Sampling neither wakes an endpoint nor keeps it active, so a suspended endpoint has a gap.
  *
- * Rows are of ten seconds for an hour, then joined to rows of five minutes for a day, then of half an hour for a week (`STEPS`): a thousand for each endpoint at most. Of
- * what only grows, a row has how much it grew during `ms`; of everything else the most that was seen. The file is one beside the state (side-file.ts).
+ * Rows cover ten seconds for the last hour, five minutes for the last day, and half an hour for the last week
+ * (`STEPS`). That is at most 1,000 rows per endpoint. For a counter, a row has the increase during `ms`. For a gauge,
+ * it has the maximum. The data is in a file next to the metadata database (side-file.ts).
  */
 import { expressionBuilder, sql, type SqlBool } from 'kysely';
 import type { Logger } from '../../base/log.ts';
@@ -17,7 +18,7 @@ const MINUTE_MS = 60 * SECOND_MS;
 const HOUR_MS = 60 * MINUTE_MS;
 const DAY_MS = 24 * HOUR_MS;
 
-/** Each period, and how long its rows are. */
+/** The length of each history period, and the time that each of its rows covers. */
 export const PERIODS = {
   hour: { lengthMs: HOUR_MS, stepMs: 10 * SECOND_MS },
   day: { lengthMs: DAY_MS, stepMs: 5 * MINUTE_MS },
@@ -26,7 +27,10 @@ export const PERIODS = {
 export type Period = keyof typeof PERIODS;
 const STEPS = Object.values(PERIODS);
 
-/** Of an endpoint by its Postgres, of a process by itself. */
+/**
+ * The recorded values and the metrics that they come from. An endpoint's values come from its Postgres, and a process
+ * reports its own.
+ */
 const FIGURES = {
   cpu_seconds: { grows: true, metrics: ['strata_compute_cpu_seconds_total', 'process_cpu_seconds_total'] },
   memory_bytes: { grows: false, metrics: ['strata_compute_memory_bytes', 'process_resident_memory_bytes'] },
@@ -43,7 +47,7 @@ type Figure = keyof typeof FIGURES;
 const NAMES = Object.keys(FIGURES) as Figure[];
 const FIGURE_OF = new Map<string, Figure>(NAMES.flatMap((name) => FIGURES[name].metrics.map((each) => [each, name])));
 
-/** `subject` is an endpoint's id or a process' name. */
+/** In `samples`, `subject` is an endpoint ID or a process name. */
 const FILE: SideFileKind = {
   name: 'the metrics history',
   version: 1,
@@ -60,7 +64,7 @@ type Figures = { readonly [Name in Figure]: number | null };
 export interface HistoryRow extends Figures {
   readonly subject: string;
   readonly start: number;
-  /** For how long there is something to be told of what grows; 0: it had only begun. */
+  /** The duration that the row's counter increases cover. 0 for the first sample after a start. */
   readonly ms: number;
 }
 
@@ -79,7 +83,7 @@ interface Reading {
 
 export interface MetricHistoryOptions {
   readonly path: string;
-  /** What `GET /metrics` tells. */
+  /** Returns the metrics that `GET /metrics` serves. */
   readonly read: () => Promise<readonly Metric[]>;
   readonly now: () => number;
   readonly log: Logger;
@@ -114,29 +118,29 @@ export class MetricHistory {
     this.#file.close();
   }
 
-  /** Calls back after each sample. To be called when that is not wanted any more: what this returns. */
+  /** Calls `onSample` after each sample. Returns a function that unsubscribes. */
   watch(onSample: () => void): () => void {
     this.#watchers.add(onSample);
     return () => this.#watchers.delete(onSample);
   }
 
-  /** All numbers of ten seconds ago at most. */
+  /** Returns all metrics of the latest sample, which is at most ten seconds old. */
   async latest(): Promise<readonly Metric[]> {
     return (this.#latest ?? (await this.sample())).metrics;
   }
 
-  /** One look, which several may wait for. */
+  /** Takes one sample. Concurrent callers share it. */
   sample(): Promise<Reading> {
     this.#sampling ??= this.#sample().finally(() => (this.#sampling = undefined));
     return this.#sampling;
   }
 
-  /** Of one endpoint by time, from a moment on. */
+  /** Returns an endpoint's rows from `fromMs` on, in time order. */
   ofEndpoint(id: string, period: Period, fromMs?: number): HistoryRow[] {
     return this.#read(eb('subject', '=', id), period, fromMs);
   }
 
-  /** Of the platform's processes. */
+  /** Returns the rows of Strata's own processes from `fromMs` on, in time order. */
   ofProcesses(period: Period, fromMs?: number): HistoryRow[] {
     return this.#read(sql<SqlBool>`${eb.ref('subject')} not glob ${ENDPOINT_IDS}`, period, fromMs);
   }
@@ -156,7 +160,7 @@ export class MetricHistory {
     this.#latest = reading;
     this.#file.transaction(() => {
       for (const [subject, figures] of reading.figures) {
-        // Nothing runs that could be told of: the pool still has clients of an endpoint that sleeps.
+        // Skip subjects without a running process. The pool can still report clients of a suspended endpoint.
         if (figures.memory_bytes !== undefined) this.#add(subject, reading.atMs, figures, before);
       }
       if (reading.atMs - this.#joinedAtMs >= PERIODS.day.stepMs) this.#joinOld(reading.atMs);
@@ -208,7 +212,7 @@ export class MetricHistory {
   }
 }
 
-/** Selects samples joined into rows of `stepMs`: the columns are subject, start, ms and NAMES, in that order. */
+/** Selects samples aggregated into rows of `stepMs`. The columns are subject, start, ms and `NAMES`, in that order. */
 function joined(stepMs: number) {
   const start = eb('start', '-', eb('start', '%', lit(stepMs)));
   return db
@@ -218,7 +222,7 @@ function joined(stepMs: number) {
     .groupBy(['subject', start]);
 }
 
-/** By endpoint, or by process for what is no endpoint's. */
+/** Groups the recorded values by endpoint, or by process for samples without an endpoint label. */
 function figuresOf(metrics: readonly Metric[]): Reading['figures'] {
   const subjects = new Map<string, Partial<Record<Figure, number>>>();
   for (const { name, samples } of metrics) {

@@ -1,4 +1,7 @@
-/** What the platform changes by itself, for the audit log: each as the request that would have done the same, under a key that is none and says why. */
+/**
+ * Records the platform's automatic changes in the audit log. Each appears as the equivalent API request, under a pseudo
+ * key whose name gives the cause.
+ */
 import { errorTable, type StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { BranchRow, ProjectRow } from '../state/state.ts';
@@ -7,18 +10,18 @@ export type OwnCause = 'expiry' | 'end of recovery' | 'schedule' | 'unfinished i
 
 export interface OwnChange {
   readonly method: 'POST' | 'DELETE';
-  /** Below the project's. */
+  /** The request path, relative to the project's path. */
   readonly path: string;
   readonly entity: Readonly<Record<string, string>> & { readonly project_id: string };
   readonly isForGood?: true;
-  /** Why it was not done. */
+  /** The error, if the change failed. */
   readonly error?: StrataError;
 }
 
-/** No key has it. */
+/** The key ID for automatic changes. No real API key has it. */
 const OWN_KEY_ID = 0;
 
-/** Never throws: the change was made. */
+/** Adds an automatic change to the audit log. Never throws, because the change has already been made. */
 export function noteOwnChange({ audit, now, log }: ControlContext, cause: OwnCause, change: OwnChange): void {
   const { method, path, entity, isForGood, error } = change;
   try {
@@ -44,7 +47,7 @@ export function branchDeletion(branch: BranchRow): OwnChange {
   return { method: 'DELETE', path: `/branches/${branch.id}`, entity: branchEntity(branch) };
 }
 
-/** Without the snapshot when none came of it. */
+/** Describes the creation of a scheduled snapshot. `snapshot` is absent if it failed. */
 export function snapshotTaking(branch: BranchRow, snapshot?: BranchRow): OwnChange {
   const entity = { ...branchEntity(branch), ...(snapshot && snapshotEntity(snapshot)) };
   return { method: 'POST', path: `/branches/${branch.id}/snapshot`, entity };
