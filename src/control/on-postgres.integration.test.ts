@@ -19,7 +19,7 @@ const OTHERS = [
 ];
 const FILES = testsAll ? [...ALWAYS, ...OTHERS] : ALWAYS;
 
-test('with its state in Postgres the control plane does the same', async () => {
+test("the control plane's tests also pass with the metadata in Postgres", async () => {
   await using server = new VanillaPostgres(17);
   await server.initdb(['--locale-provider=builtin', '--locale=C.UTF-8', '--encoding=UTF8']);
   await server.start();

@@ -23,7 +23,7 @@ function temporaryDirectory() {
   return { path, [Symbol.dispose]: () => rmSync(path, { recursive: true }) };
 }
 
-test('ids have the forms that clients look for', () => {
+test("generated IDs have the formats that Neon's clients expect", () => {
   for (let count = 0; count < 1000; count++) {
     assert.match(newProjectId(), /^[a-z]+-[a-z]+-\d{8}$/);
     // Neon's CLI treats this pattern as a branch ID, and anything else as a name.
@@ -33,7 +33,7 @@ test('ids have the forms that clients look for', () => {
   }
 });
 
-test('a verifier proves the password as RFC 5802 says', async () => {
+test('a SCRAM verifier has the stored key and server key that RFC 5802 specifies', async () => {
   const verifier = await scramVerifier('correct horse', Buffer.from('0123456789abcdef'));
   const match = /^SCRAM-SHA-256\$(\d+):([^$]+)\$([^:]+):(.+)$/.exec(verifier)!;
   const salted = pbkdf2Sync('correct horse', Buffer.from(match[2]!, 'base64'), Number(match[1]), 32, 'sha256');
@@ -42,7 +42,7 @@ test('a verifier proves the password as RFC 5802 says', async () => {
   assert.equal(createHmac('sha256', salted).update('Server Key').digest('base64'), match[4]);
 });
 
-test('a sealed secret opens with its key and context only', () => {
+test('a sealed secret can be decrypted only with its key and context', () => {
   using directory = temporaryDirectory();
   const path = join(directory.path, 'key');
   const box = SecretBox.fromFile(path);
@@ -59,7 +59,7 @@ test('a sealed secret opens with its key and context only', () => {
   assert.throws(() => SecretBox.fromFile(path).open(sealed, 'role a'));
 });
 
-test('a state file from a newer version is refused, with both versions named', () => {
+test('a metadata file from a newer version is rejected, and the error names both versions', () => {
   using directory = temporaryDirectory();
   const path = join(directory.path, 'state');
   State.open(path).close();
@@ -69,7 +69,7 @@ test('a state file from a newer version is refused, with both versions named', (
   assert.throws(() => State.open(path), /schema version 99.*up to \d+:/);
 });
 
-test('before a file of an earlier version is changed it is copied, once for each version', () => {
+test('a metadata file is copied before a migration, once per version', () => {
   using directory = temporaryDirectory();
   const path = join(directory.path, 'state');
   const earlier = new DatabaseSync(path);
@@ -86,7 +86,7 @@ test('before a file of an earlier version is changed it is copied, once for each
   assert.equal(statSync(`${path}.version-${version}`).mode & 0o777, 0o600);
 });
 
-test('the state is private, journaled and flushed at each commit', () => {
+test('the metadata file has mode 0600, uses WAL mode and is fsynced at each commit', () => {
   using directory = temporaryDirectory();
   const path = join(directory.path, 'state');
   const state = State.open(path);
@@ -96,7 +96,7 @@ test('the state is private, journaled and flushed at each commit', () => {
   state.close();
 });
 
-test('a transaction that throws leaves nothing, also around one that it joined', () => {
+test('a transaction that throws is rolled back, including its nested transactions', () => {
   using directory = temporaryDirectory();
   const state = openState(join(directory.path, 'state'));
   const unused = { last_used_at: null, last_used_from_addr: '' };
@@ -113,7 +113,7 @@ test('a transaction that throws leaves nothing, also around one that it joined',
   state.close();
 });
 
-test('who watches is told of each change when it is durable, and not of what changes nothing', () => {
+test('metadata watchers are notified after a commit, and only if rows changed', () => {
   using directory = temporaryDirectory();
   const state = openState(join(directory.path, 'state'));
   let toldCount = 0;
@@ -161,7 +161,7 @@ test('who watches is told of each change when it is durable, and not of what cha
   state.close();
 });
 
-test('a transaction for which the disk has no room says so, leaves nothing, and the next one works', () => {
+test('a transaction on a full disk fails and rolls back, and the next one succeeds', () => {
   using directory = temporaryDirectory();
   const state = State.open(join(directory.path, 'state'));
   const { page_count: pages } = state.get(rawSql<{ page_count: number }>('PRAGMA page_count'))!;
@@ -181,19 +181,19 @@ test('a transaction for which the disk has no room says so, leaves nothing, and 
   state.close();
 });
 
-test('times are given to the microsecond', () => {
+test('timestamps are formatted with microsecond precision', () => {
   assert.equal(formatTimestampUs(1_000_002), '1970-01-01T00:00:01.000002Z');
   assert.equal(formatTimestampUs(1_500_000), '1970-01-01T00:00:01.500Z');
 });
 
-test('cursors come back as they were, and others are refused', () => {
+test('a cursor survives a round trip, and an invalid cursor is rejected', () => {
   assert.deepEqual(decodeCursor(encodeCursor([12, 'é/+'])), [12, 'é/+']);
   for (const wrong of ['', 'x', encodeCursor([]).slice(1), Buffer.from('{"a":1}').toString('base64url')]) {
     assert.throws(() => decodeCursor(wrong), { code: 'bad-request' }, wrong);
   }
 });
 
-test('connection strings quote what needs quoting, for shells too', () => {
+test('connection strings escape characters that are special in URLs or shells', () => {
   const parts = {
     host: '::1',
     port: 1,
@@ -212,14 +212,14 @@ test('connection strings quote what needs quoting, for shells too', () => {
   assert.match(connectionUri({ ...parts, endpointName: undefined }), /^[\w:/@%.[\]-]+$/);
 });
 
-test('where endpoints cannot have addresses of their own, connection strings name them by id', async () => {
+test('without per-endpoint addresses, connection strings identify the endpoint by ID', async () => {
   await using world = new World({ hasEndpointAddresses: false });
   const { endpoint } = await world.control.projects.create({});
   const uri = await world.control.defaultConnectionUri();
   assert(uri.endsWith(`@127.0.0.1:55432/stratadb?options=endpoint%3D${endpoint.id}&sslmode=require`), uri);
 });
 
-test('the decision to suspend waits for the whole timeout without activity', () => {
+test('decideSuspend waits for a whole timeout without activity', () => {
   const base = { nowMs: 1_000_000, lastActiveMs: 700_000, timeoutSeconds: 300, sample: quietSample };
   const kind = (change: Partial<typeof base> & { sample?: typeof quietSample | undefined }) =>
     decideSuspend({ ...base, ...change }).kind;
@@ -240,7 +240,7 @@ test('the decision to suspend waits for the whole timeout without activity', () 
   assert.deepEqual(ahead, { kind: 'stay', lastActiveMs: base.nowMs });
 });
 
-test('the string of a pooled session has the pooled port, or the name of the pool where that does not say which endpoint is meant', async () => {
+test('a pooled connection string uses the pooled port, or else the -pooler endpoint name', async () => {
   for (const [config, host, place] of [
     [{}, undefined, /@127\.16\.0\.1:55433\/stratadb$/],
     [

@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { Api } from '../../test/clients/control-api.ts';
 import { formatLsn } from '../postgres/lsn.ts';
 
-test('the project of a protected branch is not deleted until that is unprotected; a restore keeps the protection', async () => {
+test("a protected branch blocks its project's deletion, and stays protected after a restore", async () => {
   await using api = new Api();
   const { control, storage } = api.world;
   const { project, branch: main } = await control.projects.create({ name: 'shop' });

@@ -40,7 +40,7 @@ function namesOf(world: World): string[] {
   return rows.map(({ name }) => name);
 }
 
-test('a restored branch keeps its id, endpoint and passwords, and what it was before is a branch', async () => {
+test("a restore preserves the branch's ID, endpoint and passwords, and creates a backup", async () => {
   await using world = new World();
   const { control, computes, storage } = world;
   const { project, main, endpoint, commit, row, restore } = await shop(world);
@@ -75,7 +75,7 @@ test('a restored branch keeps its id, endpoint and passwords, and what it was be
   assert.match(again.backup.name, /Z_2$/);
 });
 
-test('a time before a restore means what the branch was then, an LSN what it is', async () => {
+test('after a restore, a time refers to the old history and an LSN to the new one', async () => {
   await using world = new World();
   const { control } = world;
   const { project, main, commit, row, restore } = await shop(world);
@@ -114,7 +114,7 @@ test('a time before a restore means what the branch was then, an LSN what it is'
   assert.equal((await at(main, one.at))[1], one.lsn);
 });
 
-test('a reset gives a branch what its parent has, as often as one likes, and its parent stays', async () => {
+test('a branch can be reset to its parent repeatedly, and keeps its parent', async () => {
   await using world = new World();
   const created = await shop(world);
   const { main, commit, restore } = created;
@@ -132,7 +132,7 @@ test('a reset gives a branch what its parent has, as often as one likes, and its
   assert.deepEqual([branch.parent_id, branch.parent_lsn], [main.id, null]);
 });
 
-test('after restores every branch can be deleted, in any order, and its timeline goes with the last that needs it', async () => {
+test('after restores, branches can be deleted in any order and leave no unused timeline', async () => {
   for (const order of [
     ['old', 'dev', 'older', 'dev-old'],
     ['dev-old', 'older', 'old', 'dev'],
@@ -174,7 +174,7 @@ test('after restores every branch can be deleted, in any order, and its timeline
   }
 });
 
-test('what the default branch came from can be deleted', async () => {
+test('the parent of the default branch can be deleted', async () => {
   await using world = new World();
   const created = await shop(world);
   const { control } = world;
@@ -194,7 +194,7 @@ test('what the default branch came from can be deleted', async () => {
   assert((await control.branches.create(project, { name: 'main' }, [])).branch.parent_id === fixed.id);
 });
 
-test('a platform that dies at any step of a restore finishes it at the next start', async () => {
+test('a restore that a crash interrupts at any step is finished at the next start', async () => {
   const steps = [
     (world: World, lost: Promise<never>) => (world.storage.createTimeline = () => lost),
     (world: World, lost: Promise<never>) => (world.computes.suspend = () => lost),
@@ -234,7 +234,7 @@ test('a platform that dies at any step of a restore finishes it at the next star
   }
 });
 
-test('a client that comes during a restore waits for it', async () => {
+test('a client that connects during a restore waits for the restore', async () => {
   await using world = new World();
   const { main, endpoint, commit, row, restore } = await shop(world);
   const good = commit(main);
@@ -249,7 +249,7 @@ test('a client that comes during a restore waits for it', async () => {
   assert.equal(formatLsn(row(main).ancestor_lsn), good.lsn);
 });
 
-test('a restore that storage refuses leaves the branch as it was, and nothing else', async () => {
+test('a restore that fails in storage leaves the branch unchanged and no backup behind', async () => {
   await using world = new World();
   const { main, project, endpoint, commit, row, restore } = await shop(world);
   const good = commit(main);
@@ -263,7 +263,7 @@ test('a restore that storage refuses leaves the branch as it was, and nothing el
   await restore(main, { source_lsn: good.lsn });
 });
 
-test('points that the source does not have, and names in use, are refused', async () => {
+test("a restore rejects a point outside the source's history and a backup name in use", async () => {
   await using world = new World();
   const created = await shop(world);
   const { main, commit, restore } = created;

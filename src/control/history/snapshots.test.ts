@@ -20,7 +20,7 @@ async function worldWithSnapshot() {
   return { world, project, main, endpoint, lsn, snapshot, id: snapshot.kept_for!, branches };
 }
 
-test('a snapshot keeps a point of a branch that is no branch for users, until it is deleted', async () => {
+test('a snapshot retains a point of a branch, without appearing as a branch, until deleted', async () => {
   const { world, project, main, lsn, snapshot, id, branches } = await worldWithSnapshot();
   await using _ = world;
   const { snapshots, operations } = world.control;
@@ -42,7 +42,7 @@ test('a snapshot keeps a point of a branch that is no branch for users, until it
   assert(!world.storage.timelines.has(snapshot.timeline_id));
 });
 
-test('restored, it is a branch to look at, and finalized that takes the place of the other, with its endpoint and passwords', async () => {
+test("a restored snapshot is a new branch that takes over the target's endpoint on finalize", async () => {
   const { world, project, main, endpoint, lsn, id, branches } = await worldWithSnapshot();
   await using _ = world;
   const { control, storage, computes } = world;
@@ -75,7 +75,7 @@ test('restored, it is a branch to look at, and finalized that takes the place of
   assert.deepEqual(branches(), ['main']);
 });
 
-test('in one step, it restores a branch that the snapshot is of, or another', async () => {
+test("finalize_restore replaces the snapshot's own branch or another target in one step", async () => {
   const { world, project, main, endpoint, id, branches } = await worldWithSnapshot();
   await using _ = world;
   const restored = await world.control.snapshots.restore(project, id, { finalize_restore: true });
@@ -122,7 +122,7 @@ test('finalizing moves child branches, snapshots and other pending restores to t
   assert.match(branches().join(), /^deleted,dev,feature,main,main_old_[^,]+$/);
 });
 
-test('finalizing keeps the default branch, sequence ranges and expiration rules, and disables subscriptions', async () => {
+test('finalizing preserves the default flag, sequence ranges and expiration rules', async () => {
   const { world, project } = await worldWithSnapshot();
   await using _ = world;
   const { branches, snapshots, endpoints } = world.control;
@@ -166,7 +166,7 @@ test('a request that began before a restore was finalized does not use the repla
   await Promise.all(requests.map((request) => assert.rejects(request, fails('conflict', 'main', 'finalized'))));
 });
 
-test('snapshots are taken when they are due, once after a pause, and go when their time is over', async () => {
+test('scheduled snapshots are taken when due, only once after downtime, and then expire', async () => {
   const { world, project, main } = await worldWithSnapshot();
   await using _ = world;
   const names = () => world.control.snapshots.list(project.id).length;
@@ -191,7 +191,7 @@ test('snapshots are taken when they are due, once after a pause, and go when the
   assert.throws(wrong, fails('bad-request', 'weekly', 'day'));
 });
 
-test('a snapshot that is due and fails is tried again a minute later, and taken once', async () => {
+test('a failed scheduled snapshot is retried a minute later and taken only once', async () => {
   const { world, project, main } = await worldWithSnapshot();
   await using _ = world;
   const countAfter = async (ms: number) => {
@@ -209,7 +209,7 @@ test('a snapshot that is due and fails is tried again a minute later, and taken 
   assert.equal(await countAfter(60_000), 2);
 });
 
-test('a schedule means the times that a calendar has', () => {
+test("a snapshot schedule's due times follow the calendar", () => {
   const now = Date.UTC(2026, 1, 28, 12, 34); // a Saturday
   const due = (item: ScheduleItem) => new Date(lastDueMs(item, now)).toISOString().slice(0, 13);
   assert.equal(due({ frequency: 'hourly' }), '2026-02-28T12');

@@ -16,7 +16,7 @@ async function createProject(api: Api): Promise<{ project: string; branch: strin
   return { project: idOf(created['project']), branch: idOf(created['branch']), endpoint: idOf(endpoint) };
 }
 
-test('no extreme value in a path, a query or a body is an internal error', async () => {
+test('no extreme value in a path, query or body causes an internal error', async () => {
   await using api = new Api({ counts: true });
   mkdirSync(join(api.world.dataDirectory, 'logs'), { recursive: true });
   const ids = await createProject(api);

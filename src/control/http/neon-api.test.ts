@@ -7,7 +7,7 @@ import { isNeonRoute } from '../../../test/clients/neon-openapi.ts';
  * Calls every route that Neon's API also has. `Api` validates the responses against Neon's specification. Add new
  * Neon-compatible routes here.
  */
-test('every route that Neon has too answers as Neon does', async () => {
+test("every Neon-compatible route responds as Neon's specification says", async () => {
   await using api = new Api();
   const created = await api.ok(201, 'POST', '/projects', { project: {} });
   const idOf = (answer: Json, kind: string) => (answer[kind] as { id: string }).id;

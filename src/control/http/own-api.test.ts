@@ -20,7 +20,7 @@ const TEXT_ROUTES = new Set([
  * Calls every route that only Strata has. `Api` validates the responses against Strata's OpenAPI document. Add new
  * routes of this kind here.
  */
-test('every route is described, by Neon or by us, and answers as it says', async () => {
+test('every route is specified by Neon or Strata, and responds as specified', async () => {
   await using api = new Api({ counts: true });
   const created = await api.ok(201, 'POST', '/projects', { project: { name: 'shop' } });
   const project = `/projects/${(created['project'] as { id: string }).id}`;

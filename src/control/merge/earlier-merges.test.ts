@@ -41,7 +41,7 @@ function upgraded(context: TestContext, column: string, merges: string) {
   return { state, pair: { branch: create('main', 'template', 100), source: create('dev', 'main', 200) } };
 }
 
-test('nobody knows what a pick of an earlier release has brought, until a later merge is the base', (context) => {
+test('a cherry-pick by an earlier release makes the merge base uncertain until a full merge', (context) => {
   const { state, pair } = upgraded(
     context,
     'remembered',
@@ -64,7 +64,7 @@ test('nobody knows what a pick of an earlier release has brought, until a later 
   state.close();
 });
 
-test('what went back to a branch before an earlier release undid its merge is no base, and what went later is', (context) => {
+test('a reverse merge is a base only if it followed an undo by an earlier release', (context) => {
   const { state, pair } = upgraded(
     context,
     'undone_lsn',
@@ -77,7 +77,7 @@ test('what went back to a branch before an earlier release undid its merge is no
   state.close();
 });
 
-test('what has come by way of removed branches stays known, and nothing else of them', async () => {
+test('merge records of removed branches are retained only if changes passed through them', async () => {
   await using world = new World();
   const { state, control } = world;
   const { project, branch: main } = await control.projects.create({});

@@ -22,7 +22,7 @@ async function worldWithDeletedProject() {
   return { world, project, branch, endpoint, child, uri, row };
 }
 
-test('a deleted project is gone for users, its computes stop, and its name is free', async () => {
+test('a deleted project is hidden, its computes stop, and its name can be reused', async () => {
   const { world, project, branch, endpoint, row } = await worldWithDeletedProject();
   await using _ = world;
   const { control, computes } = world;
@@ -47,7 +47,7 @@ test('a deleted project is gone for users, its computes stop, and its name is fr
   );
 });
 
-test('it comes back with its branches, endpoints and passwords, after a restart too', async () => {
+test('a deleted project is recovered with its branches and passwords, even after a restart', async () => {
   const { world, project, endpoint, child, uri } = await worldWithDeletedProject();
   await using _ = world;
   const before = world.storage.timelines.size;
@@ -65,7 +65,7 @@ test('it comes back with its branches, endpoints and passwords, after a restart 
   assert.equal(control.branches.defaultBranch(project.id).name, 'main');
 });
 
-test('when its seven days are over it is removed with all that it had', async () => {
+test('a deleted project is purged with all its data after seven days', async () => {
   const { world, project } = await worldWithDeletedProject();
   await using _ = world;
   world.nowMs += 7 * DAY_MS;
@@ -78,7 +78,7 @@ test('when its seven days are over it is removed with all that it had', async ()
   }
 });
 
-test('it can be removed before, and a removal that a restart interrupts goes on', async () => {
+test('a deleted project can be purged early, and a restart resumes the purge', async () => {
   const { world, project } = await worldWithDeletedProject();
   await using _ = world;
   const comesToStorage = new Promise<void>((resolve) => {
@@ -98,7 +98,7 @@ test('it can be removed before, and a removal that a restart interrupts goes on'
   assert.deepEqual(world.control.context.state.all(rawSql('SELECT * FROM projects')), []);
 });
 
-test('one that is removed while a past of its branch is used leaves nothing to be done', async () => {
+test('purging a project while one of its internal branches is in use leaves nothing behind', async () => {
   await using world = new World();
   const { control } = world;
   const { project, branch } = await control.projects.create({ name: 'shop' });

@@ -6,7 +6,7 @@ import { TEMPLATE_LSN, World } from '../../../test/harness/fake-world.ts';
 
 const DIRECTORY = { data_directory: '/var/lib/postgresql/17/main' };
 
-test('an import becomes a project whose branch has no ancestor, with what the adoption found', async () => {
+test("an import creates a project whose branch has no ancestor, with the adoption's notes", async () => {
   await using world = new World();
   const { row, project, endpoint } = await world.control.imports.begin({ ...DIRECTORY, name: 'shop', role_name: 'me' });
   assert.equal(row.state, 'importing');
@@ -33,7 +33,7 @@ test('an import becomes a project whose branch has no ancestor, with what the ad
   assert.equal(world.computes.specs.get(endpoint.id)?.adoption, undefined, 'once is enough');
 });
 
-test('an import that storage refuses leaves no project, and says why', async () => {
+test('an import that fails in storage leaves no project and reports the error', async () => {
   await using world = new World();
   world.storage.failures.push(new StrataError('bad-request', 'block 5 is damaged'));
   const { row, project } = await world.control.imports.begin(DIRECTORY);
@@ -44,7 +44,7 @@ test('an import that storage refuses leaves no project, and says why', async () 
   assert.equal(world.storage.timelines.size, 0);
 });
 
-test('a cluster that cannot be started is removed, unless it is to be kept', async () => {
+test('an imported cluster that cannot start is removed unless keep is set', async () => {
   await using world = new World();
   for (const keep of [false, true]) {
     world.computes.startFailures.push(new StrataError('internal', 'no such locale'));
@@ -56,7 +56,7 @@ test('a cluster that cannot be started is removed, unless it is to be kept', asy
   }
 });
 
-test('an import that has been read waits for memory instead of being removed', async () => {
+test('an imported cluster whose start lacks memory waits instead of being removed', async () => {
   await using world = new World();
   world.computes.startFailures.push(new StrataError('out-of-memory', 'not enough memory'));
   const { row, project, endpoint } = await world.control.imports.begin(DIRECTORY);
@@ -66,7 +66,7 @@ test('an import that has been read waits for memory instead of being removed', a
   assert(world.computes.running(endpoint.id) !== undefined);
 });
 
-test('a restart gives up what was being read, and starts what was read', async () => {
+test('a restart abandons an import that is reading, and resumes one that is starting', async () => {
   await using world = new World();
   const importTimeline = world.storage.importTimeline.bind(world.storage);
   world.storage.importTimeline = () => new Promise(() => {}); // Never resolves, as if the process had died.
@@ -88,7 +88,7 @@ test('a restart gives up what was being read, and starts what was read', async (
   assert.equal(world.control.imports.get(read.row.id).state, 'finished');
 });
 
-test('an import under way can be cancelled, one that is over cannot', async () => {
+test('a running import can be cancelled, but a finished one cannot', async () => {
   await using world = new World();
   const { row } = await world.control.imports.begin(DIRECTORY);
   await world.control.imports.cancel(row.id);

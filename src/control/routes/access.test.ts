@@ -100,7 +100,7 @@ async function projectIn(api: Api, name: string): Promise<Names & { readonly sec
   return { ...names, secrets: [...Object.values(names), name, timeline, String(role!['password'])] };
 }
 
-test('a key of one project is told nothing of another by any route, and changes nothing there', async () => {
+test("a project's API key can neither read nor change another project through any route", async () => {
   await using api = new Api({ counts: true });
   const { control } = api.world;
   const [own, other] = [await projectIn(api, 'shop'), await projectIn(api, 'blog')];
@@ -137,7 +137,7 @@ test('a key of one project is told nothing of another by any route, and changes 
   assert.deepEqual(stored(), before);
 });
 
-test('a key of one project does in it what there is to do, but for deleting it, until it is revoked', async () => {
+test("a project's API key can do everything in its project except delete it, until revoked", async () => {
   await using api = new Api({ counts: true });
   const [own] = [await projectIn(api, 'shop'), await projectIn(api, 'blog')];
   const { project, branch } = own;
@@ -166,7 +166,7 @@ test('a key of one project does in it what there is to do, but for deleting it, 
   await api.refused(401, [], 'GET', '/projects', undefined, headers);
 });
 
-test('a key that only reads changes nothing, and is shown no password', async () => {
+test('a read-only API key can change nothing and sees no password', async () => {
   await using api = new Api({ counts: true });
   const own = await projectIn(api, 'shop');
   const password = own.secrets.at(-1)!;
@@ -181,7 +181,7 @@ test('a key that only reads changes nothing, and is shown no password', async ()
   assert(opened > 25, `${opened} routes were answered`);
 });
 
-test('the keys of a project go with it', async () => {
+test("a project's API keys are deleted with the project", async () => {
   await using api = new Api({ counts: true });
   const { project } = await projectIn(api, 'shop');
   const { key } = await api.ok(200, 'POST', '/api_keys', { key_name: 'ci', project_id: project });

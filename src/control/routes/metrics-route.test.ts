@@ -4,7 +4,7 @@ import type { Metric } from '../../base/metrics.ts';
 import { World } from '../../../test/harness/fake-world.ts';
 import { createApiServer } from '../http/server.ts';
 
-test('a key for metrics opens nothing else, and one for a project’s shows no other', async () => {
+test("a metrics key can read only /metrics, and a project's key only that project's samples", async () => {
   await using world = new World();
   const { control } = world;
   const [shop, blog] = [

@@ -14,7 +14,7 @@ function refused(code: string, words: readonly string[], ...call: Parameters<typ
   );
 }
 
-test('what clients send by default is taken', () => {
+test("the default values that Neon's clients send are accepted", () => {
   const settings = {
     quota: { active_time_seconds: 0, logical_size_bytes: 0 },
     allowed_ips: { ips: [], protected_branches_only: false },
@@ -41,7 +41,7 @@ test('what clients send by default is taken', () => {
   refuseUnserved(undefined, branchCreateFields);
 });
 
-test('a setting that asks for what is not there is refused with its name, its value and what to do', () => {
+test('an unsupported setting is rejected with its name, its value and a hint', () => {
   const project = (settings: object) => ({ project: { settings } });
   const notThere: readonly (readonly [object, ...string[]])[] = [
     [{ quota: { written_data_bytes: 5 } }, 'project.settings.quota', '{"written_data_bytes":5}'],
@@ -76,7 +76,7 @@ test('a setting that asks for what is not there is refused with its name, its va
   );
 });
 
-test('a project that is sent back as it was shown is taken, and what cannot be changed is refused when it differs', () => {
+test('a project can be sent back unchanged, but a changed immutable field is rejected', () => {
   const shown = { id: 'p', pg_version: 17, store_passwords: true, created_at: 'then', proxy_host: 'localhost' };
   refuseUnserved({ project: shown }, projectUpdateFields, { project: shown });
   refused('not-implemented', ['project.pg_version: 18'], { project: { pg_version: 18 } }, projectUpdateFields, {
@@ -84,7 +84,7 @@ test('a project that is sent back as it was shown is taken, and what cannot be c
   });
 });
 
-test('a field that nobody knows is ignored, a known one that is misspelt or misplaced is refused', () => {
+test('an unknown field is ignored, but a misspelt or misplaced known field is rejected', () => {
   refuseUnserved({ project: { colour: 'blue', settings: { future: 1 } }, other: {} }, projectCreateFields);
   const meant = 'project.default_endpoint_settings.suspend_timeout_seconds';
   refused(

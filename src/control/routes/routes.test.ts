@@ -8,7 +8,7 @@ function at(json: unknown, ...path: (string | number)[]): unknown {
   return path.reduce<unknown>((value, key) => (value as Record<string | number, unknown>)[key], json);
 }
 
-test('health follows readiness, and the API waits for it', async () => {
+test('/health and the API respond with 503 until the platform is ready', async () => {
   await using api = new Api();
   api.ready = false;
   assert.equal((await api.server.inject('/health')).statusCode, 503);
@@ -18,14 +18,14 @@ test('health follows readiness, and the API waits for it', async () => {
   await api.ok(200, 'GET', '/projects');
 });
 
-test('what Neon has and a platform of one’s own has not is said to be not available', async () => {
+test('Neon services that Strata lacks are reported as not available', async () => {
   await using api = new Api();
   const branch = '/projects/late-sun-12345678/branches/br-late-sun-12345678';
   for (const path of ['buckets', 'functions', 'credentials', 'auth', 'data-api/stratadb'])
     await api.refused(404, [`${path} is not available`], 'GET', `${branch}/${path}`);
 });
 
-test('requests without a known key are refused, whatever they ask', async () => {
+test('a request without a valid API key gets 401 on any route', async () => {
   await using api = new Api();
   for (const authorization of ['', 'Bearer nonsense', api.key]) {
     const error = await api.refused(401, ['Authorization'], 'GET', '/projects', undefined, { authorization });
@@ -35,7 +35,7 @@ test('requests without a known key are refused, whatever they ask', async () => 
   assert.equal(unknown.statusCode, 401);
 });
 
-test('a project is created, shown, listed, renamed and deleted with all the fields that clients need', async () => {
+test('a project can be created, read, listed, renamed and deleted through the API', async () => {
   await using api = new Api();
   const created = await api.ok(201, 'POST', '/projects', { project: { name: 'shop', pg_version: 17, branch: {} } });
   const id = String(at(created, 'project', 'id'));
@@ -68,7 +68,7 @@ test('a project is created, shown, listed, renamed and deleted with all the fiel
   await api.refused(404, [id], 'DELETE', `/projects/${id}`);
 });
 
-test('names of branch, role and database can be chosen', async () => {
+test('a new project can specify the names of its branch, role and database', async () => {
   await using api = new Api();
   const branch = { name: 'trunk', role_name: 'alice', database_name: 'books' };
   const created = await api.ok(201, 'POST', '/projects', { project: { branch } });
@@ -80,7 +80,7 @@ test('names of branch, role and database can be chosen', async () => {
   assert.equal(at(created, 'project', 'name'), at(created, 'project', 'id'));
 });
 
-test('what branches take is shown, and storage learns how long history is kept', async () => {
+test('the API reports branch storage sizes and sends the retention period to storage', async () => {
   await using api = new Api();
   const created = await api.ok(201, 'POST', '/projects', { project: { history_retention_seconds: 86_400 } });
   const projectId = String(at(created, 'project', 'id'));
@@ -92,7 +92,7 @@ test('what branches take is shown, and storage learns how long history is kept',
   assert.deepEqual([...api.world.storage.retentions.values()], [172_800]);
 });
 
-test('what is wrong with a request is said with its value', async () => {
+test('a validation error names the field and the invalid value', async () => {
   await using api = new Api();
   const post = async (words: string[], body: unknown) => api.refused(400, words, 'POST', '/projects', body);
   await post(['project.pg_version', '"17"'], { project: { pg_version: '17' } });
@@ -124,7 +124,7 @@ test('what is wrong with a request is said with its value', async () => {
   await api.refused(404, ['GET /api/v2/nothing'], 'GET', '/nothing');
 });
 
-test('a body that is not JSON is refused without quoting it', async () => {
+test('a body that is not JSON is rejected without being quoted in the error', async () => {
   await using api = new Api();
   const headers = { authorization: `Bearer ${api.key}`, 'content-type': 'application/json' };
   const response = await api.server.inject({ method: 'POST', url: '/api/v2/projects', headers, payload: '{"secret' });
@@ -132,7 +132,7 @@ test('a body that is not JSON is refused without quoting it', async () => {
   assert(!response.body.includes('secret'));
 });
 
-test('a request without a body may have any content type, one with a body is JSON', async () => {
+test('a request without a body may have any content type, but a body must be JSON', async () => {
   await using api = new Api();
   const form = { 'content-type': 'application/x-www-form-urlencoded' };
   const created = await api.ok(201, 'POST', '/projects', { project: {} });
@@ -143,7 +143,7 @@ test('a request without a body may have any content type, one with a body is JSO
   await api.refused(400, ['x-www-form-urlencoded'], 'POST', '/projects', { project: {} }, form);
 });
 
-test('the request’s id comes back in errors', async () => {
+test('an error response includes the request ID', async () => {
   await using api = new Api();
   const given = await api.refused(404, [], 'GET', '/projects/none', undefined, { 'x-request-id': 'abc-1' });
   assert.equal(given['request_id'], 'abc-1');
@@ -151,7 +151,7 @@ test('the request’s id comes back in errors', async () => {
   assert.match(String(odd['request_id']), /^[0-9a-f-]{36}$/);
 });
 
-test('an unexpected error is answered 500 in the same form', async () => {
+test('an unexpected error gets status 500 in the standard error format', async () => {
   await using api = new Api();
   api.world.storage.failures.push(new Error('the disk is full'));
   const error = await api.refused(500, ['disk is full'], 'POST', '/projects', { project: {} });
@@ -162,7 +162,7 @@ test('an unexpected error is answered 500 in the same form', async () => {
   assert.equal((await api.refused(503, [], 'POST', '/projects', { project: {} }))['code'], 'UNAVAILABLE');
 });
 
-test('branches are created with an endpoint, listed, renamed, made default and deleted', async () => {
+test('a branch can be created with an endpoint, listed, renamed, made default and deleted', async () => {
   await using api = new Api();
   const project = `/projects/${String(at(await api.ok(201, 'POST', '/projects', { project: {} }), 'project', 'id'))}`;
   const created = await api.ok(201, 'POST', `${project}/branches`, {
@@ -224,7 +224,7 @@ test('branches are created with an endpoint, listed, renamed, made default and d
   assert.equal(at(gone, 'operations', 0, 'action'), 'delete_timeline');
 });
 
-test('a branch is restored as Neon’s clients ask for it, and they find the backup where they look', async () => {
+test("a restore responds in Neon's format, with a named backup's ID in parent_id", async () => {
   await using api = new Api();
   const created = await api.ok(201, 'POST', '/projects', { project: {} });
   await api.world.control.operations.idle();
@@ -248,7 +248,7 @@ test('a branch is restored as Neon’s clients ask for it, and they find the bac
   await api.refused(409, ['"before"', 'in use'], 'POST', path, { ...body, preserve_under_name: 'before' });
 });
 
-test('lists go on from a cursor until every item was seen once', async () => {
+test('following pagination cursors returns every item exactly once', async () => {
   await using api = new Api();
   for (let index = 0; index < 7; index++) {
     api.world.nowMs += index % 2; // Some projects get the same creation time.
@@ -290,7 +290,7 @@ test('lists go on from a cursor until every item was seen once', async () => {
   assert.equal((page['operations'] as Json[]).length + (rest['operations'] as Json[]).length, 8);
 });
 
-test('endpoints are started, suspended, restarted, changed and deleted, with operations to follow', async () => {
+test('an endpoint can be started, suspended, restarted, updated and deleted through the API', async () => {
   await using api = new Api();
   const created = await api.ok(201, 'POST', '/projects', { project: {} });
   const project = `/projects/${String(at(created, 'project', 'id'))}`;
@@ -349,7 +349,7 @@ test('endpoints are started, suspended, restarted, changed and deleted, with ope
   assert.equal(((await api.ok(200, 'GET', `${project}/endpoints`))['endpoints'] as Json[]).length, 1);
 });
 
-test('roles and databases are shown, passwords only where asked', async () => {
+test('roles and databases are listed, and only the password routes return passwords', async () => {
   await using api = new Api();
   const created = await api.ok(201, 'POST', '/projects', { project: {} });
   const project = `/projects/${String(at(created, 'project', 'id'))}`;
@@ -382,7 +382,7 @@ test('roles and databases are shown, passwords only where asked', async () => {
   );
 });
 
-test('a project that stores no passwords shows each just once, when it is made', async () => {
+test('a project that stores no passwords shows each password only when it is generated', async () => {
   await using api = new Api();
   const created = await api.ok(201, 'POST', '/projects', { project: { store_passwords: false } });
   assert.equal(at(created, 'project', 'store_passwords'), false);
@@ -405,7 +405,7 @@ test('a project that stores no passwords shows each just once, when it is made',
   assert.deepEqual([branch['connection_uris'], at(branch, 'roles', 0, 'password')], [[], undefined]);
 });
 
-test('the user, the organisation, the key and the region are known', async () => {
+test('the API reports the user, the organization, the authentication method and the region', async () => {
   await using api = new Api();
   assert.equal(at(await api.ok(200, 'GET', '/users/me'), 'login'), 'strata');
   const id = at(await api.ok(200, 'GET', '/users/me/organizations'), 'organizations', 0, 'id');
@@ -417,7 +417,7 @@ test('the user, the organisation, the key and the region are known', async () =>
   assert.equal(at(await api.ok(200, 'GET', '/regions'), 'regions', 0, 'default'), true);
 });
 
-test('API keys are made, shown without their text, and revoked, as with Neon', async () => {
+test('API keys can be created, listed without their secret, and revoked, as in Neon', async () => {
   await using api = new Api();
   const created = await api.ok(200, 'POST', '/api_keys', { key_name: 'deploy' });
   assert.deepEqual(Object.keys(created), ['id', 'key', 'name', 'created_at', 'created_by']);

@@ -51,7 +51,7 @@ class Bursts implements ComputeSizes {
   }
 }
 
-test('bursts that a size has held back do not get it again for an hour', async () => {
+test('autoscaling does not return for an hour to a size that throttled a bursty load', async () => {
   await using api = new Api();
   const { control } = api.world;
   await sized(api, 0.25, 2);
@@ -64,7 +64,7 @@ test('bursts that a size has held back do not get it again for an hour', async (
   assert.deepEqual(bursts.sizes, [2, 1, 0.5, 1, 0.75, 0.5, 1, 0.75]);
 });
 
-test('a compute that does not answer keeps no other from its size', async () => {
+test('an unresponsive compute does not delay the autoscaling of other computes', async () => {
   await using api = new Api();
   const { control } = api.world;
   const silent = await sized(api, 0.25, 2);

@@ -15,7 +15,7 @@ function after(seconds: number, count: number, load: { sessionCount: number; wai
   return decision && `${decision.count} ${decision.cause}`;
 }
 
-test('there is one more when those that there are were busy for ten seconds, up to the limit', () => {
+test('a replica is added after ten busy seconds, up to the maximum', () => {
   assert.equal(after(5, 1, { sessionCount: 60 }), undefined);
   assert.equal(after(10, 1, { sessionCount: 60 }), '2 connections');
   assert.equal(after(10, 2, { sessionCount: 60 }), undefined);
@@ -24,7 +24,7 @@ test('there is one more when those that there are were busy for ten seconds, up 
   assert.equal(after(10, 1, { sessionCount: 3, waits: 0.3 }), '2 processor');
 });
 
-test('there is one fewer when the others would have had room to spare for two minutes, down to the limit', () => {
+test('a replica is removed after two minutes of spare capacity, down to the minimum', () => {
   assert.equal(after(115, 3, { sessionCount: 5 }), undefined);
   assert.equal(after(120, 3, { sessionCount: 5 }), '2 idle');
   assert.equal(after(120, 2, { sessionCount: 30 }), undefined);
@@ -32,7 +32,7 @@ test('there is one fewer when the others would have had room to spare for two mi
   assert.equal(after(120, 2, { sessionCount: 0 }, { least: 2, greatest: 3 }), undefined);
 });
 
-test('no number of connections has it go back and forth', () => {
+test('no constant connection count makes the replica count oscillate', () => {
   for (let sessionCount = 0; sessionCount <= 300; sessionCount++) {
     for (const count of [1, 2]) {
       if (after(120, count, { sessionCount }) !== `${count + 1} connections`) continue;

@@ -115,7 +115,7 @@ function decisionsOf(recorded: Recorded): [number, number, string][] {
   return decisions;
 }
 
-test('recorded reads make it larger, quiet afterwards smaller, and writes that wait for the disk change nothing', () => {
+test('recorded reads grow a compute, idleness shrinks it, and disk-bound writes do neither', () => {
   assert.deepEqual(decisionsOf(READS), [
     [10.7, 0.5, 'its processes waited for CPU 34% of the time'],
     [160.7, 0.25, 'it needed at most 0.01 CPUs and 25 MB in the last two minutes'],
@@ -123,7 +123,7 @@ test('recorded reads make it larger, quiet afterwards smaller, and writes that w
   assert.deepEqual(decisionsOf(WRITES), []);
 });
 
-test('a load that stays as it is leads to one size, in few steps, which stays too', () => {
+test('a constant load converges to one stable size in a few steps', () => {
   for (let wanted = 0; wanted <= 10; wanted += 0.05) {
     for (const first of [0.25, 1, 8]) {
       const sizes = sizesUnder(first, () => wanted, 300);
@@ -135,12 +135,12 @@ test('a load that stays as it is leads to one size, in few steps, which stays to
   }
 });
 
-test('a load that comes and goes each minute keeps the size that it needs', () => {
+test('a load that alternates every minute keeps the size that its peaks need', () => {
   const sizes = sizesUnder(0.25, (step) => (step % 24 < 12 ? 2 : 0), 1000);
   assert.deepEqual(sizes, [0.25, 0.5, 1, 2]);
 });
 
-test('memory that is short makes it larger, and what is in use keeps it from becoming smaller', () => {
+test('memory pressure grows a compute, and memory in use prevents it from shrinking', () => {
   const limits = { leastCu: 0.25, greatestCu: 8 };
   const waits = { ...IDLE, atMs: 10_000, memoryWaitSeconds: 1 };
   assert.deepEqual(decideSize([IDLE, waits], limits, 1), {

@@ -20,7 +20,7 @@ function commit(world: World, branch: BranchRow): number {
   return world.storage.commit(branch.timeline_id, world.nowMs * 1000);
 }
 
-test('a branch at the head reads the home shard first, while it decides nothing, and has endpoints only if asked', async () => {
+test("branching at the head holds two-phase commits and reads the home shard's LSN first", async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const [source] = shop.shards() as [BranchRow];
@@ -42,7 +42,7 @@ test('a branch at the head reads the home shard first, while it decides nothing,
   assert.equal(world.state.byId('endpoints', writerId!)!.branch_id, copy.id);
 });
 
-test('a branch of a sleeping home shard wakes nothing, and reads again if that shard has written meanwhile', async () => {
+test('branching a suspended home shard wakes nothing, and retries if it wrote meanwhile', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   world.computes.crash(shop.homeId);
@@ -56,7 +56,7 @@ test('a branch of a sleeping home shard wakes nothing, and reads again if that s
   assert.deepEqual([branch.ancestor_lsn, world.computes.running(shop.homeId)], [lsn, undefined]);
 });
 
-test('a time gets the layout of that time, also through a copy, until that layout is no longer kept', async () => {
+test('a point-in-time branch gets the shard layout of that time while it is retained', async () => {
   await using world = new World();
   const { branches, projects, shards } = world.control;
   const { project, branch: main } = await projects.create({});
@@ -90,7 +90,7 @@ test('a time gets the layout of that time, also through a copy, until that layou
   for (const parent of [main, late]) await assert.rejects(rangesAt(parent, times[2]!), fails('history-gone', 'shards'));
 });
 
-test('a restore stops all shards, gives the new ones new endpoints with the same options, and can be taken back', async () => {
+test('a restore stops all shards, gives the new shards new endpoints, and can be undone', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const { restores, branches, endpoints, operations } = world.control;
@@ -117,7 +117,7 @@ test('a restore stops all shards, gives the new ones new endpoints with the same
   assert.deepEqual(shop.ranges(), shop.ranges(backup.id));
 });
 
-test('a snapshot keeps all shards, and takes the place of a branch with another layout', async () => {
+test('a snapshot includes all shards, and can replace a branch with a different layout', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const { snapshots, shards, endpoints, operations } = world.control;
@@ -138,7 +138,7 @@ test('a snapshot keeps all shards, and takes the place of a branch with another 
   await endpoints.lifecycle.wake(world.computes.specs.get(shop.homeId)!.shard!.shards![1]!.writerId!);
 });
 
-test('a copy whose shard cannot be created leaves nothing, and one that a crash interrupts is completed', async () => {
+test('a sharded copy is removed if a shard fails to be created, and resumed after a crash', async () => {
   const copies = {
     branch: (world: World, { project }: Shop) => world.control.branches.create(project, { name: 'copy' }, [{}]),
     restore: (world: World, { project, branchId }: Shop) =>
@@ -178,7 +178,7 @@ test('a copy whose shard cannot be created leaves nothing, and one that a crash 
   }
 });
 
-test('a restore and a deletion are rejected during a split, and a copy and a new role wait for its pause', async () => {
+test('a split rejects restores and deletions, and delays copies and roles only in its pause', async () => {
   await using world = new World();
   const shop = await shardedShop(world);
   const { restores, branches, catalogChanges, deletedBranches } = world.control;
@@ -204,7 +204,7 @@ test('a restore and a deletion are rejected during a split, and a copy and a new
   assert(!hasRole());
 });
 
-test('a backup holds the commits of a sharded branch only if it is running', async () => {
+test('a backup pauses the two-phase commits of a sharded branch only if it is running', async () => {
   await using world = new World();
   const [first, second] = [await shardedShop(world, 's1'), await shardedShop(world, 's1')];
   world.computes.crash(second.homeId);
@@ -217,7 +217,7 @@ test('a backup holds the commits of a sharded branch only if it is running', asy
   assert.deepEqual(await hold(first), [1, `hold ${first.homeId}`]);
 });
 
-test('what would see only the home shard is rejected by name', async () => {
+test('features that would see only the home shard are rejected on a sharded branch', async () => {
   await using api = new Api();
   const shop = await shardedShop(api.world, 's1');
   const { path, branchId } = shop;

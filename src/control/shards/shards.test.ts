@@ -27,7 +27,7 @@ function beforeFirst(world: World, wanted: string, action: (endpointId: string) 
   };
 }
 
-test('init restarts the compute as a shard, and its connection string is then the pooled one', async () => {
+test('shards init restarts the compute as a shard and switches to pooled connection strings', async () => {
   await using world = new World();
   const { project, branchId, homeId } = await shardedShop(world);
   assert.deepEqual(world.computes.specs.get(homeId)!.shard, {
@@ -42,7 +42,7 @@ test('init restarts the compute as a shard, and its connection string is then th
   assert.deepEqual([port(), callNames(world)], ['55432', ['uninstall']]);
 });
 
-test('init is rejected in an unfinalized cluster, and with pg_cron, logical replication or a subscription', async () => {
+test('shards init is rejected with an unfinalized cluster, pg_cron or logical replication', async () => {
   await using world = new World();
   const init = async (
     options: Parameters<typeof world.control.projects.create>[0],
@@ -66,7 +66,7 @@ test('init is rejected in an unfinalized cluster, and with pg_cron, logical repl
   assert.deepEqual(world.shards.calls, []);
 });
 
-test('a split drains, adopts, closes, and then tells the new shard, the home shard and the source in this order', async () => {
+test('a split sends the new layout to the new shard, the home shard and the source, in order', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   await shop.split('s2');
@@ -82,7 +82,7 @@ test('a split drains, adopts, closes, and then tells the new shard, the home sha
   assert.equal(shop.shards()[1]!.ancestor_timeline_id, shop.shards()[0]!.timeline_id);
 });
 
-test('a blocked split opens the buckets between attempts, branches again after a blocked read, and names the blockers', async () => {
+test('a blocked split reopens the buckets between attempts and names the blockers', async () => {
   await using world = new World();
   const shop = await shardedShop(world);
   world.shards.blockers.push(['the transaction of process 7']);
@@ -105,7 +105,7 @@ test('a blocked split opens the buckets between attempts, branches again after a
   assert.deepEqual([shop.ranges(), world.storage.timelines.size], [HALVES, 3]);
 });
 
-test('a split fails if its source has begun to restart, even if that start has failed', async () => {
+test('a split fails if its source shard has begun to restart, even if that start failed', async () => {
   for (const failures of [[], [new StrataError('timeout', 'no reply')]]) {
     await using world = new World();
     const shop = await shardedShop(world);
@@ -123,7 +123,7 @@ test('a split fails if its source has begun to restart, even if that start has f
   }
 });
 
-test('a compute that was starting while the layout changed gets the new one before its first client', async () => {
+test('a compute that starts during a layout change gets the new layout before any client', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const { lifecycle } = world.control.endpoints;
@@ -137,7 +137,7 @@ test('a compute that was starting while the layout changed gets the new one befo
   assert.equal(world.computes.specs.get(shop.homeId)!.shard!.shards!.length, 3);
 });
 
-test('a crash at any step of a split or an undo leaves one of the two layouts, and nothing else', async () => {
+test('a crash at any step of a split or an undo leaves exactly the old or the new layout', async () => {
   for (const kind of ['split', 'undo'] as const) {
     for (let step = 1, isOver = false; !isOver; step++) {
       await using world = new World();
@@ -167,7 +167,7 @@ test('a crash at any step of a split or an undo leaves one of the two layouts, a
   }
 });
 
-test('an undo applies the last changes after the drain, and suspends the replicas of the target before the commit', async () => {
+test('a shard undo applies the last changes and suspends target replicas before it commits', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const { records, lifecycle } = world.control.endpoints;
@@ -198,7 +198,7 @@ test('an undo applies the last changes after the drain, and suspends the replica
   assert.deepEqual(await sweep(31 * DAY_MS), [false, 1]);
 });
 
-test('an undo fails if its target has restarted, and then opens the buckets and ends the move', async () => {
+test('a shard undo fails if its target restarts, then reopens the buckets and ends the move', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   beforeFirst(world, 'close', async () => {
@@ -213,7 +213,7 @@ test('an undo fails if its target has restarted, and then opens the buckets and 
   );
 });
 
-test('the monitor opens closed buckets, ends prepared transactions, and cleans up a minute after the split', async () => {
+test('the shard monitor reopens buckets, resolves prepared transactions and deletes old rows', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const [{ timeline_id: timelineId }] = shop.shards() as [BranchRow];
@@ -245,7 +245,7 @@ test('the monitor opens closed buckets, ends prepared transactions, and cleans u
   await shop.split('s1');
 });
 
-test('a shard ends its prepared transactions before a client or a replica can use it, or does not start', async () => {
+test('a shard resolves its prepared transactions before any use, or fails to start', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const { records, lifecycle, shards } = world.control.endpoints;
@@ -265,7 +265,7 @@ test('a shard ends its prepared transactions before a client or a replica can us
   assert.deepEqual(world.shards.preparedNames.get(timelineId), []);
 });
 
-test('shards are hidden as branches, and their endpoints are ordinary but follow those of the home branch', async () => {
+test("shards are not listed as branches, and their endpoints mirror the home branch's", async () => {
   await using api = new Api();
   const shop = await shardedShop(api.world);
   const project = `/projects/${shop.project.id}`;
@@ -298,7 +298,7 @@ test('shards are hidden as branches, and their endpoints are ordinary but follow
   assert.equal(await endpointCount(), 2);
 });
 
-test('shards follow their branch when it is protected, deleted, recovered and removed, and go with the project', async () => {
+test('shards are protected, deleted, recovered and purged together with their branch', async () => {
   for (const removed of ['branch', 'project']) {
     await using world = new World();
     const shop = await shardedShop(world, 's1', 's2', 's3');

@@ -38,7 +38,7 @@ after(async () => {
   rmSync(directory, { recursive: true });
 });
 
-test('a standby waits while the leader shows life, and a leader that fell silent cannot write again', async ({
+test('a standby waits while the leader sends heartbeats, and a deposed leader cannot write', async ({
   signal,
 }) => {
   using leader = lead();

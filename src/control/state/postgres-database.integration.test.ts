@@ -52,7 +52,7 @@ async function definitionsOf(schema: string): Promise<unknown[]> {
   return rows.map((row) => (row as string[]).map((text) => text.replaceAll(`${schema}.`, '')));
 }
 
-test('Postgres has the tables, columns, keys and constraints that SQLite has', async () => {
+test('the metadata schema has the same tables, columns and constraints in Postgres and SQLite', async () => {
   const schema = schemas.pop()!;
   open(schema).state.close();
   const sqlite = new DatabaseSync(':memory:');
@@ -89,7 +89,7 @@ test('Postgres has the tables, columns, keys and constraints that SQLite has', a
   sqlite.close();
 });
 
-test('a schema of an earlier release becomes what a new one is, and is copied before', async () => {
+test('an old metadata schema is copied and then migrated to match a new one', async () => {
   const [earlier, fresh] = [schemas.pop()!, schemas.pop()!];
   open(fresh).state.close();
   const more =
@@ -114,7 +114,7 @@ test('a schema of an earlier release becomes what a new one is, and is copied be
   state.close();
 });
 
-test('values come back as they were, and as SQLite has them', () => {
+test('values round-trip through Postgres with the same types as in SQLite', () => {
   const ask = (state: State) => {
     state.run(rawSql('INSERT INTO settings (name, value) VALUES (?2, ?1)', 'it’s ?', 'a'));
     return [
@@ -141,7 +141,7 @@ test('values come back as they were, and as SQLite has them', () => {
   other.close();
 });
 
-test('two platforms do not work on one state, and the second is told who does', () => {
+test('a second platform cannot open the metadata database, and the error names the first', () => {
   const schema = schemas.pop()!;
   const { state } = open(schema);
   assert.throws(() => open(schema), {
@@ -153,7 +153,7 @@ test('two platforms do not work on one state, and the second is told who does', 
   open(schema).state.close();
 });
 
-test('a session that is lost at any moment is followed by another, and each change is made once', async () => {
+test('a session lost at any moment is replaced, and each transaction commits exactly once', async () => {
   const moment = new Int32Array(new SharedArrayBuffer(4));
   const relay = new Worker(new URL('../../../test/cutting-relay.ts', import.meta.url), {
     workerData: { folder, target: server.socketDir, moment } satisfies Relay,
@@ -186,7 +186,7 @@ test('a session that is lost at any moment is followed by another, and each chan
   await relay.terminate();
 });
 
-test('who has lost the state to another platform changes nothing any more, and is told', async () => {
+test('a platform that lost the metadata database to another is notified and stops writing', async () => {
   const schema = schemas.pop()!;
   const lost = Promise.withResolvers<string>();
   const { state } = open(schema, lost.resolve);
@@ -203,7 +203,7 @@ test('who has lost the state to another platform changes nothing any more, and i
   assert.deepEqual(rows, [{ name: 'a' }]);
 });
 
-test('a late notification of an earlier answer does not shift the answers', (context) => {
+test('a late notification for an earlier response does not misalign later responses', (context) => {
   const { database, state } = open(schemas.pop()!);
   context.after(() => state.close());
   context.mock.method(Atomics, 'wait').mock.mockImplementationOnce(() => 'ok' as const);

@@ -28,7 +28,7 @@ test('a query that is executed without a database fails instead of doing nothing
   await assert.rejects(db.deleteFrom('settings').execute(), /cannot execute itself/);
 });
 
-test('SQLite statements are reused, and only a bounded number is kept', () => {
+test('SQLite statements are reused from a cache of bounded size', () => {
   using database = new DatabaseSync(':memory:');
   const statements = new SqliteStatements(database);
   const first = statements.prepare('SELECT 0');

@@ -34,7 +34,7 @@ function restart(): void {
   open();
 }
 
-test('each generation is higher than all before, also after a start and above what a caller has seen', async () => {
+test('each pageserver generation exceeds all earlier ones, even after a restart', async () => {
   assert.equal(await settings.next(0), 1);
   assert.equal(await settings.next(1), 2);
   assert.equal(await settings.isLatest(2), true);
@@ -46,7 +46,7 @@ test('each generation is higher than all before, also after a start and above wh
   await assert.rejects(settings.next(-1), { code: 'bad-request' });
 });
 
-test('a setting is kept, and replaced', () => {
+test('a setting can be replaced and survives a restart', () => {
   assert.equal(settings.get('object-store-url'), undefined);
   settings.set('object-store-url', 'a');
   settings.set('object-store-url', 'b');
@@ -54,7 +54,7 @@ test('a setting is kept, and replaced', () => {
   assert.equal(settings.get('object-store-url'), 'b');
 });
 
-test('a pageserver asks over a connection', async () => {
+test('a pageserver can obtain and validate generations over RPC', async () => {
   const secret = Buffer.alloc(32, 7);
   const server = await serveRpc({
     host: '127.0.0.1',
@@ -74,7 +74,7 @@ test('a pageserver asks over a connection', async () => {
   await client.close();
 });
 
-test('a configuration of the safekeepers follows only the one that it was made from, and ids are never given twice', () => {
+test('the safekeeper configuration changes by compare-and-swap, and IDs are never reused', () => {
   assert(settings.replaceSafekeepers(0, { version: 1, members: [1, 2, 3] }));
   const [newId] = settings.newSafekeeperIds(1);
   assert.equal(newId, 4);

@@ -10,7 +10,7 @@ import { Settings } from './settings.ts';
 import { copyState } from './state-copy.ts';
 import { State, STATE_FILE_NAME, type BranchRow } from './state.ts';
 
-test('a copy of the state has everything, and goes on without the original’s store, safekeepers and subscriptions', async () => {
+test("a metadata copy is detached from the original's store, safekeepers and subscriptions", async () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-copy-'));
   await using world = new World();
   const { branch, endpoint } = await world.control.projects.create({});

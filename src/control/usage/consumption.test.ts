@@ -18,7 +18,7 @@ async function projectIn(api: Api) {
   return { id, endpoint, branch: branch!['id'] as string, timeline: branch!['timeline_id'] as string, figures };
 }
 
-test('time awake is counted to the second, and a crash loses what was not noted yet', async () => {
+test('active time is metered to the second, and a crash loses only unflushed time', async () => {
   await using api = new Api({ counts: true });
   const { world } = api; // The clock starts at 12:00.
   const { id, branch, endpoint, figures } = await projectIn(api);
@@ -56,7 +56,7 @@ test('time awake is counted to the second, and a crash loses what was not noted 
   await consumption.close();
 });
 
-test('written WAL is counted once, and storage for as long as it is there', async () => {
+test('written WAL is metered once, and storage for as long as it exists', async () => {
   await using api = new Api({ counts: true });
   const { world } = api;
   const { id, branch, timeline, figures } = await projectIn(api);
@@ -81,7 +81,7 @@ test('written WAL is counted once, and storage for as long as it is there', asyn
   await consumption.close();
 });
 
-test('the history has the hours, days and months in which something was used', async () => {
+test('the consumption history lists the hours, days and months that had usage', async () => {
   await using api = new Api({ counts: true });
   const { world } = api;
   const { id, branch } = await projectIn(api);

@@ -27,7 +27,7 @@ function metricsAt(seconds: number, endpoint: string | undefined): readonly Metr
   ];
 }
 
-test('an endpoint’s history has rates, a gap where it slept, and grows no larger than a week', async () => {
+test("an endpoint's metric history has rates, a gap while suspended, and at most a week", async () => {
   await using api = new Api();
   const { world, history } = api;
   const created = await api.ok(201, 'POST', '/projects', { project: { name: 'shop' } });
@@ -85,7 +85,7 @@ function ageOf(sample: Json): number {
   return Date.parse(String(sample['at']));
 }
 
-test('a service that does not answer is told with what it means and what to do', async () => {
+test('an unresponsive service is reported with its consequences and a next step', async () => {
   await using api = new Api();
   const up = (process: string, value: number) => ({ labels: { process }, value });
   const said = async (...samples: ReturnType<typeof up>[]) => {
