@@ -1,4 +1,7 @@
-/** Finds commits in the WAL: what is between the two points of one is that transaction alone, however many others commit meanwhile. */
+/**
+ * Finds commit records in the WAL. The states just before and after a commit record differ by that transaction alone,
+ * however many others commit concurrently.
+ */
 import type { Client } from 'pg';
 import type { CommitPoint } from '../api/row-comparison.ts';
 import { type Lsn, parseLsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
@@ -15,12 +18,15 @@ export async function walEnd(client: Client): Promise<Lsn> {
 
 export interface WalPart {
   readonly version: PgVersion;
-  /** Of a record. */
+  /** The LSN at which reading starts. It must be the start of a record. */
   readonly startLsn: Lsn;
   readonly chunks: AsyncIterable<{ readonly lsn: Lsn; readonly bytes: Buffer }>;
 }
 
-/** By their numbers: of all, or of none, so that what they did together is not undone in part. */
+/**
+ * Returns the commit positions by transaction ID. Returns all of them or none, so that a multi-database merge is never
+ * partly undone.
+ */
 export async function commitsIn(
   { version, startLsn, chunks }: WalPart,
   xids: readonly string[],
@@ -40,7 +46,10 @@ export async function commitsIn(
   return new Map();
 }
 
-/** In the cluster's own pg_wal, from `startLsn` on; none when that WAL is gone already. By a superuser. */
+/**
+ * Searches the cluster's own pg_wal for the commits, from `startLsn` on. Returns an empty map if that WAL has been
+ * removed. Requires a superuser.
+ */
 export async function findCommits(
   client: Client,
   xids: readonly string[],
@@ -51,7 +60,7 @@ export async function findCommits(
     const version = toPgVersion(Math.trunc(Number(number) / 10_000));
     return await commitsIn({ version, startLsn, chunks: readWal(client, startLsn, parseLsn(end!)) }, xids);
   } catch {
-    return new Map(); // They are committed all the same.
+    return new Map(); // The transactions are committed even if their records cannot be read.
   }
 }
 
@@ -63,7 +72,7 @@ async function* readWal(client: Client, startLsn: Lsn, endLsn: Lsn): WalPart['ch
   for (let lsn = startLsn; lsn < endLsn; lsn = segmentStart(lsn) + WAL_SEGMENT_SIZE) {
     const offset = segmentOffset(lsn);
     const length = Math.min(WAL_SEGMENT_SIZE - offset, endLsn - lsn);
-    // The name is that of the byte before.
+    // Add 1, because `pg_walfile_name` returns the segment of the byte before the LSN.
     const file = `'pg_wal/' || pg_walfile_name('0/0'::pg_lsn + ${lsn + 1})`;
     const text = `SELECT pg_read_binary_file(${file}, ${offset}, ${length}) AS bytes`;
     yield { lsn, bytes: (await client.query<{ bytes: Buffer }>(text)).rows[0]!.bytes };

@@ -2,7 +2,7 @@
 import type { Client, DatabaseError } from 'pg';
 import type { MergeConflictKind } from '../../api/row-comparison.ts';
 
-/** lock_not_available, deadlock_detected */
+/** The SQLSTATEs lock_not_available and deadlock_detected. */
 export const WAITED_IN_VAIN: ReadonlySet<string> = new Set(['55P03', '40P01']);
 
 /** The kind of conflict for each SQLSTATE that rows can cause. */
@@ -17,7 +17,10 @@ export const VIOLATIONS: Readonly<Record<string, MergeConflictKind>> = {
   '23P01': 'exclusion',
 };
 
-/** Returns the error of `work`, after rolling it back. A lock timeout or a deadlock is thrown instead. */
+/**
+ * Runs `work` in a savepoint. If Postgres rejects it, rolls back and returns the error. A lock timeout or a deadlock is
+ * thrown instead.
+ */
 export async function attempt(client: Client, work: () => Promise<unknown>): Promise<DatabaseError | undefined> {
   await client.query('SAVEPOINT changing');
   try {

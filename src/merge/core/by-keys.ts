@@ -1,6 +1,6 @@
 /**
- * SQL that finds rows by their keys, so that the key's index does it. Operators are named with their schema: the path has Postgres' own only, by which a `citext` would be
- * compared as text, and an `ltree` not at all.
+ * Builds SQL that looks up rows by key using the key's index. Operators are schema-qualified, because the search path
+ * has only built-in objects: a `citext` would be compared as text, and an `ltree` could not be compared at all.
  */
 import type { Cells } from '../../api/row-comparison.ts';
 import { arrayLiteral, quoteName } from '../../postgres/sql-text.ts';
@@ -9,7 +9,7 @@ import type { Column, Table } from './tables.ts';
 export const OWN_EQUALS = 'OPERATOR(pg_catalog.=)';
 
 export interface KeyColumn extends Column {
-  /** An operator. */
+  /** The column's schema-qualified equality operator. */
   readonly equals: string;
 }
 
@@ -22,17 +22,23 @@ export function keyColumns({ columns, key, keyOperators }: Table, names: readonl
   }));
 }
 
-/** A condition: the row has one of the keys. A list of rows would be as many conditions, each planned by itself. */
+/**
+ * Returns a SQL condition that a row has one of the keys. It uses arrays, because Postgres plans each entry of a row
+ * list as a separate condition.
+ */
 export function hasKeyIn(key: readonly Compared[], keys: readonly Cells[]): string {
   const [first, second] = key as [Compared, Compared?];
-  // There are no arrays of arrays.
+  // `= ANY` does not work for an array-typed key, because Postgres has no arrays of arrays.
   if (second === undefined && !first.bareType.endsWith('[]')) {
     return `${quoteName(first.name)}::${first.bareType} ${first.equals} ANY (${arrayLiteral(keys.map(([value]) => value!))}::${first.bareType}[])`;
   }
   return isTrueOfAny(keys, key.length, (texts) => hasKey(key, '', texts));
 }
 
-/** A condition. `condition` gets SQL for the texts of one of the rows, each of which has `width` cells. */
+/**
+ * Returns a SQL condition that `condition` holds for any of `rows`. `condition` receives SQL expressions for the
+ * `width` text cells of one row.
+ */
 export function isTrueOfAny(
   rows: readonly Cells[],
   width: number,
@@ -43,9 +49,12 @@ export function isTrueOfAny(
   return `EXISTS (SELECT FROM unnest(${arrays.join(', ')}) AS " keys" (${names.join(', ')}) WHERE ${condition(names)})`;
 }
 
-/** A condition of a join. `prefix`: of the table's columns; `texts`: SQL. */
+/**
+ * Returns a join condition on the key. `prefix` qualifies the table's columns, and `texts` are SQL expressions for the
+ * key's values.
+ */
 export function hasKey(key: readonly Compared[], prefix: string, texts: readonly string[]): string {
-  // A domain over an enum has no operators.
+  // Cast to the base type, because a domain over an enum has no operators.
   return key
     .map(
       ({ name, bareType, equals }, at) =>

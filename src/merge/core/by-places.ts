@@ -2,8 +2,9 @@ import type { Client } from 'pg';
 import { arrayLiteral } from '../../postgres/sql-text.ts';
 
 /**
- * For statements that name rows by `ctid`. The planner takes each place for a page of its own, and would read all of a large table for some ten thousand of them. A cursor is planned
- * when it is declared.
+ * Runs `work` with sequential scans disabled, for statements that select rows by `ctid`. The planner assumes one page
+ * per `ctid`, and would scan a large table for some ten thousand of them. A cursor is planned when it is declared, so
+ * only its DECLARE must run here.
  */
 export async function byPlaces<T>(client: Client, work: () => Promise<T>): Promise<T> {
   await client.query('SET LOCAL enable_seqscan = off');
@@ -12,7 +13,7 @@ export async function byPlaces<T>(client: Client, work: () => Promise<T>): Promi
   return result;
 }
 
-/** A condition. `places`: as Postgres writes a `ctid`. */
+/** Returns a SQL condition that a row is at one of `places`, which are `ctid` values in text form. */
 export function isAtOneOf(places: readonly string[]): string {
   return `ctid = ANY (${arrayLiteral(places)})`;
 }

@@ -25,7 +25,7 @@ export function conflictMessage<Name extends keyof typeof MESSAGES>(
   };
 }
 
-/** For a text that Strata does not word, such as an error from Postgres. */
+/** Wraps a message that Strata does not word itself, such as an error from Postgres. */
 export function verbatimMessage(message: string): ConflictMessage {
   return { message, idText: message };
 }

@@ -1,4 +1,4 @@
-/** What a merge cannot decide by itself, and what was decided for it. */
+/** Collects the conflicts of a merge and looks up their resolutions. */
 import { createHash } from 'node:crypto';
 import {
   LISTED_CONFLICTS_MAX,
@@ -10,20 +10,20 @@ import {
 import type { ConflictMessage } from './conflict-messages.ts';
 
 export type FoundConflict = Omit<MergeConflict, 'id' | 'sides'> & Partial<ConflictMessage>;
-/** Says more exactly what a conflict is. Its id stays. */
+/** A more precise description of a conflict. Applying it does not change the conflict's ID. */
 export type Explanation = Pick<MergeConflict, 'kind' | 'message' | 'base' | 'theirs'>;
 export const BOTH_SIDES: readonly MergeSide[] = ['ours', 'theirs'];
 
-/** For a conflict that no side resolves, and whose message comes from Postgres. */
+/** Hints for a conflict that neither side resolves and whose message comes from Postgres. */
 const CHANGE_ROWS = 'update or delete the rows that cause this in their branch, then merge again';
 const CHANGE_SCHEMA =
   'make this change manually in the target branch, or revert it in the source branch, then merge again';
 
 export class Conflicts {
   readonly all: MergeConflict[] = [];
-  /** What stops no merge, and is to be known. */
+  /** Notes for the user that do not block the merge. */
   readonly notes: string[] = [];
-  /** `MergeOutcome.settledIds` */
+  /** The IDs of the stored resolutions that matched a conflict (`MergeOutcome.settledIds`). */
   readonly settledIds = new Set<string>();
   readonly #resolved = new Map<string, ResolvedConflict>();
   readonly #settled: ReadonlyMap<string, Settlement>;
@@ -31,7 +31,7 @@ export class Conflicts {
 
   readonly #database: string | undefined;
 
-  /** `database`: when there are others, whose conflicts are not these. */
+  /** `database` is given if the branch has several databases, so that their conflicts get distinct IDs. */
   constructor(
     settled: ReadonlyMap<string, Settlement>,
     prefer: 'ours' | 'theirs' | undefined,
@@ -42,7 +42,7 @@ export class Conflicts {
     this.#database = database;
   }
 
-  /** `sides`: that settle it, as sideOf() says. Gives its index. */
+  /** Adds a conflict and returns its index. `sides` are the sides that can resolve it through `sideOf()`. */
   add(conflict: FoundConflict, sides: readonly MergeSide[] = []): number {
     const { idText, ...shown } = conflict;
     if (sides.length === 0 && idText === undefined && shown.message !== undefined)
@@ -50,7 +50,7 @@ export class Conflicts {
     return this.all.push({ id: this.idOf(conflict), sides, ...shown }) - 1;
   }
 
-  /** For what may be found again, and is one conflict all the same. */
+  /** Like `add()`, but ignores a conflict that has already been added. */
   addOnce(conflict: FoundConflict, sides: readonly MergeSide[] = []): void {
     const id = this.idOf(conflict);
     if (!this.all.some((each) => each.id === id)) this.add(conflict, sides);
@@ -71,24 +71,30 @@ export class Conflicts {
     return resolution;
   }
 
-  /** `MergeOutcome.resolved`. A conflict stays open if its resolution is a side that cannot be taken. */
+  /**
+   * Returns the resolved conflicts (`MergeOutcome.resolved`). A conflict stays open if its resolution is a side that
+   * cannot be taken.
+   */
   resolved(): ResolvedConflict[] {
     const open = new Set(this.all.map(({ id }) => id));
     return [...this.#resolved.values()].filter(({ id }) => !open.has(id));
   }
 
-  /** Where there is nothing but the two sides. */
+  /** Returns the chosen side, for a conflict that can be resolved only by taking one of the two sides. */
   sideOf(conflict: FoundConflict): MergeSide | undefined {
     const settlement = this.settlementOf(conflict);
     return settlement !== undefined && 'take' in settlement ? settlement.take : undefined;
   }
 
-  /** Somebody has seen this very conflict, and decided. */
+  /** Returns true if the user resolved this specific conflict, rather than preferring a side in general. */
   isSettledAlone(conflict: FoundConflict): boolean {
     return this.#settled.has(this.idOf(conflict));
   }
 
-  /** Of all that was known when it was decided: when a value is another by then, so is the id, and the conflict is asked about again. */
+  /**
+   * Hashes all details of a conflict into its ID. If a value changes later, the ID changes too, so a stale resolution
+   * no longer applies.
+   */
   idOf({ kind, schema, table, key, column, base, ours, theirs, message, idText = message }: FoundConflict): string {
     const where = this.#database === undefined ? [] : [this.#database];
     const known = JSON.stringify([kind, schema, table, key, column, base, ours, theirs, idText, ...where]);

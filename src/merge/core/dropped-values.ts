@@ -1,9 +1,9 @@
 /**
- * Decides whether one side's changes put values into a column that the other side dropped. Such values would be lost.
+ * Decides whether one side wrote values into a column that the other side dropped. Such values would be lost.
  *
- * A new row has no value of its own in the column if it has NULL or the column's constant default there, or if it
- * replaces a deleted row that had the value. A row replaces another if only their keys differ. In a table without a key
- * every update replaces a row, so equal values in the column are enough.
+ * An inserted row has no new value in the column if the cell is NULL or the column's constant default, or if the row
+ * replaces a deleted row with that value. A row replaces another if only their keys differ. In a table without a key,
+ * every update appears as a replacement, so equal values in the column are enough.
  */
 import type { Client } from 'pg';
 import type { Cells, ComparedTable, RowChange } from '../../api/row-comparison.ts';
@@ -11,7 +11,10 @@ import { isNewValue } from './column-changes.ts';
 import { constantDefaultOf } from './old-cells.ts';
 import { type Column, readCells } from './tables.ts';
 
-/** Bounds the memory for deleted and inserted rows that have no counterpart yet. Beyond it, inserted values are new. */
+/**
+ * Bounds the memory for deleted and inserted rows that are still unmatched. Beyond this limit, inserted values count as
+ * new.
+ */
 const UNMATCHED_CHARACTERS_MAX = 4 * 1024 * 1024;
 
 export class DroppedValues {
@@ -22,7 +25,7 @@ export class DroppedValues {
   readonly #at: number;
   readonly #matchedAt: readonly number[];
   readonly #defaults: Cells;
-  /** Inserted minus deleted rows, by their matched cells. */
+  /** The number of inserted minus deleted rows, keyed by the cells on which rows are matched. */
   readonly #surplus = new Map<string, number>();
   #characterCount = 0;
 
@@ -34,7 +37,7 @@ export class DroppedValues {
     this.#defaults = defaults;
   }
 
-  /** `column`: as the merge base has it. Undefined if the table is new. */
+  /** `column` is the column's definition in the merge base. Undefined if the table is new. */
   static async of(base: Client, table: ComparedTable, name: string, column?: Column): Promise<DroppedValues> {
     const constant = column && constantDefaultOf(column);
     const value = constant === undefined ? null : (await readCells(base, `SELECT ${constant}`))[0]![0]!;

@@ -1,4 +1,4 @@
-/** Which sequence gives a column its values. */
+/** Finds the sequence that generates a column's values. */
 import type { Client } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { bareTypeOf, type Column, IS_USERS, readJson, type Table } from './tables.ts';
@@ -20,7 +20,11 @@ export interface NumberedColumn {
   };
 }
 
-/** That of an identity, or the one whose next number is the default. With its table, pg_get_expr() would wait for who alters that; without, it refuses generated columns. */
+/**
+ * Joins each column to its identity sequence, or to the sequence of its `nextval` default. `pg_get_expr()` is called
+ * without a table, because it would otherwise wait for an ALTER TABLE. That form rejects expressions with column
+ * references, so those are skipped.
+ */
 const GIVING = `(
   SELECT refobjid, refobjsubid, objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND refclassid = classid AND deptype = 'i'
   UNION ALL
@@ -38,12 +42,12 @@ const NUMBERED = `SELECT json_build_object('table', json_build_object('schema', 
     JOIN pg_attribute ON attrelid = relation AND attnum = number JOIN pg_class c ON c.oid = relation JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence = 'p' AND s.relpersistence = 'p' AND ${IS_USERS}`;
 
-/** As SQL has it; undefined: none. */
+/** Returns the SQL name of the column's sequence, or undefined if it has none. */
 export async function sequenceOf(client: Client, table: Table, column: Column): Promise<string | undefined> {
   return (await client.query<{ name: string }>(SEQUENCE, [table.oid, column.number])).rows[0]?.name;
 }
 
-/** All that have one, by `"schema"."table"."column"`. */
+/** Returns all columns that have a sequence, keyed by `"schema"."table"."column"`. */
 export async function readNumberedColumns(client: Client): Promise<Map<string, NumberedColumn>> {
   const columns = await readJson<NumberedColumn>(client, inScope(client, NUMBERED));
   return new Map(columns.map((column) => [quoteName(column.table.schema, column.table.name, column.name), column]));

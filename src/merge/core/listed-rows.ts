@@ -17,7 +17,10 @@ export class ListedRows {
     this.#max = max;
   }
 
-  /** `before` is undefined for an insert. `written` is undefined for a delete, and returns undefined for a cell that stays. */
+  /**
+   * Lists one written row. `before` is undefined for an insert. `written` is undefined for a delete, and returns
+   * undefined for an unchanged cell.
+   */
   add(before: Cells | undefined, written: ((at: number) => MergedCell | undefined) | undefined): void {
     if (this.rows.length >= this.#max) return;
     if (before === undefined) {
@@ -34,7 +37,7 @@ export class ListedRows {
     }
   }
 
-  /** Leaves out the values that a rule computes in Postgres. */
+  /** Returns the cells by column name, omitting values that a merge rule computes in Postgres. */
   #named(cellAt: (at: number) => MergedCell | undefined): Record<string, string | null> {
     const cells = this.#columns.flatMap((name, at): [string, string | null][] => {
       const cell = cellAt(at);

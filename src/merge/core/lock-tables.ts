@@ -1,14 +1,20 @@
-/** Keeps others from writing whole tables until a merge ends. */
+/** Locks whole tables against writes until the merge ends. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client, DatabaseError } from 'pg';
 
-/** Shorter than the time after which Postgres ends one of those that wait for each other (deadlock_timeout, 1 s): so it is the merge that gives way. */
+/**
+ * The lock timeout of one attempt. It is below `deadlock_timeout` (1 s), so in a deadlock the merge yields rather than
+ * a client.
+ */
 const TURN_MS = 500;
 const TURNS_MAX = 20;
 const BETWEEN_TURNS_MS = 20;
 const LOCK_NOT_AVAILABLE = '55P03';
 
-/** `tables` and `mode`: as LOCK has them. Whoever wants to write waits behind a lock that is waited for: between turns they go on. */
+/**
+ * Locks the tables, in several short attempts. Writers queue behind a pending lock request, so they can proceed between
+ * attempts. `tables` and `mode` are in LOCK syntax.
+ */
 export async function lockTables(
   client: Client,
   tables: readonly string[],

@@ -1,7 +1,7 @@
-/** Brings two changes of one JSON value together, key by key. */
+/** Three-way merge of a JSON value, key by key. */
 import type { MergeSide } from '../../api/row-comparison.ts';
 
-/** With these numbers stay as they were written (TypeScript does not know them yet). */
+/** These functions preserve the source text of numbers. TypeScript has no declarations for them yet. */
 const { parse, rawJSON, isRawJSON } = JSON as unknown as {
   readonly parse: (
     text: string,
@@ -13,7 +13,10 @@ const { parse, rawJSON, isRawJSON } = JSON as unknown as {
 
 type Json = string | boolean | null | readonly Json[] | { readonly [key: string]: Json };
 
-/** Text of all three; null: there is none. Undefined when both have changed the same, each otherwise, and no side is preferred. */
+/**
+ * Merges three JSON texts; null stands for SQL NULL. Returns undefined if both sides changed the same key differently
+ * and no side is preferred.
+ */
 export function mergeJson(
   base: string | null,
   ours: string | null,
@@ -42,7 +45,7 @@ function read(text: string): Json {
   return parse(text, (_key, value, { source }) => (typeof value === 'number' ? rawJSON(source!) : value));
 }
 
-/** Undefined: the key is not there. */
+/** Merges the values of one key. Undefined, as an argument or result, means that the key is absent. */
 function join(
   base: Json | undefined,
   ours: Json | undefined,

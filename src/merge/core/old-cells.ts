@@ -1,16 +1,21 @@
-/** What rows have in a column that is younger than they are: so the other side's rows get the same, and only what differs from it has been written. */
+/**
+ * Determines the value that existing rows got when a column was added. The other side's rows get the same value, and
+ * only cells that differ from it count as written.
+ */
 import { literal } from '../../postgres/sql-text.ts';
 import type { Column, Table } from './tables.ts';
 
-/** As Postgres writes one: a string with its type, a number, or a truth. */
+/** Matches a constant as Postgres prints it: a string with a cast, a number or a boolean. */
 const CONSTANT = /^(?:('(?:[^']|'')*'|NULL)::[^']+|([\d.]+|true|false))$/;
 
 export const NO_VALUE = 'NULL::text';
 
 /**
- * SQL for any of the databases, of a column that `table` has got since it was `before`. Undefined: its default has made a value for each row.
+ * Returns SQL for the value that old rows have in a column that `table` gained since `before`. The SQL is valid in all
+ * three databases. Returns undefined if the default computed a separate value for each row.
  *
- * Postgres keeps the value until the table's files are made anew. From then on the default is all that tells.
+ * Postgres stores that value in the catalog until the table is rewritten. After a rewrite, it can only be inferred from
+ * the default.
  */
 export function oldCellOf(before: Table | undefined, table: Table, column: Column): string | undefined {
   if (column.missing !== null) return `${literal(column.missing)}::text`;
@@ -18,15 +23,21 @@ export function oldCellOf(before: Table | undefined, table: Table, column: Colum
   return constantDefaultOf(column);
 }
 
-/** SQL for any of the databases. Undefined if the column has no default, or one that is not a constant. */
+/**
+ * Returns the column's constant default as SQL that is valid in all three databases. Undefined if there is no default
+ * or it is not constant.
+ */
 export function constantDefaultOf(column: Column): string | undefined {
   const [, text, constant = text] = CONSTANT.exec(column.default ?? '') ?? [];
-  // A type with a schema is a user's, which the others may not have.
+  // Avoid schema-qualified types: they are user-defined, and the other databases may lack them.
   const type = [column.type, column.bareType].find((each) => !each.includes('.')) ?? 'text';
   return constant === undefined ? undefined : constant === 'NULL' ? NO_VALUE : `${constant}::${type}`;
 }
 
-/** The tables before a merge that is undone. Rows that were made since get the default in a column that comes back. */
+/**
+ * Marks the columns that an undo restores in `before`, the tables before the merge. Rows inserted since then get the
+ * default in such a column.
+ */
 export function withColumnsBack(after: readonly Table[], before: readonly Table[]): Table[] {
   return before.map((table) => {
     const left = after.find(({ oid }) => oid === table.oid)?.columns;

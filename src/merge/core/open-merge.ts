@@ -8,17 +8,17 @@ export interface MergedSides {
   readonly ours: Client;
 }
 
-/** What has changed: rows that a relation reads, or the definition of an object that it uses. */
+/** Why a relation is stale: the rows that it reads changed, or the definition of an object that it uses changed. */
 export type StaleReason = 'rows' | 'definition';
 
 export interface OpenMerge {
   readonly outcome: MergeOutcome;
-  /** That name nothing here. Undefined: rows were not looked at. */
+  /** The merge rules that match nothing in this database. Undefined if rows were not merged. */
   readonly idleRules?: readonly string[] | undefined;
-  /** `SchemaStep.emptyViews` */
+  /** The materialized views that the schema merge left unpopulated (`SchemaStep.emptyViews`). */
   readonly emptyViews: readonly string[];
   /** The OIDs of the target's relations whose contents, or the results of whose queries, may have changed. */
   readonly staleRelations: ReadonlyMap<number, StaleReason>;
-  /** The last before the commit: no rollback takes a sequence back. */
+  /** Runs the last step before the commit. It advances sequences, which a rollback cannot undo. */
   complete(): Promise<void>;
 }

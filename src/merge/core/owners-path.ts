@@ -1,11 +1,12 @@
 /**
- * The platform's sessions find only Postgres' own by name. What users have written, the body of a function or the condition of a pick, counts on the path that an owner's session
- * has. It is given only for as long as that runs, and never where a superuser owns the table: it would run with the rights of all.
+ * Strata's sessions resolve only built-in names. User code, such as a function body or a cherry-pick's condition,
+ * expects the search path of the owner's session. That path is set only while the user code runs. It is never set for a
+ * table that a superuser owns, because the code would run with superuser privileges.
  */
 import type { Client } from 'pg';
 import { literal } from '../../postgres/sql-text.ts';
 
-/** A table or view, if it is no domain. */
+/** A table, view or domain, identified by name. */
 export interface Owned {
   readonly schema: string;
   readonly name: string;
@@ -14,24 +15,33 @@ export interface Owned {
 
 export type WithPath = <T>(work: () => Promise<T>) => Promise<T>;
 
-/** What users have put into a table may leave a path on which its own functions and operators come first. */
+/**
+ * Resets the search path. User code on a table may have left a path on which its own functions and operators come
+ * first.
+ */
 export const OWN_PATH = 'SET search_path = pg_catalog, pg_temp';
 
 const RELATION_OWNER = `SELECT relowner FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $1 AND relname = $2`;
 const DOMAIN_OWNER = `SELECT typowner FROM pg_type JOIN pg_namespace n ON n.oid = typnamespace WHERE nspname = $1 AND typname = $2`;
-/** The most particular setting counts, as at a login. */
+/** Selects the owner's search path. As at login, the most specific setting wins. */
 const pathOf = (owner: string): string => `SELECT replace(COALESCE((
     SELECT substr(setting, length('search_path=') + 1) FROM pg_db_role_setting, unnest(setconfig) AS setting
     WHERE setting LIKE 'search\\_path=%' AND setrole IN (0, r.oid) AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
     ORDER BY setrole DESC, setdatabase DESC LIMIT 1), '"$user", public'), '"$user"', quote_ident(rolname)) AS path
   FROM pg_roles r WHERE r.oid = (${owner}) AND NOT rolsuper`;
 
-/** When `work` fails the path stays, until the rollback to a savepoint before it. */
+/**
+ * Returns a wrapper that runs work with the search path of the object's owner. If the work fails, the path stays set
+ * until the caller rolls back to a savepoint.
+ */
 export function withOwnersPath(client: Client, { schema, name, isDomain = false }: Owned): WithPath {
   return withPathOf(client, isDomain ? DOMAIN_OWNER : RELATION_OWNER, [schema, name]);
 }
 
-/** For what runs with the rights of all: a table's owner is not to choose whose operators that has. */
+/**
+ * Like `withOwnersPath`, but with the database owner's path. For SQL that runs as superuser, whose operators a table's
+ * owner must not choose.
+ */
 export function withDatabaseOwnersPath(client: Client): WithPath {
   return withPathOf(client, 'SELECT datdba FROM pg_database WHERE datname = current_database()', []);
 }

@@ -1,11 +1,11 @@
-/** SQL that writes one row each, and is put together for many. */
+/** Builds per-row SQL fragments, and combines them into multi-row statements. */
 import { literal, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import type { Cells } from '../../api/row-comparison.ts';
 import { hasKey, type KeyColumn } from './by-keys.ts';
 import type { Column, Table } from './tables.ts';
 import type { MergedCell } from './three-way.ts';
 
-/** Rows with the same head and tail are one statement. */
+/** The SQL for one row. Rows with the same `head` and `tail` are combined into one statement. */
 export interface RowSql {
   readonly head: string;
   readonly row: string;
@@ -14,19 +14,19 @@ export interface RowSql {
 
 export interface KeyedTable {
   readonly table: Table;
-  /** Keys have their values in this order. Empty: there is none. */
+  /** The key columns, in the order of a key's values. Empty if the table has no key. */
   readonly key: readonly KeyColumn[];
 }
 
-/** By place in the table's columns. */
+/** Cells, keyed by their index in the table's columns. */
 export type PlacedCells = ReadonlyMap<number, MergedCell>;
 
 type Frame = Omit<RowSql, 'row'>;
 
-/** By what a statement does, and to which columns. */
+/** Caches the head and tail of statements, by verb and column list. */
 const frames = new WeakMap<KeyedTable, Map<string, Frame>>();
 
-/** A row without a key is found again by its place, which is returned. */
+/** Builds an INSERT. For a table without a key, it returns the `ctid`, so that the row can be found again. */
 export function insertRow(keyed: KeyedTable, cells: PlacedCells): RowSql {
   const { table, key } = keyed;
   const { head, tail } = frameOf(keyed, 'insert', [...cells.keys()], (columns) => ({
@@ -68,7 +68,7 @@ function frameOf(
   return known.get(name)!;
 }
 
-/** After the rows of VALUES. */
+/** Returns the SQL that follows the VALUES list: its alias and the join on the key. */
 function joinedBy(key: readonly KeyColumn[], columns: readonly Column[]): string {
   const keys = key.map((_, at) => `k${at}`);
   const names = [...keys, ...columns.map((_, at) => `c${at}`)];
@@ -93,7 +93,10 @@ export function sqlOf(cell: MergedCell): string {
   return typeof cell === 'object' && cell !== null ? cell.sql : literal(cell);
 }
 
-/** SQL for the cells as JSON.stringify() writes them: not every type can be compared, and text can. `columns`: SQL. */
+/**
+ * Returns SQL that formats the cells like `JSON.stringify()`, because text is comparable and some types are not.
+ * `columns` are SQL expressions.
+ */
 export function lineOf(columns: readonly string[]): string {
   const cells = columns.map((each) => `CASE WHEN ${each} IS NULL THEN NULL ELSE pg_catalog.format('%s', ${each}) END`);
   return `to_json(ARRAY[${cells.join(', ')}])::text`;

@@ -1,8 +1,8 @@
 /**
- * Narrows catalog queries to the objects that a merge or a comparison concerns. scope/find-scope.ts selects them.
+ * Restricts catalog queries to the objects that a merge or comparison concerns. scope/find-scope.ts selects them.
  *
- * A common table expression hides a table of the same name. Each large catalog is hidden by one that has only the rows
- * in scope, which an index finds. So one mechanism narrows every query, those of pg-delta included.
+ * A CTE shadows a table of the same name. Each large catalog is shadowed by a CTE that selects only the rows in scope,
+ * using an index. This one mechanism restricts every query, including those of pg-delta.
  */
 import type { Client } from 'pg';
 
@@ -24,10 +24,13 @@ export interface ObjectAddress {
   readonly oid: number;
 }
 
-/** By catalog, the condition for its rows. */
+/** The SQL condition that selects the rows in scope, by catalog. */
 const scopes = new WeakMap<Client, Readonly<Record<string, string>>>();
 
-/** `sql` is one query, which names catalogs without their schema. Without a scope, it is returned unchanged. */
+/**
+ * Restricts a query to the session's scope, or returns it unchanged if there is none. `sql` is one query that names
+ * catalogs without their schema.
+ */
 export function inScope(client: Client, sql: string): string {
   const hidden = Object.entries(scopes.get(client) ?? {})
     .filter(([catalog]) => new RegExp(`(?<!')\\b${catalog}\\b`).test(sql))
@@ -38,7 +41,7 @@ export function inScope(client: Client, sql: string): string {
   return hidden.length === 0 ? sql : `WITH ${hidden.join(', ')} SELECT * FROM (${sql}\n) AS scoped`;
 }
 
-/** `catalogs`: the OIDs of all catalogs. */
+/** `catalogs` are the OIDs of all catalogs. */
 export function setScope(client: Client, objects: readonly ObjectAddress[], catalogs: readonly number[]): void {
   const any = (oids: readonly number[]): string => `= ANY ('{${oids.join()}}'::oid[])`;
   const inCatalog = (catalog: number): string =>

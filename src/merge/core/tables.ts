@@ -1,11 +1,14 @@
-/** The tables of a database whose rows are its users', as its catalogs have them. Rows of partitions are those of their root. */
+/**
+ * Reads the definitions of a database's user tables from its catalogs. The rows of a partition count as rows of its
+ * root table.
+ */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { inScope } from './scope.ts';
 
-/** The types of a query whose values are wanted as Postgres writes them. */
+/** Type parsers that return every value in Postgres' text format. */
 export const AS_TEXT = { getTypeParser: () => String };
 
 const DEFAULT_COLLATION = 100;
@@ -14,72 +17,81 @@ export interface Column {
   readonly name: string;
   readonly number: number;
   readonly type: string;
-  /** Without a length, and of a domain what it is over: a cast to it cuts nothing off, and the assignment to the column refuses what is too long. */
+  /**
+   * The type without a length modifier, or the base type of a domain. A cast to it never truncates, so the assignment
+   * to the column rejects values that are too long.
+   */
   readonly bareType: string;
-  /** As SQL has it; null: it is the database's, or there is none. */
+  /** The collation's SQL name. Null if the column has the default collation or none. */
   readonly collation: string | null;
-  /** What rows have that are older than the column. */
+  /** The value of rows that predate the column (`attmissingval`). */
   readonly missing: string | null;
-  /** SQL, or words for an identity. */
+  /** The default expression, or `GENERATED AS IDENTITY` for an identity column. */
   readonly default: string | null;
   readonly isNotNull: boolean;
-  /** An identity that no UPDATE may set. */
+  /** True for a GENERATED ALWAYS identity column, which an UPDATE cannot set. */
   readonly isAlwaysGenerated: boolean;
-  /** A merge has dropped it, and is undone. */
+  /** Set if a merge dropped the column, and the undo of that merge restores it. */
   readonly isBack?: true;
 }
 
-/** What has a file of its own. */
+/** A relation with its own storage: a plain table or a leaf partition. */
 export interface Part {
   readonly schema: string;
   readonly name: string;
   readonly relfilenode: number;
 }
 
-/** A unique index that tells all rows apart. */
+/** A unique index that identifies every row. */
 interface Key {
-  /** Columns by which a row is the same row; null: there are none. */
+  /** The columns that identify a row. Null if the table has no key. */
   readonly key: readonly string[] | null;
-  /** Its name. */
+  /** The name of the key's index. */
   readonly keyIndex: string | null;
-  /** By which the key's index finds each of them equal; null: it is no B-tree. */
+  /** The equality operator of each key column in the index. Null if the index is not a B-tree. */
   readonly keyOperators: readonly (string | null)[];
 }
 
-/** Its key is the first of `keys`. */
+/** A user table. Its inherited key fields are those of the first of `keys`. */
 export interface Table extends Key {
   readonly oid: number;
   readonly schema: string;
   readonly name: string;
   readonly isPartitioned: boolean;
-  /** But for generated ones. */
+  /** The table's columns, except generated ones. */
   readonly columns: readonly Column[];
-  /** Names of those. */
+  /** The names of the generated columns. */
   readonly generated: readonly string[];
-  /** The highest number that a column has, or had. */
+  /** The highest attribute number, including dropped columns. */
   readonly lastNumber: number;
-  /** The primary key comes first, and then the oldest index. */
+  /** The candidate keys: the primary key first, and then the others from oldest to newest. */
   readonly keys: readonly Key[];
   readonly parts: readonly Part[];
-  /** Columns that unique and exclusion constraints look at, and those that no UPDATE may set: a row in which one has changed is made anew. */
+  /**
+   * The columns in unique or exclusion constraints, and GENERATED ALWAYS identity columns. A row in which one of them
+   * changed is deleted and reinserted.
+   */
   readonly constrained: readonly string[];
-  /** Oids of others that its foreign keys are about. */
+  /** The OIDs of the other tables that this table's foreign keys reference. */
   readonly references: readonly number[];
-  /** By a foreign key of any table. */
+  /** True if a foreign key of any table references this table. */
   readonly isReferenced: boolean;
-  /** Some of its rows are in other servers. */
+  /** True if some partitions are foreign tables. */
   readonly has_foreign_parts: boolean;
-  /** For a configuration table of an extension: its version, and the WHERE clause that leaves out its own rows. */
+  /**
+   * For an extension's configuration table: the extension's version, and the WHERE clause that excludes the extension's
+   * own rows.
+   */
   readonly extension: { readonly version: string; readonly filter: string } | null;
 }
 
-/** Also where an extension says that its table's rows are the users'. */
+/** Condition that a relation belongs to users. This includes the configuration tables of extensions. */
 export const IS_USERS = `n.nspname NOT IN ('pg_catalog', 'information_schema') AND n.nspname !~ '^pg_(toast|temp)' AND NOT EXISTS (
   SELECT FROM pg_depend d JOIN pg_extension e ON e.oid = d.refobjid
   WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.refclassid = 'pg_extension'::regclass AND d.deptype = 'e'
     AND c.oid <> ALL (COALESCE(e.extconfig, '{}')))`;
 
-/** As `bareType` of a column. `type`: SQL for its oid. */
+/** Returns SQL that computes `Column.bareType`. `type` is a SQL expression for the type's OID. */
 export const bareTypeOf = (type: string): string => `(WITH RECURSIVE over (type, base) AS (
     SELECT oid, typbasetype FROM pg_type WHERE oid = ${type}
     UNION ALL SELECT base, (SELECT typbasetype FROM pg_type WHERE oid = base) FROM over WHERE base <> 0)
@@ -116,7 +128,7 @@ const CONSTRAINED = `SELECT json_agg(a.attname) FROM pg_attribute a
 
 const REFERENCES = `SELECT json_agg(DISTINCT confrelid::int8) FROM pg_constraint WHERE conrelid = c.oid AND contype = 'f' AND confrelid <> c.oid`;
 
-/** The referencing table may be outside the scope. */
+/** Reads the unscoped catalogs, because the referencing table may be outside the scope. */
 const IS_REFERENCED = `EXISTS (SELECT FROM pg_catalog.pg_depend
   WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)))
     AND classid = 'pg_constraint'::regclass AND refobjid = (SELECT confrelid FROM pg_catalog.pg_constraint WHERE oid = objid))`;
@@ -125,7 +137,7 @@ const EXTENSION = `SELECT json_build_object('version', extversion, 'filter',
   extcondition[array_position(extconfig, c.oid)])
   FROM pg_extension WHERE c.oid = ANY (extconfig)`;
 
-/** One JSON text for each table. */
+/** Returns a query with one JSON description for each table that matches `condition`. */
 const tablesWhere = (
   condition: string,
 ): string => `SELECT json_build_object('oid', c.oid::int8, 'schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p', 'lastNumber', c.relnatts,
@@ -144,14 +156,14 @@ const SEQUENCES = `SELECT json_build_object('schema', n.nspname, 'name', c.relna
   WHERE c.relkind = 'S' AND c.relpersistence = 'p' AND ${IS_USERS}
   ORDER BY n.nspname, c.relname`;
 
-/** Whose rows nobody compares, by name. */
+/** Selects a note for each relation whose rows are not compared, ordered by name. */
 const LEFT_OUT = `SELECT format('%I.%I: %s', n.nspname, c.relname, CASE WHEN c.relkind = 'f' THEN 'foreign table, not compared (its rows are on another server)'
       WHEN c.relkind = 'm' THEN 'materialized view, not compared (REFRESH rebuilds it)' ELSE 'unlogged table, not compared (it is empty in a new branch)' END)
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE (c.relkind IN ('f', 'm') AND NOT c.relispartition OR c.relkind = 'r' AND c.relpersistence = 'u') AND ${IS_USERS}
   ORDER BY n.nspname, c.relname`;
 
-/** Those that others refer to come first, as far as there is such an order. */
+/** Reads the user tables. Referenced tables come before the tables that reference them, except in cycles. */
 export async function readTables(client: Client): Promise<Table[]> {
   const tables = new Map((await readWithKeys(client, inScope(client, TABLES))).map((table) => [table.oid, table]));
   const ordered = new Set<Table>();
@@ -166,7 +178,10 @@ export async function readTables(client: Client): Promise<Table[]> {
   return [...ordered];
 }
 
-/** By name, in the order of names. A partition, an unlogged table or a catalog too. */
+/**
+ * Reads the named tables, ordered by name. Unlike `readTables`, this also accepts partitions, unlogged tables and
+ * catalogs.
+ */
 export function readNamed(client: Client, tables: readonly Pick<Table, 'schema' | 'name'>[]): Promise<Table[]> {
   const oids = tables.map(({ schema, name }) => `to_regclass(${literal(quoteName(schema, name))})`);
   return readWithKeys(client, tablesWhere(`c.oid IN (${oids.join(', ')})`));
@@ -177,7 +192,7 @@ async function readWithKeys(client: Client, query: string): Promise<Table[]> {
   return tables.map((table) => ({ ...table, ...(table.keys[0] ?? NO_KEY) }));
 }
 
-/** The table with these columns as its key. Undefined if it has no such unique index. */
+/** Returns the table with these columns as its key, or undefined if it has no such unique index. */
 export function withKey(table: Table, columns: readonly string[]): Table | undefined {
   const found = table.keys.find(
     ({ key }) => key!.length === columns.length && key!.every((name) => columns.includes(name)),
@@ -193,12 +208,12 @@ export async function readLeftOut(client: Client): Promise<string[]> {
   return (await client.query<[string]>({ text: LEFT_OUT, rowMode: 'array' })).rows.map(([text]) => text);
 }
 
-/** The rows of a query, with their values as Postgres writes them. */
+/** Returns the rows of a query, with the values in Postgres' text format. */
 export async function readCells(client: Client, text: string, values: readonly unknown[] = []): Promise<Cells[]> {
   return (await client.query<(string | null)[]>({ text, values: [...values], rowMode: 'array', types: AS_TEXT })).rows;
 }
 
-/** Of a query that gives one JSON text for each row. */
+/** Runs a query that returns one JSON text per row, and parses the rows. */
 export async function readJson<T>(client: Client, text: string): Promise<T[]> {
   const { rows } = await client.query<[string]>({ text, rowMode: 'array' });
   return rows.map(([json]) => JSON.parse(json) as T);

@@ -1,21 +1,24 @@
-/** What a merge does with one row: what theirs changed since the base, beside what ours is. */
+/**
+ * Decides what a merge does with one row, from the source's ("theirs") change since the base and the target's ("ours")
+ * current row.
+ */
 import type { Cells, ColumnRule, MergeConflictKind, RowChange } from '../../api/row-comparison.ts';
 import { escapeLiteral } from 'pg';
 import { mergeJson } from './merge-json.ts';
 import type { ConflictMessage } from './conflict-messages.ts';
 
-/** A value, or SQL that gives one. */
+/** A cell's text value, or a SQL expression that computes it. */
 export type MergedCell = string | null | { readonly sql: string };
 
 export interface CellConflict {
   readonly kind: MergeConflictKind;
-  /** Place in the compared columns; absent: the whole row. */
+  /** The index among the compared columns. Absent if the conflict concerns the whole row. */
   readonly column?: number;
 }
 
 export type RowAction =
   | { readonly kind: 'insert'; readonly cells: readonly MergedCell[] }
-  /** By place in the compared columns. */
+  /** `cells` is keyed by the index among the compared columns. */
   | { readonly kind: 'update'; readonly cells: ReadonlyMap<number, MergedCell> }
   | { readonly kind: 'delete' }
   | { readonly kind: 'none' };
@@ -23,40 +26,51 @@ export type RowAction =
 export interface Decision {
   readonly action: RowAction;
   readonly conflicts: readonly CellConflict[];
-  /** The columns in which both had changed the cell, and its rule has decided. */
+  /** The columns that both sides changed and that a merge rule resolved. */
   readonly ruled?: readonly number[];
 }
 
 export interface Settling {
-  /** For what no rule settles; absent: it is a conflict. */
+  /** The side that wins a conflict that no rule resolves. If absent, the conflict is reported. */
   readonly prefer?: 'ours' | 'theirs' | undefined;
-  /** By place in the compared columns, with the type of the column. */
+  /** The merge rules, keyed by the index among the compared columns. */
   readonly rules: ReadonlyMap<number, CellRule>;
 }
 
 export interface CellRule {
   readonly rule: ColumnRule | { readonly value: string | null };
   readonly type: string;
-  /** `Column.collation` */
+  /** The column's collation (`Column.collation`). */
   readonly collation?: string | null;
-  /** For `json`: whose key it is where both have changed one; absent: that is a conflict. */
+  /** For the `json` rule: the side that wins if both changed the same key. If absent, that is a conflict. */
   readonly prefer?: 'ours' | 'theirs' | undefined;
-  /** For `sum`: why the base does not tell what theirs has added, so that nothing can be added up. */
+  /**
+   * For the `sum` rule: why the source's increment cannot be computed from the base. If set, the rule is not applied.
+   */
   readonly whyUnsure?: ConflictMessage | undefined;
 }
 
-/** The types that the rule `sum` is for, and as what they are added: no sum on the way is too large. */
+/**
+ * Maps each type that the `sum` rule supports to the type used for the addition, so that intermediate sums cannot
+ * overflow.
+ */
 export const SUMMED_AS: ReadonlyMap<string, string> = new Map([
   ...['smallint', 'integer', 'bigint', 'numeric'].map((type) => [type, 'numeric'] as const),
   ...['real', 'double precision', 'money', 'interval'].map((type) => [type, type] as const),
 ]);
 
-/** In the place of a cell of the base that nobody knows (picked-before.ts). No rule can tell what a side has done to it. */
+/**
+ * A placeholder for a base cell whose value is unknown after a cherry-pick (picked-before.ts). No rule can compute a
+ * side's change from it.
+ */
 export const AS_PICKED = '(as it was picked)';
 
 const NONE = { kind: 'none' } as const;
 
-/** `ours`: the cells of the row with the same key, in the order of the compared columns; undefined where there is none. */
+/**
+ * Decides how to apply one of the source's row changes. `ours` is the target's row with the same key, in the order of
+ * the compared columns, or undefined if there is none.
+ */
 export function decide(change: RowChange, ours: Cells | undefined, settling: Settling): Decision {
   const { prefer } = settling;
   switch (change.kind) {
@@ -87,7 +101,7 @@ function isSame(a: Cells, b: Cells): boolean {
   return a.every((cell, at) => cell === b[at]);
 }
 
-/** `base`: undefined where both sides have made the row. */
+/** Merges a row cell by cell. `base` is undefined if both sides inserted the row. */
 function mergeCells(base: Cells | undefined, theirs: Cells, ours: Cells, { prefer, rules }: Settling): Decision {
   const cells = new Map<number, MergedCell>();
   const conflicts: CellConflict[] = [];
@@ -97,7 +111,7 @@ function mergeCells(base: Cells | undefined, theirs: Cells, ours: Cells, { prefe
     const given = rules.get(column);
     const rule = was === AS_PICKED && (given?.rule === 'json' || given?.rule === 'sum') ? undefined : given;
     const is = ours[column]!;
-    // Two that each add 1 have not made the same change.
+    // Equal values are still two changes under `sum`: if each side adds 1, the result must add 2.
     const areTwo = is !== null && (rule?.rule === 'sum' || typeof rule?.rule === 'object');
     if (cell === was || (cell === is && !areTwo)) return;
     const joined = is !== was && rule?.rule === 'json' ? mergeJson(was ?? null, is, cell, rule.prefer) : undefined;
