@@ -1,17 +1,17 @@
 /**
- * What `strata start` prints when it is ready. Programs read standard output: three lines, or one line of JSON. Standard error
- * is for people, and for the log of a service or container.
+ * The output of `strata start` once it is ready. Standard output is for programs: three lines, or one line of JSON.
+ * Standard error is for users, and for the log of a service or container.
  */
 import { fstatSync } from 'node:fs';
 
 interface Addresses {
   readonly connectionString: string;
   readonly apiUrl: string;
-  /** With a sign-in code. */
+  /** The console's URL, including a sign-in code. */
   readonly consoleUrl: string;
 }
 
-/** `log`: nothing secret may be printed. `program`: a pipe or a file. */
+/** What reads the output. `program` is a pipe or a file. For `log`, no secret may be printed. */
 export type Reader = 'terminal' | 'program' | 'log';
 
 export function findReader(environment: NodeJS.ProcessEnv): Reader {

@@ -1,4 +1,7 @@
-/** Which scopes each operation accepts, against real servers that use TLS. Postgres' protocols go through the relay. */
+/**
+ * Tests which token scopes each operation accepts, against real servers with TLS. The Postgres protocols go through the
+ * relay.
+ */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -49,14 +52,14 @@ after(async () => {
   rmSync(root, { recursive: true });
 });
 
-/** Keeps one connection for each server and token. */
+/** Makes an RPC call, reusing one connection per server and token. */
 function call(role: Role, port: number, method: string, token: TokenHolder, own?: TokenHolder): Promise<unknown> {
   const key = `${port} ${token.token}`;
   if (!clients.has(key)) clients.set(key, new RpcClient({ host, port, role, token }));
   return clients.get(key)!.call(method, { ...TARGET, safekeepers: [] }, own === undefined ? {} : { token: own });
 }
 
-/** Resolves at the first frame that is not an error. */
+/** Sends frames to a safekeeper, and resolves at the first response frame that is not an error. */
 async function askSafekeeper(token: TokenHolder, ...frames: readonly Buffer[]): Promise<void> {
   const { promise, resolve, reject } = Promise.withResolvers<ErrorBody | undefined>();
   const connection = new SafekeeperConnection(
@@ -113,7 +116,7 @@ test('the page service', async () => {
     issuer,
     operations: ['pages'],
     expected: { pages: READERS },
-    // The protocol has one status for all refusals, and the timeline does not exist.
+    // The page protocol has a single status for all rejections, and the timeline does not exist.
     attempt: (_, { token }) =>
       PageClient.connect({ ...relay.pageAddress, token, timelineId: TARGET.timelineId }).catch((error: Error) => {
         if (/needs scope|not for timeline/.test(error.message)) throw new StrataError('forbidden', error.message);

@@ -1,4 +1,7 @@
-/** The child processes of a platform on one machine: the safekeepers, the pageserver and the proxy, with the configuration of each. */
+/**
+ * Configures and starts the child processes of a single-machine platform: the safekeepers, the pageserver and the
+ * proxy.
+ */
 import { join } from 'node:path';
 import { certificateMethods } from '../api/certificates.ts';
 import type { Generations } from '../api/generations.ts';
@@ -34,7 +37,7 @@ export interface ServicesConfig {
   readonly host: Host;
   readonly settings: Settings;
   readonly objectStoreUrl: string;
-  /** The proxy's requests wait until it resolves. */
+  /** The proxy's wake requests wait until this promise resolves. */
   readonly wakeService: Promise<WakeService>;
 }
 
@@ -43,19 +46,22 @@ export interface Services {
   readonly safekeepers: Safekeepers;
   readonly pageserver: PageserverClient;
   readonly pageserverAddress: ServiceAddress;
-  /** Where computes ask for pages. */
+  /** Address of the page service, from which computes read pages. */
   readonly pageAddress: ServiceAddress;
-  /** Where child processes call the supervisor. */
+  /** Address at which child processes call the supervisor. */
   readonly supervisor: ServiceAddress;
   readonly issuer: Issuer;
-  /** Scope `control`. */
+  /** Credentials with the scope `control`. */
   readonly token: Identity;
-  /** What the agent, which runs in this process, is given in place of `token` and `pageserver`. */
+  /** Separate credentials and pageserver client for the agent, which runs in this process. */
   readonly agent: { readonly identity: Identity; readonly pageserver: PageserverClient };
   readonly processors: SharedProcessor | undefined;
 }
 
-/** These tokens never leave the machine. They must still be valid when it resumes after a long sleep. */
+/**
+ * Tokens last a year, so that they are still valid when the machine resumes from a long sleep. They never leave the
+ * machine.
+ */
 const TOKEN_SECONDS = 365 * 24 * 3600;
 
 /** Starts the safekeepers and the pageserver in parallel. Resolves when they are ready. */
@@ -109,12 +115,15 @@ export async function startStorageServices(config: ServicesConfig, cleanup: Clea
     safekeepers.start(new Map(nodes.map((nodeId) => [nodeId, ports.safekeeperPorts[nodeId - 1]!]))),
     startPageserver(config, services),
   ]);
-  // A pageserver that is restarting cannot be told, but finds the current safekeepers in its configuration.
+  // Ignore failures: a restarting pageserver gets the current safekeepers in its configuration.
   safekeepers.watch(() => void pageserver.setSafekeepers(addressesOf(safekeepers.current)).catch(() => {}));
   return services;
 }
 
-/** The proxy stops with the storage services, after the computes, whose last messages must still reach their clients. */
+/**
+ * Starts the proxy. It stops with the storage services, after the computes, whose last messages must still reach their
+ * clients.
+ */
 export function startProxy(
   { pgPort }: StartOptions,
   host: Host,
@@ -135,7 +144,7 @@ export function proxySocketPath(directory: PlatformDirectory): string {
   return join(directory.runDir, 'http.sock');
 }
 
-/** What the child processes may ask of the supervisor. */
+/** The RPC methods that the supervisor offers to its child processes. */
 export function supervisorMethods(parts: {
   readonly generations: Generations;
   readonly wakeService: Promise<WakeService>;
@@ -150,7 +159,7 @@ export function supervisorMethods(parts: {
   };
 }
 
-/** For a role that runs in this process. */
+/** Issues and renews the credentials of a role that runs in this process. */
 async function ownIdentity(issuer: Issuer, role: Role, log: Logger, cleanup: Cleanup): Promise<Identity> {
   const identity = new Identity(await issuer.credentials(role));
   const renew = async (): Promise<string> => {

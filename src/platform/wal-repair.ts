@@ -1,4 +1,7 @@
-/** Repairs the safekeepers' WAL at the start and while the platform runs, and records each timeline whose WAL had to be rebuilt. */
+/**
+ * Repairs the safekeepers' WAL at startup and while the platform runs, and records each timeline whose WAL had to be
+ * rebuilt.
+ */
 import type { SafekeeperAdmin } from '../api/control.ts';
 import { describeRebuiltLog, noteRebuiltLog, type RebuiltLog } from '../api/files/rebuilt-logs.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
@@ -15,17 +18,23 @@ export interface WalRepairConfig {
   readonly host: Host;
   readonly services: Services;
   readonly store: ObjectStore;
-  /** The data directory is a backup, which has no WAL. Rebuilding the WAL is then expected, and is not reported as a loss. */
+  /**
+   * True if the data directory is a backup, which has no WAL. Rebuilding the WAL is then expected, and is not reported
+   * as a loss.
+   */
   readonly isBackup: boolean;
 }
 
 export interface WalRepair {
   readonly safekeeperAdmin: SafekeeperAdmin;
-  /** The listener is called for each later rebuild. */
+  /** Registers a listener for each later WAL rebuild. */
   onRebuilt(listener: (timelineId: string) => void): void;
 }
 
-/** Resolves after the first pass, which rebuilds WAL that a majority of the safekeepers lost. No compute may start before that. */
+/**
+ * Starts WAL repair, and resolves after the first pass, which rebuilds WAL that a majority of the safekeepers lost. No
+ * compute may start before that.
+ */
 export async function startWalRepair(
   { host, services, store, isBackup }: WalRepairConfig,
   cleanup: Cleanup,

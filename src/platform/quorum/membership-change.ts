@@ -1,20 +1,21 @@
 /**
- * Takes the safekeepers of all timelines from one set of members to another, while computes write. Each step is durable and can be repeated, so whoever
- * finds a change left behind by a crash begins this anew and goes on.
+ * Moves all timelines from one set of safekeepers to another, while computes keep writing. Each step is durable and
+ * idempotent, so a change interrupted by a crash is simply run again from step 1.
  *
- *   1. ask newcomers in which life they are, and which timelines they have
- *   2. renew the joint configuration (consensus/configuration.ts), by compare-and-set
- *   3. tell it to the safekeepers: to a majority of the old members at least, which then make no timeline under an older one. What they list from then
- *      on is all that there is
- *   4. give newcomers an empty log of each timeline that they did not have, for the life of 1 only. Where the old members' disks do not reach back to its
- *      start, it begins where they do: what is before may be in no store any more. All before that is committed, so it is what a member that had it all
- *      would have; it has voted for nobody
- *   5. have a leader of each timeline settle the configuration (consensus/proposer.ts): the compute's, if one runs, else one elected for that, which yields to
- *      any. Wait until newcomers have all that is committed
- *   6. set the final configuration, by compare-and-set
+ * - Step 1: ask each new member for its incarnation and its timelines.
+ * - Step 2: renew the joint configuration (consensus/configuration.ts) by compare-and-set.
+ * - Step 3: send that configuration to the safekeepers, reaching at least a majority of the old members. They then
+ *   create no timeline under an older configuration, so their timeline lists are complete.
+ * - Step 4: give each new member an empty log for every timeline that it lacked, valid only for the incarnation from
+ *   step 1. The log starts where the old members' disks start, because earlier WAL may no longer exist anywhere. All
+ *   earlier WAL is committed, so this equals the state of a member that had all of it and has never voted.
+ * - Step 5: have each timeline's leader settle the configuration (consensus/proposer.ts). This is the running compute's
+ *   proposer, or else a temporary one that yields to any other. Wait until the new members have all committed WAL.
+ * - Step 6: set the final configuration by compare-and-set.
  *
- * Because 2 comes between 1 and 4, what a newcomer confirmed before it lost its disk counts for no configuration that may become final. A newcomer that
- * is found without a timeline later takes everything back to 1. The simulation's changers keep to the same order (test/simulation/simulated-changer.ts).
+ * Because step 2 comes between steps 1 and 4, acknowledgements that a new member sent before losing its disk count for
+ * no configuration that can become final. If a new member later turns out to lack a timeline, the change restarts at
+ * step 1. The simulation follows the same order (test/simulation/simulated-changer.ts).
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { SafekeeperClient, type TimelineIdentity } from '../../api/safekeeper.ts';
@@ -38,10 +39,13 @@ import type { Lsn } from '../../postgres/lsn.ts';
 
 export interface ChangeWorld {
   readonly directory: SafekeeperDirectory;
-  /** Durable when it returns; the directory has it then. False: the configuration was of another version. */
+  /**
+   * Replaces the configuration by compare-and-set. On success, the new one is durable and visible in `directory`.
+   * Returns false if the version did not match.
+   */
   replace(expectedVersion: number, next: Configuration): boolean;
   settledVersion(timelineId: string): number;
-  /** Undefined: there is no such timeline any more. */
+  /** Returns undefined if the timeline no longer exists. */
   identityOf(timelineId: string): Promise<(TimelineIdentity & { readonly hasWal: boolean }) | undefined>;
   readonly token: Token;
   readonly log: Logger;
@@ -54,7 +58,7 @@ interface Newcomer {
   readonly timelineIds: ReadonlySet<string>;
 }
 
-/** A newcomer has lost a timeline: from the beginning. */
+/** Thrown when a new member has lost a timeline. The change then restarts at step 1. */
 class Restart extends Error {}
 
 const CONCURRENCY = 4;
@@ -63,7 +67,10 @@ const ELECTION_TIMEOUT_MS = 20_000;
 const RETRY_MS = 200;
 const LEADER_CHECK_MS = 5_000;
 
-/** Resolves when the configuration is no joint one. Rejects with `unavailable` when too few safekeepers answer: it may be tried again. */
+/**
+ * Completes the membership change, and resolves once the configuration is no longer joint. Rejects with `unavailable`
+ * if too few safekeepers respond, and can then be retried.
+ */
 export async function finishChange(world: ChangeWorld, signal: AbortSignal): Promise<void> {
   for (;;) {
     signal.throwIfAborted();
@@ -94,7 +101,7 @@ async function finishOnce(world: ChangeWorld, found: Configuration, signal: Abor
       forEachLimited(timelineIds, CONCURRENCY, async (timelineId) => {
         moving.throwIfAborted();
         const identity = await world.identityOf(timelineId).catch((error: unknown) => toStrataError(error));
-        // A timeline that is broken, or has no pageserver, must not keep the others from getting their copies.
+        // A timeline that is broken, or has no pageserver, must not block the other timelines from being copied.
         if (identity instanceof StrataError) {
           unidentified = identity;
           return;
@@ -118,7 +125,10 @@ async function askNewcomer(clients: Clients, nodeId: number, configuration: Conf
   return { nodeId, incarnation, timelineIds };
 }
 
-/** All timelines that a majority of the old members knows. */
+/**
+ * Sends the joint configuration to all safekeepers, and lists their timelines. Throws unless a majority of the old
+ * members responds.
+ */
 async function tellMembers(
   clients: Clients,
   joint: Configuration,
@@ -149,7 +159,7 @@ async function tellMembers(
 interface Move {
   readonly identity: TimelineIdentity & { readonly hasWal: boolean };
   readonly joint: Configuration;
-  /** A majority of the old members. Asking the others would cost a timeout for each timeline. */
+  /** The old members that responded, which form a majority. Contacting the others would cost a timeout per timeline. */
   readonly reachable: readonly number[];
   readonly newcomers: readonly Newcomer[];
 }
@@ -174,7 +184,8 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
     if (world.directory.current.configuration.version !== joint.version)
       throw new Restart('it was changed concurrently');
     if (world.settledVersion(timelineId) >= joint.version) {
-      // The leader that settled it may stop before the newcomers have caught up. Then another one is elected.
+      // The leader that settled the configuration may stop before the new members have caught up. Another leader is
+      // then elected.
       const deadlineMs = performance.now() + LEADER_CHECK_MS;
       if (await caughtUp(clients, timeline, move, () => performance.now() < deadlineMs, signal)) return;
     }
@@ -195,7 +206,7 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
       if (error instanceof Restart) throw error;
       signal.throwIfAborted();
       if ((await world.identityOf(timelineId)) === undefined) return;
-      // A leader is there, which settles it; or too few answer now.
+      // Retry: either another leader exists and will settle the configuration, or too few safekeepers are responding.
       const { code, message } = toStrataError(error);
       if (code !== 'conflict') log.info({ timelineId, reason: message }, 'could not move a timeline yet');
       await sleep(RETRY_MS, undefined, { signal });
@@ -203,7 +214,10 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
   }
 }
 
-/** Of a newcomer. Throws `unavailable` when it cannot be told yet where it may begin. */
+/**
+ * Builds the initial acceptor state of a new member's log. Throws `unavailable` if its start LSN cannot be determined
+ * yet.
+ */
 async function newLog(
   clients: Clients,
   { tenantId, timelineId, startLsn }: TimelineIdentity,
@@ -216,9 +230,10 @@ async function newLog(
     reachable.map(async (nodeId) => {
       try {
         const client = clients.of(nodeId);
-        await client.status(tenantId, timelineId); // Opens it: how far the log goes is known then.
+        // Opens the timeline, so that the safekeeper knows where its WAL ends.
+        await client.status(tenantId, timelineId);
         const resumeLsn = await client.resumePoint(tenantId, timelineId);
-        // Afterwards, when the history says of what term all before that point is.
+        // Read the term history after the resume point, so that it covers all WAL before that point.
         const { history, flushLsn } = await client.status(tenantId, timelineId);
         if (flushLsn < resumeLsn) throw new StrataError('unavailable', 'its WAL was rebuilt concurrently');
         if (latest === undefined || resumeLsn > latest.resumeLsn) latest = { resumeLsn, history };
@@ -231,7 +246,7 @@ async function newLog(
   );
   const found = latest as { readonly resumeLsn: Lsn; readonly history: TermHistory } | undefined;
   if (found === undefined) {
-    // Just being made.
+    // No member has the timeline, so it may be in the middle of being created.
     const isAbsent = isQuorum({ version: joint.version, members: joint.members }, (nodeId) => absent.has(nodeId));
     if (isAbsent) return blankState(startLsn, joint);
     throw new StrataError(
@@ -245,7 +260,9 @@ async function newLog(
   return { term: history.at(-1)!.term, history, commitLsn: resumeLsn, generation: 0, configuration: joint };
 }
 
-/** Whether the newcomers get all that is committed now while `mayWait` holds. */
+/**
+ * Waits, while `mayWait` returns true, for the new members to reach the current commit LSN. Returns whether they did.
+ */
 async function caughtUp(
   clients: Clients,
   { tenantId, timelineId }: TimelineIdentity,
@@ -276,8 +293,8 @@ async function caughtUp(
 }
 
 /**
- * Moves several timelines under a signal of their own: the first that fails ends the others, which may be waiting for who never answers. Rejects, when all
- * have ended, with what that first one rejected with.
+ * Runs concurrent timeline moves under a shared abort signal. The first failure aborts the other moves, which may be
+ * waiting for a hung safekeeper. Rejects with that first error once all moves have ended.
  */
 async function untilFailure(
   signal: AbortSignal,
@@ -289,7 +306,7 @@ async function untilFailure(
   const fail = (error: unknown): never => {
     first ??= { error };
     aborter.abort();
-    clients.close(); // What was asked of them rejects at once.
+    clients.close(); // Closing the clients rejects their pending calls immediately.
     throw error;
   };
   try {

@@ -34,7 +34,7 @@ export abstract class Membership extends ChangingSafekeepers {
     this.#options = options;
   }
 
-  /** Goes on with a change that a crash has left behind, if there is one. Returns at once. */
+  /** Resumes a membership change that a crash interrupted, if there is one. Does not wait for it. */
   resume(): void {
     if (this.current.configuration.newMembers !== undefined) this.#startRun();
   }
@@ -56,7 +56,7 @@ export abstract class Membership extends ChangingSafekeepers {
     };
   }
 
-  /** Back to the members that there were before the change under way. Throws `conflict` when there is none. */
+  /** Cancels the change in progress and returns to the previous members. Throws `conflict` if there is no change. */
   async cancel(): Promise<void> {
     this.#run?.aborter.abort(new StrataError('conflict', 'the change was cancelled'));
     await this.#run?.ended;
@@ -69,7 +69,7 @@ export abstract class Membership extends ChangingSafekeepers {
     await this.dismissStrangers();
   }
 
-  /** Resolves when no change is under way; `onProgress` is told how far it is. Rejects when one cannot go on at the moment. */
+  /** Resolves once no membership change is in progress. Rejects if the change cannot proceed at the moment. */
   async changed(): Promise<void> {
     await this.#run?.ended;
     if (this.current.configuration.newMembers !== undefined)
@@ -81,17 +81,17 @@ export abstract class Membership extends ChangingSafekeepers {
     await this.#run?.ended;
   }
 
-  /** The only way in which the configuration changes. */
+  /** Replaces the configuration by compare-and-set. All configuration changes go through this method. */
   replace(expectedVersion: number, next: Configuration): boolean {
     if (!this.#options.settings.replaceSafekeepers(expectedVersion, next)) return false;
     this.publish({ ...this.current, configuration: next });
     return true;
   }
 
-  /** Called after a change has ended, for the safekeepers that it has left out. */
+  /** Called after a change has ended, to shut down the safekeepers that are no longer members. */
   protected async dismissStrangers(): Promise<void> {}
 
-  /** Begins the change from a configuration that is not joint. */
+  /** Starts a change to the members `target`. `from` must not be a joint configuration. */
   protected begin(from: Configuration, target: readonly number[]): void {
     if (!this.replace(from.version, jointConfiguration(from, target))) {
       throw new StrataError('conflict', 'the safekeeper configuration was changed concurrently');
@@ -100,7 +100,7 @@ export abstract class Membership extends ChangingSafekeepers {
     this.#startRun();
   }
 
-  /** `isPreparing`: the subclass is about to begin a change. */
+  /** Throws `conflict` if a change is in progress. `isPreparing` means that the subclass is about to start one. */
   protected assertStable(isPreparing = false): void {
     if (!isPreparing && this.#run === undefined && this.current.configuration.newMembers === undefined) return;
     throw new StrataError(
@@ -125,7 +125,7 @@ export abstract class Membership extends ChangingSafekeepers {
     this.#run = { aborter, ended };
   }
 
-  /** Never rejects. */
+  /** Drives the membership change to completion. Never rejects. */
   async #finish(signal: AbortSignal): Promise<void> {
     const { log, token, pageserver } = this.#options;
     const world: ChangeWorld = {

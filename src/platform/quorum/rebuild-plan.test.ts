@@ -1,4 +1,4 @@
-/** What is decided about a log that safekeepers have lost. */
+/** Tests the plan for rebuilding WAL that safekeepers have lost. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { SafekeeperTimelineStatus } from '../../api/safekeeper.ts';

@@ -1,10 +1,13 @@
 /**
- * What is done about a log that a quorum of safekeepers has lost: decided from what each of them says, what is offloaded, what the pageserver has ingested, and
- * what was found when the best survivor's log was read (survivor-check.ts). The rules are in log-rebuild.ts.
+ * Plans the rebuild of WAL that a majority of safekeepers has lost. The inputs are each safekeeper's status, the
+ * offloaded WAL, the pageserver's ingested LSN and the check of the best survivor (survivor-check.ts). The rules are in
+ * log-rebuild.ts.
  *
  * Invariants:
- *   - Who has a log that is to be replaced is first: as long as the lost ones are a quorum, a crash leaves what the next look finishes.
- *   - A log that ends before a survivor's has a newer term at its end, so that the survivor, should it come back with its old log, leads nobody there.
+ * - Safekeepers whose existing WAL is replaced come first. The lost ones then remain a majority, so the next repair
+ *   pass resumes the rebuild after a crash.
+ * - WAL that ends before a survivor's has a newer term at its end, so that the survivor's old WAL cannot win an
+ *   election if it returns.
  */
 import type { RebuildDamage, RebuiltLog } from '../../api/files/rebuilt-logs.ts';
 import type { SafekeeperTimelineStatus, TimelineIdentity } from '../../api/safekeeper.ts';
@@ -14,56 +17,57 @@ import type { TermHistory } from '../../consensus/messages.ts';
 import { compareLogs, hasReached } from '../../consensus/term-history.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 
-/** What one safekeeper says. */
+/** One safekeeper's response about a timeline: it has the WAL, it lacks the WAL, or it is unreachable. */
 export type SafekeeperView =
   | { readonly kind: 'present'; readonly status: SafekeeperTimelineStatus }
   | { readonly kind: 'absent' }
   | { readonly kind: 'silent'; readonly reason: string };
 
-/** What is offloaded, up to the end of its last whole record. */
+/** The end of the offloaded WAL, at its last complete record. */
 export interface OffloadedEnd {
   readonly endLsn: Lsn;
   readonly history: TermHistory;
-  /** Of the last commit in the last object; undefined when there is none. */
+  /** Time of the last commit in the last offloaded object, or undefined if it has none. */
   readonly lastCommitMs: number | undefined;
 }
 
 export type RebuildPlan =
   | { readonly kind: 'none' }
-  /** A majority may be lost, but these are silent. */
+  /** A majority may have lost the WAL, but the safekeepers in `silent` have not responded. */
   | { readonly kind: 'wait'; readonly silent: readonly number[] }
   | {
       readonly kind: 'rebuild';
-      /** Indexes of the safekeepers that get a log. */
+      /** Indexes of the safekeepers that receive the rebuilt WAL, in order. */
       readonly targets: readonly number[];
       readonly logStartLsn: Lsn;
       readonly state: AcceptorState;
       readonly source: RebuiltLog['source'];
-      /** Of the safekeeper whose log it is; with `source` another safekeeper. */
+      /** Index of the safekeeper whose WAL is copied, if `source` is 'another safekeeper'. */
       readonly copied?: number;
-      /** Everything before it is kept. */
+      /** All WAL before this LSN is preserved. */
       readonly keptLsn: Lsn;
-      /** Up to where survivors may have acknowledged what is not kept. */
+      /** Set if survivors may have acknowledged WAL beyond `keptLsn`, up to this LSN. */
       readonly lostLsn?: Lsn;
     };
 
-/** What of the best survivor's log can be had, from its disk or others'. */
+/** The range of the best survivor's WAL that is recoverable, from its own disk or from other copies. */
 export interface SurvivorCheck {
-  /** Where the log may begin, the end of a record: nobody needs from safekeepers what is before. */
+  /** The record boundary at which the rebuilt WAL may start. Earlier WAL is no longer needed from the safekeepers. */
   readonly startLsn: Lsn;
-  /** All from there to here, the end of a record, is sound. */
+  /** The record boundary up to which the WAL from `startLsn` is intact. */
   readonly soundLsn: Lsn;
   readonly damage: readonly RebuildDamage[];
-  /** Of the last commit before soundLsn, if there was one. */
+  /** Time of the last commit before `soundLsn`, if there is one. */
   readonly lastCommitMs: number | undefined;
 }
 
-/** No proposer that was elected by what is lost has got so far ahead of what is known. */
+/** Added to the highest known term. No proposer elected by the lost safekeepers can be this far ahead. */
 const TERM_JUMP = 2 ** 20;
 
 /**
- * Without `check` the best survivor's log is taken to be whole. `isAsked`: an operator wants to know, or has accepted what is lost. Then logs that give no vote count as
- * lost too, where no leader is at work that would heal them; what they have is kept as that of the others is.
+ * Plans a rebuild. Without `check`, the best survivor's WAL is assumed to be intact. `isAsked` means that an operator
+ * requested a preview or accepted the loss. Safekeepers that cannot vote then count as lost too, unless a leader is
+ * repairing them. Their WAL is still used like that of any survivor.
  */
 export function planRebuild(
   views: readonly SafekeeperView[],
@@ -85,7 +89,8 @@ export function planRebuild(
   const lostCount = absent.length + voteless;
   if (lostCount === 0 || lostCount + silent.length < quorum) return { kind: 'none' };
   if (silent.length > 0) return { kind: 'wait', silent };
-  const isVoteless = absent.length < quorum; // All are given the log, so that they vote again.
+  // If so, all safekeepers receive the rebuilt WAL, so that they can vote again.
+  const isVoteless = absent.length < quorum;
   const history = offloaded?.history ?? [{ term: 0, startLsn }];
   const offloadedLsn = offloaded?.endLsn ?? startLsn;
   const best = survivors.reduce<(typeof survivors)[number] | undefined>(
@@ -100,17 +105,19 @@ export function planRebuild(
     NO_CONFIGURATION,
   );
   const stored = { lastLogTerm: history.at(-1)!.term, flushLsn: offloadedLsn };
-  const isStoredPruned = stored.lastLogTerm === 0 && offloadedLsn > startLsn; // It is committed, but of a term that nobody knows any more.
+  // The offloaded WAL is committed, but its term is no longer known.
+  const isStoredPruned = stored.lastLogTerm === 0 && offloadedLsn > startLsn;
   const isSurvivorBest =
     best !== undefined &&
     (isStoredPruned ? best.commitLsn >= offloadedLsn : hasReached(best.history, best.flushLsn, stored));
   const bestLsn = isSurvivorBest ? (check?.soundLsn ?? best.flushLsn) : offloadedLsn;
   const isCut = isSurvivorBest && bestLsn < best.flushLsn;
   const present = survivors.map(({ index }) => index);
-  // Those that were given their log anew, or have damaged it, say what they had acknowledged.
+  // A safekeeper whose WAL was recreated or is corrupt reports in `votesFrom` what it had acknowledged.
   const acknowledged = survivors.flatMap(({ votesFrom, commitLsn }) => [votesFrom?.flushLsn ?? 0, commitLsn]);
   const wasLsn = Math.max(...acknowledged, isCut ? best.flushLsn : 0);
-  // Then all begin a new term there, and what survivors have of before stays beside.
+  // In this case, all safekeepers start a new term at the end of the rebuilt WAL, and the survivors' old files are
+  // moved aside.
   const isEnded = isVoteless || wasLsn > bestLsn;
   const planned = (plan: PlannedLog): RebuildPlan => ({
     kind: 'rebuild',
@@ -144,7 +151,7 @@ export function planRebuild(
         term,
         generation,
         configuration,
-        // What is ingested is committed, and this log was compared with it.
+        // Ingested WAL is committed, and the check has matched this survivor's WAL against it.
         commitLsn: check === undefined ? best.commitLsn : Math.min(Math.max(best.commitLsn, ingestedLsn), bestLsn),
         history: isEnded ? [...cutHistory, { term, startLsn: bestLsn }] : best.history,
       },
@@ -161,7 +168,7 @@ export function planRebuild(
       generation,
       configuration,
       commitLsn: offloadedLsn,
-      // So that it is more advanced than what survives of older terms.
+      // Append the new term, so that the rebuilt WAL outranks any surviving WAL of older terms.
       history: isStoredPruned || isEnded ? [...history, { term, startLsn: offloadedLsn }] : history,
     },
     source: 'object store',

@@ -1,4 +1,4 @@
-/** Asks the safekeepers of a configuration how far their timelines are. */
+/** Queries the safekeepers of a configuration for the progress of their timelines. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { SafekeeperListing } from '../../api/control.ts';
 import { SafekeeperClient, type SafekeeperEndpoint, type TimelineProgress } from '../../api/safekeeper.ts';
@@ -44,7 +44,7 @@ export async function listSafekeepers(
   };
 }
 
-/** Undefined when the safekeeper does not respond in time. */
+/** Lists one safekeeper's timelines. Returns undefined if it does not respond in time. */
 async function timelinesOf(endpoint: SafekeeperEndpoint): Promise<readonly TimelineProgress[] | undefined> {
   const client = new SafekeeperClient(endpoint);
   const timeout = sleep(LIST_TIMEOUT_MS, undefined, { ref: false });

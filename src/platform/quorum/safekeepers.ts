@@ -1,9 +1,9 @@
 /**
- * The safekeepers of one machine: their processes and directories. membership.ts keeps the list of members.
+ * Manages the safekeeper processes and directories of one machine. membership.ts maintains the list of members.
  *
- * A change starts new processes, sets a joint configuration, has every timeline moved (membership-change.ts), and then stops who is no member any
- * more and removes its directory. What a crash leaves behind is taken up at the next start: a joint configuration is finished, a directory that belongs to no
- * member is removed.
+ * A change starts the new processes, sets a joint configuration, and moves every timeline (membership-change.ts). It
+ * then stops the former members and removes their directories. After a crash, the next start finishes a joint
+ * configuration, and removes any directory that belongs to no member.
  */
 import { existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -21,19 +21,21 @@ import { keepSafekeeperPort } from '../host/ports.ts';
 
 export interface SafekeepersOptions extends MembershipOptions {
   readonly hasStateInPostgres: boolean;
-  /** The platform's; each safekeeper has `safekeeper-<id>` in it. */
+  /** The platform's data directory. Each safekeeper has a subdirectory `safekeeper-<id>`. */
   readonly dataDir: string;
   readonly host: string;
-  /** For the Unix sockets of the safekeepers. */
+  /** Directory for the safekeepers' Unix sockets. */
   readonly socketDir: string;
-  /** With `onFailure`, one that does not start is told, and tried again; without, it throws. */
+  /**
+   * Starts a safekeeper process. With `onFailure`, a failed start is reported and retried. Without it, the call throws.
+   */
   readonly startProcess: (
     nodeId: number,
     port: number,
     socketPath: string,
     onFailure?: (error: StrataError) => void,
   ) => Promise<ChildService>;
-  /** Is told what a person should know. */
+  /** Reports messages for the operator. */
   readonly progress: (text: string) => void;
 }
 
@@ -53,8 +55,8 @@ export class Safekeepers extends Membership implements Omit<SafekeeperAdmin, 're
   }
 
   /**
-   * Starts the processes of the configuration at these ports; their addresses are there at once. Who does not start, because its disk does not work for
-   * example, is tried again while the platform runs. Throws when none starts.
+   * Starts the configured safekeepers on `ports`, and publishes their addresses immediately. One that fails to start,
+   * for example because of a disk error, is retried in the background. Throws only if none starts.
    */
   async start(ports: ReadonlyMap<number, number>): Promise<void> {
     const nodes = nodesOf(this.current.configuration);
@@ -71,7 +73,10 @@ export class Safekeepers extends Membership implements Omit<SafekeeperAdmin, 're
     }
   }
 
-  /** Begins a change; `list` tells when it is done. Throws `conflict` when another is under way, `bad-request`. */
+  /**
+   * Starts a membership change, whose progress `list` reports. Throws `conflict` if another change is in progress, and
+   * `bad-request` for an invalid change.
+   */
   async change(change: SafekeeperChange): Promise<readonly number[]> {
     const { configuration } = this.current;
     this.assertStable(this.#isChanging);
@@ -99,7 +104,9 @@ export class Safekeepers extends Membership implements Omit<SafekeeperAdmin, 're
     return target;
   }
 
-  /** What those kept is put aside, and they begin again without anything. Throws when that cannot be. */
+  /**
+   * Abandons safekeepers: moves their directories aside and restarts them empty. Throws if a directory cannot be moved.
+   */
   async giveUp(ids: readonly number[]): Promise<void> {
     this.assertStable(this.#isChanging);
     this.#isChanging = true;
@@ -147,7 +154,7 @@ export class Safekeepers extends Membership implements Omit<SafekeeperAdmin, 're
     this.#processes.set(nodeId, await startProcess(nodeId, port, socketPath, onFailure));
   }
 
-  /** Who is no member is stopped, and what it kept removed. */
+  /** Stops the safekeepers that are not members, and deletes their data. */
   protected override async dismissStrangers(): Promise<void> {
     const nodes = nodesOf(this.current.configuration);
     for (const nodeId of [...this.#addresses.keys()].filter((each) => !nodes.includes(each))) {
@@ -168,8 +175,8 @@ export class Safekeepers extends Membership implements Omit<SafekeeperAdmin, 're
 }
 
 /**
- * The configuration, written down at the first start: `count` safekeepers, or as many as a data directory has that knows none yet. Later `count` changes
- * nothing here.
+ * Returns the stored safekeeper configuration. The first start creates it, from the existing safekeeper directories or
+ * else with `count` members. Afterwards, `count` is ignored here.
  */
 export function chooseSafekeepers(settings: Settings, dataDir: string, count: number | undefined): Configuration {
   if (settings.safekeepers === undefined) {
@@ -180,7 +187,10 @@ export function chooseSafekeepers(settings: Settings, dataDir: string, count: nu
   return settings.safekeepers!;
 }
 
-/** Of a platform whose state is in a Postgres: while it waits for that it brings no WAL to safekeepers, and with several commits wait for them. */
+/**
+ * Metadata in Postgres requires a single safekeeper. While the supervisor waits for that Postgres, it sends no WAL, and
+ * with several safekeepers that would block commits.
+ */
 export function oneSafekeeperCheck(dataDir: string, requestedCount: number | undefined): PostgresCheck {
   return {
     assertOptions: () => assertOneSafekeeper(requestedCount ?? 1),
@@ -199,7 +209,7 @@ function assertOneSafekeeper(count: number): void {
   );
 }
 
-/** In the background: the platform serves meanwhile. Never rejects. */
+/** Changes the number of safekeepers in the background, while the platform serves clients. Never rejects. */
 export async function changeCount(
   safekeepers: Safekeepers,
   count: number,
@@ -218,7 +228,7 @@ export async function changeCount(
   }
 }
 
-/** What it takes to have so many; undefined: nothing. */
+/** Returns the membership change that results in `count` safekeepers, or undefined if none is needed. */
 export function changeToCount({ current }: SafekeeperDirectory, count: number): SafekeeperChange | undefined {
   const { members } = current.configuration;
   if (count > members.length) return { kind: 'add', count: count - members.length };

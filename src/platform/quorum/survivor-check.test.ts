@@ -1,4 +1,4 @@
-/** What of a survivor's log can be had, when it, or what others have of it, is damaged. */
+/** Tests how much of a survivor's WAL is recoverable when its copy, or other copies, are corrupt. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { StrataError } from '../../base/errors.ts';
@@ -23,7 +23,10 @@ function endOf(records: number, wal: MadeWal = WAL): Lsn {
   return records === 0 ? MID_SEGMENT_LSN : wal.ends[records - 1]!;
 }
 
-/** What follows the records is damaged, or where it says so, cannot be read at all. */
+/**
+ * Creates a WAL source with corruption after each record count in `damaged`. With `isUnreadable`, reads fail there
+ * instead.
+ */
 function origin(name: string, endLsn: Lsn, damaged: readonly number[], wal = WAL, isUnreadable = false): WalOrigin {
   const bytes = Buffer.from(wal.bytes);
   for (const records of damaged)
@@ -66,7 +69,7 @@ function remedies({ damage }: SurvivorCheck): [string, Lsn, string][] {
 test('damage in several places is healed from whoever has it, the survivor being asked again after each', async () => {
   const survivor = origin('safekeeper 1', WAL.endLsn, [5, 20, 30]);
   const other = origin('safekeeper 2', endOf(35), [5]);
-  const store = origin('the object store', endOf(10) + 7, []); // It ends inside a record, as objects do.
+  const store = origin('the object store', endOf(10) + 7, []); // Offloaded objects usually end inside a record.
   const found = await check([survivor, other, store], 3);
   assert.deepEqual([found.startLsn, found.soundLsn], [MID_SEGMENT_LSN, WAL.endLsn]);
   assert.deepEqual(remedies(found), [

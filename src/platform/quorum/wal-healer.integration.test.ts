@@ -1,4 +1,4 @@
-/** Safekeepers of a sleeping branch, over real sockets and disks. */
+/** Tests WAL repair for a suspended branch, with real safekeepers, sockets and disks. */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { mkdtemp, open, readdir, readFile, rm, truncate } from 'node:fs/promises';
@@ -194,7 +194,7 @@ test('committed WAL that is damaged or gone on a disk is mended by the others, w
     intervalMs: 1 << 30,
   });
   context.after(() => healer.close());
-  // The first look leaves the disks alone.
+  // The first pass does not verify the WAL on disk.
   for (let look = 0; look < 2; look++) {
     await healer.heal();
     await healer.mended();

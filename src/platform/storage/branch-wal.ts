@@ -1,9 +1,9 @@
 /**
- * The WAL of a branch of a running platform, read from its safekeepers by a process of the same user: the addresses are in platform.json, the
- * secret that opens them is in the platform's data directory.
+ * Reads a branch's WAL from the safekeepers of a running platform, in a separate process of the same user. The
+ * addresses come from `platform.json`, and the token is signed with the secret in the data directory.
  *
- * A branch's own WAL begins where it was branched off. What is before is its ancestors', each up to the LSN of the branch; the template that
- * projects begin from has none.
+ * A branch's own WAL begins at its branch point. Earlier WAL belongs to its ancestors. The template from which projects
+ * start has no WAL.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { PlatformFile } from '../../api/control.ts';
@@ -24,14 +24,14 @@ import { toPgVersion } from '../../postgres/version.ts';
 import { readSecrets } from '../host/platform-directory.ts';
 import { TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
 
-/** One that is stopped, or hangs, still takes connections. */
+/** Timeout for a safekeeper's status. A stopped or hung process still accepts connections. */
 const STATUS_TIMEOUT_MS = 3_000;
 
 export interface BranchWalOptions {
   readonly dataDirectory: string;
   readonly file: PlatformFile;
   readonly timelineId: string;
-  /** Without it, where the branch's own WAL begins. */
+  /** Defaults to the start of the branch's own WAL. */
   readonly startLsn?: Lsn | undefined;
 }
 
@@ -48,7 +48,10 @@ interface Range {
   readonly toLsn: Lsn;
 }
 
-/** What is committed when it is called. Throws `unavailable` when the platform cannot be reached, `bad-request` for an LSN without WAL. */
+/**
+ * Opens the WAL that is committed at the time of the call. Throws `unavailable` if the platform is unreachable, and
+ * `bad-request` for an LSN without WAL.
+ */
 export async function openBranchWal(options: BranchWalOptions): Promise<WalSource> {
   const { file, timelineId } = options;
   const { platformSecret } = readSecrets(options.dataDirectory);
@@ -62,7 +65,7 @@ export async function openBranchWal(options: BranchWalOptions): Promise<WalSourc
   }
 }
 
-/** As `openBranchWal`, with the caller's connections. */
+/** Like `openBranchWal`, but uses the caller's connections. */
 export async function openTimelineWal(
   { pageserver, safekeepers: endpoints }: WalReaders,
   timelineId: string,
@@ -71,7 +74,8 @@ export async function openTimelineWal(
   const status = await pageserver.timelineStatus(timelineId);
   const newest = await newestCommit(endpoints, status.tenantId, timelineId);
   const endLsn = newest?.commitLsn ?? status.startLsn;
-  if (fromLsn !== undefined) await rangesOf(pageserver, status, fromLsn, endLsn); // says where WAL begins
+  // Throws an error that says where the WAL begins, if `fromLsn` is too early.
+  if (fromLsn !== undefined) await rangesOf(pageserver, status, fromLsn, endLsn);
   const startLsn =
     fromLsn === undefined ? status.startLsn : await recordBoundary(pageserver, timelineId, fromLsn, status);
   const ranges = await rangesOf(pageserver, status, startLsn, endLsn);
@@ -83,7 +87,7 @@ export async function openTimelineWal(
   };
 }
 
-/** How readers that are not ours get the WAL of a branch: with a token for it alone. */
+/** Returns connection details for an external WAL reader. The password grants access to this branch's WAL only. */
 export async function branchWalConnection(
   options: Pick<BranchWalOptions, 'dataDirectory' | 'file' | 'timelineId'>,
 ): Promise<WalConnection> {
@@ -93,7 +97,7 @@ export async function branchWalConnection(
   return { safekeepers: file.safekeepers, user: timelineId, password };
 }
 
-/** What the WAL of all branches waits for, as far as safekeepers answer. */
+/** Returns the ingest, upload and offload lag of every branch, and the safekeepers that did not respond. */
 export async function readWalLags(options: Pick<BranchWalOptions, 'dataDirectory' | 'file'>): Promise<WalLags> {
   const { platformSecret } = readSecrets(options.dataDirectory);
   const token = await new Issuer({ secret: platformSecret }).token({ scope: 'control' });
@@ -128,7 +132,7 @@ async function recordBoundary(
   return (await pageserver.resolveLsn(timelineId, lsn)).lsn;
 }
 
-/** The parts of history from `startLsn` to `endLsn`, oldest first. */
+/** Splits the history from `startLsn` to `endLsn` into one range per timeline, oldest first. */
 async function rangesOf(
   pageserver: PageserverClient,
   newest: PageserverTimelineStatus,
@@ -159,7 +163,7 @@ async function rangesOf(
   }
 }
 
-/** The safekeeper that knows the most of the timeline; undefined when it was never written. */
+/** Returns the status of the safekeeper with the highest commit LSN, or undefined if the timeline was never written. */
 async function newestCommit(
   endpoints: readonly SafekeeperEndpoint[],
   tenantId: string,

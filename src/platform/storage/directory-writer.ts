@@ -1,4 +1,6 @@
-/** Writes the files of a stopped Postgres data directory from a timeline's state at an LSN, for exports and upgrades. */
+/**
+ * Writes the files of a stopped Postgres data directory from a timeline's state at an LSN, for exports and upgrades.
+ */
 import { chownSync, closeSync, fsync, fsyncSync, ftruncateSync, mkdirSync, openSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -19,7 +21,7 @@ import { BLOCKS_PER_SEGMENT } from '../../postgres/relation.ts';
 export interface DirectoryJob {
   readonly pageserver: PageserverClient;
   readonly timelineId: string;
-  /** The caller holds a lease on it. */
+  /** The LSN to read at. The caller must hold a lease on it. */
   readonly lsn: Lsn;
   /** The empty directory to fill. */
   readonly staging: string;
@@ -28,16 +30,16 @@ export interface DirectoryJob {
   readonly signal: AbortSignal;
 }
 
-/** Pages of one request: enough to make requests cheap, few enough that the pageserver does not keep others waiting. */
+/** Large enough to amortize the cost of a request, and small enough not to delay the pageserver's other clients. */
 export const PAGES_PER_REQUEST = 128;
-/** Files that are written side by side. */
+/** Number of files written concurrently. */
 export const FILES_AT_ONCE = 8;
-/** Of each file; together they bound what is in memory, to 64 MiB. */
+/** Requests in flight per file. With the constants above, this bounds memory use to 64 MiB. */
 const REQUESTS_AHEAD = 8;
 const fsyncFile = promisify(fsync);
 const RETRY_DELAYS_MS = [100, 500, 1_000, 2_000, 5_000, 10_000];
 
-/** Everything but relations and configuration. */
+/** Writes all files except relations and configuration. */
 export function writeSmallFiles(job: DirectoryJob, basebackup: Basebackup, files: FileWriter): void {
   const { staging, user, dataChecksums } = job;
   if (user !== undefined) chownSync(staging, user.uid, user.gid);
@@ -59,7 +61,7 @@ export function writeSmallFiles(job: DirectoryJob, basebackup: Basebackup, files
   files.write(join(staging, CONTROL_FILE_PATH), forged.controlFile);
 }
 
-/** One for each segment; of empty forks their one empty file. */
+/** Yields one entry per relation segment file. An empty fork yields one empty file. */
 export function* relationFiles(
   relations: readonly BasebackupRelation[],
 ): Generator<{ relation: BasebackupRelation; segment: number; blocks: number }> {
@@ -85,7 +87,7 @@ export async function writeRelationFile(
   const file = files.create(path);
   const request = (at: number): Promise<Buffer> => {
     const pages = readPages(job, relation, firstBlk + at, Math.min(PAGES_PER_REQUEST, blocks - at));
-    pages.catch(() => {}); // it is awaited in its turn, or not at all when an earlier one has failed
+    pages.catch(() => {}); // The promise is awaited in order, or never if an earlier request fails.
     return pages;
   };
   try {
@@ -108,7 +110,7 @@ export async function writeRelationFile(
   }
 }
 
-/** The pageserver may restart meanwhile; reading is repeatable. */
+/** Reads pages with retries, because the pageserver may restart during a long job. */
 export async function readPages(
   job: DirectoryJob,
   relation: BasebackupRelation,
@@ -134,7 +136,7 @@ function writeFully(file: number, bytes: Buffer, position: number): void {
   for (let at = 0; at < bytes.length;) at += writeSync(file, bytes, at, bytes.length - at, position + at);
 }
 
-/** Files and directories of the user that runs Postgres, 0600 and 0700. The caller syncs the directories. */
+/** Creates files (0600) and directories (0700) owned by the Postgres user. The caller must fsync the directories. */
 export class FileWriter {
   readonly #user: UnixUser | undefined;
   readonly isDurable: boolean;
@@ -150,7 +152,7 @@ export class FileWriter {
     if (this.#user !== undefined) chownSync(path, this.#user.uid, this.#user.gid);
   }
 
-  /** An empty file, open; the caller syncs and closes it. */
+  /** Creates an empty file and returns its descriptor. The caller must fsync and close it. */
   create(path: string): number {
     const file = openSync(path, 'wx', 0o600);
     this.count++;

@@ -26,7 +26,7 @@ afterEach(() => {
   rmSync(directory, { recursive: true, force: true });
 });
 
-/** As the control plane has them. */
+/** Inserts a project and its branches into the metadata database. */
 function addBranches(timelineIds: readonly string[]): void {
   state.run(
     rawSql(`INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings, store_passwords,

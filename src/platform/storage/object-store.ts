@@ -1,15 +1,17 @@
 /**
- * Which object store is the platform's, and whether it can be used: asked once, at start, so that what is wrong is told to a person and not to a log.
+ * Chooses and verifies the platform's object store once at startup, so that problems are reported to the operator and
+ * not only logged.
  *
- * The store knows whose it is by an object of its own, `platform`: `strata-object-store 1 <id>\n`. The id is in the control plane's settings as well. So a store
- * that is empty because a disk is not mounted, or another platform's, is refused before anything is lost or mixed; and one that was copied elsewhere is accepted
- * there. A directory is made only when it is to be ours, as one that is not mounted would be.
+ * The store has an identity object, `platform`, with the content `strata-object-store 1 <id>\n`. The same ID is in the
+ * control plane's settings. An unmounted (empty) store, or another platform's, is therefore rejected before any data is
+ * lost or mixed, while a copy in another location is accepted. A directory is created only when the store is being
+ * claimed, so a missing mount is not hidden.
  *
- * Where the pageserver's disk lacks branches, it has to ask the store for them; and where that has none at all, the start is refused: the pageserver would begin anew, and
- * what it then writes would stand in the way of the branches when they are back.
+ * If the pageserver's disk lacks branches, it must load them from the store. If neither has any branch, startup fails:
+ * the pageserver would start from scratch, and its writes would conflict with the branches once they are restored.
  *
- * Whoever says that the content is lost for good (`--refill-object-store`) has an empty one taken, which the pageserver then fills with what it has
- * (pageserver/remote/restore.ts).
+ * `--refill-object-store` declares the contents permanently lost. An empty store is then accepted, and the pageserver
+ * fills it from its disk (pageserver/remote/restore.ts).
  */
 import { randomBytes } from 'node:crypto';
 import { existsSync, readdirSync, rmSync } from 'node:fs';
@@ -24,11 +26,11 @@ import { openObjectStore, withAbilities } from '../../object-store/open-object-s
 import type { RetryPolicy } from '../../object-store/retry.ts';
 
 const IDENTITY_NAME = 'platform';
-/** Of what says which branches there are (pageserver/remote/object-names.ts). */
+/** Name prefix of the timeline indexes (pageserver/remote/object-names.ts). */
 const INDEXES_PREFIX = 'indexes/';
-/** In the settings: the folder in the data directory, wherever that is. */
+/** The stored location of the default store, which is inside the data directory wherever that is moved. */
 const DEFAULT = 'default';
-/** A person waits. */
+/** Short retries, because the operator is waiting for startup. */
 const START_RETRY: RetryPolicy = {
   attempts: 4,
   firstDelayMs: 200,
@@ -38,8 +40,9 @@ const START_RETRY: RetryPolicy = {
 };
 
 /**
- * The URL of the store, which is there and ours, with what its server can do. `given` is the option's, undefined when there is none: then the one that was used before. `isRefill`: one that is
- * empty takes the place of the one that was used before. Throws `bad-request`, `unavailable`, `forbidden` or `conflict` with what to do next.
+ * Verifies that the object store exists and belongs to this platform. Returns its URL, with the server's capabilities
+ * added. `given` is the option's value, and defaults to the previous store. With `isRefill`, an empty store may replace
+ * the previous one. Throws `bad-request`, `unavailable`, `forbidden` or `conflict`, with a hint.
  */
 export async function chooseObjectStore(
   given: string | undefined,
@@ -85,7 +88,8 @@ export async function chooseObjectStore(
   let found: string;
   try {
     const store = await openObjectStore(url, { retry: START_RETRY, mayCreate: true });
-    // A data directory that knows branches and no store was a backup: the branches are in the store beside it, or wherever that was copied.
+    // A data directory with branches but no recorded store was a backup. Its branches must be in the backup's own
+    // store, or in a copy of that.
     if (foundId !== undefined || recorded === undefined) await findBranches(store, url, dataDirectory, settings);
     if (foundId === undefined) await writeIdentity(store, id!);
     found = await withAbilities(url, { retry: START_RETRY });
@@ -100,7 +104,10 @@ export async function chooseObjectStore(
   return found;
 }
 
-/** Takes an empty store, so that a backup can be copied there. It also accepts one that these settings took before. */
+/**
+ * Claims an empty store, so that a backup can be copied into it. Also accepts a store that these settings have already
+ * claimed.
+ */
 export async function claimEmptyObjectStore(url: string, settings: Settings): Promise<void> {
   const id = settings.get('object-store-id') ?? randomBytes(16).toString('hex');
   settings.set('object-store-id', id);
@@ -117,7 +124,7 @@ export async function claimEmptyObjectStore(url: string, settings: Settings): Pr
   }
 }
 
-/** For a host of a cluster: throws unless the store that this host reaches at `url` has that id. */
+/** Throws unless the store that this cluster host reaches at `url` has the identity `id`. */
 export async function verifyObjectStore(url: string, id: string): Promise<void> {
   const foundId = await openObjectStore(url, { retry: START_RETRY })
     .then((store) => readIdentity(store, url))
@@ -132,7 +139,10 @@ export async function verifyObjectStore(url: string, id: string): Promise<void> 
   );
 }
 
-/** Has the pageserver ask the store for what is not on its disk. Throws `conflict` when neither has any branch, though there are some. */
+/**
+ * Makes the pageserver load from the store any branches that its disk lacks. Throws `conflict` if the metadata has
+ * branches, but neither the disk nor the store has any.
+ */
 async function findBranches(store: ObjectStore, url: string, dataDirectory: string, settings: Settings): Promise<void> {
   const pageserver = join(dataDirectory, 'pageserver');
   const known = settings.timelineIds;
@@ -162,7 +172,7 @@ async function readIdentity(store: ObjectStore, url: string): Promise<string | u
     return match[1];
   } catch (error) {
     if (isObjectError(error, 'not-found')) return undefined;
-    // A directory can be made; a bucket is made by its owner.
+    // A missing directory is created later, but a missing bucket is an error.
     if (isObjectError(error, 'no-store') && !isS3(url)) return undefined;
     throw error;
   }

@@ -1,4 +1,4 @@
-/** The end of a timeline's WAL, over real safekeepers. */
+/** Tests ending a timeline's writes, with real safekeepers. */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { mkdtemp, rm } from 'node:fs/promises';

@@ -1,6 +1,4 @@
-/**
- * Safekeepers and pageserver as the control plane sees them (api/control.ts).
- */
+/** Implements the control plane's storage interface (api/control.ts) on the safekeepers and the pageserver. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type {
   BranchPoint,
@@ -43,10 +41,10 @@ export interface ClusterStorageOptions {
   readonly safekeepers: SafekeeperGroups;
   readonly token: Token;
   readonly reserve: DiskReserve;
-  /** Finds or creates it. */
+  /** Finds or creates the template for a Postgres version. */
   readonly provideTemplate: (pgVersion: number) => Promise<BranchPoint>;
   readonly upgrades?: TimelineUpgrades;
-  /** Those may begin after the last checkpoint. */
+  /** Returns the timelines whose WAL was rebuilt. Their WAL may begin after the last checkpoint. */
   readonly rebuiltLogs: () => readonly RebuiltLog[];
   /** The commit LSN of a timeline whose primary is running. */
   readonly commitLsnOf: (timelineId: string) => Promise<Lsn | undefined>;
@@ -62,7 +60,7 @@ const STRAGGLER_WAIT_MS = 1_000;
 
 export class ClusterStorage implements Storage {
   readonly #options: ClusterStorageOptions;
-  /** By node id. */
+  /** Safekeeper clients by node ID. */
   readonly #safekeepers = new Map<number, SafekeeperClient>();
   readonly #templates = new Map<number, Promise<BranchPoint>>();
 
@@ -74,7 +72,7 @@ export class ClusterStorage implements Storage {
     return this.#options.upgrades;
   }
 
-  /** Only needed when the safekeepers outlive this process. */
+  /** Closes the safekeeper clients. Only needed if the safekeepers outlive this process. */
   close(): void {
     for (const client of this.#safekeepers.values()) client.close();
   }
@@ -148,7 +146,7 @@ export class ClusterStorage implements Storage {
 
   async endWrites(timelineId: string): Promise<void> {
     const { pageserver, commitLsnOf, mayLosePrimaries = false } = this.#options;
-    // A primary that has started since then has fenced the earlier ones.
+    // A running primary has already fenced all earlier ones, so an election is needed only without one.
     const lsn = (await commitLsnOf(timelineId)) ?? (await this.#committedLsn(timelineId, mayLosePrimaries));
     await pageserver.waitLsn(timelineId, lsn, WAIT_LSN_TIMEOUT_MS);
   }
@@ -227,10 +225,9 @@ export class ClusterStorage implements Storage {
   }
 
   /**
-   * An LSN that is committed, with everything below it that was acknowledged before the call. Reading is enough as a rule, and disturbs nobody: only when the
-   * safekeepers that answer leave open what is committed, and no leader is there to settle it, one is elected for that.
-   *
-   * `fences`: always elects one, so that the safekeepers reject every earlier primary.
+   * Returns a committed LSN that covers every commit acknowledged before the call. Usually reading the safekeepers'
+   * positions is enough. A proposer is elected only if the responses are inconclusive and there is no leader. With
+   * `fences`, one is always elected, so that the safekeepers reject every earlier primary.
    */
   async #committedLsn(timelineId: string, fences = false): Promise<Lsn> {
     const { pageserver, token, log } = this.#options;
@@ -239,11 +236,12 @@ export class ClusterStorage implements Storage {
     const signal = electionLimit(ELECTION_TIMEOUT_MS);
     let bound: Lsn | undefined;
     for (;;) {
-      // Whatever was acknowledged under this configuration, or the one before it, a majority of these has.
+      // A majority of these members has all WAL that was acknowledged under this configuration or the previous one.
       const { members } = safekeepers.current.configuration;
       const { known, unknownCount } = await this.#positions(identity.tenantId, timelineId);
       const quorum = Math.floor(members.length / 2) + 1;
-      if (known.length === 0 && unknownCount >= quorum && !identity.hasWal) return identity.startLsn; // never started
+      // The timeline has never had a compute.
+      if (known.length === 0 && unknownCount >= quorum && !identity.hasWal) return identity.startLsn;
       bound ??= acknowledgedBound(
         known.filter((status) => status.isVoter),
         members.length,
@@ -251,7 +249,7 @@ export class ClusterStorage implements Storage {
       const commitLsn = Math.max(...known.map((status) => status.commitLsn));
       if (!fences && bound !== undefined && commitLsn >= bound) return commitLsn;
       if (!fences && known.some((status) => status.hasLeader) && !signal.aborted) {
-        await sleep(LEADER_WAIT_MS); // It is about to settle it.
+        await sleep(LEADER_WAIT_MS); // The leader will soon advance the commit LSN.
         continue;
       }
       const election = { safekeepers, token, timeline: identity, mayCreate: false, signal, log };
@@ -281,7 +279,10 @@ export class ClusterStorage implements Storage {
     return new Map(addresses.map(([nodeId]) => [nodeId, this.#safekeepers.get(nodeId)!]));
   }
 
-  /** Once a majority agrees on whether the timeline exists, the others get only a moment: one may be cut off. */
+  /**
+   * Collects the safekeepers' statuses. Once a majority agrees on whether the timeline exists, it waits only briefly
+   * for the others, which may be partitioned.
+   */
   async #positions(
     tenantId: string,
     timelineId: string,

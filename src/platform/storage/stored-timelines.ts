@@ -1,7 +1,8 @@
 /**
- * Which timelines the pageserver and the safekeepers have, side by side, for control/doctor.ts. A safekeeper has no log of a timeline that was never written to.
+ * Lists the timelines of the pageserver and the safekeepers side by side, for control/doctor.ts. A safekeeper has no
+ * WAL of a timeline that was never written to.
  *
- * The pageserver is asked first: what it has WAL of by then, the safekeepers had before.
+ * The pageserver is queried first, so any WAL that it reports must already be on the safekeepers.
  */
 import type { LogFault, StoredTimeline, StoredTimelines } from '../../api/control.ts';
 import type { ListedTimeline, PageserverClient } from '../../api/pageserver.ts';
@@ -12,7 +13,7 @@ import { TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
 
 const ANSWER_TIMEOUT_MS = 5_000;
 
-/** `safekeepers`: by id. Only the members of a timeline's group must have its WAL. */
+/** `safekeepers` is keyed by node ID. Only the members of a timeline's group must have its WAL. */
 export async function storedTimelines(
   pageserver: Pick<PageserverClient, 'listTimelines'>,
   safekeepers: ReadonlyMap<number, Pick<SafekeeperClient, 'walStatus'>>,

@@ -1,6 +1,6 @@
 /**
- * The template: a fresh cluster of one Postgres version, initialised once per platform and imported into the page store. Every project's main branch begins as
- * a branch of it, so creating a project costs no initdb.
+ * A template is a fresh cluster of one Postgres version, initialized once per platform and imported into the
+ * pageserver. Every project's first branch is a branch of a template, so creating a project needs no initdb.
  */
 import { execFile } from 'node:child_process';
 import { chownSync, rmSync, writeFileSync } from 'node:fs';
@@ -25,10 +25,13 @@ import { lendSharedMemory } from '../../compute/process/shared-memory.ts';
 export interface TemplateOptions {
   readonly installation: PostgresInstallation;
   readonly user: UnixUser | undefined;
-  /** Scratch folder that Postgres can enter; the cluster is made in a folder below it. */
+  /** Scratch directory that Postgres can access. The cluster is created in a subdirectory. */
   readonly runDir: string;
   readonly adminPassword: string;
-  /** Added to the environment of its Postgres; with the shim in it, shared memory is of makeSharedMemoryDir. */
+  /**
+   * Extra environment variables for Postgres. If they load the shim, shared memory goes to `sharedMemoryDir` (see
+   * `makeSharedMemoryDir`).
+   */
   readonly env?: Readonly<Record<string, string>>;
   readonly sharedMemoryDir?: string;
 }
@@ -38,20 +41,22 @@ const STOP_TIMEOUT_MS = 60_000;
 const CTYPE = 'C.UTF-8';
 
 /**
- * Goes up when new projects are to begin with another cluster than before. Projects that exist stay branches of the template that they began with.
+ * Increase this when new projects must start from a different cluster. Existing projects remain branches of their
+ * original template.
  *
- *   1   LC_CTYPE C: Postgres 15 and 16 knew no letters but ASCII's, nor did trigrams and text search of later ones. Its number is not in the ids
+ *   1   LC_CTYPE C: only ASCII letters in Postgres 15 and 16, and in trigrams and text search of later versions.
+ *       The timeline IDs of this revision omit its number.
  *   2   LC_CTYPE C.UTF-8
- *   3   owners' rights (compute/admin/owner-rights.ts)
+ *   3   project owners' privileges (compute/admin/owner-rights.ts)
  */
 const TEMPLATE_REVISION = 3;
 
-/** Timelines of templates: their id says the revision and the version. */
+/** Returns a template's timeline ID, which encodes the revision and the Postgres version. */
 export function templateTimelineId(pgVersion: number): string {
   return `${TEMPLATE_REVISION}${pgVersion}`.padStart(32, '0');
 }
 
-/** The template of one machine. `create` runs `importTemplate`. */
+/** Finds the template of a single-machine platform, or calls `create`, which must run `importTemplate`. */
 export async function provideTemplate(
   pageserver: Pick<PageserverClient, 'timelineStatus'>,
   pgVersion: number,
@@ -66,7 +71,7 @@ export async function provideTemplate(
   return { timelineId, lsn: status.lastRecordLsn };
 }
 
-/** The pageserver must be on this host: it reads the data directory. */
+/** Creates and imports a template. The pageserver must be on this host, because it reads the data directory. */
 export async function importTemplate(
   pageserver: Pick<PageserverClient, 'importTimeline'>,
   options: TemplateOptions,
@@ -76,7 +81,7 @@ export async function importTemplate(
   await withFreshCluster(options, (dataDirectory) => pageserver.importTimeline({ ...timeline, dataDirectory }));
 }
 
-/** Makes a cleanly stopped cluster, gives its data directory to `use`, and removes it. */
+/** Creates a cleanly stopped cluster, calls `use` with its data directory, and then removes it. */
 export async function withFreshCluster<T>(options: TemplateOptions, use: (dataDir: string) => Promise<T>): Promise<T> {
   const workDir = join(options.runDir, `template-${options.installation.pgVersion}`);
   rmSync(workDir, { recursive: true, force: true });
@@ -106,8 +111,9 @@ export async function runInitdb(options: TemplateOptions, workDir: string, dataD
       '--encoding=UTF8',
       '--no-sync',
     ],
-    // Text sorts by its bytes, which are in the order of the code points, so no index depends on a library. What a letter is and how it folds is the C library's
-    // word until 16, Postgres' own from 17 on, but for trigrams and text search. They agree, and Unicode never changes that for characters that it has.
+    // Text sorts by bytes, which is code point order, so no index depends on a library. Character classes and case
+    // folding come from the C library up to Postgres 16, and from the builtin provider from 17 on, except in trigrams
+    // and text search. The two agree, and Unicode never changes these properties for assigned characters.
     ...['--locale=C', `--lc-ctype=${CTYPE}`],
     ...(installation.pgVersion >= 17 ? ['--locale-provider=builtin', '--builtin-locale=C.UTF-8'] : []),
     ...(installation.pgVersion >= 18 ? ['--no-data-checksums'] : []),

@@ -46,16 +46,16 @@ export interface PgUpgradeOptions {
   readonly new: UpgradePrograms;
   readonly user: UnixUser | undefined;
   readonly adminPassword: string;
-  /** Added to the environment of the servers. It must load the shim. */
+  /** Extra environment variables for the old and new servers. They must load the shim. */
   readonly serverEnv: Readonly<Record<string, string>>;
   readonly signal: AbortSignal;
 }
 
-/** Besides pg_ctl. pg_upgrade asks `postgres` and `initdb` only for their versions. */
+/** The programs that pg_upgrade needs besides pg_ctl. It runs `postgres` and `initdb` only to check their versions. */
 const PROGRAMS =
   'pg_upgrade postgres initdb pg_controldata pg_resetwal pg_dump pg_dumpall pg_restore psql vacuumdb'.split(' ');
 
-/** These override what an owner has set for a database. */
+/** Session settings that override any that a project owner has set on a database. */
 const SESSION_SETTINGS = [
   'role=none',
   'search_path=pg_catalog,pg_temp',
@@ -75,7 +75,10 @@ export function hasUpgradePrograms(binDir: string): boolean {
   return ['pg_ctl', ...PROGRAMS].every((program) => existsSync(join(binDir, program)));
 }
 
-/** Throws `bad-request` with what pg_upgrade found. After any error, the caller ends the remaining processes. */
+/**
+ * Runs pg_upgrade. Throws `bad-request` with its findings if it fails. After any error, the caller must kill the
+ * remaining processes.
+ */
 export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
   const { workDir, user, adminPassword, signal } = options;
   const args = [
@@ -136,7 +139,10 @@ function quoted(word: string): string {
   return `'${word.replaceAll("'", "'\\''")}'`;
 }
 
-/** The output from the step that failed. pg_upgrade refers to files for the details, and those are about to be deleted. */
+/**
+ * Extracts the output of the failed step. It includes the details from the files that pg_upgrade refers to, because
+ * those are about to be deleted.
+ */
 function findingsOf(workDir: string): string {
   const lines = readFileSync(join(workDir, 'output'), 'utf8').split('\n');
   const summary = lines
@@ -154,11 +160,11 @@ function findingsOf(workDir: string): string {
   const details = names.flatMap((name) => {
     const read = (): string => readFileSync(join(outputDir, name), 'utf8');
     if (name.endsWith('.txt')) return [read()];
-    // Only the error lines: a log can also have statements with password verifiers.
+    // Take only the error lines, because a log can also contain statements with password verifiers.
     const errors = name.endsWith('.log')
       ? read().match(/(?<=from TOC entry \d+; \d+ \d+ ).*|\b(?:ERROR|FATAL|PANIC): .*/g)
       : null;
-    // After one job has failed, pg_upgrade ends the others.
+    // Skip the logs of the parallel jobs that pg_upgrade terminated after the first failure.
     return errors === null || errors.some((line) => /administrator command|shutting down/.test(line)) ? [] : errors;
   });
   return [summary, ...new Set(details)].join(' ').replace(/\s+/g, ' ').trim().slice(0, FINDING_LENGTH_MAX);

@@ -59,7 +59,10 @@ export async function writeSparseDirectory(job: DirectoryJob, basebackup: Baseba
   });
 }
 
-/** The file numbers of a database's catalogs and sequences. Dead rows can only add to them. */
+/**
+ * Returns the file numbers of a database's catalogs and sequences. Dead `pg_class` rows can only add harmless extra
+ * numbers.
+ */
 async function neededFiles(
   job: DirectoryJob,
   mapped: ReadonlyMap<number, number>,

@@ -1,11 +1,12 @@
 /**
- * A major upgrade as a child timeline (api/upgrade/timelines.ts):
+ * Performs a major upgrade by creating a child timeline (api/upgrade/timelines.ts):
  *
- *   1 write the ancestor's catalogs to a data directory whose tables are sparse files, and run initdb beside it
- *   2 run `pg_upgrade --link`
- *   3 the pageserver stores the new catalogs as a timeline that inherits all linked files
+ * - Step 1: write the ancestor's catalogs to a data directory whose tables are sparse files, and run initdb beside it.
+ * - Step 2: run `pg_upgrade --link`.
+ * - Step 3: the pageserver stores the new catalogs as a timeline that inherits all linked files.
  *
- * Only step 3 changes storage, and it is atomic. A crash before it leaves a work directory, which the next start removes.
+ * Only step 3 changes storage, and it is atomic. A crash before it leaves a work directory, which the next start
+ * removes.
  */
 import { existsSync } from 'node:fs';
 import { readFile } from 'node:fs/promises';
@@ -48,7 +49,7 @@ import { writeSparseDirectory } from './sparse-directory.ts';
 import { createWorkDirectory, removeOldWorkDirectories, removeWorkDirectory } from './work-directory.ts';
 
 export interface LocalUpgradesOptions {
-  /** On this host, because it reads the new data directory. */
+  /** The pageserver must be on this host, because it reads the new data directory. */
   readonly pageserver: PageserverClient;
   readonly installations: Installations;
   readonly shim: ShimLibrary;
@@ -60,7 +61,10 @@ export interface LocalUpgradesOptions {
   readonly log: Logger;
 }
 
-/** From 19 on, pg_upgrade also links pg_largeobject_metadata and rewrites multixacts. No build was available to test it. */
+/**
+ * Highest supported target version. From 19 on, pg_upgrade also links pg_largeobject_metadata and rewrites multixacts,
+ * and no build was available to test that.
+ */
 const TARGET_MAX = 18;
 const BASEBACKUP_TIMEOUT_MS = 60_000;
 
@@ -206,7 +210,7 @@ function serverSettings(pgVersion: PgVersion, { parameters, relations }: Basebac
     max_prepared_transactions: String(parameters.maxPreparedTransactions),
     // pg_dump locks all tables of a database. The lock table has this many entries for each of 100 connections.
     max_locks_per_transaction: String(128 + Math.ceil(relations.length / 50)),
-    // Each subscription needs room, even one that has made no progress.
+    // Each subscription needs a replication origin, even one that has made no progress.
     ...replicationRoom(pgVersion, { origins: origins + 100, slots: 0 }),
   };
 }
@@ -229,7 +233,10 @@ async function notesOf(run: PgUpgradeOptions): Promise<string[]> {
   return notes;
 }
 
-/** pg_upgrade gives the predefined collations the new library's version, so Postgres would not warn about a change. */
+/**
+ * Detects the ICU version of a Postgres build. pg_upgrade gives the predefined collations the new library's version, so
+ * Postgres itself would not warn about a change.
+ */
 async function icuVersionOf({ binDir }: PostgresInstallation): Promise<string | undefined> {
   const program = await readFile(join(binDir, 'postgres'));
   const at = program.indexOf('libicui18n.so.');

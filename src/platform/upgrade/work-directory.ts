@@ -19,18 +19,21 @@ export function saveQuery(query: string, pathPrefix: string): string {
   return `DO ${escapeLiteral(`BEGIN EXECUTE format('COPY (%s) TO %L', ${escapeLiteral(query)}, ${path}); END`)}`;
 }
 
-/** Removes what a platform left that was killed during an upgrade. */
+/** Removes the work directories left by a platform that was killed during an upgrade. */
 export async function removeOldWorkDirectories(runDir: string): Promise<void> {
   for (const name of await readdir(runDir)) if (name.startsWith(PREFIX)) await removeWorkDirectory(join(runDir, name));
 }
 
 export async function removeWorkDirectory(path: string): Promise<void> {
-  // A process can start another one just before it is killed.
+  // Repeat until none is left, because a process can start another just before it is killed.
   while ((await killProcessesIn(await realpath(path))) > 0);
   await rm(path, { recursive: true, force: true, maxRetries: 5 });
 }
 
-/** pg_ctl detaches the servers that it starts, so they are found by their working directory. Returns their number. */
+/**
+ * Kills the processes whose working directory is under `path`, and returns their number. This also finds the servers
+ * that pg_ctl has detached.
+ */
 async function killProcessesIn(path: string): Promise<number> {
   let count = 0;
   for (const pid of (await readdir('/proc')).filter((name) => /^\d+$/.test(name))) {
