@@ -18,7 +18,7 @@ test('only a terminal gets the sign-in link, and a log gets no password', () => 
   assert.doesNotMatch(readyOutput(ADDRESSES, 'log', true).stdout, /p%40ss/);
 });
 
-test("standard output is a log if it is systemd's journal, or if the operator says so", () => {
+test('standard output counts as a log if it is the journal or STRATA_HIDE_SECRETS is set', () => {
   const { dev, ino } = fstatSync(1, { bigint: true });
   assert.equal(findReader({ JOURNAL_STREAM: `${dev}:${ino}` }), 'log');
   assert.notEqual(findReader({ JOURNAL_STREAM: `${dev}:${ino + 1n}` }), 'log');

@@ -80,7 +80,7 @@ const request = (method: string): Buffer =>
 const forEach = <T>(names: string, scopes: T): Record<string, T> =>
   Object.fromEntries(names.split(/\s+/).map((name) => [name, scopes]));
 
-test("the pageserver's methods, by the connection's token and by the call's", async () => {
+test("each pageserver method checks the scope of the connection's or the call's token", async () => {
   const expected = {
     ...forEach(
       'timelineIdentity timelineStatus waitLsn standbyStart basebackup chooseBase leaseLsn releaseLsn',
@@ -111,7 +111,7 @@ test("the pageserver's methods, by the connection's token and by the call's", as
   });
 });
 
-test('the page service', async () => {
+test('the page service accepts only the permitted token scopes', async () => {
   await assertScopes({
     issuer,
     operations: ['pages'],
@@ -125,7 +125,7 @@ test('the page service', async () => {
   });
 });
 
-test("a safekeeper's streams", async () => {
+test('each safekeeper stream accepts only the permitted token scopes', async () => {
   const read = (more: object) => (token: TokenHolder) =>
     askSafekeeper(token, encodeJson(FRAME.read, { ...TARGET, fromLsn: 0, ...more }));
   const greeting = { ...TARGET, startLsn: 1 << 24, pgVersion: 17, systemId: '1' };
@@ -159,7 +159,7 @@ test("a safekeeper's streams", async () => {
   });
 });
 
-test("a safekeeper's methods", async () => {
+test('each safekeeper method accepts only the permitted token scopes', async () => {
   await assertScopes({
     issuer,
     operations: Object.keys(METHOD_SCOPES),
@@ -173,7 +173,7 @@ test("a safekeeper's methods", async () => {
   });
 });
 
-test("the supervisor's methods", async (context) => {
+test('each supervisor method accepts only the permitted token scopes', async (context) => {
   const unused = (): Promise<never> => Promise.reject(new Error('the scope was accepted'));
   const wakeService = unused();
   wakeService.catch(() => {});

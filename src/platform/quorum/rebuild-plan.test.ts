@@ -47,7 +47,7 @@ function plan(views: readonly SafekeeperView[], ingestedLsn: number, offloaded?:
   return planRebuild(views, TIMELINE, ingestedLsn, offloaded, nowMs);
 }
 
-test('nothing is rebuilt while a quorum may have the log: absence is not silence', () => {
+test('nothing is rebuilt while unreachable safekeepers may still have the WAL', () => {
   const three = present(4_000, 2);
   for (const views of [
     [three, three, three],
@@ -61,7 +61,7 @@ test('nothing is rebuilt while a quorum may have the log: absence is not silence
   assert.deepEqual(plan([ABSENT, SILENT, ABSENT], 4_000, OFFLOADED), { kind: 'wait', silent: [1] });
 });
 
-test('a log that is lost twice before anything of the first time is offloaded gets another term than then', () => {
+test('two rebuilds from the same offloaded WAL get increasing terms', () => {
   const [first, second] = [10_000_000, 10_000_001].map((nowMs) =>
     plan([ABSENT, ABSENT, ABSENT], 4_500, OFFLOADED, nowMs),
   );
@@ -69,7 +69,7 @@ test('a log that is lost twice before anything of the first time is offloaded ge
   assert(second.state.term > first.state.term);
 });
 
-test('what is offloaded is where lost logs end again, under a term far above those known', () => {
+test('rebuilt WAL ends at the offloaded LSN, with a term far above all known terms', () => {
   const found = plan([ABSENT, ABSENT, present(3_000, 2, { term: 9, generation: 4 })], 4_500, OFFLOADED);
   assert(found.kind === 'rebuild');
   assert.deepEqual([found.targets, found.source, found.keptLsn], [[0, 1], 'object store', 5_000]);
@@ -78,7 +78,7 @@ test('what is offloaded is where lost logs end again, under a term far above tho
   assert(found.state.term > 1_000_000 && found.state.generation === 5);
 });
 
-test('a safekeeper whose log is more advanced than what is offloaded gives it to the others, all of it', () => {
+test('a survivor that is ahead of the object store has all of its WAL copied to the others', () => {
   const survivor = present(6_000, 3, { commitLsn: 5_500, localStartLsn: 2_000 });
   const found = plan([ABSENT, survivor, ABSENT], 5_600, OFFLOADED);
   assert(found.kind === 'rebuild');
@@ -90,7 +90,7 @@ test('a safekeeper whose log is more advanced than what is offloaded gives it to
   assert(withoutStore.kind === 'rebuild' && withoutStore.copied === 1);
 });
 
-test('of what is offloaded with a history that was pruned up to its end, it is known that it is committed, and no more', () => {
+test('offloaded WAL with a pruned term history yields only to a survivor that committed it', () => {
   const pruned: OffloadedEnd = { ...OFFLOADED, history: history() };
   const found = plan([ABSENT, present(9_000, 2, { commitLsn: 4_000 }), ABSENT], 4_500, pruned);
   assert(found.kind === 'rebuild');
@@ -100,7 +100,7 @@ test('of what is offloaded with a history that was pruned up to its end, it is k
   assert(ahead.kind === 'rebuild' && ahead.source === 'another safekeeper' && ahead.keptLsn === 9_000);
 });
 
-test('a pageserver that is ahead of all logs is the truth, and all of them begin anew where it is', () => {
+test('if the pageserver is ahead of all WAL copies, the WAL restarts at its LSN', () => {
   const found = plan([ABSENT, present(5_500, 3), ABSENT], 7_000, OFFLOADED);
   assert(found.kind === 'rebuild');
   const { state } = found;
@@ -113,7 +113,7 @@ test('a pageserver that is ahead of all logs is the truth, and all of them begin
 
 const DAMAGE = { origin: 'safekeeper 2', lsn: 5_800, reason: 'a CRC' } as const;
 
-test('a survivor that is damaged gets the log too, and first: it and the others then have what is sound', () => {
+test('a corrupt survivor receives the repaired WAL too, before the other safekeepers', () => {
   const views = [ABSENT, present(6_000, 3, { commitLsn: 5_500 }), ABSENT];
   const check = {
     startLsn: 5_200,
@@ -128,7 +128,7 @@ test('a survivor that is damaged gets the log too, and first: it and the others 
   assert.deepEqual(healed.state.history, history([3, START]));
 });
 
-test('a log that ends before its damage has a new term there, and all survivors are given it, before the lost ones', () => {
+test('WAL truncated at corruption ends in a new term, and survivors receive it first', () => {
   const views = [ABSENT, present(6_000, 3), ABSENT, present(5_900, 3), ABSENT];
   const check = { startLsn: 2_000, soundLsn: 5_800, damage: [{ ...DAMAGE, remedy: 'none' as const }], lastCommitMs: 1 };
   const cut = planRebuild(views, TIMELINE, 5_600, OFFLOADED, 0, check);
@@ -141,7 +141,7 @@ test('a log that ends before its damage has a new term there, and all survivors 
   assert.deepEqual(behind.targets, [1, 3, 0, 2, 4]);
 });
 
-test('what a survivor says that it had acknowledged, and nobody has, is lost', () => {
+test('WAL that a survivor acknowledged but no source has is reported as lost', () => {
   const votesFrom = { lastLogTerm: 3, flushLsn: 6_500 };
   const found = plan([ABSENT, present(6_000, 3, { isVoter: false, votesFrom }), ABSENT], 4_000, OFFLOADED);
   assert(found.kind === 'rebuild' && found.lostLsn === 6_500);

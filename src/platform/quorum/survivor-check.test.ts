@@ -66,7 +66,7 @@ function remedies({ damage }: SurvivorCheck): [string, Lsn, string][] {
   return damage.map(({ origin: where, lsn, remedy }) => [where, lsn, remedy]);
 }
 
-test('damage in several places is healed from whoever has it, the survivor being asked again after each', async () => {
+test('each corrupt range is repaired from another copy, then reading returns to the survivor', async () => {
   const survivor = origin('safekeeper 1', WAL.endLsn, [5, 20, 30]);
   const other = origin('safekeeper 2', endOf(35), [5]);
   const store = origin('the object store', endOf(10) + 7, []); // Offloaded objects usually end inside a record.
@@ -79,7 +79,7 @@ test('damage in several places is healed from whoever has it, the survivor being
   ]);
 });
 
-test('what cannot be read is damaged too; who does not answer says nothing', async () => {
+test('a read error counts as corruption, but an unreachable survivor fails the check', async () => {
   const survivor = origin('safekeeper 1', WAL.endLsn, [20], WAL, true);
   const found = await check([survivor], 10);
   assert(found.soundLsn <= endOf(20) && found.soundLsn >= endOf(18));
@@ -94,7 +94,7 @@ test('what cannot be read is damaged too; who does not answer says nothing', asy
   await assert.rejects(check([silent], 10), { code: 'unavailable' });
 });
 
-test('where its log begins damaged, it begins where the pageserver is; without that nobody knows where', async () => {
+test("if the start of a survivor's WAL is corrupt, the WAL starts at the ingested LSN", async () => {
   const survivor = origin('safekeeper 1', WAL.endLsn, [0]);
   const resumePoint = async (): Promise<Lsn> => {
     throw new StrataError('internal', 'no record begins here, and none ends');
@@ -104,7 +104,7 @@ test('where its log begins damaged, it begins where the pageserver is; without t
   assert.deepEqual(remedies(found), [['safekeeper 1', MID_SEGMENT_LSN, 'ingested']]);
 });
 
-test('a length that is damaged at the end of the log does not wait for what never comes', async () => {
+test('a corrupt length in the last record ends the WAL instead of waiting for more bytes', async () => {
   const bytes = Buffer.from(WAL.bytes);
   bytes.writeUInt32LE(60_000, endOf(39) - MID_SEGMENT_LSN + (endOf(39) % 8192 === 0 ? 24 : 0));
   const survivor = origin('safekeeper 1', WAL.endLsn, [], { ...WAL, bytes });
@@ -112,7 +112,7 @@ test('a length that is damaged at the end of the log does not wait for what neve
   assert.deepEqual([found.soundLsn, remedies(found)], [endOf(39), [['safekeeper 1', endOf(39), 'none']]]);
 });
 
-test('the log of a leader who lost is not what the pageserver has ingested: it ends where that does', async () => {
+test('WAL of a deposed leader that diverges from ingested WAL ends at the ingested LSN', async () => {
   const lost = makeWal(MID_SEGMENT_LSN, [...SIZES.slice(0, 10), 77, ...SIZES.slice(11)], 1);
   const survivor = origin('safekeeper 1', lost.endLsn, [], lost);
   const found = await check([survivor], 15);

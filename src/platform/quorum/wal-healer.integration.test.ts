@@ -19,7 +19,7 @@ import { WalHealer } from './wal-healer.ts';
 const SECRET = randomBytes(32);
 const log = createLog({ name: 'test', level: process.env['STRATA_LOG_LEVEL'] ?? 'silent' });
 
-test('a safekeeper that was down, and then one that has lost its disk, get everything although no compute runs', async (context) => {
+test('a safekeeper that was down or lost its disk catches up without a running compute', async (context) => {
   const root = await mkdtemp(join(tmpdir(), 'strata-healer-'));
   const safekeepers: Safekeeper[] = [];
   const addresses: SafekeeperAddress[] = [];
@@ -86,7 +86,7 @@ test('a safekeeper that was down, and then one that has lost its disk, get every
   assert.equal(await commitLsnOf(0), wal.endLsn);
 });
 
-test('committed WAL that is damaged or gone on a disk is mended by the others, what nobody has stays as it is', async (context) => {
+test('corrupt or missing committed WAL is repaired from peers, or left as is without a copy', async (context) => {
   const root = await mkdtemp(join(tmpdir(), 'strata-healer-'));
   const safekeepers: Safekeeper[] = [];
   for (const index of [0, 1, 2]) {

@@ -40,11 +40,11 @@ function addBranches(timelineIds: readonly string[]): void {
   }
 }
 
-test('git stages nothing from a store outside the data directory', { skip: noGit }, async () => {
+test('git ignores an object store outside the data directory', { skip: noGit }, async () => {
   assert.deepEqual(stagedByGit(await chooseObjectStore(join(directory, 'store'), directory, settings)), []);
 });
 
-test('without a word it is in the data directory, and later the one that was used before', async () => {
+test('the object store defaults to the data directory, and then to its previous location', async () => {
   const own = join(directory, 'object-store');
   assert.equal(await chooseObjectStore(undefined, directory, settings), own);
   assert.equal(await chooseObjectStore(undefined, directory, settings), own);
@@ -52,7 +52,7 @@ test('without a word it is in the data directory, and later the one that was use
   assert.equal(await chooseObjectStore(undefined, directory, settings), own);
 });
 
-test('a store elsewhere is remembered, and another is refused unless it has the same content', async () => {
+test('an external store is remembered, and another is rejected unless it is a copy of it', async () => {
   const [first, second] = [join(directory, 'first'), join(directory, 'second')];
   assert.equal(await chooseObjectStore(`file://${first}`, directory, settings), `file://${first}`);
   assert.equal(await chooseObjectStore(undefined, directory, settings), `file://${first}`);
@@ -67,13 +67,13 @@ test('a store elsewhere is remembered, and another is refused unless it has the 
   assert.equal(await chooseObjectStore(undefined, directory, settings), second);
 });
 
-test('an empty directory in the place of the store is noticed', async () => {
+test('an object store whose contents have disappeared is rejected', async () => {
   const own = await chooseObjectStore(undefined, directory, settings);
   rmSync(own, { recursive: true });
   await assert.rejects(chooseObjectStore(undefined, directory, settings), { code: 'conflict', message: /not mounted/ });
 });
 
-test('a store whose content is lost is taken empty when that is said, and only when there is something to fill it with', async () => {
+test('a lost store is refilled only on request, and only if the pageserver has data', async () => {
   const own = await chooseObjectStore(undefined, directory, settings);
   rmSync(own, { recursive: true });
   const next = /restore its contents, and start again; if the contents are permanently lost, --refill-object-store/;
@@ -89,7 +89,7 @@ test('a store whose content is lost is taken empty when that is said, and only w
   assert.equal(await chooseObjectStore(undefined, directory, settings), elsewhere);
 });
 
-test('a directory that is not mounted is left as it is', async () => {
+test('an unmounted object store directory is rejected and left empty', async () => {
   const place = join(directory, 'mounted');
   await chooseObjectStore(place, directory, settings);
   rmSync(place, { recursive: true });
@@ -98,7 +98,7 @@ test('a directory that is not mounted is left as it is', async () => {
   assert.deepEqual(readdirSync(place), [], 'a store is taken for mounted when it has its folders');
 });
 
-test('a store without any branch does not replace the pageserver’s empty disk', async () => {
+test("startup fails if branches are in neither the object store nor the pageserver's disk", async () => {
   const own = await chooseObjectStore(undefined, directory, settings);
   const [first, second] = ['a'.repeat(32), 'b'.repeat(32)];
   addBranches([first, second]);
@@ -121,7 +121,7 @@ test('a store without any branch does not replace the pageserver’s empty disk'
   assert.equal(await chooseObjectStore(undefined, directory, settings), own);
 });
 
-test('a backup is not started on an empty store, and is on a copy of its own', async () => {
+test('a backup starts with a copy of its object store, but not with an empty store', async () => {
   addBranches(['a'.repeat(32)]);
   const [empty, copied] = [join(directory, 'empty'), join(directory, 'copied')];
   const refused = { code: 'conflict', message: /^1 branch is neither in the object store .*empty nor in/ };
@@ -133,7 +133,7 @@ test('a backup is not started on an empty store, and is on a copy of its own', a
   assert.equal(await chooseObjectStore(undefined, directory, settings), copied);
 });
 
-test('a directory that cannot be made is refused at once, with the next step', async () => {
+test('an object store directory that cannot be created is rejected with a hint', async () => {
   const file = join(directory, 'file');
   writeFileSync(file, '');
   for (const path of [join(file, 'below'), file, '/proc/strata', '/proc/strata/below']) {
@@ -143,7 +143,7 @@ test('a directory that cannot be made is refused at once, with the next step', a
   }
 });
 
-test('a store belongs to one platform', async () => {
+test('an object store that belongs to another platform is rejected', async () => {
   const shared = join(directory, 'shared');
   await chooseObjectStore(shared, directory, settings);
   const other = mkdtempSync(join(tmpdir(), 'strata-store-'));
@@ -158,7 +158,7 @@ test('a store belongs to one platform', async () => {
   }
 });
 
-test('what is wrong with an S3 store is told, with the next step', { skip: noMinio }, async (context) => {
+test('S3 configuration errors are reported with a hint', { skip: noMinio }, async (context) => {
   const server = await startMinio();
   context.after(() => server.stop());
   const keys = ['AWS_ACCESS_KEY_ID', 'AWS_SECRET_ACCESS_KEY'];
