@@ -1,4 +1,4 @@
-/** The verdicts that the random statements do not reach, and the problems of a schema, with a real catalog. */
+/** Tests schema problems, and the routing verdicts that the random statements do not reach, with a real catalog. */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { after, before, test } from 'node:test';
@@ -66,7 +66,7 @@ before(async () => {
 });
 after(() => postgres[Symbol.asyncDispose]());
 
-/** `expected` maps a statement to its route or its code. */
+/** `expected` maps each statement to its route or its rejection code. */
 async function assertVerdicts(expected: Record<string, string>, changes: Partial<Declaration> = {}): Promise<void> {
   const { statements } = await checkShards(client, { ...DECLARATION, ...changes }, Object.keys(expected));
   const actual = statements.map(({ query, route, rejection }) => [query, rejection?.code ?? route]);

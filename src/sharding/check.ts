@@ -14,9 +14,9 @@ import { type SchemaProblem, schemaProblems } from './schema/problems.ts';
 export interface ShardCheck {
   readonly tables: readonly { readonly name: string; readonly class: TableClass['kind']; readonly key?: string }[];
   readonly problems: readonly SchemaProblem[];
-  /** The most frequent first. */
+  /** The checked statements, most frequent first. */
   readonly statements: readonly CheckedStatement[];
-  /** The totals leave out transaction control and settings. */
+  /** Total number of calls. The totals exclude transaction control and settings. */
   readonly calls: number;
   readonly routable_calls: number;
 }
@@ -35,12 +35,12 @@ interface Verdict {
     readonly code: RejectionCode;
     readonly message: string;
     readonly hint: string;
-    /** In characters, from 1. */
+    /** The 1-based character position of the rejection in the statement. */
     readonly position?: number;
   };
 }
 
-/** Without `queries`, it checks the statements in pg_stat_statements. */
+/** Checks `queries`, or by default the statements in pg_stat_statements. */
 export async function checkShards(
   client: Client,
   declaration: Declaration,
@@ -88,12 +88,12 @@ function verdictOf(query: string, schema: ShardedSchema): Verdict {
 function parsable(query: string): string {
   return (
     query
-      // From Postgres 17: the names of savepoints and prepared statements.
+      // Postgres 17 and later also replace the names of savepoints and prepared statements.
       .replaceAll(/\b((?:savepoint|release|deallocate|prepare|rollback(?:\s+\w+)?\s+to)\s+)\$1\b/gi, '$1_1')
-      // From Postgres 18: all constants of a list but the first, and the values of settings.
+      // Postgres 18 and later also squash lists of constants, and replace the values of settings.
       .replaceAll('/*, ... */', ', NULL    ')
       .replaceAll(/\b(strata\.\w+\s*(?:=|to)\s*)\$1\b/gi, '$1on')
-      // From Postgres 19: the counts of FETCH and MOVE.
+      // Postgres 19 and later also replace the counts of FETCH and MOVE.
       .replaceAll(/\b((?:fetch|move)\s+(?:(?:absolute|relative|forward|backward)\s+)?)\$1\b/gi, '$1 1')
   );
 }
@@ -101,7 +101,7 @@ function parsable(query: string): string {
 /** Postgres checks a deferred foreign key with this query, which counts as a top-level statement at the commit. */
 const FOREIGN_KEY_CHECK = /^SELECT \$\d+ FROM (?:ONLY )?".+" x WHERE .+ FOR KEY SHARE OF x$/;
 
-/** Leaves out Strata's own statements, which run as a superuser or have a mark. */
+/** Reads pg_stat_statements, excluding Strata's own statements, which run as a superuser or have a marker comment. */
 async function liveStatements(client: Client): Promise<CountedStatement[]> {
   const { rows: installed } = await client.query<{ schema: string }>(
     `SELECT ${OWN_QUERY} extnamespace::regnamespace::text AS schema FROM pg_extension WHERE extname = 'pg_stat_statements'`,

@@ -6,7 +6,7 @@ import { Rejection } from './rejection.ts';
 
 export type KeyType = 'integer' | 'text' | 'uuid';
 
-/** By the names in pg_catalog. A cast within one key type preserves the value, or fails. */
+/** Maps pg_catalog type names to key types. A cast within one key type preserves the value, or fails. */
 export const KEY_TYPES: ReadonlyMap<string, KeyType> = new Map([
   ['int2', 'integer'],
   ['int4', 'integer'],
@@ -16,12 +16,12 @@ export const KEY_TYPES: ReadonlyMap<string, KeyType> = new Map([
   ['uuid', 'uuid'],
 ]);
 
-/** Where a statement has its key. */
+/** The source of a statement's shard key value: a parameter or a constant. */
 export type KeySource = { readonly parameter: number } | { readonly constant: string };
 
 /**
- * The canonical text of the one key that all sources have. `parameters` are in text format. The result is undefined if
- * no source has a value: NULL matches no row, so any shard gives the right answer.
+ * Returns the canonical text of the key value that all sources must share. `parameters` are in text format. Returns
+ * undefined if no source has a value: NULL matches no row, so any shard gives the right result.
  */
 export function resolveKey(
   type: KeyType,

@@ -1,4 +1,7 @@
-/** Postgres' parser is the oracle: with the values in the place of the markers, the tree is that of the original. */
+/**
+ * Tests literal extraction with Postgres' parser as the oracle: substituting the values for the markers must give the
+ * original parse tree.
+ */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
@@ -58,7 +61,10 @@ function literalsOf(text: string | Buffer): Literals | undefined {
   return findLiterals(bytes, 1, bytes.length - 2);
 }
 
-/** Without locations, and with each constant as its kind and its text. Undefined after a syntax error. */
+/**
+ * Returns the parse tree without locations, and with each constant as its kind and text. Returns undefined for a syntax
+ * error.
+ */
 function treeOf(sql: string, replace: (text: string) => string = (text) => text): string | undefined {
   const constant = ({ ival, fval, sval }: A_Const): string => {
     if (sval !== undefined) return `string ${replace(sval.sval ?? '')}`;

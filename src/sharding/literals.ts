@@ -10,7 +10,7 @@ import { randomBytes, randomInt } from 'node:crypto';
 
 export interface Literals {
   readonly shape: string;
-  /** Integers have no leading zeros, and can exceed every integer type. */
+  /** The literals' values. Integers have no leading zeros, and can exceed every integer type. */
   readonly values: readonly string[];
 }
 
@@ -26,7 +26,7 @@ const BACKSLASH = 0x5c;
 const PERIOD = 0x2e;
 const ZERO = 0x30;
 
-/** Kinds of bytes. The first three can continue a name. */
+/** Byte classes for the scanner. The first three can continue an identifier. */
 const LETTER = 0;
 const DIGIT = 1;
 const DOLLAR = 2;
@@ -47,8 +47,9 @@ const KINDS = Uint8Array.from({ length: 256 }, (_, byte) => {
 const shape = Buffer.alloc(TEXT_BYTES_MAX);
 
 /**
- * Undefined if the text has anything that makes simple scanning unsafe: comments, dollar quotes, backslashes, prefixed
- * or adjacent strings, invalid UTF-8, more than one statement, or over 4 KB. `to` excludes the NUL of a Query message.
+ * Extracts a statement's literals. Returns undefined if the text has anything that makes simple scanning unsafe:
+ * comments, dollar quotes, backslashes, prefixed or adjacent strings, invalid UTF-8, more than one statement, or over 4
+ * KB. `to` excludes the NUL of a Query message.
  */
 export function findLiterals(bytes: Buffer, from: number, to: number): Literals | undefined {
   if (to - from > TEXT_BYTES_MAX) return undefined;
@@ -94,7 +95,7 @@ export function findLiterals(bytes: Buffer, from: number, to: number): Literals 
   return isUtf8(bytes.subarray(from, to)) ? { shape: shape.toString('utf8', 0, length), values } : undefined;
 }
 
-/** The statement with its i-th literal replaced by the constant markers[i]. String markers are without quotes. */
+/** Returns the statement with its i-th literal replaced by the constant `markers[i]`. String markers have no quotes. */
 export function withMarkers(shape: string): { readonly sql: string; readonly markers: readonly string[] } {
   const markers: string[] = [];
   let sql = '';
@@ -139,7 +140,7 @@ function stringEnd(bytes: Buffer, start: number, to: number): number {
   return -1;
 }
 
-/** Of a token that stays in the shape. */
+/** Returns the end offset of a token that is not a literal, or -1 if it is unsafe. */
 function tokenEnd(bytes: Buffer, from: number, at: number, to: number): number {
   const next = at + 1 < to ? bytes[at + 1]! : 0;
   switch (String.fromCharCode(bytes[at]!)) {

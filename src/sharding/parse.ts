@@ -5,10 +5,10 @@ import { Rejection } from './rejection.ts';
 /** The major version of Postgres whose grammar the parser has. */
 export const GRAMMAR_MAJOR = 18;
 export const STATEMENT_BYTES_MAX = 1024 * 1024;
-/** Levels of objects in the parse tree. The planner recurses through them. */
+/** Maximum nesting depth of a parse tree, which bounds the planner's recursion. */
 const DEPTH_MAX = 1000;
 
-/** Must finish before the first call of `parseStatements`. */
+/** Loads the parser. It must finish before the first call of `parseStatements`. */
 export async function loadParser(): Promise<void> {
   await loadModule();
 }
@@ -52,7 +52,10 @@ export function tooLarge(sizeBytes: number): Rejection {
   return new Rejection('ST-S012', `the statement has ${sizeBytes} bytes, and the limit is ${STATEMENT_BYTES_MAX}`);
 }
 
-/** The parser counts characters. It reports 0 both for the first one and for an error without a position. */
+/**
+ * Converts a parser error's position to a byte offset. The parser counts characters, and reports 0 both for the first
+ * one and for no position.
+ */
 function locationOf({ message, sqlDetails }: SqlError, sql: string): number | undefined {
   const characters = sqlDetails?.cursorPosition ?? 0;
   if (characters === 0 && !message.includes(' at or near ')) return undefined;

@@ -29,7 +29,7 @@ export type RejectionCode = keyof typeof REJECTIONS;
 
 export class Rejection extends Error {
   readonly code: RejectionCode;
-  /** The offset in the statement's UTF-8 bytes, if one place is at fault. */
+  /** Byte offset of the cause in the statement's UTF-8 text, if there is a single location. */
   readonly location: number | undefined;
 
   constructor(code: RejectionCode, message: string, location?: number) {

@@ -1,21 +1,21 @@
-/** The verdict on a client's SQL text, as plain data that the router can cache. */
+/** Routes a client's SQL text. The verdict is plain data that the router can cache. */
 import { parseStatements, statementRanges } from './parse.ts';
 import { type Plan, planStatement } from './plan/plan.ts';
 import { Rejection, type RejectionCode } from './rejection.ts';
 import { planScatter, type ScatterPlan } from './scatter/scatter.ts';
 import { AmbiguousName, type SessionView, type ShardedSchema } from './schema/declaration.ts';
 
-/** The search path is needed only after the verdict `ambiguous`. */
+/** A routing request. The search path is needed only after an `ambiguous` verdict. */
 export interface Question extends SessionView {
   readonly sql: string;
-  /** Plan it as a scatter read. */
+  /** Plans the statement as a scatter read. */
   readonly isScatter?: boolean;
 }
 
 export type Verdict =
   | Plan
   | { readonly route: 'scatter'; readonly plan: ScatterPlan }
-  /** The byte ranges of the statements. */
+  /** The text has several statements, at these byte ranges. */
   | { readonly route: 'several'; readonly ranges: readonly (readonly [from: number, to: number])[] }
   | { readonly route: 'ambiguous' }
   | {

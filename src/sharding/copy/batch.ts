@@ -2,17 +2,17 @@
 import { Rejection } from '../rejection.ts';
 
 export const ALL_SHARDS = -1;
-/** Gets the rows without a key, for which Postgres raises its own error. */
+/** The shard that gets rows without a key, for which Postgres then raises its own error. */
 export const FIRST_SHARD = 0;
 export const ROW_BYTES_MAX = 256 * 1024 * 1024;
 
-/** Finds the rows of one format. */
+/** Finds the row boundaries of one COPY format. */
 export interface RowReader {
   /** The number of the current line, as Postgres counts it. */
   readonly line: number;
   /**
-   * Adds the complete rows to the batch, and returns the length of the data that it has used. The data of the next call
-   * begins with the rest, and the reader continues where it stopped.
+   * Adds the complete rows to the batch, and returns the number of bytes consumed. The next call's data must begin with
+   * the unconsumed bytes, and the reader resumes where it stopped.
    */
   read(data: Buffer, isLast: boolean, batch: Batch): number;
 }
@@ -25,7 +25,7 @@ const EMPTY = Buffer.alloc(0);
 
 export class Batch {
   readonly #sizes: number[];
-  /** Pairs of a shard and the end of its run of rows. The first run begins at 0. */
+  /** Flat pairs of a shard index and the end offset of its run of rows. The first run begins at 0. */
   readonly #runs: number[] = [];
   #length = 0;
   #end = 0;
@@ -34,7 +34,7 @@ export class Batch {
     this.#sizes = Array.from({ length: shardCount }, () => 0);
   }
 
-  /** The row begins where the previous one ends. */
+  /** Adds a row that starts where the previous row ended, and ends at `end`. */
   add(shard: number, end: number): void {
     const sizeBytes = end - this.#end;
     checkRowSize(sizeBytes);
@@ -47,7 +47,7 @@ export class Batch {
     this.#runs[this.#length - 1] = this.#end = end;
   }
 
-  /** Empties the batch. The result shares no memory with `data`. */
+  /** Returns one buffer per shard, and empties the batch. The result shares no memory with `data`. */
   take(data: Buffer): Buffer[] {
     const outputs = this.#sizes.map((size) => (size === 0 ? EMPTY : Buffer.allocUnsafe(size)));
     const offsets = this.#sizes.fill(0);

@@ -3,7 +3,7 @@ import { isUtf8 } from 'node:buffer';
 import type { KeyType } from '../keys.ts';
 import { Rejection } from '../rejection.ts';
 
-/** The text of the value, for `canonicalKey`. */
+/** Converts a binary key value to text, for `canonicalKey`. */
 export function binaryKey(type: KeyType, bytes: Buffer): string {
   const { length } = bytes;
   if (type === 'text') {

@@ -1,4 +1,4 @@
-/** What the options of `COPY ... FROM STDIN` say about the boundaries of rows and the place of the shard key. */
+/** Derives the row format and the shard key's position from the options of `COPY ... FROM STDIN`. */
 import type { CopyStmt, Node } from 'libpg-query';
 import { contains, names } from '../parse.ts';
 import { Rejection } from '../rejection.ts';
@@ -7,10 +7,10 @@ import type { Relation } from '../schema/catalog.ts';
 export interface CopyFormat {
   readonly kind: 'text' | 'csv' | 'binary';
   readonly columnCount: number;
-  /** The position of the key among the fields of a row, from 0. */
+  /** The 0-based position of the shard key among a row's fields. */
   readonly keyIndex: number;
   readonly hasHeader: boolean;
-  /** These three are ASCII codes. */
+  /** The delimiter, quote and escape characters, as ASCII codes. */
   readonly delimiter: number;
   readonly quote: number;
   readonly escape: number;
@@ -27,8 +27,8 @@ const OPTIONS = new Set([
 ]);
 
 /**
- * The table is sharded by `key`, which is among the columns. Throws Rejection (ST-S011) for options that it cannot
- * honour exactly. Postgres finds the other faults of the options, before it asks for data.
+ * Returns the COPY format for a table sharded by column `key`. Throws a `Rejection` (ST-S011) for options that cannot
+ * be honoured exactly. Postgres reports other invalid options before it asks for data.
  */
 export function copyFormat(copy: CopyStmt, table: Relation, key: string): CopyFormat {
   const options = optionsOf(copy);
@@ -53,11 +53,12 @@ export function copyFormat(copy: CopyStmt, table: Relation, key: string): CopyFo
   if (onError.toLowerCase() !== 'stop') throw unsupported('on_error', onError);
   const header = options.has('header') && options.get('header') === undefined ? 'true' : (text('header') ?? 'false');
   if (!/^(?:true|on|1|match|false|off|0)$/i.test(header)) throw unsupported('header', header);
-  // If a name in the header is the marker, Postgres applies the default to the first row, and each shard has one.
+  // If a header name equals the DEFAULT marker, Postgres applies the default to the first row, and each shard has its
+  // own first row.
   if (header.toLowerCase() === 'match' && options.has('default')) {
     throw new Rejection('ST-S011', 'COPY with both HEADER MATCH and DEFAULT is not supported');
   }
-  // A function could read other rows, or keep state between rows.
+  // A function in the WHERE clause could read other rows, or keep state between rows.
   if (contains(copy.whereClause, 'FuncCall')) {
     throw new Rejection('ST-S011', 'a function call in the WHERE condition of COPY is not supported');
   }

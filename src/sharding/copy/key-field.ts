@@ -23,7 +23,7 @@ export class KeyField {
     this.#default = format.defaultMarker === null ? undefined : Buffer.from(format.defaultMarker);
   }
 
-  /** The line is without its terminator. */
+  /** Returns the shard of one line. `lineEnd` excludes the line terminator. */
   shardOf(data: Buffer, start: number, lineEnd: number): number {
     const { kind, keyIndex, forceNull, forceNotNull } = this.#format;
     const isCsv = kind === 'csv';
@@ -51,14 +51,14 @@ export class KeyField {
     return this.#shards.shardOf(this.#decoded, 0, length);
   }
 
-  /** After `end` if the last byte begins an escape. */
+  /** Returns the end offset of a text-format field. The result is past `end` if the last byte begins an escape. */
   #textEnd(data: Buffer, at: number, end: number): number {
     const { delimiter } = this.#format;
     while (at < end && data[at] !== delimiter) at += data[at] === BACKSLASH ? 2 : 1;
     return at;
   }
 
-  /** After `end` if a quote is not closed. */
+  /** Returns the end offset of a CSV field. The result is past `end` if a quote is not closed. */
   #csvEnd(data: Buffer, at: number, end: number): number {
     const { delimiter, quote } = this.#format;
     for (; at < end && data[at] !== delimiter; at++) {
@@ -106,7 +106,7 @@ export class KeyField {
   }
 }
 
-/** 16 for a byte that is no hexadecimal digit. */
+/** Returns the value of a hexadecimal digit, or 16 for any other byte. */
 function digitOf(byte: number): number {
   if (byte >= 0x30 && byte <= 0x39) return byte - 0x30;
   const letter = (byte | 0x20) - 0x61;

@@ -6,7 +6,7 @@ import { binaryKey } from './binary-key.ts';
 import { shortKeyBucket } from './short-key.ts';
 
 const SLOT_BITS = 12;
-/** A slot has the length of the key plus one, and then the key. */
+/** Size of a cache slot, which holds the key's length plus one, followed by the key. */
 const SLOT_BYTES = 48;
 
 export class KeyShards {
@@ -22,7 +22,7 @@ export class KeyShards {
     for (const [shard, { first, end }] of shards.entries()) this.#shardOfBucket.fill(shard, first, end);
   }
 
-  /** The bytes are the value itself, without quotes and escapes. */
+  /** Returns the shard of a key whose bytes are already unquoted and unescaped. */
   shardOf(data: Buffer, start: number, end: number): number {
     const length = end - start;
     if (length >= SLOT_BYTES) return this.#compute(data, start, end);

@@ -23,12 +23,15 @@ export class LineReader implements RowReader {
   readonly #format: CopyFormat;
   readonly #isCsv: boolean;
   readonly #key: KeyField;
-  /** 1 for the bytes that can affect where a line ends. */
+  /** Lookup table with 1 for each byte value that can affect where a line ends. */
   readonly #special = new Uint8Array(256);
   #terminator: '\n' | '\r' | '\r\n' | undefined;
   #isHeader: boolean;
   #isAfterMarker = false;
-  /** How much of the incomplete line has been scanned, and the state there. */
+  /**
+   * Bytes of the incomplete line that were already scanned. The following fields hold the scanner's state at that
+   * point.
+   */
   #scanned = 0;
   #inQuotes = false;
 
@@ -71,7 +74,10 @@ export class LineReader implements RowReader {
     }
   }
 
-  /** Where the terminator begins, or the end of all data. -1 if more data is needed. */
+  /**
+   * Returns the offset of the line terminator, or the end of the data for the last line. Returns -1 if more data is
+   * needed.
+   */
   #lineEnd(data: Buffer, start: number, isLast: boolean): number {
     const { quote, escape } = this.#format;
     const special = this.#special;
@@ -82,7 +88,7 @@ export class LineReader implements RowReader {
       if (at >= length) break;
       const byte = data[at]!;
       if (byte === LF && !this.#inQuotes) return at;
-      // The meaning of the other bytes can depend on the next one.
+      // Wait for more data, because this byte's meaning can depend on the next one.
       if (at + 1 === length && !isLast) break;
       if (this.#inQuotes) {
         if (byte === escape && at + 1 < length && (data[at + 1] === quote || data[at + 1] === escape)) at++;

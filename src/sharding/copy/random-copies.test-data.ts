@@ -1,15 +1,15 @@
-/** Random COPY statements with data that is mostly valid, and dense in the bytes that have a meaning. */
+/** Generates random COPY statements with mostly valid data that is dense in special characters. */
 import type { KeyType } from '../keys.ts';
 
 export type Random = (limit: number) => number;
 
 export interface RandomCopy {
-  /** Of the column `k`, and the name of the table. */
+  /** Type of the key column `k`, which is also the table's name. */
   readonly type: keyof typeof KEY_COLUMNS;
-  /** The statement after the name of the table. */
+  /** The part of the COPY statement after the table name. */
   readonly clauses: string;
   readonly data: Buffer;
-  /** Whether it has something that the splitter may reject although Postgres accepts it. */
+  /** True if the splitter may reject the data although Postgres accepts it. */
   readonly isDoubtful: boolean;
 }
 

@@ -16,11 +16,11 @@ const WORD_OFFSETS = Uint8Array.from(
   (_, step) => 4 * ([step, 5 * step + 1, 3 * step + 5, 7 * step][step >> 4]! % 16),
 );
 
-/** The functions below write the canonical text here, and return its length, or -1. */
+/** The MD5 input block. The functions below write a key's canonical text into it, and return the length or -1. */
 const block = new Uint8Array(64);
 const view = new DataView(block.buffer);
 
-/** -1 if the general functions must decide. */
+/** Returns the bucket of a short key, or -1 if the caller must use the general functions. */
 export function shortKeyBucket(type: KeyType, isBinary: boolean, data: Buffer, start: number, end: number): number {
   if (end - start > KEY_BYTES_MAX) return -1;
   let length: number;

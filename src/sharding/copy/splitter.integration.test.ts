@@ -1,4 +1,6 @@
-/** One Postgres is the oracle: it loads the whole data, and then the part of each shard. */
+/**
+ * Tests the COPY splitter with a single Postgres as the oracle: it loads the whole data, and then each shard's part.
+ */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { once } from 'node:events';

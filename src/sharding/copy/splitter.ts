@@ -15,11 +15,11 @@ import { TupleReader } from './tuples.ts';
 const EMPTY = Buffer.alloc(0);
 const KEPT_BYTES_MAX = 1024 * 1024;
 
-/** It cannot be used after a Rejection. */
+/** Splits one COPY stream by shard. An instance cannot be used after it has thrown a `Rejection`. */
 export class CopySplitter {
   readonly #reader: RowReader;
   readonly #batch: Batch;
-  /** Begins with the incomplete row. */
+  /** Buffered input, starting with the incomplete row. */
   #pending: Buffer = EMPTY;
   #pendingBytes = 0;
 
@@ -31,14 +31,14 @@ export class CopySplitter {
   }
 
   /**
-   * The payload of CopyData, cut anywhere. Returns for each shard the bytes to send now (possibly empty). Neither the
-   * result nor the splitter refers to `chunk` afterwards. Throws Rejection.
+   * Takes a CopyData payload, which may be cut anywhere, and returns the bytes to send to each shard now (possibly
+   * none). Neither the result nor the splitter keeps a reference to `chunk`. Throws `Rejection`.
    */
   push(chunk: Buffer): Buffer[] {
     return this.#split(chunk, false);
   }
 
-  /** At CopyDone: the rest. Throws Rejection. */
+  /** Returns each shard's remaining bytes at CopyDone. Throws `Rejection`. */
   end(): Buffer[] {
     return this.#split(EMPTY, true);
   }

@@ -18,7 +18,9 @@ export class TupleReader implements RowReader {
   readonly #format: CopyFormat;
   readonly #shards: KeyShards;
   #part: 'header' | 'tuples' | 'end' = 'header';
-  /** Of the incomplete tuple: the next field, and the offsets of its length and of the key's length. */
+  /**
+   * Scan state of the incomplete tuple: the next field's index, and the offsets of its length and of the key's length.
+   */
   #field = 0;
   #fieldOffset = 2;
   #keyOffset = 0;
@@ -37,12 +39,12 @@ export class TupleReader implements RowReader {
       start = end;
     }
     if (!isLast) return start;
-    // Postgres decides what an incomplete end means.
+    // Forward truncated data, so that Postgres decides whether it is an error.
     batch.add(this.#part === 'header' ? ALL_SHARDS : FIRST_SHARD, data.length);
     return data.length;
   }
 
-  /** This method and the next return the end of what they have read, or -1 if more data is needed. */
+  /** `#readHeader` and the next method return the end offset of what they have read, or -1 if more data is needed. */
   #readHeader(data: Buffer, batch: Batch): number {
     if (data.length < HEADER_BYTES) return -1;
     const end = HEADER_BYTES + data.readInt32BE(HEADER_BYTES - 4);

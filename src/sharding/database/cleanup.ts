@@ -1,7 +1,7 @@
 /** SQL functions that delete the rows which a split or an abandoned undo has left on a shard that does not own them. */
 import { SAFE_PATH } from './tables.ts';
 
-/** 4 MB. */
+/** Heap pages per cleanup batch (4 MB). */
 const BATCH_PAGES = 512;
 
 export const CLEANUP = `

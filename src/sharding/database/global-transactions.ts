@@ -5,7 +5,7 @@ import { SAFE_PATH } from './tables.ts';
 /** The first key of the advisory locks: "Shrd" in ASCII. */
 const LOCKS = 0x53687264;
 export const GLOBAL_LOCK = `${LOCKS}, 1`;
-/** Held in shared mode while a commit is being decided. */
+/** Advisory lock that is held in shared mode while a two-phase commit is being decided. */
 export const DECISION_LOCK = `${LOCKS}, 2`;
 
 export const GLOBAL_TRANSACTIONS = `

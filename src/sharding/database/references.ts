@@ -49,10 +49,10 @@ export const REFERENCES = `
       $q$SELECT pg_catalog.array_agg(pg_catalog.format('%%s', t.*)) FROM ONLY %s t$q$, name::regclass))::text[]), 1
     FROM json_array_elements_text(names) AS name WHERE strata_shards.same_key(name::regclass) IS NOT NULL $$`;
 
-/** By the qualified name of the table. */
+/** Checksums of reference tables, by qualified table name. */
 export type Checksums = Readonly<Record<string, string>>;
 
-/** The tables whose copy on some other shard is not that of the home shard. */
+/** Returns the reference tables whose copy on any other shard differs from the home shard's. */
 export function differingTables(home: Checksums, ...others: readonly Checksums[]): string[] {
   return Object.keys(home).filter((table) => others.some((other) => other[table] !== home[table]));
 }

@@ -29,7 +29,10 @@ export const SEQUENCES = `
     WHERE value::bigint > coalesce(pg_sequence_last_value(to_regclass(key)), 0);
     UPDATE strata_shards.shard SET sequences = NULL WHERE (sequences -> 'end')::int <= owned_end $$`;
 
-/** The sequences that this shard has drawn from, as an item of a batch (row-changes.ts). Needs a safe search path. */
+/**
+ * Selects the sequences that this shard has used, as an item of a change batch (row-changes.ts). Requires a safe search
+ * path.
+ */
 export const DRAWN_SEQUENCES = `
   SELECT jsonb_build_object('sequences',
     coalesce(jsonb_object_agg(format('%I.%I', schemaname, sequencename), last_value), '{}'))
@@ -37,7 +40,10 @@ export const DRAWN_SEQUENCES = `
   WHERE schemaname <> 'strata_shards' AND increment_by > 0 AND NOT cycle
     AND last_value > (number - 1) * ${SEQUENCE_BLOCK} AND last_value < max_value`;
 
-/** A database that was restored from the dump of a sharded one has IDs from the blocks of those shards. */
+/**
+ * Finds the highest ID in use. A database restored from a sharded database's dump has IDs from the blocks of those
+ * shards.
+ */
 const HIGHEST_ID = `
   SELECT greatest(
     (SELECT max(last_value) FROM pg_sequences WHERE last_value <= ${Number.MAX_SAFE_INTEGER}),
@@ -49,7 +55,7 @@ const HIGHEST_ID = `
   LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
   WHERE class = 'sharded' AND (attidentity <> '' OR pg_get_expr(adbin, adrelid) LIKE 'nextval(%')`;
 
-/** The lowest shard number from which all blocks of sequence values are unused. May scan the sharded tables. */
+/** Returns the lowest shard number from which all blocks of sequence values are unused. May scan the sharded tables. */
 export async function firstFreeNumber(client: Client): Promise<number> {
   await client.query('SET search_path = pg_catalog, pg_temp');
   const { rows } = await client.query<{ id: number }>(HIGHEST_ID);

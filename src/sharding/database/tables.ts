@@ -1,5 +1,6 @@
 /**
- * The tables of the `strata_shards` schema, and the functions through which all others use the tables of users.
+ * The tables of the `strata_shards` schema, and the functions through which its other functions access user tables.
+ *
  * The schema is a stored format. It belongs to the extension plpgsql, so dumps leave it out.
  */
 

@@ -6,10 +6,10 @@ import type { KeySource, KeyType } from '../keys.ts';
 
 /** One occurrence of a column, or an expression, whose type can be a shard key. */
 export class Slot {
-  /** Undefined for a string constant or a parameter, which takes the type of its context. */
+  /** The key type. Undefined for a string constant or a parameter, which takes the type of its context. */
   readonly type: KeyType | undefined;
   readonly #source: KeySource | undefined;
-  /** The slots that bind this one. Undefined while it is not bound. */
+  /** The slots that bind this slot. Undefined while it is not bound. */
   #reasons: readonly Slot[] | undefined;
   readonly #waiting: Rule[] = [];
 

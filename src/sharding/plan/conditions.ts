@@ -5,13 +5,15 @@ import { names } from '../parse.ts';
 import { Slot } from './bindings.ts';
 import { findColumn, type Scope } from './scope.ts';
 
-/** `column IN (values)` binds the column if all values turn out to be equal, as they do in Prisma's relation queries. */
+/**
+ * `column IN (values)` binds the column if all values turn out to be equal, as they do in Prisma's relation queries.
+ */
 export interface InList {
   readonly slot: Slot;
   readonly values: readonly (Slot | undefined)[];
 }
 
-/** `filtered` are the columns whose rows the condition removes. Only those can be bound by it. */
+/** Adds the binding rules of a condition. It can bind only `filtered`, the columns whose rows it removes. */
 export function applyCondition(
   condition: Node | undefined,
   scope: Scope,
@@ -69,7 +71,7 @@ function* equalities(condition: Node): Generator<[Node, Node]> {
   const right = isOneOfOne ? rexpr.List.items![0]! : rexpr;
   if (!('RowExpr' in left && 'RowExpr' in right)) return yield [left, right];
   const [lefts, rights] = [left.RowExpr.args ?? [], right.RowExpr.args ?? []];
-  // `t.*` in a row shifts the positions.
+  // Skip rows with `t.*`, which shifts the column positions.
   if (lefts.length !== rights.length || [...lefts, ...rights].some(isStar)) return;
   for (const [index, each] of lefts.entries()) yield [each, rights[index]!];
 }
@@ -84,7 +86,7 @@ function* inLists(condition: Node): Generator<[Node, readonly Node[]]> {
   if (isIn && list.List.items!.length > 1) yield [left!, list.List.items!];
 }
 
-/** `*`, `t.*` or `(expression).*`. */
+/** Returns true for `*`, `t.*` and `(expression).*`. */
 export function isStar(expression: Node): boolean {
   const fields =
     'ColumnRef' in expression

@@ -14,19 +14,19 @@ import { Usage } from './usage.ts';
 
 export interface AllShardsPlan {
   readonly route: 'all';
-  /** Outside a transaction block, each shard runs it in transactions of its own. */
+  /** True if each shard runs the statement in its own transactions, outside a transaction block. */
   readonly isSeparate: boolean;
   readonly changesSchema: boolean;
-  /** It reads rows, so the rows that a split has left behind must be deleted first. */
+  /** True if the statement reads rows, so that the rows left behind by a split must be deleted first. */
   readonly needsClean: boolean;
-  /** It is an error outside a transaction block. */
+  /** Set if the statement is an error outside a transaction block. */
   readonly needsBlock?: true;
   readonly declared?: Declared;
-  /** A function of a user computes a column of sharded rows, so it must not use unsharded tables. */
+  /** Set if a user function computes a column of sharded rows. That function must not use unsharded tables. */
   readonly access?: 'ownKeys';
-  /** Each shard computes a column of a reference table, and the results may differ. */
+  /** Set if each shard computes a column of a reference table, so that the results may differ. */
   readonly computesReference?: true;
-  /** The quoted name of the table on which it enables or disables all triggers. */
+  /** The quoted name of the table on which the statement enables or disables all triggers. */
   readonly switchesTriggers?: string;
 }
 
@@ -35,7 +35,7 @@ const DEFINITIONS =
 const SERIAL = /^(?:small|big)?serial\d?$/;
 const DEFINITION: AllShardsPlan = { route: 'all', isSeparate: false, changesSchema: true, needsClean: false };
 
-/** Undefined for all other statements. */
+/** Plans a DDL or maintenance statement. Returns undefined for any other statement. */
 export function planDefinition(statement: Node, schema: ShardedSchema): AllShardsPlan | undefined {
   const kind = Object.keys(statement)[0]!;
   if (/^(?:Vacuum|Reindex|Cluster)Stmt$/.test(kind)) return { ...DEFINITION, isSeparate: true, changesSchema: false };
@@ -76,7 +76,7 @@ function planDeclare({ funccall }: CallStmt): AllShardsPlan | undefined {
   throw new Rejection('ST-S011', `strata_shards.declare takes ${usage}`);
 }
 
-/** CONCURRENTLY cannot be rolled back when the resulting schema is checked. */
+/** Plans CREATE INDEX. With CONCURRENTLY, it cannot be rolled back if the resulting schema is rejected. */
 function planIndex(
   { relation, unique, concurrent, indexParams = [] }: IndexStmt,
   schema: ShardedSchema,
@@ -110,7 +110,8 @@ function planAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: Sharded
       throw new Rejection('ST-S015', `the statement would change shard key ${name} of ${qualifiedName(table!)}`);
     }
     if (column === undefined) continue;
-    // Each shard computes the values of its existing rows, before a new sequence has the shard's block.
+    // Each shard computes the new column for its existing rows, before a new sequence has been moved to the shard's
+    // block.
     const usage = new Usage(schema);
     new Statements(usage).queries.expressions(column, { from: NO_FROM });
     const isNumbered = subtype === 'AT_AddColumn' && hasOwnSequence(column);
@@ -129,7 +130,10 @@ function planAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: Sharded
   return plan;
 }
 
-/** A change of type without USING, or with only the cast that ORMs write. The new type is checked afterwards. */
+/**
+ * Returns true for a type change without USING, or with only the plain cast that ORMs write. The new type is checked
+ * afterwards.
+ */
 function keepsValues(column: ColumnDef | undefined, name: string): boolean {
   const using = column?.raw_default;
   if (using === undefined) return column !== undefined;

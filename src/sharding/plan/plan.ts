@@ -18,21 +18,21 @@ import { planSession, type SessionPlan } from './session.ts';
 import { Statements, unsupported } from './statements.ts';
 import { Usage } from './usage.ts';
 
-/** Plain data. */
+/** The routing decision for a statement, as plain serializable data. */
 export type Plan = {
   /** The name of the cursor that the statement declares. */
   readonly declares?: string;
-  /** COPY FROM STDIN. */
+  /** Set for COPY FROM STDIN. */
   readonly readsData?: true;
-  /** COPY from or to a table that is not sharded. */
+  /** Set for COPY from or to a table that is not sharded. */
   readonly copiesTable?: true;
 } &
-  /** On the shard of the key. All sources must have the same value, which `resolveKey` checks. */
+  /** Runs on the shard of the key. All sources must have the same value, which `resolveKey` checks. */
   (
     | { readonly route: 'shard'; readonly key: readonly KeySource[]; readonly isRead: boolean }
-    /** Uses only reference tables, or no table. */
+    /** Runs on any shard, because it uses only reference tables, or no table. */
     | { readonly route: 'any' }
-    /** Uses unsharded tables, system catalogs or the state of one server. */
+    /** Runs on the home shard, because it uses unsharded tables, system catalogs or the state of one server. */
     | { readonly route: 'home'; readonly writes: boolean }
     /** Writes a reference table, whose copies must all change. */
     | ReferencePlan
@@ -45,7 +45,10 @@ export type Plan = {
 interface ReferencePlan {
   readonly route: 'reference';
   readonly deletes: boolean;
-  /** What its triggers may use: the rows of each shard's keys, or no sharded table. Absent if they need both. */
+  /**
+   * What the write's triggers may access: the rows of each shard's own keys, or no sharded table. Absent if they need
+   * both.
+   */
   readonly access?: 'ownKeys' | 'noKey';
 }
 
@@ -79,7 +82,7 @@ function routeOf(usage: Usage, statement: Node): Plan {
   const { keys, sharded, home, writtenReference, confirmed, setsConfig } = usage;
   const locksRows = contains(statement, 'lockingClause');
   if (setsConfig !== undefined) {
-    // Each shard of the transaction repeats the statement.
+    // The statement must be safe to repeat, because every shard of the transaction runs it.
     const isRepeatable = !usage.usesUserTables && !usage.callsVolatile && confirmed === undefined;
     if (isRepeatable) return { route: 'session', action: 'set' };
     const message = 'set_config in a statement with tables or other volatile functions is not supported';
@@ -90,7 +93,7 @@ function routeOf(usage: Usage, statement: Node): Plan {
       throw new Rejection('ST-S009', `${confirmed.what} is called without a shard key`, confirmed.location);
     }
     if (writtenReference !== undefined) return planReferenceWrite(usage);
-    // Row locks exclude each other only on the same copy of a reference table.
+    // Row locks go to the home shard, because they conflict only on the same copy of a reference table.
     return home !== undefined || locksRows ? { route: 'home', writes: usage.writes } : { route: 'any' };
   }
   if (home !== undefined) {
@@ -107,14 +110,16 @@ function routeOf(usage: Usage, statement: Node): Plan {
   return { route: 'shard', key: Slot.sourcesOf(keys.map(({ slot }) => slot)), isRead };
 }
 
-/** A delete runs on each shard, and its foreign keys can change sharded rows there. */
+/**
+ * Plans a write to a reference table. A delete runs on each shard, and its foreign keys can change sharded rows there.
+ */
 function planReferenceWrite({ schema, home, insertedInto, deletedFrom }: Usage): ReferencePlan {
   const plan = { route: 'reference', deletes: deletedFrom.length > 0 } as const;
   const hasClass = (table: Relation, kind: string): boolean => schema.classOf(table).kind === kind;
   const reachesShards = (table: Relation) => schema.changedWith(table).some((each) => hasClass(each, 'sharded'));
   const changed = deletedFrom.filter(reachesShards).flatMap((table) => schema.changedWith(table));
   if (changed.length === 0) return { ...plan, access: 'noKey' };
-  // The other shards would see a replaced row as an update.
+  // The other shards would see a row that is deleted and inserted again as an update.
   const replaced = insertedInto
     .flatMap((table) => schema.withDescendants(table))
     .find((table) => changed.includes(table) && reachesShards(table));
@@ -127,7 +132,7 @@ function planReferenceWrite({ schema, home, insertedInto, deletedFrom }: Usage):
   return home !== undefined || changed.some(runsAtHome) ? plan : { ...plan, access: 'ownKeys' };
 }
 
-/** pg_dump prepares its catalog queries. Their route cannot change before EXECUTE. */
+/** Plans PREPARE, which pg_dump uses for catalog queries. Their route cannot change before EXECUTE. */
 function planPrepare(query: Node, schema: ShardedSchema): Plan {
   const usage = new Usage(schema);
   new Statements(usage).analyze(query);

@@ -36,14 +36,17 @@ import type { Usage } from './usage.ts';
 /** Analyzes an INSERT, UPDATE or DELETE in a WITH clause, and returns the columns of its RETURNING clause. */
 type AnalyzeWrite = (statement: Node, scope: Scope) => readonly Column[];
 
-/** Views, policies and CTEs within each other. Each level has its own parse tree, so this bounds the stack. */
+/** Maximum nesting of views, policies and CTEs. Each level has its own parse tree, so this bounds the stack. */
 const NESTING_MAX = 100;
 
 export class Queries {
   readonly #usage: Usage;
   readonly #analyzeWrite: AnalyzeWrite;
   #nesting = 0;
-  /** The view or table whose definition is being analyzed. Locations in that text mean nothing to the client. */
+  /**
+   * Set while a view or policy definition is being analyzed. Errors then use this location, because positions in the
+   * definition mean nothing to the client.
+   */
   #within: { readonly location: number | undefined } | undefined;
 
   constructor(usage: Usage, analyzeWrite: AnalyzeWrite) {
@@ -51,7 +54,7 @@ export class Queries {
     this.#analyzeWrite = analyzeWrite;
   }
 
-  /** Returns new slots for the output columns. */
+  /** Analyzes a SELECT, and returns new slots for its output columns. */
   select(select: SelectStmt, outer: Scope | undefined): readonly Column[] {
     if (select.intoClause !== undefined) throw new Rejection('ST-S011', 'SELECT INTO is not supported');
     if (++this.#nesting > NESTING_MAX) throw new Rejection('ST-S012', 'the statement is nested too deeply');
@@ -88,7 +91,9 @@ export class Queries {
     return scope;
   }
 
-  /** `before` are the earlier items of the same query level, such as the target of an UPDATE. */
+  /**
+   * Analyzes a FROM clause. `before` has the earlier items of the same query level, such as the target of an UPDATE.
+   */
   from(items: readonly Node[] | undefined, parent: Scope, before: From = NO_FROM): From {
     return (items ?? []).reduce((from, item) => combine(from, this.#item(item, parent, from)), before);
   }
@@ -146,7 +151,7 @@ export class Queries {
     const named = (columns: readonly Column[]) => rename(columns, names(definition.aliascolnames));
     const isShared = !('SelectStmt' in query) || (mayRecurse && refersTo(query, definition.ctename!));
     if (!isShared) return { definition, expand: () => named(this.select(query.SelectStmt, scope)) };
-    // All references see the same rows, so a condition on one of them binds nothing inside.
+    // All references to this CTE see the same rows, so a condition on one reference binds nothing inside it.
     let columns: readonly Column[] | undefined;
     const expand = (): readonly Column[] => {
       if (columns === undefined) {
@@ -221,7 +226,8 @@ export class Queries {
       return { name, slot: isOneOfThem ? (join.jointype === 'JOIN_RIGHT' ? b : a) : undefined };
     });
     const others = both.columns.filter(({ name }) => !merged.some((column) => column.name === name));
-    // A merged column whose name was unknown is still among the others, so their positions are uncertain.
+    // A merged join column with an unknown name is still among the other columns, which makes their positions
+    // uncertain.
     const isCertain = common !== undefined && others.length === both.columns.length - 2 * merged.length;
     const columns = [...merged, ...(isCertain ? [] : [UNKNOWN_COLUMNS]), ...(common === undefined ? [] : others)];
     if (join.alias !== undefined) {
@@ -272,7 +278,10 @@ function output(inputs: readonly (readonly Column[])[], pushable: ReadonlySet<Sl
   });
 }
 
-/** Postgres has written the text, so a syntax error means that the server is newer than the parser. */
+/**
+ * Parses the definition of a view or policy. Postgres generated the text, so a syntax error means that the server is
+ * newer than the parser.
+ */
 function parseDefinition(owner: Relation, sql: string, location: number | undefined): SelectStmt {
   try {
     return (parseStatements(sql)[0] as { SelectStmt: SelectStmt }).SelectStmt;
@@ -284,7 +293,7 @@ function parseDefinition(owner: Relation, sql: string, location: number | undefi
   }
 }
 
-/** A string constant, with or without a cast. */
+/** Returns the value of a string constant, with or without a cast. */
 function constantOf(expression: Node | undefined): string | undefined {
   if (expression !== undefined && 'TypeCast' in expression) return constantOf(expression.TypeCast.arg);
   return expression !== undefined && 'A_Const' in expression ? expression.A_Const.sval?.sval : undefined;
@@ -311,7 +320,7 @@ function isTransparent(select: SelectStmt): boolean {
   );
 }
 
-/** Undefined if a side has columns with unknown names. */
+/** Returns the column names that both sides of a join have, or undefined if a side has columns with unknown names. */
 function commonNames(left: From, right: From): string[] | undefined {
   const [lefts, rights] = [left, right].map(({ columns }) => columns.map(({ name }) => name));
   if (!lefts!.every((name) => name !== undefined) || rights!.includes(undefined)) return undefined;

@@ -28,7 +28,7 @@ export const DECLARATION: Declaration = {
   functions: [],
 };
 
-/** Returns an integer below its argument. */
+/** Returns a random non-negative integer below `limit`. */
 export type Random = (limit: number) => number;
 
 export function seededRandom(seed: number): Random {
@@ -67,7 +67,7 @@ export function randomStatement(random: Random): RandomStatement {
     values.push(`${number}`);
     return `$${values.length}::int`;
   };
-  // Without its qualifier, a name is often ambiguous, or means a column of another level.
+  // Sometimes drop the qualifier, which often makes the name ambiguous or refer to another query level.
   const name = (column: string): string => (chance(4) ? column.split('.')[1]! : column);
   const keyOf = (tables: readonly Columns[]): string => name(pick(tables)[chance(95) ? 0 : 1]);
   const other = (tables: readonly Columns[]): string => name(pick(tables)[1 + random(2)]!);
@@ -160,7 +160,7 @@ export function randomStatement(random: Random): RandomStatement {
     return { sql: `(${left.sql} ${join} ${right.sql} ON ${hashable}${condition(tables, outer, 50, depth)})`, tables };
   };
 
-  /** Its columns are k, id and x. */
+  /** Generates a query with the columns k, id and x. */
   const query = (outer: readonly Columns[], depth: number, isTop = false): string => {
     if (depth > 0 && chance(8)) {
       const [left, right] = [query(outer, depth - 1, isTop), query(outer, depth - 1, isTop)];
@@ -206,7 +206,7 @@ export function randomStatement(random: Random): RandomStatement {
         ? pick(['ON CONFLICT DO NOTHING', 'ON CONFLICT (k, id) DO UPDATE SET x = t.x + 1, k = excluded.k'])
         : '';
     const newKey = (): string => (chance(75) ? '' : `, k = ${pick([value, () => 't.k', () => 't.id + 10'])()}`);
-    // `joined` may have parameters, so the statements without it use it in an unreferenced CTE.
+    // `joined` may have parameters, so statements that do not need it still mention it in an unreferenced CTE.
     const unused = joined ? `WITH unused AS (SELECT FROM ${joined.sql}) ` : '';
     return `${oneOf(
       () => `UPDATE ${table} t SET x = t.x + 1${newKey()} ${using('FROM')}`,

@@ -7,29 +7,29 @@ import { names } from '../parse.ts';
 import { Slot } from './bindings.ts';
 
 export interface Column {
-  /** Undefined if only Postgres knows it. */
+  /** The column's name, or undefined if only Postgres knows it. */
   readonly name: string | undefined;
   readonly slot: Slot | undefined;
 }
 
-/** Stands for any number of columns with any names. */
+/** A placeholder for any number of columns with unknown names. */
 export const UNKNOWN_COLUMNS: Column = { name: undefined, slot: undefined };
 
 export interface NamedRows {
-  /** Undefined if only Postgres knows it. */
+  /** The table's name or alias, or undefined if only Postgres knows it. */
   readonly name: string | undefined;
-  /** Set for a table without an alias. */
+  /** The table's schema. Set only if the table has no alias. */
   readonly schema?: string;
   readonly columns: readonly Column[];
 }
 
-/** What the items of a FROM clause provide. */
+/** The tables and columns that a FROM clause provides. */
 export interface From {
-  /** For qualified names. */
+  /** Used to resolve qualified names. */
   readonly tables: readonly NamedRows[];
-  /** For unqualified names and `*`. */
+  /** Used to resolve unqualified names and `*`. */
   readonly columns: readonly Column[];
-  /** The columns whose rows a condition on these items removes. */
+  /** The columns whose rows a condition on this FROM clause removes. */
   readonly slots: readonly Slot[];
 }
 
@@ -37,11 +37,11 @@ export const NO_FROM: From = { tables: [], columns: [], slots: [] };
 
 export interface Cte {
   readonly definition: CommonTableExpr;
-  /** Analyzes one reference. */
+  /** Analyzes one reference to the CTE, and returns its columns. */
   readonly expand: () => readonly Column[];
 }
 
-/** One query level. */
+/** The names visible at one query level. */
 export interface Scope {
   readonly from: From;
   readonly ctes?: ReadonlyMap<string, Cte>;
@@ -70,13 +70,15 @@ export function rename(columns: readonly Column[], newNames: readonly string[]):
   return columns.map((column, index) => (index < newNames.length ? { ...column, name: newNames[index] } : column));
 }
 
-/** The leading columns, whose positions are certain. */
+/** Returns the columns before the first unknown placeholder, whose positions are certain. */
 export function knownPrefix(columns: readonly Column[]): readonly Column[] {
   const index = columns.indexOf(UNKNOWN_COLUMNS);
   return index < 0 ? columns : columns.slice(0, index);
 }
 
-/** Copies that are bound if the originals are. A condition on a copy does not bind its original. */
+/**
+ * Returns copies of the columns that are bound if the originals are. A condition on a copy does not bind its original.
+ */
 export function copies(columns: readonly Column[]): Column[] {
   return columns.map((column) => {
     if (column.slot === undefined) return column;

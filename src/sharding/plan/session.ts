@@ -9,14 +9,14 @@ export interface SessionPlan {
     | 'commit'
     | 'rollback'
     | 'rollback-to'
-    | 'set' // Every shard of the transaction must repeat it.
-    | 'local' // Any one shard can answer it.
+    | 'set' // Every shard of the transaction must repeat the statement.
+    | 'local' // Any single shard can run the statement.
     | 'discard';
   /** The cursor that FETCH, MOVE or CLOSE names. */
   readonly cursor?: string;
-  /** CLOSE. Without `cursor`, it closes all. */
+  /** Set for CLOSE. Without `cursor`, it closes all cursors. */
   readonly closes?: true;
-  /** The name of a statement that fails outside a transaction block. */
+  /** Set to the statement's name if it fails outside a transaction block. */
   readonly needsBlock?: string;
 }
 
@@ -36,7 +36,7 @@ const NEED_BLOCK: Readonly<Record<string, string>> = {
   TRANS_STMT_ROLLBACK_TO: 'ROLLBACK TO SAVEPOINT',
 };
 
-/** Undefined for all other statements. */
+/** Plans a transaction control or session statement. Returns undefined for any other statement. */
 export function planSession(statement: Node): SessionPlan | undefined {
   const route = 'session';
   if ('TransactionStmt' in statement) {
@@ -56,7 +56,7 @@ export function planSession(statement: Node): SessionPlan | undefined {
   return { route, action: 'local', cursor: portal.portalname, ...('ClosePortalStmt' in statement && { closes: true }) };
 }
 
-/** As Postgres reads a boolean setting, without abbreviations. Undefined for any other text. */
+/** Parses a Boolean setting as Postgres does, except for abbreviations. Returns undefined for any other text. */
 export function booleanOf(text: string): boolean | undefined {
   if (/^(?:on|true|yes|1)$/i.test(text)) return true;
   return /^(?:off|false|no|0|)$/i.test(text) ? false : undefined;
@@ -72,7 +72,10 @@ function transactionAction({
   return action;
 }
 
-/** Postgres accepts any name with a dot, so a misspelt setting would have no effect. */
+/**
+ * Rejects unknown `strata.*` settings. Postgres accepts any name with a dot, so a misspelled one would silently have no
+ * effect.
+ */
 function checkSetting({ name = '', args = [] }: VariableSetStmt): void {
   if (!/^strata\./i.test(name)) return;
   if (!ROUTER_SETTINGS.includes(name.toLowerCase())) {

@@ -13,7 +13,7 @@ interface Target {
   readonly table: Relation;
   readonly from: From;
   readonly location: number | undefined;
-  /** Undefined unless the table is sharded. */
+  /** The target's shard key column, or undefined if the table is not sharded. */
   readonly key: { readonly name: string; readonly slot: Slot } | undefined;
 }
 
@@ -26,7 +26,7 @@ export class Statements {
     this.queries = new Queries(usage, (statement, scope) => this.analyze(statement, scope));
   }
 
-  /** Returns the columns of the result. */
+  /** Analyzes a statement, and returns its result columns. */
   analyze(statement: Node, outer?: Scope): readonly Column[] {
     if ('SelectStmt' in statement) return this.queries.select(statement.SelectStmt, outer);
     if ('InsertStmt' in statement) return this.#insert(statement.InsertStmt, outer);
@@ -93,7 +93,7 @@ export class Statements {
     return this.queries.targets(change.returningClause?.exprs, scope);
   }
 
-  /** ORMs assign every column, so the key may be set to the value that it has. */
+  /** Checks the SET clause. ORMs assign every column, so the shard key may be set to its current value. */
   #assignments(assignments: readonly Node[] | undefined, { table, key }: Target, scope: Scope): void {
     for (const { name, val: value, location } of (assignments ?? []).map(resTarget)) {
       if (key === undefined) this.#checkReferenceUpdate(table, name!, location);
@@ -105,7 +105,10 @@ export class Statements {
     }
   }
 
-  /** The copies of a row are found by its primary key, and updated without the actions of foreign keys. */
+  /**
+   * Checks an update of a reference table. The row's copies are found by primary key, and updated without foreign key
+   * actions.
+   */
   #checkReferenceUpdate(table: Relation, column: string, location: number | undefined): void {
     const { schema } = this.#usage;
     if (schema.classOf(table).kind !== 'reference') return;
@@ -124,7 +127,10 @@ export class Statements {
     );
   }
 
-  /** Each shard deletes its copy of the row, so that its foreign keys act. Triggers would fire on each too. */
+  /**
+   * Checks a delete from a reference table. Each shard deletes its own copy so that its foreign keys act, but triggers
+   * would also fire on every shard.
+   */
   #checkReferenceDelete({ table, location }: Target): void {
     const { schema, deletedFrom } = this.#usage;
     deletedFrom.push(table);

@@ -8,46 +8,49 @@ import type { InList } from './conditions.ts';
 
 /** Functions of Postgres and its contrib modules that run SQL from their arguments. */
 const RUNS_SQL = /^(?:\w+_to_xml\w*|ts_stat|ts_rewrite|dblink\w*|crosstab\d?|connectby|xpath_table)$/;
-/** Each shard has its own sequences, so these would answer for the wrong one. */
+/** Sequence functions that could read or change the wrong sequence, because each shard has its own. */
 const SEQUENCE_STATE = /^(?:currval|lastval|setval)$/;
-/** Functions about the state of one server, besides the volatile ones. */
+/** Functions that depend on the state of one server, in addition to the volatile ones. */
 const SERVER_STATE = /^(?:pg_|txid_|lo_|mxid_)/;
 const LARGE_OBJECTS = /^(?:lo_|lowrite$)/;
-/** Those among them that are as right on one shard as on another. */
+/** Exceptions among the volatile and server-specific functions, which are equally valid on any shard. */
 const ANY_SERVER =
   /^(?:random\w*|gen_\w+|uuid\w+|pgp_\w+|nextval|clock_timestamp|timeofday|array_s(?:huffle|ample)|pg_(?:sleep\w*|typeof|size_pretty|column_size|input_\w+|has_role))$/;
-/** These bound the time of an analysis, in which each reference to a view or a CTE analyzes it again. */
+/** Limits that bound the analysis time, because each reference to a view or CTE analyzes it again. */
 const EXPANSIONS_MAX = 2000;
 const NODES_MAX = 2_000_000;
 
 export interface Use {
-  /** Such as `table public.orders`. */
+  /** Description for messages, such as `table public.orders`. */
   readonly what: string;
   readonly location: number | undefined;
 }
 
 export class Usage {
-  /** Each of these must be bound, and all to the same value. */
+  /** The shard key columns that the statement uses. All must be bound to the same value. */
   readonly keys: { readonly slot: Slot; readonly rejection: () => Rejection }[] = [];
-  /** They bind only what no equality binds. */
+  /** IN lists. They bind only the columns that no equality binds. */
   readonly lists: InList[] = [];
   sharded: Use | undefined;
-  /** An unsharded table, or a function about one server. */
+  /** A use that requires the home shard: an unsharded table, or a server-specific function. */
   home: Use | undefined;
   writtenReference: Use | undefined;
   /** The targets of INSERT and of DELETE. */
   readonly insertedInto: Relation[] = [];
   readonly deletedFrom: Relation[] = [];
-  /** A confirmed function, which is right only on the shard of the statement's key. */
+  /** A call of a confirmed function, which is correct only on the shard of the statement's key. */
   confirmed: Use | undefined;
   setsConfig: Use | undefined;
-  /** Tables other than system catalogs and those of extensions. */
+  /** True if the statement uses tables other than system catalogs and extension tables. */
   usesUserTables = false;
-  /** Rows of a table, or large objects. */
+  /** True if the statement writes table rows or large objects. */
   writes = false;
-  /** A function other than set_config. */
+  /** True if the statement calls a volatile function other than `set_config`. */
   callsVolatile = false;
-  /** Unlike the time of the transaction, it differs between the shards that run a statement. */
+  /**
+   * True if the statement reads the statement timestamp, which differs between shards, unlike the transaction
+   * timestamp.
+   */
   readsStatementTime = false;
   readonly schema: ShardedSchema;
   #expansions = 0;
@@ -58,14 +61,14 @@ export class Usage {
     if (schema.implicitRoutine !== undefined) throw unconfirmed(schema.implicitRoutine, undefined);
   }
 
-  /** Counts one item of a FROM clause. */
+  /** Counts one FROM item against `EXPANSIONS_MAX`. */
   expand(): void {
     if (++this.#expansions > EXPANSIONS_MAX) {
       throw new Rejection('ST-S012', `the statement has more than ${EXPANSIONS_MAX} table references`);
     }
   }
 
-  /** Counts one node of an expression. */
+  /** Counts one expression node against `NODES_MAX`. */
   visit(): void {
     if (++this.#nodes > NODES_MAX) throw new Rejection('ST-S012', 'the statement is too complex');
   }
@@ -80,7 +83,7 @@ export class Usage {
     return tableClass;
   }
 
-  /** `onlyInserts`: new rows cannot cascade to other tables. */
+  /** Records a write to a table. With `onlyInserts`, cascades to other tables are not considered. */
   write(table: Relation, location: number | undefined, onlyInserts: boolean): TableClass {
     const what = `table ${qualifiedName(table)}`;
     if (table.query !== null) {
@@ -115,7 +118,10 @@ export class Usage {
     }
   }
 
-  /** Only the home shard draws from a sequence that is too small for all shards, or whose name is not a constant. */
+  /**
+   * Records a `nextval` call. It needs the home shard if the sequence is too small for all shards, or its name is not a
+   * constant.
+   */
   draw(sequence: string | undefined, location: number | undefined): void {
     const parts = sequence?.match(/"(?:[^"]|"")+"|[^\s."]+/g) ?? [];
     const [name = '', schema] = parts

@@ -1,4 +1,4 @@
-/** Named scatter reads on the schema of scatter.test-data.ts. */
+/** Named test cases for scatter reads, on the schema of scatter.test-data.ts. */
 import type { RejectionCode } from '../rejection.ts';
 
 export type Read = string | readonly [text: string, ...parameters: (string | null)[]];

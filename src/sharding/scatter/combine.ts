@@ -5,9 +5,9 @@ import { notScatterable } from './sql.ts';
 import type { Merge } from './stages.ts';
 
 export interface Combination {
-  /** The statement itself. It is analyzed but not run, so that Postgres reports its errors. */
+  /** The client's statement. Postgres analyzes it without running it, so that its errors are reported. */
   readonly original: string;
-  /** The shard query for no buckets. It gives the partial rows their collations. */
+  /** The shard query for an empty bucket range. It gives the partial rows their collations. */
   readonly empty: string;
   readonly merges: readonly Merge[];
   /** The result is `${select} FROM (merged rows) m${tail}`. */
@@ -17,7 +17,7 @@ export interface Combination {
 
 export type TextRow = readonly (string | null)[];
 
-/** Postgres cannot read these back from their text, or not on another server. */
+/** Types that Postgres cannot read back from their text form, or not on another server. */
 const NOT_PORTABLE = /^(?:record|reg(?:class|collation|namespace|oper|operator|proc|procedure|role|type))(?:\[\])?$/;
 
 const EXACT_SUMS = ['bigint', 'numeric', 'money', 'interval'];

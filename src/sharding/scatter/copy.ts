@@ -8,7 +8,7 @@ import { notScatterable } from './sql.ts';
 
 export interface Copy {
   readonly select: SelectStmt;
-  /** Empty, or a list in parentheses after a space. */
+  /** The COPY options: empty, or a space followed by a parenthesized list. */
   readonly options: string;
   readonly hasHeader: boolean;
 }

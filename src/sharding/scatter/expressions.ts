@@ -27,9 +27,9 @@ const ROLE_FUNCTION = /^SVFOP_(?:CURRENT_ROLE|CURRENT_USER|SESSION_USER|USER)$/;
 interface Place {
   readonly schema: ShardedSchema;
   readonly isInSubquery: boolean;
-  /** In a clause of the statement itself that may have aggregates. */
+  /** True within a clause of the top-level statement that may have aggregates. */
   readonly isInOutput: boolean;
-  /** In a view or a policy. */
+  /** True within a view or a policy. */
   readonly isInDefinition?: boolean;
 }
 
@@ -88,7 +88,7 @@ function checkCall(call: FuncCall, { schema, isInSubquery, isInOutput }: Place):
   const what = `function ${name.join('.')}`;
   if (call.over !== undefined) throw notScatterable('window functions', location);
   if (aggregate === undefined && !isPlainFunction(call)) throw notScatterable(what, location);
-  // An extension overloads a name for its own types, and keeps its meaning.
+  // Accept overloads from extensions, which keep a function's meaning for their own types.
   const overloads = schema
     .findRoutines(name.at(-2), name.at(-1)!)
     .filter(({ isOfExtension, volatility }) => isOfExtension !== true || volatility !== 'i');

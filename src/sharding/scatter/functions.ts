@@ -8,7 +8,7 @@ import { names } from '../parse.ts';
 export const AGGREGATES = ['count', 'sum', 'avg', 'min', 'max'] as const;
 export type Aggregate = (typeof AGGREGATES)[number];
 
-/** Their results depend only on their arguments and on the settings of the session. */
+/** Functions whose results depend only on their arguments and on the session's settings. */
 const PLAIN_FUNCTIONS: ReadonlySet<string> = new Set(
   `abs cbrt ceil ceiling degrees div exp floor gcd lcm ln log log10 min_scale mod pi pow power radians round scale sign
   sqrt trim_scale trunc width_bucket acos asin atan atan2 cos cot sin tan num_nonnulls num_nulls
@@ -48,7 +48,7 @@ export function aggregateOf(call: FuncCall): Aggregate | undefined {
 export function isPlainFunction(call: FuncCall): boolean {
   const name = names(call.funcname).at(-1)!;
   if (name !== 'current_setting') return PLAIN_FUNCTIONS.has(name);
-  // Row security policies read settings of the application. The other settings may describe one server.
+  // Allow reading application settings, as row security policies do. Other settings may differ between servers.
   const [argument] = call.args ?? [];
   const setting = argument !== undefined && 'TypeCast' in argument ? argument.TypeCast.arg : argument;
   return setting !== undefined && 'A_Const' in setting && /^(?!strata\.).+\./i.test(setting.A_Const.sval?.sval ?? '');

@@ -42,7 +42,7 @@ export function splitGroups(
     if (call.agg_distinct ?? call.agg_order)
       throw notScatterable('DISTINCT or ORDER BY in an aggregate', call.location);
     if (aggregate !== 'avg') return merged({ FuncCall: call }, aggregate);
-    // Postgres divides in the same way, so the scale of the result is the same.
+    // Compute `avg` as `sum / count`, as Postgres does, so that the result has the same scale.
     const part = (name: 'sum' | 'count') =>
       merged({ FuncCall: { ...call, funcname: strings('pg_catalog', name) } }, name);
     const count: Node = {
@@ -61,7 +61,7 @@ export function splitGroups(
       return group;
     }
     if ('FuncCall' in node && aggregateOf(node.FuncCall) !== undefined) {
-      // The merged column has the collation, but no longer imposes it on the other operands.
+      // Reject a nested COLLATE: the merged column has the collation, but no longer imposes it on the other operands.
       if (!isRoot && contains(node, 'CollateClause')) {
         throw notScatterable('COLLATE in an aggregate within an expression', node.FuncCall.location);
       }

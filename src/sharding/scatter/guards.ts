@@ -6,14 +6,14 @@ import { isDeepStrictEqual } from 'node:util';
 import type { A_Expr, Node, SelectStmt } from 'libpg-query';
 import { contains, names, parseStatements } from '../parse.ts';
 
-/** These fail on no value, and often have an index, which CASE would make useless. */
+/** Operators that never raise an error. They are left unguarded, because CASE would prevent index use. */
 const SAFE_OPERATORS = new Set('= <> < <= > >= -> ->> #> #>> @> <@ && ? ?| ?& @@'.split(' '));
 const SAFE_FUNCTIONS = new Set(['lower', 'upper']);
 const SAFE_NODES = new Set(['BoolExpr', 'NullTest', 'BooleanTest', 'RowExpr', 'List', 'A_ArrayExpr']);
 /** Keeps Postgres from moving the expressions of a subquery into the scan of the table that it refers to. */
 const OFFSET_ZERO: SelectStmt = { limitOffset: { A_Const: { ival: {} } }, limitOption: 'LIMIT_OPTION_COUNT' };
 
-/** `isOwned` is the condition on the bucket. The result is equivalent for the rows that satisfy it. */
+/** Wraps an expression so that it is evaluated only for rows that satisfy `isOwned`, the bucket condition. */
 export function guarded(expression: Node, isOwned: Node): Node {
   if ('ColumnRef' in expression || !contains(expression, 'ColumnRef')) return expression;
   if (!isSafe(expression)) return { CaseExpr: { args: [{ CaseWhen: { expr: isOwned, result: expression } }] } };
@@ -44,7 +44,10 @@ export function withGuardedJoins(item: Node, table: object, isOwned: Node): Node
   };
 }
 
-/** Postgres evaluates a row security policy before the conditions of the query, so no guard can protect it. */
+/**
+ * Returns true if a row security policy could raise an error. No guard can protect it, because Postgres evaluates
+ * policies before the query's conditions.
+ */
 export function policyCanFail(policy: string): boolean {
   const { whereClause } = (parseStatements(`SELECT WHERE ${policy}`)[0] as { SelectStmt: SelectStmt }).SelectStmt;
   return !isDeepStrictEqual(guarded(whereClause!, whereClause!), whereClause);
@@ -55,7 +58,7 @@ function includes(item: Node, table: object): boolean {
   return 'RangeVar' in item && item.RangeVar === table;
 }
 
-/** Only the node itself. Its operands may still fail. */
+/** Returns true if the node itself cannot raise an error. Its operands still may. */
 function isSafe(node: Node): boolean {
   if ('A_Expr' in node) return isSafeOperation(node.A_Expr);
   if ('FuncCall' in node) return SAFE_FUNCTIONS.has(names(node.FuncCall.funcname).at(-1)!);

@@ -8,14 +8,14 @@ import { notScatterable } from './sql.ts';
 
 export interface Output {
   readonly name: string;
-  /** Undefined for a column of `*`. */
+  /** The column's expression, or undefined for a column of `*`. */
   readonly value: Node | undefined;
 }
 
 export interface SortKey {
-  /** The index of an output, or an expression of the input columns. */
+  /** The sort key: the index of an output column, or an expression of the input columns. */
   readonly by: number | Node;
-  /** Such as ` DESC NULLS LAST`. */
+  /** The sort direction as SQL, such as ` DESC NULLS LAST`. */
   readonly direction: string;
 }
 

@@ -22,7 +22,10 @@ export function splitRows(select: SelectStmt, outputs: readonly Output[], sortKe
   };
 }
 
-/** NULL, which means no limit, if the limit is NULL or the sum could overflow. */
+/**
+ * Returns the SQL for each shard's LIMIT. It is NULL (no limit) if the query's limit is NULL, or if LIMIT + OFFSET
+ * could overflow.
+ */
 function shardLimit({ limitCount, limitOffset }: SelectStmt): string {
   const limit = `${expressionSql(limitCount!)}::pg_catalog.int8`;
   if (limitOffset === undefined) return limit;

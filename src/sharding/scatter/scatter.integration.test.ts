@@ -121,7 +121,7 @@ test(`a scatter read has the result of one Postgres (seed ${SEED})`, async (t) =
     const names = columns.map(({ type }) => typeNames.get(type)!);
     return run(shards[0]!.client, combineQuery(plan, names, rows), parameters);
   };
-  /** Returns whether Postgres accepts the statement. */
+  /** Compares one read with the oracle, and returns whether Postgres accepts the statement. */
   const compare = async (read: Read): Promise<boolean> => {
     const [text, ...values] = typeof read === 'string' ? [read] : read;
     const plan = planOf(text);

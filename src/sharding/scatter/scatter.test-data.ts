@@ -42,7 +42,7 @@ export const SCHEMA = `
   CREATE POLICY own ON timed USING (at < now());
   GRANT SELECT ON guarded TO reader`;
 
-/** Inserts the rows whose key `k` satisfies a condition. */
+/** Returns SQL that inserts the test rows whose key `k` satisfies `condition`. */
 export function rowsSql(condition: string, firstId: number): string {
   const word = (step: number): string =>
     `(ARRAY['a', 'B', 'b c', 'Z', 'é', '', NULL, 'it''s', E'\\\\N\\t\\n', 'NULL', '_z'])[1 + id * ${step} % 11]`;

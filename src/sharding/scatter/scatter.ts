@@ -19,16 +19,16 @@ import { splitRows } from './rows.ts';
 import { analyzeSource } from './source.ts';
 import { expressionSql, notScatterable, selectSql } from './sql.ts';
 
-/** Stands for the condition on the bucket. It is random, so that no statement contains it. */
+/** Placeholder for the bucket condition. It is random, so that no statement contains it. */
 const IS_OWNED = `owned_${randomBytes(16).toString('hex')}`;
 
-/** Plain JSON data. */
+/** The plan of a scatter read, as plain JSON data. */
 export interface ScatterPlan {
   readonly isCombined: boolean;
   readonly isCopy: boolean;
   /** Whether the first CopyData of each shard is a header line. */
   readonly hasHeader: boolean;
-  /** The shard query has a condition on `bucket` between each two of these. */
+  /** The pieces of the shard query. A condition on `bucket` goes between each two. */
   readonly pieces: readonly string[];
   readonly bucket: string;
   /** The read must be rejected if row security is active for this table (source.ts). */
@@ -47,7 +47,9 @@ export function planScatter(statement: Node, schema: ShardedSchema): ScatterPlan
   return { ...plan, isCopy: true, hasHeader, pieces };
 }
 
-/** A shard may have outdated rows of other buckets, so the query names the buckets. */
+/**
+ * Builds the query for one shard. It filters by bucket, because a shard may still have outdated rows of other buckets.
+ */
 export function shardQuery({ pieces, bucket }: ScatterPlan, { first, end }: BucketRange): string {
   return pieces.join(`${bucket} OPERATOR(pg_catalog.>=) ${first} AND ${bucket} OPERATOR(pg_catalog.<) ${end}`);
 }

@@ -17,7 +17,7 @@ import { notScatterable } from './sql.ts';
 
 export interface Source {
   readonly table: RangeVar;
-  /** SQL for the bucket of a row. */
+  /** SQL expression for a row's bucket. */
   readonly bucket: string;
   /** The table's quoted name, if one of its policies could fail on a row that awaits cleanup. */
   readonly unsafePolicyTable: string | undefined;
@@ -61,7 +61,10 @@ export function analyzeSource(select: SelectStmt, schema: ShardedSchema): Source
   throw notScatterable(what, sharded?.location);
 }
 
-/** As a dump does. Such a query evaluates no operator, cast or domain. */
+/**
+ * Returns true if the query only selects plain columns, as pg_dump does. Such a query evaluates no operator, cast or
+ * domain.
+ */
 function readsOnlyColumns(select: SelectStmt, schema: ShardedSchema): boolean {
   const { targetList = [], fromClause: [item, ...joined] = [], whereClause, sortClause } = select;
   const { groupClause, havingClause, limitCount, limitOffset } = select;

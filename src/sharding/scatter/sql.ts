@@ -5,7 +5,7 @@ import { deparseSync } from 'pgsql-deparser';
 import { parseStatements } from '../parse.ts';
 import { Rejection } from '../rejection.ts';
 
-/** These record how a statement was written, not what it means. */
+/** Parse tree fields that record how a statement was written, not what it means. */
 const NOTATION = /^(?:\w*location|\w*list_start|\w*list_end|funcformat)$/;
 
 export function notScatterable(what: string, location?: number): Rejection {
@@ -35,7 +35,7 @@ function meaning(tree: unknown): unknown {
   return Object.fromEntries(entries.map(([name, value]) => [name, meaning(value)]));
 }
 
-/** AND and OR are associative. */
+/** Flattens nested AND or OR operands, because both are associative. */
 function operands({ boolop, args = [] }: BoolExpr): Node[] {
   if (boolop === 'NOT_EXPR') return args;
   return args.flatMap((arg) => ('BoolExpr' in arg && arg.BoolExpr.boolop === boolop ? operands(arg.BoolExpr) : [arg]));

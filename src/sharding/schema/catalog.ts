@@ -2,7 +2,7 @@
 import type { Client } from 'pg';
 
 export interface Catalog {
-  /** Includes pg_catalog. Absent from a stored catalog, which serves all sessions. */
+  /** The session's search path, including pg_catalog. Absent from a stored catalog, which serves all sessions. */
   readonly searchPath?: readonly string[];
   readonly relations: readonly Relation[];
   readonly routines: readonly Routine[];
@@ -16,23 +16,23 @@ export interface Relation {
   readonly name: string;
   /** `pg_class.relkind`. */
   readonly kind: string;
-  /** A system catalog, or a member of an extension. */
+  /** True for a system catalog, or a member of an extension. */
   readonly isSystem: boolean;
   readonly isUnlogged: boolean;
-  /** A sequence that has room for a block of values on each shard. */
+  /** True for a sequence whose range fits a block of values for each shard. */
   readonly isLargeSequence: boolean;
-  /** Empty for a system catalog. */
+  /** The relation's columns. Empty for a system catalog. */
   readonly columns: readonly Column[];
   readonly primaryKey: readonly string[];
   readonly hasDeleteTriggers: boolean;
-  /** OIDs of the tables that it inherits from, or is a partition of. */
+  /** OIDs of the tables that this relation inherits from, or is a partition of. */
   readonly parents: readonly number[];
   /** The query of a view. */
   readonly query: string | null;
-  /** The expressions of its row security policies. */
+  /** The expressions of the table's row security policies. */
   readonly policies: readonly string[];
   readonly hasRules: boolean;
-  /** OIDs of the routines in its triggers, defaults and check constraints. */
+  /** OIDs of the routines in the table's triggers, defaults and check constraints. */
   readonly writeRoutines: readonly number[];
   readonly uniqueIndexes: readonly UniqueIndex[];
   readonly foreignKeys: readonly ForeignKey[];
@@ -40,22 +40,22 @@ export interface Relation {
 
 export interface Column {
   readonly name: string;
-  /** As a user writes it. */
+  /** The column's type in SQL syntax. */
   readonly type: string;
-  /** The type's name in pg_catalog. Null for other types, and under a nondeterministic collation. */
+  /** The type's name in pg_catalog. Null for a type that is not built in, or under a nondeterministic collation. */
   readonly builtInType: string | null;
-  /** Also under a NOT NULL constraint that is NOT VALID. */
+  /** True if the column can hold NULL, including under a NOT NULL constraint that is NOT VALID. */
   readonly isNullable: boolean;
   readonly isGenerated: boolean;
   readonly hasSequence: boolean;
-  /** Its sequence has no room for a block of values on each shard. */
+  /** True if the column's sequence is too small to give each shard a block of values. */
   readonly hasSmallSequence: boolean;
 }
 
-/** Or the index of an exclusion constraint. */
+/** A unique index, or the index of an exclusion constraint. */
 export interface UniqueIndex {
   readonly name: string;
-  /** The plain columns that it compares for equality. */
+  /** The plain columns that the index compares for equality. */
   readonly columns: readonly string[];
 }
 
@@ -64,20 +64,20 @@ export interface ForeignKey {
   readonly columns: readonly string[];
   readonly target: number;
   readonly targetColumns: readonly string[];
-  /** Whether a write to the target can change this table. */
+  /** True if a write to the referenced table can change the referencing table. */
   readonly cascades: boolean;
 }
 
-/** Immutable functions of Postgres are left out. */
+/** A function or procedure. The catalog omits Postgres' built-in immutable functions. */
 export interface Routine {
   readonly oid: number;
   readonly schema: string;
   readonly name: string;
   /** `pg_proc.provolatile`. */
   readonly volatility: 'i' | 's' | 'v';
-  /** Part of Postgres, or written in C. */
+  /** True if the routine is part of Postgres, or is written in C. */
   readonly isSystem: boolean;
-  /** Absent from the catalogs that earlier releases have stored. */
+  /** True for a member of an extension. Absent from catalogs that earlier releases stored. */
   readonly isOfExtension?: boolean;
 }
 
@@ -91,7 +91,10 @@ export async function readCatalog(client: Client): Promise<Catalog> {
 export const OWN_QUERY = '/* strata shards */';
 
 const FIRST_USER_OID = 16384;
-/** The guards are not internal while DDL switches all triggers (database/guards.ts). */
+/**
+ * Excludes the guard triggers by name, because they are not marked internal while DDL switches all triggers
+ * (database/guards.ts).
+ */
 const USER_TRIGGERS = `pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgname !~ '^strata_guard_'`;
 const IS_SMALL_SEQUENCE = `(seqmax < ${Number.MAX_SAFE_INTEGER} OR seqincrement < 0 OR seqcycle)`;
 
@@ -180,12 +183,15 @@ const IMPLICIT_ROUTINES = [
   routinesOf('pg_type', "SELECT oid FROM pg_type WHERE typtype = 'd'"),
 ].join(' UNION ');
 
-/** A JSON expression. The search path must be empty, so that Postgres qualifies all names in views and policies. */
+/**
+ * SQL expression that builds the catalog as JSON. The search path must be empty, so that Postgres qualifies all names
+ * in views and policies.
+ */
 export const CATALOG_OBJECT = `json_build_object(
   'relations', (SELECT json_agg(r) FROM (${RELATIONS}) r), 'routines', (SELECT json_agg(r) FROM (${ROUTINES}) r),
   'implicitRoutines', ARRAY(${IMPLICIT_ROUTINES}))`;
 
-/** One implicit transaction. */
+/** The statements that read the catalog. They run as one implicit transaction. */
 const CATALOG = `
   SELECT ${OWN_QUERY} pg_catalog.to_json(pg_catalog.current_schemas(true)) AS value;
   SELECT ${OWN_QUERY} pg_catalog.set_config('search_path', '', true), pg_catalog.set_config('jit', 'off', true);

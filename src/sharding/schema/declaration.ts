@@ -12,15 +12,15 @@ export function qualifiedName({ schema, name }: Relation | Routine): string {
   return `${schema}.${name}`;
 }
 
-/** A table with rows of a user, which needs a class. */
+/** Returns true for a table with user data, which must be classified as sharded, reference or unsharded. */
 export function isUserTable({ kind, isSystem }: Relation): boolean {
   return !isSystem && (kind === 'r' || kind === 'p');
 }
 
-/** Several schemas have a relation of this name, and the search path is not known. */
+/** Thrown if several schemas have a relation of the given name, and the search path is not known. */
 export class AmbiguousName extends Error {}
 
-/** What a verdict may depend on besides the schema. */
+/** The session state that a routing verdict may depend on, in addition to the schema. */
 export interface SessionView {
   readonly searchPath?: readonly string[] | undefined;
   /** The qualified names of the tables whose row security policies do not apply to the session's role. */
@@ -38,14 +38,14 @@ export class ShardedSchema {
   readonly #relationsByName: ReadonlyMap<string, Relation[]>;
   readonly #routinesByName: ReadonlyMap<string, Routine[]>;
   readonly #children = new Map<number, Relation[]>();
-  /** The tables that a write to a table changes through foreign keys. */
+  /** Maps a table's OID to the tables that a write to it changes through foreign keys. */
   readonly #cascades = new Map<number, Relation[]>();
   readonly #declared = new Map<number, TableClass>();
   readonly #confirmed = new Set<number>();
   #searchPath: readonly string[] | undefined;
   #exempt: readonly string[] = [];
 
-  /** `keyType` is that of a branch that is already sharded. */
+  /** `keyType` is the existing shard key type, if the branch is already sharded. */
   constructor(catalog: Catalog, declaration: Declaration, keyType?: KeyType) {
     this.catalog = catalog;
     this.declaration = declaration;
@@ -84,7 +84,7 @@ export class ShardedSchema {
     return candidates[0];
   }
 
-  /** Runs `work`, which is synchronous, for a session. */
+  /** Runs the synchronous function `work` with a session's search path and policy exemptions. */
   under<T>({ searchPath, exempt = [] }: SessionView, work: () => T): T {
     this.#searchPath = searchPath;
     this.#exempt = exempt;
@@ -96,7 +96,10 @@ export class ShardedSchema {
     }
   }
 
-  /** For a table that the statement names itself. Within a view, the policies apply to the view's owner. */
+  /**
+   * Returns the policies that apply when a statement names the table directly. Within a view, policies apply to the
+   * view's owner instead.
+   */
   policiesOf(table: Relation): readonly string[] {
     return this.#exempt.includes(qualifiedName(table)) ? [] : table.policies;
   }
@@ -105,7 +108,7 @@ export class ShardedSchema {
     return [...new Set(Array.from(this.#confirmed, (oid) => qualifiedName(this.routine(oid))))];
   }
 
-  /** All overloads, because only Postgres knows the types of the arguments. */
+  /** Returns all overloads of a name, because only Postgres knows the argument types. */
   findRoutines(schema: string | undefined, name: string): Routine[] {
     return this.#visible(this.#routinesByName.get(name), schema);
   }
@@ -191,7 +194,10 @@ export class ShardedSchema {
   }
 }
 
-/** A function of a user that may use tables. An immutable function promises Postgres that it uses none. */
+/**
+ * Returns true for a user function that may access tables. An immutable function promises Postgres that it accesses
+ * none.
+ */
 export function isOpaque({ isSystem, volatility }: Routine): boolean {
   return !isSystem && volatility !== 'i';
 }

@@ -1,4 +1,7 @@
-/** The parts of a schema that would lose their meaning on shards, because each shard enforces only its own rows. */
+/**
+ * Finds the constraints and functions that would not hold across shards, because each shard enforces them only on its
+ * own rows.
+ */
 import type { ForeignKey, Relation } from './catalog.ts';
 import { isUserTable, qualifiedName, type ShardedSchema } from './declaration.ts';
 
@@ -12,7 +15,7 @@ export interface SchemaProblem {
     | 'function'
     | 'unlogged_table'
     | 'primary_key';
-  /** The table or function. */
+  /** Name of the affected table or function. */
   readonly object: string;
   readonly message: string;
 }
@@ -71,7 +74,8 @@ function* tableProblems(schema: ShardedSchema, table: Relation): Generator<Schem
       yield { kind: 'small_sequence', object, message };
     }
   }
-  // A row without a key belongs to no shard. A child table need not have the constraint of its parent.
+  // The key must be NOT NULL, because a row without one belongs to no shard. Check child tables too, which need not
+  // have their parent's constraint.
   const nullable = members.find(({ columns }) => columns.some(({ name, isNullable }) => name === key && isNullable));
   if (nullable !== undefined) {
     const message = `shard key ${key} can be NULL: add a NOT NULL constraint, or validate it`;

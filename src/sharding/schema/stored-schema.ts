@@ -27,16 +27,16 @@ export interface SchemaContent {
   readonly keyType: KeyType;
 }
 
-/** As one shard has it. */
+/** The stored schema as one shard has it. */
 export interface StoredSchema {
-  /** Random, because a restore can take a branch back to an earlier schema. */
+  /** A random ID. A counter could repeat, because a restore can take a branch back to an earlier schema. */
   readonly id: number;
   readonly content: SchemaContent;
-  /** The OIDs that differ from the home shard's: this shard's, and that one. */
+  /** Pairs of this shard's OID and the home shard's OID, where the two differ. */
   readonly oids: readonly (readonly [own: number, home: number])[];
 }
 
-/** What `CALL strata_shards.declare` asks for. */
+/** The arguments of `CALL strata_shards.declare`. */
 export interface Declared {
   readonly kind: 'sharded' | 'reference' | 'unsharded' | 'function';
   readonly name: string;
