@@ -73,7 +73,7 @@ async function assertVerdicts(expected: Record<string, string>, changes: Partial
   assert.deepEqual(Object.fromEntries(actual), expected);
 }
 
-test('each class of statement has its route', async () => {
+test('each class of statement gets the expected route', async () => {
   await assertVerdicts({
     'SELECT * FROM orders WHERE tenant_id = $1 FOR UPDATE': 'shard',
     'SELECT * FROM tenants t JOIN plans p ON p.id = t.plan JOIN big ON tenant_id = t.id WHERE t.id = 7': 'shard',
@@ -96,7 +96,7 @@ test('each class of statement has its route', async () => {
   });
 });
 
-test('each reason for a rejection keeps its code', async () => {
+test('each rejection reason has a stable code', async () => {
   await assertVerdicts({
     'SELECT count(*) FROM orders': 'ST-S001',
     'SELECT * FROM orders WHERE tenant_id IN ($1 /*, ... */)': 'ST-S001',
@@ -156,7 +156,7 @@ test('the placeholders of pg_stat_statements do not cause a rejection', () =>
     'SELECT FROM tenants WHERE id = $1 AND plan IN ($2 /*, ... */)': 'shard',
   }));
 
-test('a confirmed function may run in a statement that has a key', async () => {
+test('a confirmed function may run in a statement that has a shard key', async () => {
   await assertVerdicts(
     {
       'SELECT rank_of(o) FROM orders o WHERE tenant_id = 7': 'shard',
@@ -206,7 +206,7 @@ test('values that Postgres stores as the same key have the same canonical text',
   assert.equal(resolveKey('integer', [{ parameter: 1 }], [null]), undefined);
 });
 
-test('statements that are too large, too deep or exponential are rejected, and the parser keeps working', async () => {
+test('oversized, too deep or exponential statements are rejected, and the parser survives', async () => {
   const doubling = Array.from({ length: 40 }, (_, n) => `w${n + 1} AS (SELECT 1 FROM w${n} a, w${n} b)`);
   const { statements } = await checkShards(client, DECLARATION, [
     `SELECT '${'x'.repeat(STATEMENT_BYTES_MAX)}'`,
@@ -222,7 +222,7 @@ test('statements that are too large, too deep or exponential are rejected, and t
   assert.deepEqual(verdicts, [...Array<string>(7).fill('ST-S012'), 'shard']);
 });
 
-test('a rejection points to the table, or to the view that uses it, in characters', async () => {
+test('a rejection gives the character position of the table, or of the view that uses it', async () => {
   const queries = ["SELECT 'é😀' FROM orders", 'SELECT * FROM big'];
   const { statements } = await checkShards(client, DECLARATION, queries);
   assert.deepEqual(
@@ -231,7 +231,7 @@ test('a rejection points to the table, or to the view that uses it, in character
   );
 });
 
-test('a syntax error has a position, and newer syntax in a view is reported with the name of the view', async () => {
+test('a syntax error has a position, and unparsable syntax in a view names the view', async () => {
   const { statements } = await checkShards(client, DECLARATION, [
     "SELECT 'é😀' FROM FROM",
     'REPACK orders',
@@ -272,7 +272,7 @@ test('the constraints and functions that would not hold across shards are report
   );
 });
 
-test('a wrong declaration gets an error that names the value', async () => {
+test('an invalid declaration gets an error that names the value', async () => {
   const cases: [Partial<Declaration>, RegExp][] = [
     [{ key: 'Tenant_ID', sharded: [] }, /no table has a column "Tenant_ID"/],
     [{ key: 'total' }, /column public\.orders\.total \(numeric\) cannot be a shard key/],
@@ -286,7 +286,7 @@ test('a wrong declaration gets an error that names the value', async () => {
   for (const [changes, message] of cases) await assert.rejects(assertVerdicts({ BEGIN: 'session' }, changes), message);
 });
 
-test('the reference lists every code', () => {
+test('the sharding reference page lists every rejection code', () => {
   const reference = readFileSync(new URL('../../docs/reference/sharding.md', import.meta.url), 'utf8');
   assert.deepEqual(reference.match(/(?<=^\| `)ST-S\d+/gm), Object.keys(REJECTIONS));
 });

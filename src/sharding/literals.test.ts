@@ -82,7 +82,7 @@ function treeOf(sql: string, replace: (text: string) => string = (text) => text)
   }
 }
 
-test(`the shape and the values give the parse tree of the statement (seed ${SEED})`, async () => {
+test(`a statement's shape and literals reproduce its parse tree (seed ${SEED})`, async () => {
   await loadParser();
   const random = seededRandom(SEED);
   const pick = (items: readonly string[]): string => items[random(items.length)]!;
@@ -115,7 +115,7 @@ test('statements that differ only in their literals have one shape', () => {
   assert.notEqual(literalsOf("SELECT a1, 1.5, $1 FROM t WHERE k = '7' AND b = '';")!.shape, shape);
 });
 
-test('a text that simple scanning could misread has no literals', () => {
+test('no literals are extracted from text that a simple scanner could misread', () => {
   const strings = [
     "E'a'",
     "n'a'",

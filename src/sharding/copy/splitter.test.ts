@@ -33,7 +33,7 @@ void describe('the COPY splitter', () => {
     splitter('(FREEZE, ON_ERROR stop, FORMAT csv, FORCE_NULL *) WHERE k > 1');
   });
 
-  test('a rejection of data names the line', () => {
+  test('a data rejection includes the line number', () => {
     for (const [options, data, code, line] of [
       ['', '1\ta\nx\ta\n', 'ST-S010', 2],
       ['CSV HEADER', 'k,a\n1,"a\nb"\nx,a\n', 'ST-S010', 4],

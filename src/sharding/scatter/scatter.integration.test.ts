@@ -78,7 +78,7 @@ function errorCode(error: unknown): string {
   throw error;
 }
 
-test(`a scatter read has the result of one Postgres (seed ${SEED})`, async (t) => {
+test(`a scatter read returns the same result as a single Postgres (seed ${SEED})`, async (t) => {
   await using postgres = new VanillaPostgres(17);
   await postgres.initdb();
   await postgres.start({ fsync: 'off', jit: 'off' });
@@ -142,7 +142,7 @@ test(`a scatter read has the result of one Postgres (seed ${SEED})`, async (t) =
     });
   }
 
-  await t.test('generated statements', async () => {
+  await t.test('randomly generated scatter reads match a single Postgres', async () => {
     const random = seededRandom(SEED);
     let valid = 0;
     for (let index = 0; index < STATEMENTS; index++) if (await compare(randomRead(random))) valid++;
@@ -150,7 +150,7 @@ test(`a scatter read has the result of one Postgres (seed ${SEED})`, async (t) =
     assert.ok(valid > STATEMENTS * 0.8);
   });
 
-  await t.test('COPY TO gives the same lines and one header', async () => {
+  await t.test('a scatter COPY TO returns the same lines, with one header', async () => {
     for (const text of COPIES) {
       const plan = planOf(text);
       assert.ok(plan.isCopy && !plan.isCombined);
@@ -165,7 +165,7 @@ test(`a scatter read has the result of one Postgres (seed ${SEED})`, async (t) =
     }
   });
 
-  await t.test('other statements are rejected', async () => {
+  await t.test('statements that are not valid scatter reads are rejected', async () => {
     for (const [code, texts] of Object.entries(REJECTED)) {
       for (const text of texts) {
         await assert.rejects(async () => scatter(planOf(text), layouts[0]!, { types: [], values: [] }), { code }, text);
@@ -173,7 +173,7 @@ test(`a scatter read has the result of one Postgres (seed ${SEED})`, async (t) =
     }
   });
 
-  await t.test('a name that may mean an aggregate of a user is rejected', async () => {
+  await t.test('a name that could refer to a user-defined aggregate is rejected', async () => {
     await admin.query('CREATE AGGREGATE sum(text) (sfunc = textcat, stype = text)');
     const changed = new ShardedSchema(await readCatalog(admin), DECLARATION);
     assert.throws(() => planScatter(parseStatements('SELECT sum(t) FROM a')[0]!, changed), { code: 'ST-S017' });
@@ -189,7 +189,7 @@ test(`a scatter read has the result of one Postgres (seed ${SEED})`, async (t) =
     }
   });
 
-  await t.test('a role with row security needs no other privileges', async () => {
+  await t.test('a scatter read under row security needs no extra privileges', async () => {
     for (const { client } of layouts.flat()) await client.query('SET ROLE reader; SET app.rest = 1');
     assert.ok(await compare('SELECT count(*), avg(id) FROM guarded'));
     assert.ok(await compare('SELECT * FROM guarded ORDER BY id LIMIT 4'));
